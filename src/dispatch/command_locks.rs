@@ -9,7 +9,7 @@ use super::executor::Executor;
 use super::process::drop_reply;
 use super::transaction::LockConflict;
 use super::wait::Busy;
-use super::{exec, key_locks, push_delivery, redirect, script};
+use super::{exec, key_locks, push_delivery, redirect, routing, script};
 use crate::commands::{
     Command, CommandError, CommandResult, Flags, LockProvider, LockScope, ManualCx, Run, RunFn,
 };
@@ -111,7 +111,15 @@ impl CommandLocks<'_> {
         f: impl FnOnce(&mut Executor, &mut Client) -> R,
     ) -> Result<R, CommandError> {
         let Self { executor, client, command, args, is_top_level, .. } = self;
-        let result = executor.with_shards(set, |executor| {
+        // An earlier attempt may have added keys to the lock set.
+        let mut set = *set;
+        if *is_top_level {
+            set.insert_all(&routing::shards_of(
+                &executor.server.store.shards,
+                &executor.effects.locks.keys,
+            ));
+        }
+        let result = executor.with_shards(&set, |executor| {
             recheck_under_locks(executor, client, command, args, *is_top_level)?;
             Ok(f(executor, client))
         });
@@ -153,7 +161,8 @@ impl CommandLocks<'_> {
         self.record_stop(result)
     }
 
-    fn record_stop<R>(
+    /// Converts the outcome of a locked section. On `Err`, the handler must return immediately.
+    pub(super) fn record_stop<R>(
         &mut self,
         result: Result<Result<R, StopReason>, Busy>,
     ) -> Result<R, CommandError> {

@@ -61,6 +61,7 @@ impl Executor {
     /// Deletes expired keys and hash fields from the home shards, within the time budget.
     pub fn active_expire_cycle(&mut self) {
         let server = self.server.clone();
+        server.store.trim_recent_expiries();
         let is_disabled = !server.debug.active_expire.load(Ordering::Relaxed)
             || server.keeps_expired(self.now_ms);
         if is_disabled || !self.enter_batch() {

@@ -10,7 +10,7 @@ use tsubame_storage::keyspace::{Key, KeyHint, WatchFlag};
 use super::call::{Origin, write_error};
 use super::command_locks::CommandLocks;
 use super::executor::Executor;
-use super::transaction::{Attempt, LockConflict};
+use super::transaction::LockConflict;
 use super::{access, key_locks, monitor, offload, routing};
 use crate::commands::transactions::{discard_transaction, end_multi};
 use crate::commands::{Command, CommandError, CommandResult, Flags, Run};
@@ -45,9 +45,11 @@ pub(super) fn exec(locks: &mut CommandLocks<'_>, out: &mut Vec<u8>) -> CommandRe
     locks.executor.keys.extend(watched.map(|key| KeyHint::new(&key)));
     let command = locks.command;
     if needs_barrier || may_conflict && !is_restartable {
+        if let Err(busy) = locks.executor.check_turn_for_barrier(locks.client) {
+            return locks.record_stop(Err(busy));
+        }
         let cluster = locks.executor.server.cluster.clone();
         return locks.with_keyspace(KeyspaceAccess::Exclusive, |executor, client| {
-            executor.transaction.attempt = Attempt::default();
             let mut run_exclusive = || {
                 run_queue(executor, client, command, out)
                     .expect("no lock conflict is possible under the barrier")
@@ -65,7 +67,6 @@ pub(super) fn exec(locks: &mut CommandLocks<'_>, out: &mut Vec<u8>) -> CommandRe
         return locks.run_restartable(|executor, client| run_queue(executor, client, command, out));
     }
     locks.with_shards(&routing::shards_of_lock_set(locks.executor), |executor, client| {
-        executor.transaction.attempt = Attempt::default();
         executor.transaction.attempt.is_irrevocable = true;
         executor.transaction.attempt.must_stay_short = !is_restartable;
         run_queue(executor, client, command, out)
@@ -131,9 +132,7 @@ fn run_commands(
     let mut has_failed = false;
     for QueuedCommand { command, args } in queue {
         let args = args.view();
-        if matches!(command.spec.run, Run::Script { .. }) {
-            executor.transaction.attempt.callee = callees.next();
-        }
+        let callee = matches!(command.spec.run, Run::Script { .. }).then(|| callees.next());
         // Check again: the user may have lost permissions since the command was queued.
         if let Err(denied) = access::check(executor, client, command, &args, DenialContext::Multi) {
             write_error(executor, out, client, &CommandError::NoPerm(denied.denial.exec_message()));
@@ -148,6 +147,7 @@ fn run_commands(
         {
             executor.begin_command(command, &args)?;
         }
+        executor.transaction.attempt.callee = callee.flatten();
         offload::call_nested(executor, client, command, &args, out, Origin::Exec)?;
         monitor::feed(executor, client, command, &args);
         if may_share_keyspace {

@@ -1,9 +1,6 @@
-//! Key locks outside transactions: the check that every command passes, the end of a `MIGRATE`, and
-//! the turn of a snapshot on a locked key.
+//! Key locks outside transactions: the check that every command passes, and the end of a `MIGRATE`.
 
-use std::sync::Arc;
-
-use tsubame_base::shard::{KeyspaceAccess, LockRequest, LockTarget};
+use tsubame_base::shard::KeyspaceAccess;
 use tsubame_storage::keyspace::{Key, KeyHint, KeyId, LockSet};
 
 use super::executor::Executor;
@@ -12,9 +9,6 @@ use super::wait::{Busy, Obstacle};
 use super::{blocking, routing};
 use crate::commands::{Command, CommandResult, Completion, Flags, Group, Run};
 use crate::session::Client;
-
-/// How long a snapshot keeps long work away from a key before it queues again.
-const SNAPSHOT_TURN_MS: u64 = 50;
 
 /// Fails, and queues the command, if it needs a locked key. The shards of the current keys and of
 /// the lock set must be latched.
@@ -112,45 +106,4 @@ pub fn finish_migrate(mut migrate_result: MigrateResult, completion: Completion)
         }
         Ok(())
     })
-}
-
-/// The position of a snapshot in the queue of a key whose large value it copies in many steps. It
-/// keeps that position for a while, so that a series of long commands cannot starve it.
-#[derive(Debug, Default)]
-pub struct SnapshotTurn {
-    request: Option<(u64, LockRequest)>,
-    /// The Unix time at which the turn ends, once it has begun.
-    ends_at_ms: Option<u64>,
-}
-
-impl SnapshotTurn {
-    /// Returns `true` if the snapshot may access the key now. Its shard must be latched.
-    pub fn try_access(&mut self, executor: &mut Executor, key: KeyId) -> bool {
-        if !executor.keyspace(0).is_in_other_transaction(key) {
-            return true;
-        }
-        if self.request.as_ref().is_none_or(|(hash, _)| *hash != key.hash) {
-            let mut request = executor.server.store.lock_table.request();
-            // Background tasks are polled, so there is nothing to wake.
-            request.wait(Self::target(key.hash), Arc::new(|| ()));
-            *self = Self { request: Some((key.hash, request)), ends_at_ms: None };
-        }
-        false
-    }
-
-    /// Gives up the position when the turn is over. Must be called in every time slice.
-    pub fn expire(&mut self, now_ms: u64) {
-        let Some((hash, request)) = &self.request else { return };
-        if self.ends_at_ms.is_none() && request.is_next_for(&Self::target(*hash)) {
-            self.ends_at_ms = Some(now_ms + SNAPSHOT_TURN_MS);
-        }
-        // The first comparison allows for a clock that was set back.
-        if self.ends_at_ms.is_some_and(|at| at > now_ms + SNAPSHOT_TURN_MS || at <= now_ms) {
-            *self = Self::default();
-        }
-    }
-
-    fn target(hash: u64) -> LockTarget {
-        LockTarget::Keys { hashes: vec![hash], is_long: false }
-    }
 }

@@ -41,7 +41,13 @@ pub(super) fn call_nested(
     let result = executor.run_nested(command, |executor| {
         match call::call(executor, client, command, args, out, origin) {
             Ok(()) => Ok(()),
-            Err(StopReason::Expensive) => run(executor, client, command, args, out, origin),
+            Err(StopReason::Expensive) => match run(executor, client, command, args, out, origin) {
+                Err(_) if executor.transaction.attempt.is_irrevocable => {
+                    executor.transaction.attempt.must_stay_short = true;
+                    call_nested(executor, client, command, args, out, origin)
+                }
+                result => result,
+            },
             Err(_) => Err(executor.transaction.attempt.conflict.take().expect("a lock conflict")),
         }
     });

@@ -36,6 +36,9 @@ pub fn process(
     }
     let result = admit_and_run(executor, client, args, out);
     executor.is_expensive = false;
+    if executor.transaction.is_active {
+        executor.transaction.attempt = Attempt::default();
+    }
     executor.effects.locks.reset();
     executor.flush_acl_log();
     push_delivery::insert_early_pushes(executor, out, &mut reply_start);
@@ -201,6 +204,9 @@ fn admit_and_run(
     if let Err(Busy) = run_with_locks(executor, client, command, args, out) {
         return park(executor, client, command, args, out);
     }
+    if executor.transaction.is_active {
+        client.was_long = Some(executor.transaction.has_suspended);
+    }
     if executor.write_offset != offset_before || has_started {
         client.write_offset = executor.write_offset;
     }
@@ -351,7 +357,6 @@ fn run_or_offload(
     if !executor.transaction.is_active {
         return Err(StopReason::Expensive);
     }
-    executor.transaction.attempt = Attempt::default();
     if !executor.can_become_long() {
         // No stack could be allocated for a fiber. A nested call is never offloaded without one.
         return call(executor, client, command, args, out, Origin::Exec);
@@ -454,6 +459,12 @@ fn has_publish_backpressure(executor: &Executor, command: &Command) -> bool {
 
 fn is_paused(executor: &Executor, client: &Client, command: &Command, args: &Args<'_>) -> bool {
     let Some(kind) = executor.server.pause.kind(executor.now_ms) else { return false };
+    if executor.server.scripting.running.is_busy()
+        && admission::is_allowed_while_busy(command, args)
+    {
+        // The pause may be waiting for the script, so the operator must be able to stop it.
+        return false;
+    }
     let may_write = |command: &Command, args: &Args<'_>| {
         let flags = script::effective_flags(&executor.server, command, args);
         flags.intersects(Flags::WRITE.union(Flags::MAY_REPLICATE))

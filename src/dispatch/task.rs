@@ -5,7 +5,7 @@ use std::fmt;
 use tsubame_storage::keyspace::LockSet;
 
 use super::executor::Executor;
-use super::wait::Busy;
+use super::wait::{Busy, WaitReason};
 use crate::session::Message;
 
 /// A closure that a worker runs between two rounds of its event loop.
@@ -13,11 +13,24 @@ use crate::session::Message;
 /// A sender that needs the result must have the closure report it, for example through a channel.
 pub struct Task {
     step: Box<TaskFn>,
-    /// Holds the position of the task in the lock table while it waits.
-    locks: Option<Box<LockSet>>,
+    turn: Option<Box<Turn>>,
     /// The task is long and runs at a lower priority than clients.
     pub is_background: bool,
 }
+
+/// The position of a task in the lock table. After its wait, the task keeps that position for as
+/// long as it has waited. Otherwise it would get only one time slice per long transaction.
+struct Turn {
+    locks: LockSet,
+    /// The tick at which the task started to wait.
+    queued_at: u64,
+    /// The tick at which the wait ended.
+    granted_at: Option<u64>,
+}
+
+/// The bounds for the length of a [`Turn`].
+const TURN_US_MIN: u64 = 10_000;
+const TURN_US_MAX: u64 = 1_000_000;
 
 type TaskFn = dyn FnMut(&mut Executor) -> TaskProgress + Send;
 
@@ -38,12 +51,17 @@ impl Task {
         let step = move |executor: &mut Executor| {
             f(executor).map_or(TaskProgress::Busy, |()| TaskProgress::Done)
         };
-        Self { step: Box::new(step), locks: None, is_background: false }
+        Self::sliced(step)
     }
 
     /// Creates a background task. Each call of `step` should take at most [`TASK_SLICE_US`].
     pub fn background(step: impl FnMut(&mut Executor) -> TaskProgress + Send + 'static) -> Self {
-        Self { step: Box::new(step), locks: None, is_background: true }
+        Self { is_background: true, ..Self::sliced(step) }
+    }
+
+    /// Creates a task that runs one slice in every iteration of the event loop.
+    pub fn sliced(step: impl FnMut(&mut Executor) -> TaskProgress + Send + 'static) -> Self {
+        Self { step: Box::new(step), turn: None, is_background: false }
     }
 
     /// Runs the task once, inside a batch. A previous task may have ended the batch by failing to
@@ -52,13 +70,36 @@ impl Task {
         if !executor.is_in_batch() && !executor.enter_batch() {
             return TaskProgress::Busy;
         }
-        if let Some(locks) = self.locks.take() {
-            executor.effects.locks = *locks;
+        let (mut queued_at, mut granted_at) = (None, None);
+        if let Some(turn) = self.turn.take() {
+            (executor.effects.locks, queued_at, granted_at) =
+                (turn.locks, Some(turn.queued_at), turn.granted_at);
         }
         executor.obstacle = None;
         let progress = (self.step)(executor);
-        if progress != TaskProgress::Done && executor.queue_request(|| Message::Retry).is_some() {
-            self.locks = executor.take_lock_set().map(Box::new);
+        let now = executor.ticks();
+        let mut queued_at = queued_at.unwrap_or(now);
+        let reason = (progress != TaskProgress::Done)
+            .then(|| executor.queue_request(|| Message::Retry))
+            .flatten();
+        if reason == Some(WaitReason::Lock) && granted_at.take().is_some() {
+            queued_at = now;
+        }
+        let keeps_turn = reason.is_some()
+            || match progress {
+                TaskProgress::Done | TaskProgress::Busy => false,
+                TaskProgress::More => {
+                    let granted_at = *granted_at.get_or_insert(now);
+                    let waited_us = executor.micros(granted_at.saturating_sub(queued_at));
+                    executor.micros(now.saturating_sub(granted_at))
+                        < waited_us.clamp(TURN_US_MIN, TURN_US_MAX)
+                }
+            };
+        if keeps_turn && let Some(locks) = executor.take_lock_set() {
+            self.turn = Some(Box::new(Turn { locks, queued_at, granted_at }));
+        }
+        if progress == TaskProgress::More && !self.is_background {
+            executor.server.post(executor.worker_id, Message::Retry);
         }
         executor.effects.locks.reset();
         progress

@@ -68,7 +68,8 @@ pub(super) struct Attempt {
     pub has_written: bool,
     /// It is known to write later.
     pub will_write: bool,
-    /// It has started without an undo log, at a time when no other request was waiting.
+    /// It has started without an undo log, at a time when no other request was waiting. If it cannot
+    /// become long all the same, it stays short.
     pub is_irrevocable: bool,
     /// It changes state that key locks do not protect, and so must not become long.
     pub must_stay_short: bool,
@@ -113,11 +114,15 @@ impl Executor {
         mut body: impl FnMut(&mut Executor, &mut Client) -> Result<R, LockConflict>,
     ) -> Result<Result<R, E>, Busy> {
         loop {
+            let locks = &self.effects.locks;
+            let needs_barrier = locks.needs_barrier || locks.restarts >= RESTARTS_MAX;
+            if needs_barrier {
+                self.check_turn_for_barrier(client)?;
+            }
             let attempt = |executor: &mut Executor| {
                 admit(executor, client).map(|()| executor.run_attempt(client, &mut body))
             };
-            let locks = &self.effects.locks;
-            let outcome = if locks.needs_barrier || locks.restarts >= RESTARTS_MAX {
+            let outcome = if needs_barrier {
                 self.with_keyspace(KeyspaceAccess::Exclusive, attempt)?
             } else {
                 self.with_shards(&routing::shards_of_lock_set(self), attempt)?
@@ -131,13 +136,16 @@ impl Executor {
                 Err(error) => return Ok(Err(error)),
             };
             self.stats.transaction_retries.add(1);
+            self.transaction.attempt = Attempt::default();
             self.read_clock();
             let locks = &mut self.effects.locks;
             locks.keys.sort_unstable();
             locks.keys.dedup();
             match conflict {
-                LockConflict::Keys => locks.restarts += 1,
-                LockConflict::NeedsBarrier => locks.needs_barrier = true,
+                LockConflict::Keys if !locks.is_too_large() => locks.restarts += 1,
+                LockConflict::Keys | LockConflict::NeedsBarrier => {
+                    (locks.needs_barrier, locks.keys) = (true, Vec::new())
+                }
                 LockConflict::OlderWaiter | LockConflict::NoFiber => {
                     client.was_long = Some(true);
                     return Err(self.stop_for_conflict(conflict));
@@ -160,7 +168,6 @@ impl Executor {
         client: &mut Client,
         body: &mut impl FnMut(&mut Executor, &mut Client) -> Result<R, LockConflict>,
     ) -> Result<R, LockConflict> {
-        self.transaction.attempt = Attempt::default();
         if self.effects.locks.covers_keyspace {
             return body(self, client);
         }
@@ -273,6 +280,10 @@ impl Executor {
                     self.transaction.time_slice.iter_mut().for_each(|slice| slice.started_at = now);
                     return Ok(());
                 }
+                Err(_) if self.transaction.attempt.is_irrevocable => {
+                    self.transaction.attempt.must_stay_short = true;
+                    return Ok(());
+                }
                 result => result?,
             }
         }
@@ -285,6 +296,9 @@ impl Executor {
     pub(super) fn lock_keys(&mut self) -> Result<(), LockConflict> {
         let Attempt { is_long, has_written, will_write, is_irrevocable, .. } =
             self.transaction.attempt;
+        if self.effects.locks.is_too_large() && self.effects.undo.is_active() {
+            return Err(LockConflict::NeedsBarrier);
+        }
         let mut declared = Vec::new();
         if !is_long {
             if !self.transaction.may_suspend {
@@ -342,8 +356,7 @@ impl Executor {
     /// Trades the key locks of the transaction, if any, for latches, so that it can commit or roll
     /// back as short work.
     #[inline]
-    pub(super) fn unlock_keys(&mut self, client: &mut Client) {
-        client.was_long = Some(self.transaction.has_suspended);
+    pub(super) fn unlock_keys(&mut self, client: &Client) {
         if self.effects.locks.is_owner() {
             self.unlock_owned_keys(client);
         }

@@ -6,7 +6,7 @@ use tsubame_base::shard::{KeyspaceAccess, LockTarget};
 use tsubame_storage::keyspace::{KeyId, LockSet};
 
 use super::executor::Executor;
-use crate::session::Message;
+use crate::session::{Client, Message};
 
 /// A command or task could not run, and has had no effect. The executor has recorded the reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,14 +58,31 @@ impl Executor {
     }
 
     /// Fails, and queues the current command or task, if an owner of key locks conflicts with
-    /// `access`. Exclusive access may last long, so it also does not overtake other waiters.
+    /// `access`.
     pub(super) fn check_keyspace_access(&mut self, access: KeyspaceAccess) -> Result<(), Busy> {
-        let (store, target) = (&self.server.store, LockTarget::Keyspace(access));
-        let must_wait = store.lock_table.conflicts_with(access)
-            || access == KeyspaceAccess::Exclusive
-                && store.lock_table.has_waiters()
-                && !self.effects.locks.request(store).is_next_for(&target);
+        match self.server.store.lock_table.conflicts_with(access) {
+            true => Err(self.stop_for(Obstacle::Lock(LockTarget::Keyspace(access)))),
+            false => Ok(()),
+        }
+    }
+
+    /// Fails, and queues the transaction, if it is expected to hold the barrier for long and would
+    /// overtake another request.
+    pub(super) fn check_turn_for_barrier(&mut self, client: &Client) -> Result<(), Busy> {
+        let (store, target) = (&self.server.store, LockTarget::Keyspace(KeyspaceAccess::Exclusive));
+        let must_wait = client.was_long == Some(true)
+            && store.lock_table.has_waiters()
+            && !self.effects.locks.request(store).is_next_for(&target);
         if must_wait { Err(self.stop_for(Obstacle::Lock(target))) } else { Ok(()) }
+    }
+
+    /// Fails, and queues the current task, if a transaction owns the key. Its shard must be latched.
+    pub fn check_key_access(&mut self, key: KeyId) -> Result<(), Busy> {
+        if self.keyspace(0).is_in_other_transaction(key) {
+            let target = LockTarget::Keys { hashes: vec![key.hash], is_long: false };
+            return Err(self.stop_for(Obstacle::Lock(target)));
+        }
+        Ok(())
     }
 
     /// Fails, and queues the current task, if a transaction owns a key of the slot. The shard of

@@ -28,7 +28,7 @@ use tsubame_base::sys::unix_ms;
 use super::LinkState;
 use super::plan::BatchPlan;
 use super::primary_link::{LinkError, PrimaryConnection, record_received, repl_timeout};
-use crate::dispatch::{Busy, Executor, Task};
+use crate::dispatch::{Executor, Task, TaskProgress};
 use crate::persistence::RejectReason;
 use crate::server::{PausePurpose, Server};
 use crate::session::{Client, ClientFlags, ClientInfo, ConnId, Message};
@@ -252,7 +252,7 @@ impl ApplyQueue {
     /// Posts a task to worker 0 that applies the queued batches.
     fn schedule(self: &Arc<Self>, client: Box<Client>) {
         let (this, mut client, mut next) = (self.clone(), Some(client), None);
-        let task = Task::new(move |executor| {
+        let task = Task::sliced(move |executor| {
             let started = executor.ticks();
             while let Some(batch) = next.take().or_else(|| this.pop(&mut client))
                 && let Some(primary_client) = &mut client
@@ -271,19 +271,18 @@ impl ApplyQueue {
                 });
                 let Ok(Some(result)) = ran else {
                     next = batch;
-                    return Err(Busy);
+                    return TaskProgress::Busy;
                 };
                 this.record_applied(bytes, result.err());
                 if result.is_err() {
                     // Without the client, no later batch can run.
-                    return Ok(());
+                    return TaskProgress::Done;
                 }
                 if executor.micros(executor.ticks().wrapping_sub(started)) >= TIME_SLICE_US {
-                    client.take().into_iter().for_each(|client| this.schedule(client));
-                    return Ok(());
+                    return TaskProgress::More;
                 }
             }
-            Ok(())
+            TaskProgress::Done
         });
         self.server.post(0, Message::Task(task));
     }

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use crate::compat_regressions::{assert_replies, call, info, wait_for_blocked};
 use crate::lock_holder::{
-    FORMS, Form, Holder, allow_time_for, fill_set, park, park_with_id, read, start_server, submit,
-    wait_for_bgsave, with_servers,
+    FORMS, Form, Holder, allow_time_for, client_id, fill_set, park, park_with_id, parked_count,
+    read, start_server, submit, wait_for_bgsave, with_servers,
 };
 use crate::support::{Client, Server, wait_until};
 
@@ -675,4 +675,82 @@ fn waiting_commands_fail_when_the_script_becomes_busy() {
             assert_replies(client, &[("MGET {t}x other", r#"["1", "1"]"#)]);
         }
     });
+}
+
+// State that one attempt leaves for the next
+
+/// Regression test: the script of the denied command ran in place of the next client's script.
+#[test]
+fn script_that_is_denied_in_exec_is_not_run_for_another_client() {
+    let server = start_server("1", &[]);
+    let (user, admin) = (&mut server.client(), &mut server.client());
+    assert_replies(admin, &[("ACL SETUSER u on nopass ~* +@all", "+OK")]);
+    assert_replies(user, &[("AUTH u x", "+OK"), ("MULTI", "+OK"), ("EVAL return(1) 0", "+QUEUED")]);
+    assert_replies(admin, &[("ACL SETUSER u -eval", "+OK")]);
+    assert!(call(user, "EXEC").contains("NOPERM"));
+    assert_replies(admin, &[("EVAL return(2) 0", ":2")]);
+}
+
+/// Regression test: the rollback restored the expired weight, which the script had not locked.
+#[test]
+fn long_script_rolls_back_the_expiry_of_a_sort_weight() {
+    with_servers(&[], |server| {
+        let client = &mut server.client();
+        let setup = [("DEBUG SET-ACTIVE-EXPIRE 0", "+OK"), ("RPUSH l 1", ":1")];
+        assert_replies(client, &setup);
+        assert_replies(client, &[("SET w_1 5 PX 1", "+OK"), ("DEBUG SLEEP 0.01", "+OK")]);
+        let sort = "return redis.call('sort', 'l', 'by', 'w_*', 'get', 'g_*')";
+        let mut sorter = Holder::start(server, Form::Eval, &["l"], "", sort);
+        let mut writer =
+            Holder::start(server, Form::Eval, &["g_1"], "redis.call('incr', 'g_1')", "");
+        let before = parked_count(client);
+        sorter.signal();
+        wait_until("the sort waits", || parked_count(client) > before);
+        assert_replies(client, &[("SET w_1 7", "+OK")]);
+        assert_eq!([writer.release(), sorter.release()], ["$-1", r#"["1"]"#]);
+        assert_replies(client, &[("GET w_1", "\"7\"")]);
+    });
+}
+
+/// Regression test: the retry locked the other key of the blocked client without its latch.
+#[test]
+fn migrate_runs_after_the_blocked_client_that_delayed_it_has_left() {
+    let (server, target) = (start_server("2", &[]), start_server("1", &[]));
+    let (client, reader) = (&mut server.client(), &mut server.client());
+    assert_replies(client, &[("XADD k 1-1 a b", "\"1-1\"")]);
+    let id = client_id(reader);
+    reader.send(&words("XREAD BLOCK 0 STREAMS k other $ $")).expect("sent");
+    wait_for_blocked(client, "1");
+    let mut holder = Holder::lock(&server, "other");
+    let mut mover = park(&server, &words(&format!("MIGRATE 127.0.0.1 {} k 0 60000", target.port)));
+    assert_replies(client, &[(&format!("CLIENT UNBLOCK {id}"), ":1")]);
+    assert_eq!([read(reader), holder.release(), read(&mut mover)], ["*-1", "$-1", "+OK"]);
+}
+
+/// Regression test: the pause waited for the script, and SCRIPT KILL waited for the pause.
+#[test]
+fn script_can_be_killed_during_a_pause_that_waits_for_it() {
+    with_servers(&[], |server| {
+        let mut holder = Holder::lock(server, "k");
+        let mut killer = server.client();
+        let admin = &mut server.client();
+        let commands = "CONFIG SET busy-reply-threshold 1\r\nCLIENT PAUSE 600000 ALL\r\n";
+        admin.send_raw(commands.as_bytes()).expect("sent");
+        assert_eq!(read(admin), "+OK");
+        assert_replies(&mut killer, &[("SCRIPT KILL", "+OK")]);
+        assert!(read(&mut holder.client).contains("killed by user"));
+    });
+}
+
+/// Regression test: expiries were recorded by hash bucket, so any expiry restarted a large script.
+#[test]
+fn expiry_of_other_keys_does_not_restart_a_long_script() {
+    let server = start_server("1", &[]);
+    let client = &mut server.client();
+    let reads = "for i = 1, 5000 do redis.call('exists', 'key' .. i) end";
+    let mut holder = Holder::start(&server, Form::Eval, &["k"], "", reads);
+    (0..50).for_each(|n| assert_replies(client, &[(&format!("SET other{n} 1 PX 1"), "+OK")]));
+    wait_until("the keys expire", || info(client, "stats", "expired_keys") == "50");
+    assert_eq!(holder.release(), "$-1");
+    assert!(call(client, "INFO threads").contains("transaction_retries=0"));
 }

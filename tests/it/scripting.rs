@@ -159,7 +159,7 @@ fn check_commands_allowed_while_busy(threads: &str) {
         watcher_client,
         &[("UNWATCH", "+OK"), ("DISCARD", "-ERR DISCARD without MULTI")],
     );
-    assert_replies(multi_client, &[("CLIENT ID", "+QUEUED"), ("SET x 1", BUSY)]);
+    assert_replies(multi_client, &[("CLIENT ID", "+QUEUED"), ("SET x 1", "+QUEUED")]);
     let error = call(multi_client, "EXEC");
     assert_eq!(error, format!("-EXECABORT Transaction discarded because of: {}", &BUSY[1..]));
     assert_replies(

@@ -428,7 +428,9 @@ impl EventLoop {
                 self.resume(slot, reason);
             }
         }
-        if self.executor.server.pause.until(self.executor.now_ms).is_none() {
+        let server = &self.executor.server;
+        if server.pause.until(self.executor.now_ms).is_none() || server.scripting.running.is_busy()
+        {
             for slot in std::mem::take(&mut self.paused) {
                 self.resume(slot, WaitReason::Pause);
             }
@@ -589,7 +591,8 @@ impl EventLoop {
         conn.state = ConnState::Idle;
         let has_buffered_input = !conn.query_buffer.is_empty();
         let mut received = Received { slot, bytes: 0..0, is_eof: false };
-        if conn.readable {
+        // Each attempt of a waiting command parses the whole buffer again, so it must not grow.
+        if conn.readable && !conn.client.flags.intersects(ClientFlags::RETRYING) {
             let result = if has_buffered_input {
                 conn.read_into_query_buffer()
             } else {

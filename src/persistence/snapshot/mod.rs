@@ -26,7 +26,7 @@ use std::time::Duration;
 use parking_lot::MutexGuard;
 use tsubame_base::sys::unix_ms;
 use tsubame_scripting::functions::Registry;
-use tsubame_storage::keyspace::EntrySink;
+use tsubame_storage::keyspace::{Block, EntrySink};
 use tsubame_storage::rdb::{Checksum, Encoder, Unsupported};
 use tsubame_storage::stats::ScratchThread;
 
@@ -260,8 +260,8 @@ fn create_snapshot_point(
     copier.shared.handle.keys_total.store(keys, Ordering::Relaxed);
     for worker in 0..worker_count {
         let shards = (worker..shards.count()).step_by(worker_count).collect();
-        let (block, turn) = Default::default();
-        let mut walker = Walker { copier: copier.clone(), shards, next: 0, block, turn };
+        let block = Block::default();
+        let mut walker = Walker { copier: copier.clone(), shards, next: 0, block };
         server.post(
             worker,
             Message::Task(Task::background(move |executor| walker.run_slice(executor))),

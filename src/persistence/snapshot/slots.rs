@@ -18,7 +18,7 @@ use tsubame_storage::keyspace::{Block, Entry, EntrySink, Key, Obj};
 use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
 
 use super::{POLL_INTERVAL, acquire_permit};
-use crate::dispatch::{Busy, Executor, SnapshotTurn, TASK_SLICE_US, Task, TaskProgress};
+use crate::dispatch::{Busy, Executor, TASK_SLICE_US, Task, TaskProgress};
 use crate::persistence::aof::commands::{PartWriter, frame_string, write_entry};
 use crate::server::Server;
 use crate::session::Message;
@@ -133,15 +133,7 @@ impl SlotBatch {
             let (_running, ended) = mpsc::channel();
             let copier = Arc::new(Copier { queue, large_values: Mutex::default() });
             let block = Block::default();
-            let mut walker = Walker {
-                copier,
-                points,
-                slots,
-                shard: None,
-                block,
-                turn: SnapshotTurn::default(),
-                _running,
-            };
+            let mut walker = Walker { copier, points, slots, shard: None, block, _running };
             server.post(0, Message::Task(Task::background(move |executor| walker.run(executor))));
             while !server.is_stopping()
                 && ended.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout)
@@ -298,7 +290,6 @@ struct Walker {
     /// The shard of the slot that is being copied.
     shard: Option<usize>,
     block: Block,
-    turn: SnapshotTurn,
     /// Dropped with the walker, which allows the next snapshot to start.
     _running: mpsc::Sender<()>,
 }
@@ -306,7 +297,6 @@ struct Walker {
 impl Walker {
     fn run(&mut self, executor: &mut Executor) -> TaskProgress {
         let started = executor.ticks();
-        self.turn.expire(executor.now_ms);
         while executor.micros(executor.ticks().wrapping_sub(started)) < TASK_SLICE_US {
             match self.step(executor) {
                 Ok(false) => {}
@@ -328,8 +318,7 @@ impl Walker {
         let is_walking = Arc::strong_count(&self.copier) > 1;
         let large = self.copier.large_values.lock().front().cloned();
         if let Some(large) = large {
-            if step_large(executor, &large, &mut self.turn)? {
-                self.turn = SnapshotTurn::default();
+            if step_large(executor, &large)? {
                 self.copier.large_values.lock().pop_front();
             }
         } else if let Some(shard) = self.shard {
@@ -382,11 +371,7 @@ impl Walker {
 
 /// Copies the next part of a large value, even if its key has been renamed or deleted. Returns
 /// whether it is complete.
-fn step_large(
-    executor: &mut Executor,
-    large: &Arc<LargeValue>,
-    turn: &mut SnapshotTurn,
-) -> Result<bool, Busy> {
+fn step_large(executor: &mut Executor, large: &Arc<LargeValue>) -> Result<bool, Busy> {
     let server = executor.server.clone();
     let detached = large.detached.lock().take();
     if let Some(mut value) = detached {
@@ -401,9 +386,7 @@ fn step_large(
     let (key, sink): (_, Arc<dyn SnapshotSink>) = (Key::new(&name), large.clone());
     let shard = server.store.shards.of_slot(key.slot);
     with_shard(executor, shard, |executor| {
-        if !turn.try_access(executor, key.id()) {
-            return Err(Busy);
-        }
+        executor.check_key_access(key.id())?;
         // The value is missing while the lazy-free thread has it.
         let value = server
             .store

@@ -7,7 +7,7 @@ use tsubame_storage::keyspace::{Block, Key};
 use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotSink};
 
 use super::copier::Copier;
-use crate::dispatch::{Executor, SnapshotTurn, TASK_SLICE_US, TaskProgress};
+use crate::dispatch::{Executor, TASK_SLICE_US, TaskProgress};
 
 /// The number of buckets, or of elements of a large value, that are copied between clock checks.
 const STEP_BUCKETS: usize = 4;
@@ -22,7 +22,6 @@ pub(super) struct Walker {
     pub(super) shards: Vec<usize>,
     pub(super) next: usize,
     pub(super) block: Block,
-    pub(super) turn: SnapshotTurn,
 }
 
 /// The outcome of one step.
@@ -38,7 +37,6 @@ enum StepResult {
 impl Walker {
     pub(super) fn run_slice(&mut self, executor: &mut Executor) -> TaskProgress {
         let started = executor.ticks();
-        self.turn.expire(executor.now_ms);
         loop {
             let step = match self.copy_large_value(executor) {
                 StepResult::Progressed => StepResult::Progressed,
@@ -76,7 +74,7 @@ impl Walker {
         if !store.try_lock(&mut executor.held, shard) {
             return StepResult::Blocked;
         }
-        if !self.turn.try_access(executor, key.id()) {
+        if executor.check_key_access(key.id()).is_err() {
             executor.release();
             return StepResult::Blocked;
         }
@@ -91,7 +89,6 @@ impl Walker {
             loop {
                 if is_cancelled || value.snapshot_step(STEP_ELEMENTS) {
                     large.finish(value);
-                    self.turn = SnapshotTurn::default();
                     break;
                 }
                 if is_slice_over() {

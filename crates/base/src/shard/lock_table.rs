@@ -54,6 +54,8 @@ pub enum KeyspaceAccess {
 }
 
 impl KeyspaceAccess {
+    const ALL: [Self; 3] = [Self::Names, Self::Values, Self::Exclusive];
+
     fn conflicting_owners(self) -> &'static [OwnerKind] {
         match self {
             Self::Names => &[OwnerKind::Writer],
@@ -98,7 +100,8 @@ pub struct LockRequest {
 struct Queues {
     keys: HashMap<u64, KeyQueue>,
     waiters: BTreeMap<RequestId, (LockTarget, LockWaker)>,
-    keyspace_waiters: BTreeSet<RequestId>,
+    /// Indexed by [`KeyspaceAccess`].
+    keyspace_waiters: [BTreeSet<RequestId>; 3],
     /// Waiters that have been woken. They keep their positions until they finish or wait again.
     woken: BTreeSet<RequestId>,
     /// Waiters that the current change may have unblocked.
@@ -156,9 +159,10 @@ impl LockTable {
                 wakers.extend(self.wake_if_unblocked(queues, id));
             }
             // A woken request blocks all younger keyspace waiters, so at most one is woken.
-            let older = queues.keyspace_waiters.range(..queues.woken.first().unwrap_or(&u64::MAX));
-            let is_unblocked = |id: &&u64| !self.is_blocked(queues, **id, &queues.waiters[id].0);
-            if let Some(&id) = older.into_iter().find(is_unblocked) {
+            let allowed = KeyspaceAccess::ALL.into_iter().filter(|it| !self.conflicts_with(*it));
+            if let Some(&id) =
+                allowed.filter_map(|it| queues.keyspace_waiters[it as usize].first()).min()
+            {
                 wakers.extend(self.wake_if_unblocked(queues, id));
             }
             if queues.keys.is_empty() {
@@ -186,7 +190,7 @@ impl LockTable {
                 self.conflicts_with(*access) || has_older(&queues.woken, id)
             }
             LockTarget::Keys { hashes, is_long } => {
-                *is_long && has_older(&queues.keyspace_waiters, id)
+                *is_long && queues.oldest_keyspace_waiter() < id
                     || queues.is_any_key_blocked(id, hashes, *is_long)
             }
         }
@@ -243,7 +247,7 @@ impl LockRequest {
         let (table, id) = (table.clone(), *id);
         table.update(|queues| {
             // A keyspace waiter is waiting for an existing owner, so it cannot block that owner.
-            let is_blocked = self.kind.is_none() && has_older(&queues.keyspace_waiters, id)
+            let is_blocked = self.kind.is_none() && queues.oldest_keyspace_waiter() < id
                 || queues.is_any_key_blocked(id, hashes, true);
             if !is_blocked {
                 self.take_ownership(queues, hashes, kind);
@@ -298,6 +302,11 @@ impl fmt::Debug for LockRequest {
 }
 
 impl Queues {
+    /// Returns `RequestId::MAX` if there is none.
+    fn oldest_keyspace_waiter(&self) -> RequestId {
+        *self.keyspace_waiters.iter().filter_map(BTreeSet::first).min().unwrap_or(&RequestId::MAX)
+    }
+
     fn is_any_key_blocked(&self, id: RequestId, hashes: &[u64], is_long: bool) -> bool {
         hashes.iter().filter_map(|hash| self.keys.get(hash)).any(|queue| match queue.owner {
             Some(owner) => owner != id,
@@ -307,7 +316,7 @@ impl Queues {
 
     fn enqueue(&mut self, id: RequestId, target: LockTarget, waker: LockWaker) {
         match &target {
-            LockTarget::Keyspace(_) => _ = self.keyspace_waiters.insert(id),
+            LockTarget::Keyspace(access) => _ = self.keyspace_waiters[*access as usize].insert(id),
             LockTarget::Keys { hashes, is_long } => {
                 for hash in hashes {
                     let queue = self.keys.entry(*hash).or_default();
@@ -324,8 +333,8 @@ impl Queues {
         let Some((target, _)) = self.waiters.remove(&id) else { return };
         self.woken.remove(&id);
         let LockTarget::Keys { hashes, is_long } = target else {
-            self.keyspace_waiters.remove(&id);
-            let end = self.keyspace_waiters.first().copied().unwrap_or(u64::MAX).max(id);
+            self.keyspace_waiters.iter_mut().for_each(|waiters| _ = waiters.remove(&id));
+            let end = self.oldest_keyspace_waiter().max(id);
             return self.candidates.extend(self.waiters.range(id..end).map(|(id, _)| id));
         };
         for hash in hashes {

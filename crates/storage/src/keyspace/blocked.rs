@@ -121,7 +121,8 @@ impl Waiters {
 
     /// Returns the clients that are blocked on a key with this hash in any database.
     pub fn for_hash(&self, hash: u64) -> impl Iterator<Item = &Waiter> {
-        self.keys.get(&hash).into_iter().flatten().flat_map(|key| &key.queue)
+        let waiters = self.keys.get(&hash).into_iter().flatten().flat_map(|key| &key.queue);
+        waiters.filter(|waiter| !waiter.ticket.has_ended())
     }
 
     /// Adds a waiter. `shards` is the set of all shards that its command needs.

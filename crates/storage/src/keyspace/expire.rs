@@ -118,7 +118,7 @@ impl Keyspace<'_> {
                 continue;
             }
             count += 1;
-            store.recent_expiries.record(key.hash, now_ms);
+            store.record_expired(key.hash, now_ms);
             self.stats.expired_keys.add(1);
             self.with_db(db_index).changed(&key, NotifyClass::EXPIRED, "expired", 0);
             self.propagate_deletion(db_index, &key, lazy);

@@ -159,7 +159,7 @@ impl Keyspace<'_> {
         });
         let (is_empty, earliest) = (hash.is_empty(), hash.min_expiry_ms());
         if sweep.removed > 0 {
-            self.store.recent_expiries.record(key.hash, now_ms);
+            self.store.record_expired(key.hash, now_ms);
             self.stats.expired_fields.add(sweep.removed as u64);
             let mut ks = self.with_db(db);
             ks.elements_removed(key, NotifyClass::HASH, "hexpired", 0, is_empty);

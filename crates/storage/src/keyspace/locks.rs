@@ -8,8 +8,7 @@
 
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tsubame_base::shard::{LockRequest, OwnerKind, RequestId};
 
@@ -18,8 +17,8 @@ use super::key::{Key, KeyId};
 use super::store::Store;
 use super::view::Keyspace;
 
-/// The number of buckets in [`RecentExpiries`].
-const EXPIRY_BUCKETS: usize = 4096;
+/// A transaction with more undeclared keys takes the barrier. Each lock needs about 200 bytes.
+const UNDECLARED_KEYS_MAX: usize = 100_000;
 
 /// The keys that one command or transaction needs, and its position in the lock table. It outlives
 /// a failed attempt, so that the next one starts with all keys found so far.
@@ -62,11 +61,6 @@ pub(super) struct LockedCounts {
     pub(super) volatile: AtomicUsize,
 }
 
-/// For each bucket of key hashes, the latest time at which a key or a hash field was deleted by
-/// expiry. A transaction whose clock is earlier than that may have missed the key.
-#[derive(Debug, Default)]
-pub(super) struct RecentExpiries(OnceLock<Box<[AtomicU64]>>);
-
 impl LockSet {
     /// Returns `true` if the set differs from a new one.
     #[inline]
@@ -88,6 +82,11 @@ impl LockSet {
     #[inline]
     pub fn is_owner(&self) -> bool {
         self.request.as_ref().is_some_and(|request| request.owner_kind().is_some())
+    }
+
+    /// Returns `true` if the set has too many keys to lock them.
+    pub fn is_too_large(&self) -> bool {
+        self.keys.len() > UNDECLARED_KEYS_MAX
     }
 
     pub fn owned(&self) -> &[KeyId] {
@@ -119,19 +118,6 @@ impl LockedKeys {
     #[inline]
     fn get(&self, hash: u64) -> Option<&KeyLock> {
         if self.0.is_empty() { None } else { self.0.get(&hash) }
-    }
-}
-
-impl RecentExpiries {
-    pub(super) fn record(&self, hash: u64, now_ms: u64) {
-        let buckets = self.0.get_or_init(|| (0..EXPIRY_BUCKETS).map(|_| 0.into()).collect());
-        buckets[hash as usize % EXPIRY_BUCKETS].fetch_max(now_ms, Ordering::Relaxed);
-    }
-
-    fn is_after(&self, hash: u64, now_ms: u64) -> bool {
-        let latest =
-            |all: &[AtomicU64]| all[hash as usize % EXPIRY_BUCKETS].load(Ordering::Relaxed);
-        self.0.get().is_some_and(|buckets| latest(buckets) > now_ms)
     }
 }
 
@@ -179,6 +165,14 @@ impl Keyspace<'_> {
                 let is_added = self.add_for_access(Key::new(name).id());
                 self.effects.locks.has_conflict |= !is_added;
             });
+        }
+        // An owner can roll back only the keys that it owns, and even a read can expire a key.
+        let locks = &self.effects.locks;
+        if let Some(kind) = locks.request.as_ref().and_then(LockRequest::owner_kind)
+            && !locks.has_conflict
+        {
+            self.effects.locks.has_conflict =
+                locks.is_too_large() || !self.lock_keys(&[], kind, false);
         }
         !self.effects.locks.has_conflict
     }

@@ -22,6 +22,7 @@ mod listing;
 mod loading;
 mod locks;
 mod obj;
+mod recent_expiries;
 mod replica_keys;
 mod shard_data;
 mod snapshot;

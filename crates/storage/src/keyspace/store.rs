@@ -10,7 +10,8 @@ use tsubame_config::Config;
 
 use super::counts::ShardCount;
 use super::db::{Layout, TableId};
-use super::locks::{LockedCounts, RecentExpiries};
+use super::locks::LockedCounts;
+use super::recent_expiries::RecentExpiries;
 use super::replica_keys::ReplicaKeys;
 use super::shard_data::ShardData;
 use super::tracking::TrackingState;
