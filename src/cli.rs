@@ -11,9 +11,11 @@ use tsubame_config::{
     Config, ConfigSource, Declarations, Invocation, LoadError, TSUBAME_VERSION, VALKEY_VERSION,
 };
 
+use crate::crash;
+use crate::logging;
+use crate::process;
 use crate::process::limits;
 use crate::tools::{self, print};
-use crate::{crash, logging, process};
 
 fn help() -> String {
     let tools = tools::synopses().into_iter().map(|synopsis| format!("       {synopsis}\n"));

@@ -3,7 +3,7 @@
 use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
 
-use tsubame::{cli, commands, process, server, tools};
+use tsubame::{app, cli, commands, process, tools};
 use tsubame_base::sys;
 
 #[global_allocator]
@@ -31,8 +31,8 @@ fn main() -> ExitCode {
         Ok(startup) => startup,
         Err(code) => return code,
     };
-    commands::set_renames(startup.declarations.renames);
-    let result = server::run(startup.config, &startup.declarations.users);
+    commands::install(&startup.declarations.renames);
+    let result = app::run(startup.config, &startup.declarations.users);
     drop(startup.pid_file);
     match result {
         Ok(restart) => {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tsubame::commands::{Command, CommandTable};
+use tsubame::commands::{self, Command};
 
 /// One row of the reference table, indexed by column name.
 type Row = BTreeMap<&'static str, &'static str>;
@@ -84,7 +84,7 @@ fn differences(command: &Command, row: &Row) -> Vec<String> {
 fn command_specs_match_valkey() {
     let reference = reference_table();
     let mut mismatches = Vec::new();
-    for command in CommandTable::get().all() {
+    for command in commands::table().all() {
         match reference.get(&command.full_name) {
             Some(reference) => {
                 for difference in differences(command, reference) {
@@ -101,7 +101,7 @@ fn command_specs_match_valkey() {
 #[test]
 fn all_valkey_commands_exist() {
     let known: BTreeSet<&str> =
-        CommandTable::get().all().iter().map(|command| command.full_name.as_str()).collect();
+        commands::table().all().iter().map(|command| command.full_name.as_str()).collect();
     let reference = reference_table();
     let missing = reference.keys().filter(|name| !known.contains(name.as_str()));
     let missing: Vec<_> = missing.collect();
@@ -110,7 +110,7 @@ fn all_valkey_commands_exist() {
 
 #[test]
 fn every_command_has_a_summary() {
-    for command in CommandTable::get().all() {
+    for command in commands::table().all() {
         let summary = command.spec.summary;
         assert!(summary.ends_with('.'), "{}: {summary:?}", command.full_name);
     }

@@ -25,8 +25,7 @@ use super::buffer::{Buffer, BufferFull};
 use super::events::{Event, EventLog};
 use super::history::{FIELDS, History, Sample};
 use super::service::Peer;
-use crate::persistence::RejectReason;
-use crate::server::Server;
+use crate::server::{RejectReason, Server};
 use crate::session::ADMIN_REPLY_BYTES_MAX;
 
 /// Interval at which the recorder polls for changes. It matches the cluster's cron interval.
@@ -159,8 +158,8 @@ pub(super) async fn past(
     let ids = samples.iter().flat_map(|sample| sample.commands());
     let response = PastResponse {
         now: unix_ms(),
-        run: &server.run_id,
-        started: server.started_ms,
+        run: &server.status.run_id,
+        started: server.status.started_ms,
         version: TSUBAME_VERSION,
         valkey: VALKEY_VERSION,
         port: match server.config.port.get() {
@@ -169,7 +168,7 @@ pub(super) async fn past(
         },
         is_cluster: server.is_cluster,
         is_replica: server.replication.is_replica(),
-        is_loading: server.persistence.is_rejecting(RejectReason::Loading),
+        is_loading: server.status.is_rejecting(RejectReason::Loading),
         maxmemory: server.config.maxmemory.get(),
         is_lfu: server.config.maxmemory_policy.get().is_lfu(),
         fields: &FIELDS,

@@ -10,8 +10,8 @@ use tsubame_cluster::node::{Node, NodeKey};
 use tsubame_cluster::state::Cluster;
 use tsubame_cluster::{ClusterHandle, SLOTS};
 
-use crate::replication::{LinkState, ReplicaState};
 use crate::server::Server;
+use crate::server::replication::{LinkState, ReplicaState};
 
 /// Number of events kept.
 const EVENTS_MAX: usize = 400;

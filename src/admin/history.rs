@@ -8,8 +8,8 @@ use serde::Serialize;
 use tsubame_base::sys::{cpu_seconds, thread_cpu_seconds, unix_ms};
 use tsubame_storage::stats::{CoarseHistogram, rss};
 
-use crate::replication::ReplicaState;
 use crate::server::Server;
+use crate::server::replication::ReplicaState;
 use crate::session::ClientFlags;
 
 /// The interval in seconds and the number of samples for each resolution: 15 minutes, 2 hours and 1

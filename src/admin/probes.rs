@@ -7,8 +7,9 @@ use axum::extract::State;
 use axum::http::StatusCode;
 
 use super::AdminServer;
-use crate::persistence::RejectReason;
-use crate::replication::{LinkState, PromotionBlocker};
+use crate::node::shutdown::Shutdown;
+use crate::server::RejectReason;
+use crate::server::replication::{LinkState, PromotionBlocker};
 
 /// A busy worker that makes no progress for this long is considered stalled.
 const STALL_TIMEOUT_MS: u64 = 10_000;
@@ -33,10 +34,10 @@ pub(super) async fn health(State(admin): State<Arc<AdminServer>>) -> ProbeRespon
 /// serve stale data.
 pub(super) async fn ready(State(admin): State<Arc<AdminServer>>) -> ProbeResponse {
     let server = &admin.server;
-    if server.is_stopping() || server.shutdown.deadline_ms().is_some() {
+    if server.is_stopping() || Shutdown::of(server).deadline_ms().is_some() {
         return unavailable("shutting down\n");
     }
-    if server.persistence.is_rejecting(RejectReason::Loading) {
+    if server.status.is_rejecting(RejectReason::Loading) {
         return unavailable("loading\n");
     }
     match server.promotion_blocker() {

@@ -27,8 +27,7 @@ use super::buffer::MemoryCharge;
 use super::dashboard::{self, Recorder};
 use super::limiter::{ConnectionLimiter, ConnectionSlot};
 use super::{AdminServer, commands, metrics, probes};
-use crate::net::{ListenError, bind_admin};
-use crate::server::{Server, Watchdog};
+use crate::server::{ListenError, Server, Watchdog, bind_admin};
 
 /// Timeout for the TLS handshake and for reading the request headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);

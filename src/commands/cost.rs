@@ -6,8 +6,8 @@ use tsubame_base::sys::fault_injection;
 use tsubame_storage::keyspace::{KeyRef, Obj};
 use tsubame_types::list::List;
 
-use super::cx::CommandResult;
-use super::error::CommandError;
+use super::CommandError;
+use super::CommandResult;
 
 /// The cost from which a command is offloaded. It corresponds to about one millisecond.
 pub const OFFLOAD_THRESHOLD: usize = 20_000;

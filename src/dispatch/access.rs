@@ -3,6 +3,8 @@
 //! Denials are buffered and added to `ACL LOG` when the command ends, so a script that is rolled
 //! back and retried logs each denial only once.
 
+use crate::server::command::{Command, CommandError};
+use crate::server::{Client, describe_client};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -10,8 +12,6 @@ use tsubame_acl::{Denial, DenialContext, DenialEvent, DenialReason, User};
 use tsubame_base::protocol::{Args, parse_i64};
 
 use super::executor::Executor;
-use crate::commands::{Command, CommandError, describe_client};
-use crate::session::Client;
 
 /// A command that the user is not permitted to run.
 #[derive(Debug)]

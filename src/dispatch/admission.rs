@@ -6,10 +6,9 @@ use tsubame_base::protocol::{Args, escape_arg};
 use super::access;
 use super::executor::Executor;
 use super::script;
-use crate::commands::{Command, CommandError, CommandResult, CommandTable, Flags, Run};
-use crate::persistence::RejectReason;
-use crate::server::Server;
-use crate::session::{Client, ClientFlags};
+use crate::server::command::{Command, CommandError, CommandResult, CommandTable, Flags, Run};
+use crate::server::{Client, RejectReason, Server};
+use crate::session::ClientFlags;
 
 /// Returns the command or subcommand that `args` names.
 pub(super) fn lookup(args: &Args<'_>) -> Result<&'static Command, CommandError> {
@@ -104,7 +103,7 @@ pub(super) fn check_request(
         return Err(CommandError::NoAuth);
     }
     if !command.spec.arity.accepts(args.len())
-        || matches!(command.spec.run, crate::commands::Run::Container)
+        || matches!(command.spec.run, crate::server::command::Run::Container)
     {
         return Err(CommandError::WrongArity(command.full_name.clone()));
     }
@@ -148,7 +147,7 @@ pub(super) fn check_state(
     {
         return Err(busy_script_error(&executor.server));
     }
-    if executor.server.persistence.has_reject_reasons() {
+    if executor.server.status.has_reject_reasons() {
         check_persistence(executor, client, command, args)?;
     }
     let server = &executor.server;
@@ -187,13 +186,13 @@ fn check_persistence(
     command: &Command,
     args: &Args<'_>,
 ) -> CommandResult {
-    let Server { persistence, config, .. } = &**executor.server;
+    let Server { status, config, .. } = &**executor.server;
     let name = config.product_name();
     let server = &executor.server;
     let needs_data = || {
         any_command_flags(server, client, command, args, |flags| !flags.intersects(Flags::LOADING))
     };
-    if persistence.is_rejecting(RejectReason::Loading) && needs_data() {
+    if status.is_rejecting(RejectReason::Loading) && needs_data() {
         return Err(CommandError::Loading(name));
     }
     let writes = |flags: Flags| flags.intersects(Flags::WRITE);
@@ -204,12 +203,12 @@ fn check_persistence(
 
 /// Returns a `MISCONF` error if writes must be refused because RDB saves or AOF writes are failing.
 pub(super) fn check_disk(server: &Server) -> CommandResult {
-    let Server { persistence, config, .. } = server;
-    if persistence.is_rejecting(RejectReason::SaveFailed) {
+    let Server { status, config, .. } = server;
+    if status.is_rejecting(RejectReason::SaveFailed) {
         return Err(CommandError::RdbSaveFailed(config.product_name()));
     }
-    if persistence.is_rejecting(RejectReason::AofWriteFailed) {
-        return Err(CommandError::AofWriteFailed(persistence.aof_failure()));
+    if status.is_rejecting(RejectReason::AofWriteFailed) {
+        return Err(CommandError::AofWriteFailed(status.aof_failure()));
     }
     Ok(())
 }

@@ -28,9 +28,10 @@ use super::call::{Origin, call, write_error};
 use super::executor::Executor;
 use super::routing::{shards_of, shards_of_lock_set};
 use super::{access, redirect};
-use crate::commands::{BlockRequest, Command};
 use crate::pubsub::Tracker;
-use crate::session::{BlockedState, Client, ClientFlags, ClientInfo, Message};
+use crate::server::command::{BlockRequest, Command};
+use crate::server::{BlockedState, Client};
+use crate::session::{ClientFlags, ClientInfo, Message};
 
 /// The flags that the proxy client inherits from the blocked client.
 const TRACKING_FLAGS: ClientFlags = ClientFlags::TRACKING.union(ClientFlags::CACHING);

@@ -7,8 +7,11 @@ use super::command_locks::{self, StopReason};
 use super::command_log::{CommandCost, record_command};
 use super::executor::Executor;
 use super::{blocking, hot_keys, tracking};
-use crate::commands::{BlockRequest, Command, CommandError, CommandResult, Cx, Flags, Run, RunFn};
-use crate::session::{BlockedState, Client, ClientFlags, ClientInfo};
+use crate::server::command::{
+    BlockRequest, Command, CommandError, CommandResult, Cx, Flags, Run, RunFn,
+};
+use crate::server::{BlockedState, Client};
+use crate::session::{ClientFlags, ClientInfo};
 
 /// The context in which a command is called.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

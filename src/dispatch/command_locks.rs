@@ -10,10 +10,11 @@ use super::process::drop_reply;
 use super::transaction::LockConflict;
 use super::wait::Busy;
 use super::{exec, key_locks, push_delivery, redirect, routing, script};
-use crate::commands::{
+use crate::server::Client;
+use crate::server::command::{
     Command, CommandError, CommandResult, Flags, LockProvider, LockScope, ManualCx, Run, RunFn,
 };
-use crate::session::{Client, ClientFlags};
+use crate::session::ClientFlags;
 
 /// Why a command stopped before it had any effect.
 #[derive(Debug, Clone, PartialEq, Eq)]

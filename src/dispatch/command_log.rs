@@ -4,8 +4,8 @@ use tsubame_base::protocol::Args;
 use tsubame_config::Config;
 use tsubame_storage::stats::{CommandLog, CommandLogEntry, CommandLogKind, truncate_args};
 
-use crate::commands::{Command, Flags};
 use crate::server::Server;
+use crate::server::command::{Command, Flags};
 use crate::session::ClientInfo;
 
 /// The measured cost of a command.

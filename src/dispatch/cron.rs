@@ -14,7 +14,8 @@ use tsubame_storage::stats::WorkerStats;
 use super::executor::Executor;
 use super::task::{TASK_SLICE_US, Task, TaskProgress};
 use super::wait::Busy;
-use crate::server::PausePurpose;
+use crate::server::{PausePurpose, Server};
+use crate::session::Message;
 
 /// The share of time that active expiry may use, and the increase for each level of
 /// `active-expire-effort` above 1.
@@ -164,7 +165,7 @@ impl Executor {
 
 /// Returns a task that deletes the keys of lost slots from the home shards of the worker that runs
 /// it. The keys are already hidden, so it runs in the background and clients have priority.
-pub fn drop_slots(mut slots: SlotSet) -> Task {
+fn drop_slots_task(mut slots: SlotSet) -> Task {
     let mut cursor = 0;
     Task::background(move |executor| {
         let (server, start) = (executor.server.clone(), executor.ticks());
@@ -216,6 +217,16 @@ impl Executor {
         server.store.pending_deletion.remove(slot);
         self.keyspace(0).drop_slot(slot);
         Ok(true)
+    }
+}
+
+/// Starts deleting the keys of slots that this node has lost.
+pub fn drop_slots(server: &Server, slots: &SlotSet) {
+    if slots.is_empty() {
+        return;
+    }
+    for worker in 0..server.worker_count() {
+        server.post(worker, Message::from(drop_slots_task(slots.clone())));
     }
 }
 

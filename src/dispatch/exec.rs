@@ -12,9 +12,9 @@ use super::command_locks::CommandLocks;
 use super::executor::Executor;
 use super::transaction::LockConflict;
 use super::{access, key_locks, monitor, offload, routing};
-use crate::commands::transactions::{discard_transaction, end_multi};
-use crate::commands::{Command, CommandError, CommandResult, Flags, Run};
-use crate::session::{Client, ClientFlags, QueuedCommand, WatchedKey};
+use crate::server::command::{Command, CommandError, CommandResult, Flags, Run};
+use crate::server::{Client, QueuedCommand, WatchedKey};
+use crate::session::ClientFlags;
 
 /// Runs the client's transaction and writes its reply.
 pub(super) fn exec(locks: &mut CommandLocks<'_>, out: &mut Vec<u8>) -> CommandResult {
@@ -22,7 +22,7 @@ pub(super) fn exec(locks: &mut CommandLocks<'_>, out: &mut Vec<u8>) -> CommandRe
         return Err(CommandError::err("EXEC without MULTI"));
     };
     if multi.is_dirty {
-        discard_transaction(locks.client);
+        locks.client.discard_transaction();
         return Err(CommandError::ExecAbort);
     }
     let (mut needs_barrier, mut may_conflict, mut is_restartable) = (false, false, true);
@@ -107,7 +107,7 @@ fn run_queue(
     }
     client.take_watched();
     client.info.watched.store(0, Ordering::Relaxed);
-    end_multi(client);
+    client.end_multi();
     Ok(())
 }
 

@@ -20,8 +20,7 @@ use super::blocking;
 use super::memory::EvictionState;
 use super::transaction::Transaction;
 use super::wait::{Busy, Obstacle};
-use crate::server::Server;
-use crate::session::WatchedKey;
+use crate::server::{Server, WatchedKey};
 
 /// Number of failed attempts to latch a set of shards after which a command takes the global
 /// barrier, to avoid starvation.
@@ -352,7 +351,7 @@ impl Executor {
     pub fn publish_writes(&mut self) {
         self.has_unpublished_writes = false;
         self.published_at = self.ticks();
-        self.server.publish_log();
+        self.server.services.log_sink.publish(&self.server);
     }
 
     /// Writes this executor's changes to the AOF. Must precede the replies that acknowledge them.
@@ -362,8 +361,8 @@ impl Executor {
     #[inline]
     pub fn write_aof(&mut self) -> u64 {
         if self.needs_aof_write {
-            let aof = &self.server.persistence.aof;
-            self.needs_aof_write = !aof.write_through(&self.server, self.write_offset);
+            let log_sink = &self.server.services.log_sink;
+            self.needs_aof_write = !log_sink.write_aof(&self.server, self.write_offset);
         }
         if self.needs_aof_write { self.write_offset } else { 0 }
     }

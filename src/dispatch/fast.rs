@@ -9,9 +9,9 @@ use tsubame_storage::keyspace::{Key, KeyHint};
 use super::call::{Origin, execute, finish_call};
 use super::executor::Executor;
 use super::{hot_keys, slot_stats};
-use crate::commands::{Command, CommandError, CommandTable, Run};
-use crate::server::Server;
-use crate::session::{Client, ClientFlags};
+use crate::server::command::{Command, CommandError, CommandTable, Run};
+use crate::server::{Client, Server};
+use crate::session::ClientFlags;
 
 /// A command that can run in a *window*: a group of fast-path commands whose shards are latched
 /// together (see `net/round.rs`).

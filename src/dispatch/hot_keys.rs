@@ -1,13 +1,13 @@
 //! Reports the per-key cost of commands to `HOTKEYS`. A script counts as a whole, for its declared
 //! keys. The commands of an `EXEC` count individually.
 
+use crate::server::command::Command;
 use smallvec::SmallVec;
 use tsubame_base::protocol::Args;
 use tsubame_storage::keyspace::{Key, KeyHint};
 use tsubame_storage::stats::KeyCost;
 
 use super::executor::Executor;
-use crate::commands::Command;
 
 /// Samples the command that has just run. Its reply starts at `reply_start` in `out`. `window_key`
 /// is the key of a fast-path command.

@@ -16,8 +16,9 @@ use super::call::{self, Origin};
 use super::executor::Executor;
 use super::task::{TASK_SLICE_US, Task, TaskProgress};
 use super::wait::Busy;
-use crate::commands::{Command, CommandError, Completion, Outcome, PendingReply};
-use crate::session::{Client, Message};
+use crate::server::Client;
+use crate::server::command::{Command, CommandError, Completion, Outcome, PendingReply};
+use crate::session::Message;
 
 /// Number of buckets scanned between two readings of the clock.
 const BUCKETS_PER_STEP: usize = 8;
@@ -130,7 +131,7 @@ pub(super) fn start(
         };
         server.post(
             worker_id,
-            Message::Task(Task::background(move |executor| scanner.run_slice(executor))),
+            Message::from(Task::background(move |executor| scanner.run_slice(executor))),
         );
     }
     client.pending_reply = Some(pending_reply);

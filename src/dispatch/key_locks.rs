@@ -1,5 +1,7 @@
 //! Key locks outside transactions: the check that every command passes, and the end of a `MIGRATE`.
 
+use crate::server::Client;
+use crate::server::command::{Command, CommandResult, Completion, Flags, Group, Run};
 use tsubame_base::shard::KeyspaceAccess;
 use tsubame_storage::keyspace::{Key, KeyHint, KeyId, LockSet};
 
@@ -7,8 +9,6 @@ use super::executor::Executor;
 use super::task::Task;
 use super::wait::{Busy, Obstacle};
 use super::{blocking, routing};
-use crate::commands::{Command, CommandResult, Completion, Flags, Group, Run};
-use crate::session::Client;
 
 /// Fails, and queues the command, if it needs a locked key. The shards of the current keys and of
 /// the lock set must be latched.

@@ -5,6 +5,8 @@
 //! allows. OOM is reported only if no key is eligible and no memory is being freed. If eviction
 //! merely cannot proceed right now, writes wait. See `docs/internals/eviction.md`.
 
+use crate::server::command::{Command, Flags, Run};
+use crate::server::{Client, RejectReason};
 use std::sync::Arc;
 
 use smallvec::SmallVec;
@@ -19,9 +21,6 @@ use tsubame_storage::keyspace::{
 
 use super::executor::Executor;
 use super::script;
-use crate::commands::{Command, Flags, Run};
-use crate::persistence::RejectReason;
-use crate::session::Client;
 
 /// Eviction attempts between two readings of the clock.
 const ATTEMPTS_PER_CLOCK_CHECK: usize = 16;
@@ -217,7 +216,7 @@ impl Executor {
         // Do not evict during a pause or while loading: later commands in the file may change any
         // key.
         if server.pause.until(self.now_ms).is_some()
-            || server.persistence.is_rejecting(RejectReason::Loading)
+            || server.status.is_rejecting(RejectReason::Loading)
         {
             let is_oom = self.eviction.is_oom;
             self.eviction.reset();

@@ -4,7 +4,7 @@
 //! There are two paths. The *fast path* ([`fast`]) serves single-key commands of clients in no
 //! special state; `net` runs a window of them under one set of latches. Every other command goes
 //! through [`process`]: lookup, authentication, arity, ACLs, routing, `MULTI` queueing, and then
-//! the locks that the command's [`Run`](crate::commands::Run) requires.
+//! the locks that the command's [`Run`](crate::server::command::Run) requires.
 //!
 //! In this module a *transaction* is a running script, `EXEC` or expensive command. To *park* a
 //! client is to set its connection aside and retry its command from the start later.
@@ -53,6 +53,6 @@ pub use monitor::feed_monitors_from_primary;
 pub use process::process;
 pub use redirect::blocked_client_redirect;
 pub use replay::{ParallelReplay, ReplayBatch, ReplayCommand, ReplayFailure};
-pub use task::{TASK_SLICE_US, Task, TaskProgress};
+pub use task::{TASK_SLICE_US, Task, TaskProgress, complete_when_quiescent};
 pub use wait::{Busy, WaitReason};
 pub use watch::unregister_watches;

@@ -6,8 +6,9 @@ use tsubame_storage::keyspace::Event;
 
 use super::command_log::is_secret;
 use super::executor::Executor;
-use crate::commands::{Command, Flags};
-use crate::session::{Client, ClientFlags};
+use crate::server::Client;
+use crate::server::command::{Command, Flags};
+use crate::session::ClientFlags;
 
 /// Sends a command to the monitors, if there are any. Skips admin commands and those flagged
 /// `SKIP_MONITOR`.

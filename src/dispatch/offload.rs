@@ -21,8 +21,9 @@ use super::executor::Executor;
 use super::fiber::ResumePolicy;
 use super::transaction::LockConflict;
 use super::{routing, tracking};
-use crate::commands::{Command, Cx, Flags, Run};
-use crate::session::{Client, ClientFlags, Message};
+use crate::server::Client;
+use crate::server::command::{Command, Cx, Flags, Run};
+use crate::session::{ClientFlags, Message};
 
 /// The size of the pool, per worker. More threads would only take CPU time from the workers.
 const THREADS_PER_WORKER: usize = 2;

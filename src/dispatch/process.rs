@@ -13,9 +13,9 @@ use super::{
     admission, key_listing, memory, monitor, offload, push_delivery, redirect, routing, script,
     slot_stats,
 };
-use crate::commands::{Command, CommandError, Flags, Run, transactions};
-use crate::server::{PauseKind, PausePurpose};
-use crate::session::{Client, ClientFlags, Message, QueuedCommand, RetryState};
+use crate::server::command::{Command, CommandError, Flags, Run};
+use crate::server::{Client, PauseKind, PausePurpose, QueuedCommand, RetryState};
+use crate::session::{ClientFlags, Message};
 
 /// Admits and runs one command of a client, and appends its reply to `out`. Returns a reason if
 /// the connection has to wait; the command then leaves no reply.
@@ -152,7 +152,7 @@ fn admit_and_run(
         Err(error) => {
             if command.spec.name == "exec" && command.parent.is_none() {
                 // Like a failed `EXEC`, this discards the transaction and its watches.
-                transactions::discard_transaction(client);
+                client.discard_transaction();
             }
             reject(executor, client, Some(command), &error, out);
             return Ok(());
@@ -164,7 +164,7 @@ fn admit_and_run(
         let is_loading = matches!(error, CommandError::Loading(_));
         let server = &executor.server;
         if is_loading
-            && (server.persistence.is_starting()
+            && (server.status.is_starting()
                 || server.pause.is_active_for(PausePurpose::ShortLoad, executor.now_ms))
             && is_paused(executor, client, command, args)
         {
@@ -327,7 +327,7 @@ fn run_with_locks(
         }
         Err(StopReason::Rejected(error)) => {
             if matches!(command.spec.run, Run::Exec) {
-                transactions::discard_transaction(client);
+                client.discard_transaction();
             }
             reject(executor, client, Some(command), &error, out);
             Ok(())
@@ -439,7 +439,7 @@ fn reject_at_admission(
 ) {
     if command.spec.name == "exec" {
         // A rejected `EXEC` discards its transaction. The error says so even if none is open.
-        transactions::discard_transaction(client);
+        client.discard_transaction();
         // Monitors have seen the `MULTI`, so they also get the `EXEC`.
         monitor::feed_always(executor, client, args);
         error = CommandError::ExecRejected(error.to_string().replacen("ERR ", "", 1));

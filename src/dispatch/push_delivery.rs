@@ -8,7 +8,8 @@ use tsubame_base::protocol::Args;
 
 use super::admission;
 use super::executor::Executor;
-use crate::session::{Client, ClientFlags, Message, PushMode};
+use crate::server::Client;
+use crate::session::{ClientFlags, Message, PushMode};
 
 /// Appends the client's pending push messages to `out`, encoded for `push_mode`.
 #[inline]

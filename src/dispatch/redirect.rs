@@ -7,9 +7,10 @@ use tsubame_storage::keyspace::Key;
 
 use super::admission::any_command_flags;
 use super::executor::Executor;
-use crate::commands::{Command, CommandError, Flags, Run, cluster_address_kind};
-use crate::replication::Primary;
-use crate::session::{Client, ClientFlags};
+use crate::server::Client;
+use crate::server::command::{Command, CommandError, Flags, Run};
+use crate::server::replication::Primary;
+use crate::session::ClientFlags;
 
 /// The slot that a command accesses, and how.
 struct SlotRequest {
@@ -191,7 +192,7 @@ fn redirect_error(
     redirect: Redirect<'_>,
     client: &Client,
 ) -> CommandError {
-    match map.error(slot, redirect, cluster_address_kind(client)) {
+    match map.error(slot, redirect, client.address_kind()) {
         RedirectError::Moved { slot, endpoint } => CommandError::Moved { slot, endpoint },
         RedirectError::Ask { slot, endpoint } => CommandError::Ask { slot, endpoint },
         RedirectError::TryAgain => CommandError::TryAgain,

@@ -19,9 +19,9 @@ use super::call::{Origin, call, execute, record_call};
 use super::executor::Executor;
 use super::wait::Busy;
 use super::{admission, routing};
-use crate::commands::{Command, CommandError, Run};
-use crate::server::Server;
-use crate::session::{Client, ClientFlags, ClientInfo, Message};
+use crate::server::command::{Command, CommandError, Run};
+use crate::server::{Client, Server};
+use crate::session::{ClientFlags, ClientInfo, Message};
 
 /// A logged command that has been looked up and is ready to be replayed.
 #[derive(Debug, Clone, Copy)]

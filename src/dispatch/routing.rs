@@ -1,11 +1,11 @@
 //! Extracts the keys of a command and maps them to shards.
 
+use crate::server::command::{Command, Group};
 use tsubame_base::protocol::Args;
 use tsubame_base::shard::{ShardSet, Shards};
 use tsubame_storage::keyspace::{Key, KeyHint, KeyId, ShardData};
 
 use super::executor::Executor;
-use crate::commands::{Command, Group};
 
 /// Returns the shards of `keys`.
 pub(super) fn shards_of(shards: &Shards<ShardData>, keys: &[KeyId]) -> ShardSet {

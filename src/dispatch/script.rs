@@ -22,11 +22,11 @@ use super::command_locks::CommandLocks;
 use super::executor::Executor;
 use super::transaction::LockConflict;
 use super::{access, admission, monitor, offload, redirect, routing};
-use crate::commands::{
+use crate::server::command::{
     Command, CommandError, CommandResult, CommandTable, FindScriptFn, Flags, Group, Run,
 };
-use crate::server::Server;
-use crate::session::{Client, ClientFlags};
+use crate::server::{Client, Server};
+use crate::session::ClientFlags;
 
 /// Maximum number of declared keys that are prefetched before a script runs.
 const PREFETCHED_KEYS_MAX: usize = 16;
@@ -419,7 +419,7 @@ impl Host<'_> {
             // A log holds this script as one command, so no partial effects are propagated.
             return server.is_stopping();
         }
-        let is_shutting_down = server.is_stopping() || server.shutdown.is_signalled();
+        let is_shutting_down = server.is_stopping() || server.status.has_shutdown_signal();
         is_shutting_down && !self.has_written && !self.invocation.is_in_transaction
     }
 

@@ -2,11 +2,11 @@
 //!
 //! Only client commands that have a slot are counted. `EXEC` and scripts count as a whole.
 
+use crate::server::{BlockedState, Client};
 use tsubame_base::protocol::Args;
 use tsubame_storage::keyspace::Key;
 
 use super::executor::Executor;
-use crate::session::{BlockedState, Client};
 
 impl Executor {
     /// Returns `true` in cluster mode with `cluster-slot-stats-enabled`.

@@ -6,6 +6,8 @@ use tsubame_storage::keyspace::LockSet;
 
 use super::executor::Executor;
 use super::wait::{Busy, WaitReason};
+use crate::server::Server;
+use crate::server::command::Completion;
 use crate::session::Message;
 
 /// A closure that a worker runs between two rounds of its event loop.
@@ -109,8 +111,28 @@ impl Task {
 /// Maximum duration of one time slice of a task. Clients wait during that time.
 pub const TASK_SLICE_US: u64 = 100;
 
+impl From<Task> for Message {
+    fn from(task: Task) -> Self {
+        Message::Task(Box::new(task))
+    }
+}
+
 impl fmt::Debug for Task {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Task")
     }
+}
+
+/// Signals `completion` once all commands that started before the pause have finished. An
+/// offloaded command can take seconds.
+pub fn complete_when_quiescent(server: &Server, completion: Completion) {
+    let mut completion = Some(completion);
+    let task = Task::new(move |executor| {
+        executor.with_barrier(|executor| {
+            if let Some(completion) = completion.take() {
+                completion.complete(&executor.server, Ok(()));
+            }
+        })
+    });
+    server.post(0, Message::from(task));
 }

@@ -6,8 +6,9 @@ use tsubame_base::sys::lazy_free;
 
 use super::executor::Executor;
 use super::fast::FastCommand;
-use crate::commands::{Command, Cx, Flags};
-use crate::session::{Client, ClientFlags};
+use crate::server::Client;
+use crate::server::command::{Command, Cx, Flags};
+use crate::session::ClientFlags;
 
 /// Maximum number of tracked keys invalidated in one call, to bound the delay for the current
 /// client.

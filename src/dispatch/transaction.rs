@@ -20,8 +20,9 @@ use super::executor::Executor;
 use super::fiber::{ResumePolicy, TimeSlice};
 use super::wait::{Busy, Obstacle};
 use super::{blocking, push_delivery, routing};
-use crate::commands::{Command, CommandError};
-use crate::session::{Client, ClientFlags};
+use crate::server::Client;
+use crate::server::command::{Command, CommandError};
+use crate::session::ClientFlags;
 
 /// Number of rollbacks after which a transaction takes the global barrier.
 const RESTARTS_MAX: u8 = 4;

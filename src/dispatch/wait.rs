@@ -6,7 +6,8 @@ use tsubame_base::shard::{KeyspaceAccess, LockTarget};
 use tsubame_storage::keyspace::{KeyId, LockSet};
 
 use super::executor::Executor;
-use crate::session::{Client, Message};
+use crate::server::Client;
+use crate::session::Message;
 
 /// A command or task could not run, and has had no effect. The executor has recorded the reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,9 +1,9 @@
 //! Removes the `WATCH` registrations that a client has left behind.
 
+use crate::server::WatchedKey;
 use tsubame_storage::keyspace::{Key, WatchFlag};
 
 use super::executor::Executor;
-use crate::session::WatchedKey;
 
 /// Removes a client's watches from their shards. Returns `false` if a shard is busy; the caller
 /// must call again for the remaining keys.

@@ -22,10 +22,9 @@ use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_storage::keyspace::LockSet;
 
 use self::connection::{BatchReplies, MigrateConnection, TransferError};
-use self::slots::SlotMigrations;
-use crate::commands::{CommandError, CommandResult, Completion};
 use crate::dispatch::{Busy, Executor, MigrateResult, Task, finish_migrate};
 use crate::server::Server;
+use crate::server::command::{CommandError, CommandResult, Completion};
 use crate::session::Message;
 
 /// A cached connection is closed after it has been idle for this long.
@@ -94,13 +93,12 @@ impl ConnectionCache {
 
 type BoxedFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// The handle to the migration thread, and the migration state.
+/// The handle to the migration thread, and its cached connections.
 #[derive(Default)]
 pub struct Migration {
     /// `None` if the thread could not be started.
     tasks: OnceLock<Option<UnboundedSender<BoxedFuture>>>,
     connections: Arc<ConnectionCache>,
-    pub slots: SlotMigrations,
 }
 
 impl fmt::Debug for Migration {
@@ -110,6 +108,10 @@ impl fmt::Debug for Migration {
 }
 
 impl Migration {
+    pub fn of(server: &Server) -> &Self {
+        server.service()
+    }
+
     /// Returns the number of cached MIGRATE connections.
     pub fn cached_connection_count(&self) -> usize {
         self.connections.count.load(Ordering::Relaxed)
@@ -162,33 +164,27 @@ async fn run_on_worker<R: Send + 'static>(
         let _ = done.take().map(|done| done.send(result));
         Ok(())
     });
-    server.post(worker, Message::Task(task));
+    server.post(worker, Message::from(task));
     receiver.await.ok()
 }
 
-impl Server {
-    /// Sends a batch of keys, which the caller has locked. `completion` replies to the client when
-    /// the transfer has succeeded or failed.
-    pub fn migrate_keys(&self, worker: usize, batch: MigrateBatch, completion: Completion) {
-        let mut parts = Some((batch, completion));
-        // The job needs an `Arc<Server>`, which only an executor can provide here.
-        let task = Task::new(move |executor| {
-            if let Some((batch, completion)) = parts.take() {
-                let server = Arc::clone(&executor.server);
-                let connections = server.migration.connections.clone();
-                let job = MigrateJob {
-                    server: server.clone(),
-                    worker,
-                    batch,
-                    completion: Some(completion),
-                };
-                // If the thread is not running, dropping the job reports the failure.
-                let _ = server.migration.spawn(job.run(connections));
-            }
-            Ok(())
-        });
-        self.post(worker, Message::Task(task));
-    }
+/// Sends a batch of keys, which the caller has locked. `completion` replies to the client when
+/// the transfer has succeeded or failed.
+pub fn migrate_keys(server: &Server, worker: usize, batch: MigrateBatch, completion: Completion) {
+    let mut parts = Some((batch, completion));
+    // The job needs an `Arc<Server>`, which only an executor can provide here.
+    let task = Task::new(move |executor| {
+        if let Some((batch, completion)) = parts.take() {
+            let server = Arc::clone(&executor.server);
+            let connections = Migration::of(&server).connections.clone();
+            let job =
+                MigrateJob { server: server.clone(), worker, batch, completion: Some(completion) };
+            // If the thread is not running, dropping the job reports the failure.
+            let _ = Migration::of(&server).spawn(job.run(connections));
+        }
+        Ok(())
+    });
+    server.post(worker, Message::from(task));
 }
 
 /// The transfer of one batch. If it is dropped unfinished, it reports a connection error.
@@ -265,6 +261,6 @@ impl MigrateJob {
             migrated_keys: migrated,
             result,
         };
-        self.server.post(self.worker, Message::Task(finish_migrate(outcome, completion)));
+        self.server.post(self.worker, Message::from(finish_migrate(outcome, completion)));
     }
 }

@@ -12,8 +12,8 @@ use tsubame_transport::tls::{RECEIVED_BYTES_MAX, SESSION_BYTES};
 
 use super::output_queue::{OutputQueue, SEND_BYTES_MAX, write_some};
 use crate::dispatch::{Executor, WaitReason};
-use crate::server::Server;
-use crate::session::{Client, ClientFlags, ClientInfo, ClientRegistry, REPLY_BUFFER_BYTES_MAX};
+use crate::server::{Client, Server};
+use crate::session::{ClientFlags, ClientInfo, ClientRegistry, REPLY_BUFFER_BYTES_MAX};
 
 /// What a connection is waiting for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

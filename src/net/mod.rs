@@ -8,10 +8,8 @@
 mod conn;
 mod conns;
 mod event_loop;
-mod listen;
 mod output_queue;
 mod readiness;
 mod round;
 
 pub use event_loop::EventLoop;
-pub use listen::{ListenError, Listeners, bind_admin, bind_all};

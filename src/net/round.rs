@@ -23,12 +23,13 @@ use tsubame_base::shared_bytes::{LONG_BYTES, SharedBytes};
 use tsubame_base::sys::{CapacityCheck, TemporaryMemory};
 use tsubame_storage::keyspace::{Key, KeyHint};
 
-use crate::commands::{Flags, Group};
 use crate::dispatch::{
     Executor, FastCommand, FastPath, WaitReason, check_fast_path, process, run_fast,
 };
 use crate::net::conn::Conn;
 use crate::net::conns::ConnTable;
+use crate::persistence::reply_release_offset;
+use crate::server::command::{Flags, Group};
 use crate::session::{ClientFlags, REPLY_BUFFER_BYTES_MAX};
 
 /// Maximum number of commands in a window. Longer windows bring no further gain.
@@ -624,7 +625,7 @@ impl Round {
             || server.pause.until(now_ms).is_some()
             || server.scripting.running.is_busy()
             || server.lacks_replicas()
-            || server.persistence.has_reject_reasons()
+            || server.status.has_reject_reasons()
             || server.config.import_mode.get()
         {
             return 0;
@@ -1110,7 +1111,7 @@ impl ConnReplies<'_> {
         if all > REPLY_BUFFER_BYTES_MAX as usize && conn.is_over_hard_limit(executor, all) {
             return false;
         }
-        if hold_offset > 0 && hold_offset > executor.server.reply_release_offset() {
+        if hold_offset > 0 && hold_offset > reply_release_offset(&executor.server) {
             conn.hold_until(hold_offset);
         }
         executor.stats.writes.add(1);

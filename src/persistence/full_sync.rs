@@ -24,6 +24,10 @@ use super::load::{
 };
 use super::save::{IncrementalFsyncFile, SaveKind};
 use crate::dispatch::Executor;
+use crate::persistence::Persistence;
+use crate::persistence::aof::rewrite::start_rewrite;
+use crate::persistence::load::{end_loading, start_loading};
+use crate::persistence::save::{accepts_newer_rdb, cancel_save, start_save};
 use crate::server::{PauseKind, PausePurpose, Server};
 
 /// How often a waiting synchronization checks its condition and for shutdown.
@@ -58,7 +62,8 @@ impl<'a> FullSync<'a> {
         mut source: impl Read,
         adopt: impl FnOnce(&mut Executor, RdbInfo) + Send + 'static,
     ) -> Result<LoadStats, LoadError> {
-        let Server { config, persistence, replication, .. } = &**self.server;
+        let Server { config, replication, .. } = &**self.server;
+        let persistence = Persistence::of(self.server);
         let mode = config.repl_diskless_load.get();
         let is_empty = self.is_data_set_empty()?;
         let received = match mode {
@@ -76,7 +81,7 @@ impl<'a> FullSync<'a> {
         let load = || {
             if mode == DisklessLoad::Swapdb {
                 replication.is_async_loading.store(self.is_same_history, Ordering::Relaxed);
-                persistence.start_loading(bytes_total, false);
+                start_loading(self.server, bytes_total, false);
             } else {
                 self.discard_data_set(bytes_total)?;
             }
@@ -91,7 +96,7 @@ impl<'a> FullSync<'a> {
             self.activate(staged, file, adopt)
         };
         let result = load();
-        persistence.end_loading();
+        end_loading(self.server);
         self.server.end_pause(PausePurpose::ShortLoad);
         replication.is_async_loading.store(false, Ordering::Relaxed);
         result
@@ -177,7 +182,7 @@ impl<'a> FullSync<'a> {
                         until_ms,
                     );
                 }
-                executor.server.persistence.start_loading(bytes_total, true);
+                start_loading(&executor.server, bytes_total, true);
                 executor.server.replication.mark_data_discarded();
                 executor.stats.dirty.add(1);
                 if let Some(cluster) = &executor.server.cluster {
@@ -245,15 +250,15 @@ impl<'a> FullSync<'a> {
         let is_installed = matches!(result, Some(Ok(())));
         // With these settings, the snapshot may contain data that a restart with the defaults would
         // reject. Replace it with a file that this server writes.
-        let may_be_foreign = config.rdb_skip_module_aux.get() || server.accepts_newer_rdb();
+        let may_be_foreign = config.rdb_skip_module_aux.get() || accepts_newer_rdb(server);
         let is_foreign = may_be_foreign && (uses_aof || self.dump_path().exists());
-        server.persistence.needs_file_rewrite.store(is_foreign, Ordering::Relaxed);
+        Persistence::of(server).needs_file_rewrite.store(is_foreign, Ordering::Relaxed);
         if uses_aof && !(is_installed && config.aof_use_rdb_preamble.get() && !may_be_foreign) {
             // If a cancelled rewrite is still queued, the cron starts this one.
-            let _ = server.start_rewrite();
+            let _ = start_rewrite(server);
         } else if is_foreign {
             // A save that is already queued has the same effect.
-            let _ = server.start_save(SaveKind::Background, |_| {}, |_, _| {});
+            let _ = start_save(server, SaveKind::Background, |_| {}, |_, _| {});
         }
     }
 
@@ -271,7 +276,7 @@ impl<'a> FullSync<'a> {
             return fs::remove_file(&path);
         }
         sync_parent_dir(&path)?;
-        server.persistence.saves.mark_saved(server.total(|worker| worker.dirty.get()));
+        Persistence::of(server).saves.mark_saved(server.total(|worker| worker.dirty.get()));
         Ok(())
     }
 
@@ -282,10 +287,10 @@ impl<'a> FullSync<'a> {
         self.poll(|| {
             if server.replication.is_current(self.generation) {
                 server.replication.disconnect_replicas();
-                server.cancel_save();
-                server.persistence.aof.rewrites.cancel();
+                cancel_save(server);
+                Persistence::of(server).aof.rewrites.cancel();
             }
-            server.persistence.files_lock.try_lock()
+            Persistence::of(server).files_lock.try_lock()
         })
     }
 

@@ -22,11 +22,12 @@ use tsubame_storage::keyspace::{DuplicateKey, Entry, FromConfig, Key, Keyspace, 
 use tsubame_storage::rdb::{Decoded, Item, Parser, RdbError, Record};
 use tsubame_types::Limits;
 
-use super::{Persistence, RejectReason};
+use super::Persistence;
 use crate::dispatch::{Executor, TASK_SLICE_US, Task, TaskProgress};
-use crate::migration::slots::{MigrationState, RedisImport, SlotRanges};
-use crate::replication::ReplId;
-use crate::server::Server;
+use crate::persistence::save::accepts_newer_rdb;
+use crate::server::replication::ReplId;
+use crate::server::slot_migrations::{MigrationState, RedisImport, SlotRanges};
+use crate::server::{RejectReason, Server};
 use crate::session::Message;
 
 /// A batch is dispatched when it reaches either of these limits.
@@ -220,7 +221,7 @@ impl StagedLoad {
         } else if !info.importing.is_empty() && server.tracks_imports() {
             server.restore_slot_imports(info.importing);
         }
-        *server.persistence.loading.last.lock() = stats;
+        *Persistence::of(server).loading.last.lock() = stats;
         Ok(stats)
     }
 }
@@ -231,9 +232,9 @@ pub(super) fn load(
     source: impl Read,
     options: LoadOptions,
 ) -> Result<LoadStats, LoadError> {
-    server.persistence.start_loading(options.bytes_total, false);
+    start_loading(server, options.bytes_total, false);
     let result = load_without_status(server, source, options);
-    server.persistence.end_loading();
+    end_loading(server);
     result
 }
 
@@ -309,7 +310,7 @@ fn new_parser<R: Read>(server: &Server, source: R) -> Parser<R> {
     if !server.config.rdbchecksum.get() {
         parser = parser.without_checksum();
     }
-    if server.accepts_newer_rdb() {
+    if accepts_newer_rdb(server) {
         parser = parser.accepting_newer();
     }
     parser
@@ -320,20 +321,21 @@ impl Persistence {
     pub fn is_replacing_data(&self) -> bool {
         self.load_lock.is_locked()
     }
+}
 
-    /// Marks the start of a load for INFO. With `reject_clients`, commands fail with `-LOADING`.
-    pub(super) fn start_loading(&self, bytes_total: u64, reject_clients: bool) {
-        self.loading.bytes.store(0, Ordering::Relaxed);
-        *self.loading.running.lock() = Some((unix_ms(), bytes_total));
-        self.set_rejecting(RejectReason::Loading, reject_clients);
-    }
+/// Marks the start of a load for INFO. With `reject_clients`, commands fail with `-LOADING`.
+pub(super) fn start_loading(server: &Server, bytes_total: u64, reject_clients: bool) {
+    let loading = &Persistence::of(server).loading;
+    loading.bytes.store(0, Ordering::Relaxed);
+    *loading.running.lock() = Some((unix_ms(), bytes_total));
+    server.status.set_rejecting(RejectReason::Loading, reject_clients);
+}
 
-    /// Marks the end of a load. Commands are accepted again before the status is cleared, so that
-    /// INFO reports loading for as long as they are rejected.
-    pub(super) fn end_loading(&self) {
-        self.set_rejecting(RejectReason::Loading, false);
-        *self.loading.running.lock() = None;
-    }
+/// Marks the end of a load. Commands are accepted again before the status is cleared, so that
+/// INFO reports loading for as long as they are rejected.
+pub(super) fn end_loading(server: &Server) {
+    server.status.set_rejecting(RejectReason::Loading, false);
+    *Persistence::of(server).loading.running.lock() = None;
 }
 
 /// The state that all batches of one load share.
@@ -475,7 +477,7 @@ impl<'a> Loader<'a> {
                 Item::SlotInfo { .. } => {}
                 Item::End => return Ok(()),
             }
-            self.server.persistence.loading.bytes.store(parser.position(), Ordering::Relaxed);
+            Persistence::of(self.server).loading.bytes.store(parser.position(), Ordering::Relaxed);
         }
     }
 
@@ -650,7 +652,7 @@ pub(crate) fn run_exclusive(
             let _ = done.send(());
         })
     });
-    server.post(0, Message::Task(task));
+    server.post(0, Message::from(task));
     receive(server, &result)
 }
 
@@ -737,7 +739,7 @@ impl Batch {
     fn post(mut self, server: &Server, worker: usize) {
         server.post(
             worker,
-            Message::Task(Task::background(move |executor| self.run_slice(executor))),
+            Message::from(Task::background(move |executor| self.run_slice(executor))),
         );
     }
 

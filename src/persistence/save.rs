@@ -16,9 +16,9 @@ use tsubame_base::sys::{create_temp_file, error_text, unix_ms};
 use tsubame_config::SavePoint;
 use tsubame_storage::rdb::{Encoder, Format};
 
-use super::RejectReason;
 use super::snapshot::{self, SnapshotError, SnapshotHandle, SnapshotOptions, SnapshotPoint};
-use crate::server::{PauseKind, PausePurpose, Server};
+use crate::persistence::Persistence;
+use crate::server::{PauseKind, PausePurpose, RejectReason, Server};
 
 /// The delay in seconds before the save points retry a failed save.
 const RETRY_DELAY_S: u64 = 5;
@@ -118,144 +118,141 @@ impl SaveTracker {
     }
 }
 
-impl Server {
-    /// Returns false while the data set is being loaded, or is missing after a failed full
-    /// synchronization. The RDB file and the AOF must not be overwritten in that state.
-    pub fn has_complete_data(&self) -> bool {
-        !self.persistence.is_rejecting(RejectReason::Loading) && !self.needs_full_sync()
-    }
+/// Returns false while the data set is being loaded, or is missing after a failed full
+/// synchronization. The RDB file and the AOF must not be overwritten in that state.
+pub fn has_complete_data(server: &Server) -> bool {
+    !server.status.is_rejecting(RejectReason::Loading) && !server.needs_full_sync()
+}
 
-    /// Returns the number of changes since the last save.
-    pub fn unsaved_changes(&self) -> u64 {
-        let changes = self.total(|worker| worker.dirty.get());
-        changes.saturating_sub(self.persistence.saves.stats().changes)
-    }
+/// Returns the number of changes since the last save.
+pub fn unsaved_changes(server: &Server) -> u64 {
+    let changes = server.total(|worker| worker.dirty.get());
+    changes.saturating_sub(Persistence::of(server).saves.stats().changes)
+}
 
-    /// Starts a save. `at_snapshot_point` is called at its snapshot point, and `on_done` with
-    /// whether it succeeded. Both run on other threads.
-    pub fn start_save(
-        &self,
-        kind: SaveKind,
-        at_snapshot_point: impl FnOnce(&Server) + Send + 'static,
-        on_done: impl FnOnce(&Arc<Server>, bool) + Send + 'static,
-    ) -> Result<(), InProgress> {
-        let handle = Arc::new(SnapshotHandle::default());
-        let changes = self.total(|worker| worker.dirty.get());
-        let mut state = self.persistence.saves.0.lock();
-        match &state.running {
-            Some(running) if running.kind == SaveKind::AfterFlush => running.handle.cancel(),
-            Some(_) => return Err(InProgress),
-            None => {}
-        }
-        state.stats.count += 1;
-        if kind != SaveKind::Foreground {
-            state.stats.last_attempt_s = unix_ms() / 1000;
-        }
-        let started = Instant::now();
-        state.running = Some(RunningSave { kind, handle: handle.clone(), started, changes });
-        drop(state);
-        if kind == SaveKind::Background {
-            // External tools match on the first words.
-            tracing::info!(
-                "Background saving started by a thread of process {}",
-                std::process::id()
-            );
-        }
-        self.persistence.submit(move |server| {
-            let server_clone = server.clone();
-            let at_snapshot_point =
-                OnDrop(Some(Box::new(move || at_snapshot_point(&server_clone))));
-            on_done(server, save(server, kind, &handle, at_snapshot_point));
-        });
-        Ok(())
+/// Starts a save. `at_snapshot_point` is called at its snapshot point, and `on_done` with
+/// whether it succeeded. Both run on other threads.
+pub fn start_save(
+    server: &Server,
+    kind: SaveKind,
+    at_snapshot_point: impl FnOnce(&Server) + Send + 'static,
+    on_done: impl FnOnce(&Arc<Server>, bool) + Send + 'static,
+) -> Result<(), InProgress> {
+    let handle = Arc::new(SnapshotHandle::default());
+    let changes = server.total(|worker| worker.dirty.get());
+    let mut state = Persistence::of(server).saves.0.lock();
+    match &state.running {
+        Some(running) if running.kind == SaveKind::AfterFlush => running.handle.cancel(),
+        Some(_) => return Err(InProgress),
+        None => {}
     }
+    state.stats.count += 1;
+    if kind != SaveKind::Foreground {
+        state.stats.last_attempt_s = unix_ms() / 1000;
+    }
+    let started = Instant::now();
+    state.running = Some(RunningSave { kind, handle: handle.clone(), started, changes });
+    drop(state);
+    if kind == SaveKind::Background {
+        // External tools match on the first words.
+        tracing::info!("Background saving started by a thread of process {}", std::process::id());
+    }
+    Persistence::of(server).submit(move |server| {
+        let server_clone = server.clone();
+        let at_snapshot_point = OnDrop(Some(Box::new(move || at_snapshot_point(&server_clone))));
+        on_done(server, save(server, kind, &handle, at_snapshot_point));
+    });
+    Ok(())
+}
 
-    /// Saves synchronously and returns `true` on success. Must be called on the persistence thread.
-    pub(super) fn save_now(&self) -> bool {
-        let (kind, handle) = (SaveKind::Foreground, Arc::new(SnapshotHandle::default()));
-        let changes = self.total(|worker| worker.dirty.get());
-        let mut state = self.persistence.saves.0.lock();
-        state.stats.count += 1;
-        // Another save may already be queued behind this job.
-        let started = Instant::now();
-        state.running.get_or_insert(RunningSave { kind, handle: handle.clone(), started, changes });
-        drop(state);
-        save(self, kind, &handle, OnDrop(None))
-    }
+/// Saves synchronously and returns `true` on success. Must be called on the persistence thread.
+pub(super) fn save_now(server: &Server) -> bool {
+    let (kind, handle) = (SaveKind::Foreground, Arc::new(SnapshotHandle::default()));
+    let changes = server.total(|worker| worker.dirty.get());
+    let mut state = Persistence::of(server).saves.0.lock();
+    state.stats.count += 1;
+    // Another save may already be queued behind this job.
+    let started = Instant::now();
+    state.running.get_or_insert(RunningSave { kind, handle: handle.clone(), started, changes });
+    drop(state);
+    save(server, kind, &handle, OnDrop(None))
+}
 
-    /// Pauses writes and saves before shutdown. `on_done` receives whether the save succeeded.
-    /// Writes resume if it failed.
-    pub fn save_on_shutdown(&self, on_done: impl FnOnce(&Arc<Server>, bool) + Send + 'static) {
-        tracing::info!("Saving the final RDB snapshot before exiting.");
-        self.pause.acquire(PausePurpose::SaveOrLoad, PauseKind::Write);
-        self.cancel_save();
-        self.persistence.submit(move |server| {
-            // A full synchronization may have discarded the data set. The existing files are kept
-            // then.
-            let is_saved = server.save_now() || server.needs_full_sync();
-            if !is_saved {
-                server.pause.release(PausePurpose::SaveOrLoad);
-                server.wake(WakeSet::ALL);
-            }
-            on_done(server, is_saved);
-        });
-    }
+/// Pauses writes and saves before shutdown. `on_done` receives whether the save succeeded.
+/// Writes resume if it failed.
+pub fn save_on_shutdown(
+    server: &Server,
+    on_done: impl FnOnce(&Arc<Server>, bool) + Send + 'static,
+) {
+    tracing::info!("Saving the final RDB snapshot before exiting.");
+    server.pause.acquire(PausePurpose::SaveOrLoad, PauseKind::Write);
+    cancel_save(server);
+    Persistence::of(server).submit(move |server| {
+        // A full synchronization may have discarded the data set. The existing files are kept
+        // then.
+        let is_saved = save_now(server) || server.needs_full_sync();
+        if !is_saved {
+            server.pause.release(PausePurpose::SaveOrLoad);
+            server.wake(WakeSet::ALL);
+        }
+        on_done(server, is_saved);
+    });
+}
 
-    /// Cancels the running save unless it is a foreground save. Returns `true` if it was a
-    /// [`SaveKind::Background`] save.
-    pub fn cancel_save(&self) -> bool {
-        let mut state = self.persistence.saves.0.lock();
-        let Some(running) = state.running.take_if(|r| r.kind != SaveKind::Foreground) else {
-            return false;
-        };
-        running.handle.cancel();
-        state.stats.last_duration_s = Some(running.started.elapsed().as_secs());
-        running.kind == SaveKind::Background
-    }
+/// Cancels the running save unless it is a foreground save. Returns `true` if it was a
+/// [`SaveKind::Background`] save.
+pub fn cancel_save(server: &Server) -> bool {
+    let mut state = Persistence::of(server).saves.0.lock();
+    let Some(running) = state.running.take_if(|r| r.kind != SaveKind::Foreground) else {
+        return false;
+    };
+    running.handle.cancel();
+    state.stats.last_duration_s = Some(running.started.elapsed().as_secs());
+    running.kind == SaveKind::Background
+}
 
-    /// Keeps flushed data from being reloaded after FLUSHALL. Cancels the running save and, if save
-    /// points are configured, overwrites the RDB file.
-    pub fn save_after_flush(&self) {
-        self.cancel_save();
-        if !self.config.save.get().is_empty() {
-            // This fails if SAVE is running, which is left to finish for its client.
-            let _ = self.start_save(SaveKind::AfterFlush, |_| {}, |_, _| {});
-        }
+/// Keeps flushed data from being reloaded after FLUSHALL. Cancels the running save and, if save
+/// points are configured, overwrites the RDB file.
+pub fn save_after_flush(server: &Server) {
+    cancel_save(server);
+    if !server.config.save.get().is_empty() {
+        // This fails if SAVE is running, which is left to finish for its client.
+        let _ = start_save(server, SaveKind::AfterFlush, |_| {}, |_, _| {});
     }
+}
 
-    /// Starts a background save if a save point is due. Called by the cron of worker 0.
-    pub fn check_save_points(&self) {
-        let points = self.config.save.get();
-        let has_foreign_dump = self.persistence.needs_file_rewrite.load(Ordering::Relaxed)
-            && !self.config.appendonly.get();
-        if points.is_empty() && !has_foreign_dump || !self.has_complete_data() {
-            return;
-        }
-        let (stats, now_s) = (self.persistence.saves.stats(), unix_ms() / 1000);
-        if stats.has_failed && now_s.saturating_sub(stats.last_attempt_s) <= RETRY_DELAY_S {
-            return;
-        }
-        if has_foreign_dump {
-            let _ = self.start_save(SaveKind::Background, |_| {}, |_, _| {});
-            return;
-        }
-        let (changes, age_s) = (self.unsaved_changes(), now_s.saturating_sub(stats.last_save_s));
-        let is_due = |point: &&SavePoint| changes >= point.changes.into() && age_s > point.seconds;
-        if let Some(point) = points.iter().find(is_due)
-            && self.start_save(SaveKind::Background, |_| {}, |_, _| {}).is_ok()
-        {
-            tracing::info!("{} changes in {} seconds. Saving...", point.changes, point.seconds);
-        }
+/// Starts a background save if a save point is due. Called by the cron of worker 0.
+pub fn check_save_points(server: &Server) {
+    let points = server.config.save.get();
+    let has_foreign_dump = Persistence::of(server).needs_file_rewrite.load(Ordering::Relaxed)
+        && !server.config.appendonly.get();
+    if points.is_empty() && !has_foreign_dump || !has_complete_data(server) {
+        return;
     }
+    let (stats, now_s) = (Persistence::of(server).saves.stats(), unix_ms() / 1000);
+    if stats.has_failed && now_s.saturating_sub(stats.last_attempt_s) <= RETRY_DELAY_S {
+        return;
+    }
+    if has_foreign_dump {
+        let _ = start_save(server, SaveKind::Background, |_| {}, |_, _| {});
+        return;
+    }
+    let (changes, age_s) = (unsaved_changes(server), now_s.saturating_sub(stats.last_save_s));
+    let is_due = |point: &&SavePoint| changes >= point.changes.into() && age_s > point.seconds;
+    if let Some(point) = points.iter().find(is_due)
+        && start_save(server, SaveKind::Background, |_| {}, |_, _| {}).is_ok()
+    {
+        tracing::info!("{} changes in {} seconds. Saving...", point.changes, point.seconds);
+    }
+}
 
-    /// Decides whether writes are rejected because of a failed save. Called after a save and after
-    /// a configuration change.
-    pub(super) fn update_save_error_state(&self) {
-        let stops_writes =
-            self.config.stop_writes_on_bgsave_error.get() && !self.config.save.get().is_empty();
-        let has_failed = self.persistence.saves.0.lock().stats.has_failed;
-        self.persistence.set_rejecting(RejectReason::SaveFailed, stops_writes && has_failed);
-    }
+/// Decides whether writes are rejected because of a failed save. Called after a save and after
+/// a configuration change.
+pub(super) fn update_save_error_state(server: &Server) {
+    let stops_writes =
+        server.config.stop_writes_on_bgsave_error.get() && !server.config.save.get().is_empty();
+    let has_failed = Persistence::of(server).saves.0.lock().stats.has_failed;
+    server.status.set_rejecting(RejectReason::SaveFailed, stops_writes && has_failed);
 }
 
 /// Writes the RDB file and records the outcome. Returns `true` on success.
@@ -265,11 +262,11 @@ fn save(
     handle: &Arc<SnapshotHandle>,
     at_snapshot_point: OnDrop,
 ) -> bool {
-    let _files = server.persistence.files_lock.lock();
+    let _files = Persistence::of(server).files_lock.lock();
     let result = write_file(server, handle, at_snapshot_point);
     let is_saved = result.is_ok();
     let is_background = kind != SaveKind::Foreground;
-    let mut state = server.persistence.saves.0.lock();
+    let mut state = Persistence::of(server).saves.0.lock();
     let was_running = state.running.take_if(|running| Arc::ptr_eq(&running.handle, handle));
     let stats = &mut state.stats;
     if let Some(running) = was_running.filter(|_| is_background) {
@@ -280,7 +277,7 @@ fn save(
             (stats.last_save_s, stats.changes) = (unix_ms() / 1000, point.changes);
             stats.has_failed = false;
             if !server.config.appendonly.get() {
-                server.persistence.needs_file_rewrite.store(false, Ordering::Relaxed);
+                Persistence::of(server).needs_file_rewrite.store(false, Ordering::Relaxed);
             }
             tracing::info!("DB saved on disk");
             if is_background {
@@ -299,7 +296,7 @@ fn save(
         }
     }
     drop(state);
-    server.update_save_error_state();
+    update_save_error_state(server);
     is_saved
 }
 
@@ -331,7 +328,7 @@ fn write_file(
     let file =
         create_temp_file(&temp_path).map_err(|error| SaveError::Open(temp_path.clone(), error))?;
     let options = SnapshotOptions {
-        encoder: server.rdb_encoder(),
+        encoder: rdb_encoder(server),
         has_checksum: config.rdbchecksum.get(),
         at_snapshot_point: Box::new(move |executor| {
             // This runs under the barrier, so any write after the callback follows the snapshot
@@ -407,27 +404,25 @@ impl Write for IncrementalFsyncFile {
     }
 }
 
-impl Server {
-    /// Returns an encoder for the configured RDB format and compression.
-    pub fn rdb_encoder(&self) -> Encoder {
-        let format = match self.config.rdb_format.get() {
-            tsubame_config::RdbFormat::Valkey80 => Format::Valkey80,
-            tsubame_config::RdbFormat::Redis12 => Format::Redis12,
-            tsubame_config::RdbFormat::Redis11 => Format::Redis11,
-            tsubame_config::RdbFormat::Redis10 => Format::Redis10,
-        };
-        Encoder { format, compress: self.config.rdbcompression.get() }
-    }
+/// Returns an encoder for the configured RDB format and compression.
+pub fn rdb_encoder(server: &Server) -> Encoder {
+    let format = match server.config.rdb_format.get() {
+        tsubame_config::RdbFormat::Valkey80 => Format::Valkey80,
+        tsubame_config::RdbFormat::Redis12 => Format::Redis12,
+        tsubame_config::RdbFormat::Redis11 => Format::Redis11,
+        tsubame_config::RdbFormat::Redis10 => Format::Redis10,
+    };
+    Encoder { format, compress: server.config.rdbcompression.get() }
+}
 
-    /// Returns `true` if snapshots and DUMP payloads of unknown, newer RDB versions are accepted.
-    pub fn accepts_newer_rdb(&self) -> bool {
-        self.config.rdb_version_check.get() == tsubame_config::RdbVersionCheck::Relaxed
-    }
+/// Returns `true` if snapshots and DUMP payloads of unknown, newer RDB versions are accepted.
+pub fn accepts_newer_rdb(server: &Server) -> bool {
+    server.config.rdb_version_check.get() == tsubame_config::RdbVersionCheck::Relaxed
 }
 
 /// Removes the temporary file of a running save before the process exits.
 pub fn remove_unfinished_save(server: &Server) {
-    if server.persistence.saves.0.lock().running.is_some() {
+    if Persistence::of(server).saves.0.lock().running.is_some() {
         tracing::info!("Aborting the save in progress.");
         // The file may already be gone.
         let _ = std::fs::remove_file(temp_file_path(&server.config.dir.get()));

@@ -2,37 +2,36 @@
 
 use tsubame_base::sys::SpillArea;
 
+use crate::persistence::Persistence;
 use crate::server::Server;
 
-impl Server {
-    /// Returns the area for optional spill files. They leave space for one snapshot plus
-    /// `spill-disk-reserve`. They stop growing while another `spill-disk-reserve` is still free, so
-    /// that a file is not discarded as soon as it has been written.
-    pub fn spill_area(&self) -> SpillArea {
-        let reserve = self.config.spill_disk_reserve.get() as u64;
-        let keep_reserve_bytes = self.snapshot_size_estimate().saturating_add(reserve);
-        SpillArea {
-            dir: self.config.dir.get(),
-            write_reserve_bytes: keep_reserve_bytes.saturating_add(reserve),
-            keep_reserve_bytes,
-        }
+/// Returns the area for optional spill files. They leave space for one snapshot plus
+/// `spill-disk-reserve`. They stop growing while another `spill-disk-reserve` is still free, so
+/// that a file is not discarded as soon as it has been written.
+pub fn spill_area(server: &Server) -> SpillArea {
+    let reserve = server.config.spill_disk_reserve.get() as u64;
+    let keep_reserve_bytes = snapshot_size_estimate(server).saturating_add(reserve);
+    SpillArea {
+        dir: server.config.dir.get(),
+        write_reserve_bytes: keep_reserve_bytes.saturating_add(reserve),
+        keep_reserve_bytes,
     }
+}
 
-    /// Returns the area for the snapshot of a disk-based full sync, which fails without its file.
-    /// It only leaves space for the AOF to grow, and less of it on a small disk.
-    pub fn sync_file_area(&self) -> SpillArea {
-        let dir = self.config.dir.get();
-        let mut area = SpillArea { dir, write_reserve_bytes: 0, keep_reserve_bytes: 0 };
-        if self.persistence.aof.is_on() {
-            let reserve = self.config.spill_disk_reserve.get() as u64;
-            area.keep_reserve_bytes = reserve.min(area.capacity_bytes() / 8);
-            area.write_reserve_bytes = 2 * area.keep_reserve_bytes;
-        }
-        area
+/// Returns the area for the snapshot of a disk-based full sync, which fails without its file.
+/// It only leaves space for the AOF to grow, and less of it on a small disk.
+pub fn sync_file_area(server: &Server) -> SpillArea {
+    let dir = server.config.dir.get();
+    let mut area = SpillArea { dir, write_reserve_bytes: 0, keep_reserve_bytes: 0 };
+    if Persistence::of(server).aof.is_on() {
+        let reserve = server.config.spill_disk_reserve.get() as u64;
+        area.keep_reserve_bytes = reserve.min(area.capacity_bytes() / 8);
+        area.write_reserve_bytes = 2 * area.keep_reserve_bytes;
     }
+    area
+}
 
-    /// Returns an upper estimate of the snapshot size: the memory in use, excluding the log.
-    pub fn snapshot_size_estimate(&self) -> u64 {
-        self.accounting.used().saturating_sub(self.oplog.heap_bytes())
-    }
+/// Returns an upper estimate of the snapshot size: the memory in use, excluding the log.
+pub fn snapshot_size_estimate(server: &Server) -> u64 {
+    server.accounting.used().saturating_sub(server.oplog.heap_bytes())
 }

@@ -4,7 +4,6 @@ use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use tsubame_base::shard::WakeSet;
@@ -13,6 +12,9 @@ use tsubame_base::sys::{error_text, unix_ms};
 use super::Job;
 use super::aof::{self, load::AofError};
 use super::load::{LoadError, LoadMode, LoadOptions, load, load_and_resume_log};
+use crate::persistence::Persistence;
+use crate::persistence::load::{end_loading, start_loading};
+use crate::persistence::save::{cancel_save, save_now, update_save_error_state};
 use crate::server::{PauseKind, PausePurpose, Server};
 
 /// For this long after startup, clients are paused instead of receiving `-LOADING`. Many programs
@@ -38,15 +40,18 @@ pub fn start(
     server: &Arc<Server>,
     on_ready: impl FnOnce(&Arc<Server>, Result<(), StartError>) + Send + 'static,
 ) -> Result<(), StartError> {
-    server.persistence.saves.mark_saved(0);
+    Persistence::of(server).saves.mark_saved(0);
     watch_config(server);
     aof::watch_config(server);
     let aof_startup =
         server.config.appendonly.get().then(|| aof::start::AofStartup::find(server)).transpose()?;
     let has_aof = aof_startup.as_ref().is_some_and(|start| start.exists());
     let rdb_file = if has_aof { None } else { open_rdb_file(server)? };
-    let jobs =
-        server.persistence.job_receiver.lock().take().expect("persistence is started only once");
+    let jobs = Persistence::of(server)
+        .job_receiver
+        .lock()
+        .take()
+        .expect("persistence is started only once");
     let thread_server = server.clone();
     let spawn = std::thread::Builder::new().name("persistence".into()).spawn(move || {
         let run = |job: Job| job(&thread_server);
@@ -58,15 +63,15 @@ pub fn start(
         return Ok(());
     }
     // Set before any client is served.
-    server.persistence.is_starting.store(true, Ordering::Relaxed);
+    server.status.set_starting(true);
     let rdb_bytes = || rdb_file.as_ref().map_or(0, file_len);
     let bytes_total =
         aof_startup.as_ref().and_then(|start| start.bytes()).unwrap_or_else(rdb_bytes);
-    server.persistence.start_loading(bytes_total, true);
+    start_loading(server, bytes_total, true);
     let now_ms = unix_ms();
     let paused_until_ms = now_ms + STARTUP_PAUSE_MS;
     server.pause.start_client_pause(PauseKind::All, paused_until_ms, now_ms);
-    server.persistence.submit(move |server| {
+    Persistence::of(server).submit(move |server| {
         let result = match (aof_startup, rdb_file) {
             (Some(start), rdb_file) => start.run(server, rdb_file).map_err(StartError::from),
             (None, Some(file)) => {
@@ -75,8 +80,8 @@ pub fn start(
             (None, None) => Ok(()),
         };
         if result.is_ok() {
-            server.persistence.is_starting.store(false, Ordering::Relaxed);
-            server.persistence.end_loading();
+            server.status.set_starting(false);
+            end_loading(server);
         }
         if unix_ms() < paused_until_ms {
             // No client can have requested another pause yet.
@@ -142,7 +147,7 @@ fn watch_config(server: &Arc<Server>) {
     let weak_server = Arc::downgrade(server);
     server.config.on_change(&["save", "stop-writes-on-bgsave-error"], move |_| {
         if let Some(server) = weak_server.upgrade() {
-            server.update_save_error_state();
+            update_save_error_state(&server);
         }
         Ok(())
     });
@@ -155,50 +160,52 @@ pub enum ReloadError {
     Load,
 }
 
-impl Server {
-    /// Implements DEBUG RELOAD: optionally saves, then loads the RDB file while all clients are
-    /// paused. `on_done` receives the result.
-    pub fn reload(
-        &self,
-        save_first: bool,
-        mode: LoadMode,
-        on_done: impl FnOnce(&Arc<Server>, Result<(), ReloadError>) + Send + 'static,
-    ) {
-        self.pause.acquire(PausePurpose::SaveOrLoad, PauseKind::All);
-        if save_first {
-            // This save supersedes a background save and would otherwise wait for it.
-            self.cancel_save();
-        }
-        self.persistence.submit(move |server| {
-            let result = reload(server, save_first, mode);
-            let finish = move |server: &Arc<Server>| {
-                server.pause.release(PausePurpose::SaveOrLoad);
-                on_done(server, result);
-                server.wake(WakeSet::ALL);
-            };
-            if save_first {
-                finish(server);
-            } else {
-                // The reply waits for the AOF rewrite that the load may have queued.
-                server.persistence.submit(finish);
-            }
-        });
+/// Implements DEBUG RELOAD: optionally saves, then loads the RDB file while all clients are
+/// paused. `on_done` receives the result.
+pub fn reload(
+    server: &Server,
+    save_first: bool,
+    mode: LoadMode,
+    on_done: impl FnOnce(&Arc<Server>, Result<(), ReloadError>) + Send + 'static,
+) {
+    server.pause.acquire(PausePurpose::SaveOrLoad, PauseKind::All);
+    if save_first {
+        // This save supersedes a background save and would otherwise wait for it.
+        cancel_save(server);
     }
+    Persistence::of(server).submit(move |server| {
+        let result = save_and_load(server, save_first, mode);
+        let finish = move |server: &Arc<Server>| {
+            server.pause.release(PausePurpose::SaveOrLoad);
+            on_done(server, result);
+            server.wake(WakeSet::ALL);
+        };
+        if save_first {
+            finish(server);
+        } else {
+            // The reply waits for the AOF rewrite that the load may have queued.
+            Persistence::of(server).submit(finish);
+        }
+    });
 }
 
-fn reload(server: &Arc<Server>, save_first: bool, mode: LoadMode) -> Result<(), ReloadError> {
-    let Some(_loading) = server.persistence.load_lock.try_lock() else {
+fn save_and_load(
+    server: &Arc<Server>,
+    save_first: bool,
+    mode: LoadMode,
+) -> Result<(), ReloadError> {
+    let Some(_loading) = Persistence::of(server).load_lock.try_lock() else {
         tracing::warn!("DEBUG RELOAD refused: a full synchronization is loading the data set");
         return Err(ReloadError::Load);
     };
-    if save_first && !server.save_now() {
+    if save_first && !save_now(server) {
         return Err(ReloadError::Save);
     }
     let result = reload_rdb_file(server, mode);
     // A merge that fails keeps the keys that it has loaded so far.
     let is_merge = mode != LoadMode::Replace;
     if result.is_ok() && (save_first || !is_merge) {
-        server.persistence.saves.mark_saved(server.total(|worker| worker.dirty.get()));
+        Persistence::of(server).saves.mark_saved(server.total(|worker| worker.dirty.get()));
     }
     if !save_first && (result.is_ok() || is_merge) && server.config.appendonly.get() {
         // The loaded keys did not pass through the log.

@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use tsubame_base::shard::Mailbox;
 
-use crate::server::WorkerMailbox;
-use crate::session::{ClientInfo, Message, PushMessage};
+use crate::session::{ClientInfo, Message, PushMessage, WorkerMailbox};
 
 /// Push messages that are posted to all their mailboxes atomically.
 pub struct PushBatch<'a> {

@@ -25,13 +25,14 @@ use tsubame_base::protocol::{
 };
 use tsubame_base::sys::unix_ms;
 
-use super::LinkState;
 use super::plan::BatchPlan;
 use super::primary_link::{LinkError, PrimaryConnection, record_received, repl_timeout};
 use crate::dispatch::{Executor, Task, TaskProgress};
-use crate::persistence::RejectReason;
-use crate::server::{PausePurpose, Server};
-use crate::session::{Client, ClientFlags, ClientInfo, ConnId, Message};
+use crate::persistence::{Persistence, is_aof_behind};
+use crate::replication::role::record_repl_id_in_aof;
+use crate::server::replication::LinkState;
+use crate::server::{Client, PausePurpose, RejectReason, Server};
+use crate::session::{ClientFlags, ClientInfo, ConnId, Message};
 
 /// The target size of a batch, per two workers. A single transaction may exceed it.
 const BATCH_BYTES: usize = 64 * 1024;
@@ -179,7 +180,7 @@ pub(super) async fn run_exclusive_async<R: Send + 'static>(
             }
         })
     });
-    server.post(0, Message::Task(task));
+    server.post(0, Message::from(task));
     receiver.await.ok()
 }
 
@@ -284,7 +285,7 @@ impl ApplyQueue {
             }
             TaskProgress::Done
         });
-        self.server.post(0, Message::Task(task));
+        self.server.post(0, Message::from(task));
     }
 
     /// Returns the next batch. If there is none, stores the client so that the next push schedules
@@ -317,7 +318,7 @@ impl ApplyQueue {
         replication.record_halt(self.generation, halt);
         if has_diverged {
             // The replication ID has changed, and a rewritten AOF must not carry the old one.
-            self.server.record_repl_id_in_aof();
+            record_repl_id_in_aof(&self.server);
         }
         Err(StopReason::Halted)
     }
@@ -413,7 +414,7 @@ impl Applier {
             }
             // CLIENT PAUSE also applies to the primary's writes.
             let is_paused = self.server.pause.client_pause_until(unix_ms()).is_some()
-                || self.server.is_aof_behind();
+                || is_aof_behind(&self.server);
             while !is_paused && let Some(batch) = splitter.next_batch(&mut connection.bytes)? {
                 queued_bytes = self.queue.push(batch).await?;
             }
@@ -457,13 +458,13 @@ impl Applier {
     }
 
     async fn acknowledge(&self, connection: &mut PrimaryConnection) -> Result<(), LinkError> {
-        if self.server.persistence.is_rejecting(RejectReason::AofWriteFailed) {
+        if self.server.status.is_rejecting(RejectReason::AofWriteFailed) {
             // The stream is not applied, so `min-replicas-to-write` must not count this replica.
             return Ok(());
         }
         let offset = self.server.oplog.end().to_string();
         // Without a base, nothing in the AOF would be loaded after a crash.
-        if !self.server.persistence.aof.has_base() {
+        if !Persistence::of(&self.server).aof.has_base() {
             return connection.send(&["REPLCONF", "ACK", &offset]).await;
         }
         let synced = self.server.durable_offset.synced().to_string();

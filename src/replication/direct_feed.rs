@@ -8,20 +8,24 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use rustix::net::SendFlags;
 use tokio::sync::Notify;
 use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_storage::oplog::Reader;
 
-use super::{ReplId, Replica};
 use crate::server::Server;
+use crate::server::replication::{ReplId, Replica};
 
 /// The maximum number of bytes that a worker sends itself, because its clients wait meanwhile.
 const PUSH_BYTES_MAX: u64 = 128 * 1024;
 
 /// How often a worker tries to lock the feed before it leaves the write to the task.
 const LOCK_ATTEMPTS_MAX: usize = 20;
+
+/// The feeds of the online replicas.
+#[derive(Debug, Default)]
+pub struct DirectFeeds(RwLock<Vec<Arc<DirectFeed>>>);
 
 /// The log reader of one replica, shared between the workers and the link's task.
 #[derive(Debug)]
@@ -161,7 +165,7 @@ pub(super) struct FeedRegistration {
 impl FeedRegistration {
     pub(super) fn new(server: Arc<Server>, feed: DirectFeed) -> Self {
         let feed = Arc::new(feed);
-        server.replication.direct_feeds.write().push(feed.clone());
+        server.service::<DirectFeeds>().0.write().push(feed.clone());
         Self { server, feed }
     }
 }
@@ -169,18 +173,16 @@ impl FeedRegistration {
 impl Drop for FeedRegistration {
     fn drop(&mut self) {
         self.server
-            .replication
-            .direct_feeds
+            .service::<DirectFeeds>()
+            .0
             .write()
             .retain(|other| !Arc::ptr_eq(other, &self.feed));
     }
 }
 
-impl Server {
-    /// Publishes new writes to the log's readers. Sends them directly to up-to-date replicas, and
-    /// wakes the other readers.
-    pub fn publish_log(&self) {
-        self.replication.direct_feeds.read().iter().for_each(|feed| feed.push(self));
-        self.oplog.wake_readers();
-    }
+/// Publishes new writes to the log's readers. Sends them directly to up-to-date replicas, and
+/// wakes the other readers.
+pub fn publish_log(server: &Server) {
+    server.service::<DirectFeeds>().0.read().iter().for_each(|feed| feed.push(server));
+    server.oplog.wake_readers();
 }

@@ -3,8 +3,8 @@
 
 use std::io;
 use std::os::fd::OwnedFd;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -21,8 +21,14 @@ use super::apply::run_exclusive_async;
 use super::direct_feed::{DirectFeed, FeedClosed, FeedRegistration};
 use super::snapshots::{SnapshotKind, SnapshotScheduler, StartedSnapshot};
 use super::transfer::{TransferError, TransferReader};
-use super::{NewReplica, ReplId, Replica, ReplicaHandshake, ReplicaState, SyncRequest};
+use crate::persistence::save::rdb_encoder;
+use crate::persistence::{Persistence, aof_lag_bytes};
+use crate::replication::become_primary;
+use crate::replication::role::start_backlog;
 use crate::server::Server;
+use crate::server::replication::{
+    NewReplica, ReplId, Replica, ReplicaHandshake, ReplicaState, SyncRequest,
+};
 use crate::session::Message;
 
 /// The number of log bytes that are read per iteration.
@@ -46,24 +52,8 @@ pub(super) fn spawn(
     if handshake.port != 0 && handshake.format() == Format::Redis10 {
         server.replication.has_seen_redis_7_replica.store(true, Ordering::Relaxed);
     }
-    let now_ms = monotonic_ms();
-    let replica = Arc::new(Replica {
-        info,
-        ip,
-        port: handshake.port,
-        node: handshake.node,
-        state: AtomicU8::new(ReplicaState::WaitSnapshotStart as u8),
-        acked: AtomicU64::new(0),
-        acked_fsync: AtomicU64::new(0),
-        last_input_ms: AtomicU64::new(now_ms),
-        write_started_ms: AtomicU64::new(0),
-        is_loading: AtomicBool::new(false),
-        retains_log: AtomicBool::new(false),
-        sent: AtomicU64::new(0),
-        sends_acks: request != SyncRequest::Sync,
-        exceeded_buffer_limit: AtomicBool::new(false),
-        task: OnceLock::new(),
-    });
+    let sends_acks = request != SyncRequest::Sync;
+    let replica = Arc::new(Replica::new(info, ip, handshake.port, handshake.node, sends_acks));
     server.replication.replicas.lock().push(replica.clone());
     let registration = ReplicaRegistration { server: server.clone(), replica: replica.clone() };
     let feed = ReplicaFeed {
@@ -99,7 +89,7 @@ impl Drop for ReplicaRegistration {
         let Self { server, replica } = self;
         let replication = &server.replication;
         // A server with an AOF also retains the log for the replica, in case it reconnects soon.
-        if server.persistence.aof.is_on()
+        if Persistence::of(server).aof.is_on()
             && replica.state() == ReplicaState::Online
             && !replica.exceeded_buffer_limit.load(Ordering::Relaxed)
             && let Ok(reader) = server.oplog.read_from(replica.acked(), || {})
@@ -324,7 +314,7 @@ impl ReplicaFeed {
         let notify = notify.clone();
         let cursor = run_exclusive_async(&self.server, move |executor| {
             let server = executor.server.clone();
-            let (id, offset, _) = server.start_backlog(&mut executor.effects.log);
+            let (id, offset, _) = start_backlog(&server, &mut executor.effects.log);
             server
                 .oplog
                 .read_from(offset, waker_for(&notify))
@@ -344,7 +334,7 @@ impl ReplicaFeed {
             // The old primary may retry because it missed the reply, so an existing primary accepts
             // too.
             !server.replication.is_replica()
-                || may_promote && server.become_primary(&mut executor.effects.log)
+                || may_promote && become_primary(&server, &mut executor.effects.log)
         });
         match is_primary.await {
             Some(true) => Ok(()),
@@ -361,7 +351,7 @@ impl ReplicaFeed {
         let backlog_bytes = server.config.repl_backlog_size.get() as u64;
         server
             .accounting
-            .account_free(|| server.oplog.trim(backlog_bytes.max(server.aof_lag_bytes())));
+            .account_free(|| server.oplog.trim(backlog_bytes.max(aof_lag_bytes(server))));
         // PSYNC gives the 1-based offset of the next byte that the replica needs.
         let position = u64::try_from(*offset).ok().and_then(|offset| offset.checked_sub(1));
         let found = position.and_then(|position| {
@@ -440,7 +430,7 @@ impl ReplicaFeed {
             );
             self.keep_alive(write_half, tokio::time::sleep(delay)).await?;
         }
-        let formats = self.handshake.formats(self.server.rdb_encoder().format);
+        let formats = self.handshake.formats(rdb_encoder(&self.server).format);
         let kind = SnapshotKind { formats, is_diskless };
         let log_notify = (!self.handshake.rdb_only).then(|| notify.clone());
         let started = self.snapshots.request(kind, self.replica.clone(), log_notify);

@@ -7,14 +7,8 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tsubame_storage::rdb::{Checksum, Encoder};
 
 use super::feed::random_eof_marker;
-use super::{ReplId, ReplicaHandshake, SyncRequest};
 use crate::server::Server;
-
-/// The contents of a filtered snapshot.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RdbFilter {
-    pub has_libraries: bool,
-}
+use crate::server::replication::{RdbFilter, ReplId, ReplicaHandshake, SyncRequest};
 
 /// Sends a filtered snapshot with the normal full sync framing.
 pub(super) async fn send(

@@ -12,13 +12,14 @@ use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_base::shard::SLOTS;
 use tsubame_storage::keyspace::DROP_SLOT_MESSAGE;
 
-use super::Halt;
 use super::apply::Batch;
-use crate::commands::CommandError;
 use crate::dispatch::{
     Executor, ReplayBatch, ReplayCommand, ReplayFailure, feed_monitors_from_primary,
 };
-use crate::session::Client;
+use crate::persistence::Persistence;
+use crate::server::Client;
+use crate::server::command::CommandError;
+use crate::server::replication::Halt;
 
 /// A command name from the primary is truncated to this length for INFO and the server log.
 const NAME_BYTES_MAX: usize = 64;
@@ -197,7 +198,7 @@ impl BatchPlan {
         let start = executor.server.oplog.end();
         let offset = |byte: usize| start + (byte - range.start) as u64;
         for skipped in self.skipped.iter().filter(|skipped| range.contains(&skipped.start)) {
-            executor.server.persistence.aof.omit(offset(skipped.start)..offset(skipped.end));
+            Persistence::of(&executor.server).aof.omit(offset(skipped.start)..offset(skipped.end));
         }
         executor.append_replicated_log(&self.commands.bytes()[range]);
     }

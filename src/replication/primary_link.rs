@@ -15,11 +15,16 @@ use tsubame_storage::oplog::write_command;
 use tsubame_transport::stream::Stream;
 
 use super::apply::{Applier, run_exclusive_async};
-use super::{Halt, LinkState, ReplId, backoff};
+use super::backoff;
 use crate::dispatch::Executor;
+use crate::persistence::Persistence;
 use crate::persistence::full_sync::FullSync;
 use crate::persistence::load::{LoadError, LogPosition, RdbInfo};
+use crate::replication::abort_failover;
+use crate::replication::failover::complete_failover;
+use crate::replication::role::{record_repl_id_in_aof, should_replace_restarted_primary};
 use crate::server::Server;
+use crate::server::replication::{Halt, LinkState, ReplId};
 
 /// The delay before reconnecting after a failure.
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
@@ -115,7 +120,8 @@ pub(super) async fn run(server: Arc<Server>, generation: u64, host: String, port
         if server.replication.is_handing_over() && !retries_failover {
             tracing::warn!("FAILOVER aborted: could not promote the target replica: {error}");
             run_exclusive_async(&server, |executor| {
-                executor.server.clone().abort_failover(
+                abort_failover(
+                    &executor.server,
                     &mut executor.effects.log,
                     "Failover target rejected psync request",
                 )
@@ -212,7 +218,7 @@ impl PrimaryLink {
 
     async fn replicate(&mut self, host: &str, port: u16) -> Result<(), LinkError> {
         // A load that the previous link started may still change the offset and the AOF.
-        while self.server.persistence.is_replacing_data() {
+        while Persistence::of(&self.server).is_replacing_data() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         self.set_state(LinkState::Connecting);
@@ -225,23 +231,23 @@ impl PrimaryLink {
         self.handshake(&mut connection).await?;
         match self.send_psync(&mut connection).await? {
             PsyncReply::Continue(id) => {
-                self.server.complete_failover();
+                complete_failover(&self.server);
                 if let Some(id) = id {
                     self.server.replication.switch_repl_id(id, self.server.oplog.end());
-                    self.server.record_repl_id_in_aof();
+                    record_repl_id_in_aof(&self.server);
                 }
                 tracing::info!("Successful partial resynchronization with primary.");
                 self.apply(&mut connection, self.server.replication.selected_db()).await
             }
             PsyncReply::FullResync { offset, .. }
                 if !self.needs_full_sync
-                    && self.server.should_replace_restarted_primary(offset) =>
+                    && should_replace_restarted_primary(&self.server, offset) =>
             {
                 Err(LinkError::PrimaryLostData)
             }
             PsyncReply::FullResync { id, offset } => {
                 // After a forced failover, the new primary may lack some of this server's writes.
-                self.server.complete_failover();
+                complete_failover(&self.server);
                 tracing::info!("Full resync from primary: {id}:{offset}");
                 let db = self.full_sync(&mut connection, id, offset).await?;
                 self.apply(&mut connection, db).await

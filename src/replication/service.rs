@@ -17,11 +17,15 @@ use tsubame_storage::oplog::write_command;
 use super::apply::run_exclusive_async;
 use super::failover::FailoverDecision;
 use super::snapshots::SnapshotScheduler;
-use super::{Replica, ReplicaState, ServiceRequest, feed, primary_link};
-use crate::commands::{CommandError, Completion, WaitTarget};
+use super::{feed, primary_link};
 use crate::dispatch::Executor;
-use crate::persistence::RejectReason;
-use crate::server::{PausePurpose, Server};
+use crate::persistence::{Persistence, snapshot_size_estimate, spill_area};
+use crate::replication::abort_failover;
+use crate::replication::failover::{fail_over_to, failover_decision};
+use crate::replication::role::free_backlog;
+use crate::server::command::{CommandError, Completion, WaitTarget};
+use crate::server::replication::{Replica, ReplicaState, ServiceRequest};
+use crate::server::{PausePurpose, RejectReason, Server};
 
 const CRON_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -207,9 +211,10 @@ impl ReplicationService {
     /// Decides whether published messages are propagated to replicas. In cluster mode the bus
     /// delivers them.
     fn update_pubsub_propagation(&self) {
-        let Server { oplog, persistence, is_cluster, .. } = &*self.server;
+        let Server { oplog, status, is_cluster, .. } = &*self.server;
+        let persistence = Persistence::of(&self.server);
         // A failing AOF makes the server refuse writes, but messages would still fill its queue.
-        let is_aof_full = persistence.is_rejecting(RejectReason::AofWriteFailed)
+        let is_aof_full = status.is_rejecting(RejectReason::AofWriteFailed)
             && oplog.end().saturating_sub(persistence.aof.written_offset()) > UNWRITTEN_BYTES_MAX;
         if is_aof_full && oplog.logs_messages() {
             tracing::warn!("Not sending published messages to replicas until the AOF is writable");
@@ -225,7 +230,7 @@ impl ReplicationService {
         // A lag within the backlog needs no additional memory.
         let limit_min = server.config.repl_backlog_size.get() as u64;
         let (end, (in_memory, _)) = (server.oplog.end(), server.oplog.sizes());
-        let data_bytes = server.snapshot_size_estimate();
+        let data_bytes = snapshot_size_estimate(server);
         self.feeds.retain_mut(|ReplicaTask { replica, task, behind_since_ms }| {
             if task.is_finished() {
                 return false;
@@ -271,21 +276,21 @@ impl ReplicationService {
     }
 
     fn advance_failover(&self, now_ms: u64) {
-        match self.server.failover_decision(now_ms) {
+        match failover_decision(&self.server, now_ms) {
             FailoverDecision::Wait => {}
             FailoverDecision::Ready(address) => self.fail_over_to(address, true),
             FailoverDecision::Forced(address) => self.fail_over_to(address, false),
             FailoverDecision::TimedOut => self.spawn_exclusive(|executor| {
                 let reason = "Replica never caught up before timeout";
                 // The failover may already have been aborted.
-                let _ = executor.server.clone().abort_failover(&mut executor.effects.log, reason);
+                let _ = abort_failover(&executor.server, &mut executor.effects.log, reason);
             }),
         }
     }
 
     fn fail_over_to(&self, address: (String, u16), is_synced: bool) {
         self.spawn_exclusive(move |executor| {
-            executor.server.clone().fail_over_to(&mut executor.effects.log, address, is_synced);
+            fail_over_to(&executor.server, &mut executor.effects.log, address, is_synced);
         });
     }
 
@@ -313,7 +318,7 @@ impl ReplicationService {
         let timeout_ms = server.config.repl_timeout.get() as u64 * 1000;
         let (end, (in_memory, _)) = (server.oplog.end(), server.oplog.sizes());
         // Beyond these sizes a full sync is cheaper, or a connected replica would be disconnected.
-        let bytes_max = server.snapshot_size_estimate().max(SPILL_THRESHOLD_BYTES);
+        let bytes_max = snapshot_size_estimate(server).max(SPILL_THRESHOLD_BYTES);
         let limit = server.config.client_output_buffer_limit.get(ClientClass::Replica).hard;
         replication.disconnected_readers.lock().retain(|(reader, since_ms)| {
             let is_recent = now_ms.saturating_sub(*since_ms) <= timeout_ms;
@@ -330,7 +335,7 @@ impl ReplicationService {
         if is_backlog_expired && replication.keeps_backlog() {
             self.no_replicas_since_ms = now_ms;
             self.spawn_exclusive(|executor| {
-                executor.server.clone().free_backlog(&mut executor.effects.log)
+                free_backlog(&executor.server, &mut executor.effects.log)
             });
         }
         server.trim_log();
@@ -339,7 +344,7 @@ impl ReplicationService {
     /// Frees the spill files before the AOF or a save runs out of disk space.
     fn release_disk_if_full(&self) {
         let server = &self.server;
-        if server.oplog.sizes().1 > 0 && server.spill_area().must_release() {
+        if server.oplog.sizes().1 > 0 && spill_area(server).must_release() {
             tracing::warn!("The disk is nearly full: discarding the spilled replication log");
             server.oplog.discard_spilled();
         }
@@ -366,9 +371,9 @@ impl ReplicationService {
             let server = self.server.clone();
             self.spill_task = Some(task::spawn_blocking(move || {
                 // Spill files can be discarded, so the AOF must never have to read from one.
-                let (end, aof) = (server.oplog.end(), &server.persistence.aof);
+                let (end, aof) = (server.oplog.end(), &Persistence::of(&server).aof);
                 let offset_max = if aof.is_on() { aof.written_offset() } else { end };
-                let area = server.spill_area();
+                let area = spill_area(&server);
                 server.oplog.spill_and_account(memory_max, offset_max, &area, |free| {
                     server.accounting.account_free(free)
                 })

@@ -18,11 +18,12 @@ use tsubame_storage::rdb::{Encoder, Format, Unsupported};
 
 use super::backoff::SyncFailures;
 use super::transfer::{Transfer, TransferReader};
-use super::{RdbFormats, ReplId, Replica};
 use crate::dispatch::Executor;
 use crate::persistence::load::run_exclusive;
 use crate::persistence::snapshot::{self, SnapshotError, SnapshotOptions};
+use crate::replication::role::start_backlog;
 use crate::server::Server;
+use crate::server::replication::{RdbFormats, ReplId, Replica};
 
 /// How often a delayed snapshot checks whether `repl-diskless-sync-delay` has changed.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -229,7 +230,7 @@ fn on_snapshot_point(
     waiters: Vec<Waiter>,
 ) -> Vec<(&'static str, String)> {
     let server = executor.server.clone();
-    let (id, offset, db) = server.start_backlog(&mut executor.effects.log);
+    let (id, offset, db) = start_backlog(&server, &mut executor.effects.log);
     for (data, waiter) in transfer.readers(waiters.len()).into_iter().zip(waiters) {
         let log = waiter.log_notify.map(|notify| {
             waiter.replica.retain_log_from(offset);

@@ -18,6 +18,7 @@ use tsubame_storage::oplog::{Oplog, Reader};
 
 use super::primary_link::repl_timeout;
 use crate::persistence::snapshot::SnapshotHandle;
+use crate::persistence::{Persistence, spill_area, sync_file_area};
 use crate::server::{PausePurpose, Server};
 
 /// The writer waits, or spills, while this much is buffered in memory.
@@ -96,14 +97,14 @@ impl Transfer {
             tracing::warn!("The disk is nearly full: discarding a spilled snapshot for replicas");
             self.buffer.discard_spilled();
         }
-        if self.handle.spilled_bytes() > 0 && self.server.spill_area().must_release() {
+        if self.handle.spilled_bytes() > 0 && spill_area(&self.server).must_release() {
             tracing::warn!("The disk is nearly full: cancelling the snapshot for replicas");
             self.handle.cancel();
         }
     }
 
     fn spill_area(&self) -> SpillArea {
-        if self.is_diskless { self.server.spill_area() } else { self.server.sync_file_area() }
+        if self.is_diskless { spill_area(&self.server) } else { sync_file_area(&self.server) }
     }
 
     fn spill(&self) -> io::Result<()> {
@@ -143,7 +144,7 @@ impl TransferWriter<'_> {
                 return transfer.spill();
             }
             let delays_replica = fastest == buffer.end() && fastest - slowest >= WINDOW_BYTES / 2;
-            let delays_snapshot = server.persistence.has_waiting_snapshot();
+            let delays_snapshot = Persistence::of(server).has_waiting_snapshot();
             self.has_slow_reader |= delays_replica && started.elapsed() >= SPILL_AFTER;
             let should_spill = delays_snapshot || delays_replica && self.has_slow_reader;
             if should_spill && transfer.spill().is_ok() {

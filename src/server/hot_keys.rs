@@ -61,7 +61,7 @@ pub struct HotKeyReport {
 }
 
 impl HotKeyTracker {
-    pub(super) fn new(worker_count: usize) -> Self {
+    pub(crate) fn new(worker_count: usize) -> Self {
         Self {
             keys: HotKeys::new(worker_count),
             session: Mutex::new(None),

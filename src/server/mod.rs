@@ -1,33 +1,32 @@
-//! The state that all threads share, and the startup and shutdown of the process.
+//! The state that all threads share, the state of a client, and the interface of command handlers.
+//!
+//! This module does not know the commands, the dispatcher or the services. The command table is
+//! installed at startup, and the services attach their state through [`Services`].
 
-mod banner;
-mod bus_auth;
-mod cluster;
+mod client;
+pub mod command;
 mod debug_switches;
+mod describe_client;
 mod hot_keys;
+mod listen;
 mod notify;
 mod pause;
-mod rebind;
-mod replication;
-mod run;
-mod shutdown;
+pub mod replication;
+mod services;
+pub mod slot_migrations;
+mod status;
 mod watchdog;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use crate::commands::{CommandTable, SlotsReplyCache};
-use crate::migration::Migration;
-use crate::net::Listeners;
-use crate::persistence::{Persistence, RejectReason};
 use crate::pubsub::{Monitors, PubSub, PushBatch, Trackers};
-use crate::replication::Replication;
 use crate::session::{
-    ADMIN_REPLY_BYTES_MAX, Client, ClientFlags, ClientInfo, ClientRegistry, Message,
-    REPLY_BUFFER_BYTES_MAX,
+    ADMIN_REPLY_BYTES_MAX, ClientFlags, ClientInfo, ClientRegistry, Message,
+    REPLY_BUFFER_BYTES_MAX, WorkerMailbox,
 };
 use tsubame_acl::{RuleContext, Users};
-use tsubame_base::shard::{Barrier, Mailbox, WakeSet};
+use tsubame_base::shard::{Barrier, WakeSet};
 use tsubame_base::sys::{huge_pages, program_pages};
 use tsubame_config::{AclPubsubDefault, ClientClass, Config};
 use tsubame_scripting::Scripting;
@@ -38,16 +37,23 @@ use tsubame_storage::stats::{
 };
 use tsubame_transport::tls::Tls;
 
-pub use cluster::ClusterStartError;
+use self::command::CommandTable;
+use self::replication::Replication;
+use self::slot_migrations::SlotMigrations;
+pub use client::{
+    BlockedState, Client, Multi, Prefixes, QueuedCommand, ReplyMode, RetryState, Subscriptions,
+    UnblockReason, WatchedKey,
+};
 pub use debug_switches::{DebugSwitches, REPLY_PEAK_RESET_MS};
+pub use describe_client::{
+    FLAG_LETTERS, capabilities, describe_client, flag_letters, redirect_id, truncate_at_nul,
+};
 pub use hot_keys::{HotKeyReport, HotKeyTracker, ResourceUsage};
+pub use listen::{ListenError, Listeners, bind_admin, bind_all};
 pub use pause::{PauseKind, PausePurpose, PauseState};
-pub use run::{RunError, run};
-pub use shutdown::{Shutdown, ShutdownStatus};
+pub use services::{LogSink, Services};
+pub use status::{NodeStatus, RejectReason};
 pub use watchdog::Watchdog;
-
-/// The mailbox of a worker.
-pub type WorkerMailbox = Mailbox<Message, mio::Waker>;
 
 /// The lowest effective value of `maxmemory-clients`.
 const CLIENT_MEMORY_MIN: u64 = 128 * 1024;
@@ -95,15 +101,8 @@ pub struct Server {
     pub is_cluster: bool,
     /// The cluster state of this node. `None` in standalone mode.
     pub cluster: Option<Arc<tsubame_cluster::ClusterHandle>>,
-    /// Cached replies that describe the slot map.
-    pub slots_replies: SlotsReplyCache,
     pub debug: DebugSwitches,
-    pub shutdown: Shutdown,
     pub listeners: Listeners,
-    /// The Unix time at which the server started.
-    pub started_ms: u64,
-    pub run_id: String,
-    stopping: AtomicBool,
     /// The sequence number for the next client that blocks.
     pub next_wait_number: AtomicU64,
     pub lazy_free: tsubame_base::sys::LazyFree,
@@ -118,8 +117,9 @@ pub struct Server {
     pub scripting: Scripting,
     pub users: Users,
     pub replication: Replication,
-    pub migration: Migration,
-    pub persistence: Persistence,
+    pub slot_migrations: SlotMigrations,
+    pub status: NodeStatus,
+    pub services: Services,
     /// How far the log is durable, and the clients that wait for it.
     pub durable_offset: DurableOffset,
     /// The TLS configuration.
@@ -234,7 +234,7 @@ impl Server {
     pub fn log_memory(&self) -> LogMemory {
         let (bytes, backlog_max) = (self.oplog.heap_bytes(), self.backlog_bytes_max());
         let backlog = bytes.min(backlog_max);
-        let exports = self.migration.slots.buffered_bytes.load(Ordering::Relaxed);
+        let exports = self.slot_migrations.buffered_bytes.load(Ordering::Relaxed);
         LogMemory { backlog, beyond_backlog: bytes - backlog + exports }
     }
 
@@ -242,7 +242,7 @@ impl Server {
     pub fn trim_log(&self) {
         // The AOF writer shares the chunks that it has read but not written. They stay in the log,
         // so that `log_memory` excludes them from `maxmemory`.
-        let kept_bytes = self.backlog_bytes_max().max(self.aof_lag_bytes());
+        let kept_bytes = self.backlog_bytes_max().max(self.services.log_sink.aof_lag_bytes(self));
         // Account for the freed memory at once. Otherwise keys could be evicted for memory that is
         // no longer in the log but still counts as used.
         self.accounting.account_free(|| self.oplog.trim(kept_bytes));
@@ -282,7 +282,7 @@ impl Server {
     /// Releases the program pages that only startup needed, once a second has passed and the data
     /// is loaded.
     pub fn release_startup_pages(&self, now_ms: u64) {
-        if now_ms >= self.started_ms + 1000 && !self.persistence.is_starting() {
+        if now_ms >= self.status.started_ms + 1000 && !self.status.is_starting() {
             program_pages::release_startup_pages();
         }
     }
@@ -331,7 +331,7 @@ impl Server {
     /// Returns the context in which ACL rules are currently interpreted.
     pub fn acl_context(&self) -> RuleContext<'static> {
         let all_channels = self.config.acl_pubsub_default.get() == AclPubsubDefault::AllChannels;
-        RuleContext { catalog: crate::commands::catalog(), all_channels }
+        RuleContext { catalog: command::catalog(), all_channels }
     }
 
     /// Kills another client. It is removed from the registry immediately, and its worker closes the
@@ -351,7 +351,7 @@ impl Server {
             || self.replication.is_replica()
             || self.pause.until(now_ms).is_some()
             // A later command in the file may extend their expiry time.
-            || self.persistence.is_rejecting(RejectReason::Loading)
+            || self.status.is_rejecting(RejectReason::Loading)
     }
 
     /// Returns how expired keys and fields are treated when `client` accesses them.
@@ -378,7 +378,7 @@ impl Server {
     pub fn is_stale(&self) -> bool {
         self.replication.is_replica()
             && (!self.replication.is_link_up()
-                || self.persistence.is_rejecting(RejectReason::AofWriteFailed))
+                || self.status.is_rejecting(RejectReason::AofWriteFailed))
             && (!self.config.replica_serve_stale_data.get() || self.has_partial_transaction())
     }
 
@@ -394,12 +394,12 @@ impl Server {
 
     /// Returns `true` if the workers have been told to stop.
     pub fn is_stopping(&self) -> bool {
-        self.stopping.load(Ordering::Relaxed)
+        self.status.is_stopping.load(Ordering::Relaxed)
     }
 
     /// Tells all workers to stop.
     pub fn stop(&self) {
-        if !self.stopping.swap(true, Ordering::SeqCst) {
+        if !self.status.is_stopping.swap(true, Ordering::SeqCst) {
             // Close the listeners first, so that a disconnected client cannot reconnect.
             self.listeners.close();
             for worker in 0..self.worker_count() {

@@ -7,9 +7,6 @@ use parking_lot::Mutex;
 use tsubame_base::shard::WakeSet;
 
 use super::Server;
-use crate::commands::Completion;
-use crate::dispatch::Task;
-use crate::session::Message;
 
 /// The commands that a pause delays.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,22 +59,6 @@ impl Server {
     pub fn end_pause(&self, purpose: PausePurpose) {
         self.pause.clear(purpose);
         self.wake(WakeSet::ALL);
-    }
-}
-
-impl Server {
-    /// Signals `completion` once all commands that started before the pause have finished. An
-    /// offloaded command can take seconds.
-    pub fn complete_when_quiescent(&self, completion: Completion) {
-        let mut completion = Some(completion);
-        let task = Task::new(move |executor| {
-            executor.with_barrier(|executor| {
-                if let Some(completion) = completion.take() {
-                    completion.complete(&executor.server, Ok(()));
-                }
-            })
-        });
-        self.post(0, Message::Task(task));
     }
 }
 

@@ -1,13 +1,15 @@
 //! The messages that workers receive in their mailboxes.
 
+use std::any::Any;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use tsubame_acl::Account;
 use tsubame_base::protocol::RespVersion;
-use tsubame_base::shard::Ticket;
+use tsubame_base::shard::{Mailbox, Ticket};
 
-use crate::dispatch::{ParallelReplay, Task};
+/// The mailbox of a worker.
+pub type WorkerMailbox = Mailbox<Message, mio::Waker>;
 
 /// Identifies a connection by its worker, its slot in that worker's table, and its client ID. Slots
 /// are reused, but client IDs are not.
@@ -98,8 +100,8 @@ pub enum Message {
     Retry,
     /// Retry a connection that is waiting in the lock table.
     Wake(ConnId),
-    /// The worker that holds the barrier requests help with a parallel replay.
-    HelpReplay(Arc<ParallelReplay>),
+    /// The worker that holds the barrier requests help with a `dispatch::ParallelReplay`.
+    HelpReplay(Arc<dyn Any + Send + Sync>),
     /// The result of an attempt to serve a blocked client. `served` holds the reply and the log
     /// offset after its command. It is `None` if the attempt failed and the wait was cancelled in
     /// the meantime.
@@ -112,8 +114,8 @@ pub enum Message {
     Kill { conn: ConnId, after_reply: bool },
     /// The durable or replicated log offset has advanced since the worker requested a notification.
     LogAdvanced,
-    /// A task that needs access to the keyspace.
-    Task(Task),
+    /// A `dispatch::Task`, which needs access to the keyspace.
+    Task(Box<dyn Any + Send>),
     /// The slot of a shard channel has moved to another node. Unsubscribe the client and notify it.
     ShardChannelRemoved { conn: ConnId, channel: Arc<[u8]> },
     /// The server has become a replica. Unblock the clients whose commands it can no longer serve.

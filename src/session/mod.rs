@@ -1,20 +1,15 @@
-//! Client state, and the registry of all clients.
+//! The part of a client's state that all threads can read, the registry of all clients, and the
+//! messages between threads.
 //!
-//! A [`Client`] belongs to the worker of its connection, and only that worker changes it. The state
-//! that other threads can read, for example for `CLIENT LIST` and `CLIENT KILL`, is in its
-//! [`ClientInfo`]. This module performs no socket I/O.
+//! This module performs no socket I/O and does not know commands. The state that only the worker of
+//! a connection uses is `server::Client`.
 
 mod admin_memory;
-mod client;
 mod info;
 mod message;
 mod registry;
 
 pub use admin_memory::{ADMIN_REPLY_BYTES_MAX, Relay};
-pub use client::{
-    BlockedState, Client, Multi, Prefixes, QueuedCommand, ReplyMode, RetryState, Subscriptions,
-    UnblockReason, WatchedKey,
-};
 pub use info::{ClientFlags, ClientInfo, ClientNames, REPLY_BUFFER_BYTES_MAX, Trace};
-pub use message::{ConnId, Message, PushMessage, PushMode, RelayedClient};
+pub use message::{ConnId, Message, PushMessage, PushMode, RelayedClient, WorkerMailbox};
 pub use registry::ClientRegistry;

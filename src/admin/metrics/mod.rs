@@ -72,7 +72,7 @@ impl KeyCountCache {
         let mut counts = self.counts.subscribe();
         if !self.is_pending.swap(true, Ordering::Relaxed) {
             let task = count_keys_task(self.counts.clone(), self.is_pending.clone());
-            server.post(loopback::least_loaded_worker(server), Message::Task(task));
+            server.post(loopback::least_loaded_worker(server), Message::from(task));
         }
         let _ = timeout(KEY_COUNT_TIMEOUT, counts.changed()).await;
         counts.borrow().clone()

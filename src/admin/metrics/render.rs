@@ -113,7 +113,7 @@ fn write_identity(page: &mut Exposition, server: &Server, fields: &Fields<'_>) {
     });
     page.family("redis_instance_info", MetricType::Gauge, "Information about the server instance.")
         .sample(&labels, 1);
-    let started = server.started_ms / 1000;
+    let started = server.status.started_ms / 1000;
     page.single(
         "redis_start_time_seconds",
         MetricType::Gauge,

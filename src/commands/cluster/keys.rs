@@ -164,7 +164,7 @@ fn flush_slot(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     // Take the barrier: a transaction may be using keys of this slot.
     let server = cx.server;
     cx.with_barrier(|ks| {
-        server.migration.slots.record_slot_flush(|flushed| flushed == slot);
+        server.slot_migrations.record_slot_flush(|flushed| flushed == slot);
         for db in 0..ks.store.databases() {
             let Some(table) = ks.shard(shard).db(db).slot_table(slot) else { continue };
             let keys: Vec<Vec<u8>> = table.iter().map(|entry| entry.key().to_vec()).collect();

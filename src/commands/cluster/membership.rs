@@ -11,7 +11,8 @@ use super::{cluster, has_keys};
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run, int_arg,
 };
-use crate::persistence::RejectReason;
+use crate::node::cluster::apply_cluster_role;
+use crate::server::RejectReason;
 use crate::session::ClientFlags;
 
 pub(super) static CLUSTER_MEET: CommandSpec = CommandSpec {
@@ -205,7 +206,7 @@ fn reset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         let was_replica = cluster.myself().is_replica();
         cluster.reset(now, hard, has_keys).map(|()| was_replica)
     })?;
-    cx.server.apply_cluster_role(&mut cx.ks.effects.log);
+    apply_cluster_role(cx.server, &mut cx.ks.effects.log);
     if was_replica {
         flush_all_databases(cx);
     }
@@ -226,7 +227,7 @@ fn replicate(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             return Err(CommandError::subcommand_syntax(args));
         }
         if cluster.with(|cluster, _| cluster.replicate_no_one()) {
-            cx.server.apply_cluster_role(&mut cx.ks.effects.log);
+            apply_cluster_role(cx.server, &mut cx.ks.effects.log);
             flush_all_databases(cx);
         }
         cx.reply.ok();
@@ -234,7 +235,7 @@ fn replicate(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     let has_keys = has_keys(cx);
     cluster.with(|cluster, _| cluster.replicate(args.at(2), has_keys))?;
-    cx.server.apply_cluster_role(&mut cx.ks.effects.log);
+    apply_cluster_role(cx.server, &mut cx.ks.effects.log);
     cx.reply.ok();
     Ok(())
 }
@@ -246,7 +247,7 @@ fn failover(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     // from a file.
     let is_replicated = cx.client.flags.intersects(ClientFlags::REPLAY);
     let names_replica = args.len() == 5 && args.is(3, "replicaid") && is_replicated;
-    let is_loading = || cx.server.persistence.is_rejecting(RejectReason::Loading);
+    let is_loading = || cx.server.status.is_rejecting(RejectReason::Loading);
     if names_replica
         && (is_loading()
             || cluster.with(|cluster, _| cluster.myself().id.to_string()).as_bytes() != args.at(4))
@@ -268,7 +269,7 @@ fn failover(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     cx.server.check_promotable()?;
     cluster.with(|cluster, now| cluster.start_manual_failover(now, mode))?;
     // With TAKEOVER, the node becomes a primary immediately.
-    cx.server.apply_cluster_role(&mut cx.ks.effects.log);
+    apply_cluster_role(cx.server, &mut cx.ks.effects.log);
     cx.reply.ok();
     Ok(())
 }

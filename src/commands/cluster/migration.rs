@@ -11,10 +11,11 @@ use super::{cluster, slot_arg};
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
 };
-use crate::migration::slots::{
+use crate::migration::slots::start_slot_export;
+use crate::server::Server;
+use crate::server::slot_migrations::{
     DUPLICATE_IMPORT, MigrationState, RedisImport, SlotMigration, SlotRanges,
 };
-use crate::server::Server;
 use crate::session::ClientFlags;
 
 pub(super) static CLUSTER_CANCELSLOTMIGRATIONS: CommandSpec = CommandSpec {
@@ -78,7 +79,7 @@ pub(super) static CLUSTER_SYNCSLOTS: CommandSpec = CommandSpec {
 
 fn cancel_slot_migrations(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     cluster(cx.server)?;
-    if !cx.server.migration.slots.cancel_exports() {
+    if !cx.server.slot_migrations.cancel_exports() {
         return Err(CommandError::err("No migrations ongoing"));
     }
     cx.reply.ok();
@@ -87,7 +88,7 @@ fn cancel_slot_migrations(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 
 fn get_slot_migrations(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     cluster(cx.server)?;
-    let migrations = cx.server.migration.slots.list(cx.server.slot_migration_log_len_max());
+    let migrations = cx.server.slot_migrations.list(cx.server.slot_migration_log_len_max());
     let (reply, log_end) = (&mut cx.reply, cx.server.oplog.end());
     reply.array(migrations.len());
     for migration in migrations {
@@ -182,7 +183,7 @@ fn parse_ranges(
 }
 
 fn migrate_slots(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let migrations = &cx.server.migration.slots;
+    let migrations = &cx.server.slot_migrations;
     cluster(cx.server)?.with(|cluster, _| {
         check_role(cluster)?;
         cluster.check_can_export()?;
@@ -229,7 +230,7 @@ fn migrate_slots(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             requested.push(SlotMigration::new(name, false, ranges, (me, target)));
         }
         // Registered under the cluster lock, so that a concurrent command sees these jobs.
-        requested.into_iter().for_each(|one| cx.server.start_slot_export(one));
+        requested.into_iter().for_each(|one| start_slot_export(cx.server, one));
         Ok(())
     })?;
     cx.reply.ok();
@@ -281,7 +282,7 @@ fn start_import(
     source: NodeId,
     ranges: SlotRanges,
 ) {
-    let migrations = &server.migration.slots;
+    let migrations = &server.slot_migrations;
     let open = migrations.active_imports();
     // A snapshot may announce an import before the stream does. Redis also repeats its records.
     if open.iter().any(|open| open.name == name) {
@@ -313,7 +314,7 @@ fn end_import(
     stage: MigrationState,
     message: &[u8],
 ) {
-    let Some(ended) = server.migration.slots.finish_primary_import(name, stage, message) else {
+    let Some(ended) = server.slot_migrations.finish_primary_import(name, stage, message) else {
         return;
     };
     if stage != MigrationState::Success && server.replication.is_replica() {
@@ -323,7 +324,7 @@ fn end_import(
         cluster.add_pending_deletions(
             &ended.slots().filter(|slot| !map.is_owned_by_my_shard(*slot)).collect(),
         );
-    } else if stage == MigrationState::Success && !server.persistence.is_replaying() {
+    } else if stage == MigrationState::Success && !server.status.is_replaying() {
         let offset = server.oplog.end();
         cluster.with_deferred_save(|cluster, _| {
             cluster.record_primary_handoff(&ended.source, ended.slots(), offset)
@@ -358,7 +359,7 @@ fn sync_slots(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             false => CommandError::Syntax,
         });
     }
-    let migrations = &cx.server.migration.slots;
+    let migrations = &cx.server.slot_migrations;
     let job = cluster.with(|cluster, now| {
         check_role(cluster)?;
         let (mut source, mut name, mut slot_ranges) = (None, None, None);

@@ -15,9 +15,7 @@ pub use slots_cache::SlotsReplyCache;
 
 use crate::commands::{Arity, CommandError, CommandSpec, Cx, Group, Run};
 use crate::server::Server;
-use crate::session::{Client, ClientFlags};
 use tsubame_base::protocol::{Args, parse_i64};
-use tsubame_cluster::slot_map::AddressKind;
 use tsubame_cluster::state::AdminError;
 use tsubame_cluster::{ClusterHandle, SLOTS};
 use tsubame_storage::keyspace::Keyspace;
@@ -88,14 +86,6 @@ impl From<AdminError> for CommandError {
 fn cluster(server: &Server) -> Result<&ClusterHandle, CommandError> {
     let disabled = CommandError::err("This instance has cluster support disabled");
     server.cluster.as_deref().ok_or(disabled)
-}
-
-/// Returns the kind of addresses that should be reported to a client.
-pub(crate) fn address_kind(client: &Client) -> AddressKind {
-    AddressKind {
-        tls: client.info.flags().intersects(ClientFlags::TLS),
-        ipv6: client.info.addr.starts_with('['),
-    }
 }
 
 /// Returns `true` if any database has a visible key. The caller holds the barrier.

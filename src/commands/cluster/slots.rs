@@ -221,7 +221,7 @@ fn set_slot(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     let timeout_ms = timeout_ms_arg(args, options_start)?;
     let server = cx.server;
     if cx.is_replay {
-        if server.replication.is_replica() && !server.persistence.is_replaying() {
+        if server.replication.is_replica() && !server.status.is_replaying() {
             let offset = server.oplog.end();
             cluster.with_deferred_save(|cluster, _| {
                 cluster.apply_replicated_set_slot(slot, action, offset)
@@ -230,7 +230,7 @@ fn set_slot(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
         return Ok(());
     }
     // With an atomic migration in progress, it would be unclear which mechanism moved a slot.
-    let migrations = &server.migration.slots;
+    let migrations = &server.slot_migrations;
     match () {
         () if migrations.is_any_running(true) => {
             return Err(CommandError::err("Slot import in progress."));

@@ -5,7 +5,8 @@ use tsubame_cluster::describe;
 use tsubame_cluster::describe::{LinkInfo, Shard, ShardNode};
 use tsubame_cluster::state::AdminError;
 
-use super::{address_kind, cluster};
+use super::cluster;
+use crate::commands::SlotsReplyCache;
 use crate::commands::{Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, Run};
 
 pub(super) static CLUSTER_INFO: CommandSpec = CommandSpec {
@@ -157,7 +158,7 @@ fn info(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 }
 
 fn nodes(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    let kind = address_kind(cx.client);
+    let kind = cx.client.address_kind();
     let text = cluster(cx.server)?.with(|cluster, _| describe::nodes(cluster, kind));
     cx.reply.verbatim("txt", text.as_bytes());
     Ok(())
@@ -176,7 +177,7 @@ fn my_shard_id(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 }
 
 fn replicas(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let kind = address_kind(cx.client);
+    let kind = cx.client.address_kind();
     let lines = cluster(cx.server)?.with(|cluster, _| {
         let replicas = cluster.replicas_of(args.at(2))?.iter();
         let lines: Vec<String> =
@@ -191,8 +192,8 @@ fn replicas(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn slots(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    let (kind, protocol) = (address_kind(cx.client), cx.reply.version());
-    let cache = &cx.server.slots_replies;
+    let (kind, protocol) = (cx.client.address_kind(), cx.reply.version());
+    let cache = &cx.server.service::<SlotsReplyCache>();
     let reply = cluster(cx.server)?.with(|cluster, _| {
         let shards = describe::slot_shards(cluster, kind);
         cache.get(cluster, protocol, shards)
@@ -202,7 +203,7 @@ fn slots(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 }
 
 fn shards(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    let kind = address_kind(cx.client);
+    let kind = cx.client.address_kind();
     let shards = cluster(cx.server)?.with(|cluster, _| describe::shards(cluster, kind));
     cx.reply.array(shards.len());
     for Shard { id, slots, nodes } in shards {

@@ -43,7 +43,7 @@ fn trim_slots(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     {
         return Err(CommandError::text(format!("the slot {slot} is served by this node")));
     }
-    cx.server.migration.slots.record_slot_flush(|slot| slots.contains(slot));
+    cx.server.slot_migrations.record_slot_flush(|slot| slots.contains(slot));
     cx.ks.delete_slots(|slot| slots.contains(slot));
     if let Some(cluster) = &cx.server.cluster {
         slots.iter().for_each(|slot| _ = cluster.take_pending_deletion(slot));

@@ -5,7 +5,7 @@ use tsubame_base::protocol::{Args, RespVersion};
 
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run, db_arg,
-    pubsub, transactions,
+    pubsub,
 };
 use crate::session::ClientFlags;
 
@@ -125,7 +125,7 @@ fn quit(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 }
 
 fn reset(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    transactions::discard_transaction(cx.client);
+    cx.client.discard_transaction();
     pubsub::unsubscribe_all(cx.server, cx.client);
     super::end_tracking(cx.server, cx.client);
     if cx.client.flags.intersects(ClientFlags::MONITOR) {

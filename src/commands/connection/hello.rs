@@ -6,9 +6,8 @@ use tsubame_config::{TSUBAME_VERSION, VALKEY_VERSION};
 
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
-    describe_client,
 };
-use crate::server::Server;
+use crate::server::{Server, describe_client, truncate_at_nul};
 use crate::session::ClientFlags;
 
 static AUTH: CommandSpec = CommandSpec {
@@ -122,11 +121,6 @@ fn log_auth_failure(cx: &Cx<'_>, user: &[u8], command_name: &[u8]) {
 /// Returns `true` if the name can appear in CLIENT LIST: printable ASCII without spaces.
 pub(crate) fn is_valid_client_name(name: &[u8]) -> bool {
     truncate_at_nul(name).iter().all(|byte| (b'!'..=b'~').contains(byte))
-}
-
-/// Returns the part of a name before the first NUL, which is all that Valkey shows in CLIENT LIST.
-pub(super) fn truncate_at_nul(name: &[u8]) -> &[u8] {
-    name.split(|&byte| byte == 0).next().unwrap_or_default()
 }
 
 fn hello(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {

@@ -6,7 +6,7 @@ mod hello;
 
 use super::CommandSpec;
 
-pub(crate) use client::{describe_client, end_tracking};
+pub(crate) use client::end_tracking;
 pub(super) use hello::write_modules;
 
 pub(super) static COMMANDS: &[&[&CommandSpec]] =

@@ -11,6 +11,7 @@ use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
 };
+use crate::persistence::save::accepts_newer_rdb;
 use crate::session::ClientFlags;
 
 static DUMP: CommandSpec = CommandSpec {
@@ -157,7 +158,7 @@ fn restore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if cx.client.flags.intersects(ClientFlags::REPLAY) && payload.ends_with(&[0; 8]) {
         payload = rdb::with_checksum(&payload).into();
     }
-    let accepts_newer = cx.server.accepts_newer_rdb();
+    let accepts_newer = accepts_newer_rdb(cx.server);
     let entry = match rdb::restore(&payload, key.bytes, expires_at_ms, &limits, 0, accepts_newer) {
         Ok(Decoded::Entry(entry)) => entry,
         Ok(Decoded::Empty | Decoded::Expired) => {

@@ -13,7 +13,8 @@ use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, FindKeys, Flags, Group, KeyFlags,
     KeyPosition, KeyPositions, KeySpec, ManualCx, PendingReply, Run, int_arg,
 };
-use crate::migration::{MigrateBatch, MigrateTarget};
+use crate::migration::{MigrateBatch, MigrateTarget, migrate_keys};
+use crate::persistence::save::rdb_encoder;
 use crate::server::Server;
 
 const KEY_FLAGS: KeyFlags = KeyFlags::RW.union(KeyFlags::ACCESS).union(KeyFlags::DELETE);
@@ -184,7 +185,7 @@ fn migrate(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     let pending_reply = cx.pending_reply.as_deref_mut().expect("checked above");
     PendingReply::start_or_poll(pending_reply, worker, |completion| {
         if let Some(batch) = batch {
-            server.migrate_keys(worker, batch, completion);
+            migrate_keys(server, worker, batch, completion);
         }
         Ok(())
     })?;
@@ -250,7 +251,7 @@ fn write_restore(
     let Some(found) = ks.read_entry(key) else { return Ok(false) };
     let ttl_ms = found.expires_at_ms().map_or(0, |at| at.saturating_sub(now_ms).max(1));
     // Use the format set by `rdb-format`, so that an older target can read the payload.
-    let payload = rdb::dump(&server.rdb_encoder(), found.value())
+    let payload = rdb::dump(&rdb_encoder(server), found.value())
         .map_err(|error| CommandError::text(error.to_string()))?;
     let name: &[u8] = if server.is_cluster { b"RESTORE-ASKING" } else { b"RESTORE" };
     let mut digits = itoa::Buffer::new();

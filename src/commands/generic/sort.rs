@@ -18,12 +18,11 @@ use tsubame_types::listpack::Value;
 use tsubame_types::zset::order_key;
 
 use super::pattern_slot;
-use crate::commands::access::may_read_all_keys;
 use crate::commands::cost::{STEPS_PER_UPDATE, offload_if_expensive};
 use crate::commands::list::{bulk_value, node_limit};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags,
-    KeyPosition, KeyPositions, KeySpec, Run, int_arg,
+    KeyPosition, KeyPositions, KeySpec, Run, int_arg, may_read_all_keys,
 };
 
 const COMPLEXITY: &str = "O(N+M*log(M)) where N is the number of elements in the list or set to sort, and M the number of returned elements. When the elements are not sorted, complexity is O(N).";

@@ -8,8 +8,8 @@ use crate::commands::{
     KeySpec, Run,
 };
 use crate::pubsub::ChannelKind;
-use crate::server::Server;
-use crate::session::{Client, ClientFlags, Subscriptions};
+use crate::server::{Client, Server, Subscriptions};
+use crate::session::ClientFlags;
 
 static SUBSCRIBE: CommandSpec = CommandSpec {
     name: "subscribe",

@@ -14,6 +14,7 @@ use tsubame_storage::rdb::{Encoder, Format};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, ManualCx, Run,
 };
+use crate::persistence::save::accepts_newer_rdb;
 
 /// Time limit for the top-level code of a library, as in Valkey.
 const LOAD_TIMEOUT: Duration = Duration::from_millis(500);
@@ -156,7 +157,7 @@ fn restore(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     let timeout = if cx.is_replay { REPLAY_LOAD_TIMEOUT } else { LOAD_TIMEOUT };
     let mut restored = Registry::default();
     let payload = cx.server.debug.prepare_payload(args.at(2));
-    let accepts_newer_rdb = cx.server.accepts_newer_rdb();
+    let accepts_newer_rdb = accepts_newer_rdb(cx.server);
     scripting.with_engine(|engine| {
         engine.refresh(&scripting.functions);
         for code in rdb::restore_functions(&payload, accepts_newer_rdb).map_err(payload_error)? {

@@ -6,7 +6,8 @@ use tsubame_config::{ProtectedAction, SetContext, SetError};
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run, pubsub,
 };
-use crate::persistence::RejectReason;
+use crate::node::cluster::apply_cluster_settings;
+use crate::server::RejectReason;
 
 static CONFIG: CommandSpec = CommandSpec {
     name: "config",
@@ -108,7 +109,7 @@ fn config_set(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     pubsub::flush_pending_events(cx);
     let config = &cx.server.config;
     let protected: ProtectedAction = config.enable_protected_configs.get();
-    let loading = cx.server.persistence.is_rejecting(RejectReason::Loading);
+    let loading = cx.server.status.is_rejecting(RejectReason::Loading);
     let context = SetContext { protected_allowed: protected.allows(cx.client.is_local()), loading };
     config.set(&pairs, context).map_err(|error| match error {
         SetError::Loading => {
@@ -116,7 +117,7 @@ fn config_set(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         }
         other => CommandError::text(other.to_string()),
     })?;
-    cx.server.apply_cluster_settings();
+    apply_cluster_settings(cx.server);
     cx.reply.ok();
     Ok(())
 }

@@ -6,6 +6,7 @@ use tsubame_base::protocol::{Args, parse_i64};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, ManualCx, Run,
 };
+use crate::persistence::save::save_after_flush;
 
 static DBSIZE: CommandSpec = CommandSpec {
     name: "dbsize",
@@ -104,7 +105,7 @@ fn is_async(cx: &Cx<'_>, args: &Args<'_>) -> Result<bool, CommandError> {
 
 fn flushdb(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let is_async = is_async(cx, args)?;
-    cx.server.migration.slots.record_flush();
+    cx.server.slot_migrations.record_flush();
     cx.ks.flush(cx.client.db, is_async);
     cx.reply.ok();
     Ok(())
@@ -112,13 +113,13 @@ fn flushdb(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 fn flushall(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let is_async = is_async(cx, args)?;
-    cx.server.migration.slots.record_flush();
+    cx.server.slot_migrations.record_flush();
     // Skip databases that were never selected. Visiting all shards for 16 databases takes
     // milliseconds, and test suites often flush before every test.
     for db in (0..cx.server.store.databases()).filter(|db| cx.server.store.was_selected(*db)) {
         cx.ks.flush(db, is_async);
     }
-    cx.server.save_after_flush();
+    save_after_flush(cx.server);
     cx.reply.ok();
     Ok(())
 }

@@ -9,8 +9,9 @@ use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
 };
 use crate::replication::{
-    Failover, FailoverError, FailoverState, RdbFilter, ReplicaState, SyncRequest,
+    FailoverError, abort_failover, become_primary, become_replica, start_failover,
 };
+use crate::server::replication::{Failover, FailoverState, RdbFilter, ReplicaState, SyncRequest};
 use crate::session::ClientFlags;
 
 const REPLICAOF_FLAGS: Flags =
@@ -143,7 +144,7 @@ fn failover(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let to_error = |error: FailoverError| CommandError::text(error.to_string());
     if args.len() == 2 && args.is(1, "abort") {
         let log = &mut cx.ks.effects.log;
-        cx.server.abort_failover(log, "Failover manually aborted").map_err(to_error)?;
+        abort_failover(cx.server, log, "Failover manually aborted").map_err(to_error)?;
         cx.reply.ok();
         return Ok(());
     }
@@ -171,7 +172,7 @@ fn failover(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let deadline_ms = timeout_ms.map(|millis| monotonic_ms().saturating_add(millis));
     let state = FailoverState::WaitingForSync;
     let failover = Failover { target, deadline_ms, is_forced, state };
-    cx.server.start_failover(failover).map_err(to_error)?;
+    start_failover(cx.server, failover).map_err(to_error)?;
     cx.reply.ok();
     Ok(())
 }
@@ -188,7 +189,7 @@ fn replicaof(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     let origin = format!("(user request from 'id={} addr={}')", cx.client.id, cx.client.info.addr);
     if args.is(1, "no") && args.is(2, "one") {
-        if server.become_primary(&mut cx.ks.effects.log) {
+        if become_primary(server, &mut cx.ks.effects.log) {
             tracing::info!("PRIMARY MODE enabled {origin}");
         }
         cx.reply.ok();
@@ -207,7 +208,7 @@ fn replicaof(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Ok(());
     }
     tracing::info!("REPLICAOF {host}:{port} enabled {origin}");
-    server.become_replica(&mut cx.ks.effects.log, host, port);
+    become_replica(server, &mut cx.ks.effects.log, host, port);
     cx.reply.ok();
     Ok(())
 }

@@ -3,7 +3,7 @@
 use tsubame_base::protocol::Args;
 
 use crate::commands::{Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run};
-use crate::persistence::aof::rewrite::{InProgress, RewriteStart};
+use crate::persistence::aof::rewrite::{InProgress, RewriteStart, start_rewrite};
 
 static BGREWRITEAOF: CommandSpec = CommandSpec {
     name: "bgrewriteaof",
@@ -20,7 +20,7 @@ static BGREWRITEAOF: CommandSpec = CommandSpec {
 pub(super) static COMMANDS: &[&CommandSpec] = &[&BGREWRITEAOF];
 
 fn bgrewriteaof(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    match cx.server.start_rewrite() {
+    match start_rewrite(cx.server) {
         // Inside a transaction, the rewrite starts after the transaction has been logged. Valkey
         // and Redis also reply "scheduled" in that case.
         Ok(RewriteStart::Started) if cx.can_block => {

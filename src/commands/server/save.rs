@@ -7,7 +7,8 @@ use tsubame_base::protocol::Args;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, PendingReply, Run,
 };
-use crate::persistence::save::SaveKind;
+use crate::persistence::Persistence;
+use crate::persistence::save::{SaveKind, cancel_save, start_save};
 
 static BGSAVE: CommandSpec = CommandSpec {
     name: "bgsave",
@@ -72,7 +73,7 @@ fn bgsave(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         2 if args.is(1, "schedule") => {}
         2 if args.is(1, "cancel") => {
             let is_scheduled = is_rewriting(cx);
-            if !cx.server.cancel_save() {
+            if !cancel_save(cx.server) {
                 return Err(CommandError::err(
                     "Background saving is currently not in progress or scheduled",
                 ));
@@ -92,14 +93,13 @@ fn bgsave(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Err(CommandError::err("Can't save before the full synchronization is complete"));
     }
     if cx.client.pending_reply.is_none() && (!cx.can_block || is_rewriting(cx) || is_syncing(cx)) {
-        server.start_save(SaveKind::Background, |_| {}, |_, _| {}).map_err(|_| IN_PROGRESS)?;
+        start_save(server, SaveKind::Background, |_| {}, |_, _| {}).map_err(|_| IN_PROGRESS)?;
         cx.reply.simple("Background saving scheduled");
         return Ok(());
     }
     PendingReply::start_or_poll(&mut cx.client.pending_reply, cx.worker, |completion| {
         let on_snapshot_point = |server: &_| completion.complete(server, Ok(()));
-        server
-            .start_save(SaveKind::Background, on_snapshot_point, |_, _| {})
+        start_save(server, SaveKind::Background, on_snapshot_point, |_, _| {})
             .map_err(|_| IN_PROGRESS)
     })?;
     cx.reply.simple("Background saving started");
@@ -109,12 +109,12 @@ fn bgsave(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 /// Returns `true` if a save may have to wait for a snapshot that is being sent to another server.
 fn is_syncing(cx: &Cx<'_>) -> bool {
     cx.server.replication.snapshots.load(Ordering::Relaxed) > 0
-        || cx.server.migration.slots.is_any_running(false)
+        || cx.server.slot_migrations.is_any_running(false)
 }
 
 /// Returns `true` if a save has to wait for an AOF rewrite.
 fn is_rewriting(cx: &Cx<'_>) -> bool {
-    cx.server.persistence.aof.rewrites.stats().running_s.is_some()
+    Persistence::of(cx.server).aof.rewrites.stats().running_s.is_some()
 }
 
 /// Only the calling client waits. Other clients keep running, and the file contains the data as of
@@ -126,19 +126,19 @@ fn save(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
             let result = if is_saved { Ok(()) } else { Err(CommandError::Raw("ERR".to_owned())) };
             completion.complete(server, result);
         };
-        server
-            .start_save(
-                SaveKind::Foreground,
-                |_| {},
-                |server, is_saved| on_finish(server, is_saved),
-            )
-            .map_err(|_| IN_PROGRESS)
+        start_save(
+            server,
+            SaveKind::Foreground,
+            |_| {},
+            |server, is_saved| on_finish(server, is_saved),
+        )
+        .map_err(|_| IN_PROGRESS)
     })?;
     cx.reply.ok();
     Ok(())
 }
 
 fn lastsave(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    cx.reply.int(cx.server.persistence.saves.stats().last_save_s as i64);
+    cx.reply.int(Persistence::of(cx.server).saves.stats().last_save_s as i64);
     Ok(())
 }

@@ -6,7 +6,7 @@ use tsubame_config::ShutdownFlags;
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, PendingReply, Run,
 };
-use crate::server::ShutdownStatus;
+use crate::node::shutdown::{ShutdownStatus, abort_shutdown, shut_down};
 
 static SHUTDOWN: CommandSpec = CommandSpec {
     name: "shutdown",
@@ -76,7 +76,7 @@ fn shutdown(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Err(CommandError::Syntax);
     }
     if abort {
-        if !cx.server.abort_shutdown() {
+        if !abort_shutdown(cx.server) {
             return Err(CommandError::err("No shutdown in progress."));
         }
         tracing::info!("Shutdown manually aborted.");
@@ -89,7 +89,7 @@ fn shutdown(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let server = cx.server;
     PendingReply::start_or_poll(&mut cx.client.pending_reply, cx.worker, |completion| {
         let on_failure = move |server: &_| completion.complete(server, Err(shutdown_error()));
-        match server.shut_down(flags, &origin, on_failure) {
+        match shut_down(server, flags, &origin, on_failure) {
             ShutdownStatus::Refused => Err(shutdown_error()),
             ShutdownStatus::Stopping | ShutdownStatus::Pending => Ok(()),
         }

@@ -10,7 +10,8 @@ use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
 };
-use crate::session::{Client, ClientFlags, Multi, WatchedKey};
+use crate::server::WatchedKey;
+use crate::session::ClientFlags;
 
 static DISCARD: CommandSpec = CommandSpec {
     name: "discard",
@@ -112,43 +113,19 @@ fn multi(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Takes the client out of the MULTI state and returns its queued commands.
-pub(crate) fn end_multi(client: &mut Client) -> Option<Box<Multi>> {
-    client.set_flag(ClientFlags::MULTI | ClientFlags::DIRTY_EXEC, false);
-    client.info.multi.store(-1, Ordering::Relaxed);
-    client.info.multi_bytes.store(0, Ordering::Relaxed);
-    client.multi.take()
-}
-
-/// Discards the queued commands of a client and unwatches its keys.
-pub(crate) fn discard_transaction(client: &mut Client) {
-    end_multi(client);
-    unwatch_all(client);
-}
-
 fn discard(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     if cx.client.multi.is_none() {
         return Err(CommandError::err("DISCARD without MULTI"));
     }
-    discard_transaction(cx.client);
+    cx.client.discard_transaction();
     cx.reply.ok();
     Ok(())
 }
 
 fn unwatch(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    unwatch_all(cx.client);
+    cx.client.unwatch_all();
     cx.reply.ok();
     Ok(())
-}
-
-/// Clears the client's watched keys. The executor removes them from the shards later, because those
-/// may be busy and no latch may be taken here.
-fn unwatch_all(client: &mut Client) {
-    let watched = client.take_watched();
-    client.info.watched.store(0, Ordering::Relaxed);
-    if let Some(flag) = client.watch_flag.take() {
-        client.stale_watches.push((watched, flag));
-    }
 }
 
 fn watch(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {

@@ -23,10 +23,11 @@ use tsubame_storage::oplog::{Reader, write_command};
 use tsubame_transport::stream::Stream;
 
 use super::filter::{FilterError, SlotFilter};
-use super::{MigrationState, SlotMigration, syncslots_command};
+use super::syncslots_command;
 use crate::migration::run_on_worker;
 use crate::persistence::snapshot::slots::{BatchEvent, QUEUE_BYTES, SlotBatch, SnapshotPoints};
 use crate::replication::connect;
+use crate::server::slot_migrations::{MigrationState, SlotMigration};
 use crate::server::{PauseKind, PausePurpose, Server};
 use crate::session::{ClientFlags, ClientInfo, ConnId};
 
@@ -203,7 +204,7 @@ impl Outbox {
         let permit = self.parts.reserve().await.map_err(closed)?;
         let bytes = std::mem::take(bytes);
         self.unsent.fetch_add(bytes.len() as u64, Ordering::Relaxed);
-        self.server.migration.slots.add_sent_bytes(bytes.len());
+        self.server.slot_migrations.add_sent_bytes(bytes.len());
         permit.send(OutboxChunk { bytes, is_ack: false });
         Ok(())
     }
@@ -377,7 +378,7 @@ impl Export {
     /// Publishes the size of this export's buffers, which must not cause eviction.
     fn set_buffered_bytes(&mut self, bytes: u64) {
         let before = std::mem::replace(&mut self.buffered_bytes, bytes);
-        let total = &self.server.migration.slots.buffered_bytes;
+        let total = &self.server.slot_migrations.buffered_bytes;
         total.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
     }
 
@@ -672,7 +673,7 @@ impl CopySender<'_> {
 
     /// Writes `bytes`. Fails if the target accepts nothing for `repl-timeout`.
     async fn send(&mut self, mut bytes: &[u8]) -> Result<(), ExportError> {
-        self.server.migration.slots.add_sent_bytes(bytes.len());
+        self.server.slot_migrations.add_sent_bytes(bytes.len());
         let limit = Duration::from_secs(self.server.config.repl_timeout.get() as u64);
         while !bytes.is_empty() {
             let written = timeout(limit, self.socket.write(bytes)).await;

@@ -6,8 +6,8 @@ use tsubame_base::protocol::{Args, ParseStatus, RequestLimits, parse_i64, parse_
 use tsubame_storage::keyspace::Key;
 use tsubame_storage::oplog::write_command;
 
-use crate::commands::CommandTable;
 use crate::persistence::snapshot::slots::SnapshotPoints;
+use crate::server::command::CommandTable;
 
 /// A condition in the log that aborts the migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -118,6 +118,7 @@ mod tests {
 
     #[test]
     fn forwards_only_slot_changes_after_the_snapshot_point() {
+        crate::commands::install(&[]);
         let slot = |name: &str| Key::new(name.as_bytes()).slot;
         let append = |out: &mut Vec<u8>, line: &str| {
             let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();

@@ -17,13 +17,16 @@ use tsubame_transport::socket::Socket;
 use tsubame_transport::stream::Stream;
 
 use super::replicas::{ReplicaAckTimeout, ReplicaWait};
-use super::{DUPLICATE_IMPORT, MigrationState, SlotMigration, propagate_finish, syncslots_command};
-use crate::commands::Flags;
-use crate::dispatch::{Busy, Executor, ReplayBatch, ReplayCommand};
+use super::syncslots_command;
+use crate::dispatch::{Busy, Executor, ReplayBatch, ReplayCommand, drop_slots};
 use crate::migration::run_on_worker;
-use crate::persistence::RejectReason;
-use crate::server::{PausePurpose, Server};
-use crate::session::{Client, ClientFlags, ClientInfo};
+use crate::persistence::{is_aof_behind, reply_release_offset};
+use crate::server::command::Flags;
+use crate::server::slot_migrations::{
+    DUPLICATE_IMPORT, MigrationState, SlotMigration, propagate_finish,
+};
+use crate::server::{Client, PausePurpose, RejectReason, Server};
+use crate::session::{ClientFlags, ClientInfo};
 
 /// The limits of one batch of commands. The worker serves its clients between batches.
 const BATCH_COMMANDS: usize = 256;
@@ -136,7 +139,7 @@ fn mark_for_deletion(server: &Server, job: &SlotMigration) {
         let is_foreign =
             |slot: &u16| cluster.owner(*slot) != primary && !cluster.importing().contains_key(slot);
         let foreign: SlotSet = job.slots().filter(is_foreign).collect();
-        for other in server.migration.slots.active_imports() {
+        for other in server.slot_migrations.active_imports() {
             if !std::ptr::eq(&*other, job) && other.slots().any(|slot| foreign.contains(slot)) {
                 other.is_flushed.store(true, Ordering::Relaxed);
             }
@@ -160,7 +163,7 @@ async fn clean_up(server: &Arc<Server>, job: &SlotMigration, message: &str) {
 
 /// Makes the workers delete the slots that are pending deletion, in time slices, and waits for it.
 async fn delete_pending_slots(server: &Server, job: &SlotMigration) {
-    server.drop_slots(&job.slots().collect());
+    drop_slots(server, &job.slots().collect());
     while job.slots().any(|slot| server.store.pending_deletion.contains(slot))
         && !server.replication.is_replica()
         && !server.is_stopping()
@@ -241,14 +244,14 @@ impl Import {
             }
             let received_len;
             // Backpressure: nothing is read while the AOF is too far behind.
-            let reads = !self.server.is_aof_behind();
+            let reads = !is_aof_behind(&self.server);
             let is_catching_up = reads && self.catch_up.is_some();
             tokio::select! {
                 received = read_half.read_buf(&mut bytes), if reads => match received? {
                     0 => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
                     len => {
                         (last_received_at, received_len) = (Instant::now(), len as u64);
-                        let slots = &self.server.migration.slots;
+                        let slots = &self.server.slot_migrations;
                         slots.received_bytes.fetch_add(len as u64, Ordering::Relaxed);
                     }
                 },
@@ -290,7 +293,7 @@ impl Import {
         if self.job.is_flushed.load(Ordering::Relaxed) {
             return Err(ImportError::Flushed);
         }
-        if self.server.persistence.is_rejecting(RejectReason::AofWriteFailed) {
+        if self.server.status.is_rejecting(RejectReason::AofWriteFailed) {
             return Err(ImportError::AofNotWritten);
         }
         let map = self.server.cluster.as_ref().ok_or(ImportError::SourceNotOwner)?.map();
@@ -490,7 +493,7 @@ impl Import {
         loop {
             self.check()?;
             let error = match self.replicas.have_acked(&server, end)? {
-                true if server.reply_release_offset() >= end => return Ok(()),
+                true if reply_release_offset(&server) >= end => return Ok(()),
                 true => ImportError::AofNotWritten,
                 false => ReplicaAckTimeout.into(),
             };

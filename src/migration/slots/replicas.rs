@@ -9,8 +9,8 @@ use tokio::time::Instant;
 use tsubame_cluster::NodeId;
 use tsubame_cluster::message::NodeFlags;
 
-use crate::replication::ReplicaState;
 use crate::server::Server;
+use crate::server::replication::ReplicaState;
 
 /// The shortest time without progress after which the import fails.
 const TIMEOUT_MIN: Duration = Duration::from_secs(5);

@@ -11,10 +11,11 @@ use tsubame_base::sys::{lazy_free, unix_ms};
 use tsubame_transport::socket::{Listener, Socket};
 
 use super::{EventLoop, FIRST_LISTENER_TOKEN};
+use crate::migration::slots::start_slot_import;
 use crate::net::conn::{Conn, ConnState};
-use crate::replication::NewReplica;
-use crate::server::Server;
-use crate::session::{Client, ClientFlags, ClientInfo, ConnId, Message, Relay, RelayedClient};
+use crate::server::replication::NewReplica;
+use crate::server::{Client, Server};
+use crate::session::{ClientFlags, ClientInfo, ConnId, Message, Relay, RelayedClient};
 
 /// A worker whose current loop iteration has taken longer than this gets no new connections.
 const STALLED_US: u64 = 5_000;
@@ -184,7 +185,8 @@ impl EventLoop {
         {
             let server = &self.executor.server;
             server.conn_counts[self.executor.worker_id].fetch_sub(1, Ordering::Relaxed);
-            return server.start_slot_import(
+            return start_slot_import(
+                server,
                 slots,
                 conn.socket,
                 conn.client.info,

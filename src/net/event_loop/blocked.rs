@@ -9,12 +9,14 @@ use tsubame_base::shard::{CancelOutcome, Ticket};
 use tsubame_storage::keyspace::ReadyKey;
 
 use super::EventLoop;
-use crate::commands::{CommandError, Flags, write_timeout};
 use crate::dispatch::{
     TaskProgress, WaitReason, blocked_client_redirect, record_unserved_call, serve_deferred_keys,
     unregister_blocked, unregister_watches,
 };
-use crate::session::{Client, ClientFlags, ConnId, UnblockReason};
+use crate::persistence::{Persistence, reply_release_offset};
+use crate::server::command::{CommandError, Flags, write_timeout};
+use crate::server::{Client, UnblockReason};
+use crate::session::{ClientFlags, ConnId};
 
 /// Minimum interval between time-based retries of a blocked command.
 const RETRY_INTERVAL_MS_MIN: u64 = 10;
@@ -39,9 +41,9 @@ impl EventLoop {
                 client.write_offset = write_offset;
                 let server = &self.executor.server;
                 if !server.durable_offset.holds_replies() {
-                    server.persistence.aof.write_through(server, write_offset);
+                    Persistence::of(server).aof.write_through(server, write_offset);
                 }
-                if write_offset > server.reply_release_offset() {
+                if write_offset > reply_release_offset(server) {
                     self.conns[slot].hold_until(write_offset);
                     self.log_waiters.push(slot);
                 }

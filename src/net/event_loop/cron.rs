@@ -7,6 +7,10 @@ use tsubame_base::sys::CapacityCheck;
 
 use super::EventLoop;
 use crate::dispatch::{Task, ticks_per_second};
+use crate::node::rebind::reload_tls_if_due;
+use crate::node::shutdown::check_shutdown;
+use crate::persistence::aof::rewrite::check_auto_rewrite;
+use crate::persistence::save::check_save_points;
 use crate::session::{ClientFlags, ClientInfo, Message};
 
 /// Minimum number of clients that one cron tick visits.
@@ -36,11 +40,11 @@ impl EventLoop {
             self.executor.server.sample_rates();
             self.executor.server.stop_hot_keys_if_expired();
             if is_new_second {
-                self.executor.server.reload_tls_if_due();
+                reload_tls_if_due(&self.executor.server);
                 self.executor.server.release_startup_pages(now);
             }
-            self.executor.server.check_save_points();
-            self.executor.server.check_auto_rewrite();
+            check_save_points(&self.executor.server);
+            check_auto_rewrite(&self.executor.server);
             self.check_shutdown();
             self.executor.expire_replica_keys();
         }
@@ -54,11 +58,11 @@ impl EventLoop {
     /// Advances a pending shutdown. A signal waits for suspended transactions; a script that has
     /// not written notices the signal and stops.
     fn check_shutdown(&mut self) {
-        if self.scheduler.is_empty() || !self.executor.server.shutdown.is_signalled() {
-            self.executor.server.check_shutdown();
+        if self.scheduler.is_empty() || !self.executor.server.status.has_shutdown_signal() {
+            check_shutdown(&self.executor.server);
         } else if self.tasks.is_empty() {
             self.tasks.push(Task::new(|executor| {
-                executor.with_barrier(|_| ()).map(|()| executor.server.check_shutdown())
+                executor.with_barrier(|_| ()).map(|()| check_shutdown(&executor.server))
             }));
         }
     }

@@ -7,8 +7,8 @@ use tsubame_transport::tls::user_names;
 
 use super::accept::protected_mode_reply;
 use super::{ConnState, EventLoop};
-use crate::commands::describe_client;
 use crate::net::readiness::Ready;
+use crate::server::describe_client;
 use crate::session::ClientFlags;
 
 /// Time for handshakes per loop iteration.

@@ -3,14 +3,15 @@
 
 use super::EventLoop;
 use crate::dispatch::WaitReason;
-use crate::session::UnblockReason;
+use crate::persistence::reply_release_offset;
+use crate::server::UnblockReason;
 
 impl EventLoop {
     /// Resumes the clients whose log offset has been reached.
     pub(super) fn check_log_waiters(&mut self) {
         let server = self.executor.server.clone();
         server.durable_offset.register_waiter(self.executor.worker_id);
-        let durable_offset = server.reply_release_offset();
+        let durable_offset = reply_release_offset(&server);
         let mut waiters = std::mem::take(&mut self.log_waiters);
         let previous_count = std::mem::take(&mut self.reported_log_waiters);
         waiters.retain(|&slot| self.check_log_waiter(slot, durable_offset));

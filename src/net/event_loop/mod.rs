@@ -39,8 +39,8 @@ use super::conns::ConnTable;
 use super::readiness::Readiness;
 use super::round::{ConnOutcome, Round};
 use crate::dispatch::{Executor, Task, WaitReason};
-use crate::server::Server;
-use crate::session::{BlockedState, ClientFlags, ConnId, Message, PushMessage, WatchedKey};
+use crate::server::{BlockedState, Server, WatchedKey};
+use crate::session::{ClientFlags, ConnId, Message, PushMessage};
 
 const WAKE: Token = Token(usize::MAX);
 /// The token of the first listener. Lower tokens are connection slots.
@@ -380,7 +380,9 @@ impl EventLoop {
                     .into_iter()
                     .for_each(|slot| _ = self.resume(slot, WaitReason::Lock));
             }
-            Message::HelpReplay(replay) => self.executor.help_replay(&replay),
+            Message::HelpReplay(replay) => {
+                self.executor.help_replay(replay.downcast_ref().expect("the message has a replay"))
+            }
             Message::ServeResult { conn, ticket, served } => {
                 self.handle_serve_result(conn, &ticket, served);
             }
@@ -397,8 +399,12 @@ impl EventLoop {
                 }
             }
             Message::LogAdvanced => self.check_log_waiters(),
-            Message::Task(task) if task.is_background => self.background_tasks.add(task),
-            Message::Task(task) => self.tasks.push(task),
+            Message::Task(task) => {
+                match *task.downcast::<Task>().expect("the message has a task") {
+                    task if task.is_background => self.background_tasks.add(task),
+                    task => self.tasks.push(task),
+                }
+            }
             Message::ShardChannelRemoved { conn, channel } => {
                 self.force_sunsubscribe(conn, &channel)
             }

@@ -8,6 +8,7 @@ use tsubame_base::shard::WakeSet;
 use tsubame_config::AppendFsync;
 
 use crate::dispatch::{Executor, Task};
+use crate::persistence::Persistence;
 use crate::server::{PauseKind, PausePurpose, Server};
 use crate::session::Message;
 
@@ -17,7 +18,7 @@ pub(super) fn update(server: &Server) {
     if must_hold == server.durable_offset.holds_replies() {
         return;
     }
-    let has_base = server.persistence.aof.has_base();
+    let has_base = Persistence::of(server).aof.has_base();
     if has_base || !must_hold {
         server.durable_offset.set_holds_replies(must_hold);
         wake_clients(server);
@@ -38,7 +39,7 @@ pub(super) fn update(server: &Server) {
         }
         Ok(())
     });
-    server.post(0, Message::Task(task));
+    server.post(0, Message::from(task));
 }
 
 /// Starts or stops holding replies, and enables or disables the log to match. The caller holds the
@@ -46,7 +47,10 @@ pub(super) fn update(server: &Server) {
 pub(super) fn apply(executor: &mut Executor) {
     let server = executor.server.clone();
     let must_hold = must_hold(&server);
-    if must_hold && !server.durable_offset.holds_replies() && !server.persistence.aof.has_base() {
+    if must_hold
+        && !server.durable_offset.holds_replies()
+        && !Persistence::of(&server).aof.has_base()
+    {
         // Earlier writes were acknowledged without the guarantee; reads do not wait for them.
         server.durable_offset.start(server.oplog.end());
     }
@@ -62,8 +66,9 @@ pub(super) fn wake_clients(server: &Server) {
 }
 
 fn must_hold(server: &Server) -> bool {
-    let Server { config, persistence, .. } = server;
+    let config = &server.config;
     // At startup the AOF is opened before any write is accepted.
-    let is_wanted = config.appendonly.get() && !persistence.is_starting();
-    config.appendfsync.get() == AppendFsync::Always && (is_wanted || persistence.aof.is_on())
+    let is_wanted = config.appendonly.get() && !server.status.is_starting();
+    config.appendfsync.get() == AppendFsync::Always
+        && (is_wanted || Persistence::of(server).aof.is_on())
 }

@@ -25,14 +25,15 @@ use super::check::has_rdb_magic;
 use super::files::{AofLocation, open_locked};
 use super::manifest::{Manifest, ManifestEntry, ManifestError};
 use super::reader::{Block, BlockItem, CommandReader, ReadError};
-use crate::commands::CommandError;
 use crate::dispatch::{Executor, ReplayCommand, TASK_SLICE_US, Task, TaskProgress};
+use crate::persistence::Persistence;
 use crate::persistence::load::{
     LoadError, LoadMode, LoadOptions, LogPosition, load_without_status, receive, replace_all,
 };
-use crate::replication::ReplId;
-use crate::server::Server;
-use crate::session::{Client, ClientFlags, ClientInfo, ConnId, Message};
+use crate::server::command::CommandError;
+use crate::server::replication::ReplId;
+use crate::server::{Client, Server};
+use crate::session::{ClientFlags, ClientInfo, ConnId, Message};
 
 /// A batch is dispatched when it reaches either of these limits.
 const BATCH_COMMANDS: usize = 16 * 1024;
@@ -343,7 +344,9 @@ impl<'a> Replayer<'a> {
         let mut result = loop {
             match commands.next_block() {
                 Ok(Some(block)) => {
-                    self.server.persistence.loading.add_loaded_bytes(block.end() - block.offset);
+                    Persistence::of(self.server)
+                        .loading
+                        .add_loaded_bytes(block.end() - block.offset);
                     if let Err(error) = self.add(Arc::new(block)) {
                         break Err(error);
                     }
@@ -469,7 +472,7 @@ impl<'a> Replayer<'a> {
             self.running += 1;
             self.server.post(
                 worker,
-                Message::Task(Task::background(move |executor| partition.run_slice(executor))),
+                Message::from(Task::background(move |executor| partition.run_slice(executor))),
             );
         }
         Ok(())

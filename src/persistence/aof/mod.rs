@@ -28,12 +28,12 @@ use std::thread::{JoinHandle, Thread};
 
 use parking_lot::Mutex;
 
-use crate::replication::ReplId;
 use crate::server::Server;
+use crate::server::replication::ReplId;
 use files::AofLocation;
 use rewrite::RewriteTracker;
 pub(super) use rewrite::watch_config;
-pub use start::ReloadAofError;
+pub use start::{ReloadAofError, reload_aof};
 use syncer::{AofSyncer, SyncerRequest};
 use tsubame_storage::oplog::DurableOffset;
 use writer::AofWriter;

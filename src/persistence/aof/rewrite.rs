@@ -28,8 +28,9 @@ use super::syncer::{AofSyncer, NewBase, SyncState, SyncerRequest};
 use super::writer::AofWriter;
 use super::{Aof, Waker};
 use crate::dispatch::Executor;
+use crate::persistence::Persistence;
 use crate::persistence::load::run_exclusive;
-use crate::persistence::save::IncrementalFsyncFile;
+use crate::persistence::save::{IncrementalFsyncFile, has_complete_data, rdb_encoder};
 use crate::persistence::snapshot::{
     self, SnapshotError, SnapshotHandle, SnapshotPermit, SnapshotPointHook,
 };
@@ -141,64 +142,62 @@ impl RewriteTracker {
     }
 }
 
-impl Server {
-    /// Starts a rewrite, or schedules it if a save or another snapshot is running.
-    pub fn start_rewrite(&self) -> Result<RewriteStart, InProgress> {
-        let mut state = self.persistence.aof.rewrites.0.lock();
-        if state.running.is_some() {
-            return Err(InProgress);
-        }
-        if state.stats.is_scheduled {
-            return Ok(RewriteStart::Scheduled);
-        }
-        // A requested save may not have started its snapshot yet, so check for both.
-        let persistence = &self.persistence;
-        let is_saving = persistence.saves.stats().running_s.is_some();
-        let start = if is_saving || persistence.is_snapshotting() {
-            state.stats.is_scheduled = true;
-            RewriteStart::Scheduled
-        } else {
-            // Report the rewrite as running even before the persistence thread picks it up.
-            state.start(&self.config);
-            RewriteStart::Started
-        };
-        self.persistence.submit(run);
-        Ok(start)
+/// Starts a rewrite, or schedules it if a save or another snapshot is running.
+pub fn start_rewrite(server: &Server) -> Result<RewriteStart, InProgress> {
+    let mut state = Persistence::of(server).aof.rewrites.0.lock();
+    if state.running.is_some() {
+        return Err(InProgress);
     }
+    if state.stats.is_scheduled {
+        return Ok(RewriteStart::Scheduled);
+    }
+    // A requested save may not have started its snapshot yet, so check for both.
+    let persistence = Persistence::of(server);
+    let is_saving = persistence.saves.stats().running_s.is_some();
+    let start = if is_saving || persistence.is_snapshotting() {
+        state.stats.is_scheduled = true;
+        RewriteStart::Scheduled
+    } else {
+        // Report the rewrite as running even before the persistence thread picks it up.
+        state.start(&server.config);
+        RewriteStart::Started
+    };
+    Persistence::of(server).submit(run);
+    Ok(start)
+}
 
-    /// Starts a rewrite if the AOF has grown past its threshold. Called by the cron of worker 0.
-    pub fn check_auto_rewrite(&self) {
-        let (config, aof) = (&self.config, &self.persistence.aof);
-        if !config.appendonly.get() || !self.has_complete_data() {
+/// Starts a rewrite if the AOF has grown past its threshold. Called by the cron of worker 0.
+pub fn check_auto_rewrite(server: &Server) {
+    let (config, aof) = (&server.config, &Persistence::of(server).aof);
+    if !config.appendonly.get() || !has_complete_data(server) {
+        return;
+    }
+    {
+        let state = aof.rewrites.0.lock();
+        let is_backing_off = state.backoff_until.is_some_and(|until| Instant::now() < until);
+        if is_backing_off || state.running.is_some() || state.stats.is_scheduled {
             return;
         }
-        {
-            let state = aof.rewrites.0.lock();
-            let is_backing_off = state.backoff_until.is_some_and(|until| Instant::now() < until);
-            if is_backing_off || state.running.is_some() || state.stats.is_scheduled {
-                return;
-            }
-        }
-        if !aof.has_base() || self.persistence.needs_file_rewrite.load(Ordering::Relaxed) {
-            // Enabling the AOF failed earlier, so retry.
-            let _ = self.start_rewrite();
-            return;
-        }
-        let sizes = aof.sizes();
-        let growth = (sizes.current * 100 / sizes.base.max(1)).saturating_sub(100);
-        let threshold = config.auto_aof_rewrite_percentage.get() as u64;
-        let is_large = sizes.current > config.auto_aof_rewrite_min_size.get() as u64;
-        if threshold > 0 && is_large && growth >= threshold {
-            tracing::info!("Starting automatic rewriting of AOF on {growth}% growth");
-            let _ = self.start_rewrite();
-        }
+    }
+    if !aof.has_base() || Persistence::of(server).needs_file_rewrite.load(Ordering::Relaxed) {
+        // Enabling the AOF failed earlier, so retry.
+        let _ = start_rewrite(server);
+        return;
+    }
+    let sizes = aof.sizes();
+    let growth = (sizes.current * 100 / sizes.base.max(1)).saturating_sub(100);
+    let threshold = config.auto_aof_rewrite_percentage.get() as u64;
+    let is_large = sizes.current > config.auto_aof_rewrite_min_size.get() as u64;
+    if threshold > 0 && is_large && growth >= threshold {
+        tracing::info!("Starting automatic rewriting of AOF on {growth}% growth");
+        let _ = start_rewrite(server);
     }
 }
 
 /// Runs a rewrite on the persistence thread.
 fn run(server: &Arc<Server>) {
-    let _files = server.persistence.files_lock.lock();
-    let rewrites = &server.persistence.aof.rewrites;
+    let _files = Persistence::of(server).files_lock.lock();
+    let rewrites = &Persistence::of(server).aof.rewrites;
     let (handle, is_rdb) = {
         let mut state = rewrites.0.lock();
         if std::mem::take(&mut state.stats.is_scheduled) {
@@ -219,7 +218,7 @@ fn run(server: &Arc<Server>) {
         Err(error) => tracing::warn!("Background AOF rewrite terminated with error: {error}"),
     }
     if result.is_ok() && server.config.appendonly.get() {
-        server.persistence.needs_file_rewrite.store(false, Ordering::Relaxed);
+        Persistence::of(server).needs_file_rewrite.store(false, Ordering::Relaxed);
     }
     rewrites.record_result(result.is_ok());
 }
@@ -231,7 +230,7 @@ fn rewrite(
     handle: &Arc<SnapshotHandle>,
     is_rdb: bool,
 ) -> Result<(), RewriteError> {
-    let aof = &server.persistence.aof;
+    let aof = &Persistence::of(server).aof;
     let configured = AofLocation::from_config(&server.config);
     let location = match aof.location() {
         // The configured directory was removed.
@@ -248,7 +247,7 @@ fn rewrite(
         Box::new(|executor| {
             let offset = executor.mark_snapshot_point();
             let db = executor.server.replication.primary_selected_db();
-            if let Some(writer) = &mut *executor.server.persistence.aof.writer.lock() {
+            if let Some(writer) = &mut *Persistence::of(&executor.server).aof.writer.lock() {
                 writer.rotate_at(offset, db);
             }
             base_aux_fields()
@@ -298,7 +297,7 @@ fn write_base(
 ) -> Result<&'static str, RewriteError> {
     let config = &server.config;
     let encoder = match is_rdb {
-        true => server.rdb_encoder(),
+        true => rdb_encoder(server),
         // This file is converted to commands at once, and its format must support every value.
         false => Encoder { format: Format::Valkey80, compress: false },
     };
@@ -407,7 +406,7 @@ pub(super) fn start_appending(
     let log = log.map_err(|OutOfRange| io::Error::other("the log offset is out of range"))?;
     let (db, repl_id) = (server.replication.primary_selected_db(), server.known_repl_id());
     let writer = AofWriter::new(log, file, len, db, repl_id);
-    let aof: &Aof = &server.persistence.aof;
+    let aof: &Aof = &Persistence::of(server).aof;
     // Replies that are already held for the first base stay held.
     if temp_incr_name.is_none() || !server.durable_offset.holds_replies() {
         server.durable_offset.start(offset);
@@ -429,7 +428,7 @@ pub(super) fn start_appending(
 /// Stops appending, and disables the log if it has no other reader. Replies stay held if the AOF is
 /// to be started again. The caller holds `files_lock`.
 pub(in crate::persistence) fn stop_appending(server: &Arc<Server>) {
-    if !server.persistence.aof.stop() {
+    if !Persistence::of(server).aof.stop() {
         return;
     }
     hold::update(server);
@@ -439,10 +438,10 @@ pub(in crate::persistence) fn stop_appending(server: &Arc<Server>) {
 
 /// Starts a new AOF because the data set was replaced without passing through the log.
 pub(in crate::persistence) fn restart(server: &Arc<Server>) {
-    let _files = server.persistence.files_lock.lock();
+    let _files = Persistence::of(server).files_lock.lock();
     stop_appending(server);
     // A rewrite that is already queued has the same effect.
-    let _ = server.start_rewrite();
+    let _ = start_rewrite(server);
 }
 
 /// Applies runtime changes of `appendonly` and `appendfsync`.
@@ -456,13 +455,13 @@ pub(in crate::persistence) fn watch_config(server: &Arc<Server>) {
                 tracing::warn!("Can't open or create append-only dir: {}", error_text(&error));
                 "Unable to turn on AOF. Check server logs.".to_owned()
             })?;
-            let _ = server.start_rewrite();
+            let _ = start_rewrite(&server);
         } else {
-            server.persistence.aof.rewrites.cancel();
-            server.persistence.submit(|server| {
+            Persistence::of(&server).aof.rewrites.cancel();
+            Persistence::of(&server).submit(|server| {
                 // The setting may have been enabled again in the meantime.
                 if !server.config.appendonly.get() {
-                    let _files = server.persistence.files_lock.lock();
+                    let _files = Persistence::of(server).files_lock.lock();
                     stop_appending(server);
                 }
             });
@@ -475,7 +474,7 @@ pub(in crate::persistence) fn watch_config(server: &Arc<Server>) {
         if let Some(server) = weak_server.upgrade() {
             hold::update(&server);
             // The syncer may have been sleeping while the workers wrote the log.
-            server.persistence.aof.wake();
+            Persistence::of(&server).aof.wake();
         }
         Ok(())
     });

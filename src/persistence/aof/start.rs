@@ -15,6 +15,8 @@ use super::rewrite;
 use crate::persistence::load::{
     LoadMode, LoadOptions, LogPosition, load_without_status, run_exclusive,
 };
+use crate::persistence::load::{end_loading, start_loading};
+use crate::persistence::{Persistence, reconcile_slots};
 use crate::server::{PauseKind, PausePurpose, Server};
 
 /// The AOF that was found at startup, if any.
@@ -47,12 +49,12 @@ impl AofStartup {
         let result = match self.0 {
             Some(files) => files.load(server).and_then(|log| {
                 resume_log(server, log)?;
-                server.persistence.aof.set_base_bytes(files.base_bytes());
+                Persistence::of(server).aof.set_base_bytes(files.base_bytes());
                 reopen(server, files).map_err(|error| AofError::Start { error })
             }),
             None => create(server, rdb_file),
         };
-        server.persistence.saves.mark_saved(server.total(|worker| worker.dirty.get()));
+        Persistence::of(server).saves.mark_saved(server.total(|worker| worker.dirty.get()));
         result
     }
 }
@@ -144,7 +146,7 @@ pub(in crate::persistence) fn start_with_base(
     fs::rename(snapshot, location.dir.join(&base.name))?;
     commit_base(server, location, manifest, base)?;
     // A write error of the previous AOF no longer applies.
-    server.persistence.set_aof_failure(None);
+    server.status.set_aof_failure(None);
     Ok(())
 }
 
@@ -157,10 +159,10 @@ fn commit_base(
 ) -> io::Result<()> {
     let base_bytes = fs::metadata(location.dir.join(&base.name))?.len();
     manifest.replace_base(base, u64::MAX);
-    let file = create_incr_file(&location, &mut manifest, server.persistence.is_starting())?;
+    let file = create_incr_file(&location, &mut manifest, server.status.is_starting())?;
     manifest.write(&location.manifest_path())?;
     location.remove_history_files(&mut manifest, &server.config);
-    server.persistence.aof.set_base_bytes(base_bytes);
+    Persistence::of(server).aof.set_base_bytes(base_bytes);
     start_appending(server, location, manifest, file)
 }
 
@@ -188,7 +190,7 @@ fn start_appending(
         .filter_map(|part| fs::metadata(location.dir.join(&part.name)).ok())
         .map(|metadata| metadata.len())
         .sum();
-    server.persistence.aof.set_closed_files_bytes(total_bytes - len);
+    Persistence::of(server).aof.set_closed_files_bytes(total_bytes - len);
     let (sender, result) = channel();
     let server_clone = server.clone();
     let barrier_result = run_exclusive(server, move |executor| {
@@ -211,27 +213,25 @@ fn start_appending(
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReloadAofError;
 
-impl Server {
-    /// Implements DEBUG LOADAOF: replaces the data set with the contents of the AOF while all
-    /// clients are paused. `on_done` receives the result.
-    pub fn reload_aof(
-        &self,
-        on_done: impl FnOnce(&Arc<Server>, Result<(), ReloadAofError>) + Send + 'static,
-    ) {
-        self.pause.acquire(PausePurpose::SaveOrLoad, PauseKind::All);
-        self.persistence.submit(move |server| {
-            let result = reload(server);
-            server.reconcile_slots(move |server| {
-                server.pause.release(PausePurpose::SaveOrLoad);
-                on_done(server, result);
-                server.wake(WakeSet::ALL);
-            });
+/// Implements DEBUG LOADAOF: replaces the data set with the contents of the AOF while all
+/// clients are paused. `on_done` receives the result.
+pub fn reload_aof(
+    server: &Server,
+    on_done: impl FnOnce(&Arc<Server>, Result<(), ReloadAofError>) + Send + 'static,
+) {
+    server.pause.acquire(PausePurpose::SaveOrLoad, PauseKind::All);
+    Persistence::of(server).submit(move |server| {
+        let result = reload(server);
+        reconcile_slots(server, move |server| {
+            server.pause.release(PausePurpose::SaveOrLoad);
+            on_done(server, result);
+            server.wake(WakeSet::ALL);
         });
-    }
+    });
 }
 
 fn reload(server: &Server) -> Result<(), ReloadAofError> {
-    let persistence = &server.persistence;
+    let persistence = Persistence::of(server);
     let Some(_loading) = persistence.load_lock.try_lock() else {
         tracing::warn!("DEBUG LOADAOF refused: a full synchronization is loading the data set");
         return Err(ReloadAofError);
@@ -243,9 +243,9 @@ fn reload(server: &Server) -> Result<(), ReloadAofError> {
     persistence.aof.sync();
     let result = match find(&server.config, false) {
         Ok(Some(files)) => {
-            persistence.start_loading(files.bytes(), false);
+            start_loading(server, files.bytes(), false);
             let result = files.load(server);
-            persistence.end_loading();
+            end_loading(server);
             result.map(|_| ())
         }
         Ok(None) => Ok(()),

@@ -22,6 +22,7 @@ use super::Waker;
 use super::files::{AofLocation, open_locked};
 use super::manifest::Manifest;
 use super::writer::AofWriter;
+use crate::persistence::Persistence;
 use crate::server::Server;
 use crate::session::Message;
 
@@ -107,9 +108,7 @@ impl AofSyncer {
 
     /// Runs `f` with the writer locked. Workers use the writer too, so `f` should be short.
     fn with_writer<R>(&self, f: impl FnOnce(&mut AofWriter) -> R) -> R {
-        f(self
-            .server
-            .persistence
+        f(Persistence::of(&self.server)
             .aof
             .writer
             .lock()
@@ -171,11 +170,13 @@ impl AofSyncer {
                 let _ = done.send(());
             }
         }
-        if server.config.no_appendfsync_on_rewrite.get() && server.persistence.is_snapshotting() {
+        if server.config.no_appendfsync_on_rewrite.get()
+            && Persistence::of(&server).is_snapshotting()
+        {
             if self.is_fsync_always() {
                 // This setting trades durability for latency, so release the replies without an
                 // fsync.
-                self.advance_durable_offset(server.persistence.aof.written_offset());
+                self.advance_durable_offset(Persistence::of(&server).aof.written_offset());
             }
             return;
         }
@@ -212,7 +213,7 @@ impl AofSyncer {
     /// data is durable.
     fn sync(&mut self) -> u64 {
         let server = self.server.clone();
-        let aof = &server.persistence.aof;
+        let aof = &Persistence::of(&server).aof;
         let started = Instant::now();
         let waiting = server.durable_offset.waiting_clients();
         let written = aof.written_offset();
@@ -303,7 +304,7 @@ impl AofSyncer {
             // A write error of a previous AOF no longer applies.
             self.with_writer(|writer| writer.update_failure_state(&self.server, None));
         }
-        let aof = &self.server.persistence.aof;
+        let aof = &Persistence::of(&self.server).aof;
         let base_bytes =
             fs::metadata(self.location.dir.join(&name)).map_or(0, |metadata| metadata.len());
         aof.closed_files_bytes.store(base_bytes, Ordering::Relaxed);
@@ -368,7 +369,7 @@ impl AofSyncer {
             location.dir.display(),
             self.location.dir.display()
         );
-        self.server.persistence.aof.set_location(location);
+        Persistence::of(&self.server).aof.set_location(location);
         (self.location, self.manifest) = (location.clone(), manifest);
         Ok(name)
     }
@@ -381,9 +382,9 @@ impl AofSyncer {
     fn shutdown(&mut self) {
         tracing::info!("Calling fsync() on the AOF file.");
         self.sync();
-        *self.server.persistence.aof.writer.lock() = None;
+        *Persistence::of(&self.server).aof.writer.lock() = None;
         // The next writer does not know about this failure and would never clear it.
-        self.server.persistence.set_aof_failure(None);
+        self.server.status.set_aof_failure(None);
         if let Some(temp_incr_name) = &self.temp_incr_name {
             // The file cannot be loaded without a base.
             let _ = fs::remove_file(self.location.dir.join(temp_incr_name));

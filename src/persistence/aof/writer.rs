@@ -19,8 +19,9 @@ use tsubame_config::AppendFsync;
 use tsubame_storage::oplog::{Reader, write_command};
 
 use super::append::{Appender, WriteFailure};
-use crate::replication::ReplId;
+use crate::persistence::Persistence;
 use crate::server::Server;
+use crate::server::replication::ReplId;
 
 /// The minimum interval between log messages about write errors.
 const ERROR_LOG_INTERVAL: Duration = Duration::from_secs(30);
@@ -182,7 +183,7 @@ impl AofWriter {
             match event {
                 Some((_, Event::NextFile(db))) => {
                     let Some(next) = self.next_file.take() else { continue };
-                    let aof = &server.persistence.aof;
+                    let aof = &Persistence::of(server).aof;
                     aof.closed_files_bytes.fetch_add(self.file.len(), Ordering::Relaxed);
                     self.closed_files.push(self.file.file().clone());
                     self.file = Appender::new(Arc::new(next), 0);
@@ -253,7 +254,10 @@ impl AofWriter {
         match result {
             Ok(()) => {
                 self.written_offset = self.offset;
-                server.persistence.aof.written_offset.store(self.written_offset, Ordering::Release);
+                Persistence::of(server)
+                    .aof
+                    .written_offset
+                    .store(self.written_offset, Ordering::Release);
                 if std::mem::take(&mut self.write_failed) {
                     tracing::warn!("AOF write error looks solved. The server can write again.");
                     self.update_failure_state(server, None);
@@ -302,7 +306,7 @@ impl AofWriter {
     /// fsync is still failing.
     pub(super) fn update_failure_state(&self, server: &Server, failure: Option<String>) {
         if failure.is_some() || !self.write_failed && !self.sync_failed {
-            server.persistence.set_aof_failure(failure);
+            server.status.set_aof_failure(failure);
         }
     }
 
@@ -341,7 +345,7 @@ impl AofWriter {
 
     /// Publishes the file sizes for INFO.
     fn publish_sizes(&self, server: &Server) {
-        let aof = &server.persistence.aof;
+        let aof = &Persistence::of(server).aof;
         aof.incr_bytes.store(self.file.len(), Ordering::Relaxed);
         aof.synced_bytes.store(self.file.synced_len(), Ordering::Relaxed);
         aof.queued_bytes.store(self.file.queued_bytes() as u64, Ordering::Relaxed);

@@ -35,8 +35,9 @@ use self::spool::Spool;
 use self::stream::{Sequencer, SnapshotWriter};
 use self::walker::Walker;
 use crate::dispatch::{Executor, Task};
-use crate::migration::slots::SlotMigration;
+use crate::persistence::{Persistence, spill_area};
 use crate::server::Server;
+use crate::server::slot_migrations::SlotMigration;
 use crate::session::Message;
 
 /// Queued output beyond this size is spilled to disk. Only entries copied by writers can reach the
@@ -120,7 +121,7 @@ pub(crate) struct SnapshotPermit<'a>(#[expect(dead_code, reason = "held")] Mutex
 
 /// Blocks until no other snapshot is running.
 pub(crate) fn acquire_permit(server: &Server) -> SnapshotPermit<'_> {
-    let persistence = &server.persistence;
+    let persistence = Persistence::of(server);
     persistence.waiting_snapshots.fetch_add(1, Ordering::Relaxed);
     let permit = SnapshotPermit(persistence.snapshot_lock.lock());
     persistence.waiting_snapshots.fetch_sub(1, Ordering::Relaxed);
@@ -151,7 +152,7 @@ pub(crate) fn take_with_permit(
     let point = request_snapshot_point(server, copier, at_snapshot_point)?;
     let scratch = server.accounting.scratch_thread(&shared.temporary);
     let out = &mut UntrackedWriter { out, scratch: &scratch };
-    let spool = Spool::new(server.spill_area(), MEMORY_BYTES_MAX, &shared);
+    let spool = Spool::new(spill_area(server), MEMORY_BYTES_MAX, &shared);
     let (result, fragments) = std::thread::scope(|scope| {
         let (shared, point, producer) = (&*shared, &point, spool.producer());
         let checksum = has_checksum.then(Checksum::new);
@@ -223,7 +224,7 @@ fn request_snapshot_point(
             let _ = sender.send(create_snapshot_point(executor, copier, at_snapshot_point));
         })
     });
-    server.post(0, Message::Task(task));
+    server.post(0, Message::from(task));
     loop {
         match receiver.recv_timeout(POLL_INTERVAL) {
             Ok(point) => return point,
@@ -264,11 +265,11 @@ fn create_snapshot_point(
         let mut walker = Walker { copier: copier.clone(), shards, next: 0, block };
         server.post(
             worker,
-            Message::Task(Task::background(move |executor| walker.run_slice(executor))),
+            Message::from(Task::background(move |executor| walker.run_slice(executor))),
         );
     }
     let changes = server.total(|worker| worker.dirty.get());
-    let importing = server.migration.slots.active_imports();
+    let importing = server.slot_migrations.active_imports();
     let libraries = server.scripting.functions.get();
     Ok(SnapshotPoint {
         changes,

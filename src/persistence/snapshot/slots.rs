@@ -134,7 +134,7 @@ impl SlotBatch {
             let copier = Arc::new(Copier { queue, large_values: Mutex::default() });
             let block = Block::default();
             let mut walker = Walker { copier, points, slots, shard: None, block, _running };
-            server.post(0, Message::Task(Task::background(move |executor| walker.run(executor))));
+            server.post(0, Message::from(Task::background(move |executor| walker.run(executor))));
             while !server.is_stopping()
                 && ended.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout)
             {}

@@ -4,8 +4,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use tsubame_base::protocol::{Args, escape_arg, parse_i64};
 
-use super::describe::{FLAG_LETTERS, capabilities, flag_letters};
 use crate::commands::CommandError;
+use crate::server::{FLAG_LETTERS, capabilities, flag_letters};
 use crate::session::{ClientFlags, ClientInfo};
 
 /// The client types of the TYPE filter.

@@ -5,9 +5,9 @@ use std::sync::atomic::Ordering;
 
 use tsubame_base::protocol::Args;
 
-use super::describe;
 use super::filter::Filter;
 use crate::commands::{CommandError, CommandResult, Cx};
+use crate::server::describe_client;
 use crate::session::{ClientFlags, ClientInfo, Message};
 
 fn parse_filter(cx: &Cx<'_>, args: &Args<'_>) -> Result<Filter, CommandError> {
@@ -28,7 +28,7 @@ pub(super) fn list(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     for info in connected_clients(cx) {
         let is_skipped = info.id == cx.client.id && filter.skip_me == Some(true);
         if !is_skipped && filter.matches(&info, cx.ks.now_ms) {
-            text.push_str(&describe::describe_client(cx.server, &info, cx.ks.now_ms));
+            text.push_str(&describe_client(cx.server, &info, cx.ks.now_ms));
             text.push('\n');
         }
     }

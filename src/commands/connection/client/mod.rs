@@ -1,6 +1,5 @@
 //! CLIENT and its subcommands.
 
-mod describe;
 mod filter;
 mod list_kill;
 mod trace;
@@ -8,16 +7,15 @@ mod tracking;
 
 pub(crate) use tracking::end_tracking;
 
-pub(crate) use describe::describe_client;
-
 use std::sync::atomic::Ordering::AcqRel;
 
 use super::hello::is_valid_client_name;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, PendingReply, Run,
 };
-use crate::server::PauseKind;
-use crate::session::{ClientFlags, Message, ReplyMode};
+use crate::dispatch::complete_when_quiescent;
+use crate::server::{PauseKind, ReplyMode, describe_client};
+use crate::session::{ClientFlags, Message};
 use tsubame_base::protocol::{Args, escape_arg, parse_i64};
 use tsubame_base::shard::WakeSet;
 
@@ -526,7 +524,7 @@ fn setinfo(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn info(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    let mut line = describe::describe_client(cx.server, &cx.client.info, cx.ks.now_ms);
+    let mut line = describe_client(cx.server, &cx.client.info, cx.ks.now_ms);
     line.push('\n');
     cx.reply.verbatim("txt", line.as_bytes());
     Ok(())
@@ -599,7 +597,7 @@ fn pause(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if cx.can_block {
         PendingReply::start_or_poll(&mut cx.client.pending_reply, cx.worker, |completion| {
             server.pause.start_client_pause(kind, until_ms, now_ms);
-            server.complete_when_quiescent(completion);
+            complete_when_quiescent(server, completion);
             Ok(())
         })?;
     } else {

@@ -9,8 +9,8 @@ use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run, int_arg,
 };
 use crate::pubsub::{Tracker, TrackingMode};
-use crate::server::Server;
-use crate::session::{Client, ClientFlags, ClientInfo, Prefixes};
+use crate::server::{Client, Prefixes, Server, redirect_id};
+use crate::session::{ClientFlags, ClientInfo};
 
 pub(super) static CLIENT_CACHING: CommandSpec = CommandSpec {
     name: "caching",
@@ -256,12 +256,6 @@ fn caching(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 fn getredir(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     cx.reply.int(redirect_id(cx.client.tracking.as_deref()));
     Ok(())
-}
-
-/// Returns the ID of the client that invalidations are redirected to: 0 without redirection, -1 if
-/// tracking is off.
-pub(super) fn redirect_id(tracker: Option<&Tracker>) -> i64 {
-    tracker.map_or(-1, |tracker| tracker.redirect_id() as i64)
 }
 
 fn trackinginfo(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {

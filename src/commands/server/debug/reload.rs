@@ -3,9 +3,9 @@
 use tsubame_base::protocol::Args;
 
 use crate::commands::{CommandError, CommandResult, ManualCx, PendingReply};
-use crate::persistence::ReloadError;
-use crate::persistence::aof::ReloadAofError;
+use crate::persistence::aof::{ReloadAofError, reload_aof};
 use crate::persistence::load::LoadMode;
+use crate::persistence::{self, ReloadError};
 
 /// Handles `DEBUG RELOAD [MERGE] [NOFLUSH] [NOSAVE]`.
 pub(super) fn reload(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
@@ -29,7 +29,7 @@ pub(super) fn reload(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     };
     let server = cx.server;
     PendingReply::start_or_poll(pending_reply, cx.worker, |completion| {
-        server.reload(should_save, target, |server, result| {
+        persistence::reload(server, should_save, target, |server, result| {
             let error = |error| match error {
                 ReloadError::Save => CommandError::Raw("ERR".to_owned()),
                 ReloadError::Load => {
@@ -53,7 +53,7 @@ pub(super) fn load_aof(cx: &mut ManualCx<'_>) -> CommandResult {
     };
     let server = cx.server;
     PendingReply::start_or_poll(pending_reply, cx.worker, |completion| {
-        server.reload_aof(|server, result| {
+        reload_aof(server, |server, result| {
             let error = |ReloadAofError| {
                 CommandError::err("Error trying to load the AOF files, check server logs.")
             };

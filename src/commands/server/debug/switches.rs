@@ -7,7 +7,9 @@ use tsubame_base::sys::{allocator, fault_injection};
 use tsubame_config::ShutdownFlags;
 
 use crate::commands::{CommandError, CommandResult, ManualCx, PendingReply};
-use crate::server::{REPLY_PEAK_RESET_MS, Server, ShutdownStatus};
+use crate::node::shutdown::{ShutdownStatus, shut_down};
+use crate::replication::record_repl_id_in_aof;
+use crate::server::{REPLY_PEAK_RESET_MS, Server};
 
 pub(super) fn pause_cron(cx: &mut ManualCx<'_>, paused: &[u8]) {
     cx.server.debug.cron_paused.store(is_on(paused), Relaxed);
@@ -33,7 +35,7 @@ pub(super) fn change_repl_id(cx: &mut ManualCx<'_>) -> CommandResult {
     let server = cx.server;
     cx.with_barrier(|_| {
         server.replication.reset_history();
-        server.record_repl_id_in_aof();
+        record_repl_id_in_aof(server);
         server.replication.disconnect_replicas();
     })?;
     cx.reply.ok();
@@ -80,7 +82,7 @@ pub(super) fn restart(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
             *server.debug.restart_delay_ms.lock() = None;
             completion.complete(server, Err(restart_error()));
         };
-        match server.shut_down(ShutdownFlags(ShutdownFlags::NOW), " (DEBUG RESTART)", on_failure) {
+        match shut_down(server, ShutdownFlags(ShutdownFlags::NOW), " (DEBUG RESTART)", on_failure) {
             ShutdownStatus::Refused => Err(restart_error()),
             ShutdownStatus::Stopping | ShutdownStatus::Pending => Ok(()),
         }

@@ -9,9 +9,11 @@ use tsubame_base::sys::{cpu_seconds, monotonic_ms, thread_cpu_seconds, unix_us};
 use tsubame_config::{Choice, MaxmemoryPolicy, Supervised, TSUBAME_VERSION, VALKEY_VERSION};
 
 use super::InfoWriter;
-use crate::persistence::RejectReason;
-use crate::replication::{LinkState, Primary, ReplId};
-use crate::server::PauseKind;
+use crate::node::shutdown::Shutdown;
+use crate::persistence::Persistence;
+use crate::persistence::save::unsaved_changes;
+use crate::server::replication::{LinkState, Primary, ReplId};
+use crate::server::{PauseKind, RejectReason};
 use crate::session::ClientFlags;
 
 static OS: LazyLock<String> = LazyLock::new(|| {
@@ -26,7 +28,7 @@ static EXECUTABLE: LazyLock<PathBuf> =
 pub(super) fn server(out: &mut InfoWriter<'_>) {
     let server = out.server;
     let config = &server.config;
-    let uptime = out.now_ms.saturating_sub(server.started_ms) / 1000;
+    let uptime = out.now_ms.saturating_sub(server.status.started_ms) / 1000;
     out.section("Server");
     out.field("redis_version", config.redis_version.string());
     out.field("server_name", "valkey");
@@ -51,7 +53,7 @@ pub(super) fn server(out: &mut InfoWriter<'_>) {
         named => named,
     };
     out.field("process_supervised", supervised.word());
-    out.field("run_id", &server.run_id);
+    out.field("run_id", &server.status.run_id);
     out.field("tcp_port", config.client_port());
     out.field("server_time_usec", unix_us());
     out.field("uptime_in_seconds", uptime);
@@ -64,7 +66,7 @@ pub(super) fn server(out: &mut InfoWriter<'_>) {
     out.field("executable", EXECUTABLE.display());
     out.field("config_file", config.file().unwrap_or_default().display());
     out.field("io_threads_active", 0);
-    if let Some(deadline_ms) = server.shutdown.deadline_ms() {
+    if let Some(deadline_ms) = Shutdown::of(server).deadline_ms() {
         out.field("shutdown_in_milliseconds", deadline_ms.saturating_sub(out.now_ms));
     }
     out.field("availability_zone", config.availability_zone.string());
@@ -136,9 +138,9 @@ pub(super) fn clients(out: &mut InfoWriter<'_>) {
 /// The copy-on-write fields are always 0, because the server does not fork.
 pub(super) fn persistence(out: &mut InfoWriter<'_>) {
     let server = out.server;
-    let saves = server.persistence.saves.stats();
-    let loading = server.persistence.loading.progress();
-    let loaded = server.persistence.loading.last();
+    let saves = Persistence::of(server).saves.stats();
+    let loading = Persistence::of(server).loading.progress();
+    let loaded = Persistence::of(server).loading.last();
     let status = |is_ok| if is_ok { "ok" } else { "err" };
     let seconds = |time: Option<u64>| time.map_or(-1, |time| time as i64);
     out.section("Persistence");
@@ -154,7 +156,7 @@ pub(super) fn persistence(out: &mut InfoWriter<'_>) {
     out.field("current_fork_perc", format!("{percent:.2}"));
     out.field("current_save_keys_processed", keys);
     out.field("current_save_keys_total", keys_total);
-    out.field("rdb_changes_since_last_save", server.unsaved_changes());
+    out.field("rdb_changes_since_last_save", unsaved_changes(server));
     let is_saving = saves.running_s.is_some() || server.replication.snapshots.load(Relaxed) > 0;
     out.field("rdb_bgsave_in_progress", u8::from(is_saving));
     out.field("rdb_last_save_time", saves.last_save_s);
@@ -165,7 +167,7 @@ pub(super) fn persistence(out: &mut InfoWriter<'_>) {
     out.field("rdb_last_cow_size", 0);
     out.field("rdb_last_load_keys_expired", loaded.expired);
     out.field("rdb_last_load_keys_loaded", loaded.keys);
-    let aof = &server.persistence.aof;
+    let aof = &Persistence::of(server).aof;
     let (rewrites, is_aof_enabled) = (aof.rewrites.stats(), server.config.appendonly.get());
     out.field("aof_enabled", u8::from(is_aof_enabled));
     out.field("aof_rewrite_in_progress", u8::from(rewrites.running_s.is_some()));
@@ -177,7 +179,7 @@ pub(super) fn persistence(out: &mut InfoWriter<'_>) {
     out.field("aof_rewrites_consecutive_failures", rewrites.failures);
     out.field(
         "aof_last_write_status",
-        status(!server.persistence.is_rejecting(RejectReason::AofWriteFailed)),
+        status(!server.status.is_rejecting(RejectReason::AofWriteFailed)),
     );
     out.field("aof_last_cow_size", 0);
     out.field("module_fork_in_progress", 0);

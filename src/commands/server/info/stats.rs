@@ -6,6 +6,7 @@ use tsubame_acl::DenialKind;
 use tsubame_storage::stats::{Counter, RateMetric, WorkerStats};
 
 use super::InfoWriter;
+use crate::migration::Migration;
 use crate::pubsub::ChannelKind;
 
 pub(super) fn stats(out: &mut InfoWriter<'_>) {
@@ -24,7 +25,7 @@ pub(super) fn stats(out: &mut InfoWriter<'_>) {
     let links = &server.replication.stats;
     out.field("total_net_repl_input_bytes", count(&links.received_bytes));
     out.field("total_net_repl_output_bytes", count(&links.sent_bytes));
-    let slots = &server.migration.slots;
+    let slots = &server.slot_migrations;
     out.field("total_net_cluster_slot_import_bytes", count(&slots.received_bytes));
     out.field("total_net_cluster_slot_export_bytes", count(&slots.sent_bytes));
     out.field("instantaneous_input_kbps", kbps(RateMetric::InputBytes));
@@ -55,7 +56,7 @@ pub(super) fn stats(out: &mut InfoWriter<'_>) {
     out.field("pubsub_patterns", server.pubsub.count(ChannelKind::Pattern));
     out.field("pubsubshard_channels", server.pubsub.count(ChannelKind::Shard));
     write_zeros(out, &["latest_fork_usec", "total_forks"]);
-    out.field("migrate_cached_sockets", server.migration.cached_connection_count());
+    out.field("migrate_cached_sockets", Migration::of(server).cached_connection_count());
     out.field("slave_expires_tracked_keys", server.store.replica_keys.len());
     write_zeros(
         out,

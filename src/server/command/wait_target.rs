@@ -45,9 +45,6 @@ impl WaitTarget {
     /// Returns whether the local AOF has the write (0 or 1), and how many replicas have it.
     fn ack_counts(&self, server: &Server) -> (u64, u64) {
         let replicas = server.replication.count_acked(self.offset, self.local.is_some());
-        (
-            u64::from(server.persistence.aof.is_durable(&server.durable_offset, self.offset)),
-            replicas as u64,
-        )
+        (u64::from(server.services.log_sink.is_durable(server, self.offset)), replicas as u64)
     }
 }

@@ -12,17 +12,17 @@ use tsubame_cluster::bus::{BusHost, PolicyWatch};
 use tsubame_cluster::nodes_conf::{NodesConfError, NodesFile};
 use tsubame_cluster::settings::{AnnounceSettings, ClientAnnounce, ClusterSettings, EndpointType};
 use tsubame_cluster::state::{Cluster, ReplState, Role};
-use tsubame_cluster::{Clocks, ClusterHandle, SLOTS, SlotSet, bus};
+use tsubame_cluster::{Clocks, ClusterHandle, SlotSet, bus};
 use tsubame_config as config;
 use tsubame_config::{Config, ConfigSaveBehavior};
 use tsubame_storage::keyspace::key_slot;
 use tsubame_storage::oplog::PendingWrites;
 use tsubame_transport::tls::TlsContext;
 
-use super::watchdog::Watchdog;
-use super::{PauseKind, PausePurpose, Server};
 use crate::dispatch::{Busy, Executor, Task, drop_slots};
-use crate::replication::LinkState;
+use crate::replication::{become_primary, become_replica};
+use crate::server::replication::LinkState;
+use crate::server::{PauseKind, PausePurpose, Server, Watchdog};
 use crate::session::Message;
 
 /// An error that prevents a cluster node from starting.
@@ -45,13 +45,13 @@ pub enum ClusterStartError {
 }
 
 /// A node whose state is loaded and whose bus port is bound.
-pub(super) struct PreparedNode {
-    pub(super) handle: Arc<ClusterHandle>,
+pub struct PreparedNode {
+    pub handle: Arc<ClusterHandle>,
     listeners: Vec<TcpListener>,
 }
 
 /// Loads or creates `nodes.conf` and binds the bus port.
-pub(super) fn prepare(config: &Config) -> Result<PreparedNode, ClusterStartError> {
+pub fn prepare(config: &Config) -> Result<PreparedNode, ClusterStartError> {
     let settings = Arc::new(settings(config));
     let (file, conf) = NodesFile::open(&config.cluster_config_file.path())?;
     let port = settings.bus_listen_port().ok_or(ClusterStartError::PortTooHigh)?;
@@ -81,7 +81,7 @@ fn apply_save_behavior(handle: &ClusterHandle, config: &Config) {
 }
 
 /// Starts the cluster bus thread.
-pub(super) fn start(server: Arc<Server>, prepared: PreparedNode) -> io::Result<JoinHandle<()>> {
+pub fn start(server: Arc<Server>, prepared: PreparedNode) -> io::Result<JoinHandle<()>> {
     let source = server.config.bind_source_addr.string().parse::<IpAddr>().ok();
     let PreparedNode { handle, listeners } = prepared;
     let auth_policy = super::bus_auth::watch_policy(&server);
@@ -89,107 +89,43 @@ pub(super) fn start(server: Arc<Server>, prepared: PreparedNode) -> io::Result<J
     bus::start(handle, Arc::new(host), listeners, source)
 }
 
-impl Server {
-    /// Applies changed settings to the cluster state immediately, instead of at the next tick of
-    /// the bus.
-    pub fn apply_cluster_settings(&self) {
-        if let Some(cluster) = &self.cluster {
-            apply_save_behavior(cluster, &self.config);
-            cluster.with(|cluster, _| cluster.set_settings(Arc::new(settings(&self.config))));
-        }
-    }
-
-    /// Starts deleting the keys of slots that this node has lost.
-    pub fn drop_slots(&self, slots: &SlotSet) {
-        if slots.is_empty() {
-            return;
-        }
-        for worker in 0..self.worker_count() {
-            self.post(worker, Message::Task(drop_slots(slots.clone())));
-        }
-    }
-
-    /// After loading, reconciles slot ownership with the loaded keys on a worker, and then calls
-    /// `on_done`.
-    pub fn reconcile_slots(&self, on_done: impl FnOnce(&Arc<Server>) + Send + 'static) {
-        let mut on_done = Some(on_done);
-        let task = Task::new(move |executor| {
-            if executor.server.is_cluster {
-                executor.with_barrier(reconcile_slots_with_keys)?;
-            }
-            if let Some(on_done) = on_done.take() {
-                on_done(&executor.server);
-            }
-            Ok(())
-        });
-        self.post(0, Message::Task(task));
-    }
-
-    /// Returns `true` if this replica should take over instead of doing a full sync. That is the
-    /// case if its primary, at `offset`, has restarted with less data than this node has.
-    pub fn should_replace_restarted_primary(&self, offset: u64) -> bool {
-        let Some(cluster) = &self.cluster else { return false };
-        let replication = &self.replication;
-        let last_change =
-            replication.data_age_ms().map(|_| replication.last_write_offset(self.oplog.end()));
-        cluster.with_deferred_save(|cluster, now| {
-            cluster.is_ahead_of_primary(now, offset, last_change)
-        })
-    }
-
-    /// Applies the replication role that the cluster state requires. The calling executor must hold
-    /// all shards, and `log` is its pending log record.
-    pub fn apply_cluster_role(&self, log: &mut PendingWrites) {
-        let Some(cluster) = &self.cluster else { return };
-        if self.promotion_blocker().is_some() {
-            // The election may have been won just before this replica became ineligible for
-            // promotion.
-            cluster.with_deferred_save(|cluster, _| cluster.cancel_promotion());
-        }
-        match cluster.with_deferred_save(|cluster, _| cluster.role()) {
-            None => {}
-            Some(Role::Primary) => {
-                self.become_primary(log);
-                // Claim the taken-over slots only after the server has become a primary.
-                cluster.with_deferred_save(|cluster, now| cluster.on_promoted(now));
-                for unfinished in self.migration.slots.finish_orphaned_imports(log, &cluster.map())
-                {
-                    cluster.add_pending_deletions(&unfinished);
-                }
-                self.drop_slots(&cluster.inherited_pending_deletions());
-                self.hide_importing_slots();
-            }
-            Some(Role::Replica { ip, port }) => {
-                let now = self.replication.primary();
-                if now.is_none_or(|now| now.host != ip || now.port != port) {
-                    self.become_replica(log, ip, port);
-                }
-            }
-        }
+/// Applies changed settings to the cluster state immediately, instead of at the next tick of
+/// the bus.
+pub fn apply_cluster_settings(server: &Server) {
+    if let Some(cluster) = &server.cluster {
+        apply_save_behavior(cluster, &server.config);
+        cluster.with(|cluster, _| cluster.set_settings(Arc::new(settings(&server.config))));
     }
 }
 
-/// Reconciles slot ownership with the existing keys, and drops the keys of foreign slots. All
-/// shards must be held.
-fn reconcile_slots_with_keys(executor: &mut Executor) {
-    let server = executor.server.clone();
+/// Applies the replication role that the cluster state requires. The calling executor must hold
+/// all shards, and `log` is its pending log record.
+pub fn apply_cluster_role(server: &Server, log: &mut PendingWrites) {
     let Some(cluster) = &server.cluster else { return };
-    if !server.replication.is_replica() {
-        // The keys of a failed import belong to foreign slots, and are dropped below.
-        server.migration.slots.finish_orphaned_imports(&mut executor.effects.log, &cluster.map());
-        server.hide_importing_slots();
+    if server.promotion_blocker().is_some() {
+        // The election may have been won just before this replica became ineligible for
+        // promotion.
+        cluster.with_deferred_save(|cluster, _| cluster.cancel_promotion());
     }
-    let store = &server.store;
-    let is_populated = |slot: &u16| {
-        let data = store.shards.data(&executor.held, store.shards.of_slot(*slot));
-        let mut tables = (0..store.databases()).map(|db| data.db(db).slot_table(*slot));
-        tables.any(|table| table.is_some_and(|table| !table.is_empty()))
-    };
-    let populated: Vec<u16> = (0..SLOTS).filter(is_populated).collect();
-    let foreign =
-        cluster.with_deferred_save(|cluster, _| cluster.verify_slots_with_data(populated));
-    cluster.add_pending_deletions(&foreign);
-    server.drop_slots(&foreign);
+    match cluster.with_deferred_save(|cluster, _| cluster.role()) {
+        None => {}
+        Some(Role::Primary) => {
+            become_primary(server, log);
+            // Claim the taken-over slots only after the server has become a primary.
+            cluster.with_deferred_save(|cluster, now| cluster.on_promoted(now));
+            for unfinished in server.slot_migrations.finish_orphaned_imports(log, &cluster.map()) {
+                cluster.add_pending_deletions(&unfinished);
+            }
+            drop_slots(server, &cluster.inherited_pending_deletions());
+            server.hide_importing_slots();
+        }
+        Some(Role::Replica { ip, port }) => {
+            let now = server.replication.primary();
+            if now.is_none_or(|now| now.host != ip || now.port != port) {
+                become_replica(server, log, ip, port);
+            }
+        }
+    }
 }
 
 /// Builds the cluster settings from the configuration.
@@ -249,7 +185,7 @@ struct Host {
 impl Host {
     /// Posts a task that runs `f` on a worker under the global barrier.
     fn run_under_barrier(&self, f: impl Fn(&mut Executor) + Send + 'static) {
-        self.server.post(0, Message::Task(Task::new(move |executor| executor.with_barrier(&f))));
+        self.server.post(0, Message::from(Task::new(move |executor| executor.with_barrier(&f))));
     }
 }
 
@@ -306,7 +242,7 @@ impl BusHost for Host {
     }
 
     fn slots_lost(&self, slots: &SlotSet) {
-        self.server.drop_slots(slots);
+        drop_slots(&self.server, slots);
     }
 
     fn slots_moved(&self, slots: &SlotSet) {
@@ -318,7 +254,7 @@ impl BusHost for Host {
 
     fn role_changed(&self) {
         self.run_under_barrier(|executor| {
-            executor.server.clone().apply_cluster_role(&mut executor.effects.log)
+            apply_cluster_role(&executor.server, &mut executor.effects.log)
         });
     }
 
@@ -328,7 +264,7 @@ impl BusHost for Host {
             let server = executor.server.clone();
             // Wait while slots are being handed to another node, so that a replica does not take
             // them over as well.
-            if server.migration.slots.has_granted() && unix_ms() < until {
+            if server.slot_migrations.has_granted() && unix_ms() < until {
                 return Err(Busy);
             }
             server.pause.set_until(PausePurpose::Failover, PauseKind::Write, until);
@@ -339,7 +275,7 @@ impl BusHost for Host {
             Ok(())
         };
         let task = Task::new(move |executor| executor.with_barrier(hold).flatten());
-        self.server.post(0, Message::Task(task));
+        self.server.post(0, Message::from(task));
     }
 
     fn resume_writes(&self) {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::Server;
+use crate::server::Server;
 use crate::session::Message;
 
 /// The directives that affect the TLS configuration.
@@ -28,23 +28,21 @@ const TLS_DIRECTIVES: [&str; 19] = [
     "tls-session-caching",
 ];
 
-impl Server {
-    /// Implements `tls-auto-reload-interval`. Called once a second. A separate thread reads the
-    /// files, so that clients do not wait for the disk.
-    pub fn reload_tls_if_due(self: &Arc<Self>) {
-        if !self.tls.is_reload_due(&self.config) {
-            return;
-        }
-        let server = self.clone();
-        let thread = std::thread::Builder::new().name("tls-reload".into());
-        if let Err(error) = thread.spawn(move || server.tls.reload(&server.config)) {
-            tracing::warn!("Failed to start the TLS reload thread: {error}");
-        }
+/// Implements `tls-auto-reload-interval`. Called once a second. A separate thread reads the
+/// files, so that clients do not wait for the disk.
+pub fn reload_tls_if_due(server: &Arc<Server>) {
+    if !server.tls.is_reload_due(&server.config) {
+        return;
+    }
+    let server = server.clone();
+    let thread = std::thread::Builder::new().name("tls-reload".into());
+    if let Err(error) = thread.spawn(move || server.tls.reload(&server.config)) {
+        tracing::warn!("Failed to start the TLS reload thread: {error}");
     }
 }
 
 /// Registers the hooks that reconfigure TLS and rebind the listeners when their directives change.
-pub(super) fn register_config_hooks(server: &Arc<Server>) {
+pub fn register_config_hooks(server: &Arc<Server>) {
     // Register this hook first: TLS must be configured before a TLS port is opened.
     let weak_server = Arc::downgrade(server);
     server.config.on_change(&TLS_DIRECTIVES, move |config| {

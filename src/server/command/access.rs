@@ -21,7 +21,7 @@ pub fn catalog() -> &'static Catalog {
             categories: command.spec.acl_categories().bits(),
             parent: command.parent,
         };
-        let commands = CommandTable::declared().all().iter().map(to_entry).collect();
+        let commands = CommandTable::get().all().iter().map(to_entry).collect();
         let bits = Acl::all().iter().map(|category| category.bits());
         Catalog::new(commands, NAMES.iter().map(String::as_str).zip(bits).collect())
     });
@@ -29,7 +29,7 @@ pub fn catalog() -> &'static Catalog {
 }
 
 /// Returns `true` if the client is allowed to run the current command and to read every key.
-pub(super) fn may_read_all_keys(cx: &Cx<'_>, args: &Args<'_>) -> bool {
+pub fn may_read_all_keys(cx: &Cx<'_>, args: &Args<'_>) -> bool {
     let (Some(command), Some(account)) = (CommandTable::get().find(args.at(0)), &cx.client.user)
     else {
         return false;

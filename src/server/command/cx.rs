@@ -6,8 +6,8 @@ use tsubame_storage::keyspace::{BlockedKind, Keyspace, StrRef};
 use super::error::CommandError;
 use super::spec::{CommandSpec, Run};
 use super::wait_target::WaitTarget;
-use crate::server::Server;
-use crate::session::{Client, ClientFlags, REPLY_BUFFER_BYTES_MAX};
+use crate::server::{Client, Server};
+use crate::session::{ClientFlags, REPLY_BUFFER_BYTES_MAX};
 
 /// The result of a command. On `Err`, the error is the reply and nothing was modified.
 pub type CommandResult = Result<(), CommandError>;

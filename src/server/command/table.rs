@@ -1,12 +1,11 @@
 //! The command table: lookup by name, command IDs for statistics, and key extraction.
 
 use std::collections::HashMap;
-use std::sync::{LazyLock, OnceLock};
+use std::sync::OnceLock;
 
 use smallvec::SmallVec;
 use tsubame_base::protocol::{Args, parse_i64};
 
-use super::GROUPS;
 use super::spec::{BeginSearch, CommandSpec, FindKeys, Flags, KeyFlags, KeySpec, Run};
 
 /// The maximum length of a command name.
@@ -193,44 +192,35 @@ struct Bucket {
 /// The size of the lookup table. It is large enough that most lookups succeed on the first probe.
 const BUCKET_COUNT: usize = 1024;
 
-static TABLE: LazyLock<CommandTable> = LazyLock::new(CommandTable::build);
-
-/// The `rename-command` directives, in order.
-static RENAMES: OnceLock<Vec<(Vec<u8>, Vec<u8>)>> = OnceLock::new();
-
-/// Returns `true` if a command with this name is declared, ignoring case.
-pub fn is_declared(name: &[u8]) -> bool {
-    let mut specs = GROUPS.iter().copied().flatten().copied().flatten();
-    specs.any(|spec| spec.name.as_bytes().eq_ignore_ascii_case(name))
-}
-
-/// Registers command renames. An empty new name disables the command. Must be called before the
-/// table is first used.
-pub fn set_renames(renames: Vec<(Vec<u8>, Vec<u8>)>) {
-    // A second call would have no effect and is a programming error.
-    assert!(RENAMES.set(renames).is_ok(), "commands are renamed only once, at startup");
-}
+static TABLE: OnceLock<CommandTable> = OnceLock::new();
 
 impl CommandTable {
-    /// Returns the global command table.
+    /// Returns the command table of the process, which must have been installed.
+    #[inline]
     pub fn get() -> &'static CommandTable {
-        &TABLE
+        TABLE.get().expect("the command table is installed at startup")
     }
 
-    /// Builds a table of all commands under their declared names, without the lookup buckets.
-    pub(super) fn declared() -> Self {
+    /// Builds the command table of the process, unless it exists. `renames` are the
+    /// `rename-command` directives, in order. An empty new name disables the command.
+    pub fn install(
+        specs: impl Iterator<Item = &'static CommandSpec>,
+        renames: &[(Vec<u8>, Vec<u8>)],
+    ) -> &'static CommandTable {
+        TABLE.get_or_init(|| Self::build(specs, renames))
+    }
+
+    fn build(
+        specs: impl Iterator<Item = &'static CommandSpec>,
+        renames: &[(Vec<u8>, Vec<u8>)],
+    ) -> Self {
         let mut table = Self { all: Vec::new(), names: HashMap::new(), buckets: Box::default() };
-        for spec in GROUPS.iter().copied().flatten().copied().flatten() {
+        for spec in specs {
             let id = table.add(spec, None);
             let previous = table.names.insert(spec.name.as_bytes().to_vec(), id);
             assert!(previous.is_none(), "{} is declared twice", spec.name);
         }
-        table
-    }
-
-    fn build() -> Self {
-        let mut table = Self::declared();
-        for (from, to) in RENAMES.get().into_iter().flatten() {
+        for (from, to) in renames {
             table.rename(from, to);
         }
         table.buckets = vec![None; BUCKET_COUNT].into_boxed_slice();
@@ -368,59 +358,4 @@ fn name_fingerprint(name: &[u8]) -> u64 {
 #[inline]
 fn home_bucket(fingerprint: u64, len: usize) -> usize {
     ((fingerprint ^ (len as u64) << 56).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 50) as usize
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Flips every bit of every name. The lookup must succeed only if just the case has changed.
-    #[test]
-    fn lookup_ignores_case_and_matches_nothing_else() {
-        let table = CommandTable::get();
-        for command in table.top_level() {
-            let name = command.spec.name.as_bytes();
-            assert_eq!(table.find(name).map(|found| found.id), Some(command.id));
-            assert_eq!(
-                table.find(&name.to_ascii_uppercase()).map(|found| found.id),
-                Some(command.id)
-            );
-            for at in 0..name.len() {
-                for bit in 0..8 {
-                    let mut other = name.to_vec();
-                    other[at] ^= 1 << bit;
-                    let is_same = other.eq_ignore_ascii_case(name);
-                    let found = table.find(&other).is_some_and(|found| found.id == command.id);
-                    assert_eq!(found, is_same, "{}", other.escape_ascii());
-                }
-            }
-            assert!(table.find(&[name, b"x"].concat()).is_none_or(|found| found.id != command.id));
-        }
-        assert!(table.find(b"").is_none());
-    }
-
-    #[test]
-    fn variadic_command_with_one_key_is_single_key() {
-        for (name, args, key) in [
-            ("get", 2, Some(1)),
-            ("get", 1, None),
-            ("set", 6, Some(1)),
-            ("del", 1, None),
-            ("del", 2, Some(1)),
-            ("del", 3, None),
-            ("mset", 3, Some(1)),
-            ("mset", 5, None),
-            ("smove", 4, None),
-            ("zunion", 3, None),
-            ("blpop", 3, None),
-            ("eval", 4, None),
-            ("ping", 2, None),
-            ("object|encoding", 3, Some(2)),
-        ] {
-            let mut all = CommandTable::get().all().iter();
-            let command =
-                all.find(|command| command.full_name == name).expect("the command exists");
-            assert_eq!(command.single_key(args), key, "{name} with {args} arguments");
-        }
-    }
 }

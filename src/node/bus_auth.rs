@@ -6,7 +6,7 @@ use tokio::sync::watch;
 use tsubame_cluster::bus::{AuthPolicy, PolicyWatch};
 use tsubame_config::Config;
 
-use super::Server;
+use crate::server::Server;
 
 /// A shorter secret can be guessed offline from recorded bus traffic.
 const SECRET_BYTES_ADVISED: usize = 16;

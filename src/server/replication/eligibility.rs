@@ -9,9 +9,8 @@ use std::sync::atomic::Ordering;
 use tsubame_config::{PropagationErrorBehavior, UnsupportedCommand};
 
 use super::{ReplHistory, Replication};
-use crate::commands::{Command, CommandError};
-use crate::persistence::RejectReason;
-use crate::server::Server;
+use crate::server::command::{Command, CommandError};
+use crate::server::{RejectReason, Server};
 
 /// Why a replica must not be promoted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -78,7 +77,7 @@ impl Replication {
     }
 
     /// Records that the link of `generation` stopped applying the stream.
-    pub(super) fn record_halt(&self, generation: u64, halt: Halt) {
+    pub(crate) fn record_halt(&self, generation: u64, halt: Halt) {
         let mut role = self.role.lock();
         if role.generation != generation {
             return;
@@ -93,7 +92,7 @@ impl Replication {
     }
 
     /// Records that the stream is applied up to `offset`, which clears a halt before it.
-    pub(super) fn record_applied(&self, offset: u64) {
+    pub(crate) fn record_applied(&self, offset: u64) {
         self.role.lock().halt.take_if(|halt| halt.offset < offset);
     }
 }
@@ -105,7 +104,7 @@ impl Server {
         if role.is_sync_incomplete {
             return Some(PromotionBlocker::IncompleteSync);
         }
-        if role.primary.is_some() && self.persistence.is_rejecting(RejectReason::AofWriteFailed) {
+        if role.primary.is_some() && self.status.is_rejecting(RejectReason::AofWriteFailed) {
             return Some(PromotionBlocker::AofError);
         }
         // With `skip` the operator accepts the loss, even if the primary is gone by now.
@@ -143,7 +142,7 @@ impl Server {
         }
     }
 
-    pub(super) fn skips_unsupported_commands(&self) -> bool {
+    pub(crate) fn skips_unsupported_commands(&self) -> bool {
         self.config.replica_on_unsupported_command.get() == UnsupportedCommand::Skip
     }
 

@@ -27,7 +27,7 @@ impl Listeners {
         self.listeners.lock().extend(listeners.into_iter().map(Arc::new));
     }
 
-    pub(super) fn all(&self) -> Vec<Arc<Listener>> {
+    pub(crate) fn all(&self) -> Vec<Arc<Listener>> {
         self.listeners.lock().clone()
     }
 

@@ -1,7 +1,7 @@
 //! Starts the server from a configuration, runs its workers, and shuts it down.
 
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use mio::{Poll, Waker};
 use tsubame_acl as acl;
 use tsubame_acl::{AclFileError, RuleContext, SetUserError, UserDeclaration, Users};
 use tsubame_base::shard::{Barrier, EXECUTORS_PER_WORKER};
-use tsubame_base::sys::{LazyFree, affinity, huge_pages, unix_ms};
+use tsubame_base::sys::{LazyFree, affinity, huge_pages};
 use tsubame_config::{AclPubsubDefault, Config, VALKEY_VERSION, quote};
 use tsubame_scripting::{Scripting, ServerIdentity};
 use tsubame_storage::keyspace::Store;
@@ -20,20 +20,28 @@ use tsubame_types::table::set_hash_seed;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::banner;
-use super::cluster::{self, ClusterStartError};
-use super::{DebugSwitches, HotKeyTracker, PauseState, Server, Shutdown, WorkerMailbox, shutdown};
+use super::log_sink::AofAndReplicas;
 use crate::admin;
-use crate::commands::{self, CommandTable, SlotsReplyCache};
+use crate::commands::{self, SlotsReplyCache};
 use crate::dispatch::STACK_BYTES;
 use crate::logging;
 use crate::migration::Migration;
-use crate::net::{EventLoop, ListenError, Listeners, bind_all};
-use crate::persistence::{self, Persistence, StartError};
+use crate::net::EventLoop;
+use crate::node::cluster::{self, ClusterStartError, apply_cluster_role};
+use crate::node::rebind;
+use crate::node::shutdown::{self, Shutdown};
+use crate::persistence::{self, Persistence, StartError, reconcile_slots};
 use crate::process;
 use crate::process::title;
 use crate::pubsub::{Monitors, PubSub, Trackers};
-use crate::replication::{self, Replication};
-use crate::session::ClientRegistry;
+use crate::replication::{self, DirectFeeds, become_replica};
+use crate::server::replication::Replication;
+use crate::server::slot_migrations::SlotMigrations;
+use crate::server::{
+    DebugSwitches, HotKeyTracker, ListenError, Listeners, NodeStatus, PauseState, Server, Services,
+    bind_all,
+};
+use crate::session::{ClientRegistry, WorkerMailbox};
 
 /// An error that prevents startup or stops the server.
 #[derive(Debug, thiserror::Error)]
@@ -68,6 +76,7 @@ pub fn run(
     config: Arc<Config>,
     declared: &[UserDeclaration],
 ) -> Result<Option<Duration>, RunError> {
+    let commands = commands::table();
     affinity::pin(&config.server_cpulist.string());
     if !config.hash_seed.is_empty() && !set_hash_seed(xxh3_64(&config.hash_seed.get())) {
         tracing::warn!("Ignoring hash-seed: the hash function is already initialized");
@@ -94,7 +103,6 @@ pub fn run(
         mailboxes.push(WorkerMailbox::new(Waker::new(poll.registry(), EventLoop::wake_token())?));
         polls.push(poll);
     }
-    let commands = CommandTable::get();
     // One share per worker, plus one for the lazy-free thread.
     let accounting = Arc::new(MemoryAccounting::new(threads + 1));
     let freeing = accounting.clone();
@@ -118,15 +126,10 @@ pub fn run(
         pause: PauseState::default(),
         monitors: Monitors::default(),
         trackers: Trackers::default(),
-        slots_replies: SlotsReplyCache::default(),
         is_cluster,
         cluster: prepared.as_ref().map(|prepared| prepared.handle.clone()),
         debug: DebugSwitches::default(),
-        shutdown: Shutdown::default(),
         listeners: Listeners::default(),
-        started_ms: unix_ms(),
-        run_id: run_id(),
-        stopping: AtomicBool::new(false),
         next_wait_number: AtomicU64::new(0),
         lazy_free,
         accounting,
@@ -137,14 +140,24 @@ pub fn run(
         scripting: Scripting::new(threads, identity(&config)),
         users,
         replication: Replication::default(),
-        migration: Migration::default(),
-        persistence: Persistence::default(),
+        slot_migrations: SlotMigrations::default(),
+        status: NodeStatus::default(),
+        services: Services {
+            log_sink: Box::new(AofAndReplicas),
+            states: vec![
+                Box::new(Persistence::default()),
+                Box::new(DirectFeeds::default()),
+                Box::new(Migration::default()),
+                Box::new(Shutdown::default()),
+                Box::new(SlotsReplyCache::default()),
+            ],
+        },
         durable_offset: DurableOffset::default(),
         tls,
         config,
     });
     server.listeners.add(listeners);
-    super::rebind::register_config_hooks(&server);
+    rebind::register_config_hooks(&server);
     register_requirepass_hook(&server);
     register_insecure_api_hook(&server);
     register_users_rewrite_hook(&server);
@@ -161,8 +174,8 @@ pub fn run(
     // No worker is running yet, so no locks are needed. The role must be set before loading,
     // because a replica interprets the files differently.
     match server.config.replicaof.get() {
-        Some((host, port)) => server.become_replica(&mut PendingWrites::default(), host, port),
-        None => server.apply_cluster_role(&mut PendingWrites::default()),
+        Some((host, port)) => become_replica(&server, &mut PendingWrites::default(), host, port),
+        None => apply_cluster_role(&server, &mut PendingWrites::default()),
     }
     let replication_thread = replication::start(server.clone())?;
     let admin = admin::start(server.clone())?;
@@ -174,7 +187,7 @@ pub fn run(
     persistence::start(&server, move |server, loaded| match loaded {
         Ok(()) => {
             // The cluster must know which keys were loaded before it announces their offset.
-            server.reconcile_slots(|server| server.replication.enable());
+            reconcile_slots(server, |server| server.replication.enable());
             announce_ready(&server.config);
         }
         Err(error) => {
@@ -219,7 +232,7 @@ pub fn run(
             tracing::error!("The cluster bus thread panicked");
         }
     }
-    server.persistence.aof.shutdown();
+    Persistence::of(&server).aof.shutdown();
     persistence::save::remove_unfinished_save(&server);
     match Arc::into_inner(failure).and_then(OnceLock::into_inner) {
         Some(error) => Err(error.into()),
@@ -309,9 +322,4 @@ fn quote_config_line(line: &[u8]) -> Vec<u8> {
     let needs_quotes = |arg: &[u8]| arg.is_empty() || arg.iter().any(|b| b"\"'".contains(b));
     let quoted = |arg: &[u8]| if needs_quotes(arg) { quote(arg) } else { arg.to_vec() };
     line.split(|byte| *byte == b' ').map(quoted).collect::<Vec<_>>().join(&b' ')
-}
-
-/// Returns 40 random hexadecimal digits, the format of `run_id` and of node IDs.
-fn run_id() -> String {
-    hex::encode(rand::random::<[u8; 20]>())
 }

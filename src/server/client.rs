@@ -7,15 +7,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tsubame_acl::Account;
 use tsubame_base::protocol::{OwnedArgs, RespVersion};
 use tsubame_base::shard::Ticket;
+use tsubame_cluster::slot_map::AddressKind;
 use tsubame_config::ClientClass;
 use tsubame_storage::keyspace::{LockSet, WatchFlag};
 
-use super::info::{ClientFlags, ClientInfo, Trace};
-use super::message::{ConnId, PushMode};
-use crate::commands::{Command, CommandError, PendingReply, TimeoutReply, WaitTarget};
-use crate::migration::slots::SlotMigration;
 use crate::pubsub::{ChannelKind, Tracker};
-use crate::replication::{ReplicaHandshake, SyncRequest};
+use crate::server::command::{Command, CommandError, PendingReply, TimeoutReply, WaitTarget};
+use crate::server::replication::{ReplicaHandshake, SyncRequest};
+use crate::server::slot_migrations::SlotMigration;
+use crate::session::{ClientFlags, ClientInfo, ConnId, PushMode, Trace};
 
 /// A command queued by `MULTI`.
 #[derive(Debug)]
@@ -357,6 +357,38 @@ impl Client {
     #[inline]
     pub fn is_killed(&self) -> bool {
         self.info.killed.load(Ordering::Acquire) && !self.flags.intersects(ClientFlags::REPLAY)
+    }
+
+    /// Takes the client out of the MULTI state and returns its queued commands.
+    pub fn end_multi(&mut self) -> Option<Box<Multi>> {
+        self.set_flag(ClientFlags::MULTI | ClientFlags::DIRTY_EXEC, false);
+        self.info.multi.store(-1, Ordering::Relaxed);
+        self.info.multi_bytes.store(0, Ordering::Relaxed);
+        self.multi.take()
+    }
+
+    /// Discards the queued commands of the client and unwatches its keys.
+    pub fn discard_transaction(&mut self) {
+        self.end_multi();
+        self.unwatch_all();
+    }
+
+    /// Clears the client's watched keys. The executor removes them from the shards later, because those
+    /// may be busy and no latch may be taken here.
+    pub fn unwatch_all(&mut self) {
+        let watched = self.take_watched();
+        self.info.watched.store(0, Ordering::Relaxed);
+        if let Some(flag) = self.watch_flag.take() {
+            self.stale_watches.push((watched, flag));
+        }
+    }
+
+    /// Returns the kind of addresses that should be reported to the client.
+    pub fn address_kind(&self) -> AddressKind {
+        AddressKind {
+            tls: self.info.flags().intersects(ClientFlags::TLS),
+            ipv6: self.info.addr.starts_with('['),
+        }
     }
 
     /// Adds a watched key.

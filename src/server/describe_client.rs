@@ -2,13 +2,12 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::super::hello::truncate_at_nul;
-use super::tracking::redirect_id;
+use crate::pubsub::Tracker;
 use crate::server::Server;
 use crate::session::{ClientFlags, ClientInfo, REPLY_BUFFER_BYTES_MAX};
 
 /// The letters of the `flags` field, in display order.
-pub(super) const FLAG_LETTERS: [(char, ClientFlags); 18] = [
+pub const FLAG_LETTERS: [(char, ClientFlags); 18] = [
     ('S', ClientFlags::REPLICA),
     ('O', ClientFlags::MONITOR),
     ('M', ClientFlags::REPLAY),
@@ -30,7 +29,7 @@ pub(super) const FLAG_LETTERS: [(char, ClientFlags); 18] = [
 ];
 
 /// Returns the `flags` field of a client, which is `N` if no flag is set.
-pub(super) fn flag_letters(flags: ClientFlags) -> String {
+pub fn flag_letters(flags: ClientFlags) -> String {
     let letters: String = FLAG_LETTERS
         .iter()
         .filter(|(_, flag)| flags.intersects(*flag))
@@ -39,12 +38,12 @@ pub(super) fn flag_letters(flags: ClientFlags) -> String {
     if letters.is_empty() { "N".to_owned() } else { letters }
 }
 
-pub(super) fn capabilities(flags: ClientFlags) -> &'static str {
+pub fn capabilities(flags: ClientFlags) -> &'static str {
     if flags.intersects(ClientFlags::CAPA_REDIRECT) { "r" } else { "" }
 }
 
 /// Returns the CLIENT LIST line of a client, without the trailing newline.
-pub(crate) fn describe_client(server: &Server, info: &ClientInfo, now_ms: u64) -> String {
+pub fn describe_client(server: &Server, info: &ClientInfo, now_ms: u64) -> String {
     let names = info.names.lock().clone();
     let flags = info.flags();
     let seconds_since = |ms: u64| now_ms.saturating_sub(ms) / 1000;
@@ -96,6 +95,17 @@ pub(crate) fn describe_client(server: &Server, info: &ClientInfo, now_ms: u64) -
         info.net_out.load(Relaxed),
         info.commands.load(Relaxed),
     )
+}
+
+/// Returns the part of a name before the first NUL, which is all that Valkey shows in CLIENT LIST.
+pub fn truncate_at_nul(name: &[u8]) -> &[u8] {
+    name.split(|&byte| byte == 0).next().unwrap_or_default()
+}
+
+/// Returns the ID of the client that invalidations are redirected to: 0 without redirection, -1 if
+/// tracking is off.
+pub fn redirect_id(tracker: Option<&Tracker>) -> i64 {
+    tracker.map_or(-1, |tracker| tracker.redirect_id() as i64)
 }
 
 #[cfg(test)]

@@ -1,0 +1,7 @@
+//! Assembles the server from its parts, runs it and stops it. No other module depends on this one.
+
+mod banner;
+mod log_sink;
+mod run;
+
+pub use run::{RunError, run};

@@ -1,0 +1,48 @@
+//! Reconciles the slots of a cluster node with the keys that it has loaded.
+
+use std::sync::Arc;
+
+use tsubame_cluster::SLOTS;
+
+use crate::dispatch::{Executor, Task, drop_slots};
+use crate::server::Server;
+use crate::session::Message;
+
+/// After loading, reconciles slot ownership with the loaded keys on a worker, and then calls
+/// `on_done`.
+pub fn reconcile_slots(server: &Server, on_done: impl FnOnce(&Arc<Server>) + Send + 'static) {
+    let mut on_done = Some(on_done);
+    let task = Task::new(move |executor| {
+        if executor.server.is_cluster {
+            executor.with_barrier(reconcile_slots_with_keys)?;
+        }
+        if let Some(on_done) = on_done.take() {
+            on_done(&executor.server);
+        }
+        Ok(())
+    });
+    server.post(0, Message::from(task));
+}
+
+/// Reconciles slot ownership with the existing keys, and drops the keys of foreign slots. All
+/// shards must be held.
+fn reconcile_slots_with_keys(executor: &mut Executor) {
+    let server = executor.server.clone();
+    let Some(cluster) = &server.cluster else { return };
+    if !server.replication.is_replica() {
+        // The keys of a failed import belong to foreign slots, and are dropped below.
+        server.slot_migrations.finish_orphaned_imports(&mut executor.effects.log, &cluster.map());
+        server.hide_importing_slots();
+    }
+    let store = &server.store;
+    let is_populated = |slot: &u16| {
+        let data = store.shards.data(&executor.held, store.shards.of_slot(*slot));
+        let mut tables = (0..store.databases()).map(|db| data.db(db).slot_table(*slot));
+        tables.any(|table| table.is_some_and(|table| !table.is_empty()))
+    };
+    let populated: Vec<u16> = (0..SLOTS).filter(is_populated).collect();
+    let foreign =
+        cluster.with_deferred_save(|cluster, _| cluster.verify_slots_with_data(populated));
+    cluster.add_pending_deletions(&foreign);
+    drop_slots(&server, &foreign);
+}

@@ -1,0 +1,23 @@
+//! The interface between the dispatcher and command handlers: declarations, the table of all
+//! commands, the context of a call, and errors. The commands themselves are in `crate::commands`.
+
+mod access;
+mod cx;
+mod error;
+mod manual_cx;
+mod pending;
+mod spec;
+mod table;
+mod wait_target;
+
+pub use access::{catalog, may_read_all_keys};
+pub use cx::{BlockRequest, CommandResult, Cx, TimeoutReply, db_arg, int_arg, write_timeout};
+pub use error::CommandError;
+pub use manual_cx::{LockProvider, LockScope, ManualCx};
+pub use pending::{Completion, Outcome, PendingReply};
+pub use spec::{
+    Acl, Arg, ArgKind, Arity, BeginSearch, Channels, CommandSpec, FindDatabasesFn, FindKeys,
+    FindKeysFn, FindScriptFn, Flags, Group, KeyFlags, KeySpec, Run, RunFn, ScriptFlagsFn,
+};
+pub use table::{Command, CommandTable, KeyPosition, KeyPositions};
+pub use wait_target::WaitTarget;

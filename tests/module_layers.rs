@@ -1,0 +1,89 @@
+//! Checks that the modules of the server crate form layers without import cycles. The compiler
+//! enforces the same for the crates in `crates/`.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// The top-level modules from the lowest layer to the highest. A module may import only the
+/// modules that precede it.
+const LAYERS: [&str; 17] = [
+    "logging",
+    "crash",
+    "process",
+    "session",
+    "pubsub",
+    "server",
+    "dispatch",
+    "persistence",
+    "replication",
+    "migration",
+    "node",
+    "commands",
+    "net",
+    "admin",
+    "app",
+    "tools",
+    "cli",
+];
+
+fn source_dir() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("src")
+}
+
+fn rust_files(path: &Path) -> Vec<PathBuf> {
+    if !path.is_dir() {
+        let file = path.with_extension("rs");
+        return if file.is_file() { vec![file] } else { Vec::new() };
+    }
+    let entries = fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path());
+    entries.flat_map(|entry| rust_files(&entry)).collect()
+}
+
+/// Returns the lines of code of a module with their files, without comments and unit tests.
+fn code_lines(module: &str) -> Vec<(PathBuf, String)> {
+    let files = rust_files(&source_dir().join(module));
+    assert!(!files.is_empty(), "the module {module} has no source files");
+    let mut lines = Vec::new();
+    for file in files {
+        let source = fs::read_to_string(&file).unwrap();
+        let code = source.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        let code = code.lines().map(str::trim).filter(|line| !line.starts_with("//"));
+        lines.extend(code.map(|line| (file.clone(), line.to_owned())));
+    }
+    lines
+}
+
+#[test]
+fn every_module_has_a_layer() {
+    let root = fs::read_to_string(source_dir().join("lib.rs")).unwrap();
+    let declared = root.lines().filter_map(|line| line.strip_prefix("pub mod ")?.strip_suffix(';'));
+    let mut layers = LAYERS;
+    layers.sort_unstable();
+    assert_eq!(declared.collect::<Vec<_>>(), layers);
+}
+
+#[test]
+fn modules_do_not_import_higher_layers() {
+    for (at, module) in LAYERS.iter().enumerate() {
+        for (file, line) in code_lines(module) {
+            let file = file.display();
+            assert!(!line.contains("crate::{"), "{file}: use one import per top-level module");
+            for path in line.split("crate::").skip(1) {
+                let target = path.split(|c: char| !c.is_alphanumeric() && c != '_').next();
+                let is_higher = LAYERS[at + 1..].iter().any(|&layer| Some(layer) == target);
+                assert!(!is_higher, "{file} imports a higher layer: {line}");
+            }
+        }
+    }
+}
+
+/// A method that a higher layer adds to `Server` could be called from a lower layer without an
+/// import, which would hide a cycle.
+#[test]
+fn server_methods_are_defined_in_the_server_module() {
+    for module in LAYERS.iter().filter(|&&module| module != "server") {
+        for (file, line) in code_lines(module) {
+            assert!(!line.starts_with("impl Server "), "{} extends Server", file.display());
+        }
+    }
+}
