@@ -127,7 +127,7 @@ impl Login {
         self.0
             .account
             .user()
-            .check(&command.access_request(&args, 0, server.store.databases()))
+            .check(&command.access_request(&args, 0, server.engine.store.databases()))
             .is_ok()
     }
 }

@@ -94,7 +94,7 @@ impl Totals {
     fn read(server: &Server) -> Self {
         let mut commands = BTreeMap::new();
         for id in 0..server.commands.all().len() {
-            let all = || server.stats.iter().map(|worker| &worker.commands[id]);
+            let all = || server.workers.stats.iter().map(|worker| &worker.commands[id]);
             let calls = all().map(|command| command.calls.get()).sum();
             if calls > 0 {
                 let mut count = CommandCount { calls, ..CommandCount::default() };
@@ -122,6 +122,7 @@ impl Totals {
             ],
             cpu_seconds: sum(cpu_seconds()),
             worker_cpu_seconds: server
+                .workers
                 .stats
                 .iter()
                 .map(|worker| sum(thread_cpu_seconds(worker.thread.get() as u32)))
@@ -136,14 +137,14 @@ fn gauges(server: &Server) -> [f32; 6] {
     let clients = server.clients.list();
     let count = |flag| clients.iter().filter(|info| info.flags().intersects(flag)).count();
     let now = server.clock.raw();
-    let stall = server.stats.iter().filter_map(|worker| match worker.busy_since.get() {
+    let stall = server.workers.stats.iter().filter_map(|worker| match worker.busy_since.get() {
         0 => None,
         start => Some(server.clock.delta_as_nanos(start, now)),
     });
-    let (replicas, end) = (server.replication.replicas(), server.oplog.end());
+    let (replicas, end) = (server.replication.replicas(), server.engine.oplog.end());
     let replicas = replicas.iter().filter(|replica| replica.state() == ReplicaState::Online);
     [
-        server.accounting.used() as f32,
+        server.memory.accounting.used() as f32,
         rss() as f32,
         clients.len().saturating_sub(count(ClientFlags::REPLICA)) as f32,
         count(ClientFlags::BLOCKED) as f32,

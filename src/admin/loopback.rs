@@ -15,8 +15,8 @@ use crate::session::{Message, Relay, RelayedClient};
 pub(super) fn least_loaded_worker(server: &Server) -> usize {
     let load = |worker: &usize| {
         (
-            server.stats[*worker].busy_since.get() != 0,
-            server.conn_counts[*worker].load(Ordering::Relaxed),
+            server.workers.stats[*worker].busy_since.get() != 0,
+            server.workers.conn_counts[*worker].load(Ordering::Relaxed),
         )
     };
     (0..server.worker_count()).min_by_key(load).unwrap_or(0)
@@ -32,7 +32,7 @@ pub(super) fn open(
     ours.set_nonblocking(true)?;
     theirs.set_nonblocking(true)?;
     let worker = least_loaded_worker(server);
-    server.conn_counts[worker].fetch_add(1, Ordering::Relaxed);
+    server.workers.conn_counts[worker].fetch_add(1, Ordering::Relaxed);
     let socket = Socket::Unix(mio::net::UnixStream::from_std(theirs));
     server.post(worker, Message::Relayed(socket, Box::new((caller, relay))));
     UnixStream::from_std(ours)

@@ -158,7 +158,7 @@ async fn serve(
     let _ = socket.set_nodelay(true);
     let canonical = |addr: SocketAddr| SocketAddr::new(addr.ip().to_canonical(), addr.port());
     let (addr, laddr) = (canonical(peer), canonical(socket.local_addr()?));
-    let tls = server.tls.context_if(server.config.admin_tls.get())?;
+    let tls = server.network.tls.context_if(server.config.admin_tls.get())?;
     let stream = timeout(HEADER_TIMEOUT, Stream::accept_admin(socket, tls)).await??;
     let cert_session = stream.session().filter(|session| !session.peer_certificates().is_empty());
     let cert_names = cert_session

@@ -20,6 +20,6 @@ impl LogSink for AofAndReplicas {
     }
 
     fn is_durable(&self, server: &Server, offset: u64) -> bool {
-        Persistence::of(server).aof.is_durable(&server.durable_offset, offset)
+        Persistence::of(server).aof.is_durable(&server.engine.durable_offset, offset)
     }
 }

@@ -38,8 +38,8 @@ use crate::replication::{self, DirectFeeds, become_replica};
 use crate::server::replication::Replication;
 use crate::server::slot_migrations::SlotMigrations;
 use crate::server::{
-    DebugSwitches, HotKeyTracker, ListenError, Listeners, NodeStatus, PauseState, Server, Services,
-    bind_all,
+    DebugSwitches, Engine, HotKeyTracker, ListenError, Listeners, Memory, Messaging, Network,
+    NodeStatus, PauseState, Server, Services, Workers, bind_all,
 };
 use crate::session::{ClientRegistry, WorkerMailbox};
 
@@ -114,26 +114,31 @@ pub fn run(
         store.pending_deletion = prepared.handle.pending_deletion();
     }
     let server = Arc::new(Server {
-        store,
-        barrier: Barrier::new(EXECUTORS_PER_WORKER * threads),
-        oplog: Arc::default(),
-        mailboxes: mailboxes.into(),
-        stats: (0..threads).map(|_| Arc::new(WorkerStats::new(commands.all().len()))).collect(),
+        engine: Engine {
+            store,
+            barrier: Barrier::new(EXECUTORS_PER_WORKER * threads),
+            oplog: Arc::default(),
+            durable_offset: DurableOffset::default(),
+            next_wait_number: AtomicU64::new(0),
+        },
+        workers: Workers {
+            mailboxes: mailboxes.into(),
+            stats: (0..threads).map(|_| Arc::new(WorkerStats::new(commands.all().len()))).collect(),
+            conn_counts: (0..threads).map(|_| AtomicUsize::new(0)).collect(),
+        },
         clients: ClientRegistry::default(),
-        conn_counts: (0..threads).map(|_| AtomicUsize::new(0)).collect(),
         commands,
-        pubsub: PubSub::default(),
+        messaging: Messaging {
+            pubsub: PubSub::default(),
+            monitors: Monitors::default(),
+            trackers: Trackers::default(),
+        },
         pause: PauseState::default(),
-        monitors: Monitors::default(),
-        trackers: Trackers::default(),
         is_cluster,
         cluster: prepared.as_ref().map(|prepared| prepared.handle.clone()),
         debug: DebugSwitches::default(),
-        listeners: Listeners::default(),
-        next_wait_number: AtomicU64::new(0),
-        lazy_free,
-        accounting,
-        over_limit_timer: OverLimitTimer::default(),
+        network: Network { listeners: Listeners::default(), tls },
+        memory: Memory { accounting, over_limit_timer: OverLimitTimer::default(), lazy_free },
         diagnostics: Diagnostics::default(),
         hot_keys: HotKeyTracker::new(threads),
         clock: quanta::Clock::new(),
@@ -152,11 +157,9 @@ pub fn run(
                 Box::new(SlotsReplyCache::default()),
             ],
         },
-        durable_offset: DurableOffset::default(),
-        tls,
         config,
     });
-    server.listeners.add(listeners);
+    server.network.listeners.add(listeners);
     rebind::register_config_hooks(&server);
     register_requirepass_hook(&server);
     register_insecure_api_hook(&server);
@@ -179,8 +182,8 @@ pub fn run(
     }
     let replication_thread = replication::start(server.clone())?;
     let admin = admin::start(server.clone())?;
-    server.accounting.share(0).publish();
-    server.diagnostics.record_startup_memory(server.accounting.used());
+    server.memory.accounting.share(0).publish();
+    server.diagnostics.record_startup_memory(server.memory.accounting.used());
     tracing::info!("Server initialized");
     let failure = Arc::new(OnceLock::new());
     let failed = failure.clone();
@@ -226,7 +229,7 @@ pub fn run(
         tracing::error!("The replication thread panicked");
     }
     if let (Some(bus), Some(cluster)) = (bus, &server.cluster) {
-        cluster.with(|cluster, _| cluster.record_shutdown(server.oplog.end()));
+        cluster.with(|cluster, _| cluster.record_shutdown(server.engine.oplog.end()));
         cluster.stop();
         if bus.join().is_err() {
             tracing::error!("The cluster bus thread panicked");
@@ -298,7 +301,7 @@ fn register_insecure_api_hook(server: &Arc<Server>) {
                 server.scripting.cache.set_insecure_api(config.lua_enable_insecure_api.get());
             server.scripting.functions.set_insecure_api(config.lua_enable_insecure_api.get());
             let count = flushed.len();
-            server.lazy_free.free(flushed, count, false);
+            server.memory.lazy_free.free(flushed, count, false);
         }
         Ok(())
     };

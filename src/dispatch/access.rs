@@ -57,7 +57,7 @@ fn check_restricted_user(
     context: DenialContext,
 ) -> Result<(), PermissionDenied> {
     let user = client.user.as_ref().map_or_else(User::deny_all, |account| account.user().clone());
-    let databases = executor.server.store.databases();
+    let databases = executor.server.engine.store.databases();
     let db = db_selected_in_multi(client, databases).unwrap_or(client.db);
     let Err(denial) = user.check(&command.access_request(args, db, databases)) else {
         return Ok(());

@@ -75,10 +75,11 @@ pub(super) fn block_client(
     }
     let server = executor.server.clone();
     // The ticket is numbered under the latches of the keys, so numbers ascend in every wait queue.
-    let ticket = Arc::new(Ticket::new(server.next_wait_number.fetch_add(1, Ordering::Relaxed)));
+    let ticket =
+        Arc::new(Ticket::new(server.engine.next_wait_number.fetch_add(1, Ordering::Relaxed)));
     let keys = command.keys(args).unwrap_or_default();
     let keys: Vec<KeyId> = keys.iter().map(|key| Key::new(args.at(key.index)).id()).collect();
-    let shards = shards_of(&server.store.shards, &keys);
+    let shards = shards_of(&server.engine.store.shards, &keys);
     let owned_args = Arc::new(request.args.unwrap_or_else(|| OwnedArgs::copy(args)));
     let spent_ticks = executor.ticks().wrapping_sub(start);
     let retry_ms = request.retry_ms.map(|at| Arc::new(AtomicU64::new(at)));
@@ -99,8 +100,8 @@ pub(super) fn block_client(
     for key in &request.keys {
         let waiter = Waiter { ticket: ticket.clone(), kind: request.kind, call: call.clone() };
         let key = Key::new(key);
-        let shard = server.store.shards.of_slot(key.slot);
-        let data = server.store.shards.data_mut(&mut executor.held, shard);
+        let shard = server.engine.store.shards.of_slot(key.slot);
+        let data = server.engine.store.shards.data_mut(&mut executor.held, shard);
         data.waiters.add(client.db, &key, waiter, &shards);
     }
     let has_deadline = request.deadline_ms.is_some();
@@ -176,7 +177,7 @@ pub fn serve_deferred_keys(executor: &mut Executor) {
 /// wait, or a later client could take the data first.
 pub(super) fn add_blocked_client_keys(executor: &mut Executor, keys: &[KeyId]) -> bool {
     let server = executor.server.clone();
-    let shards = &server.store.shards;
+    let shards = &server.engine.store.shards;
     let has_waiters = |key: &&KeyId| {
         shards.data(&executor.held, shards.of_slot(key.slot)).waiters.has_waiters(key.hash)
     };
@@ -202,7 +203,7 @@ pub(super) fn add_blocked_client_keys(executor: &mut Executor, keys: &[KeyId]) -
 
 /// Returns `true` if the key can be accessed now: its shard is latched and it is not locked.
 fn is_available(executor: &Executor, key: KeyId) -> bool {
-    let shards = &executor.server.store.shards;
+    let shards = &executor.server.engine.store.shards;
     let shard = shards.of_slot(key.slot);
     executor.held.contains(shard) && !shards.data(&executor.held, shard).locked.contains(key.hash)
 }
@@ -212,16 +213,22 @@ fn is_available(executor: &Executor, key: KeyId) -> bool {
 fn serve_key(executor: &mut Executor, ready: &ReadyKey) -> bool {
     let server = executor.server.clone();
     let key = Key::new(&ready.key);
-    let shard = server.store.shards.of_slot(key.slot);
+    let shard = server.engine.store.shards.of_slot(key.slot);
     if !is_available(executor, key.id()) {
         return false;
     }
-    server.store.shards.data_mut(&mut executor.held, shard).waiters.clear_ready(ready.db, &key);
+    server
+        .engine
+        .store
+        .shards
+        .data_mut(&mut executor.held, shard)
+        .waiters
+        .clear_ready(ready.db, &key);
     // Waiters that block again keep their position in the queue, so continue after the last ticket
     // tried.
     let mut last_ticket = None;
     loop {
-        let data = server.store.shards.data_mut(&mut executor.held, shard);
+        let data = server.engine.store.shards.data_mut(&mut executor.held, shard);
         let kind = data.db(ready.db).find(&key).map(|entry| entry.kind());
         let Some(waiter) = data.waiters.next(ready.db, &key, last_ticket, kind) else { break };
         last_ticket = Some(waiter.ticket.number);
@@ -231,7 +238,7 @@ fn serve_key(executor: &mut Executor, ready: &ReadyKey) -> bool {
             return false;
         }
         if serve_blocked_client(executor, &blocked_call) {
-            let data = server.store.shards.data_mut(&mut executor.held, shard);
+            let data = server.engine.store.shards.data_mut(&mut executor.held, shard);
             data.waiters.remove(ready.db, &key, &blocked_call.ticket);
         }
     }
@@ -254,7 +261,7 @@ fn serve_blocked_client(executor: &mut Executor, blocked_call: &Arc<BlockedCall>
     client.tracking = blocked_call.tracking.clone();
     let mut reply = Vec::new();
     let args = blocked_call.args.view();
-    let writer_ticks = executor.last_ticks;
+    let writer_ticks = executor.time.last_ticks;
     // The user may have lost permissions while the client was blocked.
     match access::check(executor, &client, blocked_call.command, &args, DenialContext::Toplevel) {
         Ok(()) => {
@@ -266,7 +273,7 @@ fn serve_blocked_client(executor: &mut Executor, blocked_call: &Arc<BlockedCall>
             write_error(executor, &mut reply, &client, &denied.error());
         }
     }
-    let ticks = std::mem::replace(&mut executor.last_ticks, writer_ticks);
+    let ticks = std::mem::replace(&mut executor.time.last_ticks, writer_ticks);
     let is_served = !client.flags.intersects(ClientFlags::BLOCKED);
     if let (Some(retry_ms), Some(next_ms)) =
         (&blocked_call.retry_at_ms, executor.retry_at_ms.take())
@@ -289,7 +296,7 @@ fn serve_blocked_client(executor: &mut Executor, blocked_call: &Arc<BlockedCall>
     // Log the changes before the reply can reach the client.
     executor.log_changes();
     let (conn, ticket) = (blocked_call.info.conn, blocked_call.ticket.clone());
-    let served = is_served.then_some((reply, executor.write_offset));
+    let served = is_served.then_some((reply, executor.log.write_offset));
     let message = Message::ServeResult { conn, ticket, served };
     executor.server.post(usize::from(conn.worker), message);
     is_served

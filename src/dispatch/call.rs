@@ -3,9 +3,9 @@
 use tsubame_base::protocol::{Args, Reply};
 use tsubame_storage::keyspace::{ExpiryPolicy, Key, KeyHint, Keyspace};
 
-use super::command_locks::{self, StopReason};
 use super::command_log::{CommandCost, record_command};
-use super::executor::Executor;
+use super::executor::{Buffers, Executor, Timing};
+use super::executor::{Buffers, Timing};
 use super::{blocking, hot_keys, tracking};
 use crate::server::command::{
     BlockRequest, Command, CommandError, CommandResult, Cx, Flags, Run, RunFn,
@@ -90,7 +90,7 @@ pub(super) fn finish(
     origin: Origin,
     (start, reply_start): (u64, usize),
 ) {
-    if executor.server.durable_offset.holds_replies() {
+    if executor.server.engine.durable_offset.holds_replies() {
         hold_reply_until_durable(executor, command, args);
     }
     if client.flags.intersects(ClientFlags::BLOCKED) {
@@ -121,10 +121,12 @@ fn hold_reply_until_durable(executor: &mut Executor, command: &Command, args: &A
         Run::OnShard(_) => {
             let keys = command.keys(args).unwrap_or_default();
             let keys = keys.iter().map(|key| Key::new(args.at(key.index)));
-            keys.map(|key| server.durable_offset.required_for_key(key.hash)).max().unwrap_or(0)
+            keys.map(|key| server.engine.durable_offset.required_for_key(key.hash))
+                .max()
+                .unwrap_or(0)
         }
         // These commands can reveal any key.
-        Run::Exclusive(_) | Run::Manual(_) if accesses_data => server.oplog.end(),
+        Run::Exclusive(_) | Run::Manual(_) if accesses_data => server.engine.oplog.end(),
         _ => 0,
     };
     executor.hold_replies_until(offset);
@@ -149,14 +151,13 @@ pub(super) fn execute(
         held,
         effects,
         now_ms,
-        transaction_time_us: frozen_time_us,
+        time: Timing { transaction_time_us: frozen_time_us, .. },
         keys,
-        request_buffer: request,
-        shared_reply_parts: shared,
+        buffers: Buffers { request_buffer: request, shared_reply_parts: shared, .. },
         transaction,
         ..
     } = executor;
-    let mut ks = Keyspace::new(&server.store, held, effects, stats, client.db, *now_ms);
+    let mut ks = Keyspace::new(&server.engine.store, held, effects, stats, client.db, *now_ms);
     let is_nested = matches!(origin, Origin::Exec | Origin::Script);
     let mut window_key = None;
     let mut reply = Reply::new(out, client.resp);
@@ -271,9 +272,9 @@ pub(super) fn finish_call(
     (start, reply_start): (u64, usize),
 ) {
     client.commands += 1;
-    executor.last_end = executor.ticks();
-    let ticks = executor.last_end.wrapping_sub(start);
-    executor.last_ticks = ticks;
+    executor.time.last_end = executor.ticks();
+    let ticks = executor.time.last_end.wrapping_sub(start);
+    executor.time.last_ticks = ticks;
     if let Err(error) = &result {
         executor.stats.commands[command.id].failed.add(1);
         write_error(executor, out, client, error);

@@ -116,7 +116,7 @@ impl CommandLocks<'_> {
         let mut set = *set;
         if *is_top_level {
             set.insert_all(&routing::shards_of(
-                &executor.server.store.shards,
+                &executor.server.engine.store.shards,
                 &executor.effects.locks.keys,
             ));
         }

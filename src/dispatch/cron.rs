@@ -62,7 +62,7 @@ impl Executor {
     /// Deletes expired keys and hash fields from the home shards, within the time budget.
     pub fn active_expire_cycle(&mut self) {
         let server = self.server.clone();
-        server.store.trim_recent_expiries();
+        server.engine.store.trim_recent_expiries();
         let is_disabled = !server.debug.active_expire.load(Ordering::Relaxed)
             || server.keeps_expired(self.now_ms);
         if is_disabled || !self.enter_batch() {
@@ -71,20 +71,20 @@ impl Executor {
         let budget_us = expire_budget_us(&server.config);
         let start = self.ticks();
         let mut unreported_since = start;
-        let (shards, worker_count) = (server.store.shards.count(), server.worker_count());
+        let (shards, worker_count) = (server.engine.store.shards.count(), server.worker_count());
         let home_shard_count = (shards - self.worker_id).div_ceil(worker_count);
         let mut cycle = ExpireCycleStats::default();
         for _ in 0..home_shard_count {
             // Resume where the previous cycle ran out of time, so that every shard is visited.
-            let home = self.expire_cursor % home_shard_count;
+            let home = self.expiry.expire_cursor % home_shard_count;
             let shard = self.worker_id + home * worker_count;
-            let mut finished = server.store.min_expiry(shard) > self.now_ms;
+            let mut finished = server.engine.store.min_expiry(shard) > self.now_ms;
             if finished {
-                cycle.examined += self.volatile.get(home).copied().unwrap_or_default();
+                cycle.examined += self.expiry.volatile.get(home).copied().unwrap_or_default();
             }
             while !finished && self.is_in_batch() {
                 // Skip a busy shard. The commands that use it expire keys lazily.
-                if !server.store.shards.try_lock(&mut self.held, shard) {
+                if !server.engine.store.shards.try_lock(&mut self.held, shard) {
                     break;
                 }
                 let swept = self.keyspace(0).active_expire_step(shard);
@@ -97,8 +97,8 @@ impl Executor {
                 cycle.examined += swept.expired;
                 if finished {
                     cycle.examined += swept.remaining;
-                    self.volatile.resize(home_shard_count, VolatileCounts::default());
-                    self.volatile[home] = swept.remaining;
+                    self.expiry.volatile.resize(home_shard_count, VolatileCounts::default());
+                    self.expiry.volatile[home] = swept.remaining;
                 }
                 if self.micros(self.ticks().wrapping_sub(start)) > budget_us {
                     self.stats.expire_time_cap_reached.add(1);
@@ -106,7 +106,7 @@ impl Executor {
                     return self.finish_expire_cycle(start, unreported_since);
                 }
             }
-            self.expire_cursor = (self.expire_cursor + 1) % home_shard_count;
+            self.expiry.expire_cursor = (self.expiry.expire_cursor + 1) % home_shard_count;
         }
         cycle.record(&self.stats);
         self.finish_expire_cycle(start, unreported_since);
@@ -116,7 +116,7 @@ impl Executor {
     /// them and never deletes them.
     pub fn expire_replica_keys(&mut self) {
         let server = self.server.clone();
-        let keys = &server.store.replica_keys;
+        let keys = &server.engine.store.replica_keys;
         let is_disabled = !server.debug.active_expire.load(Ordering::Relaxed);
         if keys.is_empty() || is_disabled || !self.enter_batch() {
             return;
@@ -124,8 +124,8 @@ impl Executor {
         let start = self.ticks();
         while let Some((db, name)) = keys.pop() {
             let key = Key::new(&name);
-            let shard = server.store.shards.of_slot(key.slot);
-            let is_held = server.store.shards.try_lock(&mut self.held, shard);
+            let shard = server.engine.store.shards.of_slot(key.slot);
+            let is_held = server.engine.store.shards.try_lock(&mut self.held, shard);
             // After a promotion, the normal expiry cycle handles these keys.
             let keep_tracking = server.replication.is_replica()
                 && (!is_held
@@ -178,12 +178,14 @@ fn drop_slots_task(mut slots: SlotSet) -> Task {
             executor.micros(executor.ticks().wrapping_sub(start)) >= TASK_SLICE_US
         };
         for slot in slots.clone().iter() {
-            let shard = server.store.shards.of_slot(slot);
+            let shard = server.engine.store.shards.of_slot(slot);
             if shard % server.worker_count() != executor.worker_id {
                 slots.remove(slot);
                 continue;
             }
-            while slots.contains(slot) && server.store.shards.try_lock(&mut executor.held, shard) {
+            while slots.contains(slot)
+                && server.engine.store.shards.try_lock(&mut executor.held, shard)
+            {
                 let result = executor.drop_lost_slot_step(slot, &mut cursor);
                 executor.commit();
                 match result {
@@ -207,14 +209,14 @@ impl Executor {
     fn drop_lost_slot_step(&mut self, slot: u16, cursor: &mut u64) -> Result<bool, Busy> {
         let server = self.server.clone();
         // The slot is no longer pending deletion if it was already emptied for a new import.
-        if !server.store.pending_deletion.contains(slot) || server.replication.is_replica() {
+        if !server.engine.store.pending_deletion.contains(slot) || server.replication.is_replica() {
             return Ok(true);
         }
         self.check_slot_access(slot)?;
         if self.keyspace(0).shrink_slot(slot, cursor) {
             return Ok(false);
         }
-        server.store.pending_deletion.remove(slot);
+        server.engine.store.pending_deletion.remove(slot);
         self.keyspace(0).drop_slot(slot);
         Ok(true)
     }

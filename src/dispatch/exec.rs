@@ -61,7 +61,7 @@ pub(super) fn exec(locks: &mut CommandLocks<'_>, out: &mut Vec<u8>) -> CommandRe
         });
     }
     // Without an undo log, the transaction must be sure that it can become long.
-    let may_have_to_wait = locks.executor.server.store.lock_table.has_waiters()
+    let may_have_to_wait = locks.executor.server.engine.store.lock_table.has_waiters()
         || !locks.executor.transaction.may_suspend;
     if may_conflict || is_restartable && may_have_to_wait {
         return locks.run_restartable(|executor, client| run_queue(executor, client, command, out));
@@ -151,7 +151,7 @@ fn run_commands(
         offload::call_nested(executor, client, command, &args, out, Origin::Exec)?;
         monitor::feed(executor, client, command, &args);
         if may_share_keyspace {
-            executor.yield_if_due(executor.last_end)?;
+            executor.yield_if_due(executor.time.last_end)?;
         }
     }
     Ok(())
@@ -165,7 +165,7 @@ fn is_watched_key_modified(executor: &Executor, client: &Client) -> bool {
     if flag.load(Ordering::Relaxed) {
         return true;
     }
-    let shards = &executor.server.store.shards;
+    let shards = &executor.server.engine.store.shards;
     client.watched.iter().any(|watched| {
         let key = Key::new(&watched.key);
         let data = shards.data(&executor.held, shards.of_slot(key.slot));
@@ -178,8 +178,8 @@ fn is_watched_key_modified(executor: &Executor, client: &Client) -> bool {
 fn unwatch_keys(executor: &mut Executor, watched: &[WatchedKey], flag: &WatchFlag) {
     let server = executor.server.clone();
     for key in watched {
-        let shard = server.store.shards.of_slot(Key::new(&key.key).slot);
-        let data = server.store.shards.data_mut(&mut executor.held, shard);
+        let shard = server.engine.store.shards.of_slot(Key::new(&key.key).slot);
+        let data = server.engine.store.shards.data_mut(&mut executor.held, shard);
         data.watchers.remove(key.db, &key.key, flag);
     }
 }

@@ -56,56 +56,28 @@ pub struct EventLoopState {
 /// [`Executor::commit`].
 pub struct Executor {
     pub worker_id: usize,
-    /// The index of this executor at the global barrier.
-    executor_id: usize,
-    /// Doubles after each failure to acquire the barrier, and halves after each success, so that
-    /// long batches cannot starve this executor.
-    barrier_timeout_us: u64,
+    locking: Locking,
     /// The `Rc` keeps clones local to this thread. Cloning the `Arc` for every command would bounce
     /// its cache line between CPUs.
     pub server: Rc<Arc<Server>>,
     pub stats: Arc<WorkerStats>,
     pub held: HeldLatches,
     pub effects: Effects,
-    /// The log offset after this executor's last write.
-    pub write_offset: u64,
-    has_unpublished_writes: bool,
-    /// The tick at which writes were last published to log readers.
-    published_at: u64,
-    /// The log must be written to the AOF before any reply is sent.
-    needs_aof_write: bool,
+    pub log: LogState,
     /// The Unix time at which the running command, transaction or window started.
     pub now_ms: u64,
-    /// The last reading of the system clock, as Unix time. `clock_read_at` is the tick just before
-    /// that reading.
-    clock_us: u64,
-    clock_read_at: u64,
-    /// The frozen Unix time that all commands of the running transaction see. 0 until a command
-    /// first requests it.
-    pub transaction_time_us: u64,
+    pub time: Timing,
     /// ACL denials that have not been added to `ACL LOG` yet.
     pub(super) acl_denials: Vec<DenialEvent>,
     /// What stopped the current attempt of a command or task.
     pub(super) obstacle: Option<Obstacle>,
     /// The next command is known to be expensive.
     pub is_expensive: bool,
-    /// Push messages that must precede the reply of the running command.
-    pub(super) early_pushes: Vec<u8>,
-    /// Nesting depth of locked sections. Only the outermost section acquires and releases locks.
-    depth: u32,
-    /// This executor holds the global barrier, and with it all shards.
-    is_exclusive: bool,
-    /// The index of the home shard that active expiry visits next.
-    pub(super) expire_cursor: usize,
-    /// The numbers of volatile keys and hashes in each home shard, as of the last expiry cycle.
-    pub(super) volatile: Vec<VolatileCounts>,
+    pub buffers: Buffers,
+    pub(super) expiry: ExpiryState,
     /// This worker's view of `maxmemory`.
     pub eviction: EvictionState,
     pub transaction: Transaction,
-    /// Duration of the last command. For nested commands, that of the outermost one.
-    pub last_ticks: u64,
-    /// The tick at which the last command ended.
-    pub(super) last_end: u64,
     /// Set by a blocked command that was retried and blocked again: the Unix time of its next retry
     /// if no key changes.
     pub(super) retry_at_ms: Option<u64>,
@@ -118,14 +90,67 @@ pub struct Executor {
     pub(super) keys: Vec<KeyHint>,
     /// Selects the commands that `HOTKEYS` samples.
     pub(super) hot_keys: HotKeySampler,
+}
+
+/// An executor's state at the global barrier and in locked sections.
+struct Locking {
+    /// The index of this executor at the global barrier.
+    executor_id: usize,
+    /// Doubles after each failure to acquire the barrier, and halves after each success, so that
+    /// long batches cannot starve this executor.
+    barrier_timeout_us: u64,
+    /// Nesting depth of locked sections. Only the outermost section acquires and releases locks.
+    depth: u32,
+    /// This executor holds the global barrier, and with it all shards.
+    is_exclusive: bool,
+}
+
+/// How far an executor's writes have been logged, published and made durable.
+pub struct LogState {
+    /// The log offset after this executor's last write.
+    pub write_offset: u64,
+    has_unpublished_writes: bool,
+    /// The tick at which writes were last published to log readers.
+    published_at: u64,
+    /// The log must be written to the AOF before any reply is sent.
+    needs_aof_write: bool,
+    /// The log offset that must be durable before the replies written since
+    /// [`Executor::take_reply_hold_offset`] may be sent.
+    reply_hold_offset: u64,
+}
+
+/// An executor's clock readings and command durations.
+pub struct Timing {
+    /// The last reading of the system clock, as Unix time. `clock_read_at` is the tick just before
+    /// that reading.
+    clock_us: u64,
+    clock_read_at: u64,
+    /// The frozen Unix time that all commands of the running transaction see. 0 until a command
+    /// first requests it.
+    pub transaction_time_us: u64,
+    /// Duration of the last command. For nested commands, that of the outermost one.
+    pub last_ticks: u64,
+    /// The tick at which the last command ended.
+    pub(super) last_end: u64,
+}
+
+/// The progress of active expiry.
+pub(super) struct ExpiryState {
+    /// The index of the home shard that active expiry visits next.
+    pub(super) expire_cursor: usize,
+    /// The numbers of volatile keys and hashes in each home shard, as of the last expiry cycle.
+    pub(super) volatile: Vec<VolatileCounts>,
+}
+
+/// An executor's buffers for requests and replies.
+pub struct Buffers {
+    /// Push messages that must precede the reply of the running command.
+    pub(super) early_pushes: Vec<u8>,
     /// The buffer of the running request if that is large, so that a value can share it instead of
     /// copying it.
     pub request_buffer: Option<SharedBytes>,
     /// Large strings that replies refer to instead of copying them.
     pub shared_reply_parts: Vec<SharedPart>,
-    /// The log offset that must be durable before the replies written since
-    /// [`Executor::take_reply_hold_offset`] may be sent.
-    reply_hold_offset: u64,
     /// Reusable buffers for the arguments and keys of commands that a script calls.
     pub(super) script_buffers: (OwnedArgs, Vec<KeyHint>),
     /// Accounts for the unused capacity of this executor's buffers.
@@ -134,60 +159,67 @@ pub struct Executor {
 
 impl Executor {
     pub fn new(worker_id: usize, server: Arc<Server>) -> Self {
-        let stats = server.stats[worker_id].clone();
+        let stats = server.workers.stats[worker_id].clone();
         let (clock_read_at, clock_us) = (server.clock.raw(), unix_us());
         Self {
             worker_id,
-            executor_id: worker_id * EXECUTORS_PER_WORKER,
-            barrier_timeout_us: BARRIER_TIMEOUT_US,
+            locking: Locking {
+                executor_id: worker_id * EXECUTORS_PER_WORKER,
+                barrier_timeout_us: BARRIER_TIMEOUT_US,
+                depth: 0,
+                is_exclusive: false,
+            },
             server: Rc::new(server),
             stats,
             held: HeldLatches::default(),
             effects: Effects::default(),
-            write_offset: 0,
-            has_unpublished_writes: false,
-            published_at: clock_read_at,
-            needs_aof_write: false,
+            log: LogState {
+                write_offset: 0,
+                has_unpublished_writes: false,
+                published_at: clock_read_at,
+                needs_aof_write: false,
+                reply_hold_offset: 0,
+            },
             now_ms: clock_us / 1000,
-            clock_us,
-            clock_read_at,
-            transaction_time_us: 0,
+            time: Timing {
+                clock_us,
+                clock_read_at,
+                transaction_time_us: 0,
+                last_ticks: 0,
+                last_end: 0,
+            },
             acl_denials: Vec::new(),
             obstacle: None,
             is_expensive: false,
-            early_pushes: Vec::new(),
-            depth: 0,
-            is_exclusive: false,
-            expire_cursor: 0,
-            volatile: Vec::new(),
+            buffers: Buffers {
+                early_pushes: Vec::new(),
+                request_buffer: None,
+                shared_reply_parts: Vec::new(),
+                script_buffers: Default::default(),
+                spare_capacity: TemporaryMemory::default(),
+            },
+            expiry: ExpiryState { expire_cursor: 0, volatile: Vec::new() },
             eviction: EvictionState::default(),
             transaction: Transaction::default(),
-            last_ticks: 0,
-            last_end: 0,
             retry_at_ms: None,
             script_slot: None,
             stale_watches: Vec::new(),
             keys: Vec::new(),
             hot_keys: HotKeySampler::default(),
-            request_buffer: None,
-            shared_reply_parts: Vec::new(),
-            reply_hold_offset: 0,
-            script_buffers: Default::default(),
-            spare_capacity: TemporaryMemory::default(),
         }
     }
 
     /// Returns the index of this executor at the global barrier and in the table of running
     /// scripts.
     pub fn executor_id(&self) -> usize {
-        self.executor_id
+        self.locking.executor_id
     }
 
     /// Takes the first of this worker's executor IDs for which `is_free` returns `true`. Must be
     /// called before the first batch.
     pub fn assign_executor_id(&mut self, is_free: impl Fn(usize) -> bool) {
         let mut ids = (self.worker_id * EXECUTORS_PER_WORKER..).take(EXECUTORS_PER_WORKER);
-        self.executor_id = ids
+        self.locking.executor_id = ids
             .find(|id| is_free(*id))
             .expect("a transaction starts only if an executor ID is free");
     }
@@ -197,11 +229,11 @@ impl Executor {
         let eviction = std::mem::take(&mut self.eviction);
         self.eviction.is_oom = eviction.is_oom;
         EventLoopState {
-            write_offset: self.write_offset,
-            has_unpublished_writes: std::mem::take(&mut self.has_unpublished_writes),
-            needs_aof_write: std::mem::take(&mut self.needs_aof_write),
-            expire_cursor: self.expire_cursor,
-            volatile: std::mem::take(&mut self.volatile),
+            write_offset: self.log.write_offset,
+            has_unpublished_writes: std::mem::take(&mut self.log.has_unpublished_writes),
+            needs_aof_write: std::mem::take(&mut self.log.needs_aof_write),
+            expire_cursor: self.expiry.expire_cursor,
+            volatile: std::mem::take(&mut self.expiry.volatile),
             eviction,
         }
     }
@@ -209,11 +241,11 @@ impl Executor {
     /// Makes this the executor of the event loop.
     pub fn set_loop_state(&mut self, state: EventLoopState) {
         EventLoopState {
-            write_offset: self.write_offset,
-            has_unpublished_writes: self.has_unpublished_writes,
-            needs_aof_write: self.needs_aof_write,
-            expire_cursor: self.expire_cursor,
-            volatile: self.volatile,
+            write_offset: self.log.write_offset,
+            has_unpublished_writes: self.log.has_unpublished_writes,
+            needs_aof_write: self.log.needs_aof_write,
+            expire_cursor: self.expiry.expire_cursor,
+            volatile: self.expiry.volatile,
             eviction: self.eviction,
         } = state;
         self.read_clock();
@@ -224,22 +256,23 @@ impl Executor {
         other.leave_batch();
         self.stale_watches.append(&mut other.stale_watches);
         self.effects.ready.append(&mut other.effects.ready);
-        self.has_unpublished_writes |= other.has_unpublished_writes;
-        if other.needs_aof_write {
+        self.log.has_unpublished_writes |= other.log.has_unpublished_writes;
+        if other.log.needs_aof_write {
             // The log may have been restarted since `other` wrote to it, so its offset cannot be
             // used.
-            (self.write_offset, self.needs_aof_write) = (self.server.oplog.end(), true);
+            (self.log.write_offset, self.log.needs_aof_write) =
+                (self.server.engine.oplog.end(), true);
         }
     }
 
     /// Accounts for, and possibly shrinks, the unused capacity of all buffers. Call only between
     /// commands.
     pub fn check_capacity(&mut self, check: &mut CapacityCheck) {
-        check.exclude(&self.spare_capacity, |check| {
+        check.exclude(&self.buffers.spare_capacity, |check| {
             self.keys.clear();
             check.visit(&mut self.keys);
             check.visit(&mut self.stale_watches);
-            let (args, keys) = &mut self.script_buffers;
+            let (args, keys) = &mut self.buffers.script_buffers;
             let (bytes, spans) = args.cleared_buffers();
             check.visit(bytes);
             check.visit(spans);
@@ -269,9 +302,9 @@ impl Executor {
 
     /// Reads the system clock and updates `now_ms`.
     pub fn read_clock(&mut self) {
-        self.clock_read_at = self.ticks();
-        self.clock_us = unix_us();
-        self.now_ms = self.clock_us / 1000;
+        self.time.clock_read_at = self.ticks();
+        self.time.clock_us = unix_us();
+        self.now_ms = self.time.clock_us / 1000;
     }
 
     /// Advances `now_ms` to the tick `now`. Reading the system clock costs as much as parsing a
@@ -279,11 +312,11 @@ impl Executor {
     /// ticks.
     #[inline]
     pub fn refresh_clock(&mut self, now: u64) {
-        let elapsed_us = self.micros(now.wrapping_sub(self.clock_read_at));
+        let elapsed_us = self.micros(now.wrapping_sub(self.time.clock_read_at));
         if elapsed_us >= 1000 {
             self.read_clock();
         } else {
-            self.now_ms = (self.clock_us + elapsed_us) / 1000;
+            self.now_ms = (self.time.clock_us + elapsed_us) / 1000;
         }
     }
 
@@ -301,31 +334,33 @@ impl Executor {
     #[inline]
     pub(super) fn begin_batch(&mut self) -> bool {
         debug_assert!(!self.is_in_batch());
-        if !self.server.barrier.enter(self.executor_id) {
-            self.server
-                .wake(WakeSet(self.server.barrier.abort_enter(self.executor_id, self.worker_id)));
+        if !self.server.engine.barrier.enter(self.locking.executor_id) {
+            self.server.wake(WakeSet(
+                self.server.engine.barrier.abort_enter(self.locking.executor_id, self.worker_id),
+            ));
             return false;
         }
         // SAFETY: this executor has entered the barrier. `end_batch` and `acquire_barrier`, the
         // only ways out, end the batch first.
-        unsafe { self.server.store.shards.begin_batch(&mut self.held) };
+        unsafe { self.server.engine.store.shards.begin_batch(&mut self.held) };
         true
     }
 
     /// Refreshes whether writes are logged. That changes only under the barrier, so it is stable
     /// within a batch.
     pub(super) fn refresh_log_state(&mut self) {
-        self.effects.log.refresh(&self.server.oplog);
-        self.effects.log.set_tracks_keys(self.server.durable_offset.holds_replies());
+        self.effects.log.refresh(&self.server.engine.oplog);
+        self.effects.log.set_tracks_keys(self.server.engine.durable_offset.holds_replies());
     }
 
     /// Ends the batch, if any. Then publishes this executor's writes if that is due, and writes
     /// them to the AOF.
     pub fn leave_batch(&mut self) {
         self.end_batch();
-        if self.has_unpublished_writes
-            && (self.server.durable_offset.holds_replies()
-                || self.micros(self.ticks().wrapping_sub(self.published_at)) >= PUBLISH_INTERVAL_US)
+        if self.log.has_unpublished_writes
+            && (self.server.engine.durable_offset.holds_replies()
+                || self.micros(self.ticks().wrapping_sub(self.log.published_at))
+                    >= PUBLISH_INTERVAL_US)
         {
             self.publish_writes();
         }
@@ -337,20 +372,20 @@ impl Executor {
     pub(super) fn end_batch(&mut self) {
         if self.is_in_batch() {
             self.held.end_batch();
-            self.server.wake(WakeSet(self.server.barrier.leave(self.executor_id)));
+            self.server.wake(WakeSet(self.server.engine.barrier.leave(self.locking.executor_id)));
         }
     }
 
     /// Returns `true` if log readers have not been notified of some writes. The worker must publish
     /// them before it sleeps.
     pub fn has_unpublished_writes(&self) -> bool {
-        self.has_unpublished_writes
+        self.log.has_unpublished_writes
     }
 
     /// Publishes this worker's writes to log readers.
     pub fn publish_writes(&mut self) {
-        self.has_unpublished_writes = false;
-        self.published_at = self.ticks();
+        self.log.has_unpublished_writes = false;
+        self.log.published_at = self.ticks();
         self.server.services.log_sink.publish(&self.server);
     }
 
@@ -360,29 +395,29 @@ impl Executor {
     /// for. Does nothing if replies are held for an fsync anyway.
     #[inline]
     pub fn write_aof(&mut self) -> u64 {
-        if self.needs_aof_write {
+        if self.log.needs_aof_write {
             let log_sink = &self.server.services.log_sink;
-            self.needs_aof_write = !log_sink.write_aof(&self.server, self.write_offset);
+            self.log.needs_aof_write = !log_sink.write_aof(&self.server, self.log.write_offset);
         }
-        if self.needs_aof_write { self.write_offset } else { 0 }
+        if self.log.needs_aof_write { self.log.write_offset } else { 0 }
     }
 
     /// Holds the next replies until the log is durable up to `offset`.
     pub(super) fn hold_replies_until(&mut self, offset: u64) {
-        self.reply_hold_offset = self.reply_hold_offset.max(offset);
+        self.log.reply_hold_offset = self.log.reply_hold_offset.max(offset);
     }
 
     /// Returns and resets the log offset that the latest replies must wait for. 0 means that they
     /// can be sent at once.
     pub fn take_reply_hold_offset(&mut self) -> u64 {
-        std::mem::take(&mut self.reply_hold_offset)
+        std::mem::take(&mut self.log.reply_hold_offset)
     }
 
     /// Returns the size of the replies in `out` from `start` on, including shared strings.
     #[inline]
     pub fn reply_bytes(&self, out: &[u8], start: usize) -> usize {
         let copied = out.len().saturating_sub(start);
-        if self.shared_reply_parts.is_empty() {
+        if self.buffers.shared_reply_parts.is_empty() {
             copied
         } else {
             copied + self.shared_bytes(start..out.len())
@@ -391,7 +426,7 @@ impl Executor {
 
     /// Returns the size of the shared strings that belong to `range` of the reply buffer.
     pub fn shared_bytes(&self, range: Range<usize>) -> usize {
-        let parts = self.shared_reply_parts.iter().filter(|part| range.contains(&part.at));
+        let parts = self.buffers.shared_reply_parts.iter().filter(|part| range.contains(&part.at));
         parts.map(|part| part.bytes.len()).sum()
     }
 
@@ -405,7 +440,7 @@ impl Executor {
     /// Returns `true` inside a locked section. A nested command runs under the locks of that
     /// section.
     pub fn is_nested(&self) -> bool {
-        self.depth > 0
+        self.locking.depth > 0
     }
 
     /// Runs `f` with the shards of `set` latched, plus those needed to serve clients blocked on the
@@ -418,7 +453,7 @@ impl Executor {
         set: &ShardSet,
         f: impl FnOnce(&mut Executor) -> R,
     ) -> Result<R, Busy> {
-        if self.depth == 0 {
+        if self.locking.depth == 0 {
             self.latch(set, false)?;
         }
         debug_assert!(set.iter().all(|shard| self.held.contains(shard)));
@@ -437,7 +472,7 @@ impl Executor {
         }
         let mut wanted = *set;
         for _ in 0..LATCH_ATTEMPTS_MAX {
-            let shards = &self.server.store.shards;
+            let shards = &self.server.engine.store.shards;
             match shards.try_lock_all(&mut self.held, &wanted) {
                 Ok(()) => {
                     let extended = self.extend_for_waiters(&wanted, serves_waiters);
@@ -471,7 +506,7 @@ impl Executor {
         access: KeyspaceAccess,
         f: impl FnOnce(&mut Executor) -> R,
     ) -> Result<R, Busy> {
-        if self.depth > 0 {
+        if self.locking.depth > 0 {
             assert!(self.effects.locks.covers_keyspace, "a nested command needs the barrier");
             return Ok(self.run_section(f));
         }
@@ -492,30 +527,33 @@ impl Executor {
         }
         self.held.end_batch();
         let (server, start) = (self.server.clone(), self.ticks());
-        let timeout_us = if fault_injection::fires() { 0 } else { self.barrier_timeout_us };
+        let timeout_us = if fault_injection::fires() { 0 } else { self.locking.barrier_timeout_us };
         let mut has_timed_out = false;
         let may_wait = || {
             has_timed_out = self.micros(self.ticks().wrapping_sub(start)) >= timeout_us;
             !has_timed_out
         };
-        if let Err(to_wake) = server.barrier.try_acquire(self.executor_id, self.worker_id, may_wait)
+        if let Err(to_wake) =
+            server.engine.barrier.try_acquire(self.locking.executor_id, self.worker_id, may_wait)
         {
             if has_timed_out {
-                self.barrier_timeout_us = (self.barrier_timeout_us * 2).min(BARRIER_TIMEOUT_US_MAX);
+                self.locking.barrier_timeout_us =
+                    (self.locking.barrier_timeout_us * 2).min(BARRIER_TIMEOUT_US_MAX);
             }
             server.wake(WakeSet(to_wake));
             return Err(self.stop_for(Obstacle::Latch));
         }
-        self.barrier_timeout_us = (self.barrier_timeout_us / 2).max(BARRIER_TIMEOUT_US);
+        self.locking.barrier_timeout_us =
+            (self.locking.barrier_timeout_us / 2).max(BARRIER_TIMEOUT_US);
         self.stats.barrier_acquisitions.add(1);
-        self.is_exclusive = true;
+        self.locking.is_exclusive = true;
         // SAFETY: this thread has acquired the barrier, and is inside a batch again when it
         // releases it.
-        unsafe { server.store.shards.begin_batch(&mut self.held) };
+        unsafe { server.engine.store.shards.begin_batch(&mut self.held) };
         // SAFETY: this thread has just acquired the barrier. `release` calls `leave_exclusive`
         // before it releases the barrier.
-        unsafe { server.store.shards.enter_exclusive(&mut self.held) };
-        if self.depth == 0 {
+        unsafe { server.engine.store.shards.enter_exclusive(&mut self.held) };
+        if self.locking.depth == 0 {
             // Another executor may have held the barrier since this one left its batch.
             self.refresh_log_state();
         }
@@ -526,13 +564,16 @@ impl Executor {
     /// All of them, including this one, use latches during that time. `f` must wait until the
     /// others have finished.
     pub(super) fn share_barrier(&mut self, f: impl FnOnce(&mut Executor)) {
-        assert!(std::mem::take(&mut self.is_exclusive), "this executor does not hold the barrier");
-        self.server.store.shards.leave_exclusive(&mut self.held);
+        assert!(
+            std::mem::take(&mut self.locking.is_exclusive),
+            "this executor does not hold the barrier"
+        );
+        self.server.engine.store.shards.leave_exclusive(&mut self.held);
         f(self);
         // SAFETY: this thread still holds the barrier, and the workers that shared it have
         // finished.
-        unsafe { self.server.store.shards.enter_exclusive(&mut self.held) };
-        self.is_exclusive = true;
+        unsafe { self.server.engine.store.shards.enter_exclusive(&mut self.held) };
+        self.locking.is_exclusive = true;
     }
 
     /// Runs `f` on a worker that is outside a batch, while another worker shares the barrier that
@@ -547,7 +588,7 @@ impl Executor {
         }
         // SAFETY: the holder of the barrier has left exclusive mode and is waiting, as the caller
         // guarantees.
-        unsafe { self.server.store.shards.begin_batch(&mut self.held) };
+        unsafe { self.server.engine.store.shards.begin_batch(&mut self.held) };
         f(self);
         self.held.end_batch();
     }
@@ -555,10 +596,10 @@ impl Executor {
     /// Runs `f` as a locked section, or as part of the enclosing one. The outermost section then
     /// serves blocked clients and commits.
     pub(super) fn run_section<R>(&mut self, f: impl FnOnce(&mut Executor) -> R) -> R {
-        self.depth += 1;
+        self.locking.depth += 1;
         fault_injection::maybe_delay();
         let result = f(self);
-        if self.depth == 1 {
+        if self.locking.depth == 1 {
             self.effects.log.end_transaction();
             if !self.effects.ready.is_empty() {
                 // Publish this section's events first, so that they precede the replies to blocked
@@ -567,9 +608,9 @@ impl Executor {
                 blocking::serve_ready_keys(self);
             }
         }
-        self.depth -= 1;
-        if self.depth == 0 {
-            self.transaction_time_us = 0;
+        self.locking.depth -= 1;
+        if self.locking.depth == 0 {
+            self.time.transaction_time_us = 0;
             self.commit();
         }
         result
@@ -600,15 +641,15 @@ impl Executor {
     /// Appends the pending changes to the log. The changed shards must still be latched.
     pub(super) fn log_changes(&mut self) {
         if !self.effects.log.is_empty() {
-            self.write_offset = self.server.oplog.append(&mut self.effects.log);
-            self.has_unpublished_writes = true;
-            if self.server.durable_offset.holds_replies() {
+            self.log.write_offset = self.server.engine.oplog.append(&mut self.effects.log);
+            self.log.has_unpublished_writes = true;
+            if self.server.engine.durable_offset.holds_replies() {
                 self.effects.log.take_keys(|changed| {
-                    self.server.durable_offset.record_change(changed, self.write_offset)
+                    self.server.engine.durable_offset.record_change(changed, self.log.write_offset)
                 });
-                self.reply_hold_offset = self.reply_hold_offset.max(self.write_offset);
+                self.log.reply_hold_offset = self.log.reply_hold_offset.max(self.log.write_offset);
             } else {
-                self.needs_aof_write = true;
+                self.log.needs_aof_write = true;
             }
         }
     }
@@ -616,9 +657,9 @@ impl Executor {
     /// Appends bytes of the primary's replication stream to the log unchanged. All shards must be
     /// held.
     pub fn append_replicated_log(&mut self, bytes: &[u8]) {
-        self.write_offset = self.server.oplog.append_raw(bytes);
-        self.has_unpublished_writes = true;
-        self.needs_aof_write = !self.server.durable_offset.holds_replies();
+        self.log.write_offset = self.server.engine.oplog.append_raw(bytes);
+        self.log.has_unpublished_writes = true;
+        self.log.needs_aof_write = !self.server.engine.durable_offset.holds_replies();
     }
 
     /// Enables or disables the log. All shards must be held.
@@ -634,7 +675,7 @@ impl Executor {
         assert!(self.held.holds_all(), "a snapshot point requires all shards to be held");
         self.effects.log.end_transaction();
         self.log_changes();
-        self.server.oplog.force_select()
+        self.server.engine.oplog.force_select()
     }
 
     /// Reports latency events and frees deleted values. Runs after the locks have been released.
@@ -642,7 +683,7 @@ impl Executor {
         self.report_latency_events();
         for entry in self.effects.garbage.drain(..) {
             if entry.obj().is_some_and(|obj| Obj::free_effort(obj) > FREE_EFFORT_MAX) {
-                self.server.lazy_free.free(entry, 1, true);
+                self.server.memory.lazy_free.free(entry, 1, true);
             }
         }
         if !self.effects.flushed.is_empty() {
@@ -659,7 +700,7 @@ impl Executor {
         for (flushed, is_reported) in [(reported, true), (unreported, false)] {
             let keys = flushed.iter().map(|flushed| flushed.tables.len()).sum();
             if !flushed.is_empty() {
-                self.server.lazy_free.free(flushed, keys, is_reported);
+                self.server.memory.lazy_free.free(flushed, keys, is_reported);
             }
         }
     }
@@ -667,7 +708,7 @@ impl Executor {
     /// Returns a view of database `db` in the latched shards that is not tied to any client.
     pub fn keyspace(&mut self, db: u16) -> Keyspace<'_> {
         let Executor { server, held, effects, stats, now_ms, .. } = self;
-        Keyspace::new(&server.store, held, effects, stats, db, *now_ms)
+        Keyspace::new(&server.engine.store, held, effects, stats, db, *now_ms)
     }
 
     /// Reports the slow operations recorded by keyspace views to the latency monitor.
@@ -682,7 +723,7 @@ impl Executor {
     /// The extension covers every command blocked in the shards of `set`, because serving one client
     /// can make keys ready for others.
     fn extend_for_waiters(&self, set: &ShardSet, always: bool) -> ShardSet {
-        let shards = &self.server.store.shards;
+        let shards = &self.server.engine.store.shards;
         let has_waiters = |key: &KeyHint| {
             let shard = shards.of_slot(key.slot);
             set.contains(shard) && shards.data(&self.held, shard).waiters.has_waiters(key.hash)
@@ -702,7 +743,7 @@ impl Executor {
         slot: u16,
         update: impl FnOnce(&mut ShardData),
     ) -> bool {
-        let shards = &self.server.store.shards;
+        let shards = &self.server.engine.store.shards;
         let shard = shards.of_slot(slot);
         let is_latched = shards.spin_lock(&mut self.held, shard);
         if is_latched {
@@ -716,10 +757,10 @@ impl Executor {
     /// after a failed attempt or a read-only access; writes must end with [`Executor::commit`].
     pub fn release(&mut self) {
         let server = &self.server;
-        let mut wake_set = server.store.shards.unlock_all(&mut self.held);
-        if std::mem::take(&mut self.is_exclusive) {
-            server.store.shards.leave_exclusive(&mut self.held);
-            wake_set = WakeSet(server.barrier.release(self.executor_id));
+        let mut wake_set = server.engine.store.shards.unlock_all(&mut self.held);
+        if std::mem::take(&mut self.locking.is_exclusive) {
+            server.engine.store.shards.leave_exclusive(&mut self.held);
+            wake_set = WakeSet(server.engine.barrier.release(self.locking.executor_id));
         }
         server.wake(wake_set);
     }

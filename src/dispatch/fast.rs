@@ -49,7 +49,7 @@ pub fn check_fast_path(server: &Server, client: &Client, args: &Args<'_>) -> Fas
         return FastPath::No;
     }
     let key = Key::new(name);
-    let shard = server.store.shards.of_slot(key.slot);
+    let shard = server.engine.store.shards.of_slot(key.slot);
     FastPath::Yes(FastCommand { command, shard, db, key: KeyHint::new(&key) })
 }
 
@@ -101,5 +101,5 @@ pub fn run_fast(
     if executor.hot_keys.is_active() && executor.hot_keys.should_sample() {
         hot_keys::sample(executor, (command, args), Some(key), out, reply_start);
     }
-    Some(start.wrapping_add(executor.last_ticks))
+    Some(start.wrapping_add(executor.time.last_ticks))
 }

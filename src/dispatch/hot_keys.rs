@@ -28,7 +28,7 @@ pub(super) fn sample(
         }
     };
     let bytes = args.wire_bytes() + executor.reply_bytes(out, reply_start) as u64;
-    let cost = KeyCost { ticks: executor.last_ticks, bytes };
+    let cost = KeyCost { ticks: executor.time.last_ticks, bytes };
     let found = executor.server.hot_keys.keys();
     executor.hot_keys.record(found, executor.worker_id, executor.now_ms, cost, &keys);
 }

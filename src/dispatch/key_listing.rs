@@ -99,7 +99,8 @@ pub(super) fn start(
     };
     let hidden_slots = AtomicSlotSet::default();
     hidden_slots.replace(
-        (0..server.store.shards.count()).flat_map(|shard| server.store.hidden_slots(shard)),
+        (0..server.engine.store.shards.count())
+            .flat_map(|shard| server.engine.store.hidden_slots(shard)),
     );
     let request = Arc::new(KeysRequest {
         pattern: Some(args.at(1)).filter(|pattern| *pattern != b"*").map(Box::from),
@@ -111,8 +112,8 @@ pub(super) fn start(
     let collector: Arc<dyn KeyCollector> = request.clone();
     let cutoff_ms = server.expired_key_policy(client, now_ms).expiry_cutoff_ms(now_ms);
     let mut shards = vec![Vec::new(); worker_count];
-    for shard in 0..server.store.shards.count() {
-        let data = server.store.shards.data_mut(&mut executor.held, shard);
+    for shard in 0..server.engine.store.shards.count() {
+        let data = server.engine.store.shards.data_mut(&mut executor.held, shard);
         if !data.db(client.db).is_empty() {
             data.db_mut(client.db).start_listing(&collector, cutoff_ms);
             shards[shard % worker_count].push(shard);
@@ -155,7 +156,7 @@ pub(super) fn finish(
         return Err(Busy);
     }
     let (start, reply_start) = (executor.ticks().wrapping_sub(ticks), out.len());
-    SharedPart::append(reply, out, &mut executor.shared_reply_parts);
+    SharedPart::append(reply, out, &mut executor.buffers.shared_reply_parts);
     call::finish(
         executor,
         client,
@@ -196,7 +197,7 @@ impl ShardScanner {
     /// are busy.
     fn scan_next_shard(&mut self, executor: &mut Executor) -> bool {
         let server = executor.server.clone();
-        let store = &server.store.shards;
+        let store = &server.engine.store.shards;
         for _ in 0..self.shards.len() {
             self.next %= self.shards.len();
             let shard = self.shards[self.next];

@@ -22,7 +22,7 @@ pub(super) fn check(
         // Other clients may already have seen the reply to `CLIENT KILL`. The connection is closed.
         return Err(executor.stop_for(Obstacle::Latch));
     }
-    match executor.server.store.lock_table.has_owners() {
+    match executor.server.engine.store.lock_table.has_owners() {
         true => check_with_owners(executor, client, command),
         false => Ok(()),
     }
@@ -43,7 +43,7 @@ fn check_with_owners(
     {
         executor.check_keyspace_access(KeyspaceAccess::Names)?;
     }
-    let shards = &executor.server.store.shards;
+    let shards = &executor.server.engine.store.shards;
     let is_latched = |key: &KeyId| executor.held.contains(shards.of_slot(key.slot));
     let keys: Vec<KeyId> = executor.all_keys().filter(is_latched).collect();
     let ks = executor.keyspace(0);
@@ -82,7 +82,7 @@ pub fn finish_migrate(mut migrate_result: MigrateResult, completion: Completion)
         let MigrateResult { db, locks, migrated_keys, result } = &mut migrate_result;
         executor.keys.clear();
         executor.keys.extend(migrated_keys.iter().map(|key| KeyHint::new(&Key::new(key))));
-        let set = routing::shards_of(&server.store.shards, locks.owned());
+        let set = routing::shards_of(&server.engine.store.shards, locks.owned());
         let committed = executor.with_shards(&set, |executor| {
             let mut ks = executor.keyspace(*db);
             ks.unlock_keys(locks);

@@ -204,7 +204,7 @@ impl Executor {
             self.check_capacity(&mut CapacityCheck::new(false));
             self.eviction.measured_balance = temporary::counted_balance();
         }
-        self.server.accounting.share(self.worker_id).publish();
+        self.server.memory.accounting.share(self.worker_id).publish();
     }
 
     fn enforce_maxmemory(&mut self, max: u64) {
@@ -235,10 +235,11 @@ impl Executor {
         self.eviction.is_blocked = stop == Some(EvictionStop::Blocked);
         if self.eviction.is_blocked {
             // The lazy-free thread publishes only when it has freed a whole value or database.
-            let freed = server.accounting.share(server.worker_count()).freed_since_published();
+            let freed =
+                server.memory.accounting.share(server.worker_count()).freed_since_published();
             let slack = if self.eviction_policy().is_some() { max / SLACK_DIVISOR } else { 0 };
             self.eviction.is_stalled = server.memory_above(max) > freed + slack;
-            let lock_table = &server.store.lock_table;
+            let lock_table = &server.engine.store.lock_table;
             if self.eviction.has_parked_clients && lock_table.conflicts_with(KeyspaceAccess::Values)
             {
                 let mut request = lock_request.unwrap_or_else(|| lock_table.request());
@@ -247,7 +248,7 @@ impl Executor {
                 self.eviction.lock_request = Some(request);
             }
         }
-        server.over_limit_timer.update(stop.is_some(), self.now_ms);
+        server.memory.over_limit_timer.update(stop.is_some(), self.now_ms);
     }
 
     /// Returns the eviction policy, or `None` if keys may not be evicted now.
@@ -313,7 +314,7 @@ impl Executor {
     /// proceed, or `None` if memory is within the limit. Fails with `Blocked` while memory is being
     /// freed.
     fn check_memory_limit(&self, max: u64) -> Result<Option<FreeSequence>, EvictionStop> {
-        let (server, accounting) = (&self.server, &self.server.accounting);
+        let (server, accounting) = (&self.server, &self.server.memory.accounting);
         let free_sequence = accounting.frees.sequence();
         if server.memory_above(max) == 0 {
             return Ok(None);
@@ -324,7 +325,7 @@ impl Executor {
         }
         // The keys of slots that this primary has lost are about to be dropped.
         let drops_slots =
-            server.store.pending_deletion.has_any() && !server.replication.is_replica();
+            server.engine.store.pending_deletion.has_any() && !server.replication.is_replica();
         if drops_slots || accounting.frees.any_since(free_sequence) {
             return Err(EvictionStop::Blocked);
         }
@@ -336,10 +337,10 @@ impl Executor {
         let server = self.server.clone();
         if sampler.census_attempts == 0 || sampler.census_ms != self.now_ms {
             let volatile = sampler.policy.is_volatile();
-            sampler.census.refresh(&server.store, volatile, |shard| {
+            sampler.census.refresh(&server.engine.store, volatile, |shard| {
                 // Keys of importing slots are not evictable. If the shard is busy, they cannot be
                 // counted and are assumed to be evictable.
-                let is_held = server.store.shards.try_lock(&mut self.held, shard);
+                let is_held = server.engine.store.shards.try_lock(&mut self.held, shard);
                 let keys = is_held.then(|| self.keyspace(0).importing_keys(shard, volatile));
                 self.release();
                 keys.unwrap_or(0)
@@ -369,7 +370,7 @@ impl Executor {
         while shards.len() < sample_count as usize {
             let retry_shard = sampler.retry_shard.take();
             let shard = retry_shard.unwrap_or_else(|| sampler.census.sample_shard(&mut rng));
-            if server.store.shards.spin_lock(&mut self.held, shard) {
+            if server.engine.store.shards.spin_lock(&mut self.held, shard) {
                 shards.push(shard);
             } else if retry_shard.is_some() && sampler.census.in_shard(shard) > 0
                 || !sampler.skip(shard)
@@ -394,8 +395,8 @@ impl Executor {
         free_sequence: FreeSequence,
     ) -> Result<bool, EvictionStop> {
         let server = self.server.clone();
-        let shard = server.store.shards.of_slot(candidate.slot);
-        if !server.store.shards.spin_lock(&mut self.held, shard) {
+        let shard = server.engine.store.shards.of_slot(candidate.slot);
+        if !server.engine.store.shards.spin_lock(&mut self.held, shard) {
             if sampler.skip(shard) {
                 return Ok(false);
             }
@@ -410,7 +411,8 @@ impl Executor {
         };
         // Evicting one large value may be enough, so only one worker at a time may do so.
         let is_large = bytes >= LARGE_BYTES;
-        let freeing = is_large.then(|| server.accounting.frees.try_start_exclusive(free_sequence));
+        let freeing =
+            is_large.then(|| server.memory.accounting.frees.try_start_exclusive(free_sequence));
         if matches!(freeing, Some(None)) {
             self.release();
             sampler.pool.add(candidate);
@@ -430,7 +432,7 @@ impl Executor {
     /// wait for the lazy-free thread.
     fn free_evicted(&mut self, entry: Entry, is_large: bool) {
         if is_large && self.server.config.lazyfree_lazy_eviction.get() {
-            return self.server.lazy_free.free(entry, 1, true);
+            return self.server.memory.lazy_free.free(entry, 1, true);
         }
         let start = self.ticks();
         drop(entry);

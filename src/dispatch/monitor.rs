@@ -14,7 +14,7 @@ use crate::session::ClientFlags;
 /// `SKIP_MONITOR`.
 #[inline]
 pub(super) fn feed(executor: &mut Executor, client: &Client, command: &Command, args: &Args<'_>) {
-    if executor.server.monitors.is_empty()
+    if executor.server.messaging.monitors.is_empty()
         || command.flags.intersects(Flags::SKIP_MONITOR.union(Flags::ADMIN))
     {
         return;
@@ -25,14 +25,14 @@ pub(super) fn feed(executor: &mut Executor, client: &Client, command: &Command, 
 /// Like [`feed`], but ignores the command's flags. Used for `EVAL`, which must appear before the
 /// commands that it calls.
 pub(super) fn feed_always(executor: &mut Executor, client: &Client, args: &Args<'_>) {
-    if !executor.server.monitors.is_empty() {
+    if !executor.server.messaging.monitors.is_empty() {
         send(executor, client, None, args);
     }
 }
 
 /// Like [`feed`], for a command from this replica's primary.
 pub fn feed_monitors_from_primary(executor: &mut Executor, client: &Client, args: &Args<'_>) {
-    if !executor.server.monitors.is_empty() && !args.is(0, "replconf") {
+    if !executor.server.messaging.monitors.is_empty() && !args.is(0, "replconf") {
         send(executor, client, None, args);
     }
 }

@@ -84,7 +84,7 @@ pub(super) fn run(
     let (stats, mut effects) = (WorkerStats::default(), std::mem::take(&mut executor.effects));
     let (result, entries, ticks) = run_on_pool(executor, || {
         let start = server.clock.raw();
-        let store = server.store.new_scratch();
+        let store = server.engine.store.new_scratch();
         let mut held = store.shards.held_without_barrier();
         let mut ks = Keyspace::new(&store, &mut held, &mut effects, &stats, client.db, now_ms);
         (ks.expiry_policy, ks.writer_id) = (server.expired_key_policy(client, now_ms), client.id);
@@ -106,7 +106,7 @@ pub(super) fn run(
     executor.stats.dirty.add(stats.dirty.get());
     executor.transaction.idle_ticks = executor.transaction.idle_ticks.saturating_sub(ticks);
 
-    executor.relatch(&routing::shards_of(&server.store.shards, &ids), false);
+    executor.relatch(&routing::shards_of(&server.engine.store.shards, &ids), false);
     let mut ks = executor.keyspace(0);
     ks.writer_id = client.id;
     ks.reattach_entries(entries);
@@ -126,7 +126,7 @@ fn run_on_pool<R: Send>(executor: &mut Executor, work: impl FnOnce() -> R + Send
     let allocated = &TemporaryMemory::default();
     pool.in_place_scope(|scope| {
         scope.spawn(move |_| {
-            let scratch = server.accounting.scratch_thread(allocated);
+            let scratch = server.memory.accounting.scratch_thread(allocated);
             let result = work();
             drop(scratch);
             sender.send(result).expect("the transaction waits for the result");

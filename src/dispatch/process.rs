@@ -80,7 +80,7 @@ pub fn process(
 /// Discards everything written to `out` from `reply_start` on, including shared strings.
 pub(super) fn drop_reply(executor: &mut Executor, out: &mut Vec<u8>, reply_start: usize) {
     out.truncate(reply_start);
-    executor.shared_reply_parts.retain(|part| part.at < reply_start);
+    executor.buffers.shared_reply_parts.retain(|part| part.at < reply_start);
 }
 
 fn is_asking(args: &Args<'_>) -> bool {
@@ -199,7 +199,7 @@ fn admit_and_run(
     let queued_bytes = client.multi.as_ref().map_or(0, |multi| multi.wire_bytes);
     let reply_start = out.len();
     executor.script_slot = None;
-    let offset_before = executor.write_offset;
+    let offset_before = executor.log.write_offset;
     executor.obstacle = None;
     if let Err(Busy) = run_with_locks(executor, client, command, args, out) {
         return park(executor, client, command, args, out);
@@ -207,8 +207,8 @@ fn admit_and_run(
     if executor.transaction.is_active {
         client.was_long = Some(executor.transaction.has_suspended);
     }
-    if executor.write_offset != offset_before || has_started {
-        client.write_offset = executor.write_offset;
+    if executor.log.write_offset != offset_before || has_started {
+        client.write_offset = executor.log.write_offset;
     }
     if client.blocked.is_some() {
         return Err(WaitReason::Blocked);
@@ -417,7 +417,7 @@ fn reject(
     set_last_command(client, command);
     if matches!(error, CommandError::Ask { .. }) {
         // The client is about to write to the target. A restart must not bring the key back here.
-        executor.hold_replies_until(executor.server.oplog.end());
+        executor.hold_replies_until(executor.server.engine.oplog.end());
     }
     if let Some(multi) = &mut client.multi {
         multi.is_dirty = true;

@@ -30,9 +30,9 @@ pub(super) fn deliver_before_command(
 #[inline]
 pub(super) fn take_early_pushes(executor: &mut Executor, client: &Client) {
     if client.info.has_pending_pushes() {
-        let mut pushes = std::mem::take(&mut executor.early_pushes);
+        let mut pushes = std::mem::take(&mut executor.buffers.early_pushes);
         drain_pushes(executor, client, client.push_mode(), &mut pushes);
-        executor.early_pushes = pushes;
+        executor.buffers.early_pushes = pushes;
     }
 }
 
@@ -43,9 +43,10 @@ pub(super) fn insert_early_pushes(
     out: &mut Vec<u8>,
     reply_start: &mut usize,
 ) {
-    if !executor.early_pushes.is_empty() {
-        let pushes = std::mem::take(&mut executor.early_pushes);
-        let later_parts = executor.shared_reply_parts.iter_mut().filter(|it| it.at >= *reply_start);
+    if !executor.buffers.early_pushes.is_empty() {
+        let pushes = std::mem::take(&mut executor.buffers.early_pushes);
+        let later_parts =
+            executor.buffers.shared_reply_parts.iter_mut().filter(|it| it.at >= *reply_start);
         later_parts.for_each(|part| part.at += pushes.len());
         out.splice(*reply_start..*reply_start, pushes.iter().copied());
         *reply_start += pushes.len();
@@ -96,23 +97,26 @@ fn drain_pushes(executor: &Executor, client: &Client, push_mode: PushMode, out: 
     let mut taken_bytes = 0;
     let conn = client.conn;
     let mut delivered = Vec::new();
-    executor.server.mailboxes[executor.worker_id].take_matching(&mut delivered, |message| {
-        // If the client has exceeded its output limit, leave the message. The event loop closes the
-        // client when it finds the message.
-        let Message::Push { to, push } = message else { return false };
-        if client.info.is_over_push_limit() {
-            return false;
-        }
-        let Ok(at) = to.binary_search_by_key(&conn.sort_key(), |other| other.sort_key()) else {
-            return false;
-        };
-        if to[at] != conn {
-            return false;
-        }
-        to.remove(at);
-        out.extend_from_slice(push.encoded_for(push_mode));
-        taken_bytes += push.accounted_bytes();
-        to.is_empty()
-    });
+    executor.server.workers.mailboxes[executor.worker_id].take_matching(
+        &mut delivered,
+        |message| {
+            // If the client has exceeded its output limit, leave the message. The event loop closes the
+            // client when it finds the message.
+            let Message::Push { to, push } = message else { return false };
+            if client.info.is_over_push_limit() {
+                return false;
+            }
+            let Ok(at) = to.binary_search_by_key(&conn.sort_key(), |other| other.sort_key()) else {
+                return false;
+            };
+            if to[at] != conn {
+                return false;
+            }
+            to.remove(at);
+            out.extend_from_slice(push.encoded_for(push_mode));
+            taken_bytes += push.accounted_bytes();
+            to.is_empty()
+        },
+    );
     client.info.release_push(taken_bytes);
 }

@@ -214,8 +214,10 @@ fn commands_with_db<'a>(
         let args = queued.args.view();
         if queued.command.spec.name == "select" {
             // `SELECT` fails for an invalid index, and the previous database stays selected.
-            let selected =
-                args.get(1).and_then(parse_i64).and_then(|db| executor.server.store.select_db(db));
+            let selected = args
+                .get(1)
+                .and_then(parse_i64)
+                .and_then(|db| executor.server.engine.store.select_db(db));
             db = selected.unwrap_or(db);
         }
         (db, queued.command, args)
@@ -263,7 +265,7 @@ impl KeyPresence {
         args: &Args<'_>,
         first: &mut Option<Vec<u8>>,
     ) {
-        let shards = &executor.server.store.shards;
+        let shards = &executor.server.engine.store.shards;
         for key in command.keys(args).unwrap_or_default() {
             let key = Key::new(args.at(key.index));
             if first.get_or_insert_with(|| key.bytes.to_vec()) != key.bytes {

@@ -62,7 +62,7 @@ impl ReplayCommand {
         }
         let key = command.single_key(args.len()).map(|index| {
             let key = Key::new(args.at(index));
-            (server.store.shards.of_slot(key.slot), KeyHint::new(&key))
+            (server.engine.store.shards.of_slot(key.slot), KeyHint::new(&key))
         });
         Ok(Self { command, db, key })
     }
@@ -208,7 +208,7 @@ impl Executor {
         source: ReplaySource,
     ) -> usize {
         let server = self.server.clone();
-        let shards = &server.store.shards;
+        let shards = &server.engine.store.shards;
         let mut count = 0;
         for entry in commands.iter().take(Self::REPLAY_WINDOW_MAX) {
             let Some((shard, key)) = entry.key else { break };
@@ -237,7 +237,7 @@ impl Executor {
         args: &impl Fn(usize) -> Args<'a>,
         source: ReplaySource,
     ) -> Option<usize> {
-        let shards = &self.server.store.shards;
+        let shards = &self.server.engine.store.shards;
         let parts = || {
             let keys = window.iter().filter_map(|entry| Some((entry.db, entry.key?)));
             keys.map(|(db, (shard, key))| (shards.data(&self.held, shard).db(db), key))
@@ -385,7 +385,7 @@ impl Executor {
             window.clear();
             window.extend(chunk.iter().map(|position| batch.commands[*position].0));
             for (shard, _) in window.iter().filter_map(|entry| entry.key) {
-                let is_latched = self.server.store.shards.spin_lock(&mut self.held, shard);
+                let is_latched = self.server.engine.store.shards.spin_lock(&mut self.held, shard);
                 assert!(is_latched, "shard {shard} belongs to only one part");
             }
             self.prefetch_tables(&window);
@@ -402,7 +402,7 @@ impl Executor {
 
     /// Prefetches the hash tables for the keys of `window`.
     fn prefetch_tables(&self, window: &[ReplayCommand]) {
-        let shards = &self.server.store.shards;
+        let shards = &self.server.engine.store.shards;
         for ReplayCommand { db, key, .. } in window {
             if let Some((shard, key)) = key {
                 shards.data(&self.held, *shard).db(*db).prefetch_table(key.slot);
@@ -473,7 +473,7 @@ impl Executor {
             continues = self.report_failure(command, &error, source);
         }
         out.clear();
-        self.shared_reply_parts.clear();
+        self.buffers.shared_reply_parts.clear();
         continues
     }
 

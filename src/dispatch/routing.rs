@@ -42,7 +42,9 @@ pub(super) fn cached_key<'a>(executor: &Executor, index: usize, bytes: &'a [u8])
 /// Returns the shards of the current keys and of the other keys in the lock set.
 pub(super) fn shards_of_lock_set(executor: &Executor) -> ShardSet {
     let mut set = ShardSet::EMPTY;
-    executor.all_keys().for_each(|key| set.insert(executor.server.store.shards.of_slot(key.slot)));
+    executor
+        .all_keys()
+        .for_each(|key| set.insert(executor.server.engine.store.shards.of_slot(key.slot)));
     set
 }
 
@@ -52,7 +54,7 @@ pub(super) fn prefetch_keys(executor: &Executor, command: &Command, db: u16) {
     if executor.keys.len() < 2 {
         return;
     }
-    let shards = &executor.server.store.shards;
+    let shards = &executor.server.engine.store.shards;
     let lookups = || {
         executor
             .keys

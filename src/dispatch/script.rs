@@ -199,7 +199,7 @@ fn run_locked(
     monitor::feed_always(executor, client, invocation.command);
     // Prefetch the declared keys while the Lua call is being set up.
     let lookups = || {
-        let shards = &executor.server.store.shards;
+        let shards = &executor.server.engine.store.shards;
         // In a long `EXEC`, no shard is latched here.
         let keys = keys.iter().take(if executor.is_in_batch() { PREFETCHED_KEYS_MAX } else { 0 });
         keys.map(|key| (shards.data(&executor.held, shards.of_slot(key.slot)).db(client.db), key))
@@ -221,7 +221,7 @@ fn run_locked(
     let flags = invocation.callee.flags();
     let was_oom_at_start = executor.eviction.is_oom && !flags.allow_oom;
     let idle_ticks = executor.transaction.idle_ticks;
-    let (args, inner_keys) = std::mem::take(&mut executor.script_buffers);
+    let (args, inner_keys) = std::mem::take(&mut executor.buffers.script_buffers);
     let mut host = Host {
         executor,
         client: proxy,
@@ -248,7 +248,7 @@ fn run_locked(
         *server.scripting.slow_functions[host.executor.executor_id()].lock() = None;
     }
     client.user = host.client.user.take();
-    host.executor.script_buffers = (host.args, host.keys);
+    host.executor.buffers.script_buffers = (host.args, host.keys);
     executor.effects.log.is_muted = false;
     if let Some(conflict) = conflict {
         return Err(conflict);
@@ -311,7 +311,7 @@ impl ScriptHost for Host<'_> {
         let args = OwnedArgs::from_slices(argv.iter().copied());
         let command = lookup(&args.view()).map_err(|_| UnknownCommand)?;
         let Some(account) = &self.client.user else { return Ok(false) };
-        let databases = self.executor.server.store.databases();
+        let databases = self.executor.server.engine.store.databases();
         let request = command.access_request(&args.view(), self.client.db, databases);
         Ok(account.is_unrestricted() || account.user().check(&request).is_ok())
     }
@@ -358,13 +358,13 @@ impl ScriptHost for Host<'_> {
                 self.invocation.callee.name()
             );
             // Retry the waiting clients, so that they get `BUSY`.
-            server.store.lock_table.interrupt_waiters();
+            server.engine.store.lock_table.interrupt_waiters();
             server.wake(WakeSet::ALL);
         }
         self.busy_tick_count = self.busy_tick_count.wrapping_add(1);
         if self.busy_tick_count.is_multiple_of(TICKS_PER_CLOCK_UPDATE) {
             // A script that polls the clock must be able to terminate.
-            self.executor.transaction_time_us = 0;
+            self.executor.time.transaction_time_us = 0;
         }
         if self.is_stopped_by_shutdown() {
             return Interrupt::Stop("Script killed by the shutdown of the server.");
@@ -485,7 +485,7 @@ impl Host<'_> {
         // The instruction count hook sees a command as a few instructions however long it takes, so
         // check the time slice here.
         let is_due = self.executor.transaction.has_suspended
-            || self.executor.is_time_slice_over(self.executor.last_end, 0);
+            || self.executor.is_time_slice_over(self.executor.time.last_end, 0);
         if is_due { CallOutcome::RepliedTickDue } else { CallOutcome::Replied }
     }
 
@@ -502,7 +502,7 @@ impl Host<'_> {
         // can keep a write from serving them.
         let is_latched = !self.executor.transaction.is_long()
             && command.single_key(args.len()).is_some_and(|at| self.has_declared(args.at(at)))
-            && !(command.is_write() && self.executor.server.store.lock_table.has_owners());
+            && !(command.is_write() && self.executor.server.engine.store.lock_table.has_owners());
         if is_latched { Ok(()) } else { self.executor.begin_command(command, args) }
     }
 

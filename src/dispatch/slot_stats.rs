@@ -39,7 +39,7 @@ pub(super) fn record_command(
     reply_bytes: usize,
 ) {
     let received = args.wire_bytes() + multi_bytes;
-    executor.stats.slots.add(slot, executor.last_ticks, received, reply_bytes as u64);
+    executor.stats.slots.add(slot, executor.time.last_ticks, received, reply_bytes as u64);
 }
 
 /// Saves the size of a `MULTI` request until `EXEC` determines the slot.

@@ -28,7 +28,7 @@ pub(super) fn track_reads(cx: &mut Cx<'_>, command: &Command, args: &Args<'_>) {
     let (server, reader) = (cx.server, cx.client.id);
     for position in command.keys(args).unwrap_or_default() {
         let key = cx.ks.key(args.at(position.index));
-        cx.ks.track_read(&key, reader, |id| server.trackers.contains(id));
+        cx.ks.track_read(&key, reader, |id| server.messaging.trackers.contains(id));
     }
 }
 
@@ -48,7 +48,7 @@ impl Executor {
             && command.flags.intersects(Flags::READONLY)
             && let Some(key) = index.and_then(|index| key.resolve(args.at(index)))
         {
-            let is_tracking = |id| server.trackers.contains(id);
+            let is_tracking = |id| server.messaging.trackers.contains(id);
             self.keyspace(client.db).track_read(&key, client.id, is_tracking);
         }
         if client.flags.intersects(ClientFlags::CACHING) {
@@ -60,7 +60,7 @@ impl Executor {
     /// held.
     pub fn limit_tracked_keys(&mut self) {
         let max = self.server.config.tracking_table_max_keys.get() as usize;
-        let is_over = max > 0 && self.server.store.tracking.keys() > max;
+        let is_over = max > 0 && self.server.engine.store.tracking.keys() > max;
         if is_over && !self.is_nested() && self.is_in_batch() {
             self.invalidate_excess_tracked_keys(max);
         }
@@ -69,7 +69,7 @@ impl Executor {
     #[cold]
     fn invalidate_excess_tracked_keys(&mut self, max: usize) {
         let server = self.server.clone();
-        let shards = &server.store.shards;
+        let shards = &server.engine.store.shards;
         let first = rand::random_range(0..shards.count());
         let (mut remaining, mut found) = (INVALIDATIONS_PER_CALL_MAX, true);
         while std::mem::take(&mut found) {
@@ -91,7 +91,7 @@ impl Executor {
     /// Periodic maintenance of the tracked keys in the home shards.
     pub fn tracking_cron(&mut self) {
         let server = self.server.clone();
-        let tracking = &server.store.tracking;
+        let tracking = &server.engine.store.tracking;
         if !tracking.is_enabled() || !self.enter_batch() {
             return;
         }
@@ -101,9 +101,9 @@ impl Executor {
             // No tracking client is left, so drop the entries without sending invalidations.
             let mut removed = Vec::new();
             for shard in
-                (self.worker_id..server.store.shards.count()).step_by(server.worker_count())
+                (self.worker_id..server.engine.store.shards.count()).step_by(server.worker_count())
             {
-                if server.store.shards.try_lock(&mut self.held, shard) {
+                if server.engine.store.shards.try_lock(&mut self.held, shard) {
                     removed.extend(self.keyspace(0).take_unused_tracking_table(shard));
                 }
                 self.release();
@@ -112,7 +112,7 @@ impl Executor {
                 lazy_free::free_in_background(removed);
             }
             if tracking.keys() == 0 {
-                server.trackers.publish_counts(tracking);
+                server.messaging.trackers.publish_counts(tracking);
             }
         }
         self.leave_batch();

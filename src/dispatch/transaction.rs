@@ -246,7 +246,10 @@ impl Executor {
         let keys: SmallVec<[KeyId; 8]> =
             keys.iter().map(|key| Key::new(args.at(key.index)).id()).collect();
         if self.transaction.is_long() {
-            self.relatch(&routing::shards_of(&self.server.store.shards, &keys), command.is_write());
+            self.relatch(
+                &routing::shards_of(&self.server.engine.store.shards, &keys),
+                command.is_write(),
+            );
         }
         let mut ks = self.keyspace(0);
         let is_added = keys.iter().fold(true, |all, key| ks.add_for_access(*key) & all);
@@ -326,8 +329,8 @@ impl Executor {
         if self.is_in_batch() {
             self.lock_keys()?;
             self.transaction.attempt.is_long = true;
-            if self.transaction_time_us == 0 {
-                self.transaction_time_us = unix_us();
+            if self.time.transaction_time_us == 0 {
+                self.time.transaction_time_us = unix_us();
             }
             self.release();
             self.end_batch();
@@ -366,12 +369,15 @@ impl Executor {
     #[cold]
     fn unlock_owned_keys(&mut self, client: &Client) {
         let Attempt { is_long, has_written, .. } = self.transaction.attempt;
-        let set = routing::shards_of(&self.server.store.shards, self.effects.locks.owned());
+        let set = routing::shards_of(&self.server.engine.store.shards, self.effects.locks.owned());
         let has_pushes = is_long && client.info.has_pending_pushes();
         if has_pushes || !self.is_in_batch() || set.iter().any(|shard| !self.held.contains(shard)) {
             if has_written {
                 // After a conflict, the last command may not have recorded its write yet.
-                self.effects.locks.request(&self.server.store).acquire(&[], OwnerKind::Writer);
+                self.effects
+                    .locks
+                    .request(&self.server.engine.store)
+                    .acquire(&[], OwnerKind::Writer);
             }
             self.release();
             self.transaction.attempt.is_committing = true;

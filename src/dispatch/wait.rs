@@ -61,7 +61,7 @@ impl Executor {
     /// Fails, and queues the current command or task, if an owner of key locks conflicts with
     /// `access`.
     pub(super) fn check_keyspace_access(&mut self, access: KeyspaceAccess) -> Result<(), Busy> {
-        match self.server.store.lock_table.conflicts_with(access) {
+        match self.server.engine.store.lock_table.conflicts_with(access) {
             true => Err(self.stop_for(Obstacle::Lock(LockTarget::Keyspace(access)))),
             false => Ok(()),
         }
@@ -70,7 +70,8 @@ impl Executor {
     /// Fails, and queues the transaction, if it is expected to hold the barrier for long and would
     /// overtake another request.
     pub(super) fn check_turn_for_barrier(&mut self, client: &Client) -> Result<(), Busy> {
-        let (store, target) = (&self.server.store, LockTarget::Keyspace(KeyspaceAccess::Exclusive));
+        let (store, target) =
+            (&self.server.engine.store, LockTarget::Keyspace(KeyspaceAccess::Exclusive));
         let must_wait = client.was_long == Some(true)
             && store.lock_table.has_waiters()
             && !self.effects.locks.request(store).is_next_for(&target);
@@ -89,7 +90,7 @@ impl Executor {
     /// Fails, and queues the current task, if a transaction owns a key of the slot. The shard of
     /// the slot must be latched.
     pub fn check_slot_access(&mut self, slot: u16) -> Result<(), Busy> {
-        let shards = &self.server.store.shards;
+        let shards = &self.server.engine.store.shards;
         match shards.data(&self.held, shards.of_slot(slot)).locked.has_transaction_in(slot) {
             true => {
                 Err(self.stop_for(Obstacle::Lock(LockTarget::Keyspace(KeyspaceAccess::Values))))
@@ -116,7 +117,7 @@ impl Executor {
             Obstacle::Lock(target) => {
                 let (server, worker) = (Arc::clone(&self.server), self.worker_id);
                 let waker = Arc::new(move || server.post(worker, wake()));
-                self.effects.locks.request(&self.server.store).wait(target, waker);
+                self.effects.locks.request(&self.server.engine.store).wait(target, waker);
                 WaitReason::Lock
             }
         })

@@ -210,10 +210,12 @@ impl MigrateJob {
         loop {
             let connection = match connections.take(&target) {
                 Some(connection) => Ok(connection),
-                None => match self.server.tls.context_if(self.server.config.tls_cluster.get()) {
-                    Ok(tls) => MigrateConnection::open(&target, tls, time_limit).await,
-                    Err(_) => return,
-                },
+                None => {
+                    match self.server.network.tls.context_if(self.server.config.tls_cluster.get()) {
+                        Ok(tls) => MigrateConnection::open(&target, tls, time_limit).await,
+                        Err(_) => return,
+                    }
+                }
             };
             let Ok(mut connection) = connection else { return };
             let mut replies = BatchReplies::default();

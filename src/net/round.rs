@@ -460,7 +460,7 @@ impl Round {
             return;
         }
         let mut keys = SmallVec::<[(usize, u16, KeyHint); 2 * PREFETCH_SCRIPTS_MAX]>::new();
-        let shards = &executor.server.store.shards;
+        let shards = &executor.server.engine.store.shards;
         for &request in &self.requests[self.next_request..self.prefetched_until] {
             let args = self.args(request);
             let db = conns[self.pipelines[request.pipeline as usize].slot].client.db;
@@ -614,14 +614,14 @@ impl Round {
         }
         executor.evict_if_needed();
         self.has_tracking_client = false;
-        let may_track = executor.server.store.tracking.is_enabled();
+        let may_track = executor.server.engine.store.tracking.is_enabled();
         if may_track {
             executor.limit_tracked_keys();
         }
         let Executor { server, held, stats, now_ms, eviction, .. } = executor;
         let now_ms = *now_ms;
         let limits_writes = eviction.limits_writes();
-        if !server.monitors.is_empty()
+        if !server.messaging.monitors.is_empty()
             || server.pause.until(now_ms).is_some()
             || server.scripting.running.is_busy()
             || server.lacks_replicas()
@@ -635,7 +635,7 @@ impl Round {
             // The general path applies `replica-serve-stale-data`.
             return 0;
         }
-        let is_single_worker = server.store.shards.is_single();
+        let is_single_worker = server.engine.store.shards.is_single();
         let max = if is_single_worker { WINDOW_MAX } else { MULTI_WORKER_WINDOW_MAX };
         for &request in self.requests[first..].iter().take(max) {
             let pipeline = &self.pipelines[request.pipeline as usize];
@@ -659,14 +659,14 @@ impl Round {
             {
                 break;
             }
-            if !server.store.shards.try_lock(held, command.shard) {
+            if !server.engine.store.shards.try_lock(held, command.shard) {
                 let may_spin = self.window.is_empty();
-                if !may_spin || !server.store.shards.spin_lock(held, command.shard) {
+                if !may_spin || !server.engine.store.shards.spin_lock(held, command.shard) {
                     stats.lock_contended.add(1);
                     break;
                 }
             }
-            let data = server.store.shards.data(held, command.shard);
+            let data = server.engine.store.shards.data(held, command.shard);
             if command.command.is_write() && data.waiters.has_waiters(command.key.hash) {
                 // Only the general path serves blocked clients.
                 break;
@@ -700,7 +700,7 @@ impl Round {
             }
         }
         for command in &self.window {
-            let data = server.store.shards.data(held, command.shard);
+            let data = server.engine.store.shards.data(held, command.shard);
             data.db(command.db).prefetch_bucket(command.key.slot, command.key.hash);
         }
         if self.window.is_empty() {
@@ -751,16 +751,16 @@ impl Round {
             }
         }
         self.out = out;
-        if !executor.shared_reply_parts.is_empty() {
-            self.shared.append(&mut executor.shared_reply_parts);
+        if !executor.buffers.shared_reply_parts.is_empty() {
+            self.shared.append(&mut executor.buffers.shared_reply_parts);
         }
         executor.stats.busy_ticks.add(start.wrapping_sub(window_start));
-        let write_offset = executor.write_offset;
+        let write_offset = executor.log.write_offset;
         executor.commit();
-        if executor.write_offset != write_offset {
-            self.record_write_offsets(executor.write_offset, conns, first);
+        if executor.log.write_offset != write_offset {
+            self.record_write_offsets(executor.log.write_offset, conns, first);
         }
-        if executor.server.durable_offset.holds_replies() {
+        if executor.server.engine.durable_offset.holds_replies() {
             self.record_hold_offsets(executor, first);
         }
         self.window.len()
@@ -783,14 +783,14 @@ impl Round {
             let pipeline = &mut self.pipelines[request.pipeline as usize];
             pipeline.hold_offset = pipeline
                 .hold_offset
-                .max(executor.server.durable_offset.required_for_key(command.key.hash));
+                .max(executor.server.engine.durable_offset.required_for_key(command.key.hash));
         }
     }
 
     /// Prefetches the entries of the window's keys, and then the start of values that are stored
     /// outside their entries. The buckets have been prefetched already.
     fn prefetch(&self, executor: &Executor, first: usize) {
-        let shards = &executor.server.store.shards;
+        let shards = &executor.server.engine.store.shards;
         // One bit for each command that has another level to prefetch.
         let mut deeper = 0u32;
         for (index, command) in self.window.iter().enumerate() {
@@ -842,9 +842,9 @@ impl Round {
             Some(request_bytes) => {
                 let (first, count) = (request.first_span as usize, request.spans as usize);
                 let args = Args::new(&request_bytes, &self.spans[first..first + count]);
-                executor.request_buffer = Some(request_bytes.clone());
+                executor.buffers.request_buffer = Some(request_bytes.clone());
                 let result = process(executor, &mut conn.client, &args, &mut out);
-                executor.request_buffer = None;
+                executor.buffers.request_buffer = None;
                 // If a value now shares the buffer, nothing is lost: no request followed this one
                 // in it.
                 let buffer = self.pipelines[request.pipeline as usize].buffer;
@@ -856,7 +856,7 @@ impl Round {
         let pipeline = &mut self.pipelines[request.pipeline as usize];
         pipeline.hold_offset = pipeline.hold_offset.max(executor.take_reply_hold_offset());
         self.out = out;
-        self.shared.append(&mut executor.shared_reply_parts);
+        self.shared.append(&mut executor.buffers.shared_reply_parts);
         self.apply_result(conns, at, result);
     }
 

@@ -195,7 +195,7 @@ impl BusHost for Host {
     }
 
     fn tls(&self) -> io::Result<Option<Arc<TlsContext>>> {
-        self.server.tls.context_if(self.server.config.tls_cluster.get())
+        self.server.network.tls.context_if(self.server.config.tls_cluster.get())
     }
 
     fn auth_policy(&self) -> PolicyWatch {
@@ -214,7 +214,7 @@ impl BusHost for Host {
             .primary()
             .is_some_and(|primary| matches!(primary.link, LinkState::Sync { .. }));
         let is_loading = !replication.is_enabled() || is_syncing;
-        let offset = self.server.oplog.end();
+        let offset = self.server.engine.oplog.end();
         ReplState {
             offset,
             branch_offset: replication.history().previous.map(|(_, offset)| offset),
@@ -247,7 +247,7 @@ impl BusHost for Host {
 
     fn slots_moved(&self, slots: &SlotSet) {
         for slot in slots.iter() {
-            self.server.stats.iter().for_each(|stats| stats.slots.reset_slot(slot));
+            self.server.workers.stats.iter().for_each(|stats| stats.slots.reset_slot(slot));
         }
         self.server.remove_shard_channels(|channel| slots.contains(key_slot(channel)));
     }
@@ -268,7 +268,7 @@ impl BusHost for Host {
                 return Err(Busy);
             }
             server.pause.set_until(PausePurpose::Failover, PauseKind::Write, until);
-            let offset = server.oplog.end();
+            let offset = server.engine.oplog.end();
             if let Some(cluster) = &server.cluster {
                 cluster.with_deferred_save(|cluster, now| cluster.on_writes_paused(now, offset));
             }

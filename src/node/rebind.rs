@@ -31,12 +31,12 @@ const TLS_DIRECTIVES: [&str; 19] = [
 /// Implements `tls-auto-reload-interval`. Called once a second. A separate thread reads the
 /// files, so that clients do not wait for the disk.
 pub fn reload_tls_if_due(server: &Arc<Server>) {
-    if !server.tls.is_reload_due(&server.config) {
+    if !server.network.tls.is_reload_due(&server.config) {
         return;
     }
     let server = server.clone();
     let thread = std::thread::Builder::new().name("tls-reload".into());
-    if let Err(error) = thread.spawn(move || server.tls.reload(&server.config)) {
+    if let Err(error) = thread.spawn(move || server.network.tls.reload(&server.config)) {
         tracing::warn!("Failed to start the TLS reload thread: {error}");
     }
 }
@@ -47,7 +47,7 @@ pub fn register_config_hooks(server: &Arc<Server>) {
     let weak_server = Arc::downgrade(server);
     server.config.on_change(&TLS_DIRECTIVES, move |config| {
         let Some(server) = weak_server.upgrade() else { return Ok(()) };
-        server.tls.configure(config).map_err(|error| {
+        server.network.tls.configure(config).map_err(|error| {
             tracing::warn!("{error}");
             "Unable to update TLS configuration. Check server logs.".to_owned()
         })
@@ -61,7 +61,7 @@ pub fn register_config_hooks(server: &Arc<Server>) {
         let weak_server = Arc::downgrade(server);
         server.config.on_change(&names, move |config| {
             let Some(server) = weak_server.upgrade() else { return Ok(()) };
-            server.listeners.rebind(config).map_err(|error| {
+            server.network.listeners.rebind(config).map_err(|error| {
                 tracing::warn!("Warning: {error}");
                 message.to_owned()
             })?;

@@ -187,7 +187,7 @@ fn try_failover(server: &Server, pending: &mut PendingShutdown) -> bool {
 
 /// Tells a replica that has caught up to take over. Returns `false` if there is none.
 fn request_shutdown_failover(server: &Server) -> bool {
-    let end = server.oplog.end();
+    let end = server.engine.oplog.end();
     let replicas = server.replication.replicas();
     // A replica that has not reported its node ID does not understand the failover request, and
     // would fail on it.
@@ -210,7 +210,7 @@ fn request_shutdown_failover(server: &Server) -> bool {
 
 /// Returns the number of replicas that have not acknowledged the whole log.
 fn lagging_replicas(server: &Server) -> usize {
-    let end = server.oplog.end();
+    let end = server.engine.oplog.end();
     server.replication.replicas().iter().filter(|replica| replica.acked() != end).count()
 }
 
@@ -274,7 +274,7 @@ fn save_and_stop(
 
 /// Logs the replicas that are lagging, and how many are in sync.
 fn log_replica_lag(server: &Server) {
-    let end = server.oplog.end();
+    let end = server.engine.oplog.end();
     let replicas = server.replication.replicas();
     for replica in replicas.iter().filter(|replica| replica.acked() != end) {
         tracing::info!(

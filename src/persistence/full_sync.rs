@@ -115,7 +115,7 @@ impl<'a> FullSync<'a> {
     fn is_data_set_empty(self) -> Result<bool, LoadError> {
         let (sender, has_keys) = channel();
         run_exclusive(self.server, move |executor| {
-            let databases = executor.server.store.databases();
+            let databases = executor.server.engine.store.databases();
             let keyspace = executor.keyspace(0);
             let _ = sender.send((0..databases).any(|db| keyspace.db_len(db) > 0));
         })?;
@@ -131,7 +131,7 @@ impl<'a> FullSync<'a> {
         // If there is no data to lose, the values are verified only by the load itself.
         let decoded_bytes_max = match is_empty {
             true => 0,
-            false => DECODED_BYTES_MIN.max(self.server.accounting.used() / 100) as usize,
+            false => DECODED_BYTES_MIN.max(self.server.memory.accounting.used() / 100) as usize,
         };
         let len = load::verify(self.server, &mut tee, self.load_options(0), decoded_bytes_max);
         // A write error is the cause of the read error that it produced.
@@ -196,7 +196,7 @@ impl<'a> FullSync<'a> {
         drop(files);
         // The worker queues the old tables for freeing only after it has reported the flush.
         run_exclusive(server, |_| {})?;
-        self.poll(|| (server.lazy_free.pending() == 0).then_some(()))?;
+        self.poll(|| (server.memory.lazy_free.pending() == 0).then_some(()))?;
         // The allocator would keep the pages for seconds, in arenas that the load may not use.
         allocator::purge();
         Ok(())
@@ -223,7 +223,7 @@ impl<'a> FullSync<'a> {
         });
         if result.is_ok() {
             aof::rewrite::stop_appending(server);
-            server.durable_offset.restart(server.oplog.end());
+            server.engine.durable_offset.restart(server.engine.oplog.end());
             self.persist(file);
             server.replication.mark_sync_complete();
         }

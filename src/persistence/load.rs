@@ -443,7 +443,7 @@ impl<'a> Loader<'a> {
                 Item::Key(record) => self.add(record, decoders)?,
                 Item::SelectDb(number) => {
                     self.dispatch_batch()?;
-                    let store = &self.server.store;
+                    let store = &self.server.engine.store;
                     let db = i64::try_from(number).ok().and_then(|number| store.select_db(number));
                     self.batch.db = db.ok_or(LoadError::Databases(store.databases()))?;
                     self.batch.keys_per_table = 0;
@@ -496,7 +496,7 @@ impl<'a> Loader<'a> {
     /// Returns the number of keys to preallocate per table. The declared count is capped by the
     /// number of keys that fit in the stream.
     fn expected_keys_per_table(&self, keys: u64) -> usize {
-        let store = &self.server.store;
+        let store = &self.server.engine.store;
         let keys = keys.min(self.context.options.bytes_total / KEY_BYTES_MIN);
         keys as usize / store.table_count()
     }
@@ -624,7 +624,7 @@ pub(super) fn replace_all(
         let is_wanted = link.is_none_or(|link| server.replication.is_current(link));
         let (held, effects) = (&mut executor.held, &mut executor.effects);
         let mut ks =
-            Keyspace::new(&server.store, held, effects, &executor.stats, 0, executor.now_ms);
+            Keyspace::new(&server.engine.store, held, effects, &executor.stats, 0, executor.now_ms);
         if is_complete && is_wanted {
             ks.commit_staged();
             server.scripting.functions.replace(libraries);
@@ -801,7 +801,7 @@ impl Batch {
         }
         let (db, mode) = (self.db, self.context.options.mode);
         let server = executor.server.clone();
-        let shards = &server.store.shards;
+        let shards = &server.engine.store.shards;
         let first = self.entries.len().saturating_sub(PREFETCH_GROUP_LEN);
         for (entry, _) in &self.entries[first..] {
             let key = Key::new(entry.key_bytes());
@@ -817,8 +817,14 @@ impl Batch {
             }
         }
         let (held, effects) = (&mut executor.held, &mut executor.effects);
-        let mut ks =
-            Keyspace::new(&server.store, held, effects, &executor.stats, db, executor.now_ms);
+        let mut ks = Keyspace::new(
+            &server.engine.store,
+            held,
+            effects,
+            &executor.stats,
+            db,
+            executor.now_ms,
+        );
         let mut result = Ok(());
         let mut index = first;
         while index < self.entries.len() && result.is_ok() {

@@ -85,7 +85,7 @@ const AOF_LAG_BYTES_MAX: u64 = 32 << 20;
 /// Returns the number of log bytes that have not been written to the AOF.
 pub fn aof_lag_bytes(server: &Server) -> u64 {
     let aof = &Persistence::of(server).aof;
-    if aof.is_on() { server.oplog.end().saturating_sub(aof.written_offset()) } else { 0 }
+    if aof.is_on() { server.engine.oplog.end().saturating_sub(aof.written_offset()) } else { 0 }
 }
 
 /// Returns `true` if the AOF is failing or lagging, so that a replica or a slot import must
@@ -101,8 +101,8 @@ pub fn is_aof_behind(server: &Server) -> bool {
 /// is `u64::MAX` if the AOF is off or failing.
 pub fn reply_release_offset(server: &Server) -> u64 {
     let Persistence { aof, .. } = Persistence::of(server);
-    if server.durable_offset.holds_replies() {
-        server.durable_offset.synced()
+    if server.engine.durable_offset.holds_replies() {
+        server.engine.durable_offset.synced()
     } else if aof.is_on() && !server.status.is_rejecting(RejectReason::AofWriteFailed) {
         aof.written_offset()
     } else {

@@ -34,7 +34,7 @@ fn reconcile_slots_with_keys(executor: &mut Executor) {
         server.slot_migrations.finish_orphaned_imports(&mut executor.effects.log, &cluster.map());
         server.hide_importing_slots();
     }
-    let store = &server.store;
+    let store = &server.engine.store;
     let is_populated = |slot: &u16| {
         let data = store.shards.data(&executor.held, store.shards.of_slot(*slot));
         let mut tables = (0..store.databases()).map(|db| data.db(db).slot_table(*slot));

@@ -33,5 +33,5 @@ pub fn sync_file_area(server: &Server) -> SpillArea {
 
 /// Returns an upper estimate of the snapshot size: the memory in use, excluding the log.
 pub fn snapshot_size_estimate(server: &Server) -> u64 {
-    server.accounting.used().saturating_sub(server.oplog.heap_bytes())
+    server.memory.accounting.used().saturating_sub(server.engine.oplog.heap_bytes())
 }

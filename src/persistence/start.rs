@@ -120,7 +120,8 @@ fn load_rdb_file(
     // A replica keeps expired keys, because its primary may still extend their TTL. During DEBUG
     // RELOAD, log readers still have the expired keys, so those are loaded and their deletion is
     // propagated later.
-    let has_log_readers = !is_startup && mode == LoadMode::Replace && server.oplog.is_enabled();
+    let has_log_readers =
+        !is_startup && mode == LoadMode::Replace && server.engine.oplog.is_enabled();
     let drop_expired = !server.replication.is_replica() && !has_log_readers;
     let options = LoadOptions { mode, bytes_total, drop_expired, link_generation: None };
     let stats = match is_startup {

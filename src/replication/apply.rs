@@ -312,7 +312,7 @@ impl ApplyQueue {
         }
         let halt = BatchPlan::new(executor, client, batch).run(executor, client);
         replication.set_selected_db(client.db);
-        replication.record_applied(self.server.oplog.end());
+        replication.record_applied(self.server.engine.oplog.end());
         let Some(halt) = halt else { return Ok(()) };
         let has_diverged = halt.has_diverged;
         replication.record_halt(self.generation, halt);
@@ -400,8 +400,8 @@ impl Applier {
 
     async fn receive(&self, connection: &mut PrimaryConnection) -> Result<(), LinkError> {
         self.server.replication.set_link_state(self.generation, LinkState::Connected);
-        let start_offset = self.server.oplog.end();
-        let databases = self.server.store.databases();
+        let start_offset = self.server.engine.oplog.end();
+        let databases = self.server.engine.store.databases();
         let batch_bytes =
             (BATCH_BYTES * self.server.worker_count().div_ceil(2)).min(BATCH_BYTES_MAX);
         let mut splitter = BatchSplitter { databases, batch_bytes, ..BatchSplitter::default() };
@@ -462,12 +462,12 @@ impl Applier {
             // The stream is not applied, so `min-replicas-to-write` must not count this replica.
             return Ok(());
         }
-        let offset = self.server.oplog.end().to_string();
+        let offset = self.server.engine.oplog.end().to_string();
         // Without a base, nothing in the AOF would be loaded after a crash.
         if !Persistence::of(&self.server).aof.has_base() {
             return connection.send(&["REPLCONF", "ACK", &offset]).await;
         }
-        let synced = self.server.durable_offset.synced().to_string();
+        let synced = self.server.engine.durable_offset.synced().to_string();
         connection.send(&["REPLCONF", "ACK", &offset, "FACK", &synced]).await
     }
 }

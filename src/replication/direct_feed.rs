@@ -184,5 +184,5 @@ impl Drop for FeedRegistration {
 /// wakes the other readers.
 pub fn publish_log(server: &Server) {
     server.service::<DirectFeeds>().0.read().iter().for_each(|feed| feed.push(server));
-    server.oplog.wake_readers();
+    server.engine.oplog.wake_readers();
 }

@@ -81,7 +81,7 @@ pub(super) fn failover_decision(server: &Server, now_ms: u64) -> FailoverDecisio
     if failover.state == FailoverState::InProgress {
         return FailoverDecision::Wait;
     }
-    let end = server.oplog.end();
+    let end = server.engine.oplog.end();
     let is_candidate = |replica: &&Arc<Replica>| match &failover.target {
         Some(target) => has_address(replica, target),
         None => true,

@@ -92,7 +92,7 @@ impl Drop for ReplicaRegistration {
         if Persistence::of(server).aof.is_on()
             && replica.state() == ReplicaState::Online
             && !replica.exceeded_buffer_limit.load(Ordering::Relaxed)
-            && let Ok(reader) = server.oplog.read_from(replica.acked(), || {})
+            && let Ok(reader) = server.engine.oplog.read_from(replica.acked(), || {})
         {
             replication.disconnected_readers.lock().push((reader, monotonic_ms()));
         }
@@ -210,7 +210,8 @@ impl ReplicaFeed {
         self.mark_synced();
         acked.notify_one();
         self.server.replication.ack_notify.notify_waiters();
-        self.server.post_to(self.server.durable_offset.take_waiters(), || Message::LogAdvanced);
+        self.server
+            .post_to(self.server.engine.durable_offset.take_waiters(), || Message::LogAdvanced);
     }
 
     fn mark_synced(&self) {
@@ -316,6 +317,7 @@ impl ReplicaFeed {
             let server = executor.server.clone();
             let (id, offset, _) = start_backlog(&server, &mut executor.effects.log);
             server
+                .engine
                 .oplog
                 .read_from(offset, waker_for(&notify))
                 .ok()
@@ -329,7 +331,8 @@ impl ReplicaFeed {
     async fn accept_failover(&self, id: Vec<u8>) -> io::Result<()> {
         let is_primary = run_exclusive_async(&self.server, move |executor| {
             let server = executor.server.clone();
-            let is_same_history = server.replication.history().covers(&id, server.oplog.end());
+            let is_same_history =
+                server.replication.history().covers(&id, server.engine.oplog.end());
             let may_promote = is_same_history && server.promotion_blocker().is_none();
             // The old primary may retry because it missed the reply, so an existing primary accepts
             // too.
@@ -350,12 +353,13 @@ impl ReplicaFeed {
         // Writes since the last trim may have moved the start of the backlog.
         let backlog_bytes = server.config.repl_backlog_size.get() as u64;
         server
+            .memory
             .accounting
-            .account_free(|| server.oplog.trim(backlog_bytes.max(aof_lag_bytes(server))));
+            .account_free(|| server.engine.oplog.trim(backlog_bytes.max(aof_lag_bytes(server))));
         // PSYNC gives the 1-based offset of the next byte that the replica needs.
         let position = u64::try_from(*offset).ok().and_then(|offset| offset.checked_sub(1));
         let found = position.and_then(|position| {
-            let read = || server.oplog.read_from(position, waker_for(notify)).ok();
+            let read = || server.engine.oplog.read_from(position, waker_for(notify)).ok();
             server.replication.try_partial_resync(id, position, read)
         });
         if found.is_none() && id != b"?" {

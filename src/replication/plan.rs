@@ -76,14 +76,15 @@ impl BatchPlan {
                     "replconf" => {}
                     "ping" => {
                         if let Some(slot) =
-                            dropped_slot(&args).filter(|_| server.store.is_per_slot())
+                            dropped_slot(&args).filter(|_| server.engine.store.is_per_slot())
                         {
                             dropped_slots.push_back((commands.len(), slot));
                         }
                     }
                     "select" => {
                         // The batch splitter has checked that the database exists.
-                        let db = parse_i64(args.at(1)).and_then(|db| server.store.select_db(db));
+                        let db =
+                            parse_i64(args.at(1)).and_then(|db| server.engine.store.select_db(db));
                         client.db = db.unwrap_or(client.db);
                     }
                     name => {
@@ -127,7 +128,7 @@ impl BatchPlan {
 
     /// Runs the plan under the global barrier. Returns where it stopped, unless it ran to the end.
     pub(super) fn run(mut self, executor: &mut Executor, client: &mut Client) -> Option<Halt> {
-        let start = executor.server.oplog.end();
+        let start = executor.server.engine.oplog.end();
         let last = *self.boundaries.last().expect("the start of the batch is a boundary");
         let split = self.cluster_unit.unwrap_or(last);
         let mut failure = self.replay(executor, client, 0..split.command_index);
@@ -195,7 +196,7 @@ impl BatchPlan {
     /// Appends a range of the batch to the log. Skipped commands stay in the log, because offsets
     /// must agree with the primary's, but are left out of the AOF.
     fn append_to_log(&self, executor: &mut Executor, range: Range<usize>) {
-        let start = executor.server.oplog.end();
+        let start = executor.server.engine.oplog.end();
         let offset = |byte: usize| start + (byte - range.start) as u64;
         for skipped in self.skipped.iter().filter(|skipped| range.contains(&skipped.start)) {
             Persistence::of(&executor.server).aof.omit(offset(skipped.start)..offset(skipped.end));

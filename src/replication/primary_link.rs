@@ -196,7 +196,8 @@ impl PrimaryLink {
     /// Stays disconnected until `replica-on-unsupported-command` allows a way to continue. A
     /// connected replica would count for `min-replicas-to-write` and make the primary buffer.
     async fn wait_while_halted(&mut self, error: &LinkError) {
-        let Server { config, replication, oplog, .. } = &*self.server;
+        let Server { config, replication, engine, .. } = &*self.server;
+        let oplog = &engine.oplog;
         if let LinkError::UnknownDatabase(_) = error {
             let (command, offset) = ("select".to_owned(), oplog.end());
             replication.record_halt(
@@ -233,7 +234,7 @@ impl PrimaryLink {
             PsyncReply::Continue(id) => {
                 complete_failover(&self.server);
                 if let Some(id) = id {
-                    self.server.replication.switch_repl_id(id, self.server.oplog.end());
+                    self.server.replication.switch_repl_id(id, self.server.engine.oplog.end());
                     record_repl_id_in_aof(&self.server);
                 }
                 tracing::info!("Successful partial resynchronization with primary.");
@@ -401,7 +402,7 @@ impl PrimaryLink {
         connection: &mut PrimaryConnection,
     ) -> Result<PsyncReply, LinkError> {
         let history = self.server.replication.history();
-        let next = (self.server.oplog.end() + 1).to_string();
+        let next = (self.server.engine.oplog.end() + 1).to_string();
         let mut request = vec!["PSYNC", "?", "-1"];
         if !self.needs_full_sync {
             tracing::info!("Trying a partial resynchronization (request {}:{next}).", history.id);
@@ -438,7 +439,7 @@ fn load_snapshot(
 ) -> Result<LogPosition, LoadError> {
     let adopt = move |executor: &mut Executor, info: RdbInfo| {
         let server = &executor.server;
-        server.replication.adopt_history(id, info.log.db, || server.oplog.restart(offset));
+        server.replication.adopt_history(id, info.log.db, || server.engine.oplog.restart(offset));
         if let Some(cluster) = &server.cluster {
             cluster.with_deferred_save(|cluster, _| {
                 cluster.apply_primary_open_slots(&info.open_slots)
@@ -553,7 +554,7 @@ impl PrimaryConnection {
 
 /// Connects to another node for replication or slot migration.
 pub async fn connect(server: &Server, host: &str, port: u16) -> io::Result<Stream> {
-    let tls = server.tls.context_if(server.config.tls_replication.get())?;
+    let tls = server.network.tls.context_if(server.config.tls_replication.get())?;
     let source = server.config.bind_source_addr.string().parse::<IpAddr>().ok();
     let mut last_error = io::Error::from(io::ErrorKind::AddrNotAvailable);
     for address in lookup_host((host, port)).await? {

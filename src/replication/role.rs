@@ -34,7 +34,7 @@ pub(crate) fn unblock_clients_after_demotion(server: &Server) {
 /// Makes this server a primary. Returns `false` if it already was one.
 pub fn become_primary(server: &Server, log: &mut PendingWrites) -> bool {
     let (blocker, halt) = (server.promotion_blocker(), server.replication.halt());
-    let was_replica = server.replication.promote(server.oplog.end());
+    let was_replica = server.replication.promote(server.engine.oplog.end());
     if was_replica {
         if let Some(reason) = blocker {
             tracing::warn!("Becoming a primary by request although {reason}");
@@ -65,7 +65,7 @@ pub(super) fn start_backlog(server: &Server, log: &mut PendingWrites) -> (ReplId
     if server.replication.is_replica() {
         // A replica forwards its primary's stream, which continues in the database that the
         // primary has selected.
-        return (id, server.oplog.end(), server.replication.selected_db());
+        return (id, server.engine.oplog.end(), server.replication.selected_db());
     }
     server.replication.set_keeps_backlog(true);
     server.update_log_state(log);
@@ -80,7 +80,7 @@ pub(super) fn start_backlog(server: &Server, log: &mut PendingWrites) -> (ReplId
         }
         record_repl_id_in_aof(server);
     }
-    (id, server.oplog.force_select(), 0)
+    (id, server.engine.oplog.force_select(), 0)
 }
 
 /// Frees the backlog after a period without replicas. A later replica would have missed writes,
@@ -94,7 +94,9 @@ pub(super) fn free_backlog(server: &Server, log: &mut PendingWrites) {
 
 /// Records the current replication ID in the AOF, as of the end of the log.
 pub fn record_repl_id_in_aof(server: &Server) {
-    Persistence::of(server).aof.record_repl_id(server.oplog.end(), server.replication.history().id);
+    Persistence::of(server)
+        .aof
+        .record_repl_id(server.engine.oplog.end(), server.replication.history().id);
 }
 
 /// Returns `true` if this replica should take over instead of doing a full sync. That is the
@@ -103,6 +105,6 @@ pub(super) fn should_replace_restarted_primary(server: &Server, offset: u64) -> 
     let Some(cluster) = &server.cluster else { return false };
     let replication = &server.replication;
     let last_change =
-        replication.data_age_ms().map(|_| replication.last_write_offset(server.oplog.end()));
+        replication.data_age_ms().map(|_| replication.last_write_offset(server.engine.oplog.end()));
     cluster.with_deferred_save(|cluster, now| cluster.is_ahead_of_primary(now, offset, last_change))
 }

@@ -149,7 +149,7 @@ impl ReplicationService {
     /// Sends the rest of the log to the online replicas, within a timeout.
     async fn flush_on_shutdown(self) {
         let Self { server, feeds, .. } = self;
-        server.oplog.wake_all_readers();
+        server.engine.oplog.wake_all_readers();
         let is_online = |feed: &ReplicaTask| feed.replica.state() == ReplicaState::Online;
         let all = async {
             for feed in feeds.into_iter().filter(is_online) {
@@ -189,15 +189,15 @@ impl ReplicationService {
         if !self.server.replication.is_replica() && !self.feeds.is_empty() {
             let mut bytes = Vec::new();
             write_command(&mut bytes, args.iter().map(|arg| arg.as_bytes()));
-            self.server.oplog.append_raw(&bytes);
-            self.server.oplog.wake_readers();
+            self.server.engine.oplog.append_raw(&bytes);
+            self.server.engine.oplog.wake_readers();
         }
     }
 
     async fn cron(&mut self) {
         let now_ms = monotonic_ms();
         // A worker that is stuck in a long command has not published its earlier writes yet.
-        self.server.oplog.wake_readers();
+        self.server.engine.oplog.wake_readers();
         self.disconnect_failed_replicas(now_ms);
         self.advance_failover(now_ms);
         self.server.replication.refresh_good_replicas(&self.server.config);
@@ -211,7 +211,8 @@ impl ReplicationService {
     /// Decides whether published messages are propagated to replicas. In cluster mode the bus
     /// delivers them.
     fn update_pubsub_propagation(&self) {
-        let Server { oplog, status, is_cluster, .. } = &*self.server;
+        let Server { engine, status, is_cluster, .. } = &*self.server;
+        let oplog = &engine.oplog;
         let persistence = Persistence::of(&self.server);
         // A failing AOF makes the server refuse writes, but messages would still fill its queue.
         let is_aof_full = status.is_rejecting(RejectReason::AofWriteFailed)
@@ -229,7 +230,7 @@ impl ReplicationService {
         let limit = server.config.client_output_buffer_limit.get(ClientClass::Replica);
         // A lag within the backlog needs no additional memory.
         let limit_min = server.config.repl_backlog_size.get() as u64;
-        let (end, (in_memory, _)) = (server.oplog.end(), server.oplog.sizes());
+        let (end, (in_memory, _)) = (server.engine.oplog.end(), server.engine.oplog.sizes());
         let data_bytes = snapshot_size_estimate(server);
         self.feeds.retain_mut(|ReplicaTask { replica, task, behind_since_ms }| {
             if task.is_finished() {
@@ -259,7 +260,7 @@ impl ReplicationService {
             let reason = if replica.info.killed.load(Ordering::Relaxed) {
                 "the client was killed"
             } else if exceeds(limit.hard) || is_soft_limit_expired || is_full_sync_cheaper {
-                server.stats[0].client_output_buffer_limit_disconnections.add(1);
+                server.workers.stats[0].client_output_buffer_limit_disconnections.add(1);
                 replica.exceeded_buffer_limit.store(true, Ordering::Relaxed);
                 "it is further behind than client-output-buffer-limit allows"
             } else if is_silent && (sends_acks || replica.is_loading.load(Ordering::Relaxed)) {
@@ -316,7 +317,7 @@ impl ReplicationService {
     fn expire_backlog(&mut self, now_ms: u64) {
         let (server, replication) = (&self.server, &self.server.replication);
         let timeout_ms = server.config.repl_timeout.get() as u64 * 1000;
-        let (end, (in_memory, _)) = (server.oplog.end(), server.oplog.sizes());
+        let (end, (in_memory, _)) = (server.engine.oplog.end(), server.engine.oplog.sizes());
         // Beyond these sizes a full sync is cheaper, or a connected replica would be disconnected.
         let bytes_max = snapshot_size_estimate(server).max(SPILL_THRESHOLD_BYTES);
         let limit = server.config.client_output_buffer_limit.get(ClientClass::Replica).hard;
@@ -344,9 +345,9 @@ impl ReplicationService {
     /// Frees the spill files before the AOF or a save runs out of disk space.
     fn release_disk_if_full(&self) {
         let server = &self.server;
-        if server.oplog.sizes().1 > 0 && spill_area(server).must_release() {
+        if server.engine.oplog.sizes().1 > 0 && spill_area(server).must_release() {
             tracing::warn!("The disk is nearly full: discarding the spilled replication log");
-            server.oplog.discard_spilled();
+            server.engine.oplog.discard_spilled();
         }
         self.snapshots.release_disk_if_full();
     }
@@ -367,15 +368,15 @@ impl ReplicationService {
         }
         let memory_max = self.server.config.repl_backlog_size.get() as u64 + SPILL_THRESHOLD_BYTES;
         let may_spill = self.spill_task.is_none() && monotonic_ms() >= self.spill_retry_at_ms;
-        if may_spill && self.server.oplog.sizes().0 > memory_max {
+        if may_spill && self.server.engine.oplog.sizes().0 > memory_max {
             let server = self.server.clone();
             self.spill_task = Some(task::spawn_blocking(move || {
                 // Spill files can be discarded, so the AOF must never have to read from one.
-                let (end, aof) = (server.oplog.end(), &Persistence::of(&server).aof);
+                let (end, aof) = (server.engine.oplog.end(), &Persistence::of(&server).aof);
                 let offset_max = if aof.is_on() { aof.written_offset() } else { end };
                 let area = spill_area(&server);
-                server.oplog.spill_and_account(memory_max, offset_max, &area, |free| {
-                    server.accounting.account_free(free)
+                server.engine.oplog.spill_and_account(memory_max, offset_max, &area, |free| {
+                    server.memory.accounting.account_free(free)
                 })
             }));
         }

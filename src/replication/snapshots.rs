@@ -208,7 +208,7 @@ fn choose_format(server: &Server, formats: RdbFormats) -> Result<Format, Snapsho
     let (sender, receiver) = channel();
     let checked = run_exclusive(server, move |executor| {
         let server = executor.server.clone();
-        let shards = &server.store.shards;
+        let shards = &server.engine.store.shards;
         let has_field_ttls = (0..shards.count()).any(|shard| {
             shards.data_mut(&mut executor.held, shard).dbs().iter().any(Db::has_field_ttls)
         });
@@ -234,7 +234,7 @@ fn on_snapshot_point(
     for (data, waiter) in transfer.readers(waiters.len()).into_iter().zip(waiters) {
         let log = waiter.log_notify.map(|notify| {
             waiter.replica.retain_log_from(offset);
-            server.oplog.read_from(offset, move || notify.notify_one())
+            server.engine.oplog.read_from(offset, move || notify.notify_one())
         });
         let started = match log.transpose() {
             Ok(log) => Ok(StartedSnapshot { id, offset, data, log }),

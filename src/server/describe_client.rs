@@ -52,8 +52,10 @@ pub fn describe_client(server: &Server, info: &ClientInfo, now_ms: u64) -> Strin
     let (args, multi) = (info.args_bytes.load(Relaxed), info.multi_bytes.load(Relaxed));
     let output = info.output_bytes.load(Relaxed);
     let total = info.memory.load(Relaxed);
-    let tracker =
-        flags.intersects(ClientFlags::TRACKING).then(|| server.trackers.get(info.id)).flatten();
+    let tracker = flags
+        .intersects(ClientFlags::TRACKING)
+        .then(|| server.messaging.trackers.get(info.id))
+        .flatten();
     let (buffer_capacity, peak) =
         (info.reply_buffer_bytes.load(Relaxed), info.reply_peak.load(Relaxed));
     // Report the output as Valkey would store it: a fixed reply buffer, then a list for the rest.

@@ -82,34 +82,18 @@ pub struct CommandTotals {
 /// The state that all threads of the process share.
 pub struct Server {
     pub config: Arc<Config>,
-    pub store: Store,
-    pub barrier: Barrier,
-    /// The ordered stream of committed writes, read by the AOF and the replicas.
-    pub oplog: Arc<Oplog>,
-    pub mailboxes: Box<[WorkerMailbox]>,
-    pub stats: Box<[Arc<WorkerStats>]>,
+    pub engine: Engine,
+    pub workers: Workers,
     pub clients: ClientRegistry,
-    /// The number of connections of each worker, for assigning new ones.
-    pub conn_counts: Box<[AtomicUsize]>,
     pub commands: &'static CommandTable,
-    pub pubsub: PubSub,
+    pub messaging: Messaging,
     pub pause: PauseState,
-    /// Clients in `MONITOR` mode.
-    pub monitors: Monitors,
-    /// Clients with tracking enabled.
-    pub trackers: Trackers,
     pub is_cluster: bool,
     /// The cluster state of this node. `None` in standalone mode.
     pub cluster: Option<Arc<tsubame_cluster::ClusterHandle>>,
     pub debug: DebugSwitches,
-    pub listeners: Listeners,
-    /// The sequence number for the next client that blocks.
-    pub next_wait_number: AtomicU64,
-    pub lazy_free: tsubame_base::sys::LazyFree,
-    /// Tracks memory usage.
-    pub accounting: Arc<MemoryAccounting>,
-    /// Tracks for how long `maxmemory` has been exceeded.
-    pub over_limit_timer: OverLimitTimer,
+    pub network: Network,
+    pub memory: Memory,
     /// Command logs, error counts, latency events, rates and peak memory.
     pub diagnostics: Diagnostics,
     pub hot_keys: HotKeyTracker,
@@ -120,8 +104,49 @@ pub struct Server {
     pub slot_migrations: SlotMigrations,
     pub status: NodeStatus,
     pub services: Services,
+}
+
+/// The keyspace, and the log of its changes.
+pub struct Engine {
+    pub store: Store,
+    pub barrier: Barrier,
+    /// The ordered stream of committed writes, read by the AOF and the replicas.
+    pub oplog: Arc<Oplog>,
     /// How far the log is durable, and the clients that wait for it.
     pub durable_offset: DurableOffset,
+    /// The sequence number for the next client that blocks.
+    pub next_wait_number: AtomicU64,
+}
+
+/// The shared state of the workers. Each slice is indexed by worker ID.
+pub struct Workers {
+    pub mailboxes: Box<[WorkerMailbox]>,
+    pub stats: Box<[Arc<WorkerStats>]>,
+    /// The number of connections of each worker, for assigning new ones.
+    pub conn_counts: Box<[AtomicUsize]>,
+}
+
+/// The clients that receive messages other than replies.
+pub struct Messaging {
+    pub pubsub: PubSub,
+    /// Clients in `MONITOR` mode.
+    pub monitors: Monitors,
+    /// Clients with tracking enabled.
+    pub trackers: Trackers,
+}
+
+/// Memory accounting and reclamation.
+pub struct Memory {
+    /// Tracks memory usage.
+    pub accounting: Arc<MemoryAccounting>,
+    /// Tracks for how long `maxmemory` has been exceeded.
+    pub over_limit_timer: OverLimitTimer,
+    pub lazy_free: tsubame_base::sys::LazyFree,
+}
+
+/// The listening sockets and their TLS configuration.
+pub struct Network {
+    pub listeners: Listeners,
     /// The TLS configuration.
     pub tls: Tls,
 }
@@ -129,7 +154,7 @@ pub struct Server {
 impl Server {
     /// Returns the number of workers.
     pub fn worker_count(&self) -> usize {
-        self.mailboxes.len()
+        self.workers.mailboxes.len()
     }
 
     /// Wakes `workers`, so that they retry their parked connections and waiting transactions.
@@ -142,7 +167,7 @@ impl Server {
         if workers.is_empty() {
             return;
         }
-        for (worker, mailbox) in self.mailboxes.iter().enumerate() {
+        for (worker, mailbox) in self.workers.mailboxes.iter().enumerate() {
             if workers.0 >> (worker % 64) & 1 != 0 {
                 mailbox.post(message());
             }
@@ -150,22 +175,30 @@ impl Server {
     }
 
     pub fn post(&self, worker: usize, message: Message) {
-        self.mailboxes[worker].post(message);
+        self.workers.mailboxes[worker].post(message);
     }
 
     /// Publishes a message to the subscribers on this node. Returns the number of receivers.
     pub fn publish(&self, is_sharded: bool, channel: &[u8], payload: &[u8]) -> usize {
-        self.pubsub.publish(is_sharded, channel, payload, self.push_batch(ClientClass::Pubsub))
+        self.messaging.pubsub.publish(
+            is_sharded,
+            channel,
+            payload,
+            self.push_batch(ClientClass::Pubsub),
+        )
     }
 
     /// Returns an empty batch of push messages, with the output buffer limit of `class`.
     pub fn push_batch(&self, class: ClientClass) -> PushBatch<'_> {
-        PushBatch::new(&self.mailboxes, self.config.client_output_buffer_limit.get(class).hard)
+        PushBatch::new(
+            &self.workers.mailboxes,
+            self.config.client_output_buffer_limit.get(class).hard,
+        )
     }
 
     /// Unsubscribes all clients from the shard channels that match `is_removed`, and notifies them.
     pub fn remove_shard_channels(&self, is_removed: impl Fn(&[u8]) -> bool) {
-        for (channel, subscribers) in self.pubsub.shard_subscribers(is_removed) {
+        for (channel, subscribers) in self.messaging.pubsub.shard_subscribers(is_removed) {
             let channel: Arc<[u8]> = channel.into();
             for conn in subscribers {
                 let channel = channel.clone();
@@ -223,7 +256,7 @@ impl Server {
         };
         // Read this before and after the total, because other threads change both concurrently.
         let before = uncounted();
-        match self.accounting.counted().saturating_sub(max) {
+        match self.memory.accounting.counted().saturating_sub(max) {
             above if above <= before => 0,
             above => above.saturating_sub(before.max(uncounted())),
         }
@@ -232,7 +265,7 @@ impl Server {
     /// Returns the memory used by the log. The part kept only for lagging readers does not count
     /// towards `maxmemory`, because each eviction would make the log longer.
     pub fn log_memory(&self) -> LogMemory {
-        let (bytes, backlog_max) = (self.oplog.heap_bytes(), self.backlog_bytes_max());
+        let (bytes, backlog_max) = (self.engine.oplog.heap_bytes(), self.backlog_bytes_max());
         let backlog = bytes.min(backlog_max);
         let exports = self.slot_migrations.buffered_bytes.load(Ordering::Relaxed);
         LogMemory { backlog, beyond_backlog: bytes - backlog + exports }
@@ -245,7 +278,7 @@ impl Server {
         let kept_bytes = self.backlog_bytes_max().max(self.services.log_sink.aof_lag_bytes(self));
         // Account for the freed memory at once. Otherwise keys could be evicted for memory that is
         // no longer in the log but still counts as used.
-        self.accounting.account_free(|| self.oplog.trim(kept_bytes));
+        self.memory.accounting.account_free(|| self.engine.oplog.trim(kept_bytes));
     }
 
     fn backlog_bytes_max(&self) -> u64 {
@@ -255,7 +288,7 @@ impl Server {
 
     /// Returns the sum of a counter over all workers.
     pub fn total(&self, counter: impl Fn(&WorkerStats) -> u64) -> u64 {
-        self.stats.iter().map(|stats| counter(stats)).sum()
+        self.workers.stats.iter().map(|stats| counter(stats)).sum()
     }
 
     /// Returns the statistics of the command with the given ID, summed over all workers.
@@ -275,7 +308,7 @@ impl Server {
     /// than workers allocate or free. The query is expensive, mainly because it pollutes the CPU
     /// caches.
     pub fn correct_accounting(&self) {
-        self.accounting.correct();
+        self.memory.accounting.correct();
         self.clients.admin.end_period();
     }
 
@@ -293,14 +326,14 @@ impl Server {
         self.diagnostics.memory_at_start()
             + self.clients.memory_with_admin()
             + self.scripting.bytes()
-            + self.oplog.heap_bytes()
+            + self.engine.oplog.heap_bytes()
             + self.total(|worker| worker.excess_capacity.get())
     }
 
     /// Takes the samples for the `instantaneous_*` fields of `INFO`, records the memory usage, and
     /// allows huge pages once the data set is large enough.
     pub fn sample_rates(&self) {
-        let used = self.accounting.used();
+        let used = self.memory.accounting.used();
         self.diagnostics.update_memory_peak(used);
         if used > self.diagnostics.memory_at_start() + huge_pages::ENABLE_THRESHOLD_BYTES {
             huge_pages::resume();
@@ -401,7 +434,7 @@ impl Server {
     pub fn stop(&self) {
         if !self.status.is_stopping.swap(true, Ordering::SeqCst) {
             // Close the listeners first, so that a disconnected client cannot reconnect.
-            self.listeners.close();
+            self.network.listeners.close();
             for worker in 0..self.worker_count() {
                 self.post(worker, Message::Stop);
             }

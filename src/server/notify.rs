@@ -20,24 +20,27 @@ impl Server {
                     self.publish_cluster_wide(is_sharded, &channel, &payload);
                 }
                 Event::Monitor(line) => {
-                    self.monitors.feed(line, self.push_batch(ClientClass::Normal))
+                    self.messaging.monitors.feed(line, self.push_batch(ClientClass::Normal))
                 }
                 Event::Invalidate(stale) => {
-                    self.trackers
+                    self.messaging
+                        .trackers
                         .invalidate_for_readers(&stale, self.push_batch(ClientClass::Normal));
                     if let Some(writer_id) = stale.writer_id
-                        && self.store.tracking.has_bcast_clients()
+                        && self.engine.store.tracking.has_bcast_clients()
                     {
                         changed.insert(stale.key, writer_id);
                     }
                 }
                 Event::InvalidateAll => {
-                    self.trackers.invalidate_all(self.push_batch(ClientClass::Normal))
+                    self.messaging.trackers.invalidate_all(self.push_batch(ClientClass::Normal))
                 }
             }
         }
         if !changed.is_empty() {
-            self.trackers.broadcast_invalidations(&changed, self.push_batch(ClientClass::Normal));
+            self.messaging
+                .trackers
+                .broadcast_invalidations(&changed, self.push_batch(ClientClass::Normal));
         }
     }
 

@@ -33,9 +33,9 @@ impl Watchdog {
             return false;
         }
         let (mut observations, now_ms) = (self.observations.lock(), monotonic_ms());
-        observations.resize_with(server.stats.len(), Observation::default);
+        observations.resize_with(server.workers.stats.len(), Observation::default);
         let mut is_stalled = false;
-        for (observation, stats) in observations.iter_mut().zip(&server.stats) {
+        for (observation, stats) in observations.iter_mut().zip(&server.workers.stats) {
             let busy_since = stats.busy_since.get();
             if busy_since == 0 || busy_since != observation.busy_since {
                 *observation = Observation { busy_since, cpu_seconds: -1.0, seen_ms: now_ms };

@@ -87,7 +87,7 @@ fn count_keys_task(
 ) -> Task {
     let (mut counts, mut next) = (KeyspaceCounts::default(), 0);
     Task::new(move |executor| {
-        while next < executor.server.store.shards.count() {
+        while next < executor.server.engine.store.shards.count() {
             let mut set = ShardSet::EMPTY;
             set.insert(next);
             executor.with_shards(&set, |executor| counts.add(&executor.keyspace(0), next))?;

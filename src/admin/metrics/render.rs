@@ -190,7 +190,7 @@ fn write_replicas(page: &mut Exposition, fields: &Fields<'_>) {
 
 fn write_databases(page: &mut Exposition, server: &Server, fields: &Fields<'_>) {
     let databases: Vec<String> =
-        (0..server.store.databases()).map(|db| format!("db{db}")).collect();
+        (0..server.engine.store.databases()).map(|db| format!("db{db}")).collect();
     for (metric, name, help) in [
         ("redis_db_keys", "keys", "Number of keys in a database."),
         ("redis_db_keys_expiring", "expires", "Number of keys with an expiry time in a database."),
@@ -277,7 +277,8 @@ fn write_commands(page: &mut Exposition, server: &Server) {
     for command in server.commands.all() {
         let totals = server.command_totals(command.id);
         if totals.calls + totals.rejected + totals.failed > 0 {
-            let histograms = server.stats.iter().map(|worker| &worker.commands[command.id].latency);
+            let histograms =
+                server.workers.stats.iter().map(|worker| &worker.commands[command.id].latency);
             rows.push(Row {
                 name: &command.full_name,
                 totals,
@@ -454,14 +455,14 @@ fn write_workers(page: &mut Exposition, server: &Server) {
     let name = "redis_active_time_io_thread_seconds_total";
     let mut family =
         page.family(name, MetricType::Counter, "Time that a worker spent executing commands.");
-    for (name, worker) in names.iter().zip(&server.stats).skip(1) {
+    for (name, worker) in names.iter().zip(&server.workers.stats).skip(1) {
         // Use the same precision as `INFO`, which reports worker 0.
         let active = seconds(worker.busy_ticks.get());
         family.sample(&[("thread", name)], format_args!("{active:.6}"));
     }
     let name = "tsubame_thread_connections";
     let mut family = page.family(name, MetricType::Gauge, "Number of connections of a worker.");
-    for (name, load) in names.iter().zip(&server.conn_counts) {
+    for (name, load) in names.iter().zip(&server.workers.conn_counts) {
         family.sample(&[("thread", name)], load.load(Ordering::Relaxed));
     }
     type Value<'a> = &'a dyn Fn(&tsubame_storage::stats::WorkerStats) -> f64;
@@ -488,7 +489,7 @@ fn write_workers(page: &mut Exposition, server: &Server) {
     ];
     for (metric, help, value) in values {
         let mut family = page.family(metric, MetricType::Counter, help);
-        for (name, worker) in names.iter().zip(&server.stats) {
+        for (name, worker) in names.iter().zip(&server.workers.stats) {
             family.sample(&[("thread", name)], value(worker));
         }
     }

@@ -118,7 +118,7 @@ fn count_keys_in_slot(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     cluster(cx.server)?;
     let slot = u16::try_from(int_arg(args, 2)?).ok().filter(|slot| *slot < SLOTS);
     let slot = slot.ok_or(CommandError::err("Invalid slot"))?;
-    let shard = cx.server.store.shards.of_slot(slot);
+    let shard = cx.server.engine.store.shards.of_slot(slot);
     let count = cx.with_shard(shard, |ks| match ks.store.pending_deletion.contains(slot) {
         true => 0,
         false => slot_len(ks, ks.db, slot),
@@ -134,7 +134,7 @@ fn get_keys_in_slot(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     let (Some(slot), Ok(max_keys)) = (slot, usize::try_from(max_keys)) else {
         return Err(CommandError::err("Invalid slot or number of keys"));
     };
-    let shard = cx.server.store.shards.of_slot(slot);
+    let shard = cx.server.engine.store.shards.of_slot(slot);
     let keys: Vec<Vec<u8>> = cx.with_shard(shard, |ks| {
         let table = ks.shard(shard).db(ks.db).slot_table(slot);
         let table = table.filter(|_| !ks.store.pending_deletion.contains(slot));
@@ -160,7 +160,7 @@ fn flush_slot(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
         Some(_) if args.is(3, "async") || args.is(3, "sync") => {}
         Some(_) => return Err(CommandError::Syntax),
     }
-    let shard = cx.server.store.shards.of_slot(slot);
+    let shard = cx.server.engine.store.shards.of_slot(slot);
     // Take the barrier: a transaction may be using keys of this slot.
     let server = cx.server;
     cx.with_barrier(|ks| {
@@ -200,7 +200,7 @@ fn slot_stats(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     };
     let mut shards = ShardSet::EMPTY;
     for slot in &slots {
-        shards.insert(server.store.shards.of_slot(*slot));
+        shards.insert(server.engine.store.shards.of_slot(*slot));
     }
     let mut results: Vec<(u16, SlotUsage)> = cx.with_shards(&shards, |ks| {
         slots.iter().map(|slot| (*slot, slot_usage(server, ks, *slot))).collect()
@@ -233,7 +233,7 @@ fn slot_stats(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
 fn slot_usage(server: &Server, ks: &Keyspace<'_>, slot: u16) -> SlotUsage {
     let mut usage = SlotUsage { key_count: keys_in_slot(ks, slot) as u64, ..SlotUsage::default() };
     let mut ticks = 0;
-    for counter in server.stats.iter().filter_map(|stats| stats.slots.get(slot)) {
+    for counter in server.workers.stats.iter().filter_map(|stats| stats.slots.get(slot)) {
         ticks += counter.ticks.get();
         usage.network_bytes_in += counter.bytes_in.get();
         usage.network_bytes_out += counter.bytes_out.get();

@@ -216,7 +216,7 @@ fn reset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 /// Deletes all data. A replica that leaves its cluster shard must not keep its primary's keys.
 fn flush_all_databases(cx: &mut Cx<'_>) {
-    (0..cx.server.store.databases()).for_each(|db| cx.ks.flush(db, false));
+    (0..cx.server.engine.store.databases()).for_each(|db| cx.ks.flush(db, false));
 }
 
 fn replicate(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {

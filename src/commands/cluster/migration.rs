@@ -89,7 +89,7 @@ fn cancel_slot_migrations(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 fn get_slot_migrations(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     cluster(cx.server)?;
     let migrations = cx.server.slot_migrations.list(cx.server.slot_migration_log_len_max());
-    let (reply, log_end) = (&mut cx.reply, cx.server.oplog.end());
+    let (reply, log_end) = (&mut cx.reply, cx.server.engine.oplog.end());
     reply.array(migrations.len());
     for migration in migrations {
         let ranges: Vec<String> =
@@ -325,7 +325,7 @@ fn end_import(
             &ended.slots().filter(|slot| !map.is_owned_by_my_shard(*slot)).collect(),
         );
     } else if stage == MigrationState::Success && !server.status.is_replaying() {
-        let offset = server.oplog.end();
+        let offset = server.engine.oplog.end();
         cluster.with_deferred_save(|cluster, _| {
             cluster.record_primary_handoff(&ended.source, ended.slots(), offset)
         });

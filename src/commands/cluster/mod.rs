@@ -90,7 +90,7 @@ fn cluster(server: &Server) -> Result<&ClusterHandle, CommandError> {
 
 /// Returns `true` if any database has a visible key. The caller holds the barrier.
 fn has_keys(cx: &Cx<'_>) -> bool {
-    (0..cx.server.store.databases()).any(|db| cx.ks.visible_len(db) > 0)
+    (0..cx.server.engine.store.databases()).any(|db| cx.ks.visible_len(db) > 0)
 }
 
 /// Counts the keys of a slot in one database. The caller holds the latch of the slot's shard.

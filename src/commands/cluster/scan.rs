@@ -192,7 +192,7 @@ fn first_nonempty_slot(cx: &mut ManualCx<'_>, slots: Range<usize>) -> Result<usi
     let end = slots.end;
     for slot in slots {
         let slot = slot as u16;
-        let shard = cx.server.store.shards.of_slot(slot);
+        let shard = cx.server.engine.store.shards.of_slot(slot);
         if cx.with_shard(shard, |ks| slot_len(ks, ks.db, slot))? > 0 {
             return Ok(slot.into());
         }

@@ -151,7 +151,7 @@ fn change_slots(
     if add {
         slots.iter().for_each(|slot| delete_stale_keys(cx.server, &mut cx.ks, *slot));
     }
-    for worker_stats in &cx.server.stats {
+    for worker_stats in &cx.server.workers.stats {
         slots.iter().for_each(|slot| worker_stats.slots.reset_slot(*slot));
     }
     cx.reply.ok();
@@ -222,7 +222,7 @@ fn set_slot(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     let server = cx.server;
     if cx.is_replay {
         if server.replication.is_replica() && !server.status.is_replaying() {
-            let offset = server.oplog.end();
+            let offset = server.engine.oplog.end();
             cluster.with_deferred_save(|cluster, _| {
                 cluster.apply_replicated_set_slot(slot, action, offset)
             });
@@ -286,8 +286,11 @@ fn replicate_first(
     }
     let pending_reply = cx.pending_reply.as_deref_mut().expect("checked above");
     PendingReply::start_or_poll(pending_reply, worker, |completion| {
-        let target =
-            WaitTarget { offset: server.oplog.end(), replicas: replicas as u64, local: None };
+        let target = WaitTarget {
+            offset: server.engine.oplog.end(),
+            replicas: replicas as u64,
+            local: None,
+        };
         server.replication.wait_for_replicas(target, Duration::from_millis(timeout_ms), completion);
         Ok(())
     })?;

@@ -129,7 +129,7 @@ fn reset(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     pubsub::unsubscribe_all(cx.server, cx.client);
     super::end_tracking(cx.server, cx.client);
     if cx.client.flags.intersects(ClientFlags::MONITOR) {
-        cx.server.monitors.remove(cx.client.conn);
+        cx.server.messaging.monitors.remove(cx.client.conn);
     }
     let cleared = ClientFlags::MONITOR
         | ClientFlags::READONLY
@@ -152,7 +152,7 @@ fn reset(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 
 fn select(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let db = db_arg(args, 1)?;
-    let Some(db) = cx.server.store.select_db(db) else {
+    let Some(db) = cx.server.engine.store.select_db(db) else {
         return Err(CommandError::err("DB index is out of range"));
     };
     cx.client.select(db);

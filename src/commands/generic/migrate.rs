@@ -200,7 +200,7 @@ fn keys_and_shards<'a>(
 ) -> (Vec<Key<'a>>, ShardSet) {
     let keys: Vec<Key<'a>> = options.keys(args).map(|index| Key::new(args.at(index))).collect();
     let mut shards = ShardSet::EMPTY;
-    keys.iter().for_each(|key| shards.insert(cx.server.store.shards.of_slot(key.slot)));
+    keys.iter().for_each(|key| shards.insert(cx.server.engine.store.shards.of_slot(key.slot)));
     (keys, shards)
 }
 

@@ -186,7 +186,7 @@ fn move_to_db(cx: &mut Cx<'_>, key: &Key<'_>, db: u16) {
 }
 
 fn checked_db(cx: &Cx<'_>, number: i64) -> Result<u16, CommandError> {
-    cx.server.store.select_db(number).ok_or(CommandError::err("DB index is out of range"))
+    cx.server.engine.store.select_db(number).ok_or(CommandError::err("DB index is out of range"))
 }
 
 fn same_object_error() -> CommandError {

@@ -138,7 +138,7 @@ fn parse_type_name(name: &[u8]) -> Result<&'static str, CommandError> {
 fn scan(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     let cursor = scan_args::parse_cursor(args.at(1))?;
     let options = ScanOptions::parse(args, 2)?;
-    let store = &cx.server.store;
+    let store = &cx.server.engine.store;
     // All keys that match a pattern with a literal hash tag are in one slot.
     let only_slot = options.pattern.and_then(pattern_slot).filter(|_| store.is_per_slot());
     let tables = if store.is_per_slot() { SLOTS } else { store.shards.count() };
@@ -179,7 +179,7 @@ pub(in crate::commands) fn scan_tables(
     let Range { start: mut table, end } = tables;
     let (mut visited, mut non_empty) = (0, NonEmptySlots::default());
     while table < end && visited < options.count {
-        if cx.server.store.is_per_slot()
+        if cx.server.engine.store.is_per_slot()
             && position == 0
             && !non_empty.contains(cx, table as u16)?
         {
@@ -217,7 +217,7 @@ struct NonEmptySlots {
 
 impl NonEmptySlots {
     fn contains(&mut self, cx: &mut ManualCx<'_>, slot: u16) -> Result<bool, CommandError> {
-        let shards = &cx.server.store.shards;
+        let shards = &cx.server.engine.store.shards;
         let (shard, count) = (shards.of_slot(slot), shards.count());
         if !self.checked_shards.contains(shard) {
             let slots = &mut self.slots;
@@ -251,7 +251,7 @@ fn scan_table(
     budget: usize,
     mut visit: impl FnMut(&Entry, u64) -> VisitAction,
 ) -> Result<u64, CommandError> {
-    let store = &cx.server.store;
+    let store = &cx.server.engine.store;
     let (shard, slot) = if store.is_per_slot() {
         (store.shards.of_slot(table as u16), Some(table as u16))
     } else {
@@ -307,7 +307,7 @@ fn keys(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let len_max = cx.reply_len_max();
     let mark = cx.reply.defer_len();
     let mut count = 0;
-    for shard in 0..cx.server.store.shards.count() {
+    for shard in 0..cx.server.engine.store.shards.count() {
         for table in visible_tables(&cx.ks, shard) {
             for entry in table.iter() {
                 let is_live = entry.expires_at_ms().is_none_or(|at| at > cx.ks.expiry_cutoff_ms());

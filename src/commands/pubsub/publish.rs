@@ -160,7 +160,7 @@ fn publish_message(cx: &mut Cx<'_>, args: &Args<'_>, is_sharded: bool) -> Comman
     } else {
         // Inside a transaction or script, the message is delivered when that commits. A client
         // may subscribe until then.
-        let receivers = server.pubsub.receivers(is_sharded, channel);
+        let receivers = server.messaging.pubsub.receivers(is_sharded, channel);
         let (channel, payload) = (channel.into(), payload.into());
         cx.ks.effects.events.push(Event::Message { is_sharded, channel, payload });
         receivers
@@ -168,7 +168,7 @@ fn publish_message(cx: &mut Cx<'_>, args: &Args<'_>, is_sharded: bool) -> Comman
     if is_sharded && receivers > 0 && server.config.cluster_slot_stats_enabled.get() {
         let message = OwnedArgs::from_slices([b"smessage".as_slice(), channel, payload]);
         let bytes = message.view().wire_bytes() * receivers as u64;
-        server.stats[cx.worker].slots.add(key_slot(channel), 0, 0, bytes);
+        server.workers.stats[cx.worker].slots.add(key_slot(channel), 0, 0, bytes);
     }
     cx.reply.len_int(receivers);
     Ok(())
@@ -186,7 +186,7 @@ fn reply_with_channels(cx: &mut Cx<'_>, args: &Args<'_>, kind: ChannelKind) -> C
     if args.len() > 3 {
         return Err(CommandError::subcommand_syntax(args));
     }
-    let channels = cx.server.pubsub.names(kind, args.get(2));
+    let channels = cx.server.messaging.pubsub.names(kind, args.get(2));
     cx.reply.array(channels.len());
     for name in channels {
         cx.reply.bulk(&name);
@@ -195,7 +195,7 @@ fn reply_with_channels(cx: &mut Cx<'_>, args: &Args<'_>, kind: ChannelKind) -> C
 }
 
 fn pubsub_numpat(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    cx.reply.len_int(cx.server.pubsub.count(ChannelKind::Pattern));
+    cx.reply.len_int(cx.server.messaging.pubsub.count(ChannelKind::Pattern));
     Ok(())
 }
 
@@ -215,7 +215,7 @@ fn reply_with_subscriber_counts(
     cx.reply.array((args.len() - 2) * 2);
     for name in args.from(2).iter() {
         cx.reply.bulk(name);
-        cx.reply.len_int(cx.server.pubsub.subscriber_count(kind, name));
+        cx.reply.len_int(cx.server.messaging.pubsub.subscriber_count(kind, name));
     }
     Ok(())
 }

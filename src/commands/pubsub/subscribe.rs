@@ -147,7 +147,7 @@ fn add_subscriptions(
         let info = cx.client.info.clone();
         let subscriptions = cx.client.subscriptions();
         if subscriptions.insert(kind, name) {
-            cx.server.pubsub.add(kind, name, &info);
+            cx.server.messaging.pubsub.add(kind, name, &info);
         }
         let total = subscription_count(subscriptions, kind);
         cx.reply.push(3);
@@ -212,7 +212,7 @@ pub(crate) fn drop_shard_subscription(
     if !subscriptions.remove(ChannelKind::Shard, channel) {
         return false;
     }
-    server.pubsub.remove(ChannelKind::Shard, channel, client.conn);
+    server.messaging.pubsub.remove(ChannelKind::Shard, channel, client.conn);
     reply.push(3);
     reply.bulk_str("sunsubscribe");
     reply.bulk(channel);
@@ -249,7 +249,7 @@ fn remove_subscriptions(
     };
     for name in &names {
         if subscriptions.remove(kind, name) {
-            cx.server.pubsub.remove(kind, name, conn);
+            cx.server.messaging.pubsub.remove(kind, name, conn);
         }
         cx.reply.push(3);
         cx.reply.bulk_str(reply_kind);
@@ -271,7 +271,7 @@ pub(crate) fn unsubscribe_all(server: &Server, client: &mut Client) {
     let Some(subscriptions) = client.subscriptions.take() else { return };
     for kind in [ChannelKind::Channel, ChannelKind::Pattern, ChannelKind::Shard] {
         for name in subscriptions.of_kind(kind).iter() {
-            server.pubsub.remove(kind, name, client.conn);
+            server.messaging.pubsub.remove(kind, name, client.conn);
         }
     }
     client.update_subscription_state();

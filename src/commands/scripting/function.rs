@@ -145,7 +145,7 @@ fn flush(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let flushed = cx.server.scripting.functions.flush();
     if mode.is_async(cx) {
         let count = flushed.function_count();
-        cx.server.lazy_free.free(flushed, count, true);
+        cx.server.memory.lazy_free.free(flushed, count, true);
     }
     cx.server.scripting.on_libraries_changed(cx.worker);
     cx.ks.non_key_changed();

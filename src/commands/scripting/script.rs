@@ -162,7 +162,7 @@ fn flush(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let flushed = cx.server.scripting.cache.flush();
     if mode.is_async(cx) {
         let count = flushed.len();
-        cx.server.lazy_free.free(flushed, count, true);
+        cx.server.memory.lazy_free.free(flushed, count, true);
     }
     cx.reply.ok();
     Ok(())

@@ -130,14 +130,14 @@ fn config_rewrite(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 }
 
 fn config_resetstat(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    for stats in &cx.server.stats {
+    for stats in &cx.server.workers.stats {
         stats.reset();
     }
-    cx.server.over_limit_timer.reset();
+    cx.server.memory.over_limit_timer.reset();
     cx.server.replication.stats.reset();
-    cx.server.lazy_free.reset_stats();
+    cx.server.memory.lazy_free.reset_stats();
     cx.server.scripting.cache.reset_stats();
-    cx.server.diagnostics.reset(cx.server.accounting.used());
+    cx.server.diagnostics.reset(cx.server.memory.accounting.used());
     if let Some(cluster) = &cx.server.cluster {
         cluster.with(|cluster, _| cluster.reset_stats());
     }

@@ -116,7 +116,9 @@ fn flushall(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     cx.server.slot_migrations.record_flush();
     // Skip databases that were never selected. Visiting all shards for 16 databases takes
     // milliseconds, and test suites often flush before every test.
-    for db in (0..cx.server.store.databases()).filter(|db| cx.server.store.was_selected(*db)) {
+    for db in (0..cx.server.engine.store.databases())
+        .filter(|db| cx.server.engine.store.was_selected(*db))
+    {
         cx.ks.flush(db, is_async);
     }
     save_after_flush(cx.server);
@@ -136,7 +138,11 @@ fn swapdb(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let first = parse_index(1, "invalid first DB index")?;
     let second = parse_index(2, "invalid second DB index")?;
     let checked_db = |number| {
-        cx.server.store.select_db(number).ok_or(CommandError::err("DB index is out of range"))
+        cx.server
+            .engine
+            .store
+            .select_db(number)
+            .ok_or(CommandError::err("DB index is out of range"))
     };
     let (first, second) = (checked_db(first)?, checked_db(second)?);
     cx.ks.swap_dbs(first, second);

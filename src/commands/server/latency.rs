@@ -230,7 +230,8 @@ fn histogram(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let found: Vec<(usize, Distribution)> = command_ids
         .into_iter()
         .map(|id| {
-            let per_worker = cx.server.stats.iter().map(|worker| &worker.commands[id].latency);
+            let per_worker =
+                cx.server.workers.stats.iter().map(|worker| &worker.commands[id].latency);
             (id, Distribution::sum(per_worker))
         })
         .filter(|(_, distribution)| distribution.total() > 0)

@@ -174,10 +174,10 @@ pub(super) fn element_count(found: KeyRef<'_>) -> usize {
 }
 
 fn stats(cx: &mut ManualCx<'_>, _args: &Args<'_>) -> CommandResult {
-    let databases = cx.server.store.databases();
+    let databases = cx.server.engine.store.databases();
     let counts = super::key_counts(cx, 0..databases)?;
     let server = cx.server;
-    let used = server.accounting.memory();
+    let used = server.memory.accounting.memory();
     let at_startup = server.diagnostics.memory_at_start();
     let peak = server.diagnostics.update_memory_peak(used.allocated);
     let keys: usize = counts.iter().map(|count| count.keys).sum();
@@ -186,7 +186,7 @@ fn stats(cx: &mut ManualCx<'_>, _args: &Args<'_>) -> CommandResult {
     let percent = |part: u64, total: u64| part as f64 * 100.0 / total.max(1) as f64;
     let ratio = |larger: u64, smaller: u64| larger as f64 / smaller.max(1) as f64;
     let used_dbs: Vec<usize> =
-        (0..counts.len()).filter(|db| server.store.was_selected(*db as u16)).collect();
+        (0..counts.len()).filter(|db| server.engine.store.was_selected(*db as u16)).collect();
     let mut reply = cx.reply.reborrow();
     reply.map(34 + used_dbs.len());
     let mut int = |name: &str, value: u64| {

@@ -106,7 +106,7 @@ struct BlockingKeys {
 /// an atomic snapshot.
 fn count_blocking_keys(cx: &mut ManualCx<'_>) -> Result<BlockingKeys, CommandError> {
     let mut count = BlockingKeys::default();
-    for shard in 0..cx.server.store.shards.count() {
+    for shard in 0..cx.server.engine.store.shards.count() {
         cx.with_shard(shard, |ks| count.add(ks, shard))?;
     }
     Ok(count)

@@ -25,7 +25,7 @@ fn monitor(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     }
     if !cx.client.flags.intersects(ClientFlags::MONITOR) {
         cx.client.set_flag(ClientFlags::MONITOR, true);
-        cx.server.monitors.add(&cx.client.info);
+        cx.server.messaging.monitors.add(&cx.client.info);
     }
     cx.reply.ok();
     Ok(())

@@ -215,7 +215,7 @@ fn replicaof(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 fn role(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     let (server, reply) = (cx.server, &mut cx.reply);
-    let offset = server.oplog.end() as i64;
+    let offset = server.engine.oplog.end() as i64;
     if let Some(primary) = server.replication.primary() {
         reply.array(5);
         reply.bulk_str("slave");

@@ -137,7 +137,7 @@ fn watch(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     for name in args.from(1).iter() {
         let key = Key::new(name);
         // WATCH does not wait for a busy script. If that script may have written the key, EXEC fails.
-        let has_writers = cx.server.store.lock_table.conflicts_with(KeyspaceAccess::Names);
+        let has_writers = cx.server.engine.store.lock_table.conflicts_with(KeyspaceAccess::Names);
         let is_latched = cx.ks.is_latched(&key);
         if !is_latched || has_writers && cx.ks.is_locked(key.id()) {
             flag.store(true, Ordering::Relaxed);

@@ -342,7 +342,10 @@ impl Export {
                 let server = executor.server.clone();
                 // Unlike a replica, the target needs no backlog.
                 server.set_log_enabled(&mut executor.effects.log, true);
-                server.oplog.read_from(server.oplog.end(), move || log_notify.notify_one())
+                server
+                    .engine
+                    .oplog
+                    .read_from(server.engine.oplog.end(), move || log_notify.notify_one())
             })
         });
         let reader = reader.await.ok_or(ExportError::ShuttingDown)?;
@@ -362,7 +365,7 @@ impl Export {
             {
                 let Changes { filter, bytes } = &mut *changes.lock();
                 parts.iter().try_for_each(|part| filter.process(part, bytes))?;
-                let unread = self.server.oplog.end().saturating_sub(filter.offset());
+                let unread = self.server.engine.oplog.end().saturating_sub(filter.offset());
                 // Leave out `queued`, whose bytes are already excluded from `maxmemory`.
                 self.set_buffered_bytes(bytes.len() as u64);
                 self.check(unread, bytes.len() as u64 + queued.load(Ordering::Relaxed))?;
@@ -405,7 +408,7 @@ impl Export {
         // As for replicas, the backlog is retained anyway, and spilled data uses no memory.
         let limit = server.config.client_output_buffer_limit.get(ClientClass::Replica);
         let limit_min = buffer_bytes_min(server);
-        let memory_bytes = unread.min(server.oplog.sizes().0) + buffered;
+        let memory_bytes = unread.min(server.engine.oplog.sizes().0) + buffered;
         let exceeds = |limit: u64| limit > 0 && memory_bytes > limit.max(limit_min);
         let is_behind = exceeds(limit.soft);
         let since = self.behind_since.filter(|_| is_behind);
@@ -413,7 +416,7 @@ impl Export {
         let is_soft_limit_expired =
             since.is_some_and(|since| since.elapsed().as_secs() >= limit.soft_seconds);
         if exceeds(limit.hard) || is_soft_limit_expired {
-            server.stats[0].client_output_buffer_limit_disconnections.add(1);
+            server.workers.stats[0].client_output_buffer_limit_disconnections.add(1);
             return Err(ExportError::Overflow);
         }
         Ok(())
@@ -445,7 +448,7 @@ impl Export {
                 return Err(io::Error::other("the unsent part of the log was discarded").into());
             }
             // The log restarts if this node becomes a replica.
-            let end = self.server.oplog.end();
+            let end = self.server.engine.oplog.end();
             let unread = end.checked_sub(filter.offset()).ok_or(ExportError::NotOwner)?;
             let unsent = out.len() as u64 + outbox.len();
             {
@@ -517,7 +520,7 @@ impl Export {
         self.server.pause.acquire(PausePurpose::SlotMigration, PauseKind::Write);
         // Acquiring the barrier waits for the writes that were already running.
         let end = run_on_worker(&self.server, 0, |executor| {
-            executor.with_barrier(|executor| executor.server.oplog.end())
+            executor.with_barrier(|executor| executor.server.engine.oplog.end())
         });
         let end = end.await.ok_or(ExportError::ShuttingDown)?;
         self.job.set_state(MigrationState::FailoverPaused);

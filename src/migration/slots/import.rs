@@ -164,7 +164,7 @@ async fn clean_up(server: &Arc<Server>, job: &SlotMigration, message: &str) {
 /// Makes the workers delete the slots that are pending deletion, in time slices, and waits for it.
 async fn delete_pending_slots(server: &Server, job: &SlotMigration) {
     drop_slots(server, &job.slots().collect());
-    while job.slots().any(|slot| server.store.pending_deletion.contains(slot))
+    while job.slots().any(|slot| server.engine.store.pending_deletion.contains(slot))
         && !server.replication.is_replica()
         && !server.is_stopping()
     {
@@ -312,7 +312,7 @@ impl Import {
         if !self.replicas.have_acked(&self.server, catch_up.offset)? {
             return Ok(false);
         }
-        let end = self.server.oplog.end();
+        let end = self.server.engine.oplog.end();
         let has_more = end.saturating_sub(catch_up.offset) > CAUGHT_UP_BYTES_MAX;
         if Instant::now() >= catch_up.deadline || !has_more && received < CAUGHT_UP_BYTES_MAX {
             return Ok(true);
@@ -333,7 +333,10 @@ impl Import {
         let prepared = run_on_worker(&self.server, 0, move |executor| {
             executor.with_barrier(|executor| {
                 // The slots are still pending deletion if this node was briefly a replica.
-                if job.slots().any(|slot| executor.server.store.pending_deletion.contains(slot)) {
+                if job
+                    .slots()
+                    .any(|slot| executor.server.engine.store.pending_deletion.contains(slot))
+                {
                     return Err(ImportError::Demoted);
                 }
                 propagate_establish(executor, &job);
@@ -397,7 +400,7 @@ impl Import {
                 continue;
             }
             if args.is(0, "select") {
-                let store = &self.server.store;
+                let store = &self.server.engine.store;
                 let selected = args.get(1).and_then(parse_i64).and_then(|db| store.select_db(db));
                 let unknown =
                     || ImportError::Command("SELECT: DB index is out of range".to_owned());
@@ -464,7 +467,7 @@ impl Import {
             }
             ("ack" | "capa", _) => {}
             ("snapshot-eof", MigrationState::ReceivingSnapshot) if self.catch_up.is_none() => {
-                let offset = self.server.oplog.end();
+                let offset = self.server.engine.oplog.end();
                 self.server.replication.request_acks();
                 self.catch_up =
                     Some(CatchUp { offset, deadline: Instant::now() + CATCH_UP_TIMEOUT });
@@ -486,7 +489,7 @@ impl Import {
     /// paused writes and deletes its copy after the handover.
     async fn wait_for_durability(&mut self) -> Result<(), ImportError> {
         let server = self.server.clone();
-        let end = server.oplog.end();
+        let end = server.engine.oplog.end();
         let timeout_ms = server.config.cluster_manual_failover_timeout.get().max(0) as u64;
         let deadline = Instant::now() + Duration::from_millis(timeout_ms);
         server.replication.request_acks();

@@ -26,7 +26,7 @@ impl EventLoop {
         for listener in self.listeners.drain(..) {
             listener.deregister(self.poll.registry())?;
         }
-        self.listeners = self.executor.server.listeners.all();
+        self.listeners = self.executor.server.network.listeners.all();
         for (index, listener) in self.listeners.iter().enumerate() {
             listener.register(self.poll.registry(), Token(FIRST_LISTENER_TOKEN + index))?;
         }
@@ -44,7 +44,7 @@ impl EventLoop {
         };
         for _ in 0..max {
             let Some(listener) = self.listeners.get(index) else { return };
-            match listener.accept(&self.executor.server.tls) {
+            match listener.accept(&self.executor.server.network.tls) {
                 Ok(socket) => self.assign_to_worker(socket),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -77,8 +77,8 @@ impl EventLoop {
             return;
         }
         let now = self.executor.ticks();
-        let load = |worker: usize| server.conn_counts[worker].load(Ordering::Relaxed);
-        let is_stalled = |worker: usize| match server.stats[worker].busy_since.get() {
+        let load = |worker: usize| server.workers.conn_counts[worker].load(Ordering::Relaxed);
+        let is_stalled = |worker: usize| match server.workers.stats[worker].busy_since.get() {
             0 => false,
             since => self.executor.micros(now.saturating_sub(since)) > STALLED_US,
         };
@@ -89,7 +89,7 @@ impl EventLoop {
         };
         let (a, b) = (pick(), pick());
         let worker = if load(b) < load(a) { b } else { a };
-        server.conn_counts[worker].fetch_add(1, Ordering::Relaxed);
+        server.workers.conn_counts[worker].fetch_add(1, Ordering::Relaxed);
         if worker == self.executor.worker_id {
             self.register_conn(socket, None);
         } else {
@@ -110,7 +110,7 @@ impl EventLoop {
         let slot = conns.vacant_slot();
         if let Err(error) = socket.register(self.poll.registry(), Token(slot)) {
             tracing::warn!("Failed to register a client connection: {error}");
-            server.conn_counts[executor.worker_id].fetch_sub(1, Ordering::Relaxed);
+            server.workers.conn_counts[executor.worker_id].fetch_sub(1, Ordering::Relaxed);
             return;
         }
         set_keepalive(&socket, server.config.tcp_keepalive.get());
@@ -160,16 +160,16 @@ impl EventLoop {
             self.stale_watches.push((conn.client.take_watched(), flag));
         }
         if conn.client.flags.intersects(ClientFlags::MONITOR) {
-            server.monitors.remove(conn.client.conn);
+            server.messaging.monitors.remove(conn.client.conn);
         }
         conn.socket.send_close_notify();
         lazy_free::free_buffer(std::mem::take(&mut conn.query_buffer));
         let info = conn.client.info.clone();
         server.clients.unregister(&info);
-        server.conn_counts[self.executor.worker_id].fetch_sub(1, Ordering::Relaxed);
+        server.workers.conn_counts[self.executor.worker_id].fetch_sub(1, Ordering::Relaxed);
         drop(conn);
         if server.config.maxmemory.get() != 0 {
-            server.accounting.share(self.executor.worker_id).publish();
+            server.memory.accounting.share(self.executor.worker_id).publish();
         }
         server.clients.release_closing_bytes(&info);
     }
@@ -184,7 +184,7 @@ impl EventLoop {
             && let Some(conn) = self.conns.remove(slot)
         {
             let server = &self.executor.server;
-            server.conn_counts[self.executor.worker_id].fetch_sub(1, Ordering::Relaxed);
+            server.workers.conn_counts[self.executor.worker_id].fetch_sub(1, Ordering::Relaxed);
             return start_slot_import(
                 server,
                 slots,
@@ -197,7 +197,7 @@ impl EventLoop {
         let Some(mut conn) = self.conns.remove(slot) else { return };
         let server = &self.executor.server;
         crate::commands::connection::end_tracking(server, &mut conn.client);
-        server.conn_counts[self.executor.worker_id].fetch_sub(1, Ordering::Relaxed);
+        server.workers.conn_counts[self.executor.worker_id].fetch_sub(1, Ordering::Relaxed);
         server.replication.add_replica(NewReplica {
             socket: conn.socket,
             info: conn.client.info,

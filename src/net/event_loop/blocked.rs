@@ -40,7 +40,7 @@ impl EventLoop {
             (Some((reply, write_offset)), _) => {
                 client.write_offset = write_offset;
                 let server = &self.executor.server;
-                if !server.durable_offset.holds_replies() {
+                if !server.engine.durable_offset.holds_replies() {
                     Persistence::of(server).aof.write_through(server, write_offset);
                 }
                 if write_offset > reply_release_offset(server) {

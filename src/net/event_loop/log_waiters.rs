@@ -10,7 +10,7 @@ impl EventLoop {
     /// Resumes the clients whose log offset has been reached.
     pub(super) fn check_log_waiters(&mut self) {
         let server = self.executor.server.clone();
-        server.durable_offset.register_waiter(self.executor.worker_id);
+        server.engine.durable_offset.register_waiter(self.executor.worker_id);
         let durable_offset = reply_release_offset(&server);
         let mut waiters = std::mem::take(&mut self.log_waiters);
         let previous_count = std::mem::take(&mut self.reported_log_waiters);
@@ -18,7 +18,10 @@ impl EventLoop {
         // Resuming a client may have added new waiters, so append instead of assigning.
         self.log_waiters.append(&mut waiters);
         self.reported_log_waiters = self.log_waiters.len();
-        server.durable_offset.update_waiting_clients(previous_count, self.reported_log_waiters);
+        server
+            .engine
+            .durable_offset
+            .update_waiting_clients(previous_count, self.reported_log_waiters);
     }
 
     /// Sends a client's held replies if `durable_offset` covers them, and ends its `WAIT` or

@@ -195,14 +195,15 @@ impl EventLoop {
                 && !self.executor.eviction.is_behind
                 && (self.background_tasks.is_empty() || self.background_tasks.is_stuck);
             let timeout = if !idle
-                || !self.executor.server.mailboxes[self.executor.worker_id].prepare_to_sleep()
+                || !self.executor.server.workers.mailboxes[self.executor.worker_id]
+                    .prepare_to_sleep()
             {
                 Duration::ZERO
             } else {
                 self.poll_timeout(elapsed)
             };
             self.wait(&mut readiness, timeout)?;
-            self.executor.server.mailboxes[self.executor.worker_id].mark_awake();
+            self.executor.server.workers.mailboxes[self.executor.worker_id].mark_awake();
             self.executor.stats.loops.add(1);
             let (start, commands) =
                 (self.executor.ticks(), self.executor.stats.commands_processed.get());
@@ -361,7 +362,7 @@ impl EventLoop {
 
     fn drain_mailbox(&mut self) {
         let mut inbox = std::mem::take(&mut self.inbox);
-        self.executor.server.mailboxes[self.executor.worker_id].take(&mut inbox);
+        self.executor.server.workers.mailboxes[self.executor.worker_id].take(&mut inbox);
         for message in inbox.drain(..) {
             self.handle_message(message);
         }
@@ -464,10 +465,10 @@ impl EventLoop {
         if conn.client.flags.intersects(ClientFlags::CLOSE_AFTER_REPLY) {
             return conn.client.info.release_push(push.accounted_bytes());
         }
-        let durable = &self.executor.server.durable_offset;
+        let durable = &self.executor.server.engine.durable_offset;
         if durable.holds_replies() {
             // The message may reveal a change that is not durable yet.
-            let log_end = self.executor.server.oplog.end();
+            let log_end = self.executor.server.engine.oplog.end();
             if log_end > durable.synced() {
                 if !conn.waits_for_log() {
                     self.log_waiters.push(slot);

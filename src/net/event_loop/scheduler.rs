@@ -291,7 +291,7 @@ impl EventLoop {
         let at = at.expect("a transaction ends only when it is resumed");
         let mut transaction = suspended.remove(at);
         if transaction.suspension.is_committing {
-            self.executor.server.mailboxes[self.executor.worker_id]
+            self.executor.server.workers.mailboxes[self.executor.worker_id]
                 .requeue_front(std::mem::take(&mut transaction.suspended_conn.deferred_messages));
         }
         let outcome = self.scheduler.stacks.resume(transaction.fiber, time_slice);
@@ -338,7 +338,7 @@ impl EventLoop {
         if conn.client.info.killed.load(Ordering::Relaxed) {
             conn.client.set_flag(ClientFlags::CLOSE_AFTER_REPLY, true);
         }
-        self.executor.server.mailboxes[self.executor.worker_id]
+        self.executor.server.workers.mailboxes[self.executor.worker_id]
             .requeue_front(suspended_conn.deferred_messages);
         self.round.finish_transaction(&self.executor, &mut self.conns, request, result);
         self.run_round();

@@ -15,12 +15,12 @@ use crate::session::Message;
 /// Applies a change of `appendonly` or `appendfsync`, from any thread.
 pub(super) fn update(server: &Server) {
     let must_hold = must_hold(server);
-    if must_hold == server.durable_offset.holds_replies() {
+    if must_hold == server.engine.durable_offset.holds_replies() {
         return;
     }
     let has_base = Persistence::of(server).aof.has_base();
     if has_base || !must_hold {
-        server.durable_offset.set_holds_replies(must_hold);
+        server.engine.durable_offset.set_holds_replies(must_hold);
         wake_clients(server);
     }
     if has_base {
@@ -48,13 +48,13 @@ pub(super) fn apply(executor: &mut Executor) {
     let server = executor.server.clone();
     let must_hold = must_hold(&server);
     if must_hold
-        && !server.durable_offset.holds_replies()
+        && !server.engine.durable_offset.holds_replies()
         && !Persistence::of(&server).aof.has_base()
     {
         // Earlier writes were acknowledged without the guarantee; reads do not wait for them.
-        server.durable_offset.start(server.oplog.end());
+        server.engine.durable_offset.start(server.engine.oplog.end());
     }
-    server.durable_offset.set_holds_replies(must_hold);
+    server.engine.durable_offset.set_holds_replies(must_hold);
     executor.effects.log.set_tracks_keys(must_hold);
     server.update_log_state(&mut executor.effects.log);
     wake_clients(&server);
@@ -62,7 +62,7 @@ pub(super) fn apply(executor: &mut Executor) {
 
 /// Makes the workers check the clients that are waiting for a log offset.
 pub(super) fn wake_clients(server: &Server) {
-    server.post_to(server.durable_offset.take_waiters(), || Message::LogAdvanced);
+    server.post_to(server.engine.durable_offset.take_waiters(), || Message::LogAdvanced);
 }
 
 fn must_hold(server: &Server) -> bool {

@@ -399,7 +399,7 @@ impl<'a> Replayer<'a> {
             match logged.command.full_name.as_str() {
                 "select" => {
                     let number = tsubame_base::protocol::parse_i64(args.at(1)).unwrap_or(-1);
-                    let db = self.server.store.select_db(number);
+                    let db = self.server.engine.store.select_db(number);
                     self.db = db.ok_or(ReplayError::Command(CommandError::err(
                         "DB index is out of range",
                     )))?;
@@ -510,16 +510,19 @@ impl Partition {
             logged.clear();
             let large_command =
                 |command: &PendingCommand| self.blocks[command.block as usize].large_command();
-            executor.request_buffer = large_command(&pending[0]).cloned();
-            let count =
-                if executor.request_buffer.is_some() { 1 } else { Executor::REPLAY_WINDOW_MAX };
+            executor.buffers.request_buffer = large_command(&pending[0]).cloned();
+            let count = if executor.buffers.request_buffer.is_some() {
+                1
+            } else {
+                Executor::REPLAY_WINDOW_MAX
+            };
             logged.extend(pending.iter().take(count).map(|command| command.logged));
             let args = |index: usize| -> Args<'_> {
                 let PendingCommand { block, item, .. } = pending[index];
                 self.blocks[block as usize].args(item)
             };
             let replayed = executor.replay(&mut self.client, &logged, args);
-            executor.request_buffer = None;
+            executor.buffers.request_buffer = None;
             self.next += replayed;
             if replayed == 0 {
                 return TaskProgress::Busy;

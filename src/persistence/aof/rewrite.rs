@@ -399,17 +399,17 @@ pub(super) fn start_appending(
     temp_incr_name: Option<OsString>,
 ) -> io::Result<()> {
     executor.set_log_enabled(true);
-    let offset = server.oplog.end();
+    let offset = server.engine.oplog.end();
     let waker = Waker::default();
     let log_waker = waker.clone();
-    let log = server.oplog.read_from(offset, move || log_waker.wake());
+    let log = server.engine.oplog.read_from(offset, move || log_waker.wake());
     let log = log.map_err(|OutOfRange| io::Error::other("the log offset is out of range"))?;
     let (db, repl_id) = (server.replication.primary_selected_db(), server.known_repl_id());
     let writer = AofWriter::new(log, file, len, db, repl_id);
     let aof: &Aof = &Persistence::of(server).aof;
     // Replies that are already held for the first base stay held.
-    if temp_incr_name.is_none() || !server.durable_offset.holds_replies() {
-        server.durable_offset.start(offset);
+    if temp_incr_name.is_none() || !server.engine.durable_offset.holds_replies() {
+        server.engine.durable_offset.start(offset);
     }
     aof.start(location.clone(), writer, |requests| AofSyncer {
         server: server.clone(),
@@ -420,7 +420,10 @@ pub(super) fn start_appending(
         waker,
         state: SyncState::default(),
     })?;
-    server.durable_offset.set_holds_replies(server.config.appendfsync.get() == AppendFsync::Always);
+    server
+        .engine
+        .durable_offset
+        .set_holds_replies(server.config.appendfsync.get() == AppendFsync::Always);
     hold::wake_clients(server);
     Ok(())
 }

@@ -90,7 +90,8 @@ impl AofSyncer {
             if !self.is_fsync_always() {
                 // Replies may be waiting for a write that their worker left to this thread.
                 let server = &self.server;
-                server.post_to(server.durable_offset.take_waiters(), || Message::LogAdvanced);
+                server
+                    .post_to(server.engine.durable_offset.take_waiters(), || Message::LogAdvanced);
             }
             if should_stop {
                 return self.shutdown();
@@ -201,7 +202,7 @@ impl AofSyncer {
     fn wait_for_group_commit(&mut self) {
         let max_delay = self.state.last_sync_duration / GROUP_COMMIT_DELAY_DIVISOR;
         let started = Instant::now();
-        while self.server.durable_offset.waiting_clients() < self.state.expected_clients
+        while self.server.engine.durable_offset.waiting_clients() < self.state.expected_clients
             && started.elapsed() < max_delay
         {
             std::thread::sleep(max_delay / 8);
@@ -215,7 +216,7 @@ impl AofSyncer {
         let server = self.server.clone();
         let aof = &Persistence::of(&server).aof;
         let started = Instant::now();
-        let waiting = server.durable_offset.waiting_clients();
+        let waiting = server.engine.durable_offset.waiting_clients();
         let written = aof.written_offset();
         let Some(unsynced) = self.with_writer(|writer| writer.start_sync()) else { return written };
         let written = unsynced.written_offset;
@@ -244,7 +245,7 @@ impl AofSyncer {
                     writer.update_failure_state(&server, Some(error_text(&error)))
                 });
                 self.state.synced_at = Some(started);
-                return server.durable_offset.synced();
+                return server.engine.durable_offset.synced();
             }
         }
         self.state.synced_at = Some(started);
@@ -256,7 +257,7 @@ impl AofSyncer {
         server.diagnostics.record_latency(&server.config, "aof-fsync-always", millis, unix_ms());
         // Clients that arrived during this fsync wait for the next one, along with the clients
         // released now.
-        self.state.expected_clients = server.durable_offset.waiting_clients().max(waiting);
+        self.state.expected_clients = server.engine.durable_offset.waiting_clients().max(waiting);
         self.advance_durable_offset(written);
         written
     }
@@ -267,7 +268,7 @@ impl AofSyncer {
             // An incremental file without a base is not loaded, even if it has been fsynced.
             return;
         }
-        let workers = self.server.durable_offset.advance(offset);
+        let workers = self.server.engine.durable_offset.advance(offset);
         self.server.post_to(workers, || Message::LogAdvanced);
     }
 
@@ -312,7 +313,7 @@ impl AofSyncer {
         aof.base_bytes.store(base_bytes + incr_bytes, Ordering::Relaxed);
         aof.has_base.store(true, Ordering::Release);
         // WAITAOF also waits for the base.
-        self.advance_durable_offset(self.server.durable_offset.synced());
+        self.advance_durable_offset(self.server.engine.durable_offset.synced());
         self.location.remove_history_files(&mut self.manifest, &self.server.config);
         Ok(())
     }

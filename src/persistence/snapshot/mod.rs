@@ -150,14 +150,14 @@ pub(crate) fn take_with_permit(
     let config = server.config.clone();
     let copier = Copier { encoder, config, now_ms: unix_ms(), shared: shared.clone(), sender };
     let point = request_snapshot_point(server, copier, at_snapshot_point)?;
-    let scratch = server.accounting.scratch_thread(&shared.temporary);
+    let scratch = server.memory.accounting.scratch_thread(&shared.temporary);
     let out = &mut UntrackedWriter { out, scratch: &scratch };
     let spool = Spool::new(spill_area(server), MEMORY_BYTES_MAX, &shared);
     let (result, fragments) = std::thread::scope(|scope| {
         let (shared, point, producer) = (&*shared, &point, spool.producer());
         let checksum = has_checksum.then(Checksum::new);
         let sequencer = scope.spawn(move || {
-            let _scratch = server.accounting.scratch_thread(&shared.temporary);
+            let _scratch = server.memory.accounting.scratch_thread(&shared.temporary);
             // Declared after `_scratch`, so that it is dropped while this thread's allocations are
             // still accounted as temporary memory.
             let mut producer = producer;
@@ -246,9 +246,9 @@ fn create_snapshot_point(
         return Err(SnapshotError::Cancelled);
     }
     let (server, copier) = (executor.server.clone(), Arc::new(copier));
-    let (shards, worker_count) = (&server.store.shards, server.worker_count());
+    let (shards, worker_count) = (&server.engine.store.shards, server.worker_count());
     let sink: Arc<dyn EntrySink> = copier.clone();
-    let mut sizes = vec![(0, 0); server.store.databases().into()];
+    let mut sizes = vec![(0, 0); server.engine.store.databases().into()];
     for shard in 0..shards.count() {
         let data = shards.data_mut(&mut executor.held, shard);
         for (size, db) in sizes.iter_mut().zip(data.dbs()) {

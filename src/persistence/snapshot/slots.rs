@@ -327,6 +327,7 @@ impl Walker {
                 executor
                     .server
                     .clone()
+                    .engine
                     .store
                     .shards
                     .data_mut(&mut executor.held, shard)
@@ -351,16 +352,17 @@ impl Walker {
 
     fn start_slot(&mut self, executor: &mut Executor, slot: u16) -> Result<(), Busy> {
         let server = executor.server.clone();
-        let shard = server.store.shards.of_slot(slot);
+        let shard = server.engine.store.shards.of_slot(slot);
         let sink: Arc<dyn EntrySink> = self.copier.clone();
         with_shard(executor, shard, |executor| {
             executor.check_slot_access(slot)?;
             server
+                .engine
                 .store
                 .shards
                 .data_mut(&mut executor.held, shard)
                 .start_slot_snapshot(slot, &sink);
-            self.points.set(slot, server.oplog.end());
+            self.points.set(slot, server.engine.oplog.end());
             Ok(())
         })??;
         self.slots.pop_front();
@@ -377,18 +379,19 @@ fn step_large(executor: &mut Executor, large: &Arc<LargeValue>) -> Result<bool, 
     if let Some(mut value) = detached {
         let is_complete = large.step(&mut *value);
         match is_complete {
-            true => server.lazy_free.free(value, 1, false),
+            true => server.memory.lazy_free.free(value, 1, false),
             false => *large.detached.lock() = Some(value),
         }
         return Ok(is_complete);
     }
     let name = large.key.lock().clone();
     let (key, sink): (_, Arc<dyn SnapshotSink>) = (Key::new(&name), large.clone());
-    let shard = server.store.shards.of_slot(key.slot);
+    let shard = server.engine.store.shards.of_slot(key.slot);
     with_shard(executor, shard, |executor| {
         executor.check_key_access(key.id())?;
         // The value is missing while the lazy-free thread has it.
         let value = server
+            .engine
             .store
             .shards
             .data_mut(&mut executor.held, shard)
@@ -402,7 +405,7 @@ fn with_shard<R>(
     shard: usize,
     f: impl FnOnce(&mut Executor) -> R,
 ) -> Result<R, Busy> {
-    if !executor.server.store.shards.spin_lock(&mut executor.held, shard) {
+    if !executor.server.engine.store.shards.spin_lock(&mut executor.held, shard) {
         return Err(Busy);
     }
     let result = f(executor);

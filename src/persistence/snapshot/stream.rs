@@ -175,7 +175,7 @@ impl SnapshotWriter<'_> {
             (version.0, version.1),
             ("redis-bits", usize::BITS.to_string()),
             ("ctime", (unix_ms() / 1000).to_string()),
-            ("used-mem", self.server.accounting.used().to_string()),
+            ("used-mem", self.server.memory.accounting.used().to_string()),
         ];
         for (name, value) in aux_fields.iter().chain(&self.point.aux_fields) {
             self.encoder.aux(&mut header, name, value);

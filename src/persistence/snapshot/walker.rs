@@ -69,7 +69,7 @@ impl Walker {
             return StepResult::Blocked;
         }
         let (server, name) = (executor.server.clone(), large.key());
-        let (store, key) = (&server.store.shards, Key::new(&name));
+        let (store, key) = (&server.engine.store.shards, Key::new(&name));
         let shard = store.of_slot(key.slot);
         if !store.try_lock(&mut executor.held, shard) {
             return StepResult::Blocked;
@@ -111,7 +111,7 @@ impl Walker {
             return StepResult::Blocked;
         }
         let server = executor.server.clone();
-        let store = &server.store.shards;
+        let store = &server.engine.store.shards;
         for _ in 0..self.shards.len() {
             self.next %= self.shards.len();
             let shard = self.shards[self.next];

@@ -34,7 +34,7 @@ pub fn may_read_all_keys(cx: &Cx<'_>, args: &Args<'_>) -> bool {
     else {
         return false;
     };
-    let request = command.access_request(args, cx.client.db, cx.server.store.databases());
+    let request = command.access_request(args, cx.client.db, cx.server.engine.store.databases());
     account.user().allows_with_all_keys_readable(&request)
 }
 

@@ -14,7 +14,7 @@ impl Server {
     /// resynchronize partially.
     pub fn resume_log(&self, log: &mut PendingWrites, id: ReplId, offset: u64, db: u16) {
         self.replication.resume_history(id, offset, db);
-        self.oplog.restart(offset);
+        self.engine.oplog.restart(offset);
         self.update_log_state(log);
     }
 
@@ -29,7 +29,7 @@ impl Server {
     pub fn replication_aux_fields(&self) -> Vec<(&'static str, String)> {
         let Some(repl_id) = self.known_repl_id() else { return Vec::new() };
         let is_replica = self.replication.is_replica();
-        let (offset, db) = self.oplog.end_and_db();
+        let (offset, db) = self.engine.oplog.end_and_db();
         // If the next record selects its own database, any value will do.
         let db = if is_replica { self.replication.selected_db() } else { db.unwrap_or(0) };
         vec![
@@ -48,20 +48,20 @@ impl Server {
 
     /// Enables the log if anything needs it, and disables it otherwise.
     pub fn update_log_state(&self, log: &mut PendingWrites) {
-        let is_read = self.oplog.has_readers() || self.replication.keeps_backlog();
+        let is_read = self.engine.oplog.has_readers() || self.replication.keeps_backlog();
         // Replies that are held for the AOF's first base wait for log offsets.
-        self.set_log_enabled(log, is_read || self.durable_offset.holds_replies());
+        self.set_log_enabled(log, is_read || self.engine.durable_offset.holds_replies());
     }
 
     /// Appends the pending record, and then enables or disables the log.
     pub fn set_log_enabled(&self, log: &mut PendingWrites, is_on: bool) {
         log.end_transaction();
         if !log.is_empty() {
-            self.oplog.append(log);
-            self.oplog.wake_readers();
+            self.engine.oplog.append(log);
+            self.engine.oplog.wake_readers();
         }
         // A replica's log is a copy of its primary's stream, so local writes are not added.
-        self.oplog.set_enabled(is_on && !self.replication.is_replica());
-        log.refresh(&self.oplog);
+        self.engine.oplog.set_enabled(is_on && !self.replication.is_replica());
+        log.refresh(&self.engine.oplog);
     }
 }

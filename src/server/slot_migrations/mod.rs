@@ -399,7 +399,7 @@ impl Server {
         let open = migrations.iter().filter(|migration| {
             migration.is_import && !migration.progress.lock().state.is_finished()
         });
-        self.store.importing.replace(open.flat_map(|migration| migration.slots()));
+        self.engine.store.importing.replace(open.flat_map(|migration| migration.slots()));
     }
 
     /// Replaces the tracked imports with those that a loaded snapshot records.

@@ -11,7 +11,7 @@ use crate::server::describe_client;
 use crate::session::{ClientFlags, ClientInfo, Message};
 
 fn parse_filter(cx: &Cx<'_>, args: &Args<'_>) -> Result<Filter, CommandError> {
-    Filter::parse(args, 2, cx.server.store.databases(), |name| cx.server.users.exists(name))
+    Filter::parse(args, 2, cx.server.engine.store.databases(), |name| cx.server.users.exists(name))
 }
 
 /// Returns the connected clients. Killed clients are hidden from other clients immediately,

@@ -207,8 +207,8 @@ fn tracking(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let tracker = Tracker { info, mode, is_noloop: no_loop, redirect };
     cx.client.set_flag(ClientFlags::BROADCAST, tracker.is_broadcast());
     cx.client.set_flag(ClientFlags::TRACKING, true);
-    let counters = &cx.server.store.tracking;
-    cx.client.tracking = Some(cx.server.trackers.set(tracker, &prefixes, counters));
+    let counters = &cx.server.engine.store.tracking;
+    cx.client.tracking = Some(cx.server.messaging.trackers.set(tracker, &prefixes, counters));
     cx.reply.ok();
     Ok(())
 }
@@ -218,7 +218,7 @@ pub(crate) fn end_tracking(server: &Server, client: &mut Client) {
     if client.tracking.take().is_some() {
         let prefixes = client.prefixes.take();
         let prefixes = prefixes.iter().flat_map(|prefixes| prefixes.iter());
-        server.trackers.remove(client.id, prefixes, &server.store.tracking);
+        server.messaging.trackers.remove(client.id, prefixes, &server.engine.store.tracking);
         let tracking_flags =
             ClientFlags::TRACKING.union(ClientFlags::BROADCAST).union(ClientFlags::CACHING);
         client.set_flag(tracking_flags, false);

@@ -86,7 +86,7 @@ fn disconnect_deleted_users(cx: &mut Cx<'_>, deleted: &[Vec<u8>]) {
 /// Closes the connections that are subscribed to a channel that their user may no longer access.
 fn disconnect_denied_subscribers(cx: &mut Cx<'_>, revocations: &[ChannelRevocation]) {
     for ChannelRevocation { user } in revocations {
-        let denied = cx.server.pubsub.unauthorized_subscribers(
+        let denied = cx.server.messaging.pubsub.unauthorized_subscribers(
             |info| info.names.lock().user == user.name,
             |name, is_pattern| user.allows_channel(name, is_pattern),
         );

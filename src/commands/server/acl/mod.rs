@@ -289,7 +289,7 @@ fn dryrun(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if !command.spec.arity.accepts(call.len()) {
         return Err(CommandError::WrongArity(command.full_name.clone()));
     }
-    let request = command.access_request(&call, cx.client.db, cx.server.store.databases());
+    let request = command.access_request(&call, cx.client.db, cx.server.engine.store.databases());
     match user.check(&request) {
         Ok(()) => cx.reply.ok(),
         Err(denial) => {

@@ -143,7 +143,7 @@ pub(super) fn htstats_key(cx: &mut ManualCx<'_>, name: &[u8]) -> CommandResult {
 }
 
 pub(super) fn htstats(cx: &mut ManualCx<'_>, db: &[u8]) -> CommandResult {
-    let databases = cx.server.store.databases();
+    let databases = cx.server.engine.store.databases();
     let db = parse_i64(db)
         .and_then(|db| u16::try_from(db).ok())
         .filter(|db| *db < databases)

@@ -141,7 +141,7 @@ pub(super) fn mallctl_str(cx: &mut ManualCx<'_>, name: &[u8]) -> CommandResult {
 /// Handles `DEBUG OPLOG`, which returns the bytes logged since the previous call. The first call
 /// enables the operation log.
 pub(super) fn oplog(cx: &mut ManualCx<'_>) -> CommandResult {
-    let (oplog, reader) = (&cx.server.oplog, &cx.server.debug.log_reader);
+    let (oplog, reader) = (&cx.server.engine.oplog, &cx.server.debug.log_reader);
     if reader.lock().is_none() {
         cx.with_barrier(|ks| {
             oplog.set_enabled(true);

@@ -40,7 +40,8 @@ pub(super) fn latencystats(out: &mut InfoWriter<'_>) {
     let server = out.server;
     let percentiles = server.config.latency_tracking_info_percentiles.get();
     for command in server.commands.all() {
-        let per_worker = server.stats.iter().map(|worker| &worker.commands[command.id].latency);
+        let per_worker =
+            server.workers.stats.iter().map(|worker| &worker.commands[command.id].latency);
         let distribution = Distribution::sum(per_worker);
         if distribution.total() == 0 || percentiles.is_empty() {
             continue;

@@ -7,7 +7,7 @@ use crate::server::{LogMemory, Server};
 
 pub(super) fn memory(out: &mut InfoWriter<'_>) {
     let server = out.server;
-    let used = server.accounting.memory();
+    let used = server.memory.accounting.memory();
     let peak = server.diagnostics.update_memory_peak(used.allocated);
     let overhead = server.memory_overhead();
     let dataset = used.allocated.saturating_sub(overhead);
@@ -51,7 +51,7 @@ pub(super) fn memory(out: &mut InfoWriter<'_>) {
     out.field("mem_fragmentation_ratio", format!("{fragmentation:.2}"));
     out.field("mem_fragmentation_bytes", used.rss as i64 - used.allocated as i64);
     let log = OplogMemory::from_server(server);
-    let temporary = used.allocated.saturating_sub(server.accounting.counted());
+    let temporary = used.allocated.saturating_sub(server.memory.accounting.counted());
     out.field("mem_not_counted_for_evict", log.replicas + log.aof + temporary);
     out.field("mem_replication_backlog", log.backlog);
     out.field("mem_total_replication_buffers", log.backlog + log.replicas);
@@ -66,8 +66,8 @@ pub(super) fn memory(out: &mut InfoWriter<'_>) {
     out.field("mem_aof_buffer", log.aof);
     out.field("mem_allocator", tsubame_base::sys::allocator::NAME);
     write_zeros(out, &["mem_overhead_db_hashtable_rehashing", "active_defrag_running"]);
-    out.field("lazyfree_pending_objects", server.lazy_free.pending());
-    out.field("lazyfreed_objects", server.lazy_free.freed());
+    out.field("lazyfree_pending_objects", server.memory.lazy_free.pending());
+    out.field("lazyfreed_objects", server.memory.lazy_free.freed());
 }
 
 /// The memory of the operation log in bytes, attributed to its consumers.

@@ -214,12 +214,12 @@ pub(super) fn persistence(out: &mut InfoWriter<'_>) {
 pub(super) fn threads(out: &mut InfoWriter<'_>) {
     out.section("Threads");
     out.field("threads", out.server.worker_count());
-    for (id, worker) in out.server.stats.iter().enumerate() {
+    for (id, worker) in out.server.workers.stats.iter().enumerate() {
         let busy = out.server.clock.delta_as_nanos(0, worker.busy_ticks.get()) / 1000;
         let line = format!(
             "connections={},commands={},rounds={},busy_usec={busy},lock_windows={},\
              lock_contended={},parked={},barrier_acquisitions={},transaction_retries={}",
-            out.server.conn_counts[id].load(Relaxed),
+            out.server.workers.conn_counts[id].load(Relaxed),
             worker.commands_processed.get(),
             worker.loops.get(),
             worker.lock_windows.get(),
@@ -236,7 +236,7 @@ pub(super) fn threads(out: &mut InfoWriter<'_>) {
 pub(super) fn replication(out: &mut InfoWriter<'_>) {
     let server = out.server;
     let (replication, config) = (&server.replication, &server.config);
-    let (history, end) = (replication.history(), server.oplog.end());
+    let (history, end) = (replication.history(), server.engine.oplog.end());
     out.section("Replication");
     out.field("role", if replication.is_replica() { "slave" } else { "master" });
     if let Some(primary) = replication.primary() {
@@ -264,8 +264,8 @@ pub(super) fn replication(out: &mut InfoWriter<'_>) {
     out.field("master_replid2", previous_id);
     out.field("master_repl_offset", end);
     out.field("second_repl_offset", previous_end);
-    let start = server.oplog.start();
-    let has_backlog = server.oplog.is_enabled() || end > start;
+    let start = server.engine.oplog.start();
+    let has_backlog = server.engine.oplog.is_enabled() || end > start;
     out.field("repl_backlog_active", u8::from(has_backlog));
     out.field("repl_backlog_size", config.repl_backlog_size.get());
     out.field("repl_backlog_first_byte_offset", if has_backlog { start + 1 } else { 0 });
@@ -325,11 +325,11 @@ pub(super) fn cpu(out: &mut InfoWriter<'_>) {
     out.field("used_cpu_user_children", "0.000000");
     out.field("used_cpu_sys_main_thread", format!("{main_system:.6}"));
     out.field("used_cpu_user_main_thread", format!("{main_user:.6}"));
-    let first = out.server.stats.first().map_or(0, |worker| worker.busy_ticks.get());
+    let first = out.server.workers.stats.first().map_or(0, |worker| worker.busy_ticks.get());
     let active = out.server.clock.delta_as_nanos(0, first) as f64 / 1e9;
     out.field("used_active_time_main_thread", format!("{active:.6}"));
     // The other workers are reported as I/O threads, because each does the I/O of its own clients.
-    for (id, worker) in out.server.stats.iter().enumerate().skip(1) {
+    for (id, worker) in out.server.workers.stats.iter().enumerate().skip(1) {
         let active = out.server.clock.delta_as_nanos(0, worker.busy_ticks.get()) as f64 / 1e9;
         out.field(format!("used_active_time_io_thread_{id}"), format!("{active:.6}"));
     }
@@ -378,7 +378,7 @@ pub(super) fn scripting_engines(out: &mut InfoWriter<'_>) {
 /// Writes the serial number and remaining validity of each certificate in use.
 pub(super) fn tls(out: &mut InfoWriter<'_>) {
     out.section("TLS");
-    let context = out.server.tls.context();
+    let context = out.server.network.tls.context();
     let context = context.as_deref();
     for (role, identity) in [
         ("server", context.and_then(|context| context.server.as_ref())),

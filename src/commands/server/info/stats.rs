@@ -48,16 +48,19 @@ pub(super) fn stats(out: &mut InfoWriter<'_>) {
     out.field("evicted_keys", total(|s| &s.evicted_keys));
     out.field("evicted_clients", total(|s| &s.evicted_clients));
     out.field("evicted_scripts", server.scripting.cache.stats().evicted_count);
-    out.field("total_eviction_exceeded_time", server.over_limit_timer.total_ms(out.now_ms));
-    out.field("current_eviction_exceeded_time", server.over_limit_timer.current_ms(out.now_ms));
+    out.field("total_eviction_exceeded_time", server.memory.over_limit_timer.total_ms(out.now_ms));
+    out.field(
+        "current_eviction_exceeded_time",
+        server.memory.over_limit_timer.current_ms(out.now_ms),
+    );
     out.field("keyspace_hits", total(|s| &s.keyspace_hits));
     out.field("keyspace_misses", total(|s| &s.keyspace_misses));
-    out.field("pubsub_channels", server.pubsub.count(ChannelKind::Channel));
-    out.field("pubsub_patterns", server.pubsub.count(ChannelKind::Pattern));
-    out.field("pubsubshard_channels", server.pubsub.count(ChannelKind::Shard));
+    out.field("pubsub_channels", server.messaging.pubsub.count(ChannelKind::Channel));
+    out.field("pubsub_patterns", server.messaging.pubsub.count(ChannelKind::Pattern));
+    out.field("pubsubshard_channels", server.messaging.pubsub.count(ChannelKind::Shard));
     write_zeros(out, &["latest_fork_usec", "total_forks"]);
     out.field("migrate_cached_sockets", Migration::of(server).cached_connection_count());
-    out.field("slave_expires_tracked_keys", server.store.replica_keys.len());
+    out.field("slave_expires_tracked_keys", server.engine.store.replica_keys.len());
     write_zeros(
         out,
         &[
@@ -69,9 +72,9 @@ pub(super) fn stats(out: &mut InfoWriter<'_>) {
             "current_active_defrag_time",
         ],
     );
-    out.field("tracking_total_keys", server.store.tracking.keys());
-    out.field("tracking_total_items", server.store.tracking.readers());
-    out.field("tracking_total_prefixes", server.trackers.prefix_count());
+    out.field("tracking_total_keys", server.engine.store.tracking.keys());
+    out.field("tracking_total_items", server.engine.store.tracking.readers());
+    out.field("tracking_total_prefixes", server.messaging.trackers.prefix_count());
     out.field("unexpected_error_replies", total(|s| &s.unexpected_error_replies));
     out.field("total_error_replies", total(|s| &s.errors));
     out.field("dump_payload_sanitizations", 0);
@@ -122,7 +125,7 @@ pub(super) fn debug(out: &mut InfoWriter<'_>) {
     let server = out.server;
     let micros = |ticks| server.clock.delta_as_nanos(0, ticks) / 1000;
     let max_of = |select: fn(&WorkerStats) -> &Counter| {
-        server.stats.iter().map(|worker| select(worker).get()).max().unwrap_or(0)
+        server.workers.stats.iter().map(|worker| select(worker).get()).max().unwrap_or(0)
     };
     out.section("Debug");
     out.field("eventloop_duration_aof_sum", 0);
