@@ -240,6 +240,7 @@ fn modify_element(value: &mut Obj, n: usize) {
             stream.entries.push(id, &[(b"name", element)], limits);
         }
         Obj::Int(_) | Obj::Raw(_) | Obj::Long(_) => unreachable!("strings have no undo log"),
+        Obj::Extension(_) => unreachable!("only built-in types are measured"),
     }
 }
 

@@ -17,6 +17,7 @@ use serde::Serialize;
 use tokio::time::{MissedTickBehavior, interval};
 use tsubame_base::sys::unix_ms;
 use tsubame_config::{TSUBAME_VERSION, VALKEY_VERSION};
+use tsubame_storage::keyspace::value::extension_types;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::AdminServer;
@@ -134,6 +135,8 @@ struct PastResponse<'a> {
     maxmemory: u64,
     /// Keys track their access frequency instead of their idle time.
     is_lfu: bool,
+    /// The names of the value types that are not built in.
+    extension_types: Vec<&'static str>,
     fields: &'static [&'static str],
     /// Command names by ID.
     commands: BTreeMap<usize, &'a str>,
@@ -172,6 +175,7 @@ pub(super) async fn past(
         is_loading: server.persistence.is_rejecting(RejectReason::Loading),
         maxmemory: server.config.maxmemory.get(),
         is_lfu: server.config.maxmemory_policy.get().is_lfu(),
+        extension_types: extension_types().iter().map(|kind| kind.name).collect(),
         fields: &FIELDS,
         commands: ids.map(|id| (id, commands[id].full_name.as_str())).collect(),
         samples,

@@ -10,6 +10,7 @@ use tsubame_base::protocol::{Args, parse_i64};
 use super::cx::Cx;
 use super::spec::{Acl, Channels, Flags, KeyFlags};
 use super::table::{Command, CommandTable};
+use super::value_types;
 
 /// Returns the catalog of all commands under their declared names. ACL rules are not affected by
 /// `rename-command`.
@@ -23,7 +24,10 @@ pub fn catalog() -> &'static Catalog {
         };
         let commands = CommandTable::declared().all().iter().map(to_entry).collect();
         let bits = Acl::all().iter().map(|category| category.bits());
-        Catalog::new(commands, NAMES.iter().map(String::as_str).zip(bits).collect())
+        let extensions =
+            value_types::extensions().map(|kind| (kind.category_name, kind.category.bits()));
+        let categories = NAMES.iter().map(String::as_str).zip(bits).chain(extensions);
+        Catalog::new(commands, categories.collect())
     });
     &CATALOG
 }

@@ -31,6 +31,7 @@ pub mod string;
 mod table;
 mod timeout;
 pub mod transactions;
+pub mod value_types;
 mod wait_target;
 
 pub use access::catalog;

@@ -23,6 +23,8 @@ pub enum Group {
     Hash,
     Hyperloglog,
     List,
+    /// The commands of every extension type, which Redis implements as modules.
+    Module,
     Pubsub,
     Scripting,
     Sentinel,
@@ -45,6 +47,7 @@ impl Group {
             Self::Hash => "hash",
             Self::Hyperloglog => "hyperloglog",
             Self::List => "list",
+            Self::Module => "module",
             Self::Pubsub => "pubsub",
             Self::Scripting => "scripting",
             Self::Sentinel => "sentinel",
@@ -155,7 +158,14 @@ bitflags! {
 }
 
 impl Acl {
-    /// Returns the names of the categories, without the `@`.
+    /// Returns the category of an extension type. Each type has its own `index`, counted from 0.
+    pub const fn extension(index: u32) -> Self {
+        let bit = Self::all().bits().count_ones() + index;
+        assert!(bit < u32::BITS, "there is no bit left for another ACL category");
+        Self::from_bits_retain(1 << bit)
+    }
+
+    /// Returns the names of the categories other than those of extension types, without the `@`.
     pub fn names(self) -> impl Iterator<Item = String> {
         self.iter_names().map(|(name, _)| name.to_ascii_lowercase())
     }

@@ -6,8 +6,8 @@ use std::sync::{LazyLock, OnceLock};
 use smallvec::SmallVec;
 use tsubame_base::protocol::{Args, parse_i64};
 
-use super::GROUPS;
 use super::spec::{BeginSearch, CommandSpec, FindKeys, Flags, KeyFlags, KeySpec, Run};
+use super::{GROUPS, value_types};
 
 /// The maximum length of a command name.
 const NAME_BYTES_MAX: usize = 256;
@@ -200,8 +200,13 @@ static RENAMES: OnceLock<Vec<(Vec<u8>, Vec<u8>)>> = OnceLock::new();
 
 /// Returns `true` if a command with this name is declared, ignoring case.
 pub fn is_declared(name: &[u8]) -> bool {
-    let mut specs = GROUPS.iter().copied().flatten().copied().flatten();
-    specs.any(|spec| spec.name.as_bytes().eq_ignore_ascii_case(name))
+    declared_specs().any(|spec| spec.name.as_bytes().eq_ignore_ascii_case(name))
+}
+
+/// Returns the top-level commands of every group, followed by those of the extension types.
+fn declared_specs() -> impl Iterator<Item = &'static CommandSpec> {
+    let extensions = value_types::extensions().map(|kind| kind.commands);
+    GROUPS.iter().copied().chain(extensions).flatten().copied().flatten().copied()
 }
 
 /// Registers command renames. An empty new name disables the command. Must be called before the
@@ -220,7 +225,7 @@ impl CommandTable {
     /// Builds a table of all commands under their declared names, without the lookup buckets.
     pub(super) fn declared() -> Self {
         let mut table = Self { all: Vec::new(), names: HashMap::new(), buckets: Box::default() };
-        for spec in GROUPS.iter().copied().flatten().copied().flatten() {
+        for spec in declared_specs() {
             let id = table.add(spec, None);
             let previous = table.names.insert(spec.name.as_bytes().to_vec(), id);
             assert!(previous.is_none(), "{} is declared twice", spec.name);

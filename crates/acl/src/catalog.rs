@@ -65,6 +65,11 @@ impl Catalog {
         self.categories.iter().map(|(name, _)| *name)
     }
 
+    /// Returns the names of the categories in a bit mask.
+    pub fn category_names(&self, mask: u32) -> impl Iterator<Item = &'static str> {
+        self.categories.iter().filter(move |(_, bit)| mask & bit != 0).map(|(name, _)| *name)
+    }
+
     pub(super) fn ids_in(&self, category: u32) -> impl Iterator<Item = usize> {
         let commands = self.commands.iter().enumerate();
         commands.filter(move |(_, command)| command.categories & category != 0).map(|(id, _)| id)

@@ -35,6 +35,22 @@ pub enum SnapshotPart<'a> {
     StreamNode(StreamId, &'a [u8]),
     /// The data that follows the nodes of a stream.
     Stream(StreamPart<'a>),
+    /// The next item of a value of an extension type. The order of items is preserved.
+    Module(ModuleItem<'a>),
+}
+
+/// An item of a value in the RDB format of Redis modules.
+#[derive(Debug, Clone, Copy)]
+pub enum ModuleItem<'a> {
+    /// An integer. A signed one is stored in two's complement.
+    Unsigned(u64),
+    Float(f32),
+    Double(f64),
+    Bytes(&'a [u8]),
+    /// Starts a string of this length that is not contiguous in memory, or too long for one step of
+    /// a snapshot. Chunks of exactly this total length must follow. It is read as one string.
+    BytesHeader(u64),
+    BytesChunk(&'a [u8]),
 }
 
 /// The destination of an incremental snapshot.

@@ -16,7 +16,7 @@ import {
   useRef,
   useState,
 } from './dom.js'
-import { throwIfError, fields, parseInfo, isBinary, run, runAll, text } from './server.js'
+import { throwIfError, extensionTypes, fields, parseInfo, isBinary, run, runAll, text } from './server.js'
 import { Value } from './values.js'
 
 const TYPES = ['string', 'hash', 'list', 'set', 'zset', 'stream']
@@ -167,7 +167,7 @@ function Browse({ target, selected }) {
       />
       <select aria-label="Type" value=${query.type} onChange=${event => setQuery({ ...query, type: event.target.value })}>
         <option value="">all types</option>
-        ${TYPES.map(type => html`<option key=${type} value=${type}>${type}</option>`)}
+        ${[...TYPES, ...extensionTypes].map(type => html`<option key=${type} value=${type}>${type}</option>`)}
       </select>
     </form>
     <${ErrorMessage} error=${state.error} hash=${keyFragment(target.db, query.pattern)} />

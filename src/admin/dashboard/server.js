@@ -24,10 +24,14 @@ async function request(path, options) {
 // The server's client port.
 let port = 0
 
+// The names of the value types that are not built in.
+export let extensionTypes = []
+
 // Fetches the samples (`step` seconds apart) and events after `since`, in Unix milliseconds.
 export async function fetchHistory(step, since) {
   const history = await request(`api/past/${step}/${since}`)
   port = history.port
+  extensionTypes = history.extensionTypes
   return history
 }
 

@@ -267,10 +267,12 @@ function KeyActions({ target, keyName, meta, onChange }) {
     // A textarea converts CR and CRLF to LF, which would change the value when it is saved.
     setOpen(part === null || part.includes('\r') ? 'binary' : 'value')
   }
+  const unit = TYPES[meta.type]?.[1]
+  const contents = unit ? plural(meta.total, unit, unit === 'entry' ? 'entries' : undefined) : 'The value'
   const dialogs = {
     delete: {
       title: `Delete ${name}?`,
-      text: `${plural(meta.total, TYPES[meta.type][1], TYPES[meta.type][1] === 'entry' ? 'entries' : undefined)} will be permanently deleted.`,
+      text: `${contents} will be permanently deleted.`,
       button: 'Delete',
       isDanger: true,
       onConfirm: () => change('UNLINK', keyName),
@@ -357,19 +359,20 @@ export function Value({ target, keyName, back }) {
       <${ErrorMessage} error=${error} />
       ${meta?.type === 'none' && html`<p class="empty">The key does not exist.</p>`}
       ${
-        View &&
+        meta &&
+        meta.type !== 'none' &&
         html`
         <dl class="stats small">
           ${stat('Type', html`<span class=${`type ${meta.type}`}>${meta.type}</span>`)}
-          ${stat('Length', plural(meta.total, unit, unit === 'entry' ? 'entries' : `${unit}s`))}
+          ${unit && stat('Length', plural(meta.total, unit, unit === 'entry' ? 'entries' : `${unit}s`))}
           ${stat('Expires', meta.ttl?.error ? meta.ttl : meta.ttl >= 0 ? `in ${ttlText(meta.ttl)}` : 'never')}
           ${stat('Memory', meta.memory?.error ? meta.memory : formatBytes(meta.memory))}
           ${stat('Encoding', meta.encoding)}
           ${target.isLfu ? stat('Frequency', meta.usage) : stat('Idle', meta.usage?.error ? meta.usage : formatSeconds(meta.usage))}
         </dl>
-        <${View} target=${target} keyName=${keyName} total=${meta.total} revision=${revision} />
+        ${View && html`<${View} target=${target} keyName=${keyName} total=${meta.total} revision=${revision} />`}
+        ${!View && html`<p class="empty">The dashboard cannot display values of type ${meta.type}.</p>`}
         <${KeyActions} target=${target} keyName=${keyName} meta=${meta} onChange=${() => setRevision(revision + 1)} />`
       }
-      ${meta && !View && meta.type !== 'none' && html`<p class="empty">The dashboard cannot display values of type ${meta.type}.</p>`}
     </section>`
 }

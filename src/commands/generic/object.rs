@@ -1,7 +1,7 @@
 //! OBJECT: inspects the encoding and access statistics of a value.
 
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::{KeyRef, Obj, ValueRef};
+use tsubame_storage::keyspace::{KeyRef, ValueRef};
 
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
@@ -116,15 +116,7 @@ pub(crate) fn encoding_of(found: KeyRef<'_>) -> &'static str {
             let is_embedded = header + expiry_bytes + key_len + bytes.len() <= 128;
             if is_embedded && !found.is_raw_encoded() { "embstr" } else { "raw" }
         }
-        ValueRef::Obj(obj) => match obj {
-            Obj::Int(_) => "int",
-            Obj::Raw(_) | Obj::Long(_) => "raw",
-            Obj::List(list) => list.encoding(),
-            Obj::Set(set) => set.encoding(),
-            Obj::Zset(zset) => zset.encoding(),
-            Obj::Hash(hash) => hash.encoding(),
-            Obj::Stream(_) => "stream",
-        },
+        ValueRef::Obj(obj) => obj.encoding(),
     }
 }
 

@@ -11,6 +11,7 @@ use tsubame_storage::keyspace::{Entry, ExpiryPolicy, Key, Keyspace, key_slot};
 use tsubame_types::table::{PAGE_CURSOR_BITS, Table};
 
 use crate::commands::cost::offload_if_expensive;
+use crate::commands::value_types;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, ManualCx, Run,
     int_arg, scan_args,
@@ -127,11 +128,9 @@ impl<'a> ScanOptions<'a> {
     }
 }
 
-const TYPES: [&str; 6] = ["string", "list", "set", "zset", "hash", "stream"];
-
 fn parse_type_name(name: &[u8]) -> Result<&'static str, CommandError> {
-    let lower = name.to_ascii_lowercase();
-    let known = TYPES.iter().find(|known| known.as_bytes() == lower).copied();
+    let mut names = value_types::all().map(|kind| kind.descriptor.name);
+    let known = names.find(|known| known.as_bytes().eq_ignore_ascii_case(name));
     known.ok_or_else(|| CommandError::text(format!("unknown type name '{}'", escape_arg(name))))
 }
 

@@ -163,14 +163,7 @@ pub(super) fn string_len(found: KeyRef<'_>) -> usize {
 
 /// Returns the number of elements in a collection, or 1 for a string.
 pub(super) fn element_count(found: KeyRef<'_>) -> usize {
-    match found.obj() {
-        Some(Obj::List(list)) => list.len(),
-        Some(Obj::Set(set)) => set.len(),
-        Some(Obj::Zset(zset)) => zset.len(),
-        Some(Obj::Hash(hash)) => hash.len(),
-        Some(Obj::Stream(stream)) => stream.entries.metadata().len as usize,
-        _ => 1,
-    }
+    found.obj().map_or(1, Obj::element_count)
 }
 
 fn stats(cx: &mut ManualCx<'_>, _args: &Args<'_>) -> CommandResult {

@@ -5,7 +5,7 @@ use std::io::{self, Read, Write};
 
 use tsubame_base::sys::unix_ms;
 use tsubame_storage::keyspace::{Entry, Obj, ValueRef};
-use tsubame_storage::rdb::{Decoded, Item, Parser, RdbError};
+use tsubame_storage::rdb::{Decoded, Item, ModulePayload, Parser, RdbError};
 use tsubame_types::double::format_double;
 use tsubame_types::list::NodeRef;
 use tsubame_types::listpack::Value;
@@ -125,6 +125,11 @@ pub(crate) fn write_entry(out: &mut Vec<u8>, entry: &Entry) {
             );
         }
         ValueRef::Obj(Obj::Stream(stream)) => write_stream(out, key, stream),
+        ValueRef::Obj(Obj::Extension(value)) => {
+            let mut payload = ModulePayload::start(&**value);
+            value.save(&mut |item| payload.write(item));
+            write_restore(out, key, payload);
+        }
         ValueRef::Obj(Obj::Int(_) | Obj::Raw(_) | Obj::Long(_)) => {
             unreachable!("string objects are returned as bytes or integers")
         }
@@ -157,6 +162,8 @@ pub(crate) struct PartWriter {
     args: Vec<u8>,
     arg_count: usize,
     stream: StreamWriter,
+    /// The items of an extension value, which is restored by a single command.
+    payload: Option<ModulePayload>,
 }
 
 impl PartWriter {
@@ -169,6 +176,10 @@ impl PartWriter {
             args: Vec::new(),
             arg_count: 0,
             stream: StreamWriter::default(),
+            payload: match entry.obj() {
+                Some(Obj::Extension(value)) => Some(ModulePayload::start(&**value)),
+                _ => None,
+            },
         }
     }
 
@@ -195,7 +206,15 @@ impl PartWriter {
                 for_each_in_node(first, node, |entry| write_stream_entry(out, key, &entry));
             }
             SnapshotPart::Stream(part) => stream.write(out, key, part),
+            SnapshotPart::Module(item) => {
+                self.payload.as_mut().expect("only an extension value has items").write(item);
+            }
         }
+    }
+
+    /// Returns the memory that is held until [`PartWriter::finish`].
+    pub(crate) fn payload_bytes(&self) -> usize {
+        self.payload.as_ref().map_or(0, ModulePayload::heap_bytes)
     }
 
     /// Returns the complete commands if they amount to at least `bytes_min`.
@@ -206,6 +225,9 @@ impl PartWriter {
     /// Returns the remaining commands, after the last part.
     pub(crate) fn finish(&mut self) -> Vec<u8> {
         self.end_command();
+        if let Some(payload) = self.payload.take() {
+            write_restore(&mut self.out, &self.key, payload);
+        }
         write_expiry(&mut self.out, &self.key, self.expires_at_ms);
         std::mem::take(&mut self.out)
     }
@@ -228,6 +250,10 @@ impl PartWriter {
             self.out.append(&mut self.args);
         }
     }
+}
+
+fn write_restore(out: &mut Vec<u8>, key: &[u8], payload: ModulePayload) {
+    write_command(out, &[b"RESTORE", key, b"0", &payload.finish()]);
 }
 
 fn write_expiry(out: &mut Vec<u8>, key: &[u8], expires_at_ms: Option<u64>) {

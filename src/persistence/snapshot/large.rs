@@ -112,7 +112,8 @@ impl LargeValue {
     /// Finishes a copy that is complete or cancelled.
     pub(super) fn finish(&self, value: &mut dyn IncrementalSnapshot) {
         value.end_snapshot();
-        let bytes = std::mem::take(&mut self.state.lock().bytes);
+        let mut bytes = std::mem::take(&mut self.state.lock().bytes);
+        self.shared.temporary.measure(|| self.encoder.finish(&mut bytes));
         self.send_part(bytes, true);
         self.shared.large_values.queue.lock().retain(|large| large.seq != self.seq);
     }

@@ -241,7 +241,7 @@ struct LargeValue {
     key: Mutex<Box<[u8]>>,
     /// The value, once it has been deleted from the keyspace.
     detached: Mutex<Option<Box<dyn IncrementalSnapshot + Send>>>,
-    /// Keeps the deleted value from causing eviction.
+    /// Keeps the deleted value and an unfinished `RESTORE` payload from causing eviction.
     temporary: TemporaryMemory,
 }
 
@@ -264,7 +264,9 @@ impl SnapshotSink for LargeValue {
             return;
         }
         let mut writer = self.writer.lock();
+        let before = writer.payload_bytes();
         writer.write(part);
+        self.temporary.add((writer.payload_bytes() - before) as i64);
         if let Some(bytes) = writer.take(CHUNK_BYTES) {
             self.queue.push(Chunk { db: self.db, bytes, ..Chunk::default() });
         }

@@ -43,7 +43,8 @@ impl Keyspace<'_> {
         names.sort_unstable();
         names.dedup();
         self.take_entries(names, |entry| {
-            Some(Entry::object(entry.key_bytes(), Obj::empty(entry.kind()), entry.expires_at_ms()))
+            let placeholder = Obj::placeholder(entry.kind());
+            Some(Entry::object(entry.key_bytes(), placeholder, entry.expires_at_ms()))
         })
     }
 

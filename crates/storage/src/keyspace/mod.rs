@@ -32,6 +32,7 @@ mod strings;
 mod tracking;
 mod undo;
 mod usage;
+pub mod value;
 mod view;
 mod watch;
 

@@ -1,5 +1,6 @@
 //! Values that are not embedded in their entry.
 
+use std::any::Any;
 use std::sync::Arc;
 
 use tsubame_base::shared_bytes::{LONG_BYTES, SharedBytes};
@@ -10,6 +11,8 @@ use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotSink};
 use tsubame_types::stream::Stream;
 use tsubame_types::table::prefetch_line;
 use tsubame_types::zset::Zset;
+
+use super::value::{self, Digest, Extension, Placeholder, TypeDescriptor, Value};
 
 /// Number of elements sampled to estimate the size of a deleted value that a snapshot still needs.
 const SNAPSHOT_SIZE_SAMPLES: usize = 256;
@@ -23,22 +26,28 @@ pub enum ObjType {
     Zset,
     Hash,
     Stream,
+    Extension(&'static TypeDescriptor),
 }
 
 impl ObjType {
-    pub fn name(self) -> &'static str {
+    pub fn descriptor(self) -> &'static TypeDescriptor {
         match self {
-            Self::String => "string",
-            Self::List => "list",
-            Self::Set => "set",
-            Self::Zset => "zset",
-            Self::Hash => "hash",
-            Self::Stream => "stream",
+            Self::String => &value::STRING,
+            Self::List => &value::LIST,
+            Self::Set => &value::SET,
+            Self::Zset => &value::ZSET,
+            Self::Hash => &value::HASH,
+            Self::Stream => &value::STREAM,
+            Self::Extension(descriptor) => descriptor,
         }
+    }
+
+    pub fn name(self) -> &'static str {
+        self.descriptor().name
     }
 }
 
-/// A collection, or a string that is too large to be embedded.
+/// A [`Value`], or a string that is too large to be embedded.
 #[derive(Debug, Clone)]
 pub enum Obj {
     /// An integer whose key is too long for the embedded form.
@@ -53,6 +62,32 @@ pub enum Obj {
     Zset(Zset),
     Hash(Hash),
     Stream(Box<Stream>),
+    /// A value of any other type.
+    Extension(Box<dyn Extension>),
+}
+
+/// Evaluates `$body` with `$value` bound to the [`Value`] in an object. Calls on built-in types are
+/// static. The remaining arms handle strings, and the pattern `_` matches nothing else.
+macro_rules! dispatch {
+    (&mut $obj:expr, $($arms:tt)*) => { dispatch!(@[mut] $obj, $($arms)*) };
+    (&$obj:expr, $($arms:tt)*) => { dispatch!(@[] $obj, $($arms)*) };
+    (@[$($mut:tt)?] $obj:expr, $value:ident => $body:expr, $($string:pat => $other:expr),+) => {
+        match &$($mut)? $obj {
+            Obj::List($value) => $body,
+            Obj::Set($value) => $body,
+            Obj::Zset($value) => $body,
+            Obj::Hash($value) => $body,
+            Obj::Stream(boxed) => {
+                let $value = &$($mut)? **boxed;
+                $body
+            }
+            Obj::Extension(boxed) => {
+                let $value = &$($mut)? **boxed;
+                $body
+            }
+            $($string => $other),+
+        }
+    };
 }
 
 impl Obj {
@@ -61,8 +96,8 @@ impl Obj {
         if bytes.len() < LONG_BYTES { Self::Raw(bytes) } else { Self::Long(Box::new(bytes.into())) }
     }
 
-    /// Creates an empty value of the given type.
-    pub(super) fn empty(kind: ObjType) -> Self {
+    /// Creates a value without contents, which represents a detached value of the given type.
+    pub(super) fn placeholder(kind: ObjType) -> Self {
         match kind {
             ObjType::String => Self::Raw(Vec::new()),
             ObjType::List => Self::List(List::default()),
@@ -70,6 +105,7 @@ impl Obj {
             ObjType::Zset => Self::Zset(Zset::default()),
             ObjType::Hash => Self::Hash(Hash::default()),
             ObjType::Stream => Self::Stream(Box::default()),
+            ObjType::Extension(descriptor) => Self::Extension(Box::new(Placeholder(descriptor))),
         }
     }
 
@@ -81,155 +117,119 @@ impl Obj {
             Self::Zset(_) => ObjType::Zset,
             Self::Hash(_) => ObjType::Hash,
             Self::Stream(_) => ObjType::Stream,
+            Self::Extension(value) => ObjType::Extension(value.descriptor()),
         }
     }
 
-    /// Prefetches the memory `depth` pointers away from the object, along the path to `element`.
-    /// Returns `true` if there is a deeper level.
+    #[inline]
+    pub(super) fn is_string(&self) -> bool {
+        matches!(self, Self::Int(_) | Self::Raw(_) | Self::Long(_))
+    }
+
+    /// See [`Value::encoding`].
+    pub fn encoding(&self) -> &'static str {
+        dispatch!(&*self, value => Value::encoding(value), Self::Int(_) => "int", _ => "raw")
+    }
+
+    /// See [`Value::element_count`].
+    pub fn element_count(&self) -> usize {
+        dispatch!(&*self, value => Value::element_count(value), _ => 1)
+    }
+
+    /// See [`Value::heap_bytes`].
+    pub fn heap_bytes(&self, samples: usize) -> usize {
+        dispatch!(&*self,
+            value => Value::heap_bytes(value, samples),
+            Self::Int(_) => 0,
+            Self::Raw(bytes) => bytes.capacity(),
+            Self::Long(bytes) => bytes.heap_bytes()
+        )
+    }
+
+    /// See [`Value::free_effort`].
+    pub fn free_effort(&self) -> usize {
+        dispatch!(&*self, value => Value::free_effort(value), _ => 1)
+    }
+
+    /// See [`Value::digest`].
+    pub fn digest(&self, digest: &mut Digest, expiry_cutoff_ms: u64) {
+        dispatch!(&*self,
+            value => Value::digest(value, digest, expiry_cutoff_ms),
+            Self::Int(int) => digest.mix(itoa::Buffer::new().format(*int).as_bytes()),
+            Self::Raw(bytes) => digest.mix(bytes),
+            Self::Long(bytes) => digest.mix(bytes)
+        )
+    }
+
+    /// See [`Value::prefetch`].
     #[inline]
     pub fn prefetch(&self, depth: u32, element: Option<&[u8]>) -> bool {
-        match self {
+        dispatch!(&*self,
+            value => Value::prefetch(value, depth, element),
             Self::Int(_) | Self::Long(_) => false,
             Self::Raw(bytes) => {
                 prefetch_line(bytes.as_ptr());
                 false
             }
-            Self::List(list) => list.prefetch(depth),
-            Self::Set(set) => set.prefetch(depth, element),
-            Self::Zset(zset) => zset.prefetch(depth, element),
-            Self::Hash(hash) => hash.prefetch(depth, element),
-            Self::Stream(stream) => stream.prefetch(depth),
-        }
+        )
     }
 
-    /// Returns the approximate number of allocations that dropping the value frees.
-    pub fn free_effort(&self) -> usize {
-        match self {
-            Self::Int(_) | Self::Raw(_) | Self::Long(_) => 1,
-            Self::List(list) => list.node_count(),
-            Self::Set(set) => set.free_effort(),
-            Self::Zset(zset) if zset.as_listpack().is_some() => 1,
-            Self::Zset(zset) => zset.len(),
-            Self::Hash(hash) => hash.free_effort(),
-            Self::Stream(stream) => stream.free_effort(),
-        }
-    }
-
-    /// Returns the bytes allocated outside the entry. For a collection, this is estimated from
-    /// `samples` elements.
-    pub fn heap_bytes(&self, samples: usize) -> usize {
-        match self {
-            Self::Int(_) => 0,
-            Self::Raw(bytes) => bytes.capacity(),
-            Self::Long(bytes) => bytes.heap_bytes(),
-            Self::List(list) => list.heap_bytes(samples),
-            Self::Set(set) => set.heap_bytes(samples),
-            Self::Zset(zset) => zset.heap_bytes(),
-            Self::Hash(hash) => hash.heap_bytes(samples),
-            Self::Stream(stream) => stream.heap_bytes(samples),
-        }
-    }
-
-    /// Starts recording the inverse of each change. Returns `false` for strings and compact
-    /// collections, which the caller must copy instead. Returns `true` and does nothing if the undo
-    /// log is already active.
+    /// See [`Value::start_undo_log`]. Strings and compact collections return `false`.
     pub fn start_undo_log(&mut self) -> bool {
-        match self {
-            Self::Int(_) | Self::Raw(_) | Self::Long(_) => false,
-            Self::List(list) => list.start_recording(),
-            Self::Set(set) => set.start_recording(),
-            Self::Zset(zset) => zset.start_recording(),
-            Self::Hash(hash) => hash.start_recording(),
-            Self::Stream(stream) => stream.start_recording(),
-        }
+        dispatch!(&mut *self, value => Value::start_undo_log(value), _ => false)
     }
 
-    /// Returns `true` if an undo log is active.
+    /// See [`Value::has_undo_log`].
     pub fn has_undo_log(&self) -> bool {
-        match self {
-            Self::Int(_) | Self::Raw(_) | Self::Long(_) => false,
-            Self::List(list) => list.is_recording(),
-            Self::Set(set) => set.is_recording(),
-            Self::Zset(zset) => zset.is_recording(),
-            Self::Hash(hash) => hash.is_recording(),
-            Self::Stream(stream) => stream.is_recording(),
-        }
+        dispatch!(&*self, value => Value::has_undo_log(value), _ => false)
     }
 
-    /// Keeps the changes and discards the undo log.
+    /// See [`Value::commit`].
     pub fn commit(&mut self) {
-        match self {
-            Self::Int(_) | Self::Raw(_) | Self::Long(_) => {}
-            Self::List(list) => list.commit(),
-            Self::Set(set) => set.commit(),
-            Self::Zset(zset) => zset.commit(),
-            Self::Hash(hash) => hash.commit(),
-            Self::Stream(stream) => stream.commit(),
-        }
+        dispatch!(&mut *self, value => Value::commit(value), _ => ())
     }
 
-    /// Reverts every change since [`Obj::start_undo_log`]. This restores elements, order, scores,
-    /// field expiry times and the encoding.
+    /// See [`Value::rollback`]. This restores elements, order, scores, field expiry times and the
+    /// encoding.
     pub fn rollback(&mut self) {
-        match self {
-            Self::Int(_) | Self::Raw(_) | Self::Long(_) => {}
-            Self::List(list) => list.rollback(),
-            Self::Set(set) => set.rollback(),
-            Self::Zset(zset) => zset.rollback(),
-            Self::Hash(hash) => hash.rollback(),
-            Self::Stream(stream) => stream.rollback(),
-        }
+        dispatch!(&mut *self, value => Value::rollback(value), _ => ())
     }
 }
 
-/// Only collections are copied incrementally. A string never counts as large.
+/// A value whose type has no incremental snapshots, such as a string, never counts as large.
 impl IncrementalSnapshot for Obj {
     fn is_large(&self) -> bool {
-        self.collection().is_some_and(IncrementalSnapshot::is_large)
+        self.incremental().is_some_and(IncrementalSnapshot::is_large)
     }
 
     fn start_snapshot(&mut self, sink: Arc<dyn SnapshotSink>) {
-        if let Some(collection) = self.collection_mut() {
-            collection.start_snapshot(sink);
+        if let Some(value) = self.incremental_mut() {
+            value.start_snapshot(sink);
         }
     }
 
     fn snapshot_sink(&self) -> Option<&Arc<dyn SnapshotSink>> {
-        self.collection()?.snapshot_sink()
+        self.incremental()?.snapshot_sink()
     }
 
     fn snapshot_step(&mut self, count: usize) -> bool {
-        self.collection_mut().is_none_or(|collection| collection.snapshot_step(count))
+        self.incremental_mut().is_none_or(|value| value.snapshot_step(count))
     }
 
     fn end_snapshot(&mut self) {
-        if let Some(collection) = self.collection_mut() {
-            collection.end_snapshot();
+        if let Some(value) = self.incremental_mut() {
+            value.end_snapshot();
         }
     }
 }
 
 impl Obj {
-    fn collection(&self) -> Option<&dyn IncrementalSnapshot> {
-        Some(match self {
-            Self::Int(_) | Self::Raw(_) | Self::Long(_) => return None,
-            Self::List(list) => list,
-            Self::Set(set) => set,
-            Self::Zset(zset) => zset,
-            Self::Hash(hash) => hash,
-            Self::Stream(stream) => &**stream,
-        })
+    fn incremental(&self) -> Option<&dyn IncrementalSnapshot> {
+        dispatch!(&*self, value => Value::incremental(value), _ => None)
     }
 
-    fn collection_mut(&mut self) -> Option<&mut dyn IncrementalSnapshot> {
-        Some(match self {
-            Self::Int(_) | Self::Raw(_) | Self::Long(_) => return None,
-            Self::List(list) => list,
-            Self::Set(set) => set,
-            Self::Zset(zset) => zset,
-            Self::Hash(hash) => hash,
-            Self::Stream(stream) => &mut **stream,
-        })
+    fn incremental_mut(&mut self) -> Option<&mut dyn IncrementalSnapshot> {
+        dispatch!(&mut *self, value => Value::incremental_mut(value), _ => None)
     }
 
     /// Drops the value, or transfers it to the snapshot that is still copying it.
@@ -247,9 +247,8 @@ impl Obj {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WrongType;
 
-/// A collection type that can be stored in an [`Obj`].
+/// Converts between a concrete [`Value`] type and an [`Obj`].
 pub trait Typed: Sized {
-    const TYPE: ObjType;
     fn of(obj: &Obj) -> Option<&Self>;
     fn of_mut(obj: &mut Obj) -> Option<&mut Self>;
     fn into_obj(self) -> Obj;
@@ -258,8 +257,6 @@ pub trait Typed: Sized {
 macro_rules! typed {
     ($($variant:ident),*) => {$(
         impl Typed for $variant {
-            const TYPE: ObjType = ObjType::$variant;
-
             fn of(obj: &Obj) -> Option<&Self> {
                 match obj {
                     Obj::$variant(value) => Some(value),
@@ -284,8 +281,6 @@ macro_rules! typed {
 typed!(List, Set, Zset, Hash);
 
 impl Typed for Stream {
-    const TYPE: ObjType = ObjType::Stream;
-
     fn of(obj: &Obj) -> Option<&Self> {
         match obj {
             Obj::Stream(stream) => Some(stream),
@@ -302,5 +297,25 @@ impl Typed for Stream {
 
     fn into_obj(self) -> Obj {
         Obj::Stream(Box::new(self))
+    }
+}
+
+impl<T: Extension> Typed for T {
+    fn of(obj: &Obj) -> Option<&Self> {
+        match obj {
+            Obj::Extension(value) => (&**value as &dyn Any).downcast_ref(),
+            _ => None,
+        }
+    }
+
+    fn of_mut(obj: &mut Obj) -> Option<&mut Self> {
+        match obj {
+            Obj::Extension(value) => (&mut **value as &mut dyn Any).downcast_mut(),
+            _ => None,
+        }
+    }
+
+    fn into_obj(self) -> Obj {
+        Obj::Extension(Box::new(self))
     }
 }

@@ -7,7 +7,7 @@ use tsubame_base::shared_bytes::LONG_BYTES;
 
 use super::entry::{EMBEDDED_BYTES_MAX, Entry, KeyRef, ValueRef};
 use super::key::Key;
-use super::obj::{Obj, ObjType, WrongType};
+use super::obj::{Obj, WrongType};
 use super::str_ref::StrRef;
 use super::view::Keyspace;
 
@@ -41,7 +41,7 @@ impl Keyspace<'_> {
             false => Entry::string(key.bytes, value, expiry),
         };
         let modify = |entry: &mut Entry| {
-            let is_string = entry.kind() == ObjType::String;
+            let is_string = entry.obj().is_none_or(Obj::is_string);
             match (is_string, is_text) {
                 (true, true) => entry.set_text(value),
                 (true, false) => entry.set_string(value),
@@ -70,7 +70,7 @@ impl Keyspace<'_> {
         };
         let mut obj = Some(obj);
         let found = self.modify_entry(key, |entry| {
-            let is_string = entry.kind() == ObjType::String;
+            let is_string = entry.obj().is_none_or(Obj::is_string);
             if let Some(obj) = obj.take_if(|_| is_string) {
                 entry.set_obj(obj);
             }

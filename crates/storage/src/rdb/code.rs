@@ -75,6 +75,15 @@ pub(super) mod op {
     pub(in crate::rdb) const EOF: u8 = 255;
 }
 
+/// The tags of the items in a module value.
+pub(super) mod item {
+    pub(in crate::rdb) const END: u8 = 0;
+    pub(in crate::rdb) const UNSIGNED: u8 = 2;
+    pub(in crate::rdb) const FLOAT: u8 = 3;
+    pub(in crate::rdb) const DOUBLE: u8 = 4;
+    pub(in crate::rdb) const STRING: u8 = 5;
+}
+
 /// The container types of a quicklist node.
 pub(super) const NODE_PLAIN: u8 = 1;
 pub(super) const NODE_PACKED: u8 = 2;

@@ -19,7 +19,8 @@ use tsubame_types::{Limits, zset};
 use super::code::{NODE_PACKED, NODE_PLAIN, RdbType};
 use super::error::RdbError;
 use super::reader::{EncodedString, Reader};
-use super::{stream, ziplist, zipmap};
+use super::{module, stream, ziplist, zipmap};
+use crate::keyspace::value::module_name;
 use crate::keyspace::{EMBEDDED_BYTES_MAX, Entry, Obj};
 
 /// The result of decoding a record.
@@ -106,9 +107,8 @@ pub(super) fn decode_entry(
         | RdbType::Stream3
         | RdbType::Stream4
         | RdbType::Stream5 => Obj::Stream(Box::new(stream::decode(kind, reader)?)),
-        RdbType::Module | RdbType::ModulePreGa => {
-            return Err(RdbError::Module(module_name(reader.length()?)));
-        }
+        RdbType::Module => Obj::Extension(module::decode(reader)?),
+        RdbType::ModulePreGa => return Err(RdbError::Module(module_name(reader.length()?))),
     };
     if is_empty(&obj) {
         return Ok(Decoded::Empty);
@@ -125,13 +125,9 @@ fn is_empty(obj: &Obj) -> bool {
         Obj::Hash(hash) => hash.is_empty(),
         // An empty stream still has its last ID and consumer groups.
         Obj::Stream(_) => false,
+        // The decoder of the type has accepted the value.
+        Obj::Extension(_) => false,
     }
-}
-
-/// Decodes a module type ID: nine 6-bit characters, followed by a 10-bit version.
-pub(super) fn module_name(id: u64) -> String {
-    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    (0..9).map(|at| char::from(LETTERS[(id >> (58 - 6 * at) & 0x3F) as usize])).collect()
 }
 
 fn decode_string(

@@ -151,6 +151,7 @@ impl Encoder {
             Obj::Zset(zset) => self.zset(out, zset),
             Obj::Hash(hash) => self.hash(out, hash)?,
             Obj::Stream(stream) => self.stream(out, stream),
+            Obj::Extension(value) => self.extension(out, &**value),
         })
     }
 

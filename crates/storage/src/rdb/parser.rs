@@ -13,11 +13,12 @@ use tsubame_types::Limits;
 
 use super::checksum::Checksum;
 use super::code::{Dialect, RdbType, op};
-use super::decode::{self, Decoded, module_name};
+use super::decode::{self, Decoded};
 use super::error::RdbError;
 use super::layout::{Part, Scanner, are_items_empty, opcode_layout, value_layout};
 use super::reader::{ReadError, Reader};
 use crate::keyspace::Usage;
+use crate::keyspace::value::{find_module_type, module_name};
 
 const MAGIC_BYTES: usize = 9;
 const CHECKSUM_BYTES: usize = 8;
@@ -84,9 +85,16 @@ impl Record {
         Ok(Reader::new(&self.bytes).string()?.into_owned())
     }
 
-    /// Returns the name that TYPE reports.
+    /// Returns the name that TYPE reports, or `module` if no registered type can decode the value.
     pub fn type_name(&self) -> &'static str {
-        self.kind.type_name()
+        let extension = self.module_id().and_then(find_module_type);
+        extension.map_or(self.kind.type_name(), |(descriptor, ..)| descriptor.name)
+    }
+
+    fn module_id(&self) -> Option<u64> {
+        let mut reader = (self.kind == RdbType::Module).then(|| Reader::new(&self.bytes))?;
+        let _key = reader.encoded_string().ok()?;
+        reader.length().ok()
     }
 
     /// Returns the name of the encoding as Redis and Valkey log it.

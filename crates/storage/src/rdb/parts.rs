@@ -5,8 +5,10 @@ use tsubame_types::list::NodeRef;
 use tsubame_types::listpack::Value;
 use tsubame_types::snapshot::SnapshotPart;
 
-use super::code::RdbType;
+use super::code::{RdbType, item};
 use super::encoder::{Encoder, REDIS_FIELD_EXPIRY_MAX, Unsupported, write_length};
+use super::module::write_module_id;
+use crate::keyspace::value::ModuleItem;
 use crate::keyspace::{Entry, Obj, Usage};
 
 /// Longer elements are not compressed, because that would block other clients.
@@ -37,6 +39,7 @@ impl PartEncoder {
             Some(Obj::Zset(_)) => RdbType::Zset,
             Some(Obj::Hash(hash)) => encoder.hash_type(hash)?,
             Some(Obj::Stream(stream)) => encoder.stream_type(stream),
+            Some(Obj::Extension(_)) => RdbType::Module,
         };
         encoder.key_metadata(out, entry, usage);
         out.push(kind.code());
@@ -50,6 +53,7 @@ impl PartEncoder {
                 encoder.hash_header(out, kind, hash, min_expiry_ms);
             }
             Some(Obj::Stream(stream)) => write_length(out, stream.entries.node_count() as u64),
+            Some(Obj::Extension(value)) => write_module_id(out, &**value),
             _ => unreachable!("strings have no parts"),
         }
         Ok(Some(Self { encoder, kind, min_expiry_ms }))
@@ -77,6 +81,17 @@ impl PartEncoder {
             SnapshotPart::ListNode(node) => self.encoder.list_node(out, node),
             SnapshotPart::StreamNode(first, node) => self.encoder.stream_node(out, first, node),
             SnapshotPart::Stream(part) => self.encoder.stream_part(out, self.kind, part),
+            SnapshotPart::Module(item @ ModuleItem::Bytes(bytes)) => {
+                encoder(bytes.len()).module_item(out, item);
+            }
+            SnapshotPart::Module(item) => self.encoder.module_item(out, item),
+        }
+    }
+
+    /// Writes what follows the last part.
+    pub fn finish(&self, out: &mut Vec<u8>) {
+        if self.kind == RdbType::Module {
+            out.push(item::END);
         }
     }
 }

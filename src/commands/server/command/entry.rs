@@ -62,7 +62,8 @@ fn write_entry(reply: &mut Reply<'_>, command: &Command) {
     reply.int(first);
     reply.int(last);
     reply.int(step);
-    write_flag_set(reply, spec.acl_categories().names().map(|name| format!("@{name}")));
+    let categories = crate::commands::catalog().category_names(spec.acl_categories().bits());
+    write_flag_set(reply, categories.map(|name| format!("@{name}")));
     reply.set(spec.tips.len());
     for tip in spec.tips {
         reply.bulk_str(tip);

@@ -38,7 +38,6 @@ pub(super) fn list(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn in_category<'t>(table: &'t CommandTable, name: &[u8]) -> Vec<&'t Command> {
-    let name = String::from_utf8_lossy(name).to_ascii_uppercase();
-    let Some(category) = Acl::from_name(&name) else { return Vec::new() };
+    let category = Acl::from_bits_retain(crate::commands::catalog().category(name).unwrap_or(0));
     table.callable().filter(|c| c.spec.acl_categories().intersects(category)).collect()
 }

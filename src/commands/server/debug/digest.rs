@@ -3,18 +3,16 @@
 //! The digest does not depend on the order of keys or of unordered elements. It matches the digest
 //! of Valkey and Redis, so a dataset can be compared with the server that it was copied from.
 
-use sha1::{Digest as _, Sha1};
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::{Key, KeyRef, Obj, ObjType, ValueRef};
-use tsubame_types::double::format_grisu;
-use tsubame_types::listpack::Value;
+use tsubame_storage::keyspace::value::Digest;
+use tsubame_storage::keyspace::{Key, KeyRef, ValueRef};
 
 use crate::commands::{CommandResult, ManualCx};
 
 pub(super) fn digest_dataset(cx: &mut ManualCx<'_>) -> CommandResult {
     let digest = cx.with_barrier(|ks| {
         let expiry_cutoff_ms = ks.expiry_cutoff_ms();
-        let mut total = DataDigest::default();
+        let mut total = Digest::default();
         for db in 0..ks.store.databases() {
             let shards = (0..ks.store.shards.count()).map(|shard| ks.shard(shard));
             let mut entries = shards
@@ -26,9 +24,9 @@ pub(super) fn digest_dataset(cx: &mut ManualCx<'_>) -> CommandResult {
             }
             for entry in entries {
                 let found = KeyRef::from(entry);
-                let mut digest = DataDigest::default();
+                let mut digest = Digest::default();
                 digest.mix(found.key_bytes());
-                digest.mix_value(found, expiry_cutoff_ms);
+                mix_value(&mut digest, found, expiry_cutoff_ms);
                 total.xor(&digest.0);
             }
         }
@@ -43,15 +41,15 @@ pub(super) fn digest_values(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandRe
     let digests = cx.with_barrier(|ks| {
         let expiry_cutoff_ms = ks.expiry_cutoff_ms();
         let digest_of = |name: &&[u8]| {
-            let (key, mut digest) = (Key::new(name), DataDigest::default());
+            let (key, mut digest) = (Key::new(name), Digest::default());
             let shard = ks.shard(ks.store.shards.of_slot(key.slot));
             // A key that has expired but has not been deleted yet still has a digest.
             if let Some(found) = shard.db(ks.db).find(&key) {
-                digest.mix_value(KeyRef::from(found), expiry_cutoff_ms);
+                mix_value(&mut digest, KeyRef::from(found), expiry_cutoff_ms);
             }
             digest
         };
-        names.iter().map(digest_of).collect::<Vec<DataDigest>>()
+        names.iter().map(digest_of).collect::<Vec<Digest>>()
     })?;
     cx.reply.array(digests.len());
     for digest in digests {
@@ -60,82 +58,18 @@ pub(super) fn digest_values(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandRe
     Ok(())
 }
 
-fn write_digest(cx: &mut ManualCx<'_>, digest: &DataDigest) {
+fn write_digest(cx: &mut ManualCx<'_>, digest: &Digest) {
     cx.reply.simple(&hex::encode(digest.0));
 }
 
-#[derive(Default)]
-struct DataDigest([u8; 20]);
-
-impl DataDigest {
-    /// XORs the hash of `part` into the digest. The order of calls does not matter.
-    fn xor(&mut self, part: &[u8]) {
-        let hash: [u8; 20] = Sha1::digest(part).into();
-        self.0.iter_mut().zip(hash).for_each(|(a, b)| *a ^= b);
+fn mix_value(digest: &mut Digest, found: KeyRef<'_>, expiry_cutoff_ms: u64) {
+    digest.mix_type(found.kind().descriptor());
+    match found.value() {
+        ValueRef::Int(int) => digest.mix(itoa::Buffer::new().format(int).as_bytes()),
+        ValueRef::Bytes(bytes) => digest.mix(bytes),
+        ValueRef::Obj(obj) => obj.digest(digest, expiry_cutoff_ms),
     }
-
-    /// Mixes `part` into the digest. The order of calls matters.
-    fn mix(&mut self, part: &[u8]) {
-        self.xor(part);
-        self.0 = Sha1::digest(self.0).into();
-    }
-
-    /// Adds a name-value pair. The order of pairs does not matter.
-    fn xor_pair(&mut self, name: Value<'_>, value: &[u8]) {
-        let mut pair = Self::default();
-        pair.mix(name.bytes(&mut itoa::Buffer::new()));
-        pair.mix(value);
-        self.xor(&pair.0);
-    }
-
-    fn mix_value(&mut self, found: KeyRef<'_>, expiry_cutoff_ms: u64) {
-        let kind: u32 = match found.kind() {
-            ObjType::String => 0,
-            ObjType::List => 1,
-            ObjType::Set => 2,
-            ObjType::Zset => 3,
-            ObjType::Hash => 4,
-            ObjType::Stream => 6,
-        };
-        self.mix(&kind.to_be_bytes());
-        let mut digits = itoa::Buffer::new();
-        match found.value() {
-            ValueRef::Int(int) => self.mix(digits.format(int).as_bytes()),
-            ValueRef::Bytes(bytes) => self.mix(bytes),
-            ValueRef::Obj(obj) => self.mix_obj(obj, expiry_cutoff_ms),
-        }
-        if found.expires_at_ms().is_some() {
-            self.xor(b"!!expire!!");
-        }
-    }
-
-    fn mix_obj(&mut self, obj: &Obj, expiry_cutoff_ms: u64) {
-        let mut digits = itoa::Buffer::new();
-        match obj {
-            Obj::Int(_) | Obj::Raw(_) | Obj::Long(_) => {
-                unreachable!("string values are handled by the caller")
-            }
-            Obj::List(list) => list.iter().for_each(|item| self.mix(item.bytes(&mut digits))),
-            Obj::Set(set) => set.iter().for_each(|item| self.xor(item.bytes(&mut digits))),
-            Obj::Zset(zset) => {
-                for (member, score) in zset.iter(0..zset.len()) {
-                    self.xor_pair(member, format_grisu(score).as_bytes());
-                }
-            }
-            Obj::Hash(hash) => {
-                for (name, value) in hash.iter(expiry_cutoff_ms) {
-                    self.xor_pair(name, value.bytes(&mut digits));
-                }
-            }
-            Obj::Stream(stream) => {
-                for entry in stream.entries.iter() {
-                    self.mix(format!("{}.{}", entry.id.ms, entry.id.seq).as_bytes());
-                    for (name, value) in entry.fields() {
-                        self.mix(name.bytes(&mut digits));
-                        self.mix(value.bytes(&mut digits));
-                    }
-                }
-            }
-        }
+    if found.expires_at_ms().is_some() {
+        digest.xor(b"!!expire!!");
     }
 }

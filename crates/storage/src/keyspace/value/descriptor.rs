@@ -1,0 +1,112 @@
+//! Type descriptors, and the list of extension types that the RDB decoder consults.
+
+use std::sync::OnceLock;
+
+use super::extension::{CorruptValue, Extension, ItemReader};
+use crate::keyspace::events::NotifyClass;
+
+/// A module type ID is a name of nine 6-bit characters, followed by a 10-bit encoding version.
+const NAME_LEN: usize = 9;
+const VERSION_BITS: u32 = 10;
+const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+
+/// The number that identifies every module type in a digest.
+const MODULE_DIGEST_TAG: u32 = 5;
+
+static EXTENSION_TYPES: OnceLock<Box<[&'static TypeDescriptor]>> = OnceLock::new();
+
+/// Decodes a value that was saved with the given encoding version, which is at most the current
+/// one. The input is untrusted: the function must check every invariant of the type.
+pub type LoadFn = fn(&mut dyn ItemReader, u16) -> Result<Box<dyn Extension>, CorruptValue>;
+
+/// The properties of a value type. Descriptors are compared by address, so each is a `static`.
+#[derive(Debug)]
+pub struct TypeDescriptor {
+    /// The name that `TYPE` reports.
+    pub name: &'static str,
+    /// The class of the keyspace events that the commands of the type emit.
+    pub event_class: NotifyClass,
+    /// The number that identifies the type in a digest, as in Redis and Valkey.
+    pub(super) digest_tag: u32,
+    /// The module type ID and the decoder of an extension type.
+    module: Option<(u64, LoadFn)>,
+}
+
+impl TypeDescriptor {
+    pub(super) const fn built_in(
+        name: &'static str,
+        event_class: NotifyClass,
+        digest_tag: u32,
+    ) -> Self {
+        Self { name, event_class, digest_tag, module: None }
+    }
+
+    /// Describes an extension type whose values are saved with encoding `version`.
+    ///
+    /// # Panics
+    /// Unless `name` has nine characters of `A-Za-z0-9-_` and `version` is below 1024. In a
+    /// `static`, this is a compile error.
+    pub const fn extension(
+        name: &'static str,
+        version: u16,
+        event_class: NotifyClass,
+        load: LoadFn,
+    ) -> Self {
+        let module = Some((module_id(name, version), load));
+        Self { name, event_class, digest_tag: MODULE_DIGEST_TAG, module }
+    }
+
+    /// Returns the ID that precedes a value in RDB, or `None` for a built-in type.
+    pub fn module_id(&self) -> Option<u64> {
+        self.module.map(|(id, _)| id)
+    }
+}
+
+impl PartialEq for TypeDescriptor {
+    fn eq(&self, other: &Self) -> bool {
+        std::ptr::eq(self, other)
+    }
+}
+
+impl Eq for TypeDescriptor {}
+
+/// Sets the extension types of this process. Must be called once, before any data is decoded.
+pub fn register_extension_types(types: Box<[&'static TypeDescriptor]>) {
+    assert!(EXTENSION_TYPES.set(types).is_ok(), "types are registered only once, at startup");
+}
+
+/// Returns the registered extension types.
+pub fn extension_types() -> &'static [&'static TypeDescriptor] {
+    EXTENSION_TYPES.get().map_or(&[], |types| types)
+}
+
+/// Returns the registered type that can decode a value with this module type ID, its decoder, and
+/// the encoding version of the value. A version newer than the type's own cannot be decoded.
+pub(crate) fn find_module_type(id: u64) -> Option<(&'static TypeDescriptor, LoadFn, u16)> {
+    extension_types().iter().find_map(|descriptor| {
+        let (own_id, load) = descriptor.module?;
+        let is_match = id >> VERSION_BITS == own_id >> VERSION_BITS && id <= own_id;
+        is_match.then_some((*descriptor, load, (id % (1 << VERSION_BITS)) as u16))
+    })
+}
+
+/// Returns the name in a module type ID.
+pub(crate) fn module_name(id: u64) -> String {
+    (0..NAME_LEN).map(|at| char::from(LETTERS[(id >> (58 - 6 * at) & 0x3F) as usize])).collect()
+}
+
+const fn module_id(name: &str, version: u16) -> u64 {
+    assert!(name.len() == NAME_LEN, "the name of an extension type has nine characters");
+    assert!(version < 1 << VERSION_BITS, "an encoding version is below 1024");
+    let (mut id, mut at) = (0, 0);
+    while at < NAME_LEN {
+        let mut letter = 0;
+        while LETTERS[letter] != name.as_bytes()[at] {
+            letter += 1;
+            assert!(letter < LETTERS.len(), "the name of an extension type uses only A-Za-z0-9-_");
+        }
+        id = id << 6 | letter as u64;
+        at += 1;
+    }
+    id << VERSION_BITS | version as u64
+}

@@ -1,0 +1,78 @@
+//! Value types that have no variant of their own in [`Obj`](crate::keyspace::Obj).
+
+use std::borrow::Cow;
+
+use super::{Digest, ModuleItem, TypeDescriptor, Value};
+
+/// A value of an extension type. Its descriptor comes from [`TypeDescriptor::extension`].
+pub trait Extension: Value + Sync {
+    /// Returns an independent copy, which has no undo log and is not part of a snapshot.
+    fn duplicate(&self) -> Box<dyn Extension>;
+
+    /// Serializes the value for RDB files, `DUMP`, `MIGRATE`, slot migration and AOF rewrites. An
+    /// incremental snapshot must produce items that the same decoder accepts.
+    fn save(&self, write: &mut dyn FnMut(ModuleItem<'_>));
+}
+
+impl Clone for Box<dyn Extension> {
+    fn clone(&self) -> Self {
+        self.duplicate()
+    }
+}
+
+/// A serialized value is truncated, or violates an invariant of its type.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct CorruptValue(pub &'static str);
+
+/// Reads the items that [`Extension::save`] wrote. A method fails if the next item is missing or
+/// has another type.
+pub trait ItemReader {
+    fn unsigned(&mut self) -> Result<u64, CorruptValue>;
+
+    fn float(&mut self) -> Result<f32, CorruptValue>;
+
+    fn double(&mut self) -> Result<f64, CorruptValue>;
+
+    fn bytes(&mut self) -> Result<Cow<'_, [u8]>, CorruptValue>;
+
+    /// Caps a declared number of items at what the rest of the input can hold. A decoder never
+    /// allocates for a declared number without this check.
+    fn capacity_for(&self, items: u64) -> usize;
+}
+
+/// Represents a detached value in its shard. It has the type of the value but no contents, so an
+/// extension type needs no empty state.
+#[derive(Debug)]
+pub(in crate::keyspace) struct Placeholder(pub(in crate::keyspace) &'static TypeDescriptor);
+
+impl Value for Placeholder {
+    fn descriptor(&self) -> &'static TypeDescriptor {
+        self.0
+    }
+
+    fn element_count(&self) -> usize {
+        0
+    }
+
+    fn heap_bytes(&self, _: usize) -> usize {
+        0
+    }
+
+    fn free_effort(&self) -> usize {
+        1
+    }
+
+    fn digest(&self, _: &mut Digest, _: u64) {}
+}
+
+impl Extension for Placeholder {
+    fn duplicate(&self) -> Box<dyn Extension> {
+        Box::new(Self(self.0))
+    }
+
+    fn save(&self, _: &mut dyn FnMut(ModuleItem<'_>)) {
+        // A snapshot that is already running copies the value before it is detached.
+        unreachable!("a detached key is locked, so no command reads it and no snapshot starts");
+    }
+}

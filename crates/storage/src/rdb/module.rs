@@ -1,0 +1,141 @@
+//! The serialized form of extension types, which is that of Redis module types.
+//!
+//! ```text
+//! value = module type ID as a length, item …, 00
+//! item  = 02 length | 03 f32 | 04 f64 | 05 string         floats are little-endian
+//! ```
+
+use std::borrow::Cow;
+
+use super::code::{Format, RdbType, item};
+use super::encoder::{Encoder, write_length};
+use super::error::RdbError;
+use super::payload::append_footer;
+use super::reader::{ReadError, Reader};
+use crate::keyspace::value::{
+    CorruptValue, Extension, ItemReader, ModuleItem, find_module_type, module_name,
+};
+
+/// Builds the DUMP payload of an extension value item by item, for a `RESTORE` command.
+#[derive(Debug)]
+pub struct ModulePayload(Vec<u8>);
+
+impl ModulePayload {
+    /// Module values are the same in every format, and every server accepts the oldest one.
+    const ENCODER: Encoder = Encoder { format: Format::Redis10, compress: false };
+
+    /// Starts a payload for the type of `value`. No item is written yet.
+    pub fn start(value: &dyn Extension) -> Self {
+        let mut out = vec![RdbType::Module.code()];
+        write_module_id(&mut out, value);
+        Self(out)
+    }
+
+    pub fn write(&mut self, item: ModuleItem<'_>) {
+        Self::ENCODER.module_item(&mut self.0, item);
+    }
+
+    /// Returns the size of the buffer.
+    pub fn heap_bytes(&self) -> usize {
+        self.0.capacity()
+    }
+
+    pub fn finish(mut self) -> Vec<u8> {
+        self.0.push(item::END);
+        append_footer(&mut self.0, Self::ENCODER.format);
+        self.0
+    }
+}
+
+impl Encoder {
+    pub(super) fn extension(&self, out: &mut Vec<u8>, value: &dyn Extension) -> RdbType {
+        write_module_id(out, value);
+        value.save(&mut |item| self.module_item(out, item));
+        out.push(item::END);
+        RdbType::Module
+    }
+
+    pub(super) fn module_item(&self, out: &mut Vec<u8>, item: ModuleItem<'_>) {
+        match item {
+            ModuleItem::Unsigned(number) => {
+                out.push(item::UNSIGNED);
+                write_length(out, number);
+            }
+            ModuleItem::Float(number) => {
+                out.push(item::FLOAT);
+                out.extend_from_slice(&number.to_le_bytes());
+            }
+            ModuleItem::Double(number) => {
+                out.push(item::DOUBLE);
+                out.extend_from_slice(&number.to_le_bytes());
+            }
+            ModuleItem::Bytes(bytes) => {
+                out.push(item::STRING);
+                self.string(out, bytes);
+            }
+            ModuleItem::BytesHeader(len) => {
+                out.push(item::STRING);
+                write_length(out, len);
+            }
+            ModuleItem::BytesChunk(bytes) => out.extend_from_slice(bytes),
+        }
+    }
+}
+
+pub(super) fn write_module_id(out: &mut Vec<u8>, value: &dyn Extension) {
+    write_length(out, value.descriptor().module_id().expect("an extension type has a module ID"));
+}
+
+/// Decodes a value of a registered type. The decoder of the type must consume every item.
+pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Box<dyn Extension>, RdbError> {
+    let id = reader.length()?;
+    let (_, load, version) =
+        find_module_type(id).ok_or_else(|| RdbError::Module(module_name(id)))?;
+    let mut items = Items(reader);
+    let value = load(&mut items, version).and_then(|value| items.tag(item::END).map(|()| value));
+    value.map_err(|CorruptValue(reason)| RdbError::Malformed(reason))
+}
+
+struct Items<'r, 'a>(&'r mut Reader<'a>);
+
+impl Items<'_, '_> {
+    fn tag(&mut self, expected: u8) -> Result<(), CorruptValue> {
+        let is_expected = self.0.length()? == u64::from(expected);
+        if is_expected { Ok(()) } else { Err(CorruptValue("unexpected item in a module value")) }
+    }
+}
+
+impl ItemReader for Items<'_, '_> {
+    fn unsigned(&mut self) -> Result<u64, CorruptValue> {
+        self.tag(item::UNSIGNED)?;
+        Ok(self.0.length()?)
+    }
+
+    fn float(&mut self) -> Result<f32, CorruptValue> {
+        self.tag(item::FLOAT)?;
+        Ok(f32::from_le_bytes(self.0.array()?))
+    }
+
+    fn double(&mut self) -> Result<f64, CorruptValue> {
+        self.tag(item::DOUBLE)?;
+        Ok(f64::from_le_bytes(self.0.array()?))
+    }
+
+    fn bytes(&mut self) -> Result<Cow<'_, [u8]>, CorruptValue> {
+        self.tag(item::STRING)?;
+        Ok(self.0.string()?)
+    }
+
+    fn capacity_for(&self, items: u64) -> usize {
+        self.0.capacity_for(items)
+    }
+}
+
+impl From<ReadError> for CorruptValue {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::Incomplete => Self("truncated value"),
+            ReadError::Malformed(reason) => Self(reason),
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! The registry of value types. See `docs/internals/adding-a-type.md`.
+
+use std::sync::OnceLock;
+
+use tsubame_storage::keyspace::value::{self, TypeDescriptor};
+
+use super::{Acl, CommandSpec, hash, list, set, sorted_set, stream, string};
+
+/// The types of the server, one per line.
+static TYPES: &[ValueType] = &[
+    ValueType::new(&value::STRING, string::COMMANDS, "string", Acl::STRING),
+    ValueType::new(&value::LIST, list::COMMANDS, "list", Acl::LIST),
+    ValueType::new(&value::SET, set::COMMANDS, "set", Acl::SET),
+    ValueType::new(&value::ZSET, sorted_set::COMMANDS, "sortedset", Acl::SORTEDSET),
+    ValueType::new(&value::HASH, hash::COMMANDS, "hash", Acl::HASH),
+    ValueType::new(&value::STREAM, stream::COMMANDS, "stream", Acl::STREAM),
+];
+
+/// The types that [`register`] added to [`TYPES`].
+static ADDITIONAL: OnceLock<&'static [ValueType]> = OnceLock::new();
+
+/// A value type with its commands and their ACL category.
+pub struct ValueType {
+    pub descriptor: &'static TypeDescriptor,
+    pub commands: &'static [&'static [&'static CommandSpec]],
+    /// The name of the category, without the `@`.
+    pub category_name: &'static str,
+    pub category: Acl,
+}
+
+impl ValueType {
+    pub const fn new(
+        descriptor: &'static TypeDescriptor,
+        commands: &'static [&'static [&'static CommandSpec]],
+        category_name: &'static str,
+        category: Acl,
+    ) -> Self {
+        Self { descriptor, commands, category_name, category }
+    }
+}
+
+/// Registers the types of the server and `additional` ones, which only tests supply. Must be called
+/// once, before the command table is used or any data is decoded.
+///
+/// # Panics
+/// If two types have the same name or the same ACL category.
+pub fn register(additional: &'static [ValueType]) {
+    assert!(ADDITIONAL.set(additional).is_ok(), "types are registered only once, at startup");
+    for (index, new) in all().enumerate() {
+        for old in all().take(index) {
+            let (name, old_name) = (new.descriptor.name, old.descriptor.name);
+            let conflicts = name.eq_ignore_ascii_case(old_name)
+                || new.category_name == old.category_name
+                || new.category.intersects(old.category);
+            assert!(!conflicts, "types {old_name} and {name} share a name or an ACL category");
+        }
+    }
+    value::register_extension_types(extensions().map(|kind| kind.descriptor).collect());
+}
+
+/// Returns every registered type.
+pub fn all() -> impl Iterator<Item = &'static ValueType> {
+    TYPES.iter().chain(ADDITIONAL.get().copied().unwrap_or_default())
+}
+
+/// Returns the types that add commands and an ACL category to those that Valkey has.
+pub fn extensions() -> impl Iterator<Item = &'static ValueType> {
+    all().filter(|kind| kind.descriptor.module_id().is_some())
+}
