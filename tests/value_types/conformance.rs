@@ -1,0 +1,382 @@
+//! The checks that every registered type must pass.
+
+use std::process::Command;
+
+use tsubame::commands::value_types;
+use tsubame_storage::keyspace::NotifyClass;
+use tsubame_storage::rdb::with_checksum;
+
+use crate::sample::{self, Sample, expand, pipeline};
+use crate::support::{Client, Reply, Server, wait_until};
+
+const OPTIONS: &[&str] =
+    &["--threads", "1", "--enable-debug-command", "yes", "--busy-reply-threshold", "600000"];
+
+/// The slot of the keys of all samples.
+const SLOT: u16 = 3300;
+
+/// The RDB version and the checksum at the end of a DUMP payload.
+const FOOTER_BYTES: usize = 10;
+
+fn start(options: &[&str]) -> Server {
+    Server::start_binary(crate::server_binary(), &[OPTIONS, options].concat())
+}
+
+/// Runs a command that must succeed, and returns its reply as text.
+#[track_caller]
+fn run(client: &mut Client, line: &str) -> String {
+    pipeline(client, &[expand(line, "", 0)])[0].to_string()
+}
+
+fn dump(client: &mut Client, key: &str) -> Option<Vec<u8>> {
+    match client.call(&["DUMP", key]) {
+        Reply::Bulk(payload) => Some(payload),
+        Reply::NullBulk => None,
+        other => panic!("DUMP {key}: {other}"),
+    }
+}
+
+fn restore(client: &mut Client, key: &str, payload: &[u8]) -> String {
+    client.call(&[b"RESTORE", key.as_bytes(), b"0", payload, b"REPLACE"]).to_string()
+}
+
+fn wait_for_info(client: &mut Client, fields: &[&str]) {
+    wait_until(&fields.join(" "), || {
+        let page = run(client, "INFO persistence");
+        fields.iter().all(|field| page.contains(field))
+    });
+}
+
+/// The samples on a server, and the state in which each was created.
+struct Dataset(Vec<(Sample, Vec<String>)>);
+
+impl Dataset {
+    /// Creates every sample. Every second one gets an expiry time.
+    fn create(client: &mut Client) -> Self {
+        let create = |(index, sample): (usize, Sample)| {
+            sample.create(client);
+            if index % 2 == 1 {
+                run(client, &format!("PEXPIREAT {} 4102444800000", sample.key));
+            }
+            let state = sample.state(client, &sample.key);
+            (sample, state)
+        };
+        Self(sample::all().into_iter().enumerate().map(create).collect())
+    }
+
+    fn samples(&self) -> impl Iterator<Item = &Sample> {
+        self.0.iter().map(|(sample, _)| sample)
+    }
+
+    /// Copies each value to its key with `suffix` appended.
+    fn copy(&self, client: &mut Client, suffix: &str) {
+        for Sample { key, .. } in self.samples() {
+            assert_eq!(run(client, &format!("COPY {key} {key}{suffix}")), ":1");
+        }
+    }
+
+    /// Checks that the keys with `suffix` appended hold the values as they were created.
+    #[track_caller]
+    fn assert_unchanged(&self, client: &mut Client, suffix: &str) {
+        for (sample, state) in &self.0 {
+            let key = format!("{}{suffix}", sample.key);
+            assert_eq!(sample.state(client, &key), *state, "{key}");
+        }
+    }
+
+    /// Returns commands that change each value and its copies `:renamed` and `:deleted`, and then
+    /// rename and delete those copies.
+    fn writes(&self) -> Vec<Vec<String>> {
+        let mut commands = Vec::new();
+        for sample in self.samples() {
+            for suffix in ["", ":renamed", ":deleted"] {
+                commands.extend(sample.changes(&format!("{}{suffix}", sample.key)));
+            }
+            commands.push(expand("RENAME $key:renamed $key:new", &sample.key, 0));
+            commands.push(expand("UNLINK $key:deleted", &sample.key, 0));
+        }
+        commands
+    }
+}
+
+#[test]
+fn generic_commands_report_the_type() {
+    let server = start(&[]);
+    let client = &mut server.client();
+    for sample in Dataset::create(client).samples() {
+        let (key, name) = (&sample.key, sample.kind.descriptor.name);
+        assert_eq!(run(client, &format!("TYPE {key}")), format!("+{name}"));
+        let encoding = run(client, &format!("OBJECT ENCODING {key}"));
+        assert_eq!(encoding, format!("\"{}\"", sample.encoding), "{key}");
+        for other in value_types::all().map(|kind| kind.descriptor.name) {
+            let keys = run(client, &format!("SCAN 0 COUNT 10000 TYPE {}", other.to_uppercase()));
+            assert_eq!(keys.contains(&format!("\"{key}\"")), other == name, "{key} {other}");
+        }
+        // The payload is compressed, but has a footer and some framing.
+        let serialized = dump(client, key).expect("the key exists").len();
+        let usage = client.call(&["MEMORY", "USAGE", key, "SAMPLES", "0"]);
+        assert!(matches!(usage, Reply::Int(bytes) if bytes as usize > serialized / 2), "{key}");
+    }
+}
+
+#[test]
+fn commands_are_in_the_acl_category_of_their_type() {
+    crate::register_types();
+    let server = start(&[]);
+    let client = &mut server.client();
+    for kind in value_types::all() {
+        let category = kind.category_name;
+        let in_acl = run(client, &format!("ACL CAT {category}"));
+        let in_list = run(client, &format!("COMMAND LIST FILTERBY ACLCAT {category}"));
+        let specs = kind.commands.iter().copied().flatten();
+        for name in specs.filter(|spec| spec.subcommands.is_empty()).map(|spec| spec.name) {
+            let quoted = format!("\"{name}\"");
+            assert!(in_acl.contains(&quoted) && in_list.contains(&quoted), "{name}");
+            let info = run(client, &format!("COMMAND INFO {name}"));
+            assert!(info.contains(&format!("+@{category}")), "{info}");
+        }
+    }
+}
+
+#[test]
+fn changes_emit_events_of_the_declared_class() {
+    let server = start(&[]);
+    let (client, subscriber) = (&mut server.client(), &mut server.client());
+    let dataset = Dataset::create(client);
+    for sample in dataset.samples() {
+        let letter = match sample.kind.descriptor.event_class {
+            NotifyClass::NONE => continue,
+            NotifyClass::STRING => '$',
+            NotifyClass::LIST => 'l',
+            NotifyClass::SET => 's',
+            NotifyClass::ZSET => 'z',
+            NotifyClass::HASH => 'h',
+            NotifyClass::STREAM => 't',
+            NotifyClass::MODULE => 'd',
+            other => panic!("{other:?} is not the class of a type"),
+        };
+        run(client, &format!("CONFIG SET notify-keyspace-events K{letter}"));
+        let channel = format!("__keyspace@0__:{}", sample.key);
+        run(subscriber, &format!("SUBSCRIBE {channel}"));
+        pipeline(client, &sample.changes(&sample.key));
+        run(client, &format!("PUBLISH {channel} end"));
+        let messages = std::iter::repeat_with(|| subscriber.read().expect("a message").to_string());
+        let events = messages.take_while(|message| !message.ends_with("\"end\"]")).count();
+        assert!(events > 0, "{}", sample.key);
+    }
+}
+
+#[test]
+fn commands_of_other_types_are_refused() {
+    let server = start(&[]);
+    let client = &mut server.client();
+    let dataset = Dataset::create(client);
+    for sample in dataset.samples() {
+        for other in dataset.samples().filter(|it| it.kind.descriptor != sample.kind.descriptor) {
+            let command = &other.changes(&sample.key)[0];
+            let reply = client.call(command);
+            assert!(matches!(reply, Reply::Error(_)), "{} {}: {reply}", command[0], sample.key);
+        }
+    }
+    dataset.assert_unchanged(client, "");
+}
+
+#[test]
+fn copy_is_equal_and_independent() {
+    let server = start(&[]);
+    let client = &mut server.client();
+    let dataset = Dataset::create(client);
+    dataset.copy(client, ":copy");
+    dataset.assert_unchanged(client, ":copy");
+    for sample in dataset.samples() {
+        let digest = format!("DEBUG DIGEST-VALUE {}", sample.key);
+        let before = run(client, &digest);
+        pipeline(client, &sample.changes(&sample.key));
+        assert_ne!(run(client, &digest), before, "{}", sample.key);
+        assert_eq!(run(client, &format!("UNLINK {}", sample.key)), ":1");
+    }
+    dataset.assert_unchanged(client, ":copy");
+}
+
+#[test]
+fn values_survive_an_rdb_reload() {
+    let server = start(&[]);
+    let client = &mut server.client();
+    let dataset = Dataset::create(client);
+    let digest = run(client, "DEBUG DIGEST");
+    run(client, "DEBUG RELOAD");
+    dataset.assert_unchanged(client, "");
+    assert_eq!(run(client, "DEBUG DIGEST"), digest);
+
+    let mut check = Command::new(crate::server_binary());
+    let output = check.arg("check-rdb").arg(server.dir().join("dump.rdb")).output();
+    let report = String::from_utf8(output.expect("the tool runs").stdout).expect("text");
+    assert!(report.contains("the file is valid") && !report.contains("cannot load"), "{report}");
+    for name in value_types::all().map(|kind| kind.descriptor.name) {
+        let count = dataset.samples().filter(|it| it.kind.descriptor.name == name).count();
+        assert!(report.contains(&format!("\n{name:8} {count:>12} keys")), "{name}: {report}");
+    }
+}
+
+#[test]
+fn values_survive_an_aof_rewrite_as_commands() {
+    let options = ["--appendonly", "yes", "--aof-use-rdb-preamble", "no"];
+    let server = start(&options);
+    let client = &mut server.client();
+    let dataset = Dataset::create(client);
+    run(client, "BGREWRITEAOF");
+    wait_for_info(client, &["aof_rewrite_in_progress:0", "aof_rewrite_scheduled:0"]);
+    assert!(run(client, "INFO persistence").contains("aof_last_bgrewrite_status:ok"));
+    run(client, "DEBUG LOADAOF");
+    dataset.assert_unchanged(client, "");
+}
+
+#[test]
+fn values_survive_dump_restore_and_migrate() {
+    let (source, target) = (start(&[]), start(&[]));
+    let client = &mut source.client();
+    let dataset = Dataset::create(client);
+    for Sample { key, .. } in dataset.samples() {
+        let expiry = run(client, &format!("PEXPIRETIME {key}"));
+        let payload = dump(client, key).expect("the key exists");
+        assert_eq!(restore(client, key, &payload), "+OK", "{key}");
+        assert_eq!(run(client, &format!("MIGRATE 127.0.0.1 {} {key} 0 60000", target.port)), "+OK");
+        if expiry != ":-1" {
+            run(&mut target.client(), &format!("PEXPIREAT {key} {}", &expiry[1..]));
+        }
+    }
+    dataset.assert_unchanged(&mut target.client(), "");
+}
+
+#[test]
+fn values_survive_a_slot_migration() {
+    let options = ["--cluster-enabled", "yes", "--cluster-node-timeout", "60000"];
+    let options = [&options[..], &["--cluster-manual-failover-timeout", "60000"]].concat();
+    let nodes = [start(&options), start(&options)];
+    let [source, target] = &mut nodes.each_ref().map(Server::client);
+    run(source, "CLUSTER ADDSLOTSRANGE 0 8191");
+    run(target, "CLUSTER ADDSLOTSRANGE 8192 16383");
+    run(source, &format!("CLUSTER MEET 127.0.0.1 {}", nodes[1].port));
+    for node in [&mut *source, &mut *target] {
+        wait_until("the cluster is up", || run(node, "CLUSTER INFO").contains("cluster_state:ok"));
+    }
+    let dataset = Dataset::create(source);
+    let id = run(target, "CLUSTER MYID").replace('"', "");
+    run(source, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {SLOT} {SLOT} NODE {id}"));
+    wait_until("the target owns the slot", || {
+        let migrations = run(target, "CLUSTER GETSLOTMIGRATIONS");
+        assert!(!migrations.contains("\"failed\""), "{migrations}");
+        migrations.contains("\"success\"")
+    });
+    dataset.assert_unchanged(target, "");
+}
+
+#[test]
+fn snapshot_ignores_later_writes() {
+    let server = start(&[]);
+    let client = &mut server.client();
+    let dataset = Dataset::create(client);
+    dataset.copy(client, ":renamed");
+    dataset.copy(client, ":deleted");
+    // The only worker receives the writes with `BGSAVE`, so they precede most of the copying.
+    let [bgsave, multi, exec] = ["BGSAVE", "MULTI", "EXEC"].map(|name| vec![vec![name.to_owned()]]);
+    pipeline(client, &[bgsave, multi, dataset.writes(), exec].concat());
+    wait_for_info(client, &["rdb_bgsave_in_progress:0"]);
+    for sample in dataset.samples() {
+        let digests =
+            ["", ":new"].map(|suffix| format!("DEBUG DIGEST-VALUE {}{suffix}", sample.key));
+        assert_eq!(run(client, &digests[0]), run(client, &digests[1]), "{}", sample.key);
+    }
+    run(client, "DEBUG RELOAD NOSAVE");
+    for suffix in ["", ":renamed", ":deleted"] {
+        dataset.assert_unchanged(client, suffix);
+    }
+    assert_eq!(run(client, "DBSIZE"), format!(":{}", 3 * dataset.0.len()));
+}
+
+/// A long script is rolled back when its client is killed.
+#[test]
+fn rollback_restores_the_values() {
+    let server = start(&[]);
+    let (client, runner) = (&mut server.client(), &mut server.client());
+    let dataset = Dataset::create(client);
+    dataset.copy(client, ":renamed");
+    dataset.copy(client, ":deleted");
+    let writes = dataset.writes();
+    let to_call = |args: &Vec<String>| format!("redis.call([==[{}]==]) ", args.join("]==], [==["));
+    let script = writes.iter().map(to_call).collect::<String>()
+        + "redis.log(redis.LOG_WARNING, 'the writes are done') while true do end";
+    // With all keys declared, the script does not have to start again to acquire more locks.
+    let suffixes = ["", ":renamed", ":deleted", ":new"];
+    let keys = dataset.samples().flat_map(|it| suffixes.map(|end| format!("{}{end}", it.key)));
+    let head = ["EVAL".to_owned(), script, (suffixes.len() * dataset.0.len()).to_string()];
+    let id = run(runner, "CLIENT ID");
+    runner.send(&head.into_iter().chain(keys).collect::<Vec<_>>()).expect("sent");
+    wait_until("the script has written", || {
+        assert!(!runner.has_reply(), "the script ended: {:?}", runner.read());
+        server.log().contains("the writes are done")
+    });
+    assert_eq!(run(client, &format!("CLIENT KILL ID {}", &id[1..])), ":1");
+    for suffix in ["", ":renamed", ":deleted"] {
+        dataset.assert_unchanged(client, suffix);
+    }
+    assert_eq!(run(client, "DBSIZE"), format!(":{}", 3 * dataset.0.len()));
+}
+
+#[test]
+fn corrupt_payloads_are_rejected_or_restored_consistently() {
+    let server = start(&[]);
+    let client = &mut server.client();
+    for Sample { key, .. } in Dataset::create(client).samples() {
+        let payload = dump(client, key).expect("the key exists");
+        let (content, footer) = payload.split_at(payload.len() - FOOTER_BYTES);
+        let seal = |content: &[u8]| with_checksum(&[content, footer].concat());
+        // Every position of a small payload. In a large one, both ends and some in between.
+        let (len, is_small) = (content.len(), content.len() < 300);
+        let is_tried = |at: &usize| is_small || *at < 12 || *at == len - 1 || at % (len / 4) == 0;
+        for at in (0..len).filter(is_tried) {
+            let reply = restore(client, "corrupt", &seal(&content[..at]));
+            assert_eq!(reply, "-ERR Bad data format", "{key} truncated at {at}");
+
+            let mut flipped = content.to_vec();
+            flipped[at] ^= 0x81 >> (at % 8);
+            let reply = restore(client, "corrupt", &seal(&flipped));
+            assert!(reply == "+OK" || reply == "-ERR Bad data format", "{key} at {at}: {reply}");
+            // The server must be able to load any value that it has accepted.
+            if let Some(accepted) = dump(client, "corrupt") {
+                assert_eq!(reply, "+OK", "{key} at {at}");
+                assert_eq!(restore(client, "corrupt", &accepted), "+OK", "{key} at {at}");
+                run(client, "DEL corrupt");
+            }
+        }
+    }
+}
+
+/// The expected bytes follow the format of Redis modules, so that payloads cross with Redis.
+#[test]
+fn extension_values_have_the_format_of_modules() {
+    let server = start(&[]);
+    let client = &mut server.client();
+    // "TestGauge" in 6-bit characters, without the low byte of the encoding version.
+    let id = b"\x07\x81\x4d\xeb\x2d\x19\xab\xa0\x78";
+    let items = b"\x05\x02ab\x02\x01\x04\0\0\0\0\0\0\x08\x40";
+    let last = b"\x03\0\0\x40\x40";
+    let payload = |version: u8, rest: &[u8]| {
+        with_checksum(&[&id[..], &[version], items, rest, b"\0\x50\0", &[0; 8]].concat())
+    };
+    run(client, "TESTGAUGE.ADD key ab 3");
+    assert_eq!(dump(client, "key"), Some(payload(2, last)));
+    assert_eq!(restore(client, "key", &payload(1, b"")), "+OK", "an older version");
+    for (version, rest, fault) in [
+        (3, &last[..], "a newer version"),
+        (2, b"", "a missing item"),
+        (1, last, "an extra item"),
+        (2, b"\x02\x03", "an item of another type"),
+    ] {
+        assert_eq!(
+            restore(client, "key", &payload(version, rest)),
+            "-ERR Bad data format",
+            "{fault}"
+        );
+    }
+}
