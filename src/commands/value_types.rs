@@ -6,7 +6,8 @@ use tsubame_storage::keyspace::value::{self, TypeDescriptor};
 
 use super::{Acl, CommandSpec, hash, list, set, sorted_set, stream, string};
 
-/// The types of the server, one per line.
+/// The types of the server, one per line. The commands of the built-in types are command groups,
+/// and their categories are those of Valkey. Both exist independently of this list.
 static TYPES: &[ValueType] = &[
     ValueType::new(&value::STRING, string::COMMANDS, "string", Acl::STRING),
     ValueType::new(&value::LIST, list::COMMANDS, "list", Acl::LIST),
