@@ -5,39 +5,27 @@
 //! places, so the format is visible to clients: 5000 + 0.1 is `5000.10000000000000009`. Neither
 //! doubles nor exact decimals would produce the same text.
 //!
-//! This module implements correctly rounded parsing, addition and formatting with integers, and
-//! matches Redis and Valkey on x86-64 for every input. On platforms with a different `long double`,
-//! their results differ from both.
+//! `rustc_apfloat` provides correctly rounded conversion and addition. This module adds the syntax
+//! of `strtold` and the formatting, and matches Redis and Valkey on x86-64 for every input. On
+//! platforms with a different `long double`, their results differ from both.
 
 use std::cmp::Ordering;
 
-use smallvec::SmallVec;
+use num_bigint::BigUint;
+use rustc_apfloat::ieee::{Double, X87DoubleExtended};
+use rustc_apfloat::{Float, FloatConvert};
 
 /// Input of this length or longer is rejected, to match the buffer size in Redis and Valkey.
 const TEXT_BYTES_MAX: usize = 5 * 1024;
-/// Exponents of the least significant bit of the largest and the smallest number.
-const EXPONENT_MAX: i32 = 16383 - 63;
-const EXPONENT_MIN: i32 = -16382 - 63;
+/// Parsed exponents are clamped to this magnitude, which is out of range in both bases. The library
+/// saturates larger exponents in a way that depends on the number of digits.
+const EXPONENT_LIMIT: i64 = 20_000;
 /// Number of decimal places in formatted output.
 const DECIMALS: u32 = 17;
 
 /// An extended-precision number that is not NaN.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct LongDouble {
-    negative: bool,
-    magnitude: Magnitude,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Magnitude {
-    Infinite,
-    /// `fraction` × 2^`exponent`. The top bit of the fraction is set unless the exponent is the
-    /// minimum.
-    Finite {
-        fraction: u64,
-        exponent: i32,
-    },
-}
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct LongDouble(X87DoubleExtended);
 
 impl LongDouble {
     /// Parses what C's `strtold` accepts (decimal, hexadecimal, `inf`), except for leading spaces
@@ -46,144 +34,72 @@ impl LongDouble {
         if text.len() >= TEXT_BYTES_MAX {
             return None;
         }
-        let (negative, digits) = match text {
-            [b'-', rest @ ..] => (true, rest),
-            [b'+', rest @ ..] => (false, rest),
-            _ => (false, text),
+        let (is_negative, text) = split_sign(std::str::from_utf8(text).ok()?);
+        let magnitude = if text.eq_ignore_ascii_case("inf") || text.eq_ignore_ascii_case("infinity")
+        {
+            X87DoubleExtended::INFINITY
+        } else {
+            parse_finite(text)?
         };
-        if digits.eq_ignore_ascii_case(b"inf") || digits.eq_ignore_ascii_case(b"infinity") {
-            return Some(Self { negative, magnitude: Magnitude::Infinite });
-        }
-        let exact = match digits {
-            [b'0', b'x' | b'X', rest @ ..] => ParsedNumber::parse(rest, 16)?,
-            _ => ParsedNumber::parse(digits, 10)?,
-        };
-        let magnitude = exact.round()?;
-        Some(Self { negative, magnitude })
+        Some(Self(if is_negative { -magnitude } else { magnitude }))
     }
 
     /// Converts an integer exactly.
     pub fn from_int(int: i64) -> Self {
-        let magnitude = normalize(u128::from(int.unsigned_abs()), 0, false);
-        Self { negative: int < 0, magnitude }
+        Self(X87DoubleExtended::from_i128(int.into()).value)
     }
 
     /// Converts a double, for replies that use this formatting. NaN becomes infinity.
     pub fn from_f64(value: f64) -> Self {
-        let negative = value.is_sign_negative();
-        if !value.is_finite() {
-            return Self { negative, magnitude: Magnitude::Infinite };
-        }
-        let bits = value.to_bits();
-        let fraction = bits & ((1 << 52) - 1);
-        let (fraction, exponent) = match (bits >> 52) as i32 & 0x7FF {
-            0 => (fraction, -1074),
-            exponent => (fraction | 1 << 52, exponent - 1075),
-        };
-        Self { negative, magnitude: normalize(u128::from(fraction), exponent, false) }
+        let value = if value.is_nan() { f64::INFINITY.copysign(value) } else { value };
+        Self(Double::from_bits(value.to_bits().into()).convert(&mut false).value)
     }
 
-    /// Converts to a double. The result may not be the nearest one, because the fraction is rounded
-    /// before it is scaled.
+    /// Converts to the nearest double.
     pub fn to_f64(self) -> f64 {
-        let magnitude = match self.magnitude {
-            Magnitude::Infinite => f64::INFINITY,
-            Magnitude::Finite { fraction, exponent } => {
-                // Scale in two steps, because 2^exponent alone may be out of range for a double.
-                let half = exponent / 2;
-                fraction as f64 * 2f64.powi(half) * 2f64.powi(exponent - half)
-            }
-        };
-        if self.negative { -magnitude } else { magnitude }
+        let double: Double = self.0.convert(&mut false).value;
+        f64::from_bits(double.to_bits() as u64)
     }
 
-    /// The largest finite number.
-    pub const MAX: Self = Self {
-        negative: false,
-        magnitude: Magnitude::Finite { fraction: u64::MAX, exponent: EXPONENT_MAX },
-    };
+    /// Returns the largest finite number.
+    pub fn largest() -> Self {
+        Self(X87DoubleExtended::largest())
+    }
 
     pub fn negated(self) -> Self {
-        Self { negative: !self.negative, ..self }
+        Self(-self.0)
     }
 
     /// Compares two numbers. Positive and negative zero are equal.
     pub fn compare(self, other: Self) -> Ordering {
-        let size = |number: Self| match number.magnitude {
-            Magnitude::Infinite => (i32::MAX, u64::MAX),
-            Magnitude::Finite { fraction, exponent } => (exponent, fraction),
-        };
-        let zero = size(Self::from_int(0));
-        let sign = |number: Self| match size(number) {
-            key if key == zero => 0,
-            _ if number.negative => -1,
-            _ => 1,
-        };
-        match (sign(self), sign(other)) {
-            (1, 1) => size(self).cmp(&size(other)),
-            (-1, -1) => size(other).cmp(&size(self)),
-            (self_sign, other_sign) => self_sign.cmp(&other_sign),
-        }
+        self.0.partial_cmp(&other.0).expect("neither number is NaN")
     }
 
     pub fn is_infinite(self) -> bool {
-        self.magnitude == Magnitude::Infinite
+        self.0.is_infinite()
     }
 
     /// Returns the sum, or `None` if it would be NaN (infinities of opposite signs).
     pub fn checked_add(self, other: Self) -> Option<Self> {
-        let (
-            Magnitude::Finite { fraction: a, exponent: a_exp },
-            Magnitude::Finite { fraction: b, exponent: b_exp },
-        ) = (self.magnitude, other.magnitude)
-        else {
-            return match (self.is_infinite(), other.is_infinite()) {
-                (true, true) if self.negative != other.negative => None,
-                (true, _) => Some(self),
-                _ => Some(other),
-            };
-        };
-        // Order the operands by exponent and give both 60 guard bits. Bits that are shifted out
-        // beyond those only mark the result as inexact.
-        let ((high, high_exp, high_negative), (low, low_exp, low_negative)) = if a_exp >= b_exp {
-            ((a, a_exp, self.negative), (b, b_exp, other.negative))
-        } else {
-            ((b, b_exp, other.negative), (a, a_exp, self.negative))
-        };
-        let shift = (high_exp - low_exp) as u32;
-        let wide_low = u128::from(low) << 60;
-        let high = u128::from(high) << 60;
-        let (shifted, lost) = match shift {
-            0..=127 => (wide_low >> shift, wide_low & ((1u128 << shift) - 1) != 0),
-            _ => (0, wide_low != 0),
-        };
-        let exponent = high_exp - 60;
-        let (negative, sum, inexact) = if high_negative == low_negative {
-            (high_negative, high + shifted, lost)
-        } else {
-            match high.cmp(&shifted) {
-                // x - x is +0 in the default rounding mode of C.
-                Ordering::Equal if !lost => (false, 0, false),
-                Ordering::Less => (low_negative, shifted - high, lost),
-                // The lost bits make the difference slightly smaller.
-                _ => (high_negative, high - shifted - u128::from(lost), lost),
-            }
-        };
-        Some(Self { negative, magnitude: normalize(sum, exponent, inexact) })
+        let sum = (self.0 + other.0).value;
+        (!sum.is_nan()).then_some(Self(sum))
     }
 
     /// Formats the number with at most 17 decimal places and no trailing zeros.
     pub fn to_text(self) -> String {
-        let sign = if self.negative { "-" } else { "" };
-        let (fraction, exponent) = match self.magnitude {
-            Magnitude::Infinite => return format!("{sign}inf"),
-            Magnitude::Finite { fraction, exponent } => (fraction, exponent),
-        };
+        let sign = if self.0.is_negative() { "-" } else { "" };
+        if self.is_infinite() {
+            return format!("{sign}inf");
+        }
+        // The magnitude is `fraction` × 2^`exponent`. The stored exponent has 15 bits and a bias.
+        let bits = self.0.to_bits();
+        let fraction = bits as u64;
+        let exponent = ((bits >> 64) as i32 & 0x7FFF).max(1) - 16383 - 63;
         let text = if exponent >= 0 {
-            format!("{sign}{}", BigUint::from(u128::from(fraction)).shifted_left(exponent as u32))
+            format!("{sign}{}", BigUint::from(fraction) << exponent)
         } else {
             let scale = 10u128.pow(DECIMALS);
-            let scaled = round_shift(u128::from(fraction) * scale, exponent.unsigned_abs(), false);
+            let scaled = round_shift(u128::from(fraction) * scale, exponent.unsigned_abs());
             let (whole, decimals) = (scaled / scale, scaled % scale);
             let text = format!("{sign}{whole}.{decimals:0width$}", width = DECIMALS as usize);
             text.trim_end_matches('0').trim_end_matches('.').to_owned()
@@ -192,246 +108,53 @@ impl LongDouble {
     }
 }
 
-/// Returns `value` / 2^`shift`, rounded to nearest with ties to even. `inexact` means that the true
-/// value is slightly greater than `value`.
-fn round_shift(value: u128, shift: u32, inexact: bool) -> u128 {
-    if shift == 0 {
-        return value;
-    }
-    if shift > 127 {
-        // Callers keep the value below 2^127, so the quotient is less than one half.
-        return 0;
-    }
-    let (quotient, rest) = (value >> shift, value & ((1 << shift) - 1));
-    let rounds_up = match rest.cmp(&(1 << (shift - 1))) {
-        Ordering::Less => false,
-        Ordering::Equal => inexact || quotient & 1 == 1,
-        Ordering::Greater => true,
+/// Returns `value` / 2^`shift`, rounded to nearest with ties to even. `value` is below 2^127, and
+/// `shift` is not 0.
+fn round_shift(value: u128, shift: u32) -> u128 {
+    let Some(quotient) = value.checked_shr(shift) else { return 0 };
+    let (rest, half) = (value & ((1 << shift) - 1), 1 << (shift - 1));
+    quotient + u128::from(rest > half || rest == half && quotient & 1 == 1)
+}
+
+/// Parses a number without a sign. The syntax of the library differs from that of `strtold`, so the
+/// text is checked here and passed on as `0.DIGITS` with an exponent.
+fn parse_finite(text: &str) -> Option<X87DoubleExtended> {
+    let (text, prefix, radix, marker, exponent_per_digit) = match text.split_at_checked(2) {
+        Some(("0x" | "0X", rest)) => (rest, "0x", 16, 'p', 4),
+        _ => (text, "", 10, 'e', 1),
     };
-    quotient + u128::from(rounds_up)
-}
-
-/// Rounds `value` × 2^`exponent` to the 80-bit format. `inexact` means that the true value is
-/// slightly greater.
-fn normalize(value: u128, exponent: i32, inexact: bool) -> Magnitude {
-    if value == 0 {
-        return Magnitude::Finite { fraction: 0, exponent: EXPONENT_MIN };
-    }
-    let bits = 128 - value.leading_zeros() as i32;
-    let target = (exponent + bits - 64).max(EXPONENT_MIN);
-    let mut exponent_out = target;
-    let mut fraction = if target >= exponent {
-        round_shift(value, (target - exponent) as u32, inexact)
-    } else {
-        value << (exponent - target)
+    let (mantissa, exponent) = match text.split_once([marker, marker.to_ascii_uppercase()]) {
+        Some((mantissa, exponent)) => (mantissa, parse_exponent(exponent)?),
+        None => (text, 0),
     };
-    if fraction >> 64 != 0 {
-        fraction >>= 1;
-        exponent_out += 1;
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let digits = [whole, fraction].concat();
+    if digits.is_empty() || !digits.chars().all(|digit| digit.is_digit(radix)) {
+        return None;
     }
-    if exponent_out > EXPONENT_MAX {
-        return Magnitude::Infinite;
+    let digits = digits.trim_start_matches('0');
+    if digits.is_empty() {
+        return Some(X87DoubleExtended::ZERO);
     }
-    Magnitude::Finite { fraction: fraction as u64, exponent: exponent_out }
-}
-
-/// An exact parsed number: `digits` × 10^`scale` for base 10, or `digits` × 2^`scale` for base 16.
-struct ParsedNumber {
-    digits: BigUint,
-    base: u32,
-    scale: i64,
-    /// Number of digits, excluding leading zeros.
-    count: i64,
-}
-
-impl ParsedNumber {
-    fn parse(text: &[u8], base: u32) -> Option<Self> {
-        let mut digits = BigUint::from(0);
-        let (mut count, mut after_point, mut has_digits, mut has_point) =
-            (0i64, 0i64, false, false);
-        let mut at = 0;
-        while let Some(&byte) = text.get(at) {
-            match char::from(byte).to_digit(base) {
-                Some(digit) => {
-                    has_digits = true;
-                    count += i64::from(count > 0 || digit != 0);
-                    after_point += i64::from(has_point);
-                    digits.multiply_add(base, digit);
-                }
-                None if byte == b'.' && !has_point => has_point = true,
-                None => break,
-            }
-            at += 1;
-        }
-        if !has_digits {
-            return None;
-        }
-        let marker = if base == 16 { b'p' } else { b'e' };
-        let exponent = match text.get(at) {
-            None => 0,
-            Some(byte) if byte.eq_ignore_ascii_case(&marker) => parse_exponent(&text[at + 1..])?,
-            Some(_) => return None,
-        };
-        let unit = if base == 16 { 4 } else { 1 };
-        Some(Self { digits, base, scale: exponent - after_point * unit, count })
-    }
-
-    /// Rounds to the nearest 80-bit number. Returns `None` on overflow, or on underflow to zero.
-    fn round(self) -> Option<Magnitude> {
-        if self.count == 0 {
-            return Some(normalize(0, 0, false));
-        }
-        let (digits, exponent, inexact) = if self.base == 16 {
-            (self.digits, self.scale, false)
-        } else {
-            // Beyond these limits the number is certainly out of range. Rejecting it early keeps
-            // the loops below short.
-            let leading = self.count + self.scale;
-            if !(-4960..=4940).contains(&leading) {
-                return None;
-            }
-            self.scale_decimal()
-        };
-        let (top, dropped, has_dropped_bits) = digits.top_128();
-        let exponent = i32::try_from(exponent + i64::from(dropped)).ok()?;
-        if !(-40_000..=40_000).contains(&exponent) {
-            return None;
-        }
-        match normalize(top, exponent, inexact || has_dropped_bits) {
-            Magnitude::Finite { fraction: 0, .. } | Magnitude::Infinite => None,
-            magnitude => Some(magnitude),
-        }
-    }
-
-    /// Converts to an integer × 2^n that is exact or has at least 66 bits. Returns the integer, n,
-    /// and whether a remainder was dropped.
-    fn scale_decimal(self) -> (BigUint, i64, bool) {
-        const CHUNK: u32 = 1_000_000_000;
-        let mut digits = self.digits;
-        if self.scale >= 0 {
-            for _ in 0..self.scale / 9 {
-                digits.multiply_add(CHUNK, 0);
-            }
-            digits.multiply_add(10u32.pow((self.scale % 9) as u32), 0);
-            return (digits, 0, false);
-        }
-        // Shift by enough bits that 66 remain after the division (log2(10) < 3.33).
-        let divisions = self.scale.unsigned_abs();
-        let shift = 70 + (divisions * 333).div_ceil(100) as u32;
-        digits = digits.shifted_left(shift);
-        let mut inexact = false;
-        for _ in 0..divisions / 9 {
-            inexact |= digits.divide(CHUNK) != 0;
-        }
-        inexact |= digits.divide(10u32.pow((divisions % 9) as u32)) != 0;
-        (digits, -i64::from(shift), inexact)
-    }
+    let exponent = exponent + (digits.len() as i64 - fraction.len() as i64) * exponent_per_digit;
+    let exponent = exponent.clamp(-EXPONENT_LIMIT, EXPONENT_LIMIT);
+    let number: X87DoubleExtended = format!("{prefix}0.{digits}{marker}{exponent}").parse().ok()?;
+    number.is_finite_non_zero().then_some(number)
 }
 
 /// Parses the exponent after the `e` or `p`. Its magnitude saturates at 10^9.
-fn parse_exponent(text: &[u8]) -> Option<i64> {
-    let (negative, digits) = match text {
-        [b'-', rest @ ..] => (true, rest),
-        [b'+', rest @ ..] => (false, rest),
-        _ => (false, text),
-    };
-    if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
+fn parse_exponent(text: &str) -> Option<i64> {
+    let (is_negative, digits) = split_sign(text);
+    if digits.is_empty() || !digits.bytes().all(|digit| digit.is_ascii_digit()) {
         return None;
     }
-    let magnitude = digits
-        .iter()
-        .fold(0i64, |sum, digit| (sum * 10 + i64::from(digit - b'0')).min(1_000_000_000));
-    Some(if negative { -magnitude } else { magnitude })
+    let magnitude = digits.parse().unwrap_or(i64::MAX).min(1_000_000_000);
+    Some(if is_negative { -magnitude } else { magnitude })
 }
 
-/// An arbitrary-precision unsigned integer in 32-bit limbs, least significant first, without
-/// leading zero limbs.
-#[derive(Debug, Clone)]
-struct BigUint {
-    limbs: SmallVec<[u32; 16]>,
-}
-
-impl From<u128> for BigUint {
-    fn from(value: u128) -> Self {
-        let mut big = Self { limbs: (0..4).map(|i| (value >> (32 * i)) as u32).collect() };
-        big.trim();
-        big
-    }
-}
-
-impl BigUint {
-    fn trim(&mut self) {
-        while self.limbs.last() == Some(&0) {
-            self.limbs.pop();
-        }
-    }
-
-    fn multiply_add(&mut self, factor: u32, term: u32) {
-        let mut carry = u64::from(term);
-        for limb in &mut self.limbs {
-            let product = u64::from(*limb) * u64::from(factor) + carry;
-            *limb = product as u32;
-            carry = product >> 32;
-        }
-        if carry > 0 {
-            self.limbs.push(carry as u32);
-        }
-    }
-
-    /// Divides in place and returns the remainder.
-    fn divide(&mut self, divisor: u32) -> u32 {
-        let mut rest = 0u64;
-        for limb in self.limbs.iter_mut().rev() {
-            let value = rest << 32 | u64::from(*limb);
-            *limb = (value / u64::from(divisor)) as u32;
-            rest = value % u64::from(divisor);
-        }
-        self.trim();
-        rest as u32
-    }
-
-    fn shifted_left(&self, bits: u32) -> Self {
-        let (words, bits) = ((bits / 32) as usize, bits % 32);
-        let mut limbs = SmallVec::from_elem(0, words);
-        let mut carry = 0u64;
-        for &limb in &self.limbs {
-            let value = u64::from(limb) << bits | carry;
-            limbs.push(value as u32);
-            carry = value >> 32;
-        }
-        limbs.push(carry as u32);
-        let mut shifted = Self { limbs };
-        shifted.trim();
-        shifted
-    }
-
-    /// Returns the top limbs as an integer of at most 127 bits, the number of low bits that were
-    /// dropped, and whether any of those was set. At least 96 bits are kept if the number has that
-    /// many.
-    fn top_128(&self) -> (u128, u32, bool) {
-        let keep = if self.limbs.last().is_some_and(|top| top >> 31 == 1) { 3 } else { 4 };
-        let dropped = self.limbs.len().saturating_sub(keep);
-        let (low, high) = self.limbs.split_at(dropped);
-        let top = high.iter().rev().fold(0u128, |top, &limb| top << 32 | u128::from(limb));
-        (top, dropped as u32 * 32, low.iter().any(|&limb| limb != 0))
-    }
-}
-
-impl std::fmt::Display for BigUint {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let mut rest = self.clone();
-        let mut chunks: SmallVec<[u32; 16]> = SmallVec::new();
-        while !rest.limbs.is_empty() {
-            chunks.push(rest.divide(1_000_000_000));
-        }
-        match chunks.pop() {
-            None => f.write_str("0"),
-            Some(first) => {
-                write!(f, "{first}")?;
-                chunks.iter().rev().try_for_each(|chunk| write!(f, "{chunk:09}"))
-            }
-        }
-    }
+/// Returns whether the text starts with a minus sign, and the text after its sign.
+fn split_sign(text: &str) -> (bool, &str) {
+    (text.starts_with('-'), text.strip_prefix(['+', '-']).unwrap_or(text))
 }
 
 #[cfg(test)]
@@ -573,6 +296,15 @@ mod tests {
             assert_eq!(LongDouble::parse(text.as_bytes()), None, "{text:?}");
         }
         assert_eq!(LongDouble::parse(&[b'1'; TEXT_BYTES_MAX]), None);
+    }
+
+    #[test]
+    fn many_digits_can_offset_a_huge_exponent() {
+        let zeros = "0".repeat(5000);
+        for text in [format!("0X0.{zeros}1P20004"), format!("1{zeros}E-5000")] {
+            assert_eq!(sum(&text, "0").as_deref(), Some("1"));
+        }
+        assert_eq!(sum(&format!("0x0.{zeros}1p99999"), "0"), None);
     }
 
     #[test]

@@ -208,8 +208,9 @@ fn add_float(
         None => Ok(default),
     };
     let lower_bound =
-        bound(options.lower_bound, LongDouble::MAX.negated(), "LBOUND is not a valid float")?;
-    let upper_bound = bound(options.upper_bound, LongDouble::MAX, "UBOUND is not a valid float")?;
+        bound(options.lower_bound, LongDouble::largest().negated(), "LBOUND is not a valid float")?;
+    let upper_bound =
+        bound(options.upper_bound, LongDouble::largest(), "UBOUND is not a valid float")?;
     if lower_bound.compare(upper_bound).is_gt() {
         return Err(INVERTED_BOUNDS);
     }
