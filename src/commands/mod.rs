@@ -24,6 +24,7 @@ pub mod stream;
 pub mod string;
 mod timeout;
 pub mod transactions;
+pub mod value_types;
 
 pub use crate::server::command::*;
 pub use cluster::SlotsReplyCache;
@@ -50,13 +51,14 @@ static GROUPS: &[&[&[&CommandSpec]]] = &[
 
 /// Installs the command table with the given `rename-command` directives. Must precede any other
 /// use of the table.
-pub fn install(renames: &[(Vec<u8>, Vec<u8>)]) {
-    CommandTable::install(specs(), renames);
+pub fn install(renames: &[(Vec<u8>, Vec<u8>)]) -> &'static CommandTable {
+    let categories = value_types::extensions().map(|kind| (kind.category_name, kind.category));
+    CommandTable::install(specs(), categories, renames)
 }
 
 /// Returns the command table. If it has not been installed, no command is renamed.
 pub fn table() -> &'static CommandTable {
-    CommandTable::install(specs(), &[])
+    install(&[])
 }
 
 /// Returns `true` if a command with this name is declared, ignoring case.
@@ -64,8 +66,10 @@ pub fn is_declared(name: &[u8]) -> bool {
     specs().any(|spec| spec.name.as_bytes().eq_ignore_ascii_case(name))
 }
 
+/// Returns the top-level commands of every group, followed by those of the extension types.
 fn specs() -> impl Iterator<Item = &'static CommandSpec> {
-    GROUPS.iter().copied().flatten().copied().flatten().copied()
+    let extensions = value_types::extensions().map(|kind| kind.commands);
+    GROUPS.iter().copied().chain(extensions).flatten().copied().flatten().copied()
 }
 
 #[cfg(test)]

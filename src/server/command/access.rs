@@ -23,7 +23,10 @@ pub fn catalog() -> &'static Catalog {
         };
         let commands = CommandTable::get().all().iter().map(to_entry).collect();
         let bits = Acl::all().iter().map(|category| category.bits());
-        Catalog::new(commands, NAMES.iter().map(String::as_str).zip(bits).collect())
+        let extensions =
+            CommandTable::get().extension_categories.iter().map(|(name, acl)| (*name, acl.bits()));
+        let categories = NAMES.iter().map(String::as_str).zip(bits).chain(extensions);
+        Catalog::new(commands, categories.collect())
     });
     &CATALOG
 }

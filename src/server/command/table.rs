@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 use smallvec::SmallVec;
 use tsubame_base::protocol::{Args, parse_i64};
 
-use super::spec::{BeginSearch, CommandSpec, FindKeys, Flags, KeyFlags, KeySpec, Run};
+use super::spec::{Acl, BeginSearch, CommandSpec, FindKeys, Flags, KeyFlags, KeySpec, Run};
 
 /// The maximum length of a command name.
 const NAME_BYTES_MAX: usize = 256;
@@ -176,6 +176,8 @@ pub struct CommandTable {
     /// An open-addressing hash table, keyed by name fingerprint. Every request starts with a lookup
     /// here.
     buckets: Box<[Option<Bucket>]>,
+    /// The names and bits of the ACL categories that extension types add.
+    pub(super) extension_categories: Vec<(&'static str, Acl)>,
 }
 
 /// An entry of the lookup table.
@@ -205,16 +207,17 @@ impl CommandTable {
     /// `rename-command` directives, in order. An empty new name disables the command.
     pub fn install(
         specs: impl Iterator<Item = &'static CommandSpec>,
+        categories: impl Iterator<Item = (&'static str, Acl)>,
         renames: &[(Vec<u8>, Vec<u8>)],
     ) -> &'static CommandTable {
-        TABLE.get_or_init(|| Self::build(specs, renames))
+        TABLE.get_or_init(|| Self { extension_categories: categories.collect(), ..Self::build(specs, renames) })
     }
 
     fn build(
         specs: impl Iterator<Item = &'static CommandSpec>,
         renames: &[(Vec<u8>, Vec<u8>)],
     ) -> Self {
-        let mut table = Self { all: Vec::new(), names: HashMap::new(), buckets: Box::default() };
+        let mut table = Self { all: Vec::new(), names: HashMap::new(), buckets: Box::default(), extension_categories: Vec::new() };
         for spec in specs {
             let id = table.add(spec, None);
             let previous = table.names.insert(spec.name.as_bytes().to_vec(), id);
