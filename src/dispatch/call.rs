@@ -3,9 +3,9 @@
 use tsubame_base::protocol::{Args, Reply};
 use tsubame_storage::keyspace::{ExpiryPolicy, Key, KeyHint, Keyspace};
 
+use super::command_locks::{self, StopReason};
 use super::command_log::{CommandCost, record_command};
 use super::executor::{Buffers, Executor, Timing};
-use super::executor::{Buffers, Timing};
 use super::{blocking, hot_keys, tracking};
 use crate::server::command::{
     BlockRequest, Command, CommandError, CommandResult, Cx, Flags, Run, RunFn,

@@ -10,7 +10,7 @@
 
 use smallvec::SmallVec;
 use tsubame_base::protocol::Args;
-use tsubame_base::shard::{KeyspaceAccess, OwnerKind, ShardSet};
+use tsubame_base::shard::{KeyspaceAccess, LockTarget, OwnerKind, ShardSet};
 use tsubame_base::sys::unix_us;
 use tsubame_scripting::Callee;
 use tsubame_storage::keyspace::{Key, KeyId};
@@ -37,6 +37,8 @@ pub(super) enum LockConflict {
     Keys,
     /// It cannot become long, because an older request is waiting for one of its keys.
     OlderWaiter,
+    /// Its duration is unknown, and an older long request is waiting for one of its keys.
+    OlderLongWaiter,
     /// It cannot become long, because its worker cannot suspend another transaction.
     NoFiber,
     NeedsBarrier,
@@ -147,6 +149,7 @@ impl Executor {
                 LockConflict::Keys | LockConflict::NeedsBarrier => {
                     (locks.needs_barrier, locks.keys) = (true, Vec::new())
                 }
+                LockConflict::OlderLongWaiter => return Err(self.stop_for_keys(true)),
                 LockConflict::OlderWaiter | LockConflict::NoFiber => {
                     client.was_long = Some(true);
                     return Err(self.stop_for_conflict(conflict));
@@ -175,6 +178,9 @@ impl Executor {
         if client.was_long == Some(true) && self.can_become_long() {
             // Find out now whether the transaction has to wait, instead of after a time slice.
             self.lock_keys()?;
+        } else if client.was_long.is_none() && self.is_behind_long_waiter() {
+            // Otherwise each new client of a contended key would waste its time slices.
+            return Err(LockConflict::OlderLongWaiter);
         }
         let (event_count, savepoint) = (self.effects.events.len(), self.effects.log.savepoint());
         let denial_count = self.acl_denials.len();
@@ -202,6 +208,16 @@ impl Executor {
         }
         // The next attempt of a killed client is not admitted.
         Err(result.err().unwrap_or(LockConflict::Keys))
+    }
+
+    /// Returns `true` if an older long request is waiting for one of the transaction's keys.
+    fn is_behind_long_waiter(&mut self) -> bool {
+        if !self.server.engine.store.lock_table.has_waiters() || !self.can_become_long() {
+            return false;
+        }
+        let hashes = self.all_keys().map(|key| key.hash).collect();
+        let request = self.effects.locks.request(&self.server.engine.store);
+        !request.is_next_for(&LockTarget::Keys { hashes, is_long: false })
     }
 
     /// Runs a nested command of the transaction, and records its statistics so that a rollback can

@@ -62,6 +62,21 @@ fn only_short_work_overtakes_a_waiter() {
     });
 }
 
+/// Running such a script first would cost a rollback for each of thousands of new clients.
+#[test]
+fn first_script_of_a_client_queues_behind_a_long_waiter() {
+    with_servers(&[], |server| {
+        let mut holder = Holder::lock(server, "a");
+        let mut waiter = park(
+            server,
+            &["EVAL", &long_script("return redis.call('incr', KEYS[2])"), "2", "a", "b"],
+        );
+        let mut later = park(server, &["EVAL", "return redis.call('incr', KEYS[1])", "1", "b"]);
+        assert_eq!(holder.release(), "$-1");
+        assert_eq!([read(&mut waiter), read(&mut later)], [":1", ":2"]);
+    });
+}
+
 #[test]
 fn waiting_flushall_holds_back_only_long_work() {
     with_servers(&[], |server| {

@@ -210,14 +210,22 @@ impl CommandTable {
         categories: impl Iterator<Item = (&'static str, Acl)>,
         renames: &[(Vec<u8>, Vec<u8>)],
     ) -> &'static CommandTable {
-        TABLE.get_or_init(|| Self { extension_categories: categories.collect(), ..Self::build(specs, renames) })
+        TABLE.get_or_init(|| Self {
+            extension_categories: categories.collect(),
+            ..Self::build(specs, renames)
+        })
     }
 
     fn build(
         specs: impl Iterator<Item = &'static CommandSpec>,
         renames: &[(Vec<u8>, Vec<u8>)],
     ) -> Self {
-        let mut table = Self { all: Vec::new(), names: HashMap::new(), buckets: Box::default(), extension_categories: Vec::new() };
+        let mut table = Self {
+            all: Vec::new(),
+            names: HashMap::new(),
+            buckets: Box::default(),
+            extension_categories: Vec::new(),
+        };
         for spec in specs {
             let id = table.add(spec, None);
             let previous = table.names.insert(spec.name.as_bytes().to_vec(), id);
