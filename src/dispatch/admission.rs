@@ -53,8 +53,8 @@ fn printable(bytes: &[u8], max: usize) -> String {
     escape_arg(&bytes[..bytes.len().min(max)])
 }
 
-/// Returns `true` if the command may be attempted while a script is busy. It still gets `BUSY` if it
-/// turns out to need a locked key.
+/// Returns `true` if the command may be attempted while a script is busy. It still gets `BUSY` if
+/// it turns out to need a locked key.
 fn may_run_beside_busy_scripts(
     server: &Server,
     client: &Client,

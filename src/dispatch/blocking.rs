@@ -173,8 +173,8 @@ pub fn serve_deferred_keys(executor: &mut Executor) {
 }
 
 /// Adds to the lock set the keys of all clients that a write to `keys` may unblock, directly or
-/// through other blocked clients. Returns `false` if one of them is unavailable. The write must then
-/// wait, or a later client could take the data first.
+/// through other blocked clients. Returns `false` if one of them is unavailable. The write must
+/// then wait, or a later client could take the data first.
 pub(super) fn add_blocked_client_keys(executor: &mut Executor, keys: &[KeyId]) -> bool {
     let server = executor.server.clone();
     let shards = &server.engine.store.shards;

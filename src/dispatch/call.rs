@@ -78,8 +78,9 @@ pub(super) fn call(
     Ok(())
 }
 
-/// Completes a command that has run outside the fast path: holds its reply if necessary, and records
-/// the call. `start` is the tick at which it started, and `reply_start` the offset of its reply.
+/// Completes a command that has run outside the fast path: holds its reply if necessary, and
+/// records the call. `start` is the tick at which it started, and `reply_start` the offset of its
+/// reply.
 #[inline]
 pub(super) fn finish(
     executor: &mut Executor,

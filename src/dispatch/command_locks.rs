@@ -213,8 +213,8 @@ impl LockProvider for CommandLocks<'_> {
     }
 }
 
-/// Repeats, under the locks, the checks whose result may have changed since admission: key locks and
-/// slot ownership. Nested commands are covered by the checks of their transaction.
+/// Repeats, under the locks, the checks whose result may have changed since admission: key locks
+/// and slot ownership. Nested commands are covered by the checks of their transaction.
 pub(super) fn recheck_under_locks(
     executor: &mut Executor,
     client: &Client,

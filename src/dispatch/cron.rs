@@ -204,8 +204,8 @@ fn drop_slots_task(mut slots: SlotSet) -> Task {
 
 impl Executor {
     /// Deletes some keys of a lost slot, whose shard must be latched. Returns `true` if nothing is
-    /// left to do, or [`Busy`] while a transaction owns some of them. A replica deletes nothing: only
-    /// its primary's stream changes its data.
+    /// left to do, or [`Busy`] while a transaction owns some of them. A replica deletes nothing:
+    /// only its primary's stream changes its data.
     fn drop_lost_slot_step(&mut self, slot: u16, cursor: &mut u64) -> Result<bool, Busy> {
         let server = self.server.clone();
         // The slot is no longer pending deletion if it was already emptied for a new import.

@@ -719,9 +719,9 @@ impl Executor {
         }
     }
 
-    /// Returns `set`, extended if `always` is set or a client is blocked on one of the current keys.
-    /// The extension covers every command blocked in the shards of `set`, because serving one client
-    /// can make keys ready for others.
+    /// Returns `set`, extended if `always` is set or a client is blocked on one of the current
+    /// keys. The extension covers every command blocked in the shards of `set`, because serving one
+    /// client can make keys ready for others.
     fn extend_for_waiters(&self, set: &ShardSet, always: bool) -> ShardSet {
         let shards = &self.server.engine.store.shards;
         let has_waiters = |key: &KeyHint| {

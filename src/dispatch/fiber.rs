@@ -2,8 +2,8 @@
 //!
 //! A transaction runs on a coroutine, with the event loop's [`Executor`]. Almost all finish in
 //! their first time slice. A longer one is [suspended](Executor::suspend) and keeps that executor,
-//! including its key locks and its executor ID; the event loop continues with a new executor. A fiber
-//! never leaves its thread. The scheduler is in `net`.
+//! including its key locks and its executor ID; the event loop continues with a new executor. A
+//! fiber never leaves its thread. The scheduler is in `net`.
 #![expect(unsafe_code, reason = "suspends a coroutine from inside nested Lua calls")]
 
 use std::cell::Cell;

@@ -122,7 +122,8 @@ fn run_on_pool<R: Send>(executor: &mut Executor, work: impl FnOnce() -> R + Send
     let (server, worker_id) = (Arc::clone(&executor.server), executor.worker_id);
     let Some(pool) = pool(server.worker_count()) else { return work() };
     let (sender, results) = channel();
-    // Memory that the job leaves allocated is charged to the transaction when this function returns.
+    // Memory that the job leaves allocated is charged to the transaction when this function
+    // returns.
     let allocated = &TemporaryMemory::default();
     pool.in_place_scope(|scope| {
         scope.spawn(move |_| {

@@ -100,8 +100,8 @@ fn drain_pushes(executor: &Executor, client: &Client, push_mode: PushMode, out: 
     executor.server.workers.mailboxes[executor.worker_id].take_matching(
         &mut delivered,
         |message| {
-            // If the client has exceeded its output limit, leave the message. The event loop closes the
-            // client when it finds the message.
+            // If the client has exceeded its output limit, leave the message. The event loop closes
+            // the client when it finds the message.
             let Message::Push { to, push } = message else { return false };
             if client.info.is_over_push_limit() {
                 return false;

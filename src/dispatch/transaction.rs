@@ -1,9 +1,9 @@
 //! Transactions: scripts, `EXEC` and expensive commands, which may run for a long time.
 //!
-//! A transaction starts as *short* work, under the latches of its declared keys. When its time slice
-//! is over, or when it offloads a command, it becomes *long*: it locks all keys that it has used and
-//! releases its latches. From then on it latches shards only for one command at a time. Its changes
-//! are made in place, but are logged and published only when it commits.
+//! A transaction starts as *short* work, under the latches of its declared keys. When its time
+//! slice is over, or when it offloads a command, it becomes *long*: it locks all keys that it has
+//! used and releases its latches. From then on it latches shards only for one command at a time.
+//! Its changes are made in place, but are logged and published only when it commits.
 //!
 //! A transaction never waits for a key. On a conflict it is rolled back, and restarts with all keys
 //! that it has found so far. One that keeps conflicting finally runs under the global barrier.
@@ -71,8 +71,8 @@ pub(super) struct Attempt {
     pub has_written: bool,
     /// It is known to write later.
     pub will_write: bool,
-    /// It has started without an undo log, at a time when no other request was waiting. If it cannot
-    /// become long all the same, it stays short.
+    /// It has started without an undo log, at a time when no other request was waiting. If it
+    /// cannot become long all the same, it stays short.
     pub is_irrevocable: bool,
     /// It changes state that key locks do not protect, and so must not become long.
     pub must_stay_short: bool,

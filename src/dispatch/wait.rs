@@ -78,7 +78,8 @@ impl Executor {
         if must_wait { Err(self.stop_for(Obstacle::Lock(target))) } else { Ok(()) }
     }
 
-    /// Fails, and queues the current task, if a transaction owns the key. Its shard must be latched.
+    /// Fails, and queues the current task, if a transaction owns the key. Its shard must be
+    /// latched.
     pub fn check_key_access(&mut self, key: KeyId) -> Result<(), Busy> {
         if self.keyspace(0).is_in_other_transaction(key) {
             let target = LockTarget::Keys { hashes: vec![key.hash], is_long: false };

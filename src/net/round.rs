@@ -9,7 +9,8 @@
 //! connections.
 //!
 //! Scripts, `EXEC` and expensive commands are run by the caller, which can suspend them and serve
-//! other clients. Such a request leaves the round with everything that it needs ([`TransactionRequest`]).
+//! other clients. Such a request leaves the round with everything that it needs
+//! ([`TransactionRequest`]).
 
 use std::io;
 use std::ops::Range;

@@ -352,8 +352,8 @@ impl Client {
         self.retry.as_ref().is_some_and(|retry| retry.needs_fiber)
     }
 
-    /// Returns `true` if the client has been killed, and so must not start or commit anything. A log
-    /// is always replayed completely.
+    /// Returns `true` if the client has been killed, and so must not start or commit anything. A
+    /// log is always replayed completely.
     #[inline]
     pub fn is_killed(&self) -> bool {
         self.info.killed.load(Ordering::Acquire) && !self.flags.intersects(ClientFlags::REPLAY)
@@ -373,8 +373,8 @@ impl Client {
         self.unwatch_all();
     }
 
-    /// Clears the client's watched keys. The executor removes them from the shards later, because those
-    /// may be busy and no latch may be taken here.
+    /// Clears the client's watched keys. The executor removes them from the shards later, because
+    /// those may be busy and no latch may be taken here.
     pub fn unwatch_all(&mut self) {
         let watched = self.take_watched();
         self.info.watched.store(0, Ordering::Relaxed);

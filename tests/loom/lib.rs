@@ -1,5 +1,5 @@
-//! Compiles the synchronization code of `tsubame_base::shard` and SCRIPT KILL against loom. The models are
-//! next to that code.
+//! Compiles the synchronization code of `tsubame_base::shard` and SCRIPT KILL against loom. The
+//! models are next to that code.
 //!
 //! Run with `cargo test --release --manifest-path tests/loom/Cargo.toml`.
 

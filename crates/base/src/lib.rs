@@ -1,6 +1,7 @@
 //! Operating system interfaces, latches, mailboxes and the RESP protocol.
 //!
-//! This crate does not know about commands or client sessions. `ARCHITECTURE.md` describes the layers.
+//! This crate does not know about commands or client sessions. `ARCHITECTURE.md` describes the
+//! layers.
 
 pub mod glob;
 pub mod protocol;

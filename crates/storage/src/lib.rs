@@ -1,6 +1,7 @@
 //! The keyspace, the operation log, the RDB format and statistics.
 //!
-//! This crate does not know about commands or client sessions. `ARCHITECTURE.md` describes the layers.
+//! This crate does not know about commands or client sessions. `ARCHITECTURE.md` describes the
+//! layers.
 
 pub mod keyspace;
 pub mod oplog;

@@ -136,7 +136,8 @@ fn watch(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let db = cx.ks.db;
     for name in args.from(1).iter() {
         let key = Key::new(name);
-        // WATCH does not wait for a busy script. If that script may have written the key, EXEC fails.
+        // WATCH does not wait for a busy script. If that script may have written the key, EXEC
+        // fails.
         let has_writers = cx.server.engine.store.lock_table.conflicts_with(KeyspaceAccess::Names);
         let is_latched = cx.ks.is_latched(&key);
         if !is_latched || has_writers && cx.ks.is_locked(key.id()) {

@@ -2,8 +2,8 @@
 //!
 //! A transaction that exceeds its time slice is suspended ([`Fiber`]). It keeps its connection, its
 //! executor and its round; the other connections leave that round. The event loop continues with a
-//! new executor. After each iteration, the suspended transactions get as much time as that iteration
-//! took.
+//! new executor. After each iteration, the suspended transactions get as much time as that
+//! iteration took.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -166,8 +166,8 @@ impl SuspendedConn {
 }
 
 impl EventLoop {
-    /// Retries as many of the connections that wait for a fiber as there is room for. While a script
-    /// is busy, retries all of them, so that they get `BUSY`.
+    /// Retries as many of the connections that wait for a fiber as there is room for. While a
+    /// script is busy, retries all of them, so that they get `BUSY`.
     #[inline]
     pub(super) fn wake_fiber_waiters(&mut self) {
         let mut room = SUSPENDED_MAX - self.scheduler.suspended.len();
@@ -262,8 +262,8 @@ impl EventLoop {
         }
     }
 
-    /// Resumes the runnable transactions, between two rounds, for as long as this loop iteration has
-    /// taken since the tick `start`.
+    /// Resumes the runnable transactions, between two rounds, for as long as this loop iteration
+    /// has taken since the tick `start`.
     ///
     /// Every second time, the oldest one comes first. It thus finishes, or becomes busy, at a pace
     /// that does not depend on the number of the others.

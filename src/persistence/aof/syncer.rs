@@ -2,9 +2,9 @@
 //! and its files while the AOF is on.
 //!
 //! With `appendfsync always` it also writes the log, as one group commit for all waiting clients.
-//! Their replies are released when the durable offset advances ([`tsubame_storage::oplog::DurableOffset`]).
-//! With other policies the workers write the log ([`super::writer`]), and this thread writes only
-//! what they could not.
+//! Their replies are released when the durable offset advances
+//! ([`tsubame_storage::oplog::DurableOffset`]). With other policies the workers write the log
+//! ([`super::writer`]), and this thread writes only what they could not.
 
 use std::ffi::OsString;
 use std::fs::{self, File};

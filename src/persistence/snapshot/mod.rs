@@ -2,10 +2,10 @@
 //!
 //! [`take`] blocks, so it runs on a service thread. A worker creates the *snapshot point* under the
 //! global barrier. Each worker then iterates over its share of the shards in time slices
-//! ([`walker`]), and writers copy an entry before they change it (see [`tsubame_storage::keyspace`]). Entries
-//! are encoded into blocks of a few kilobytes ([`copier`]), and large values are copied
-//! incrementally ([`large`]). The *sequencer* thread orders the blocks and computes the checksum
-//! ([`stream`]). The calling thread writes the result to its destination.
+//! ([`walker`]), and writers copy an entry before they change it (see
+//! [`tsubame_storage::keyspace`]). Entries are encoded into blocks of a few kilobytes ([`copier`]),
+//! and large values are copied incrementally ([`large`]). The *sequencer* thread orders the blocks
+//! and computes the checksum ([`stream`]). The calling thread writes the result to its destination.
 //!
 //! Writers never wait. Walkers pause while too much output is queued, so a slow destination
 //! accumulates only the entries that clients change in the meantime ([`spool`]).

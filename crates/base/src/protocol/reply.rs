@@ -35,8 +35,8 @@ pub struct SharedPart {
 }
 
 impl SharedPart {
-    /// Appends a reply that consists of `chunks` to `out`. A large reply is added to `shared` instead
-    /// of being copied.
+    /// Appends a reply that consists of `chunks` to `out`. A large reply is added to `shared`
+    /// instead of being copied.
     pub fn append(mut chunks: Vec<SharedBytes>, out: &mut Vec<u8>, shared: &mut Vec<SharedPart>) {
         if chunks.iter().map(|chunk| chunk.len()).sum::<usize>() < LONG_BYTES {
             return chunks.iter().for_each(|chunk| out.extend_from_slice(chunk));

@@ -345,7 +345,8 @@ impl Queues {
         }
     }
 
-    /// Removes a request from a key with `change`, and records the waiters that it may have blocked.
+    /// Removes a request from a key with `change`, and records the waiters that it may have
+    /// blocked.
     fn change_key(&mut self, hash: u64, was_long: bool, change: impl FnOnce(&mut KeyQueue)) {
         let Some(queue) = self.keys.get_mut(&hash) else { return };
         change(queue);
@@ -510,7 +511,8 @@ mod model {
 
     use super::*;
 
-    /// Waits for `target` until `try_run` succeeds. A lost wake-up is a deadlock, which loom reports.
+    /// Waits for `target` until `try_run` succeeds. A lost wake-up is a deadlock, which loom
+    /// reports.
     fn run(table: &Arc<LockTable>, target: LockTarget, try_run: impl Fn(&mut LockRequest) -> bool) {
         let (mut request, woken) = (table.request(), Arc::new(Notify::new()));
         while !try_run(&mut request) {

@@ -17,9 +17,9 @@ const DROP_STEP_BUCKETS: usize = 8;
 /// The prefix of the `PING` message that precedes the deletions of a lost slot in the log. The slot
 /// number follows.
 ///
-/// The keys are propagated one by one, and a replica may receive them before it learns that the slot
-/// has moved. A Tsubame replica drops the whole slot at this message, so that its readers never see a
-/// part of it. Redis and Valkey replicas ignore the message.
+/// The keys are propagated one by one, and a replica may receive them before it learns that the
+/// slot has moved. A Tsubame replica drops the whole slot at this message, so that its readers
+/// never see a part of it. Redis and Valkey replicas ignore the message.
 pub const DROP_SLOT_MESSAGE: &str = "tsubame-drop-slot:";
 
 impl Keyspace<'_> {

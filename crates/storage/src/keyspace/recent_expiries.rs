@@ -54,8 +54,8 @@ impl Store {
 }
 
 impl RecentExpiries {
-    /// Returns `true` if the key with this hash may have expired after `since_ms`. Its shard must be
-    /// latched.
+    /// Returns `true` if the key with this hash may have expired after `since_ms`. Its shard must
+    /// be latched.
     #[inline]
     pub(super) fn is_after(&self, hash: u64, since_ms: u64) -> bool {
         let is_later = |generation: &Generation| generation.get(&hash) > Some(&since_ms);
