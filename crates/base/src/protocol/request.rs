@@ -223,7 +223,7 @@ fn resume_request(
 
 /// Parses one `$len\r\n…\r\n`. Returns `None` if it is incomplete; `known_len` and `at` then record
 /// the progress.
-#[inline]
+#[inline(always)]
 fn parse_bulk(
     buf: &[u8],
     at: &mut usize,
