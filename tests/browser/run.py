@@ -268,6 +268,10 @@ class Tests:
                 page.get_by_role("button", name="Big").click()
                 page.get_by_role("button", name="Scan keys").click()
                 expect(first).to_contain_text("giant")
+                self.redis("SETRANGE", "largest", 4_000_000, "x")
+                page.get_by_role("button", name="Scan again").click()
+                expect(first).to_contain_text("largest")
+                expect(page.locator(".keys li").filter(has_text="giant")).to_have_count(1)
 
     def test_key_changes_require_confirmation(self):
         self.redis("SET", "note", "old", "EX", 1000)

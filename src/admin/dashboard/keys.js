@@ -183,7 +183,7 @@ function BigKeys({ target, selected }) {
   const isUnmounted = useRef(false)
   useEffect(() => () => (isUnmounted.current = true), [])
   const scan = async () => {
-    let { rows, cursor, scanned } = state
+    let { rows, cursor, scanned } = state.isDone ? { rows: [], cursor: '0', scanned: 0 } : state
     const limit = scanned + MEASURED_KEYS_MAX
     try {
       do {
