@@ -14,7 +14,7 @@ pub mod hash;
 pub mod hyperloglog;
 pub mod list;
 pub mod pubsub;
-pub mod random;
+pub mod random_args;
 pub mod scan_args;
 pub mod scripting;
 pub mod server;

@@ -201,8 +201,17 @@ fn check_persistence(
     if checks_disk { check_disk(&executor.server) } else { Ok(()) }
 }
 
+/// Checks that the state of the server allows a script to write.
+pub(super) fn check_script_write(server: &Server) -> CommandResult {
+    if server.refuses_writes() {
+        return Err(CommandError::ReadOnly);
+    }
+    check_disk(server)?;
+    if server.lacks_replicas() { Err(CommandError::NoReplicas) } else { Ok(()) }
+}
+
 /// Returns a `MISCONF` error if writes must be refused because RDB saves or AOF writes are failing.
-pub(super) fn check_disk(server: &Server) -> CommandResult {
+fn check_disk(server: &Server) -> CommandResult {
     let Server { status, config, .. } = server;
     if status.is_rejecting(RejectReason::SaveFailed) {
         return Err(CommandError::RdbSaveFailed(config.product_name()));

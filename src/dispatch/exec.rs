@@ -83,7 +83,10 @@ fn run_queue(
     exec: &'static Command,
     out: &mut Vec<u8>,
 ) -> Result<(), LockConflict> {
-    executor.transaction.attempt.will_write = key_locks::may_write(client, exec);
+    let attempt = &mut executor.transaction.attempt;
+    attempt.will_write = key_locks::may_write(client, exec);
+    // A transaction with a write command has already passed the checks for writes.
+    attempt.write_admission = attempt.will_write.then_some(Ok(()));
     let Some(multi) = client.multi.take() else { return Ok(()) };
     let (start, db, resp, commands) = (out.len(), client.db, client.resp, client.commands);
     if is_watched_key_modified(executor, client) {
@@ -150,6 +153,10 @@ fn run_commands(
         executor.transaction.attempt.callee = callee.flatten();
         offload::call_nested(executor, client, command, &args, out, Origin::Exec)?;
         monitor::feed(executor, client, command, &args);
+        if command.flags.intersects(Flags::ADMIN) {
+            // Later scripts must see the effect of a command such as `CONFIG SET` or `REPLICAOF`.
+            executor.transaction.attempt.write_admission = None;
+        }
         if may_share_keyspace {
             executor.yield_if_due(executor.time.last_end)?;
         }

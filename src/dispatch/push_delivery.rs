@@ -69,7 +69,7 @@ pub(super) fn deliver_after_command(
     {
         return;
     }
-    if ends_subscription(args) {
+    if stops_push_messages(args) {
         // These messages were published before the client left the registry, so they go before the
         // reply.
         let reply_end = out.len();
@@ -82,7 +82,7 @@ pub(super) fn deliver_after_command(
     }
 }
 
-fn ends_subscription(args: &Args<'_>) -> bool {
+fn stops_push_messages(args: &Args<'_>) -> bool {
     let ends = |name| match name {
         "unsubscribe" | "punsubscribe" | "sunsubscribe" | "reset" => true,
         // Only for `OFF`. With `ON`, the reply must come first, even if a key changes before it is

@@ -197,6 +197,9 @@ fn run_locked(
     keys: &[Key<'_>],
 ) -> Result<ScriptOutcome, LockConflict> {
     monitor::feed_always(executor, client, invocation.command);
+    if !invocation.is_in_transaction {
+        executor.transaction.attempt.write_admission = None;
+    }
     // Prefetch the declared keys while the Lua call is being set up.
     let lookups = || {
         let shards = &executor.server.engine.store.shards;
@@ -569,24 +572,32 @@ impl Host<'_> {
     fn may_continue_despite(&self, error: &CommandError) -> bool {
         match error {
             CommandError::ClusterDown("The cluster is down") => {
-                self.has_written || !self.invocation.keys.is_empty()
+                self.must_finish() || !self.invocation.keys.is_empty()
             }
             CommandError::ClusterDown("The cluster is down and only accepts read commands") => {
-                self.has_written
+                self.must_finish()
             }
             // No node serves the slot any more.
             CommandError::ClusterDown(_) => {
-                self.has_written
+                self.must_finish()
                     && self.executor.transaction.has_suspended
                     && self.keys.first().is_some_and(|key| self.was_admitted_for(key.slot))
             }
             CommandError::Moved { slot, .. } => {
-                self.has_written
+                self.must_finish()
                     && !self.executor.effects.undo.is_active()
                     && self.was_admitted_for(*slot)
             }
             _ => false,
         }
+    }
+
+    /// Returns `true` if the script has written, or if its `EXEC` writes in any case. An error
+    /// caused by a change of the server's state would then commit only a part of the writes.
+    fn must_finish(&self) -> bool {
+        let attempt = &self.executor.transaction.attempt;
+        self.has_written
+            || self.invocation.is_in_transaction && (attempt.has_written || attempt.will_write)
     }
 
     /// Returns `true` if the slot of the script's declared keys has moved to another node. This
@@ -644,20 +655,12 @@ impl Host<'_> {
         if self.read_only && command.flags.intersects(Flags::WRITE.union(Flags::MAY_REPLICATE)) {
             return Err(CallError::Text("Write commands are not allowed from read-only scripts."));
         }
-        // An enclosing `EXEC` that has already written is also allowed to finish, even if the
-        // server's state changed while it was suspended.
-        let resumed_after_write = self.executor.transaction.has_suspended
-            && self.executor.transaction.attempt.has_written;
-        if is_first_write && !resumed_after_write && command.is_write() {
-            if server.refuses_writes() {
-                return Err(CallError::Error(CommandError::ReadOnly));
-            }
-            admission::check_disk(server).map_err(CallError::Error)?;
-            if server.lacks_replicas() {
-                return Err(CallError::Error(CommandError::NoReplicas));
-            }
+        if is_first_write && command.is_write() {
+            let admission = &mut self.executor.transaction.attempt.write_admission;
+            let result = admission.get_or_insert_with(|| admission::check_script_write(server));
+            result.clone().map_err(CallError::Error)?;
         }
-        if !command.flags.intersects(Flags::STALE) && server.is_stale() {
+        if !command.flags.intersects(Flags::STALE) && server.is_stale() && !self.must_finish() {
             return Err(CallError::Text("Can not execute the command on a stale replica"));
         }
         if server.is_cluster {

@@ -21,7 +21,7 @@ use super::fiber::{ResumePolicy, TimeSlice};
 use super::wait::{Busy, Obstacle};
 use super::{blocking, push_delivery, routing};
 use crate::server::Client;
-use crate::server::command::{Command, CommandError};
+use crate::server::command::{Command, CommandError, CommandResult};
 use crate::session::ClientFlags;
 
 /// Number of rollbacks after which a transaction takes the global barrier.
@@ -71,6 +71,9 @@ pub(super) struct Attempt {
     pub has_written: bool,
     /// It is known to write later.
     pub will_write: bool,
+    /// Whether the state of the server allows its scripts to write. This is decided only once,
+    /// because other threads can change that state at any time.
+    pub write_admission: Option<CommandResult>,
     /// It has started without an undo log, at a time when no other request was waiting. If it
     /// cannot become long all the same, it stays short.
     pub is_irrevocable: bool,

@@ -21,7 +21,7 @@ pub enum WaitReason {
     Latch,
     /// The command is queued in the lock table, which wakes only this connection.
     Lock,
-    /// The command is long, and needs a place among the suspended transactions of its worker.
+    /// The command is long, and its worker cannot suspend another transaction.
     Fiber,
     /// Another thread is working on the command.
     Completion,
@@ -58,7 +58,7 @@ impl Executor {
         self.stop_for(Obstacle::Lock(LockTarget::Keys { hashes, is_long }))
     }
 
-    /// Fails, and queues the current command or task, if an owner of key locks conflicts with
+    /// Fails, and records what to wait for, if an owner of key locks conflicts with
     /// `access`.
     pub(super) fn check_keyspace_access(&mut self, access: KeyspaceAccess) -> Result<(), Busy> {
         match self.server.engine.store.lock_table.conflicts_with(access) {
@@ -67,8 +67,8 @@ impl Executor {
         }
     }
 
-    /// Fails, and queues the transaction, if it is expected to hold the barrier for long and would
-    /// overtake another request.
+    /// Fails, and records what to wait for, if the transaction is expected to hold the barrier for
+    /// long and would overtake another request.
     pub(super) fn check_turn_for_barrier(&mut self, client: &Client) -> Result<(), Busy> {
         let (store, target) =
             (&self.server.engine.store, LockTarget::Keyspace(KeyspaceAccess::Exclusive));
@@ -78,7 +78,7 @@ impl Executor {
         if must_wait { Err(self.stop_for(Obstacle::Lock(target))) } else { Ok(()) }
     }
 
-    /// Fails, and queues the current task, if a transaction owns the key. Its shard must be
+    /// Fails, and records what to wait for, if a transaction owns the key. Its shard must be
     /// latched.
     pub fn check_key_access(&mut self, key: KeyId) -> Result<(), Busy> {
         if self.keyspace(0).is_in_other_transaction(key) {
@@ -88,7 +88,7 @@ impl Executor {
         Ok(())
     }
 
-    /// Fails, and queues the current task, if a transaction owns a key of the slot. The shard of
+    /// Fails, and records what to wait for, if a transaction owns a key of the slot. The shard of
     /// the slot must be latched.
     pub fn check_slot_access(&mut self, slot: u16) -> Result<(), Busy> {
         let shards = &self.server.engine.store.shards;

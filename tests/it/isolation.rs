@@ -194,6 +194,47 @@ fn key_that_a_script_has_read_is_not_deleted_by_expiry() {
     });
 }
 
+/// Runs a transaction of a waiting script and `rest`. The server loses its only replica while the
+/// script waits, so that it refuses new writes. Returns the reply.
+fn exec_while_writes_become_refused(first: &str, rest: &[&[&str]]) -> String {
+    let server = start_server("2", &["--min-replicas-to-write", "1", "--repl-diskless-sync", "no"]);
+    let replica = start_server("1", &["--replicaof", "127.0.0.1", &server.port.to_string()]);
+    let client = &mut server.client();
+    wait_until("writes are accepted", || call(client, "SET probe 1") == "+OK");
+    let mut holder = Holder::connect(&server);
+    let script = format!("{first} {} return 0", holder.wait_loop());
+    assert_eq!(call(&mut holder.client, "MULTI"), "+OK");
+    for command in [&["EVAL", &script, "1", "k"][..]].iter().chain(rest) {
+        assert_eq!(holder.client.call(command).to_string(), "+QUEUED");
+    }
+    holder.client.send(&["EXEC"]).expect("sent");
+    holder.wait_until_running();
+    drop(replica);
+    wait_until("writes are refused", || call(client, "SET probe 1").starts_with("-NOREPLICAS"));
+    holder.release()
+}
+
+#[test]
+fn transaction_is_not_cut_short_when_the_server_starts_to_refuse_writes() {
+    let incr = "redis.call('incr', KEYS[1])";
+    let script = format!("return {incr}");
+    let eval: &[&str] = &["EVAL", &script, "1", "k"];
+    assert_eq!(exec_while_writes_become_refused("", &[eval, &["INCR", "k"]]), "[:0, :1, :2]");
+    assert_eq!(exec_while_writes_become_refused(incr, &[eval]), "[:0, :2]");
+}
+
+#[test]
+fn script_sees_the_configuration_that_its_transaction_sets() {
+    let server = start_server("2", &[]);
+    let client = &mut server.client();
+    for line in ["MULTI", "INCR k", "CONFIG SET min-replicas-to-write 1"] {
+        assert!(call(client, line).starts_with('+'));
+    }
+    client.call(&["EVAL", "return redis.call('incr', KEYS[1])", "1", "k"]);
+    let reply = call(client, "EXEC");
+    assert!(reply.starts_with("[:1, +OK, -NOREPLICAS"), "{reply}");
+}
+
 #[test]
 fn key_that_a_script_has_read_is_not_evicted() {
     with_servers(&["--maxmemory-policy", "allkeys-random"], |server| {

@@ -6,7 +6,7 @@ use tsubame_types::listpack::Value;
 
 use super::read::bulk_or_null;
 use crate::commands::cost::{offload_if_expensive, sample_steps};
-use crate::commands::random::{count_arg, pair_count_arg};
+use crate::commands::random_args::{count_arg, pair_count_arg};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeySpec, Run,
 };

@@ -5,7 +5,7 @@ use tsubame_storage::keyspace::NotifyClass;
 use tsubame_types::set::Set;
 
 use crate::commands::cost::{STEPS_PER_UPDATE, offload_if_expensive, sample_steps};
-use crate::commands::random::count_arg;
+use crate::commands::random_args::count_arg;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
