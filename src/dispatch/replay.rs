@@ -435,7 +435,9 @@ impl Executor {
             Run::Exclusive(_) => self.with_barrier(run),
             // These commands take their own locks.
             Run::Manual(_) | Run::Exec | Run::Script { .. } | Run::Extending(_) => {
-                call(self, client, command, args, &mut out, Origin::Replay).map_err(|_| Busy)?;
+                let result = call(self, client, command, args, &mut out, Origin::Replay);
+                self.transaction.attempt = Default::default();
+                result.map_err(|_| Busy)?;
                 let reply = || String::from_utf8_lossy(&out);
                 Ok(!out.starts_with(b"-")
                     || self.report_failure(command, reply().trim_end(), source))

@@ -89,8 +89,11 @@ impl Task {
         }
         let keeps_turn = reason.is_some()
             || match progress {
-                TaskProgress::Done | TaskProgress::Busy => false,
-                TaskProgress::More => {
+                TaskProgress::Done => false,
+                // Only background tasks are polled, so only their turns are certain to end.
+                TaskProgress::Busy if !self.is_background => false,
+                // Workers that copy the same value are often busy because of each other.
+                TaskProgress::Busy | TaskProgress::More => {
                     let granted_at = *granted_at.get_or_insert(now);
                     let waited_us = executor.micros(granted_at.saturating_sub(queued_at));
                     executor.micros(now.saturating_sub(granted_at))

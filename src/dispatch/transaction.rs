@@ -152,7 +152,7 @@ impl Executor {
                 LockConflict::Keys | LockConflict::NeedsBarrier => {
                     (locks.needs_barrier, locks.keys) = (true, Vec::new())
                 }
-                LockConflict::OlderLongWaiter => return Err(self.stop_for_keys(true)),
+                LockConflict::OlderLongWaiter => return Err(self.stop_for_keys(false)),
                 LockConflict::OlderWaiter | LockConflict::NoFiber => {
                     client.was_long = Some(true);
                     return Err(self.stop_for_conflict(conflict));

@@ -71,7 +71,10 @@ fn first_script_of_a_client_queues_behind_a_long_waiter() {
             server,
             &["EVAL", &long_script("return redis.call('incr', KEYS[2])"), "2", "a", "b"],
         );
-        let mut later = park(server, &["EVAL", "return redis.call('incr', KEYS[1])", "1", "b"]);
+        let mut later =
+            park(server, &["EVAL", "return redis.call('incr', KEYS[1])", "2", "b", "c"]);
+        // The wait does not spread to the other keys of the queued script.
+        assert_eq!(server.client().call(&["EVAL", "return 1", "1", "c"]).to_string(), ":1");
         assert_eq!(holder.release(), "$-1");
         assert_eq!([read(&mut waiter), read(&mut later)], [":1", ":2"]);
     });

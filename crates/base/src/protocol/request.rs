@@ -285,7 +285,7 @@ fn parse_bulk(
 
 /// Parses the `*` or `$` line at `start`. Returns its number and the offset of the next line, or
 /// `None` if it is incomplete.
-#[inline]
+#[inline(always)]
 fn parse_length_line(
     buf: &[u8],
     start: usize,
