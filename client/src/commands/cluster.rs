@@ -1,5 +1,4 @@
-//! Cluster commands. They go to an arbitrary primary unless [`on`](crate::Command::on) selects a
-//! node.
+//! Cluster commands. They go to an arbitrary primary unless [`on`](crate::Command::on) selects a node.
 //!
 //! Written out by `tests/table.rs` from `data/typed.txt`; do not edit.
 
@@ -25,8 +24,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_NODES cluster_nodes() -> String;
-    /// `CLUSTER SLOTS`: Returns the mapping of slots to nodes. The client tracks it automatically;
-    /// see [`Client::topology`](crate::Client::topology).
+    /// `CLUSTER SLOTS`: Returns the mapping of slots to nodes. The client tracks it automatically; see [`Client::topology`](crate::Client::topology).
     ///
     /// ```
     /// # tsubame_client_testing::with_cluster(async |client| {
@@ -66,8 +64,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_LINKS cluster_links() -> Vec<Value>;
-    /// `CLUSTER KEYSLOT`: Returns the slot of a key. [`Slot::of`](crate::Slot::of) computes it
-    /// locally.
+    /// `CLUSTER KEYSLOT`: Returns the slot of a key. [`Slot::of`](crate::Slot::of) computes it locally.
     ///
     /// ```
     /// # tsubame_client_testing::with_cluster(async |client| {
@@ -167,8 +164,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_RESET cluster_reset(how: arg) -> ();
-    /// `CLUSTER FAILOVER`: Starts a manual failover on a replica, optionally with `FORCE` or
-    /// `TAKEOVER`.
+    /// `CLUSTER FAILOVER`: Starts a manual failover on a replica, optionally with `FORCE` or `TAKEOVER`.
     ///
     /// ```
     /// # tsubame_client_testing::with_two_nodes(async |client, other| {
@@ -228,8 +224,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_FLUSHSLOT cluster_flushslot(slot: arg) -> ();
-    /// `CLUSTER SETSLOT`: Sets the state of a slot: `MIGRATING id`, `IMPORTING id`, `NODE id` or
-    /// `STABLE`.
+    /// `CLUSTER SETSLOT`: Sets the state of a slot: `MIGRATING id`, `IMPORTING id`, `NODE id` or `STABLE`.
     ///
     /// ```
     /// # tsubame_client_testing::with_two_nodes(async |client, other| {
@@ -256,8 +251,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_GETSLOTMIGRATIONS cluster_getslotmigrations() -> Vec<Value>;
-    /// `CLUSTER CANCELSLOTMIGRATIONS`: Cancels the slot migrations that a node has started
-    /// (Valkey).
+    /// `CLUSTER CANCELSLOTMIGRATIONS`: Cancels the slot migrations that a node has started (Valkey).
     ///
     /// ```
     /// # tsubame_client_testing::with_cluster(async |client| {

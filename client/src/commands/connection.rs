@@ -34,9 +34,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     TIME time() -> (u64, u64);
-    /// `PUBLISH`: Publishes a message and returns how many clients of the receiving node got it.
-    /// Messages to a channel arrive in the order in which they were sent: while the topology is
-    /// unchanged, they all go through one node, except for those in transactions with keys.
+    /// `PUBLISH`: Publishes a message and returns how many clients of the receiving node got it. Messages to a channel arrive in the order in which they were sent: while the topology is unchanged, they all go through one node, except for those in transactions with keys.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -76,8 +74,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     PUBSUB_NUMSUB pubsub_numsub<M>(channels: args<M>) -> Vec<(Bytes, u64)>;
-    /// `PUBSUB SHARDCHANNELS`: Returns the shard channels that have subscribers on an arbitrary
-    /// node.
+    /// `PUBSUB SHARDCHANNELS`: Returns the shard channels that have subscribers on an arbitrary node.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -85,8 +82,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     PUBSUB_SHARDCHANNELS pubsub_shardchannels(pattern: arg) -> Vec<Bytes>;
-    /// `PUBSUB SHARDNUMSUB`: Returns the number of subscribers of each shard channel on an
-    /// arbitrary node.
+    /// `PUBSUB SHARDNUMSUB`: Returns the number of subscribers of each shard channel on an arbitrary node.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -102,8 +98,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLIENT_ID client_id() -> u64;
-    /// `CLIENT INFO`: Returns the CLIENT LIST line of the shared connection to an arbitrary
-    /// primary.
+    /// `CLIENT INFO`: Returns the CLIENT LIST line of the shared connection to an arbitrary primary.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -111,8 +106,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLIENT_INFO client_info() -> String;
-    /// `CLIENT LIST`: Returns the connections of an arbitrary primary, or of the node that `on`
-    /// selects.
+    /// `CLIENT LIST`: Returns the connections of an arbitrary primary, or of the node that `on` selects.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -128,8 +122,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLIENT_GETNAME client_getname() -> Option<String>;
-    /// `CLIENT GETREDIR`: Returns the ID of the client that receives the shared connection's
-    /// invalidations, or -1 if tracking is off.
+    /// `CLIENT GETREDIR`: Returns the ID of the client that receives the shared connection's invalidations, or -1 if tracking is off.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -145,8 +138,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLIENT_TRACKINGINFO client_trackinginfo() -> HashMap<String, Value>;
-    /// `CLIENT KILL`: Closes the connections of an arbitrary primary that match `filter`, and
-    /// returns their number.
+    /// `CLIENT KILL`: Closes the connections of an arbitrary primary that match `filter`, and returns their number.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -162,8 +154,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLIENT_UNBLOCK client_unblock(id: arg) -> bool;
-    /// `CLIENT PAUSE`: Pauses the clients of an arbitrary primary for the given number of
-    /// milliseconds.
+    /// `CLIENT PAUSE`: Pauses the clients of an arbitrary primary for the given number of milliseconds.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {

@@ -49,8 +49,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     GEOSEARCH geosearch<M>(key: key, query: args<M>) -> Vec<Bytes>;
-    /// `GEOSEARCHSTORE`: Stores the members in the area that `query` describes, and returns their
-    /// number.
+    /// `GEOSEARCHSTORE`: Stores the members in the area that `query` describes, and returns their number.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -75,8 +74,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     GEORADIUS_RO georadius_ro(key: key, longitude: arg, latitude: arg, radius: arg, unit: arg) -> Vec<Bytes>;
-    /// `GEORADIUSBYMEMBER`: Returns the members within a radius of another member. Prefer
-    /// GEOSEARCH.
+    /// `GEORADIUSBYMEMBER`: Returns the members within a radius of another member. Prefer GEOSEARCH.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -85,8 +83,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     GEORADIUSBYMEMBER georadiusbymember(key: key, member: arg, radius: arg, unit: arg) -> Vec<Bytes>;
-    /// `GEORADIUSBYMEMBER_RO`: Works like GEORADIUSBYMEMBER, but is read-only and can run on a
-    /// replica.
+    /// `GEORADIUSBYMEMBER_RO`: Works like GEORADIUSBYMEMBER, but is read-only and can run on a replica.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {

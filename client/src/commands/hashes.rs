@@ -139,8 +139,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     HRANDFIELD hrandfield_count(key: key, count: arg) -> Vec<Bytes>;
-    /// `HSCAN`: Returns the next cursor and a batch of fields and values. The cursor is 0 when the
-    /// scan is complete.
+    /// `HSCAN`: Returns the next cursor and a batch of fields and values. The cursor is 0 when the scan is complete.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -150,8 +149,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     HSCAN hscan(key: key, cursor: arg) -> (u64, Vec<(Bytes, Bytes)>), ScanKind;
-    /// `HEXPIRE`: Sets the time to live of fields in seconds. Returns for each field 1 if it was
-    /// set, 2 if the field was deleted, or -2 if the field does not exist.
+    /// `HEXPIRE`: Sets the time to live of fields in seconds. Returns for each field 1 if it was set, 2 if the field was deleted, or -2 if the field does not exist.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -192,8 +190,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     HPERSIST hpersist<M>(key: key, fields: fields<M>) -> Vec<i64>;
-    /// `HTTL`: Returns each field's time to live in seconds, -1 if it has no expiry, or -2 if it
-    /// does not exist.
+    /// `HTTL`: Returns each field's time to live in seconds, -1 if it has no expiry, or -2 if it does not exist.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -201,8 +198,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     HTTL httl<M>(key: key, fields: fields<M>) -> Vec<i64>;
-    /// `HPTTL`: Returns each field's time to live in milliseconds, -1 if it has no expiry, or -2 if
-    /// it does not exist.
+    /// `HPTTL`: Returns each field's time to live in milliseconds, -1 if it has no expiry, or -2 if it does not exist.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {

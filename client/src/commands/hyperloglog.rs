@@ -13,8 +13,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     PFADD pfadd<M>(key: key, elements: args<M>) -> bool;
-    /// `PFCOUNT`: Returns the approximate number of distinct elements in the union of the keys,
-    /// which must be in the same slot.
+    /// `PFCOUNT`: Returns the approximate number of distinct elements in the union of the keys, which must be in the same slot.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {

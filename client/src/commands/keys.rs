@@ -7,8 +7,7 @@ use bytes::Bytes;
 use super::{blocking_commands, commands, options};
 
 commands! {
-    /// `DEL`: Deletes keys and returns how many existed. In a cluster, the request is split by
-    /// slot.
+    /// `DEL`: Deletes keys and returns how many existed. In a cluster, the request is split by slot.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -50,8 +49,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     TYPE type_of(key: key) -> String;
-    /// `EXPIRE`: Sets a key's time to live in seconds. Returns `false` if the key does not exist or
-    /// a condition is not met.
+    /// `EXPIRE`: Sets a key's time to live in seconds. Returns `false` if the key does not exist or a condition is not met.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -92,8 +90,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     PERSIST persist(key: key) -> bool;
-    /// `TTL`: Returns a key's time to live in seconds, -1 if it has no expiry, or -2 if it does not
-    /// exist.
+    /// `TTL`: Returns a key's time to live in seconds, -1 if it has no expiry, or -2 if it does not exist.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -101,8 +98,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     TTL ttl(key: key) -> i64;
-    /// `PTTL`: Returns a key's time to live in milliseconds, -1 if it has no expiry, or -2 if it
-    /// does not exist.
+    /// `PTTL`: Returns a key's time to live in milliseconds, -1 if it has no expiry, or -2 if it does not exist.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -110,8 +106,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     PTTL pttl(key: key) -> i64;
-    /// `EXPIRETIME`: Returns a key's expiry time as a Unix timestamp in seconds, -1 if it has no
-    /// expiry, or -2 if it does not exist.
+    /// `EXPIRETIME`: Returns a key's expiry time as a Unix timestamp in seconds, -1 if it has no expiry, or -2 if it does not exist.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -119,8 +114,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     EXPIRETIME expiretime(key: key) -> i64;
-    /// `PEXPIRETIME`: Returns a key's expiry time as a Unix timestamp in milliseconds, -1 if it has
-    /// no expiry, or -2 if it does not exist.
+    /// `PEXPIRETIME`: Returns a key's expiry time as a Unix timestamp in milliseconds, -1 if it has no expiry, or -2 if it does not exist.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -171,8 +165,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     DUMP dump(key: key) -> Option<Bytes>;
-    /// `RESTORE`: Creates a key from a serialized value, with a time to live in milliseconds (0 for
-    /// no expiry).
+    /// `RESTORE`: Creates a key from a serialized value, with a time to live in milliseconds (0 for no expiry).
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -182,8 +175,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     RESTORE restore(key: key, milliseconds: arg, dump: arg) -> (), RestoreKind;
-    /// `MIGRATE`: Moves a key to another server, with a timeout in milliseconds. The command is
-    /// sent to an arbitrary primary unless `on` selects a node.
+    /// `MIGRATE`: Moves a key to another server, with a timeout in milliseconds. The command is sent to an arbitrary primary unless `on` selects a node.
     ///
     /// ```
     /// # tsubame_client_testing::with_two_servers(async |client, other| {
@@ -202,8 +194,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     OBJECT_ENCODING object_encoding(key: key) -> Option<String>;
-    /// `OBJECT FREQ`: Returns a key's logarithmic access frequency counter. Requires an LFU
-    /// eviction policy.
+    /// `OBJECT FREQ`: Returns a key's logarithmic access frequency counter. Requires an LFU eviction policy.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -231,8 +222,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     OBJECT_REFCOUNT object_refcount(key: key) -> Option<u64>;
-    /// `KEYS`: Returns the keys on all primaries that match a pattern. This blocks each server
-    /// while it runs; prefer [`Client::scan`](crate::Client::scan).
+    /// `KEYS`: Returns the keys on all primaries that match a pattern. This blocks each server while it runs; prefer [`Client::scan`](crate::Client::scan).
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -269,8 +259,7 @@ commands! {
 }
 
 blocking_commands! {
-    /// `WAIT`: Blocks until the given number of replicas have acknowledged the previous writes of
-    /// the same connection, or until the timeout in milliseconds. Returns how many have.
+    /// `WAIT`: Blocks until the given number of replicas have acknowledged the previous writes of the same connection, or until the timeout in milliseconds. Returns how many have.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -278,9 +267,7 @@ blocking_commands! {
     /// # Ok(()) });
     /// ```
     WAIT wait(replicas: arg, milliseconds: arg) -> u64;
-    /// `WAITAOF`: Blocks until the previous writes of the same connection are fsynced to the AOF
-    /// locally and on the given number of replicas, or until the timeout in milliseconds. Returns
-    /// both counts.
+    /// `WAITAOF`: Blocks until the previous writes of the same connection are fsynced to the AOF locally and on the given number of replicas, or until the timeout in milliseconds. Returns both counts.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {

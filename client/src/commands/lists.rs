@@ -73,8 +73,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     RPOP rpop_count(key: key, count: arg) -> Vec<Bytes>;
-    /// `LMPOP`: Pops elements from one end (`LEFT` or `RIGHT`) of the first non-empty list. Returns
-    /// its key and the elements.
+    /// `LMPOP`: Pops elements from one end (`LEFT` or `RIGHT`) of the first non-empty list. Returns its key and the elements.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -92,8 +91,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     LLEN llen(key: key) -> u64;
-    /// `LRANGE`: Returns a range of elements. Both indexes are inclusive, and negative indexes
-    /// count from the end.
+    /// `LRANGE`: Returns a range of elements. Both indexes are inclusive, and negative indexes count from the end.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -119,8 +117,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     LSET lset(key: key, index: arg, element: arg) -> ();
-    /// `LREM`: Removes up to `count` occurrences of an element from the head, from the tail if
-    /// `count` is negative, or all if it is 0. Returns the number removed.
+    /// `LREM`: Removes up to `count` occurrences of an element from the head, from the tail if `count` is negative, or all if it is 0. Returns the number removed.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -136,8 +133,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     LTRIM ltrim(key: key, start: arg, stop: arg) -> ();
-    /// `LINSERT`: Inserts an element `BEFORE` or `AFTER` a pivot. Returns the new length, or -1 if
-    /// the pivot was not found.
+    /// `LINSERT`: Inserts an element `BEFORE` or `AFTER` a pivot. Returns the new length, or -1 if the pivot was not found.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -155,8 +151,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     LPOS lpos(key: key, element: arg) -> Option<u64>, LposKind;
-    /// `LMOVE`: Moves an element from one end (`LEFT` or `RIGHT`) of a list to one end of another
-    /// list in the same slot, and returns it.
+    /// `LMOVE`: Moves an element from one end (`LEFT` or `RIGHT`) of a list to one end of another list in the same slot, and returns it.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -175,8 +170,7 @@ commands! {
 }
 
 blocking_commands! {
-    /// `BLPOP`: Pops the first element of the first non-empty list and returns it with its key.
-    /// Blocks for up to `seconds` (0 for no timeout).
+    /// `BLPOP`: Pops the first element of the first non-empty list and returns it with its key. Blocks for up to `seconds` (0 for no timeout).
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -186,8 +180,7 @@ blocking_commands! {
     /// # Ok(()) });
     /// ```
     BLPOP blpop<M>(keys: keys<M>, seconds: arg) -> Option<(Bytes, Bytes)>;
-    /// `BRPOP`: Pops the last element of the first non-empty list and returns it with its key.
-    /// Blocks for up to `seconds` (0 for no timeout).
+    /// `BRPOP`: Pops the last element of the first non-empty list and returns it with its key. Blocks for up to `seconds` (0 for no timeout).
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -195,8 +188,7 @@ blocking_commands! {
     /// # Ok(()) });
     /// ```
     BRPOP brpop<M>(keys: keys<M>, seconds: arg) -> Option<(Bytes, Bytes)>;
-    /// `BLMOVE`: Moves an element between two lists in the same slot. Blocks for up to `seconds` (0
-    /// for no timeout).
+    /// `BLMOVE`: Moves an element between two lists in the same slot. Blocks for up to `seconds` (0 for no timeout).
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -204,8 +196,7 @@ blocking_commands! {
     /// # Ok(()) });
     /// ```
     BLMOVE blmove(from: key, to: key, from_end: arg, to_end: arg, seconds: arg) -> Option<Bytes>;
-    /// `BRPOPLPUSH`: Moves the last element of a list to the head of another list. Blocks for up to
-    /// `seconds` (0 for no timeout).
+    /// `BRPOPLPUSH`: Moves the last element of a list to the head of another list. Blocks for up to `seconds` (0 for no timeout).
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -213,8 +204,7 @@ blocking_commands! {
     /// # Ok(()) });
     /// ```
     BRPOPLPUSH brpoplpush(from: key, to: key, seconds: arg) -> Option<Bytes>;
-    /// `BLMPOP`: Pops an element from one end of the first non-empty list. Blocks for up to
-    /// `seconds` (0 for no timeout).
+    /// `BLMPOP`: Pops an element from one end of the first non-empty list. Blocks for up to `seconds` (0 for no timeout).
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {

@@ -1,5 +1,4 @@
-//! Scripting and function commands. [`Script`](crate::Script) calls a script by its hash and loads
-//! it if necessary.
+//! Scripting and function commands. [`Script`](crate::Script) calls a script by its hash and loads it if necessary.
 //!
 //! Written out by `tests/table.rs` from `data/typed.txt`; do not edit.
 
@@ -68,8 +67,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SCRIPT_FLUSH script_flush() -> ();
-    /// `SCRIPT KILL`: Stops the running script on all primaries. The script blocks its own
-    /// connection, so send this from another client.
+    /// `SCRIPT KILL`: Stops the running script on all primaries. The script blocks its own connection, so send this from another client.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -116,8 +114,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     FUNCTION_LOAD function_load(code: arg) -> String;
-    /// `FUNCTION LOAD`: Loads a library and replaces an existing one of the same name. Pass
-    /// `REPLACE` as `mode`.
+    /// `FUNCTION LOAD`: Loads a library and replaces an existing one of the same name. Pass `REPLACE` as `mode`.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -160,8 +157,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     FUNCTION_FLUSH function_flush() -> ();
-    /// `FUNCTION KILL`: Stops the running function on all primaries. The function blocks its own
-    /// connection, so send this from another client.
+    /// `FUNCTION KILL`: Stops the running function on all primaries. The function blocks its own connection, so send this from another client.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -180,8 +176,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     FUNCTION_LIST function_list() -> Vec<Value>;
-    /// `FUNCTION STATS`: Returns the running function and the available engines. Select the node
-    /// with `on`.
+    /// `FUNCTION STATS`: Returns the running function and the available engines. Select the node with `on`.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {

@@ -1,5 +1,4 @@
-//! Server administration commands. Unless stated otherwise, a command without keys goes to an
-//! arbitrary primary. Select a node with [`on`](crate::Command::on).
+//! Server administration commands. Unless stated otherwise, a command without keys goes to an arbitrary primary. Select a node with [`on`](crate::Command::on).
 //!
 //! Written out by `tests/table.rs` from `data/typed.txt`; do not edit.
 
@@ -92,8 +91,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     BGREWRITEAOF bgrewriteaof() -> String;
-    /// `SHUTDOWN`: Shuts down an arbitrary primary. The server does not reply on success, so the
-    /// result is a connection-lost error.
+    /// `SHUTDOWN`: Shuts down an arbitrary primary. The server does not reply on success, so the result is a connection-lost error.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -102,8 +100,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SHUTDOWN shutdown<M>(options: args<M>) -> ();
-    /// `REPLICAOF`: Makes a server a replica of another. The arguments `NO`, `ONE` make it a
-    /// primary.
+    /// `REPLICAOF`: Makes a server a replica of another. The arguments `NO`, `ONE` make it a primary.
     ///
     /// ```
     /// # tsubame_client_testing::with_two_servers(async |client, other| {
@@ -267,8 +264,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ACL_SAVE acl_save() -> ();
-    /// `COMMAND COUNT`: Returns the number of commands that a server supports. The client itself
-    /// never requests command metadata.
+    /// `COMMAND COUNT`: Returns the number of commands that a server supports. The client itself never requests command metadata.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -292,8 +288,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     COMMAND_GETKEYS command_getkeys<M>(command: args<M>) -> Vec<Bytes>;
-    /// `COMMAND GETKEYSANDFLAGS`: Returns the keys in a command's arguments, with their access
-    /// flags.
+    /// `COMMAND GETKEYSANDFLAGS`: Returns the keys in a command's arguments, with their access flags.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -341,8 +336,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SLOWLOG_RESET slowlog_reset() -> ();
-    /// `COMMANDLOG GET`: Returns the entries of a command log: `slow`, `large-request` or
-    /// `large-reply` (Valkey).
+    /// `COMMANDLOG GET`: Returns the entries of a command log: `slow`, `large-request` or `large-reply` (Valkey).
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -394,8 +388,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     LATENCY_HISTOGRAM latency_histogram<M>(commands: args<M>) -> Value;
-    /// `LATENCY HISTORY`: Returns an event's latency samples as Unix time in seconds and latency in
-    /// milliseconds.
+    /// `LATENCY HISTORY`: Returns an event's latency samples as Unix time in seconds and latency in milliseconds.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {

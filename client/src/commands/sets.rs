@@ -139,8 +139,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SUNIONSTORE sunionstore<M>(to: key, keys: keys<M>) -> u64;
-    /// `SDIFFSTORE`: Stores the members of the first set that are in none of the others, and
-    /// returns their number.
+    /// `SDIFFSTORE`: Stores the members of the first set that are in none of the others, and returns their number.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -156,8 +155,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SINTERCARD sintercard<M>(keys: keys_n<M>) -> u64, SintercardKind;
-    /// `SSCAN`: Returns the next cursor and a batch of members. The cursor is 0 when the scan is
-    /// complete.
+    /// `SSCAN`: Returns the next cursor and a batch of members. The cursor is 0 when the scan is complete.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {

@@ -11,8 +11,7 @@ use super::{blocking_commands, commands, options};
 use crate::Command;
 
 commands! {
-    /// `ZADD`: Adds or updates members, given as pairs of score and member. Returns how many were
-    /// added.
+    /// `ZADD`: Adds or updates members, given as pairs of score and member. Returns how many were added.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -84,8 +83,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZLEXCOUNT zlexcount(key: key, min: arg, max: arg) -> u64;
-    /// `ZRANGE`: Returns the members in a range of ranks, or of scores or names if an option
-    /// selects that.
+    /// `ZRANGE`: Returns the members in a range of ranks, or of scores or names if an option selects that.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -191,8 +189,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZPOPMAX zpopmax_count(key: key, count: arg) -> Vec<(Bytes, f64)>;
-    /// `ZMPOP`: Pops the lowest (`MIN`) or highest (`MAX`) members of the first non-empty sorted
-    /// set. Returns its key and the members.
+    /// `ZMPOP`: Pops the lowest (`MIN`) or highest (`MAX`) members of the first non-empty sorted set. Returns its key and the members.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -288,8 +285,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZINTERSTORE zinterstore<M>(to: key, keys: keys_n<M>) -> u64, ZcombineKind;
-    /// `ZDIFFSTORE`: Stores the members of the first sorted set that are in none of the others, and
-    /// returns their number.
+    /// `ZDIFFSTORE`: Stores the members of the first sorted set that are in none of the others, and returns their number.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -297,8 +293,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZDIFFSTORE zdiffstore<M>(to: key, keys: keys_n<M>) -> u64;
-    /// `ZSCAN`: Returns the next cursor and a batch of members and scores. The cursor is 0 when the
-    /// scan is complete.
+    /// `ZSCAN`: Returns the next cursor and a batch of members and scores. The cursor is 0 when the scan is complete.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -310,8 +305,7 @@ commands! {
 }
 
 blocking_commands! {
-    /// `BZPOPMIN`: Pops the member with the lowest score from the first non-empty sorted set.
-    /// Blocks for up to `seconds` (0 for no timeout).
+    /// `BZPOPMIN`: Pops the member with the lowest score from the first non-empty sorted set. Blocks for up to `seconds` (0 for no timeout).
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -321,8 +315,7 @@ blocking_commands! {
     /// # Ok(()) });
     /// ```
     BZPOPMIN bzpopmin<M>(keys: keys<M>, seconds: arg) -> Option<(Bytes, Bytes, f64)>;
-    /// `BZPOPMAX`: Pops the member with the highest score from the first non-empty sorted set.
-    /// Blocks for up to `seconds` (0 for no timeout).
+    /// `BZPOPMAX`: Pops the member with the highest score from the first non-empty sorted set. Blocks for up to `seconds` (0 for no timeout).
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -330,8 +323,7 @@ blocking_commands! {
     /// # Ok(()) });
     /// ```
     BZPOPMAX bzpopmax<M>(keys: keys<M>, seconds: arg) -> Option<(Bytes, Bytes, f64)>;
-    /// `BZMPOP`: Pops the lowest (`MIN`) or highest (`MAX`) member of the first non-empty sorted
-    /// set. Blocks for up to `seconds` (0 for no timeout).
+    /// `BZMPOP`: Pops the lowest (`MIN`) or highest (`MAX`) member of the first non-empty sorted set. Blocks for up to `seconds` (0 for no timeout).
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {

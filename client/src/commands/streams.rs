@@ -43,8 +43,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     XDEL xdel<M>(key: key, ids: args<M>) -> u64;
-    /// `XRANGE`: Returns the entries between two IDs. `-` and `+` are the smallest and the largest
-    /// ID.
+    /// `XRANGE`: Returns the entries between two IDs. `-` and `+` are the smallest and the largest ID.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -61,8 +60,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     XREVRANGE xrevrange(key: key, end: arg, start: arg) -> Vec<(Bytes, Vec<(Bytes, Bytes)>)>, CountKind;
-    /// `XTRIM`: Removes the oldest entries by a strategy such as `MAXLEN 1000` or `MINID 5-1`, and
-    /// returns their number.
+    /// `XTRIM`: Removes the oldest entries by a strategy such as `MAXLEN 1000` or `MINID 5-1`, and returns their number.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -79,8 +77,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     XSETID xsetid(key: key, id: arg) -> ();
-    /// `XACK`: Acknowledges entries that were delivered to a group, and returns how many were
-    /// pending.
+    /// `XACK`: Acknowledges entries that were delivered to a group, and returns how many were pending.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -88,8 +85,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     XACK xack<M>(key: key, group: arg, ids: args<M>) -> u64;
-    /// `XCLAIM`: Transfers the given pending entries to a consumer if they have been idle for at
-    /// least `idle_ms` milliseconds.
+    /// `XCLAIM`: Transfers the given pending entries to a consumer if they have been idle for at least `idle_ms` milliseconds.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -98,8 +94,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     XCLAIM xclaim<M>(key: key, group: arg, consumer: arg, idle_ms: arg, ids: args<M>) -> Value;
-    /// `XAUTOCLAIM`: Scans for pending entries that have been idle for at least `idle_ms`
-    /// milliseconds and transfers them to a consumer.
+    /// `XAUTOCLAIM`: Scans for pending entries that have been idle for at least `idle_ms` milliseconds and transfers them to a consumer.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -117,8 +112,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     XPENDING xpending(key: key, group: arg) -> Value;
-    /// `XPENDING`: Returns a group's pending entries as ID, consumer, idle time in milliseconds and
-    /// delivery count.
+    /// `XPENDING`: Returns a group's pending entries as ID, consumer, idle time in milliseconds and delivery count.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -198,8 +192,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     XINFO_CONSUMERS xinfo_consumers(key: key, group: arg) -> Vec<Value>;
-    /// `XREAD`: Returns the entries after an ID in each stream, without blocking. Streams are given
-    /// as pairs of key and ID.
+    /// `XREAD`: Returns the entries after an ID in each stream, without blocking. Streams are given as pairs of key and ID.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -208,8 +201,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     XREAD xread<M>(streams: streams<M>) -> HashMap<Bytes, Vec<(Bytes, Vec<(Bytes, Bytes)>)>>;
-    /// `XREADGROUP`: Reads entries as a consumer of a group, without blocking. The ID `>` selects
-    /// entries that were never delivered.
+    /// `XREADGROUP`: Reads entries as a consumer of a group, without blocking. The ID `>` selects entries that were never delivered.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -222,8 +214,7 @@ commands! {
 }
 
 blocking_commands! {
-    /// `XREAD`: Returns the entries after an ID in each stream. Blocks for up to `milliseconds` (0
-    /// for no timeout).
+    /// `XREAD`: Returns the entries after an ID in each stream. Blocks for up to `milliseconds` (0 for no timeout).
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -231,8 +222,7 @@ blocking_commands! {
     /// # Ok(()) });
     /// ```
     XREAD xread_block<M>(milliseconds: block, streams: streams<M>) -> HashMap<Bytes, Vec<(Bytes, Vec<(Bytes, Bytes)>)>>;
-    /// `XREADGROUP`: Reads entries as a consumer of a group. Blocks for up to `milliseconds` (0 for
-    /// no timeout).
+    /// `XREADGROUP`: Reads entries as a consumer of a group. Blocks for up to `milliseconds` (0 for no timeout).
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {

@@ -17,8 +17,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     GET get(key: key) -> Option<Bytes>;
-    /// `SET`: Sets the value of a key. Returns `None` if NX, XX or IFEQ prevented the write. With
-    /// GET, returns the old value.
+    /// `SET`: Sets the value of a key. Returns `None` if NX, XX or IFEQ prevented the write. With GET, returns the old value.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -61,8 +60,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     DELIFEQ delifeq(key: key, value: arg) -> bool;
-    /// `MGET`: Returns the values of the keys, in order. In a cluster, the request is split by
-    /// slot.
+    /// `MGET`: Returns the values of the keys, in order. In a cluster, the request is split by slot.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -72,8 +70,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     MGET mget<M>(keys: keys<M>) -> Vec<Option<Bytes>>;
-    /// `MSET`: Sets the values of several keys. Keys in different slots cannot be set atomically
-    /// and require `non_atomic`.
+    /// `MSET`: Sets the values of several keys. Keys in different slots cannot be set atomically and require `non_atomic`.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -81,8 +78,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     MSET mset<M>(pairs: keyed<M>) -> (), MsetKind;
-    /// `MSETNX`: Sets the values of several keys if none of them exists. All keys must be in the
-    /// same slot.
+    /// `MSETNX`: Sets the values of several keys if none of them exists. All keys must be in the same slot.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -178,8 +174,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     STRLEN strlen(key: key) -> u64;
-    /// `GETRANGE`: Returns a substring. Both byte offsets are inclusive, and negative offsets count
-    /// from the end.
+    /// `GETRANGE`: Returns a substring. Both byte offsets are inclusive, and negative offsets count from the end.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -246,8 +241,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     BITCOUNT bitcount_range(key: key, start: arg, end: arg) -> u64;
-    /// `BITPOS`: Returns the position of the first bit with the given value, or -1 if there is
-    /// none.
+    /// `BITPOS`: Returns the position of the first bit with the given value, or -1 if there is none.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -255,8 +249,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     BITPOS bitpos(key: key, bit: arg) -> i64;
-    /// `BITPOS`: Returns the position of the first bit with the given value in a range of bytes, or
-    /// -1 if there is none.
+    /// `BITPOS`: Returns the position of the first bit with the given value in a range of bytes, or -1 if there is none.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -264,8 +257,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     BITPOS bitpos_range(key: key, bit: arg, start: arg, end: arg) -> i64;
-    /// `BITOP`: Stores the result of a bitwise operation (`AND`, `OR`, `XOR`, `NOT`, `DIFF`, `ONE`,
-    /// …) and returns its length in bytes.
+    /// `BITOP`: Stores the result of a bitwise operation (`AND`, `OR`, `XOR`, `NOT`, `DIFF`, `ONE`, …) and returns its length in bytes.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -274,8 +266,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     BITOP bitop<M>(operation: arg, to: key, keys: keys<M>) -> u64;
-    /// `BITFIELD`: Reads, sets and increments integer fields of any width. Returns one result per
-    /// operation.
+    /// `BITFIELD`: Reads, sets and increments integer fields of any width. Returns one result per operation.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
