@@ -35,7 +35,9 @@ fn rust_files(path: &Path) -> Vec<PathBuf> {
         let file = path.with_extension("rs");
         return if file.is_file() { vec![file] } else { Vec::new() };
     }
-    let entries = fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path());
+    let entries = fs::read_dir(path)
+        .expect("the directory is readable")
+        .map(|entry| entry.expect("a directory entry").path());
     entries.flat_map(|entry| rust_files(&entry)).collect()
 }
 
@@ -45,7 +47,7 @@ fn code_lines(module: &str) -> Vec<(PathBuf, String)> {
     assert!(!files.is_empty(), "the module {module} has no source files");
     let mut lines = Vec::new();
     for file in files {
-        let source = fs::read_to_string(&file).unwrap();
+        let source = fs::read_to_string(&file).expect("the file is readable");
         let code = source.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
         let code = code.lines().map(str::trim).filter(|line| !line.starts_with("//"));
         lines.extend(code.map(|line| (file.clone(), line.to_owned())));
@@ -55,7 +57,7 @@ fn code_lines(module: &str) -> Vec<(PathBuf, String)> {
 
 #[test]
 fn every_module_has_a_layer() {
-    let root = fs::read_to_string(source_dir().join("lib.rs")).unwrap();
+    let root = fs::read_to_string(source_dir().join("lib.rs")).expect("lib.rs is readable");
     let declared = root.lines().filter_map(|line| line.strip_prefix("pub mod ")?.strip_suffix(';'));
     let mut layers = LAYERS;
     layers.sort_unstable();
