@@ -333,7 +333,8 @@ fn corrupt_payloads_are_rejected_or_restored_consistently() {
         let seal = |content: &[u8]| with_checksum(&[content, footer].concat());
         // Every position of a small payload. In a large one, both ends and some in between.
         let (len, is_small) = (content.len(), content.len() < 300);
-        let is_tried = |at: &usize| is_small || *at < 12 || *at == len - 1 || at % (len / 4) == 0;
+        let is_tried =
+            |at: &usize| is_small || *at < 12 || *at == len - 1 || at.is_multiple_of(len / 4);
         for at in (0..len).filter(is_tried) {
             let reply = restore(client, "corrupt", &seal(&content[..at]));
             assert_eq!(reply, "-ERR Bad data format", "{key} truncated at {at}");
