@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tsubame_acl::{Account, DenialContext};
 use tsubame_base::protocol::{Args, OwnedArgs, RespVersion};
-use tsubame_base::shard::Ticket;
+use tsubame_base::shard::BlockHandle;
 use tsubame_storage::keyspace::{Key, KeyHint, KeyId, ReadyKey, Waiter};
 
 use super::call::{Origin, call, write_error};
@@ -50,7 +50,7 @@ pub(super) struct BlockedCall {
     /// Set if tracking is on. The keys that the command reads when it is served are then tracked.
     tracking: Option<Arc<Tracker>>,
     flags: ClientFlags,
-    ticket: Arc<Ticket>,
+    handle: Arc<BlockHandle>,
     /// All keys of the command, including those that it is not blocked on.
     keys: Vec<KeyId>,
     retry_at_ms: Option<Arc<AtomicU64>>,
@@ -74,9 +74,9 @@ pub(super) fn block_client(
         return;
     }
     let server = executor.server.clone();
-    // The ticket is numbered under the latches of the keys, so numbers ascend in every wait queue.
-    let ticket =
-        Arc::new(Ticket::new(server.engine.next_wait_number.fetch_add(1, Ordering::Relaxed)));
+    // The wait is numbered under the latches of the keys, so numbers ascend in every wait queue.
+    let handle =
+        Arc::new(BlockHandle::new(server.engine.next_wait_number.fetch_add(1, Ordering::Relaxed)));
     let keys = command.keys(args).unwrap_or_default();
     let keys: Vec<KeyId> = keys.iter().map(|key| Key::new(args.at(key.index)).id()).collect();
     let shards = shards_of(&server.engine.store.shards, &keys);
@@ -93,12 +93,12 @@ pub(super) fn block_client(
         resp: client.resp,
         tracking: client.tracking.clone(),
         flags: client.flags & TRACKING_FLAGS,
-        ticket: ticket.clone(),
+        handle: handle.clone(),
         keys,
         retry_at_ms: retry_ms.clone(),
     });
     for key in &request.keys {
-        let waiter = Waiter { ticket: ticket.clone(), kind: request.kind, call: call.clone() };
+        let waiter = Waiter { handle: handle.clone(), kind: request.kind, call: call.clone() };
         let key = Key::new(key);
         let shard = server.engine.store.shards.of_slot(key.slot);
         let data = server.engine.store.shards.data_mut(&mut executor.held, shard);
@@ -106,7 +106,7 @@ pub(super) fn block_client(
     }
     let has_deadline = request.deadline_ms.is_some();
     client.blocked = Some(Box::new(BlockedState {
-        ticket,
+        handle,
         cancel_reason: None,
         db: client.db,
         keys: request.keys,
@@ -128,7 +128,7 @@ pub fn unregister_blocked(executor: &mut Executor, blocked: &mut BlockedState) -
     while let Some(name) = blocked.keys.last() {
         let key = Key::new(name);
         let is_done = executor.try_update_shard_metadata(key.slot, |data| {
-            data.waiters.remove(blocked.db, &key, &blocked.ticket);
+            data.waiters.remove(blocked.db, &key, &blocked.handle);
         });
         if !is_done {
             return false;
@@ -224,14 +224,14 @@ fn serve_key(executor: &mut Executor, ready: &ReadyKey) -> bool {
         .data_mut(&mut executor.held, shard)
         .waiters
         .clear_ready(ready.db, &key);
-    // Waiters that block again keep their position in the queue, so continue after the last ticket
-    // tried.
-    let mut last_ticket = None;
+    // Waiters that block again keep their position in the queue, so continue after the last
+    // sequence number tried.
+    let mut last_number = None;
     loop {
         let data = server.engine.store.shards.data_mut(&mut executor.held, shard);
         let kind = data.db(ready.db).find(&key).map(|entry| entry.kind());
-        let Some(waiter) = data.waiters.next(ready.db, &key, last_ticket, kind) else { break };
-        last_ticket = Some(waiter.ticket.number);
+        let Some(waiter) = data.waiters.next(ready.db, &key, last_number, kind) else { break };
+        last_number = Some(waiter.handle.number);
         let Ok(blocked_call) = waiter.call.downcast::<BlockedCall>() else { break };
         if !blocked_call.keys.iter().all(|key| is_available(executor, *key)) {
             // Stop here to keep FIFO order: later waiters must not overtake this one.
@@ -239,7 +239,7 @@ fn serve_key(executor: &mut Executor, ready: &ReadyKey) -> bool {
         }
         if serve_blocked_client(executor, &blocked_call) {
             let data = server.engine.store.shards.data_mut(&mut executor.held, shard);
-            data.waiters.remove(ready.db, &key, &blocked_call.ticket);
+            data.waiters.remove(ready.db, &key, &blocked_call.handle);
         }
     }
     true
@@ -251,7 +251,7 @@ fn serve_blocked_client(executor: &mut Executor, blocked_call: &Arc<BlockedCall>
     // A client blocked in a write on a read-only replica blocked before the role change. It is
     // about to be unblocked with an error.
     let may_serve = !executor.server.refuses_writes() || !blocked_call.command.is_write();
-    if !may_serve || blocked_call.info.is_killed_or_unblocked() || !blocked_call.ticket.try_claim()
+    if !may_serve || blocked_call.info.is_killed_or_unblocked() || !blocked_call.handle.try_claim()
     {
         return false;
     }
@@ -280,11 +280,11 @@ fn serve_blocked_client(executor: &mut Executor, blocked_call: &Arc<BlockedCall>
     {
         retry_ms.store(next_ms, Ordering::Relaxed);
     }
-    if !is_served && blocked_call.ticket.unclaim() {
+    if !is_served && blocked_call.handle.unclaim() {
         return false;
     }
     if is_served {
-        blocked_call.ticket.complete();
+        blocked_call.handle.complete();
         blocked_call.info.mark_served();
         if executor.has_slot_stats()
             && let Some(slot) = redirect::slot_of(blocked_call.command, &args)
@@ -295,9 +295,9 @@ fn serve_blocked_client(executor: &mut Executor, blocked_call: &Arc<BlockedCall>
     }
     // Log the changes before the reply can reach the client.
     executor.log_changes();
-    let (conn, ticket) = (blocked_call.info.conn, blocked_call.ticket.clone());
+    let (conn, handle) = (blocked_call.info.conn, blocked_call.handle.clone());
     let served = is_served.then_some((reply, executor.log.write_offset));
-    let message = Message::ServeResult { conn, ticket, served };
+    let message = Message::ServeResult { conn, handle, served };
     executor.server.post(usize::from(conn.worker), message);
     is_served
 }

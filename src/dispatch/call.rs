@@ -72,7 +72,7 @@ pub(super) fn call(
     if let Err(CommandError::Pending | CommandError::Offload) = result {
         out.truncate(reply_start);
         let is_expensive = result == Err(CommandError::Offload);
-        return Err(if is_expensive { StopReason::Expensive } else { StopReason::Busy });
+        return Err(if is_expensive { StopReason::Expensive } else { StopReason::WouldBlock });
     }
     finish(executor, client, (command, args), out, result, origin, (start, reply_start));
     Ok(())

@@ -8,7 +8,7 @@ use super::call::{Origin, execute, propagate};
 use super::executor::Executor;
 use super::process::drop_reply;
 use super::transaction::LockConflict;
-use super::wait::Busy;
+use super::wait::WouldBlock;
 use super::{exec, key_locks, push_delivery, redirect, routing, script};
 use crate::server::Client;
 use crate::server::command::{
@@ -20,7 +20,7 @@ use crate::session::ClientFlags;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum StopReason {
     /// A lock was not available. The command is retried from the start later.
-    Busy,
+    WouldBlock,
     /// The command is too expensive to run on the worker and must be offloaded.
     Expensive,
     /// The check under the locks found that this node cannot serve the command, at least not now.
@@ -151,7 +151,7 @@ impl CommandLocks<'_> {
         let result = if executor.is_nested() {
             f(executor, client).map(Ok).map_err(|conflict| {
                 executor.transaction.attempt.conflict = Some(conflict);
-                Busy
+                WouldBlock
             })
         } else {
             let admit = |executor: &mut Executor, client: &mut Client| {
@@ -165,12 +165,12 @@ impl CommandLocks<'_> {
     /// Converts the outcome of a locked section. On `Err`, the handler must return immediately.
     pub(super) fn record_stop<R>(
         &mut self,
-        result: Result<Result<R, StopReason>, Busy>,
+        result: Result<Result<R, StopReason>, WouldBlock>,
     ) -> Result<R, CommandError> {
         let reason = match result {
             Ok(Ok(result)) => return Ok(result),
             Ok(Err(reason)) => reason,
-            Err(Busy) => StopReason::Busy,
+            Err(WouldBlock) => StopReason::WouldBlock,
         };
         self.stop_reason = Some(reason);
         Err(CommandError::Replied)
@@ -206,8 +206,8 @@ impl LockProvider for CommandLocks<'_> {
         }
         if std::mem::take(&mut self.executor.effects.locks.has_conflict) {
             // `MIGRATE` would have overtaken an older request.
-            let busy = self.executor.stop_for_keys(true);
-            return self.record_stop(Err(busy));
+            let would_block = self.executor.stop_for_keys(true);
+            return self.record_stop(Err(would_block));
         }
         Ok(())
     }
@@ -225,9 +225,9 @@ pub(super) fn recheck_under_locks(
     if is_top_level {
         // Check key locks first. The redirect check depends on whether keys exist, which is not
         // decided for locked keys.
-        key_locks::check(executor, client, command).map_err(|Busy| StopReason::Busy)?;
+        key_locks::check(executor, client, command).map_err(|WouldBlock| StopReason::WouldBlock)?;
         redirect::check(executor, client, command, args, true).map_err(StopReason::Rejected)?;
-        push_delivery::take_early_pushes(executor, client);
+        push_delivery::take_pushes_before_reply(executor, client);
     }
     Ok(())
 }

@@ -13,7 +13,7 @@ use tsubame_storage::stats::WorkerStats;
 
 use super::executor::Executor;
 use super::task::{TASK_SLICE_US, Task, TaskProgress};
-use super::wait::Busy;
+use super::wait::WouldBlock;
 use crate::server::{PausePurpose, Server};
 use crate::session::Message;
 
@@ -172,7 +172,7 @@ fn drop_slots_task(mut slots: SlotSet) -> Task {
         // Replicas are catching up for a failover or shutdown, so the log must not grow.
         let handovers = [PausePurpose::Failover, PausePurpose::Shutdown];
         if handovers.iter().any(|reason| server.pause.is_active_for(*reason, executor.now_ms)) {
-            return TaskProgress::Busy;
+            return TaskProgress::WouldBlock;
         }
         let is_slice_over = |executor: &Executor| {
             executor.micros(executor.ticks().wrapping_sub(start)) >= TASK_SLICE_US
@@ -191,22 +191,22 @@ fn drop_slots_task(mut slots: SlotSet) -> Task {
                 match result {
                     Ok(true) => _ = slots.remove(slot),
                     Ok(false) => {}
-                    Err(Busy) => break,
+                    Err(WouldBlock) => break,
                 }
                 if is_slice_over(executor) {
                     return TaskProgress::More;
                 }
             }
         }
-        if slots.is_empty() { TaskProgress::Done } else { TaskProgress::Busy }
+        if slots.is_empty() { TaskProgress::Done } else { TaskProgress::WouldBlock }
     })
 }
 
 impl Executor {
     /// Deletes some keys of a lost slot, whose shard must be latched. Returns `true` if nothing is
-    /// left to do, or [`Busy`] while a transaction owns some of them. A replica deletes nothing:
-    /// only its primary's stream changes its data.
-    fn drop_lost_slot_step(&mut self, slot: u16, cursor: &mut u64) -> Result<bool, Busy> {
+    /// left to do, or [`WouldBlock`] while a transaction owns some of them. A replica deletes
+    /// nothing: only its primary's stream changes its data.
+    fn drop_lost_slot_step(&mut self, slot: u16, cursor: &mut u64) -> Result<bool, WouldBlock> {
         let server = self.server.clone();
         // The slot is no longer pending deletion if it was already emptied for a new import.
         if !server.engine.store.pending_deletion.contains(slot) || server.replication.is_replica() {

@@ -45,8 +45,8 @@ pub(super) fn exec(locks: &mut CommandLocks<'_>, out: &mut Vec<u8>) -> CommandRe
     locks.executor.keys.extend(watched.map(|key| KeyHint::new(&key)));
     let command = locks.command;
     if needs_barrier || may_conflict && !is_restartable {
-        if let Err(busy) = locks.executor.check_turn_for_barrier(locks.client) {
-            return locks.record_stop(Err(busy));
+        if let Err(would_block) = locks.executor.check_turn_for_barrier(locks.client) {
+            return locks.record_stop(Err(would_block));
         }
         let cluster = locks.executor.server.cluster.clone();
         return locks.with_keyspace(KeyspaceAccess::Exclusive, |executor, client| {

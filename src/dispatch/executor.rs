@@ -19,7 +19,7 @@ use tsubame_storage::stats::{HotKeySampler, WorkerStats};
 use super::blocking;
 use super::memory::EvictionState;
 use super::transaction::Transaction;
-use super::wait::{Busy, Obstacle};
+use super::wait::{RetryCause, WouldBlock};
 use crate::server::{Server, WatchedKey};
 
 /// Number of failed attempts to latch a set of shards after which a command takes the global
@@ -70,7 +70,7 @@ pub struct Executor {
     /// ACL denials that have not been added to `ACL LOG` yet.
     pub(super) acl_denials: Vec<DenialEvent>,
     /// What stopped the current attempt of a command or task.
-    pub(super) obstacle: Option<Obstacle>,
+    pub(super) retry_cause: Option<RetryCause>,
     /// The next command is known to be expensive.
     pub is_expensive: bool,
     pub buffers: Buffers,
@@ -145,7 +145,7 @@ pub(super) struct ExpiryState {
 /// An executor's buffers for requests and replies.
 pub struct Buffers {
     /// Push messages that must precede the reply of the running command.
-    pub(super) early_pushes: Vec<u8>,
+    pub(super) pushes_before_reply: Vec<u8>,
     /// The buffer of the running request if that is large, so that a value can share it instead of
     /// copying it.
     pub request_buffer: Option<SharedBytes>,
@@ -189,10 +189,10 @@ impl Executor {
                 last_end: 0,
             },
             acl_denials: Vec::new(),
-            obstacle: None,
+            retry_cause: None,
             is_expensive: false,
             buffers: Buffers {
-                early_pushes: Vec::new(),
+                pushes_before_reply: Vec::new(),
                 request_buffer: None,
                 shared_reply_parts: Vec::new(),
                 script_buffers: Default::default(),
@@ -446,13 +446,13 @@ impl Executor {
     /// Runs `f` with the shards of `set` latched, plus those needed to serve clients blocked on the
     /// current keys, and then commits.
     ///
-    /// Inside a section, `f` runs under the locks that are already held. Returns [`Busy`] if `f`
-    /// did not run.
+    /// Inside a section, `f` runs under the locks that are already held. Returns [`WouldBlock`] if
+    /// `f` did not run.
     pub fn with_shards<R>(
         &mut self,
         set: &ShardSet,
         f: impl FnOnce(&mut Executor) -> R,
-    ) -> Result<R, Busy> {
+    ) -> Result<R, WouldBlock> {
         if self.locking.depth == 0 {
             self.latch(set, false)?;
         }
@@ -463,9 +463,9 @@ impl Executor {
     /// Latches all shards of `set` or none, and takes the global barrier after repeated failures.
     /// Also latches the shards that blocked clients need, if `serves_waiters` is set or a client is
     /// blocked on one of the current keys.
-    pub(super) fn latch(&mut self, set: &ShardSet, serves_waiters: bool) -> Result<(), Busy> {
+    pub(super) fn latch(&mut self, set: &ShardSet, serves_waiters: bool) -> Result<(), WouldBlock> {
         if !self.is_in_batch() {
-            return Err(self.stop_for(Obstacle::Latch));
+            return Err(self.stop_for(RetryCause::Latch));
         }
         if self.held.holds_all() {
             return Ok(());
@@ -485,7 +485,7 @@ impl Executor {
                     self.stats.lock_contended.add(1);
                     self.server.wake(wake_set);
                     if !shards.lock_or_register(&mut self.held, shard, self.worker_id) {
-                        return Err(self.stop_for(Obstacle::Latch));
+                        return Err(self.stop_for(RetryCause::Latch));
                     }
                 }
             }
@@ -495,8 +495,8 @@ impl Executor {
     }
 
     /// Runs `f` under the global barrier, with no transaction in progress, and then commits.
-    /// Returns [`Busy`] if `f` did not run; the batch may have ended in that case.
-    pub fn with_barrier<R>(&mut self, f: impl FnOnce(&mut Executor) -> R) -> Result<R, Busy> {
+    /// Returns [`WouldBlock`] if `f` did not run; the batch may have ended in that case.
+    pub fn with_barrier<R>(&mut self, f: impl FnOnce(&mut Executor) -> R) -> Result<R, WouldBlock> {
         self.with_keyspace(KeyspaceAccess::Values, f)
     }
 
@@ -505,7 +505,7 @@ impl Executor {
         &mut self,
         access: KeyspaceAccess,
         f: impl FnOnce(&mut Executor) -> R,
-    ) -> Result<R, Busy> {
+    ) -> Result<R, WouldBlock> {
         if self.locking.depth > 0 {
             assert!(self.effects.locks.covers_keyspace, "a nested command needs the barrier");
             return Ok(self.run_section(f));
@@ -521,9 +521,9 @@ impl Executor {
     }
 
     /// Takes the global barrier in place of latches, regardless of key locks.
-    pub(super) fn acquire_barrier(&mut self) -> Result<(), Busy> {
+    pub(super) fn acquire_barrier(&mut self) -> Result<(), WouldBlock> {
         if !self.is_in_batch() {
-            return Err(self.stop_for(Obstacle::Latch));
+            return Err(self.stop_for(RetryCause::Latch));
         }
         self.held.end_batch();
         let (server, start) = (self.server.clone(), self.ticks());
@@ -541,7 +541,7 @@ impl Executor {
                     (self.locking.barrier_timeout_us * 2).min(BARRIER_TIMEOUT_US_MAX);
             }
             server.wake(WakeSet(to_wake));
-            return Err(self.stop_for(Obstacle::Latch));
+            return Err(self.stop_for(RetryCause::Latch));
         }
         self.locking.barrier_timeout_us =
             (self.locking.barrier_timeout_us / 2).max(BARRIER_TIMEOUT_US);

@@ -15,7 +15,7 @@ use tsubame_storage::keyspace::{KeyCollector, KeyNames, key_slot};
 use super::call::{self, Origin};
 use super::executor::Executor;
 use super::task::{TASK_SLICE_US, Task, TaskProgress};
-use super::wait::Busy;
+use super::wait::WouldBlock;
 use crate::server::Client;
 use crate::server::command::{Command, CommandError, Completion, Outcome, PendingReply};
 use crate::session::Message;
@@ -78,13 +78,13 @@ struct ShardScanner {
     ticks: u64,
 }
 
-/// Starts listing the keys that match a pattern. All shards must be held. Always returns [`Busy`],
-/// which parks the client until the reply is ready.
+/// Starts listing the keys that match a pattern. All shards must be held. Always returns
+/// [`WouldBlock`], which parks the client until the reply is ready.
 pub(super) fn start(
     executor: &mut Executor,
     client: &mut Client,
     args: &Args<'_>,
-) -> Result<(), Busy> {
+) -> Result<(), WouldBlock> {
     let (server, now_ms) = (executor.server.clone(), executor.now_ms);
     let worker_count = server.worker_count();
     let hard_limit = server.output_bytes_max(&client.info, client.output_class());
@@ -136,24 +136,25 @@ pub(super) fn start(
         );
     }
     client.pending_reply = Some(pending_reply);
-    Err(Busy)
+    Err(WouldBlock)
 }
 
-/// Writes the reply of a listing and records the call. Returns [`Busy`] if it has not finished.
+/// Writes the reply of a listing and records the call. Returns [`WouldBlock`] if it has not
+/// finished.
 pub(super) fn finish(
     executor: &mut Executor,
     client: &mut Client,
     command: &'static Command,
     args: &Args<'_>,
     out: &mut Vec<u8>,
-) -> Result<(), Busy> {
+) -> Result<(), WouldBlock> {
     let outcome = client.pending_reply.as_ref().and_then(PendingReply::outcome).cloned();
-    let Some(Outcome { result, reply, ticks }) = outcome else { return Err(Busy) };
+    let Some(Outcome { result, reply, ticks }) = outcome else { return Err(WouldBlock) };
     client.pending_reply = None;
     if result == Err(CommandError::Offload) {
         // The listing was aborted. Run the command again from the start.
         executor.server.post(executor.worker_id, Message::Retry);
-        return Err(Busy);
+        return Err(WouldBlock);
     }
     let (start, reply_start) = (executor.ticks().wrapping_sub(ticks), out.len());
     SharedPart::append(reply, out, &mut executor.buffers.shared_reply_parts);
@@ -177,7 +178,7 @@ impl ShardScanner {
                 break TaskProgress::Done;
             }
             if !self.scan_next_shard(executor) {
-                break TaskProgress::Busy;
+                break TaskProgress::WouldBlock;
             }
             if executor.micros(executor.ticks().wrapping_sub(start))
                 >= TASK_SLICE_US - LATCH_HOLD_US_MAX

@@ -7,7 +7,7 @@ use tsubame_storage::keyspace::{Key, KeyHint, KeyId, LockSet};
 
 use super::executor::Executor;
 use super::task::Task;
-use super::wait::{Busy, Obstacle};
+use super::wait::{RetryCause, WouldBlock};
 use super::{blocking, routing};
 
 /// Fails, and queues the command, if it needs a locked key. The shards of the current keys and of
@@ -17,10 +17,10 @@ pub(super) fn check(
     executor: &mut Executor,
     client: &Client,
     command: &Command,
-) -> Result<(), Busy> {
+) -> Result<(), WouldBlock> {
     if client.is_killed() {
         // Other clients may already have seen the reply to `CLIENT KILL`. The connection is closed.
-        return Err(executor.stop_for(Obstacle::Latch));
+        return Err(executor.stop_for(RetryCause::Latch));
     }
     match executor.server.engine.store.lock_table.has_owners() {
         true => check_with_owners(executor, client, command),
@@ -33,7 +33,7 @@ fn check_with_owners(
     executor: &mut Executor,
     client: &Client,
     command: &Command,
-) -> Result<(), Busy> {
+) -> Result<(), WouldBlock> {
     if command.flags.intersects(Flags::ALLOW_BUSY) && executor.server.scripting.running.is_busy() {
         return Ok(());
     }

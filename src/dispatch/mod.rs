@@ -54,5 +54,5 @@ pub use process::process;
 pub use redirect::blocked_client_redirect;
 pub use replay::{ParallelReplay, ReplayBatch, ReplayCommand, ReplayFailure};
 pub use task::{TASK_SLICE_US, Task, TaskProgress, complete_when_quiescent};
-pub use wait::{Busy, WaitReason};
+pub use wait::{WaitReason, WouldBlock};
 pub use watch::unregister_watches;

@@ -8,7 +8,7 @@ use super::call::{Origin, call, write_error};
 use super::command_locks::{self, StopReason};
 use super::executor::Executor;
 use super::transaction::Attempt;
-use super::wait::{Busy, Obstacle, WaitReason};
+use super::wait::{RetryCause, WaitReason, WouldBlock};
 use super::{
     admission, key_listing, memory, monitor, offload, push_delivery, redirect, routing, script,
     slot_stats,
@@ -41,7 +41,7 @@ pub fn process(
     }
     executor.effects.locks.reset();
     executor.flush_acl_log();
-    push_delivery::insert_early_pushes(executor, out, &mut reply_start);
+    push_delivery::insert_pushes_before_reply(executor, out, &mut reply_start);
     if result.is_err_and(|reason| reason != WaitReason::Blocked) {
         drop_reply(executor, out, reply_start);
         return result;
@@ -200,8 +200,8 @@ fn admit_and_run(
     let reply_start = out.len();
     executor.script_slot = None;
     let offset_before = executor.log.write_offset;
-    executor.obstacle = None;
-    if let Err(Busy) = run_with_locks(executor, client, command, args, out) {
+    executor.retry_cause = None;
+    if let Err(WouldBlock) = run_with_locks(executor, client, command, args, out) {
         return park(executor, client, command, args, out);
     }
     if executor.transaction.is_active {
@@ -259,15 +259,15 @@ fn park(
     Err(reason)
 }
 
-/// Acquires the locks that the command declares and runs it. Returns [`Busy`] if the client must be
-/// parked.
+/// Acquires the locks that the command declares and runs it. Returns [`WouldBlock`] if the client
+/// must be parked.
 fn run_with_locks(
     executor: &mut Executor,
     client: &mut Client,
     command: &'static Command,
     args: &Args<'_>,
     out: &mut Vec<u8>,
-) -> Result<(), Busy> {
+) -> Result<(), WouldBlock> {
     // A worker can be outside a batch here, for example while a busy script holds the barrier. It
     // can then run only commands that need no locks, or that can do without them.
     let is_unlocked = matches!(command.spec.run, Run::Local(_) | Run::Container)
@@ -275,7 +275,7 @@ fn run_with_locks(
             && command.flags.intersects(Flags::ALLOW_BUSY)
             && executor.server.scripting.running.is_busy();
     if !is_unlocked && !executor.is_in_batch() {
-        return Err(executor.stop_for(Obstacle::Latch));
+        return Err(executor.stop_for(RetryCause::Latch));
     }
     let run_locked = |executor: &mut Executor, client: &mut Client, out: &mut Vec<u8>| {
         // Check again under the locks: the slot may have moved since admission, for example.
@@ -306,7 +306,7 @@ fn run_with_locks(
         }
         // A script whose command has been renamed was not recognized in its round.
         Run::Script { .. } | Run::Exec if !executor.transaction.is_active => {
-            return Err(executor.stop_for(Obstacle::Fiber));
+            return Err(executor.stop_for(RetryCause::Fiber));
         }
         Run::Script { .. } | Run::Exec | Run::Manual(_) | Run::Extending(_)
             if !executor.is_expensive =>
@@ -320,10 +320,10 @@ fn run_with_locks(
     };
     match result {
         Ok(()) => Ok(()),
-        Err(StopReason::Busy) => Err(Busy),
+        Err(StopReason::WouldBlock) => Err(WouldBlock),
         Err(StopReason::Expensive) => {
             executor.is_expensive = true;
-            Err(executor.stop_for(Obstacle::Fiber))
+            Err(executor.stop_for(RetryCause::Fiber))
         }
         Err(StopReason::Rejected(error)) => {
             if matches!(command.spec.run, Run::Exec) {
@@ -352,7 +352,8 @@ fn run_or_offload(
     }
     if matches!(command.spec.run, Run::Exclusive(_)) {
         // `KEYS` is the only expensive command that runs under the barrier.
-        return key_listing::start(executor, client, args).map_err(|Busy| StopReason::Busy);
+        return key_listing::start(executor, client, args)
+            .map_err(|WouldBlock| StopReason::WouldBlock);
     }
     if !executor.transaction.is_active {
         return Err(StopReason::Expensive);
@@ -363,7 +364,7 @@ fn run_or_offload(
     }
     if let Err(conflict) = offload::run(executor, client, command, args, out, Origin::Client) {
         executor.stop_for_conflict(conflict);
-        return Err(StopReason::Busy);
+        return Err(StopReason::WouldBlock);
     }
     executor.unlock_keys(client);
     monitor::feed(executor, client, command, args);

@@ -28,23 +28,24 @@ pub(super) fn deliver_before_command(
 /// the command must be latched. The messages then include the invalidations of all writes that the
 /// command can see, and none for a value that it has read.
 #[inline]
-pub(super) fn take_early_pushes(executor: &mut Executor, client: &Client) {
+pub(super) fn take_pushes_before_reply(executor: &mut Executor, client: &Client) {
     if client.info.has_pending_pushes() {
-        let mut pushes = std::mem::take(&mut executor.buffers.early_pushes);
+        let mut pushes = std::mem::take(&mut executor.buffers.pushes_before_reply);
         drain_pushes(executor, client, client.push_mode(), &mut pushes);
-        executor.buffers.early_pushes = pushes;
+        executor.buffers.pushes_before_reply = pushes;
     }
 }
 
-/// Inserts the messages from [`take_early_pushes`] at `reply_start`, and advances that offset.
+/// Inserts the messages from [`take_pushes_before_reply`] at `reply_start`, and advances that
+/// offset.
 #[inline]
-pub(super) fn insert_early_pushes(
+pub(super) fn insert_pushes_before_reply(
     executor: &mut Executor,
     out: &mut Vec<u8>,
     reply_start: &mut usize,
 ) {
-    if !executor.buffers.early_pushes.is_empty() {
-        let pushes = std::mem::take(&mut executor.buffers.early_pushes);
+    if !executor.buffers.pushes_before_reply.is_empty() {
+        let pushes = std::mem::take(&mut executor.buffers.pushes_before_reply);
         let later_parts =
             executor.buffers.shared_reply_parts.iter_mut().filter(|it| it.at >= *reply_start);
         later_parts.for_each(|part| part.at += pushes.len());

@@ -17,7 +17,7 @@ use tsubame_storage::keyspace::{Key, KeyHint, ReadyKey};
 
 use super::call::{Origin, call, execute, record_call};
 use super::executor::Executor;
-use super::wait::Busy;
+use super::wait::WouldBlock;
 use super::{admission, routing};
 use crate::server::command::{Command, CommandError, Run};
 use crate::server::{Client, Server};
@@ -172,7 +172,7 @@ impl Executor {
         client: &mut Client,
         batch: &ReplayBatch,
         first: usize,
-    ) -> Result<usize, Busy> {
+    ) -> Result<usize, WouldBlock> {
         let window = batch.commands[first..].iter().take(Self::REPLAY_WINDOW_MAX);
         let commands: Vec<ReplayCommand> = window.map(|(entry, _)| *entry).collect();
         let args = |index| batch.args_of(first + index);
@@ -277,7 +277,7 @@ impl Executor {
             let failed = if count == 0 {
                 let (entry, source) = (batch.commands[next].0, ReplaySource::Primary);
                 let result = self.replay_general(client, entry, &batch.args_of(next), source);
-                let continues = result.unwrap_or_else(|Busy| {
+                let continues = result.unwrap_or_else(|WouldBlock| {
                     self.report_failure(entry.command, "-ERR its keys are locked", source)
                 });
                 (!continues).then_some(next)
@@ -418,7 +418,7 @@ impl Executor {
         ReplayCommand { command, db, .. }: ReplayCommand,
         args: &Args<'_>,
         source: ReplaySource,
-    ) -> Result<bool, Busy> {
+    ) -> Result<bool, WouldBlock> {
         client.db = db;
         let mut out = Vec::new();
         routing::load_keys(self, command, args);
@@ -437,7 +437,7 @@ impl Executor {
             Run::Manual(_) | Run::Exec | Run::Script { .. } | Run::Extending(_) => {
                 let result = call(self, client, command, args, &mut out, Origin::Replay);
                 self.transaction.attempt = Default::default();
-                result.map_err(|_| Busy)?;
+                result.map_err(|_| WouldBlock)?;
                 let reply = || String::from_utf8_lossy(&out);
                 Ok(!out.starts_with(b"-")
                     || self.report_failure(command, reply().trim_end(), source))

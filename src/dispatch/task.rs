@@ -5,7 +5,7 @@ use std::fmt;
 use tsubame_storage::keyspace::LockSet;
 
 use super::executor::Executor;
-use super::wait::{Busy, WaitReason};
+use super::wait::{WaitReason, WouldBlock};
 use crate::server::Server;
 use crate::server::command::Completion;
 use crate::session::Message;
@@ -41,17 +41,19 @@ type TaskFn = dyn FnMut(&mut Executor) -> TaskProgress + Send;
 pub enum TaskProgress {
     Done,
     /// A lock is not available. The task is retried soon.
-    Busy,
+    WouldBlock,
     /// The time slice is over, but work remains.
     More,
 }
 
 impl Task {
-    /// Creates a short task. If `f` returns [`Busy`] it is called again later, so it must keep
-    /// track of its remaining work.
-    pub fn new(mut f: impl FnMut(&mut Executor) -> Result<(), Busy> + Send + 'static) -> Self {
+    /// Creates a short task. If `f` returns [`WouldBlock`] it is called again later, so it must
+    /// keep track of its remaining work.
+    pub fn new(
+        mut f: impl FnMut(&mut Executor) -> Result<(), WouldBlock> + Send + 'static,
+    ) -> Self {
         let step = move |executor: &mut Executor| {
-            f(executor).map_or(TaskProgress::Busy, |()| TaskProgress::Done)
+            f(executor).map_or(TaskProgress::WouldBlock, |()| TaskProgress::Done)
         };
         Self::sliced(step)
     }
@@ -70,14 +72,14 @@ impl Task {
     /// acquire the barrier; in that case a new batch starts.
     pub fn run(&mut self, executor: &mut Executor) -> TaskProgress {
         if !executor.is_in_batch() && !executor.enter_batch() {
-            return TaskProgress::Busy;
+            return TaskProgress::WouldBlock;
         }
         let (mut queued_at, mut granted_at) = (None, None);
         if let Some(turn) = self.turn.take() {
             (executor.effects.locks, queued_at, granted_at) =
                 (turn.locks, Some(turn.queued_at), turn.granted_at);
         }
-        executor.obstacle = None;
+        executor.retry_cause = None;
         let progress = (self.step)(executor);
         let now = executor.ticks();
         let mut queued_at = queued_at.unwrap_or(now);
@@ -91,9 +93,9 @@ impl Task {
             || match progress {
                 TaskProgress::Done => false,
                 // Only background tasks are polled, so only their turns are certain to end.
-                TaskProgress::Busy if !self.is_background => false,
+                TaskProgress::WouldBlock if !self.is_background => false,
                 // Workers that copy the same value are often busy because of each other.
-                TaskProgress::Busy | TaskProgress::More => {
+                TaskProgress::WouldBlock | TaskProgress::More => {
                     let granted_at = *granted_at.get_or_insert(now);
                     let waited_us = executor.micros(granted_at.saturating_sub(queued_at));
                     executor.micros(now.saturating_sub(granted_at))

@@ -18,7 +18,7 @@ use tsubame_storage::stats::{CommandCounts, KeyspaceCounts};
 
 use super::executor::Executor;
 use super::fiber::{ResumePolicy, TimeSlice};
-use super::wait::{Busy, Obstacle};
+use super::wait::{RetryCause, WouldBlock};
 use super::{blocking, push_delivery, routing};
 use crate::server::Client;
 use crate::server::command::{Command, CommandError, CommandResult};
@@ -118,7 +118,7 @@ impl Executor {
         client: &mut Client,
         admit: impl Fn(&mut Executor, &mut Client) -> Result<(), E>,
         mut body: impl FnMut(&mut Executor, &mut Client) -> Result<R, LockConflict>,
-    ) -> Result<Result<R, E>, Busy> {
+    ) -> Result<Result<R, E>, WouldBlock> {
         loop {
             let locks = &self.effects.locks;
             let needs_barrier = locks.needs_barrier || locks.restarts >= RESTARTS_MAX;
@@ -162,9 +162,9 @@ impl Executor {
     }
 
     /// Records what a transaction that could not become long has to wait for.
-    pub(super) fn stop_for_conflict(&mut self, conflict: LockConflict) -> Busy {
+    pub(super) fn stop_for_conflict(&mut self, conflict: LockConflict) -> WouldBlock {
         match conflict {
-            LockConflict::NoFiber => self.stop_for(Obstacle::Fiber),
+            LockConflict::NoFiber => self.stop_for(RetryCause::Fiber),
             _ => self.stop_for_keys(true),
         }
     }
@@ -195,7 +195,7 @@ impl Executor {
         if result.is_ok() && !client.is_killed() {
             // Undeclared keys may have been written after the transaction started.
             if client.flags.intersects(ClientFlags::TRACKING) {
-                push_delivery::take_early_pushes(self, client);
+                push_delivery::take_pushes_before_reply(self, client);
             }
             self.keyspace(0).commit_changes();
             return result;
@@ -373,7 +373,7 @@ impl Executor {
             self.end_batch();
             self.suspend(ResumePolicy::OnWake);
         }
-        self.obstacle = None;
+        self.retry_cause = None;
     }
 
     /// Trades the key locks of the transaction, if any, for latches, so that it can commit or roll

@@ -11,7 +11,7 @@ use crate::session::Message;
 
 /// A command or task could not run, and has had no effect. The executor has recorded the reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Busy;
+pub struct WouldBlock;
 
 /// Why a connection cannot continue. Its command is retried from the start afterwards, except for
 /// [`WaitReason::Blocked`].
@@ -37,7 +37,7 @@ pub enum WaitReason {
 
 /// What stopped the current attempt of a command or task.
 #[derive(Debug)]
-pub(super) enum Obstacle {
+pub(super) enum RetryCause {
     Latch,
     Fiber,
     Lock(LockTarget),
@@ -46,55 +46,58 @@ pub(super) enum Obstacle {
 impl Executor {
     /// Records why the current attempt cannot continue.
     #[cold]
-    pub(super) fn stop_for(&mut self, obstacle: Obstacle) -> Busy {
-        self.obstacle = Some(obstacle);
-        Busy
+    pub(super) fn stop_for(&mut self, retry_cause: RetryCause) -> WouldBlock {
+        self.retry_cause = Some(retry_cause);
+        WouldBlock
     }
 
     /// Records that the current attempt waits for the current keys and the rest of its lock set.
     #[cold]
-    pub(super) fn stop_for_keys(&mut self, is_long: bool) -> Busy {
+    pub(super) fn stop_for_keys(&mut self, is_long: bool) -> WouldBlock {
         let hashes = self.all_keys().map(|key| key.hash).collect();
-        self.stop_for(Obstacle::Lock(LockTarget::Keys { hashes, is_long }))
+        self.stop_for(RetryCause::Lock(LockTarget::Keys { hashes, is_long }))
     }
 
     /// Fails, and records what to wait for, if an owner of key locks conflicts with
     /// `access`.
-    pub(super) fn check_keyspace_access(&mut self, access: KeyspaceAccess) -> Result<(), Busy> {
+    pub(super) fn check_keyspace_access(
+        &mut self,
+        access: KeyspaceAccess,
+    ) -> Result<(), WouldBlock> {
         match self.server.engine.store.lock_table.conflicts_with(access) {
-            true => Err(self.stop_for(Obstacle::Lock(LockTarget::Keyspace(access)))),
+            true => Err(self.stop_for(RetryCause::Lock(LockTarget::Keyspace(access)))),
             false => Ok(()),
         }
     }
 
     /// Fails, and records what to wait for, if the transaction is expected to hold the barrier for
     /// long and would overtake another request.
-    pub(super) fn check_turn_for_barrier(&mut self, client: &Client) -> Result<(), Busy> {
+    pub(super) fn check_turn_for_barrier(&mut self, client: &Client) -> Result<(), WouldBlock> {
         let (store, target) =
             (&self.server.engine.store, LockTarget::Keyspace(KeyspaceAccess::Exclusive));
         let must_wait = client.was_long == Some(true)
             && store.lock_table.has_waiters()
             && !self.effects.locks.request(store).is_next_for(&target);
-        if must_wait { Err(self.stop_for(Obstacle::Lock(target))) } else { Ok(()) }
+        if must_wait { Err(self.stop_for(RetryCause::Lock(target))) } else { Ok(()) }
     }
 
     /// Fails, and records what to wait for, if a transaction owns the key. Its shard must be
     /// latched.
-    pub fn check_key_access(&mut self, key: KeyId) -> Result<(), Busy> {
+    pub fn check_key_access(&mut self, key: KeyId) -> Result<(), WouldBlock> {
         if self.keyspace(0).is_in_other_transaction(key) {
             let target = LockTarget::Keys { hashes: vec![key.hash], is_long: false };
-            return Err(self.stop_for(Obstacle::Lock(target)));
+            return Err(self.stop_for(RetryCause::Lock(target)));
         }
         Ok(())
     }
 
     /// Fails, and records what to wait for, if a transaction owns a key of the slot. The shard of
     /// the slot must be latched.
-    pub fn check_slot_access(&mut self, slot: u16) -> Result<(), Busy> {
+    pub fn check_slot_access(&mut self, slot: u16) -> Result<(), WouldBlock> {
         let shards = &self.server.engine.store.shards;
         match shards.data(&self.held, shards.of_slot(slot)).locked.has_transaction_in(slot) {
             true => {
-                Err(self.stop_for(Obstacle::Lock(LockTarget::Keyspace(KeyspaceAccess::Values))))
+                Err(self.stop_for(RetryCause::Lock(LockTarget::Keyspace(KeyspaceAccess::Values))))
             }
             false => Ok(()),
         }
@@ -112,10 +115,10 @@ impl Executor {
         &mut self,
         wake: impl Fn() -> Message + Send + Sync + 'static,
     ) -> Option<WaitReason> {
-        Some(match self.obstacle.take()? {
-            Obstacle::Latch => WaitReason::Latch,
-            Obstacle::Fiber => WaitReason::Fiber,
-            Obstacle::Lock(target) => {
+        Some(match self.retry_cause.take()? {
+            RetryCause::Latch => WaitReason::Latch,
+            RetryCause::Fiber => WaitReason::Fiber,
+            RetryCause::Lock(target) => {
                 let (server, worker) = (Arc::clone(&self.server), self.worker_id);
                 let waker = Arc::new(move || server.post(worker, wake()));
                 self.effects.locks.request(&self.server.engine.store).wait(target, waker);

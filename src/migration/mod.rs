@@ -22,7 +22,7 @@ use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_storage::keyspace::LockSet;
 
 use self::connection::{BatchReplies, MigrateConnection, TransferError};
-use crate::dispatch::{Busy, Executor, MigrateResult, Task, finish_migrate};
+use crate::dispatch::{Executor, MigrateResult, Task, WouldBlock, finish_migrate};
 use crate::server::Server;
 use crate::server::command::{CommandError, CommandResult, Completion};
 use crate::session::Message;
@@ -149,12 +149,12 @@ fn spawn_thread(connections: Arc<ConnectionCache>) -> io::Result<UnboundedSender
     Ok(sender)
 }
 
-/// Runs `f` on a worker, retrying for as long as it returns [`Busy`]. Returns `None` if the server
-/// is shutting down.
+/// Runs `f` on a worker, retrying for as long as it returns [`WouldBlock`]. Returns `None` if the
+/// server is shutting down.
 async fn run_on_worker<R: Send + 'static>(
     server: &Server,
     worker: usize,
-    mut f: impl FnMut(&mut Executor) -> Result<R, Busy> + Send + 'static,
+    mut f: impl FnMut(&mut Executor) -> Result<R, WouldBlock> + Send + 'static,
 ) -> Option<R> {
     let (done, receiver) = oneshot::channel();
     let mut done = Some(done);

@@ -19,7 +19,7 @@ use tsubame_storage::keyspace::key_slot;
 use tsubame_storage::oplog::PendingWrites;
 use tsubame_transport::tls::TlsContext;
 
-use crate::dispatch::{Busy, Executor, Task, drop_slots};
+use crate::dispatch::{Executor, Task, WouldBlock, drop_slots};
 use crate::replication::{become_primary, become_replica};
 use crate::server::replication::LinkState;
 use crate::server::{PauseKind, PausePurpose, Server, Watchdog};
@@ -265,7 +265,7 @@ impl BusHost for Host {
             // Wait while slots are being handed to another node, so that a replica does not take
             // them over as well.
             if server.slot_migrations.has_granted() && unix_ms() < until {
-                return Err(Busy);
+                return Err(WouldBlock);
             }
             server.pause.set_until(PausePurpose::Failover, PauseKind::Write, until);
             let offset = server.engine.oplog.end();

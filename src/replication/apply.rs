@@ -272,7 +272,7 @@ impl ApplyQueue {
                 });
                 let Ok(Some(result)) = ran else {
                     next = batch;
-                    return TaskProgress::Busy;
+                    return TaskProgress::WouldBlock;
                 };
                 this.record_applied(bytes, result.err());
                 if result.is_err() {

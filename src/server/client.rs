@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use tsubame_acl::Account;
 use tsubame_base::protocol::{OwnedArgs, RespVersion};
-use tsubame_base::shard::Ticket;
+use tsubame_base::shard::BlockHandle;
 use tsubame_cluster::slot_map::AddressKind;
 use tsubame_config::ClientClass;
 use tsubame_storage::keyspace::{LockSet, WatchFlag};
@@ -189,7 +189,7 @@ pub enum UnblockReason {
 /// The state of a client in a blocking command.
 #[derive(Debug)]
 pub struct BlockedState {
-    pub ticket: Arc<Ticket>,
+    pub handle: Arc<BlockHandle>,
     /// Set if the wait was cancelled during an attempt to serve the client. Applies if that attempt
     /// fails.
     pub cancel_reason: Option<UnblockReason>,

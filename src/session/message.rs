@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use tsubame_acl::Account;
 use tsubame_base::protocol::RespVersion;
-use tsubame_base::shard::{Mailbox, Ticket};
+use tsubame_base::shard::{BlockHandle, Mailbox};
 
 /// The mailbox of a worker.
 pub type WorkerMailbox = Mailbox<Message, mio::Waker>;
@@ -105,7 +105,7 @@ pub enum Message {
     /// The result of an attempt to serve a blocked client. `served` holds the reply and the log
     /// offset after its command. It is `None` if the attempt failed and the wait was cancelled in
     /// the meantime.
-    ServeResult { conn: ConnId, ticket: Arc<Ticket>, served: Option<(Vec<u8>, u64)> },
+    ServeResult { conn: ConnId, handle: Arc<BlockHandle>, served: Option<(Vec<u8>, u64)> },
     /// `CLIENT UNBLOCK`: end the wait as if it had timed out, or with an error.
     Unblock { conn: ConnId, error: bool },
     /// A push message for connections of this worker, sorted by slot.

@@ -17,5 +17,5 @@ mod mailbox;
 mod running;
 #[path = "../../crates/base/src/shard/sync.rs"]
 mod sync;
-#[path = "../../crates/base/src/shard/ticket.rs"]
-mod ticket;
+#[path = "../../crates/base/src/shard/block_handle.rs"]
+mod block_handle;

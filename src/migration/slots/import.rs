@@ -18,7 +18,7 @@ use tsubame_transport::stream::Stream;
 
 use super::replicas::{ReplicaAckTimeout, ReplicaWait};
 use super::syncslots_command;
-use crate::dispatch::{Busy, Executor, ReplayBatch, ReplayCommand, drop_slots};
+use crate::dispatch::{Executor, ReplayBatch, ReplayCommand, WouldBlock, drop_slots};
 use crate::migration::run_on_worker;
 use crate::persistence::{is_aof_behind, reply_release_offset};
 use crate::server::command::Flags;
@@ -423,7 +423,7 @@ impl Import {
                 return Ok(Err(ImportError::Demoted));
             }
             if must_wait_for_pause(&server) {
-                return Err(Busy);
+                return Err(WouldBlock);
             }
             if executor.check_oom()
                 && commands.any(|command| command.flags.intersects(Flags::DENYOOM))
@@ -431,7 +431,7 @@ impl Import {
                 return Ok(Err(ImportError::OutOfMemory));
             }
             if next == 0 && executor.eviction.is_stalled() {
-                return Err(Busy);
+                return Err(WouldBlock);
             }
             if let Some(client) = &mut client
                 && let Err(denial) = executor.authorize_batch(client, &commands, next)
@@ -518,7 +518,7 @@ impl Import {
                 return Ok(Err(ImportError::GrantExpired));
             }
             if must_wait_for_pause(&executor.server) {
-                return Err(Busy);
+                return Err(WouldBlock);
             }
             executor.with_barrier(|executor| claim_slots(executor, &job))
         });

@@ -151,7 +151,7 @@ impl EventLoop {
         if let Some(blocked) = conn.client.blocked.take() {
             // A concurrent attempt to serve the client may still succeed. It is then ordered before
             // the disconnect.
-            blocked.ticket.cancel();
+            blocked.handle.cancel();
             self.ended_waits.push(*blocked);
         }
         crate::commands::pubsub::unsubscribe_all(&server, &mut conn.client);

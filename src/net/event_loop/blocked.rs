@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tsubame_base::protocol::Reply;
-use tsubame_base::shard::{CancelOutcome, Ticket};
+use tsubame_base::shard::{BlockHandle, CancelOutcome};
 use tsubame_storage::keyspace::ReadyKey;
 
 use super::EventLoop;
@@ -29,13 +29,13 @@ impl EventLoop {
     pub(super) fn handle_serve_result(
         &mut self,
         conn: ConnId,
-        ticket: &Arc<Ticket>,
+        handle: &Arc<BlockHandle>,
         served: Option<(Vec<u8>, u64)>,
     ) {
         let Some(slot) = self.find(conn) else { return };
         let client = &mut self.conns[slot].client;
         let blocked = client.blocked.as_mut();
-        let Some(blocked) = blocked.filter(|b| Arc::ptr_eq(&b.ticket, ticket)) else { return };
+        let Some(blocked) = blocked.filter(|b| Arc::ptr_eq(&b.handle, handle)) else { return };
         match (served, blocked.cancel_reason.take()) {
             (Some((reply, write_offset)), _) => {
                 client.write_offset = write_offset;
@@ -70,7 +70,7 @@ impl EventLoop {
     /// only if that attempt fails.
     pub(super) fn cancel_wait(&mut self, slot: usize, reason: UnblockReason) {
         let Some(blocked) = &mut self.conns[slot].client.blocked else { return };
-        match blocked.ticket.cancel() {
+        match blocked.handle.cancel() {
             CancelOutcome::Cancelled => self.reply_to_unserved(slot, &reason),
             CancelOutcome::Deferred => blocked.cancel_reason = Some(reason),
             // The client was served, and the reply is on its way.

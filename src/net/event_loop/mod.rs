@@ -384,8 +384,8 @@ impl EventLoop {
             Message::HelpReplay(replay) => {
                 self.executor.help_replay(replay.downcast_ref().expect("the message has a replay"))
             }
-            Message::ServeResult { conn, ticket, served } => {
-                self.handle_serve_result(conn, &ticket, served);
+            Message::ServeResult { conn, handle, served } => {
+                self.handle_serve_result(conn, &handle, served);
             }
             Message::Unblock { conn, error } => self.handle_client_unblock(conn, error),
             Message::Push { to, push } => {

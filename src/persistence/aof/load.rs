@@ -525,7 +525,7 @@ impl Partition {
             executor.buffers.request_buffer = None;
             self.next += replayed;
             if replayed == 0 {
-                return TaskProgress::Busy;
+                return TaskProgress::WouldBlock;
             }
             if executor.micros(executor.ticks().wrapping_sub(started)) >= TASK_SLICE_US {
                 return TaskProgress::More;

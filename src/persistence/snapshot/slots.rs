@@ -18,7 +18,7 @@ use tsubame_storage::keyspace::{Block, Entry, EntrySink, Key, Obj};
 use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
 
 use super::{POLL_INTERVAL, acquire_permit};
-use crate::dispatch::{Busy, Executor, TASK_SLICE_US, Task, TaskProgress};
+use crate::dispatch::{Executor, TASK_SLICE_US, Task, TaskProgress, WouldBlock};
 use crate::persistence::aof::commands::{PartWriter, frame_string, write_entry};
 use crate::server::Server;
 use crate::session::Message;
@@ -303,17 +303,17 @@ impl Walker {
             match self.step(executor) {
                 Ok(false) => {}
                 Ok(true) => return TaskProgress::Done,
-                Err(Busy) => return TaskProgress::Busy,
+                Err(WouldBlock) => return TaskProgress::WouldBlock,
             }
         }
         TaskProgress::More
     }
 
     /// Returns whether the batch is complete.
-    fn step(&mut self, executor: &mut Executor) -> Result<bool, Busy> {
+    fn step(&mut self, executor: &mut Executor) -> Result<bool, WouldBlock> {
         let queue = &self.copier.queue;
         if queue.is_full() {
-            return Err(Busy);
+            return Err(WouldBlock);
         }
         // A table that was flushed finishes its walk on the lazy-free thread, where it may start
         // further large values. Hence this is read before the list of large values.
@@ -338,7 +338,7 @@ impl Walker {
                 self.shard = None;
             }
         } else if is_walking {
-            return Err(Busy);
+            return Err(WouldBlock);
         } else if let Some(&slot) = self.slots.front()
             && queue.total.load(Ordering::Relaxed) < BATCH_BYTES
             && !queue.is_cancelled()
@@ -352,7 +352,7 @@ impl Walker {
         Ok(false)
     }
 
-    fn start_slot(&mut self, executor: &mut Executor, slot: u16) -> Result<(), Busy> {
+    fn start_slot(&mut self, executor: &mut Executor, slot: u16) -> Result<(), WouldBlock> {
         let server = executor.server.clone();
         let shard = server.engine.store.shards.of_slot(slot);
         let sink: Arc<dyn EntrySink> = self.copier.clone();
@@ -375,7 +375,7 @@ impl Walker {
 
 /// Copies the next part of a large value, even if its key has been renamed or deleted. Returns
 /// whether it is complete.
-fn step_large(executor: &mut Executor, large: &Arc<LargeValue>) -> Result<bool, Busy> {
+fn step_large(executor: &mut Executor, large: &Arc<LargeValue>) -> Result<bool, WouldBlock> {
     let server = executor.server.clone();
     let detached = large.detached.lock().take();
     if let Some(mut value) = detached {
@@ -398,7 +398,7 @@ fn step_large(executor: &mut Executor, large: &Arc<LargeValue>) -> Result<bool, 
             .shards
             .data_mut(&mut executor.held, shard)
             .find_snapshot_value(&sink, &key);
-        value.map(|value| large.step(value)).ok_or(Busy)
+        value.map(|value| large.step(value)).ok_or(WouldBlock)
     })?
 }
 
@@ -406,9 +406,9 @@ fn with_shard<R>(
     executor: &mut Executor,
     shard: usize,
     f: impl FnOnce(&mut Executor) -> R,
-) -> Result<R, Busy> {
+) -> Result<R, WouldBlock> {
     if !executor.server.engine.store.shards.spin_lock(&mut executor.held, shard) {
-        return Err(Busy);
+        return Err(WouldBlock);
     }
     let result = f(executor);
     executor.release();

@@ -47,7 +47,7 @@ impl Walker {
             };
             match step {
                 StepResult::Progressed => {}
-                StepResult::Blocked => return TaskProgress::Busy,
+                StepResult::Blocked => return TaskProgress::WouldBlock,
                 StepResult::Finished => return TaskProgress::Done,
             }
             if executor.micros(executor.ticks().wrapping_sub(started))

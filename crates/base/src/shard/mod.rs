@@ -11,7 +11,7 @@
 //!   costs the other workers one store and one load per batch.
 //! - [`LockTable`]: the key locks of long work, with a FIFO queue of waiters for each key.
 //! - [`Mailbox`]: a worker's message queue. A sender wakes the worker only if it is asleep.
-//! - [`Ticket`]: decides which worker replies to a blocked client when several race to do so.
+//! - [`BlockHandle`]: decides which worker replies to a blocked client when several race to do so.
 //!
 //! With one worker, a latch costs one predictable branch.
 //!
@@ -23,21 +23,21 @@
 
 mod atomic_slot_set;
 mod barrier;
+mod block_handle;
 mod held;
 mod latch;
 mod lock_table;
 mod mailbox;
 mod sync;
-mod ticket;
 
 pub use atomic_slot_set::AtomicSlotSet;
 pub use barrier::{Barrier, spin_wait};
+pub use block_handle::{BlockHandle, CancelOutcome};
 pub use held::{HeldLatches, ShardSet, Shards, WakeSet};
 pub use lock_table::{
     KeyspaceAccess, LockRequest, LockTable, LockTarget, LockWaker, OwnerKind, RequestId,
 };
 pub use mailbox::{Mailbox, Wake};
-pub use ticket::{CancelOutcome, Ticket};
 
 /// Number of cluster hash slots. A key's slot is the CRC16 of its hash tag modulo this number.
 pub const SLOTS: usize = 16384;

@@ -2,7 +2,7 @@
 //!
 //! A waiter is registered in the shard of each of its keys. The worker that changes a key serves
 //! the matching waiters in FIFO order, before it releases the latches of the command. A waiter can
-//! time out or disconnect concurrently on its own worker. Its [`Ticket`] resolves that race.
+//! time out or disconnect concurrently on its own worker. Its [`BlockHandle`] resolves that race.
 
 use std::any::Any;
 use std::collections::{HashMap, VecDeque};
@@ -10,7 +10,7 @@ use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::Arc;
 
 use smallvec::SmallVec;
-use tsubame_base::shard::{ShardSet, Ticket};
+use tsubame_base::shard::{BlockHandle, ShardSet};
 
 use super::key::Key;
 use super::obj::ObjType;
@@ -45,7 +45,7 @@ impl BlockedKind {
 /// A blocked client in the queue of a key.
 #[derive(Debug, Clone)]
 pub struct Waiter {
-    pub ticket: Arc<Ticket>,
+    pub handle: Arc<BlockHandle>,
     pub kind: BlockedKind,
     /// The state that `dispatch` needs to run the command again. It is opaque to this module.
     pub call: Arc<dyn Any + Send + Sync>,
@@ -56,7 +56,7 @@ pub struct Waiter {
 struct BlockingKey {
     db: u16,
     name: Box<[u8]>,
-    /// Waiters in arrival order, which is also the order of their ticket numbers.
+    /// Waiters in arrival order, which is also the order of their sequence numbers.
     queue: VecDeque<Waiter>,
     /// Number of waiters that read through a consumer group.
     group_waiters: usize,
@@ -65,9 +65,9 @@ struct BlockingKey {
 }
 
 impl BlockingKey {
-    /// Returns the index of the first waiter whose ticket number is at least `number`.
+    /// Returns the index of the first waiter whose sequence number is at least `number`.
     fn position(&self, number: u64) -> usize {
-        self.queue.partition_point(|waiter| waiter.ticket.number < number)
+        self.queue.partition_point(|waiter| waiter.handle.number < number)
     }
 }
 
@@ -122,12 +122,12 @@ impl Waiters {
     /// Returns the clients that are blocked on a key with this hash in any database.
     pub fn for_hash(&self, hash: u64) -> impl Iterator<Item = &Waiter> {
         let waiters = self.keys.get(&hash).into_iter().flatten().flat_map(|key| &key.queue);
-        waiters.filter(|waiter| !waiter.ticket.has_ended())
+        waiters.filter(|waiter| !waiter.handle.has_ended())
     }
 
     /// Adds a waiter. `shards` is the set of all shards that its command needs.
     pub fn add(&mut self, db: u16, key: &Key<'_>, waiter: Waiter, shards: &ShardSet) {
-        self.cross_shard.add(waiter.ticket.number, shards);
+        self.cross_shard.add(waiter.handle.number, shards);
         let same_hash = self.keys.entry(key.hash).or_default();
         let found = same_hash.iter().position(|other| other.db == db && *other.name == *key.bytes);
         let index = found.unwrap_or_else(|| {
@@ -144,8 +144,8 @@ impl Waiters {
         same_hash.iter_mut().find(|other| other.db == db && *other.name == *key.bytes)
     }
 
-    /// Returns the first active waiter after ticket number `after` that a value of type `kind` can
-    /// serve. `kind` is `None` if the key does not exist.
+    /// Returns the first active waiter after sequence number `after` that a value of type `kind`
+    /// can serve. `kind` is `None` if the key does not exist.
     pub fn next(
         &mut self,
         db: u16,
@@ -156,7 +156,7 @@ impl Waiters {
         let key = self.find(db, key)?;
         let first = after.map_or(0, |number| key.position(number + 1));
         let mut rest = key.queue.range(first..);
-        rest.find(|waiter| waiter.kind.is_served_by(kind) && !waiter.ticket.has_ended()).cloned()
+        rest.find(|waiter| waiter.kind.is_served_by(kind) && !waiter.handle.has_ended()).cloned()
     }
 
     /// Marks a key as ready after a change that left it with type `kind` (`None` if deleted).
@@ -175,10 +175,10 @@ impl Waiters {
     }
 
     /// Removes a client from the queue of a key.
-    pub fn remove(&mut self, db: u16, key: &Key<'_>, ticket: &Ticket) {
-        self.cross_shard.remove(ticket.number);
+    pub fn remove(&mut self, db: u16, key: &Key<'_>, handle: &BlockHandle) {
+        self.cross_shard.remove(handle.number);
         let Some(found) = self.find(db, key) else { return };
-        let range = found.position(ticket.number)..found.position(ticket.number + 1);
+        let range = found.position(handle.number)..found.position(handle.number + 1);
         let removed = found.queue.drain(range);
         found.group_waiters -=
             removed.filter(|waiter| waiter.kind == BlockedKind::StreamGroup).count();
@@ -249,19 +249,24 @@ mod tests {
     }
 
     /// Registers a waiter on `keys` in database 0, for a command that needs `shards`.
-    fn wait(waiters: &mut Waiters, number: u64, keys: &[&str], shards: &ShardSet) -> Arc<Ticket> {
-        let ticket = Arc::new(Ticket::new(number));
+    fn wait(
+        waiters: &mut Waiters,
+        number: u64,
+        keys: &[&str],
+        shards: &ShardSet,
+    ) -> Arc<BlockHandle> {
+        let handle = Arc::new(BlockHandle::new(number));
         for key in keys {
-            let (ticket, call) = (ticket.clone(), Arc::new(()));
-            let waiter = Waiter { ticket, kind: BlockedKind::List, call };
+            let (handle, call) = (handle.clone(), Arc::new(()));
+            let waiter = Waiter { handle, kind: BlockedKind::List, call };
             waiters.add(0, &Key::new(key.as_bytes()), waiter, shards);
         }
-        ticket
+        handle
     }
 
     fn next(waiters: &mut Waiters, after: Option<u64>) -> Option<u64> {
         let found = waiters.next(0, &Key::new(b"k"), after, Some(ObjType::List));
-        found.map(|waiter| waiter.ticket.number)
+        found.map(|waiter| waiter.handle.number)
     }
 
     /// Regression test: the position of the last waiter tried was an index from the head of the
@@ -269,13 +274,13 @@ mod tests {
     #[test]
     fn removing_waiters_does_not_skip_others() {
         let mut waiters = Waiters::default();
-        let tickets: Vec<_> =
+        let handles: Vec<_> =
             (0..5).map(|n| wait(&mut waiters, n, &["k"], &ShardSet::EMPTY)).collect();
         assert_eq!(next(&mut waiters, None), Some(0));
-        tickets[2].cancel();
-        for ticket in &tickets[..2] {
-            ticket.cancel();
-            waiters.remove(0, &Key::new(b"k"), ticket);
+        handles[2].cancel();
+        for handle in &handles[..2] {
+            handle.cancel();
+            waiters.remove(0, &Key::new(b"k"), handle);
         }
         assert_eq!(next(&mut waiters, Some(0)), Some(3));
         assert_eq!(next(&mut waiters, Some(3)), Some(4));
@@ -298,14 +303,14 @@ mod tests {
         let key = Key::new(b"k");
         wait(&mut waiters, 0, &["k"], &ShardSet::EMPTY);
         assert!(!waiters.mark_ready(0, &key, None));
-        let ticket = Arc::new(Ticket::new(1));
+        let handle = Arc::new(BlockHandle::new(1));
         let (kind, call) = (BlockedKind::StreamGroup, Arc::new(()));
-        let waiter = Waiter { ticket: ticket.clone(), kind, call };
+        let waiter = Waiter { handle: handle.clone(), kind, call };
         waiters.add(0, &key, waiter, &ShardSet::EMPTY);
         assert!(waiters.mark_ready(0, &key, None));
         assert_eq!(waiters.next(0, &key, None, None).map(|waiter| waiter.kind), Some(kind));
         waiters.clear_ready(0, &key);
-        waiters.remove(0, &key, &ticket);
+        waiters.remove(0, &key, &handle);
         assert!(!waiters.mark_ready(0, &key, Some(ObjType::String)));
     }
 
@@ -315,12 +320,12 @@ mod tests {
         let key = Key::new(b"k");
         let list = Some(ObjType::List);
         assert!(!waiters.mark_ready(0, &key, list), "no client is blocked");
-        let ticket = wait(&mut waiters, 0, &["k", "k", "l"], &ShardSet::EMPTY);
+        let handle = wait(&mut waiters, 0, &["k", "k", "l"], &ShardSet::EMPTY);
         assert_eq!([(); 2].map(|()| waiters.mark_ready(0, &key, list)), [true, false]);
         assert!(!waiters.mark_ready(1, &key, list), "no client is blocked in that database");
         waiters.clear_ready(0, &key);
         assert!(waiters.mark_ready(0, &key, list));
-        waiters.remove(0, &key, &ticket);
+        waiters.remove(0, &key, &handle);
         assert!(!waiters.mark_ready(0, &key, list) && !waiters.has_waiters(key.hash));
         assert_eq!(waiters.len(), 1);
     }
@@ -332,16 +337,16 @@ mod tests {
         let mut waiters = Waiters::default();
         let keys: Vec<String> = (0..100).map(|n| n.to_string()).collect();
         let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
-        let tickets: Vec<_> =
+        let handles: Vec<_> =
             (1..=4).map(|n| wait(&mut waiters, n, &keys, &shard_set([0, n as usize]))).collect();
         wait(&mut waiters, 5, &keys, &shard_set([9]));
         assert_eq!((waiters.len(), waiters.cross_shard.waits.len()), (100, 4));
         let mut after_each = Vec::new();
-        for ticket in &tickets {
+        for handle in &handles {
             let mut set = ShardSet::default();
             waiters.extend_lock_set(&mut set);
             after_each.push(set.iter().collect::<Vec<_>>());
-            keys.iter().for_each(|key| waiters.remove(0, &Key::new(key.as_bytes()), ticket));
+            keys.iter().for_each(|key| waiters.remove(0, &Key::new(key.as_bytes()), handle));
         }
         assert_eq!(after_each, [&[0, 1, 2, 3, 4][..], &[0, 1, 2, 3, 4], &[0, 3, 4], &[0, 4]]);
         assert!(waiters.cross_shard.shards.is_empty());

@@ -34,9 +34,9 @@ impl ResultBuffer {
     pub(super) fn push(&mut self, frame: &mut Frame<'_>, text: &[u8]) -> Result<(), Raised> {
         if text.len() > TAIL_MAX - self.tail_len {
             let (tail, len) = (self.tail, std::mem::take(&mut self.tail_len));
-            self.spill(frame, &tail[..len])?;
+            self.append_piece(frame, &tail[..len])?;
             if text.len() > TAIL_MAX {
-                return self.spill(frame, text);
+                return self.append_piece(frame, text);
             }
         }
         self.tail[self.tail_len..][..text.len()].copy_from_slice(text);
@@ -44,7 +44,7 @@ impl ResultBuffer {
         Ok(())
     }
 
-    fn spill(&mut self, frame: &mut Frame<'_>, piece: &[u8]) -> Result<(), Raised> {
+    fn append_piece(&mut self, frame: &mut Frame<'_>, piece: &[u8]) -> Result<(), Raised> {
         if self.piece_count == 0 {
             frame.push_table(0, 0);
         }

@@ -10,7 +10,7 @@ const CLAIMED: u32 = 1;
 const CANCEL_REQUESTED: u32 = 2;
 const ENDED: u32 = 3;
 
-/// The result of [`Ticket::cancel`].
+/// The result of [`BlockHandle::cancel`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CancelOutcome {
     /// The wait has ended, and the caller must reply to the client.
@@ -25,16 +25,16 @@ pub enum CancelOutcome {
 /// worker that serves the client or from the client's own worker, which handles timeouts,
 /// disconnects and `CLIENT UNBLOCK`.
 ///
-/// Only one worker at a time may call [`Ticket::try_claim`]. The latches of the awaited keys ensure
-/// that.
+/// Only one worker at a time may call [`BlockHandle::try_claim`]. The latches of the awaited keys
+/// ensure that.
 #[derive(Debug)]
-pub struct Ticket {
+pub struct BlockHandle {
     state: AtomicU32,
     /// A sequence number, higher than those of all earlier waits.
     pub number: u64,
 }
 
-impl Ticket {
+impl BlockHandle {
     pub fn new(number: u64) -> Self {
         Self { state: AtomicU32::new(WAITING), number }
     }
@@ -88,43 +88,43 @@ mod tests {
 
     #[test]
     fn first_to_end_the_wait_wins() {
-        let ticket = Ticket::new(1);
-        assert!(ticket.try_claim());
-        ticket.complete();
-        assert_eq!(ticket.cancel(), CancelOutcome::AlreadyEnded);
-        assert!(!ticket.try_claim());
+        let handle = BlockHandle::new(1);
+        assert!(handle.try_claim());
+        handle.complete();
+        assert_eq!(handle.cancel(), CancelOutcome::AlreadyEnded);
+        assert!(!handle.try_claim());
 
-        let ticket = Ticket::new(2);
-        assert_eq!(ticket.cancel(), CancelOutcome::Cancelled);
-        assert!(ticket.has_ended() && !ticket.try_claim());
-        assert_eq!(ticket.cancel(), CancelOutcome::AlreadyEnded);
+        let handle = BlockHandle::new(2);
+        assert_eq!(handle.cancel(), CancelOutcome::Cancelled);
+        assert!(handle.has_ended() && !handle.try_claim());
+        assert_eq!(handle.cancel(), CancelOutcome::AlreadyEnded);
     }
 
     #[test]
     fn failed_attempt_keeps_the_client_waiting() {
-        let ticket = Ticket::new(1);
+        let handle = BlockHandle::new(1);
         for _ in 0..2 {
-            assert!(ticket.try_claim());
-            assert!(!ticket.has_ended());
-            assert!(ticket.unclaim());
+            assert!(handle.try_claim());
+            assert!(!handle.has_ended());
+            assert!(handle.unclaim());
         }
-        assert_eq!(ticket.cancel(), CancelOutcome::Cancelled);
+        assert_eq!(handle.cancel(), CancelOutcome::Cancelled);
     }
 
     /// Regression test: a timeout during an attempt was lost, and the client blocked forever.
     #[test]
     fn cancellation_during_an_attempt_is_not_lost() {
-        let ticket = Ticket::new(1);
-        assert!(ticket.try_claim());
-        assert_eq!([ticket.cancel(), ticket.cancel()], [CancelOutcome::Deferred; 2]);
-        assert!(!ticket.unclaim(), "the client's worker must be notified");
-        assert!(ticket.has_ended() && !ticket.try_claim(), "no other worker can serve the client");
+        let handle = BlockHandle::new(1);
+        assert!(handle.try_claim());
+        assert_eq!([handle.cancel(), handle.cancel()], [CancelOutcome::Deferred; 2]);
+        assert!(!handle.unclaim(), "the client's worker must be notified");
+        assert!(handle.has_ended() && !handle.try_claim(), "no other worker can serve the client");
 
-        let ticket = Ticket::new(2);
-        assert!(ticket.try_claim());
-        assert_eq!(ticket.cancel(), CancelOutcome::Deferred);
-        ticket.complete();
-        assert_eq!(ticket.cancel(), CancelOutcome::AlreadyEnded);
+        let handle = BlockHandle::new(2);
+        assert!(handle.try_claim());
+        assert_eq!(handle.cancel(), CancelOutcome::Deferred);
+        handle.complete();
+        assert_eq!(handle.cancel(), CancelOutcome::AlreadyEnded);
     }
 }
 
@@ -139,28 +139,28 @@ mod model {
     /// reply, or keeps waiting if it was neither served nor cancelled.
     fn check(serving: [bool; 2], ends: bool) {
         loom::model(move || {
-            let ticket = Arc::new(Ticket::new(1));
+            let handle = Arc::new(BlockHandle::new(1));
             let writers = {
-                let ticket = ticket.clone();
+                let handle = handle.clone();
                 // The latches serialize the writers.
                 loom::thread::spawn(move || {
-                    let answer = |&serves: &bool| match ticket.try_claim() {
+                    let answer = |&serves: &bool| match handle.try_claim() {
                         false => false,
                         true if serves => {
-                            ticket.complete();
+                            handle.complete();
                             true
                         }
                         // The client's worker is notified and replies.
-                        true => !ticket.unclaim(),
+                        true => !handle.unclaim(),
                     };
                     serving.iter().filter(|serves| answer(serves)).count()
                 })
             };
-            let end = if ends { ticket.cancel() } else { CancelOutcome::AlreadyEnded };
+            let end = if ends { handle.cancel() } else { CancelOutcome::AlreadyEnded };
             let answers =
                 writers.join().expect("no panic") + usize::from(end == CancelOutcome::Cancelled);
             assert_eq!(answers, usize::from(ends || serving.contains(&true)));
-            assert_eq!(ticket.has_ended(), answers == 1);
+            assert_eq!(handle.has_ended(), answers == 1);
         });
     }
 
