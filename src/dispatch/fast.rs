@@ -14,7 +14,7 @@ use crate::server::{Client, Server};
 use crate::session::ClientFlags;
 
 /// A command that can run in a *window*: a group of fast-path commands whose shards are latched
-/// together (see `net/round.rs`).
+/// together (see `net/round/window.rs`).
 #[derive(Debug, Clone, Copy)]
 pub struct FastCommand {
     pub command: &'static Command,

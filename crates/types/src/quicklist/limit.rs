@@ -1,0 +1,76 @@
+//! The size limits of a quicklist node.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// The byte limits for `list-max-listpack-size` values -1 to -5.
+const SIZE_LEVELS: [usize; 5] = [4096, 8192, 16384, 32768, 65536];
+
+/// The byte limit for a node that is otherwise limited by its number of entries.
+const SIZE_SAFETY_LIMIT: usize = 8192;
+
+/// The entry size from which plain nodes are used, set by `DEBUG QUICKLIST-PACKED-THRESHOLD`. 0
+/// means that the node limit decides.
+static PACKED_THRESHOLD: AtomicUsize = AtomicUsize::new(0);
+
+/// Sets the plain node threshold. External test suites use it to get plain nodes without large
+/// entries.
+pub fn set_packed_threshold(bytes: usize) {
+    PACKED_THRESHOLD.store(bytes, Ordering::Relaxed);
+}
+
+/// The value of `list-max-listpack-size`: an entry count if positive, a size level if negative.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct NodeLimit(i32);
+
+impl NodeLimit {
+    pub fn new(list_max_listpack_size: i64) -> Self {
+        let size = list_max_listpack_size.clamp(i64::from(i32::MIN), i64::from(i32::MAX));
+        Self(size as i32)
+    }
+
+    pub(crate) fn size(self) -> i32 {
+        self.0
+    }
+
+    /// Clamps the limit to the range that a Redis or Valkey quicklist can store. A quicklist keeps
+    /// the limit that it was created with.
+    pub(super) fn clamp_for_quicklist(self) -> Self {
+        Self(self.0.clamp(-5, 0x7FFF))
+    }
+
+    /// Returns the maximum bytes and entries of a node. The limit that does not apply is
+    /// `usize::MAX`.
+    pub(super) fn bounds(self) -> (usize, usize) {
+        match self.0 {
+            0 => (usize::MAX, 1),
+            count @ 1.. => (usize::MAX, count as usize),
+            level => (SIZE_LEVELS[(level.unsigned_abs() as usize - 1).min(4)], usize::MAX),
+        }
+    }
+
+    /// Returns `true` if a node of this size exceeds the limit.
+    pub(crate) fn is_exceeded(self, bytes: usize, count: usize) -> bool {
+        let (bytes_max, count_max) = self.bounds();
+        if bytes_max != usize::MAX {
+            bytes > bytes_max
+        } else {
+            bytes > SIZE_SAFETY_LIMIT || count > count_max
+        }
+    }
+
+    /// Returns `true` if a list of this size can be a single listpack. `half` halves the limit, as
+    /// hysteresis for a shrinking list.
+    pub(crate) fn fits(self, bytes: usize, count: usize, half: bool) -> bool {
+        let (bytes_max, count_max) = self.bounds();
+        let divisor = if half { 2 } else { 1 };
+        bytes <= bytes_max / divisor && count <= count_max / divisor
+    }
+
+    pub(super) fn is_large(self, len: usize) -> bool {
+        match PACKED_THRESHOLD.load(Ordering::Relaxed) {
+            0 if self.0 >= 0 => len > SIZE_SAFETY_LIMIT,
+            0 => len > self.bounds().0,
+            threshold => len >= threshold,
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! A quicklist node: a listpack of entries, or one large entry.
+
+use super::{ENTRY_OVERHEAD, NodeLimit};
+use crate::listpack::{Listpack, Needle, Value};
+use crate::thin::{Format, Thin};
+
+/// A node of the list. Compressed nodes (`list-compress-depth`) would be a third variant.
+#[derive(Clone)]
+pub(super) enum Node {
+    /// The count is duplicated here, so that indexing can skip nodes without reading their
+    /// listpacks.
+    Packed {
+        count: u32,
+        entries: Listpack,
+    },
+    Plain(Plain),
+}
+
+/// A borrowed node, as written to RDB.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NodeRef<'a> {
+    Packed(&'a Listpack),
+    Plain(&'a [u8]),
+}
+
+#[derive(Clone)]
+pub(super) struct Plain(pub(super) Thin<PlainHeader>);
+
+/// The format of a plain node: an 8-byte length, followed by the bytes.
+pub(super) struct PlainHeader;
+
+impl Node {
+    pub(super) fn packed(entries: Listpack) -> Self {
+        let count = entries.len() as u32;
+        Self::Packed { count, entries }
+    }
+
+    pub(super) fn from_value(value: &[u8], limit: NodeLimit) -> Self {
+        if limit.is_large(value.len()) {
+            Self::Plain(Plain::new(value))
+        } else {
+            let mut entries = Listpack::new();
+            entries.push_back(value);
+            Self::Packed { count: 1, entries }
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        match self {
+            Self::Packed { count, .. } => *count as usize,
+            Self::Plain(_) => 1,
+        }
+    }
+
+    pub(super) fn as_ref(&self) -> NodeRef<'_> {
+        match self {
+            Self::Packed { entries, .. } => NodeRef::Packed(entries),
+            Self::Plain(plain) => NodeRef::Plain(plain.value()),
+        }
+    }
+
+    pub(super) fn value(&self, offset: usize) -> Value<'_> {
+        match self {
+            Self::Packed { entries, .. } => {
+                entries.get(offset as isize).expect("the offset is within the node")
+            }
+            Self::Plain(plain) => Value::Str(plain.value()),
+        }
+    }
+
+    pub(super) fn contains(&self, needle: &Needle<'_>) -> bool {
+        match self {
+            Self::Packed { entries, .. } => entries.iter().any(|entry| needle.matches(entry)),
+            Self::Plain(plain) => needle.matches(Value::Str(plain.value())),
+        }
+    }
+
+    /// Returns the count and the listpack of this node if `value` fits into it.
+    pub(super) fn listpack_with_space(
+        &mut self,
+        value: &[u8],
+        limit: NodeLimit,
+    ) -> Option<(&mut u32, &mut Listpack)> {
+        match self {
+            Self::Packed { count, entries } if !limit.is_large(value.len()) => {
+                let bytes = entries.bytes() + value.len() + ENTRY_OVERHEAD;
+                (!limit.is_exceeded(bytes, *count as usize + 1)).then_some((count, entries))
+            }
+            _ => None,
+        }
+    }
+
+    pub(super) fn heap_bytes(&self) -> usize {
+        match self {
+            Self::Packed { entries, .. } => entries.heap_bytes(),
+            Self::Plain(plain) => plain.0.heap_bytes(),
+        }
+    }
+}
+
+impl Plain {
+    pub(super) fn new(value: &[u8]) -> Self {
+        let mut bytes = Vec::with_capacity(8 + value.len());
+        bytes.extend_from_slice(&(value.len() as u64).to_le_bytes());
+        bytes.extend_from_slice(value);
+        Self(Thin::new(&bytes))
+    }
+
+    pub(super) fn value(&self) -> &[u8] {
+        &self.0.as_slice()[PlainHeader::HEADER..]
+    }
+}
+
+impl Format for PlainHeader {
+    const HEADER: usize = 8;
+
+    fn total_len(header: &[u8]) -> usize {
+        let len =
+            u64::from_le_bytes(header[..8].try_into().expect("the header is eight bytes long"));
+        8 + len as usize
+    }
+}

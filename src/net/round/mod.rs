@@ -1,0 +1,319 @@
+//! A round: one pass of reading requests from the ready connections, running them and sending the
+//! replies.
+//!
+//! After parsing ([`requests`]), a request takes one of three paths:
+//!
+//! - Single-key commands run in prefetched groups ([`window`]).
+//! - Scripts, `EXEC` and expensive commands are returned to the event loop ([`transaction`]).
+//! - All other commands take the general dispatch path.
+//!
+//! The [`replies`] of a connection are sent with one system call.
+
+mod replies;
+mod requests;
+mod transaction;
+mod window;
+
+use tsubame_base::protocol::{Args, ProtocolError, Reply, SharedPart, Span};
+use tsubame_base::sys::{CapacityCheck, TemporaryMemory};
+
+use self::transaction::ScriptBuffers;
+pub(super) use self::transaction::TransactionRequest;
+use crate::dispatch::{Executor, FastCommand, WaitReason, process};
+use crate::net::conns::ConnTable;
+use crate::session::ClientFlags;
+
+/// Number of pointer levels prefetched from an entry towards the bytes of its value. Each level is
+/// prefetched for the whole window before the next.
+const VALUE_PREFETCH_DEPTH: u32 = 3;
+
+/// Replies are sent once they exceed this size, even in the middle of a round.
+const OUT_BYTES_SOFT_MAX: usize = 64 * 1024;
+
+/// Maximum time for which completed replies wait for scripts. Sending them before every script
+/// would wake their clients one at a time, which costs more than a short script.
+pub(super) const REPLY_DELAY_US_MAX: u64 = 200;
+
+/// Size of the input buffer that the connections of a round share.
+const INPUT_BUFFER_BYTES: usize = 256 * 1024;
+
+/// A parsed request.
+#[derive(Debug, Clone, Copy)]
+struct Request {
+    pipeline: u32,
+    first_span: u32,
+    spans: u32,
+    /// The offset of the request in its pipeline's buffer.
+    start: u32,
+    kind: RequestKind,
+}
+
+/// How a request must be executed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum RequestKind {
+    Normal,
+    /// It may run a script or a transaction, and so take a long time.
+    Script,
+    /// It is so large that its value should take over the buffer instead of copying it.
+    Large,
+    /// The fast path has found that its command is expensive.
+    Expensive,
+}
+
+/// The requests and replies of one connection in a round.
+#[derive(Debug)]
+struct Pipeline {
+    slot: usize,
+    /// 0 for the input buffer, otherwise 1 plus an index into `query_buffers`.
+    buffer: usize,
+    /// The offset in the buffer at which its parsed requests end.
+    end: usize,
+    /// The offset of its replies in the output, or `usize::MAX` before its first request runs.
+    reply_start: usize,
+    /// Number of reply bytes that were sent while it still had requests to run.
+    sent_bytes: usize,
+    /// The log offset that must be durable before its replies may be sent.
+    hold_offset: u64,
+    /// Why its remaining requests do not run in this round, if it was stopped.
+    stopped: Option<WaitReason>,
+    error: Option<ProtocolError>,
+}
+
+/// The requests and replies of one round. It is reused across rounds to keep its buffers.
+pub(super) struct Round {
+    input: Vec<u8>,
+    input_len: usize,
+    query_buffers: Vec<Vec<u8>>,
+    spans: Vec<Span>,
+    requests: Vec<Request>,
+    pipelines: Vec<Pipeline>,
+    window: Vec<FastCommand>,
+    /// A client in the current window has tracking enabled.
+    has_tracking_client: bool,
+    out: Vec<u8>,
+    /// The capacity of `out` when it was last reported to the worker's statistics.
+    reported_out_capacity: usize,
+    /// Accounts for the unused capacity of all buffers.
+    spare_capacity: TemporaryMemory,
+    /// Large strings to be sent between the bytes of `out`, in order.
+    shared: Vec<SharedPart>,
+    /// The first pipeline whose replies have not been sent.
+    first_unsent: usize,
+    /// The tick since which completed replies have been waiting for scripts.
+    unsent_since: Option<u64>,
+    /// The index of the request that runs next.
+    next_request: usize,
+    /// The keys of scripts before this request index have been prefetched.
+    prefetched_until: usize,
+    script_buffers: Option<Box<ScriptBuffers>>,
+}
+
+/// The state in which a round leaves a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct ConnOutcome {
+    pub(super) slot: usize,
+    pub(super) stopped: Option<WaitReason>,
+    /// The connection is lost or must be closed.
+    pub(super) must_close: bool,
+}
+
+impl Default for Round {
+    fn default() -> Self {
+        Self {
+            input: vec![0; INPUT_BUFFER_BYTES],
+            input_len: 0,
+            query_buffers: Vec::new(),
+            spans: Vec::new(),
+            requests: Vec::new(),
+            pipelines: Vec::new(),
+            window: Vec::new(),
+            has_tracking_client: false,
+            out: Vec::with_capacity(OUT_BYTES_SOFT_MAX),
+            reported_out_capacity: OUT_BYTES_SOFT_MAX,
+            spare_capacity: TemporaryMemory::default(),
+            shared: Vec::new(),
+            first_unsent: 0,
+            unsent_since: None,
+            next_request: 0,
+            prefetched_until: 0,
+            script_buffers: None,
+        }
+    }
+}
+
+impl Round {
+    /// Runs the requests, sends the replies and appends the result for each connection to
+    /// `outcomes`.
+    ///
+    /// Returns early with a request that the caller must run. The caller must then call
+    /// [`Round::finish_transaction`], and this function again. Returns `None` when the round is
+    /// complete.
+    pub(super) fn run(
+        &mut self,
+        executor: &mut Executor,
+        conns: &mut ConnTable,
+        outcomes: &mut Vec<ConnOutcome>,
+    ) -> Option<TransactionRequest> {
+        if executor.server.config.maxmemory.get() != 0 {
+            // Parsing or the last script may have grown the buffers.
+            self.check_buffers(&mut CapacityCheck::new(false));
+        }
+        while let Some(&request) = self.requests.get(self.next_request) {
+            if !self.can_buffer_more() {
+                self.send(executor, conns, request.pipeline as usize, outcomes);
+                self.flush_running_pipeline(executor, conns, request.pipeline as usize);
+            }
+            if !executor.is_in_batch() {
+                // If another executor holds the barrier, this fails, but commands that need no
+                // locks still run.
+                executor.enter_batch();
+            }
+            if request.kind == RequestKind::Script && self.is_runnable(conns, request) {
+                executor.evict_if_needed();
+                return Some(self.take_transaction(executor, conns, outcomes));
+            }
+            let count = self.open_window(executor, conns, self.next_request);
+            if count > 0 {
+                self.next_request += self.run_window(executor, conns, self.next_request, count);
+            } else if self.needs_fiber(conns, request) {
+                return Some(self.take_transaction(executor, conns, outcomes));
+            } else {
+                self.run_single(executor, conns, self.next_request);
+                self.next_request += 1;
+            }
+            self.report_out_capacity(executor);
+        }
+        let all = self.pipelines.len();
+        self.send(executor, conns, all, outcomes);
+        self.clear();
+        None
+    }
+
+    /// Returns `true` if the request should still run in this round.
+    fn is_runnable(&self, conns: &ConnTable, request: Request) -> bool {
+        let pipeline = &self.pipelines[request.pipeline as usize];
+        let closing = ClientFlags::CLOSE_AFTER_REPLY.union(ClientFlags::CLOSE_ASAP);
+        pipeline.stopped.is_none() && !conns[pipeline.slot].client.flags.intersects(closing)
+    }
+
+    /// Returns `true` if an earlier attempt has found that the request must run as a transaction.
+    fn needs_fiber(&self, conns: &ConnTable, request: Request) -> bool {
+        let client = &conns[self.pipelines[request.pipeline as usize].slot].client;
+        client.needs_fiber() && request.spans > 0 && self.is_runnable(conns, request)
+    }
+
+    fn clear(&mut self) {
+        self.input_len = 0;
+        self.next_request = 0;
+        self.prefetched_until = 0;
+        self.first_unsent = 0;
+        self.unsent_since = None;
+        self.query_buffers.clear();
+        self.spans.clear();
+        self.requests.clear();
+        self.pipelines.clear();
+        self.out.clear();
+    }
+
+    /// Accounts for, and possibly shrinks, the unused capacity of the growable buffers. Call only
+    /// between rounds.
+    pub(super) fn check_capacity(&mut self, check: &mut CapacityCheck) {
+        self.check_buffers(check);
+        self.reported_out_capacity = self.out.capacity();
+    }
+
+    fn check_buffers(&mut self, check: &mut CapacityCheck) {
+        let Self {
+            query_buffers,
+            spans,
+            requests,
+            pipelines,
+            window,
+            out,
+            script_buffers,
+            spare_capacity: spare,
+            ..
+        } = self;
+        check.exclude(spare, |check| {
+            if let Some(buffers) = script_buffers {
+                check.visit(&mut buffers.bytes);
+                check.visit(&mut buffers.spans);
+                check.visit(&mut buffers.replies);
+            }
+            check.visit(query_buffers);
+            check.visit(spans);
+            check.visit(requests);
+            check.visit(pipelines);
+            check.visit(window);
+            check.visit(out);
+        });
+    }
+
+    /// Reports a change in the capacity of the reply buffer, so that replies that are about to be
+    /// sent do not cause evictions.
+    #[inline]
+    fn report_out_capacity(&mut self, executor: &Executor) {
+        let capacity = self.out.capacity();
+        if capacity != self.reported_out_capacity {
+            let spare = &executor.stats.excess_capacity;
+            let previous = std::mem::replace(&mut self.reported_out_capacity, capacity) as u64;
+            spare.set((spare.get() + capacity as u64).saturating_sub(previous));
+            self.check_buffers(&mut CapacityCheck::new(false));
+        }
+    }
+
+    /// Runs one request through the general dispatch path.
+    fn run_single(&mut self, executor: &mut Executor, conns: &mut ConnTable, at: usize) {
+        let request = self.requests[at];
+        if !self.is_runnable(conns, request) {
+            return;
+        }
+        let pipeline = &mut self.pipelines[request.pipeline as usize];
+        if pipeline.reply_start == usize::MAX {
+            pipeline.reply_start = self.out.len();
+        }
+        let conn = &mut conns[pipeline.slot];
+        if request.spans == 0 {
+            if let Some(error) = &pipeline.error {
+                tracing::debug!("Protocol error from client {}: {error}", conn.client.id);
+                Reply::new(&mut self.out, conn.client.resp).error(&format!("ERR {error}"));
+                conn.client.set_flag(ClientFlags::CLOSE_AFTER_REPLY, true);
+            }
+            return;
+        }
+        let mut out = std::mem::take(&mut self.out);
+        executor.take_reply_hold_offset();
+        executor.is_expensive = request.kind == RequestKind::Expensive;
+        let start = executor.ticks();
+        let result = match self.take_large_request(at) {
+            None => process(executor, &mut conn.client, &self.args(request), &mut out),
+            Some(request_bytes) => {
+                let (first, count) = (request.first_span as usize, request.spans as usize);
+                let args = Args::new(&request_bytes, &self.spans[first..first + count]);
+                executor.buffers.request_buffer = Some(request_bytes.clone());
+                let result = process(executor, &mut conn.client, &args, &mut out);
+                executor.buffers.request_buffer = None;
+                // If a value now shares the buffer, nothing is lost: no request followed this one
+                // in it.
+                let buffer = self.pipelines[request.pipeline as usize].buffer;
+                self.query_buffers[buffer - 1] = request_bytes.into_buffer().unwrap_or_default();
+                result
+            }
+        };
+        executor.stats.busy_ticks.add(executor.ticks().wrapping_sub(start));
+        let pipeline = &mut self.pipelines[request.pipeline as usize];
+        pipeline.hold_offset = pipeline.hold_offset.max(executor.take_reply_hold_offset());
+        self.out = out;
+        self.shared.append(&mut executor.buffers.shared_reply_parts);
+        self.apply_result(conns, at, result);
+    }
+
+    /// Applies the result of the request at index `at` to the rest of its pipeline.
+    fn apply_result(&mut self, conns: &mut ConnTable, at: usize, result: Result<(), WaitReason>) {
+        if let Err(reason) = result {
+            // A blocked request has been consumed. Only the later ones go back.
+            let first = at + usize::from(reason == WaitReason::Blocked);
+            self.stop_pipeline(conns, self.requests[at].pipeline, first, reason);
+        }
+    }
+}

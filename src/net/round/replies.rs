@@ -1,0 +1,197 @@
+//! Sends the replies of a round, which share one output buffer, to their connections.
+
+use std::io;
+use std::ops::Range;
+use std::sync::atomic::Ordering;
+
+use tsubame_base::protocol::SharedPart;
+
+use super::{ConnOutcome, OUT_BYTES_SOFT_MAX, Round};
+use crate::dispatch::Executor;
+use crate::net::conn::Conn;
+use crate::net::conns::ConnTable;
+use crate::persistence::reply_release_offset;
+use crate::session::{ClientFlags, REPLY_BUFFER_BYTES_MAX};
+
+impl Round {
+    /// Sends the replies of the pipelines before `end`, after writing their changes to the AOF.
+    pub(super) fn send(
+        &mut self,
+        executor: &mut Executor,
+        conns: &mut ConnTable,
+        end: usize,
+        outcomes: &mut Vec<ConnOutcome>,
+    ) {
+        let unwritten_offset = executor.write_aof();
+        self.unsent_since = None;
+        let mut is_any_closed = false;
+        for index in self.first_unsent..end {
+            let range = self.replies_of(index);
+            let pipeline = &self.pipelines[index];
+            let conn = &mut conns[pipeline.slot];
+            // Publish the count first: a client may query it as soon as it has the reply.
+            conn.client.info.commands.store(conn.client.commands, Ordering::Relaxed);
+            let replies = ConnReplies { out: &self.out, shared: &self.shared, range };
+            let must_close = !replies.deliver(
+                executor,
+                conn,
+                (pipeline.sent_bytes, pipeline.hold_offset.max(unwritten_offset)),
+            );
+            is_any_closed |= must_close;
+            if pipeline.buffer > 0 {
+                conn.recycle_query_buffer(std::mem::take(
+                    &mut self.query_buffers[pipeline.buffer - 1],
+                ));
+                conn.publish_query_buffer_stats();
+            }
+            outcomes.push(ConnOutcome {
+                slot: pipeline.slot,
+                stopped: pipeline.stopped,
+                must_close,
+            });
+        }
+        if end == self.pipelines.len() {
+            self.out.clear();
+            self.shared.clear();
+            if is_any_closed {
+                // A huge reply for a closed client must not keep counting as used memory.
+                self.out.shrink_to(OUT_BYTES_SOFT_MAX);
+            }
+        } else if end > self.first_unsent {
+            self.drop_replies_before(end);
+        }
+        self.first_unsent = self.first_unsent.max(end);
+    }
+
+    /// Sends the replies of a pipeline that still has requests to run, if they are large. A short
+    /// request can have a long reply, and a pipeline can have many of them.
+    pub(super) fn flush_running_pipeline(
+        &mut self,
+        executor: &mut Executor,
+        conns: &mut ConnTable,
+        running: usize,
+    ) {
+        let Some(pipeline) = self.pipelines.get(running) else { return };
+        if self.can_buffer_more() || pipeline.reply_start == usize::MAX {
+            return;
+        }
+        let hold_offset = pipeline.hold_offset.max(executor.write_aof());
+        let (from, sent_bytes) = (pipeline.reply_start, (pipeline.sent_bytes, hold_offset));
+        let conn = &mut conns[pipeline.slot];
+        let replies =
+            ConnReplies { out: &self.out, shared: &self.shared, range: from..self.out.len() };
+        let len = replies.len();
+        if conn.has_hard_limit(executor) {
+            // A client with a hard limit gets either all replies of the round or none.
+            if conn.is_over_hard_limit(executor, len) {
+                conn.client.set_flag(ClientFlags::CLOSE_ASAP, true);
+                self.out.truncate(from);
+                self.shared.retain(|part| part.at < from);
+                self.out.shrink_to(OUT_BYTES_SOFT_MAX);
+            }
+            return;
+        }
+        if !replies.deliver(executor, conn, sent_bytes) {
+            conn.client.set_flag(ClientFlags::CLOSE_ASAP, true);
+        }
+        self.pipelines[running].sent_bytes += len;
+        self.out.truncate(from);
+        self.shared.clear();
+    }
+
+    /// Returns `true` if the replies so far are small enough to wait for more.
+    pub(super) fn can_buffer_more(&self) -> bool {
+        self.out.len() <= OUT_BYTES_SOFT_MAX && self.shared.is_empty()
+    }
+
+    /// Returns the range of a pipeline's replies in the output.
+    fn replies_of(&self, pipeline: usize) -> Range<usize> {
+        let to = self.replies_start(pipeline + 1);
+        self.pipelines[pipeline].reply_start.min(to)..to
+    }
+
+    /// Returns the offset in the output at which the replies of `pipeline` and the later pipelines
+    /// start.
+    fn replies_start(&self, pipeline: usize) -> usize {
+        let mut starts = self.pipelines[pipeline..].iter().map(|later| later.reply_start);
+        starts.find(|from| *from != usize::MAX).unwrap_or(self.out.len())
+    }
+
+    /// Removes the replies of the pipelines before `end` from the output. Those of the running
+    /// pipeline, if any, move to the front.
+    fn drop_replies_before(&mut self, end: usize) {
+        let from = self.replies_start(end);
+        self.out.drain(..from);
+        self.shared.retain_mut(|part| {
+            let is_kept = part.at >= from;
+            part.at = part.at.wrapping_sub(from);
+            is_kept
+        });
+        for pipeline in &mut self.pipelines[end..] {
+            if pipeline.reply_start != usize::MAX {
+                pipeline.reply_start -= from;
+            }
+        }
+    }
+}
+
+/// The replies of one connection in the round's output.
+struct ConnReplies<'a> {
+    out: &'a [u8],
+    /// Large strings to be sent between the bytes of `out`.
+    shared: &'a [SharedPart],
+    range: Range<usize>,
+}
+
+impl ConnReplies<'_> {
+    fn parts(&self) -> impl Iterator<Item = &SharedPart> {
+        self.shared.iter().filter(|part| self.range.contains(&part.at))
+    }
+
+    fn len(&self) -> usize {
+        self.range.len() + self.parts().map(|part| part.bytes.len()).sum::<usize>()
+    }
+
+    /// Sends the replies, and queues what the socket does not accept. Returns `false` if the
+    /// connection must be closed.
+    ///
+    /// `sent_bytes` were already sent in this round, and count towards the output limit. The
+    /// replies are held until the log is durable up to `hold_offset`.
+    fn deliver(
+        &self,
+        executor: &Executor,
+        conn: &mut Conn,
+        (sent_bytes, hold_offset): (usize, u64),
+    ) -> bool {
+        if conn.client.flags.intersects(ClientFlags::CLOSE_ASAP) {
+            return false;
+        }
+        if self.range.is_empty() {
+            return true;
+        }
+        let len = self.len();
+        let all = sent_bytes + len;
+        if all > REPLY_BUFFER_BYTES_MAX as usize && conn.is_over_hard_limit(executor, all) {
+            return false;
+        }
+        if hold_offset > 0 && hold_offset > reply_release_offset(&executor.server) {
+            conn.hold_until(hold_offset);
+        }
+        executor.stats.writes.add(1);
+        executor.stats.net_output_bytes.add(len as u64);
+        conn.client.info.record_reply_bytes(len);
+        let is_connected = self.send(conn).is_ok();
+        conn.update_memory_usage(&executor.server.clients);
+        is_connected
+    }
+
+    fn send(&self, conn: &mut Conn) -> io::Result<()> {
+        let mut from = self.range.start;
+        for part in self.parts() {
+            conn.send(&self.out[from..part.at])?;
+            conn.send_shared(part.bytes.clone())?;
+            from = part.at;
+        }
+        conn.send(&self.out[from..self.range.end])
+    }
+}

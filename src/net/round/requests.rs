@@ -1,0 +1,269 @@
+//! Parses the input of a round into requests, and returns unexecuted requests to their connections.
+//!
+//! Requests are parsed in place, in the worker's input buffer or in a connection's query buffer.
+
+use std::ops::Range;
+
+use tsubame_base::protocol::{
+    Args, ParseStatus, ProtocolError, RequestLimits, Span, parse_request,
+};
+use tsubame_base::shared_bytes::{LONG_BYTES, SharedBytes};
+
+use super::{Pipeline, Request, RequestKind, Round};
+use crate::dispatch::WaitReason;
+use crate::net::conn::Conn;
+use crate::net::conns::ConnTable;
+
+impl Round {
+    /// Returns the unused part of the input buffer.
+    pub(in crate::net) fn spare_input(&mut self) -> &mut [u8] {
+        &mut self.input[self.input_len..]
+    }
+
+    pub(in crate::net) fn pipeline_count(&self) -> usize {
+        self.pipelines.len()
+    }
+
+    /// Marks `len` more bytes of the input buffer as used. Returns their range, for
+    /// [`Self::add_read`].
+    pub(in crate::net) fn commit_input(&mut self, len: usize) -> Range<usize> {
+        let (start, end) = (self.input_len, self.input_len + len);
+        // Align the next connection's input to a cache line.
+        self.input_len = (end + 63) & !63;
+        self.input_len = self.input_len.min(self.input.len());
+        start..end
+    }
+
+    /// Adds the requests in a range of the input buffer. An incomplete tail is copied to the
+    /// connection's query buffer.
+    pub(in crate::net) fn add_read(
+        &mut self,
+        slot: usize,
+        conn: &mut Conn,
+        Range { start, end }: Range<usize>,
+        limits: RequestLimits,
+    ) {
+        let mut input = std::mem::take(&mut self.input);
+        let stop = self.parse(slot, 0, conn, &mut input[..end], start, limits);
+        if stop < end {
+            conn.buffer_query(&input[stop..end]);
+        }
+        self.input = input;
+    }
+
+    /// Adds the requests in a connection's query buffer.
+    pub(in crate::net) fn add_query_buffer(
+        &mut self,
+        slot: usize,
+        conn: &mut Conn,
+        limits: RequestLimits,
+    ) {
+        let mut query_buffer = std::mem::take(&mut conn.query_buffer);
+        let buffer = self.query_buffers.len() + 1;
+        let end = query_buffer.len();
+        let stop = self.parse(slot, buffer, conn, &mut query_buffer, 0, limits);
+        if stop == 0 {
+            // No complete request: give the buffer back and keep the parser state.
+            conn.query_buffer = query_buffer;
+            if self.pipelines.last().is_some_and(|pipeline| pipeline.error.is_none()) {
+                self.pipelines.pop();
+            } else {
+                self.query_buffers.push(Vec::new());
+            }
+            return;
+        }
+        if stop < end {
+            conn.buffer_query(&query_buffer[stop..]);
+        }
+        self.query_buffers.push(query_buffer);
+    }
+
+    /// Parses requests from `start` on and adds them as a new pipeline. Returns the offset of the
+    /// first byte that was not consumed.
+    fn parse(
+        &mut self,
+        slot: usize,
+        buffer: usize,
+        conn: &mut Conn,
+        bytes: &mut [u8],
+        start: usize,
+        limits: RequestLimits,
+    ) -> usize {
+        let pipeline = self.pipelines.len() as u32;
+        let mut pos = start;
+        let mut error = None;
+        let mut failed_at = 0;
+        let mut resume = conn.resume.take();
+        loop {
+            let (at, first_span) = (pos, self.spans.len());
+            match parse_request(bytes, &mut pos, &mut self.spans, limits, &mut resume) {
+                Ok(ParseStatus::Request) => {
+                    let spans = (self.spans.len() - first_span) as u32;
+                    if spans > 0 {
+                        let kind = if is_script(bytes, self.spans[first_span]) {
+                            RequestKind::Script
+                        } else if pos - at >= LONG_BYTES {
+                            RequestKind::Large
+                        } else {
+                            RequestKind::Normal
+                        };
+                        let (first_span, start) = (first_span as u32, at as u32);
+                        self.requests.push(Request { pipeline, first_span, spans, start, kind });
+                    }
+                }
+                Ok(ParseStatus::Incomplete) => break,
+                Err(ProtocolError::UnauthenticatedCount | ProtocolError::UnauthenticatedBulk)
+                    if at > start =>
+                {
+                    // An earlier request may be `AUTH`, which has not run yet.
+                    self.spans.truncate(first_span);
+                    conn.awaits_auth = true;
+                    break;
+                }
+                Err(found) => {
+                    self.spans.truncate(first_span);
+                    (error, failed_at) = (Some(found), at);
+                    pos = bytes.len();
+                    break;
+                }
+            }
+        }
+        conn.resume = resume;
+        let reply_start = usize::MAX;
+        let stopped = None;
+        self.pipelines.push(Pipeline {
+            slot,
+            buffer,
+            end: pos,
+            reply_start,
+            sent_bytes: 0,
+            hold_offset: 0,
+            stopped,
+            error,
+        });
+        if self.pipelines.last().is_some_and(|v| v.error.is_some()) {
+            // A request without arguments stands for the error, so that the error is sent after the
+            // earlier replies.
+            let first_span = self.spans.len() as u32;
+            let start = failed_at as u32;
+            self.requests.push(Request {
+                pipeline,
+                first_span,
+                spans: 0,
+                start,
+                kind: RequestKind::Normal,
+            });
+        }
+        pos
+    }
+
+    pub(super) fn args(&self, request: Request) -> Args<'_> {
+        let first = request.first_span as usize;
+        Args::new(
+            self.buffer_of(request.pipeline),
+            &self.spans[first..first + request.spans as usize],
+        )
+    }
+
+    /// Takes the query buffer of a large request, so that its value can share it. Returns `None`
+    /// unless the request is the last data in that buffer.
+    pub(super) fn take_large_request(&mut self, at: usize) -> Option<SharedBytes> {
+        let request = self.requests[at];
+        let query_buffer = self.pipelines[request.pipeline as usize].buffer.checked_sub(1)?;
+        let is_last = self.request_end(at) == self.query_buffers[query_buffer].len();
+        (request.kind == RequestKind::Large && is_last)
+            .then(|| std::mem::take(&mut self.query_buffers[query_buffer]).into())
+    }
+
+    /// Returns the offset in its pipeline's buffer at which the request at index `at` ends.
+    pub(super) fn request_end(&self, at: usize) -> usize {
+        let pipeline = self.requests[at].pipeline;
+        match self.requests.get(at + 1) {
+            Some(next) if next.pipeline == pipeline => next.start as usize,
+            _ => self.pipelines[pipeline as usize].end,
+        }
+    }
+
+    /// Stops a pipeline before the request at index `at`. That request and the later ones go back
+    /// to the connection's query buffer.
+    pub(super) fn stop_pipeline(
+        &mut self,
+        conns: &mut ConnTable,
+        pipeline: u32,
+        at: usize,
+        reason: WaitReason,
+    ) {
+        let index = pipeline as usize;
+        if self.pipelines[index].stopped.is_some() {
+            return;
+        }
+        self.pipelines[index].stopped = Some(reason);
+        let Some(&first) = self.requests.get(at).filter(|request| request.pipeline == pipeline)
+        else {
+            return;
+        };
+        let rest = &self.requests[at..];
+        let rest = &rest[..rest.partition_point(|request| request.pipeline == pipeline)];
+        let mut bytes = Vec::new();
+        if rest.iter().any(|request| self.is_inline(*request)) {
+            // Inline requests were unquoted in place and cannot be parsed again, so encode them as
+            // RESP.
+            for (offset, request) in rest.iter().enumerate() {
+                if self.is_inline(*request) {
+                    write_request(&mut bytes, &self.args(*request));
+                } else {
+                    let range = request.start as usize..self.request_end(at + offset);
+                    bytes.extend_from_slice(&self.buffer_of(pipeline)[range]);
+                }
+            }
+        } else {
+            let range = first.start as usize..self.pipelines[index].end;
+            match self.pipelines[index].buffer {
+                0 => bytes.extend_from_slice(&self.input[range]),
+                query_buffer => {
+                    // Reuse the buffer instead of copying it, because it may be large.
+                    bytes = std::mem::take(&mut self.query_buffers[query_buffer - 1]);
+                    bytes.truncate(range.end);
+                    bytes.drain(..range.start);
+                }
+            }
+        }
+        let conn = &mut conns[self.pipelines[index].slot];
+        bytes.append(&mut conn.query_buffer);
+        conn.query_buffer = bytes;
+        conn.resume = None;
+    }
+
+    /// Returns `true` for an inline request. Its first argument is at its very start, where a RESP
+    /// request has its header.
+    fn is_inline(&self, request: Request) -> bool {
+        request.spans > 0 && self.spans[request.first_span as usize].start == request.start
+    }
+
+    fn buffer_of(&self, pipeline: u32) -> &[u8] {
+        match self.pipelines[pipeline as usize].buffer {
+            0 => &self.input,
+            query_buffer => &self.query_buffers[query_buffer - 1],
+        }
+    }
+}
+
+/// Encodes a request as a RESP array.
+fn write_request(to: &mut Vec<u8>, args: &Args<'_>) {
+    to.extend_from_slice(format!("*{}\r\n", args.len()).as_bytes());
+    for arg in args.iter() {
+        to.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());
+        to.extend_from_slice(arg);
+        to.extend_from_slice(b"\r\n");
+    }
+}
+
+/// Returns `true` if the command name starts like `EVAL`, `FCALL` or `EXEC`, and so may run a
+/// script.
+#[inline]
+fn is_script(bytes: &[u8], name: Span) -> bool {
+    let Some(start) = bytes[..name.end as usize].get(name.start as usize..) else { return false };
+    let Some(start) = start.first_chunk() else { return false };
+    let word = u32::from_le_bytes(*start) | u32::from_le_bytes([0x20; 4]);
+    [b"eval", b"fcal", b"exec"].iter().any(|script| u32::from_le_bytes(**script) == word)
+}

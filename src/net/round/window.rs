@@ -1,0 +1,253 @@
+//! The fast path of a round.
+//!
+//! A *window* is a sequence of single-key commands from clients in no special state. Their shards
+//! are latched together, their buckets and then their entries are prefetched together, and then
+//! they run in order. The cache misses of different commands therefore overlap, even across
+//! connections.
+
+use std::sync::atomic::Ordering;
+
+use tsubame_base::protocol::Args;
+
+use super::{RequestKind, Round, VALUE_PREFETCH_DEPTH};
+use crate::dispatch::{Executor, FastCommand, FastPath, check_fast_path, run_fast};
+use crate::net::conns::ConnTable;
+use crate::server::command::{Flags, Group};
+use crate::session::ClientFlags;
+
+/// Maximum number of commands in a window. Longer windows bring no further gain.
+const WINDOW_MAX: usize = u32::BITS as usize;
+
+/// The same limit with several workers. A window holds all its latches at once, and the probability
+/// of a conflict between two workers grows with the square of its length.
+const MULTI_WORKER_WINDOW_MAX: usize = 8;
+
+impl Round {
+    /// Builds a window from the requests starting at `first`: latches their shards and prefetches
+    /// their tables and buckets. Returns its length, which is 0 if the first command cannot take
+    /// the fast path or its shard is busy.
+    pub(super) fn open_window(
+        &mut self,
+        executor: &mut Executor,
+        conns: &ConnTable,
+        first: usize,
+    ) -> usize {
+        self.window.clear();
+        if !executor.is_in_batch() {
+            return 0;
+        }
+        executor.evict_if_needed();
+        self.has_tracking_client = false;
+        let may_track = executor.server.engine.store.tracking.is_enabled();
+        if may_track {
+            executor.limit_tracked_keys();
+        }
+        let Executor { server, held, stats, now_ms, eviction, .. } = executor;
+        let now_ms = *now_ms;
+        let limits_writes = eviction.limits_writes();
+        if !server.messaging.monitors.is_empty()
+            || server.pause.until(now_ms).is_some()
+            || server.scripting.running.is_busy()
+            || server.lacks_replicas()
+            || server.status.has_reject_reasons()
+            || server.config.import_mode.get()
+        {
+            return 0;
+        }
+        let is_replica = server.replication.is_replica();
+        if is_replica && !server.replication.is_link_up() {
+            // The general path applies `replica-serve-stale-data`.
+            return 0;
+        }
+        let is_single_worker = server.engine.store.shards.is_single();
+        let max = if is_single_worker { WINDOW_MAX } else { MULTI_WORKER_WINDOW_MAX };
+        for &request in self.requests[first..].iter().take(max) {
+            let pipeline = &self.pipelines[request.pipeline as usize];
+            let client = &conns[pipeline.slot].client;
+            if pipeline.stopped.is_some()
+                || request.kind != RequestKind::Normal
+                || !client.can_use_fast_path()
+            {
+                break;
+            }
+            let FastPath::Yes(command) = check_fast_path(server, client, &self.args(request))
+            else {
+                break;
+            };
+            if limits_writes && command.command.flags.intersects(Flags::DENYOOM) {
+                break;
+            }
+            if is_replica
+                && (command.command.is_write()
+                    || client.flags.intersects(ClientFlags::CAPA_REDIRECT))
+            {
+                break;
+            }
+            if !server.engine.store.shards.try_lock(held, command.shard) {
+                let may_spin = self.window.is_empty();
+                if !may_spin || !server.engine.store.shards.spin_lock(held, command.shard) {
+                    stats.lock_contended.add(1);
+                    break;
+                }
+            }
+            let data = server.engine.store.shards.data(held, command.shard);
+            if command.command.is_write() && data.waiters.has_waiters(command.key.hash) {
+                // Only the general path serves blocked clients.
+                break;
+            }
+            if data.locked.contains(command.key.hash) || client.info.killed.load(Ordering::Acquire)
+            {
+                break;
+            }
+            if may_track {
+                let is_tracked = client.flags.intersects(ClientFlags::TRACKING);
+                // The invalidations of earlier writes, including redirected ones, must precede the
+                // reply; under the latch, they are all pending. Invalidations caused by a client's
+                // own write must directly follow its reply. Only the general path delivers them.
+                if client.info.has_pending_pushes() || is_tracked && command.command.is_write() {
+                    break;
+                }
+                self.has_tracking_client |= is_tracked;
+            }
+            data.db(command.db).prefetch_table(command.key.slot);
+            self.window.push(command);
+        }
+        if let Some(cluster) = &server.cluster {
+            // Check slot ownership under the latches, so that it cannot change before the commands
+            // run.
+            let map = cluster.map();
+            let first_unstable = self.window.iter().position(|c| !map.is_stable(c.key.slot));
+            self.window.truncate(first_unstable.unwrap_or(self.window.len()));
+            if !cluster.is_writable(server.clock.raw()) {
+                let write = self.window.iter().position(|c| c.command.is_write());
+                self.window.truncate(write.unwrap_or(self.window.len()));
+            }
+        }
+        for command in &self.window {
+            let data = server.engine.store.shards.data(held, command.shard);
+            data.db(command.db).prefetch_bucket(command.key.slot, command.key.hash);
+        }
+        if self.window.is_empty() {
+            executor.release();
+        }
+        self.window.len()
+    }
+
+    /// Runs a window up to its first expensive command, and commits. Returns the number of commands
+    /// that ran.
+    pub(super) fn run_window(
+        &mut self,
+        executor: &mut Executor,
+        conns: &mut ConnTable,
+        first: usize,
+        count: usize,
+    ) -> usize {
+        if count > 1 {
+            self.prefetch(executor, first);
+        }
+        executor.stats.lock_windows.add(1);
+        let window_start = executor.ticks();
+        executor.refresh_clock(window_start);
+        let mut start = window_start;
+        let mut out = std::mem::take(&mut self.out);
+        for index in 0..count {
+            let request = self.requests[first + index];
+            let command = self.window[index];
+            let pipeline = &mut self.pipelines[request.pipeline as usize];
+            if pipeline.reply_start == usize::MAX {
+                pipeline.reply_start = out.len();
+            }
+            let client = &mut conns[pipeline.slot].client;
+            let ended = run_fast(executor, client, command, &self.args(request), &mut out, start);
+            let Some(end) = ended else {
+                self.requests[first + index].kind = RequestKind::Expensive;
+                self.window.truncate(index);
+                break;
+            };
+            start = end;
+            if self.has_tracking_client && client.flags.intersects(ClientFlags::TRACKING) {
+                executor.track_fast_read(client, command, &self.args(request));
+            }
+            let next = self.requests[first + index + 1..first + count].first();
+            if next.is_none_or(|next| next.pipeline != request.pipeline) {
+                // For `CLIENT LIST`. Only a client's last command in the window is stored.
+                client.info.last_command.store(command.command.id as u32 + 1, Ordering::Relaxed);
+            }
+        }
+        self.out = out;
+        if !executor.buffers.shared_reply_parts.is_empty() {
+            self.shared.append(&mut executor.buffers.shared_reply_parts);
+        }
+        executor.stats.busy_ticks.add(start.wrapping_sub(window_start));
+        let write_offset = executor.log.write_offset;
+        executor.commit();
+        if executor.log.write_offset != write_offset {
+            self.record_write_offsets(executor.log.write_offset, conns, first);
+        }
+        if executor.server.engine.durable_offset.holds_replies() {
+            self.record_hold_offsets(executor, first);
+        }
+        self.window.len()
+    }
+
+    /// Sets the last write offset of the clients that wrote in the window that starts at request
+    /// `first`.
+    fn record_write_offsets(&self, write_offset: u64, conns: &mut ConnTable, first: usize) {
+        for (request, command) in self.requests[first..].iter().zip(&self.window) {
+            if command.command.is_write() {
+                conns[self.pipelines[request.pipeline as usize].slot].client.write_offset =
+                    write_offset;
+            }
+        }
+    }
+
+    /// Records the log offset that each reply of the window must wait for.
+    fn record_hold_offsets(&mut self, executor: &Executor, first: usize) {
+        for (request, command) in self.requests[first..].iter().zip(&self.window) {
+            let pipeline = &mut self.pipelines[request.pipeline as usize];
+            pipeline.hold_offset = pipeline
+                .hold_offset
+                .max(executor.server.engine.durable_offset.required_for_key(command.key.hash));
+        }
+    }
+
+    /// Prefetches the entries of the window's keys, and then the start of values that are stored
+    /// outside their entries. The buckets have been prefetched already.
+    fn prefetch(&self, executor: &Executor, first: usize) {
+        let shards = &executor.server.engine.store.shards;
+        // One bit for each command that has another level to prefetch.
+        let mut deeper = 0u32;
+        for (index, command) in self.window.iter().enumerate() {
+            let data = shards.data(&executor.held, command.shard);
+            data.db(command.db).prefetch_entry(command.key.slot, command.key.hash);
+            deeper |= u32::from(command.command.spec.group != Group::String) << index;
+        }
+        for depth in 0..VALUE_PREFETCH_DEPTH {
+            let mut left = std::mem::take(&mut deeper);
+            while left != 0 {
+                let index = left.trailing_zeros() as usize;
+                left &= left - 1;
+                let command = &self.window[index];
+                let args = self.args(self.requests[first + index]);
+                let element = element_of(command.command.spec.group, &args);
+                let db = shards.data(&executor.held, command.shard).db(command.db);
+                let FastCommand { key, .. } = command;
+                let has_more = db.prefetch_value(key.slot, key.hash, depth, element);
+                deeper |= u32::from(has_more) << index;
+            }
+        }
+    }
+}
+
+/// Guesses the field or member that a single-key command accesses, ignoring its options. The result
+/// is used only for prefetching.
+#[inline]
+fn element_of<'a>(group: Group, args: &Args<'a>) -> Option<&'a [u8]> {
+    match group {
+        Group::Hash => args.get(2),
+        Group::Set | Group::SortedSet | Group::Geo if args.len() > 2 => {
+            Some(args.at(args.len() - 1))
+        }
+        _ => None,
+    }
+}
