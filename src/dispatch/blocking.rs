@@ -26,7 +26,6 @@ use tsubame_storage::keyspace::{Key, KeyHint, KeyId, ReadyKey, Waiter};
 
 use super::call::{Origin, call, write_error};
 use super::executor::Executor;
-use super::routing::{shards_of, shards_of_lock_set};
 use super::{access, redirect};
 use crate::pubsub::Tracker;
 use crate::server::command::{BlockRequest, Command};
@@ -79,7 +78,7 @@ pub(super) fn block_client(
         Arc::new(BlockHandle::new(server.engine.next_wait_number.fetch_add(1, Ordering::Relaxed)));
     let keys = command.keys(args).unwrap_or_default();
     let keys: Vec<KeyId> = keys.iter().map(|key| Key::new(args.at(key.index)).id()).collect();
-    let shards = shards_of(&server.engine.store.shards, &keys);
+    let shards = executor.shards_of(&keys);
     let owned_args = Arc::new(request.args.unwrap_or_else(|| OwnedArgs::copy(args)));
     let spent_ticks = executor.ticks().wrapping_sub(start);
     let retry_ms = request.retry_ms.map(|at| Arc::new(AtomicU64::new(at)));
@@ -165,7 +164,7 @@ pub fn serve_deferred_keys(executor: &mut Executor) {
     executor.keys.clear();
     let keys = executor.effects.ready.iter().map(|ready| KeyHint::new(&Key::new(&ready.key)));
     executor.keys.extend(keys);
-    let set = shards_of_lock_set(executor);
+    let set = executor.shards_of(executor.all_keys());
     // The closure is empty because every section ends by serving the ready keys.
     let _ = executor.with_shards(&set, |_| ());
     executor.keys.clear();

@@ -9,7 +9,7 @@ use super::executor::Executor;
 use super::process::drop_reply;
 use super::transaction::LockConflict;
 use super::wait::WouldBlock;
-use super::{exec, key_locks, push_delivery, redirect, routing, script};
+use super::{exec, key_locks, push_delivery, redirect, script};
 use crate::server::Client;
 use crate::server::command::{
     Command, CommandError, CommandResult, Flags, LockProvider, LockScope, ManualCx, Run, RunFn,
@@ -115,10 +115,7 @@ impl CommandLocks<'_> {
         // An earlier attempt may have added keys to the lock set.
         let mut set = *set;
         if *is_top_level {
-            set.insert_all(&routing::shards_of(
-                &executor.server.engine.store.shards,
-                &executor.effects.locks.keys,
-            ));
+            set.insert_all(&executor.shards_of(&executor.effects.locks.keys));
         }
         let result = executor.with_shards(&set, |executor| {
             recheck_under_locks(executor, client, command, args, *is_top_level)?;

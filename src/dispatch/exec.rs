@@ -66,7 +66,7 @@ pub(super) fn exec(locks: &mut CommandLocks<'_>, out: &mut Vec<u8>) -> CommandRe
     if may_conflict || is_restartable && may_have_to_wait {
         return locks.run_restartable(|executor, client| run_queue(executor, client, command, out));
     }
-    locks.with_shards(&routing::shards_of_lock_set(locks.executor), |executor, client| {
+    locks.with_shards(&locks.executor.shards_of(locks.executor.all_keys()), |executor, client| {
         executor.transaction.attempt.is_irrevocable = true;
         executor.transaction.attempt.must_stay_short = !is_restartable;
         run_queue(executor, client, command, out)

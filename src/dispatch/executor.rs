@@ -40,11 +40,8 @@ const PUBLISH_INTERVAL_US: u64 = 200;
 /// The part of an executor that belongs to the event loop. It moves to the loop's next executor
 /// when a transaction is suspended.
 pub struct EventLoopState {
-    write_offset: u64,
-    has_unpublished_writes: bool,
-    needs_aof_write: bool,
-    expire_cursor: usize,
-    volatile: Vec<VolatileCounts>,
+    log: LogState,
+    expiry: ExpiryState,
     eviction: EvictionState,
 }
 
@@ -93,6 +90,7 @@ pub struct Executor {
 }
 
 /// An executor's state at the global barrier and in locked sections.
+#[derive(Default)]
 struct Locking {
     /// The index of this executor at the global barrier.
     executor_id: usize,
@@ -106,6 +104,7 @@ struct Locking {
 }
 
 /// How far an executor's writes have been logged, published and made durable.
+#[derive(Default)]
 pub struct LogState {
     /// The log offset after this executor's last write.
     pub write_offset: u64,
@@ -120,6 +119,7 @@ pub struct LogState {
 }
 
 /// An executor's clock readings and command durations.
+#[derive(Default)]
 pub struct Timing {
     /// The last reading of the system clock, as Unix time. `clock_read_at` is the tick just before
     /// that reading.
@@ -135,6 +135,7 @@ pub struct Timing {
 }
 
 /// The progress of active expiry.
+#[derive(Default)]
 pub(super) struct ExpiryState {
     /// The index of the home shard that active expiry visits next.
     pub(super) expire_cursor: usize,
@@ -143,6 +144,7 @@ pub(super) struct ExpiryState {
 }
 
 /// An executor's buffers for requests and replies.
+#[derive(Default)]
 pub struct Buffers {
     /// Push messages that must precede the reply of the running command.
     pub(super) pushes_before_reply: Vec<u8>,
@@ -159,46 +161,21 @@ pub struct Buffers {
 
 impl Executor {
     pub fn new(worker_id: usize, server: Arc<Server>) -> Self {
-        let stats = server.workers.stats[worker_id].clone();
-        let (clock_read_at, clock_us) = (server.clock.raw(), unix_us());
-        Self {
+        let mut executor = Self {
             worker_id,
-            locking: Locking {
-                executor_id: worker_id * EXECUTORS_PER_WORKER,
-                barrier_timeout_us: BARRIER_TIMEOUT_US,
-                depth: 0,
-                is_exclusive: false,
-            },
+            locking: Locking { barrier_timeout_us: BARRIER_TIMEOUT_US, ..Locking::default() },
+            stats: server.workers.stats[worker_id].clone(),
             server: Rc::new(server),
-            stats,
             held: HeldLatches::default(),
             effects: Effects::default(),
-            log: LogState {
-                write_offset: 0,
-                has_unpublished_writes: false,
-                published_at: clock_read_at,
-                needs_aof_write: false,
-                reply_hold_offset: 0,
-            },
-            now_ms: clock_us / 1000,
-            time: Timing {
-                clock_us,
-                clock_read_at,
-                transaction_time_us: 0,
-                last_ticks: 0,
-                last_end: 0,
-            },
+            log: LogState::default(),
+            now_ms: 0,
+            time: Timing::default(),
             acl_denials: Vec::new(),
             retry_cause: None,
             is_expensive: false,
-            buffers: Buffers {
-                pushes_before_reply: Vec::new(),
-                request_buffer: None,
-                shared_reply_parts: Vec::new(),
-                script_buffers: Default::default(),
-                spare_capacity: TemporaryMemory::default(),
-            },
-            expiry: ExpiryState { expire_cursor: 0, volatile: Vec::new() },
+            buffers: Buffers::default(),
+            expiry: ExpiryState::default(),
             eviction: EvictionState::default(),
             transaction: Transaction::default(),
             retry_at_ms: None,
@@ -206,7 +183,11 @@ impl Executor {
             stale_watches: Vec::new(),
             keys: Vec::new(),
             hot_keys: HotKeySampler::default(),
-        }
+        };
+        executor.assign_executor_id(|_| true);
+        executor.read_clock();
+        executor.log.published_at = executor.time.clock_read_at;
+        executor
     }
 
     /// Returns the index of this executor at the global barrier and in the table of running
@@ -228,26 +209,14 @@ impl Executor {
     pub(super) fn take_loop_state(&mut self) -> EventLoopState {
         let eviction = std::mem::take(&mut self.eviction);
         self.eviction.is_oom = eviction.is_oom;
-        EventLoopState {
-            write_offset: self.log.write_offset,
-            has_unpublished_writes: std::mem::take(&mut self.log.has_unpublished_writes),
-            needs_aof_write: std::mem::take(&mut self.log.needs_aof_write),
-            expire_cursor: self.expiry.expire_cursor,
-            volatile: std::mem::take(&mut self.expiry.volatile),
-            eviction,
-        }
+        let log = LogState { reply_hold_offset: 0, ..self.log };
+        (self.log.has_unpublished_writes, self.log.needs_aof_write) = (false, false);
+        EventLoopState { log, expiry: std::mem::take(&mut self.expiry), eviction }
     }
 
     /// Makes this the executor of the event loop.
     pub fn set_loop_state(&mut self, state: EventLoopState) {
-        EventLoopState {
-            write_offset: self.log.write_offset,
-            has_unpublished_writes: self.log.has_unpublished_writes,
-            needs_aof_write: self.log.needs_aof_write,
-            expire_cursor: self.expiry.expire_cursor,
-            volatile: self.expiry.volatile,
-            eviction: self.eviction,
-        } = state;
+        EventLoopState { log: self.log, expiry: self.expiry, eviction: self.eviction } = state;
         self.read_clock();
     }
 
@@ -334,10 +303,10 @@ impl Executor {
     #[inline]
     pub(super) fn begin_batch(&mut self) -> bool {
         debug_assert!(!self.is_in_batch());
-        if !self.server.engine.barrier.enter(self.locking.executor_id) {
-            self.server.wake(WakeSet(
-                self.server.engine.barrier.abort_enter(self.locking.executor_id, self.worker_id),
-            ));
+        let barrier = &self.server.engine.barrier;
+        if !barrier.enter(self.locking.executor_id) {
+            let to_wake = barrier.abort_enter(self.locking.executor_id, self.worker_id);
+            self.server.wake(WakeSet(to_wake));
             return false;
         }
         // SAFETY: this executor has entered the barrier. `end_batch` and `acquire_barrier`, the
@@ -527,24 +496,24 @@ impl Executor {
         }
         self.held.end_batch();
         let (server, start) = (self.server.clone(), self.ticks());
-        let timeout_us = if fault_injection::fires() { 0 } else { self.locking.barrier_timeout_us };
+        let Locking { executor_id, barrier_timeout_us, .. } = self.locking;
+        let timeout_us = if fault_injection::fires() { 0 } else { barrier_timeout_us };
         let mut has_timed_out = false;
         let may_wait = || {
             has_timed_out = self.micros(self.ticks().wrapping_sub(start)) >= timeout_us;
             !has_timed_out
         };
         if let Err(to_wake) =
-            server.engine.barrier.try_acquire(self.locking.executor_id, self.worker_id, may_wait)
+            server.engine.barrier.try_acquire(executor_id, self.worker_id, may_wait)
         {
             if has_timed_out {
                 self.locking.barrier_timeout_us =
-                    (self.locking.barrier_timeout_us * 2).min(BARRIER_TIMEOUT_US_MAX);
+                    (barrier_timeout_us * 2).min(BARRIER_TIMEOUT_US_MAX);
             }
             server.wake(WakeSet(to_wake));
             return Err(self.stop_for(RetryCause::Latch));
         }
-        self.locking.barrier_timeout_us =
-            (self.locking.barrier_timeout_us / 2).max(BARRIER_TIMEOUT_US);
+        self.locking.barrier_timeout_us = (barrier_timeout_us / 2).max(BARRIER_TIMEOUT_US);
         self.stats.barrier_acquisitions.add(1);
         self.locking.is_exclusive = true;
         // SAFETY: this thread has acquired the barrier, and is inside a batch again when it
@@ -564,10 +533,8 @@ impl Executor {
     /// All of them, including this one, use latches during that time. `f` must wait until the
     /// others have finished.
     pub(super) fn share_barrier(&mut self, f: impl FnOnce(&mut Executor)) {
-        assert!(
-            std::mem::take(&mut self.locking.is_exclusive),
-            "this executor does not hold the barrier"
-        );
+        assert!(self.locking.is_exclusive, "this executor does not hold the barrier");
+        self.locking.is_exclusive = false;
         self.server.engine.store.shards.leave_exclusive(&mut self.held);
         f(self);
         // SAFETY: this thread still holds the barrier, and the workers that shared it have

@@ -5,10 +5,10 @@ use crate::server::command::{Command, CommandResult, Completion, Flags, Group, R
 use tsubame_base::shard::KeyspaceAccess;
 use tsubame_storage::keyspace::{Key, KeyHint, KeyId, LockSet};
 
+use super::blocking;
 use super::executor::Executor;
 use super::task::Task;
 use super::wait::{RetryCause, WouldBlock};
-use super::{blocking, routing};
 
 /// Fails, and queues the command, if it needs a locked key. The shards of the current keys and of
 /// the lock set must be latched.
@@ -82,7 +82,7 @@ pub fn finish_migrate(mut migrate_result: MigrateResult, completion: Completion)
         let MigrateResult { db, locks, migrated_keys, result } = &mut migrate_result;
         executor.keys.clear();
         executor.keys.extend(migrated_keys.iter().map(|key| KeyHint::new(&Key::new(key))));
-        let set = routing::shards_of(&server.engine.store.shards, locks.owned());
+        let set = executor.shards_of(locks.owned());
         let committed = executor.with_shards(&set, |executor| {
             let mut ks = executor.keyspace(*db);
             ks.unlock_keys(locks);

@@ -19,8 +19,8 @@ use super::call::{self, Origin};
 use super::command_locks::StopReason;
 use super::executor::Executor;
 use super::fiber::ResumePolicy;
+use super::tracking;
 use super::transaction::LockConflict;
-use super::{routing, tracking};
 use crate::server::Client;
 use crate::server::command::{Command, Cx, Flags, Run};
 use crate::session::{ClientFlags, Message};
@@ -106,7 +106,7 @@ pub(super) fn run(
     executor.stats.dirty.add(stats.dirty.get());
     executor.transaction.idle_ticks = executor.transaction.idle_ticks.saturating_sub(ticks);
 
-    executor.relatch(&routing::shards_of(&server.engine.store.shards, &ids), false);
+    executor.relatch(&executor.shards_of(&ids), false);
     let mut ks = executor.keyspace(0);
     ks.writer_id = client.id;
     ks.reattach_entries(entries);

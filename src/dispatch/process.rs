@@ -314,7 +314,7 @@ fn run_with_locks(
             run_inline(executor, client, command, args, out)
         }
         _ => {
-            let set = routing::shards_of_lock_set(executor);
+            let set = executor.shards_of(executor.all_keys());
             executor.with_shards(&set, |executor| run_locked(executor, client, out))?
         }
     };

@@ -422,7 +422,7 @@ impl Executor {
         client.db = db;
         let mut out = Vec::new();
         routing::load_keys(self, command, args);
-        let set = routing::shards_of_lock_set(self);
+        let set = self.shards_of(self.all_keys());
         let run = |executor: &mut Executor| {
             executor.replay_locked(client, command, args, &mut out, source)
         };

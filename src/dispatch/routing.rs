@@ -1,17 +1,21 @@
 //! Extracts the keys of a command and maps them to shards.
 
-use crate::server::command::{Command, Group};
+use std::borrow::Borrow;
+
 use tsubame_base::protocol::Args;
-use tsubame_base::shard::{ShardSet, Shards};
-use tsubame_storage::keyspace::{Key, KeyHint, KeyId, ShardData};
+use tsubame_base::shard::ShardSet;
+use tsubame_storage::keyspace::{Key, KeyHint, KeyId};
 
 use super::executor::Executor;
+use crate::server::command::{Command, Group};
 
-/// Returns the shards of `keys`.
-pub(super) fn shards_of(shards: &Shards<ShardData>, keys: &[KeyId]) -> ShardSet {
-    let mut set = ShardSet::EMPTY;
-    keys.iter().for_each(|key| set.insert(shards.of_slot(key.slot)));
-    set
+impl Executor {
+    /// Returns the shards of `keys`.
+    pub(super) fn shards_of(&self, keys: impl IntoIterator<Item = impl Borrow<KeyId>>) -> ShardSet {
+        let (mut set, shards) = (ShardSet::EMPTY, &self.server.engine.store.shards);
+        keys.into_iter().for_each(|key| set.insert(shards.of_slot(key.borrow().slot)));
+        set
+    }
 }
 
 /// Makes the command's keys and shard channels the executor's current keys, so that their hashes
@@ -39,15 +43,6 @@ pub(super) fn cached_key<'a>(executor: &Executor, index: usize, bytes: &'a [u8])
     executor.keys.get(index).and_then(|hint| hint.resolve(bytes)).unwrap_or_else(|| Key::new(bytes))
 }
 
-/// Returns the shards of the current keys and of the other keys in the lock set.
-pub(super) fn shards_of_lock_set(executor: &Executor) -> ShardSet {
-    let mut set = ShardSet::EMPTY;
-    executor
-        .all_keys()
-        .for_each(|key| set.insert(executor.server.engine.store.shards.of_slot(key.slot)));
-    set
-}
-
 /// Prefetches the data of a multi-key command in stages: buckets, then entries, then values. The
 /// shards must be latched.
 pub(super) fn prefetch_keys(executor: &Executor, command: &Command, db: u16) {
@@ -55,12 +50,8 @@ pub(super) fn prefetch_keys(executor: &Executor, command: &Command, db: u16) {
         return;
     }
     let shards = &executor.server.engine.store.shards;
-    let lookups = || {
-        executor
-            .keys
-            .iter()
-            .map(|key| (shards.data(&executor.held, shards.of_slot(key.slot)).db(db), key))
-    };
+    let db_of = |key: &KeyHint| shards.data(&executor.held, shards.of_slot(key.slot)).db(db);
+    let lookups = || executor.keys.iter().map(|key| (db_of(key), key));
     lookups().for_each(|(db, key)| db.prefetch_bucket(key.slot, key.hash));
     lookups().for_each(|(db, key)| db.prefetch_entry(key.slot, key.hash));
     if command.spec.group != Group::Generic {

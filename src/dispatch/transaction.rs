@@ -19,7 +19,7 @@ use tsubame_storage::stats::{CommandCounts, KeyspaceCounts};
 use super::executor::Executor;
 use super::fiber::{ResumePolicy, TimeSlice};
 use super::wait::{RetryCause, WouldBlock};
-use super::{blocking, push_delivery, routing};
+use super::{blocking, push_delivery};
 use crate::server::Client;
 use crate::server::command::{Command, CommandError, CommandResult};
 use crate::session::ClientFlags;
@@ -131,7 +131,7 @@ impl Executor {
             let outcome = if needs_barrier {
                 self.with_keyspace(KeyspaceAccess::Exclusive, attempt)?
             } else {
-                self.with_shards(&routing::shards_of_lock_set(self), attempt)?
+                self.with_shards(&self.shards_of(self.all_keys()), attempt)?
             };
             let conflict = match outcome {
                 Ok(Err(conflict)) => conflict,
@@ -219,8 +219,7 @@ impl Executor {
             return false;
         }
         let hashes = self.all_keys().map(|key| key.hash).collect();
-        let request = self.effects.locks.request(&self.server.engine.store);
-        !request.is_next_for(&LockTarget::Keys { hashes, is_long: false })
+        !self.lock_request().is_next_for(&LockTarget::Keys { hashes, is_long: false })
     }
 
     /// Runs a nested command of the transaction, and records its statistics so that a rollback can
@@ -265,10 +264,7 @@ impl Executor {
         let keys: SmallVec<[KeyId; 8]> =
             keys.iter().map(|key| Key::new(args.at(key.index)).id()).collect();
         if self.transaction.is_long() {
-            self.relatch(
-                &routing::shards_of(&self.server.engine.store.shards, &keys),
-                command.is_write(),
-            );
+            self.relatch(&self.shards_of(&keys), command.is_write());
         }
         let mut ks = self.keyspace(0);
         let is_added = keys.iter().fold(true, |all, key| ks.add_for_access(*key) & all);
@@ -388,15 +384,12 @@ impl Executor {
     #[cold]
     fn unlock_owned_keys(&mut self, client: &Client) {
         let Attempt { is_long, has_written, .. } = self.transaction.attempt;
-        let set = routing::shards_of(&self.server.engine.store.shards, self.effects.locks.owned());
+        let set = self.shards_of(self.effects.locks.owned());
         let has_pushes = is_long && client.info.has_pending_pushes();
         if has_pushes || !self.is_in_batch() || set.iter().any(|shard| !self.held.contains(shard)) {
             if has_written {
                 // After a conflict, the last command may not have recorded its write yet.
-                self.effects
-                    .locks
-                    .request(&self.server.engine.store)
-                    .acquire(&[], OwnerKind::Writer);
+                self.lock_request().acquire(&[], OwnerKind::Writer);
             }
             self.release();
             self.transaction.attempt.is_committing = true;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tsubame_base::shard::{KeyspaceAccess, LockTarget};
+use tsubame_base::shard::{KeyspaceAccess, LockRequest, LockTarget};
 use tsubame_storage::keyspace::{KeyId, LockSet};
 
 use super::executor::Executor;
@@ -58,6 +58,11 @@ impl Executor {
         self.stop_for(RetryCause::Lock(LockTarget::Keys { hashes, is_long }))
     }
 
+    #[cold]
+    fn stop_for_keyspace(&mut self, access: KeyspaceAccess) -> WouldBlock {
+        self.stop_for(RetryCause::Lock(LockTarget::Keyspace(access)))
+    }
+
     /// Fails, and records what to wait for, if an owner of key locks conflicts with
     /// `access`.
     pub(super) fn check_keyspace_access(
@@ -65,7 +70,7 @@ impl Executor {
         access: KeyspaceAccess,
     ) -> Result<(), WouldBlock> {
         match self.server.engine.store.lock_table.conflicts_with(access) {
-            true => Err(self.stop_for(RetryCause::Lock(LockTarget::Keyspace(access)))),
+            true => Err(self.stop_for_keyspace(access)),
             false => Ok(()),
         }
     }
@@ -73,11 +78,10 @@ impl Executor {
     /// Fails, and records what to wait for, if the transaction is expected to hold the barrier for
     /// long and would overtake another request.
     pub(super) fn check_turn_for_barrier(&mut self, client: &Client) -> Result<(), WouldBlock> {
-        let (store, target) =
-            (&self.server.engine.store, LockTarget::Keyspace(KeyspaceAccess::Exclusive));
+        let target = LockTarget::Keyspace(KeyspaceAccess::Exclusive);
         let must_wait = client.was_long == Some(true)
-            && store.lock_table.has_waiters()
-            && !self.effects.locks.request(store).is_next_for(&target);
+            && self.server.engine.store.lock_table.has_waiters()
+            && !self.lock_request().is_next_for(&target);
         if must_wait { Err(self.stop_for(RetryCause::Lock(target))) } else { Ok(()) }
     }
 
@@ -96,9 +100,7 @@ impl Executor {
     pub fn check_slot_access(&mut self, slot: u16) -> Result<(), WouldBlock> {
         let shards = &self.server.engine.store.shards;
         match shards.data(&self.held, shards.of_slot(slot)).locked.has_transaction_in(slot) {
-            true => {
-                Err(self.stop_for(RetryCause::Lock(LockTarget::Keyspace(KeyspaceAccess::Values))))
-            }
+            true => Err(self.stop_for_keyspace(KeyspaceAccess::Values)),
             false => Ok(()),
         }
     }
@@ -121,10 +123,15 @@ impl Executor {
             RetryCause::Lock(target) => {
                 let (server, worker) = (Arc::clone(&self.server), self.worker_id);
                 let waker = Arc::new(move || server.post(worker, wake()));
-                self.effects.locks.request(&self.server.engine.store).wait(target, waker);
+                self.lock_request().wait(target, waker);
                 WaitReason::Lock
             }
         })
+    }
+
+    /// Returns the position of the current attempt in the lock table.
+    pub(super) fn lock_request(&mut self) -> &mut LockRequest {
+        self.effects.locks.request(&self.server.engine.store)
     }
 
     /// Takes the lock set of a failed attempt, if the next attempt needs it.

@@ -45,7 +45,8 @@ impl PausePurpose {
     /// Returns the name that `INFO` reports.
     pub fn name(self) -> &'static str {
         match self {
-            Self::SaveOrLoad | Self::Shutdown => "shutdown_in_progress",
+            Self::SaveOrLoad => "save_or_load_in_progress",
+            Self::Shutdown => "shutdown_in_progress",
             Self::Failover => "failover_in_progress",
             Self::SlotMigration => "slot_migration_in_progress",
             Self::AofSwitch => "aof_switch_in_progress",

@@ -31,6 +31,7 @@ const BUDGET_US_MAX: u64 = 100_000;
 const SUSPENDED_MAX: usize = EXECUTORS_PER_WORKER - 1;
 
 /// The run queue of a worker's suspended transactions.
+#[derive(Default)]
 pub(super) struct Scheduler {
     /// Oldest first.
     suspended: Vec<SuspendedTransaction>,
@@ -51,7 +52,7 @@ struct SuspendedTransaction {
     fiber: Fiber<(TransactionRequest, Result<(), WaitReason>)>,
     suspension: Suspension,
     executor_id: usize,
-    suspended_conn: Box<SuspendedConn>,
+    client: Box<SuspendedConn>,
 }
 
 /// The state kept for the connection of a suspended transaction.
@@ -61,20 +62,12 @@ struct SuspendedConn {
     round: Round,
     /// The socket events received during the suspension, merged into one.
     missed_events: Option<Ready>,
-    deferred_messages: Vec<Message>,
+    deferred: Vec<Message>,
 }
 
 impl Scheduler {
     pub(super) fn new(spare: Executor) -> Self {
-        let spare = Some(Box::new(spare));
-        Self {
-            suspended: Vec::new(),
-            turn: 0,
-            waiters: VecDeque::new(),
-            spare_executor: spare,
-            stacks: StackPool::default(),
-            spare_rounds: Vec::new(),
-        }
+        Self { spare_executor: Some(Box::new(spare)), ..Self::default() }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -106,9 +99,7 @@ impl Scheduler {
 
     /// Makes all waiting transactions runnable.
     pub(super) fn wake(&mut self) {
-        self.suspended
-            .iter_mut()
-            .for_each(|transaction| transaction.suspension.resume = ResumePolicy::Soon);
+        self.suspended.iter_mut().for_each(|it| it.suspension.resume = ResumePolicy::Soon);
     }
 
     /// Frees all spare rounds but one, and accounts for the capacity of that one.
@@ -119,11 +110,9 @@ impl Scheduler {
 
     /// Saves a socket event if its connection belongs to a suspended transaction.
     pub(super) fn record_missed_event(&mut self, slot: usize, ready: Ready) {
-        let owns_slot = |transaction: &&mut SuspendedTransaction| {
-            transaction.suspended_conn.conn.slot as usize == slot
-        };
-        if let Some(transaction) = self.suspended.iter_mut().find(owns_slot) {
-            let missed = transaction.suspended_conn.missed_events.get_or_insert(ready);
+        let mut conns = self.suspended.iter_mut().map(|it| &mut it.client);
+        if let Some(suspended) = conns.find(|it| it.conn.slot as usize == slot) {
+            let missed = suspended.missed_events.get_or_insert(ready);
             missed.readable |= ready.readable;
             missed.writable |= ready.writable;
             missed.read_closed |= ready.read_closed;
@@ -133,9 +122,9 @@ impl Scheduler {
     /// Defers a message for the client of a suspended transaction until the transaction ends.
     /// Returns the message if it must still be handled now, possibly with fewer recipients.
     pub(super) fn defer_message(&mut self, message: Message) -> Option<Message> {
-        self.suspended.iter_mut().try_fold(message, |message, transaction| {
-            transaction.suspended_conn.defer_message(message)
-        })
+        self.suspended
+            .iter_mut()
+            .try_fold(message, |message, transaction| transaction.client.defer_message(message))
     }
 }
 
@@ -147,7 +136,7 @@ impl SuspendedConn {
                 to.retain(|conn| *conn != self.conn);
                 if to.len() < recipient_count {
                     let push = push.clone();
-                    self.deferred_messages.push(Message::Push { to: vec![self.conn], push });
+                    self.deferred.push(Message::Push { to: vec![self.conn], push });
                 }
             }
             Message::ServeResult { conn, .. }
@@ -156,7 +145,7 @@ impl SuspendedConn {
             | Message::ShardChannelRemoved { conn, .. }
                 if *conn == self.conn =>
             {
-                self.deferred_messages.push(message);
+                self.deferred.push(message);
                 return None;
             }
             _ => {}
@@ -185,11 +174,7 @@ impl EventLoop {
     pub(super) fn start_transaction(&mut self, mut request: TransactionRequest) {
         self.executor.transaction.may_suspend = self.scheduler.suspended.len() < SUSPENDED_MAX
             && (request.conn.has_fiber_turn || self.scheduler.waiters.is_empty());
-        let spare = self
-            .scheduler
-            .spare_executor
-            .take()
-            .expect("transactions do not start inside each other");
+        let spare = self.scheduler.spare_executor.take().expect("transactions do not nest");
         let executor = std::mem::replace(&mut self.executor, spare);
         let (conn, executor_id, started_at) =
             (request.conn.client.conn, executor.executor_id(), request.started_at);
@@ -207,18 +192,13 @@ impl EventLoop {
             SliceOutcome::Suspended(fiber, suspension) => {
                 self.executor.stats.busy_ticks.add(self.executor.ticks().wrapping_sub(started_at));
                 let round = self.scheduler.spare_rounds.pop().unwrap_or_default();
-                let suspended_conn = Box::new(SuspendedConn {
+                let client = Box::new(SuspendedConn {
                     conn,
                     round,
                     missed_events: None,
-                    deferred_messages: Vec::new(),
+                    deferred: Vec::new(),
                 });
-                self.add_suspended(SuspendedTransaction {
-                    fiber,
-                    suspension,
-                    executor_id,
-                    suspended_conn,
-                });
+                self.add_suspended(SuspendedTransaction { fiber, suspension, executor_id, client });
             }
         }
     }
@@ -228,26 +208,15 @@ impl EventLoop {
     #[cold]
     fn add_suspended(&mut self, mut transaction: SuspendedTransaction) {
         let Self { round, executor, conns, outcomes, scheduler, .. } = self;
-        let ids = || {
-            scheduler
-                .suspended
-                .iter()
-                .chain([&transaction])
-                .map(|transaction| transaction.executor_id)
-        };
-        executor.assign_executor_id(|executor_id| ids().all(|taken| taken != executor_id));
-        executor.set_loop_state(
-            *transaction
-                .suspension
-                .loop_state
-                .take()
-                .expect("the first suspension carries the event loop state"),
-        );
+        let all = || scheduler.suspended.iter().chain([&transaction]);
+        executor.assign_executor_id(|id| all().all(|other| other.executor_id != id));
+        let loop_state = transaction.suspension.loop_state.take();
+        executor.set_loop_state(*loop_state.expect("the first suspension has the loop state"));
         scheduler.spare_executor =
             Some(Box::new(Executor::new(executor.worker_id, Arc::clone(&executor.server))));
         let mut requeued = Vec::new();
         round.release_other_conns(executor, conns, outcomes, |slot| requeued.push(slot));
-        std::mem::swap(round, &mut transaction.suspended_conn.round);
+        std::mem::swap(round, &mut transaction.client.round);
         scheduler.suspended.push(transaction);
         self.apply_outcomes();
         // Requeue them at the front. Otherwise a client that keeps sending long transactions could
@@ -292,7 +261,7 @@ impl EventLoop {
         let mut transaction = suspended.remove(at);
         if transaction.suspension.is_committing {
             self.executor.server.workers.mailboxes[self.executor.worker_id]
-                .requeue_front(std::mem::take(&mut transaction.suspended_conn.deferred_messages));
+                .requeue_front(std::mem::take(&mut transaction.client.deferred));
         }
         let outcome = self.scheduler.stacks.resume(transaction.fiber, time_slice);
         let now = self.executor.ticks();
@@ -306,7 +275,7 @@ impl EventLoop {
                 self.executor.absorb(*executor);
                 self.executor.refresh_clock(now);
                 request.started_at = now;
-                self.finish_suspended(*transaction.suspended_conn, request, result);
+                self.finish_suspended(*transaction.client, request, result);
             }
         }
     }
@@ -314,16 +283,16 @@ impl EventLoop {
     /// Resumes the connection of a finished transaction.
     fn finish_suspended(
         &mut self,
-        suspended_conn: SuspendedConn,
+        suspended: SuspendedConn,
         mut request: TransactionRequest,
         result: Result<(), WaitReason>,
     ) {
         // Serve the clients blocked on its keys before any other command runs.
         self.run_deferred_work();
-        self.scheduler.spare_rounds.push(std::mem::replace(&mut self.round, suspended_conn.round));
+        self.scheduler.spare_rounds.push(std::mem::replace(&mut self.round, suspended.round));
         let conn = &mut request.conn;
         conn.has_fiber_turn = false;
-        if let Some(missed) = suspended_conn.missed_events {
+        if let Some(missed) = suspended.missed_events {
             conn.readable |= missed.readable;
             conn.read_closed |= missed.read_closed;
         }
@@ -339,7 +308,7 @@ impl EventLoop {
             conn.client.set_flag(ClientFlags::CLOSE_AFTER_REPLY, true);
         }
         self.executor.server.workers.mailboxes[self.executor.worker_id]
-            .requeue_front(suspended_conn.deferred_messages);
+            .requeue_front(suspended.deferred);
         self.round.finish_transaction(&self.executor, &mut self.conns, request, result);
         self.run_round();
     }
