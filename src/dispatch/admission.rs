@@ -210,6 +210,13 @@ pub(super) fn check_script_write(server: &Server) -> CommandResult {
     if server.lacks_replicas() { Err(CommandError::NoReplicas) } else { Ok(()) }
 }
 
+/// Returns the settings that [`check_script_write`] depends on, in order to detect a change.
+pub(super) fn write_settings(server: &Server) -> impl PartialEq + use<> {
+    let config = &server.config;
+    let min_replicas = (config.min_replicas_to_write.get(), config.min_replicas_max_lag.get());
+    (server.refuses_writes(), min_replicas, config.stop_writes_on_bgsave_error.get())
+}
+
 /// Returns a `MISCONF` error if writes must be refused because RDB saves or AOF writes are failing.
 fn check_disk(server: &Server) -> CommandResult {
     let Server { status, config, .. } = server;

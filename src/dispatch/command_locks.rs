@@ -223,7 +223,12 @@ pub(super) fn recheck_under_locks(
         // Check key locks first. The redirect check depends on whether keys exist, which is not
         // decided for locked keys.
         key_locks::check(executor, client, command).map_err(|WouldBlock| StopReason::WouldBlock)?;
-        redirect::check(executor, client, command, args, true).map_err(StopReason::Rejected)?;
+        let slot =
+            redirect::check(executor, client, command, args, true).map_err(StopReason::Rejected)?;
+        if let Some(cluster) = &executor.server.cluster {
+            executor.transaction.attempt.was_cluster_available =
+                slot.is_some() || cluster.map().is_ok() && cluster.is_writable(executor.ticks());
+        }
         push_delivery::take_pushes_before_reply(executor, client);
     }
     Ok(())

@@ -11,7 +11,7 @@ use super::call::{Origin, write_error};
 use super::command_locks::CommandLocks;
 use super::executor::Executor;
 use super::transaction::LockConflict;
-use super::{access, key_locks, monitor, offload, routing};
+use super::{access, admission, key_locks, monitor, offload, routing};
 use crate::server::command::{Command, CommandError, CommandResult, Flags, Run};
 use crate::server::{Client, QueuedCommand, WatchedKey};
 use crate::session::ClientFlags;
@@ -151,9 +151,11 @@ fn run_commands(
             executor.begin_command(command, &args)?;
         }
         executor.transaction.attempt.callee = callee.flatten();
+        let is_admin = command.flags.intersects(Flags::ADMIN);
+        let settings = is_admin.then(|| admission::write_settings(&executor.server));
         offload::call_nested(executor, client, command, &args, out, Origin::Exec)?;
         monitor::feed(executor, client, command, &args);
-        if command.flags.intersects(Flags::ADMIN) {
+        if settings.is_some_and(|before| before != admission::write_settings(&executor.server)) {
             // Later scripts must see the effect of a command such as `CONFIG SET` or `REPLICAOF`.
             executor.transaction.attempt.write_admission = None;
         }

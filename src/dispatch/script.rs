@@ -98,11 +98,12 @@ fn killed_message(callee: &Callee) -> &'static str {
 }
 
 /// Checks the conditions in a script's declared flags that the admission checks have not covered.
-fn check_flags(server: &Server, flags: ScriptFlags, read_only: bool) -> CommandResult {
+fn check_flags(executor: &Executor, flags: ScriptFlags, read_only: bool) -> CommandResult {
+    let server = &executor.server;
     if flags.no_cluster && server.is_cluster {
         return Err(CommandError::err("Can not run script on cluster, 'no-cluster' flag is set."));
     }
-    if !flags.allow_stale && server.is_stale() {
+    if !flags.allow_stale && server.is_stale() && !executor.transaction.attempt.must_finish() {
         return Err(CommandError::PrimaryDown);
     }
     if read_only && flags.declared && !flags.no_writes {
@@ -125,7 +126,7 @@ pub(super) fn eval(
     let found = locks.executor.transaction.attempt.callee.take();
     let found =
         found.unwrap_or_else(|| find(&server.scripting, argv)).and_then(|(callee, key_count)| {
-            check_flags(&server, callee.flags(), read_only)?;
+            check_flags(locks.executor, callee.flags(), read_only)?;
             Ok((callee, key_count))
         });
     let (callee, key_count) = match found {
@@ -571,11 +572,12 @@ impl Host<'_> {
     /// was admitted earlier would commit only part of its writes.
     fn may_continue_despite(&self, error: &CommandError) -> bool {
         match error {
+            _ if !self.executor.transaction.attempt.was_cluster_available => false,
             CommandError::ClusterDown("The cluster is down") => {
-                self.must_finish() || !self.invocation.keys.is_empty()
+                (self.must_finish() || !self.invocation.keys.is_empty()) && self.is_slot_local()
             }
             CommandError::ClusterDown("The cluster is down and only accepts read commands") => {
-                self.must_finish()
+                self.must_finish() && self.is_slot_local()
             }
             // No node serves the slot any more.
             CommandError::ClusterDown(_) => {
@@ -595,9 +597,18 @@ impl Host<'_> {
     /// Returns `true` if the script has written, or if its `EXEC` writes in any case. An error
     /// caused by a change of the server's state would then commit only a part of the writes.
     fn must_finish(&self) -> bool {
-        let attempt = &self.executor.transaction.attempt;
         self.has_written
-            || self.invocation.is_in_transaction && (attempt.has_written || attempt.will_write)
+            || self.invocation.is_in_transaction && self.executor.transaction.attempt.must_finish()
+    }
+
+    /// Returns `true` if the script was admitted for the slot of the current command, or this node
+    /// owns that slot.
+    fn is_slot_local(&self) -> bool {
+        let (Some(key), Some(cluster)) = (self.keys.first(), &self.executor.server.cluster) else {
+            return false;
+        };
+        let map = cluster.map();
+        self.was_admitted_for(key.slot) || map.owner(key.slot) == Some(map.my_id())
     }
 
     /// Returns `true` if the slot of the script's declared keys has moved to another node. This

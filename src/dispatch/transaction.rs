@@ -74,6 +74,8 @@ pub(super) struct Attempt {
     /// Whether the state of the server allows its scripts to write. This is decided only once,
     /// because other threads can change that state at any time.
     pub write_admission: Option<CommandResult>,
+    /// The cluster was available to it when it started, so a later outage must not cut it short.
+    pub was_cluster_available: bool,
     /// It has started without an undo log, at a time when no other request was waiting. If it
     /// cannot become long all the same, it stays short.
     pub is_irrevocable: bool,
@@ -96,6 +98,14 @@ struct RollbackStats {
     keyspace: KeyspaceCounts,
     /// What its nested commands have added to the command statistics, by command ID.
     commands: SmallVec<[(usize, CommandCounts); 8]>,
+}
+
+impl Attempt {
+    /// Returns `true` if it has written or is going to. An error caused by a change of the server's
+    /// state would then commit only a part of its writes.
+    pub(super) fn must_finish(&self) -> bool {
+        self.has_written || self.will_write
+    }
 }
 
 impl Transaction {

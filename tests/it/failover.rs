@@ -376,6 +376,12 @@ fn partition_rejects_new_scripts_but_lets_running_ones_finish() {
     // Another node may own the slot by now and have newer values.
     let migrate = format!("MIGRATE 127.0.0.1 {} other{{foo}} 0 100", nodes[0].port);
     assert_eq!(call_node(&nodes[1], &migrate), expected_error);
+    // A write without keys does not exempt the rest of a script from the check.
+    for key in ["other{foo}", "bar"] {
+        let script = format!("redis.pcall('flushdb', 'bad') return redis.call('set', '{key}', 1)");
+        let reply = client.call(&["EVAL", &script, "0"]).to_string();
+        assert!(reply.starts_with("-ERR"), "{key}: {reply}");
+    }
     signal(Signal::CONT);
 }
 

@@ -221,6 +221,33 @@ fn transaction_is_not_cut_short_when_the_server_starts_to_refuse_writes() {
     let eval: &[&str] = &["EVAL", &script, "1", "k"];
     assert_eq!(exec_while_writes_become_refused("", &[eval, &["INCR", "k"]]), "[:0, :1, :2]");
     assert_eq!(exec_while_writes_become_refused(incr, &[eval]), "[:0, :2]");
+    for admin in ["CONFIG SET maxmemory-samples 7", "CONFIG RESETSTAT"] {
+        assert_eq!(exec_while_writes_become_refused(incr, &[&words(admin), eval]), "[:0, +OK, :2]");
+    }
+}
+
+#[test]
+fn transaction_is_not_cut_short_when_a_writable_replica_becomes_stale() {
+    let primary = start_server("1", &["--repl-diskless-sync", "no"]);
+    let port = primary.port.to_string();
+    let settings = ["--replica-read-only", "no", "--replica-serve-stale-data", "no"];
+    let replica =
+        start_server("2", &[&["--replicaof", "127.0.0.1", &port], &settings[..]].concat());
+    let client = &mut replica.client();
+    wait_until("the replica serves data", || call(client, "SET probe 1") == "+OK");
+    let mut holder = Holder::connect(&replica);
+    let incr = "return redis.call('incr', KEYS[1])";
+    let script = format!("{} return 0", holder.wait_loop());
+    let queue: [&[&str]; 4] =
+        [&["MULTI"], &["INCR", "k"], &["EVAL", &script, "1", "k"], &["EVAL", incr, "1", "k"]];
+    for command in queue {
+        assert!(holder.client.call(command).to_string().starts_with('+'));
+    }
+    holder.client.send(&["EXEC"]).expect("sent");
+    holder.wait_until_running();
+    drop(primary);
+    wait_until("the replica is stale", || call(client, "GET probe").starts_with("-MASTERDOWN"));
+    assert_eq!(holder.release(), "[:1, :0, :2]");
 }
 
 #[test]
