@@ -39,7 +39,7 @@ use crate::server::replication::Replication;
 use crate::server::slot_migrations::SlotMigrations;
 use crate::server::{
     DebugSwitches, Engine, HotKeyTracker, ListenError, Listeners, Memory, Messaging, Network,
-    NodeStatus, PauseState, Server, Services, Workers, bind_all,
+    NodeStatus, PauseState, Placement, Server, Services, Workers, bind_all,
 };
 use crate::session::{ClientRegistry, WorkerMailbox};
 
@@ -125,6 +125,7 @@ pub fn run(
             mailboxes: mailboxes.into(),
             stats: (0..threads).map(|_| Arc::new(WorkerStats::new(commands.all().len()))).collect(),
             conn_counts: (0..threads).map(|_| AtomicUsize::new(0)).collect(),
+            placement: Placement::new(threads).into(),
         },
         clients: ClientRegistry::default(),
         commands,

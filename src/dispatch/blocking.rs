@@ -294,7 +294,7 @@ fn serve_blocked_client(executor: &mut Executor, blocked_call: &Arc<BlockedCall>
     }
     // Log the changes before the reply can reach the client.
     executor.log_changes();
-    let (conn, handle) = (blocked_call.info.conn, blocked_call.handle.clone());
+    let (conn, handle) = (blocked_call.info.conn(), blocked_call.handle.clone());
     let served = is_served.then_some((reply, executor.log.write_offset));
     let message = Message::ServeResult { conn, handle, served };
     executor.server.post(usize::from(conn.worker), message);

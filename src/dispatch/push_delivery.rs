@@ -107,12 +107,7 @@ fn drain_pushes(executor: &Executor, client: &Client, push_mode: PushMode, out: 
             if client.info.is_over_push_limit() {
                 return false;
             }
-            let Ok(at) = to.binary_search_by_key(&conn.sort_key(), |other| other.sort_key()) else {
-                return false;
-            };
-            if to[at] != conn {
-                return false;
-            }
+            let Ok(at) = to.binary_search(&conn) else { return false };
             to.remove(at);
             out.extend_from_slice(push.encoded_for(push_mode));
             taken_bytes += push.accounted_bytes();

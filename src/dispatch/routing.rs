@@ -10,6 +10,12 @@ use super::executor::Executor;
 use crate::server::command::{Command, Group};
 
 impl Executor {
+    /// Returns the shard of the first of the current keys.
+    #[inline]
+    pub fn first_shard(&self) -> Option<usize> {
+        self.keys.first().map(|key| self.server.engine.store.shards.of_slot(key.slot))
+    }
+
     /// Returns the shards of `keys`.
     pub(super) fn shards_of(&self, keys: impl IntoIterator<Item = impl Borrow<KeyId>>) -> ShardSet {
         let (mut set, shards) = (ShardSet::EMPTY, &self.server.engine.store.shards);

@@ -12,7 +12,7 @@ use tsubame_transport::tls::{RECEIVED_BYTES_MAX, SESSION_BYTES};
 
 use super::output_queue::{OutputQueue, SEND_BYTES_MAX, write_some};
 use crate::dispatch::{Executor, WaitReason};
-use crate::server::{Client, Server};
+use crate::server::{Affinity, Client, Server};
 use crate::session::{ClientFlags, ClientInfo, ClientRegistry, REPLY_BUFFER_BYTES_MAX};
 
 /// What a connection is waiting for.
@@ -29,7 +29,7 @@ pub(super) enum ConnState {
     Waiting(WaitReason),
 }
 
-/// A client connection. It belongs to one worker for its whole life.
+/// A client connection. It belongs to one worker at a time.
 #[derive(Debug)]
 pub(super) struct Conn {
     pub(super) socket: Socket,
@@ -50,6 +50,7 @@ pub(super) struct Conn {
     pub(super) awaits_auth: bool,
     /// It has waited for a fiber and is next in line.
     pub(super) has_fiber_turn: bool,
+    pub(super) usage: Usage,
     /// The recent peak size of buffered input.
     pub(super) query_peak: usize,
     /// Push messages were queued in the output and have not been sent.
@@ -71,6 +72,29 @@ pub(super) struct Conn {
     /// The activity last observed by [`Conn::idle_ms`], and the Unix time at which it changed.
     activity: Activity,
     activity_ms: u64,
+}
+
+/// What a connection has cost its worker in the current measurement interval.
+#[derive(Debug, Default, Clone, Copy)]
+pub(super) struct Usage {
+    pub(super) rounds: u64,
+    /// The duration of its commands, without suspended transactions, which hold no latch.
+    pub(super) command_ticks: u64,
+    pub(super) affinity: Affinity,
+}
+
+impl Usage {
+    /// Records a command, or several consecutive ones. `shard` is that of the first key.
+    #[inline]
+    pub(super) fn record(&mut self, ticks: u64, shard: Option<usize>) {
+        self.command_ticks += ticks;
+        shard.into_iter().for_each(|shard| self.affinity.record(shard as u16));
+    }
+
+    /// Returns the usage and starts a new interval. The affinity carries over.
+    pub(super) fn take(&mut self) -> Self {
+        std::mem::replace(self, Self { rounds: 0, command_ticks: 0, ..*self })
+    }
 }
 
 /// Changes whenever a connection receives bytes, completes a command or sends queued replies.
@@ -112,6 +136,7 @@ impl Conn {
             resume: None,
             awaits_auth: false,
             has_fiber_turn: false,
+            usage: Usage::default(),
             query_peak: 0,
             has_unsent_pushes: false,
             reported_memory: 0,

@@ -3,8 +3,11 @@
 //! In `net`, a *slot* is an index into this table and the token of the socket. It is unrelated to
 //! cluster hash slots.
 
+use std::collections::HashMap;
+use std::hash::BuildHasherDefault;
 use std::ops::{Index, IndexMut};
 
+use ahash::AHasher;
 use slab::Slab;
 
 use super::conn::Conn;
@@ -14,6 +17,7 @@ use super::conn::Conn;
 #[derive(Debug, Default)]
 pub(super) struct ConnTable {
     slots: Slab<Option<Box<Conn>>>,
+    slots_by_id: HashMap<u64, usize, BuildHasherDefault<AHasher>>,
 }
 
 impl ConnTable {
@@ -29,6 +33,11 @@ impl ConnTable {
         self.slots.get_mut(slot)?.as_deref_mut()
     }
 
+    /// Returns the slot of a client's connection, unless that is taken out.
+    pub(super) fn find(&self, client_id: u64) -> Option<usize> {
+        self.slots_by_id.get(&client_id).copied().filter(|slot| self.get(*slot).is_some())
+    }
+
     /// Returns the connections that are not taken out, in slot order.
     pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = (usize, &Conn)> {
         self.slots.iter().filter_map(|(slot, conn)| Some((slot, conn.as_deref()?)))
@@ -39,14 +48,19 @@ impl ConnTable {
         self.slots.vacant_key()
     }
 
-    pub(super) fn insert(&mut self, conn: Conn) -> usize {
-        self.slots.insert(Some(Box::new(conn)))
+    pub(super) fn insert(&mut self, conn: Box<Conn>) -> usize {
+        self.slots_by_id.insert(conn.client.id, self.vacant_slot());
+        self.slots.insert(Some(conn))
     }
 
     /// Removes a connection and frees its slot. Returns `None` if the slot is vacant or the
     /// connection is taken out.
     pub(super) fn remove(&mut self, slot: usize) -> Option<Box<Conn>> {
-        self.get(slot)?;
+        let id = self.get(slot)?.client.id;
+        self.slots_by_id.remove(&id);
+        if self.slots_by_id.capacity() > 64 + 8 * self.slots_by_id.len() {
+            self.slots_by_id.shrink_to_fit();
+        }
         self.slots.remove(slot)
     }
 

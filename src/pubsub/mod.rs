@@ -70,10 +70,10 @@ impl PubSub {
 
     /// Subscribes a client to `name`. It must not be subscribed to it already.
     pub fn add(&self, kind: ChannelKind, name: &[u8], client: &Arc<ClientInfo>) {
+        let conn = client.pin();
         let mut names = self.map_of(kind).write();
         let subscribers = names.entry(name.into()).or_default();
-        let at =
-            subscribers.partition_point(|other| other.conn.sort_key() < client.conn.sort_key());
+        let at = subscribers.partition_point(|other| other.conn() < conn);
         subscribers.insert(at, client.clone());
         self.subscription_count.fetch_add(1, Ordering::Relaxed);
     }
@@ -82,7 +82,7 @@ impl PubSub {
     pub fn remove(&self, kind: ChannelKind, name: &[u8], conn: ConnId) {
         let mut names = self.map_of(kind).write();
         let Some(subscribers) = names.get_mut(name) else { return };
-        let at = subscribers.binary_search_by_key(&conn.sort_key(), |other| other.conn.sort_key());
+        let at = subscribers.binary_search_by_key(&conn, |other| other.conn());
         if let Ok(at) = at {
             subscribers.remove(at);
             self.subscription_count.fetch_sub(1, Ordering::Relaxed);
@@ -184,7 +184,7 @@ impl PubSub {
         is_removed: impl Fn(&[u8]) -> bool,
     ) -> Vec<(Box<[u8]>, Vec<ConnId>)> {
         let names = self.shard_channels.read();
-        let conns = |to: &[Arc<ClientInfo>]| to.iter().map(|client| client.conn).collect();
+        let conns = |to: &[Arc<ClientInfo>]| to.iter().map(|client| client.conn()).collect();
         names.iter().filter(|(n, _)| is_removed(n)).map(|(n, to)| (n.clone(), conns(to))).collect()
     }
 }

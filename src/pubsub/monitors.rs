@@ -25,15 +25,16 @@ impl Monitors {
     }
 
     pub fn add(&self, client: &Arc<ClientInfo>) {
+        client.pin();
         let mut clients = self.clients.write();
         clients.push(client.clone());
-        clients.sort_by_key(|client| client.conn.sort_key());
+        clients.sort_by_key(|client| client.conn());
         self.count.store(clients.len(), Ordering::Relaxed);
     }
 
     pub fn remove(&self, conn: ConnId) {
         let mut clients = self.clients.write();
-        clients.retain(|client| client.conn != conn);
+        clients.retain(|client| client.conn() != conn);
         self.count.store(clients.len(), Ordering::Relaxed);
     }
 

@@ -19,17 +19,17 @@ impl<'a> PushBatch<'a> {
         Self { mailboxes, client_bytes_max, messages: Vec::new() }
     }
 
-    /// Adds a message for the clients in `to`, which must be sorted by worker and slot.
+    /// Adds a message for the clients in `to`, which must be pinned and sorted by address.
     pub fn add(&mut self, to: &[Arc<ClientInfo>], push: &PushMessage) {
-        for same_worker in to.chunk_by(|a, b| a.conn.worker == b.conn.worker) {
+        for same_worker in to.chunk_by(|a, b| a.conn().worker == b.conn().worker) {
             let accepts_push = |client: &&Arc<ClientInfo>| {
                 client.reserve_push(push.accounted_bytes(), self.client_bytes_max)
             };
             let to: Vec<_> =
-                same_worker.iter().filter(accepts_push).map(|client| client.conn).collect();
+                same_worker.iter().filter(accepts_push).map(|client| client.conn()).collect();
             if !to.is_empty() {
                 let message = Message::Push { to, push: push.clone() };
-                self.messages.push((usize::from(same_worker[0].conn.worker), message));
+                self.messages.push((usize::from(same_worker[0].conn().worker), message));
             }
         }
     }

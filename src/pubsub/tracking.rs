@@ -170,7 +170,7 @@ fn add_invalidation<'t>(
         }
     }
     for (mut to, push) in [(direct, &invalidation.direct), (redirected, &invalidation.redirected)] {
-        to.sort_by_key(|info| info.conn.sort_key());
+        to.sort_by_key(|info| info.conn());
         // The redirect target of several clients gets one message for each of them.
         while !to.is_empty() {
             let mut duplicates = Vec::new();
@@ -194,7 +194,8 @@ impl Trackers {
         prefixes: &[&[u8]],
         totals: &TrackingState,
     ) -> Arc<Tracker> {
-        let id = tracker.info.id;
+        let id = tracker.info.pin().client;
+        tracker.redirect.iter().for_each(|target| _ = target.pin());
         let tracker = Arc::new(tracker);
         let mut table = self.0.write();
         table.remove(id);

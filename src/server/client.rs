@@ -301,7 +301,7 @@ impl Client {
     pub fn new(info: Arc<ClientInfo>, user: Option<Arc<Account>>) -> Self {
         Self {
             id: info.id,
-            conn: info.conn,
+            conn: info.conn(),
             info,
             user,
             flags: ClientFlags::default(),

@@ -11,6 +11,7 @@ mod hot_keys;
 mod listen;
 mod notify;
 mod pause;
+mod placement;
 pub mod replication;
 mod services;
 pub mod slot_migrations;
@@ -22,7 +23,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use crate::pubsub::{Monitors, PubSub, PushBatch, Trackers};
 use crate::session::{
-    ADMIN_REPLY_BYTES_MAX, ClientFlags, ClientInfo, ClientRegistry, Message,
+    ADMIN_REPLY_BYTES_MAX, ClientFlags, ClientInfo, ClientRegistry, ConnId, Message,
     REPLY_BUFFER_BYTES_MAX, WorkerMailbox,
 };
 use tsubame_acl::{RuleContext, Users};
@@ -51,6 +52,7 @@ pub use describe_client::{
 pub use hot_keys::{HotKeyReport, HotKeyTracker, ResourceUsage};
 pub use listen::{ListenError, Listeners, bind_admin, bind_all};
 pub use pause::{PauseKind, PausePurpose, PauseState};
+pub use placement::{Affinity, ConnLoad, Placement};
 pub use services::{LogSink, Services};
 pub use status::{NodeStatus, RejectReason};
 pub use watchdog::Watchdog;
@@ -124,6 +126,7 @@ pub struct Workers {
     pub stats: Box<[Arc<WorkerStats>]>,
     /// The number of connections of each worker, for assigning new ones.
     pub conn_counts: Box<[AtomicUsize]>,
+    pub placement: parking_lot::Mutex<Placement>,
 }
 
 /// The clients that receive messages other than replies.
@@ -367,14 +370,19 @@ impl Server {
         RuleContext { catalog: command::catalog(), all_channels }
     }
 
+    /// Posts a message to the worker of a client, which is pinned so that the message reaches it.
+    pub fn post_to_client(&self, info: &ClientInfo, message: impl FnOnce(ConnId) -> Message) {
+        let conn = info.pin();
+        self.post(usize::from(conn.worker), message(conn));
+    }
+
     /// Kills another client. It is removed from the registry immediately, and its worker closes the
     /// connection later.
     pub fn kill_client(&self, info: &ClientInfo) {
         info.killed.store(true, Ordering::Release);
         self.replication.disconnect_killed_replica(info);
         if self.clients.unregister_killed(info) {
-            let message = Message::Kill { conn: info.conn, after_reply: false };
-            self.post(usize::from(info.conn.worker), message);
+            self.post_to_client(info, |conn| Message::Kill { conn, after_reply: false });
         }
     }
 

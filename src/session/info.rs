@@ -1,10 +1,10 @@
 //! The part of a client's state that all threads can read.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, AtomicU32, AtomicU64, Ordering};
 
 use bitflags::bitflags;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tsubame_acl::DEFAULT_USER;
 
 use super::Relay;
@@ -118,7 +118,9 @@ pub struct Trace {
 #[derive(Debug)]
 pub struct ClientInfo {
     pub id: u64,
-    pub conn: ConnId,
+    /// The worker that serves the connection. It changes only while `is_pinned` is locked.
+    worker: AtomicU16,
+    is_pinned: Mutex<bool>,
     pub addr: String,
     pub laddr: String,
     pub fd: i64,
@@ -174,7 +176,45 @@ pub struct ClientInfo {
     pub(super) is_unregistered: AtomicBool,
 }
 
+/// Keeps other threads from pinning a connection while it migrates.
+pub struct MigrationGuard<'a> {
+    worker: &'a AtomicU16,
+    _lock: MutexGuard<'a, bool>,
+}
+
+impl MigrationGuard<'_> {
+    /// Assigns the connection to `worker`. `post` must put it into the mailbox of that worker, where
+    /// it then precedes every message for the connection.
+    pub fn complete(self, worker: usize, post: impl FnOnce()) {
+        self.worker.store(worker as u16, Ordering::Relaxed);
+        post();
+    }
+}
+
 impl ClientInfo {
+    /// Returns the address for messages to the client. It is stable only while the client is pinned
+    /// or blocked, or while one of its commands is in progress.
+    #[inline]
+    pub fn conn(&self) -> ConnId {
+        ConnId { worker: self.worker.load(Ordering::Relaxed), client: self.id }
+    }
+
+    /// Keeps the connection on its current worker from now on, and returns its address.
+    pub fn pin(&self) -> ConnId {
+        *self.is_pinned.lock() = true;
+        self.conn()
+    }
+
+    pub fn is_pinned(&self) -> bool {
+        *self.is_pinned.lock()
+    }
+
+    /// Starts a migration to another worker. Returns `None` if the connection is pinned.
+    pub fn begin_migration(&self) -> Option<MigrationGuard<'_>> {
+        let lock = self.is_pinned.lock();
+        (!*lock).then(|| MigrationGuard { worker: &self.worker, _lock: lock })
+    }
+
     /// Records that `bytes` of replies were written at once.
     #[inline]
     pub fn record_reply_bytes(&self, bytes: usize) {
@@ -189,7 +229,8 @@ impl ClientInfo {
     pub fn new(conn: ConnId, addr: String, laddr: String, fd: i64, now_ms: u64) -> Self {
         Self {
             id: conn.client,
-            conn,
+            worker: AtomicU16::new(conn.worker),
+            is_pinned: Mutex::new(false),
             addr,
             laddr,
             fd,

@@ -11,20 +11,11 @@ use tsubame_base::shard::{BlockHandle, Mailbox};
 /// The mailbox of a worker.
 pub type WorkerMailbox = Mailbox<Message, mio::Waker>;
 
-/// Identifies a connection by its worker, its slot in that worker's table, and its client ID. Slots
-/// are reused, but client IDs are not.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+/// Identifies a connection by its worker and its client ID. Lists of recipients are in this order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnId {
     pub worker: u16,
-    pub slot: u32,
     pub client: u64,
-}
-
-impl ConnId {
-    /// Returns the worker and slot, by which lists of recipients are sorted.
-    pub fn sort_key(&self) -> (u16, u32) {
-        (self.worker, self.slot)
-    }
 }
 
 /// The client state that determines how push messages are encoded for it.
@@ -95,6 +86,8 @@ pub enum Message {
     Accepted(tsubame_transport::socket::Socket),
     /// An internal connection that carries the commands of an admin port client.
     Relayed(tsubame_transport::socket::Socket, Box<(RelayedClient, Arc<super::Relay>)>),
+    /// A `net::Conn` that migrates from another worker.
+    Migrated(Box<dyn Any + Send>),
     /// Retry the waiting connections, tasks and transactions, except connections in the lock table:
     /// a latch may have been released, a thread may have finished, or a pause may have ended.
     Retry,
@@ -108,7 +101,7 @@ pub enum Message {
     ServeResult { conn: ConnId, handle: Arc<BlockHandle>, served: Option<(Vec<u8>, u64)> },
     /// `CLIENT UNBLOCK`: end the wait as if it had timed out, or with an error.
     Unblock { conn: ConnId, error: bool },
-    /// A push message for connections of this worker, sorted by slot.
+    /// A push message for connections of this worker, sorted by client ID.
     Push { to: Vec<ConnId>, push: PushMessage },
     /// Close the connection. With `after_reply`, send its queued output first.
     Kill { conn: ConnId, after_reply: bool },

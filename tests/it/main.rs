@@ -19,6 +19,7 @@ mod cluster_slots;
 mod command_format;
 mod compat_regressions;
 mod config_info_parity;
+mod connection_migration;
 mod dashboard;
 mod differential;
 mod dump_restore;

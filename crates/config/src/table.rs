@@ -289,6 +289,9 @@ directives! {
     /// Maximum number of entries in the slow log.
     commandlog_slow_execution_max_len: Int =
         int("commandlog-slow-execution-max-len", 128, 0, i64::MAX).alias("slowlog-max-len"),
+    // Specific to Tsubame.
+    /// Moves connections between worker threads, to avoid lock contention and to even out load.
+    connection_migration: Bool = yes_no("connection-migration", true),
     /// Writes a crash report to the log.
     crash_log_enabled: Bool = yes_no("crash-log-enabled", true),
     /// Runs a memory test after a crash.

@@ -466,7 +466,7 @@ fn write_workers(page: &mut Exposition, server: &Server) {
         family.sample(&[("thread", name)], load.load(Ordering::Relaxed));
     }
     type Value<'a> = &'a dyn Fn(&tsubame_storage::stats::WorkerStats) -> f64;
-    let values: [(&str, &str, Value<'_>); 5] = [
+    let values: [(&str, &str, Value<'_>); 6] = [
         ("tsubame_thread_busy_seconds_total", "Time that a worker was not idle.", &|worker| {
             seconds(worker.loop_ticks.get())
         }),
@@ -485,6 +485,11 @@ fn write_workers(page: &mut Exposition, server: &Server) {
             "tsubame_thread_parked_total",
             "Connections parked while waiting for shards.",
             &|worker| worker.parked.get() as f64,
+        ),
+        (
+            "tsubame_thread_migrated_connections_total",
+            "Connections passed to another thread.",
+            &|worker| worker.migrated_connections.get() as f64,
         ),
     ];
     for (metric, help, value) in values {

@@ -703,7 +703,7 @@ struct ClientRegistration {
 
 impl ClientRegistration {
     fn new(server: &Arc<Server>, socket: &Stream) -> Self {
-        let conn = ConnId { worker: 0, slot: u32::MAX, client: server.clients.next_id() };
+        let conn = ConnId { worker: 0, client: server.clients.next_id() };
         let format_addr = |address: Option<io::Result<SocketAddr>>| match address {
             Some(Ok(address)) => address.to_string(),
             _ => "?:0".to_owned(),

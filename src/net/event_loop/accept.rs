@@ -76,16 +76,11 @@ impl EventLoop {
             let _ = io::Write::write(&mut socket, reply);
             return;
         }
-        let now = self.executor.ticks();
         let load = |worker: usize| server.workers.conn_counts[worker].load(Ordering::Relaxed);
-        let is_stalled = |worker: usize| match server.workers.stats[worker].busy_since.get() {
-            0 => false,
-            since => self.executor.micros(now.saturating_sub(since)) > STALLED_US,
-        };
         let mut rng = rand::rng();
         let mut pick = || {
             let worker = rng.random_range(0..server.worker_count());
-            if is_stalled(worker) { self.executor.worker_id } else { worker }
+            if self.is_stalled(worker) { self.executor.worker_id } else { worker }
         };
         let (a, b) = (pick(), pick());
         let worker = if load(b) < load(a) { b } else { a };
@@ -94,6 +89,14 @@ impl EventLoop {
             self.register_conn(socket, None);
         } else {
             server.post(worker, Message::Accepted(socket));
+        }
+    }
+
+    /// Returns `true` if a worker is in a long loop iteration, and so should get no connections.
+    pub(super) fn is_stalled(&self, worker: usize) -> bool {
+        match self.executor.server.workers.stats[worker].busy_since.get() {
+            0 => false,
+            since => self.executor.micros(self.executor.ticks().saturating_sub(since)) > STALLED_US,
         }
     }
 
@@ -115,7 +118,7 @@ impl EventLoop {
         }
         set_keepalive(&socket, server.config.tcp_keepalive.get());
         let client = server.clients.next_id();
-        let conn = ConnId { worker: executor.worker_id as u16, slot: slot as u32, client };
+        let conn = ConnId { worker: executor.worker_id as u16, client };
         let (addr, laddr) = match &origin {
             Some(origin) => (origin.addr.to_string(), origin.laddr.to_string()),
             None => socket.addresses(&server.config.unixsocket.string()),
@@ -135,7 +138,7 @@ impl EventLoop {
             client.set_flag(ClientFlags::UNIX_SOCKET, matches!(socket, Socket::Unix(_)));
             client.set_flag(ClientFlags::UNAUTHENTICATED, !server.users.allows_anonymous());
         }
-        conns.insert(Conn::new(socket, client));
+        conns.insert(Box::new(Conn::new(socket, client)));
         if is_tls {
             // The peer sends the first handshake message, which triggers a readiness event.
             self.conns[slot].state = ConnState::Handshaking { is_queued: false };

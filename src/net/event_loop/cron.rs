@@ -171,13 +171,11 @@ impl EventLoop {
                 continue;
             }
             self.executor.stats.evicted_clients.add(1);
-            if usize::from(info.conn.worker) == self.executor.worker_id {
-                self.close(info.conn.slot as usize);
-            } else {
-                server.post(
-                    usize::from(info.conn.worker),
-                    Message::Kill { conn: info.conn, after_reply: false },
-                );
+            match self.find(info.conn()) {
+                Some(slot) => self.close(slot),
+                None => {
+                    server.post_to_client(&info, |conn| Message::Kill { conn, after_reply: false })
+                }
             }
         }
     }

@@ -7,6 +7,7 @@
 //! - new connections ([`accept`]) and TLS handshakes ([`handshake`]),
 //! - blocked clients ([`blocked`]) and clients that wait for a log offset ([`log_waiters`]),
 //! - periodic maintenance ([`cron`]) and background tasks ([`background`]),
+//! - the migration of connections to other workers ([`rebalance`]),
 //! - suspended scripts and transactions ([`scheduler`]).
 
 mod accept;
@@ -15,6 +16,7 @@ mod blocked;
 mod cron;
 mod handshake;
 mod log_waiters;
+mod rebalance;
 mod scheduler;
 
 use std::cmp::Reverse;
@@ -33,6 +35,7 @@ use tsubame_storage::keyspace::WatchFlag;
 use tsubame_transport::socket::Listener;
 
 use self::background::BackgroundTasks;
+use self::rebalance::Rebalancer;
 use self::scheduler::Scheduler;
 use super::conn::ConnState;
 use super::conns::ConnTable;
@@ -97,6 +100,7 @@ pub struct EventLoop {
     failed_listeners: Vec<usize>,
     next_accept_warning_ms: u64,
     scheduler: Scheduler,
+    rebalancer: Rebalancer,
     next_tick_ms: u64,
     /// The slot at which the client cron continues.
     client_cron_cursor: usize,
@@ -154,6 +158,7 @@ impl EventLoop {
             failed_listeners: Vec::new(),
             next_accept_warning_ms: 0,
             scheduler,
+            rebalancer: Rebalancer::default(),
             next_tick_ms: 0,
             client_cron_cursor: 0,
             next_second_ms: 0,
@@ -218,6 +223,9 @@ impl EventLoop {
                 conns_left -= self.read_ready_conns(conns_left);
                 self.run_round();
             }
+            let now = self.executor.ticks();
+            self.rebalancer.round_ticks += now.saturating_sub(start);
+            self.rebalance(now);
             self.run_maintenance();
             self.run_background_task(is_idle);
             if !self.scheduler.is_empty() {
@@ -375,6 +383,7 @@ impl EventLoop {
         match message {
             Message::Accepted(socket) => self.register_conn(socket, None),
             Message::Relayed(socket, relayed) => self.register_conn(socket, Some(*relayed)),
+            Message::Migrated(conn) => self.adopt(conn.downcast().expect("a connection")),
             Message::Retry => self.retry_all(),
             Message::Wake(conn) => {
                 self.find(conn)
@@ -420,8 +429,7 @@ impl EventLoop {
     }
 
     pub(super) fn find(&self, conn: ConnId) -> Option<usize> {
-        let slot = conn.slot as usize;
-        self.conns.get(slot).filter(|found| found.client.id == conn.client).map(|_| slot)
+        self.conns.find(conn.client)
     }
 
     fn retry_all(&mut self) {
@@ -596,6 +604,10 @@ impl EventLoop {
     fn read(&mut self, slot: usize) {
         let conn = &mut self.conns[slot];
         conn.state = ConnState::Idle;
+        if conn.usage.rounds == 0 {
+            self.rebalancer.active.push(slot);
+        }
+        conn.usage.rounds += 1;
         let has_buffered_input = !conn.query_buffer.is_empty();
         let mut received = Received { slot, bytes: 0..0, is_eof: false };
         // Each attempt of a waiting command parses the whole buffer again, so it must not grow.

@@ -58,6 +58,7 @@ struct SuspendedTransaction {
 /// The state kept for the connection of a suspended transaction.
 struct SuspendedConn {
     conn: ConnId,
+    slot: usize,
     /// Holds the connection's remaining requests.
     round: Round,
     /// The socket events received during the suspension, merged into one.
@@ -111,7 +112,7 @@ impl Scheduler {
     /// Saves a socket event if its connection belongs to a suspended transaction.
     pub(super) fn record_missed_event(&mut self, slot: usize, ready: Ready) {
         let mut conns = self.suspended.iter_mut().map(|it| &mut it.client);
-        if let Some(suspended) = conns.find(|it| it.conn.slot as usize == slot) {
+        if let Some(suspended) = conns.find(|it| it.slot == slot) {
             let missed = suspended.missed_events.get_or_insert(ready);
             missed.readable |= ready.readable;
             missed.writable |= ready.writable;
@@ -176,8 +177,8 @@ impl EventLoop {
             && (request.conn.has_fiber_turn || self.scheduler.waiters.is_empty());
         let spare = self.scheduler.spare_executor.take().expect("transactions do not nest");
         let executor = std::mem::replace(&mut self.executor, spare);
-        let (conn, executor_id, started_at) =
-            (request.conn.client.conn, executor.executor_id(), request.started_at);
+        let (conn, slot) = (request.conn.client.conn, request.slot);
+        let (executor_id, started_at) = (executor.executor_id(), request.started_at);
         let time_slice = TimeSlice { started_at, duration_us: FIRST_SLICE_US };
         let body = move |executor: &mut Executor| {
             let result = request.run(executor);
@@ -194,6 +195,7 @@ impl EventLoop {
                 let round = self.scheduler.spare_rounds.pop().unwrap_or_default();
                 let client = Box::new(SuspendedConn {
                     conn,
+                    slot,
                     round,
                     missed_events: None,
                     deferred: Vec::new(),
@@ -292,6 +294,8 @@ impl EventLoop {
         self.scheduler.spare_rounds.push(std::mem::replace(&mut self.round, suspended.round));
         let conn = &mut request.conn;
         conn.has_fiber_turn = false;
+        // An interval may have ended while the connection was out of the table.
+        conn.usage.take();
         if let Some(missed) = suspended.missed_events {
             conn.readable |= missed.readable;
             conn.read_closed |= missed.read_closed;

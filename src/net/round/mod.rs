@@ -300,7 +300,9 @@ impl Round {
                 result
             }
         };
-        executor.stats.busy_ticks.add(executor.ticks().wrapping_sub(start));
+        let ticks = executor.ticks().saturating_sub(start);
+        executor.stats.busy_ticks.add(ticks);
+        conn.usage.record(ticks, executor.first_shard());
         let pipeline = &mut self.pipelines[request.pipeline as usize];
         pipeline.hold_offset = pipeline.hold_offset.max(executor.take_reply_hold_offset());
         self.out = out;

@@ -48,6 +48,7 @@ impl TransactionRequest {
         executor.transaction.is_active = true;
         let result = process(executor, &mut self.conn.client, &Args::new(bytes, spans), replies);
         executor.transaction.is_active = false;
+        self.conn.usage.record(0, executor.first_shard());
         self.hold_offset = executor.take_reply_hold_offset();
         if replies.len() >= LONG_BYTES {
             self.large_reply = Some(SharedBytes::temporary(std::mem::take(replies)));
@@ -145,10 +146,18 @@ impl Round {
         transaction: TransactionRequest,
         result: Result<(), WaitReason>,
     ) {
-        let TransactionRequest { slot, conn, mut buffers, large_reply, started_at, hold_offset } =
-            transaction;
+        let TransactionRequest {
+            slot,
+            mut conn,
+            mut buffers,
+            large_reply,
+            started_at,
+            hold_offset,
+        } = transaction;
         let ScriptBuffers { bytes, spans, replies } = &mut *buffers;
-        executor.stats.busy_ticks.add(executor.ticks().wrapping_sub(started_at));
+        let ticks = executor.ticks().saturating_sub(started_at);
+        executor.stats.busy_ticks.add(ticks);
+        conn.usage.record(ticks, None);
         conns.put_back(slot, conn);
         if let Some(reply) = large_reply {
             SharedPart::append(vec![reply], &mut self.out, &mut self.shared);

@@ -11,6 +11,7 @@ use tsubame_base::protocol::Args;
 
 use super::{RequestKind, Round, VALUE_PREFETCH_DEPTH};
 use crate::dispatch::{Executor, FastCommand, FastPath, check_fast_path, run_fast};
+use crate::net::conn::Conn;
 use crate::net::conns::ConnTable;
 use crate::server::command::{Flags, Group};
 use crate::session::ClientFlags;
@@ -148,7 +149,7 @@ impl Round {
         executor.stats.lock_windows.add(1);
         let window_start = executor.ticks();
         executor.refresh_clock(window_start);
-        let mut start = window_start;
+        let (mut start, mut client_start) = (window_start, window_start);
         let mut out = std::mem::take(&mut self.out);
         for index in 0..count {
             let request = self.requests[first + index];
@@ -157,7 +158,7 @@ impl Round {
             if pipeline.reply_start == usize::MAX {
                 pipeline.reply_start = out.len();
             }
-            let client = &mut conns[pipeline.slot].client;
+            let Conn { client, usage, .. } = &mut conns[pipeline.slot];
             let ended = run_fast(executor, client, command, &self.args(request), &mut out, start);
             let Some(end) = ended else {
                 self.requests[first + index].kind = RequestKind::Expensive;
@@ -172,6 +173,8 @@ impl Round {
             if next.is_none_or(|next| next.pipeline != request.pipeline) {
                 // For `CLIENT LIST`. Only a client's last command in the window is stored.
                 client.info.last_command.store(command.command.id as u32 + 1, Ordering::Relaxed);
+                usage.record(end.saturating_sub(client_start), Some(command.shard));
+                client_start = end;
             }
         }
         self.out = out;

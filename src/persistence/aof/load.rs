@@ -536,7 +536,7 @@ impl Partition {
 
 /// Creates the fake client that executes the commands of the AOF.
 fn aof_client() -> Client {
-    let conn = ConnId { worker: 0, slot: 0, client: 0 };
+    let conn = ConnId { worker: 0, client: 0 };
     let info = Arc::new(ClientInfo::new(conn, String::new(), String::new(), -1, 0));
     let account = Arc::new(Account::superuser());
     let mut client = Client::proxy(info, Some(account), 0, RespVersion::Resp2);

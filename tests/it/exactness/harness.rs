@@ -250,10 +250,14 @@ fn env_number(name: &str) -> Option<f64> {
 fn start(threads: usize, options: &[&str]) -> Server {
     let version = Process::new(Server::binary()).arg("--version").output();
     let version = version.expect("the server under test runs").stdout;
-    let option = if version.starts_with(b"Tsubame") { "--threads" } else { "--io-threads" };
-    // Valkey checks timeouts on its timer, so raise `hz`.
     let threads = threads.to_string();
-    Server::start(&[&[option, &threads, "--hz", "500"], options].concat())
+    let threading: &[&str] = match version.starts_with(b"Tsubame") {
+        // Migration would gather the clients of a key on one worker, where they cannot race.
+        true => &["--threads", &threads, "--connection-migration", "no"],
+        false => &["--io-threads", &threads],
+    };
+    // Valkey checks timeouts on its timer, so raise `hz`.
+    Server::start(&[threading, &["--hz", "500"], options].concat())
 }
 
 /// Runs rounds against servers with 1, 2 and 4 threads until the time is up. Panics at the first

@@ -88,7 +88,7 @@ impl Plan {
         let features: BTreeSet<Feature> = Feature::ALL.iter().copied().filter(is_on).collect();
         let is_cluster = features.iter().any(|feature| feature.needs_cluster());
         let kinds = [Persistence::Aof("always"), Persistence::Aof("everysec"), Persistence::Rdb];
-        let choices: [(&str, &[&str]); 7] = [
+        let choices: [(&str, &[&str]); 8] = [
             ("threads", &["1", "2", "2", "4", "4"]),
             ("repl-backlog-size", &["16kb", "10mb"]),
             ("repl-diskless-sync", &["yes", "no"]),
@@ -96,6 +96,8 @@ impl Plan {
             ("aof-use-rdb-preamble", &["yes", "no"]),
             ("set-max-listpack-entries", &["4", "128"]),
             ("maxmemory-policy", &["volatile-lru", "volatile-lfu", "volatile-ttl"]),
+            // With fault injection, connections also migrate at random.
+            ("connection-migration", &["yes", "yes", "yes", "no"]),
         ];
         let settings = choices.map(|(name, values)| (name, *values.choose(rng).expect("some")));
         Self {

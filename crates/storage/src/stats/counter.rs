@@ -191,6 +191,8 @@ worker_stats! {
     barrier_acquisitions,
     /// Restartable transactions that were rolled back and retried after a lock conflict.
     transaction_retries,
+    /// Connections passed to another worker.
+    migrated_connections,
     client_query_buffer_limit_disconnections,
     client_output_buffer_limit_disconnections,
 }

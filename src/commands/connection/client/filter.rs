@@ -261,7 +261,7 @@ mod tests {
     }
 
     fn client(id: u64) -> ClientInfo {
-        let conn = ConnId { worker: 0, slot: 0, client: id };
+        let conn = ConnId { worker: 0, client: id };
         let info = ClientInfo::new(conn, "127.0.0.1:50".into(), "127.0.0.1:6379".into(), 9, 1_000);
         info.names.lock().name = b"me".to_vec();
         info

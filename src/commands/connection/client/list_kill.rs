@@ -68,7 +68,6 @@ fn close_client(cx: &mut Cx<'_>, info: &Arc<ClientInfo>) {
     } else {
         info.killed.store(true, Ordering::Release);
         cx.server.replication.disconnect_killed_replica(info);
-        let message = Message::Kill { conn: info.conn, after_reply: false };
-        cx.server.post(usize::from(info.conn.worker), message);
+        cx.server.post_to_client(info, |conn| Message::Kill { conn, after_reply: false });
     }
 }

@@ -635,8 +635,7 @@ fn unblock(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
                 && !info.unblock_requested.swap(true, AcqRel)
         });
     if let Some(info) = &blocked {
-        let message = Message::Unblock { conn: info.conn, error };
-        cx.server.post(usize::from(info.conn.worker), message);
+        cx.server.post_to_client(info, |conn| Message::Unblock { conn, error });
     }
     cx.reply.int(i64::from(blocked.is_some()));
     Ok(())

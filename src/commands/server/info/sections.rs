@@ -218,7 +218,8 @@ pub(super) fn threads(out: &mut InfoWriter<'_>) {
         let busy = out.server.clock.delta_as_nanos(0, worker.busy_ticks.get()) / 1000;
         let line = format!(
             "connections={},commands={},rounds={},busy_usec={busy},lock_windows={},\
-             lock_contended={},parked={},barrier_acquisitions={},transaction_retries={}",
+             lock_contended={},parked={},barrier_acquisitions={},transaction_retries={},\
+             migrated_connections={}",
             out.server.workers.conn_counts[id].load(Relaxed),
             worker.commands_processed.get(),
             worker.loops.get(),
@@ -227,6 +228,7 @@ pub(super) fn threads(out: &mut InfoWriter<'_>) {
             worker.parked.get(),
             worker.barrier_acquisitions.get(),
             worker.transaction_retries.get(),
+            worker.migrated_connections.get(),
         );
         out.field(format!("thread_{id}"), line);
     }

@@ -1,0 +1,151 @@
+//! Measures the load of connections, and migrates them between workers.
+//!
+//! [`Placement`](crate::server::Placement) decides which connections move. See
+//! `docs/internals/connection-migration.md`.
+
+use std::sync::atomic::Ordering;
+
+use mio::Token;
+use tsubame_base::sys::fault_injection;
+
+use super::EventLoop;
+use crate::dispatch::{Executor, WaitReason};
+use crate::net::conn::{Conn, ConnState};
+use crate::server::ConnLoad;
+use crate::session::{ClientFlags, ConnId, Message};
+
+/// The length of a measurement interval.
+const INTERVAL_US: u64 = 20_000;
+
+/// The state of connection migration on one worker.
+#[derive(Debug, Default)]
+pub(super) struct Rebalancer {
+    /// The slots of the connections that have had a round in this interval.
+    pub(super) active: Vec<usize>,
+    /// The time that the worker has spent on rounds in this interval.
+    pub(super) round_ticks: u64,
+    /// The tick at which this interval started, and [`busy_ticks`] at that time.
+    start: (u64, u64),
+    /// Connections that migrate as soon as they can, with their target workers.
+    pending: Vec<(ConnId, usize)>,
+}
+
+impl EventLoop {
+    /// Plans migrations at the end of an interval, and carries out those that are possible. Must be
+    /// called between rounds. `now` is the current tick.
+    pub(super) fn rebalance(&mut self, now: u64) {
+        if self.executor.micros(now.saturating_sub(self.rebalancer.start.0)) >= INTERVAL_US {
+            self.plan_migrations(now);
+        }
+        if !self.rebalancer.pending.is_empty() {
+            let mut pending = std::mem::take(&mut self.rebalancer.pending);
+            pending.retain(|&(conn, to)| self.find(conn).is_some_and(|at| !self.migrate(at, to)));
+            self.rebalancer.pending = pending;
+        }
+    }
+
+    /// Takes over a connection from another worker.
+    pub(super) fn adopt(&mut self, mut conn: Box<Conn>) {
+        conn.client.conn = conn.client.info.conn();
+        let token = Token(self.conns.vacant_slot());
+        let registered = conn.socket.register(self.poll.registry(), token);
+        let slot = self.conns.insert(conn);
+        match registered {
+            // It may have buffered requests. Registration reports any input in the socket.
+            Ok(()) => self.enqueue(slot),
+            Err(error) => {
+                tracing::warn!("Failed to register a migrated client connection: {error}");
+                self.close(slot);
+            }
+        }
+    }
+
+    #[cold]
+    fn plan_migrations(&mut self, now: u64) {
+        let busy = busy_ticks(&self.executor, now);
+        let (started_at, busy_before) = std::mem::replace(&mut self.rebalancer.start, (now, busy));
+        let interval = (now - started_at) as f64;
+        let conns = self.take_conn_loads(interval);
+        let (server, worker) = (&self.executor.server, self.executor.worker_id);
+        self.rebalancer.pending.clear();
+        if !server.config.connection_migration.get() || server.worker_count() == 1 {
+            return;
+        }
+        let load = (busy.saturating_sub(busy_before) as f64 / interval).min(1.0);
+        // A worker never sleeps on a lock. It plans again after the next interval.
+        let Some(mut placement) = server.workers.placement.try_lock() else { return };
+        let is_available = |other| !self.is_stalled(other);
+        let mut moves = placement.plan((worker, load), &conns, self.executor.now_ms, is_available);
+        drop(placement);
+        let other = (worker + rand::random_range(1..server.worker_count())) % server.worker_count();
+        moves.extend(conns.iter().filter(|_| fault_injection::fires()).map(|it| (it.slot, other)));
+        let with_id = |(slot, to): (usize, usize)| (self.conns[slot].client.conn, to);
+        self.rebalancer.pending.extend(moves.into_iter().map(with_id));
+    }
+
+    /// Returns the loads of the active connections that may migrate, and resets the measurements.
+    fn take_conn_loads(&mut self, interval: f64) -> Vec<ConnLoad> {
+        let (mut loads, mut rounds, mut command_ticks) = (Vec::new(), 0, 0);
+        for slot in std::mem::take(&mut self.rebalancer.active) {
+            let Some(conn) = self.conns.get_mut(slot) else { continue };
+            let usage = conn.usage.take();
+            (rounds, command_ticks) = (rounds + usage.rounds, command_ticks + usage.command_ticks);
+            if usage.rounds > 0 && !conn.client.info.is_pinned() {
+                loads.push((slot, usage));
+            }
+        }
+        // The cost of I/O is mostly that of its system calls, so divide it by rounds.
+        let io_ticks =
+            std::mem::take(&mut self.rebalancer.round_ticks).saturating_sub(command_ticks);
+        let io_load_per_round = io_ticks as f64 / interval / rounds as f64;
+        let loads = loads.into_iter().map(|(slot, usage)| ConnLoad {
+            slot,
+            affinity: usage.affinity.shard(),
+            command_load: usage.command_ticks as f64 / interval,
+            io_load: usage.rounds as f64 * io_load_per_round,
+        });
+        loads.collect()
+    }
+
+    /// Passes a connection to the worker `to`. Returns `false` if it cannot migrate now.
+    fn migrate(&mut self, slot: usize, to: usize) -> bool {
+        if !can_migrate(&self.conns[slot]) {
+            return false;
+        }
+        let (info, server) = (self.conns[slot].client.info.clone(), self.executor.server.clone());
+        let Some(migration) = info.begin_migration() else { return true };
+        if let Err(error) = self.conns[slot].socket.deregister(self.poll.registry()) {
+            tracing::warn!("Failed to deregister a client connection for migration: {error}");
+            return true;
+        }
+        let mut conn = self.conns.remove(slot).expect("the connection is in the table");
+        conn.usage.take();
+        server.workers.conn_counts[self.executor.worker_id].fetch_sub(1, Ordering::Relaxed);
+        server.workers.conn_counts[to].fetch_add(1, Ordering::Relaxed);
+        self.executor.stats.migrated_connections.add(1);
+        migration.complete(to, || server.post(to, Message::Migrated(conn)));
+        true
+    }
+}
+
+/// Returns the time that the worker has been awake until the tick `now`, except for background tasks, which yield to
+/// clients.
+fn busy_ticks(Executor { stats, .. }: &Executor, now: u64) -> u64 {
+    let awake = stats.loop_ticks.get() + now.saturating_sub(stats.busy_since.get());
+    awake.saturating_sub(stats.task_ticks.get())
+}
+
+/// Returns `true` if no command or reply of the connection is in progress, so that nothing but its
+/// socket ties it to its worker.
+fn can_migrate(conn: &Conn) -> bool {
+    let excluded = ClientFlags::RETRYING | ClientFlags::CLOSE_AFTER_REPLY | ClientFlags::CLOSE_ASAP;
+    matches!(
+        conn.state,
+        ConnState::Idle | ConnState::Queued | ConnState::Waiting(WaitReason::Latch)
+    ) && !conn.client.flags.intersects(excluded)
+        && conn.client.pending_reply.is_none()
+        && conn.client.blocked.is_none()
+        && conn.pending_bytes() == 0
+        && !conn.is_held()
+        && !conn.has_fiber_turn
+}

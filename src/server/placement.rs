@@ -1,0 +1,257 @@
+//! Decides which worker serves a connection. See `docs/internals/connection-migration.md`.
+//!
+//! This module only computes moves from measurements. The event loop measures and moves.
+
+use std::collections::BTreeMap;
+
+/// A worker with a lower load does not migrate connections.
+const LOAD_MIN: f64 = 0.01;
+/// A worker with at least this load passes connections to a less loaded one.
+const OVERLOAD: f64 = 0.8;
+/// The difference between two loads from which rebalancing starts.
+const IMBALANCE_MIN: f64 = 0.3;
+
+/// A group gathers on one worker if it spends at least this part of its time in commands. The rest
+/// is network I/O, the only part that several workers can do in parallel.
+const GATHER_COMMAND_SHARE: f64 = 0.5;
+/// A group may be split again below this share. The gap prevents oscillation.
+const SPLIT_COMMAND_SHARE: f64 = 0.35;
+
+/// A worker that has not reported its load for this long is asleep, or not available.
+const LOAD_VALID_MS: u64 = 100;
+/// How long a claim on a shard stays valid. One loop iteration of its owner must fit into this.
+const CLAIM_VALID_MS: u64 = 1000;
+
+/// The confidence from which a connection has an affinity, and its upper bound.
+const CONFIDENCE_MIN: u8 = 4;
+const CONFIDENCE_MAX: u8 = 16;
+
+/// Detects the shard that more than two thirds of a connection's recent commands start with.
+#[derive(Debug, Default, Clone, Copy)]
+pub struct Affinity {
+    shard: u16,
+    confidence: u8,
+}
+
+/// What one connection cost its worker in the last interval. Loads are fractions of the interval.
+#[derive(Debug, Clone, Copy)]
+pub struct ConnLoad {
+    /// The index of the connection in its worker's table.
+    pub slot: usize,
+    pub affinity: Option<u16>,
+    pub command_load: f64,
+    pub io_load: f64,
+}
+
+/// The loads of all workers, and the workers on which the connections of hot shards gather.
+#[derive(Debug)]
+pub struct Placement {
+    /// The load of each worker, and the Unix time in milliseconds at which it was reported.
+    loads: Box<[(f64, u64)]>,
+    /// By shard: the worker that serves its group, and the time of its last claim.
+    owners: BTreeMap<u16, (usize, u64)>,
+}
+
+/// Connections that move together: one connection, or the group of one shard.
+#[derive(Debug, Default)]
+struct Unit {
+    shard: Option<u16>,
+    slots: Vec<usize>,
+    load: f64,
+}
+
+impl Affinity {
+    /// Records the shard of the first key of a command.
+    #[inline]
+    pub fn record(&mut self, shard: u16) {
+        if shard == self.shard {
+            self.confidence = CONFIDENCE_MAX.min(self.confidence + 1);
+        } else if self.confidence > 2 {
+            self.confidence -= 2;
+        } else {
+            *self = Self { shard, confidence: 1 };
+        }
+    }
+
+    pub fn shard(self) -> Option<u16> {
+        (self.confidence >= CONFIDENCE_MIN).then_some(self.shard)
+    }
+}
+
+impl Placement {
+    pub fn new(worker_count: usize) -> Self {
+        Self { loads: vec![(0.0, 0); worker_count].into(), owners: BTreeMap::new() }
+    }
+
+    /// Records the `load` of `worker`, and returns the connections that it should migrate, as pairs
+    /// of slot and target worker. `is_available` tells whether a worker can take more load now.
+    pub fn plan(
+        &mut self,
+        (worker, load): (usize, f64),
+        conns: &[ConnLoad],
+        now_ms: u64,
+        is_available: impl Fn(usize) -> bool,
+    ) -> Vec<(usize, usize)> {
+        self.loads[worker] = (load, now_ms);
+        let mut moves = Vec::new();
+        if load < LOAD_MIN {
+            return moves;
+        }
+        let (mut units, mut groups) = (Vec::new(), BTreeMap::<u16, Vec<&ConnLoad>>::new());
+        for conn in conns {
+            match conn.affinity {
+                Some(shard) => groups.entry(shard).or_default().push(conn),
+                None => units.push(Unit::new(None, &[conn])),
+            }
+        }
+        for (shard, group) in groups {
+            let unit = Unit::new(Some(shard), &group);
+            let share = group.iter().map(|conn| conn.command_load).sum::<f64>() / unit.load;
+            let owner =
+                self.owners.get(&shard).filter(|(_, at)| at.abs_diff(now_ms) <= CLAIM_VALID_MS);
+            match owner.map(|(owner, _)| *owner) {
+                Some(owner) if owner != worker && share >= GATHER_COMMAND_SHARE => {
+                    self.assign(&unit, (worker, owner), now_ms, &mut moves);
+                }
+                owner
+                    if share >= GATHER_COMMAND_SHARE
+                        || owner == Some(worker) && share >= SPLIT_COMMAND_SHARE =>
+                {
+                    self.owners.insert(shard, (worker, now_ms));
+                    units.push(unit);
+                }
+                _ => units.extend(group.iter().map(|conn| Unit::new(None, &[conn]))),
+            }
+        }
+        let others = (0..self.loads.len()).filter(|id| *id != worker && is_available(*id));
+        let target = others.min_by(|a, b| self.load(*a, now_ms).total_cmp(&self.load(*b, now_ms)));
+        if let Some(target) = target {
+            self.rebalance(units, (worker, target), now_ms, &mut moves);
+        }
+        moves
+    }
+
+    /// Moves units from an overloaded worker to `to`, as long as that evens out their loads.
+    fn rebalance(
+        &mut self,
+        mut units: Vec<Unit>,
+        (from, to): (usize, usize),
+        now_ms: u64,
+        moves: &mut Vec<(usize, usize)>,
+    ) {
+        let gap = |this: &Self| this.load(from, now_ms) - this.load(to, now_ms);
+        if self.load(from, now_ms) < OVERLOAD || gap(self) < IMBALANCE_MIN {
+            return;
+        }
+        units.sort_by(|a, b| b.load.total_cmp(&a.load));
+        for unit in units {
+            // Moving a unit as large as the gap would only swap the two loads.
+            if unit.load <= 0.75 * gap(self) {
+                self.assign(&unit, (from, to), now_ms, moves);
+            }
+        }
+    }
+
+    /// Plans a move, and updates both loads at once so that other workers take it into account.
+    fn assign(
+        &mut self,
+        unit: &Unit,
+        (from, to): (usize, usize),
+        now_ms: u64,
+        moves: &mut Vec<(usize, usize)>,
+    ) {
+        self.loads[from].0 -= unit.load;
+        self.loads[to] = (self.load(to, now_ms) + unit.load, now_ms);
+        self.owners.extend(unit.shard.map(|shard| (shard, (to, now_ms))));
+        moves.extend(unit.slots.iter().map(|slot| (*slot, to)));
+    }
+
+    fn load(&self, worker: usize, now_ms: u64) -> f64 {
+        let (load, at) = self.loads[worker];
+        if at.abs_diff(now_ms) <= LOAD_VALID_MS { load } else { 0.0 }
+    }
+}
+
+impl Unit {
+    fn new(shard: Option<u16>, conns: &[&ConnLoad]) -> Self {
+        let load = conns.iter().map(|conn| conn.command_load + conn.io_load).sum();
+        Self { shard, slots: conns.iter().map(|conn| conn.slot).collect(), load }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: u64 = 1_000_000;
+
+    /// Returns `count` connections that together have `load`, of which `share` is commands.
+    fn conns(count: usize, affinity: Option<u16>, load: f64, share: f64) -> Vec<ConnLoad> {
+        let each = load / count as f64;
+        let (command_load, io_load) = (each * share, each * (1.0 - share));
+        let first = usize::from(affinity.unwrap_or(0)) * 100;
+        (first..first + count)
+            .map(|slot| ConnLoad { slot, affinity, command_load, io_load })
+            .collect()
+    }
+
+    /// Returns the targets of the planned moves.
+    fn plan(placement: &mut Placement, worker: usize, conns: &[ConnLoad]) -> Vec<usize> {
+        let load = conns.iter().map(|conn| conn.command_load + conn.io_load).sum();
+        placement.plan((worker, load), conns, NOW, |_| true).iter().map(|it| it.1).collect()
+    }
+
+    #[test]
+    fn affinity_needs_more_than_two_thirds_of_the_commands() {
+        let after = |pattern: &[u16]| {
+            let mut affinity = Affinity::default();
+            pattern.iter().cycle().take(100 * pattern.len()).for_each(|it| affinity.record(*it));
+            affinity.shard()
+        };
+        assert_eq!(after(&[7]), Some(7));
+        assert_eq!(after(&[7, 7, 7, 7, 9]), Some(7));
+        assert_eq!(after(&[7, 9]), None);
+        assert_eq!(after(&[7, 7, 9]), None);
+    }
+
+    #[test]
+    fn connections_of_a_hot_shard_gather_and_stay_on_a_saturated_worker() {
+        let placement = &mut Placement::new(3);
+        assert_eq!(plan(placement, 1, &conns(2, Some(7), 0.9, 0.8)), [0; 0]);
+        assert_eq!(plan(placement, 0, &conns(2, Some(7), 0.5, 0.8)), [1, 1]);
+        assert_eq!(plan(placement, 2, &conns(1, Some(7), 0.5, 0.8)), [1]);
+        assert_eq!(plan(placement, 1, &conns(5, Some(7), 1.0, 0.4)), [0; 0]);
+    }
+
+    #[test]
+    fn group_that_mostly_does_io_is_spread() {
+        let placement = &mut Placement::new(2);
+        assert_eq!(plan(placement, 0, &conns(10, Some(7), 1.0, 0.1)), [1; 5]);
+        assert_eq!(plan(placement, 1, &conns(5, Some(7), 0.5, 0.1)), [0; 0]);
+    }
+
+    #[test]
+    fn two_hot_shards_end_up_on_different_workers() {
+        let placement = &mut Placement::new(2);
+        let both = [conns(3, Some(1), 0.55, 0.9), conns(2, Some(2), 0.45, 0.9)].concat();
+        assert_eq!(plan(placement, 0, &both), [1; 3]);
+        let both = [conns(3, Some(1), 0.3, 0.9), conns(2, Some(2), 0.3, 0.9)].concat();
+        assert_eq!(plan(placement, 1, &both), [0; 2]);
+    }
+
+    #[test]
+    fn similar_or_low_loads_are_not_rebalanced() {
+        let placement = &mut Placement::new(2);
+        assert_eq!(plan(placement, 0, &conns(10, None, 0.75, 0.5)), [0; 0]);
+        assert_eq!(plan(placement, 1, &conns(10, None, 1.0, 0.5)), [0; 0]);
+    }
+
+    #[test]
+    fn claim_expires_and_an_unavailable_worker_gets_nothing() {
+        let (placement, group) = (&mut Placement::new(2), conns(2, Some(7), 0.5, 0.8));
+        plan(placement, 0, &group);
+        let later = NOW + 2 * CLAIM_VALID_MS;
+        assert_eq!(placement.plan((1, 0.5), &group, later, |_| true), []);
+        assert_eq!(placement.plan((1, 1.0), &conns(4, None, 1.0, 0.5), later, |_| false), []);
+    }
+}
