@@ -154,6 +154,7 @@ pub(super) fn execute(
         now_ms,
         time: Timing { transaction_time_us: frozen_time_us, .. },
         keys,
+        script_key,
         buffers: Buffers { request_buffer: request, shared_reply_parts: shared, .. },
         transaction,
         ..
@@ -171,6 +172,9 @@ pub(super) fn execute(
     } else {
         ks.frozen_time_us = is_nested.then_some(frozen_time_us);
         ks.is_script = origin == Origin::Script;
+        if ks.is_script {
+            ks.set_key_hints(script_key.as_slice());
+        }
         if matches!(origin, Origin::Client | Origin::Replay) {
             ks.set_key_hints(keys);
             ks.request = request.as_ref();

@@ -85,6 +85,8 @@ pub struct Executor {
     pub stale_watches: Vec<(Vec<WatchedKey>, WatchFlag)>,
     /// The *current keys*: those of the command being dispatched, set by `routing::load_keys`.
     pub(super) keys: Vec<KeyHint>,
+    /// The first key of the command that a script is calling, if its hash is already known.
+    pub(super) script_key: Option<KeyHint>,
     /// Selects the commands that `HOTKEYS` samples.
     pub(super) hot_keys: HotKeySampler,
 }
@@ -182,6 +184,7 @@ impl Executor {
             script_slot: None,
             stale_watches: Vec::new(),
             keys: Vec::new(),
+            script_key: None,
             hot_keys: HotKeySampler::default(),
         };
         executor.assign_executor_id(|_| true);

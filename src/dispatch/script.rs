@@ -230,6 +230,7 @@ fn run_locked(
         executor,
         client: proxy,
         invocation,
+        declared_keys: keys,
         flags,
         is_replay: client.flags.intersects(ClientFlags::REPLAY),
         read_only: invocation.read_only || flags.no_writes,
@@ -268,6 +269,7 @@ struct Host<'a> {
     /// A proxy for the calling client, so that `SELECT` in a script does not affect that client.
     client: Client,
     invocation: &'a ScriptInvocation<'a>,
+    declared_keys: &'a [Key<'a>],
     flags: ScriptFlags,
     /// The script is replayed from a log, so its writes must not be refused.
     is_replay: bool,
@@ -286,7 +288,7 @@ struct Host<'a> {
     /// The number of calls of [`ScriptHost::tick`] since the script became busy.
     busy_tick_count: u32,
     /// The declared keys in sorted order. Built on the first lookup, and only if there are many.
-    sorted_keys: Vec<&'a [u8]>,
+    sorted_keys: Vec<Key<'a>>,
     has_written: bool,
     /// The function is listed in `FUNCTION STATS`.
     is_in_function_stats: bool,
@@ -496,6 +498,8 @@ impl Host<'_> {
     /// Gives the script access to the keys of a command.
     #[inline]
     fn begin_command(&mut self, command: &Command, args: &Args<'_>) -> Result<(), LockConflict> {
+        // The hint of the previous command points into the same buffer, so it must not stay.
+        self.executor.script_key = None;
         match command.spec.run {
             _ if self.executor.effects.locks.covers_keyspace => return Ok(()),
             Run::Local(_) | Run::Container => return Ok(()),
@@ -504,8 +508,10 @@ impl Host<'_> {
         }
         // A declared key is latched, with everything that its blocked clients need. Only a key lock
         // can keep a write from serving them.
-        let is_latched = !self.executor.transaction.is_long()
-            && command.single_key(args.len()).is_some_and(|at| self.has_declared(args.at(at)))
+        self.executor.script_key =
+            command.single_key(args.len()).and_then(|at| self.find_declared(args.at(at)));
+        let is_latched = self.executor.script_key.is_some()
+            && !self.executor.transaction.is_long()
             && !(command.is_write() && self.executor.server.engine.store.lock_table.has_owners());
         if is_latched { Ok(()) } else { self.executor.begin_command(command, args) }
     }
@@ -535,21 +541,26 @@ impl Host<'_> {
         Ok(Ok(()))
     }
 
+    /// Returns a hint for `name` if it is a declared key.
     #[inline]
-    fn has_declared(&mut self, name: &[u8]) -> bool {
-        if self.invocation.keys.len() <= LINEAR_SEARCH_KEYS_MAX {
-            return self.invocation.keys.contains(&name);
-        }
-        self.binary_search_keys(name)
+    fn find_declared(&mut self, name: &[u8]) -> Option<KeyHint> {
+        let key = match self.declared_keys.len() {
+            ..=LINEAR_SEARCH_KEYS_MAX => {
+                *self.declared_keys.iter().find(|key| key.bytes == name)?
+            }
+            _ => self.binary_search_keys(name)?,
+        };
+        Some(KeyHint::new(&Key { bytes: name, ..key }))
     }
 
     #[cold]
-    fn binary_search_keys(&mut self, name: &[u8]) -> bool {
+    fn binary_search_keys(&mut self, name: &[u8]) -> Option<Key<'_>> {
         if self.sorted_keys.is_empty() {
-            self.sorted_keys.extend(self.invocation.keys);
-            self.sorted_keys.sort_unstable();
+            self.sorted_keys.extend(self.declared_keys);
+            self.sorted_keys.sort_unstable_by_key(|key| key.bytes);
         }
-        self.sorted_keys.binary_search(&name).is_ok()
+        let at = self.sorted_keys.binary_search_by_key(&name, |key| key.bytes).ok()?;
+        Some(self.sorted_keys[at])
     }
 
     /// In cluster mode, checks that this node serves the command's keys.

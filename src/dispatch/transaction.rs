@@ -13,7 +13,7 @@ use tsubame_base::protocol::Args;
 use tsubame_base::shard::{KeyspaceAccess, LockTarget, OwnerKind, ShardSet};
 use tsubame_base::sys::unix_us;
 use tsubame_scripting::Callee;
-use tsubame_storage::keyspace::{Key, KeyId};
+use tsubame_storage::keyspace::{Key, KeyHint, KeyId};
 use tsubame_storage::stats::{CommandCounts, KeyspaceCounts};
 
 use super::executor::Executor;
@@ -271,8 +271,10 @@ impl Executor {
         args: &Args<'_>,
     ) -> Result<(), LockConflict> {
         let keys = command.keys(args).unwrap_or_default();
-        let keys: SmallVec<[KeyId; 8]> =
-            keys.iter().map(|key| Key::new(args.at(key.index)).id()).collect();
+        let mut hints =
+            keys.iter().map(|key| KeyHint::new(&Key::new(args.at(key.index)))).peekable();
+        self.script_key = hints.peek().copied();
+        let keys: SmallVec<[KeyId; 8]> = hints.map(|key| key.id()).collect();
         if self.transaction.is_long() {
             self.relatch(&self.shards_of(&keys), command.is_write());
         }

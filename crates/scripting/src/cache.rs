@@ -5,7 +5,9 @@
 //! Scripts added by SCRIPT LOAD stay until SCRIPT FLUSH. Clients that use EVALSHA after EVAL must
 //! therefore handle NOSCRIPT.
 
-use std::collections::HashMap;
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, HashMap};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -22,7 +24,7 @@ const EVAL_SCRIPTS_MAX: usize = 500;
 const LRU_UPDATE_INTERVAL: u64 = 16;
 
 /// The SHA-1 digest of a script's source.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ScriptDigest([u8; 20]);
 
 /// The value of each byte as a hexadecimal digit, or 16 if it is not one.
@@ -83,6 +85,10 @@ pub struct Script {
     removed: AtomicBool,
 }
 
+/// A script as one worker refers to it. Cloning the `Arc` itself for every call would bounce its
+/// cache line between CPUs.
+pub type LocalScript = Rc<Arc<Script>>;
+
 impl Script {
     fn new(source: &[u8], origin: ScriptOrigin) -> Result<Script, ShebangError> {
         let (flags, body) = shebang::parse(source)?;
@@ -129,6 +135,9 @@ pub struct ScriptCache {
 #[derive(Debug, Default)]
 struct CacheEntries {
     by_digest: HashMap<ScriptDigest, Arc<Script>>,
+    /// The evictable scripts, by their LRU stamps at the time of insertion here. Eviction corrects
+    /// stale stamps, and drops scripts that have been pinned since.
+    by_last_use: BinaryHeap<Reverse<(u64, ScriptDigest)>>,
     evictable_count: usize,
     bytes: usize,
 }
@@ -181,7 +190,9 @@ impl ScriptCache {
                 self.evict_one(&mut scripts);
             }
             scripts.evictable_count += 1;
-            script.last_use.store(self.clock.fetch_add(1, Ordering::Relaxed), Ordering::Relaxed);
+            let now = self.clock.fetch_add(1, Ordering::Relaxed);
+            script.last_use.store(now, Ordering::Relaxed);
+            scripts.by_last_use.push(Reverse((now, script.digest)));
         }
         scripts.bytes += script.bytes();
         scripts.by_digest.insert(script.digest, Arc::clone(&script));
@@ -199,16 +210,21 @@ impl ScriptCache {
         }
     }
 
+    /// Evicts the least recently used script. The cost does not depend on the loaded scripts.
     fn evict_one(&self, scripts: &mut CacheEntries) {
-        let oldest = scripts
-            .by_digest
-            .values()
-            .filter(|script| script.evictable.load(Ordering::Relaxed))
-            .min_by_key(|script| script.last_use.load(Ordering::Relaxed))
-            .map(|script| script.digest);
-        if let Some(digest) = oldest {
-            scripts.remove(digest);
-            self.evicted_count.fetch_add(1, Ordering::Relaxed);
+        while let Some(Reverse((stamp, digest))) = scripts.by_last_use.pop() {
+            let script = &scripts.by_digest[&digest];
+            match script.last_use.load(Ordering::Relaxed) {
+                _ if !script.evictable.load(Ordering::Relaxed) => {}
+                last_use if last_use > stamp => {
+                    scripts.by_last_use.push(Reverse((last_use, digest)))
+                }
+                _ => {
+                    scripts.remove(digest);
+                    self.evicted_count.fetch_add(1, Ordering::Relaxed);
+                    return;
+                }
+            }
         }
     }
 

@@ -2,16 +2,15 @@
 
 use std::borrow::Cow;
 use std::rc::Rc;
-use std::sync::Arc;
 
-use super::cache::Script;
+use super::cache::LocalScript;
 use super::functions::LoadedFunction;
 use super::shebang::ScriptFlags;
 
 /// A script or a function. A function can only run on the worker that looked it up.
 #[derive(Debug, Clone)]
 pub enum Callee {
-    Script(Arc<Script>),
+    Script(LocalScript),
     Function(Rc<LoadedFunction>),
 }
 

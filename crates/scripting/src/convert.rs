@@ -5,6 +5,7 @@
 //! `{big_number = "…"}` or `{verbatim_string = {format = "txt", string = "…"}}`. As in RESP2, a
 //! status is `{ok = "…"}` and an error is `{err = "…"}`.
 
+use tsubame_base::protocol::parse_i64;
 use tsubame_types::double::format_double;
 
 use super::context::ScriptResp;
@@ -46,7 +47,8 @@ struct RespToLua<'r> {
 impl<'r> RespToLua<'r> {
     /// Consumes the next line and returns it without the CRLF.
     fn line(&mut self) -> &'r [u8] {
-        let end = memchr::memchr(b'\r', self.rest).unwrap_or(self.rest.len());
+        // Lines are too short for `memchr` to pay off.
+        let end = self.rest.iter().position(|byte| *byte == b'\r').unwrap_or(self.rest.len());
         let line = &self.rest[..end];
         self.rest = self.rest.get(end + 2..).unwrap_or_default();
         line
@@ -178,7 +180,7 @@ fn set_unless_nil_key(frame: &mut Frame<'_>) {
 }
 
 fn parse_integer(text: &[u8]) -> i64 {
-    std::str::from_utf8(text).ok().and_then(|text| text.parse().ok()).unwrap_or_default()
+    parse_i64(text).unwrap_or(0)
 }
 
 fn parse_double(text: &[u8]) -> f64 {

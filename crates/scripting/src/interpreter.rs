@@ -1,13 +1,13 @@
 //! A worker's Lua interpreter for EVAL scripts, with its cache of compiled scripts.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::rc::Rc;
 use std::time::Duration;
 
 use tsubame_base::sys::CapacityCheck;
 use tsubame_types::table::hash_bytes;
 
-use super::cache::{Script, ScriptCache, ScriptDigest, ScriptOrigin};
+use super::cache::{LocalScript, ScriptCache, ScriptDigest, ScriptOrigin};
 use super::context::{LuaContext, ScriptResp, ServerIdentity};
 use super::convert::NestedErrors;
 use super::host::ScriptHost;
@@ -61,11 +61,11 @@ pub struct Interpreter {
     compiled: HashMap<ScriptDigest, CompiledScript, ahash::RandomState>,
     prune_threshold: usize,
     /// Recent EVAL scripts, indexed by a hash of their source.
-    recent: Box<[Option<Arc<Script>>; RECENT_SCRIPTS]>,
+    recent: Box<[Option<LocalScript>; RECENT_SCRIPTS]>,
 }
 
 struct CompiledScript {
-    script: Arc<Script>,
+    script: LocalScript,
     function: FunctionRef,
 }
 
@@ -90,7 +90,7 @@ impl Interpreter {
         cache: &ScriptCache,
         source: &[u8],
         origin: ScriptOrigin,
-    ) -> Result<Arc<Script>, ScriptLoadError> {
+    ) -> Result<LocalScript, ScriptLoadError> {
         self.reset_if_flushed(cache);
         let slot = hash_bytes(source) as usize % RECENT_SCRIPTS;
         if let Some(script) = &self.recent[slot]
@@ -100,7 +100,7 @@ impl Interpreter {
             if origin == ScriptOrigin::Load {
                 cache.pin(script);
             }
-            return Ok(Arc::clone(script));
+            return Ok(Rc::clone(script));
         }
         let digest = ScriptDigest::from_source(source);
         let script = match cache.get(digest) {
@@ -108,31 +108,31 @@ impl Interpreter {
                 if origin == ScriptOrigin::Load {
                     cache.pin(&script);
                 }
-                script
+                Rc::new(script)
             }
             None => {
                 let script = cache.prepare(source, origin)?;
-                self.compile(&script)?;
-                cache.insert(script)
+                self.compile(&Rc::new(script.clone()))?;
+                Rc::new(cache.insert(script))
             }
         };
-        self.recent[slot] = Some(Arc::clone(&script));
+        self.recent[slot] = Some(Rc::clone(&script));
         Ok(script)
     }
 
     /// Returns the cached script with this digest, for EVALSHA.
-    pub fn find(&mut self, cache: &ScriptCache, digest: ScriptDigest) -> Option<Arc<Script>> {
+    pub fn find(&mut self, cache: &ScriptCache, digest: ScriptDigest) -> Option<LocalScript> {
         self.reset_if_flushed(cache);
         match self.compiled.get(&digest) {
-            Some(compiled) if !compiled.script.is_removed() => Some(Arc::clone(&compiled.script)),
-            _ => cache.get(digest),
+            Some(compiled) if !compiled.script.is_removed() => Some(Rc::clone(&compiled.script)),
+            _ => cache.get(digest).map(Rc::new),
         }
     }
 
     /// Runs a script against `host` and appends its reply to `out`.
     pub fn run(
         &mut self,
-        script: &Arc<Script>,
+        script: &LocalScript,
         call: &ScriptCall<'_>,
         host: &mut dyn ScriptHost,
         out: &mut Vec<u8>,
@@ -176,7 +176,7 @@ impl Interpreter {
         self.epoch != cache.epoch()
     }
 
-    fn compile(&mut self, script: &Arc<Script>) -> Result<FunctionRef, ScriptLoadError> {
+    fn compile(&mut self, script: &LocalScript) -> Result<FunctionRef, ScriptLoadError> {
         if let Some(compiled) = self.compiled.get(&script.digest) {
             return Ok(compiled.function);
         }
@@ -186,7 +186,7 @@ impl Interpreter {
         if self.compiled.len() >= self.prune_threshold {
             self.prune_compiled();
         }
-        let compiled = CompiledScript { script: Arc::clone(script), function };
+        let compiled = CompiledScript { script: Rc::clone(script), function };
         self.compiled.insert(script.digest, compiled);
         Ok(function)
     }

@@ -34,7 +34,7 @@ mod shebang;
 #[cfg(test)]
 mod tests;
 
-pub use cache::{Script, ScriptCache, ScriptCacheStats, ScriptDigest, ScriptOrigin};
+pub use cache::{LocalScript, Script, ScriptCache, ScriptCacheStats, ScriptDigest, ScriptOrigin};
 pub use callee::Callee;
 pub use context::{ScriptResp, ServerIdentity};
 use functions::SharedRegistry;

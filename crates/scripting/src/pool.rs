@@ -4,7 +4,6 @@
 //! and creates more while those are in use by suspended scripts.
 
 use std::cell::{RefCell, RefMut};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
@@ -13,7 +12,7 @@ use tsubame_base::sys::CapacityCheck;
 
 use super::functions::FunctionEngine;
 use super::{
-    Callee, Interpreter, Script, ScriptCall, ScriptDigest, ScriptHost, ScriptLoadError,
+    Callee, Interpreter, LocalScript, ScriptCall, ScriptDigest, ScriptHost, ScriptLoadError,
     ScriptOrigin, ScriptOutcome, Scripting,
 };
 
@@ -100,12 +99,12 @@ impl Scripting {
         &self,
         source: &[u8],
         origin: ScriptOrigin,
-    ) -> Result<Arc<Script>, ScriptLoadError> {
+    ) -> Result<LocalScript, ScriptLoadError> {
         self.with_interpreter(|interpreter| interpreter.load(&self.cache, source, origin))
     }
 
     /// Returns the cached script with this digest.
-    pub fn find(&self, digest: ScriptDigest) -> Option<Arc<Script>> {
+    pub fn find(&self, digest: ScriptDigest) -> Option<LocalScript> {
         self.with_interpreter(|interpreter| interpreter.find(&self.cache, digest))
     }
 

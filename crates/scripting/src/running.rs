@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 /// The state flags of one executor's script. They share one atomic word, so that `WRITTEN` and
 /// `KILLED` are mutually exclusive.
 #[derive(Debug)]
+#[repr(align(64))] // each worker writes its own states for every script
 struct ScriptState(AtomicU8);
 
 /// The script has exceeded `busy-reply-threshold`.

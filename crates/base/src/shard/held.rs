@@ -12,21 +12,27 @@ const WORDS: usize = SHARDS_MAX / 64;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ShardSet {
     words: [u64; WORDS],
+    /// Bit `i` is set if word `i` is not zero, so that a small set is cheap to iterate.
+    used_words: u64,
 }
 
 impl ShardSet {
-    pub const EMPTY: Self = Self { words: [0; WORDS] };
+    pub const EMPTY: Self = Self { words: [0; WORDS], used_words: 0 };
 
+    #[inline]
     pub fn insert(&mut self, shard: usize) {
         self.words[shard / 64] |= 1 << (shard % 64);
+        self.used_words |= 1 << (shard / 64);
     }
 
     pub fn insert_all(&mut self, other: &ShardSet) {
-        self.words.iter_mut().zip(&other.words).for_each(|(mine, theirs)| *mine |= theirs);
+        bits(other.used_words).for_each(|index| self.words[index] |= other.words[index]);
+        self.used_words |= other.used_words;
     }
 
     pub fn remove(&mut self, shard: usize) {
         self.words[shard / 64] &= !(1 << (shard % 64));
+        self.used_words &= !(u64::from(self.words[shard / 64] == 0) << (shard / 64));
     }
 
     #[inline]
@@ -35,27 +41,29 @@ impl ShardSet {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.words.iter().all(|word| *word == 0)
+        self.used_words == 0
     }
 
     pub fn is_subset_of(&self, other: &ShardSet) -> bool {
-        self.words.iter().zip(&other.words).all(|(mine, theirs)| mine & !theirs == 0)
+        bits(self.used_words).all(|index| self.words[index] & !other.words[index] == 0)
     }
 
     /// Returns the shards in ascending order.
+    #[inline]
     pub fn iter(&self) -> impl Iterator<Item = usize> + '_ {
-        self.words.iter().enumerate().flat_map(|(index, &word)| {
-            let mut rest = word;
-            std::iter::from_fn(move || {
-                if rest == 0 {
-                    return None;
-                }
-                let bit = rest.trailing_zeros() as usize;
-                rest &= rest - 1;
-                Some(index * 64 + bit)
-            })
-        })
+        let shards = |index: usize| bits(self.words[index]).map(move |bit| index * 64 + bit);
+        bits(self.used_words).flat_map(shards)
     }
+}
+
+/// Returns the positions of the set bits in ascending order.
+#[inline]
+fn bits(mut word: u64) -> impl Iterator<Item = usize> {
+    std::iter::from_fn(move || {
+        let bit = (word != 0).then(|| word.trailing_zeros() as usize)?;
+        word &= word - 1;
+        Some(bit)
+    })
 }
 
 /// Proof that an executor holds certain shards.
@@ -233,11 +241,9 @@ impl<T> Shards<T> {
         }
         held.holds_all = false;
         let mut to_wake = 0;
-        for (index, word) in held.set.words.iter_mut().enumerate() {
-            while *word != 0 {
-                let shard = index * 64 + word.trailing_zeros() as usize;
-                *word &= *word - 1;
-                to_wake |= self.shards[shard].latch.unlock();
+        for index in bits(std::mem::take(&mut held.set.used_words)) {
+            for bit in bits(std::mem::take(&mut held.set.words[index])) {
+                to_wake |= self.shards[index * 64 + bit].latch.unlock();
             }
         }
         WakeSet(to_wake)

@@ -141,17 +141,19 @@ impl<'l> Frame<'l> {
 
     // Reading ----------------------------------------------------------------------------------
 
+    #[inline]
     fn check_index(&self, index: i32) {
-        // SAFETY: a live state.
-        let top = unsafe { ffi::lua_gettop(self.raw) };
+        // The arguments are always on the stack, which often saves the call for its height.
+        let exists = |depth| depth <= self.arg_count || depth <= self.top();
         assert!(
-            (index > 0) || (index < 0 && -index <= top) || index <= ffi::LUA_REGISTRYINDEX,
+            index > 0 || index <= ffi::LUA_REGISTRYINDEX || index < 0 && exists(-index),
             "invalid stack position"
         );
     }
 
     /// Returns the type of the value at `index`. Positive positions refer to arguments only: a
     /// missing argument is `None`, even if values have been pushed since.
+    #[inline]
     pub(crate) fn kind(&self, index: i32) -> LuaType {
         self.check_index(index);
         if index > self.arg_count {
@@ -175,13 +177,13 @@ impl<'l> Frame<'l> {
 
     /// Returns the number at `index`, converting a numeric string.
     pub(crate) fn number(&self, index: i32) -> Option<f64> {
-        if self.kind(index) == LuaType::None {
-            return None;
-        }
+        let is_number = match self.kind(index) {
+            // SAFETY: as in `kind`.
+            LuaType::String => unsafe { ffi::lua_isnumber(self.raw, index) != 0 },
+            kind => kind == LuaType::Number,
+        };
         // SAFETY: as in `kind`.
-        unsafe {
-            (ffi::lua_isnumber(self.raw, index) != 0).then(|| ffi::lua_tonumber(self.raw, index))
-        }
+        is_number.then(|| unsafe { ffi::lua_tonumber(self.raw, index) })
     }
 
     pub(crate) fn light_userdata(&self, index: i32) -> Option<usize> {
@@ -244,6 +246,7 @@ impl<'l> Frame<'l> {
         c_int::try_from(count).is_ok_and(|n| unsafe { ffi::lua_checkstack(self.raw, n) != 0 })
     }
 
+    #[inline]
     fn reserve(&self) {
         // SAFETY: a live state.
         let top = unsafe { ffi::lua_gettop(self.raw) };
@@ -499,12 +502,14 @@ impl<'l> Frame<'l> {
 
     /// Pops a value into the field `name` of the table at `index`.
     pub(crate) fn raw_set_field(&mut self, index: i32, name: &[u8]) {
+        self.check_table(index);
         self.check_pop(1);
         self.push_bytes(name);
         // SAFETY: two values on top.
         unsafe { ffi::lua_insert(self.raw, -2) };
         let index = if index < 0 && index > ffi::LUA_REGISTRYINDEX { index - 1 } else { index };
-        self.raw_set(index);
+        // SAFETY: a table, a string key and a value.
+        unsafe { ffi::lua_rawset(self.raw, index) }
     }
 
     /// Pops a value into item `n` of the table at `index`.
@@ -546,6 +551,7 @@ impl<'l> Frame<'l> {
 
     // The stack --------------------------------------------------------------------------------
 
+    #[inline]
     fn check_pop(&self, count: usize) {
         // SAFETY: a live state.
         let top = unsafe { ffi::lua_gettop(self.raw) };

@@ -15,6 +15,7 @@
 //! This module does not know about commands, replies or scripts.
 
 mod frame;
+mod heap;
 mod sort;
 mod state;
 

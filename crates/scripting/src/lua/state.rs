@@ -2,16 +2,16 @@
 
 #![expect(unsafe_code, reason = "calls the Lua C API; see the invariants in the parent module")]
 
-use std::alloc::{self, Layout};
 use std::cell::Cell;
 use std::ffi::{CStr, c_int, c_void};
-use std::ptr::{self, NonNull};
+use std::ptr::NonNull;
 use std::time::{Duration, Instant};
 
 use mlua::ffi;
-use tsubame_base::sys::{CapacityCheck, size_class, temporary};
+use tsubame_base::sys::CapacityCheck;
 
 use super::frame::{Frame, LuaResult, Raised};
+use super::heap::Heap;
 use crate::context::LuaContext;
 use crate::host::{Interrupt, ScriptHost};
 
@@ -28,7 +28,7 @@ const GC_STEP_KB: c_int = 64;
 /// The per-interpreter state that every frame can access.
 pub(super) struct Shared {
     pub(super) context: LuaContext,
-    bytes: Cell<usize>,
+    heap: Heap,
     /// The host of the current call. It is taken out while in use, so it is never borrowed twice.
     host: Cell<Option<NonNull<dyn ScriptHost>>>,
     /// Work done by native functions since the last tick. See [`Frame::charge_steps`].
@@ -56,7 +56,7 @@ impl LuaState {
     pub(crate) fn new(context: LuaContext) -> LuaState {
         let shared = Box::new(Shared {
             context,
-            bytes: Cell::new(0),
+            heap: Heap::default(),
             host: Cell::new(None),
             steps: Cell::new(0),
         });
@@ -197,17 +197,21 @@ impl LuaState {
                 self.set_gc_pause(self.live_bytes);
             }
         }
+        self.shared().heap.trim();
     }
 
     /// Returns the size of the Lua heap in bytes.
     pub(crate) fn bytes(&self) -> usize {
-        // SAFETY: `shared` lives as long as `self`.
-        unsafe { self.shared.as_ref() }.bytes.get()
+        self.shared().heap.used_bytes()
     }
 
     pub(crate) fn context(&self) -> &LuaContext {
+        &self.shared().context
+    }
+
+    fn shared(&self) -> &Shared {
         // SAFETY: `shared` lives as long as `self`.
-        &unsafe { self.shared.as_ref() }.context
+        unsafe { self.shared.as_ref() }
     }
 
     fn frame(&mut self) -> Frame<'_> {
@@ -290,35 +294,11 @@ unsafe extern "C" fn allocate(
     old_len: usize,
     new_len: usize,
 ) -> *mut c_void {
-    // Lua needs alignment for doubles and pointers.
-    let layout =
-        |len| Layout::from_size_align(len, 8).expect("allocation size is below isize::MAX");
     // SAFETY: `data` is the `Shared` given to lua_newstate.
-    let bytes = unsafe { &(*data.cast::<Shared>()).bytes };
+    let heap = unsafe { &(*data.cast::<Shared>()).heap };
     let old_len = if block.is_null() { 0 } else { old_len };
-    bytes.set(bytes.get() + new_len - old_len);
-    // Exclude the Lua heap from `maxmemory`: most of it is garbage, and eviction cannot shrink the
-    // rest.
-    let allocated = |len| if len == 0 { 0 } else { size_class(len) as i64 };
-    temporary::exclude(allocated(new_len) - allocated(old_len));
-    if new_len == 0 {
-        if old_len > 0 {
-            // SAFETY: allocated below with this size.
-            unsafe { alloc::dealloc(block.cast(), layout(old_len)) };
-        }
-        return ptr::null_mut();
-    }
-    let new_block = if old_len == 0 {
-        // SAFETY: the size is not zero.
-        unsafe { alloc::alloc(layout(new_len)) }
-    } else {
-        // SAFETY: the block was allocated here with the old size, and the new size is not zero.
-        unsafe { alloc::realloc(block.cast(), layout(old_len), new_len) }
-    };
-    if new_block.is_null() {
-        alloc::handle_alloc_error(layout(new_len));
-    }
-    new_block.cast()
+    // SAFETY: Lua passes back each block with the length that it requested.
+    unsafe { heap.reallocate(block.cast(), old_len, new_len).cast() }
 }
 
 /// Handles an error outside any protected call, from which the interpreter cannot recover.

@@ -12,8 +12,10 @@
 //! The undo log is not used under the global barrier.
 
 use std::collections::{HashMap, HashSet};
+use std::hash::BuildHasherDefault;
 use std::ops::Range;
 
+use ahash::AHasher;
 use smallvec::SmallVec;
 use tsubame_base::sys::CapacityCheck;
 
@@ -55,7 +57,7 @@ pub struct UndoState {
     is_active: bool,
     records: Vec<UndoRecord>,
     /// Databases and hashes of the saved keys. Collisions of a keyed 64-bit hash are negligible.
-    saved: HashSet<(u16, u64)>,
+    saved: HashSet<(u16, u64), BuildHasherDefault<AHasher>>,
     /// Strings of which only ranges are saved, with the undo log bytes used for each so far.
     patched: HashMap<(u16, u64), usize>,
     /// Length of `Effects::ready` when the transaction began.

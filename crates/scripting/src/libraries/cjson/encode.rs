@@ -7,6 +7,16 @@ use crate::number;
 /// Encoding this many bytes counts as one step for [`Frame::charge_steps`].
 const BYTES_PER_STEP: usize = 16;
 
+/// The bytes that are escaped in a string.
+static NEEDS_ESCAPE: [bool; 256] = {
+    let (mut table, mut byte) = ([false; 256], 0);
+    while byte < 0x80 {
+        table[byte] = matches!(byte as u8, b'"' | b'\\' | b'/' | 0..0x20 | 0x7f);
+        byte += 1;
+    }
+    table
+};
+
 pub(super) fn encode(frame: &mut Frame<'_>) -> LuaResult {
     if frame.arg_count() != 1 {
         return Err(frame.arg_error(1, "expected 1 argument"));
@@ -154,8 +164,9 @@ impl Encoder {
 
     fn string(&mut self, text: &[u8]) {
         self.out.push(b'"');
-        let mut unescaped_start = 0;
-        for (index, &byte) in text.iter().enumerate() {
+        let mut rest = text;
+        while let Some(index) = rest.iter().position(|byte| NEEDS_ESCAPE[usize::from(*byte)]) {
+            let byte = rest[index];
             let escape: &[u8] = match byte {
                 b'"' => b"\\\"",
                 b'\\' => b"\\\\",
@@ -165,11 +176,10 @@ impl Encoder {
                 b'\n' => b"\\n",
                 0x0c => b"\\f",
                 b'\r' => b"\\r",
-                0..0x20 | 0x7f => b"",
-                _ => continue,
+                _ => b"",
             };
-            self.out.extend_from_slice(&text[unescaped_start..index]);
-            unescaped_start = index + 1;
+            self.out.extend_from_slice(&rest[..index]);
+            rest = &rest[index + 1..];
             if escape.is_empty() {
                 let digit = |nibble: u8| b"0123456789abcdef"[usize::from(nibble)];
                 self.out.extend_from_slice(b"\\u00");
@@ -178,7 +188,7 @@ impl Encoder {
                 self.out.extend_from_slice(escape);
             }
         }
-        self.out.extend_from_slice(&text[unescaped_start..]);
+        self.out.extend_from_slice(rest);
         self.out.push(b'"');
     }
 }
