@@ -64,6 +64,17 @@ impl Cluster {
         });
     }
 
+    /// Starts the recovery late if a replica of this primary wants to take over before the primary
+    /// has begun to serve. The replica may have been missing from `nodes.conf`. Writes that the
+    /// primary accepted from now on would be lost in the failover.
+    pub(super) fn recover_for_candidate(&mut self, candidate: NodeKey) {
+        let is_own_replica = self.node(candidate).replica_of == Some(self.myself);
+        if is_own_replica && !self.health.safe_to_join && self.recovery.is_none() {
+            self.recovery = Some(Recovery::default());
+            self.record_loaded_offset();
+        }
+    }
+
     /// Saves the final replication offset in `nodes.conf`. No replica can be ahead of it.
     pub fn record_shutdown(&mut self, offset: u64) {
         // A recovering primary may be behind its replicas.

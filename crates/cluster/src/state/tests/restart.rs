@@ -41,6 +41,34 @@ fn restarted_primaries_hand_over_within_the_node_timeout() {
     }
 }
 
+/// The primary crashed before it had saved the role of its replica. The other voters are slow, so
+/// the failover takes longer than the delay after which the primary would serve.
+#[test]
+fn primary_does_not_serve_while_a_replica_missing_from_its_file_takes_over() {
+    with_seeds(3, |sim| {
+        let mut sim = sim.form_cluster(3);
+        sim.add_node(|_| {});
+        sim.meet(0, 3);
+        sim.run(4000);
+        let outdated = sim.nodes[0].saved.clone();
+        sim.replicate_from(3, 0);
+        sim.run(4000);
+        sim.kill(0);
+        sim.nodes[0].saved = outdated;
+        sim.blocked_pairs = [(1, 3), (3, 1), (2, 3), (3, 2)].into();
+        let offset = sim.nodes[3].offset;
+        sim.run(100);
+        sim.nodes[0].offset = 1;
+        sim.restart(0);
+        for _ in 0..40 {
+            sim.run(100);
+            assert!(!sim.nodes[0].cluster.is_ok());
+        }
+        sim.blocked_pairs.clear();
+        expect_handover(&mut sim, &[0], &[offset], 5 * NODE_TIMEOUT);
+    });
+}
+
 /// Without a majority no failover happens, and the replicas exceed their validity period.
 #[test]
 fn primaries_hand_over_after_a_long_downtime() {
