@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 /// A worker with a lower load does not migrate connections.
 const LOAD_MIN: f64 = 0.01;
 /// A worker with at least this load passes connections to a less loaded one.
-const OVERLOAD: f64 = 0.8;
+const OVERLOAD: f64 = 0.9;
 /// The difference between two loads from which rebalancing starts.
 const IMBALANCE_MIN: f64 = 0.3;
 
-/// A group gathers on one worker if it spends at least this part of its time in commands. The rest
-/// is network I/O, the only part that several workers can do in parallel.
+/// A group gathers even on an overloaded worker if it spends at least this part of its time in
+/// commands. The rest is network I/O, the only part that several workers can do in parallel.
 const GATHER_COMMAND_SHARE: f64 = 0.5;
 /// A group may be split again below this share. The gap prevents oscillation.
 const SPLIT_COMMAND_SHARE: f64 = 0.35;
@@ -109,18 +109,19 @@ impl Placement {
             let share = group.iter().map(|conn| conn.command_load).sum::<f64>() / unit.load;
             let owner =
                 self.owners.get(&shard).filter(|(_, at)| at.abs_diff(now_ms) <= CLAIM_VALID_MS);
-            match owner.map(|(owner, _)| *owner) {
-                Some(owner) if owner != worker && share >= GATHER_COMMAND_SHARE => {
-                    self.assign(&unit, (worker, owner), now_ms, &mut moves);
-                }
-                owner
-                    if share >= GATHER_COMMAND_SHARE
-                        || owner == Some(worker) && share >= SPLIT_COMMAND_SHARE =>
-                {
-                    self.owners.insert(shard, (worker, now_ms));
-                    units.push(unit);
-                }
-                _ => units.extend(group.iter().map(|conn| Unit::new(None, &[conn]))),
+            let owner = owner.map_or(worker, |(owner, _)| *owner);
+            let fits = self.load(owner, now_ms) + unit.load < OVERLOAD && is_available(owner);
+            if owner != worker && (fits || share >= GATHER_COMMAND_SHARE) {
+                self.assign(&unit, (worker, owner), now_ms, &mut moves);
+                continue;
+            }
+            if owner == worker {
+                self.owners.insert(shard, (worker, now_ms));
+            }
+            if owner == worker && share >= SPLIT_COMMAND_SHARE {
+                units.push(unit);
+            } else {
+                units.extend(group.iter().map(|conn| Unit::new(None, &[conn])));
             }
         }
         let others = (0..self.loads.len()).filter(|id| *id != worker && is_available(*id));
@@ -224,10 +225,11 @@ mod tests {
     }
 
     #[test]
-    fn group_that_mostly_does_io_is_spread() {
+    fn group_that_mostly_does_io_gathers_only_if_it_fits() {
         let placement = &mut Placement::new(2);
         assert_eq!(plan(placement, 0, &conns(10, Some(7), 1.0, 0.1)), [1; 5]);
         assert_eq!(plan(placement, 1, &conns(5, Some(7), 0.5, 0.1)), [0; 0]);
+        assert_eq!(plan(placement, 1, &conns(5, Some(7), 0.3, 0.1)), [0; 5]);
     }
 
     #[test]
