@@ -203,7 +203,14 @@ macro_rules! guides {
                 .filter(|name| name.ends_with(".md") && ![$($file),+].contains(&name.as_str()))
                 .collect();
             unchecked.sort();
-            assert_eq!(unchecked, ["README.md", "benchmarks.md", "compatibility.md", "settings.md"]);
+            let reference = [
+                "README.md",
+                "benchmarks-operations.md",
+                "benchmarks.md",
+                "compatibility.md",
+                "settings.md",
+            ];
+            assert_eq!(unchecked, reference);
         }
     };
 }
