@@ -1,0 +1,124 @@
+"""Runs Tsubame beside Valkey and Redis, and generates the benchmark documents.
+
+A full run takes about 12 minutes on two CPUs, after the build. It needs an otherwise idle machine.
+It writes docs/benchmarks.json, and generates docs/benchmarks.md, docs/images/benchmarks.svg and
+the README's figures from it. A partial run replaces only the cells that it measures.
+
+The peers are installed from conda-forge into TSUBAME_TEST_CACHE (default ~/.cache/tsubame-tests).
+Without micromamba, they are taken from PATH. Missing peers and tools are reported as skipped.
+"""
+
+import argparse
+import re
+import signal
+import sys
+import time
+from pathlib import Path
+
+from . import ROOT, TSUBAME, BenchError, machine, report, tools
+from .results import Results
+from .server import Product
+from .session import SIZES, Session, Skipped
+from .suites import SUITES
+
+
+def main() -> int:
+    options = parse_options()
+    # Unwind on SIGTERM, so that the servers are stopped.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    output = options.output or (ROOT if options.size == "full" else tools.TARGET / "bench")
+    results = Results(output / report.RESULTS)
+    try:
+        if not options.report:
+            run_suites(start_session(options, results), options.suites or list(SUITES))
+        if not any(results.suites.values()):
+            raise BenchError(f"there are no results in {results.path}")
+        report.write(results, output)
+    except (BenchError, OSError) as error:
+        print(f"bench: {error}", file=sys.stderr)
+        return 1
+    print(f"Wrote {output / report.PAGE}")
+    if options.report:
+        return 0
+    for outcome in "skipped", "failed":
+        for what in results.run[outcome]:
+            print(f"{outcome}: {what}")
+    return 1 if results.run["failed"] else 0
+
+
+def parse_options() -> argparse.Namespace:
+    def path(text: str) -> Path:
+        return Path(text).absolute()
+
+    parser = argparse.ArgumentParser(prog="scripts/bench", description=__doc__,
+                                     formatter_class=argparse.RawDescriptionHelpFormatter)
+    add = parser.add_argument
+    add("suites", nargs="*", metavar="SUITE", help=f"{', '.join(SUITES)} (default: all)")
+    add("--only", default="", metavar="REGEX", help="measure only the cells with a matching name")
+    add("--rounds", type=int, metavar="N", help="default: 3, or 1 with --quick and --smoke")
+    add("--quick", dest="size", action="store_const", const="quick", default="full",
+        help="use shorter measurements and less data; writes to target/bench")
+    add("--smoke", dest="size", action="store_const", const="smoke",
+        help="only check that the suites run; writes to target/bench")
+    add("--report", action="store_true", help="only generate the documents from the JSON file")
+    add("--output", type=path, metavar="DIR", help="write README.md and docs/ in this directory")
+    add("--server", type=path, metavar="PATH", help="Tsubame binary (default: a release build)")
+    add("--tsubame-bench", type=path, metavar="PATH", help="default: a release build")
+    add("--valkey", type=path, metavar="PATH", help="valkey-server binary")
+    add("--redis", type=path, metavar="PATH", help="redis-server binary")
+    add("--no-peers", action="store_true", help="measure only Tsubame")
+    options = parser.parse_args()
+    if unknown := [name for name in options.suites if name not in SUITES]:
+        parser.error(f"no such suite: {', '.join(unknown)}")
+    if options.rounds is not None and options.rounds < 1:
+        parser.error("--rounds must be at least 1")
+    try:
+        re.compile(options.only)
+    except re.error as error:
+        parser.error(f"--only: {error}")
+    return options
+
+
+def start_session(options: argparse.Namespace, results: Results) -> Session:
+    tsubame = Product(TSUBAME, options.server or tools.build("tsubame"))
+    given = {"Valkey": options.valkey, "Redis": options.redis}
+    found = {name: None if options.no_peers else given[name] or tools.find_peer(name)
+             for name in tools.PEERS}
+    peers = [Product(name, program) for name, program in found.items() if program]
+    size = SIZES[options.size]
+    session = Session(tsubame, peers, tools.find_redis_benchmark(found["Redis"]),
+                      options.tsubame_bench, size, options.rounds or size.rounds, options.only,
+                      results)
+    details = {
+        "Servers": ", ".join(tools.version_of(product.program) for product in session.products),
+        "Tsubame build": ("given with --server" if options.server else "release profile")
+                         + f", working tree at {tools.commit()}",
+        "Size": f"{options.size}, rounds: {session.rounds}",
+        **machine.describe(),
+    }
+    if session.redis_benchmark:
+        version = tools.run(session.redis_benchmark, "--version")
+        details["Load generator"] = " ".join(version.split()[:2])
+    results.start_run(details)
+    for name in found:
+        if not found[name]:
+            results.add_skipped(f"{name} ({'--no-peers' if options.no_peers else 'not found'})")
+    return session
+
+
+def run_suites(session: Session, names: list[str]) -> None:
+    results = session.results
+    if any(SUITES[name].uses_tsubame_bench for name in names):
+        session.tsubame_bench = session.tsubame_bench or tools.build("tsubame-bench")
+    for name in names:
+        print(f"== {name}", flush=True)
+        started, session.suite = time.monotonic(), name
+        try:
+            with session.reporting_failure(name):
+                SUITES[name].run(session)
+                if not session.only:
+                    results.drop_older_cells(name)
+        except Skipped as reason:
+            results.add_skipped(f"{name} ({reason})")
+        results.save()
+        print(f"== {name}: {time.monotonic() - started:.0f} s", flush=True)

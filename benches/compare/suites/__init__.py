@@ -1,0 +1,16 @@
+"""The suites, in the order of the report."""
+
+from . import bullmq, cache, closed_loop, cluster, latency, memory
+
+SUITES = {
+    "commands": closed_loop.COMMANDS,
+    "applications": closed_loop.APPLICATIONS,
+    "threads": closed_loop.THREADS,
+    "io-threads": closed_loop.IO_THREADS,
+    "latency": latency.SUITE,
+    "cache": cache.SUITE,
+    "bullmq": bullmq.SUITE,
+    "cluster": cluster.SUITE,
+    "memory": memory.PER_ITEM,
+    "memory-cases": memory.CASES,
+}

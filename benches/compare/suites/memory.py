@@ -1,0 +1,124 @@
+"""Measures resident memory. Each data set is loaded once, into new servers."""
+
+import random
+import time
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+
+from .. import resp
+from ..server import connections, running
+from ..session import Session
+from ..workloads import MILLION, key_name
+from .suite import Suite
+
+SETTLE_SECONDS = 1.5
+FIELDS = [arg for n in range(10) for arg in (b"field%03d" % n, b"v" * 16)]
+MEMBERS = [arg for n in range(10) for arg in (b"%d" % (n * 3), b"member%02d" % n)]
+
+# The name, the number of items, and the command that adds an item. See `resp.encode_series`.
+ITEMS = [
+    ("String of 32 bytes", MILLION, ("SET", key_name, "x" * 32)),
+    ("String of 32 bytes with expiry", MILLION, ("SET", key_name, "x" * 32, "EX", 100_000)),
+    ("Integer", MILLION, ("SET", key_name, lambda n: n)),
+    ("String of 1 KiB", 200_000, ("SET", key_name, lambda _: random.randbytes(1024))),
+    ("Hash with 10 fields", 100_000, ("HSET", key_name, *FIELDS)),
+    ("Field of one hash", MILLION, ("HSET", "hash", lambda n: b"field:%010d" % n, "v" * 16)),
+    ("Sorted set with 10 members", 100_000, ("ZADD", key_name, *MEMBERS)),
+    ("Member of one sorted set", MILLION,
+     ("ZADD", "zset", lambda n: n * 7 % MILLION, lambda n: b"member:%010d" % n)),
+    ("Integer in one list", MILLION, ("RPUSH", "list", lambda n: n)),
+    ("String in one set", MILLION, ("SADD", "set", lambda n: b"member:%010d" % n)),
+    ("Integer in one set", MILLION, ("SADD", "set", lambda n: n * 3)),
+    ("Stream entry with 2 fields", MILLION,
+     ("XADD", "stream", "*", "temp", lambda n: n % 50, "hum", lambda n: n % 90)),
+]
+
+
+def run_per_item(session: Session) -> None:
+    for cell, full_count, command in ITEMS:
+        if not session.wants(cell):
+            continue
+        count = session.count(full_count)
+        with session.reporting_failure(f"memory: {cell}"), running(session.products) as servers:
+            time.sleep(session.seconds(0.3))
+            empty = {server.name: server.resident_bytes() for server in servers}
+            resp.load(connections(servers), resp.encode_series(command, count))
+            time.sleep(session.seconds(SETTLE_SECONDS))
+            growth = {s.name: s.resident_bytes() - empty[s.name] for s in servers}
+            session.record(cell, {name: [{"item_bytes": growth[name] / count}] for name in growth})
+
+
+@dataclass(frozen=True)
+class Case:
+    name: str
+    options: str
+    commands: Callable[[Session], Iterable]
+    idle_seconds: float = SETTLE_SECONDS
+
+
+def delete_most(session: Session):
+    keys = range(session.count(600_000))
+    yield from ((b"SET", b"k:%d" % n, b"x" * 400) for n in keys)
+    yield from ((b"DEL", b"k:%d" % n) for n in keys if n % 10)
+
+
+def shift_value_sizes(session: Session):
+    for size in 400, 1600, 6400:
+        for n in range(session.count(100 * MILLION // (size + 60))):
+            yield b"SET", b"%d:%d" % (size, n), b"x" * size
+
+
+def fill_last_database(session: Session):
+    yield "SELECT", 9999
+    yield from (("SET", f"k{n}", "v") for n in range(session.count(3000)))
+
+
+def push_jobs(session: Session):
+    job = ('{"class":"Mailer::DeliveryJob","queue":"default","retry":true,"args":[{"user_id":%d,'
+           '"template":"weekly_digest","locale":"en","timezone":"UTC"}],"jid":"%024x",'
+           '"created_at":%d}')
+    rng = random.Random(1)
+    for n in range(session.count(200_000)):
+        fields = (rng.randrange(MILLION), rng.getrandbits(96), 1_790_000_000 + n // 50)
+        yield "LPUSH", "queue", job % fields
+
+
+DEFRAG = "--activedefrag yes --active-defrag-ignore-bytes 10mb --active-defrag-cycle-min 10"
+MEMORY_CASES = [
+    Case("Empty server", "", lambda _: ()),
+    Case("After deleting 90%, default settings", "", delete_most, 15),
+    Case("After deleting 90%, with defragmentation", DEFRAG, delete_most, 25),
+    Case("Shifting value sizes, 100 MB limit",
+         f"{DEFRAG} --maxmemory 100m --maxmemory-policy allkeys-random", shift_value_sizes, 5),
+    Case("3,000 keys in database 9999", "--databases 10000", fill_last_database),
+    Case("200,000 jobs in a compressed list", "--list-compress-depth 1", push_jobs),
+]
+
+
+def run_cases(session: Session) -> None:
+    for case in MEMORY_CASES:
+        if not session.wants(case.name):
+            continue
+        products = [product.with_options(*case.options.split()) for product in session.products]
+        with session.reporting_failure(f"memory-cases: {case.name}"), running(products) as servers:
+            resp.load(connections(servers), map(resp.encode, case.commands(session)))
+            time.sleep(session.seconds(case.idle_seconds))
+            session.record(case.name, {
+                server.name: [{"resident_mb": server.resident_bytes() / 1e6}]
+                for server in servers})
+
+
+PER_ITEM = Suite(
+    "Memory",
+    "The growth of resident memory, divided by the number of items (100,000 to one million). Keys "
+    "have 16 bytes. Each data set is measured once.",
+    run_per_item)
+
+CASES = Suite(
+    "Memory in special cases",
+    "The resident memory of the whole process, measured once. The deletion cases write 600,000 "
+    "values of 400 bytes, delete nine of every ten, and wait for 15 s with default settings or "
+    f"25 s with `{DEFRAG}`. The shifting case writes about 100 MB each of values of 400, 1,600 "
+    "and 6,400 bytes with `allkeys-random` and the same defragmentation settings, and waits for "
+    "5 s. The list has `list-compress-depth 1`.",
+    run_cases)
