@@ -115,9 +115,7 @@ impl<'a> FullSync<'a> {
     fn is_data_set_empty(self) -> Result<bool, LoadError> {
         let (sender, has_keys) = channel();
         run_exclusive(self.server, move |executor| {
-            let databases = executor.server.engine.store.databases();
-            let keyspace = executor.keyspace(0);
-            let _ = sender.send((0..databases).any(|db| keyspace.db_len(db) > 0));
+            let _ = sender.send(executor.keyspace(0).total_len() > 0);
         })?;
         let has_functions = self.server.scripting.functions.get().function_count() > 0;
         Ok(!has_keys.recv().unwrap_or(true) && !has_functions)

@@ -37,8 +37,7 @@ fn reconcile_slots_with_keys(executor: &mut Executor) {
     let store = &server.engine.store;
     let is_populated = |slot: &u16| {
         let data = store.shards.data(&executor.held, store.shards.of_slot(*slot));
-        let mut tables = (0..store.databases()).map(|db| data.db(db).slot_table(*slot));
-        tables.any(|table| table.is_some_and(|table| !table.is_empty()))
+        data.dbs().values().any(|db| db.slot_len(*slot) > 0)
     };
     let populated: Vec<u16> = (0..SLOTS).filter(is_populated).collect();
     let foreign =

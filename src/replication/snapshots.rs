@@ -210,7 +210,7 @@ fn choose_format(server: &Server, formats: RdbFormats) -> Result<Format, Snapsho
         let server = executor.server.clone();
         let shards = &server.engine.store.shards;
         let has_field_ttls = (0..shards.count()).any(|shard| {
-            shards.data_mut(&mut executor.held, shard).dbs().iter().any(Db::has_field_ttls)
+            shards.data_mut(&mut executor.held, shard).dbs().values().any(Db::has_field_ttls)
         });
         // The receiver is gone only if the server is stopping.
         let _ = sender.send(has_field_ttls);

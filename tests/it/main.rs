@@ -45,6 +45,7 @@ mod long_scripts;
 mod long_strings;
 mod lookups;
 mod lua_strings;
+mod many_databases;
 mod memory;
 mod migrate;
 mod module_data;

@@ -7,7 +7,7 @@ use crate::support::{Client, Server, wait_until};
 /// Allowance for small allocations that remain.
 const SLACK_BYTES: u64 = 1 << 20;
 
-fn used_memory(client: &mut Client) -> u64 {
+pub(crate) fn used_memory(client: &mut Client) -> u64 {
     info(client, "memory", "used_memory").parse().expect("a number")
 }
 

@@ -212,7 +212,7 @@ directives! {
     /// with `best-effort` it continues.
     cluster_config_save_behavior: Enum<ConfigSaveBehavior> =
         choice("cluster-config-save-behavior", ConfigSaveBehavior::Sync),
-    /// Number of databases in cluster mode.
+    /// Number of databases in cluster mode. At most 65,535 are available.
     cluster_databases: Int = int("cluster-databases", 1, 1, INT_MAX).immutable(),
     /// Enables cluster mode.
     cluster_enabled: Bool = yes_no("cluster-enabled", false).immutable(),
@@ -298,7 +298,7 @@ directives! {
     crash_memcheck_enabled: Bool = yes_no("crash-memcheck-enabled", true).without_effect(),
     /// Runs the server in the background as a daemon.
     daemonize: Bool = yes_no("daemonize", false).immutable(),
-    /// Number of databases.
+    /// Number of databases. At most 65,535 are available.
     databases: Int = int("databases", 16, 1, INT_MAX).immutable(),
     /// Name of the RDB snapshot file in `dir`.
     dbfilename: Text = text_or("dbfilename", "dump.rdb").protected().check(check::dbfilename),

@@ -165,7 +165,7 @@ fn flush_slot(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     let server = cx.server;
     cx.with_barrier(|ks| {
         server.slot_migrations.record_slot_flush(|flushed| flushed == slot);
-        for db in 0..ks.store.databases() {
+        for db in ks.shard(shard).dbs().numbers_where(|db| db.slot_len(slot) > 0) {
             let Some(table) = ks.shard(shard).db(db).slot_table(slot) else { continue };
             let keys: Vec<Vec<u8>> = table.iter().map(|entry| entry.key().to_vec()).collect();
             let mut ks = ks.with_db(db);

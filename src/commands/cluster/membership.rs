@@ -208,15 +208,11 @@ fn reset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     })?;
     apply_cluster_role(cx.server, &mut cx.ks.effects.log);
     if was_replica {
-        flush_all_databases(cx);
+        // A replica that leaves its cluster shard must not keep its primary's keys.
+        cx.ks.flush_all(false);
     }
     cx.reply.ok();
     Ok(())
-}
-
-/// Deletes all data. A replica that leaves its cluster shard must not keep its primary's keys.
-fn flush_all_databases(cx: &mut Cx<'_>) {
-    (0..cx.server.engine.store.databases()).for_each(|db| cx.ks.flush(db, false));
 }
 
 fn replicate(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
@@ -228,7 +224,7 @@ fn replicate(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         }
         if cluster.with(|cluster, _| cluster.replicate_no_one()) {
             apply_cluster_role(cx.server, &mut cx.ks.effects.log);
-            flush_all_databases(cx);
+            cx.ks.flush_all(false);
         }
         cx.reply.ok();
         return Ok(());

@@ -90,18 +90,21 @@ fn cluster(server: &Server) -> Result<&ClusterHandle, CommandError> {
 
 /// Returns `true` if any database has a visible key. The caller holds the barrier.
 fn has_keys(cx: &Cx<'_>) -> bool {
-    (0..cx.server.engine.store.databases()).any(|db| cx.ks.visible_len(db) > 0)
+    (0..cx.ks.store.shards.count()).any(|shard| {
+        let mut dbs = cx.ks.shard(shard).dbs().iter();
+        dbs.any(|(number, db)| db.len() > cx.ks.hidden_len(shard, number))
+    })
 }
 
 /// Counts the keys of a slot in one database. The caller holds the latch of the slot's shard.
 fn slot_len(ks: &Keyspace<'_>, db: u16, slot: u16) -> usize {
     let shard = ks.shard(ks.store.shards.of_slot(slot));
-    shard.db(db).slot_table(slot).map_or(0, |table| table.len())
+    shard.db(db).slot_len(slot)
 }
 
 /// Counts the keys of a slot in all databases. The caller holds the latch of the slot's shard.
 fn keys_in_slot(ks: &Keyspace<'_>, slot: u16) -> usize {
-    (0..ks.store.databases()).map(|db| slot_len(ks, db, slot)).sum()
+    ks.shard(ks.store.shards.of_slot(slot)).dbs().values().map(|db| db.slot_len(slot)).sum()
 }
 
 fn slot_arg(args: &Args<'_>, index: usize) -> Result<u16, CommandError> {

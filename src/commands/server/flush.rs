@@ -114,13 +114,7 @@ fn flushdb(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 fn flushall(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let is_async = is_async(cx, args)?;
     cx.server.slot_migrations.record_flush();
-    // Skip databases that were never selected. Visiting all shards for 16 databases takes
-    // milliseconds, and test suites often flush before every test.
-    for db in (0..cx.server.engine.store.databases())
-        .filter(|db| cx.server.engine.store.was_selected(*db))
-    {
-        cx.ks.flush(db, is_async);
-    }
+    cx.ks.flush_all(is_async);
     save_after_flush(cx.server);
     cx.reply.ok();
     Ok(())

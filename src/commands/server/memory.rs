@@ -168,18 +168,18 @@ pub(super) fn element_count(found: KeyRef<'_>) -> usize {
 
 fn stats(cx: &mut ManualCx<'_>, _args: &Args<'_>) -> CommandResult {
     let databases = cx.server.engine.store.databases();
-    let counts = super::key_counts(cx, 0..databases)?;
+    let counts = super::key_counts(cx)?;
     let server = cx.server;
     let used = server.memory.accounting.memory();
     let at_startup = server.diagnostics.memory_at_start();
     let peak = server.diagnostics.update_memory_peak(used.allocated);
-    let keys: usize = counts.iter().map(|count| count.keys).sum();
+    let keys: usize = counts.values().map(|count| count.keys).sum();
     let overhead = server.memory_overhead();
     let dataset = used.allocated.saturating_sub(overhead);
     let percent = |part: u64, total: u64| part as f64 * 100.0 / total.max(1) as f64;
     let ratio = |larger: u64, smaller: u64| larger as f64 / smaller.max(1) as f64;
-    let used_dbs: Vec<usize> =
-        (0..counts.len()).filter(|db| server.engine.store.was_selected(*db as u16)).collect();
+    let used_dbs: Vec<u16> =
+        (0..databases).filter(|db| server.engine.store.was_selected(*db)).collect();
     let mut reply = cx.reply.reborrow();
     reply.map(34 + used_dbs.len());
     let mut int = |name: &str, value: u64| {
@@ -204,7 +204,7 @@ fn stats(cx: &mut ManualCx<'_>, _args: &Args<'_>) -> CommandResult {
         reply.bulk_str(&format!("db.{db}"));
         reply.map(2);
         reply.bulk_str("overhead.hashtable.main");
-        reply.len_int(counts[*db].keys * 8);
+        reply.len_int(counts.get(db).map_or(0, |count| count.keys * 8));
         reply.bulk_str("overhead.hashtable.expires");
         reply.int(0);
     }

@@ -20,7 +20,7 @@ mod save;
 mod shutdown;
 mod time;
 
-use std::ops::Range;
+use std::collections::BTreeMap;
 
 pub use info::KeyspaceCounts;
 pub(crate) use info::render_sections;
@@ -69,25 +69,26 @@ impl KeyCount {
     }
 }
 
-/// Counts the keys of `dbs` atomically, with all shards locked. Counting shard by shard could
-/// observe a partial MSET or FLUSHALL.
-fn key_counts(cx: &mut ManualCx<'_>, dbs: Range<u16>) -> Result<Vec<KeyCount>, CommandError> {
+/// The key counts of the databases that have keys, by database number.
+type KeyCounts = BTreeMap<u16, KeyCount>;
+
+/// Counts the keys atomically, with all shards locked. Counting shard by shard could observe a
+/// partial MSET or FLUSHALL.
+fn key_counts(cx: &mut ManualCx<'_>) -> Result<KeyCounts, CommandError> {
     cx.with_key_names(|ks| {
-        let mut counts = vec![KeyCount::default(); dbs.len()];
+        let mut counts = KeyCounts::new();
         for shard in 0..ks.store.shards.count() {
-            add_shard_counts(&mut counts, ks, shard, dbs.clone());
+            add_shard_counts(&mut counts, ks, shard);
         }
         counts
     })
 }
 
-/// Adds one shard's key counts for `dbs` to `counts`.
-fn add_shard_counts(counts: &mut [KeyCount], ks: &Keyspace<'_>, shard: usize, dbs: Range<u16>) {
-    let data = ks.shard(shard);
-    for (count, db) in counts.iter_mut().zip(dbs).filter(|(_, db)| ks.store.was_selected(*db)) {
-        let hidden = ks.hidden_len(shard, db);
-        let db = data.db(db);
-        count.keys += db.len() - hidden;
+/// Adds one shard's key counts to `counts`.
+fn add_shard_counts(counts: &mut KeyCounts, ks: &Keyspace<'_>, shard: usize) {
+    for (number, db) in ks.shard(shard).dbs().iter().filter(|(_, db)| !db.is_empty()) {
+        let count = counts.entry(number).or_default();
+        count.keys += db.len() - ks.hidden_len(shard, number);
         count.expires += db.expires();
         count.expiry_sum_ms += db.expiry_sum_ms();
         count.volatile_hashes += db.volatile_hashes();

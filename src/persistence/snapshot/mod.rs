@@ -251,7 +251,8 @@ fn create_snapshot_point(
     let mut sizes = vec![(0, 0); server.engine.store.databases().into()];
     for shard in 0..shards.count() {
         let data = shards.data_mut(&mut executor.held, shard);
-        for (size, db) in sizes.iter_mut().zip(data.dbs()) {
+        for (number, db) in data.dbs().iter() {
+            let size = &mut sizes[usize::from(number)];
             size.0 += db.len();
             size.1 += db.expires();
         }

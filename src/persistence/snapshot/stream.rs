@@ -2,7 +2,7 @@
 //!
 //! The parts of a large value must be contiguous. Other output that arrives in between is deferred.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, Write};
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -35,7 +35,7 @@ pub(super) struct SnapshotWriter<'a> {
 pub(super) struct Sequencer {
     /// The selected database, and the databases whose sizes have been written.
     db: Option<u16>,
-    sized_dbs: Vec<u16>,
+    sized_dbs: BTreeSet<u16>,
     /// The sequence number of the large value that is being written or comes next.
     current_seq: u64,
     is_in_large_value: bool,
@@ -156,8 +156,7 @@ impl SnapshotWriter<'_> {
         }
         let mut header = Vec::new();
         self.encoder.select_db(&mut header, db.into());
-        if !self.sequencer.sized_dbs.contains(&db) {
-            self.sequencer.sized_dbs.push(db);
+        if self.sequencer.sized_dbs.insert(db) {
             let (keys, expires) = self.point.db_sizes[usize::from(db)];
             self.encoder.resize_db(&mut header, keys as u64, expires as u64);
         }

@@ -198,10 +198,10 @@ impl Waiters {
         set.insert_all(&self.cross_shard.shards);
     }
 
-    /// Returns the keys of `db` that have blocked clients.
-    pub(super) fn keys_in_db(&self, db: u16) -> Vec<Box<[u8]>> {
-        let keys = self.keys.values().flatten().filter(|key| key.db == db);
-        keys.map(|key| key.name.clone()).collect()
+    /// Returns the keys that have blocked clients, in the databases that `is_selected` accepts.
+    pub(super) fn keys_in_dbs(&self, is_selected: impl Fn(u16) -> bool) -> Vec<(u16, Box<[u8]>)> {
+        let keys = self.keys.values().flatten().filter(|key| is_selected(key.db));
+        keys.map(|key| (key.db, key.name.clone())).collect()
     }
 }
 

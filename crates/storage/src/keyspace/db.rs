@@ -99,6 +99,11 @@ impl Db {
         self.keys == 0
     }
 
+    /// Returns `true` if the database has no keys, and no snapshot or listing is in progress.
+    pub(super) fn is_unused(&self) -> bool {
+        self.is_empty() && self.snapshot.is_none() && self.listings.is_empty()
+    }
+
     /// Returns the number of keys with an expiry time.
     pub fn expires(&self) -> usize {
         self.expiry_stats.count
@@ -155,6 +160,11 @@ impl Db {
             Layout::Single => None,
             Layout::PerSlot { .. } => self.table_for_slot(slot),
         }
+    }
+
+    /// Returns the number of keys in a slot, or 0 outside cluster mode.
+    pub fn slot_len(&self, slot: u16) -> usize {
+        self.slot_table(slot).map_or(0, Table::len)
     }
 
     pub fn tables(&self) -> &[Table<Entry>] {

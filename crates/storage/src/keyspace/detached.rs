@@ -110,7 +110,8 @@ impl Keyspace<'_> {
         let mut entries = Vec::new();
         for (name, bytes) in names.iter().enumerate() {
             let key = Key::new(bytes);
-            for db in 0..self.shard_for_key_mut(&key).dbs().len() as u16 {
+            let dbs = self.shard_for_key_mut(&key).dbs();
+            for db in dbs.numbers_where(|db| db.find(&key).is_some()) {
                 let shard_db = self.db_for_key_mut(db, &key);
                 let Some(entry) = shard_db.remove(&key) else { continue };
                 if let Some(placeholder) = make_placeholder(&entry) {

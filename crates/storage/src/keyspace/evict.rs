@@ -198,7 +198,7 @@ impl Keyspace<'_> {
     /// Returns the number of keys in a latched shard that belong to importing slots.
     pub fn importing_keys(&self, shard: usize, volatile: bool) -> u64 {
         let shards = self.store.shards.count();
-        let dbs = || self.shard(shard).dbs().iter().filter(|db| !db.is_empty());
+        let dbs = || self.shard(shard).dbs().values().filter(|db| !db.is_empty());
         let tables = self.store.importing.iter_shard(shard, shards);
         let tables = tables.map(|slot| usize::from(slot) / shards);
         tables.flat_map(|table| dbs().map(move |db| db.counts.in_table(table, volatile))).sum()
@@ -252,10 +252,12 @@ impl Keyspace<'_> {
         let total = self.store.counts[shard].get(volatile) - importing;
         let mut rank = (total > 0).then(|| rng.random_range(0..total))?;
         if importing == 0 {
-            let db = find_rank(dbs.iter().map(|db| db.counts.total(volatile)), &mut rank)?;
-            return Some((db as u16, dbs[db].counts.table_of_rank(rank, volatile)));
+            return dbs.iter().find_map(|(db, shard_db)| {
+                find_rank(std::iter::once(shard_db.counts.total(volatile)), &mut rank)?;
+                Some((db, shard_db.counts.table_of_rank(rank, volatile)))
+            });
         }
-        dbs.iter().zip(0..).find_map(|(shard_db, db)| {
+        dbs.iter().find_map(|(db, shard_db)| {
             let tables = (0..shard_db.tables.len()).map(|table| {
                 let is_eligible = !self.store.is_table_importing(shard, table);
                 if is_eligible { shard_db.counts.in_table(table, volatile) } else { 0 }

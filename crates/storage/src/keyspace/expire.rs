@@ -5,8 +5,10 @@
 //! shard, and each table keeps one for each segment (a group of buckets). A sweep skips the shards
 //! and segments in which nothing is due.
 
+use super::db::TableId;
 use super::events::NotifyClass;
 use super::key::Key;
+use super::shard_data::ShardData;
 use super::view::Keyspace;
 
 /// How a lookup treats an expired key or hash field.
@@ -32,6 +34,24 @@ impl ExpiryPolicy {
 
 /// Number of entries that one step examines.
 const STEP_ENTRIES: usize = 400;
+
+/// The position of a pass of active expiry over a shard.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct ExpireCursor {
+    keys: KeyCursor,
+    /// The first database that may have expired hash fields.
+    pub(super) fields_db: u16,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct KeyCursor {
+    db: u16,
+    table: TableId,
+    position: u64,
+}
+
+/// A cursor position after all databases, whose numbers are below this value.
+pub(super) const AFTER_LAST_DB: u16 = u16::MAX;
 
 /// The result of one step of active expiry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -69,9 +89,10 @@ impl Keyspace<'_> {
             remaining: VolatileCounts::default(),
         };
         if result.finished {
+            self.shard_mut(shard).expire_cursor = ExpireCursor::default();
             let data = self.shard(shard);
             self.store.set_min_expiry(shard, data.min_expiry().unwrap_or(u64::MAX));
-            for db in data.dbs() {
+            for db in data.dbs().values() {
                 result.remaining +=
                     VolatileCounts { keys: db.expires(), hashes: db.volatile_hashes() };
             }
@@ -85,46 +106,50 @@ impl Keyspace<'_> {
         let (now_ms, store) = (self.now_ms, self.store);
         let is_importing = |table| store.is_table_importing(shard, table);
         let data = self.shard_mut(shard);
-        let (mut db, mut table, mut cursor) = data.expire_cursor;
-        while data.dbs().get(db).is_some_and(|shard_db| shard_db.expires() == 0) {
-            (db, table, cursor) = (db + 1, 0, 0);
-        }
-        if db >= data.dbs().len() {
-            data.expire_cursor = (0, 0, 0);
+        let Some(KeyCursor { db, table, position }) = next_due_table(data, now_ms) else {
+            data.expire_cursor.keys = KeyCursor { db: AFTER_LAST_DB, ..KeyCursor::default() };
             return (true, 0);
-        }
+        };
         let mut removed = Vec::new();
-        let db_index = db as u16;
-        let next = match is_importing(table) {
+        let position = match is_importing(table) {
             true => 0,
             false => {
-                data.db_mut(db_index).sweep_expired(table, now_ms, cursor, STEP_ENTRIES, |entry| {
+                data.db_mut(db).sweep_expired(table, now_ms, position, STEP_ENTRIES, |entry| {
                     removed.push(entry);
                 })
             }
         };
-        if next == 0 {
-            table += 1;
-            if table >= data.db(db_index).table_count() {
-                (db, table) = (db + 1, 0);
-            }
-        }
-        data.expire_cursor = (db, table, next);
+        let table = table + usize::from(position == 0);
+        data.expire_cursor.keys = KeyCursor { db, table, position };
         let (mut count, lazy) = (0, self.store.config.lazyfree_lazy_expire.get());
         for entry in removed {
             let key = Key::new(entry.key_bytes());
             if self.is_in_other_transaction(key.id()) {
-                self.restore_entry(db_index, entry);
+                self.restore_entry(db, entry);
                 continue;
             }
             count += 1;
             store.record_expired(key.hash, now_ms);
             self.stats.expired_keys.add(1);
-            self.with_db(db_index).changed(&key, NotifyClass::EXPIRED, "expired", 0);
-            self.propagate_deletion(db_index, &key, lazy);
+            self.with_db(db).changed(&key, NotifyClass::EXPIRED, "expired", 0);
+            self.propagate_deletion(db, &key, lazy);
             self.effects.log.end_transaction();
             self.free_entry(entry, lazy, "expire-del");
         }
         (false, count)
     }
+}
+
+/// Returns the first position, from the shard's cursor on, in a table that may have expired keys.
+fn next_due_table(data: &ShardData, now_ms: u64) -> Option<KeyCursor> {
+    let from = data.expire_cursor.keys;
+    let mut dbs = data.dbs().iter_from(from.db).filter(|(_, shard_db)| shard_db.expires() > 0);
+    dbs.find_map(|(db, shard_db)| {
+        let first = if db == from.db { from.table } else { 0 };
+        let mut tables = shard_db.tables().iter().enumerate().skip(first);
+        let (table, _) =
+            tables.find(|(_, it)| it.min_expiry_ms().is_some_and(|at| at <= now_ms))?;
+        let position = if (db, table) == (from.db, from.table) { from.position } else { 0 };
+        Some(KeyCursor { db, table, position })
+    })
 }

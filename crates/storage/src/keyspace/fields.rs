@@ -11,6 +11,7 @@ use tsubame_types::table::{Table, hash_bytes};
 use super::db::Db;
 use super::entry::{Entry, into_obj_mut};
 use super::events::NotifyClass;
+use super::expire::AFTER_LAST_DB;
 use super::key::Key;
 use super::obj::{Obj, Typed};
 use super::view::Keyspace;
@@ -117,10 +118,18 @@ impl Keyspace<'_> {
 
     /// Deletes some expired fields in a latched shard. Returns the number of hashes processed, or 0
     /// if none is due.
-    pub fn sweep_fields_step(&mut self, shard: usize) -> usize {
+    pub(super) fn sweep_fields_step(&mut self, shard: usize) -> usize {
         let now_ms = self.now_ms;
-        for db in 0..self.shard(shard).dbs().len() as u16 {
-            let due = self.shard_mut(shard).db_mut(db).field_expiries.take_due(now_ms);
+        let is_due = |db: &Db| db.field_expiries.min_expiry().is_some_and(|at| at <= now_ms);
+        loop {
+            let data = self.shard_mut(shard);
+            let next = data.dbs().iter_from(data.expire_cursor.fields_db).find(|db| is_due(db.1));
+            let Some((db, _)) = next else {
+                data.expire_cursor.fields_db = AFTER_LAST_DB;
+                return 0;
+            };
+            let due = data.db_mut(db).field_expiries.take_due(now_ms);
+            data.expire_cursor.fields_db = db + u16::from(due.is_empty());
             for key in &due {
                 self.expire_fields(db, &Key::new(key.name()));
             }
@@ -128,7 +137,6 @@ impl Keyspace<'_> {
                 return due.len();
             }
         }
-        0
     }
 
     fn propagate_expired_fields(&mut self, key: &Key<'_>, expired: &[Field], is_empty: bool) {

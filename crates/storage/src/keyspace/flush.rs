@@ -1,11 +1,15 @@
 //! Flushes and swaps whole databases, and drops slots. Operations on whole databases require the
 //! global barrier.
 
+use std::ops::RangeInclusive;
+
+use smallvec::SmallVec;
 use tsubame_base::shard::SLOTS;
 use tsubame_types::table::Table;
 
 use super::db::Db;
 use super::key::{Key, key_slot};
+use super::shard_data::ShardData;
 use super::view::{FlushedTables, Keyspace};
 use super::watch::Presence;
 use crate::oplog::ChangeScope;
@@ -26,19 +30,32 @@ impl Keyspace<'_> {
     /// Empties a database and adds its key count to the dirty counter. The tables are moved to
     /// `effects.flushed`. They appear in the lazy-free statistics only if `is_async` is set.
     pub fn flush(&mut self, db: u16, is_async: bool) {
+        self.flush_range(db..=db, is_async);
+    }
+
+    /// Like [`Keyspace::flush`], for all databases.
+    pub fn flush_all(&mut self, is_async: bool) {
+        self.flush_range(0..=u16::MAX, is_async);
+    }
+
+    fn flush_range(&mut self, range: RangeInclusive<u16>, is_async: bool) {
         let mut removed = 0;
         for shard in 0..self.store.shards.count() {
-            let data = self.shard_mut(shard);
-            let (shard_db, watchers) = data.db_and_watchers(db);
-            watchers
-                .touch_all(db, |key| (shard_db.find(&Key::new(key)).is_some(), Presence::Absent));
-            let shard_db = data.db_mut(db);
-            if !shard_db.is_empty() {
+            let ShardData { dbs, watchers, .. } = self.shard_mut(shard);
+            watchers.touch_all_dbs(|db, key| {
+                let existed = range.contains(&db) && dbs.get(db).find(&Key::new(key)).is_some();
+                (existed, Presence::Absent)
+            });
+            let in_range = dbs.iter_from(*range.start()).take_while(|(db, _)| range.contains(db));
+            let populated: SmallVec<[u16; 4]> =
+                in_range.filter(|(_, shard_db)| !shard_db.is_empty()).map(|(db, _)| db).collect();
+            for db in populated {
+                let shard_db = self.shard_mut(shard).db_mut(db);
                 removed += shard_db.len();
                 let tables = shard_db.take();
                 self.effects.flushed.push(FlushedTables { tables, counts_in_stats: is_async });
             }
-            self.wake_all(shard, db);
+            self.wake_all(shard, |db| range.contains(&db));
         }
         self.stats.dirty.add(removed as u64);
         // Propagate even if the database was empty, because a replica may still have keys in it.
@@ -51,10 +68,7 @@ impl Keyspace<'_> {
     pub fn drop_slot(&mut self, slot: u16) {
         let shard = self.store.shards.of_slot(slot);
         self.invalidate_slot(slot);
-        for db in 0..self.store.databases() {
-            if self.shard(shard).db(db).slot_table(slot).is_none_or(Table::is_empty) {
-                continue;
-            }
+        for db in self.shard(shard).dbs().numbers_where(|db| db.slot_len(slot) > 0) {
             tracing::info!("Deleting keys in dirty slot {slot} of database {db}");
             let is_logged = self.is_logged();
             let data = self.shard_mut(shard);
@@ -83,11 +97,9 @@ impl Keyspace<'_> {
     /// small enough for [`Self::drop_slot`]. `cursor` keeps the position between calls.
     pub fn shrink_slot(&mut self, slot: u16, cursor: &mut u64) -> bool {
         let dbs = self.shard(self.store.shards.of_slot(slot)).dbs();
-        let mut tables =
-            (0..).zip(dbs).filter_map(|(db, shard_db)| Some((db, shard_db.slot_table(slot)?)));
-        let Some((db, table)) = tables.find(|(_, table)| table.len() > DROP_SLOT_KEYS_MAX) else {
-            return false;
-        };
+        let large = dbs.iter().find(|(_, db)| db.slot_len(slot) > DROP_SLOT_KEYS_MAX);
+        let Some((db, shard_db)) = large else { return false };
+        let Some(table) = shard_db.slot_table(slot) else { return false };
         let mut names: Vec<Box<[u8]>> = Vec::new();
         for _ in 0..DROP_STEP_BUCKETS {
             *cursor = table.scan(*cursor, |entry| names.push(entry.key_bytes().into()));
@@ -112,14 +124,13 @@ impl Keyspace<'_> {
     /// Deletes the keys of the slots for which `is_deleted` returns `true`, without keyspace
     /// events.
     pub fn delete_slots(&mut self, is_deleted: impl Fn(u16) -> bool) {
-        let len = |ks: &Self| (0..ks.store.databases()).map(|db| ks.db_len(db)).sum::<usize>();
-        let before = len(self);
+        let before = self.total_len();
         if self.store.is_per_slot() && !self.is_logged() {
             let slots = (0..SLOTS as u16).filter(|slot| is_deleted(*slot));
             slots.for_each(|slot| self.drop_slot(slot));
         } else {
             for shard in 0..self.store.shards.count() {
-                for db in 0..self.shard(shard).dbs().len() as u16 {
+                for db in self.shard(shard).dbs().numbers_where(|db| !db.is_empty()) {
                     let entries = self.shard(shard).db(db).tables().iter().flat_map(Table::iter);
                     let names: Vec<Box<[u8]>> = entries
                         .filter(|entry| is_deleted(key_slot(entry.key_bytes())))
@@ -131,7 +142,7 @@ impl Keyspace<'_> {
                 }
             }
         }
-        self.stats.dirty.add((before - len(self)) as u64);
+        self.stats.dirty.add((before - self.total_len()) as u64);
     }
 
     /// Removes a key of a slot that this node no longer owns. It is propagated as `UNLINK`, which
@@ -156,22 +167,22 @@ impl Keyspace<'_> {
             let data = self.shard_mut(shard);
             data.swap(a, b);
             for (db, other) in [(a, b), (b, a)] {
-                let (now, before, watchers) = data.dbs_and_watchers(db, other);
-                watchers.touch_all(db, |key| {
+                let (now, before) = (data.dbs.get(db), data.dbs.get(other));
+                data.watchers.touch_all(db, |key| {
                     let key = Key::new(key);
                     (before.find(&key).is_some(), presence(now, &key, now_ms))
                 });
             }
-            self.wake_all(shard, a);
-            self.wake_all(shard, b);
+            self.wake_all(shard, |db| db == a);
+            self.wake_all(shard, |db| db == b);
         }
         // Valkey and Redis send no invalidation here, which leaves client-side caches stale.
         self.queue_invalidate_all();
     }
 
-    /// Signals all clients that are blocked on keys of `db` in one shard.
-    fn wake_all(&mut self, shard: usize, db: u16) {
-        for key in self.shard(shard).waiters.keys_in_db(db) {
+    /// Signals all clients that are blocked on keys of the selected databases in one shard.
+    pub(super) fn wake_all(&mut self, shard: usize, is_selected: impl Fn(u16) -> bool) {
+        for (db, key) in self.shard(shard).waiters.keys_in_dbs(is_selected) {
             self.signal_ready(db, &Key::new(&key));
         }
     }
@@ -182,6 +193,12 @@ impl Keyspace<'_> {
         let data = self.shard(shard).db(db);
         let tables = self.store.hidden_slots(shard).filter_map(|slot| data.slot_table(slot));
         tables.map(Table::len).sum()
+    }
+
+    /// Returns the number of keys in all databases and shards.
+    pub fn total_len(&self) -> usize {
+        let shards = (0..self.store.shards.count()).map(|shard| self.shard(shard));
+        shards.flat_map(|shard| shard.dbs().values()).map(Db::len).sum()
     }
 
     /// Returns the number of keys in a database, over all shards.

@@ -130,8 +130,8 @@ impl ShardData {
     ) -> Option<bool> {
         let position_in =
             |db: &Db| db.listings.iter().position(|l| Arc::ptr_eq(&l.collector, collector));
-        let (db, at) =
-            self.dbs_mut().iter_mut().find_map(|db| position_in(db).map(|at| (db, at)))?;
+        let db = self.dbs.find_mut(|db| position_in(db).is_some())?;
+        let at = position_in(db)?;
         let Db { listings, tables, .. } = db;
         let is_done = listings[at].advance(tables, buckets, names);
         if is_done {

@@ -3,10 +3,11 @@
 //! Entries are normally collected in staging databases, which replace the live data atomically when
 //! the load is complete. Alternatively, entries can be inserted into the live data one by one.
 
-use super::db::Db;
+use super::databases::Databases;
 use super::entry::Entry;
 use super::flush::presence;
 use super::key::Key;
+use super::shard_data::ShardData;
 use super::usage::Usage;
 use super::view::{FlushedTables, Keyspace};
 
@@ -67,17 +68,12 @@ impl Keyspace<'_> {
         let now_ms = self.now_ms;
         for shard in 0..self.store.shards.count() {
             let old = self.shard_mut(shard).swap_in_staged();
-            for db in 0..self.store.databases() {
-                let (current, watchers) = self.shard_mut(shard).db_and_watchers(db);
-                watchers.touch_all(db, |key| {
-                    let key = Key::new(key);
-                    let before = old.get(usize::from(db)).and_then(|db| db.find(&key));
-                    (before.is_some(), presence(current, &key, now_ms))
-                });
-                for key in self.shard(shard).waiters.keys_in_db(db) {
-                    self.signal_ready(db, &Key::new(&key));
-                }
-            }
+            let ShardData { dbs, watchers, .. } = self.shard_mut(shard);
+            watchers.touch_all_dbs(|db, key| {
+                let key = Key::new(key);
+                (old.get(db).find(&key).is_some(), presence(dbs.get(db), &key, now_ms))
+            });
+            self.wake_all(shard, |_| true);
             let min_expiry = self.shard(shard).min_expiry().unwrap_or(u64::MAX);
             self.store.set_min_expiry(shard, min_expiry);
             self.free_databases(old);
@@ -93,9 +89,12 @@ impl Keyspace<'_> {
         }
     }
 
-    fn free_databases(&mut self, mut dbs: Vec<Db>) {
-        for db in dbs.iter_mut().filter(|db| !db.is_empty()) {
-            self.effects.flushed.push(FlushedTables { tables: db.take(), counts_in_stats: false });
-        }
+    fn free_databases(&mut self, mut dbs: Databases) {
+        dbs.for_each_mut(|_, db| {
+            if !db.is_empty() {
+                let tables = db.take();
+                self.effects.flushed.push(FlushedTables { tables, counts_in_stats: false });
+            }
+        });
     }
 }

@@ -238,7 +238,7 @@ impl Keyspace<'_> {
             return;
         }
         let (mut existed, mut was_volatile) = (false, false);
-        for entry in shard.dbs().iter().filter_map(|db| db.find_hash(key.slot, key.hash)) {
+        for entry in shard.dbs().values().filter_map(|db| db.find_hash(key.slot, key.hash)) {
             (existed, was_volatile) = (true, was_volatile || entry.expires_at_ms().is_some());
         }
         let is_migration = kind == OwnerKind::Migration;

@@ -8,6 +8,7 @@ mod access;
 mod blocked;
 mod changes;
 mod counts;
+mod databases;
 mod db;
 mod detached;
 mod entry;
@@ -37,6 +38,7 @@ mod view;
 mod watch;
 
 pub use blocked::{BlockedKind, Waiter, Waiters};
+pub use databases::Databases;
 pub use db::{Db, TableId};
 pub use detached::DetachedEntries;
 pub use entry::{EMBEDDED_BYTES_MAX, Entry, KeyRef, ValueRef};

@@ -57,11 +57,8 @@ impl Store {
         cluster: bool,
     ) -> Self {
         let count = shard_count(threads);
-        let databases = if cluster {
-            config.cluster_databases.get() as u16
-        } else {
-            config.databases.get() as u16
-        };
+        let databases = if cluster { &config.cluster_databases } else { &config.databases };
+        let databases = u16::try_from(databases.get()).unwrap_or(u16::MAX);
         let layout = if cluster {
             Layout::PerSlot { shard_bits: count.trailing_zeros() }
         } else {

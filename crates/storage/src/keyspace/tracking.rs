@@ -226,7 +226,7 @@ impl Keyspace<'_> {
         let tracked = data.tracked.keys.iter().map(|key| key.name().to_vec());
         let mut names: Vec<Vec<u8>> = tracked.filter(|name| key_slot(name) == slot).collect();
         if self.store.tracking.has_bcast_clients() {
-            let tables = data.dbs().iter().filter_map(|db| db.slot_table(slot));
+            let tables = data.dbs().values().filter_map(|db| db.slot_table(slot));
             names.extend(tables.flat_map(|table| table.iter()).map(|key| key.key_bytes().to_vec()));
         }
         names.iter().for_each(|name| self.queue_invalidation(&Key::new(name)));

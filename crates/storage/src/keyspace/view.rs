@@ -223,6 +223,7 @@ impl<'a> Keyspace<'a> {
         self.shard_for_key_mut(key).db_mut(db)
     }
 
+    #[inline]
     fn db_for_key(&self, db: u16, key: &Key<'_>) -> &Db {
         self.shard(self.store.shards.of_slot(key.slot)).db(db)
     }
@@ -238,7 +239,7 @@ impl<'a> Keyspace<'a> {
     #[inline]
     fn find_live(&mut self, key: &Key<'_>, is_read: bool) -> Option<KeyRef<'_>> {
         let (db, now_ms, policy) = (self.db, self.now_ms, self.expiry_policy);
-        let found = KeyRef::from(self.db_for_key_mut(db, key).find(key)?);
+        let found = KeyRef::from(self.db_for_key(db, key).find(key)?);
         if found.expires_at_ms().is_none_or(|at| at > now_ms || policy == ExpiryPolicy::Ignore) {
             // SAFETY: the result is tied to the borrow of `self`, through which the entry's table
             // is reached. The borrow checker rejects this only because of the conditional return.

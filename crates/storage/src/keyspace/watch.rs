@@ -78,8 +78,14 @@ impl Watchers {
     /// Reports a flush or swap of `db` to its watchers. `lookup` returns whether a key existed
     /// before, and its state now.
     pub fn touch_all(&mut self, db: u16, mut lookup: impl FnMut(&[u8]) -> (bool, Presence)) {
-        for ((_, key), watchers) in self.keys.iter_mut().filter(|((key_db, _), _)| *key_db == db) {
-            let (existed, now) = lookup(key);
+        let unaffected = (false, Presence::Absent);
+        self.touch_all_dbs(|key_db, key| if key_db == db { lookup(key) } else { unaffected });
+    }
+
+    /// Like [`Watchers::touch_all`], for all databases. `lookup` also receives the database.
+    pub fn touch_all_dbs(&mut self, mut lookup: impl FnMut(u16, &[u8]) -> (bool, Presence)) {
+        for ((db, key), watchers) in &mut self.keys {
+            let (existed, now) = lookup(*db, key);
             if !existed && now == Presence::Absent {
                 continue;
             }

@@ -3,9 +3,11 @@
 //! The digest does not depend on the order of keys or of unordered elements. It matches the digest
 //! of Valkey and Redis, so a dataset can be compared with the server that it was copied from.
 
+use std::collections::BTreeMap;
+
 use tsubame_base::protocol::Args;
 use tsubame_storage::keyspace::value::Digest;
-use tsubame_storage::keyspace::{Key, KeyRef, ValueRef};
+use tsubame_storage::keyspace::{Db, Key, KeyRef, ValueRef};
 
 use crate::commands::{CommandResult, ManualCx};
 
@@ -13,16 +15,15 @@ pub(super) fn digest_dataset(cx: &mut ManualCx<'_>) -> CommandResult {
     let digest = cx.with_barrier(|ks| {
         let expiry_cutoff_ms = ks.expiry_cutoff_ms();
         let mut total = Digest::default();
-        for db in 0..ks.store.databases() {
-            let shards = (0..ks.store.shards.count()).map(|shard| ks.shard(shard));
-            let mut entries = shards
-                .flat_map(|shard| shard.db(db).tables())
-                .flat_map(|table| table.iter())
-                .peekable();
-            if entries.peek().is_some() {
-                total.mix(&u32::from(db).to_be_bytes());
+        let mut parts = BTreeMap::<u16, Vec<&Db>>::new();
+        for shard in 0..ks.store.shards.count() {
+            for (number, db) in ks.shard(shard).dbs().iter().filter(|(_, db)| !db.is_empty()) {
+                parts.entry(number).or_default().push(db);
             }
-            for entry in entries {
+        }
+        for (number, parts) in parts {
+            total.mix(&u32::from(number).to_be_bytes());
+            for entry in parts.into_iter().flat_map(Db::tables).flat_map(|table| table.iter()) {
                 let found = KeyRef::from(entry);
                 let mut digest = Digest::default();
                 digest.mix(found.key_bytes());

@@ -148,7 +148,7 @@ pub(super) fn htstats(cx: &mut ManualCx<'_>, db: &[u8]) -> CommandResult {
         .and_then(|db| u16::try_from(db).ok())
         .filter(|db| *db < databases)
         .ok_or(CommandError::err("Out of range database"))?;
-    let count = super::super::key_counts(cx, db..db + 1)?[0];
+    let count = super::super::key_counts(cx)?.remove(&db).unwrap_or_default();
     let text = format!(
         "[Dictionary HT]\nHash table 0 stats (main hash table):\n number of entries: {}\n\
          [Expires HT]\nHash table 0 stats (main hash table):\n number of entries: {}\n",

@@ -9,7 +9,7 @@ use std::fmt::{Display, Write as _};
 
 pub(super) use memory::OplogMemory;
 
-use super::{BlockingKeys, KeyCount};
+use super::{BlockingKeys, KeyCounts};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Flags, Group, ManualCx, Run,
 };
@@ -81,7 +81,7 @@ const REPLY_CAPACITY: usize = 8 * 1024;
 struct InfoWriter<'a> {
     server: &'a Server,
     /// The key counts per database. Empty unless the keyspace section is requested.
-    keys: &'a [KeyCount],
+    keys: &'a KeyCounts,
     /// Zero unless the clients or keyspace section is requested.
     blocking_keys: BlockingKeys,
     now_ms: u64,
@@ -107,7 +107,7 @@ impl InfoWriter<'_> {
 /// The INFO values that must be collected from the shards.
 #[derive(Debug, Clone, Default)]
 pub struct KeyspaceCounts {
-    keys: Vec<KeyCount>,
+    keys: KeyCounts,
     blocking_keys: BlockingKeys,
 }
 
@@ -115,9 +115,7 @@ impl KeyspaceCounts {
     /// Adds the counts of one shard. The total is an atomic snapshot only if the caller holds all
     /// shards throughout.
     pub fn add(&mut self, ks: &Keyspace<'_>, shard: usize) {
-        let databases = ks.store.databases();
-        self.keys.resize_with(usize::from(databases), KeyCount::default);
-        super::add_shard_counts(&mut self.keys, ks, shard, 0..databases);
+        super::add_shard_counts(&mut self.keys, ks, shard);
         self.blocking_keys.add(ks, shard);
     }
 }

@@ -397,7 +397,7 @@ pub(super) fn tls(out: &mut InfoWriter<'_>) {
 
 pub(super) fn keyspace(out: &mut InfoWriter<'_>) {
     out.section("Keyspace");
-    let counts = out.keys.iter().enumerate().filter(|(_, count)| count.keys > 0);
+    let counts = out.keys.iter().filter(|(_, count)| count.keys > 0);
     for (db, count) in counts {
         let line = format!(
             "keys={},expires={},avg_ttl={},keys_with_volatile_items={}",
