@@ -136,13 +136,14 @@ pub struct Timing {
     pub(super) last_end: u64,
 }
 
-/// The progress of active expiry.
+/// The progress of active expiry and of the pruning of tracked keys.
 #[derive(Default)]
 pub(super) struct ExpiryState {
     /// The index of the home shard that active expiry visits next.
     pub(super) expire_cursor: usize,
     /// The numbers of volatile keys and hashes in each home shard, as of the last expiry cycle.
     pub(super) volatile: Vec<VolatileCounts>,
+    pub(super) tracking: super::tracking::PruneProgress,
 }
 
 /// An executor's buffers for requests and replies.

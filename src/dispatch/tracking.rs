@@ -14,6 +14,18 @@ use crate::session::ClientFlags;
 /// client.
 const INVALIDATIONS_PER_CALL_MAX: usize = 100;
 
+/// Time per cron tick for removing the tracked keys of clients that are gone.
+const PRUNE_BUDGET_US: u64 = 500;
+
+/// The progress of a worker's pass over the tracking tables of its home shards.
+#[derive(Default)]
+pub(super) struct PruneProgress {
+    /// The number of departed tracking clients when the latest pass started.
+    departures: u64,
+    /// The shard and the cursor in its table. `None` between passes.
+    position: Option<(usize, u64)>,
+}
+
 fn tracks_reads(client: &Client) -> bool {
     let has_caching_flag = client.flags.intersects(ClientFlags::CACHING);
     client.tracking.as_ref().is_some_and(|tracker| tracker.tracks_reads(has_caching_flag))
@@ -88,6 +100,31 @@ impl Executor {
         }
     }
 
+    /// Removes the records of clients that have stopped tracking, within the time budget.
+    fn prune_tracked_keys(&mut self) {
+        let server = self.server.clone();
+        let store = &server.engine.store;
+        let (progress, departures) = (&mut self.expiry.tracking, store.tracking.departures());
+        if progress.position.is_none() && progress.departures != departures {
+            *progress = PruneProgress { departures, position: Some((self.worker_id, 0)) };
+        }
+        let start = self.ticks();
+        while let Some((shard, cursor)) = self.expiry.tracking.position
+            && self.micros(self.ticks().wrapping_sub(start)) < PRUNE_BUDGET_US
+            && self.is_in_batch()
+        {
+            if !store.shards.spin_lock(&mut self.held, shard) {
+                return self.release();
+            }
+            let is_tracking = |id| server.messaging.trackers.contains(id);
+            let cursor = self.keyspace(0).prune_readers(shard, cursor, is_tracking);
+            self.release();
+            let shard = if cursor == 0 { shard + server.worker_count() } else { shard };
+            self.expiry.tracking.position =
+                (shard < store.shards.count()).then_some((shard, cursor));
+        }
+    }
+
     /// Periodic maintenance of the tracked keys in the home shards.
     pub fn tracking_cron(&mut self) {
         let server = self.server.clone();
@@ -96,6 +133,7 @@ impl Executor {
             return;
         }
         if tracking.has_clients() {
+            self.prune_tracked_keys();
             self.limit_tracked_keys();
         } else {
             // No tracking client is left, so drop the entries without sending invalidations.

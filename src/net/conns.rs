@@ -64,6 +64,13 @@ impl ConnTable {
         self.slots.remove(slot)
     }
 
+    /// Frees the vacant slots at the end if most slots are vacant.
+    pub(super) fn shrink_if_sparse(&mut self) {
+        if self.slots.len() < self.slots.capacity() / 4 {
+            self.slots.shrink_to_fit();
+        }
+    }
+
     /// Takes a connection out and keeps its slot reserved for [`ConnTable::put_back`].
     pub(super) fn take(&mut self, slot: usize) -> Option<Box<Conn>> {
         self.slots.get_mut(slot)?.take()

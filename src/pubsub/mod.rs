@@ -22,6 +22,7 @@ use parking_lot::RwLock;
 use crate::session::{ClientInfo, ConnId, PushMessage};
 use tsubame_base::glob;
 use tsubame_base::protocol::{Reply, RespVersion};
+use tsubame_base::sys::Buffer;
 
 pub use monitors::Monitors;
 pub use push_batch::PushBatch;
@@ -85,10 +86,12 @@ impl PubSub {
         let at = subscribers.binary_search_by_key(&conn, |other| other.conn());
         if let Ok(at) = at {
             subscribers.remove(at);
+            subscribers.shrink_if_sparse();
             self.subscription_count.fetch_sub(1, Ordering::Relaxed);
         }
         if subscribers.is_empty() {
             names.remove(name);
+            names.shrink_if_sparse();
         }
     }
 

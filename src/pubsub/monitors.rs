@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::RwLock;
+use tsubame_base::sys::Buffer;
 
 use super::PushBatch;
 use crate::session::{ClientInfo, ConnId, PushMessage};
@@ -35,6 +36,7 @@ impl Monitors {
     pub fn remove(&self, conn: ConnId) {
         let mut clients = self.clients.write();
         clients.retain(|client| client.conn() != conn);
+        clients.shrink_if_sparse();
         self.count.store(clients.len(), Ordering::Relaxed);
     }
 

@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering;
 
 use parking_lot::RwLock;
 use tsubame_base::protocol::{Reply, RespVersion};
+use tsubame_base::sys::Buffer;
 use tsubame_storage::keyspace::{Invalidation, TrackingState};
 
 use super::PushBatch;
@@ -83,6 +84,7 @@ impl TrackerTable {
     fn remove(&mut self, id: u64) {
         if let Some(tracker) = self.clients.remove(&id) {
             self.broadcast_count -= usize::from(tracker.is_broadcast());
+            self.clients.shrink_if_sparse();
         }
     }
 
@@ -90,8 +92,10 @@ impl TrackerTable {
         let Some(same_length) = self.prefixes.get_mut(&prefix.len()) else { return };
         if let Some(subscribers) = same_length.get_mut(prefix) {
             subscribers.retain(|other| *other != id);
+            subscribers.shrink_if_sparse();
             if subscribers.is_empty() {
                 same_length.remove(prefix);
+                same_length.shrink_if_sparse();
             }
         }
         if same_length.is_empty() {

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tsubame_acl::Account;
 use tsubame_base::protocol::{OwnedArgs, RespVersion};
 use tsubame_base::shard::BlockHandle;
+use tsubame_base::sys::Buffer;
 use tsubame_cluster::slot_map::AddressKind;
 use tsubame_config::ClientClass;
 use tsubame_storage::keyspace::{LockSet, WatchFlag};
@@ -63,7 +64,9 @@ impl SubscriptionSet {
     }
 
     fn remove(&mut self, name: &[u8]) -> bool {
-        self.sequence_numbers.remove(name).is_some()
+        let was_subscribed = self.sequence_numbers.remove(name).is_some();
+        self.sequence_numbers.shrink_if_sparse();
+        was_subscribed
     }
 
     pub fn len(&self) -> usize {

@@ -21,6 +21,9 @@ use crate::session::{ClientFlags, ConnId};
 /// Minimum interval between time-based retries of a blocked command.
 const RETRY_INTERVAL_MS_MIN: u64 = 10;
 
+/// The timers are rebuilt when there are this many more than twice the number of connections.
+const STALE_TIMERS_MIN: usize = 256;
+
 const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
 impl EventLoop {
@@ -207,8 +210,21 @@ impl EventLoop {
         }
     }
 
+    /// Discards the timers of waits that have ended, which would otherwise stay until they are due.
+    #[cold]
+    fn rebuild_timers(&mut self) {
+        let timers = self.conns.iter().filter_map(|(slot, conn)| {
+            let at = conn.client.blocked.as_ref()?.next_timer_ms()?;
+            Some(Reverse((at, slot, conn.client.id)))
+        });
+        self.timers = timers.collect();
+    }
+
     /// Times out blocked clients, and retries the commands whose retry time has come.
     pub(super) fn run_timers(&mut self) {
+        if self.timers.len() > 2 * self.conns.len() + STALE_TIMERS_MIN {
+            self.rebuild_timers();
+        }
         let now = self.executor.now_ms;
         while let Some(Reverse((at, slot, client))) = self.timers.peek().copied() {
             if at > now {

@@ -31,6 +31,7 @@ impl EventLoop {
         if is_new_second {
             self.next_second_ms = now + 1000;
             self.close_idle();
+            self.conns.shrink_if_sparse();
         }
         self.clients_cron(hz as usize);
         if self.executor.worker_id == 0 {
@@ -73,6 +74,8 @@ impl EventLoop {
         let mut check = CapacityCheck::new(shrinks);
         check.exclude(&self.spare_capacity, |check| {
             check.visit(&mut self.ready);
+            check.visit(&mut self.sending);
+            check.visit(&mut self.push_recipients);
             check.visit(&mut self.handshakes);
             check.visit(&mut self.parked);
             check.visit(&mut self.paused);

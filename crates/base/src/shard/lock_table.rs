@@ -20,6 +20,10 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::sync::{AtomicU64, AtomicUsize, Mutex, Ordering, with_lock};
+use crate::sys::Buffer;
+
+/// The capacity that the map of keys may retain.
+const RETAINED_KEYS: usize = 128;
 
 /// A short request that has been woken this often without being able to run is treated as long.
 /// This bounds the wake-ups of requests that turn out to be long only when they run.
@@ -165,8 +169,8 @@ impl LockTable {
             {
                 wakers.extend(self.wake_if_unblocked(queues, id));
             }
-            if queues.keys.is_empty() {
-                queues.keys.shrink_to(64);
+            if queues.keys.capacity() > RETAINED_KEYS {
+                queues.keys.shrink_if_sparse();
             }
             (result, wakers)
         });

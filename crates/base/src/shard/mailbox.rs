@@ -5,6 +5,9 @@ use std::iter::Peekable;
 
 use super::sync::{AtomicBool, Mutex, Ordering, fence, with_lock};
 
+/// The capacity that a mailbox retains after a burst of messages.
+const RETAINED_MESSAGES: usize = 1024;
+
 /// Wakes a sleeping worker. The server uses `mio::Waker`.
 pub trait Wake {
     fn wake(&self);
@@ -115,7 +118,10 @@ impl<M, W: Wake> Mailbox<M, W> {
             return;
         }
         self.has_messages.store(false, Ordering::SeqCst);
-        with_lock(&self.queue, |queue| into.append(queue));
+        with_lock(&self.queue, |queue| {
+            into.append(queue);
+            queue.shrink_to(RETAINED_MESSAGES);
+        });
     }
 
     /// Moves the messages that match `predicate` to the end of `into`, and keeps the others in

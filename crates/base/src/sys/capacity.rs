@@ -1,7 +1,7 @@
 //! Measures and frees the excess capacity of reusable buffers. These keep their capacity between
 //! commands, so one very large command would otherwise inflate them permanently.
 
-use std::collections::{BinaryHeap, HashSet, VecDeque};
+use std::collections::{BinaryHeap, HashMap, HashSet, VecDeque};
 use std::hash::{BuildHasher, Hash};
 
 use super::TemporaryMemory;
@@ -13,16 +13,31 @@ const RETAINED_BYTES: usize = 64 * 1024;
 pub trait Buffer {
     type Item;
 
+    fn used_len(&self) -> usize;
+
     fn allocated_len(&self) -> usize;
 
     /// Shrinks the allocation to `capacity` items, or to the length if that is larger.
     fn shrink(&mut self, capacity: usize);
+
+    /// Frees excess capacity if at most a quarter is in use, and all of it if the collection is
+    /// empty. The amortized cost is constant if this is called after each removal.
+    #[inline]
+    fn shrink_if_sparse(&mut self) {
+        if self.used_len() <= self.allocated_len() / 4 {
+            self.shrink(self.used_len() * 2);
+        }
+    }
 }
 
 macro_rules! buffers {
     ($($buffer:ident),+) => {$(
         impl<T> Buffer for $buffer<T> {
             type Item = T;
+
+            fn used_len(&self) -> usize {
+                self.len()
+            }
 
             fn allocated_len(&self) -> usize {
                 self.capacity()
@@ -39,6 +54,26 @@ buffers!(Vec, VecDeque, BinaryHeap);
 
 impl<T: Eq + Hash, S: BuildHasher> Buffer for HashSet<T, S> {
     type Item = T;
+
+    fn used_len(&self) -> usize {
+        self.len()
+    }
+
+    fn allocated_len(&self) -> usize {
+        self.capacity()
+    }
+
+    fn shrink(&mut self, capacity: usize) {
+        self.shrink_to(capacity);
+    }
+}
+
+impl<K: Eq + Hash, V, S: BuildHasher> Buffer for HashMap<K, V, S> {
+    type Item = (K, V);
+
+    fn used_len(&self) -> usize {
+        self.len()
+    }
 
     fn allocated_len(&self) -> usize {
         self.capacity()

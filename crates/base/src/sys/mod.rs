@@ -22,7 +22,7 @@ mod time;
 
 #[cfg(not(feature = "jemalloc"))]
 pub use allocator::Allocator;
-pub use capacity::CapacityCheck;
+pub use capacity::{Buffer, CapacityCheck};
 pub use files::{create_temp_file, replace_file, sync_parent_dir};
 #[cfg(feature = "jemalloc")]
 pub use heap::Allocator;

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 use tsubame_base::shard::{BlockHandle, ShardSet};
+use tsubame_base::sys::Buffer;
 
 use super::key::Key;
 use super::obj::ObjType;
@@ -183,12 +184,16 @@ impl Waiters {
         found.group_waiters -=
             removed.filter(|waiter| waiter.kind == BlockedKind::StreamGroup).count();
         if !found.queue.is_empty() {
+            found.queue.shrink_if_sparse();
             return;
         }
         if let Some(same_hash) = self.keys.get_mut(&key.hash) {
             same_hash.retain(|other| !other.queue.is_empty());
             if same_hash.is_empty() {
                 self.keys.remove(&key.hash);
+                self.keys.shrink_if_sparse();
+            } else if same_hash.len() <= same_hash.capacity() / 4 {
+                same_hash.shrink_to_fit();
             }
         }
     }
@@ -229,6 +234,7 @@ impl CrossShardWaits {
         if self.waits.remove(&number).is_none() {
             return;
         }
+        self.waits.shrink_if_sparse();
         self.removed += 1;
         if self.removed >= self.waits.len() {
             self.removed = 0;

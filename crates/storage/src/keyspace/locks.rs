@@ -11,6 +11,7 @@ use std::hash::BuildHasherDefault;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tsubame_base::shard::{LockRequest, OwnerKind, RequestId};
+use tsubame_base::sys::Buffer;
 
 use super::blocked::IdentityHasher;
 use super::key::{Key, KeyId};
@@ -215,9 +216,7 @@ impl Keyspace<'_> {
         for key in locks.owned.drain(..) {
             let locked = &mut self.shard_mut(self.store.shards.of_slot(key.slot)).locked.0;
             let lock = locked.remove(&key.hash).expect("an owned key is recorded in its shard");
-            if locked.is_empty() {
-                locked.shrink_to_fit();
-            }
+            locked.shrink_if_sparse();
             let counts = &self.store.locked_counts;
             counts.keys.fetch_sub(lock.existed.into(), Ordering::Relaxed);
             counts.volatile.fetch_sub(lock.was_volatile.into(), Ordering::Relaxed);

@@ -8,7 +8,7 @@
 //! This module stores only client IDs. [`Trackers`](crate::pubsub::Trackers) delivers the
 //! invalidations.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use tsubame_base::sys::lazy_free;
 use tsubame_types::blob::Field;
@@ -21,6 +21,9 @@ use super::view::Keyspace;
 /// Disconnected readers of a key are pruned when it has this many readers, and at every higher
 /// power of two.
 const PRUNE_READERS_MIN: usize = 16;
+
+/// The number of buckets that one step of pruning visits.
+const PRUNE_STEP_BUCKETS: usize = 16;
 
 /// The tracked keys of one shard. Maps each key name to the sorted IDs of its readers.
 #[derive(Default)]
@@ -62,6 +65,32 @@ impl TrackingTable {
         self.readers = self.readers + new.len() - before;
     }
 
+    /// Removes disconnected readers from a few buckets, and the keys that have no reader left.
+    /// Returns the next cursor, or 0 at the end of the table.
+    fn prune(&mut self, mut cursor: u64, is_connected: impl Fn(u64) -> bool) -> u64 {
+        let is_kept = |id: &[u8; 8]| is_connected(u64::from_le_bytes(*id));
+        let mut unread: Vec<Box<[u8]>> = Vec::new();
+        for _ in 0..PRUNE_STEP_BUCKETS {
+            cursor = self.keys.scan_mut(cursor, |entry| {
+                let old = ids(entry.value());
+                if old.iter().all(is_kept) {
+                    return;
+                }
+                let kept: Vec<[u8; 8]> = old.iter().copied().filter(is_kept).collect();
+                self.readers -= old.len() - kept.len();
+                entry.set(kept.as_flattened(), None);
+                if kept.is_empty() {
+                    unread.push(entry.name().into());
+                }
+            });
+            if cursor == 0 {
+                break;
+            }
+        }
+        unread.iter().for_each(|name| _ = self.take(&Key::new(name)));
+        cursor
+    }
+
     /// Removes a key and returns its readers.
     fn take(&mut self, key: &Key<'_>) -> Option<Box<[u64]>> {
         let entry = self.keys.remove(key.hash, key.bytes)?;
@@ -90,6 +119,7 @@ pub struct TrackingState {
 struct Counts {
     keys: AtomicUsize,
     readers: AtomicUsize,
+    departures: AtomicU64,
 }
 
 impl TrackingState {
@@ -115,10 +145,17 @@ impl TrackingState {
     /// Sets the numbers of tracking and broadcasting clients. Calls must not be concurrent.
     pub fn set_client_counts(&self, clients: usize, bcast_clients: usize) {
         self.bcast_clients.store(bcast_clients, Ordering::Relaxed);
-        self.clients.store(clients, Ordering::Relaxed);
+        if clients < self.clients.swap(clients, Ordering::Relaxed) {
+            self.counts.departures.fetch_add(1, Ordering::Relaxed);
+        }
         if clients > 0 || self.keys() == 0 {
             self.is_enabled.store(clients > 0, Ordering::Release);
         }
+    }
+
+    /// Returns how often a client has disabled tracking or disconnected with tracking enabled.
+    pub fn departures(&self) -> u64 {
+        self.counts.departures.load(Ordering::Relaxed)
     }
 
     /// Returns the number of tracked keys.
@@ -171,6 +208,17 @@ impl Keyspace<'_> {
     pub fn track_read(&mut self, key: &Key<'_>, reader: u64, is_connected: impl Fn(u64) -> bool) {
         let shard = self.store.shards.of_slot(key.slot);
         self.update_tracking_table(shard, |tracked| tracked.add(key, reader, is_connected));
+    }
+
+    /// Removes disconnected readers from a part of the tracking table of a latched shard. Returns
+    /// the next cursor, or 0 at the end of the table.
+    pub fn prune_readers(
+        &mut self,
+        shard: usize,
+        cursor: u64,
+        is_connected: impl Fn(u64) -> bool,
+    ) -> u64 {
+        self.update_tracking_table(shard, |tracked| tracked.prune(cursor, is_connected))
     }
 
     /// Queues the invalidation of a modified key. In a scratch store, also records the change.

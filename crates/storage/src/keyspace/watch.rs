@@ -4,6 +4,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use tsubame_base::sys::Buffer;
+
 /// Set when a watched key changes, which makes the client's `EXEC` return null.
 pub type WatchFlag = Arc<AtomicBool>;
 
@@ -56,8 +58,10 @@ impl Watchers {
         let id = (db, key.into());
         if let Some(watchers) = self.keys.get_mut(&id) {
             watchers.retain(|other| !Arc::ptr_eq(&other.flag, flag));
+            watchers.shrink_if_sparse();
             if watchers.is_empty() {
                 self.keys.remove(&id);
+                self.keys.shrink_if_sparse();
             }
         }
     }
