@@ -13,6 +13,7 @@ mod limits;
 pub mod list;
 pub mod listpack;
 pub mod long_double;
+pub mod lzf;
 mod quicklist;
 pub mod set;
 pub mod snapshot;

@@ -3,11 +3,11 @@
 use tsubame_types::hash::Hash;
 use tsubame_types::list::{List, NodeRef};
 use tsubame_types::listpack::{Value, canonical_int, with_wider_backlens};
+use tsubame_types::lzf;
 use tsubame_types::set::Set;
 use tsubame_types::zset::Zset;
 
 use super::code::{Format, NODE_PACKED, NODE_PLAIN, RdbType, op};
-use super::lzf;
 use crate::keyspace::{Entry, Obj, Usage, ValueRef};
 
 /// Shorter strings are not worth compressing.

@@ -23,7 +23,6 @@ mod encoder;
 mod error;
 mod functions;
 mod layout;
-mod lzf;
 mod module;
 mod parser;
 mod parts;

@@ -2,8 +2,9 @@
 
 use std::borrow::Cow;
 
+use tsubame_types::lzf;
+
 use super::error::RdbError;
-use super::lzf;
 
 /// The reason that a read failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

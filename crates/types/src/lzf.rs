@@ -18,7 +18,7 @@ const EXPANSION_MAX: u64 = (MATCH_MAX / 3) as u64;
 
 /// Appends the compressed `input` to `out`. Returns `false` and leaves `out` unchanged unless that
 /// saves at least four bytes.
-pub(super) fn compress(input: &[u8], out: &mut Vec<u8>) -> bool {
+pub fn compress(input: &[u8], out: &mut Vec<u8>) -> bool {
     let Some(len_max) = input.len().checked_sub(4) else { return false };
     let start = out.len();
     let is_compressed = match input.len() {
@@ -82,7 +82,7 @@ fn write_match(distance: usize, len: usize, out: &mut Vec<u8>) {
 }
 
 /// Decompresses the input. Returns `None` if it is corrupt or does not yield exactly `len` bytes.
-pub(super) fn decompress(compressed: &[u8], len: u64) -> Option<Vec<u8>> {
+pub fn decompress(compressed: &[u8], len: u64) -> Option<Vec<u8>> {
     if len > compressed.len() as u64 * EXPANSION_MAX {
         return None;
     }
