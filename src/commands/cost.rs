@@ -22,6 +22,9 @@ pub const STEPS_PER_UPDATE: usize = 4;
 /// The number of list elements that are scanned in one step.
 pub const LIST_ITEMS_PER_STEP: usize = 16;
 
+/// The cost of decompressing one list node of the default size.
+const STEPS_PER_COMPRESSED_NODE: usize = 200;
+
 /// The number of string bytes that are processed in one step.
 pub const BYTES_PER_STEP: usize = 512;
 
@@ -53,12 +56,28 @@ pub fn copy_steps(found: KeyRef<'_>) -> usize {
     found.obj().map_or(0, Obj::free_effort) * STEPS_PER_UPDATE
 }
 
+/// Returns the cost of decompressing the nodes that hold `count` adjacent elements of a list.
+#[inline]
+pub fn decompression_steps(list: &List, count: usize) -> usize {
+    match list.compressed_nodes_max() {
+        0 => 0,
+        nodes => (count / (list.len() / nodes)).min(nodes) * STEPS_PER_COMPRESSED_NODE,
+    }
+}
+
+/// Returns the cost of comparing `count` adjacent elements of a list with a value.
+pub fn list_scan_steps(list: &List, count: usize) -> usize {
+    count / LIST_ITEMS_PER_STEP + decompression_steps(list, count)
+}
+
 /// Returns the cost of finding the `rank`-th occurrence of `value` in a list. A negative rank
 /// searches from the tail, and 0 means all occurrences.
 pub fn list_search_steps(list: &List, value: &[u8], rank: i64) -> usize {
-    let full_scan_steps = list.len() / LIST_ITEMS_PER_STEP;
-    let is_found_early =
-        || !list.positions(value, rank, 1, PROBE_STEPS * LIST_ITEMS_PER_STEP).is_empty();
+    let full_scan_steps = list_scan_steps(list, list.len());
+    let is_found_early = || {
+        let probed = (list.len() * PROBE_STEPS).div_ceil(full_scan_steps);
+        !list.positions(value, rank, 1, probed).is_empty()
+    };
     if full_scan_steps >= OFFLOAD_THRESHOLD && rank != 0 && is_found_early() {
         PROBE_STEPS
     } else {

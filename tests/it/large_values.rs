@@ -127,7 +127,7 @@ fn read_totals(file: &Path) -> Totals {
                 let ValueRef::Obj(obj) = entry.value() else { panic!("unexpected string value") };
                 match obj {
                     Obj::Set(set) => members.extend(set.iter().map(Value::to_vec)),
-                    Obj::List(list) => entries.extend(list.iter().map(Value::to_vec)),
+                    Obj::List(list) => entries.extend(list.iter_copied()),
                     Obj::Hash(hash) => {
                         let number = |value: Value<'_>| {
                             String::from_utf8(value.to_vec()).ok()?.parse::<i64>().ok()

@@ -39,6 +39,7 @@ mod introspection;
 mod isolation;
 mod large_values;
 mod limits;
+mod list_compression;
 mod local_cluster;
 mod lock_holder;
 mod long_scripts;

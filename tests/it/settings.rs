@@ -71,8 +71,8 @@ fn each_ignored_setting_is_logged_once() {
     let mut expected = vec!["activerehashing".to_owned()];
     assert_eq!(ignored_settings(&server), expected);
     let client = &mut server.client();
-    assert_replies(client, &[("CONFIG SET list-compress-depth 1 timeout 7", "+OK")]);
-    expected.push("list-compress-depth".to_owned());
+    assert_replies(client, &[("CONFIG SET lazyfree-lazy-user-del no timeout 7", "+OK")]);
+    expected.push("lazyfree-lazy-user-del".to_owned());
     wait_until("the warning is logged", || ignored_settings(&server) == expected);
 }
 

@@ -386,8 +386,9 @@ directives! {
     lfu_decay_time: Int = int("lfu-decay-time", 1, 0, INT_MAX),
     /// Logarithmic factor of the LFU counter. Higher values make it grow more slowly.
     lfu_log_factor: Int = int("lfu-log-factor", 10, 0, INT_MAX),
-    /// Number of uncompressed nodes at each end of a list. 0 disables compression.
-    list_compress_depth: Int = int("list-compress-depth", 0, 0, INT_MAX).without_effect(),
+    /// Number of uncompressed nodes at each end of a list. 0 disables compression. A list keeps the
+    /// value that applied when it outgrew a single node.
+    list_compress_depth: Int = int("list-compress-depth", 0, 0, INT_MAX),
     /// Maximum size of a list node. A positive value is a number of elements, and -1 to -5 select 4
     /// to 64 KB.
     list_max_listpack_size: Int =

@@ -3,16 +3,19 @@
 //! A small list is one listpack. Beyond `list-max-listpack-size` it becomes a quicklist, a deque of
 //! listpacks. Push and pop are O(1), and indexing is O(nodes).
 //!
+//! The interior nodes of a quicklist may be compressed. Their entries exist only while a node is
+//! being read, so most reads pass the entries to a closure instead of returning them.
+//!
 //! Conversions follow Valkey. A growing list converts based on what is about to be added. A
 //! shrinking list converts back only at half the limit, so that a list near the limit does not
 //! convert with every command. This module does not depend on keys, clients or RESP.
 
-use std::iter;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
-use super::listpack::{self, Listpack, Needle, Value};
+use super::listpack::{Listpack, Needle, Value};
 use super::quicklist::Quicklist;
-pub use super::quicklist::{NodeLimit, NodeRef, set_packed_threshold};
+pub use super::quicklist::{NodeCopies, NodeLimit, NodeRef, set_packed_threshold};
 use super::snapshot::{IncrementalSnapshot, SnapshotSink, is_large_collection};
 use super::table::prefetch_all;
 
@@ -50,7 +53,9 @@ impl Default for List {
 
 impl std::fmt::Debug for List {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_list().entries(self.iter()).finish()
+        let mut entries = f.debug_list();
+        self.for_each(0, usize::MAX, |entry| _ = entries.entry(&entry));
+        entries.finish()
     }
 }
 
@@ -95,9 +100,9 @@ impl List {
         }
     }
 
-    /// Returns the nodes as they are written to RDB. A small list is a single node.
-    pub fn nodes(&self) -> impl Iterator<Item = NodeRef<'_>> {
-        (0..self.node_count()).map(|index| self.node(index))
+    /// Visits the nodes as they are written to RDB. A small list is a single node.
+    pub fn for_each_node(&self, mut visit: impl FnMut(NodeRef<'_>)) {
+        (0..self.node_count()).for_each(|index| self.read_node(index, &mut visit));
     }
 
     pub fn node_count(&self) -> usize {
@@ -107,18 +112,36 @@ impl List {
         }
     }
 
-    /// Returns the `list-max-listpack-size` that applies to the nodes, or `None` for a small list.
-    pub fn node_limit(&self) -> Option<i32> {
+    /// Returns the settings that apply to the nodes, or `None` for a small list.
+    pub fn node_limit(&self) -> Option<NodeLimit> {
         match &self.repr {
             Repr::Packed(_) => None,
-            Repr::Quicklist(nodes) => Some(nodes.limit().size()),
+            Repr::Quicklist(nodes) => Some(nodes.limit()),
         }
     }
 
-    fn node(&self, index: usize) -> NodeRef<'_> {
+    /// Returns an upper bound for the number of compressed nodes.
+    #[inline]
+    pub fn compressed_nodes_max(&self) -> usize {
         match &self.repr {
-            Repr::Packed(entries) => NodeRef::Packed(entries),
-            Repr::Quicklist(nodes) => nodes.node(index),
+            Repr::Packed(_) => 0,
+            Repr::Quicklist(nodes) => nodes.interior().len(),
+        }
+    }
+
+    /// Returns the total size of the nodes without compression.
+    pub fn uncompressed_bytes(&self) -> usize {
+        match &self.repr {
+            Repr::Packed(entries) => entries.bytes(),
+            Repr::Quicklist(nodes) => nodes.node_sizes().sum(),
+        }
+    }
+
+    #[inline]
+    fn read_node<R>(&self, index: usize, read: impl FnOnce(NodeRef<'_>) -> R) -> R {
+        match &self.repr {
+            Repr::Packed(entries) => read(NodeRef::Packed(entries)),
+            Repr::Quicklist(nodes) => nodes.read_node(index, read),
         }
     }
 
@@ -144,64 +167,86 @@ impl List {
 
     // --- reading --------------------------------------------------------------------------------
 
-    /// Returns the entry at `index`. A negative index counts from the tail.
-    pub fn get(&self, index: i64) -> Option<Value<'_>> {
+    /// Calls `read` with the entry at `index`, if it exists. A negative index counts from the tail.
+    pub fn read<R>(&self, index: i64, read: impl FnOnce(Value<'_>) -> R) -> Option<R> {
         match &self.repr {
-            Repr::Packed(entries) => entries.get(index as isize),
-            Repr::Quicklist(nodes) => self.resolve_index(index).map(|index| nodes.get(index)),
+            Repr::Packed(entries) => entries.get(index as isize).map(read),
+            Repr::Quicklist(nodes) => {
+                let (node, offset) = nodes.locate(self.resolve_index(index)?);
+                Some(nodes.read_node(node, |node| read(node.value(offset))))
+            }
         }
     }
 
     pub fn peek(&self, end: End) -> Option<Value<'_>> {
-        match end {
-            End::Head => self.get(0),
-            End::Tail => self.get(-1),
+        match (&self.repr, end) {
+            (Repr::Packed(entries), End::Head) => entries.get(0),
+            (Repr::Packed(entries), End::Tail) => entries.get(-1),
+            (Repr::Quicklist(nodes), End::Head) => nodes.first(),
+            (Repr::Quicklist(nodes), End::Tail) => nodes.last(),
         }
     }
 
-    pub fn iter(&self) -> Iter<'_> {
-        Iter { list: self, node: 0, entries: self.node_entries(0), forward: true }
+    /// Visits up to `count` entries, from `index` towards the tail.
+    pub fn for_each(&self, index: usize, count: usize, visit: impl FnMut(Value<'_>)) {
+        self.for_each_towards(End::Tail, index, count, visit);
     }
 
-    /// Iterates from `index` to the tail. The index must be in range.
-    pub fn iter_from(&self, index: usize) -> Iter<'_> {
-        self.iter_at(index, true)
+    /// Visits up to `count` entries, from `index` towards the given end.
+    #[inline]
+    pub fn for_each_towards(
+        &self,
+        end: End,
+        index: usize,
+        mut count: usize,
+        mut visit: impl FnMut(Value<'_>),
+    ) {
+        if count > 0 {
+            self.scan(end, index, |entry| {
+                visit(entry);
+                count -= 1;
+                if count == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            });
+        }
     }
 
-    /// Iterates from `index` back to the head. The index must be in range.
-    pub fn iter_rev_from(&self, index: usize) -> Iter<'_> {
-        self.iter_at(index, false)
-    }
-
-    fn iter_at(&self, index: usize, forward: bool) -> Iter<'_> {
-        let (node, offset) = match &self.repr {
+    /// Visits the entries from `index` towards the given end, until `visit` breaks.
+    #[inline]
+    fn scan(&self, end: End, index: usize, mut visit: impl FnMut(Value<'_>) -> ControlFlow<()>) {
+        let (mut node, offset) = match &self.repr {
+            _ if index >= self.len() => return,
             Repr::Packed(_) => (0, index),
             Repr::Quicklist(nodes) => nodes.locate(index),
         };
-        let entries = match self.node(node) {
-            NodeRef::Plain(value) => NodeEntries::Plain(Some(value)),
-            NodeRef::Packed(entries) => {
-                let pos = entries.seek(offset as isize).expect("the index is in range");
-                NodeEntries::Packed(if forward {
-                    entries.iter_from(pos)
-                } else {
-                    entries
-                        .next(pos)
-                        .map_or_else(|| entries.iter(), |next| entries.iter_until(next))
-                })
-            }
-        };
-        Iter { list: self, node, entries, forward }
+        let mut offset = Some(offset);
+        while node < self.node_count()
+            && self
+                .read_node(node, |node| scan_node(node, offset.take(), end, &mut visit))
+                .is_continue()
+        {
+            // Going backwards from node 0, the index wraps around and is out of range.
+            node = if end == End::Tail { node + 1 } else { node.wrapping_sub(1) };
+        }
     }
 
-    fn node_entries(&self, node: usize) -> NodeEntries<'_> {
-        if node >= self.node_count() {
-            return NodeEntries::Plain(None);
+    /// Returns copies of all entries, which are made one node at a time.
+    pub fn iter_copied(&self) -> impl Iterator<Item = Vec<u8>> {
+        let copy = |node: NodeRef<'_>| node.values().map(Value::to_vec).collect::<Vec<_>>();
+        (0..self.node_count()).flat_map(move |index| self.read_node(index, copy))
+    }
+
+    /// Returns the entries in `range`, which must be within the list. For callers that need all of
+    /// them at once: the compressed nodes in the range are decompressed into `copies`.
+    pub fn values<'a>(&'a self, range: Range<usize>, copies: &'a mut NodeCopies) -> Vec<Value<'a>> {
+        let mut values = Vec::with_capacity(range.len());
+        match &self.repr {
+            _ if range.is_empty() => {}
+            Repr::Packed(entries) => {
+                values.extend(entries.iter().take(range.end).skip(range.start))
+            }
+            Repr::Quicklist(nodes) => nodes.values(range, copies).for_each(|it| values.push(it)),
         }
-        match self.node(node) {
-            NodeRef::Packed(entries) => NodeEntries::Packed(entries.iter()),
-            NodeRef::Plain(value) => NodeEntries::Plain(Some(value)),
-        }
+        values
     }
 
     /// Returns the indexes of entries equal to `value`, for `LPOS`.
@@ -215,18 +260,24 @@ impl List {
             return Vec::new();
         }
         let backward = rank < 0;
-        let skip = rank.unsigned_abs().saturating_sub(1) as usize;
+        let mut skip = rank.unsigned_abs().saturating_sub(1);
         let needle = Needle::new(value);
-        let entries = if backward { self.iter_rev_from(len - 1) } else { self.iter() };
-        let all_if_zero = |limit| if limit == 0 { usize::MAX } else { limit };
-        entries
-            .take(all_if_zero(maxlen))
-            .enumerate()
-            .filter(|&(_, entry)| needle.matches(entry))
-            .skip(skip)
-            .take(all_if_zero(count))
-            .map(|(at, _)| if backward { len - 1 - at } else { at })
-            .collect()
+        let (end, start) = if backward { (End::Head, len - 1) } else { (End::Tail, 0) };
+        let (mut positions, mut compared) = (Vec::new(), 0);
+        self.scan(end, start, |entry| {
+            compared += 1;
+            if needle.matches(entry) {
+                match skip.checked_sub(1) {
+                    Some(rest) => skip = rest,
+                    None => positions.push(if backward { len - compared } else { compared - 1 }),
+                }
+                if count != 0 && positions.len() == count {
+                    return ControlFlow::Break(());
+                }
+            }
+            if compared == maxlen { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        });
+        positions
     }
 
     // --- modification ---------------------------------------------------------------------------
@@ -311,17 +362,7 @@ impl List {
                 }
             }
             Repr::Quicklist(nodes) => {
-                let needle = Needle::new(pivot);
-                let found = nodes.nodes().enumerate().find_map(|(at, node)| {
-                    let offset = match node {
-                        NodeRef::Packed(entries) => {
-                            entries.iter().position(|entry| needle.matches(entry))
-                        }
-                        NodeRef::Plain(entry) => (entry == pivot).then_some(0),
-                    };
-                    offset.map(|offset| (at, offset))
-                });
-                let Some((node, offset)) = found else { return false };
+                let Some((node, offset)) = nodes.find(&Needle::new(pivot)) else { return false };
                 nodes.insert(node, offset, value, after);
             }
         }
@@ -445,11 +486,7 @@ impl List {
 impl IncrementalSnapshot for List {
     fn is_large(&self) -> bool {
         let Repr::Quicklist(nodes) = &self.repr else { return false };
-        let lengths = nodes.nodes().map(|node| match node {
-            NodeRef::Packed(entries) => entries.bytes(),
-            NodeRef::Plain(entry) => entry.len(),
-        });
-        is_large_collection(nodes.node_count(), lengths)
+        is_large_collection(nodes.node_count(), nodes.node_sizes())
     }
 
     fn start_snapshot(&mut self, sink: Arc<dyn SnapshotSink>) {
@@ -499,59 +536,30 @@ impl ListLoader {
     }
 }
 
-#[derive(Clone)]
-enum NodeEntries<'a> {
-    Packed(listpack::Iter<'a>),
-    Plain(Option<&'a [u8]>),
-}
-
-impl<'a> NodeEntries<'a> {
-    fn step(&mut self, forward: bool) -> Option<Value<'a>> {
-        match self {
-            Self::Packed(entries) if forward => entries.next(),
-            Self::Packed(entries) => entries.next_back(),
-            Self::Plain(value) => value.take().map(Value::Str),
+/// Visits the entries of a node towards `end`, starting at `offset` or else at the other end.
+#[inline]
+fn scan_node(
+    node: NodeRef<'_>,
+    offset: Option<usize>,
+    end: End,
+    visit: &mut impl FnMut(Value<'_>) -> ControlFlow<()>,
+) -> ControlFlow<()> {
+    let entries = match node {
+        NodeRef::Packed(entries) => entries,
+        NodeRef::Plain(value) => return visit(Value::Str(value)),
+    };
+    let start = offset.and_then(|offset| entries.seek(offset as isize));
+    match end {
+        End::Tail => {
+            start.map_or_else(|| entries.iter(), |pos| entries.iter_from(pos)).try_for_each(visit)
         }
-    }
-}
-
-/// An iterator over the entries of a list, in either direction.
-#[derive(Clone)]
-pub struct Iter<'a> {
-    list: &'a List,
-    node: usize,
-    entries: NodeEntries<'a>,
-    forward: bool,
-}
-
-impl<'a> Iterator for Iter<'a> {
-    type Item = Value<'a>;
-
-    fn next(&mut self) -> Option<Value<'a>> {
-        loop {
-            if let Some(value) = self.entries.step(self.forward) {
-                return Some(value);
-            }
-            // Going backwards from node 0, the index wraps around and is out of range.
-            let next =
-                if self.forward { self.node.saturating_add(1) } else { self.node.wrapping_sub(1) };
-            if next >= self.list.node_count() {
-                return None;
-            }
-            self.node = next;
-            self.entries = self.list.node_entries(next);
+        End::Head => {
+            let after = start.and_then(|pos| entries.next(pos));
+            after
+                .map_or_else(|| entries.iter(), |pos| entries.iter_until(pos))
+                .rev()
+                .try_for_each(visit)
         }
-    }
-}
-
-impl iter::FusedIterator for Iter<'_> {}
-
-impl<'a> IntoIterator for &'a List {
-    type Item = Value<'a>;
-    type IntoIter = Iter<'a>;
-
-    fn into_iter(self) -> Iter<'a> {
-        self.iter()
     }
 }
 
@@ -599,7 +607,7 @@ mod tests {
         assert_eq!((list.len(), list.encoding()), (3, "quicklist"));
         assert_eq!(list.rotate(End::Head, End::Tail, limit), Some(b"a".to_vec()));
         assert_eq!((list.len(), list.encoding()), (3, "quicklist"));
-        assert_eq!(list.iter().map(Value::to_vec).collect::<Vec<_>>(), [b"b", b"c", b"a"]);
+        assert_eq!(list.iter_copied().collect::<Vec<_>>(), [b"b", b"c", b"a"]);
         assert_eq!(List::new().rotate(End::Head, End::Tail, limit), None);
     }
 
@@ -718,6 +726,7 @@ mod tests {
         prop_oneof![
             6 => (0u8..12).prop_map(|int| int.to_string().into_bytes()),
             3 => proptest::collection::vec(any::<u8>(), 0..20),
+            4 => (b'a'..b'd').prop_map(|byte| vec![byte; 70]),
             1 => (4080usize..4110).prop_map(|len| vec![b'x'; len]),
             1 => (8180usize..8200).prop_map(|len| vec![b'y'; len]),
         ]
@@ -740,40 +749,45 @@ mod tests {
 
     fn check_same(list: &List, other: &List) {
         list.check_invariants();
-        assert!(list.iter().eq(other.iter()), "{list:?} is not {other:?}");
+        assert!(list.iter_copied().eq(other.iter_copied()), "{list:?} is not {other:?}");
         assert_eq!((list.len(), list.encoding()), (other.len(), other.encoding()));
     }
 
     fn limit() -> impl Strategy<Value = NodeLimit> {
-        prop_oneof![Just(-1), Just(-2), 0i64..6].prop_map(NodeLimit::new)
+        (prop_oneof![Just(-1), Just(-2), 0i64..6], 0usize..4)
+            .prop_map(|(size, depth)| NodeLimit::new(size).with_compress_depth(depth))
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(512))]
 
-        /// A list holds the same entries as a plain deque, for any node limit.
+        /// A list holds the same entries as a plain deque, for any node limit and compression depth.
         #[test]
         fn list_matches_a_deque(limit in limit(), ops in proptest::collection::vec(op(), 0..80)) {
             let (mut list, mut model) = (List::new(), VecDeque::new());
             for op in ops {
                 op.apply(&mut list, &mut model, limit);
                 list.check_invariants();
-                let entries: Vec<_> = list.iter().map(Value::to_vec).collect();
+                let entries: Vec<_> = list.iter_copied().collect();
                 prop_assert!(entries.iter().eq(&model), "{entries:?} is not {model:?}");
                 prop_assert_eq!(list.len(), model.len());
             }
             for (index, value) in model.iter().enumerate() {
-                let read = list.get(index as i64).map(Value::to_vec);
+                let read = list.read(index as i64, |entry| entry.to_vec());
                 prop_assert_eq!(read.as_ref(), Some(value));
-                let from: Vec<_> = list.iter_from(index).map(Value::to_vec).collect();
+                let (mut from, mut back) = (Vec::new(), Vec::new());
+                list.for_each(index, usize::MAX, |entry| from.push(entry.to_vec()));
                 prop_assert!(from.iter().eq(model.range(index..)));
-                let back: Vec<_> = list.iter_rev_from(index).map(Value::to_vec).collect();
+                let (range, mut copies) = (index / 2..index, NodeCopies::default());
+                let part = list.values(range.clone(), &mut copies).into_iter().map(Value::to_vec);
+                prop_assert!(part.eq(model.range(range).cloned()));
+                list.for_each_towards(End::Head, index, usize::MAX, |it| back.push(it.to_vec()));
                 prop_assert!(back.iter().eq(model.range(..=index).rev()));
                 let positions = list.positions(value, 1, 0, 0);
                 prop_assert!(positions.iter().all(|&at| model[at] == *value));
                 prop_assert!(positions.contains(&index));
             }
-            prop_assert_eq!(list.get(model.len() as i64), None);
+            prop_assert_eq!(list.read(model.len() as i64, |_| ()), None);
         }
 
         /// Recording and committing do not change the behavior of a list. A rollback restores it,

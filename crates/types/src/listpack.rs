@@ -119,6 +119,11 @@ impl Listpack {
         Ok(validate(bytes)?.unwrap_or_else(|| Self { bytes: Thin::new(bytes) }))
     }
 
+    /// Copies bytes that [`Listpack::as_bytes`] has returned, without validating them.
+    pub(crate) fn from_trusted_bytes(bytes: &[u8]) -> Self {
+        Self { bytes: Thin::new(bytes) }
+    }
+
     pub fn as_bytes(&self) -> &[u8] {
         self.bytes.as_slice()
     }

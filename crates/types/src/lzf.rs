@@ -1,4 +1,4 @@
-//! LZF string compression.
+//! LZF compression, for RDB strings and list nodes.
 //!
 //! ```text
 //! 000nnnnn bytes                       n + 1 literal bytes

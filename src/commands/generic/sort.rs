@@ -13,7 +13,7 @@ use tsubame_base::protocol::Args;
 use tsubame_storage::keyspace::{Keyspace, NotifyClass, Obj, StrRef};
 use tsubame_types::double::parse_double;
 use tsubame_types::hash::Hash;
-use tsubame_types::list::{End, List};
+use tsubame_types::list::{End, List, NodeCopies};
 use tsubame_types::listpack::Value;
 use tsubame_types::zset::order_key;
 
@@ -370,17 +370,26 @@ fn check_permissions(cx: &Cx<'_>, args: &Args<'_>, option: usize) -> CommandResu
 }
 
 /// Returns the elements in `range`, in the collection's own order or its reverse.
-fn elements_of<'a>(obj: &'a Obj, range: Range<usize>, is_reversed: bool) -> Vec<Value<'a>> {
+fn elements_of<'a>(
+    obj: &'a Obj,
+    range: Range<usize>,
+    is_reversed: bool,
+    copies: &'a mut NodeCopies,
+) -> Vec<Value<'a>> {
+    if let Obj::List(list) = obj {
+        let mirrored = list.len().saturating_sub(range.end)..list.len().saturating_sub(range.start);
+        let mut elements = list.values(if is_reversed { mirrored } else { range }, copies);
+        if is_reversed {
+            elements.reverse();
+        }
+        return elements;
+    }
     let count = range.len();
     let mut elements = Vec::with_capacity(count);
     if count == 0 {
         return elements;
     }
     match obj {
-        Obj::List(list) if is_reversed => {
-            elements.extend(list.iter_rev_from(list.len() - 1 - range.start).take(count));
-        }
-        Obj::List(list) => elements.extend(list.iter_from(range.start).take(count)),
         Obj::Zset(set) if is_reversed => {
             let ranks = set.len() - range.end..set.len() - range.start;
             elements.extend(set.iter_rev(ranks).map(|(member, _)| member));
@@ -424,7 +433,9 @@ fn sort(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     let (wanted, is_reversed) =
         if options.is_unsorted { (range.clone(), options.is_descending) } else { (0..len, false) };
-    let elements = found.map_or_else(Vec::new, |obj| elements_of(obj, wanted, is_reversed));
+    let mut copies = NodeCopies::default();
+    let elements =
+        found.map_or_else(Vec::new, |obj| elements_of(obj, wanted, is_reversed, &mut copies));
     if reads_other_keys {
         let elements = StringBuffer::from_values(&elements);
         return sort_with_lookups(cx, &options, &elements, range);

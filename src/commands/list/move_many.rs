@@ -142,8 +142,8 @@ fn move_elements(
     let count = options.count.min(len);
     let Some(list) = cx.ks.write_no_touch::<List>(&source)? else { return Ok(false) };
     let start = if from == End::Head { 0 } else { len - count };
-    let mut moved: Vec<Vec<u8>> =
-        list.iter_from(start).take(count).map(|value| value.to_vec()).collect();
+    let mut moved = Vec::with_capacity(count);
+    list.for_each(start, count, |value| moved.push(value.to_vec()));
     if !options.keeps_order && from == to {
         moved.reverse();
     }

@@ -159,11 +159,11 @@ pub(super) fn pop_many(
         cx.reply.bulk(key_name);
     }
     cx.reply.array(count);
-    let (values, start) = match end {
-        End::Head => (list.iter(), 0),
-        End::Tail => (list.iter_rev_from(len - 1), len - count),
+    let (towards, first, start) = match end {
+        End::Head => (End::Tail, 0, 0),
+        End::Tail => (End::Head, len - 1, len - count),
     };
-    values.take(count).for_each(|value| bulk_value(&mut cx.reply, value));
+    list.for_each_towards(towards, first, count, |value| bulk_value(&mut cx.reply, value));
     list.remove_range(start, count, limit);
     notify_popped(cx, &key, end, count, count == len);
     if with_key {

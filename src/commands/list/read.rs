@@ -5,7 +5,8 @@ use tsubame_types::list::List;
 
 use super::bulk_value;
 use crate::commands::cost::{
-    LIST_ITEMS_PER_STEP, OFFLOAD_THRESHOLD, list_search_steps, offload_if_expensive,
+    OFFLOAD_THRESHOLD, decompression_steps, list_scan_steps, list_search_steps,
+    offload_if_expensive,
 };
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
@@ -92,9 +93,8 @@ fn lindex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         cx.reply.null();
         return Ok(());
     };
-    match list.get(int_arg(args, 2)?) {
-        Some(value) => bulk_value(&mut cx.reply, value),
-        None => cx.reply.null(),
+    if list.read(int_arg(args, 2)?, |value| bulk_value(&mut cx.reply, value)).is_none() {
+        cx.reply.null();
     }
     Ok(())
 }
@@ -109,10 +109,9 @@ fn lrange(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     match index_range(start, stop, list.len()) {
         None => cx.reply.array(0),
         Some((start, count)) => {
-            offload_if_expensive(count / 2, cx.can_offload)?;
+            offload_if_expensive(count / 2 + decompression_steps(list, count), cx.can_offload)?;
             cx.reply.array(count);
-            let values = list.iter_from(start).take(count);
-            values.for_each(|value| bulk_value(&mut cx.reply, value));
+            list.for_each(start, count, |value| bulk_value(&mut cx.reply, value));
         }
     }
     Ok(())
@@ -163,8 +162,8 @@ fn lpos(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
                 count => rank.saturating_add((count - 1) * rank.signum()),
             };
             let steps = match maxlen {
-                1.. if maxlen / LIST_ITEMS_PER_STEP < OFFLOAD_THRESHOLD => {
-                    maxlen / LIST_ITEMS_PER_STEP
+                1.. if list_scan_steps(list, maxlen) < OFFLOAD_THRESHOLD => {
+                    list_scan_steps(list, maxlen)
                 }
                 _ => list_search_steps(list, args.at(2), last_rank),
             };

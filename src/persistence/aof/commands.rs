@@ -91,7 +91,8 @@ pub(crate) fn write_entry(out: &mut Vec<u8>, entry: &Entry) {
         ValueRef::Int(int) => write_command(out, &[b"SET", key, digits.format(int).as_bytes()]),
         ValueRef::Bytes(bytes) => write_command(out, &[b"SET", key, bytes]),
         ValueRef::Obj(Obj::List(list)) => {
-            write_batched(out, b"RPUSH", key, list.len(), 1, list.iter(), write_element)
+            let write = |out: &mut Vec<u8>, element: Vec<u8>| write_bulk(out, &element);
+            write_batched(out, b"RPUSH", key, list.len(), 1, list.iter_copied(), write)
         }
         ValueRef::Obj(Obj::Set(set)) => {
             write_batched(out, b"SADD", key, set.len(), 1, set.iter(), write_element)

@@ -338,6 +338,17 @@ fn replies_agree_against_reference() {
     run_cases(ServerPair::start(&[]), STEPS_DEFAULT, &mut run_case);
 }
 
+#[test]
+#[ignore = "needs a reference server in TSUBAME_REFERENCE; scripts/test runs it"]
+fn compressed_lists_agree_against_reference() {
+    let pair = ServerPair::start(&[]);
+    for server in [&pair.candidate, &pair.reference] {
+        let settings = ["CONFIG", "SET", "list-max-listpack-size", "4", "list-compress-depth", "1"];
+        assert_eq!(server.client().call(&settings).to_string(), "+OK");
+    }
+    run_cases(pair, STEPS_DEFAULT / 4, &mut run_case);
+}
+
 /// Runs cases on both servers until enough commands were sent or the failure limit is reached.
 fn run_cases(mut pair: ServerPair, steps: usize, run: &mut RunCase<'_>) {
     let steps = env_number("TSUBAME_DIFF_STEPS", steps);

@@ -88,13 +88,16 @@ impl Plan {
         let features: BTreeSet<Feature> = Feature::ALL.iter().copied().filter(is_on).collect();
         let is_cluster = features.iter().any(|feature| feature.needs_cluster());
         let kinds = [Persistence::Aof("always"), Persistence::Aof("everysec"), Persistence::Rdb];
-        let choices: [(&str, &[&str]); 8] = [
+        let choices: [(&str, &[&str]); 10] = [
             ("threads", &["1", "2", "2", "4", "4"]),
             ("repl-backlog-size", &["16kb", "10mb"]),
             ("repl-diskless-sync", &["yes", "no"]),
             ("rdb-key-save-delay", &["0", "0", "200"]),
             ("aof-use-rdb-preamble", &["yes", "no"]),
             ("set-max-listpack-entries", &["4", "128"]),
+            // Nodes of 16 IDs are large enough to be compressed.
+            ("list-max-listpack-size", &["-2", "2", "16", "16"]),
+            ("list-compress-depth", &["0", "1", "1", "2"]),
             ("maxmemory-policy", &["volatile-lru", "volatile-lfu", "volatile-ttl"]),
             // With fault injection, connections also migrate at random.
             ("connection-migration", &["yes", "yes", "yes", "no"]),

@@ -26,6 +26,7 @@ impl FromConfig for Limits {
 impl FromConfig for NodeLimit {
     fn from_config(config: &Config) -> Self {
         Self::new(config.list_max_listpack_size.get())
+            .with_compress_depth(config.list_compress_depth.get_usize())
     }
 }
 

@@ -157,7 +157,7 @@ impl Encoder {
 
     fn list(&self, out: &mut Vec<u8>, list: &List) -> RdbType {
         write_length(out, list.node_count() as u64);
-        list.nodes().for_each(|node| self.list_node(out, node));
+        list.for_each_node(|node| self.list_node(out, node));
         RdbType::ListQuicklist2
     }
 

@@ -30,7 +30,9 @@ pub(super) fn describe(entry: &Entry) -> String {
     let (mut parts, encoding) = match entry.value() {
         ValueRef::Int(int) => (vec![int.to_string()], "int"),
         ValueRef::Bytes(bytes) => (vec![bytes.escape_ascii().to_string()], "string"),
-        ValueRef::Obj(Obj::List(list)) => (list.iter().map(text).collect(), list.encoding()),
+        ValueRef::Obj(Obj::List(list)) => {
+            (list.iter_copied().map(|it| text(Value::Str(&it))).collect(), list.encoding())
+        }
         ValueRef::Obj(Obj::Set(set)) => (set.iter().map(text).collect(), set.encoding()),
         ValueRef::Obj(Obj::Zset(zset)) => {
             let pairs = zset.iter(0..zset.len()).map(|(m, score)| format!("{}={score}", text(m)));

@@ -18,30 +18,45 @@ pub fn set_packed_threshold(bytes: usize) {
     PACKED_THRESHOLD.store(bytes, Ordering::Relaxed);
 }
 
-/// The value of `list-max-listpack-size`: an entry count if positive, a size level if negative.
+/// The settings for the nodes of a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct NodeLimit(i32);
+pub struct NodeLimit {
+    /// The value of `list-max-listpack-size`: an entry count if positive, a size level if negative.
+    size: i32,
+    /// The value of `list-compress-depth`: the number of uncompressed nodes at each end, or 0 for
+    /// no compression.
+    compress_depth: u16,
+}
 
 impl NodeLimit {
+    /// Creates a limit without compression.
     pub fn new(list_max_listpack_size: i64) -> Self {
         let size = list_max_listpack_size.clamp(i64::from(i32::MIN), i64::from(i32::MAX));
-        Self(size as i32)
+        Self { size: size as i32, compress_depth: 0 }
     }
 
-    pub(crate) fn size(self) -> i32 {
-        self.0
+    pub fn with_compress_depth(self, depth: usize) -> Self {
+        Self { compress_depth: u16::try_from(depth).unwrap_or(u16::MAX), ..self }
+    }
+
+    pub fn size(self) -> i32 {
+        self.size
+    }
+
+    pub fn compress_depth(self) -> usize {
+        self.compress_depth.into()
     }
 
     /// Clamps the limit to the range that a Redis or Valkey quicklist can store. A quicklist keeps
-    /// the limit that it was created with.
+    /// the limit and the compression depth that it was created with.
     pub(super) fn clamp_for_quicklist(self) -> Self {
-        Self(self.0.clamp(-5, 0x7FFF))
+        Self { size: self.size.clamp(-5, 0x7FFF), ..self }
     }
 
     /// Returns the maximum bytes and entries of a node. The limit that does not apply is
     /// `usize::MAX`.
     pub(super) fn bounds(self) -> (usize, usize) {
-        match self.0 {
+        match self.size {
             0 => (usize::MAX, 1),
             count @ 1.. => (usize::MAX, count as usize),
             level => (SIZE_LEVELS[(level.unsigned_abs() as usize - 1).min(4)], usize::MAX),
@@ -68,7 +83,7 @@ impl NodeLimit {
 
     pub(super) fn is_large(self, len: usize) -> bool {
         match PACKED_THRESHOLD.load(Ordering::Relaxed) {
-            0 if self.0 >= 0 => len > SIZE_SAFETY_LIMIT,
+            0 if self.size >= 0 => len > SIZE_SAFETY_LIMIT,
             0 => len > self.bounds().0,
             threshold => len >= threshold,
         }

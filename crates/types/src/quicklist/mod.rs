@@ -10,7 +10,9 @@
 //! - No node is empty. If `nodes` is empty, the caller must delete the key.
 //! - `count` is the sum of `Node::len` over all nodes, and the `count` of a packed node is the
 //!   length of its listpack.
+//! - Only interior nodes are compressed (`compress.rs`), so the first and last node never are.
 
+mod compress;
 mod limit;
 mod node;
 #[cfg(test)]
@@ -35,6 +37,10 @@ use crate::undo_log::UndoLog;
 const ENTRY_OVERHEAD: usize = 8;
 /// Size of the listpack header and terminator, which a merge saves once.
 const LISTPACK_OVERHEAD: usize = 7;
+
+/// Holds decompressed copies of nodes while their entries are borrowed.
+#[derive(Default)]
+pub struct NodeCopies(Vec<Node>);
 
 /// A deque of listpacks. See the module documentation.
 #[derive(Clone)]
@@ -75,6 +81,7 @@ impl Quicklist {
                 _ if depth == 0 => prefetch_line((&raw const *node).cast()),
                 Node::Packed { entries, .. } => entries.prefetch_head(),
                 Node::Plain(plain) => prefetch_line(plain.0.address()),
+                Node::Compressed { .. } => {}
             }
         }
     }
@@ -83,24 +90,33 @@ impl Quicklist {
         self.nodes.len()
     }
 
-    pub(super) fn node(&self, index: usize) -> NodeRef<'_> {
-        self.nodes[index].as_ref()
+    /// Calls `read` with the contents of a node.
+    #[inline]
+    pub(super) fn read_node<R>(&self, index: usize, read: impl FnOnce(NodeRef<'_>) -> R) -> R {
+        self.nodes[index].read(read)
     }
 
-    pub(super) fn nodes(&self) -> impl ExactSizeIterator<Item = NodeRef<'_>> {
-        self.nodes.iter().map(Node::as_ref)
+    /// Returns the uncompressed size of each node.
+    pub(super) fn node_sizes(&self) -> impl Iterator<Item = usize> {
+        self.nodes.iter().map(Node::uncompressed_bytes)
     }
 
     pub(super) fn append_listpack(&mut self, entries: Listpack) {
         if !entries.is_empty() {
             self.count += entries.len();
-            self.nodes.push_back(Node::packed(entries));
+            self.append_node(Node::packed(entries));
         }
     }
 
     pub(super) fn append_plain(&mut self, value: &[u8]) {
         self.count += 1;
-        self.nodes.push_back(Node::Plain(Plain::new(value)));
+        self.append_node(Node::Plain(Plain::new(value)));
+    }
+
+    fn append_node(&mut self, node: Node) {
+        let old_len = self.nodes.len();
+        self.nodes.push_back(node);
+        self.update_compression(old_len..old_len + 1, old_len);
     }
 
     /// Takes the listpack if it is the only node and `accepts(bytes, count)` holds. While the undo
@@ -148,9 +164,33 @@ impl Quicklist {
         unreachable!("count is the sum of the nodes' lengths")
     }
 
-    pub(super) fn get(&self, index: usize) -> Value<'_> {
-        let (node, offset) = self.locate(index);
-        self.nodes[node].value(offset)
+    pub(super) fn first(&self) -> Option<Value<'_>> {
+        self.nodes.front().map(|node| node.as_ref().value(0))
+    }
+
+    pub(super) fn last(&self) -> Option<Value<'_>> {
+        self.nodes.back().map(|node| node.as_ref().value(node.len() - 1))
+    }
+
+    /// Returns the entries in `range`, which must be within the list and not empty.
+    pub(super) fn values<'a>(
+        &'a self,
+        range: Range<usize>,
+        copies: &'a mut NodeCopies,
+    ) -> impl Iterator<Item = Value<'a>> {
+        let ((first, offset), (last, _)) = (self.locate(range.start), self.locate(range.end - 1));
+        let nodes = self.nodes.range(first..=last);
+        copies.0 = nodes.clone().filter_map(Node::decompressed).collect();
+        let mut copies = copies.0.iter();
+        let nodes = nodes
+            .filter_map(move |node| if node.is_compressed() { copies.next() } else { Some(node) });
+        nodes.flat_map(|node| node.as_ref().values()).skip(offset).take(range.len())
+    }
+
+    /// Returns the node and the offset of the first entry that matches.
+    pub(super) fn find(&self, needle: &Needle<'_>) -> Option<(usize, usize)> {
+        let mut nodes = self.nodes.iter().enumerate();
+        nodes.find_map(|(at, node)| Some((at, node.read(|node| node.position(needle))?)))
     }
 
     // --- structural changes ---------------------------------------------------------------------
@@ -158,17 +198,29 @@ impl Quicklist {
     /// Applies a change that may split `node` and merge its neighbors, and records it for rollback
     /// and snapshots.
     fn reshape(&mut self, node: usize, change: impl FnOnce(&mut Self)) {
-        if !self.undo_log.is_active() {
-            return change(self);
-        }
-        let (start, end) = (node.saturating_sub(2), self.nodes.len().min(node + 3));
+        let old_len = self.nodes.len();
+        let (start, end) = (node.saturating_sub(2), old_len.min(node + 3));
         self.save_for_snapshot(start..end);
-        let old = self.nodes.range(start..end).cloned().collect();
-        let after_range = self.nodes.len() - end;
+        let old =
+            self.undo_log.is_active().then(|| self.nodes.range(start..end).cloned().collect());
+        self.nodes.range_mut(start..end).for_each(Node::decompress);
         change(self);
-        let at = start..self.nodes.len() - after_range;
-        self.record_replacement(start, end - start, at.len());
-        self.undo_log.record(|| UndoRecord::NodesReplaced { at, old });
+        let at = start..self.nodes.len() - (old_len - end);
+        self.update_compression(at.clone(), old_len);
+        if let Some(old) = old {
+            self.record_replacement(start, end - start, at.len());
+            self.undo_log.record(|| UndoRecord::NodesReplaced { at, old });
+        }
+    }
+
+    /// Prepares a node for a change in place. [`Quicklist::finish_edit`] must follow the change.
+    fn begin_edit(&mut self, node: usize) {
+        self.save_for_snapshot(node..node + 1);
+        self.nodes[node].decompress();
+    }
+
+    fn finish_edit(&mut self, node: usize) {
+        self.update_compression(node..node + 1, self.nodes.len());
     }
 
     // --- ends -----------------------------------------------------------------------------------
@@ -186,6 +238,7 @@ impl Quicklist {
                     entries.release_front_gap();
                 }
                 self.nodes.push_front(Node::from_value(value, self.limit));
+                self.update_compression(0..1, self.nodes.len() - 1);
                 self.record_replacement(0, 0, 1);
             }
         }
@@ -199,7 +252,7 @@ impl Quicklist {
                 *count += 1;
             }
             None => {
-                self.nodes.push_back(Node::from_value(value, self.limit));
+                self.append_node(Node::from_value(value, self.limit));
                 self.record_replacement(self.nodes.len() - 1, 0, 1);
             }
         }
@@ -210,7 +263,7 @@ impl Quicklist {
     /// Inserts before or after the entry at `offset` of `node`.
     pub(super) fn insert(&mut self, node: usize, offset: usize, value: &[u8], after: bool) {
         let at = offset + usize::from(after);
-        self.save_for_snapshot(node..node + 1);
+        self.begin_edit(node);
         let Some((count, entries)) = self.nodes[node].listpack_with_space(value, self.limit) else {
             return self
                 .reshape(node, |list| list.insert_into_full_node(node, offset, value, after));
@@ -224,6 +277,7 @@ impl Quicklist {
             len: 1,
             old: Listpack::new(),
         });
+        self.finish_edit(node);
     }
 
     /// Implements [`Quicklist::insert`] for a node that cannot fit the value.
@@ -273,7 +327,7 @@ impl Quicklist {
     pub(super) fn replace(&mut self, index: usize, value: &[u8]) {
         let (node, offset) = self.locate(index);
         let large = self.limit.is_large(value.len());
-        self.save_for_snapshot(node..node + 1);
+        self.begin_edit(node);
         match &mut self.nodes[node] {
             Node::Packed { entries, .. } if !large => {
                 let old = || copy_range(entries, offset, 1);
@@ -285,6 +339,7 @@ impl Quicklist {
                 });
                 let pos = entries.seek(offset as isize).expect("the offset is within the node");
                 entries.replace(pos, value);
+                self.finish_edit(node);
             }
             Node::Plain(plain) if large => {
                 let old = Node::Plain(mem::replace(plain, Plain::new(value)));
@@ -292,6 +347,7 @@ impl Quicklist {
                     at: node..node + 1,
                     old: smallvec![old],
                 });
+                self.finish_edit(node);
             }
             Node::Plain(_) => self.reshape(node, |list| {
                 list.insert_into_full_node(node, 0, value, true);
@@ -309,6 +365,7 @@ impl Quicklist {
                     list.merge_around(node + 1);
                 }
             }),
+            Node::Compressed { .. } => unreachable!("the node was decompressed"),
         }
     }
 
@@ -387,7 +444,7 @@ impl Quicklist {
             return;
         }
         let (mut node, mut offset) = self.locate(start);
-        let mut remaining = len;
+        let (first, old_len, mut remaining) = (node, self.nodes.len(), len);
         // Remove whole nodes together, to shift the deque only once.
         while remaining > 0 {
             let whole = if offset == 0 { self.whole_nodes(node, remaining) } else { (0, 0) };
@@ -404,7 +461,7 @@ impl Quicklist {
                 continue;
             }
             let in_node = remaining.min(self.nodes[node].len() - offset);
-            self.save_for_snapshot(node..node + 1);
+            self.begin_edit(node);
             if let Node::Packed { entries, .. } = &self.nodes[node] {
                 let old = || copy_range(entries, offset, in_node);
                 self.undo_log.record(|| UndoRecord::EntriesReplaced {
@@ -419,6 +476,7 @@ impl Quicklist {
             node += 1 - removed_nodes;
             offset = 0;
         }
+        self.update_compression(first..node, old_len);
         self.shrink_deque();
     }
 
@@ -443,49 +501,66 @@ impl Quicklist {
         let mut removed = 0;
         let mut node = if from_tail { self.nodes.len().wrapping_sub(1) } else { 0 };
         while removed < max && node < self.nodes.len() {
-            if self.undo_log.is_active() && self.nodes[node].contains(&needle) {
-                self.save_for_snapshot(node..node + 1);
-            }
-            let in_node = match &mut self.nodes[node] {
-                Node::Packed { count, entries } => {
-                    let max = max - removed;
-                    if self.undo_log.is_active()
-                        && let Some((span, found)) = find_span(entries, &needle, max, from_tail)
-                    {
-                        let (offset, len) = (span.start, span.len() - found);
-                        let old = copy_range(entries, offset, span.len());
-                        self.undo_log.record(|| UndoRecord::EntriesReplaced {
-                            node,
-                            offset,
-                            len,
-                            old,
-                        });
-                    }
-                    let in_node = entries.remove_matching(&needle, max, from_tail);
-                    *count -= in_node as u32;
-                    in_node
-                }
-                Node::Plain(plain) => usize::from(plain.value() == value),
-            };
-            removed += in_node;
-            self.count -= in_node;
-            let empty = match &self.nodes[node] {
-                Node::Packed { count, .. } => *count == 0,
-                Node::Plain(_) => in_node == 1,
-            };
-            if empty {
-                let removed_nodes = self.nodes.remove(node);
-                if self.undo_log.is_active() {
-                    self.record_removal(node, removed_nodes.into_iter().collect());
-                }
-            }
-            node = match (from_tail, empty) {
-                (true, _) => node.wrapping_sub(1),
-                (false, true) => node,
-                (false, false) => node + 1,
+            let old_len = self.nodes.len();
+            removed += self.remove_value_in_node(node, &needle, max - removed, from_tail);
+            node = match from_tail {
+                true => node.wrapping_sub(1),
+                false => node + usize::from(self.nodes.len() == old_len),
             };
         }
         self.shrink_deque();
+        removed
+    }
+
+    /// Like [`Quicklist::remove_value`], for one node. Removes the node if it becomes empty.
+    fn remove_value_in_node(
+        &mut self,
+        node: usize,
+        needle: &Needle<'_>,
+        max: usize,
+        from_tail: bool,
+    ) -> usize {
+        let mut records_entries = self.undo_log.is_active();
+        if let Some(copy) = self.nodes[node].decompressed() {
+            if !copy.contains(needle) {
+                return 0;
+            }
+            self.save_for_snapshot(node..node + 1);
+            // Record the compressed node, so that the undo log never holds the list uncompressed.
+            let old = smallvec![mem::replace(&mut self.nodes[node], copy)];
+            self.undo_log.record(|| UndoRecord::NodesReplaced { at: node..node + 1, old });
+            records_entries = false;
+        } else if records_entries && self.nodes[node].contains(needle) {
+            self.save_for_snapshot(node..node + 1);
+        }
+        let (removed, is_empty) = match &mut self.nodes[node] {
+            Node::Packed { count, entries } => {
+                if records_entries
+                    && let Some((span, found)) = find_span(entries, needle, max, from_tail)
+                {
+                    let (offset, len) = (span.start, span.len() - found);
+                    let old = copy_range(entries, offset, span.len());
+                    self.undo_log.record(|| UndoRecord::EntriesReplaced { node, offset, len, old });
+                }
+                let removed = entries.remove_matching(needle, max, from_tail);
+                *count -= removed as u32;
+                (removed, *count == 0)
+            }
+            plain => {
+                let is_match = plain.contains(needle);
+                (usize::from(is_match), is_match)
+            }
+        };
+        self.count -= removed;
+        if is_empty {
+            let removed_nodes = self.nodes.remove(node);
+            if self.undo_log.is_active() {
+                self.record_removal(node, removed_nodes.into_iter().collect());
+            }
+            self.update_compression(node..node, self.nodes.len() + 1);
+        } else if removed > 0 {
+            self.finish_edit(node);
+        }
         removed
     }
 
@@ -508,11 +583,10 @@ impl Quicklist {
     pub(super) fn check_invariants(&self) {
         assert_eq!(self.nodes.iter().map(Node::len).sum::<usize>(), self.count);
         for node in &self.nodes {
-            if let Node::Packed { count, entries } = node {
-                assert_eq!(entries.len(), *count as usize);
-                assert!(*count > 0, "no node is empty");
-            }
+            assert_eq!(node.read(|node| node.values().count()), node.len());
+            assert!(node.len() > 0, "no node is empty");
         }
+        self.check_compression();
     }
 }
 

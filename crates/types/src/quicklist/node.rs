@@ -1,10 +1,11 @@
 //! A quicklist node: a listpack of entries, or one large entry.
 
+use super::compress::Compressed;
 use super::{ENTRY_OVERHEAD, NodeLimit};
 use crate::listpack::{Listpack, Needle, Value};
 use crate::thin::{Format, Thin};
 
-/// A node of the list. Compressed nodes (`list-compress-depth`) would be a third variant.
+/// A node of the list.
 #[derive(Clone)]
 pub(super) enum Node {
     /// The count is duplicated here, so that indexing can skip nodes without reading their
@@ -14,13 +15,47 @@ pub(super) enum Node {
         entries: Listpack,
     },
     Plain(Plain),
+    /// A packed or a plain node in compressed form.
+    Compressed {
+        count: u32,
+        is_plain: bool,
+        data: Compressed,
+    },
 }
 
-/// A borrowed node, as written to RDB.
+/// A borrowed uncompressed node, as written to RDB.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeRef<'a> {
     Packed(&'a Listpack),
     Plain(&'a [u8]),
+}
+
+impl<'a> NodeRef<'a> {
+    /// Returns the entry at `offset`, which must be within the node.
+    pub(crate) fn value(self, offset: usize) -> Value<'a> {
+        match self {
+            Self::Packed(entries) => {
+                entries.get(offset as isize).expect("the offset is within the node")
+            }
+            Self::Plain(value) => Value::Str(value),
+        }
+    }
+
+    pub(crate) fn values(self) -> impl Iterator<Item = Value<'a>> {
+        let (packed, plain) = match self {
+            Self::Packed(entries) => (Some(entries.iter()), None),
+            Self::Plain(value) => (None, Some(Value::Str(value))),
+        };
+        packed.into_iter().flatten().chain(plain)
+    }
+
+    /// Returns the offset of the first entry that matches.
+    pub(super) fn position(self, needle: &Needle<'_>) -> Option<usize> {
+        match self {
+            Self::Packed(entries) => entries.iter().position(|entry| needle.matches(entry)),
+            Self::Plain(value) => needle.matches(Value::Str(value)).then_some(0),
+        }
+    }
 }
 
 #[derive(Clone)]
@@ -47,32 +82,31 @@ impl Node {
 
     pub(super) fn len(&self) -> usize {
         match self {
-            Self::Packed { count, .. } => *count as usize,
+            Self::Packed { count, .. } | Self::Compressed { count, .. } => *count as usize,
             Self::Plain(_) => 1,
         }
     }
 
+    /// Returns the size of the listpack or of the plain entry.
+    pub(super) fn uncompressed_bytes(&self) -> usize {
+        match self {
+            Self::Packed { entries, .. } => entries.bytes(),
+            Self::Plain(plain) => plain.value().len(),
+            Self::Compressed { data, .. } => data.uncompressed_len(),
+        }
+    }
+
+    /// Borrows a node that is not compressed. See also [`Node::read`].
     pub(super) fn as_ref(&self) -> NodeRef<'_> {
         match self {
             Self::Packed { entries, .. } => NodeRef::Packed(entries),
             Self::Plain(plain) => NodeRef::Plain(plain.value()),
-        }
-    }
-
-    pub(super) fn value(&self, offset: usize) -> Value<'_> {
-        match self {
-            Self::Packed { entries, .. } => {
-                entries.get(offset as isize).expect("the offset is within the node")
-            }
-            Self::Plain(plain) => Value::Str(plain.value()),
+            Self::Compressed { .. } => unreachable!("the node must be decompressed first"),
         }
     }
 
     pub(super) fn contains(&self, needle: &Needle<'_>) -> bool {
-        match self {
-            Self::Packed { entries, .. } => entries.iter().any(|entry| needle.matches(entry)),
-            Self::Plain(plain) => needle.matches(Value::Str(plain.value())),
-        }
+        self.read(|node| node.position(needle).is_some())
     }
 
     /// Returns the count and the listpack of this node if `value` fits into it.
@@ -94,6 +128,7 @@ impl Node {
         match self {
             Self::Packed { entries, .. } => entries.heap_bytes(),
             Self::Plain(plain) => plain.0.heap_bytes(),
+            Self::Compressed { data, .. } => data.0.0.heap_bytes(),
         }
     }
 }

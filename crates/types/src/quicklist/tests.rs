@@ -21,12 +21,11 @@ fn limits_are_entries_or_size_levels() {
 /// Returns the entry count of each node, with 0 for a plain node.
 fn node_counts(list: &Quicklist) -> Vec<usize> {
     list.check_invariants();
-    list.nodes()
-        .map(|node| match node {
-            NodeRef::Packed(entries) => entries.len(),
-            NodeRef::Plain(_) => 0,
-        })
-        .collect()
+    let count = |node: NodeRef<'_>| match node {
+        NodeRef::Packed(entries) => entries.len(),
+        NodeRef::Plain(_) => 0,
+    };
+    list.nodes.iter().map(|node| node.read(count)).collect()
 }
 
 fn quicklist_with(limit: i64, entries: usize) -> Quicklist {
@@ -76,4 +75,21 @@ fn large_entry_gets_a_plain_node() {
     assert_eq!(node_counts(&list), [1, 4, 0, 1]);
     list.replace(2, &large);
     assert_eq!(node_counts(&list), [2, 0, 2, 0, 1]);
+}
+
+#[test]
+fn nodes_beyond_the_depth_are_compressed() {
+    let mut list = Quicklist::new(NodeLimit::new(1).with_compress_depth(2));
+    let layout = |list: &Quicklist| -> String {
+        list.nodes.iter().map(|node| if node.is_compressed() { 'c' } else { '-' }).collect()
+    };
+    let (packed, plain) = (&[b'x'; 100][..], &[b'y'; 9000][..]);
+    [packed, packed, packed, plain, b"short", packed, packed]
+        .iter()
+        .for_each(|v| list.push_back(v));
+    assert_eq!(layout(&list), "--cc---");
+    list.push_front(packed);
+    assert_eq!(layout(&list), "--ccc---");
+    list.remove_range(0, 3);
+    assert_eq!(layout(&list), "-----");
 }

@@ -66,11 +66,11 @@ impl Quicklist {
     /// Copies all entries of a short list into one listpack.
     pub(super) fn to_listpack(&self) -> Listpack {
         let mut entries = listpack::Builder::new();
-        for node in self.nodes() {
-            match node {
+        for node in &self.nodes {
+            node.read(|node| match node {
                 NodeRef::Packed(node) => node.iter().for_each(|entry| entries.push_value(entry)),
                 NodeRef::Plain(entry) => entries.push(entry),
-            }
+            });
         }
         entries.finish()
     }
@@ -80,9 +80,11 @@ impl Quicklist {
     /// to.
     #[cold]
     pub(crate) fn grow_logical_listpack(&mut self, bytes: usize, count: usize, limit: NodeLimit) {
-        let entries = self.nodes().map(|node| match node {
-            NodeRef::Packed(entries) => entries.bytes() - LISTPACK_OVERHEAD,
-            NodeRef::Plain(entry) => listpack::encoded_size(entry),
+        let entries = self.nodes.iter().map(|node| {
+            node.read(|node| match node {
+                NodeRef::Packed(entries) => entries.bytes() - LISTPACK_OVERHEAD,
+                NodeRef::Plain(entry) => listpack::encoded_size(entry),
+            })
         });
         let bytes = LISTPACK_OVERHEAD + entries.sum::<usize>() + bytes;
         if limit.is_exceeded(bytes, self.count + count) {
@@ -106,7 +108,7 @@ impl Quicklist {
             match record {
                 UndoRecord::Pushed { at, len } => self.remove_range(at, len),
                 UndoRecord::EntriesReplaced { node, offset, len, old } => {
-                    self.save_for_snapshot(node..node + 1);
+                    self.begin_edit(node);
                     if let Node::Packed { count, entries } = &mut self.nodes[node] {
                         let mut after_range = entries.split_off(offset);
                         after_range.remove_range(0, len);
@@ -115,9 +117,11 @@ impl Quicklist {
                         *count = *count + old.len() as u32 - len as u32;
                         self.count = self.count + old.len() - len;
                     }
+                    self.finish_edit(node);
                 }
                 UndoRecord::NodesReplaced { at, old } => {
-                    let index = at.start;
+                    let (index, old_len) = (at.start, self.nodes.len());
+                    let restored = index..index + old.len();
                     self.save_for_snapshot(at.clone());
                     self.record_replacement(index, at.len(), old.len());
                     self.count -= self.nodes.drain(at).map(|node| node.len()).sum::<usize>();
@@ -125,6 +129,7 @@ impl Quicklist {
                         self.count += node.len();
                         self.nodes.insert(index, node);
                     }
+                    self.update_compression(restored, old_len);
                 }
                 UndoRecord::Repacked(nodes, limit) => {
                     self.save_for_snapshot(0..self.nodes.len());
@@ -164,10 +169,10 @@ impl Quicklist {
         (0..count).any(|_| {
             match nodes_snapshot.next(&self.nodes) {
                 Some(SnapshotNode::Live(node)) => {
-                    sink.write_part(SnapshotPart::ListNode(node.as_ref()))
+                    node.read(|node| sink.write_part(SnapshotPart::ListNode(node)))
                 }
                 Some(SnapshotNode::Saved(node)) => {
-                    sink.write_part(SnapshotPart::ListNode(node.as_ref()))
+                    node.read(|node| sink.write_part(SnapshotPart::ListNode(node)))
                 }
                 None => return true,
             }

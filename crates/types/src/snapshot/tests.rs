@@ -169,13 +169,14 @@ fn sorted_set_snapshot_is_point_in_time() {
 
 #[test]
 fn list_snapshot_is_point_in_time() {
-    for limit in [NodeLimit::new(8), NodeLimit::new(-1), NodeLimit::new(1)] {
+    for (size, depth) in [(8, 0), (-1, 0), (1, 0), (8, 2), (-1, 1)] {
+        let limit = NodeLimit::new(size).with_compress_depth(depth);
         let mut list = List::new();
         for n in 0..NAMES {
             let long = "x".repeat(if n % 50 == 0 { 5000 } else { n as usize % 30 });
             list.push(End::Tail, [format!("{}{long}", n % 200).as_bytes()], limit);
         }
-        let parts = |list: &List| list.iter().map(text).collect();
+        let parts = |list: &List| list.iter_copied().map(|it| text(Value::Str(&it))).collect();
         let end = |rng: &mut StdRng| if rng.random() { End::Head } else { End::Tail };
         check_snapshot(&list, List::commit, true, parts, |list, rng| {
             random_transaction_step!(list, rng);

@@ -88,9 +88,11 @@ pub(super) fn object(cx: &mut ManualCx<'_>, name: &[u8]) -> CommandResult {
             let nodes = list.node_count();
             let average = list.len() as f64 / nodes.max(1) as f64;
             text.push_str(&format!(
-                " ql_nodes:{nodes} ql_avg_node:{average:.2} ql_listpack_max:{limit} ql_compressed:0 \
+                " ql_nodes:{nodes} ql_avg_node:{average:.2} ql_listpack_max:{} ql_compressed:{} \
                  ql_uncompressed_size:{}",
-                list.heap_bytes(usize::MAX)
+                limit.size(),
+                u8::from(limit.compress_depth() > 0),
+                list.uncompressed_bytes()
             ));
         }
         Ok(text)

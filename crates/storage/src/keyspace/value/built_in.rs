@@ -74,7 +74,7 @@ impl Value for List {
     }
 
     fn digest(&self, digest: &mut Digest, _: u64) {
-        self.iter().for_each(|item| digest.mix(item.bytes(&mut Buffer::new())));
+        self.for_each(0, usize::MAX, |item| digest.mix(item.bytes(&mut Buffer::new())));
     }
 
     #[inline]
