@@ -212,7 +212,7 @@ directives! {
     /// with `best-effort` it continues.
     cluster_config_save_behavior: Enum<ConfigSaveBehavior> =
         choice("cluster-config-save-behavior", ConfigSaveBehavior::Sync),
-    /// Number of databases in cluster mode.
+    /// Number of databases in cluster mode. At most 65,535 are available.
     cluster_databases: Int = int("cluster-databases", 1, 1, INT_MAX).immutable(),
     /// Enables cluster mode.
     cluster_enabled: Bool = yes_no("cluster-enabled", false).immutable(),
@@ -298,7 +298,7 @@ directives! {
     crash_memcheck_enabled: Bool = yes_no("crash-memcheck-enabled", true).without_effect(),
     /// Runs the server in the background as a daemon.
     daemonize: Bool = yes_no("daemonize", false).immutable(),
-    /// Number of databases.
+    /// Number of databases. At most 65,535 are available.
     databases: Int = int("databases", 16, 1, INT_MAX).immutable(),
     /// Name of the RDB snapshot file in `dir`.
     dbfilename: Text = text_or("dbfilename", "dump.rdb").protected().check(check::dbfilename),
@@ -386,8 +386,9 @@ directives! {
     lfu_decay_time: Int = int("lfu-decay-time", 1, 0, INT_MAX),
     /// Logarithmic factor of the LFU counter. Higher values make it grow more slowly.
     lfu_log_factor: Int = int("lfu-log-factor", 10, 0, INT_MAX),
-    /// Number of uncompressed nodes at each end of a list. 0 disables compression.
-    list_compress_depth: Int = int("list-compress-depth", 0, 0, INT_MAX).without_effect(),
+    /// Number of uncompressed nodes at each end of a list. 0 disables compression. A list keeps the
+    /// value that applied when it outgrew a single node.
+    list_compress_depth: Int = int("list-compress-depth", 0, 0, INT_MAX),
     /// Maximum size of a list node. A positive value is a number of elements, and -1 to -5 select 4
     /// to 64 KB.
     list_max_listpack_size: Int =

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 use tsubame_base::shard::{BlockHandle, ShardSet};
+use tsubame_base::sys::Buffer;
 
 use super::key::Key;
 use super::obj::ObjType;
@@ -183,12 +184,16 @@ impl Waiters {
         found.group_waiters -=
             removed.filter(|waiter| waiter.kind == BlockedKind::StreamGroup).count();
         if !found.queue.is_empty() {
+            found.queue.shrink_if_sparse();
             return;
         }
         if let Some(same_hash) = self.keys.get_mut(&key.hash) {
             same_hash.retain(|other| !other.queue.is_empty());
             if same_hash.is_empty() {
                 self.keys.remove(&key.hash);
+                self.keys.shrink_if_sparse();
+            } else if same_hash.len() <= same_hash.capacity() / 4 {
+                same_hash.shrink_to_fit();
             }
         }
     }
@@ -198,10 +203,10 @@ impl Waiters {
         set.insert_all(&self.cross_shard.shards);
     }
 
-    /// Returns the keys of `db` that have blocked clients.
-    pub(super) fn keys_in_db(&self, db: u16) -> Vec<Box<[u8]>> {
-        let keys = self.keys.values().flatten().filter(|key| key.db == db);
-        keys.map(|key| key.name.clone()).collect()
+    /// Returns the keys that have blocked clients, in the databases that `is_selected` accepts.
+    pub(super) fn keys_in_dbs(&self, is_selected: impl Fn(u16) -> bool) -> Vec<(u16, Box<[u8]>)> {
+        let keys = self.keys.values().flatten().filter(|key| is_selected(key.db));
+        keys.map(|key| (key.db, key.name.clone())).collect()
     }
 }
 
@@ -229,6 +234,7 @@ impl CrossShardWaits {
         if self.waits.remove(&number).is_none() {
             return;
         }
+        self.waits.shrink_if_sparse();
         self.removed += 1;
         if self.removed >= self.waits.len() {
             self.removed = 0;

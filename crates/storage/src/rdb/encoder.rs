@@ -3,11 +3,11 @@
 use tsubame_types::hash::Hash;
 use tsubame_types::list::{List, NodeRef};
 use tsubame_types::listpack::{Value, canonical_int, with_wider_backlens};
+use tsubame_types::lzf;
 use tsubame_types::set::Set;
 use tsubame_types::zset::Zset;
 
 use super::code::{Format, NODE_PACKED, NODE_PLAIN, RdbType, op};
-use super::lzf;
 use crate::keyspace::{Entry, Obj, Usage, ValueRef};
 
 /// Shorter strings are not worth compressing.
@@ -157,7 +157,7 @@ impl Encoder {
 
     fn list(&self, out: &mut Vec<u8>, list: &List) -> RdbType {
         write_length(out, list.node_count() as u64);
-        list.nodes().for_each(|node| self.list_node(out, node));
+        list.for_each_node(|node| self.list_node(out, node));
         RdbType::ListQuicklist2
     }
 
