@@ -154,7 +154,7 @@ pub(super) fn execute(
         now_ms,
         time: Timing { transaction_time_us: frozen_time_us, .. },
         keys,
-        script_key,
+        nested_key_hint,
         buffers: Buffers { request_buffer: request, shared_reply_parts: shared, .. },
         transaction,
         ..
@@ -173,7 +173,7 @@ pub(super) fn execute(
         ks.frozen_time_us = is_nested.then_some(frozen_time_us);
         ks.is_script = origin == Origin::Script;
         if ks.is_script {
-            ks.set_key_hints(script_key.as_slice());
+            ks.set_key_hints(nested_key_hint.as_slice());
         }
         if matches!(origin, Origin::Client | Origin::Replay) {
             ks.set_key_hints(keys);

@@ -223,13 +223,20 @@ pub(super) fn recheck_under_locks(
         // Check key locks first. The redirect check depends on whether keys exist, which is not
         // decided for locked keys.
         key_locks::check(executor, client, command).map_err(|WouldBlock| StopReason::WouldBlock)?;
+        // Read this first, so that an outage that starts after the check does not count.
+        let was_writable = is_cluster_writable(executor);
         let slot =
             redirect::check(executor, client, command, args, true).map_err(StopReason::Rejected)?;
-        if let Some(cluster) = &executor.server.cluster {
-            executor.transaction.attempt.was_cluster_available =
-                slot.is_some() || cluster.map().is_ok() && cluster.is_writable(executor.ticks());
-        }
+        executor.transaction.attempt.was_cluster_readable = was_writable || slot.is_some();
+        executor.transaction.attempt.was_cluster_writable =
+            was_writable || is_cluster_writable(executor);
         push_delivery::take_pushes_before_reply(executor, client);
     }
     Ok(())
+}
+
+/// Returns `true` if a transaction is running on a cluster node that accepts writes.
+fn is_cluster_writable(executor: &Executor) -> bool {
+    let cluster = executor.server.cluster.as_ref().filter(|_| executor.transaction.is_active);
+    cluster.is_some_and(|cluster| cluster.map().is_ok() && cluster.is_writable(executor.ticks()))
 }

@@ -76,11 +76,11 @@ impl Executor {
         let mut cycle = ExpireCycleStats::default();
         for _ in 0..home_shard_count {
             // Resume where the previous cycle ran out of time, so that every shard is visited.
-            let home = self.expiry.expire_cursor % home_shard_count;
+            let home = self.cron.expire_cursor % home_shard_count;
             let shard = self.worker_id + home * worker_count;
             let mut finished = server.engine.store.min_expiry(shard) > self.now_ms;
             if finished {
-                cycle.examined += self.expiry.volatile.get(home).copied().unwrap_or_default();
+                cycle.examined += self.cron.volatile.get(home).copied().unwrap_or_default();
             }
             while !finished && self.is_in_batch() {
                 // Skip a busy shard. The commands that use it expire keys lazily.
@@ -97,8 +97,8 @@ impl Executor {
                 cycle.examined += swept.expired;
                 if finished {
                     cycle.examined += swept.remaining;
-                    self.expiry.volatile.resize(home_shard_count, VolatileCounts::default());
-                    self.expiry.volatile[home] = swept.remaining;
+                    self.cron.volatile.resize(home_shard_count, VolatileCounts::default());
+                    self.cron.volatile[home] = swept.remaining;
                 }
                 if self.micros(self.ticks().wrapping_sub(start)) > budget_us {
                     self.stats.expire_time_cap_reached.add(1);
@@ -106,7 +106,7 @@ impl Executor {
                     return self.finish_expire_cycle(start, unreported_since);
                 }
             }
-            self.expiry.expire_cursor = (self.expiry.expire_cursor + 1) % home_shard_count;
+            self.cron.expire_cursor = (self.cron.expire_cursor + 1) % home_shard_count;
         }
         cycle.record(&self.stats);
         self.finish_expire_cycle(start, unreported_since);

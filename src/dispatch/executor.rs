@@ -41,7 +41,7 @@ const PUBLISH_INTERVAL_US: u64 = 200;
 /// when a transaction is suspended.
 pub struct EventLoopState {
     log: LogState,
-    expiry: ExpiryState,
+    cron: CronState,
     eviction: EvictionState,
 }
 
@@ -71,7 +71,7 @@ pub struct Executor {
     /// The next command is known to be expensive.
     pub is_expensive: bool,
     pub buffers: Buffers,
-    pub(super) expiry: ExpiryState,
+    pub(super) cron: CronState,
     /// This worker's view of `maxmemory`.
     pub eviction: EvictionState,
     pub transaction: Transaction,
@@ -85,8 +85,8 @@ pub struct Executor {
     pub stale_watches: Vec<(Vec<WatchedKey>, WatchFlag)>,
     /// The *current keys*: those of the command being dispatched, set by `routing::load_keys`.
     pub(super) keys: Vec<KeyHint>,
-    /// The first key of the command that a script is calling, if its hash is already known.
-    pub(super) script_key: Option<KeyHint>,
+    /// The first key of the nested command that is about to run, if its hash is already known.
+    pub(super) nested_key_hint: Option<KeyHint>,
     /// Selects the commands that `HOTKEYS` samples.
     pub(super) hot_keys: HotKeySampler,
 }
@@ -138,7 +138,7 @@ pub struct Timing {
 
 /// The progress of active expiry and of the pruning of tracked keys.
 #[derive(Default)]
-pub(super) struct ExpiryState {
+pub(super) struct CronState {
     /// The index of the home shard that active expiry visits next.
     pub(super) expire_cursor: usize,
     /// The numbers of volatile keys and hashes in each home shard, as of the last expiry cycle.
@@ -178,14 +178,14 @@ impl Executor {
             retry_cause: None,
             is_expensive: false,
             buffers: Buffers::default(),
-            expiry: ExpiryState::default(),
+            cron: CronState::default(),
             eviction: EvictionState::default(),
             transaction: Transaction::default(),
             retry_at_ms: None,
             script_slot: None,
             stale_watches: Vec::new(),
             keys: Vec::new(),
-            script_key: None,
+            nested_key_hint: None,
             hot_keys: HotKeySampler::default(),
         };
         executor.assign_executor_id(|_| true);
@@ -215,12 +215,12 @@ impl Executor {
         self.eviction.is_oom = eviction.is_oom;
         let log = LogState { reply_hold_offset: 0, ..self.log };
         (self.log.has_unpublished_writes, self.log.needs_aof_write) = (false, false);
-        EventLoopState { log, expiry: std::mem::take(&mut self.expiry), eviction }
+        EventLoopState { log, cron: std::mem::take(&mut self.cron), eviction }
     }
 
     /// Makes this the executor of the event loop.
     pub fn set_loop_state(&mut self, state: EventLoopState) {
-        EventLoopState { log: self.log, expiry: self.expiry, eviction: self.eviction } = state;
+        EventLoopState { log: self.log, cron: self.cron, eviction: self.eviction } = state;
         self.read_clock();
     }
 

@@ -499,7 +499,7 @@ impl Host<'_> {
     #[inline]
     fn begin_command(&mut self, command: &Command, args: &Args<'_>) -> Result<(), LockConflict> {
         // The hint of the previous command points into the same buffer, so it must not stay.
-        self.executor.script_key = None;
+        self.executor.nested_key_hint = None;
         match command.spec.run {
             _ if self.executor.effects.locks.covers_keyspace => return Ok(()),
             Run::Local(_) | Run::Container => return Ok(()),
@@ -508,9 +508,9 @@ impl Host<'_> {
         }
         // A declared key is latched, with everything that its blocked clients need. Only a key lock
         // can keep a write from serving them.
-        self.executor.script_key =
+        self.executor.nested_key_hint =
             command.single_key(args.len()).and_then(|at| self.find_declared(args.at(at)));
-        let is_latched = self.executor.script_key.is_some()
+        let is_latched = self.executor.nested_key_hint.is_some()
             && !self.executor.transaction.is_long()
             && !(command.is_write() && self.executor.server.engine.store.lock_table.has_owners());
         if is_latched { Ok(()) } else { self.executor.begin_command(command, args) }
@@ -523,7 +523,7 @@ impl Host<'_> {
         args: &Args<'_>,
     ) -> Result<Result<(), CallError>, LockConflict> {
         if let Err(error) = self.check_slot_owner(command, args)
-            && !self.may_continue_despite(&error)
+            && !self.may_continue_despite(&error, command)
         {
             if self.has_lost_slot(&error) && self.executor.effects.undo.is_active() {
                 // Roll back. The retry is then redirected as a whole.
@@ -581,9 +581,12 @@ impl Host<'_> {
     /// Returns `true` if the script continues despite a cluster error. While a script runs, the
     /// cluster can go down, the node can be isolated or the slot can move. Failing a script that
     /// was admitted earlier would commit only part of its writes.
-    fn may_continue_despite(&self, error: &CommandError) -> bool {
+    fn may_continue_despite(&self, error: &CommandError, command: &Command) -> bool {
+        let attempt = &self.executor.transaction.attempt;
+        let was_allowed =
+            attempt.was_cluster_writable || attempt.was_cluster_readable && !command.is_write();
         match error {
-            _ if !self.executor.transaction.attempt.was_cluster_available => false,
+            _ if !was_allowed => false,
             CommandError::ClusterDown("The cluster is down") => {
                 (self.must_finish() || !self.invocation.keys.is_empty()) && self.is_slot_local()
             }

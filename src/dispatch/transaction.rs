@@ -74,8 +74,10 @@ pub(super) struct Attempt {
     /// Whether the state of the server allows its scripts to write. This is decided only once,
     /// because other threads can change that state at any time.
     pub write_admission: Option<CommandResult>,
-    /// The cluster was available to it when it started, so a later outage must not cut it short.
-    pub was_cluster_available: bool,
+    /// Whether the cluster allowed it to read and to write when it started. A later outage must not
+    /// cut it short.
+    pub was_cluster_readable: bool,
+    pub was_cluster_writable: bool,
     /// It has started without an undo log, at a time when no other request was waiting. If it
     /// cannot become long all the same, it stays short.
     pub is_irrevocable: bool,
@@ -273,7 +275,7 @@ impl Executor {
         let keys = command.keys(args).unwrap_or_default();
         let mut hints =
             keys.iter().map(|key| KeyHint::new(&Key::new(args.at(key.index)))).peekable();
-        self.script_key = hints.peek().copied();
+        self.nested_key_hint = hints.peek().copied();
         let keys: SmallVec<[KeyId; 8]> = hints.map(|key| key.id()).collect();
         if self.transaction.is_long() {
             self.relatch(&self.shards_of(&keys), command.is_write());

@@ -46,10 +46,15 @@ pub struct ConnLoad {
 /// The loads of all workers, and the workers on which the connections of hot shards gather.
 #[derive(Debug)]
 pub struct Placement {
-    /// The load of each worker, and the Unix time in milliseconds at which it was reported.
-    loads: Box<[(f64, u64)]>,
+    loads: Box<[LoadReport]>,
     /// By shard: the worker that serves its group, and the time of its last claim.
     owners: BTreeMap<u16, (usize, u64)>,
+}
+
+#[derive(Debug, Default, Clone, Copy)]
+struct LoadReport {
+    load: f64,
+    at_ms: u64,
 }
 
 /// Connections that move together: one connection, or the group of one shard.
@@ -80,11 +85,11 @@ impl Affinity {
 
 impl Placement {
     pub fn new(worker_count: usize) -> Self {
-        Self { loads: vec![(0.0, 0); worker_count].into(), owners: BTreeMap::new() }
+        Self { loads: vec![LoadReport::default(); worker_count].into(), owners: BTreeMap::new() }
     }
 
     /// Records the `load` of `worker`, and returns the connections that it should migrate, as pairs
-    /// of slot and target worker. `is_available` tells whether a worker can take more load now.
+    /// of slot and target worker. `is_available` is `false` for a stalled worker.
     pub fn plan(
         &mut self,
         (worker, load): (usize, f64),
@@ -92,7 +97,7 @@ impl Placement {
         now_ms: u64,
         is_available: impl Fn(usize) -> bool,
     ) -> Vec<(usize, usize)> {
-        self.loads[worker] = (load, now_ms);
+        self.loads[worker] = LoadReport { load, at_ms: now_ms };
         let mut moves = Vec::new();
         if load < LOAD_MIN {
             return moves;
@@ -110,8 +115,8 @@ impl Placement {
             let owner =
                 self.owners.get(&shard).filter(|(_, at)| at.abs_diff(now_ms) <= CLAIM_VALID_MS);
             let owner = owner.map_or(worker, |(owner, _)| *owner);
-            let fits = self.load(owner, now_ms) + unit.load < OVERLOAD && is_available(owner);
-            if owner != worker && (fits || share >= GATHER_COMMAND_SHARE) {
+            let fits = self.load(owner, now_ms) + unit.load < OVERLOAD;
+            if owner != worker && is_available(owner) && (fits || share >= GATHER_COMMAND_SHARE) {
                 self.assign(&unit, (worker, owner), now_ms, &mut moves);
                 continue;
             }
@@ -148,6 +153,7 @@ impl Placement {
         for unit in units {
             // Moving a unit as large as the gap would only swap the two loads.
             if unit.load <= 0.75 * gap(self) {
+                self.owners.extend(unit.shard.map(|shard| (shard, (to, now_ms))));
                 self.assign(&unit, (from, to), now_ms, moves);
             }
         }
@@ -161,15 +167,14 @@ impl Placement {
         now_ms: u64,
         moves: &mut Vec<(usize, usize)>,
     ) {
-        self.loads[from].0 -= unit.load;
-        self.loads[to] = (self.load(to, now_ms) + unit.load, now_ms);
-        self.owners.extend(unit.shard.map(|shard| (shard, (to, now_ms))));
+        self.loads[from].load -= unit.load;
+        self.loads[to] = LoadReport { load: self.load(to, now_ms) + unit.load, at_ms: now_ms };
         moves.extend(unit.slots.iter().map(|slot| (*slot, to)));
     }
 
     fn load(&self, worker: usize, now_ms: u64) -> f64 {
-        let (load, at) = self.loads[worker];
-        if at.abs_diff(now_ms) <= LOAD_VALID_MS { load } else { 0.0 }
+        let LoadReport { load, at_ms } = self.loads[worker];
+        if at_ms.abs_diff(now_ms) <= LOAD_VALID_MS { load } else { 0.0 }
     }
 }
 
@@ -252,6 +257,7 @@ mod tests {
     fn claim_expires_and_an_unavailable_worker_gets_nothing() {
         let (placement, group) = (&mut Placement::new(2), conns(2, Some(7), 0.5, 0.8));
         plan(placement, 0, &group);
+        assert_eq!(placement.plan((1, 0.5), &group, NOW, |_| false), []);
         let later = NOW + 2 * CLAIM_VALID_MS;
         assert_eq!(placement.plan((1, 0.5), &group, later, |_| true), []);
         assert_eq!(placement.plan((1, 1.0), &conns(4, None, 1.0, 0.5), later, |_| false), []);

@@ -183,8 +183,8 @@ pub struct MigrationGuard<'a> {
 }
 
 impl MigrationGuard<'_> {
-    /// Assigns the connection to `worker`. `post` must put it into the mailbox of that worker, where
-    /// it then precedes every message for the connection.
+    /// Assigns the connection to `worker`. `post` must put it into the mailbox of that worker,
+    /// where it then precedes every message for the connection.
     pub fn complete(self, worker: usize, post: impl FnOnce()) {
         self.worker.store(worker as u16, Ordering::Relaxed);
         post();

@@ -382,6 +382,13 @@ fn partition_rejects_new_scripts_but_lets_running_ones_finish() {
         let reply = client.call(&["EVAL", &script, "0"]).to_string();
         assert!(reply.starts_with("-ERR"), "{key}: {reply}");
     }
+    assert_eq!(call_node(&nodes[1], "CONFIG SET cluster-allow-reads-when-down yes"), "+OK");
+    wait_until("the cluster is down", || {
+        node_text(&nodes[1], "CLUSTER INFO").contains("cluster_state:fail")
+    });
+    let script = "redis.pcall('flushdb', 'bad') return redis.call('set', KEYS[1], 1)";
+    let reply = client.call(&["EVAL", script, "1", "a"]).to_string();
+    assert!(reply.starts_with('-'), "{reply}");
     signal(Signal::CONT);
 }
 

@@ -761,7 +761,8 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(512))]
 
-        /// A list holds the same entries as a plain deque, for any node limit and compression depth.
+        /// A list holds the same entries as a plain deque, for any node limit and compression
+        /// depth.
         #[test]
         fn list_matches_a_deque(limit in limit(), ops in proptest::collection::vec(op(), 0..80)) {
             let (mut list, mut model) = (List::new(), VecDeque::new());

@@ -80,7 +80,7 @@ impl EventLoop {
         let mut rng = rand::rng();
         let mut pick = || {
             let worker = rng.random_range(0..server.worker_count());
-            if self.is_stalled(worker) { self.executor.worker_id } else { worker }
+            if self.is_stalled(worker, STALLED_US) { self.executor.worker_id } else { worker }
         };
         let (a, b) = (pick(), pick());
         let worker = if load(b) < load(a) { b } else { a };
@@ -92,11 +92,11 @@ impl EventLoop {
         }
     }
 
-    /// Returns `true` if a worker is in a long loop iteration, and so should get no connections.
-    pub(super) fn is_stalled(&self, worker: usize) -> bool {
+    /// Returns `true` if a worker has been in its current loop iteration for more than `limit_us`.
+    pub(super) fn is_stalled(&self, worker: usize, limit_us: u64) -> bool {
         match self.executor.server.workers.stats[worker].busy_since.get() {
             0 => false,
-            since => self.executor.micros(self.executor.ticks().saturating_sub(since)) > STALLED_US,
+            since => self.executor.micros(self.executor.ticks().saturating_sub(since)) > limit_us,
         }
     }
 

@@ -17,6 +17,10 @@ use crate::session::{ClientFlags, ConnId, Message};
 /// The length of a measurement interval.
 const INTERVAL_US: u64 = 20_000;
 
+/// A worker whose current loop iteration has taken longer than this is no target for migration.
+/// Saturated workers have iterations of many milliseconds.
+const STALLED_US: u64 = 100_000;
+
 /// The state of connection migration on one worker.
 #[derive(Debug, Default)]
 pub(super) struct Rebalancer {
@@ -24,8 +28,10 @@ pub(super) struct Rebalancer {
     pub(super) active: Vec<usize>,
     /// The time that the worker has spent on rounds in this interval.
     pub(super) round_ticks: u64,
-    /// The tick at which this interval started, and [`busy_ticks`] at that time.
-    start: (u64, u64),
+    /// The tick at which this interval started.
+    started_at: u64,
+    /// The result of [`busy_ticks`] at that time.
+    busy_ticks: u64,
     /// Connections that migrate as soon as they can, with their target workers.
     pending: Vec<(ConnId, usize)>,
 }
@@ -34,7 +40,7 @@ impl EventLoop {
     /// Plans migrations at the end of an interval, and carries out those that are possible. Must be
     /// called between rounds. `now` is the current tick.
     pub(super) fn rebalance(&mut self, now: u64) {
-        if self.executor.micros(now.saturating_sub(self.rebalancer.start.0)) >= INTERVAL_US {
+        if self.executor.micros(now.saturating_sub(self.rebalancer.started_at)) >= INTERVAL_US {
             self.plan_migrations(now);
         }
         if !self.rebalancer.pending.is_empty() {
@@ -63,8 +69,8 @@ impl EventLoop {
     #[cold]
     fn plan_migrations(&mut self, now: u64) {
         let busy = busy_ticks(&self.executor, now);
-        let (started_at, busy_before) = std::mem::replace(&mut self.rebalancer.start, (now, busy));
-        let interval = (now - started_at) as f64;
+        let busy_before = std::mem::replace(&mut self.rebalancer.busy_ticks, busy);
+        let interval = (now - std::mem::replace(&mut self.rebalancer.started_at, now)) as f64;
         let conns = self.take_conn_loads(interval);
         let (server, worker) = (&self.executor.server, self.executor.worker_id);
         self.rebalancer.pending.clear();
@@ -74,7 +80,7 @@ impl EventLoop {
         let load = (busy.saturating_sub(busy_before) as f64 / interval).min(1.0);
         // A worker never sleeps on a lock. It plans again after the next interval.
         let Some(mut placement) = server.workers.placement.try_lock() else { return };
-        let is_available = |other| !self.is_stalled(other);
+        let is_available = |other| !self.is_stalled(other, STALLED_US);
         let mut moves = placement.plan((worker, load), &conns, self.executor.now_ms, is_available);
         drop(placement);
         let other = (worker + rand::random_range(1..server.worker_count())) % server.worker_count();
@@ -128,8 +134,8 @@ impl EventLoop {
     }
 }
 
-/// Returns the time that the worker has been awake until the tick `now`, except for background tasks, which yield to
-/// clients.
+/// Returns the time that the worker has been awake until the tick `now`, except for background
+/// tasks, which yield to clients.
 fn busy_ticks(Executor { stats, .. }: &Executor, now: u64) -> u64 {
     let awake = stats.loop_ticks.get() + now.saturating_sub(stats.busy_since.get());
     awake.saturating_sub(stats.task_ticks.get())

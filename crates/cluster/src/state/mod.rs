@@ -169,6 +169,8 @@ pub struct Cluster {
     election: Option<election::Election>,
     /// Set while this primary has restarted and may have less data than a replica.
     recovery: Option<restart::Recovery>,
+    /// The recovery of a restarted primary that knows of no replica yet.
+    deferred_recovery: Option<restart::Recovery>,
     /// The final replication offset, once the server is shutting down.
     shutdown_offset: Option<u64>,
     /// Our primary restarted with less data than this replica has.
@@ -251,6 +253,7 @@ impl Cluster {
             },
             election: None,
             recovery: None,
+            deferred_recovery: None,
             shutdown_offset: None,
             primary_lost_data: false,
             is_primary_serving: false,

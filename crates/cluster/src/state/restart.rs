@@ -51,27 +51,24 @@ impl Cluster {
             // The offset is valid for this start only, so remove it from the file.
             self.request_save(true);
         }
-        if !self.myself().is_voting() || self.shard_peers().next().is_none() {
+        if !self.myself().is_voting() {
             return;
         }
         let failed = self.shard_peers().filter(|(_, node)| node.has_flag(NodeFlags::FAIL));
         let failed_before = failed.map(|(key, _)| key).collect();
-        self.recovery = Some(Recovery {
-            failed_before,
-            shutdown_offset,
-            recovery_offset,
-            ..Recovery::default()
-        });
+        let recovery =
+            Recovery { failed_before, shutdown_offset, recovery_offset, ..Recovery::default() };
+        self.deferred_recovery = Some(recovery);
+        self.start_deferred_recovery();
     }
 
-    /// Starts the recovery late if a replica of this primary wants to take over before the primary
-    /// has begun to serve. The replica may have been missing from `nodes.conf`. Writes that the
-    /// primary accepted from now on would be lost in the failover.
-    pub(super) fn recover_for_candidate(&mut self, candidate: NodeKey) {
-        let is_own_replica = self.node(candidate).replica_of == Some(self.myself);
-        if is_own_replica && !self.health.safe_to_join && self.recovery.is_none() {
-            self.recovery = Some(Recovery::default());
-            self.record_loaded_offset();
+    /// Starts the recovery once this primary knows of a replica, unless it has begun to serve. A
+    /// replica that was attached just before a crash may be missing from `nodes.conf`.
+    fn start_deferred_recovery(&mut self) {
+        if self.health.ok {
+            self.deferred_recovery = None;
+        } else if self.deferred_recovery.is_some() && self.shard_peers().next().is_some() {
+            self.recovery = self.deferred_recovery.take();
         }
     }
 
@@ -136,6 +133,7 @@ impl Cluster {
 
     /// Ends the recovery once no other node of the shard can have more data.
     pub(super) fn check_recovery(&mut self) {
+        self.start_deferred_recovery();
         let Some(recovery) = &self.recovery else { return };
         if !self.myself().is_voting() {
             self.recovery = None;

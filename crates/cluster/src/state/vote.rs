@@ -46,7 +46,6 @@ impl Cluster {
         if !self.myself().is_voting() {
             return;
         }
-        self.recover_for_candidate(replica);
         if self.votes.epoch == request.current_epoch && self.votes.candidate == Some(replica) {
             self.send_vote(replica); // The replica did not receive our vote.
             return;

@@ -35,7 +35,8 @@ impl ExpiryPolicy {
 /// Number of entries that one step examines.
 const STEP_ENTRIES: usize = 400;
 
-/// The position of a pass of active expiry over a shard.
+/// The position of active expiry in a shard. The sweeps of keys and of fields restart
+/// independently.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct ExpireCursor {
     keys: KeyCursor,
@@ -49,9 +50,6 @@ struct KeyCursor {
     table: TableId,
     position: u64,
 }
-
-/// A cursor position after all databases, whose numbers are below this value.
-pub(super) const AFTER_LAST_DB: u16 = u16::MAX;
 
 /// The result of one step of active expiry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -89,7 +87,6 @@ impl Keyspace<'_> {
             remaining: VolatileCounts::default(),
         };
         if result.finished {
-            self.shard_mut(shard).expire_cursor = ExpireCursor::default();
             let data = self.shard(shard);
             self.store.set_min_expiry(shard, data.min_expiry().unwrap_or(u64::MAX));
             for db in data.dbs().values() {
@@ -107,7 +104,7 @@ impl Keyspace<'_> {
         let is_importing = |table| store.is_table_importing(shard, table);
         let data = self.shard_mut(shard);
         let Some(KeyCursor { db, table, position }) = next_due_table(data, now_ms) else {
-            data.expire_cursor.keys = KeyCursor { db: AFTER_LAST_DB, ..KeyCursor::default() };
+            data.expire_cursor.keys = KeyCursor::default();
             return (true, 0);
         };
         let mut removed = Vec::new();

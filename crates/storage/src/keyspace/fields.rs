@@ -11,7 +11,6 @@ use tsubame_types::table::{Table, hash_bytes};
 use super::db::Db;
 use super::entry::{Entry, into_obj_mut};
 use super::events::NotifyClass;
-use super::expire::AFTER_LAST_DB;
 use super::key::Key;
 use super::obj::{Obj, Typed};
 use super::view::Keyspace;
@@ -125,7 +124,7 @@ impl Keyspace<'_> {
             let data = self.shard_mut(shard);
             let next = data.dbs().iter_from(data.expire_cursor.fields_db).find(|db| is_due(db.1));
             let Some((db, _)) = next else {
-                data.expire_cursor.fields_db = AFTER_LAST_DB;
+                data.expire_cursor.fields_db = 0;
                 return 0;
             };
             let due = data.db_mut(db).field_expiries.take_due(now_ms);

@@ -2,8 +2,8 @@
 //!
 //! The first and last `depth` nodes are never compressed, so push and pop work as without
 //! compression. Every other node is compressed, unless that would save too little. A read
-//! decompresses one node at a time into a temporary copy. A write decompresses the nodes that it
-//! changes, and compresses them again before it returns.
+//! decompresses nodes into temporary copies, one at a time except for `SORT`. A write decompresses
+//! the nodes that it changes, and compresses them again before it returns.
 //!
 //! Compression does not change the contents of a node, so rollback and snapshots do not record it.
 
