@@ -19,6 +19,7 @@ mod call;
 mod command_locks;
 mod command_log;
 mod cron;
+mod defrag;
 mod exec;
 mod executor;
 mod fast;

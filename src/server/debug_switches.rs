@@ -21,6 +21,8 @@ pub struct DebugSwitches {
     pub skips_checksums: AtomicBool,
     /// `DEBUG PAUSE-CRON`: the workers skip their cron.
     pub cron_paused: AtomicBool,
+    /// `DEBUG FORCE-DEFRAG`: defragmentation runs continuously and moves every small allocation.
+    pub forces_defrag: AtomicBool,
     /// `DEBUG REPLYBUFFER RESIZING`.
     pub reply_resizing: AtomicBool,
     /// `DEBUG REPLYBUFFER PEAK-RESET-TIME`. A negative value means never.
@@ -43,6 +45,7 @@ impl Default for DebugSwitches {
             scripts_allow_all_commands: AtomicBool::new(false),
             skips_checksums: AtomicBool::new(false),
             cron_paused: AtomicBool::new(false),
+            forces_defrag: AtomicBool::new(false),
             reply_resizing: AtomicBool::new(true),
             reply_peak_reset_ms: AtomicI64::new(REPLY_PEAK_RESET_MS),
             prevents_migration_pause: AtomicBool::new(false),

@@ -6,6 +6,7 @@
 mod client;
 pub mod command;
 mod debug_switches;
+mod defrag;
 mod describe_client;
 mod hot_keys;
 mod listen;
@@ -27,7 +28,8 @@ use crate::session::{
 };
 use tsubame_acl::{RuleContext, Users};
 use tsubame_base::shard::{Barrier, WakeSet};
-use tsubame_base::sys::{huge_pages, program_pages};
+use tsubame_base::sys::huge_pages::HugePagePolicy;
+use tsubame_base::sys::{monotonic_ms, program_pages};
 use tsubame_config::{AclPubsubDefault, ClientClass, Config};
 use tsubame_scripting::Scripting;
 use tsubame_storage::keyspace::{ExpiryPolicy, Store};
@@ -45,6 +47,7 @@ pub use client::{
     UnblockReason, WatchedKey,
 };
 pub use debug_switches::{DebugSwitches, REPLY_PEAK_RESET_MS};
+pub use defrag::{DefragState, WorkerPass};
 pub use describe_client::{
     FLAG_LETTERS, capabilities, describe_client, flag_letters, redirect_id, truncate_at_nul,
 };
@@ -142,6 +145,8 @@ pub struct Memory {
     /// Tracks for how long `maxmemory` has been exceeded.
     pub over_limit_timer: OverLimitTimer,
     pub lazy_free: tsubame_base::sys::LazyFree,
+    pub defrag: DefragState,
+    pub huge_pages: parking_lot::Mutex<HugePagePolicy>,
 }
 
 /// The listening sockets and their TLS configuration.
@@ -331,13 +336,12 @@ impl Server {
     }
 
     /// Takes the samples for the `instantaneous_*` fields of `INFO`, records the memory usage, and
-    /// allows huge pages once the data set is large enough.
+    /// decides whether huge pages are enabled.
     pub fn sample_rates(&self) {
         let used = self.memory.accounting.used();
         self.diagnostics.update_memory_peak(used);
-        if used > self.diagnostics.memory_at_start() + huge_pages::ENABLE_THRESHOLD_BYTES {
-            huge_pages::resume();
-        }
+        let since_start = used.saturating_sub(self.diagnostics.memory_at_start());
+        self.memory.huge_pages.lock().update(since_start, monotonic_ms());
         self.diagnostics.rates.sample(tsubame_base::sys::unix_us(), |measure| match measure {
             RateMetric::Commands => self.total(|worker| worker.commands_processed.get()),
             RateMetric::InputBytes => self.total(|worker| worker.net_input_bytes.get()),

@@ -7,6 +7,14 @@ use crate::support::Server;
 const OVERRIDDEN_DIRECTIVES: &[&str] =
     &["bind", "daemonize", "dir", "logfile", "pidfile", "port", "save", "watchdog-period"];
 
+/// Directives whose default deliberately differs from Valkey's.
+const OWN_DEFAULTS: &[(&str, &str)] = &[
+    ("activedefrag", "yes"),
+    ("active-defrag-ignore-bytes", "8388608"),
+    ("active-defrag-threshold-lower", "5"),
+    ("active-defrag-threshold-upper", "20"),
+];
+
 #[test]
 fn every_valkey_directive_exists_with_its_default() {
     let server = Server::start(&[]);
@@ -16,6 +24,7 @@ fn every_valkey_directive_exists_with_its_default() {
     for line in table.lines().skip(1) {
         let columns: Vec<&str> = line.split('\t').collect();
         let [name, default, is_mutable] = columns[..] else { panic!("{line}") };
+        let default = OWN_DEFAULTS.iter().find(|own| own.0 == name).map_or(default, |own| own.1);
         let reply = client.call(&["CONFIG", "GET", name]).to_string();
         if !OVERRIDDEN_DIRECTIVES.contains(&name) && reply != format!("[\"{name}\", \"{default}\"]")
         {

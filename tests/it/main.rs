@@ -20,6 +20,7 @@ mod command_format;
 mod compat_regressions;
 mod config_info_parity;
 mod dashboard;
+mod defrag;
 mod differential;
 mod dump_restore;
 mod eviction;

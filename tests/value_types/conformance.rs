@@ -47,6 +47,22 @@ fn wait_for_info(client: &mut Client, fields: &[&str]) {
     });
 }
 
+/// Returns a counter from `INFO stats`.
+fn counter(client: &mut Client, name: &str) -> usize {
+    let page = run(client, "INFO stats");
+    let (_, rest) = page.split_once(&format!("{name}:")).expect("the field exists");
+    let digits: String = rest.chars().take_while(char::is_ascii_digit).collect();
+    digits.parse().expect("the field is a number")
+}
+
+/// Turns on forced defragmentation, and waits until it has moved `keys` keys twice.
+fn defragment(client: &mut Client, keys: usize) {
+    let target = counter(client, "active_defrag_key_hits") + 2 * keys;
+    run(client, "CONFIG SET active-defrag-cycle-max 75");
+    run(client, "DEBUG FORCE-DEFRAG 1");
+    wait_until("the keys are moved", || counter(client, "active_defrag_key_hits") >= target);
+}
+
 /// The samples on a server, and the state in which each was created.
 struct Dataset(Vec<(Sample, Vec<String>)>);
 
@@ -199,6 +215,41 @@ fn copy_is_equal_and_independent() {
 }
 
 #[test]
+fn values_survive_defragmentation() {
+    let (server, control) = (start(&[]), start(&[]));
+    let (client, control) = (&mut server.client(), &mut control.client());
+    let dataset = Dataset::create(client);
+    defragment(client, dataset.0.len());
+    assert_eq!(counter(client, "active_defrag_key_misses"), 0);
+    dataset.assert_unchanged(client, "");
+
+    for sample in Dataset::create(control).samples() {
+        let digest = format!("DEBUG DIGEST-VALUE {}", sample.key);
+        pipeline(client, &sample.changes(&sample.key));
+        pipeline(control, &sample.changes(&sample.key));
+        assert_eq!(run(client, &digest), run(control, &digest), "{}", sample.key);
+    }
+}
+
+#[test]
+fn snapshot_is_unaffected_by_defragmentation() {
+    let server = start(&["--rdb-key-save-delay", "20000"]);
+    let client = &mut server.client();
+    let dataset = Dataset::create(client);
+    dataset.copy(client, ":renamed");
+    dataset.copy(client, ":deleted");
+    run(client, "BGSAVE");
+    pipeline(client, &dataset.writes());
+    defragment(client, dataset.0.len());
+    run(client, "CONFIG SET rdb-key-save-delay 0");
+    wait_for_info(client, &["rdb_bgsave_in_progress:0"]);
+    run(client, "DEBUG RELOAD NOSAVE");
+    for suffix in ["", ":renamed", ":deleted"] {
+        dataset.assert_unchanged(client, suffix);
+    }
+}
+
+#[test]
 fn values_survive_an_rdb_reload() {
     let server = start(&[]);
     let client = &mut server.client();
@@ -294,7 +345,7 @@ fn snapshot_ignores_later_writes() {
     assert_eq!(run(client, "DBSIZE"), format!(":{}", 3 * dataset.0.len()));
 }
 
-/// A long script is rolled back when its client is killed.
+/// A long script is rolled back when its client is killed. Defragmentation runs meanwhile.
 #[test]
 fn rollback_restores_the_values() {
     let server = start(&[]);
@@ -316,6 +367,9 @@ fn rollback_restores_the_values() {
         assert!(!runner.has_reply(), "the script ended: {:?}", runner.read());
         server.log().contains("the writes are done")
     });
+    run(client, "SET unlocked value");
+    defragment(client, 1);
+    run(client, "DEL unlocked");
     assert_eq!(run(client, &format!("CLIENT KILL ID {}", &id[1..])), ":1");
     for suffix in ["", ":renamed", ":deleted"] {
         dataset.assert_unchanged(client, suffix);

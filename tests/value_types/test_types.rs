@@ -1,5 +1,5 @@
 //! Two extension types that exist only in this test. [`Gauge`] implements the required methods
-//! only. [`Log`] also has an undo log and incremental snapshots.
+//! only. [`Log`] also has an undo log, incremental snapshots and defragmentation.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -13,7 +13,8 @@ use tsubame::commands::{
 use tsubame_base::protocol::Args;
 use tsubame_storage::keyspace::NotifyClass;
 use tsubame_storage::keyspace::value::{
-    CorruptValue, Digest, Extension, ItemReader, ModuleItem, TypeDescriptor, Value,
+    CorruptValue, Defrag, DefragCursor, Digest, Extension, ItemReader, ModuleItem, TypeDescriptor,
+    Value,
 };
 use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
 
@@ -210,6 +211,22 @@ impl Value for Log {
                 None => drop(self.lines.pop()),
             }
         }
+    }
+
+    fn defragment(&mut self, defrag: &mut Defrag, cursor: &mut DefragCursor) -> bool {
+        cursor.resume(|next: &mut usize| {
+            while let Some(line) = self.lines.get_mut(*next) {
+                if !defrag.has_budget() {
+                    return false;
+                }
+                if defrag.should_copy(line) {
+                    *line = Line::from(&**line);
+                }
+                *next += 1;
+            }
+            defrag.vec(&mut self.lines);
+            true
+        })
     }
 
     fn incremental(&self) -> Option<&dyn IncrementalSnapshot> {

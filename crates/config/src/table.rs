@@ -74,23 +74,23 @@ directives! {
     /// Maximum number of entries in `ACL LOG`.
     acllog_max_len: Int = int("acllog-max-len", 128, 0, i64::MAX),
     /// Maximum CPU percentage for active defragmentation.
-    active_defrag_cycle_max: Int = int("active-defrag-cycle-max", 25, 1, 99).without_effect(),
+    active_defrag_cycle_max: Int = int("active-defrag-cycle-max", 25, 1, 99),
     /// Minimum CPU percentage for active defragmentation.
-    active_defrag_cycle_min: Int = int("active-defrag-cycle-min", 1, 1, 99).without_effect(),
-    /// Duration of one defragmentation cycle, in microseconds.
-    active_defrag_cycle_us: Int = int("active-defrag-cycle-us", 500, 0, 100000).without_effect(),
+    active_defrag_cycle_min: Int = int("active-defrag-cycle-min", 1, 1, 99),
+    /// Maximum duration of a defragmentation time slice, in microseconds. Capped at 100.
+    active_defrag_cycle_us: Int = int("active-defrag-cycle-us", 500, 0, 100000),
     /// Minimum amount of fragmented memory that starts defragmentation.
-    active_defrag_ignore_bytes: Int = memory("active-defrag-ignore-bytes", 100 * MB, 1, i64::MAX).without_effect(),
-    /// Collections with more elements than this are defragmented incrementally.
-    active_defrag_max_scan_fields: Int = int("active-defrag-max-scan-fields", 1000, 1, i64::MAX).without_effect(),
+    active_defrag_ignore_bytes: Int = memory("active-defrag-ignore-bytes", 8 * MB, 1, i64::MAX),
+    /// Maximum number of allocations that a defragmentation step examines. Capped at 64.
+    active_defrag_max_scan_fields: Int = int("active-defrag-max-scan-fields", 1000, 1, i64::MAX),
     /// Fragmentation percentage at which defragmentation starts.
-    active_defrag_threshold_lower: Int = int("active-defrag-threshold-lower", 10, 0, 1000).without_effect(),
+    active_defrag_threshold_lower: Int = int("active-defrag-threshold-lower", 5, 0, 1000),
     /// Fragmentation percentage at which defragmentation uses its maximum CPU.
-    active_defrag_threshold_upper: Int = int("active-defrag-threshold-upper", 100, 0, 1000).without_effect(),
+    active_defrag_threshold_upper: Int = int("active-defrag-threshold-upper", 20, 0, 1000),
     /// Effort spent on deleting expired keys in the background. Higher values use more CPU.
     active_expire_effort: Int = int("active-expire-effort", 1, 1, 10),
     /// Enables active memory defragmentation.
-    activedefrag: Bool = yes_no("activedefrag", false).without_effect(),
+    activedefrag: Bool = yes_no("activedefrag", true),
     /// Enables rehashing of hash tables during idle time.
     activerehashing: Bool = yes_no("activerehashing", true).without_effect(),
     // The next three directives are specific to Tsubame.

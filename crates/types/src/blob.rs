@@ -11,10 +11,13 @@
 
 #![expect(unsafe_code, reason = "owns allocations that store their own length")]
 
+use std::alloc::Layout;
 use std::fmt;
 use std::mem::ManuallyDrop;
 use std::ptr::NonNull;
 use std::slice;
+
+use tsubame_base::sys::defrag::Defrag;
 
 use super::table::{Pointer, Ref};
 
@@ -71,6 +74,16 @@ unsafe fn free(start: NonNull<u8>, len: usize) {
     drop(unsafe { Box::from_raw(std::ptr::slice_from_raw_parts_mut(start.as_ptr(), len)) });
 }
 
+/// Moves a blob if that reduces fragmentation.
+///
+/// # Safety
+/// `start` must come from a call to `leak` with `len` bytes, and must be the only pointer to them.
+unsafe fn defragment(start: &mut NonNull<u8>, len: usize, defrag: &mut Defrag) {
+    let layout = Layout::array::<u8>(len).expect("the blob has this layout");
+    // SAFETY: the leaked box has this layout, and its only pointer is replaced.
+    *start = unsafe { defrag.relocate(*start, layout) }.unwrap_or(*start);
+}
+
 /// A member of a set.
 pub struct Member(NonNull<u8>);
 
@@ -99,6 +112,13 @@ impl Member {
     pub fn heap_bytes(&self) -> usize {
         let len = self.bytes().len();
         varint_len(len) + len
+    }
+
+    /// Moves the allocation if that reduces fragmentation.
+    pub fn defragment(&mut self, defrag: &mut Defrag) {
+        let len = self.heap_bytes();
+        // SAFETY: `new` leaked exactly this many bytes, and `self` owns them.
+        unsafe { defragment(&mut self.0, len, defrag) };
     }
 }
 
@@ -249,6 +269,13 @@ impl Field {
     /// Returns the size of the allocation in bytes.
     pub fn heap_bytes(&self) -> usize {
         self.header().total_len()
+    }
+
+    /// Moves the allocation if that reduces fragmentation.
+    pub fn defragment(&mut self, defrag: &mut Defrag) {
+        let len = self.heap_bytes();
+        // SAFETY: `new` leaked exactly this many bytes, and `self` owns them.
+        unsafe { defragment(&mut self.0, len, defrag) };
     }
 }
 

@@ -17,13 +17,14 @@ use std::sync::Arc;
 
 use rand::seq::{IndexedRandom, index};
 use rand::{Rng, RngCore};
+use tsubame_base::sys::defrag::{Cursor, Defrag};
 
 use super::blob::{Field, Member};
 use super::listpack::{self, Listpack, Value};
 use super::snapshot::{
     IncrementalSnapshot, SnapshotPart, SnapshotSink, TableSnapshot, is_large_collection,
 };
-use super::table::{self, Ref, SweepProgress, Table, hash_bytes};
+use super::table::{self, DefragCursor, Ref, SweepProgress, Table, hash_bytes};
 use super::undo_log::{ChangeObserver, UndoLog};
 
 /// The limits up to which a hash stays a listpack (`hash-max-listpack-*`).
@@ -561,6 +562,24 @@ impl Hash {
         if let Self::Table(fields) = self {
             fields.rollback();
         }
+    }
+
+    // --- defragmentation ------------------------------------------------------------------------
+
+    /// Runs one step of defragmentation. Returns `true` if the hash is complete.
+    pub fn defragment(&mut self, defrag: &mut Defrag, cursor: &mut Cursor) -> bool {
+        match self {
+            Self::Listpack(pack) => pack.defragment(defrag),
+            Self::Table(fields) => {
+                return cursor.resume(|position: &mut DefragCursor| {
+                    if *position == DefragCursor::default() {
+                        defrag.boxed(fields);
+                    }
+                    fields.table.defragment(defrag, position, Field::defragment)
+                });
+            }
+        }
+        true
     }
 }
 

@@ -14,6 +14,8 @@
 //! - Values are strictly ascending, and each takes `width` bytes.
 //! - `width` never shrinks. As in Redis and Valkey, a removal does not undo an upgrade.
 
+use tsubame_base::sys::defrag::Defrag;
+
 use super::table::prefetch_line;
 use super::thin::{Format, Thin};
 
@@ -208,6 +210,11 @@ impl Intset {
         for (slot, value) in self.bytes.body_mut().chunks_exact_mut(width).zip(values) {
             slot.copy_from_slice(&value.to_le_bytes()[..width]);
         }
+    }
+
+    /// Moves the allocation if that reduces fragmentation.
+    pub(crate) fn defragment(&mut self, defrag: &mut Defrag) {
+        self.bytes.defragment(defrag);
     }
 }
 

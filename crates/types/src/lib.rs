@@ -3,6 +3,8 @@
 pub mod bitfield;
 pub mod bits;
 pub mod blob;
+#[cfg(test)]
+mod defrag_tests;
 mod deque_snapshot;
 pub mod double;
 pub mod geo;

@@ -10,6 +10,8 @@
 use std::iter;
 use std::sync::Arc;
 
+use tsubame_base::sys::defrag::{Cursor, Defrag};
+
 use super::listpack::{self, Listpack, Needle, Value};
 use super::quicklist::Quicklist;
 pub use super::quicklist::{NodeLimit, NodeRef, set_packed_threshold};
@@ -439,6 +441,24 @@ impl List {
         if let Repr::Quicklist(nodes) = &self.repr {
             nodes.check_invariants();
         }
+    }
+
+    // --- defragmentation ------------------------------------------------------------------------
+
+    /// Runs one step of defragmentation. Returns `true` if the list is complete.
+    pub fn defragment(&mut self, defrag: &mut Defrag, cursor: &mut Cursor) -> bool {
+        match &mut self.repr {
+            Repr::Packed(pack) => pack.defragment(defrag),
+            Repr::Quicklist(list) => {
+                return cursor.resume(|next: &mut usize| {
+                    if *next == 0 {
+                        defrag.boxed(list);
+                    }
+                    list.defragment(defrag, next)
+                });
+            }
+        }
+        true
     }
 }
 

@@ -36,6 +36,8 @@ mod value;
 
 use std::ops::Range;
 
+use tsubame_base::sys::defrag::Defrag;
+
 pub use self::builder::Builder;
 pub(super) use self::encoding::Encoded;
 use self::encoding::{count_entries, decode, entry_before, entry_size, u32_at};
@@ -498,6 +500,11 @@ impl Listpack {
     fn set_count(&mut self, count: usize) {
         let count = u16::try_from(count).unwrap_or(COUNT_UNKNOWN);
         self.write_bytes(4, &count.to_le_bytes());
+    }
+
+    /// Moves the allocation if that reduces fragmentation.
+    pub(crate) fn defragment(&mut self, defrag: &mut Defrag) {
+        self.bytes.defragment(defrag);
     }
 }
 

@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use rand::seq::{IndexedRandom, index};
 use rand::{Rng, RngCore};
+use tsubame_base::sys::defrag::{Cursor, Defrag};
 
 use super::blob::Member;
 use super::intset::Intset;
@@ -21,7 +22,7 @@ use super::listpack::{self, Listpack, Value, canonical_int};
 use super::snapshot::{
     IncrementalSnapshot, SnapshotPart, SnapshotSink, TableSnapshot, is_large_collection,
 };
-use super::table::{self, Table, hash_bytes};
+use super::table::{self, DefragCursor, Table, hash_bytes};
 use super::undo_log::{ChangeObserver, UndoLog};
 
 /// The limits up to which a set keeps a compact encoding (`set-max-*`).
@@ -472,6 +473,25 @@ impl Set {
         if let Self::Table(members) = self {
             members.rollback();
         }
+    }
+
+    // --- defragmentation ------------------------------------------------------------------------
+
+    /// Runs one step of defragmentation. Returns `true` if the set is complete.
+    pub fn defragment(&mut self, defrag: &mut Defrag, cursor: &mut Cursor) -> bool {
+        match self {
+            Self::Intset(ints) => ints.defragment(defrag),
+            Self::Listpack(pack) => pack.defragment(defrag),
+            Self::Table(members) => {
+                return cursor.resume(|position: &mut DefragCursor| {
+                    if *position == DefragCursor::default() {
+                        defrag.boxed(members);
+                    }
+                    members.table.defragment(defrag, position, Member::defragment)
+                });
+            }
+        }
+        true
     }
 }
 

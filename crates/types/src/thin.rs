@@ -28,6 +28,7 @@ use std::mem::ManuallyDrop;
 use std::ptr::{self, NonNull};
 use std::slice;
 
+use tsubame_base::sys::defrag::Defrag;
 use tsubame_base::sys::size_class;
 
 /// Describes how a packed format stores its length.
@@ -278,6 +279,17 @@ impl<F: Format> Thin<F> {
         }
         let Some(base) = NonNull::new(base) else { handle_alloc_error(layout(total)) };
         self.word = Self::pack_word(base, 0);
+    }
+
+    /// Moves the allocation if that reduces fragmentation.
+    pub(crate) fn defragment(&mut self, defrag: &mut Defrag) {
+        let (base, gap) =
+            (NonNull::new(self.base()).expect("an allocation is not null"), self.gap());
+        // SAFETY: the buffer was allocated with this layout (second invariant), and is replaced
+        // after a move.
+        if let Some(base) = unsafe { defrag.relocate(base, layout(gap + self.total_len())) } {
+            self.word = Self::pack_word(base, gap);
+        }
     }
 
     /// Returns the size of the allocation in bytes.

@@ -134,6 +134,7 @@ fn config_resetstat(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
         stats.reset();
     }
     cx.server.memory.over_limit_timer.reset();
+    cx.server.memory.defrag.timer.reset();
     cx.server.replication.stats.reset();
     cx.server.memory.lazy_free.reset_stats();
     cx.server.scripting.cache.reset_stats();

@@ -47,6 +47,7 @@ impl EventLoop {
             check_auto_rewrite(&self.executor.server);
             self.check_shutdown();
             self.executor.expire_replica_keys();
+            self.executor.schedule_defrag();
         }
         self.executor.active_expire_cycle();
         self.executor.tracking_cron();

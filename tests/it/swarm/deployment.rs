@@ -263,6 +263,9 @@ impl<'a> Deployment<'a> {
 
     fn inject_faults(&self, node: usize) {
         expect_ok(self.port(node), &format!("DEBUG FAULT-INJECTION {}", self.plan.fault_percent));
+        if self.plan.has(Feature::Defrag) {
+            expect_ok(self.port(node), "DEBUG FORCE-DEFRAG 1");
+        }
     }
 
     fn cluster_roles(&self) -> Result<Vec<Option<usize>>, String> {

@@ -58,6 +58,8 @@ features! {
     ListMoves,
     /// XSETID that lowers the last ID of a stream below a deleted entry.
     StreamIds,
+    /// Continuous defragmentation that moves every small allocation.
+    Defrag,
 }
 
 use Feature::*;
@@ -140,6 +142,13 @@ impl Plan {
                 settings.extend([("appendonly", "yes"), ("appendfsync", fsync)])
             }
         }
+        if self.has(Defrag) {
+            // These apply from startup, and so while the data is loaded.
+            settings.extend([
+                ("active-defrag-ignore-bytes", "1"),
+                ("active-defrag-threshold-lower", "0"),
+            ]);
+        }
         if self.is_cluster() {
             // One of two primaries is no majority, so no failover by timeout can lose writes.
             settings.extend([("cluster-enabled", "yes"), ("cluster-node-timeout", "15000")]);
@@ -169,6 +178,7 @@ impl Feature {
             _ if self.needs_cluster() => 0.2,
             // Few writes succeed during an outage.
             FullDisk => 0.3,
+            Defrag => 0.85,
             _ => 0.6,
         }
     }

@@ -2,12 +2,15 @@
 #![expect(unsafe_code, reason = "jemalloc's control interface is untyped")]
 
 use std::cell::OnceCell;
-use std::sync::Arc;
+use std::ffi::CStr;
+use std::ptr::null_mut;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
 
 use parking_lot::Mutex;
 use tikv_jemalloc_ctl::thread::{self, ThreadLocal};
 use tikv_jemalloc_ctl::{arenas, epoch, raw, stats};
+use tikv_jemalloc_sys::mallctl;
 
 /// The allocator name shown by `INFO` and `--version`.
 pub const NAME: &str = "jemalloc";
@@ -25,6 +28,52 @@ pub fn usage() -> [u64; 4] {
         read(stats::resident::read()),
         read(stats::retained::read()),
     ]
+}
+
+/// Refreshes the statistics that [`fragmentation`] and [`arena_pages`] return. So does [`usage`].
+pub fn refresh() {
+    let _ = epoch::advance();
+}
+
+/// Returns the unused bytes in slabs and the allocated bytes, as of the last refresh.
+pub fn fragmentation() -> [u64; 2] {
+    /// For each size class, the name of its number of slabs, and the size of a slab.
+    static BINS: LazyLock<Vec<([usize; 6], u64)>> = LazyLock::new(|| {
+        let bin = |index| {
+            let slab_bytes = read_ctl(format!("arenas.bin.{index}.slab_size").as_bytes())?;
+            let mib = to_mib(&format!("stats.arenas.4096.bins.{index}.curslabs\0"))?;
+            Some((mib, slab_bytes as u64))
+        };
+        (0..read_ctl(b"arenas.nbins").unwrap_or(0)).filter_map(bin).collect()
+    });
+    let in_slabs: u64 = BINS.iter().map(|(mib, slab_bytes)| read_size(mib) * slab_bytes).sum();
+    let used = read_ctl(b"stats.arenas.4096.small.allocated").unwrap_or(0) as u64;
+    [in_slabs.saturating_sub(used), stats::allocated::read().unwrap_or(0) as u64]
+}
+
+/// Returns the bytes in the active pages and in the dirty pages of each arena, as of the last
+/// refresh. A dirty page is unused, but has not been returned to the operating system yet.
+pub fn arena_pages() -> impl Iterator<Item = [u64; 2]> {
+    static MIBS: LazyLock<[Option<[usize; 4]>; 2]> = LazyLock::new(|| {
+        ["pactive", "pdirty"].map(|name| to_mib(&format!("stats.arenas.4096.{name}\0")))
+    });
+    let page_bytes = read_ctl(b"arenas.page").unwrap_or(0) as u64;
+    (0..arenas::narenas::read().unwrap_or(0) as usize).map(move |arena| {
+        MIBS.map(|mib| mib.map_or(0, |[a, b, _, d]| read_size(&[a, b, arena, d]) * page_bytes))
+    })
+}
+
+/// Converts a `mallctl` name, which must end with a NUL, to its faster numeric form.
+fn to_mib<const N: usize>(name: &str) -> Option<[usize; N]> {
+    let mut mib = [0; N];
+    raw::name_to_mib(name.as_bytes(), &mut mib).ok().map(|()| mib)
+}
+
+/// Reads a statistic of type `size_t`. Returns 0 for an arena that was never used.
+fn read_size(mib: &[usize]) -> u64 {
+    // SAFETY: jemalloc rejects a read whose size does not match the value, and every bit pattern is
+    // a valid integer.
+    unsafe { raw::read_mib::<usize>(mib) }.unwrap_or(0) as u64
 }
 
 thread_local! {
@@ -102,27 +151,14 @@ impl ThreadCounters {
     }
 }
 
-/// Returns unused pages to the operating system immediately.
-///
-/// Setting an arena's decay time to zero purges its dirty pages. The previous decay time is
-/// restored afterwards.
+/// Returns the unused pages of all arenas to the operating system immediately.
 pub fn purge() {
-    let count = arenas::narenas::read().unwrap_or(0);
-    for arena in 0..count {
-        for kind in ["dirty", "muzzy"] {
-            let name = format!("arena.{arena}.{kind}_decay_ms\0");
-            // SAFETY: the name ends with a NUL, and these settings have type `ssize_t`.
-            let old = unsafe { raw::read::<isize>(name.as_bytes()) };
-            // The read fails for an arena that was never used.
-            let Ok(old) = old else { continue };
-            for value in [0, old] {
-                // SAFETY: as above.
-                if let Err(error) = unsafe { raw::write::<isize>(name.as_bytes(), value) } {
-                    tracing::debug!("Failed to set {name} to {value}: {error}");
-                }
-            }
-        }
-    }
+    run_action(c"arena.4096.purge");
+}
+
+/// Frees the blocks in the cache of the calling thread. Each keeps its slab in use.
+pub fn flush_thread_cache() {
+    run_action(c"thread.tcache.flush");
 }
 
 /// Reads an integer `mallctl` value of any width.
@@ -141,23 +177,20 @@ pub fn read_ctl(name: &[u8]) -> Option<i64> {
 /// Runs a `mallctl` action that has no input or output. Returns `false` if the action is not
 /// supported or fails.
 pub fn run_ctl(name: &[u8]) -> bool {
-    let known: [&[u8]; 2] = [b"thread.tcache.flush", b"thread.idle"];
-    let Some(name) = known.into_iter().find(|known| *known == name) else { return false };
-    let name = [name, b"\0"].concat();
-    // SAFETY: the name ends with a NUL, and these actions do not access the value.
-    unsafe { raw::write::<usize>(&name, 0).is_ok() || raw::read::<usize>(&name).is_ok() }
+    let known = [c"thread.tcache.flush", c"thread.idle"];
+    known.into_iter().any(|known| known.to_bytes() == name && run_action(known))
+}
+
+fn run_action(name: &CStr) -> bool {
+    // SAFETY: the name is a C string, and no input or output is passed.
+    unsafe { mallctl(name.as_ptr(), null_mut(), null_mut(), null_mut(), 0) == 0 }
 }
 
 #[cfg(test)]
 mod tests {
     #[test]
-    fn purge_preserves_the_decay_times() {
-        // SAFETY: the setting has type `ssize_t`.
-        let read = || unsafe {
-            tikv_jemalloc_ctl::raw::read::<isize>(b"arenas.dirty_decay_ms\0").unwrap_or(-2)
-        };
-        let before = read();
-        super::purge();
-        assert_eq!(read(), before);
+    fn actions_are_supported() {
+        assert!(super::run_action(c"arena.4096.purge"));
+        assert!(super::run_ctl(b"thread.tcache.flush"));
     }
 }

@@ -115,6 +115,8 @@ impl LazyFree {
             publish();
             for FreeJob { value, objects, counts_in_stats } in receiver {
                 drop(value);
+                // This thread hardly allocates, so cached blocks would keep their slabs in use.
+                super::allocator::flush_thread_cache();
                 publish();
                 // Ends the free that `free` started.
                 drop(FreeGuard(&in_progress));

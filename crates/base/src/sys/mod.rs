@@ -7,6 +7,7 @@ pub mod allocator;
 #[path = "system_allocator.rs"]
 pub mod allocator;
 mod capacity;
+pub mod defrag;
 pub mod fault_injection;
 mod files;
 #[cfg(feature = "jemalloc")]
@@ -16,6 +17,11 @@ pub mod large_allocs;
 pub mod lazy_free;
 pub mod program_pages;
 mod size_class;
+#[cfg(feature = "jemalloc")]
+mod slabs;
+#[cfg(not(feature = "jemalloc"))]
+#[path = "system_slabs.rs"]
+mod slabs;
 mod spill;
 pub mod temporary;
 mod time;

@@ -12,8 +12,24 @@ pub fn usage() -> [u64; 4] {
     [0; 4]
 }
 
+/// Does nothing: there are no statistics.
+pub fn refresh() {}
+
+/// Returns zeros: the unused bytes in slabs and the allocated bytes are not available.
+pub fn fragmentation() -> [u64; 2] {
+    [0; 2]
+}
+
+/// Returns no arenas.
+pub fn arena_pages() -> impl Iterator<Item = [u64; 2]> {
+    std::iter::empty()
+}
+
 /// Does nothing: purging is not supported.
 pub fn purge() {}
+
+/// Does nothing: there is no thread cache.
+pub fn flush_thread_cache() {}
 
 /// Returns 0: per-thread counters are not available.
 pub fn thread_balance() -> i64 {

@@ -36,6 +36,7 @@ use std::ptr::{self, NonNull};
 
 use tsubame_base::protocol::parse_i64;
 use tsubame_base::shared_bytes::{LONG_BYTES, write_at};
+use tsubame_base::sys::defrag::Defrag;
 use tsubame_base::sys::size_class;
 use tsubame_types::snapshot::IncrementalSnapshot;
 use tsubame_types::table::{Pointer, Ref, RefMut, prefetch_line};
@@ -546,6 +547,12 @@ impl Entry {
         } else {
             embedded_size(key_len, usize::from(self.byte(5)), self.flags())
         }
+    }
+
+    /// Moves the entry's own allocation if that reduces fragmentation.
+    pub(super) fn defragment(&mut self, defrag: &mut Defrag) {
+        // SAFETY: the entry owns the allocation, which has this layout. An `Obj` may be moved.
+        self.0 = unsafe { defrag.relocate(self.0, layout(self.size())) }.unwrap_or(self.0);
     }
 
     fn resize(&mut self, old: usize, new: usize) {

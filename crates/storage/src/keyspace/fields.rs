@@ -4,9 +4,10 @@
 //! of the expiry times of its fields. Setting a field TTL or inserting such a hash updates the
 //! index. The index is only a hint: a stale entry is corrected when it becomes due.
 
+use tsubame_base::sys::defrag::Defrag;
 use tsubame_types::blob::Field;
 use tsubame_types::hash::Hash;
-use tsubame_types::table::{Table, hash_bytes};
+use tsubame_types::table::{DefragCursor, Table, hash_bytes};
 
 use super::db::Db;
 use super::entry::{Entry, into_obj_mut};
@@ -68,6 +69,11 @@ impl FieldExpiryIndex {
 
     pub(super) fn min_expiry(&self) -> Option<u64> {
         self.0.min_expiry_ms()
+    }
+
+    /// See [`Table::defragment`].
+    pub(super) fn defragment(&mut self, defrag: &mut Defrag, cursor: &mut DefragCursor) -> bool {
+        self.0.defragment(defrag, cursor, Field::defragment)
     }
 
     /// Removes and returns some of the keys that are due.

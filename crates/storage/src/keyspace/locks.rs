@@ -104,6 +104,10 @@ impl LockSet {
 }
 
 impl LockedKeys {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     #[inline]
     pub fn contains(&self, hash: u64) -> bool {
         self.get(hash).is_some()

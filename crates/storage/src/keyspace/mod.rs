@@ -9,6 +9,7 @@ mod blocked;
 mod changes;
 mod counts;
 mod db;
+mod defrag;
 mod detached;
 mod entry;
 mod events;
@@ -38,6 +39,7 @@ mod watch;
 
 pub use blocked::{BlockedKind, Waiter, Waiters};
 pub use db::{Db, TableId};
+pub use defrag::ShardDefrag;
 pub use detached::DetachedEntries;
 pub use entry::{EMBEDDED_BYTES_MAX, Entry, KeyRef, ValueRef};
 pub use events::{Event, Invalidation, NotifyClass};

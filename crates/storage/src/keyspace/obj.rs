@@ -4,6 +4,7 @@ use std::any::Any;
 use std::sync::Arc;
 
 use tsubame_base::shared_bytes::{LONG_BYTES, SharedBytes};
+use tsubame_base::sys::defrag::{Cursor, Defrag};
 use tsubame_types::hash::Hash;
 use tsubame_types::list::List;
 use tsubame_types::set::Set;
@@ -172,6 +173,29 @@ impl Obj {
                 false
             }
         )
+    }
+
+    /// Moves the allocation that the object points to directly, unless a [`Value`] manages it.
+    pub(super) fn defragment_outer(&mut self, defrag: &mut Defrag) {
+        match self {
+            Self::Raw(bytes) => defrag.vec(bytes),
+            // Only the handle moves. The buffer is large, and replies may refer to it.
+            Self::Long(handle) => defrag.boxed(handle),
+            Self::Stream(stream) => defrag.boxed(stream),
+            Self::Extension(_) => {
+                if let Self::Extension(value) = std::mem::replace(self, Self::Int(0)) {
+                    *self = Self::Extension(value.defragment_box(defrag));
+                }
+            }
+            Self::Int(_) | Self::List(_) | Self::Set(_) | Self::Zset(_) | Self::Hash(_) => {}
+        }
+    }
+
+    /// See [`Value::defragment`]. Skips a value that has an undo log or is part of a snapshot.
+    pub(super) fn defragment(&mut self, defrag: &mut Defrag, cursor: &mut Cursor) -> bool {
+        self.has_undo_log()
+            || self.snapshot_sink().is_some()
+            || dispatch!(&mut *self, value => Value::defragment(value, defrag, cursor), _ => true)
     }
 
     /// See [`Value::start_undo_log`]. Strings and compact collections return `false`.

@@ -154,6 +154,11 @@ impl ShardData {
         }
     }
 
+    /// Borrows the `n`th of the databases that exist, and the locked keys at the same time.
+    pub(super) fn nth_db_and_locks(&mut self, n: usize) -> Option<(&mut Db, &LockedKeys)> {
+        Some((self.dbs.get_mut(n)?, &self.locked))
+    }
+
     /// Returns a lower bound for all expiry times in the shard, or `None` if nothing expires.
     pub(super) fn min_expiry(&self) -> Option<u64> {
         self.dbs.iter().filter_map(Db::min_expiry).min()

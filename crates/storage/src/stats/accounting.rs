@@ -260,7 +260,7 @@ fn balance([allocated, freed]: [u64; 2]) -> i64 {
     allocated.wrapping_sub(freed) as i64
 }
 
-/// Measures the time during which memory usage exceeds `maxmemory`.
+/// Measures the time during which a limit is exceeded, such as `maxmemory`.
 #[derive(Debug, Default)]
 pub struct OverLimitTimer {
     /// Start of the current period in Unix milliseconds, or 0 while usage is within the limit.

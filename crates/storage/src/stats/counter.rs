@@ -148,6 +148,12 @@ worker_stats! {
     unexpected_error_replies,
     expired_fields,
     evicted_keys,
+    /// Allocations that defragmentation has moved, and that it has left in place.
+    defrag_hits,
+    defrag_misses,
+    /// Keys of which defragmentation has moved some allocation, and of which it has moved none.
+    defrag_key_hits,
+    defrag_key_misses,
     evicted_clients,
     errors,
     /// Event loop iterations.

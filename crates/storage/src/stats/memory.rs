@@ -9,6 +9,8 @@ pub struct MemoryUsage {
     pub allocated: u64,
     /// Bytes in pages that contain allocations.
     pub active: u64,
+    /// Unused bytes in the slabs of small allocations, which defragmentation can reclaim.
+    pub fragmented: u64,
     /// Bytes in resident pages mapped by the allocator, including its metadata.
     pub resident: u64,
     /// Bytes of virtual memory that the allocator retains for reuse.
@@ -23,7 +25,8 @@ impl MemoryUsage {
     /// Reads the current statistics. Unavailable values are zero.
     pub fn read() -> Self {
         let [allocated, active, resident, retained] = allocator::usage();
-        Self { allocated, active, resident, retained, muzzy: 0, rss: rss() }
+        let [fragmented, _] = allocator::fragmentation();
+        Self { allocated, active, fragmented, resident, retained, muzzy: 0, rss: rss() }
     }
 }
 

@@ -11,6 +11,7 @@
 //! - `count` is the sum of `Node::len` over all nodes, and the `count` of a packed node is the
 //!   length of its listpack.
 
+mod defrag;
 mod limit;
 mod node;
 #[cfg(test)]

@@ -1,11 +1,12 @@
 //! Modifies values of each type during an incremental snapshot, including in transactions that roll
-//! back.
+//! back, and between steps of defragmentation.
 
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use tsubame_base::sys::defrag::{Cursor, Defrag};
 
 use super::*;
 use crate::hash::{Hash, HashLimits, Ttl};
@@ -45,10 +46,12 @@ fn text(value: Value<'_>) -> String {
 }
 
 /// Takes snapshots of `value` while `change` modifies it. `parts` returns the expected contents,
-/// and `commit` ends an open transaction.
+/// and `commit` ends an open transaction. The value is defragmented after some of the changes, and
+/// must stay equal to a copy that is not.
 fn check_snapshot<T: IncrementalSnapshot + Clone + std::fmt::Debug>(
     value: &T,
     commit: fn(&mut T),
+    defragment: fn(&mut T, &mut Defrag, &mut Cursor) -> bool,
     is_ordered: bool,
     parts: impl Fn(&T) -> Vec<String>,
     change: impl Fn(&mut T, &mut StdRng),
@@ -56,22 +59,33 @@ fn check_snapshot<T: IncrementalSnapshot + Clone + std::fmt::Debug>(
     for _ in 0..200 {
         let seed = rand::random();
         let mut rng = StdRng::seed_from_u64(seed);
+        let (mut control, mut cursor) = (value.clone(), Cursor::default());
         let (mut value, copied) = (value.clone(), Arc::new(RecordingSink::default()));
+        let mut defrag = Defrag::new(true);
         let mut expected = parts(&value);
         value.start_snapshot(copied.clone());
+        // A snapshot defers the conversion of a list, which affects what can be rolled back.
+        control.start_snapshot(Arc::new(RecordingSink::default()));
         let mut changes_left: u32 = rng.random_range(0..300);
         loop {
             if changes_left > 0 && rng.random_range(0..4) > 0 {
                 changes_left -= 1;
+                change(&mut control, &mut rng.clone());
                 change(&mut value, &mut rng);
+                if rng.random() {
+                    defrag.start_step(rng.random_range(0..40));
+                    defragment(&mut value, &mut defrag, &mut cursor);
+                }
             } else if value.snapshot_step(rng.random_range(1..20)) {
                 break;
             } else if changes_left == 0 {
                 commit(&mut value);
+                commit(&mut control);
             }
         }
         value.end_snapshot();
         assert!(value.snapshot_sink().is_none());
+        assert!(parts(&value) == parts(&control), "seed {seed}: the value has changed");
         let mut copied = std::mem::take(&mut *copied.0.lock());
         if !is_ordered {
             expected.sort();
@@ -113,7 +127,7 @@ fn hash_snapshot_is_point_in_time() {
         });
         fields.collect()
     };
-    check_snapshot(&hash, Hash::commit, false, parts, |hash, rng| {
+    check_snapshot(&hash, Hash::commit, Hash::defragment, false, parts, |hash, rng| {
         random_transaction_step!(hash, rng);
         match rng.random_range(0..10) {
             0..5 => _ = hash.set(&name(rng), b"new", Ttl::Clear, &limits, 0),
@@ -132,7 +146,7 @@ fn set_snapshot_is_point_in_time() {
     let parts = |set: &Set| {
         set.iter().map(|member| format!("{:?}", SnapshotPart::Member(&member.to_vec()))).collect()
     };
-    check_snapshot(&set, Set::commit, false, parts, |set, rng| {
+    check_snapshot(&set, Set::commit, Set::defragment, false, parts, |set, rng| {
         random_transaction_step!(set, rng);
         match rng.random_range(0..2) {
             0 => _ = set.add(&name(rng), &limits),
@@ -154,7 +168,7 @@ fn sorted_set_snapshot_is_point_in_time() {
             .map(|(m, score)| format!("{:?}", SnapshotPart::ScoredMember(&m.to_vec(), score)))
             .collect()
     };
-    check_snapshot(&zset, Zset::commit, false, parts, |zset, rng| {
+    check_snapshot(&zset, Zset::commit, Zset::defragment, false, parts, |zset, rng| {
         random_transaction_step!(zset, rng);
         match rng.random_range(0..10) {
             0..6 => _ = zset.insert(f64::from(rng.random_range(0..50)), &name(rng), limits),
@@ -177,7 +191,7 @@ fn list_snapshot_is_point_in_time() {
         }
         let parts = |list: &List| list.iter().map(text).collect();
         let end = |rng: &mut StdRng| if rng.random() { End::Head } else { End::Tail };
-        check_snapshot(&list, List::commit, true, parts, |list, rng| {
+        check_snapshot(&list, List::commit, List::defragment, true, parts, |list, rng| {
             random_transaction_step!(list, rng);
             let at = rng.random_range(0..=list.len());
             let long = vec![b'y'; 5000];
@@ -210,7 +224,7 @@ fn stream_snapshot_is_point_in_time() {
         let nodes = stream.entries.nodes();
         nodes.map(|(id, node)| format!("{id} {}", node.to_listpack().escape_ascii())).collect()
     };
-    check_snapshot(&stream, Stream::commit, true, parts, |stream, rng| {
+    check_snapshot(&stream, Stream::commit, Stream::defragment, true, parts, |stream, rng| {
         random_transaction_step!(stream, rng);
         match rng.random_range(0..10) {
             0..5 => push(stream),

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use slab::Slab;
+use tsubame_base::sys::defrag::{Defrag, KeyRange};
 use tsubame_base::sys::lazy_free;
 
 use super::entries::{Entries, StreamMetadata};
@@ -372,6 +373,45 @@ impl Group {
                 }
             }
         }
+    }
+}
+
+/// The position of a defragmentation within a group.
+#[derive(Default)]
+pub(super) struct GroupPosition {
+    pending: KeyRange<StreamId>,
+    by_time: KeyRange<(u64, StreamId)>,
+    unowned: KeyRange<StreamId>,
+    /// An index into `sorted_consumers`, and the position in the entries of that consumer.
+    consumer: usize,
+    consumer_pending: KeyRange<StreamId>,
+}
+
+impl Group {
+    /// Runs one step of defragmentation. Returns `true` if the group is complete.
+    pub(super) fn defragment(&mut self, defrag: &mut Defrag, at: &mut GroupPosition) -> bool {
+        let are_trees_complete = defrag.btree(&mut self.pending, &mut at.pending)
+            && self.by_time.as_mut().is_none_or(|tree| defrag.btree(tree, &mut at.by_time))
+            && defrag.btree(&mut self.unowned.pending, &mut at.unowned);
+        if !are_trees_complete {
+            return false;
+        }
+        while let Some(&id) = self.sorted_consumers.get(at.consumer) {
+            let consumer = self.consumer_mut(id);
+            if !defrag.has_budget()
+                || !defrag.btree(&mut consumer.pending, &mut at.consumer_pending)
+            {
+                return false;
+            }
+            defrag.slice(&mut consumer.name);
+            (at.consumer, at.consumer_pending) = (at.consumer + 1, KeyRange::All);
+        }
+        defrag.vec(&mut self.sorted_consumers);
+        // Rebuilding keeps the IDs but not the order of the free slots, on which a rollback relies.
+        if !self.undo_log.is_active() && defrag.should_rebuild_slab(&self.consumers) {
+            self.consumers = std::mem::take(&mut self.consumers).into_iter().collect();
+        }
+        true
     }
 }
 

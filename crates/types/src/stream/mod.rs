@@ -8,6 +8,7 @@
 //! deletion consults the groups only if the command requests it. This module does not depend on
 //! keys, clients or RESP.
 
+mod defrag;
 mod entries;
 mod group;
 mod groups;

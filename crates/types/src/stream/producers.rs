@@ -10,6 +10,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use tsubame_base::sys::defrag::{Defrag, KeyRange};
+
+use super::defrag::MapPosition;
 use super::id::StreamId;
 
 /// Limits on how long a stream remembers IIDs.
@@ -183,6 +186,62 @@ impl Producers {
             + super::btree_bytes::<(Arc<[u8]>, Arc<ProducerIids>)>(self.len())
             + all.sum::<usize>()
     }
+}
+
+/// The position of a defragmentation within [`Producers`].
+#[derive(Default)]
+pub(super) struct ProducersPosition {
+    names: KeyRange<Arc<[u8]>>,
+    /// For one producer: the position in `by_iid`, and an index into `order`.
+    iids: MapPosition<Arc<[u8]>, (KeyRange<Arc<[u8]>>, usize)>,
+}
+
+impl ProducersPosition {
+    /// Runs one step of defragmentation. Returns `true` if the producers are complete. State that
+    /// is shared with a snapshot or an undo log is skipped.
+    pub(super) fn advance(&mut self, shared: &mut Arc<Producers>, defrag: &mut Defrag) -> bool {
+        if matches!(self.names, KeyRange::All) {
+            defrag.arc(shared);
+        }
+        let Some(Producers { by_name, .. }) = Arc::get_mut(shared) else { return true };
+        while let Some(name) = self.names.first(by_name).cloned() {
+            copy_key(by_name, &name, defrag);
+            self.names.advance_past(&name, by_name);
+            if !defrag.has_budget() {
+                return false;
+            }
+        }
+        self.iids.advance(by_name, defrag, |shared, (tree, next), defrag| {
+            let Some(ProducerIids { by_iid, order }) = Arc::get_mut(shared) else { return true };
+            if !defrag.btree(by_iid, tree) {
+                return false;
+            }
+            while let Some(iid) = order.get_mut(*next) {
+                if !defrag.has_budget() {
+                    return false;
+                }
+                if let Some(copy) = copy_key(by_iid, iid, defrag) {
+                    *iid = copy;
+                }
+                *next += 1;
+            }
+            defrag.deque(order);
+            defrag.arc(shared);
+            true
+        })
+    }
+}
+
+/// Replaces a key of `map` with a copy if that reduces fragmentation, and returns the copy.
+fn copy_key<V>(
+    map: &mut BTreeMap<Arc<[u8]>, V>,
+    key: &Arc<[u8]>,
+    defrag: &mut Defrag,
+) -> Option<Arc<[u8]>> {
+    let value = defrag.should_copy(key).then(|| map.remove(key))??;
+    let copy = Arc::<[u8]>::from(&**key);
+    map.insert(copy.clone(), value);
+    Some(copy)
 }
 
 #[cfg(test)]

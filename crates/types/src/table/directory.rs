@@ -20,8 +20,10 @@
 )]
 
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
-use std::ptr;
+use std::ptr::{self, NonNull};
 use std::sync::atomic::{AtomicU64, Ordering};
+
+use tsubame_base::sys::defrag::Defrag;
 
 use super::segment::{Segment, depth_of};
 
@@ -118,6 +120,17 @@ impl Directory {
     pub(super) unsafe fn free(self) {
         // SAFETY: `allocate` used the same layout, and the caller guarantees that it is live.
         unsafe { dealloc(self.header().cast(), Self::layout(self.depth())) };
+    }
+
+    /// Moves the directory if that reduces fragmentation, and returns the new one.
+    ///
+    /// # Safety
+    /// The directory must be live and not retired. After a move, no thread may use a copy of it.
+    pub(super) unsafe fn relocate(self, defrag: &mut Defrag) -> Option<Self> {
+        let old = NonNull::new(self.header().cast())?;
+        // SAFETY: `allocate` used the same layout, and the caller guarantees the rest.
+        let new = unsafe { defrag.relocate(old, Self::layout(self.depth())) }?;
+        Some(Self::from_header(new.cast().as_ptr(), self.base(), self.depth()))
     }
 
     pub(super) fn word(self) -> u64 {

@@ -37,11 +37,12 @@
 //! and directory words, which are atomics, and it only dereferences the top-level directory. A
 //! replaced top-level directory is therefore kept until [`Table::reclaim`], until the table is
 //! dropped, or until it is reused at the same depth. The retired directories add up to less than
-//! twice the size of the largest.
+//! twice the size of the largest. [`Table::defragment`] also frees them.
 
 #![expect(unsafe_code, reason = "owns allocations through packed words; see the invariants above")]
 
 mod bucket;
+mod defrag;
 mod directory;
 mod guard;
 mod hash;
@@ -60,6 +61,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use self::bucket::tag_of;
 pub use self::bucket::{prefetch_all, prefetch_line};
+pub use self::defrag::DefragCursor;
 use self::directory::{Directory, SegmentInfo};
 pub use self::guard::{Ref, RefMut};
 pub use self::hash::{hash_bytes, set_hash_seed};

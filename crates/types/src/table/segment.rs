@@ -18,6 +18,8 @@
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::ptr::NonNull;
 
+use tsubame_base::sys::defrag::Defrag;
+
 use super::bucket::{Bucket, SLOTS};
 
 /// A segment with this many buckets is split when it cannot fit an entry.
@@ -137,6 +139,18 @@ impl Segment {
     pub(super) unsafe fn free(self) {
         // SAFETY: `allocate` used the same layout, and the caller guarantees that it is live.
         unsafe { dealloc(self.base().cast::<u8>(), self.shape().layout()) };
+    }
+
+    /// Moves the buckets if that reduces fragmentation, and returns the new segment.
+    ///
+    /// # Safety
+    /// The segment must be live. After a move, no copy of this word may be used.
+    pub(super) unsafe fn relocate(self, defrag: &mut Defrag) -> Option<Self> {
+        let old = NonNull::new(self.base().cast())?;
+        // SAFETY: `allocate` used the same layout, and the caller guarantees the rest.
+        let address = unsafe { defrag.relocate(old, self.shape().layout()) }?.addr().get() as u64;
+        assert!(address & !ADDRESS_MASK == 0, "bucket addresses must fit in 48 bits");
+        Some(Self(self.0 & !ADDRESS_MASK | address))
     }
 
     pub(super) fn from_word(word: u64) -> Self {

@@ -6,6 +6,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use tsubame_base::sys::defrag::Defrag;
 
 use super::*;
 
@@ -683,4 +684,34 @@ fn cost_is_bounded_for_any_insertion_or_removal_order() {
             }
         }
     }
+}
+
+#[test]
+fn defragmentation_keeps_the_structure_and_the_scan_order() {
+    let seed = rand::random();
+    let mut rng = StdRng::seed_from_u64(seed);
+    let mut had_nested = false;
+    for (order, hashes) in insertion_orders(4000, &mut rng) {
+        let (mut table, mut defrag) = (Table::new(), Defrag::new(true));
+        let mut cursor = DefragCursor::default();
+        let values = |table: &Table<Item>| table.iter().map(|it| it.0.value).collect::<Vec<_>>();
+        for (n, &hash) in (0..).zip(&hashes) {
+            table.insert_unique(hash, item_with_hash(&key_for(n), hash, n));
+            had_nested |= table.nested_count > 0;
+            let before = (n % 200 == 0).then(|| values(&table));
+            defrag.start_step(if before.is_some() { usize::MAX } else { 4 });
+            if table.defragment(&mut defrag, &mut cursor, |item, defrag| defrag.boxed(&mut item.0))
+            {
+                cursor = DefragCursor::default();
+            }
+            if let Some(before) = before {
+                check_invariants(&table);
+                assert!(values(&table) == before, "seed {seed}, {order}");
+            }
+        }
+        for (n, &hash) in (0..).zip(&hashes) {
+            assert!(table.remove(hash, &key_for(n)).is_some(), "seed {seed}, {order}");
+        }
+    }
+    assert!(had_nested, "seed {seed}");
 }

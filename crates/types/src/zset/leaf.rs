@@ -80,6 +80,11 @@ impl Leaf {
         unsafe { MemberRef::unpack(self.members[index]) }
     }
 
+    /// Replaces a member with one that has the same score and bytes.
+    pub(super) fn replace_member(&mut self, index: usize, member: MemberRef) {
+        self.members[index] = member.pack();
+    }
+
     fn digest(&self, key: u64) -> Option<u16> {
         u16::try_from(key.checked_sub(self.base)? >> self.shift).ok()
     }

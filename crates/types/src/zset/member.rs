@@ -15,6 +15,7 @@ use std::mem::ManuallyDrop;
 use std::ptr::{self, NonNull};
 use std::slice;
 
+use tsubame_base::sys::defrag::Defrag;
 use tsubame_base::sys::size_class;
 
 use super::super::table::{Pointer, prefetch_line};
@@ -111,6 +112,15 @@ impl Member {
     pub(super) unsafe fn handle(&self) -> MemberRef {
         MemberRef(self.0)
     }
+
+    /// Moves the allocation if that reduces fragmentation.
+    ///
+    /// # Safety
+    /// Existing handles must not be used afterwards.
+    pub(super) unsafe fn defragment(&mut self, defrag: &mut Defrag) {
+        // SAFETY: `new` allocated the member with this layout, and the caller replaces the handles.
+        self.0 = unsafe { defrag.relocate(self.0, layout(self.total_len())) }.unwrap_or(self.0);
+    }
 }
 
 impl Drop for Member {
@@ -168,6 +178,12 @@ impl MemberRef {
         // SAFETY: the member is alive by the contract of `handle`, which also covers data read
         // through the handle.
         unsafe { &*bytes }
+    }
+
+    /// Returns `true` if [`Member::defragment`] would move the member.
+    pub(super) fn should_move(self, defrag: &mut Defrag) -> bool {
+        // SAFETY: the member is alive by the contract of `handle`, and this is its start.
+        unsafe { defrag.should_move(self.0.as_ptr(), self.with(Member::heap_bytes)) }
     }
 
     /// Prefetches the member.

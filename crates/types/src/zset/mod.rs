@@ -17,6 +17,7 @@
 //!   while it is in the tree.
 #![expect(unsafe_code, reason = "the tree references members that the table owns")]
 
+mod defrag;
 mod leaf;
 mod member;
 mod packed;

@@ -16,6 +16,7 @@
 //!   entry.
 
 mod cursor;
+mod defrag;
 mod inner;
 mod node;
 

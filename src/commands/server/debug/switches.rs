@@ -21,6 +21,12 @@ pub(super) fn set_disable_deny_scripts(cx: &mut ManualCx<'_>, on: &[u8]) {
     cx.reply.ok();
 }
 
+/// Handles `DEBUG FORCE-DEFRAG <0|1>`.
+pub(super) fn force_defrag(cx: &mut ManualCx<'_>, forced: &[u8]) {
+    cx.server.debug.forces_defrag.store(is_on(forced), Relaxed);
+    cx.reply.ok();
+}
+
 /// Handles `DEBUG FAULT-INJECTION <percent>`.
 pub(super) fn fault_injection(cx: &mut ManualCx<'_>, percent: &[u8]) -> CommandResult {
     let percent = parse_i64(percent).filter(|percent| (0..=100).contains(percent));

@@ -44,7 +44,7 @@ pub(super) fn memory(out: &mut InfoWriter<'_>) {
     write_bytes(out, "used_memory_scripts", (cache.bytes + function_bytes) as u64);
     write_bytes(out, "maxmemory", server.config.maxmemory.get());
     out.field("maxmemory_policy", sections::policy_name(server.config.maxmemory_policy.get()));
-    write_ratio(out, "allocator_frag", used.active, used.allocated);
+    write_ratio(out, "allocator_frag", used.allocated + used.fragmented, used.allocated);
     write_ratio(out, "allocator_rss", used.resident, used.active);
     write_ratio(out, "rss_overhead", used.rss, used.resident);
     let fragmentation = used.rss as f64 / used.allocated.max(1) as f64;
@@ -65,7 +65,8 @@ pub(super) fn memory(out: &mut InfoWriter<'_>) {
     write_zeros(out, &["mem_cluster_slot_import", "mem_cluster_slot_export"]);
     out.field("mem_aof_buffer", log.aof);
     out.field("mem_allocator", tsubame_base::sys::allocator::NAME);
-    write_zeros(out, &["mem_overhead_db_hashtable_rehashing", "active_defrag_running"]);
+    write_zeros(out, &["mem_overhead_db_hashtable_rehashing"]);
+    out.field("active_defrag_running", server.memory.defrag.cpu_percent());
     out.field("lazyfree_pending_objects", server.memory.lazy_free.pending());
     out.field("lazyfreed_objects", server.memory.lazy_free.freed());
 }

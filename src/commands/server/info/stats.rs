@@ -61,17 +61,12 @@ pub(super) fn stats(out: &mut InfoWriter<'_>) {
     write_zeros(out, &["latest_fork_usec", "total_forks"]);
     out.field("migrate_cached_sockets", Migration::of(server).cached_connection_count());
     out.field("slave_expires_tracked_keys", server.engine.store.replica_keys.len());
-    write_zeros(
-        out,
-        &[
-            "active_defrag_hits",
-            "active_defrag_misses",
-            "active_defrag_key_hits",
-            "active_defrag_key_misses",
-            "total_active_defrag_time",
-            "current_active_defrag_time",
-        ],
-    );
+    out.field("active_defrag_hits", total(|s| &s.defrag_hits));
+    out.field("active_defrag_misses", total(|s| &s.defrag_misses));
+    out.field("active_defrag_key_hits", total(|s| &s.defrag_key_hits));
+    out.field("active_defrag_key_misses", total(|s| &s.defrag_key_misses));
+    out.field("total_active_defrag_time", server.memory.defrag.timer.total_ms(out.now_ms));
+    out.field("current_active_defrag_time", server.memory.defrag.timer.current_ms(out.now_ms));
     out.field("tracking_total_keys", server.engine.store.tracking.keys());
     out.field("tracking_total_items", server.engine.store.tracking.readers());
     out.field("tracking_total_prefixes", server.messaging.trackers.prefix_count());

@@ -9,7 +9,7 @@ use tsubame_types::snapshot::IncrementalSnapshot;
 use tsubame_types::stream::Stream;
 use tsubame_types::zset::Zset;
 
-use super::{Digest, TypeDescriptor, Value};
+use super::{Defrag, DefragCursor, Digest, TypeDescriptor, Value};
 use crate::keyspace::events::NotifyClass;
 
 pub static STRING: TypeDescriptor = TypeDescriptor::built_in("string", NotifyClass::STRING, 0);
@@ -40,6 +40,10 @@ macro_rules! built_in_methods {
 
         fn rollback(&mut self) {
             Self::rollback(self);
+        }
+
+        fn defragment(&mut self, defrag: &mut Defrag, cursor: &mut DefragCursor) -> bool {
+            Self::defragment(self, defrag, cursor)
         }
 
         #[inline]

@@ -2,16 +2,28 @@
 
 use std::borrow::Cow;
 
-use super::{Digest, ModuleItem, TypeDescriptor, Value};
+use super::{Defrag, Digest, ModuleItem, TypeDescriptor, Value};
 
 /// A value of an extension type. Its descriptor comes from [`TypeDescriptor::extension`].
-pub trait Extension: Value + Sync {
+pub trait Extension: Value + Sync + DefragmentBox {
     /// Returns an independent copy, which has no undo log and is not part of a snapshot.
     fn duplicate(&self) -> Box<dyn Extension>;
 
     /// Serializes the value for RDB files, `DUMP`, `MIGRATE`, slot migration and AOF rewrites. An
     /// incremental snapshot must produce items that the same decoder accepts.
     fn save(&self, write: &mut dyn FnMut(ModuleItem<'_>));
+}
+
+/// Moves the box that holds an extension value. Implemented for every extension type.
+pub trait DefragmentBox {
+    fn defragment_box(self: Box<Self>, defrag: &mut Defrag) -> Box<dyn Extension>;
+}
+
+impl<T: Extension> DefragmentBox for T {
+    fn defragment_box(mut self: Box<Self>, defrag: &mut Defrag) -> Box<dyn Extension> {
+        defrag.boxed(&mut self);
+        self
+    }
 }
 
 impl Clone for Box<dyn Extension> {

@@ -17,7 +17,8 @@ pub use descriptor::{LoadFn, TypeDescriptor, extension_types, register_extension
 pub(crate) use descriptor::{find_module_type, module_name};
 pub use digest::Digest;
 pub(super) use extension::Placeholder;
-pub use extension::{CorruptValue, Extension, ItemReader};
+pub use extension::{CorruptValue, DefragmentBox, Extension, ItemReader};
+pub use tsubame_base::sys::defrag::{Cursor as DefragCursor, Defrag};
 use tsubame_types::snapshot::IncrementalSnapshot;
 pub use tsubame_types::snapshot::ModuleItem;
 
@@ -69,6 +70,16 @@ pub trait Value: Any + Debug + Send {
 
     /// Reverts every change since [`Value::start_undo_log`], and discards the undo log.
     fn rollback(&mut self) {}
+
+    /// Passes the allocations of the value to `defrag`, which may move them. The contents must not
+    /// change. Returns `true` if the value is complete.
+    ///
+    /// A large value saves its position in `cursor` and returns `false` when `defrag` has no budget
+    /// left. It may be modified before the next call. The method is not called while the value has
+    /// an undo log or is part of an incremental snapshot.
+    fn defragment(&mut self, _defrag: &mut Defrag, _cursor: &mut DefragCursor) -> bool {
+        true
+    }
 
     /// Returns `Some` if the type supports incremental snapshots.
     fn incremental(&self) -> Option<&dyn IncrementalSnapshot> {

@@ -27,6 +27,7 @@ use std::ops::Range;
 use std::{fmt, iter};
 
 use smallvec::SmallVec;
+use tsubame_base::sys::defrag::Defrag;
 
 use self::frame::{DELETED, Frame, SAME_NAMES};
 use super::id::StreamId;
@@ -256,6 +257,11 @@ impl Node {
             at = frame::previous_offset(bytes, at);
             Some(frame::read(bytes, at, header.fields))
         })
+    }
+
+    /// Moves the allocation if that reduces fragmentation.
+    pub(crate) fn defragment(&mut self, defrag: &mut Defrag) {
+        self.0.defragment(defrag);
     }
 }
 

@@ -1,0 +1,185 @@
+//! Decides when active defragmentation runs and how much CPU time it gets. `dispatch/defrag.rs`
+//! does the work. See `docs/internals/defragmentation.md`.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread::{self, JoinHandle};
+
+use parking_lot::Mutex;
+use tsubame_base::sys::{allocator, monotonic_ms, unix_ms};
+use tsubame_config::Config;
+use tsubame_storage::keyspace::ShardDefrag;
+use tsubame_storage::stats::OverLimitTimer;
+
+use super::Server;
+
+/// A pass is ineffective if it moves less than one in this many of the allocations it examines.
+const EFFECTIVE_DIVISOR: u64 = 100;
+/// After an ineffective pass, the next one waits for this multiple of its CPU time.
+const BACKOFF_FACTOR: u64 = 100;
+const BACKOFF_MS_MIN: u64 = 10_000;
+/// Dirty pages beyond `maxmemory` are purged if they exceed one part in this many of the limit.
+const DIRTY_DIVISOR: u64 = 32;
+const DIRTY_BYTES_MIN: u64 = 2 << 20;
+
+/// The state of active defragmentation.
+#[derive(Debug, Default)]
+pub struct DefragState {
+    controller: Mutex<Controller>,
+    cpu_percent: AtomicU64,
+    /// Measures the time during which passes run.
+    pub timer: OverLimitTimer,
+}
+
+/// One worker's part of a pass.
+#[derive(Debug, Default)]
+pub struct WorkerPass {
+    /// The home shards that are not complete.
+    pub shards: VecDeque<(usize, ShardDefrag)>,
+    /// The time that the worker may still use in the current tick.
+    pub budget_us: u64,
+    /// A task for this pass has been posted and has not ended.
+    pub has_task: bool,
+    pub used_us: u64,
+    pub hits: u64,
+    pub misses: u64,
+}
+
+#[derive(Debug, Default)]
+struct Controller {
+    /// The parts of the current pass, by worker. Empty if no pass is running.
+    pass: Vec<Arc<Mutex<WorkerPass>>>,
+    /// After an ineffective pass: no pass starts before this time, unless there are at least this
+    /// many fragmented bytes.
+    backoff: Option<(u64, u64)>,
+    purge: Option<JoinHandle<()>>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Fragmentation {
+    bytes: u64,
+    /// `bytes` as a percentage of the allocated bytes.
+    percent: u64,
+}
+
+impl Fragmentation {
+    fn read() -> Self {
+        let [bytes, allocated] = allocator::fragmentation();
+        Self { bytes, percent: bytes * 100 / allocated.max(1) }
+    }
+
+    /// Returns `true` if both thresholds, divided by `divisor`, are reached.
+    fn exceeds(self, config: &Config, divisor: u64) -> bool {
+        self.bytes * divisor >= config.active_defrag_ignore_bytes.get() as u64
+            && self.percent * divisor >= config.active_defrag_threshold_lower.get() as u64
+    }
+
+    /// Interpolates the CPU percentage between the lower and the upper threshold.
+    fn cpu_percent(self, config: &Config) -> u64 {
+        let lower = config.active_defrag_threshold_lower.get() as u64;
+        let upper = config.active_defrag_threshold_upper.get() as u64;
+        let max = config.active_defrag_cycle_max.get() as u64;
+        let min = max.min(config.active_defrag_cycle_min.get() as u64);
+        match self.percent {
+            percent if percent >= upper => max,
+            percent if percent <= lower => min,
+            percent => min + (max - min) * (percent - lower) / (upper - lower),
+        }
+    }
+}
+
+impl DefragState {
+    /// Returns the share of each worker's time that the current pass may use, or 0 if there is no
+    /// pass.
+    pub fn cpu_percent(&self) -> u64 {
+        self.cpu_percent.load(Ordering::Relaxed)
+    }
+
+    /// Starts, continues or ends a pass. Returns its parts by worker, or none if no pass is
+    /// running.
+    pub fn tick(&self, server: &Server) -> Vec<Arc<Mutex<WorkerPass>>> {
+        let mut controller = self.controller.lock();
+        let percent = controller.tick(server, self.cpu_percent());
+        self.cpu_percent.store(percent, Ordering::Relaxed);
+        self.timer.update(percent > 0, unix_ms());
+        controller.pass.clone()
+    }
+}
+
+impl Controller {
+    /// Returns the new CPU percentage.
+    fn tick(&mut self, server: &Server, cpu_percent: u64) -> u64 {
+        let config = &*server.config;
+        let is_forced = server.debug.forces_defrag.load(Ordering::Relaxed);
+        if !config.activedefrag.get() && !is_forced {
+            *self = Self::default();
+            return 0;
+        }
+        self.purge_if_needed(config.maxmemory.get());
+        let max = config.active_defrag_cycle_max.get() as u64;
+        let effort = |it: Fragmentation| if is_forced { max } else { it.cpu_percent(config) };
+        // A part is locked while its worker runs a slice.
+        let is_complete = |part: &Arc<Mutex<WorkerPass>>| {
+            part.try_lock().is_some_and(|part| part.shards.is_empty())
+        };
+        if !self.pass.iter().all(is_complete) {
+            // Slabs become empty only late in a pass, so the effort is not lowered before its end.
+            return effort(Fragmentation::read()).max(cpu_percent).min(max);
+        }
+        let was_running = !self.pass.is_empty();
+        if was_running {
+            self.end_pass();
+        }
+        let fragmentation = Fragmentation::read();
+        self.backoff.take_if(|(until_ms, bytes)| {
+            monotonic_ms() >= *until_ms || fragmentation.bytes >= *bytes
+        });
+        let is_needed = fragmentation.exceeds(config, if was_running { 2 } else { 1 });
+        if !is_forced && (!is_needed || self.backoff.is_some()) {
+            return 0;
+        }
+        self.start_pass(server);
+        effort(fragmentation)
+    }
+
+    /// The allocator keeps unused pages for ten seconds, and reuses them only in the same arena.
+    /// This releases them early if they take the process beyond `maxmemory`.
+    fn purge_if_needed(&mut self, maxmemory: u64) {
+        if maxmemory == 0 || self.purge.as_ref().is_some_and(|purge| !purge.is_finished()) {
+            return;
+        }
+        let [active, dirty] = allocator::arena_pages()
+            .fold([0; 2], |[a, b], [active, dirty]| [a + active, b + dirty]);
+        if active + dirty > maxmemory && dirty > DIRTY_BYTES_MIN.max(maxmemory / DIRTY_DIVISOR) {
+            // A purge is too slow for a worker, and on the lazy-free thread it would delay
+            // eviction. If the thread cannot start, the pages are released at the usual time.
+            self.purge = thread::Builder::new().name("purge".into()).spawn(allocator::purge).ok();
+        }
+    }
+
+    fn start_pass(&mut self, server: &Server) {
+        let (shards, workers) = (server.engine.store.shards.count(), server.worker_count());
+        let part = |worker| {
+            let home_shards = (worker..shards).step_by(workers);
+            let shards = home_shards.map(|shard| (shard, ShardDefrag::default())).collect();
+            Arc::new(Mutex::new(WorkerPass { shards, ..WorkerPass::default() }))
+        };
+        self.pass = (0..workers).map(part).collect();
+    }
+
+    fn end_pass(&mut self) {
+        allocator::refresh();
+        let (mut hits, mut misses, mut used_us) = (0, 0, 0);
+        for part in std::mem::take(&mut self.pass) {
+            let part = part.lock();
+            (hits, misses, used_us) =
+                (hits + part.hits, misses + part.misses, used_us + part.used_us);
+        }
+        self.backoff = (hits * EFFECTIVE_DIVISOR <= hits + misses).then(|| {
+            let wait_ms = BACKOFF_MS_MIN.max(used_us * BACKOFF_FACTOR / 1000);
+            let bytes = Fragmentation::read().bytes;
+            (monotonic_ms() + wait_ms, bytes + bytes / 4)
+        });
+    }
+}
