@@ -21,6 +21,7 @@ mod compat_regressions;
 mod config_info_parity;
 mod connection_migration;
 mod dashboard;
+mod defrag;
 mod differential;
 mod dump_restore;
 mod eviction;

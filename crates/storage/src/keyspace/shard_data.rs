@@ -133,6 +133,13 @@ impl ShardData {
         self.dbs.swap(a, b);
     }
 
+    /// Borrows the first existing database from number `first` on, and the locked keys at the same
+    /// time. Also returns its number.
+    pub(super) fn next_db_and_locks(&mut self, first: u16) -> Option<(u16, &mut Db, &LockedKeys)> {
+        let (number, _) = self.dbs.iter_from(first).next()?;
+        Some((number, self.dbs.get_mut(number), &self.locked))
+    }
+
     /// Returns a lower bound for all expiry times in the shard, or `None` if nothing expires.
     pub(super) fn min_expiry(&self) -> Option<u64> {
         self.dbs.values().filter_map(Db::min_expiry).min()

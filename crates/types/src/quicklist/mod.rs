@@ -13,6 +13,7 @@
 //! - Only interior nodes are compressed (`compress.rs`), so the first and last node never are.
 
 mod compress;
+mod defrag;
 mod limit;
 mod node;
 #[cfg(test)]
