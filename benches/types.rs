@@ -50,8 +50,8 @@ fn types(c: &mut Criterion) {
         c,
         "list",
         values::list,
-        |list, index, _| list.get(index as i64).is_some(),
-        |list| consume(list.iter()),
+        |list, index, _| list.read(index as i64, |item| _ = black_box(item)).is_some(),
+        |list| list.for_each(0, list.len(), |item| _ = black_box(item)),
     );
     bench_type(
         c,
