@@ -58,10 +58,10 @@ struct LoadReport {
 }
 
 /// Connections that move together: one connection, or the group of one shard.
-#[derive(Debug, Default)]
-struct Unit {
+#[derive(Debug)]
+struct Unit<'a> {
     shard: Option<u16>,
-    slots: Vec<usize>,
+    conns: &'a [ConnLoad],
     load: f64,
 }
 
@@ -93,7 +93,7 @@ impl Placement {
     pub fn plan(
         &mut self,
         (worker, load): (usize, f64),
-        conns: &[ConnLoad],
+        conns: &mut [ConnLoad],
         now_ms: u64,
         is_available: impl Fn(usize) -> bool,
     ) -> Vec<(usize, usize)> {
@@ -102,15 +102,18 @@ impl Placement {
         if load < LOAD_MIN {
             return moves;
         }
-        let (mut units, mut groups) = (Vec::new(), BTreeMap::<u16, Vec<&ConnLoad>>::new());
-        for conn in conns {
-            match conn.affinity {
-                Some(shard) => groups.entry(shard).or_default().push(conn),
-                None => units.push(Unit::new(None, &[conn])),
-            }
-        }
-        for (shard, group) in groups {
-            let unit = Unit::new(Some(shard), &group);
+        conns.sort_unstable_by_key(|conn| conn.affinity);
+        // Only an overloaded worker collects units, so that the others allocate nothing.
+        let mut units = (load >= OVERLOAD).then(Vec::new);
+        for group in conns.chunk_by(|a, b| a.affinity == b.affinity) {
+            let singles = group.chunks(1).map(|conn| Unit::new(None, conn));
+            let Some(shard) = group[0].affinity else {
+                if let Some(units) = &mut units {
+                    units.extend(singles);
+                }
+                continue;
+            };
+            let unit = Unit::new(Some(shard), group);
             let share = group.iter().map(|conn| conn.command_load).sum::<f64>() / unit.load;
             let owner =
                 self.owners.get(&shard).filter(|(_, at)| at.abs_diff(now_ms) <= CLAIM_VALID_MS);
@@ -123,12 +126,13 @@ impl Placement {
             if owner == worker {
                 self.owners.insert(shard, (worker, now_ms));
             }
-            if owner == worker && share >= SPLIT_COMMAND_SHARE {
-                units.push(unit);
-            } else {
-                units.extend(group.iter().map(|conn| Unit::new(None, &[conn])));
+            match &mut units {
+                Some(units) if owner == worker && share >= SPLIT_COMMAND_SHARE => units.push(unit),
+                Some(units) => units.extend(singles),
+                None => {}
             }
         }
+        let Some(units) = units else { return moves };
         let others = (0..self.loads.len()).filter(|id| *id != worker && is_available(*id));
         let target = others.min_by(|a, b| self.load(*a, now_ms).total_cmp(&self.load(*b, now_ms)));
         if let Some(target) = target {
@@ -140,7 +144,7 @@ impl Placement {
     /// Moves units from an overloaded worker to `to`, as long as that evens out their loads.
     fn rebalance(
         &mut self,
-        mut units: Vec<Unit>,
+        mut units: Vec<Unit<'_>>,
         (from, to): (usize, usize),
         now_ms: u64,
         moves: &mut Vec<(usize, usize)>,
@@ -162,14 +166,14 @@ impl Placement {
     /// Plans a move, and updates both loads at once so that other workers take it into account.
     fn assign(
         &mut self,
-        unit: &Unit,
+        unit: &Unit<'_>,
         (from, to): (usize, usize),
         now_ms: u64,
         moves: &mut Vec<(usize, usize)>,
     ) {
         self.loads[from].load -= unit.load;
         self.loads[to] = LoadReport { load: self.load(to, now_ms) + unit.load, at_ms: now_ms };
-        moves.extend(unit.slots.iter().map(|slot| (*slot, to)));
+        moves.extend(unit.conns.iter().map(|conn| (conn.slot, to)));
     }
 
     fn load(&self, worker: usize, now_ms: u64) -> f64 {
@@ -178,10 +182,10 @@ impl Placement {
     }
 }
 
-impl Unit {
-    fn new(shard: Option<u16>, conns: &[&ConnLoad]) -> Self {
+impl<'a> Unit<'a> {
+    fn new(shard: Option<u16>, conns: &'a [ConnLoad]) -> Self {
         let load = conns.iter().map(|conn| conn.command_load + conn.io_load).sum();
-        Self { shard, slots: conns.iter().map(|conn| conn.slot).collect(), load }
+        Self { shard, conns, load }
     }
 }
 
@@ -204,7 +208,11 @@ mod tests {
     /// Returns the targets of the planned moves.
     fn plan(placement: &mut Placement, worker: usize, conns: &[ConnLoad]) -> Vec<usize> {
         let load = conns.iter().map(|conn| conn.command_load + conn.io_load).sum();
-        placement.plan((worker, load), conns, NOW, |_| true).iter().map(|it| it.1).collect()
+        placement
+            .plan((worker, load), &mut conns.to_vec(), NOW, |_| true)
+            .iter()
+            .map(|it| it.1)
+            .collect()
     }
 
     #[test]
@@ -255,11 +263,11 @@ mod tests {
 
     #[test]
     fn claim_expires_and_an_unavailable_worker_gets_nothing() {
-        let (placement, group) = (&mut Placement::new(2), conns(2, Some(7), 0.5, 0.8));
+        let (placement, mut group) = (&mut Placement::new(2), conns(2, Some(7), 0.5, 0.8));
         plan(placement, 0, &group);
-        assert_eq!(placement.plan((1, 0.5), &group, NOW, |_| false), []);
+        assert_eq!(placement.plan((1, 0.5), &mut group, NOW, |_| false), []);
         let later = NOW + 2 * CLAIM_VALID_MS;
-        assert_eq!(placement.plan((1, 0.5), &group, later, |_| true), []);
-        assert_eq!(placement.plan((1, 1.0), &conns(4, None, 1.0, 0.5), later, |_| false), []);
+        assert_eq!(placement.plan((1, 0.5), &mut group, later, |_| true), []);
+        assert_eq!(placement.plan((1, 1.0), &mut conns(4, None, 1.0, 0.5), later, |_| false), []);
     }
 }

@@ -88,6 +88,7 @@ impl EventLoop {
             check.visit(&mut self.to_close);
             check.visit(&mut self.received);
             check.visit(&mut self.outcomes);
+            self.rebalancer.check_capacity(check);
         });
         self.round.check_capacity(&mut check);
         self.scheduler.check_capacity(&mut check);

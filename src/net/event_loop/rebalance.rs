@@ -6,7 +6,7 @@
 use std::sync::atomic::Ordering;
 
 use mio::Token;
-use tsubame_base::sys::fault_injection;
+use tsubame_base::sys::{CapacityCheck, fault_injection};
 
 use super::EventLoop;
 use crate::dispatch::{Executor, WaitReason};
@@ -34,6 +34,18 @@ pub(super) struct Rebalancer {
     busy_ticks: u64,
     /// Connections that migrate as soon as they can, with their target workers.
     pending: Vec<(ConnId, usize)>,
+    /// The result of the last interval. It is a field only to reuse its allocation.
+    loads: Vec<ConnLoad>,
+}
+
+impl Rebalancer {
+    /// Accounts for, and possibly shrinks, the unused capacity of the buffers.
+    pub(super) fn check_capacity(&mut self, check: &mut CapacityCheck) {
+        self.loads.clear();
+        check.visit(&mut self.active);
+        check.visit(&mut self.pending);
+        check.visit(&mut self.loads);
+    }
 }
 
 impl EventLoop {
@@ -71,7 +83,7 @@ impl EventLoop {
         let busy = busy_ticks(&self.executor, now);
         let busy_before = std::mem::replace(&mut self.rebalancer.busy_ticks, busy);
         let interval = (now - std::mem::replace(&mut self.rebalancer.started_at, now)) as f64;
-        let conns = self.take_conn_loads(interval);
+        self.measure_conns(interval);
         let (server, worker) = (&self.executor.server, self.executor.worker_id);
         self.rebalancer.pending.clear();
         if !server.config.connection_migration.get() || server.worker_count() == 1 {
@@ -80,37 +92,40 @@ impl EventLoop {
         let load = (busy.saturating_sub(busy_before) as f64 / interval).min(1.0);
         // A worker never sleeps on a lock. It plans again after the next interval.
         let Some(mut placement) = server.workers.placement.try_lock() else { return };
+        let mut conns = std::mem::take(&mut self.rebalancer.loads);
         let is_available = |other| !self.is_stalled(other, STALLED_US);
-        let mut moves = placement.plan((worker, load), &conns, self.executor.now_ms, is_available);
+        let mut moves =
+            placement.plan((worker, load), &mut conns, self.executor.now_ms, is_available);
         drop(placement);
         let other = (worker + rand::random_range(1..server.worker_count())) % server.worker_count();
         moves.extend(conns.iter().filter(|_| fault_injection::fires()).map(|it| (it.slot, other)));
         let with_id = |(slot, to): (usize, usize)| (self.conns[slot].client.conn, to);
         self.rebalancer.pending.extend(moves.into_iter().map(with_id));
+        self.rebalancer.loads = conns;
     }
 
-    /// Returns the loads of the active connections that may migrate, and resets the measurements.
-    fn take_conn_loads(&mut self, interval: f64) -> Vec<ConnLoad> {
-        let (mut loads, mut rounds, mut command_ticks) = (Vec::new(), 0, 0);
-        for slot in std::mem::take(&mut self.rebalancer.active) {
+    /// Computes the loads of the active connections that may migrate, and resets the measurements.
+    fn measure_conns(&mut self, interval: f64) {
+        let Rebalancer { active, round_ticks, loads, .. } = &mut self.rebalancer;
+        let usages = || active.iter().filter_map(|slot| Some(self.conns.get(*slot)?.usage));
+        let rounds: u64 = usages().map(|usage| usage.rounds).sum();
+        let command_ticks = usages().map(|usage| usage.command_ticks).sum();
+        // The cost of I/O is mostly that of its system calls, so divide it by rounds.
+        let io_ticks = std::mem::take(round_ticks).saturating_sub(command_ticks);
+        let io_load_per_round = io_ticks as f64 / interval / rounds as f64;
+        loads.clear();
+        for slot in active.drain(..) {
             let Some(conn) = self.conns.get_mut(slot) else { continue };
             let usage = conn.usage.take();
-            (rounds, command_ticks) = (rounds + usage.rounds, command_ticks + usage.command_ticks);
             if usage.rounds > 0 && !conn.client.info.is_pinned() {
-                loads.push((slot, usage));
+                loads.push(ConnLoad {
+                    slot,
+                    affinity: usage.affinity.shard(),
+                    command_load: usage.command_ticks as f64 / interval,
+                    io_load: usage.rounds as f64 * io_load_per_round,
+                });
             }
         }
-        // The cost of I/O is mostly that of its system calls, so divide it by rounds.
-        let io_ticks =
-            std::mem::take(&mut self.rebalancer.round_ticks).saturating_sub(command_ticks);
-        let io_load_per_round = io_ticks as f64 / interval / rounds as f64;
-        let loads = loads.into_iter().map(|(slot, usage)| ConnLoad {
-            slot,
-            affinity: usage.affinity.shard(),
-            command_load: usage.command_ticks as f64 / interval,
-            io_load: usage.rounds as f64 * io_load_per_round,
-        });
-        loads.collect()
     }
 
     /// Passes a connection to the worker `to`. Returns `false` if it cannot migrate now.

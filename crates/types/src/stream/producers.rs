@@ -192,9 +192,11 @@ impl Producers {
 #[derive(Default)]
 pub(super) struct ProducersPosition {
     names: KeyRange<Arc<[u8]>>,
-    /// For one producer: the position in `by_iid`, and an index into `order`.
-    iids: MapPosition<Arc<[u8]>, (KeyRange<Arc<[u8]>>, usize)>,
+    iids: MapPosition<Arc<[u8]>, IidsPosition>,
 }
+
+/// For one producer: the position in `by_iid`, and an index into `order`.
+type IidsPosition = (KeyRange<Arc<[u8]>>, usize);
 
 impl ProducersPosition {
     /// Runs one step of defragmentation. Returns `true` if the producers are complete. State that
