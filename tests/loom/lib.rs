@@ -7,6 +7,8 @@
 
 #[path = "../../crates/base/src/shard/barrier.rs"]
 mod barrier;
+#[path = "../../crates/base/src/shard/block_handle.rs"]
+mod block_handle;
 #[path = "../../crates/base/src/shard/latch.rs"]
 mod latch;
 #[path = "../../crates/base/src/shard/lock_table.rs"]
@@ -17,5 +19,3 @@ mod mailbox;
 mod running;
 #[path = "../../crates/base/src/shard/sync.rs"]
 mod sync;
-#[path = "../../crates/base/src/shard/block_handle.rs"]
-mod block_handle;

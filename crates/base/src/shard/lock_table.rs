@@ -20,7 +20,6 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::sync::{AtomicU64, AtomicUsize, Mutex, Ordering, with_lock};
-use crate::sys::Buffer;
 
 /// The capacity that the map of keys may retain.
 const RETAINED_KEYS: usize = 128;
@@ -169,8 +168,8 @@ impl LockTable {
             {
                 wakers.extend(self.wake_if_unblocked(queues, id));
             }
-            if queues.keys.capacity() > RETAINED_KEYS {
-                queues.keys.shrink_if_sparse();
+            if queues.keys.capacity() > RETAINED_KEYS.max(4 * queues.keys.len()) {
+                queues.keys.shrink_to(2 * queues.keys.len());
             }
             (result, wakers)
         });
