@@ -18,7 +18,7 @@ fn migrations(client: &mut Client) -> u64 {
 
 /// Starts a server on which every active connection migrates after each measurement interval.
 fn start_with_forced_migration(options: &[&str]) -> Server {
-    let server = start_server("2", options);
+    let server = start_server("2", &[&["--connection-migration", "yes"], options].concat());
     assert_replies(&mut server.client(), &[("DEBUG FAULT-INJECTION 100", "+OK")]);
     server
 }
@@ -43,7 +43,7 @@ fn connect_to_all_workers(server: &Server) -> Vec<Client> {
 
 #[test]
 fn connections_of_a_hot_key_gather_on_one_worker() {
-    let server = start_server("2", &[]);
+    let server = start_server("2", &["--connection-migration", "yes"]);
     let mut clients = connect_to_all_workers(&server);
     // Many short scripts, so that commands take more time than I/O and none becomes long.
     let script = "return redis.call('incr', KEYS[1])";

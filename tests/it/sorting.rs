@@ -141,10 +141,9 @@ fn sort_reads_external_keys_atomically() {
 
 fn transaction_retries(client: &mut Client) -> u64 {
     let lines = ["thread_0", "thread_1"].map(|thread| info(client, "threads", thread));
-    let counts = lines
-        .iter()
-        .filter_map(|line| line.rsplit_once("transaction_retries=")?.1.parse::<u64>().ok());
-    counts.sum()
+    let fields = lines.iter().flat_map(|line| line.split(','));
+    let counts = fields.filter_map(|field| field.strip_prefix("transaction_retries="));
+    counts.map(|count| count.parse::<u64>().expect("a number")).sum()
 }
 
 /// Runs `lines` while a script holds the key `held`, which they access without declaring it.
