@@ -57,8 +57,9 @@ impl Store {
         cluster: bool,
     ) -> Self {
         let count = shard_count(threads);
-        let databases = if cluster { &config.cluster_databases } else { &config.databases };
-        let databases = u16::try_from(databases.get()).unwrap_or(u16::MAX);
+        let databases =
+            if cluster { config.cluster_databases.get() } else { config.databases.get() };
+        let databases = u16::try_from(databases).unwrap_or(u16::MAX);
         let layout = if cluster {
             Layout::PerSlot { shard_bits: count.trailing_zeros() }
         } else {
