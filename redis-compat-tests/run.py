@@ -240,7 +240,10 @@ def metrics(client: Client, directory: Path, candidate_path: Path, results: Resu
             admin_port = topology.free_port()
             server = topology.Server(candidate_path, "--admin-port", str(admin_port), "--enable-debug-command", "yes", *options)
             servers.append(server)
-            for line in ("CLUSTER ADDSLOTSRANGE 0 16383", "SET a 1", "SET b 1 EX 1000", "LPUSH a 1", "DEBUG SLEEP 0.02"):
+            # The last two commands freeze the latest latency spike and slow log entry, which any slow
+            # request of the exporter would otherwise replace between the scrapes.
+            for line in ("CLUSTER ADDSLOTSRANGE 0 16383", "SET a 1", "SET b 1 EX 1000", "LPUSH a 1", "DEBUG SLEEP 0.02",
+                         "CONFIG SET latency-monitor-threshold 0", "CONFIG SET slowlog-log-slower-than -1"):
                 topology.command(server.port, *line.split())
             started = time.monotonic()
             _, problem = run_program(client, directory, "metrics", server.port, admin_port)
