@@ -4,10 +4,11 @@
 //! the test time out.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Instant;
 
-use crate::compat_regressions::{assert_replies, call, wait_for_blocked};
+use crate::compat_regressions::{assert_replies, call, info, wait_for_blocked};
 use crate::lock_holder::{Form, Holder, read};
-use crate::support::{Client, Reply, Server, wait_until};
+use crate::support::{Client, Reply, Server, encode, wait_until};
 
 /// Reads its key and loops forever.
 const ENDLESS: &str = "redis.call('get', KEYS[1]) while true do end";
@@ -425,6 +426,32 @@ fn transaction_with_a_long_script_is_atomic() {
             assert_eq!(runner.read().expect("a reply").to_string(), "[+OK, :2, :4, +OK]");
         }
     }
+}
+
+/// Regression test: a script got 100 ms after each loop iteration, even if that took seconds.
+#[test]
+fn script_runs_as_long_as_the_loop_iteration_before_it() {
+    const PIPELINE_LEN: usize = 600;
+    let server = start("1");
+    let (mut runner, mut client) = (server.client(), server.client());
+    // The set is too small for its commands to be offloaded.
+    let members: Vec<String> = (0..1000).map(|n| format!("m{n}")).collect();
+    assert_eq!(call(&mut client, &format!("SADD s {}", members.join(" "))), ":1000");
+    runner.send(&["EVAL", ENDLESS, "1", "held"]).expect("sent");
+    wait_until("the script runs", || call(&mut client, "CLIENT LIST").contains("cmd=eval"));
+
+    let mut pipeline = Vec::new();
+    (0..PIPELINE_LEN).for_each(|_| encode(&mut pipeline, &["SINTERCARD", "2", "s", "s"]));
+    let started = Instant::now();
+    client.send_raw(&pipeline).expect("sent");
+    (0..PIPELINE_LEN).for_each(|_| assert_eq!(read(&mut client), ":1000"));
+    let stats = info(&mut client, "commandstats", "cmdstat_sintercard");
+    let elapsed_us = started.elapsed().as_micros();
+
+    // This is a lower bound, which a slow machine cannot violate.
+    let field = stats.split(',').find_map(|field| field.strip_prefix("usec="));
+    let pipeline_us: u128 = field.and_then(|us| us.parse().ok()).expect("the time of the commands");
+    assert!(elapsed_us * 10 >= pipeline_us * 19, "{elapsed_us} µs in total; {stats}");
 }
 
 /// Regression test: the keys of the scripts were never all reattached at the same time, and a

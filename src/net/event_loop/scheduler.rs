@@ -24,8 +24,9 @@ use crate::session::{ClientFlags, ConnId, Message};
 /// Length of the first time slice, during which a transaction keeps its latches.
 const FIRST_SLICE_US: u64 = 500;
 
-/// Maximum time that the suspended transactions get after one loop iteration.
-const BUDGET_US_MAX: u64 = 100_000;
+/// Maximum time that the suspended transactions get after one loop iteration while a script is
+/// busy, so that the worker promptly replies `BUSY` and runs `SCRIPT KILL`.
+const BUSY_BUDGET_US_MAX: u64 = 100_000;
 
 /// Maximum number of suspended transactions per worker. The event loop needs one more executor.
 const SUSPENDED_MAX: usize = EXECUTORS_PER_WORKER - 1;
@@ -241,7 +242,7 @@ impl EventLoop {
     pub(super) fn resume_transactions(&mut self, start: u64) {
         let started_at = self.executor.ticks();
         let elapsed_us = self.executor.micros(started_at.wrapping_sub(start));
-        let budget_us = elapsed_us.clamp(REPLY_DELAY_US_MAX, BUDGET_US_MAX);
+        let budget_us = elapsed_us.clamp(REPLY_DELAY_US_MAX, self.budget_us_max());
         let Scheduler { suspended, turn, .. } = &mut self.scheduler;
         *turn = turn.wrapping_add(1);
         let runnable = suspended.iter().filter(|it| it.suspension.resume == ResumePolicy::Soon);
@@ -254,6 +255,17 @@ impl EventLoop {
             let Some(duration_us) = budget_us.checked_sub(used_us) else { break };
             self.resume_transaction(id, TimeSlice { started_at: now, duration_us });
         }
+    }
+
+    /// Returns the longest time for which suspended transactions may delay the event loop. This is
+    /// `busy-reply-threshold`, the time for which a script delays all clients in Valkey.
+    fn budget_us_max(&self) -> u64 {
+        let server = &self.executor.server;
+        if server.scripting.running.is_busy() {
+            return BUSY_BUDGET_US_MAX;
+        }
+        let threshold_ms = server.config.busy_reply_threshold.get().max(0) as u64;
+        threshold_ms.saturating_mul(1000).max(BUSY_BUDGET_US_MAX)
     }
 
     fn resume_transaction(&mut self, executor_id: usize, time_slice: TimeSlice) {
