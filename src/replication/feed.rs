@@ -37,6 +37,9 @@ const SEND_CHUNK_BYTES: usize = 256 * 1024;
 /// The interval between the newlines sent to a replica that is waiting for a snapshot.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How often a cluster node checks whether the bus has confirmed the role of a new replica.
+const ROLE_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+
 /// Spawns the task for a replica's connection. The replica is registered until that task ends.
 pub(super) fn spawn(
     server: &Arc<Server>,
@@ -256,6 +259,7 @@ impl ReplicaFeed {
         if let SyncRequest::Psync { id, is_failover: true, .. } = &request {
             self.accept_failover(id.clone()).await?;
         }
+        self.persist_cluster_replica().await?;
         let notify = Arc::new(Notify::new());
         if let Some(filter) = self.handshake.filter {
             let cursor = self.open_log_cursor(&notify).await?;
@@ -308,6 +312,28 @@ impl ReplicaFeed {
             return std::future::pending().await;
         };
         self.send_log(write_half, cursor, &notify).await
+    }
+
+    /// Waits until `nodes.conf` lists the replica in this shard. After a crash, the primary then
+    /// waits for every node that may have more data. See `docs/internals/primary-restart.md`.
+    async fn persist_cluster_replica(&self) -> io::Result<()> {
+        let (Some(cluster), Some(id)) = (&self.server.cluster, self.handshake.node) else {
+            return Ok(());
+        };
+        let deadline_ms = monotonic_ms() + self.server.config.cluster_node_timeout.get() as u64;
+        while !cluster.with_deferred_save(|cluster, now| cluster.confirm_replica(now, &id)) {
+            if monotonic_ms() > deadline_ms {
+                let problem = format!("the cluster bus does not list node {id} in this shard");
+                return Err(io::Error::other(problem));
+            }
+            tokio::time::sleep(ROLE_CHECK_INTERVAL).await;
+        }
+        let cluster = Arc::clone(cluster);
+        // A primary whose disk is full needs its replicas most, so replication continues.
+        if let Err(error) = tokio::task::spawn_blocking(move || cluster.save_pending(true)).await? {
+            tracing::warn!("Could not record replica {id} in the cluster config file: {error}");
+        }
+        Ok(())
     }
 
     /// Returns a cursor at the current end of the log.

@@ -315,6 +315,28 @@ fn a_restarted_primary_waits_for_a_replica_that_is_loading_its_snapshot() {
     assert_eq!(call_node(&replica, "DBSIZE"), ":101");
 }
 
+/// Regression test: a primary that crashed before it had saved the role of its replica served after
+/// the restart. The replica later took over and discarded the new writes.
+#[test]
+fn primary_sends_no_data_to_a_replica_that_is_missing_from_its_cluster_config() {
+    let [primary, replica] = shard_with_late_replica();
+    let saved = || std::fs::read_to_string(primary.dir().join("nodes.conf")).expect("nodes.conf");
+    assert_eq!(call_node(&replica, "CLUSTER REPLICATE NO ONE"), "+OK");
+    wait_until("the former replica has left the shard", || !saved().contains(" slave "));
+    assert_eq!(call_node(&primary, "CONFIG SET cluster-node-timeout 500"), "+OK");
+    assert_eq!(call_node(&primary, "DEBUG DROP-CLUSTER-PACKET-FILTER -2"), "+OK");
+    let order = format!("CLUSTER REPLICATE {}", node_text(&primary, "CLUSTER MYID"));
+    assert_eq!(call_node(&replica, &order), "+OK");
+    wait_until("the primary refuses the replica", || {
+        assert_eq!(call_node(&replica, "DBSIZE"), ":0");
+        primary.log().contains("the cluster bus does not list node")
+    });
+    assert_eq!(call_node(&primary, "CONFIG SET cluster-node-timeout 4000"), "+OK");
+    assert_eq!(call_node(&primary, "DEBUG DROP-CLUSTER-PACKET-FILTER -1"), "+OK");
+    wait_until("the replica has the key", || call_node(&replica, "DBSIZE") == ":1");
+    assert!(saved().contains(" slave "));
+}
+
 /// The snapshot of the full sync would bring back deleted keys after a restart of the whole shard.
 #[test]
 fn a_cluster_replica_without_persistence_keeps_no_snapshot() {

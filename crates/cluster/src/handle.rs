@@ -313,7 +313,7 @@ impl ClusterHandle {
     }
 
     /// Like [`Self::save`], but does nothing if the file is up to date.
-    pub(super) fn save_pending(&self, fsync: bool) -> io::Result<()> {
+    pub fn save_pending(&self, fsync: bool) -> io::Result<()> {
         self.save_unless(fsync, |saved, serial| saved.is_saved(serial, fsync))
     }
 

@@ -13,7 +13,7 @@ use rand::Rng;
 
 use super::{Cluster, Output};
 use crate::NodeId;
-use crate::message::{Body, Header, HeartbeatKind, MessageFlags, NodeFlags};
+use crate::message::{Body, Header, MessageFlags, NodeFlags};
 use crate::node::NodeKey;
 use crate::settings::Millis;
 
@@ -122,11 +122,6 @@ impl Cluster {
         if repl.is_streaming {
             // This node is in sync with its primary, so it has no additional data.
             self.primary_lost_data = false;
-        }
-        if repl.is_streaming && !self.repl.is_streaming {
-            // The primary must know its replicas when it restarts.
-            let link = self.myself().replica_of.and_then(|primary| self.node(primary).link);
-            link.into_iter().for_each(|link| self.send_heartbeat(link, HeartbeatKind::Pong));
         }
         self.has_shard_data |= self.is_ok() && self.myself().is_voting();
         self.repl = repl;

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 use super::Cluster;
 use super::health::WRITABLE_DELAY;
+use crate::NodeId;
 use crate::message::{Header, HeartbeatKind, MessageFlags, NodeFlags};
 use crate::node::{LinkId, Node, NodeKey};
 use crate::nodes_conf::NodesConf;
@@ -62,8 +63,22 @@ impl Cluster {
         self.start_deferred_recovery();
     }
 
+    /// Returns `true` if the node `id` is in this node's shard, so that a recovery would wait for
+    /// it. Otherwise pings that node, whose reply announces its current role.
+    pub fn confirm_replica(&mut self, now: Millis, id: &NodeId) -> bool {
+        self.now = now;
+        let Some(key) = self.find(id) else { return false };
+        if self.shard_peers().any(|(peer, _)| peer == key) {
+            return true;
+        }
+        if let Node { link: Some(link), ping_sent: 0, .. } = *self.node(key) {
+            self.send_heartbeat(link, HeartbeatKind::Ping);
+        }
+        false
+    }
+
     /// Starts the recovery once this primary knows of a replica, unless it has begun to serve. A
-    /// replica that was attached just before a crash may be missing from `nodes.conf`.
+    /// replica that does not send its node ID with `REPLCONF` may be missing from `nodes.conf`.
     fn start_deferred_recovery(&mut self) {
         if self.health.ok {
             self.deferred_recovery = None;
