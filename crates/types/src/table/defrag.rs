@@ -1,7 +1,5 @@
 //! Defragmentation of a table. Every entry stays in its slot, so scan cursors remain valid.
 
-use std::sync::atomic::Ordering;
-
 use tsubame_base::sys::defrag::Defrag;
 
 use super::directory::Directory;
@@ -26,8 +24,6 @@ impl Default for DefragCursor {
 impl<P: Pointer> Table<P> {
     /// Defragments the directories and segments, and then passes each entry to `visit`, which may
     /// move it. Returns `true` if the table is complete, and `false` if the budget is used up.
-    ///
-    /// This frees directories, so no other thread may be in [`Table::prefetch_racy`].
     pub fn defragment(
         &mut self,
         defrag: &mut Defrag,
@@ -55,7 +51,6 @@ impl<P: Pointer> Table<P> {
             if !defrag.has_budget() {
                 return false;
             }
-            self.reclaim();
             let next = self.defragment_path(hash, defrag);
             *cursor = next.map_or(DefragCursor::Entries(0), DefragCursor::Segments);
         }
@@ -65,7 +60,7 @@ impl<P: Pointer> Table<P> {
     /// Defragments the segment of `hash`, and the directories whose range starts at `hash`. Returns
     /// the first hash of the next segment.
     fn defragment_path(&mut self, hash: u64, defrag: &mut Defrag) -> Option<u64> {
-        let mut word = self.root.load(Ordering::Relaxed);
+        let mut word = self.root;
         if word == 0 {
             return None;
         }
@@ -83,7 +78,7 @@ impl<P: Pointer> Table<P> {
             if let Some(moved) = moved {
                 word = moved;
                 match parent {
-                    None => self.root.store(word, Ordering::Release),
+                    None => self.root = word,
                     Some(parent) => {
                         let span = parent.span(depth_of(word));
                         let first = parent.index_of(hash) & !(span - 1);

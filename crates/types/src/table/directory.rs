@@ -2,26 +2,20 @@
 //! segment.
 //!
 //! ```text
-//! | next_retired: ptr | depth | words × 2^depth | infos × 2^depth |
+//! | words × 2^depth | infos × 2^depth |
 //! ```
 //!
 //! A segment of local depth *d* spans 2^(depth − d) consecutive words. Its [`SegmentInfo`] is at
-//! the first index of that span. The words are atomics, so that another thread can compute a bucket
-//! address while the owner modifies them. For the same reason, a replaced directory is kept on a
-//! retired list for a while.
+//! the first index of that span.
 //!
 //! Where many entries are concentrated in a small range of hashes, a word points to a *nested*
 //! directory instead. It is indexed by the hash bits after those that led to it, whose number is
 //! its *base*. It spans the same words as a segment of that depth.
 
-#![expect(
-    unsafe_code,
-    reason = "stores a header and two arrays in one allocation, held as a packed word"
-)]
+#![expect(unsafe_code, reason = "stores two arrays in one allocation, held as a packed word")]
 
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::ptr::{self, NonNull};
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use tsubame_base::sys::defrag::Defrag;
 
@@ -29,12 +23,6 @@ use super::segment::{Segment, depth_of};
 
 /// Set in words that point to a directory.
 const DIRECTORY_BIT: u64 = 1 << 63;
-
-#[repr(C)]
-struct Header {
-    next_retired: *mut Header,
-    depth: u32,
-}
 
 /// The number of entries in a segment (saturating at 2^16 − 1) and a lower bound for their expiry
 /// times.
@@ -89,48 +77,46 @@ pub(super) struct Directory(u64);
 
 impl Directory {
     pub(super) const fn bytes(depth: u32) -> usize {
-        size_of::<Header>() + (16 << depth)
+        16 << depth
     }
 
     fn layout(depth: u32) -> Layout {
-        Layout::from_size_align(Self::bytes(depth), align_of::<Header>())
+        Layout::from_size_align(Self::bytes(depth), align_of::<u64>())
             .expect("a directory is far smaller than the address space")
     }
 
     pub(super) fn allocate(base: u32, depth: u32) -> Self {
         let layout = Self::layout(depth);
-        // SAFETY: the layout is not empty, because it includes the header.
-        let header = unsafe { alloc_zeroed(layout) }.cast::<Header>();
-        if header.is_null() {
+        // SAFETY: the layout is not empty.
+        let start = unsafe { alloc_zeroed(layout) };
+        if start.is_null() {
             handle_alloc_error(layout);
         }
-        // SAFETY: the memory was just allocated, and is large enough and aligned for a header.
-        unsafe { header.write(Header { next_retired: ptr::null_mut(), depth }) };
-        Self::from_header(header, base, depth)
+        Self::from_start(start, base, depth)
     }
 
-    fn from_header(header: *mut Header, base: u32, depth: u32) -> Self {
-        let address = header.expose_provenance() as u64;
+    fn from_start(start: *mut u8, base: u32, depth: u32) -> Self {
+        let address = start.expose_provenance() as u64;
         assert!(address >> 48 == 0, "directory addresses must fit in 48 bits");
         Self(DIRECTORY_BIT | u64::from(depth) << 53 | u64::from(base) << 48 | address)
     }
 
     /// # Safety
-    /// The directory must be live, and no thread may use it or a copy of it afterwards.
+    /// The directory must be live, and neither it nor a copy of it may be used afterwards.
     pub(super) unsafe fn free(self) {
         // SAFETY: `allocate` used the same layout, and the caller guarantees that it is live.
-        unsafe { dealloc(self.header().cast(), Self::layout(self.depth())) };
+        unsafe { dealloc(self.start().cast(), Self::layout(self.depth())) };
     }
 
     /// Moves the directory if that reduces fragmentation, and returns the new one.
     ///
     /// # Safety
-    /// The directory must be live and not retired. After a move, no thread may use a copy of it.
+    /// The directory must be live. After a move, no copy of it may be used.
     pub(super) unsafe fn relocate(self, defrag: &mut Defrag) -> Option<Self> {
-        let old = NonNull::new(self.header().cast())?;
+        let old = NonNull::new(self.start().cast())?;
         // SAFETY: `allocate` used the same layout, and the caller guarantees the rest.
         let new = unsafe { defrag.relocate(old, Self::layout(self.depth())) }?;
-        Some(Self::from_header(new.cast().as_ptr(), self.base(), self.depth()))
+        Some(Self::from_start(new.as_ptr(), self.base(), self.depth()))
     }
 
     pub(super) fn word(self) -> u64 {
@@ -144,7 +130,7 @@ impl Directory {
     }
 
     #[inline]
-    fn header(self) -> *mut Header {
+    fn start(self) -> *mut u64 {
         ptr::with_exposed_provenance_mut((self.0 & ((1 << 48) - 1)) as usize)
     }
 
@@ -165,23 +151,26 @@ impl Directory {
     }
 
     #[inline]
-    fn slot(&self, index: usize) -> &AtomicU64 {
-        // SAFETY: callers index with `depth` bits of a hash, and the words follow the header.
-        unsafe { &*self.header().add(1).cast::<AtomicU64>().add(index) }
+    fn word_ptr(self, index: usize) -> *mut u64 {
+        debug_assert!(index < 1 << self.depth());
+        // SAFETY: callers index with `depth` bits of a hash, and the words come first.
+        unsafe { self.start().add(index) }
     }
 
     #[inline]
     pub(super) fn get(self, index: usize) -> u64 {
-        self.slot(index).load(Ordering::Relaxed)
+        // SAFETY: the directory is live while its table is borrowed.
+        unsafe { *self.word_ptr(index) }
     }
 
     pub(super) fn set(self, index: usize, word: u64) {
-        self.slot(index).store(word, Ordering::Relaxed);
+        // SAFETY: as in `get`, and setters are only called under `&mut Table`.
+        unsafe { *self.word_ptr(index) = word };
     }
 
     /// Returns the word for a hash. `self` must be the top-level directory.
     #[inline]
-    pub(super) fn get_top_level(self, hash: u64) -> u64 {
+    fn get_top_level(self, hash: u64) -> u64 {
         debug_assert!(self.base() == 0);
         self.get((hash >> (64 - self.depth())) as usize)
     }
@@ -225,66 +214,17 @@ impl Directory {
 
     fn info_ptr(self, index: usize) -> *mut SegmentInfo {
         // SAFETY: the infos follow the 2^depth words, and `index` is below that number.
-        unsafe { self.header().add(1).cast::<SegmentInfo>().add((1 << self.depth()) + index) }
+        unsafe { self.start().cast::<SegmentInfo>().add((1 << self.depth()) + index) }
     }
 
     pub(super) fn info(self, first: usize) -> SegmentInfo {
-        // SAFETY: the index is in bounds. Only the owner of the table accesses infos, through
-        // `&self` or `&mut self`.
+        // SAFETY: the directory is live while its table is borrowed.
         unsafe { *self.info_ptr(first) }
     }
 
     pub(super) fn set_info(self, first: usize, info: SegmentInfo) {
         // SAFETY: as in `info`, and setters are only called under `&mut Table`.
         unsafe { *self.info_ptr(first) = info };
-    }
-
-    /// Pushes `self` onto the retired list and returns the new head.
-    pub(super) fn retire(self, retired: *mut ()) -> *mut () {
-        // SAFETY: the directory is live, and only the owner accesses `next_retired`.
-        unsafe { (*self.header()).next_retired = retired.cast() };
-        self.header().cast()
-    }
-
-    /// Removes a top-level directory of this depth from the retired list, for reuse.
-    pub(super) fn reuse(retired: &mut *mut (), depth: u32) -> Option<Self> {
-        let mut link: *mut *mut Header = ptr::from_mut(retired).cast();
-        loop {
-            // SAFETY: `link` points to the head of the list or to `next_retired` of a live node.
-            let header = unsafe { *link };
-            if header.is_null() {
-                return None;
-            }
-            // SAFETY: all nodes of the list are live.
-            let node = unsafe { &mut *header };
-            if node.depth == depth {
-                // SAFETY: as above. This unlinks the node.
-                unsafe { *link = node.next_retired };
-                return Some(Self::from_header(header, 0, depth));
-            }
-            link = &raw mut node.next_retired;
-        }
-    }
-
-    /// # Safety
-    /// No thread may be using any directory in the list.
-    pub(super) unsafe fn free_list(retired: &mut *mut ()) {
-        let list = Self::list(std::mem::replace(retired, ptr::null_mut()));
-        // SAFETY: the caller guarantees that they are unused. The iterator advances past a node
-        // before it is freed.
-        list.for_each(|node| unsafe { node.free() });
-    }
-
-    /// Returns the directories in a retired list. They must all be live.
-    pub(super) fn list(retired: *mut ()) -> impl Iterator<Item = Self> {
-        let mut next = retired.cast::<Header>();
-        std::iter::from_fn(move || {
-            let header = next;
-            // SAFETY: the pointer is either null, at the end of the list, or a live node.
-            let Header { next_retired, depth } = *unsafe { header.as_ref() }?;
-            next = next_retired;
-            Some(Self::from_header(header, 0, depth))
-        })
     }
 
     pub(super) fn allocated_bytes(self) -> usize {

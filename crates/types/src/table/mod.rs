@@ -31,13 +31,6 @@
 //! - An empty table owns no segment, except after [`Table::reserve`].
 //! - No entry expires before the bound in the `SegmentInfo` of its segment, or before
 //!   `min_expiry_ms` of the table.
-//!
-//! # Prefetching without the latch
-//! [`Table::prefetch_racy`] may run while another thread modifies the table. It only reads `root`
-//! and directory words, which are atomics, and it only dereferences the top-level directory. A
-//! replaced top-level directory is therefore kept until [`Table::reclaim`], until the table is
-//! dropped, or until it is reused at the same depth. The retired directories add up to less than
-//! twice the size of the largest. [`Table::defragment`] also frees them.
 
 #![expect(unsafe_code, reason = "owns allocations through packed words; see the invariants above")]
 
@@ -54,10 +47,9 @@ mod sweep;
 mod tests;
 
 use std::fmt;
-use std::marker::{PhantomData, PhantomPinned};
+use std::marker::PhantomData;
 use std::mem::ManuallyDrop;
-use std::ptr::{self, NonNull};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::ptr::NonNull;
 
 use self::bucket::tag_of;
 pub use self::bucket::{prefetch_all, prefetch_line};
@@ -112,20 +104,17 @@ pub unsafe trait Pointer: Sized {
 pub struct Table<P: Pointer> {
     /// 0 if nothing is allocated, otherwise the packed word of the only segment or of the
     /// directory.
-    root: AtomicU64,
+    root: u64,
     len: usize,
     /// A lower bound for all expiry times in the table.
     min_expiry_ms: u64,
-    /// Linked list of replaced directories that a racy prefetch may still read.
-    retired: *mut (),
     /// Number of directory words whose target is not shared with another word. The directory is
     /// halved when this reaches zero.
     deepest_count: u32,
     /// Number of nested directories.
     nested_count: u32,
-    /// The table owns its entries. Other threads read it while the owner holds `&mut Table`, so
-    /// `PhantomPinned` prevents that reference from being `noalias`.
-    entries: PhantomData<(P, PhantomPinned)>,
+    /// The table owns its entries.
+    entries: PhantomData<P>,
 }
 
 // SAFETY: a table owns its entries, buckets and directories, and none of them is tied to a thread.
@@ -166,8 +155,6 @@ impl<P: Pointer + fmt::Debug> fmt::Debug for Table<P> {
 impl<P: Pointer> Drop for Table<P> {
     fn drop(&mut self) {
         self.clear();
-        // SAFETY: a table is only dropped after all threads have stopped prefetching from it.
-        unsafe { Directory::free_list(&mut self.retired) };
     }
 }
 
@@ -175,10 +162,9 @@ impl<P: Pointer> Table<P> {
     /// Creates an empty table without allocating.
     pub const fn new() -> Self {
         Self {
-            root: AtomicU64::new(0),
+            root: 0,
             len: 0,
             min_expiry_ms: SegmentInfo::NO_EXPIRY,
-            retired: ptr::null_mut(),
             deepest_count: 0,
             nested_count: 0,
             entries: PhantomData,
@@ -232,7 +218,7 @@ impl<P: Pointer> Table<P> {
                 // SAFETY: the segment was just allocated, is not shared, and has a vacant home
                 // bucket.
                 unsafe { segment.try_insert(hash, tag_of(hash), raw) };
-                self.root.store(segment.word(), Ordering::Release);
+                self.root = segment.word();
             }
             Some(SegmentRef { segment, parent })
                 // SAFETY: the segment is live, and `&mut self` gives exclusive access.
@@ -275,8 +261,7 @@ impl<P: Pointer> Table<P> {
         Some(self.remove_at(hash, segment, slot))
     }
 
-    /// Drops all entries and frees the memory, except for retired directories (see
-    /// [`Self::reclaim`]).
+    /// Drops all entries and frees the memory.
     pub fn clear(&mut self) {
         let mut next = (self.len > 0).then_some(0);
         while let Some(hash) = next {
@@ -295,19 +280,10 @@ impl<P: Pointer> Table<P> {
         self.free_segments();
     }
 
-    /// Frees the retired directories. No other thread may be in [`Self::prefetch_racy`].
-    pub fn reclaim(&mut self) {
-        // SAFETY: the table no longer uses them, and the documented precondition excludes other
-        // threads.
-        unsafe { Directory::free_list(&mut self.retired) };
-    }
-
     /// Returns the size of the directories and buckets in bytes, excluding the entries.
     pub fn allocated_bytes(&self) -> usize {
-        let top_level = Directory::from_word(self.root.load(Ordering::Relaxed));
-        let directories = top_level.into_iter().chain(Directory::list(self.retired));
         let segments = self.segments().map(|(_, location)| location.segment);
-        directories.map(Directory::allocated_bytes).sum::<usize>()
+        Directory::from_word(self.root).map_or(0, Directory::allocated_bytes)
             + self.nested_count as usize * NESTED_BYTES
             + segments.map(Segment::allocated_bytes).sum::<usize>()
     }
@@ -315,7 +291,9 @@ impl<P: Pointer> Table<P> {
     /// First stage of a batched lookup: prefetches the home bucket of `hash`.
     #[inline]
     pub fn prefetch_bucket(&self, hash: u64) {
-        self.prefetch_racy(hash);
+        if let Some(segment) = self.segment(hash) {
+            prefetch_line(segment.bucket_address(segment.home_of(hash)));
+        }
     }
 
     /// Second stage: reads the bucket and prefetches the entries whose tag matches.
@@ -359,27 +337,9 @@ impl<P: Pointer> Table<P> {
         Some(unsafe { Ref::new(bucket.pointer(slot)) })
     }
 
-    /// Like [`Self::prefetch_bucket`], but may be called through a shared pointer while another
-    /// thread modifies the table. The table must not move. The address is computed from atomics and
-    /// no segment is accessed, so a stale address only wastes the prefetch.
-    #[inline]
-    pub fn prefetch_racy(&self, hash: u64) {
-        let root = self.root.load(Ordering::Acquire);
-        let word = match Directory::from_word(root) {
-            None if root == 0 => return,
-            None => root,
-            Some(directory) => directory.get_top_level(hash),
-        };
-        // Do not follow nested directories, which may already be freed. They are rare.
-        if Directory::from_word(word).is_none() {
-            let segment = Segment::from_word(word);
-            prefetch_line(segment.bucket_address(segment.home_of(hash)));
-        }
-    }
-
     #[inline]
     fn segment(&self, hash: u64) -> Option<Segment> {
-        let root = self.root.load(Ordering::Relaxed);
+        let root = self.root;
         match Directory::from_word(root) {
             None if root == 0 => None,
             None => Some(Segment::from_word(root)),
@@ -388,7 +348,7 @@ impl<P: Pointer> Table<P> {
     }
 
     fn locate(&self, hash: u64) -> Option<SegmentRef> {
-        let (mut word, mut parent) = (self.root.load(Ordering::Relaxed), None);
+        let (mut word, mut parent) = (self.root, None);
         while let Some(directory) = Directory::from_word(word) {
             let index = directory.index_of(hash);
             word = directory.get(index);

@@ -15,7 +15,6 @@
 )]
 
 use std::ptr::NonNull;
-use std::sync::atomic::Ordering;
 
 use super::bucket::{SLOTS, tag_of};
 use super::directory::{Directory, SegmentInfo};
@@ -47,7 +46,7 @@ impl<P: Pointer> Table<P> {
     /// segments. This avoids incremental growth, which is slowest when entries arrive in hash
     /// order.
     pub fn reserve(&mut self, entries: usize) {
-        if entries == 0 || self.root.load(Ordering::Relaxed) != 0 {
+        if entries == 0 || self.root != 0 {
             return;
         }
         let depth = entries.div_ceil(EXPECTED_ENTRIES_MAX).next_power_of_two().ilog2();
@@ -55,7 +54,7 @@ impl<P: Pointer> Table<P> {
         let word = if depth == 0 {
             Segment::allocate(shape, 0).word()
         } else {
-            let directory = self.new_directory(depth);
+            let directory = Directory::allocate(0, depth);
             for index in 0..1 << depth {
                 directory.set(index, Segment::allocate(shape, depth).word());
                 directory.set_info(index, SegmentInfo::new(0, SegmentInfo::NO_EXPIRY));
@@ -63,7 +62,7 @@ impl<P: Pointer> Table<P> {
             self.deepest_count = 1 << depth;
             directory.word()
         };
-        self.root.store(word, Ordering::Release);
+        self.root = word;
     }
 
     /// Grows or splits a segment that cannot fit `entry`, and inserts the entry.
@@ -156,8 +155,8 @@ impl<P: Pointer> Table<P> {
     /// Points the directory words for the hash range that begins at `start` to the segment `word`.
     fn link(&mut self, start: u64, word: u64, info: SegmentInfo) {
         let depth = depth_of(word);
-        let Some(mut directory) = Directory::from_word(self.root.load(Ordering::Relaxed)) else {
-            return self.root.store(word, Ordering::Release);
+        let Some(mut directory) = Directory::from_word(self.root) else {
+            return self.root = word;
         };
         let mut first = directory.index_of(start);
         while let Some(nested) = Directory::from_word(directory.get(first))
@@ -189,8 +188,7 @@ impl<P: Pointer> Table<P> {
     fn free_nested(&mut self, nested: Directory) {
         nested.words().filter_map(Directory::from_word).for_each(|inner| self.free_nested(inner));
         self.nested_count -= 1;
-        // SAFETY: callers overwrite the words that point to it, and other threads do not follow
-        // nested directories.
+        // SAFETY: callers overwrite the words that point to it.
         unsafe { nested.free() };
     }
 
@@ -200,10 +198,10 @@ impl<P: Pointer> Table<P> {
         let Some(SegmentRef { parent, .. }) = self.locate(start) else { return };
         match parent {
             None => {
-                let directory = self.new_directory(1);
-                let segment = self.root.load(Ordering::Relaxed);
+                let directory = Directory::allocate(0, 1);
+                let segment = self.root;
                 (0..2).for_each(|index| directory.set(index, segment));
-                self.root.store(directory.word(), Ordering::Release);
+                self.root = directory.word();
             }
             Some((directory, _)) if depth <= directory.end_depth() => {}
             Some((directory, _)) if directory.base() == 0 && self.can_double_directory() => {
@@ -220,16 +218,16 @@ impl<P: Pointer> Table<P> {
     }
 
     fn can_double_directory(&self) -> bool {
-        let directory = Directory::from_word(self.root.load(Ordering::Relaxed));
+        let directory = Directory::from_word(self.root);
         directory.is_some_and(|directory| ENTRIES_PER_WORD << (directory.depth() + 1) <= self.len)
     }
 
     /// Increases the depth of the top-level directory by one bit. Nested directories that it now
     /// fully resolves are flattened into it.
     fn double_directory(&mut self) {
-        let Some(old) = Directory::from_word(self.root.load(Ordering::Relaxed)) else { return };
+        let Some(old) = Directory::from_word(self.root) else { return };
         let depth = old.depth() + 1;
-        let directory = self.new_directory(depth);
+        let directory = Directory::allocate(0, depth);
         self.deepest_count = 0;
         let mut flattening = None;
         for index in 0..1 << depth {
@@ -244,8 +242,7 @@ impl<P: Pointer> Table<P> {
                     (word, info) = (nested.get(inner), nested.info(inner));
                     if (index + 1) % span == 0 {
                         self.nested_count -= 1;
-                        // SAFETY: all of its words were copied, and other threads do not follow
-                        // nested directories.
+                        // SAFETY: all of its words were copied, and no later index leads to it.
                         unsafe { nested.free() };
                     }
                 }
@@ -254,12 +251,9 @@ impl<P: Pointer> Table<P> {
             directory.set(index, word);
             directory.set_info(index, info);
         }
-        self.root.store(directory.word(), Ordering::Release);
-        self.retired = old.retire(self.retired);
-    }
-
-    fn new_directory(&mut self, depth: u32) -> Directory {
-        Directory::reuse(&mut self.retired, depth).unwrap_or_else(|| Directory::allocate(0, depth))
+        self.root = directory.word();
+        // SAFETY: its words were copied, and the root no longer points to it.
+        unsafe { old.free() };
     }
 
     /// Shrinks the segment of `hash` if it is less than a quarter full.
@@ -297,12 +291,12 @@ impl<P: Pointer> Table<P> {
 
     fn halve_directory(&mut self) {
         while self.deepest_count == 0
-            && let Some(old) = Directory::from_word(self.root.load(Ordering::Relaxed))
+            && let Some(old) = Directory::from_word(self.root)
         {
             let word = match old.depth() - 1 {
                 0 => old.get(0),
                 depth => {
-                    let directory = self.new_directory(depth);
+                    let directory = Directory::allocate(0, depth);
                     for index in 0..1 << depth {
                         let word = old.get(2 * index);
                         self.deepest_count += u32::from(depth_of(word) == depth);
@@ -312,14 +306,15 @@ impl<P: Pointer> Table<P> {
                     directory.word()
                 }
             };
-            self.root.store(word, Ordering::Release);
-            self.retired = old.retire(self.retired);
+            self.root = word;
+            // SAFETY: its words were copied, and the root no longer points to it.
+            unsafe { old.free() };
         }
     }
 
     /// Frees all segments and resets the table. The entries must already be removed.
     pub(super) fn free_segments(&mut self) {
-        let root = self.root.swap(0, Ordering::AcqRel);
+        let root = std::mem::take(&mut self.root);
         if root != 0 {
             self.free_all(root);
         }
@@ -335,12 +330,8 @@ impl<P: Pointer> Table<P> {
             return unsafe { Segment::from_word(word).free() };
         };
         directory.words().for_each(|word| self.free_all(word));
-        if directory.base() == 0 {
-            self.retired = directory.retire(self.retired);
-        } else {
-            // SAFETY: as above, and other threads do not follow nested directories.
-            unsafe { directory.free() };
-        }
+        // SAFETY: as above.
+        unsafe { directory.free() };
     }
 
     /// Appends the entries of a segment with their hashes. Prefetches the entries two buckets

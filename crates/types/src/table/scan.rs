@@ -1,7 +1,5 @@
 //! Scanning, iteration and uniform random sampling.
 
-use std::sync::atomic::Ordering;
-
 use rand::{Rng, RngCore};
 use smallvec::SmallVec;
 
@@ -125,7 +123,7 @@ impl<P: Pointer> Table<P> {
     /// Returns a uniformly random bucket, or `None` if the entries cover too little of the hash
     /// space for random probing to find them.
     fn random_bucket<R: RngCore + ?Sized>(&self, rng: &mut R) -> Option<(Segment, usize)> {
-        let depth = match Directory::from_word(self.root.load(Ordering::Relaxed)) {
+        let depth = match Directory::from_word(self.root) {
             Some(_) if self.nested_count > 0 => return None,
             directory => directory.map_or(0, Directory::depth),
         };

@@ -127,7 +127,7 @@ fn check_invariants(table: &Table<Item>) {
             location.parent.is_none_or(|(directory, _)| segment.local_depth() > directory.base())
         );
     }
-    let mut directories = Vec::from_iter(Directory::from_word(table.root.load(Ordering::Relaxed)));
+    let mut directories = Vec::from_iter(Directory::from_word(table.root));
     while let Some(directory) = directories.pop() {
         nested += u32::from(directory.base() > 0);
         if directory.base() == 0 {
@@ -137,12 +137,12 @@ fn check_invariants(table: &Table<Item>) {
     }
     assert_eq!(entries, table.len());
     assert_eq!((deepest as u32, nested), (table.deepest_count, table.nested_count));
-    assert_eq!(entries == 0, table.root.load(Ordering::Relaxed) == 0);
+    assert_eq!(entries == 0, table.root == 0);
 }
 
 #[test]
 fn table_is_small_and_allocates_one_bucket_first() {
-    assert!(size_of::<Table<Item>>() <= 40);
+    assert!(size_of::<Table<Item>>() <= 32);
     let mut table = Table::new();
     assert_eq!(table.allocated_bytes(), 0);
     insert(&mut table, 1);
@@ -170,7 +170,6 @@ fn grows_to_100k_entries_and_shrinks_back() {
         }
     }
     assert!(table.is_empty());
-    table.reclaim();
     assert_eq!(table.allocated_bytes(), 0);
 }
 
@@ -192,7 +191,6 @@ fn million_entries_have_low_memory_overhead() {
         remove(&mut table, n);
     }
     assert_eq!(table.len(), 1000);
-    table.reclaim();
     let bytes = table.allocated_bytes();
     assert!(bytes < 64 * 1000, "{bytes} bytes for 1000 entries left of a million");
 }
@@ -217,14 +215,12 @@ fn reserve_avoids_moving_entries() {
         check_invariants(&table);
         assert!((0..inserted as u64).all(|n| find(&table, n) == Some(n)));
         (0..inserted as u64).for_each(|n| assert_eq!(remove(&mut table, n), Some(n)));
-        table.reclaim();
         assert_eq!(table.allocated_bytes(), 0);
     }
     let mut table = Table::<Item>::new();
     table.reserve(10_000);
     assert!(table.iter().next().is_none() && !table.contains(hash_bytes(&key_for(1)), &key_for(1)));
     table.clear();
-    table.reclaim();
     assert_eq!(table.allocated_bytes(), 0);
 }
 
@@ -427,37 +423,6 @@ fn random_reaches_every_entry() {
     let draw = |_| table.random(&mut rand::rng()).unwrap().0.value;
     let seen: HashSet<_> = (0..150_000).map(draw).collect();
     assert_eq!(seen.len(), 5000);
-}
-
-#[test]
-fn prefetch_can_race_with_resizing() {
-    struct Shared(std::cell::UnsafeCell<Table<Item>>);
-    // SAFETY: the other thread only calls `prefetch_racy`.
-    unsafe impl Sync for Shared {}
-    let shared = Shared(std::cell::UnsafeCell::new(Table::new()));
-    let done = std::sync::atomic::AtomicBool::new(false);
-    std::thread::scope(|scope| {
-        let (shared, done) = (&shared, &done);
-        scope.spawn(move || {
-            let mut hash = 1u64;
-            while !done.load(Ordering::Relaxed) {
-                hash = hash.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(1);
-                // SAFETY: see `prefetch_racy`.
-                unsafe { &*shared.0.get() }.prefetch_racy(hash);
-            }
-        });
-        for _ in 0..5 {
-            for n in 0..20_000 {
-                // SAFETY: only this thread modifies the table.
-                insert(unsafe { &mut *shared.0.get() }, n);
-            }
-            for n in 0..20_000 {
-                // SAFETY: as above.
-                remove(unsafe { &mut *shared.0.get() }, n);
-            }
-        }
-        done.store(true, Ordering::Relaxed);
-    });
 }
 
 #[derive(Debug, Clone)]
@@ -664,7 +629,6 @@ fn cost_is_bounded_for_any_insertion_or_removal_order() {
                 filling.measure(&mut table, hash, |table| table.insert_unique(hash, item));
             }
             check_invariants(&table);
-            table.reclaim();
             let bytes = table.allocated_bytes();
             assert!(bytes < count * 13 + 6000, "{case}: {bytes} bytes");
             assert!(hashes.iter().all(|&hash| table.contains(hash, &key_for(hash))), "{case}");
