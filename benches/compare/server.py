@@ -51,8 +51,13 @@ class Server:
         return self.connection.call("PING") == b"PONG"
 
     def stop(self) -> None:
-        self.process.kill()
-        self.process.wait()
+        # An instrumented build writes its profile only when it exits normally.
+        self.process.terminate()
+        try:
+            self.process.wait(WAIT_SECONDS)
+        except subprocess.TimeoutExpired:
+            self.process.kill()
+            self.process.wait()
         if self.connection:
             self.connection.close()
         self.directory.cleanup()
