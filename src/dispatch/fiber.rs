@@ -19,6 +19,10 @@ use super::executor::{EventLoopState, Executor};
 /// pattern matching recurses deeply.
 pub const STACK_BYTES: usize = 8 << 20;
 
+/// The longest time slice while any script is busy, so that the worker promptly replies `BUSY` and
+/// runs `SCRIPT KILL`.
+pub const BUSY_SLICE_US_MAX: u64 = 100_000;
+
 thread_local! {
     /// The yielder of the running coroutine.
     static YIELDER: Cell<Option<NonNull<Yielder<TimeSlice, Suspension>>>> = const { Cell::new(None) };

@@ -48,7 +48,10 @@ pub use blocking::{serve_deferred_keys, unregister_blocked};
 pub use call::record_unserved_call;
 pub use cron::{drop_slots, ticks_per_second};
 pub use fast::{FastCommand, FastPath, check_fast_path, run_fast};
-pub use fiber::{Fiber, ResumePolicy, STACK_BYTES, SliceOutcome, StackPool, Suspension, TimeSlice};
+pub use fiber::{
+    BUSY_SLICE_US_MAX, Fiber, ResumePolicy, STACK_BYTES, SliceOutcome, StackPool, Suspension,
+    TimeSlice,
+};
 pub use key_locks::{MigrateResult, finish_migrate};
 pub use monitor::feed_monitors_from_primary;
 pub use process::process;

@@ -20,6 +20,7 @@ use tsubame_storage::keyspace::{Key, KeyHint};
 use super::call::Origin;
 use super::command_locks::CommandLocks;
 use super::executor::Executor;
+use super::fiber::BUSY_SLICE_US_MAX;
 use super::transaction::LockConflict;
 use super::{access, admission, monitor, offload, redirect, routing};
 use crate::server::command::{
@@ -351,6 +352,11 @@ impl ScriptHost for Host<'_> {
             let message = killed_message(self.invocation.callee);
             tracing::info!("{message}");
             return Interrupt::Stop(message);
+        }
+        if running.is_busy()
+            && let Some(slice) = &mut self.executor.transaction.time_slice
+        {
+            slice.duration_us = slice.duration_us.min(BUSY_SLICE_US_MAX);
         }
         if elapsed_ms < server.config.busy_reply_threshold.get().max(0) as u64 {
             return Interrupt::Continue;

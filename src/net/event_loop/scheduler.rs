@@ -15,7 +15,8 @@ use tsubame_base::sys::CapacityCheck;
 
 use super::{ConnState, EventLoop};
 use crate::dispatch::{
-    Executor, Fiber, ResumePolicy, SliceOutcome, StackPool, Suspension, TimeSlice, WaitReason,
+    BUSY_SLICE_US_MAX, Executor, Fiber, ResumePolicy, SliceOutcome, StackPool, Suspension,
+    TimeSlice, WaitReason,
 };
 use crate::net::readiness::Ready;
 use crate::net::round::{REPLY_DELAY_US_MAX, Round, TransactionRequest};
@@ -23,10 +24,6 @@ use crate::session::{ClientFlags, ConnId, Message};
 
 /// Length of the first time slice, during which a transaction keeps its latches.
 const FIRST_SLICE_US: u64 = 500;
-
-/// Maximum time that the suspended transactions get after one loop iteration while a script is
-/// busy, so that the worker promptly replies `BUSY` and runs `SCRIPT KILL`.
-const BUSY_BUDGET_US_MAX: u64 = 100_000;
 
 /// Maximum number of suspended transactions per worker. The event loop needs one more executor.
 const SUSPENDED_MAX: usize = EXECUTORS_PER_WORKER - 1;
@@ -260,12 +257,8 @@ impl EventLoop {
     /// Returns the longest time for which suspended transactions may delay the event loop. This is
     /// `busy-reply-threshold`, the time for which a script delays all clients in Valkey.
     fn budget_us_max(&self) -> u64 {
-        let server = &self.executor.server;
-        if server.scripting.running.is_busy() {
-            return BUSY_BUDGET_US_MAX;
-        }
-        let threshold_ms = server.config.busy_reply_threshold.get().max(0) as u64;
-        threshold_ms.saturating_mul(1000).max(BUSY_BUDGET_US_MAX)
+        let threshold_ms = self.executor.server.config.busy_reply_threshold.get().max(0) as u64;
+        threshold_ms.saturating_mul(1000).max(BUSY_SLICE_US_MAX)
     }
 
     fn resume_transaction(&mut self, executor_id: usize, time_slice: TimeSlice) {
