@@ -323,10 +323,14 @@ impl ReplicaFeed {
         let deadline_ms = monotonic_ms() + self.server.config.cluster_node_timeout.get() as u64;
         while !cluster.with_deferred_save(|cluster, now| cluster.confirm_replica(now, &id)) {
             if monotonic_ms() > deadline_ms {
-                let problem = format!("the cluster bus does not list node {id} in this shard");
+                let problem = format!("the cluster bus has not confirmed node {id} as a replica");
                 return Err(io::Error::other(problem));
             }
             tokio::time::sleep(ROLE_CHECK_INTERVAL).await;
+        }
+        // The message that confirmed the replica may have started a recovery.
+        if cluster.with_deferred_save(|cluster, _| cluster.is_recovering()) {
+            return Err(io::Error::other("the offsets of the replicas are not known yet"));
         }
         let cluster = Arc::clone(cluster);
         // A primary whose disk is full needs its replicas most, so replication continues.

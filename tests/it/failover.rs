@@ -329,12 +329,39 @@ fn primary_sends_no_data_to_a_replica_that_is_missing_from_its_cluster_config() 
     assert_eq!(call_node(&replica, &order), "+OK");
     wait_until("the primary refuses the replica", || {
         assert_eq!(call_node(&replica, "DBSIZE"), ":0");
-        primary.log().contains("the cluster bus does not list node")
+        primary.log().contains("the cluster bus has not confirmed node")
     });
     assert_eq!(call_node(&primary, "CONFIG SET cluster-node-timeout 4000"), "+OK");
     assert_eq!(call_node(&primary, "DEBUG DROP-CLUSTER-PACKET-FILTER -1"), "+OK");
     wait_until("the replica has the key", || call_node(&replica, "DBSIZE") == ":1");
     assert!(saved().contains(" slave "));
+}
+
+/// Regression test: the bus message that confirmed a replica also started the primary's recovery, and
+/// the waiting `PSYNC` was served nevertheless.
+#[test]
+fn waiting_psync_fails_if_a_recovery_starts() {
+    let mut nodes = [start_node(), start_node()];
+    // Without the other slots the primary never serves, so its recovery can start at any time.
+    assert_eq!(call_node(&nodes[0], "CLUSTER ADDSLOTS 0"), "+OK");
+    nodes[0].restart(&options());
+    disable_failure_detection(&nodes);
+    let [primary, replica] = &nodes;
+    assert_eq!(call_node(primary, &format!("CLUSTER MEET 127.0.0.1 {}", replica.port)), "+OK");
+    let [primary_id, replica_id] = [primary, replica].map(|node| node_text(node, "CLUSTER MYID"));
+    wait_until("the nodes know each other", || {
+        node_text(primary, "CLUSTER NODES").contains(&replica_id)
+            && node_text(replica, "CLUSTER NODES").contains(&primary_id)
+    });
+    let mut link = primary.client();
+    assert_replies(&mut link, &[(&format!("REPLCONF SET-CLUSTER-NODE-ID {replica_id}"), "+OK")]);
+    link.send(&["PSYNC", "?", "-1"]).expect("sent");
+    wait_until("the PSYNC waits", || node_text(primary, "INFO replication").contains("slave0:"));
+    // The replica ignores PING messages, so the recovery does not end.
+    assert_eq!(call_node(replica, "DEBUG DROP-CLUSTER-PACKET-FILTER 0"), "+OK");
+    assert_eq!(call_node(replica, &format!("CLUSTER REPLICATE {primary_id}")), "+OK");
+    assert!(link.read().is_err());
+    wait_until("the log has the cause", || primary.log().contains("replicas are not known yet"));
 }
 
 /// The snapshot of the full sync would bring back deleted keys after a restart of the whole shard.

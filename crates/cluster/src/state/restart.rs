@@ -63,12 +63,13 @@ impl Cluster {
         self.start_deferred_recovery();
     }
 
-    /// Returns `true` if the node `id` is in this node's shard, so that a recovery would wait for
-    /// it. Otherwise pings that node, whose reply announces its current role.
+    /// Returns `true` if the node `id` is in this node's shard and has not failed, so that a
+    /// recovery would wait for it. Otherwise pings that node, whose reply updates its state.
     pub fn confirm_replica(&mut self, now: Millis, id: &NodeId) -> bool {
         self.now = now;
         let Some(key) = self.find(id) else { return false };
-        if self.shard_peers().any(|(peer, _)| peer == key) {
+        let is_skipped = self.node(key).has_flag(NodeFlags::FAIL.union(NodeFlags::NOADDR));
+        if !is_skipped && self.shard_peers().any(|(peer, _)| peer == key) {
             return true;
         }
         if let Node { link: Some(link), ping_sent: 0, .. } = *self.node(key) {

@@ -69,6 +69,23 @@ fn primary_does_not_serve_while_a_replica_missing_from_its_file_takes_over() {
     });
 }
 
+/// A recovery skips a replica that is saved as failed, so such a replica must not receive data.
+#[test]
+fn failed_replica_is_confirmed_only_after_it_has_answered() {
+    with_seeds(3, |sim| {
+        let mut sim = with_replicas(sim, 1);
+        let id = sim.nodes[3].cluster.myself().id;
+        let confirm = |sim: &mut Simulation| sim.nodes[0].cluster.confirm_replica(sim.now, &id);
+        assert!(confirm(&mut sim));
+        sim.kill(3);
+        sim.run(3 * NODE_TIMEOUT);
+        sim.restart(3);
+        assert!(!confirm(&mut sim));
+        sim.run(NODE_TIMEOUT);
+        assert!(confirm(&mut sim));
+    });
+}
+
 /// Without a majority no failover happens, and the replicas exceed their validity period.
 #[test]
 fn primaries_hand_over_after_a_long_downtime() {
