@@ -56,5 +56,7 @@ SUITE = Suite(
     "[`tsubame-bench`](../client/bench) sends requests at a fixed average rate with Poisson "
     f"arrivals, over {CONNECTIONS} connections, for {SECONDS} s per round. Latency is measured "
     "from the scheduled send time, which avoids coordinated omission. It therefore includes the "
-    "delay of the load generator, which is shown separately. `GET` and `SET` are mixed 9 to 1.",
+    "delay of the load generator, which is shown separately. `GET` and `SET` are mixed 9 to 1. "
+    "A round has only 10 to 40 requests above its p99.9, so that figure is a rough estimate. "
+    "Requests that have no reply when a round ends are not counted.",
     run, uses_tsubame_bench=True)

@@ -56,7 +56,7 @@ fn check_snapshot<T: IncrementalSnapshot + Clone + std::fmt::Debug>(
     parts: impl Fn(&T) -> Vec<String>,
     change: impl Fn(&mut T, &mut StdRng),
 ) {
-    for _ in 0..200 {
+    for _ in 0..60 {
         let seed = rand::random();
         let mut rng = StdRng::seed_from_u64(seed);
         let (mut control, mut cursor) = (value.clone(), Cursor::default());

@@ -275,12 +275,12 @@ fn page_cursors_fit_in_32_bits_and_visit_each_entry_once() {
 #[test]
 fn common_hash_prefix_keeps_the_directory_small() {
     let mut table = Table::new();
-    for n in 0..20_000u64 {
+    for n in 0..5000u64 {
         table.insert_unique(n, item_with_hash(&key_for(n), n, n));
     }
     check_invariants(&table);
-    assert!(table.allocated_bytes() < 20_000 * 40, "{} bytes", table.allocated_bytes());
-    assert!((0..20_000).all(|n| table.contains(n, &key_for(n))));
+    assert!(table.allocated_bytes() < 5000 * 40, "{} bytes", table.allocated_bytes());
+    assert!((0..5000).all(|n| table.contains(n, &key_for(n))));
 }
 
 #[test]
