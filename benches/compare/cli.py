@@ -24,8 +24,9 @@ from .suites import SUITES
 
 def main() -> int:
     options = parse_options()
-    # Unwind on SIGTERM, so that the servers are stopped.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    # Unwind on these signals, so that the servers are stopped.
+    for number in signal.SIGTERM, signal.SIGHUP:
+        signal.signal(number, lambda *_: sys.exit(1))
     output = options.output or (ROOT if options.size == "full" else tools.TARGET / "bench")
     results = Results(output / report.RESULTS)
     try:
@@ -86,6 +87,8 @@ def start_session(options: argparse.Namespace, results: Results) -> Session:
              for name in tools.PEERS}
     peers = [Product(name, program) for name, program in found.items() if program]
     size = SIZES[options.size]
+    if options.size == "full" and (busy := machine.busy_cpus()) > machine.IDLE_CPUS_MAX:
+        print(f"warning: other programs are using {busy:.1f} CPUs", file=sys.stderr)
     session = Session(tsubame, peers, tools.find_redis_benchmark(found["Redis"]),
                       options.tsubame_bench, size, options.rounds or size.rounds, options.only,
                       results)

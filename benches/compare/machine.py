@@ -1,11 +1,14 @@
 """Describes the machine that runs the benchmarks."""
 
+import functools
 import os
 import platform
 import re
+import time
 from pathlib import Path
 
 CPUS = len(os.sched_getaffinity(0))
+IDLE_CPUS_MAX = 0.2
 
 
 def describe() -> dict[str, str]:
@@ -16,8 +19,20 @@ def describe() -> dict[str, str]:
     return {
         "Hardware": f"{model}, {CPUS} CPUs, {memory_kib / 2**20:.0f} GiB{virtual}",
         "Kernel": f"Linux {platform.release()}, transparent huge pages: {huge_pages}",
-        "Load average at the start": f"{os.getloadavg()[0]:.2f}",
+        "CPUs in use at the start": f"{busy_cpus():.2f}",
     }
+
+
+@functools.cache
+def busy_cpus() -> float:
+    """Measures for one second how many CPUs are in use. The load average lags behind a build."""
+    def busy_ticks() -> int:
+        user, nice, system = Path("/proc/stat").read_text().split()[1:4]
+        return int(user) + int(nice) + int(system)
+
+    before = busy_ticks()
+    time.sleep(1)
+    return (busy_ticks() - before) / os.sysconf("SC_CLK_TCK")
 
 
 def find(path: str, pattern: str) -> str | None:

@@ -91,7 +91,8 @@ COMMANDS = Suite(
 APPLICATIONS = Suite(
     "Default threads: hot keys and scripts",
     "Workloads that resemble those of applications. Many of them contend for a few keys. The "
-    "scripts are in [workloads.py](../benches/compare/workloads.py).",
+    "scripts are in [workloads.py](../benches/compare/workloads.py). The lock release script finds "
+    "no lock, and `PUBLISH` has no subscribers.",
     lambda session: run_workloads(session, session.products, workloads.APPLICATIONS))
 
 THREADS = Suite(

@@ -11,7 +11,9 @@ from ..session import Session
 from ..workloads import MILLION, key_name
 from .suite import Suite
 
-SETTLE_SECONDS = 1.5
+# Tsubame releases the code pages of its startup after one second. A baseline from before that would
+# make its growth look smaller.
+SETTLE_SECONDS = 2
 FIELDS = [arg for n in range(10) for arg in (b"field%03d" % n, b"v" * 16)]
 MEMBERS = [arg for n in range(10) for arg in (b"%d" % (n * 3), b"member%02d" % n)]
 
@@ -40,7 +42,7 @@ def run_per_item(session: Session) -> None:
             continue
         count = session.count(full_count)
         with session.reporting_failure(f"memory: {cell}"), running(session.products) as servers:
-            time.sleep(session.seconds(0.3))
+            time.sleep(session.seconds(SETTLE_SECONDS))
             empty = {server.name: server.resident_bytes() for server in servers}
             resp.load(connections(servers), resp.encode_series(command, count))
             time.sleep(session.seconds(SETTLE_SECONDS))
@@ -83,13 +85,15 @@ def push_jobs(session: Session):
         yield "LPUSH", "queue", job % fields
 
 
-DEFRAG = "--activedefrag yes --active-defrag-ignore-bytes 10mb --active-defrag-cycle-min 10"
+DEFRAG = ("--activedefrag yes --active-defrag-ignore-bytes 10mb --active-defrag-cycle-min 10 "
+          "--active-defrag-threshold-lower 5 --active-defrag-threshold-upper 20")
+EVICTING = f"{DEFRAG} --maxmemory 100m --maxmemory-policy allkeys-random"
 MEMORY_CASES = [
     Case("Empty server", "", lambda _: ()),
     Case("After deleting 90%, default settings", "", delete_most, 15),
     Case("After deleting 90%, with defragmentation", DEFRAG, delete_most, 25),
-    Case("Shifting value sizes, 100 MB limit",
-         f"{DEFRAG} --maxmemory 100m --maxmemory-policy allkeys-random", shift_value_sizes, 5),
+    Case("Shifting value sizes, after 5 s", EVICTING, shift_value_sizes, 5),
+    Case("Shifting value sizes, after 25 s", EVICTING, shift_value_sizes, 25),
     Case("3,000 keys in database 9999", "--databases 10000", fill_last_database),
     Case("200,000 jobs in a compressed list", "--list-compress-depth 1", push_jobs),
 ]
@@ -118,7 +122,7 @@ CASES = Suite(
     "Memory in special cases",
     "The resident memory of the whole process, measured once. The deletion cases write 600,000 "
     "values of 400 bytes, delete nine of every ten, and wait for 15 s with default settings or "
-    f"25 s with `{DEFRAG}`. The shifting case writes about 100 MB each of values of 400, 1,600 "
-    "and 6,400 bytes with `allkeys-random` and the same defragmentation settings, and waits for "
-    "5 s. The list has `list-compress-depth 1`.",
+    f"25 s with `{DEFRAG}`. The shifting cases write about 100 MB each of values of 400, 1,600 "
+    "and 6,400 bytes, with a limit of 100 MB, `allkeys-random` and the same defragmentation "
+    "settings. The list has `list-compress-depth 1`.",
     run_cases)
