@@ -169,6 +169,10 @@ fn drop_slots_task(mut slots: SlotSet) -> Task {
     let mut cursor = 0;
     Task::background(move |executor| {
         let (server, start) = (executor.server.clone(), executor.ticks());
+        // The log is not enabled yet, so the AOF and the replicas would keep the keys.
+        if server.status.is_replaying() {
+            return TaskProgress::WouldBlock;
+        }
         // Replicas are catching up for a failover or shutdown, so the log must not grow.
         let handovers = [PausePurpose::Failover, PausePurpose::Shutdown];
         if handovers.iter().any(|reason| server.pause.is_active_for(*reason, executor.now_ms)) {

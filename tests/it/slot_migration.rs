@@ -3,8 +3,10 @@
 use std::io::Write;
 use std::path::PathBuf;
 
+use rustix::process::Signal;
+
 use crate::cluster::{call_node, form_cluster, node_text, wait_for_cluster};
-use crate::support::{Client, Reply, Server, wait_until};
+use crate::support::{Client, Reply, Server, encode, wait_until};
 
 /// The slot of the hash tag `{b}`. The first of two nodes serves it.
 pub(crate) const SLOT: u16 = 3300;
@@ -153,6 +155,29 @@ fn target_restart_ends_the_import_on_its_replica() {
         });
         assert_eq!(call_node(&source, "GET {b}key"), "\"value\"");
     }
+}
+
+/// Regression test: the keys were deleted before the log was enabled, so they stayed in the AOF and
+/// on the replica.
+#[test]
+fn slot_that_is_lost_while_loading_is_deleted_through_the_log() {
+    let options = [OPTIONS, &["--appendonly", "yes"]].concat();
+    let (mut source, target) = (Server::start(&options), Server::start(OPTIONS));
+    form_cluster(&[&source, &target]);
+    ok(&source, "SET {b}key value");
+    rewrite_aof(&source);
+    let [source_id, target_id] = [&source, &target].map(|node| node_text(node, "CLUSTER MYID"));
+    source.signal(Signal::TERM);
+    wait_until("the source exits", || source.has_exited());
+    ok(&target, &format!("CLUSTER SETSLOT {SLOT} IMPORTING {source_id}"));
+    ok(&target, &format!("CLUSTER SETSLOT {SLOT} NODE {target_id}"));
+    // The source hears of the new owner while it replays these commands.
+    append_to_aof(&source, &vec![&["SET", "{f}key", "value"][..]; 100_000]);
+    source.start_again(&options);
+    wait_until("the deletion is in the AOF", || {
+        let aof = std::fs::read(newest_incremental_aof(&source)).expect("the AOF exists");
+        aof.windows(6).any(|bytes| bytes == b"UNLINK")
+    });
 }
 
 /// Regression test: the target claimed slots whose keys had arrived after its final snapshot point.
@@ -337,20 +362,20 @@ fn buffer_limit_fails_a_stalled_migration_and_snapshots_still_work() {
     assert_eq!(call_node(source, "DEBUG DIGEST"), digest);
 }
 
-/// Appends commands to the newest incremental AOF of a stopped server.
-fn append_to_aof(node: &Server, commands: &[&[&str]]) {
+fn newest_incremental_aof(node: &Server) -> PathBuf {
     let files =
         std::fs::read_dir(node.dir().join("appendonlydir")).expect("the AOF directory exists");
     let paths = files.map(|file| file.expect("readable").path());
     let is_incremental = |path: &PathBuf| path.to_string_lossy().ends_with(".incr.aof");
-    let path = paths.filter(is_incremental).max().expect("an incremental file");
-    let mut file = std::fs::File::options().append(true).open(path).expect("writable");
-    for args in commands {
-        write!(file, "*{}\r\n", args.len()).expect("written");
-        for arg in *args {
-            write!(file, "${}\r\n{arg}\r\n", arg.len()).expect("written");
-        }
-    }
+    paths.filter(is_incremental).max().expect("an incremental file")
+}
+
+/// Appends commands to the newest incremental AOF of a stopped server.
+fn append_to_aof(node: &Server, commands: &[&[&str]]) {
+    let mut bytes = Vec::new();
+    commands.iter().for_each(|args| encode(&mut bytes, args));
+    let file = std::fs::File::options().append(true).open(newest_incremental_aof(node));
+    file.expect("writable").write_all(&bytes).expect("written");
 }
 
 /// The records are those that Redis 8.8 writes. The test feeds them to the replica through its
