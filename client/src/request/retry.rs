@@ -68,6 +68,11 @@ fn classify_error(core: &Core, request: &Request, node: &NodeHandle, error: Serv
             }
             None => Action::Done(Err(Error::Server(error))),
         },
+        // A node that has been removed from the cluster knows no owner, so it cannot redirect.
+        "CLUSTERDOWN" if error.message() == "Hash slot not served" => {
+            core.hints.raise(Hint::Uncovered);
+            Action::Backoff(Error::Server(error))
+        }
         "TRYAGAIN" | "LOADING" | "CLUSTERDOWN" | "MASTERDOWN" => {
             Action::Backoff(Error::Server(error))
         }

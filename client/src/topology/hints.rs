@@ -19,7 +19,7 @@ pub(crate) enum Hint {
     Moved = 1,
     /// A presumed primary rejected a write with `READONLY`.
     ReadOnly = 2,
-    /// A request used a slot that has no known owner.
+    /// A request used a slot whose owner is unknown to the client or to the node.
     Uncovered = 4,
     /// At least two consecutive connection attempts to a node failed.
     Unreachable = 8,
