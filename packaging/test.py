@@ -383,8 +383,8 @@ def check_pods(server: Path, work: Path) -> None:
 
     addresses = [f"127.0.1.{number + 1}" for number in range(PODS)]
     start_all(addresses)
-    assert "is formed" in form()
-    assert "already exists" in form()
+    assert "has 3 shard(s) and 6 node(s)" in form()
+    assert "Nothing to change" in form()
     wait_for("all pods to be ready", lambda: all(pod.is_ready() for pod in pods))
     roles = [re.search(r"role:(\w+)", pod.client().call("INFO", "replication"))[1] for pod in pods]
     assert roles == ["master"] * 3 + ["slave"] * 3, roles

@@ -8,8 +8,10 @@
 # one, read "The cluster bus" in docs/security.md.
 #
 # To add replicas, raise `replicas`, add the new pod names to the job `tsubame-form`, delete the job
-# and apply this file again. To add primaries, do the same and then run
-# `redis-cli --cluster rebalance --cluster-use-empty-masters`.
+# and apply this file again. To add a shard, raise `replicas` by two, wait for the pods, and run:
+#
+#   kubectl exec tsubame-0 -- tsubame cluster add-node tsubame-0.tsubame-nodes:6379 \
+#     tsubame-6.tsubame-nodes:6379 tsubame-7.tsubame-nodes:6379
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -126,6 +128,9 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
             - name: PASSWORD
               valueFrom: { secretKeyRef: { name: tsubame, key: password } }
+            # For `tsubame cluster` in `kubectl exec`.
+            - name: REDISCLI_AUTH
+              value: $(PASSWORD)
             - name: BUS_SECRET
               valueFrom: { secretKeyRef: { name: tsubame, key: bus-secret } }
             # To rotate: make this refer to a key with the old secret, put the new secret in
@@ -191,7 +196,8 @@ spec:
         - name: form
           image: tsubame:0.1.0
           args:
-            - form-cluster
+            - cluster
+            - create
             - --replicas
             - "1"
             - tsubame-0.tsubame-nodes:6379

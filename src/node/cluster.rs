@@ -84,6 +84,7 @@ fn apply_save_behavior(handle: &ClusterHandle, config: &Config) {
 pub fn start(server: Arc<Server>, prepared: PreparedNode) -> io::Result<JoinHandle<()>> {
     let source = server.config.bind_source_addr.string().parse::<IpAddr>().ok();
     let PreparedNode { handle, listeners } = prepared;
+    super::join::start(&server.config, &handle)?;
     let auth_policy = super::bus_auth::watch_policy(&server);
     let host = Host { server, watchdog: Watchdog::default(), auth_policy };
     bus::start(handle, Arc::new(host), listeners, source)

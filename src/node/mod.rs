@@ -3,5 +3,6 @@
 
 mod bus_auth;
 pub mod cluster;
+mod join;
 pub mod rebind;
 pub mod shutdown;

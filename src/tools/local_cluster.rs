@@ -10,18 +10,16 @@
 use std::ffi::OsString;
 use std::fs;
 use std::io;
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use signal_hook::consts::{SIGINT, SIGTERM};
 use tsubame_base::sys::{error_text, huge_pages};
 
-use super::form_cluster::{
-    Credentials, NodeConnection, Poller, form, password_from_env, tls_settings,
+use super::cluster::{
+    self, Connector, Error, Interrupt, Node as Connection, block_on, password_from_env,
+    tls_settings, wait_for,
 };
 use super::print;
 use crate::process::PARENT_PID_ENV;
@@ -36,6 +34,8 @@ following ports. The address of the first node's dashboard is printed.
 
 /// Timeout for each step of starting the nodes and forming the cluster.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
+/// A node that does not reply within this time counts as down in the status line.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Offset of a node's cluster bus port from its client port.
 const BUS_PORT_OFFSET: u16 = 10_000;
 /// A node's admin port is its client port plus a multiple of this. The offset is the same for all
@@ -111,7 +111,7 @@ struct Options {
     /// Number of replicas per primary.
     replicas: u16,
     /// How this tool connects to the nodes. With TLS, the nodes have no plain port.
-    credentials: Credentials,
+    connector: Connector,
     /// The names and values of the `tls-*` directives, which are removed from `args`.
     tls_directives: Vec<(String, String)>,
 }
@@ -138,7 +138,8 @@ impl Options {
         if args.port == 0 || args.tls && args.tls_port != 0 {
             (args.port, args.tls) = (std::mem::take(&mut args.tls_port), true);
         }
-        let credentials = Credentials {
+        let connector = Connector {
+            user: "default".to_owned(),
             password: args.requirepass.clone().or_else(password_from_env),
             tls: args.tls.then(|| tls_settings(&tls_directives)).transpose()?,
         };
@@ -155,7 +156,7 @@ impl Options {
         if args.kill_one && (args.nodes < 3 || replicas == 0) {
             return Err("--kill-one needs three primaries with a replica each".to_owned());
         }
-        Ok(Self { args, replicas, credentials, tls_directives })
+        Ok(Self { args, replicas, connector, tls_directives })
     }
 
     /// Returns the first admin port, or `None` if admin ports are disabled or no range is free. The
@@ -183,25 +184,26 @@ struct Node {
     process: Child,
     port: u16,
     admin_port: Option<u16>,
-    credentials: Credentials,
+    connector: Connector,
     log: PathBuf,
 }
 
 impl Node {
     /// Connects to the node, and fails if another process is listening on its port.
-    fn open(&self) -> io::Result<NodeConnection> {
-        let mut conn = NodeConnection::open(("127.0.0.1", self.port), &self.credentials)?;
-        let pid = info_field(&conn.call(&["INFO", "server"])?, "process_id");
+    async fn open(&self) -> Result<Connection, Error> {
+        let conn = self.connector.connect(&format!("127.0.0.1:{}", self.port)).await?;
+        let pid = conn.info("server").await?.number("process_id");
         if pid != u64::from(self.process.id()) {
             let text = format!("port {} belongs to another server (process {pid})", self.port);
-            return Err(io::Error::new(io::ErrorKind::AddrInUse, text));
+            return Err(Error::Other(text));
         }
         Ok(conn)
     }
 
     /// Returns `true` if the node responds, and an error if it never will.
-    fn is_up(&mut self) -> io::Result<bool> {
-        if let Some(status) = self.process.try_wait()? {
+    async fn is_up(&mut self) -> Result<bool, Error> {
+        let result = self.open().await;
+        if let Ok(Some(status)) = self.process.try_wait() {
             let log = fs::read(&self.log).unwrap_or_default();
             let log = String::from_utf8_lossy(&log);
             let lines: Vec<&str> = log.lines().filter(|line| !line.is_empty()).collect();
@@ -209,19 +211,11 @@ impl Node {
             let port = self.port;
             let text =
                 format!("the node on port {port} exited ({status}). Its last log lines:\n{end}");
-            return Err(io::Error::other(text));
+            return Err(Error::Other(text));
         }
-        match self.open() {
-            Ok(_) => Ok(true),
-            // A failed TLS handshake.
-            Err(error) if error.get_ref().is_some_and(|it| it.is::<rustls::Error>()) => Err(error),
-            // An error reply or a foreign process on the port is permanent.
-            Err(error)
-                if matches!(error.kind(), io::ErrorKind::AddrInUse | io::ErrorKind::Other) =>
-            {
-                Err(error)
-            }
-            Err(_) => Ok(false),
+        match result {
+            Err(Error::Unreachable { .. }) => Ok(false),
+            result => result.map(|_| true),
         }
     }
 }
@@ -246,10 +240,7 @@ impl Drop for Node {
 /// Runs a local cluster until it is interrupted.
 pub(super) fn run(args: Args) -> io::Result<()> {
     let options = &Options::new(args).map_err(io::Error::other)?;
-    let interrupted = Arc::new(AtomicBool::new(false));
-    for signal in [SIGINT, SIGTERM] {
-        signal_hook::flag::register(signal, interrupted.clone())?;
-    }
+    let interrupt = Interrupt::register()?;
     let (dir, is_temporary) = match &options.args.dir {
         Some(dir) => (dir.clone(), false),
         None => {
@@ -257,14 +248,14 @@ pub(super) fn run(args: Args) -> io::Result<()> {
             (std::env::temp_dir().join(name), true)
         }
     };
-    let result = serve(options, &dir, &interrupted);
+    let result = block_on(serve(options, &dir, &interrupt))?;
     if is_temporary && result.is_ok() {
         let _ = fs::remove_dir_all(&dir);
     }
     result
 }
 
-fn serve(options: &Options, dir: &Path, interrupted: &AtomicBool) -> io::Result<()> {
+async fn serve(options: &Options, dir: &Path, interrupt: &Interrupt) -> io::Result<()> {
     // The nodes would inherit the setting and assume that huge pages were disabled deliberately.
     huge_pages::resume();
     for port in options.ports() {
@@ -280,18 +271,25 @@ fn serve(options: &Options, dir: &Path, interrupted: &AtomicBool) -> io::Result<
         let admin_port = first_admin_port.map(|first| first + (port - options.args.port));
         nodes.push(start_node(options, dir, port, admin_port)?);
     }
-    let poller = Poller { interrupted, timeout: START_TIMEOUT };
-    for node in &mut nodes {
-        poller.wait_for(&format!("node {} to respond", node.port), || node.is_up())?;
-    }
-    let addrs: Vec<_> = options.ports().map(|port| (Ipv4Addr::LOCALHOST, port).into()).collect();
-    form(&addrs, options.args.nodes.into(), &options.credentials, poller)?;
-    announce(options, &nodes, dir);
-    if options.args.kill_one {
-        demo_failover(options, &mut nodes, dir, poller)?;
-    }
-    show_status(&nodes, interrupted);
+    interrupt.or(form(options, &mut nodes, dir)).await?;
+    // Only a signal ends the status display.
+    let _: Result<(), Error> = interrupt.or(show_status(&nodes)).await;
     print("\nStopping.\n");
+    Ok(())
+}
+
+async fn form(options: &Options, nodes: &mut [Node], dir: &Path) -> io::Result<()> {
+    for node in nodes.iter_mut() {
+        let goal = format!("node {} to respond", node.port);
+        wait_for(&goal, START_TIMEOUT, async || node.is_up().await).await?;
+    }
+    let addresses: Vec<_> = options.ports().map(|port| format!("127.0.0.1:{port}")).collect();
+    let connector = options.connector.clone();
+    cluster::create(connector, &addresses, options.replicas.into(), START_TIMEOUT).await?;
+    announce(options, nodes, dir);
+    if options.args.kill_one {
+        demo_failover(options, nodes, dir).await?;
+    }
     Ok(())
 }
 
@@ -307,7 +305,7 @@ fn start_node(
     let log = fs::File::options().create(true).append(true).open(&path)?;
     let mut command = Command::new(std::env::current_exe()?);
     command.current_dir(dir).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-    if options.credentials.tls.is_some() {
+    if options.connector.tls.is_some() {
         command.args(["--port", "0", "--tls-port", &port.to_string()]);
         command.args(["--tls-cluster", "yes", "--tls-replication", "yes"]);
     } else {
@@ -335,36 +333,35 @@ fn start_node(
     // The parent-death signal is tied to the spawning thread. This is the main thread, which lives
     // as long as the process.
     command.env(PARENT_PID_ENV, std::process::id().to_string());
-    let credentials = options.credentials.clone();
-    Ok(Node { process: command.spawn()?, port, admin_port, credentials, log: path })
+    let connector = options.connector.clone();
+    Ok(Node { process: command.spawn()?, port, admin_port, connector, log: path })
 }
 
 /// Kills a primary, reports how long the failover takes and restarts the node.
-fn demo_failover(
-    options: &Options,
-    nodes: &mut [Node],
-    dir: &Path,
-    poller: Poller<'_>,
-) -> io::Result<()> {
+async fn demo_failover(options: &Options, nodes: &mut [Node], dir: &Path) -> io::Result<()> {
     let (port, replica) = (nodes[0].port, nodes[usize::from(options.args.nodes)].port);
     print(&format!("Killing the primary on port {port}.\n"));
     nodes[0].process.kill()?;
     nodes[0].process.wait()?;
     let killed = Instant::now();
     let successor = &nodes[usize::from(options.args.nodes)];
-    poller.wait_for("its replica to take over", || {
-        let mut conn = successor.open()?;
-        Ok(conn.call(&["INFO", "replication"])?.contains("role:master")
-            && conn.call(&["CLUSTER", "INFO"])?.contains("cluster_state:ok"))
-    })?;
+    let conn = successor.open().await?;
+    wait_for("its replica to take over", START_TIMEOUT, async || {
+        Ok(conn.info("replication").await?.text("role") == "master" && conn.is_cluster_ok().await?)
+    })
+    .await?;
     let seconds = killed.elapsed().as_secs_f64();
     let text = format!("Its replica on port {replica} took over after {seconds:.1} s.\n");
     print(&text);
     nodes[0] = start_node(options, dir, port, nodes[0].admin_port)?;
-    poller.wait_for("the old primary to rejoin as a replica", || {
-        Ok(nodes[0].is_up()?
-            && nodes[0].open()?.call(&["INFO", "replication"])?.contains("master_link_status:up"))
-    })?;
+    wait_for("the old primary to rejoin as a replica", START_TIMEOUT, async || {
+        if !nodes[0].is_up().await? {
+            return Ok(false);
+        }
+        let info = nodes[0].open().await?.info("replication").await?;
+        Ok(info.text("master_link_status") == "up")
+    })
+    .await?;
     print(&format!("Port {port} is back, as a replica of {replica}.\n\n"));
     Ok(())
 }
@@ -392,7 +389,7 @@ fn announce(options: &Options, nodes: &[Node], dir: &Path) {
 
 /// The options that redis-cli needs to connect to the nodes.
 fn tls_flags(options: &Options) -> String {
-    if options.credentials.tls.is_none() {
+    if options.connector.tls.is_none() {
         return String::new();
     }
     let flags = options.tls_directives.iter().filter_map(|(name, path)| match name.as_str() {
@@ -405,32 +402,32 @@ fn tls_flags(options: &Options) -> String {
     format!(" --tls{}", flags.collect::<String>())
 }
 
-/// Updates a status line every second until interrupted. If the output is not a terminal, prints a
+/// Updates a status line every second, and never returns. If the output is not a terminal, prints a
 /// new line every ten seconds.
-fn show_status(nodes: &[Node], interrupted: &AtomicBool) {
+async fn show_status(nodes: &[Node]) -> Result<(), Error> {
     let is_terminal = rustix::termios::isatty(io::stdout());
-    let mut conns: Vec<Option<NodeConnection>> =
-        nodes.iter().map(|node| node.open().ok()).collect();
+    let mut conns: Vec<Option<Connection>> = vec![None; nodes.len()];
     let (mut last_total, mut last_time) = (None, Instant::now());
-    while !interrupted.load(Ordering::Relaxed) {
+    loop {
         let (mut keys, mut clients, mut commands, mut bytes, mut up) = (0, 0, 0, 0, 0);
         for (node, conn) in nodes.iter().zip(&mut conns) {
             if conn.is_none() {
-                *conn = node.open().ok();
+                *conn = node.open().await.ok();
             }
             let Some(open) = conn else { continue };
-            let (Ok(size), Ok(info)) = (open.call(&["DBSIZE"]), open.call(&["INFO"])) else {
+            let Ok(Ok(info)) = tokio::time::timeout(STATUS_TIMEOUT, open.info("default")).await
+            else {
                 *conn = None;
                 continue;
             };
             up += 1;
             // Replicas hold copies of the same keys.
-            if info.contains("role:master") {
-                keys += size.parse::<u64>().unwrap_or(0);
+            if info.text("role") == "master" {
+                keys += info.key_count();
             }
-            clients += info_field(&info, "connected_clients").saturating_sub(1);
-            commands += info_field(&info, "total_commands_processed");
-            bytes += info_field(&info, "used_memory");
+            clients += info.number("connected_clients").saturating_sub(1);
+            commands += info.number("total_commands_processed");
+            bytes += info.number("used_memory");
         }
         let elapsed = last_time.elapsed().as_secs_f64();
         let rate = last_total.map_or(0.0, |last| commands.saturating_sub(last) as f64 / elapsed);
@@ -445,19 +442,6 @@ fn show_status(nodes: &[Node], interrupted: &AtomicBool) {
         } else {
             print(&format!("{line}\n"));
         }
-        for _ in 0..if is_terminal { 10 } else { 100 } {
-            if interrupted.load(Ordering::Relaxed) {
-                return;
-            }
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        tokio::time::sleep(Duration::from_secs(if is_terminal { 1 } else { 10 })).await;
     }
-}
-
-fn info_field(info: &str, name: &str) -> u64 {
-    info.lines()
-        .filter_map(|line| line.split_once(':'))
-        .find(|(field, _)| *field == name)
-        .and_then(|(_, value)| value.trim().parse().ok())
-        .unwrap_or(0)
 }

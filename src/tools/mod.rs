@@ -6,7 +6,7 @@
 
 mod check_aof;
 mod check_rdb;
-mod form_cluster;
+mod cluster;
 mod local_cluster;
 mod manual;
 
@@ -24,8 +24,8 @@ use clap::{Command, CommandFactory, Parser, Subcommand};
 enum Tool {
     /// Runs a cluster on this machine until you press Ctrl-C.
     LocalCluster(local_cluster::Args),
-    /// Forms a cluster from running nodes. Run it again to add nodes.
-    FormCluster(form_cluster::Args),
+    /// Creates, inspects and resizes a cluster, and imports data into it.
+    Cluster(cluster::Args),
     /// Validates an RDB file and summarizes its contents.
     CheckRdb(check_rdb::Args),
     /// Validates an append-only file, and can truncate it at the first error or at a timestamp.
@@ -66,7 +66,7 @@ pub fn run(program: &str, args: &[Vec<u8>]) -> Option<ExitCode> {
     };
     let result = match tool {
         Tool::LocalCluster(args) => local_cluster::run(args),
-        Tool::FormCluster(args) => form_cluster::run(&args),
+        Tool::Cluster(args) => cluster::run(args),
         Tool::CheckRdb(args) => return Some(check_rdb::run(&args)),
         Tool::CheckAof(args) => return Some(check_aof::run(&args)),
         Tool::Man => {

@@ -220,6 +220,7 @@ guides! {
     moving: "moving.md",
     persistence: "persistence.md",
     cluster: "cluster.md",
+    importing: "importing.md",
     tuning: "tuning.md",
     monitoring: "monitoring.md",
     upgrades: "upgrades.md",

@@ -16,6 +16,7 @@ mod cluster;
 mod cluster_manager;
 mod cluster_scan;
 mod cluster_slots;
+mod cluster_tool;
 mod command_format;
 mod compat_regressions;
 mod config_info_parity;

@@ -842,12 +842,12 @@ fn unsupported_keys_and_signatures_are_reported() {
 }
 
 #[test]
-fn form_cluster_suggests_the_tls_flag_for_tls_nodes() {
+fn cluster_tool_suggests_the_tls_flag_for_tls_nodes() {
     let ca = TestCa::new();
     let node = ca.start(&["--cluster-enabled", "yes"]);
     for password in [None, Some(("REDISCLI_AUTH", "pw"))] {
         let mut tool = std::process::Command::new(Server::binary());
-        tool.args(["form-cluster", "--replicas", "0", "--timeout", "20"]).envs(password);
+        tool.args(["cluster", "create", "--replicas", "0", "--timeout", "20"]).envs(password);
         let output =
             tool.arg(format!("127.0.0.1:{}", node.port)).output().expect("failed to run the tool");
         let stderr = String::from_utf8_lossy(&output.stderr);
@@ -856,7 +856,7 @@ fn form_cluster_suggests_the_tls_flag_for_tls_nodes() {
 }
 
 #[test]
-fn form_cluster_connects_with_tls_and_verifies_the_nodes() {
+fn cluster_tool_connects_with_tls_and_verifies_the_nodes() {
     let ca = TestCa::new();
     // The bus port follows the TLS port only with `tls-cluster`.
     for tls_cluster in ["yes", "no"] {
@@ -864,7 +864,7 @@ fn form_cluster_connects_with_tls_and_verifies_the_nodes() {
         let nodes = [ca.start(&options), ca.start(&options)];
         let run = |authority: &TestCa| {
             let mut tool = std::process::Command::new(Server::binary());
-            tool.args(["form-cluster", "--replicas", "0", "--timeout", "60", "--tls"]);
+            tool.args(["cluster", "create", "--replicas", "0", "--timeout", "60", "--tls"]);
             tool.args(["--cacert", &authority.path("ca.crt")]);
             tool.args(["--cert", &ca.path("client.crt"), "--key", &ca.path("client.key")]);
             tool.args(nodes.iter().map(|node| format!("127.0.0.1:{}", node.port)));
@@ -874,7 +874,7 @@ fn form_cluster_connects_with_tls_and_verifies_the_nodes() {
         let output = run(&TestCa::new());
         assert!(output.contains("invalid peer certificate"), "{output}");
         let output = run(&ca);
-        assert!(output.contains("is formed"), "{output}");
+        assert!(output.contains("has 2 shard(s)"), "{output}");
     }
 }
 

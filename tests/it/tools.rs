@@ -22,7 +22,7 @@ fn run(line: &str) -> (Option<i32>, String, String) {
 #[test]
 fn every_tool_has_help_and_is_listed() {
     let (overview, script) = (run("--help").1, run("completions bash").1);
-    for tool in ["local-cluster", "form-cluster", "check-rdb", "check-aof", "man", "completions"] {
+    for tool in ["local-cluster", "cluster", "check-rdb", "check-aof", "man", "completions"] {
         let (code, help, _) = run(&format!("{tool} --help"));
         assert_eq!(code, Some(0), "{tool}");
         assert!(help.contains(&format!("Usage: tsubame {tool}")), "{help}");
@@ -38,10 +38,9 @@ fn usage_errors_exit_with_status_1() {
     for (line, cause) in [
         ("check-rdb", "<FILE>"),
         ("completions csh", "bash, zsh, fish"),
-        ("form-cluster a:1", "too few nodes"),
-        ("form-cluster --tls a:1 b:1", "--cacert"),
-        ("form-cluster --cacert ca a:1 b:1", "--tls"),
-        ("form-cluster --tls --cacert ca --cert crt a:1 b:1", "--key"),
+        ("cluster create a:1", "too few nodes"),
+        ("cluster create --cacert ca a:1 b:1", "--tls"),
+        ("cluster create --tls --cacert ca --cert crt a:1 b:1", "--key"),
         ("local-cluster --nodes 0 --requirepass", "a value is required"),
         ("local-cluster --save 60 1 --nodes many", "invalid value 'many'"),
         ("local-cluster --nodes 3 --threads 1 --nodes=2 --kill-one", "needs three primaries"),
@@ -64,16 +63,18 @@ fn check_aof_behaves_like_the_valkey_tool_under_its_name() {
 }
 
 #[test]
-fn form_cluster_names_primaryauth_if_replicas_cannot_authenticate() {
+fn cluster_tool_names_primaryauth_if_replicas_cannot_authenticate() {
     let nodes =
         [(); 2].map(|()| Server::start(&["--cluster-enabled", "yes", "--requirepass", "pw"]));
-    let line =
-        format!("form-cluster --timeout 1 127.0.0.1:{} 127.0.0.1:{}", nodes[0].port, nodes[1].port);
+    let line = format!(
+        "cluster create --timeout 1 127.0.0.1:{} 127.0.0.1:{}",
+        nodes[0].port, nodes[1].port
+    );
     // An earlier step may time out first. The next run continues from there.
     let mut error = String::new();
     wait_until("the tool waits for the replicas", || {
         error = run(&line).2;
-        error.contains("the replicas to synchronize")
+        error.contains("to synchronize")
     });
     assert!(error.contains("primaryauth"), "{error}");
 }

@@ -80,6 +80,38 @@ pub(super) fn hostname(value: &[u8]) -> Result<(), CheckError> {
     Ok(())
 }
 
+/// The value of `cluster-join`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct JoinAddress {
+    pub host: String,
+    pub port: u16,
+    pub bus_port: Option<u16>,
+}
+
+impl JoinAddress {
+    /// Parses `HOST:PORT` or `HOST:PORT@BUSPORT`. An IPv6 address may be in brackets.
+    pub fn parse(text: &str) -> Option<Self> {
+        let port_of = |text: &str| text.parse().ok().filter(|port: &u16| *port != 0);
+        let (address, bus_port) = match text.split_once('@') {
+            Some((address, bus_port)) => (address, Some(port_of(bus_port)?)),
+            None => (text, None),
+        };
+        let (host, port) = address.rsplit_once(':').filter(|(host, _)| !host.is_empty())?;
+        Some(Self {
+            host: host.trim_matches(['[', ']']).to_owned(),
+            port: port_of(port)?,
+            bus_port,
+        })
+    }
+}
+
+pub(super) fn join_address(value: &[u8]) -> Result<(), CheckError> {
+    match value.is_empty() || str::from_utf8(value).ok().and_then(JoinAddress::parse).is_some() {
+        true => Ok(()),
+        false => Err("cluster-join must be HOST:PORT or HOST:PORT@BUSPORT"),
+    }
+}
+
 pub(super) fn cluster_config_file(value: &[u8]) -> Result<(), CheckError> {
     match value {
         b"" => Err("cluster-config-file can't be empty"),

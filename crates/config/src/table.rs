@@ -216,6 +216,10 @@ directives! {
     cluster_databases: Int = int("cluster-databases", 1, 1, INT_MAX).immutable(),
     /// Enables cluster mode.
     cluster_enabled: Bool = yes_no("cluster-enabled", false).immutable(),
+    // Specific to Tsubame.
+    /// A node of the cluster to join at startup, as `HOST:PORT` or `HOST:PORT@BUSPORT`. Ignored if
+    /// this node has slots or knows other nodes.
+    cluster_join: Text = text("cluster-join").check(check::join_address).immutable(),
     /// Maximum send buffer of a cluster bus link, above which the link is closed. 0 means no limit.
     cluster_link_sendbuf_limit: Size = size("cluster-link-sendbuf-limit", 0),
     /// Timeout for `CLUSTER FAILOVER`, in milliseconds.

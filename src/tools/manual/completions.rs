@@ -138,7 +138,10 @@ fn fish(tools: &[Command]) -> String {
 fn tool_words(tool: &Command) -> String {
     let options = tool.get_arguments().filter_map(|arg| Some(format!("--{}", arg.get_long()?)));
     let keywords = tool.get_positionals().flat_map(|arg| arg.get_possible_values());
-    keywords.map(|word| word.get_name().to_owned()).chain(options).collect::<Vec<_>>().join(" ")
+    let mut words: Vec<String> = keywords.map(|word| word.get_name().to_owned()).collect();
+    words.extend(tool.get_subcommands().map(|action| action.get_name().to_owned()));
+    words.extend(options);
+    words.join(" ")
 }
 
 /// Returns the first sentence of the summary, for a one-line description.

@@ -62,6 +62,11 @@ pub(crate) fn man_page(tools: &[Command]) -> String {
         page.control("TP", []);
         page.text([bold(tool.get_name())]);
         page.text(markup(&format!("{}.", summary(tool))));
+        for action in tool.get_subcommands() {
+            page.control("TP", []);
+            page.text([bold(format!("{} {}", tool.get_name(), action.get_name()))]);
+            page.text(markup(&format!("{}.", summary(action))));
+        }
     }
     section(&mut page, "DIRECTIVES");
     let sizes = "A size is a number of bytes with an optional suffix: `k`, `m` or `g` for powers \

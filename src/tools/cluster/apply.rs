@@ -1,0 +1,269 @@
+//! Performs a [`Plan`]. The order of the steps keeps every intermediate state safe, and lets a later
+//! run recognize the steps that are complete.
+
+use std::time::{Duration, Instant};
+
+use tsubame_client::Value;
+use tsubame_cluster::SlotSet;
+
+use super::plan::{Failover, Plan};
+use super::topology::{Cluster, Member, View};
+use super::{Error, Node, POLL_INTERVAL, Result, Session, migrate, wait_for};
+
+/// With this setting, a shard that gives away its last slot starts a full sync from the new owner.
+const REPLICA_MIGRATION: &str = "cluster-allow-replica-migration";
+/// A node is removed once it has redirected no request for this time, or at the latest after the
+/// maximum.
+const DRAIN_QUIET_TIME: Duration = Duration::from_millis(500);
+const DRAIN_TIME_MAX: Duration = Duration::from_secs(10);
+
+pub(super) async fn run(session: &Session, cluster: &Cluster, plan: &Plan) -> Result<()> {
+    let members = &cluster.members;
+    join(session, cluster, plan).await?;
+    if let Some((source, targets)) = &plan.copies {
+        for &target in targets {
+            copy_users(session, members[*source].node()?, members[target].node()?).await?;
+            copy_functions(members[*source].node()?, members[target].node()?).await?;
+        }
+    }
+    for failover in &plan.failovers {
+        fail_over(session, members, failover).await?;
+    }
+    for &(replica, primary) in &plan.replicas {
+        let (node, id) = (members[replica].node()?, members[primary].id);
+        retry(session, node, "CLUSTER REPLICATE", &[id.as_str()]).await?;
+    }
+    // The slots of a failed node have an owner until the node is forgotten.
+    for member in members.iter().filter(|member| member.is_leaving && !member.is_up()) {
+        forget(session, cluster, member).await?;
+    }
+    for (owner, slots) in &plan.assignments {
+        let ranges = range_args(slots);
+        let ranges: Vec<&str> = ranges.iter().map(String::as_str).collect();
+        members[*owner].node()?.run("CLUSTER ADDSLOTSRANGE", &ranges).await?;
+    }
+    if plan.failovers.iter().all(|failover| failover.option.is_none()) {
+        wait_for_replicas(session, cluster).await?;
+    }
+    let leaving = || members.iter().filter(|member| member.is_leaving && member.is_up());
+    let mut reconfigured = Vec::new();
+    for member in leaving().filter(|_| !plan.moves.is_empty()) {
+        // This only saves work, so a missing permission is not an error.
+        let node = member.node()?;
+        if node.config(REPLICA_MIGRATION).await.is_ok_and(|value| value == "yes")
+            && node.run("CONFIG SET", &[REPLICA_MIGRATION, "no"]).await.is_ok()
+        {
+            reconfigured.push(node);
+        }
+    }
+    if !plan.moves.is_empty() {
+        // A new node refuses requests at first, so clients must not be redirected to it yet.
+        wait_until_serving(session, cluster).await?;
+    }
+    migrate::run(session, cluster, &plan.moves).await?;
+    wait_for("the nodes to agree on the owners of the slots", session.timeout, async || {
+        Ok(cluster.find_disagreeing().await?.is_none())
+    })
+    .await?;
+    if leaving().next().is_some() {
+        drain(leaving()).await?;
+    }
+    // Replicas go first. They would otherwise copy their primary after its reset.
+    for is_replica in [true, false] {
+        for member in leaving().filter(|member| member.primary.is_some() == is_replica) {
+            reset(session, cluster, member).await?;
+        }
+    }
+    for node in reconfigured {
+        node.run("CONFIG SET", &[REPLICA_MIGRATION, "yes"]).await?;
+    }
+    wait_until_serving(session, cluster).await
+}
+
+/// Returns the first and the last slot of each range.
+pub(super) fn range_args(slots: &SlotSet) -> Vec<String> {
+    let bounds = slots.ranges().into_iter().flat_map(|(first, last)| [first, last]);
+    bounds.map(|slot| slot.to_string()).collect()
+}
+
+/// Repeats a command that the node refuses until it has learned of an earlier step.
+pub(super) async fn retry(
+    session: &Session,
+    node: &Node,
+    command: &str,
+    args: &[&str],
+) -> Result<()> {
+    let started = Instant::now();
+    loop {
+        let Err(error) = node.run(command, args).await else { return Ok(()) };
+        let is_permanent = error.reply().is_none_or(|reply| {
+            reply.starts_with("NOPERM") || reply.to_lowercase().contains("unknown subcommand")
+        });
+        if is_permanent || started.elapsed() > session.timeout {
+            return Err(error);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Introduces the new nodes, and waits until all nodes know each other.
+async fn join(session: &Session, cluster: &Cluster, plan: &Plan) -> Result<()> {
+    if cluster.members.iter().any(|member| member.is_leaving) || !plan.failovers.is_empty() {
+        return Ok(());
+    }
+    if plan.copies.is_none() {
+        // In a new cluster, distinct epochs avoid waiting for the resolution of collisions. The
+        // command fails on a node that has an epoch or knows another node.
+        for (epoch, (_, node)) in (1u64..).zip(cluster.reachable()) {
+            _ = node.run("CLUSTER SET-CONFIG-EPOCH", &[&epoch.to_string()]).await;
+        }
+    }
+    for (member, node) in cluster.reachable().filter(|(member, _)| member.is_joining) {
+        let (ip, port) = (node.peer.ip().to_string(), node.peer.port().to_string());
+        // Gossip would take several seconds to introduce the node to all others.
+        let is_earlier = |other: &Member| !other.is_joining || other.id < member.id;
+        for (_, other) in cluster.reachable().filter(|(other, _)| is_earlier(other)) {
+            other.run("CLUSTER MEET", &[&ip, &port, &member.bus_port.to_string()]).await?;
+        }
+    }
+    let goal = "the nodes to know each other (check that their bus ports are reachable, and that \
+                cluster-bus-secret and tls-cluster are the same on all of them)";
+    wait_for(goal, session.timeout, async || {
+        for (_, node) in cluster.reachable() {
+            let view = View::read(node).await?;
+            if cluster.reachable().any(|(member, _)| view.get(member.id).is_none()) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    })
+    .await
+}
+
+/// Creates or updates the ACL users of `source` on `target`.
+async fn copy_users(session: &Session, source: &Node, target: &Node) -> Result<()> {
+    let wanted: Vec<String> = source.call("ACL LIST", &[]).await?;
+    let present: Vec<String> = target.call("ACL LIST", &[]).await?;
+    let missing: Vec<&String> = wanted.iter().filter(|user| !present.contains(user)).collect();
+    for user in &missing {
+        // Each line is `user NAME RULE...`. The server joins the words of a selector again.
+        let mut args: Vec<&str> = user.split(' ').skip(1).collect();
+        args.insert(args.len().min(1), "reset");
+        target.run("ACL SETUSER", &args).await?;
+    }
+    if !target.config("aclfile").await?.is_empty() {
+        target.run("ACL SAVE", &[]).await?;
+    } else if !missing.is_empty() {
+        session.report.warn(format!(
+            "{} has no aclfile and loses the copied ACL users when it restarts. Add them to its \
+             configuration file, or run CONFIG REWRITE",
+            target.address
+        ));
+    }
+    Ok(())
+}
+
+/// Loads the function libraries of `source` on `target`, which must be a primary.
+pub(super) async fn copy_functions(source: &Node, target: &Node) -> Result<()> {
+    if source.call::<Vec<Value>>("FUNCTION LIST", &[]).await?.is_empty() {
+        return Ok(());
+    }
+    let payload: Vec<u8> = source.call("FUNCTION DUMP", &[]).await?;
+    let request = target.client.cmd("FUNCTION RESTORE").arg(&payload[..]).arg("REPLACE");
+    request.as_().await.map_err(|error| target.error("FUNCTION RESTORE", error))
+}
+
+async fn fail_over(session: &Session, members: &[Member], failover: &Failover) -> Result<()> {
+    let (primary, replica) = (&members[failover.primary], &members[failover.replica]);
+    let node = replica.node()?;
+    if failover.option.is_none() {
+        let goal = format!("{} to synchronize", replica.address);
+        wait_for(&goal, session.timeout, async || is_synchronized(node).await).await?;
+    }
+    node.run("CLUSTER FAILOVER", failover.option.as_slice()).await?;
+    let goal = format!("{} to replace {} (see their logs)", replica.address, primary.address);
+    wait_for(&goal, session.timeout, async || {
+        let is_demoted = match primary.node.as_ref().ok().filter(|_| failover.option.is_none()) {
+            Some(old) => View::read(old).await?.members[0].primary.is_some(),
+            None => true,
+        };
+        Ok(is_demoted && !View::read(node).await?.members[0].slots.is_empty())
+    })
+    .await
+}
+
+async fn is_synchronized(node: &Node) -> Result<bool> {
+    Ok(node.info("replication").await?.text("master_link_status") == "up")
+}
+
+/// Waits until each replica of a reachable primary has completed its synchronization.
+async fn wait_for_replicas(session: &Session, cluster: &Cluster) -> Result<()> {
+    for (member, node) in cluster.reachable() {
+        if cluster.reachable().any(|(primary, _)| Some(primary.id) == member.primary) {
+            let goal = format!(
+                "the replica {} to synchronize (if the nodes require a password, check that \
+                 primaryauth is set on all of them)",
+                member.address
+            );
+            wait_for(&goal, session.timeout, async || is_synchronized(node).await).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Waits until every node serves requests and knows the role of every other node.
+async fn wait_until_serving(session: &Session, cluster: &Cluster) -> Result<()> {
+    // While a shard is down, the cluster may not serve requests at all.
+    let owners = cluster.reachable().map(|(member, _)| member.slots.len());
+    let is_complete = owners.sum::<u16>() == tsubame_cluster::SLOTS;
+    for (member, node) in cluster.reachable().filter(|_| is_complete) {
+        wait_for(&format!("{} to serve requests", member.address), session.timeout, async || {
+            let view = View::read(node).await?;
+            let knows_role =
+                |other: &Member| view.get(other.id).is_some_and(|it| it.primary == other.primary);
+            Ok(cluster.reachable().all(|(other, _)| knows_role(other))
+                && node.is_cluster_ok().await?)
+        })
+        .await?;
+    }
+    Ok(())
+}
+
+/// Waits until the nodes have redirected their clients. After a reset they can only send errors.
+async fn drain(nodes: impl Iterator<Item = &Member> + Clone) -> Result<()> {
+    let (started, mut previous) = (Instant::now(), None);
+    loop {
+        let mut redirects = 0;
+        for member in nodes.clone() {
+            redirects += member.node()?.info("errorstats").await?.part("errorstat_MOVED", "count");
+        }
+        if previous.replace(redirects) == Some(redirects) || started.elapsed() > DRAIN_TIME_MAX {
+            return Ok(());
+        }
+        tokio::time::sleep(DRAIN_QUIET_TIME).await;
+    }
+}
+
+/// Removes `member` from the view of every remaining node.
+async fn forget(session: &Session, cluster: &Cluster, member: &Member) -> Result<()> {
+    for (_, node) in cluster.reachable() {
+        if View::read(node).await?.get(member.id).is_some() {
+            retry(session, node, "CLUSTER FORGET", &[member.id.as_str()]).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Removes a live node, and makes it an empty node that belongs to no cluster.
+async fn reset(session: &Session, cluster: &Cluster, member: &Member) -> Result<()> {
+    let node = member.node()?;
+    // A failover may have promoted the node since the plan was made.
+    let own = View::read(node).await?.members.swap_remove(0);
+    if own.id != member.id || !own.slots.is_empty() {
+        let problem = format!("{} has changed its role; run the command again", member.address);
+        return Err(Error::Other(problem));
+    }
+    forget(session, cluster, member).await?;
+    // A primary refuses this until it has deleted the keys of its former slots.
+    retry(session, node, "CLUSTER RESET", &["HARD"]).await
+}

@@ -1,0 +1,204 @@
+//! Connections to single nodes.
+
+use std::collections::HashMap;
+use std::io;
+use std::net::SocketAddr;
+use std::str::FromStr;
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+use tsubame_client::{Client, ClientBuilder, Credentials, FromReply, Mode, Tls};
+use tsubame_config::{Config, SetContext};
+
+use super::{Error, Result};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Returns the password from `REDISCLI_AUTH`, the variable that redis-cli also reads.
+pub(in crate::tools) fn password_from_env() -> Option<String> {
+    std::env::var("REDISCLI_AUTH").ok()
+}
+
+/// Builds the TLS settings of a tool from the names and values of `tls-*` directives.
+pub(in crate::tools) fn tls_settings(directives: &[(String, String)]) -> Result<Tls, String> {
+    let config = Config::default();
+    for (name, value) in directives {
+        let set = config.set(&[(name.as_bytes(), value.as_bytes())], SetContext::default());
+        set.map_err(|error| error.to_string())?;
+    }
+    tsubame_transport::tls::client_config(&config).map(Tls::rustls).map_err(|it| it.to_string())
+}
+
+/// The values of the options `--cacert`, `--cert` and `--key`.
+pub(super) struct TlsFiles<'a> {
+    pub(super) cacert: &'a Option<String>,
+    pub(super) cert: &'a Option<String>,
+    pub(super) key: &'a Option<String>,
+}
+
+impl TlsFiles<'_> {
+    /// Returns the TLS settings if `is_enabled`. The names of the options start with `prefix`.
+    pub(super) fn load(&self, is_enabled: bool, prefix: &str) -> Result<Option<Tls>> {
+        let needs = |option, other| Error::Other(format!("{prefix}{option} needs {prefix}{other}"));
+        match (self.cacert, self.cert, self.key) {
+            (_, Some(_), None) => return Err(needs("cert", "key")),
+            (_, None, Some(_)) => return Err(needs("key", "cert")),
+            (None, Some(_), _) => return Err(needs("cert", "cacert")),
+            (Some(_), ..) if !is_enabled => return Err(needs("cacert", "tls")),
+            (None, ..) => {
+                let tls = is_enabled.then(Tls::system).transpose();
+                return tls.map_err(|error| Error::Other(error.to_string()));
+            }
+            (Some(_), ..) => {}
+        }
+        let files = [
+            ("tls-ca-cert-file", self.cacert),
+            ("tls-cert-file", self.cert),
+            ("tls-key-file", self.key),
+        ];
+        let directives: Vec<_> = (files.into_iter())
+            .filter_map(|(name, path)| Some((name.to_owned(), path.clone()?)))
+            .collect();
+        tls_settings(&directives).map(Some).map_err(Error::Other)
+    }
+}
+
+/// How a tool connects and authenticates to nodes.
+#[derive(Clone)]
+pub(in crate::tools) struct Connector {
+    pub(in crate::tools) user: String,
+    pub(in crate::tools) password: Option<String>,
+    pub(in crate::tools) tls: Option<Tls>,
+}
+
+impl Connector {
+    /// Connects to the node at `address`, which is `HOST:PORT`.
+    pub(in crate::tools) async fn connect(&self, address: &str) -> Result<Node> {
+        let builder = self.builder(address)?.mode(Mode::Standalone);
+        // This separates a node that is down from one that refuses the handshake.
+        let socket = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
+        let peer = (socket.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())))
+            .and_then(|socket| socket.peer_addr())
+            .map_err(|error| Error::Unreachable { address: address.to_owned(), error })?;
+        let client = builder.connect().await.map_err(|error| self.explain(address, &error))?;
+        Ok(Node { address: address.to_owned(), peer, client })
+    }
+
+    /// Returns a client for one database of the server or the whole cluster at `address`.
+    pub(super) async fn connect_to_keys(&self, address: &str, database: u32) -> Result<Client> {
+        let builder = self.builder(address)?.database(database);
+        builder.connect().await.map_err(|error| {
+            Error::Other(format!("{address}: cannot use database {database}: {error}"))
+        })
+    }
+
+    fn builder(&self, address: &str) -> Result<ClientBuilder> {
+        let builder = Client::builder().seed(address);
+        let mut builder = (builder.map_err(|error| Error::Other(error.to_string()))?)
+            .boot_timeout(CONNECT_TIMEOUT)
+            .connect_timeout(CONNECT_TIMEOUT)
+            .timeout(COMMAND_TIMEOUT)
+            .unresponsive_after(COMMAND_TIMEOUT)
+            // The tool limits the size of its batches itself.
+            .bytes_per_connection_max(usize::MAX / 2)
+            .client_name("tsubame-cluster");
+        if let Some(password) = &self.password {
+            builder = builder.credentials(Credentials::new(&self.user, password));
+        }
+        Ok(self.tls.iter().cloned().fold(builder, ClientBuilder::tls))
+    }
+
+    fn explain(&self, address: &str, error: &tsubame_client::Error) -> Error {
+        let text = error.to_string();
+        let hint = match self.tls {
+            _ if text.contains("NOAUTH") || text.contains("WRONGPASS") => {
+                "Check the user and the password; see --help"
+            }
+            Some(_) => "Check that this is a TLS port, and check the certificates",
+            None => "If this is a TLS port, use --tls",
+        };
+        Error::Other(format!("{address}: {text}. {hint}"))
+    }
+}
+
+/// A connection to one node. It reconnects by itself.
+#[derive(Debug, Clone)]
+pub(in crate::tools) struct Node {
+    pub(super) address: String,
+    /// The resolved address.
+    pub(super) peer: SocketAddr,
+    pub(super) client: Client,
+}
+
+impl Node {
+    /// Sends `command`, which is a name with an optional subcommand, followed by `args`.
+    pub(in crate::tools) async fn call<T: FromReply>(
+        &self,
+        command: &str,
+        args: &[&str],
+    ) -> Result<T> {
+        let request = args.iter().fold(self.client.cmd(command), |request, arg| request.arg(arg));
+        request.as_().await.map_err(|error| self.error(command, error))
+    }
+
+    /// Like [`Node::call`], but ignores a successful reply.
+    pub(super) async fn run(&self, command: &str, args: &[&str]) -> Result<()> {
+        self.call(command, args).await
+    }
+
+    pub(super) fn error(&self, command: &str, error: tsubame_client::Error) -> Error {
+        Error::Command { address: self.address.clone(), command: command.to_owned(), error }
+    }
+
+    pub(in crate::tools) async fn info(&self, section: &str) -> Result<Info> {
+        Ok(Info::parse(&self.call::<String>("INFO", &[section]).await?))
+    }
+
+    pub(in crate::tools) async fn is_cluster_ok(&self) -> Result<bool> {
+        let info = Info::parse(&self.call::<String>("CLUSTER INFO", &[]).await?);
+        Ok(info.text("cluster_state") == "ok")
+    }
+
+    pub(super) async fn config(&self, name: &str) -> Result<String> {
+        let mut values: HashMap<String, String> = self.call("CONFIG GET", &[name]).await?;
+        Ok(values.remove(name).unwrap_or_default())
+    }
+}
+
+/// The fields of an `INFO` reply.
+#[derive(Debug, Clone, Default)]
+pub(in crate::tools) struct Info(HashMap<String, String>);
+
+impl Info {
+    pub(super) fn parse(text: &str) -> Self {
+        let fields = text.lines().filter_map(|line| line.split_once(':'));
+        Self(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+    }
+
+    /// Returns a field, or an empty string if it is missing.
+    pub(in crate::tools) fn text(&self, name: &str) -> &str {
+        self.0.get(name).map_or("", String::as_str)
+    }
+
+    /// Returns a field, or 0 if it is missing.
+    pub(in crate::tools) fn number(&self, name: &str) -> u64 {
+        self.text(name).parse().unwrap_or(0)
+    }
+
+    /// Returns a part of a field such as `keys=1,expires=0`, or 0 if it is missing.
+    pub(super) fn part(&self, name: &str, part: &str) -> u64 {
+        let mut parts = self.text(name).split(',').filter_map(|pair| pair.split_once('='));
+        parts.find(|pair| pair.0 == part).and_then(|pair| pair.1.parse().ok()).unwrap_or(0)
+    }
+
+    /// Returns the numbers of the databases that have keys.
+    pub(super) fn databases(&self) -> impl Iterator<Item = u32> {
+        self.0.keys().filter_map(|name| u32::from_str(name.strip_prefix("db")?).ok())
+    }
+
+    /// Returns the number of keys in all databases.
+    pub(in crate::tools) fn key_count(&self) -> u64 {
+        self.databases().map(|database| self.part(&format!("db{database}"), "keys")).sum()
+    }
+}

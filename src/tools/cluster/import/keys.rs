@@ -1,0 +1,161 @@
+//! Copies and compares batches of keys with `DUMP` and `RESTORE`.
+
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+use tsubame_base::sys::unix_ms;
+use tsubame_client::{Client, Value};
+use tsubame_config::Config;
+use tsubame_storage::keyspace::value::Digest;
+use tsubame_storage::keyspace::{FromConfig, Obj, ValueRef};
+use tsubame_storage::rdb::{self, Decoded, Encoder, Format};
+use tsubame_types::Limits;
+
+use crate::tools::cluster::{Error, Result};
+
+/// The number of keys in a batch. The tool holds the values of one batch from each side in memory.
+pub(super) const BATCH_KEYS: usize = 256;
+/// Two TTLs count as equal within this difference, because they are read at different times.
+const TTL_TOLERANCE_MS: i64 = 2000;
+
+pub(super) type Key = Bytes;
+
+/// The state of a key that exists.
+struct Dump {
+    payload: Bytes,
+    ttl_ms: Option<i64>,
+}
+
+/// The clients for one database of both sides.
+#[derive(Clone)]
+pub(super) struct Database {
+    pub(super) source: Client,
+    pub(super) target: Client,
+}
+
+impl Database {
+    /// Gives the keys on the target their current state on the source, which may be absence.
+    pub(super) async fn copy(&self, keys: &[Key]) -> Result<()> {
+        write(&self.target, keys, &read(&self.source, keys, "source").await?).await
+    }
+
+    /// Deletes those of `keys` from the target that the source does not have.
+    pub(super) async fn prune(&self, keys: &[Key]) -> Result<()> {
+        let mut batch = self.source.batch();
+        keys.iter().for_each(|key| _ = batch.push(self.source.cmd("EXISTS").arg(&key[..])));
+        let exists = batch.run().await.all::<bool>();
+        let exists = exists.map_err(|error| Error::Other(format!("EXISTS failed: {error}")))?;
+        let missing = keys.iter().zip(exists).filter(|(_, exists)| !exists);
+        self.copy(&missing.map(|(key, _)| key.clone()).collect::<Vec<_>>()).await
+    }
+
+    /// Compares the keys and copies those that differ, which is normal after a write to the source.
+    /// Fails if the target then returns another value than the one that was written.
+    pub(super) async fn verify(&self, keys: &[Key]) -> Result<()> {
+        let (keys, written) = self.differences(keys).await?;
+        write(&self.target, &keys, &written).await?;
+        let stored = read(&self.target, &keys, "target").await?;
+        for ((key, written), stored) in keys.iter().zip(written).zip(stored) {
+            let is_intact = match (written, stored) {
+                (Some(written), Some(stored)) => is_same_value(&written.payload, &stored.payload),
+                // The key or its last field may have expired meanwhile.
+                (Some(written), None) => {
+                    written.ttl_ms.is_some()
+                        || digest(&written.payload, unix_ms()) == Some(Digest::default())
+                }
+                (None, stored) => stored.is_none(),
+            };
+            if !is_intact {
+                let key = key.escape_ascii();
+                return Err(Error::Other(format!("the key \"{key}\" differs after it was copied")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the keys that differ, and their state on the source.
+    async fn differences(&self, keys: &[Key]) -> Result<(Vec<Key>, Vec<Option<Dump>>)> {
+        let (source, target) = tokio::try_join!(
+            read(&self.source, keys, "source"),
+            read(&self.target, keys, "target")
+        )?;
+        let pairs = keys.iter().zip(source).zip(target);
+        let different = pairs.filter(|((_, source), target)| !is_equal(source, target));
+        Ok(different.map(|((key, source), _)| (key.clone(), source)).unzip())
+    }
+}
+
+async fn read(client: &Client, keys: &[Key], side: &str) -> Result<Vec<Option<Dump>>> {
+    let mut batch = client.batch();
+    for key in keys {
+        _ = batch.push(client.cmd("DUMP").arg(&key[..]));
+        _ = batch.push(client.cmd("PTTL").arg(&key[..]));
+    }
+    let replies = batch.run().await.all::<Value>();
+    let replies =
+        replies.map_err(|error| Error::Other(format!("cannot read the {side}: {error}")))?;
+    let dump = |pair: &[Value]| {
+        let (payload, ttl_ms) = (pair[0].as_bytes()?.clone(), pair[1].as_int()?);
+        // PTTL is -2 if the key is gone, and -1 if it has no TTL.
+        (ttl_ms != -2).then_some(Dump { payload, ttl_ms: (ttl_ms >= 0).then_some(ttl_ms) })
+    };
+    Ok(replies.chunks_exact(2).map(dump).collect())
+}
+
+async fn write(client: &Client, keys: &[Key], dumps: &[Option<Dump>]) -> Result<()> {
+    let mut batch = client.batch();
+    for (key, dump) in keys.iter().zip(dumps) {
+        let command = match dump {
+            // For RESTORE, a TTL of 0 means none.
+            Some(Dump { payload, ttl_ms }) => (client.cmd("RESTORE").arg(&key[..]))
+                .arg(ttl_ms.map_or(0, |ttl_ms| ttl_ms.max(1)))
+                .arg(&payload[..])
+                .arg("REPLACE"),
+            None => client.cmd("UNLINK").arg(&key[..]),
+        };
+        _ = batch.push(command.idempotent());
+    }
+    for (key, result) in keys.iter().zip(batch.run().await.into_results()) {
+        result.map_err(|error| {
+            Error::Other(format!("cannot write the key \"{}\": {error}", key.escape_ascii()))
+        })?;
+    }
+    Ok(())
+}
+
+fn is_equal(a: &Option<Dump>, b: &Option<Dump>) -> bool {
+    let (Some(a), Some(b)) = (a, b) else { return a.is_none() && b.is_none() };
+    let has_equal_ttl = match (a.ttl_ms, b.ttl_ms) {
+        (Some(a), Some(b)) => (a - b).abs() <= TTL_TOLERANCE_MS,
+        (a, b) => a == b,
+    };
+    has_equal_ttl && is_same_value(&a.payload, &b.payload)
+}
+
+fn is_same_value(a: &[u8], b: &[u8]) -> bool {
+    let now_ms = unix_ms();
+    a == b || digest(a, now_ms).is_some_and(|it| Some(it) == digest(b, now_ms))
+}
+
+/// Returns a hash of a payload that does not depend on its encoding or the order of its elements.
+/// It is the default digest for an empty value, and `None` for an invalid payload.
+fn digest(payload: &[u8], now_ms: u64) -> Option<Digest> {
+    static LIMITS: LazyLock<Limits> = LazyLock::new(|| Limits::from_config(&Config::default()));
+    let mut digest = Digest::default();
+    let Decoded::Entry(entry) = rdb::restore(payload, b"", None, &LIMITS, now_ms, false).ok()?
+    else {
+        return Some(digest);
+    };
+    digest.mix_type(entry.kind().descriptor());
+    match entry.value() {
+        ValueRef::Int(int) => digest.mix(int.to_string().as_bytes()),
+        ValueRef::Bytes(bytes) => digest.mix(bytes),
+        // The digest of a stream omits its consumer groups.
+        value @ ValueRef::Obj(Obj::Stream(_)) => {
+            let encoder = Encoder { format: Format::Valkey80, compress: false };
+            digest.mix(&rdb::dump(&encoder, value).ok()?);
+        }
+        ValueRef::Obj(obj) => obj.digest(&mut digest, now_ms),
+    }
+    Some(digest)
+}

@@ -1,0 +1,356 @@
+//! Reads the state of a cluster from its nodes.
+
+use std::collections::BTreeMap;
+
+use tokio::task::JoinSet;
+use tsubame_cluster::{NodeId, SLOTS, SlotSet};
+
+use super::{Connector, Error, Info, Node, Result, Session, migrate, wait_for};
+
+/// The shortest part of a node ID that names a node.
+const ID_PREFIX_LEN_MIN: usize = 8;
+
+/// A node, as `CLUSTER NODES` and the node itself describe it.
+#[derive(Debug, Clone)]
+pub(super) struct Member {
+    pub(super) id: NodeId,
+    /// `HOST:PORT`, for messages.
+    pub(super) address: String,
+    pub(super) ip: String,
+    hostname: String,
+    port: u16,
+    pub(super) bus_port: u16,
+    /// The value of `availability-zone`, or an empty string.
+    pub(super) zone: String,
+    pub(super) primary: Option<NodeId>,
+    pub(super) slots: SlotSet,
+    /// The cluster suspects or has agreed that the node is down.
+    pub(super) is_failed: bool,
+    /// The node has slots in the importing or migrating state of `CLUSTER SETSLOT`.
+    pub(super) has_open_slots: bool,
+    /// The node is not in the cluster yet.
+    pub(super) is_joining: bool,
+    /// The plan removes the node.
+    pub(super) is_leaving: bool,
+    /// The connection, or the reason why there is none.
+    pub(super) node: Result<Node, String>,
+    pub(super) info: Info,
+}
+
+impl Member {
+    /// Parses a line of `CLUSTER NODES`.
+    pub(super) fn parse(line: &str) -> Option<Self> {
+        let fields: Vec<&str> = line.split(' ').collect();
+        let [id, endpoint, flags, primary, _, _, _, _, ranges @ ..] = &fields[..] else {
+            return None;
+        };
+        let mut endpoint = endpoint.split(',');
+        let (address, bus_port) = endpoint.next()?.split_once('@')?;
+        let (ip, port) = address.rsplit_once(':')?;
+        let port = port.parse().ok()?;
+        let mut slots = SlotSet::new();
+        for range in ranges.iter().filter(|range| !range.starts_with('[')) {
+            let (first, last) = range.split_once('-').unwrap_or((range, range));
+            let last = last.parse().ok().filter(|last| *last < SLOTS)?;
+            slots.insert_all(&(first.parse().ok()?..=last).collect());
+        }
+        Some(Self {
+            id: NodeId::parse(id.as_bytes())?,
+            address: join_address(ip, port),
+            ip: ip.to_owned(),
+            hostname: endpoint.next().unwrap_or_default().to_owned(),
+            port,
+            bus_port: bus_port.parse().ok()?,
+            zone: String::new(),
+            primary: NodeId::parse(primary.as_bytes()),
+            slots,
+            is_failed: flags.split(',').any(|flag| matches!(flag, "fail" | "fail?" | "noaddr")),
+            has_open_slots: ranges.iter().any(|range| range.starts_with('[')),
+            is_joining: false,
+            is_leaving: false,
+            node: Err("not connected".to_owned()),
+            info: Info::default(),
+        })
+    }
+
+    pub(super) fn node(&self) -> Result<&Node> {
+        self.node.as_ref().map_err(|cause| Error::Other(cause.clone()))
+    }
+
+    /// Returns `true` if the node has answered the tool.
+    pub(super) fn is_up(&self) -> bool {
+        !self.info.text("role").is_empty()
+    }
+
+    /// Returns the ID of the primary of the node's shard.
+    pub(super) fn shard(&self) -> NodeId {
+        self.primary.unwrap_or(self.id)
+    }
+
+    pub(super) fn replication_offset(&self) -> u64 {
+        self.info.number("master_repl_offset")
+    }
+
+    /// Describes the node that `node` is connected to, and returns its view of the cluster too.
+    async fn describe(node: Node) -> Result<(Self, View)> {
+        let view = View::read(&node).await?;
+        let mut member = view.members[0].clone();
+        member.info = node.info("default").await?;
+        member.zone = member.info.text("availability_zone").to_owned();
+        // A node learns its address from the first node that contacts it.
+        if member.ip.is_empty() {
+            member.ip = node.peer.ip().to_string();
+        }
+        member.address.clone_from(&node.address);
+        member.node = Ok(node);
+        Ok((member, view))
+    }
+
+    /// Connects to the node. Its role and details then come from the node itself.
+    async fn connect(mut self, connector: Connector) -> Self {
+        // A certificate is more likely to contain the host name than the IP address.
+        let uses_hostname = connector.tls.is_some() && !self.hostname.is_empty();
+        let address =
+            join_address(if uses_hostname { &self.hostname } else { &self.ip }, self.port);
+        let own = async { Self::describe(connector.connect(&address).await?).await };
+        match own.await {
+            Ok((own, _)) if own.id == self.id => {
+                return Self { slots: self.slots, is_failed: self.is_failed, ..own };
+            }
+            Ok(_) => self.node = Err(format!("{address} now belongs to another node")),
+            Err(error) => self.node = Err(error.to_string()),
+        }
+        self
+    }
+
+    fn has_name(&self, name: &str) -> bool {
+        let addresses = [&self.ip, &self.hostname].map(|host| join_address(host, self.port));
+        name == self.address
+            || addresses.iter().any(|address| address == name)
+            || name.len() >= ID_PREFIX_LEN_MIN && self.id.as_str().starts_with(name)
+    }
+}
+
+fn join_address(host: &str, port: u16) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
+/// The slots of each primary that has any.
+pub(super) type SlotOwners = BTreeMap<NodeId, SlotSet>;
+
+pub(super) fn slot_owners(members: &[Member]) -> SlotOwners {
+    let owners = members.iter().filter(|member| !member.slots.is_empty());
+    owners.map(|member| (member.id, member.slots.clone())).collect()
+}
+
+/// Returns the slots that no member serves.
+pub(super) fn unassigned_slots(members: &[Member]) -> SlotSet {
+    members.iter().fold((0..SLOTS).collect(), |rest, member| rest.difference(&member.slots))
+}
+
+/// The cluster according to one node.
+pub(super) struct View {
+    /// The node itself comes first. Nodes in a handshake are omitted.
+    pub(super) members: Vec<Member>,
+}
+
+impl View {
+    pub(super) async fn read(node: &Node) -> Result<Self> {
+        let text: String = node.call("CLUSTER NODES", &[]).await?;
+        let has_flag =
+            |line: &str, flag| line.split(' ').nth(2).is_some_and(|it| it.contains(flag));
+        let mut lines: Vec<&str> = text.lines().filter(|it| !has_flag(it, "handshake")).collect();
+        lines.sort_by_key(|line| !has_flag(line, "myself"));
+        match lines.into_iter().map(Member::parse).collect::<Option<Vec<_>>>() {
+            Some(members) if !members.is_empty() => Ok(Self { members }),
+            _ => Err(Error::Other(format!("{}: invalid reply to CLUSTER NODES", node.address))),
+        }
+    }
+
+    pub(super) fn get(&self, id: NodeId) -> Option<&Member> {
+        self.members.iter().find(|member| member.id == id)
+    }
+}
+
+/// The nodes of a cluster, with a connection to each that is reachable.
+pub(super) struct Cluster {
+    pub(super) members: Vec<Member>,
+}
+
+impl Cluster {
+    /// Reads the cluster that the node at `address` belongs to.
+    pub(super) async fn load(connector: &Connector, address: &str) -> Result<Self> {
+        let (seed, view) = Member::describe(connector.connect(address).await?).await?;
+        let others = view.members.into_iter().skip(1);
+        let tasks: JoinSet<_> = others.map(|member| member.connect(connector.clone())).collect();
+        let mut members = tasks.join_all().await;
+        members.push(seed);
+        members.sort_by(|a, b| (&a.ip, a.port, a.id).cmp(&(&b.ip, b.port, b.id)));
+        Ok(Self { members })
+    }
+
+    /// Like [`Cluster::load`], but first waits for running slot migrations, which an interrupted
+    /// command may have left, and for the nodes to agree on the owners of the slots.
+    pub(super) async fn load_stable(session: &Session, address: &str) -> Result<Self> {
+        let mut cluster = Self { members: Vec::new() };
+        let goal = "slot migrations to end and the nodes to agree on the owners of the slots";
+        wait_for(goal, session.timeout, async || {
+            cluster = Self::load(&session.connector, address).await?;
+            for (_, node) in cluster.reachable() {
+                if migrate::is_running(node).await? {
+                    return Ok(false);
+                }
+            }
+            Ok(cluster.find_disagreeing().await?.is_none())
+        })
+        .await?;
+        Ok(cluster)
+    }
+
+    /// Iterates over the reachable nodes that remain in the cluster.
+    pub(super) fn reachable(&self) -> impl Iterator<Item = (&Member, &Node)> {
+        let members = self.members.iter().filter(|member| !member.is_leaving);
+        members.filter_map(|member| Some((member, member.node.as_ref().ok()?)))
+    }
+
+    /// Returns a node that does not see the slots with the owners in `self.members`.
+    pub(super) async fn find_disagreeing(&self) -> Result<Option<&Member>> {
+        let owners = slot_owners(&self.members);
+        for (member, node) in self.reachable() {
+            if slot_owners(&View::read(node).await?.members) != owners {
+                return Ok(Some(member));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the index of the member with this address or ID.
+    pub(super) fn find(&self, name: &str) -> Result<usize> {
+        self.try_find(name)?.ok_or_else(|| Error::Other(format!("{name} is not in the cluster")))
+    }
+
+    fn try_find(&self, name: &str) -> Result<Option<usize>> {
+        let mut found = (0..self.members.len()).filter(|at| self.members[*at].has_name(name));
+        match (found.next(), found.next()) {
+            (first, None) => Ok(first),
+            _ => Err(Error::Other(format!("{name} matches several nodes; use a node ID"))),
+        }
+    }
+
+    /// Returns the index of each node, after adding those that are not members yet. Fails if a node
+    /// belongs to another cluster or has keys, which it would lose.
+    pub(super) async fn add_candidates(&mut self, nodes: Vec<Node>) -> Result<Vec<usize>> {
+        let mut indexes = Vec::new();
+        for node in nodes {
+            let (own, view) = Member::describe(node).await?;
+            let position = |id| self.members.iter().position(|member| member.id == id);
+            let refuse = |problem| Err(Error::Other(format!("{} {problem}", own.address)));
+            let index = position(own.id).unwrap_or(self.members.len());
+            if indexes.contains(&index) {
+                return refuse("is listed twice");
+            } else if let Some(known) = self.members.get(index) {
+                self.members[index] = Member { slots: known.slots.clone(), ..own };
+            } else if slot_owners(&view.members).into_keys().any(|id| position(id).is_none()) {
+                return refuse("has slots or belongs to another cluster");
+            } else if own.info.key_count() > 0 {
+                return refuse("is not empty");
+            } else {
+                self.members.push(Member { is_joining: true, ..own });
+            }
+            indexes.push(index);
+        }
+        Ok(indexes)
+    }
+
+    /// Returns the indexes of the nodes to remove. This includes a node that the cluster has
+    /// already forgotten, but that still needs to be reset.
+    pub(super) async fn find_departing(
+        &mut self,
+        session: &Session,
+        names: &[String],
+    ) -> Result<Vec<usize>> {
+        let mut indexes = Vec::new();
+        for name in names {
+            if let Some(index) = self.try_find(name)? {
+                indexes.push(index);
+                continue;
+            }
+            let own = async { Member::describe(session.connector.connect(name).await?).await };
+            let position = |id| self.members.iter().position(|member| member.id == id);
+            match own.await {
+                Ok((own, _)) if position(own.id).is_some() => indexes.extend(position(own.id)),
+                Ok((own, view))
+                    if own.slots.is_empty()
+                        && view.members.iter().any(|member| position(member.id).is_some()) =>
+                {
+                    indexes.push(self.members.len());
+                    self.members.push(own);
+                }
+                _ => session.report.warn(format!("{name} is not in the cluster")),
+            }
+        }
+        Ok(indexes)
+    }
+}
+
+/// Connects to nodes, and waits for those that have not started yet.
+pub(super) async fn connect_all(session: &Session, addresses: &[String]) -> Result<Vec<Node>> {
+    let mut nodes = Vec::new();
+    for address in addresses {
+        let mut is_reported = false;
+        wait_for(&format!("{address} to accept connections"), session.timeout, async || {
+            match session.connector.connect(address).await {
+                Ok(node) => nodes.push(node),
+                Err(error @ Error::Unreachable { .. }) => {
+                    if !std::mem::replace(&mut is_reported, true) {
+                        session.report.say(&format!("Waiting for {error}"));
+                    }
+                    return Ok(false);
+                }
+                Err(error) => return Err(error),
+            }
+            Ok(true)
+        })
+        .await?;
+    }
+    Ok(nodes)
+}
+
+/// Returns the address of the first node that knows the most of an existing cluster.
+pub(super) async fn find_seed(nodes: &[Node]) -> Result<String> {
+    let mut best = ((0, 0), String::new());
+    for node in nodes {
+        let members = View::read(node).await?.members;
+        let knowledge = (SLOTS - unassigned_slots(&members).len(), members.len());
+        if knowledge > best.0 {
+            best = (knowledge, node.address.clone());
+        }
+    }
+    Ok(best.1)
+}
+
+/// Returns a reachable member without slots, for tests of the planning code.
+#[cfg(test)]
+pub(super) fn test_member(number: usize, ip: &str, zone: &str) -> Member {
+    let line = format!("{number:040x} {ip}:{number}@1 master - 0 0 0 connected");
+    let member = Member::parse(&line).expect("a valid line");
+    Member { zone: zone.to_owned(), info: Info::parse("role:master"), ..member }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn line_with_ipv6_address_and_open_slot_is_parsed() {
+        let id = "a".repeat(40);
+        let line =
+            format!("{id} ::1:7000@17000,db1 master,fail? - 0 0 1 connected 0-2 9 [3-<-{id}]");
+        let member = Member::parse(&line).expect("a valid line");
+        assert_eq!(member.slots.ranges(), [(0, 2), (9, 9)]);
+        assert!(member.is_failed && member.has_open_slots && member.primary.is_none());
+        assert!(["[::1]:7000", "db1:7000", "aaaaaaaa"].iter().all(|name| member.has_name(name)));
+        assert!(!member.has_name("aaaa"));
+        assert!(Member::parse(&line.replace(" 9 ", " 16384 ")).is_none());
+    }
+}

@@ -1,0 +1,349 @@
+//! Tests of `tsubame cluster` and `cluster-join`. The guides `cluster.md` and `importing.md` cover
+//! their basic use.
+
+use std::io::{BufRead, BufReader};
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+
+use crate::cluster::{call_node, node_text};
+use crate::slot_migration::{await_state, ok, run};
+use crate::support::{Server, wait_until};
+
+const OPTIONS: &[&str] = &[
+    "--cluster-enabled",
+    "yes",
+    "--cluster-node-timeout",
+    "60000",
+    "--cluster-manual-failover-timeout",
+    "60000",
+    "--cluster-databases",
+    "2",
+    "--cluster-slot-stats-enabled",
+    "yes",
+    "--repl-diskless-sync-delay",
+    "0",
+    "--enable-debug-command",
+    "yes",
+];
+
+fn start_nodes<const N: usize>() -> [Server; N] {
+    [(); N].map(|()| Server::start(OPTIONS))
+}
+
+fn addresses(nodes: &[Server]) -> String {
+    let addresses: Vec<String> = nodes.iter().map(address).collect();
+    addresses.join(" ")
+}
+
+fn address(node: &Server) -> String {
+    format!("127.0.0.1:{}", node.port)
+}
+
+fn spawn(line: &str) -> Child {
+    let mut command = Command::new(Server::binary());
+    command.args(["cluster", "--json", "--timeout", "60"]).args(line.split(' '));
+    command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the tool starts")
+}
+
+fn finish(tool: Child) -> Value {
+    let output = tool.wait_with_output().expect("the tool exits");
+    let report: Value = serde_json::from_slice(&output.stdout)
+        .unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&output.stderr)));
+    assert_eq!(output.status.success(), report["error"].is_null(), "{report:#}");
+    report
+}
+
+fn terminate(tool: Child) -> Value {
+    let pid = Pid::from_raw(tool.id() as i32).expect("a process ID");
+    kill_process(pid, Signal::TERM).expect("the signal is sent");
+    finish(tool)
+}
+
+#[track_caller]
+fn succeed(line: &str) -> Value {
+    let report = finish(spawn(line));
+    assert!(report["error"].is_null(), "{line}: {report:#}");
+    report
+}
+
+#[track_caller]
+fn fail(line: &str, cause: &str) {
+    let report = finish(spawn(line));
+    assert!(report["error"].as_str().is_some_and(|it| it.contains(cause)), "{line}: {report:#}");
+}
+
+fn actions(report: &Value) -> Vec<&str> {
+    let steps = report["steps"].as_array().expect("a list of steps");
+    steps.iter().filter_map(|step| step["action"].as_str()).collect()
+}
+
+/// Returns the number of slots that each of `nodes` serves. The cluster must be healthy.
+fn slot_counts(nodes: &[Server]) -> Vec<u64> {
+    let status = succeed(&format!("status {}", address(&nodes[0])));
+    let count = |node: &Server| {
+        let all = status["nodes"].as_array().expect("a list of nodes");
+        let found = all.iter().find(|it| it["address"] == address(node)).expect("a member");
+        let ranges: Vec<(u64, u64)> =
+            serde_json::from_value(found["slots"].clone()).expect("slot ranges");
+        ranges.iter().map(|(first, last)| last - first + 1).sum()
+    };
+    nodes.iter().map(count).collect()
+}
+
+/// Runs `work` with a cluster client.
+fn with_client<T>(seed: &Server, work: impl AsyncFnOnce(tsubame_client::Client) -> T) -> T {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.expect("a runtime").block_on(async {
+        let builder = tsubame_client::Client::builder().seed(&address(seed)).expect("an address");
+        let builder = builder.timeout(crate::support::TEST_TIMEOUT);
+        work(builder.connect().await.expect("a connection")).await
+    })
+}
+
+#[test]
+fn scaling_out_and_in_fails_no_request() {
+    const KEYS: u64 = 500;
+    let nodes: [Server; 6] = start_nodes();
+    let (seed, new) = (address(&nodes[0]), addresses(&nodes[4..]));
+    succeed(&format!("create {}", addresses(&nodes[..4])));
+    let library = "#!lua name=lib\nredis.register_function('seven', function() return 7 end)";
+    for node in &nodes[..2] {
+        node.client().call(&["FUNCTION", "LOAD", library]);
+        ok(node, "ACL SETUSER app on >secret ~app:* +get (~other:* +set)");
+    }
+    let (is_done, sent) = (&AtomicBool::new(false), &AtomicU64::new(0));
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            with_client(&nodes[0], async |client| {
+                // The limit ends the thread if the test fails.
+                for n in (0..500_000).take_while(|_| !is_done.load(Ordering::Relaxed)) {
+                    let count = client.incr(format!("key:{}", n % KEYS)).await.expect("no error");
+                    assert_eq!(count as u64, n / KEYS + 1);
+                    sent.store(n, Ordering::Relaxed);
+                }
+            });
+        });
+        let await_round = || {
+            let goal = sent.load(Ordering::Relaxed) + KEYS;
+            wait_until("the client has used every key", || sent.load(Ordering::Relaxed) > goal);
+        };
+        await_round();
+        let planned = succeed(&format!("add-node {seed} {new} --dry-run"));
+        assert_eq!(node_text(&nodes[0], "CLUSTER NODES").lines().count(), 4);
+        assert_eq!(succeed(&format!("add-node {seed} {new}"))["steps"], planned["steps"]);
+        assert!(actions(&succeed(&format!("add-node {seed} {new}"))).is_empty());
+        let counts = slot_counts(&nodes);
+        assert!([0, 1, 4].iter().all(|at| (5461..=5462).contains(&counts[*at])), "{counts:?}");
+        for node in &nodes[4..] {
+            assert_eq!(call_node(node, "ACL GETUSER app"), call_node(&nodes[0], "ACL GETUSER app"));
+            assert!(call_node(node, "FUNCTION LIST").contains("seven"));
+        }
+        await_round();
+        with_client(&nodes[0], async |idle| {
+            succeed(&format!("remove-node {seed} {} --shard", address(&nodes[5])));
+            // This client still has the removed shard in its slot map.
+            for n in 0..20 {
+                idle.get(format!("key:{n}")).await.expect("no error");
+            }
+        });
+        assert_eq!(slot_counts(&nodes[..4]), [8192, 8192, 0, 0]);
+        await_round();
+        is_done.store(true, Ordering::Relaxed);
+    });
+    for node in &nodes[4..] {
+        assert_eq!(node_text(node, "CLUSTER NODES").lines().count(), 1);
+        assert_eq!(call_node(node, "DBSIZE"), ":0");
+    }
+    assert!(actions(&succeed(&format!("remove-node {seed} {new}"))).is_empty());
+}
+
+#[test]
+fn interrupted_command_continues_when_it_is_run_again() {
+    let nodes: [Server; 2] = start_nodes();
+    succeed(&format!("create --replicas 0 {}", address(&nodes[0])));
+    ok(&nodes[0], "DEBUG POPULATE 2000");
+    ok(&nodes[0], "DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
+    let line = format!("add-node {}", addresses(&nodes));
+    let tool = spawn(&line);
+    await_state(&nodes[0], "waiting-to-pause");
+    assert_eq!(terminate(tool)["error"], "interrupted");
+    let tool = spawn(&line);
+    ok(&nodes[0], "DEBUG SLOTMIGRATION PREVENT-PAUSE 0");
+    assert_eq!(actions(&finish(tool)), ["move"]);
+    assert_eq!(slot_counts(&nodes), [8192, 8192]);
+    let status = || finish(spawn(&format!("status {}", address(&nodes[0]))));
+    wait_until("each key is on one node", || {
+        let nodes = &status()["nodes"];
+        [0, 1].iter().filter_map(|at| nodes[at]["keys"].as_u64()).sum::<u64>() == 2000
+    });
+}
+
+#[test]
+fn nodes_that_would_lose_keys_are_refused() {
+    let nodes: [Server; 3] = start_nodes();
+    let [a, b, c] = nodes.each_ref().map(address);
+    for node in &nodes[..2] {
+        succeed(&format!("create --replicas 0 {}", address(node)));
+    }
+    fail(&format!("add-node {a} {b}"), "another cluster");
+    fail(&format!("create {a} {b}"), "another cluster");
+    fail(&format!("add-node {a} {c} {c}"), "listed twice");
+    fail(&format!("remove-node {a} {a}"), "the last shard");
+    ok(&nodes[0], "DEBUG POPULATE 200 key 100000");
+    ok(&nodes[2], "CONFIG SET maxmemory 8mb");
+    fail(&format!("add-node {a} {c}"), "--allow-eviction");
+    assert!(nodes.iter().all(|node| node_text(node, "CLUSTER NODES").lines().count() == 1));
+}
+
+#[test]
+fn failed_nodes_are_replaced_and_removed() {
+    let mut nodes: [Server; 4] = start_nodes();
+    let [a, b, c, d] = nodes.each_ref().map(address);
+    succeed(&format!("create --replicas 0 {a} {b} {c}"));
+    succeed(&format!("add-node {a} {d} --shards 0"));
+    ok(&nodes[0], "SET {b}key value");
+    ok(&nodes[3], "CONFIG SET cluster-replica-no-failover yes");
+    wait_until("the key is replicated", || call_node(&nodes[3], "DBSIZE") == ":1");
+    let kill = |nodes: &mut [Server], dead: usize, observer: usize| {
+        nodes[dead].kill();
+        ok(&nodes[observer], "CONFIG SET cluster-node-timeout 500");
+        let flags = format!("@{} master,fail", nodes[dead].port + 10_000);
+        wait_until("the failure is detected", || {
+            node_text(&nodes[observer], "CLUSTER NODES").contains(&flags)
+        });
+        ok(&nodes[observer], "CONFIG SET cluster-node-timeout 60000");
+    };
+    kill(&mut nodes, 0, 1);
+    fail(&format!("status {b}"), "problem");
+    fail(&format!("remove-node {b} {a} --discard-slots"), "a replica has its data");
+    fail(&format!("failover {b} {a}"), "--force");
+    succeed(&format!("failover {b} {a} --force"));
+    succeed(&format!("remove-node {b} {a}"));
+    assert_eq!(call_node(&nodes[3], "GET {b}key"), "\"value\"");
+
+    kill(&mut nodes, 2, 1);
+    fail(&format!("remove-node {b} {c}"), "--discard-slots");
+    succeed(&format!("remove-node {b} {c} --discard-slots"));
+    nodes.swap(2, 3);
+    assert_eq!(slot_counts(&nodes[1..3]), [8192, 8192]);
+}
+
+#[test]
+fn node_joins_by_itself_and_receives_heavy_slots() {
+    let first = Server::start(OPTIONS);
+    let seed = address(&first);
+    succeed(&format!("create --replicas 0 {seed}"));
+    // Both slots are in the lower half, which a rebalancing by slots would not move.
+    for tag in ["b", "f"] {
+        ok(&first, &format!("DEBUG POPULATE 100 {{{tag}}} 10000"));
+    }
+    let second = Server::start(&[OPTIONS, &["--cluster-join", &seed]].concat());
+    let id = node_text(&second, "CLUSTER MYID");
+    wait_until("the node has joined", || node_text(&first, "CLUSTER NODES").contains(&id));
+    succeed(&format!("rebalance {seed} --by memory"));
+    assert_eq!(call_node(&second, "DBSIZE"), ":100");
+
+    // Two slots of the first node receive all the load.
+    let owner = |tag: &str| {
+        let is_served = |node: &&Server| call_node(node, &format!("EXISTS {{{tag}}}")) == ":0";
+        [&first, &second].into_iter().find(is_served).expect("an owner")
+    };
+    let tags = (0..).map(|n: u32| n.to_string()).filter(|tag| owner(tag).port == first.port);
+    let hot: Vec<String> = tags.take(2).collect();
+    let mut tool = spawn(&format!("rebalance {seed} --by load --sample 1"));
+    while tool.try_wait().expect("a status").is_none() {
+        for tag in &hot {
+            call_node(&first, &format!("EVAL for\ti=1,1e5\tdo\tend 1 {{{tag}}}"));
+        }
+    }
+    let report = finish(tool);
+    assert_ne!(owner(&hot[0]).port, owner(&hot[1]).port, "{report}");
+}
+
+/// Returns the digest of each key of one database of a standalone server or a cluster.
+fn digests(nodes: &[Server], database: &str) -> Vec<String> {
+    let mut all = Vec::new();
+    for node in nodes {
+        let mut client = node.client();
+        run(&mut client, &format!("SELECT {database}"));
+        let keys = run(&mut client, "KEYS *");
+        for key in keys.split('"').skip(1).step_by(2) {
+            all.push(format!("{key} {}", run(&mut client, &format!("DEBUG DIGEST-VALUE {key}"))));
+        }
+    }
+    all.sort();
+    all
+}
+
+#[test]
+fn import_follows_changes_that_have_no_notification_or_span_slots() {
+    let source = [Server::start(&["--enable-debug-command", "yes"])];
+    let target: [Server; 2] = start_nodes();
+    succeed(&format!("create --replicas 0 {}", addresses(&target)));
+    let mut writer = source[0].client();
+    let mut write = |lines: &[&str]| lines.iter().for_each(|line| _ = run(&mut writer, line));
+    write(&[
+        "DEBUG POPULATE 600",
+        "SADD set a b",
+        "HSET hash a 1",
+        "ZADD zset 1 a",
+        "RPUSH list a",
+    ]);
+    write(&["SET ttl 1 EX 1000", "XADD stream 1-1 a 1", "XGROUP CREATE stream group 0"]);
+    write(&["XGROUP CREATECONSUMER stream group reader", "SELECT 1", "SET old 1", "SELECT 0"]);
+    let line = format!("import {} --from {}", address(&target[0]), address(&source[0]));
+    let follow = |options: &str| {
+        let mut tool = spawn(&format!("{line} --follow{options}"));
+        let mut prompt = String::new();
+        _ = BufReader::new(tool.stderr.as_mut().expect("a pipe")).read_line(&mut prompt);
+        assert!(prompt.contains("in sync"), "{prompt}");
+        tool
+    };
+    let assert_equal = |report: Value| {
+        assert!(report["error"].is_null(), "{report:#}");
+        ["0", "1"].iter().for_each(|db| assert_eq!(digests(&target, db), digests(&source, db)));
+    };
+
+    let tool = follow("");
+    write(&["RENAME key:1 renamed", "SUNIONSTORE union set", "DEL key:2 key:3", "PERSIST ttl"]);
+    write(&["XREADGROUP GROUP group reader STREAMS stream >", "MOVE key:4 1"]);
+    assert_equal(terminate(tool));
+    let pending = |node: &Server| call_node(node, "XPENDING stream group");
+    assert!(target.iter().any(|node| pending(node) == pending(&source[0])));
+    assert!(call_node(&source[0], "CONFIG GET notify-keyspace-events").ends_with("\"\"]"));
+
+    fail(&line, "--replace");
+    write(&["DEL key:5", "SET key:6 changed"]);
+    let tool = follow(" --replace");
+    write(&["SELECT 1", "FLUSHDB", "SELECT 0"]);
+    assert_equal(terminate(tool));
+
+    let mut tool = spawn(&format!("{line} --replace"));
+    while tool.try_wait().expect("a status").is_none() {
+        write(&["INCR counter"]);
+    }
+    assert!(finish(tool)["error"].as_str().is_some_and(|it| it.contains("still receiving")));
+    write(&["SELECT 2", "SET beyond 1"]);
+    fail(&format!("{line} --replace"), "cannot use database 2");
+}
+
+#[test]
+fn import_reads_all_shards_of_a_cluster() {
+    let nodes: [Server; 3] = start_nodes();
+    let (target, source) = nodes.split_at(1);
+    for cluster in [target, source] {
+        succeed(&format!("create --replicas 0 {}", addresses(cluster)));
+    }
+    with_client(&source[0], async |client| {
+        for n in 0..300 {
+            client.set(format!("key:{n}"), n).await.expect("no error");
+        }
+    });
+    let [to, from, other] = nodes.each_ref().map(address);
+    fail(&format!("import {other} --from {from} --replace"), "the source is the target");
+    assert_eq!(succeed(&format!("import {to} --from {from}"))["import"]["verified_keys"], 300);
+    assert_eq!(digests(target, "0"), digests(source, "0"));
+}
