@@ -53,6 +53,7 @@ impl Client {
 
 impl Blocking<'_> {
     /// Sets a client-side timeout, after which a command returns [`Error::Timeout`].
+    /// [`Command::timeout`] overrides it for one command.
     ///
     /// By default there is none, and only the command's own timeout argument applies. TCP keepalive
     /// detects a dead peer within about 30 seconds on Linux. The client's timeout still limits the
@@ -94,7 +95,7 @@ impl Blocking<'_> {
 
     async fn call(&self, mut request: Request) -> Result<Value> {
         let core = self.client.core();
-        let deadline = self.timeout.or(request.timeout).map(|timeout| Instant::now() + timeout);
+        let deadline = request.timeout.or(self.timeout).map(|timeout| Instant::now() + timeout);
         // This limits redirections and backoff, but not the time spent blocked on the server.
         let retry_deadline = deadline.unwrap_or_else(|| Instant::now() + core.config.timeout);
         let mut retry_state = RetryState::new(core, retry_deadline);

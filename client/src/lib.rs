@@ -79,6 +79,7 @@ mod script;
 mod seeds;
 mod slot;
 mod stats;
+pub mod streams;
 #[cfg(feature = "sync")]
 pub mod sync;
 mod table;

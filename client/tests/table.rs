@@ -410,6 +410,9 @@ fn generate_module(module: &Module<'_>) -> String {
     }
     let (uses, rest): (Vec<&str>, Vec<&str>) =
         module.options.iter().partition(|line| line.starts_with("use "));
+    // The imports are written in the order of rustfmt.
+    let (crate_uses, uses): (Vec<&str>, Vec<&str>) =
+        uses.iter().partition(|line| line.starts_with("use crate::"));
     uses.iter().for_each(|line| writeln!(out, "{line}").unwrap());
     let macros: Vec<&str> = ["blocking_commands", "commands", "options"]
         .into_iter()
@@ -429,6 +432,7 @@ fn generate_module(module: &Module<'_>) -> String {
         [one] => writeln!(out, "use crate::{one};").unwrap(),
         _ => writeln!(out, "use crate::{{{}}};", crate_imports.join(", ")).unwrap(),
     }
+    crate_uses.iter().for_each(|line| writeln!(out, "{line}").unwrap());
     out.push_str(&body);
     let rest = rest.join("\n");
     let rest = rest.trim();

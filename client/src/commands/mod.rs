@@ -48,6 +48,10 @@ pub use strings::*;
 /// * `fields`, `fields_pairs`: `FIELDS`, a count, and then arguments or pairs.
 /// * `streams`: pairs of key and ID, written as `STREAMS`, all keys and then all IDs.
 /// * `group`, `block`: one argument preceded by `GROUP` or `BLOCK`.
+/// * `after_options`: one argument that the command's options must precede.
+/// * `trim`: a [`Trim`](crate::streams::Trim).
+///
+/// Options are inserted before a `streams` or `after_options` argument, and otherwise appended.
 macro_rules! commands {
     ($(
         $(#[doc = $doc:literal])+
@@ -81,13 +85,13 @@ macro_rules! blocking_commands {
     ($(
         $(#[doc = $doc:literal])+
         $info:ident $name:ident $(<$($many:ident),+>)?
-            ($($arg:ident: $form:ident $(<$of:ident>)?),* $(,)?) -> $reply:ty;
+            ($($arg:ident: $form:ident $(<$of:ident>)?),* $(,)?) -> $reply:ty $(, $kind:ident)?;
     )*) => {
         $(
             $crate::commands::function! {
                 concat!("[`Blocking::", stringify!($name), "`](crate::Blocking::", stringify!($name),
                     ") as a detached command. It does not block inside a transaction.");
-                $info $name $(<$($many),+>)? ($($arg: $form $(<$of>)?),*) -> $reply
+                $info $name $(<$($many),+>)? ($($arg: $form $(<$of>)?),*) -> $reply $(, $kind)?
             }
         )*
 
@@ -97,8 +101,8 @@ macro_rules! blocking_commands {
                 pub fn $name $(<$($many),+>)? (
                     &self,
                     $($arg: $crate::commands::form_type!($form $($of)?)),*
-                ) -> impl Future<Output = $crate::Result<$reply>> + Send {
-                    self.run($name($($arg),*))
+                ) -> $crate::Command<$reply, $crate::commands::kind_type!($($kind)?), Self> {
+                    $crate::Command::new($name($($arg),*).detach(), self.clone())
                 }
             )*
         }
@@ -137,6 +141,7 @@ macro_rules! form_type {
     (fields_pairs $m:ident) => { impl $crate::Tuples<2, $m> };
     (streams $m:ident) => { impl $crate::Tuples<2, $m> };
     (triples $m:ident) => { impl $crate::Tuples<3, $m> };
+    (trim) => { $crate::streams::Trim };
     ($form:ident $m:ident) => { impl $crate::Args<$m> };
     ($form:ident) => { impl $crate::Arg };
 }
@@ -189,10 +194,18 @@ macro_rules! push_form {
         $crate::Tuples::each($arg).for_each(|triple| $request.parts($crate::Tuple::parts(&triple)))
     };
     ($request:ident, $arg:ident, streams) => {
+        $request.mark_options();
         $request.arg("STREAMS");
         let all: Vec<_> = $crate::Tuples::each($arg).collect();
         all.iter().for_each(|stream| $request.key_ref($crate::Tuple::parts(&stream)[0]));
         all.iter().for_each(|stream| $request.parts([$crate::Tuple::parts(&stream)[1]]));
+    };
+    ($request:ident, $arg:ident, after_options) => {
+        $request.mark_options();
+        $request.arg($arg);
+    };
+    ($request:ident, $arg:ident, trim) => {
+        $arg.write(&mut $request)
     };
     ($request:ident, $arg:ident, group) => {
         $request.arg("GROUP");
@@ -205,7 +218,7 @@ macro_rules! push_form {
 }
 
 /// Declares a command kind and its option methods, as `method(arguments) => "WORD";`. Each method
-/// appends the optional keyword and then its arguments.
+/// adds the optional keyword and then its arguments.
 macro_rules! options {
     ($(#[doc = $kind_doc:literal])+ $kind:ident;
      $($(#[doc = $doc:literal])+ $name:ident($($arg:ident),*) => $($word:literal)?;)*) => {
@@ -217,8 +230,10 @@ macro_rules! options {
             $(
                 $(#[doc = $doc])+
                 pub fn $name(mut self, $($arg: impl $crate::Arg),*) -> Self {
-                    $(self.request.arg($word);)?
-                    $(self.request.arg($arg);)*
+                    self.request.option(|request| {
+                        $(request.arg($word);)?
+                        $(request.arg($arg);)*
+                    });
                     self
                 }
             )*

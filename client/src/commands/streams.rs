@@ -8,25 +8,28 @@ use bytes::Bytes;
 
 use super::lists::CountKind;
 use super::{blocking_commands, commands, options};
-use crate::Value;
+use crate::Command;
+use crate::streams::{AutoClaim, ConsumerInfo, Entry, GroupInfo, PendingEntry, PendingSummary};
+use crate::streams::{StreamId, StreamInfo, Trim};
 
 commands! {
     /// `XADD`: Appends an entry and returns its ID. With `*` as the ID, the server generates one.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
-    /// let id = client.xadd("x", "*", ("temp", 21)).await?;
+    /// use tsubame_client::streams::Trim;
+    /// let id = client.xadd("x", "*", ("temp", 21)).trim(Trim::max_len(1000)).await?;
     /// # Ok(()) });
     /// ```
-    XADD xadd<M>(key: key, id: arg, fields: pairs<M>) -> Bytes;
-    /// `XADD`: Appends an entry with options such as `NOMKSTREAM`, `MAXLEN ~ 1000` or `MINID …`.
+    XADD xadd<M>(key: key, id: after_options, fields: pairs<M>) -> StreamId, XaddKind;
+    /// `XADD`: Appends an entry with options given as raw arguments, for options that `xadd` does not have.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
     /// client.xadd_with("x", ["MAXLEN", "1000"], "*", ("a", 1)).await?;
     /// # Ok(()) });
     /// ```
-    XADD xadd_with<M, N>(key: key, options: args<M>, id: arg, fields: pairs<N>) -> Option<Bytes>;
+    XADD xadd_with<M, N>(key: key, options: args<M>, id: arg, fields: pairs<N>) -> Option<StreamId>;
     /// `XLEN`: Returns the number of entries.
     ///
     /// ```
@@ -51,7 +54,7 @@ commands! {
     /// assert_eq!(client.xrange("x", "-", "+").count(10).await?.len(), 1);
     /// # Ok(()) });
     /// ```
-    XRANGE xrange(key: key, start: arg, end: arg) -> Vec<(Bytes, Vec<(Bytes, Bytes)>)>, CountKind;
+    XRANGE xrange(key: key, start: arg, end: arg) -> Vec<Entry>, CountKind;
     /// `XREVRANGE`: Returns the entries between two IDs, newest first.
     ///
     /// ```
@@ -59,15 +62,16 @@ commands! {
     /// assert!(client.xrevrange("x", "+", "-").await?.is_empty());
     /// # Ok(()) });
     /// ```
-    XREVRANGE xrevrange(key: key, end: arg, start: arg) -> Vec<(Bytes, Vec<(Bytes, Bytes)>)>, CountKind;
-    /// `XTRIM`: Removes the oldest entries by a strategy such as `MAXLEN 1000` or `MINID 5-1`, and returns their number.
+    XREVRANGE xrevrange(key: key, end: arg, start: arg) -> Vec<Entry>, CountKind;
+    /// `XTRIM`: Removes the oldest entries and returns their number.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
-    /// assert_eq!(client.xtrim("x", ["MAXLEN", "1000"]).await?, 0);
+    /// use tsubame_client::streams::Trim;
+    /// assert_eq!(client.xtrim("x", Trim::max_len(1000).approximate()).await?, 0);
     /// # Ok(()) });
     /// ```
-    XTRIM xtrim<M>(key: key, how: args<M>) -> u64;
+    XTRIM xtrim(key: key, trim: trim) -> u64;
     /// `XSETID`: Sets the last ID of a stream.
     ///
     /// ```
@@ -93,7 +97,7 @@ commands! {
     /// client.xclaim("x", "g", "c", 0, "1-1").await?;
     /// # Ok(()) });
     /// ```
-    XCLAIM xclaim<M>(key: key, group: arg, consumer: arg, idle_ms: arg, ids: args<M>) -> Value;
+    XCLAIM xclaim<M>(key: key, group: arg, consumer: arg, idle_ms: arg, ids: args<M>) -> Vec<Entry>, XclaimKind;
     /// `XAUTOCLAIM`: Scans for pending entries that have been idle for at least `idle_ms` milliseconds and transfers them to a consumer.
     ///
     /// ```
@@ -102,7 +106,7 @@ commands! {
     /// client.xautoclaim("x", "g", "c", 60_000, "0").count(10).await?;
     /// # Ok(()) });
     /// ```
-    XAUTOCLAIM xautoclaim(key: key, group: arg, consumer: arg, idle_ms: arg, start: arg) -> Value, CountKind;
+    XAUTOCLAIM xautoclaim(key: key, group: arg, consumer: arg, idle_ms: arg, start: arg) -> AutoClaim, XautoclaimKind;
     /// `XPENDING`: Returns a summary of a group's pending entries.
     ///
     /// ```
@@ -111,8 +115,8 @@ commands! {
     /// client.xpending("x", "g").await?;
     /// # Ok(()) });
     /// ```
-    XPENDING xpending(key: key, group: arg) -> Value;
-    /// `XPENDING`: Returns a group's pending entries as ID, consumer, idle time in milliseconds and delivery count.
+    XPENDING xpending(key: key, group: arg) -> PendingSummary;
+    /// `XPENDING`: Returns up to `count` of a group's pending entries between two IDs.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -120,7 +124,7 @@ commands! {
     /// assert!(client.xpending_range("x", "g", "-", "+", 10).await?.is_empty());
     /// # Ok(()) });
     /// ```
-    XPENDING xpending_range(key: key, group: arg, start: arg, end: arg, count: arg) -> Vec<(Bytes, Bytes, u64, u64)>;
+    XPENDING xpending_range(key: key, group: arg, start: after_options, end: arg, count: arg) -> Vec<PendingEntry>, XpendingKind;
     /// `XGROUP CREATE`: Creates a consumer group that reads the entries after an ID.
     ///
     /// ```
@@ -170,10 +174,10 @@ commands! {
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
     /// client.xadd("x", "*", ("a", 1)).await?;
-    /// assert_eq!(client.xinfo_stream("x").await?["length"].as_int(), Some(1));
+    /// assert_eq!(client.xinfo_stream("x").await?.length, 1);
     /// # Ok(()) });
     /// ```
-    XINFO_STREAM xinfo_stream(key: key) -> HashMap<String, Value>;
+    XINFO_STREAM xinfo_stream(key: key) -> StreamInfo;
     /// `XINFO GROUPS`: Returns information about a stream's consumer groups.
     ///
     /// ```
@@ -182,7 +186,7 @@ commands! {
     /// assert_eq!(client.xinfo_groups("x").await?.len(), 1);
     /// # Ok(()) });
     /// ```
-    XINFO_GROUPS xinfo_groups(key: key) -> Vec<Value>;
+    XINFO_GROUPS xinfo_groups(key: key) -> Vec<GroupInfo>;
     /// `XINFO CONSUMERS`: Returns information about a group's consumers.
     ///
     /// ```
@@ -191,16 +195,16 @@ commands! {
     /// assert!(client.xinfo_consumers("x", "g").await?.is_empty());
     /// # Ok(()) });
     /// ```
-    XINFO_CONSUMERS xinfo_consumers(key: key, group: arg) -> Vec<Value>;
+    XINFO_CONSUMERS xinfo_consumers(key: key, group: arg) -> Vec<ConsumerInfo>;
     /// `XREAD`: Returns the entries after an ID in each stream, without blocking. Streams are given as pairs of key and ID.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
     /// client.xadd("x", "1-1", ("a", 1)).await?;
-    /// assert_eq!(client.xread(("x", "0")).await?.len(), 1);
+    /// assert_eq!(client.xread(("x", "0")).count(10).await?.len(), 1);
     /// # Ok(()) });
     /// ```
-    XREAD xread<M>(streams: streams<M>) -> HashMap<Bytes, Vec<(Bytes, Vec<(Bytes, Bytes)>)>>;
+    XREAD xread<M>(streams: streams<M>) -> HashMap<Bytes, Vec<Entry>>, CountKind;
     /// `XREADGROUP`: Reads entries as a consumer of a group, without blocking. The ID `>` selects entries that were never delivered.
     ///
     /// ```
@@ -210,7 +214,7 @@ commands! {
     /// assert_eq!(client.xreadgroup("g", "c", ("x", ">")).await?.len(), 1);
     /// # Ok(()) });
     /// ```
-    XREADGROUP xreadgroup<M>(group: group, consumer: arg, streams: streams<M>) -> HashMap<Bytes, Vec<(Bytes, Vec<(Bytes, Bytes)>)>>;
+    XREADGROUP xreadgroup<M>(group: group, consumer: arg, streams: streams<M>) -> HashMap<Bytes, Vec<Entry>>, XreadgroupKind;
 }
 
 blocking_commands! {
@@ -221,7 +225,7 @@ blocking_commands! {
     /// assert!(client.blocking().xread_block(10, ("x", "$")).await?.is_empty());
     /// # Ok(()) });
     /// ```
-    XREAD xread_block<M>(milliseconds: block, streams: streams<M>) -> HashMap<Bytes, Vec<(Bytes, Vec<(Bytes, Bytes)>)>>;
+    XREAD xread_block<M>(milliseconds: block, streams: streams<M>) -> HashMap<Bytes, Vec<Entry>>, CountKind;
     /// `XREADGROUP`: Reads entries as a consumer of a group. Blocks for up to `milliseconds` (0 for no timeout).
     ///
     /// ```
@@ -230,7 +234,87 @@ blocking_commands! {
     /// assert!(client.blocking().xreadgroup_block("g", "c", 10, ("x", ">")).await?.is_empty());
     /// # Ok(()) });
     /// ```
-    XREADGROUP xreadgroup_block<M>(group: group, consumer: arg, milliseconds: block, streams: streams<M>) -> HashMap<Bytes, Vec<(Bytes, Vec<(Bytes, Bytes)>)>>;
+    XREADGROUP xreadgroup_block<M>(group: group, consumer: arg, milliseconds: block, streams: streams<M>) -> HashMap<Bytes, Vec<Entry>>, XreadgroupKind;
+}
+
+/// Options of XADD.
+#[derive(Debug)]
+pub enum XaddKind {}
+
+impl<T, E> Command<T, XaddKind, E> {
+    /// MAXLEN or MINID: Trims the stream after appending the entry.
+    pub fn trim(mut self, trim: Trim) -> Self {
+        self.request.option(|request| trim.write(request));
+        self
+    }
+
+    /// NOMKSTREAM: Returns `None` instead of creating the stream if it does not exist.
+    pub fn nomkstream(mut self) -> Command<Option<StreamId>, XaddKind, E> {
+        self.request.option(|request| request.arg("NOMKSTREAM"));
+        self.as_()
+    }
+}
+
+options! {
+    /// Options of XREADGROUP.
+    XreadgroupKind;
+    /// COUNT: Returns at most this many entries from each stream.
+    count(count) => "COUNT";
+    /// NOACK: Does not add the entries to the pending entries list.
+    noack() => "NOACK";
+}
+
+options! {
+    /// Options of XCLAIM.
+    XclaimKind;
+    /// IDLE: Sets the idle time of the entries, instead of resetting it to zero.
+    idle(milliseconds) => "IDLE";
+    /// TIME: Sets the time of the last delivery, as a Unix time.
+    time(unix_milliseconds) => "TIME";
+    /// RETRYCOUNT: Sets the delivery count.
+    retrycount(count) => "RETRYCOUNT";
+    /// FORCE: Also claims entries that exist in the stream but are not pending.
+    force() => "FORCE";
+    /// LASTID: Advances the group's last delivered ID to this ID.
+    lastid(id) => "LASTID";
+}
+
+impl<T, E> Command<T, XclaimKind, E> {
+    /// JUSTID: Returns only the IDs, and does not increment the delivery counts.
+    pub fn justid(mut self) -> Command<Vec<StreamId>, XclaimKind, E> {
+        self.request.arg("JUSTID");
+        self.as_()
+    }
+}
+
+options! {
+    /// Options of XAUTOCLAIM.
+    XautoclaimKind;
+    /// COUNT: Claims at most this many entries. The default is 100.
+    count(count) => "COUNT";
+}
+
+impl<T, E> Command<T, XautoclaimKind, E> {
+    /// JUSTID: Returns only the IDs, and does not increment the delivery counts.
+    pub fn justid(mut self) -> Command<AutoClaim<StreamId>, XautoclaimKind, E> {
+        self.request.arg("JUSTID");
+        self.as_()
+    }
+}
+
+options! {
+    /// Options of the extended form of XPENDING.
+    XpendingKind;
+    /// IDLE: Returns only the entries that have been idle for at least this time.
+    idle(milliseconds) => "IDLE";
+}
+
+impl<T, E> Command<T, XpendingKind, E> {
+    /// Returns only the entries of this consumer.
+    pub fn consumer(mut self, name: impl crate::Arg) -> Self {
+        self.request.arg(name);
+        self
+    }
 }
 
 options! {

@@ -59,6 +59,12 @@ impl Body {
         self.push(key);
     }
 
+    /// Moves the arguments from byte offset `from` onward to the earlier byte offset `to`. Both
+    /// offsets must be argument boundaries.
+    pub(crate) fn move_tail(&mut self, from: usize, to: usize) {
+        self.bytes[to..].rotate_left(from - to);
+    }
+
     pub(crate) fn argc(&self) -> usize {
         self.argc as usize
     }

@@ -2,10 +2,12 @@
 
 use std::future::IntoFuture;
 use std::marker::PhantomData;
+use std::pin::Pin;
 use std::time::Duration;
 
 use super::{Pending, Request};
 use crate::addr::NodeAddr;
+use crate::blocking::Blocking;
 use crate::client::Client;
 use crate::error::Result;
 use crate::replicas::ReadFrom;
@@ -74,10 +76,10 @@ pub enum Route {
 /// A command whose reply is converted to `T`. It is not sent until it is awaited.
 ///
 /// `K` determines the available options. `E` is the executor: `&Client` for commands created by a
-/// client, or [`Detached`] for those from [`crate::commands`].
+/// client, [`Blocking`] for blocking commands, or [`Detached`] for those from [`crate::commands`].
 ///
-/// Dropping the future does not cancel the command. Once queued, it may still be executed, and its
-/// reply is discarded.
+/// Dropping the future does not cancel the command, unless it is a blocking command. Once queued,
+/// it may still be executed, and its reply is discarded.
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -232,5 +234,15 @@ impl<'c, T: FromReply, K> IntoFuture for Command<T, K, &'c Client> {
 
     fn into_future(self) -> Pending<'c, T> {
         Pending::new(self.executor.core(), self.request)
+    }
+}
+
+impl<'c, T: FromReply + 'c, K> IntoFuture for Command<T, K, Blocking<'c>> {
+    type Output = Result<T>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Result<T>> + Send + 'c>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        let (blocking, command) = (self.executor, Command::<T>::new(self.request, Detached));
+        Box::pin(async move { blocking.run(command).await })
     }
 }

@@ -38,6 +38,8 @@ pub(crate) struct Request {
     pub(crate) body: Body,
     /// Whether the caller marked the keys, so that the command table is not used to find them.
     keys_marked: bool,
+    /// The byte offset in `body` at which the next option is inserted. `None` appends it.
+    options_at: Option<usize>,
     pub(crate) timeout: Option<Duration>,
     pub(crate) idempotent: bool,
     pub(crate) no_retry: bool,
@@ -72,6 +74,22 @@ impl Request {
     pub(crate) fn key_ref(&mut self, key: &(impl Arg + ?Sized)) {
         key.write(ArgWriter::for_key(&mut self.body));
         self.keys_marked = true;
+    }
+
+    /// Marks the current end of the arguments as the position of the command's options.
+    pub(crate) fn mark_options(&mut self) {
+        self.options_at = Some(self.body.bytes().len());
+    }
+
+    /// Adds the option that `write` appends, after any earlier options. The option is moved to the
+    /// [marked position](Self::mark_options) if there is one.
+    pub(crate) fn option(&mut self, write: impl FnOnce(&mut Self)) {
+        let start = self.body.bytes().len();
+        write(self);
+        if let Some(at) = &mut self.options_at {
+            self.body.move_tail(start, *at);
+            *at += self.body.bytes().len() - start;
+        }
     }
 
     /// Appends the elements of a tuple as arguments.

@@ -10,6 +10,7 @@ mod features;
 mod readme;
 mod security;
 mod slot_moves;
+mod streams;
 #[path = "../support/mod.rs"]
 mod support;
 mod table;
