@@ -169,6 +169,8 @@ mod tests {
         cluster("SCAN 0", "no route");
         cluster("NONSENSE foo", "no route");
         cluster("XREAD STREAMS foo 0", "node 1");
+        cluster("XREADGROUP GROUP streams block STREAMS foo 0", "node 1");
+        cluster("XREADGROUP GROUP block c STREAMS foo 0", "node 1");
     }
 
     #[test]

@@ -28,7 +28,7 @@ use crate::observe::OperationHandle;
 use crate::replicas::ReadFrom;
 use crate::router::RouteQuery;
 use crate::slot::Slot;
-use crate::table::{CommandInfo, Flags, KeySpec, known, lookup};
+use crate::table::{CommandInfo, Flags, KeySpec, first_stream_option, known, lookup};
 use crate::value::{Arg, ArgWriter};
 
 /// A command with its arguments and per-request options.
@@ -131,6 +131,7 @@ impl Request {
             is_blocking = self
                 .body
                 .args()
+                .skip(first_stream_option(self.body.args().nth(1)))
                 .take_while(|arg| !arg.eq_ignore_ascii_case(b"streams"))
                 .any(|arg| arg.eq_ignore_ascii_case(b"block"));
         }

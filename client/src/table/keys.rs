@@ -68,7 +68,7 @@ impl KeySpec {
                 (count + 1..argc).step_by(usize::from(step.max(1))).take(number).for_each(visit);
             }
             KeySpec::Streams => {
-                let streams = (1..argc).find(|index| {
+                let streams = (first_stream_option(arg(1))..argc).find(|index| {
                     arg(*index).is_some_and(|arg| arg.eq_ignore_ascii_case(b"streams"))
                 });
                 if let Some(index) = streams {
@@ -77,6 +77,12 @@ impl KeySpec {
             }
         }
     }
+}
+
+/// Returns the position of the first option of `XREAD` or `XREADGROUP`, given the argument at
+/// position 1. The group and consumer names are skipped, because they can equal a keyword.
+pub(crate) fn first_stream_option(first_arg: Option<&[u8]>) -> usize {
+    if first_arg.is_some_and(|arg| arg.eq_ignore_ascii_case(b"group")) { 4 } else { 1 }
 }
 
 #[cfg(test)]
@@ -111,6 +117,7 @@ mod tests {
         check("BLMPOP 1.5 2 a b LEFT", &["a", "b"]);
         check("XREAD COUNT 1 STREAMS a b 0 0", &["a", "b"]);
         check("XREADGROUP GROUP g c streams a 0", &["a"]);
+        check("XREADGROUP GROUP streams c STREAMS a 0", &["a"]);
         check("OBJECT ENCODING k", &["k"]);
         check("PING", &[]);
         check("SORT k BY x STORE d", &["k"]);

@@ -8,6 +8,7 @@ mod keys;
 
 pub(crate) use generated::commands as known;
 pub use keys::KeySpec;
+pub(crate) use keys::first_stream_option;
 
 /// The metadata of a command or subcommand. See [`lookup`].
 ///
