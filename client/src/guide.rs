@@ -1,5 +1,5 @@
 //! Guides: a [cookbook], [migrating from redis-rs or fred](migration), [cluster
-//! operations](operations) and [error handling](failures).
+//! operations](operations), [error handling](failures) and [streams].
 
 /// Example programs for common tasks. Their source is in `examples/`. To run one against a local
 /// server, use a command such as `cargo run --example queue`.
@@ -37,3 +37,6 @@ pub mod operations {}
 
 #[doc = include_str!("../docs/failures.md")]
 pub mod failures {}
+
+#[doc = include_str!("../docs/streams.md")]
+pub mod streams {}

@@ -28,7 +28,7 @@
 //!
 //! The [cookbook](guide::cookbook) has example programs for cache-aside, a rate limiter, a
 //! leaderboard, a job queue and Pub/Sub. The rest of the [`guide`] covers migrating from redis-rs
-//! or fred, cluster operations and error handling.
+//! or fred, cluster operations, error handling and streams.
 //!
 //! # Features
 //!

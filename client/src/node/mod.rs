@@ -26,6 +26,7 @@ use crate::slot::Slot;
 use crate::stats::Counters;
 use crate::topology::hints::Hints;
 
+pub(crate) use backoff::Backoff;
 pub(crate) use budget::RetryBudget;
 pub(crate) use exclusive::{ExclusiveConnection, Pool};
 pub use mux::CircuitState;

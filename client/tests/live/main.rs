@@ -4,6 +4,7 @@
 
 mod adapters;
 mod basics;
+mod consumer;
 mod cookbook;
 mod ergonomics;
 mod features;
