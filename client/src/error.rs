@@ -222,6 +222,13 @@ pub enum Error {
         /// A description of the actual reply.
         got: String,
     },
+    /// A value could not be serialized by the `serde` feature. No command was sent.
+    #[error("failed to encode the value: {0}")]
+    Encode(String),
+    /// A reply could not be deserialized by the `serde` feature. The command was executed. The
+    /// message can quote part of the stored value.
+    #[error("failed to decode the reply: {0}")]
+    Decode(String),
     /// The server sent an unexpected reply to `WATCH` or `EXEC`.
     #[error("protocol error: {0}")]
     Protocol(&'static str),
@@ -255,7 +262,7 @@ impl Error {
                 Executed::Maybe
             }
             Error::Partial { .. } => Executed::Maybe,
-            Error::Convert { .. } => Executed::Yes,
+            Error::Convert { .. } | Error::Decode(_) => Executed::Yes,
             _ => Executed::No,
         }
     }
@@ -317,6 +324,8 @@ impl Error {
             Error::Partial { .. } => "partial",
             Error::ScanIncomplete { .. } => "scan_incomplete",
             Error::Convert { .. } => "convert",
+            Error::Encode(_) => "encode",
+            Error::Decode(_) => "decode",
             Error::Protocol(_) => "protocol",
             Error::Config(_) => "config",
             Error::Aborted => "aborted",

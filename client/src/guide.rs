@@ -1,5 +1,5 @@
 //! Guides: a [cookbook], [migrating from redis-rs or fred](migration), [cluster
-//! operations](operations), [error handling](failures) and [streams].
+//! operations](operations), [error handling](failures), [streams] and [serde].
 
 /// Example programs for common tasks. Their source is in `examples/`. To run one against a local
 /// server, use a command such as `cargo run --example queue`.
@@ -40,3 +40,6 @@ pub mod failures {}
 
 #[doc = include_str!("../docs/streams.md")]
 pub mod streams {}
+
+#[doc = include_str!("../docs/serde.md")]
+pub mod serde {}

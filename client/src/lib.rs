@@ -28,7 +28,7 @@
 //!
 //! The [cookbook](guide::cookbook) has example programs for cache-aside, a rate limiter, a
 //! leaderboard, a job queue and Pub/Sub. The rest of the [`guide`] covers migrating from redis-rs
-//! or fred, cluster operations, error handling and streams.
+//! or fred, cluster operations, error handling, streams and serde.
 //!
 //! # Features
 //!
@@ -36,6 +36,7 @@
 //!
 //! * `tls`: `rediss://` URLs and [`ClientBuilder::tls`], using rustls.
 //! * `sync`: [`sync::Client`], a blocking API.
+//! * `serde`: [`Json`] and [`Fields`], which store serde types in strings, hashes and streams.
 //! * `compat-redis-rs`: [`Client::redis_rs`], an adapter for code written for redis-rs.
 //! * `tracing`: log events, and a span for each operation that follows the OpenTelemetry
 //!   conventions. Tsubame's slow log can [include the trace](ClientBuilder::traceparent).
@@ -47,6 +48,7 @@
     not(all(
         feature = "compat-redis-rs",
         feature = "metrics",
+        feature = "serde",
         feature = "sync",
         feature = "tls",
         feature = "tracing"
@@ -66,6 +68,8 @@ mod credentials;
 mod error;
 mod events;
 pub mod guide;
+#[cfg(feature = "serde")]
+mod mapping;
 mod net;
 mod node;
 mod observe;
@@ -99,6 +103,8 @@ pub use compat::RedisRsConnection;
 pub use credentials::{Credentials, CredentialsProvider, Fetching, Issued};
 pub use error::{Error, Executed, Result, ServerError};
 pub use events::{TopologyEvent, TopologyEvents};
+#[cfg(feature = "serde")]
+pub use mapping::{Fields, Json};
 pub use net::Resolver;
 #[cfg(feature = "tls")]
 pub use net::Tls;

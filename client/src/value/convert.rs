@@ -33,6 +33,12 @@ use crate::error::{Error, Result, ServerError};
 pub trait FromReply: Sized {
     /// Converts `reply`. Returns [`Error::Convert`] if it has the wrong type or is out of range.
     fn from_reply(reply: Value) -> Result<Self>;
+
+    /// Returns `true` if `Option<Self>` converts `reply` to `None`.
+    #[doc(hidden)]
+    fn is_absent(reply: &Value) -> bool {
+        matches!(reply, Value::Null)
+    }
 }
 
 fn mismatch<T>(expected: &'static str, reply: &Value) -> Result<T> {
@@ -129,10 +135,7 @@ impl FromReply for f64 {
 
 impl<T: FromReply> FromReply for Option<T> {
     fn from_reply(reply: Value) -> Result<Self> {
-        match reply {
-            Value::Null => Ok(None),
-            other => T::from_reply(other).map(Some),
-        }
+        if T::is_absent(&reply) { Ok(None) } else { T::from_reply(reply).map(Some) }
     }
 }
 

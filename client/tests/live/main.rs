@@ -8,6 +8,7 @@ mod consumer;
 mod cookbook;
 mod ergonomics;
 mod features;
+mod mapping;
 mod readme;
 mod security;
 mod slot_moves;
