@@ -262,6 +262,11 @@ impl Cluster {
     /// Starts `n` primaries with one replica each. Returns `None` if replication cannot be set up.
     pub fn start_with_replicas(binary: &Path, n: usize) -> Option<Cluster> {
         let mut cluster = Cluster::start(binary, n);
+        for primary in &cluster.servers {
+            primary.call(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"]);
+            // `CLUSTER SLOTS` omits a replica until it has received data, such as a ping.
+            primary.call(&["CONFIG", "SET", "repl-ping-replica-period", "1"]);
+        }
         let flags = ["--cluster-enabled", "yes", "--cluster-node-timeout", "2000"];
         let first = cluster.servers[0].port.to_string();
         let replicas: Vec<Server> = (0..n).map(|_| Server::start(binary, &flags)).collect();
