@@ -180,6 +180,31 @@ fn slot_that_is_lost_while_loading_is_deleted_through_the_log() {
     });
 }
 
+/// Regression test: the command itself was logged. Its replay reset the node again, or failed and
+/// so brought the deleted keys back.
+#[test]
+fn replica_that_leaves_its_shard_logs_only_the_deletion_of_its_keys() {
+    let options = [OPTIONS, &["--appendonly", "yes"]].concat();
+    let primary = Server::start(OPTIONS);
+    form_cluster(&[&primary]);
+    ok(&primary, "SET {b}key value");
+    for command in ["CLUSTER RESET HARD", "CLUSTER REPLICATE NO ONE"] {
+        let mut node = replica_of(&primary, &options);
+        ok(&node, command);
+        let id = node_text(&node, "CLUSTER MYID");
+        node.restart(&options);
+        assert_eq!(call_node(&node, "DBSIZE"), ":0", "{command}");
+        let aof = std::fs::read(newest_incremental_aof(&node)).expect("the AOF exists");
+        assert!(!String::from_utf8_lossy(&aof).contains("CLUSTER"), "{command}");
+        // An AOF of Valkey contains the command.
+        node.kill();
+        append_to_aof(&node, &[&["SET", "{b}key", "old"], &Vec::from_iter(command.split(' '))]);
+        node.start_again(&options);
+        assert_eq!(call_node(&node, "DBSIZE"), ":0", "{command}");
+        assert_eq!(node_text(&node, "CLUSTER MYID"), id);
+    }
+}
+
 /// Regression test: the target claimed slots whose keys had arrived after its final snapshot point.
 #[test]
 fn target_that_is_shutting_down_takes_no_slots() {

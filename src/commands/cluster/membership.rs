@@ -201,6 +201,9 @@ fn reset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         Some(_) if args.is(2, "soft") => false,
         Some(_) => return Err(CommandError::Syntax),
     };
+    if cx.client.flags.intersects(ClientFlags::REPLAY) {
+        return discard_replica_data(cx);
+    }
     let has_keys = has_keys(cx);
     let was_replica = cluster.with(|cluster, now| {
         let was_replica = cluster.myself().is_replica();
@@ -208,9 +211,20 @@ fn reset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     })?;
     apply_cluster_role(cx.server, &mut cx.ks.effects.log);
     if was_replica {
-        // A replica that leaves its cluster shard must not keep its primary's keys.
-        cx.ks.flush_all(false);
+        return discard_replica_data(cx);
     }
+    cx.reply.ok();
+    Ok(())
+}
+
+/// Deletes the keys of a replica that leaves its cluster shard, and replies `OK`.
+///
+/// Only the deletion is propagated. Valkey propagates the `CLUSTER` command itself, so a replayed
+/// command also has only this effect. It must not remove the node from the cluster that it is in
+/// now.
+fn discard_replica_data(cx: &mut Cx<'_>) -> CommandResult {
+    cx.ks.flush_all(false);
+    cx.ks.propagate_as(|command| command.arg("FLUSHALL"));
     cx.reply.ok();
     Ok(())
 }
@@ -222,9 +236,12 @@ fn replicate(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         if !no_one {
             return Err(CommandError::subcommand_syntax(args));
         }
+        if cx.client.flags.intersects(ClientFlags::REPLAY) {
+            return discard_replica_data(cx);
+        }
         if cluster.with(|cluster, _| cluster.replicate_no_one()) {
             apply_cluster_role(cx.server, &mut cx.ks.effects.log);
-            cx.ks.flush_all(false);
+            return discard_replica_data(cx);
         }
         cx.reply.ok();
         return Ok(());
