@@ -53,8 +53,8 @@ fn join(address: &JoinAddress, handle: &Weak<ClusterHandle>) {
     }
 }
 
-/// Returns `true` if the node knows no other node and has no slots. A node with slots is a cluster of
-/// its own, and merging two clusters would delete the keys of the slots that both serve.
+/// Returns `true` if the node knows no other node and has no slots. A node with slots is a cluster
+/// of its own, and merging two clusters would delete the keys of the slots that both serve.
 fn is_new(handle: &ClusterHandle) -> bool {
     handle.with_deferred_save(|cluster, _| {
         let known = cluster.nodes().filter(|(_, node)| !node.has_flag(NodeFlags::HANDSHAKE));

@@ -143,7 +143,7 @@ fn scaling_out_and_in_fails_no_request() {
         }
         await_round();
         with_client(&nodes[0], async |idle| {
-            succeed(&format!("remove-node {seed} {} --shard", address(&nodes[5])));
+            succeed(&format!("remove-node {seed} {} --shard", address(&nodes[4])));
             // This client still has the removed shard in its slot map.
             for n in 0..20 {
                 idle.get(format!("key:{n}")).await.expect("no error");
@@ -280,7 +280,7 @@ fn digests(nodes: &[Server], database: &str) -> Vec<String> {
 
 #[test]
 fn import_follows_changes_that_have_no_notification_or_span_slots() {
-    let source = [Server::start(&["--enable-debug-command", "yes"])];
+    let mut source = [Server::start(&["--enable-debug-command", "yes"])];
     let target: [Server; 2] = start_nodes();
     succeed(&format!("create --replicas 0 {}", addresses(&target)));
     let mut writer = source[0].client();
@@ -307,7 +307,7 @@ fn import_follows_changes_that_have_no_notification_or_span_slots() {
         ["0", "1"].iter().for_each(|db| assert_eq!(digests(&target, db), digests(&source, db)));
     };
 
-    let tool = follow("");
+    let tool = follow(" --quick-finish");
     write(&["RENAME key:1 renamed", "SUNIONSTORE union set", "DEL key:2 key:3", "PERSIST ttl"]);
     write(&["XREADGROUP GROUP group reader STREAMS stream >", "MOVE key:4 1"]);
     assert_equal(terminate(tool));
@@ -317,9 +317,17 @@ fn import_follows_changes_that_have_no_notification_or_span_slots() {
 
     fail(&line, "--replace");
     write(&["DEL key:5", "SET key:6 changed"]);
-    let tool = follow(" --replace");
+    let tool = follow(" --replace --quick-finish");
     write(&["SELECT 1", "FLUSHDB", "SELECT 0"]);
     assert_equal(terminate(tool));
+
+    // Only the second verification finds changes that were made without notifications.
+    write(&["HEXPIRE hash 1000 FIELDS 1 a"]);
+    let tool = follow(" --replace");
+    write(&["CONFIG SET notify-keyspace-events K", "HPERSIST hash FIELDS 1 a", "DEL key:7"]);
+    write(&["CONFIG SET notify-keyspace-events EA"]);
+    assert_equal(terminate(tool));
+    assert!(target.iter().any(|node| call_node(node, "HTTL hash FIELDS 1 a") == "[:-1]"));
 
     let mut tool = spawn(&format!("{line} --replace"));
     while tool.try_wait().expect("a status").is_none() {
@@ -328,6 +336,18 @@ fn import_follows_changes_that_have_no_notification_or_span_slots() {
     assert!(finish(tool)["error"].as_str().is_some_and(|it| it.contains("still receiving")));
     write(&["SELECT 2", "SET beyond 1"]);
     fail(&format!("{line} --replace"), "cannot use database 2");
+    write(&["DEL beyond"]);
+
+    // The target has the only copy after the source has restarted empty.
+    let tool = follow(" --replace");
+    let copy = digests(&target, "0");
+    source[0].kill();
+    source[0].start_again(&[]);
+    assert!(finish(tool)["error"].is_string());
+    fail(&format!("{line} --replace"), "the source is empty");
+    let swapped = format!("import {} --from {}", address(&source[0]), address(&target[0]));
+    fail(&swapped, "not a Tsubame cluster");
+    assert_eq!(digests(&target, "0"), copy);
 }
 
 #[test]

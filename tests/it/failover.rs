@@ -337,8 +337,8 @@ fn primary_sends_no_data_to_a_replica_that_is_missing_from_its_cluster_config() 
     assert!(saved().contains(" slave "));
 }
 
-/// Regression test: the bus message that confirmed a replica also started the primary's recovery, and
-/// the waiting `PSYNC` was served nevertheless.
+/// Regression test: the bus message that confirmed a replica also started the primary's recovery,
+/// and the waiting `PSYNC` was served nevertheless.
 #[test]
 fn waiting_psync_fails_if_a_recovery_starts() {
     let mut nodes = [start_node(), start_node()];

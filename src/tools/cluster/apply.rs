@@ -1,5 +1,5 @@
-//! Performs a [`Plan`]. The order of the steps keeps every intermediate state safe, and lets a later
-//! run recognize the steps that are complete.
+//! Performs a [`Plan`]. The order of the steps keeps every intermediate state safe, and lets a
+//! later run recognize the steps that are complete.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,8 @@ use super::plan::{Failover, Plan};
 use super::topology::{Cluster, Member, View};
 use super::{Error, Node, POLL_INTERVAL, Result, Session, migrate, wait_for};
 
-/// With this setting, a shard that gives away its last slot starts a full sync from the new owner.
+/// With this setting, a shard that gives away its last slot joins the shard of the new owner. A
+/// repeated `remove-node --shard` would then no longer find it.
 const REPLICA_MIGRATION: &str = "cluster-allow-replica-migration";
 /// A node is removed once it has redirected no request for this time, or at the latest after the
 /// maximum.
@@ -23,7 +24,7 @@ pub(super) async fn run(session: &Session, cluster: &Cluster, plan: &Plan) -> Re
     if let Some((source, targets)) = &plan.copies {
         for &target in targets {
             copy_users(session, members[*source].node()?, members[target].node()?).await?;
-            copy_functions(members[*source].node()?, members[target].node()?).await?;
+            copy_functions(members[*source].node()?, members[target].node()?, "REPLACE").await?;
         }
     }
     for failover in &plan.failovers {
@@ -34,13 +35,15 @@ pub(super) async fn run(session: &Session, cluster: &Cluster, plan: &Plan) -> Re
         retry(session, node, "CLUSTER REPLICATE", &[id.as_str()]).await?;
     }
     // The slots of a failed node have an owner until the node is forgotten.
-    for member in members.iter().filter(|member| member.is_leaving && !member.is_up()) {
+    let mut failed: Vec<_> = members.iter().filter(|it| it.is_leaving && !it.is_up()).collect();
+    failed.sort_by_key(|member| member.primary.is_none());
+    for member in failed {
         forget(session, cluster, member).await?;
     }
     for (owner, slots) in &plan.assignments {
         let ranges = range_args(slots);
         let ranges: Vec<&str> = ranges.iter().map(String::as_str).collect();
-        members[*owner].node()?.run("CLUSTER ADDSLOTSRANGE", &ranges).await?;
+        retry(session, members[*owner].node()?, "CLUSTER ADDSLOTSRANGE", &ranges).await?;
     }
     if plan.failovers.iter().all(|failover| failover.option.is_none()) {
         wait_for_replicas(session, cluster).await?;
@@ -48,11 +51,9 @@ pub(super) async fn run(session: &Session, cluster: &Cluster, plan: &Plan) -> Re
     let leaving = || members.iter().filter(|member| member.is_leaving && member.is_up());
     let mut reconfigured = Vec::new();
     for member in leaving().filter(|_| !plan.moves.is_empty()) {
-        // This only saves work, so a missing permission is not an error.
         let node = member.node()?;
-        if node.config(REPLICA_MIGRATION).await.is_ok_and(|value| value == "yes")
-            && node.run("CONFIG SET", &[REPLICA_MIGRATION, "no"]).await.is_ok()
-        {
+        if node.config(REPLICA_MIGRATION).await? == "yes" {
+            node.run("CONFIG SET", &[REPLICA_MIGRATION, "no"]).await?;
             reconfigured.push(node);
         }
     }
@@ -163,13 +164,14 @@ async fn copy_users(session: &Session, source: &Node, target: &Node) -> Result<(
     Ok(())
 }
 
-/// Loads the function libraries of `source` on `target`, which must be a primary.
-pub(super) async fn copy_functions(source: &Node, target: &Node) -> Result<()> {
-    if source.call::<Vec<Value>>("FUNCTION LIST", &[]).await?.is_empty() {
+/// Loads the function libraries of `source` on `target`, which must be a primary. `policy` is that
+/// of `FUNCTION RESTORE`.
+pub(super) async fn copy_functions(source: &Node, target: &Node, policy: &str) -> Result<()> {
+    if policy != "FLUSH" && source.call::<Vec<Value>>("FUNCTION LIST", &[]).await?.is_empty() {
         return Ok(());
     }
     let payload: Vec<u8> = source.call("FUNCTION DUMP", &[]).await?;
-    let request = target.client.cmd("FUNCTION RESTORE").arg(&payload[..]).arg("REPLACE");
+    let request = target.client.cmd("FUNCTION RESTORE").arg(&payload[..]).arg(policy);
     request.as_().await.map_err(|error| target.error("FUNCTION RESTORE", error))
 }
 
@@ -258,10 +260,16 @@ async fn forget(session: &Session, cluster: &Cluster, member: &Member) -> Result
 async fn reset(session: &Session, cluster: &Cluster, member: &Member) -> Result<()> {
     let node = member.node()?;
     // A failover may have promoted the node since the plan was made.
-    let own = View::read(node).await?.members.swap_remove(0);
+    let view = View::read(node).await?;
+    let own = &view.members[0];
     if own.id != member.id || !own.slots.is_empty() {
         let problem = format!("{} has changed its role; run the command again", member.address);
         return Err(Error::Other(problem));
+    }
+    // Its primary may have failed meanwhile, which makes this replica's data the only copy.
+    let is_needed = |primary: &Member| primary.is_failed && !primary.slots.is_empty();
+    if own.primary.and_then(|id| view.get(id)).is_some_and(is_needed) {
+        return Err(Error::Other(format!("the primary of {} has failed", member.address)));
     }
     forget(session, cluster, member).await?;
     // A primary refuses this until it has deleted the keys of its former slots.

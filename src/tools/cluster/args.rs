@@ -11,7 +11,8 @@ of one.
 Set the password in the environment variable REDISCLI_AUTH. If the nodes require a password, also
 set primaryauth on every node.
 
-Every subcommand can be interrupted. Run the same command again to continue.";
+Every subcommand can be interrupted. Run the same command again to continue; for import, add
+--replace.";
 
 #[derive(clap::Args)]
 #[command(after_help = DETAILS)]
@@ -92,7 +93,7 @@ pub(super) enum Action {
         cluster: String,
         #[arg(value_name = "NODE", required = true)]
         nodes: Vec<String>,
-        /// Also removes the other nodes of each shard.
+        /// Also removes the replicas of each NODE, which must be a primary.
         #[arg(long)]
         shard: bool,
         /// Assigns the slots of a failed shard to the other shards. Their keys are lost.

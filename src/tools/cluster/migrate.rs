@@ -54,8 +54,8 @@ pub(super) async fn is_running(node: &Node) -> Result<bool> {
     }
 }
 
-/// Fails if the keys of the moved slots would take a target beyond its `maxmemory`. The target would
-/// then evict keys or refuse writes.
+/// Fails if the keys of the moved slots would take a target beyond its `maxmemory`. The target
+/// would then evict keys or refuse writes.
 pub(super) async fn check_capacity(cluster: &Cluster, plan: &Plan) -> Result<()> {
     let members = &cluster.members;
     let limit = |at: usize| members[at].info.number("maxmemory") as f64;

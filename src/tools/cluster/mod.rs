@@ -127,6 +127,10 @@ async fn run_action(session: &Session, action: Action) -> Result<()> {
             let mut cluster = Cluster::load(&session.connector, &cluster).await?;
             let primary = cluster.find(&primary)?;
             let replica = to.map(|name| cluster.find(&name)).transpose()?;
+            if cluster.members[primary].primary.is_some() {
+                let address = &cluster.members[primary].address;
+                session.report.warn(format!("{address} is already a replica"));
+            }
             let option = takeover.then_some("TAKEOVER").or(force.then_some("FORCE"));
             let plan = plan::failover(&mut cluster.members, primary, replica, option)?;
             (cluster, plan)
@@ -155,6 +159,9 @@ async fn create_with(session: &Session, nodes: &[String], replicas: usize) -> Re
     let mut cluster = Cluster::load_stable(session, &seed).await?;
     let listed = cluster.add_candidates(nodes).await?;
     let plan = plan::create(&mut cluster.members, &listed, shards)?;
+    if shards < 3 && replicas > 0 && !plan.assignments.is_empty() {
+        session.report.warn("automatic failover needs at least three shards".to_owned());
+    }
     execute(session, &cluster, &plan).await
 }
 

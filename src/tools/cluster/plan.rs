@@ -136,6 +136,12 @@ pub(super) fn remove_nodes(
     whole_shards: bool,
     discards_slots: bool,
 ) -> Result<Plan> {
+    // The primary is removed last, so its name identifies the shard until the removal is complete.
+    if let Some(replica) = removed.iter().map(|at| &members[*at]).find(|it| it.primary.is_some())
+        && whole_shards
+    {
+        return refuse(format!("{} is a replica; with --shard, name its primary", replica.address));
+    }
     let shards: Vec<_> = removed.iter().map(|at| members[*at].shard()).collect();
     for (at, member) in members.iter_mut().enumerate() {
         member.is_leaving =
@@ -191,10 +197,22 @@ fn protect_slots(
     let address = members[primary].address.clone();
     let live = || replicas_of(members, primary).filter(|at| members[*at].is_up());
     if is_up {
+        let is_affected = |at: &usize| is_leaving || members[*at].is_leaving;
+        let is_ahead = |at: &usize| may_be_ahead(&members[*at], &members[primary]);
+        if let Some(replica) = live().filter(is_affected).find(is_ahead) {
+            return refuse(format!(
+                "{} is not replicating and may have data that its primary {address} lacks. Promote \
+                 it with `tsubame cluster failover --force`, or stop it to give up that data",
+                members[replica].address
+            ));
+        }
         let has_successor = is_leaving && live().any(|at| !members[at].is_leaving);
         return has_successor.then(|| promote(members, primary, None, None)).transpose();
     }
-    if live().any(|at| is_leaving || members[at].is_leaving) {
+    // A replica that only this tool cannot reach has the data too.
+    let is_alive = |at: &usize| members[*at].is_up() || !members[*at].is_failed;
+    if replicas_of(members, primary).filter(is_alive).any(|at| is_leaving || members[at].is_leaving)
+    {
         return refuse(format!(
             "{address} is down, and a replica has its data. Promote that replica first, with \
              `tsubame cluster failover --force`"
@@ -212,6 +230,13 @@ fn protect_slots(
     Ok(None)
 }
 
+/// Returns `true` if `replica` may have writes that its primary lost in a restart.
+fn may_be_ahead(replica: &Member, primary: &Member) -> bool {
+    let has_more = replica.info.key_count() > primary.info.key_count()
+        || replica.replication_offset() > primary.replication_offset();
+    !replica.is_replicating() && replica.info.key_count() > 0 && (primary.is_failed || has_more)
+}
+
 /// Plans the replacement of `primary`, unless it is already a replica.
 pub(super) fn failover(
     members: &mut [Member],
@@ -220,8 +245,10 @@ pub(super) fn failover(
     option: Option<&'static str>,
 ) -> Result<Plan> {
     let member = &members[primary];
-    let is_replaced = !has_slots(member) && replica.is_none_or(|at| has_slots(&members[at]));
-    if is_replaced {
+    if let Some(other) = replica.map(|at| &members[at]).filter(|it| it.shard() != member.shard()) {
+        return refuse(format!("{} is not in the shard of {}", other.address, member.address));
+    }
+    if !has_slots(member) && replica.is_none_or(|at| has_slots(&members[at])) {
         return Ok(Plan::default());
     }
     if !member.is_up() && option.is_none() {
@@ -244,6 +271,13 @@ fn promote(
         let name = wanted.map_or_else(String::new, |at| format!(" {}", members[at].address));
         return refuse(format!("{} has no reachable replica{name}", members[primary].address));
     };
+    let (old, new) = (&members[primary], &members[replica]);
+    if option.is_some() && old.is_up() && !new.is_replicating() && !may_be_ahead(new, old) {
+        return refuse(format!(
+            "{} is not replicating, and {} is up and has the newer data",
+            new.address, old.address
+        ));
+    }
     let (old, new) = (members[primary].id, members[replica].id);
     members.iter_mut().filter(|it| it.shard() == old).for_each(|it| it.primary = Some(new));
     members[replica].primary = None;
@@ -326,9 +360,25 @@ mod tests {
     #[test]
     fn removed_shard_moves_only_its_own_slots() {
         let mut members = cluster(&[]);
-        let plan = remove_nodes(&mut members, vec![3], true, false).expect("a plan");
+        let plan = remove_nodes(&mut members, vec![0], true, false).expect("a plan");
         assert!(plan.failovers.is_empty() && plan.moves.iter().all(|it| it.source == 0));
         assert_eq!([0, 1, 2].map(|at| members[at].slots.len()), [0, 8192, 8192]);
+    }
+
+    #[test]
+    fn replica_with_the_only_copy_is_kept_and_an_empty_one_is_not_promoted() {
+        let with_keys = |node: usize| {
+            let mut members = cluster(&[]);
+            members[node].info = Info::parse("role:any\ndb0:keys=9");
+            members
+        };
+        assert!(remove_nodes(&mut with_keys(3), vec![3], false, false).is_err());
+        assert!(remove_nodes(&mut with_keys(0), vec![3], false, false).is_ok());
+        assert!(failover(&mut with_keys(0), 0, None, Some("FORCE")).is_err());
+        assert!(failover(&mut with_keys(3), 0, None, Some("FORCE")).is_ok());
+        let mut members = cluster(&[0, 3]);
+        members[3].is_failed = false;
+        assert!(remove_nodes(&mut members, vec![0], false, true).is_err());
     }
 
     #[test]

@@ -87,6 +87,10 @@ impl Member {
         self.primary.unwrap_or(self.id)
     }
 
+    pub(super) fn is_replicating(&self) -> bool {
+        self.info.text("master_link_status") == "up"
+    }
+
     pub(super) fn replication_offset(&self) -> u64 {
         self.info.number("master_repl_offset")
     }

@@ -157,7 +157,8 @@ impl Cluster {
         }
         if reachable < size / 2 + 1 {
             reason = Some(DownReason::MinorityPartition);
-            // A new node that knows of no slots has not missed a failover, and needs no rejoin delay.
+            // A new node that knows of no slots has not missed a failover, and needs no rejoin
+            // delay.
             if size > 0 {
                 self.health.last_in_minority = Some(now);
             }

@@ -11,7 +11,7 @@ use tsubame_client::{Event, Message, Subscription};
 use super::keys::Key;
 use crate::tools::cluster::{Error, Node, Result, wait_for};
 
-const SETTING: &str = "notify-keyspace-events";
+pub(super) const SETTING: &str = "notify-keyspace-events";
 /// Key events of all classes.
 const FLAGS: &str = "EA";
 const EVENT_PATTERN: &str = "__keyevent@*__:*";
@@ -55,7 +55,8 @@ impl Feed {
         }
     }
 
-    /// Starts or restarts the feed. All changes after this call are reported, unless there is a gap.
+    /// Starts or restarts the feed. All changes after this call are reported, unless there is a
+    /// gap.
     pub(super) async fn start(&mut self) -> Result<()> {
         self.listeners.shutdown().await;
         self.state.lock().has_gap = false;

@@ -39,14 +39,14 @@ impl Database {
         write(&self.target, keys, &read(&self.source, keys, "source").await?).await
     }
 
-    /// Deletes those of `keys` from the target that the source does not have.
-    pub(super) async fn prune(&self, keys: &[Key]) -> Result<()> {
+    /// Returns those of `keys` that the source does not have.
+    pub(super) async fn missing_on_source(&self, keys: &[Key]) -> Result<Vec<Key>> {
         let mut batch = self.source.batch();
         keys.iter().for_each(|key| _ = batch.push(self.source.cmd("EXISTS").arg(&key[..])));
         let exists = batch.run().await.all::<bool>();
         let exists = exists.map_err(|error| Error::Other(format!("EXISTS failed: {error}")))?;
         let missing = keys.iter().zip(exists).filter(|(_, exists)| !exists);
-        self.copy(&missing.map(|(key, _)| key.clone()).collect::<Vec<_>>()).await
+        Ok(missing.map(|(key, _)| key.clone()).collect())
     }
 
     /// Compares the keys and copies those that differ, which is normal after a write to the source.
@@ -117,7 +117,9 @@ async fn write(client: &Client, keys: &[Key], dumps: &[Option<Dump>]) -> Result<
     }
     for (key, result) in keys.iter().zip(batch.run().await.into_results()) {
         result.map_err(|error| {
-            Error::Other(format!("cannot write the key \"{}\": {error}", key.escape_ascii()))
+            let is_unknown = error.to_string().contains("Bad data format");
+            let hint = if is_unknown { ". Tsubame may not support its type" } else { "" };
+            Error::Other(format!("cannot write the key \"{}\": {error}{hint}", key.escape_ascii()))
         })?;
     }
     Ok(())
@@ -154,6 +156,17 @@ fn digest(payload: &[u8], now_ms: u64) -> Option<Digest> {
         value @ ValueRef::Obj(Obj::Stream(_)) => {
             let encoder = Encoder { format: Format::Valkey80, compress: false };
             digest.mix(&rdb::dump(&encoder, value).ok()?);
+        }
+        // The digest of a hash omits the expiry times of its fields.
+        ValueRef::Obj(obj @ Obj::Hash(hash)) if hash.volatile_len() > 0 => {
+            obj.digest(&mut digest, now_ms);
+            let mut buffer = itoa::Buffer::new();
+            for (name, _) in hash.iter(now_ms) {
+                let name = name.bytes(&mut buffer);
+                if let Some((_, Some(expires_at_ms))) = hash.get_with_expiry(name, now_ms) {
+                    digest.xor(&[&expires_at_ms.to_be_bytes(), name].concat());
+                }
+            }
         }
         ValueRef::Obj(obj) => obj.digest(&mut digest, now_ms),
     }

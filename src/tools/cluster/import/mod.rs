@@ -42,8 +42,11 @@ pub(in crate::tools::cluster) struct Args {
     /// Keeps copying changes until SIGINT or SIGTERM, and then completes the import.
     #[arg(long)]
     follow: bool,
-    /// Accepts a target that has keys, as after an interrupted import. Deletes the keys that the
-    /// source does not have.
+    /// Omits the second verification after the signal, so that the writers can restart sooner.
+    #[arg(long, requires = "follow")]
+    quick_finish: bool,
+    /// Accepts a target that has keys, as after an interrupted import. Deletes the keys and
+    /// functions that the source does not have.
     #[arg(long)]
     replace: bool,
     /// The ACL user on the source.
@@ -81,6 +84,8 @@ struct Side {
     primaries: Vec<Node>,
     /// Empty for a standalone server.
     owners: SlotOwners,
+    /// The `run_id` of each primary.
+    run_ids: Vec<String>,
 }
 
 impl Side {
@@ -94,7 +99,13 @@ impl Side {
             let serving = members.iter().filter(|member| !member.slots.is_empty());
             primaries = serving.map(|member| member.node().cloned()).collect::<Result<_>>()?;
         }
-        Ok(Self { connector, address: address.to_owned(), primaries, owners })
+        let mut run_ids = Vec::new();
+        for node in &primaries {
+            run_ids.push(node.info("server").await?.text("run_id").to_owned());
+        }
+        let side = Self { connector, address: address.to_owned(), primaries, owners, run_ids };
+        side.check_unchanged().await?;
+        Ok(side)
     }
 
     /// Returns the sum over all primaries of a figure in one section of `INFO`.
@@ -134,16 +145,25 @@ impl Side {
         Ok(ids)
     }
 
-    /// Fails if a slot has another owner than at the start.
-    async fn check_owners(&self) -> Result<()> {
-        for node in self.primaries.iter().filter(|_| !self.owners.is_empty()) {
-            if slot_owners(&View::read(node).await?.members) != self.owners {
-                return Err(Error::Other(format!(
-                    "the cluster at {} had a failover or moved slots. Run the import again with \
-                     --replace",
-                    self.address
-                )));
-            }
+    /// Fails if a primary may have lost keys or received some without a notification.
+    async fn check_unchanged(&self) -> Result<()> {
+        for (node, run_id) in self.primaries.iter().zip(&self.run_ids) {
+            let info = node.info("default").await?;
+            let problem = if info.text("run_id") != run_id {
+                "has restarted"
+            } else if info.text("role") != "master" {
+                "is not a primary"
+            } else if !self.owners.is_empty()
+                && slot_owners(&View::read(node).await?.members) != self.owners
+            {
+                "reports a failover or moved slots"
+            } else {
+                continue;
+            };
+            return Err(Error::Other(format!(
+                "{} {problem}. Check the data on both sides before you import again",
+                node.address
+            )));
         }
         Ok(())
     }
@@ -162,11 +182,10 @@ pub(super) async fn run(session: &Session, args: &Args, interrupt: &Interrupt) -
         source,
         target,
         databases: BTreeMap::new(),
-        database_calls: 0,
-        group_calls: 0,
+        baseline: Activity::default(),
         verified: 0,
     };
-    let result = import.run(args.follow, interrupt).await;
+    let result = import.run(args, interrupt).await;
     if let Err(error) = import.feed.restore_settings().await {
         session.report.warn(format!("could not restore notify-keyspace-events: {error}"));
     }
@@ -184,7 +203,21 @@ async fn prepare(session: &Session, args: &Args) -> Result<(Side, Side)> {
     if !source.replication_ids().await?.is_disjoint(&target.replication_ids().await?) {
         return Err(Error::Other("the source is the target or one of its replicas".to_owned()));
     }
+    // These two checks catch addresses that were given in the wrong order.
+    if target.owners.is_empty()
+        || target.primaries[0].info("server").await?.text("tsubame_version").is_empty()
+    {
+        return Err(Error::Other(format!("the target {} is not a Tsubame cluster", args.cluster)));
+    }
     let (keys, existing) = (source.key_count().await?, target.key_count().await?);
+    if keys == 0 && existing > 0 {
+        return Err(Error::Other(format!(
+            "the source is empty, but the target has {existing} key(s)"
+        )));
+    }
+    for node in &source.primaries {
+        node.config(feed::SETTING).await?;
+    }
     if existing > 0 && !args.replace {
         return Err(Error::Other(format!(
             "the target has {existing} key(s). Use --replace to overwrite or delete them"
@@ -196,6 +229,10 @@ async fn prepare(session: &Session, args: &Args) -> Result<(Side, Side)> {
     let (from, to) = (&args.from, &args.cluster);
     session.report.say(&format!("Copy {keys} key(s) from {from} to {to}"));
     session.report.step(json!({ "action": "import", "node": to, "from": from, "keys": keys }));
+    if existing > 0 {
+        session.report.say(&format!("Overwrite or delete the {existing} key(s) of {to}"));
+        session.report.step(json!({ "action": "replace", "node": to, "keys": existing }));
+    }
     Ok((source, target))
 }
 
@@ -210,6 +247,17 @@ enum Pass {
     Prune,
 }
 
+/// Figures of the source that change with every write.
+#[derive(Default, PartialEq, Eq)]
+struct Activity {
+    events: u64,
+    /// The calls of [`DATABASE_COMMANDS`] and [`GROUP_COMMANDS`].
+    database_calls: u64,
+    group_calls: u64,
+    /// These change if a primary has been a replica meanwhile.
+    replication_ids: BTreeSet<String>,
+}
+
 struct Import<'a> {
     session: &'a Session,
     source: Side,
@@ -218,36 +266,32 @@ struct Import<'a> {
     databases: BTreeMap<u32, Database>,
     /// The target's `evicted_keys` at the start.
     evictions: u64,
-    /// The calls of [`DATABASE_COMMANDS`] and [`GROUP_COMMANDS`] before the last verification.
-    database_calls: u64,
-    group_calls: u64,
+    /// The activity before the last verification.
+    baseline: Activity,
     /// The number of keys that the last verification compared.
     verified: u64,
 }
 
 impl Import<'_> {
-    async fn run(&mut self, follows: bool, interrupt: &Interrupt) -> Result<()> {
-        let initial = async {
-            self.feed.start().await?;
-            self.scan(Pass::Copy).await?;
-            self.verify().await
-        };
-        interrupt.or(initial).await?;
-        if follows {
+    async fn run(&mut self, args: &Args, interrupt: &Interrupt) -> Result<()> {
+        interrupt.or(self.feed.start()).await?;
+        interrupt.or(self.scan(Pass::Copy)).await?;
+        if args.follow {
+            interrupt.or(self.verify()).await?;
             self.session.report.prompt(
                 "The target is in sync and follows the source. Stop the writers, then press Ctrl-C \
                  to complete the import.",
             );
         }
         // A batch is never abandoned here, because the import continues after the signal.
-        while follows && !interrupt.take() {
+        while args.follow && !interrupt.take() {
             if self.feed.has_gap() {
                 interrupt.or(self.verify()).await?;
             } else if !self.copy_changes().await? {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
-        interrupt.or(self.complete()).await
+        interrupt.or(self.complete(args)).await
     }
 
     async fn database(&mut self, number: u32) -> Result<Database> {
@@ -299,7 +343,7 @@ impl Import<'_> {
                     match pass {
                         Pass::Copy | Pass::CopyStreams => database.copy(&batch).await?,
                         Pass::Verify => database.verify(&batch).await?,
-                        Pass::Prune => database.prune(&batch).await?,
+                        Pass::Prune => self.prune(&database, &batch).await?,
                     }
                     progress.inc(std::mem::take(&mut batch).len() as u64);
                     // Changes wait until many have accumulated, so that the scan keeps its pace.
@@ -317,11 +361,22 @@ impl Import<'_> {
         Ok(count)
     }
 
-    /// Compares and repairs all keys. Later changes are reported by the feed or by the counters.
+    async fn prune(&self, database: &Database, keys: &[Key]) -> Result<()> {
+        let missing = database.missing_on_source(keys).await?;
+        if !missing.is_empty() {
+            // If the source has restarted empty, the target has the only copy.
+            self.source.check_unchanged().await?;
+        }
+        database.copy(&missing).await
+    }
+
+    /// Compares and repairs all keys. Later changes show in the feed or in the activity.
     async fn verify(&mut self) -> Result<()> {
-        self.feed.start().await?;
-        self.database_calls = self.source.calls(DATABASE_COMMANDS).await?;
-        self.group_calls = self.source.calls(GROUP_COMMANDS).await?;
+        self.source.check_unchanged().await?;
+        if self.feed.has_gap() {
+            self.feed.start().await?;
+        }
+        self.baseline = self.activity().await?;
         self.verified = self.scan(Pass::Verify).await?;
         self.scan(Pass::Prune).await?;
         self.copy_changes().await?;
@@ -329,26 +384,33 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// Returns numbers that change with every write to the source.
-    async fn activity(&self) -> Result<[u64; 3]> {
+    async fn activity(&self) -> Result<Activity> {
         self.feed.flush(self.session.timeout).await?;
-        let source = &self.source;
-        let calls = (source.calls(DATABASE_COMMANDS).await?, source.calls(GROUP_COMMANDS).await?);
-        Ok([self.feed.event_count(), calls.0, calls.1])
+        Ok(Activity {
+            events: self.feed.event_count(),
+            database_calls: self.source.calls(DATABASE_COMMANDS).await?,
+            group_calls: self.source.calls(GROUP_COMMANDS).await?,
+            replication_ids: self.source.replication_ids().await?,
+        })
     }
 
     /// Copies the last changes, and checks that the source has stopped changing.
-    async fn complete(&mut self) -> Result<()> {
-        let before @ [_, database_calls, group_calls] = self.activity().await?;
+    async fn complete(&mut self, args: &Args) -> Result<()> {
+        self.source.check_unchanged().await?;
+        let before = self.activity().await?;
         let quiet_time = tokio::time::sleep(QUIET_TIME);
-        if self.feed.has_gap() || database_calls != self.database_calls {
+        let is_feed_complete = !self.feed.has_gap()
+            && before.database_calls == self.baseline.database_calls
+            && before.replication_ids == self.baseline.replication_ids;
+        if !args.quick_finish || !is_feed_complete {
             self.verify().await?;
-        } else if group_calls != self.group_calls {
+        } else if before.group_calls != self.baseline.group_calls {
             self.scan(Pass::CopyStreams).await?;
         }
         self.copy_changes().await?;
+        let policy = if args.replace { "FLUSH" } else { "REPLACE" };
         for target in &self.target.primaries {
-            match copy_functions(&self.source.primaries[0], target).await {
+            match copy_functions(&self.source.primaries[0], target, policy).await {
                 // Redis 6 has no functions.
                 Err(error) if error.reply().is_some_and(|it| it.contains("unknown command")) => {}
                 result => result?,
@@ -362,8 +424,8 @@ impl Import<'_> {
                     .to_owned(),
             ));
         }
-        self.source.check_owners().await?;
-        self.target.check_owners().await?;
+        self.source.check_unchanged().await?;
+        self.target.check_unchanged().await?;
         if self.target.sum("stats", |info| info.number("evicted_keys")).await? != self.evictions {
             return Err(Error::Other(
                 "the target has evicted keys; raise its maxmemory".to_owned(),
