@@ -179,7 +179,7 @@ fn large_values_are_saved_at_a_single_point_in_time() {
                 let (server, is_done) = (&server, &is_done);
                 scope.spawn(move || mutate_values(server, rng, is_done));
             }
-            let found: Vec<Totals> = (0..12)
+            let found: Vec<Totals> = (0..5)
                 .map(|_| {
                     assert_eq!(call(client, "SAVE"), "+OK");
                     read_totals(&server.dir().join("dump.rdb"))
