@@ -34,12 +34,7 @@ pub(super) async fn run(session: &Session, cluster: &Cluster, plan: &Plan) -> Re
         let (node, id) = (members[replica].node()?, members[primary].id);
         retry(session, node, "CLUSTER REPLICATE", &[id.as_str()]).await?;
     }
-    // The slots of a failed node have an owner until the node is forgotten.
-    let mut failed: Vec<_> = members.iter().filter(|it| it.is_leaving && !it.is_up()).collect();
-    failed.sort_by_key(|member| member.primary.is_none());
-    for member in failed {
-        forget(session, cluster, member).await?;
-    }
+    forget_failed(session, cluster).await?;
     for (owner, slots) in &plan.assignments {
         let ranges = range_args(slots);
         let ranges: Vec<&str> = ranges.iter().map(String::as_str).collect();
@@ -48,33 +43,8 @@ pub(super) async fn run(session: &Session, cluster: &Cluster, plan: &Plan) -> Re
     if plan.failovers.iter().all(|failover| failover.option.is_none()) {
         wait_for_replicas(session, cluster).await?;
     }
-    let leaving = || members.iter().filter(|member| member.is_leaving && member.is_up());
-    let mut reconfigured = Vec::new();
-    for member in leaving().filter(|_| !plan.moves.is_empty()) {
-        let node = member.node()?;
-        if node.config(REPLICA_MIGRATION).await? == "yes" {
-            node.run("CONFIG SET", &[REPLICA_MIGRATION, "no"]).await?;
-            reconfigured.push(node);
-        }
-    }
-    if !plan.moves.is_empty() {
-        // A new node refuses requests at first, so clients must not be redirected to it yet.
-        wait_until_serving(session, cluster).await?;
-    }
-    migrate::run(session, cluster, &plan.moves).await?;
-    wait_for("the nodes to agree on the owners of the slots", session.timeout, async || {
-        Ok(cluster.find_disagreeing().await?.is_none())
-    })
-    .await?;
-    if leaving().next().is_some() {
-        drain(leaving()).await?;
-    }
-    // Replicas go first. They would otherwise copy their primary after its reset.
-    for is_replica in [true, false] {
-        for member in leaving().filter(|member| member.primary.is_some() == is_replica) {
-            reset(session, cluster, member).await?;
-        }
-    }
+    let reconfigured = move_slots(session, cluster, plan).await?;
+    remove_live(session, cluster).await?;
     for node in reconfigured {
         node.run("CONFIG SET", &[REPLICA_MIGRATION, "yes"]).await?;
     }
@@ -139,6 +109,62 @@ async fn join(session: &Session, cluster: &Cluster, plan: &Plan) -> Result<()> {
         Ok(true)
     })
     .await
+}
+
+/// Removes the leaving nodes that are down. Their slots have an owner until then.
+async fn forget_failed(session: &Session, cluster: &Cluster) -> Result<()> {
+    let members = cluster.members.iter();
+    let mut failed: Vec<_> = members.filter(|it| it.is_leaving && !it.is_up()).collect();
+    failed.sort_by_key(|member| member.primary.is_none());
+    for member in failed {
+        forget(session, cluster, member).await?;
+    }
+    Ok(())
+}
+
+/// Migrates the slots, and waits until all nodes know their owners. Returns the nodes on which it
+/// has disabled [`REPLICA_MIGRATION`].
+async fn move_slots<'a>(
+    session: &Session,
+    cluster: &'a Cluster,
+    plan: &Plan,
+) -> Result<Vec<&'a Node>> {
+    let mut reconfigured = Vec::new();
+    if !plan.moves.is_empty() {
+        for member in live_leaving(cluster) {
+            let node = member.node()?;
+            if node.config(REPLICA_MIGRATION).await? == "yes" {
+                node.run("CONFIG SET", &[REPLICA_MIGRATION, "no"]).await?;
+                reconfigured.push(node);
+            }
+        }
+        // A new node refuses requests at first, so clients must not be redirected to it yet.
+        wait_until_serving(session, cluster).await?;
+    }
+    migrate::run(session, cluster, &plan.moves).await?;
+    wait_for("the nodes to agree on the owners of the slots", session.timeout, async || {
+        Ok(cluster.find_disagreeing().await?.is_none())
+    })
+    .await?;
+    Ok(reconfigured)
+}
+
+/// Removes the leaving nodes that are up.
+async fn remove_live(session: &Session, cluster: &Cluster) -> Result<()> {
+    if live_leaving(cluster).next().is_some() {
+        drain(live_leaving(cluster)).await?;
+    }
+    // Replicas go first. They would otherwise copy their primary after its reset.
+    for is_replica in [true, false] {
+        for member in live_leaving(cluster).filter(|it| it.primary.is_some() == is_replica) {
+            reset(session, cluster, member).await?;
+        }
+    }
+    Ok(())
+}
+
+fn live_leaving(cluster: &Cluster) -> impl Iterator<Item = &Member> + Clone {
+    cluster.members.iter().filter(|member| member.is_leaving && member.is_up())
 }
 
 /// Creates or updates the ACL users of `source` on `target`.

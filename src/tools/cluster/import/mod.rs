@@ -6,6 +6,7 @@
 
 mod feed;
 mod keys;
+mod side;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,10 +17,10 @@ use tsubame_client::ScanOptions;
 
 use self::feed::Feed;
 use self::keys::{BATCH_KEYS, Database, Key};
+use self::side::Side;
 use super::apply::copy_functions;
 use super::connection::TlsFiles;
-use super::topology::{Cluster, SlotOwners, View, slot_owners};
-use super::{Connector, Error, Interrupt, Node, POLL_INTERVAL, Result, Session};
+use super::{Connector, Error, Interrupt, POLL_INTERVAL, Result, Session};
 
 const DETAILS: &str = "\
 Set the password of the source in the environment variable TSUBAME_SOURCE_AUTH. The source must be
@@ -74,98 +75,6 @@ impl Args {
             password: std::env::var("TSUBAME_SOURCE_AUTH").ok(),
             tls: TlsFiles { cacert, cert, key }.load(self.source_tls, "--source-")?,
         })
-    }
-}
-
-/// The source or the target: a standalone server or a cluster.
-struct Side {
-    connector: Connector,
-    address: String,
-    primaries: Vec<Node>,
-    /// Empty for a standalone server.
-    owners: SlotOwners,
-    /// The `run_id` of each primary.
-    run_ids: Vec<String>,
-}
-
-impl Side {
-    async fn connect(connector: Connector, address: &str) -> Result<Self> {
-        let node = connector.connect(address).await?;
-        let (mut primaries, mut owners) = (vec![node.clone()], SlotOwners::new());
-        if node.info("cluster").await?.number("cluster_enabled") == 1 {
-            let members = Cluster::load(&connector, address).await?.members;
-            super::plan::check_can_migrate(&members)?;
-            owners = slot_owners(&members);
-            let serving = members.iter().filter(|member| !member.slots.is_empty());
-            primaries = serving.map(|member| member.node().cloned()).collect::<Result<_>>()?;
-        }
-        let mut run_ids = Vec::new();
-        for node in &primaries {
-            run_ids.push(node.info("server").await?.text("run_id").to_owned());
-        }
-        let side = Self { connector, address: address.to_owned(), primaries, owners, run_ids };
-        side.check_unchanged().await?;
-        Ok(side)
-    }
-
-    /// Returns the sum over all primaries of a figure in one section of `INFO`.
-    async fn sum(&self, section: &str, figure: impl Fn(&super::Info) -> u64) -> Result<u64> {
-        let mut total = 0;
-        for node in &self.primaries {
-            total += figure(&node.info(section).await?);
-        }
-        Ok(total)
-    }
-
-    async fn key_count(&self) -> Result<u64> {
-        self.sum("keyspace", super::Info::key_count).await
-    }
-
-    async fn calls(&self, commands: &[&str]) -> Result<u64> {
-        self.sum("commandstats", |info| {
-            commands.iter().map(|name| info.part(&format!("cmdstat_{name}"), "calls")).sum()
-        })
-        .await
-    }
-
-    async fn databases(&self) -> Result<BTreeSet<u32>> {
-        let mut databases = BTreeSet::new();
-        for node in &self.primaries {
-            databases.extend(node.info("keyspace").await?.databases());
-        }
-        Ok(databases)
-    }
-
-    /// Returns the replication IDs, which a primary shares with its replicas.
-    async fn replication_ids(&self) -> Result<BTreeSet<String>> {
-        let mut ids = BTreeSet::new();
-        for node in &self.primaries {
-            ids.insert(node.info("replication").await?.text("master_replid").to_owned());
-        }
-        Ok(ids)
-    }
-
-    /// Fails if a primary may have lost keys or received some without a notification.
-    async fn check_unchanged(&self) -> Result<()> {
-        for (node, run_id) in self.primaries.iter().zip(&self.run_ids) {
-            let info = node.info("default").await?;
-            let problem = if info.text("run_id") != run_id {
-                "has restarted"
-            } else if info.text("role") != "master" {
-                "is not a primary"
-            } else if !self.owners.is_empty()
-                && slot_owners(&View::read(node).await?.members) != self.owners
-            {
-                "reports a failover or moved slots"
-            } else {
-                continue;
-            };
-            return Err(Error::Other(format!(
-                "{} {problem}. Check the data on both sides before you import again",
-                node.address
-            )));
-        }
-        Ok(())
     }
 }
 
@@ -328,37 +237,42 @@ impl Import<'_> {
             Pass::CopyStreams => ProgressBar::hidden(),
         };
         for number in numbers {
-            let database = self.database(number).await?;
-            let client = if pass == Pass::Prune { &database.target } else { &database.source };
-            let options = ScanOptions::new().count(1000);
-            let options =
-                if pass == Pass::CopyStreams { options.of_type("stream") } else { options };
-            let (mut scan, mut batch) = (client.scan_with(options), Vec::<Key>::new());
-            loop {
-                let key = scan.next().await.transpose();
-                let key = key.map_err(|error| Error::Other(format!("SCAN failed: {error}")))?;
-                let is_last = key.is_none();
-                batch.extend(key);
-                if is_last || batch.len() == BATCH_KEYS {
-                    match pass {
-                        Pass::Copy | Pass::CopyStreams => database.copy(&batch).await?,
-                        Pass::Verify => database.verify(&batch).await?,
-                        Pass::Prune => self.prune(&database, &batch).await?,
-                    }
-                    progress.inc(std::mem::take(&mut batch).len() as u64);
-                    // Changes wait until many have accumulated, so that the scan keeps its pace.
-                    if self.feed.is_filling() {
-                        self.copy_changes().await?;
-                    }
-                }
-                if is_last {
-                    break;
-                }
-            }
+            self.scan_database(number, pass, &progress).await?;
         }
         let count = progress.position();
         progress.finish();
         Ok(count)
+    }
+
+    async fn scan_database(&mut self, number: u32, pass: Pass, bar: &ProgressBar) -> Result<()> {
+        let database = self.database(number).await?;
+        let client = if pass == Pass::Prune { &database.target } else { &database.source };
+        let options = ScanOptions::new().count(1000);
+        let options = if pass == Pass::CopyStreams { options.of_type("stream") } else { options };
+        let (mut scan, mut batch) = (client.scan_with(options), Vec::<Key>::new());
+        while let Some(key) = scan.next().await {
+            batch.push(key.map_err(|error| Error::Other(format!("SCAN failed: {error}")))?);
+            if batch.len() == BATCH_KEYS {
+                self.process_batch(&database, pass, &batch).await?;
+                bar.inc(std::mem::take(&mut batch).len() as u64);
+            }
+        }
+        self.process_batch(&database, pass, &batch).await?;
+        bar.inc(batch.len() as u64);
+        Ok(())
+    }
+
+    async fn process_batch(&mut self, database: &Database, pass: Pass, keys: &[Key]) -> Result<()> {
+        match pass {
+            Pass::Copy | Pass::CopyStreams => database.copy(keys).await?,
+            Pass::Verify => database.verify(keys).await?,
+            Pass::Prune => self.prune(database, keys).await?,
+        }
+        // Changes wait until many have accumulated, so that the scan keeps its pace.
+        if self.feed.is_filling() {
+            self.copy_changes().await?;
+        }
+        Ok(())
     }
 
     async fn prune(&self, database: &Database, keys: &[Key]) -> Result<()> {
