@@ -278,6 +278,14 @@ fn digests(nodes: &[Server], database: &str) -> Vec<String> {
     all
 }
 
+fn spawn_until_in_sync(line: &str) -> Child {
+    let mut tool = spawn(line);
+    let mut prompt = String::new();
+    _ = BufReader::new(tool.stderr.as_mut().expect("a pipe")).read_line(&mut prompt);
+    assert!(prompt.contains("in sync"), "{prompt}");
+    tool
+}
+
 #[test]
 fn import_follows_changes_that_have_no_notification_or_span_slots() {
     let mut source = [Server::start(&["--enable-debug-command", "yes"])];
@@ -295,13 +303,7 @@ fn import_follows_changes_that_have_no_notification_or_span_slots() {
     write(&["SET ttl 1 EX 1000", "XADD stream 1-1 a 1", "XGROUP CREATE stream group 0"]);
     write(&["XGROUP CREATECONSUMER stream group reader", "SELECT 1", "SET old 1", "SELECT 0"]);
     let line = format!("import {} --from {}", address(&target[0]), address(&source[0]));
-    let follow = |options: &str| {
-        let mut tool = spawn(&format!("{line} --follow{options}"));
-        let mut prompt = String::new();
-        _ = BufReader::new(tool.stderr.as_mut().expect("a pipe")).read_line(&mut prompt);
-        assert!(prompt.contains("in sync"), "{prompt}");
-        tool
-    };
+    let follow = |options: &str| spawn_until_in_sync(&format!("{line} --follow{options}"));
     let assert_equal = |report: Value| {
         assert!(report["error"].is_null(), "{report:#}");
         ["0", "1"].iter().for_each(|db| assert_eq!(digests(&target, db), digests(&source, db)));
@@ -348,6 +350,53 @@ fn import_follows_changes_that_have_no_notification_or_span_slots() {
     let swapped = format!("import {} --from {}", address(&source[0]), address(&target[0]));
     fail(&swapped, "not a Tsubame cluster");
     assert_eq!(digests(&target, "0"), copy);
+}
+
+/// Restarts the source while the tool waits for the paused target to accept a batch, so that the
+/// next batch is read from the new process. The import must fail without changing the target.
+#[track_caller]
+fn check_restart_between_batches(tool: Child, source: &mut Server, target: &[Server; 1]) {
+    wait_until("a write of the tool is paused", || {
+        !node_text(&target[0], "INFO clients").contains("blocked_clients:0")
+    });
+    let digest = call_node(&target[0], "DEBUG DIGEST");
+    source.kill();
+    source.start_again(&[]);
+    ok(&target[0], "CLIENT UNPAUSE");
+    let report = finish(tool);
+    assert_eq!(call_node(&target[0], "DEBUG DIGEST"), digest, "the target has changed");
+    assert!(report["error"].as_str().is_some_and(|it| it.contains("has restarted")), "{report:#}");
+}
+
+#[test]
+fn import_does_not_copy_from_a_source_that_restarted_with_an_old_snapshot() {
+    let (mut source, target) = (Server::start(&[]), start_nodes());
+    succeed(&format!("create --replicas 0 {}", addresses(&target)));
+    // These are two batches of keys. The snapshot has all of them, with older values.
+    let set_all = |value| (0..300).fold("MSET".to_owned(), |line, n| format!("{line} {n} {value}"));
+    for line in [&set_all("old"), "SAVE", &set_all("new")] {
+        ok(&source, line);
+    }
+    let line = format!("import {} --from {} --replace", address(&target[0]), address(&source));
+    succeed(&line);
+    ok(&target[0], "CLIENT PAUSE 600000 WRITE");
+    check_restart_between_batches(spawn(&line), &mut source, &target);
+}
+
+#[test]
+fn import_does_not_delete_changed_keys_after_the_source_restarted_empty() {
+    let (mut source, target) = (Server::start(&[]), start_nodes());
+    succeed(&format!("create --replicas 0 {}", addresses(&target)));
+    // The tool receives both changes together, and copies one batch for each database.
+    let mut writer = source.client();
+    let lines = ["MULTI", "SELECT 0", "SET key value", "SELECT 1", "SET key value", "EXEC"];
+    let mut write = || lines.iter().for_each(|line| _ = run(&mut writer, line));
+    write();
+    let line = format!("import {} --from {} --follow", address(&target[0]), address(&source));
+    let tool = spawn_until_in_sync(&line);
+    ok(&target[0], "CLIENT PAUSE 600000 WRITE");
+    write();
+    check_restart_between_batches(tool, &mut source, &target);
 }
 
 #[test]

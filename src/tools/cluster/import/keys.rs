@@ -1,6 +1,6 @@
 //! Copies and compares batches of keys with `DUMP` and `RESTORE`.
 
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use tsubame_base::sys::unix_ms;
@@ -11,6 +11,7 @@ use tsubame_storage::keyspace::{FromConfig, Obj, ValueRef};
 use tsubame_storage::rdb::{self, Decoded, Encoder, Format};
 use tsubame_types::Limits;
 
+use super::side::Side;
 use crate::tools::cluster::{Error, Result};
 
 /// The number of keys in a batch. The tool holds the values of one batch from each side in memory.
@@ -31,29 +32,30 @@ struct Dump {
 pub(super) struct Database {
     pub(super) source: Client,
     pub(super) target: Client,
+    pub(super) source_side: Arc<Side>,
 }
 
 impl Database {
     /// Gives the keys on the target their current state on the source, which may be absence.
     pub(super) async fn copy(&self, keys: &[Key]) -> Result<()> {
-        write(&self.target, keys, &read(&self.source, keys, "source").await?).await
+        self.write(keys, &read(&self.source, keys, "source").await?).await
     }
 
-    /// Returns those of `keys` that the source does not have.
-    pub(super) async fn missing_on_source(&self, keys: &[Key]) -> Result<Vec<Key>> {
+    /// Deletes those of `keys` from the target that the source does not have.
+    pub(super) async fn prune(&self, keys: &[Key]) -> Result<()> {
         let mut batch = self.source.batch();
         keys.iter().for_each(|key| _ = batch.push(self.source.cmd("EXISTS").arg(&key[..])));
         let exists = batch.run().await.all::<bool>();
         let exists = exists.map_err(|error| Error::Other(format!("EXISTS failed: {error}")))?;
         let missing = keys.iter().zip(exists).filter(|(_, exists)| !exists);
-        Ok(missing.map(|(key, _)| key.clone()).collect())
+        self.copy(&missing.map(|(key, _)| key.clone()).collect::<Vec<_>>()).await
     }
 
     /// Compares the keys and copies those that differ, which is normal after a write to the source.
     /// Fails if the target then returns another value than the one that was written.
     pub(super) async fn verify(&self, keys: &[Key]) -> Result<()> {
         let (keys, written) = self.differences(keys).await?;
-        write(&self.target, &keys, &written).await?;
+        self.write(&keys, &written).await?;
         let stored = read(&self.target, &keys, "target").await?;
         for ((key, written), stored) in keys.iter().zip(written).zip(stored) {
             let is_intact = match (written, stored) {
@@ -69,6 +71,40 @@ impl Database {
                 let key = key.escape_ascii();
                 return Err(Error::Other(format!("the key \"{key}\" differs after it was copied")));
             }
+        }
+        Ok(())
+    }
+
+    /// Overwrites or deletes keys of the target. `dumps` is their state on the source.
+    async fn write(&self, keys: &[Key], dumps: &[Option<Dump>]) -> Result<()> {
+        if keys.is_empty() {
+            return Ok(());
+        }
+        // The clients reconnect by themselves, so `dumps` may come from a source that has restarted
+        // with less data. The target then has the only copy. This check must follow the read.
+        self.source_side.check_primaries().await?;
+        let client = &self.target;
+        let mut batch = client.batch();
+        for (key, dump) in keys.iter().zip(dumps) {
+            let command = match dump {
+                // For RESTORE, a TTL of 0 means none.
+                Some(Dump { payload, ttl_ms }) => (client.cmd("RESTORE").arg(&key[..]))
+                    .arg(ttl_ms.map_or(0, |ttl_ms| ttl_ms.max(1)))
+                    .arg(&payload[..])
+                    .arg("REPLACE"),
+                None => client.cmd("UNLINK").arg(&key[..]),
+            };
+            _ = batch.push(command.idempotent());
+        }
+        for (key, result) in keys.iter().zip(batch.run().await.into_results()) {
+            result.map_err(|error| {
+                let is_unknown = error.to_string().contains("Bad data format");
+                let hint = if is_unknown { ". Tsubame may not support its type" } else { "" };
+                Error::Other(format!(
+                    "cannot write the key \"{}\": {error}{hint}",
+                    key.escape_ascii()
+                ))
+            })?;
         }
         Ok(())
     }
@@ -100,29 +136,6 @@ async fn read(client: &Client, keys: &[Key], side: &str) -> Result<Vec<Option<Du
         (ttl_ms != -2).then_some(Dump { payload, ttl_ms: (ttl_ms >= 0).then_some(ttl_ms) })
     };
     Ok(replies.chunks_exact(2).map(dump).collect())
-}
-
-async fn write(client: &Client, keys: &[Key], dumps: &[Option<Dump>]) -> Result<()> {
-    let mut batch = client.batch();
-    for (key, dump) in keys.iter().zip(dumps) {
-        let command = match dump {
-            // For RESTORE, a TTL of 0 means none.
-            Some(Dump { payload, ttl_ms }) => (client.cmd("RESTORE").arg(&key[..]))
-                .arg(ttl_ms.map_or(0, |ttl_ms| ttl_ms.max(1)))
-                .arg(&payload[..])
-                .arg("REPLACE"),
-            None => client.cmd("UNLINK").arg(&key[..]),
-        };
-        _ = batch.push(command.idempotent());
-    }
-    for (key, result) in keys.iter().zip(batch.run().await.into_results()) {
-        result.map_err(|error| {
-            let is_unknown = error.to_string().contains("Bad data format");
-            let hint = if is_unknown { ". Tsubame may not support its type" } else { "" };
-            Error::Other(format!("cannot write the key \"{}\": {error}{hint}", key.escape_ascii()))
-        })?;
-    }
-    Ok(())
 }
 
 fn is_equal(a: &Option<Dump>, b: &Option<Dump>) -> bool {

@@ -9,6 +9,7 @@ mod keys;
 mod side;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use indicatif::ProgressBar;
@@ -18,7 +19,7 @@ use tsubame_client::ScanOptions;
 use self::feed::Feed;
 use self::keys::{BATCH_KEYS, Database, Key};
 use self::side::Side;
-use super::apply::copy_functions;
+use super::apply::restore_functions;
 use super::connection::TlsFiles;
 use super::{Connector, Error, Interrupt, POLL_INTERVAL, Result, Session};
 
@@ -88,7 +89,7 @@ pub(super) async fn run(session: &Session, args: &Args, interrupt: &Interrupt) -
         session,
         evictions: target.sum("stats", |info| info.number("evicted_keys")).await?,
         feed: Feed::new(&source.primaries),
-        source,
+        source: Arc::new(source),
         target,
         databases: BTreeMap::new(),
         baseline: Activity::default(),
@@ -169,7 +170,7 @@ struct Activity {
 
 struct Import<'a> {
     session: &'a Session,
-    source: Side,
+    source: Arc<Side>,
     target: Side,
     feed: Feed,
     databases: BTreeMap<u32, Database>,
@@ -209,8 +210,11 @@ impl Import<'_> {
         }
         let connect =
             async |side: &Side| side.connector.connect_to_keys(&side.address, number).await;
-        let database =
-            Database { source: connect(&self.source).await?, target: connect(&self.target).await? };
+        let database = Database {
+            source: connect(&self.source).await?,
+            target: connect(&self.target).await?,
+            source_side: self.source.clone(),
+        };
         Ok(self.databases.entry(number).or_insert(database).clone())
     }
 
@@ -266,22 +270,13 @@ impl Import<'_> {
         match pass {
             Pass::Copy | Pass::CopyStreams => database.copy(keys).await?,
             Pass::Verify => database.verify(keys).await?,
-            Pass::Prune => self.prune(database, keys).await?,
+            Pass::Prune => database.prune(keys).await?,
         }
         // Changes wait until many have accumulated, so that the scan keeps its pace.
         if self.feed.is_filling() {
             self.copy_changes().await?;
         }
         Ok(())
-    }
-
-    async fn prune(&self, database: &Database, keys: &[Key]) -> Result<()> {
-        let missing = database.missing_on_source(keys).await?;
-        if !missing.is_empty() {
-            // If the source has restarted empty, the target has the only copy.
-            self.source.check_unchanged().await?;
-        }
-        database.copy(&missing).await
     }
 
     /// Compares and repairs all keys. Later changes show in the feed or in the activity.
@@ -295,6 +290,23 @@ impl Import<'_> {
         self.scan(Pass::Prune).await?;
         self.copy_changes().await?;
         self.session.report.say(&format!("Verified {} key(s).", self.verified));
+        Ok(())
+    }
+
+    /// Loads the function libraries of the source. `policy` is that of `FUNCTION RESTORE`.
+    async fn copy_functions(&self, policy: &str) -> Result<()> {
+        let payload: Vec<u8> = match self.source.primaries[0].call("FUNCTION DUMP", &[]).await {
+            // Redis 6 has no functions.
+            Err(error) if error.reply().is_some_and(|it| it.contains("unknown command")) => {
+                return Ok(());
+            }
+            result => result?,
+        };
+        // As for keys, a source that has restarted must not replace the target's copy.
+        self.source.check_primaries().await?;
+        for target in &self.target.primaries {
+            restore_functions(target, &payload, policy).await?;
+        }
         Ok(())
     }
 
@@ -322,14 +334,7 @@ impl Import<'_> {
             self.scan(Pass::CopyStreams).await?;
         }
         self.copy_changes().await?;
-        let policy = if args.replace { "FLUSH" } else { "REPLACE" };
-        for target in &self.target.primaries {
-            match copy_functions(&self.source.primaries[0], target, policy).await {
-                // Redis 6 has no functions.
-                Err(error) if error.reply().is_some_and(|it| it.contains("unknown command")) => {}
-                result => result?,
-            }
-        }
+        self.copy_functions(if args.replace { "FLUSH" } else { "REPLACE" }).await?;
         quiet_time.await;
         if self.activity().await? != before || self.feed.has_gap() {
             return Err(Error::Other(

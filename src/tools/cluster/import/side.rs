@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use futures_util::future::try_join_all;
+
 use crate::tools::cluster::topology::{Cluster, SlotOwners, View, slot_owners};
 use crate::tools::cluster::{Connector, Error, Info, Node, Result, plan};
 
@@ -75,24 +77,36 @@ impl Side {
 
     /// Fails if a primary may have lost keys or received some without a notification.
     pub(super) async fn check_unchanged(&self) -> Result<()> {
-        for (node, run_id) in self.primaries.iter().zip(&self.run_ids) {
-            let info = node.info("default").await?;
-            let problem = if info.text("run_id") != run_id {
-                "has restarted"
-            } else if info.text("role") != "master" {
-                "is not a primary"
-            } else if !self.owners.is_empty()
-                && slot_owners(&View::read(node).await?.members) != self.owners
-            {
-                "reports a failover or moved slots"
-            } else {
-                continue;
-            };
-            return Err(Error::Other(format!(
-                "{} {problem}. Check the data on both sides before you import again",
-                node.address
-            )));
+        self.check_primaries().await?;
+        for node in self.primaries.iter().filter(|_| !self.owners.is_empty()) {
+            if slot_owners(&View::read(node).await?.members) != self.owners {
+                return Err(changed(node, "reports a failover or moved slots"));
+            }
         }
         Ok(())
     }
+
+    /// Fails if a primary has restarted or is a replica. Otherwise, all earlier replies came from
+    /// the processes that were running when the import started.
+    pub(super) async fn check_primaries(&self) -> Result<()> {
+        let check = async |(node, run_id): (&Node, &String)| {
+            let (server, replication) =
+                tokio::try_join!(node.info("server"), node.info("replication"))?;
+            if server.text("run_id") != run_id {
+                Err(changed(node, "has restarted"))
+            } else if replication.text("role") != "master" {
+                Err(changed(node, "is not a primary"))
+            } else {
+                Ok(())
+            }
+        };
+        try_join_all(self.primaries.iter().zip(&self.run_ids).map(check)).await.map(drop)
+    }
+}
+
+fn changed(node: &Node, problem: &str) -> Error {
+    let address = &node.address;
+    Error::Other(format!(
+        "{address} {problem}. Check the data on both sides before you import again"
+    ))
 }
