@@ -1,4 +1,5 @@
 # Functions for the hidden `<!-- test: … -->` lines of the guides. See tests/it/guides.rs.
+# `cli=NAME` before load_cluster or dump_data names a function to use instead of redis-cli.
 
 crash() { # PORT...: kills these servers, then starts them with the commands that the guide used
   local port
@@ -17,13 +18,13 @@ load_cluster() { # PORT: writes keys of every type to a cluster
     echo "sadd data:{$i}:set a b $i"
     echo "zadd data:{$i}:zset $i a 0.5 b"
     echo "xadd data:{$i}:stream 1-$i field $i"
-  done | redis-cli -c -p "$1" >/dev/null
+  done | "${cli:-redis-cli}" -c -p "$1" >/dev/null
 }
 
 dump_data() { # PORT...: one line for each key of load_cluster, with its expiry time and its content
   local port
   for port; do
-    redis-cli -p "$port" eval '#!lua flags=no-writes,allow-cross-slot-keys
+    "${cli:-redis-cli}" -p "$port" eval '#!lua flags=no-writes,allow-cross-slot-keys
       local reads = {string = {"GET"}, hash = {"HGETALL"}, list = {"LRANGE", 0, -1},
         set = {"SMEMBERS"}, zset = {"ZRANGE", 0, -1, "WITHSCORES"}, stream = {"XRANGE", "-", "+"}}
       local lines = {}
@@ -35,6 +36,11 @@ dump_data() { # PORT...: one line for each key of load_cluster, with its expiry 
       end
       return lines' 0
   done | sort
+}
+
+same_data() { # FILE: compares the output of dump_data with FILE. An import shifts expiry times.
+  local script='s/ \[[0-9]{13},/ [volatile,/'
+  sed -E "$script" | cmp - <(sed -E "$script" "$1") && echo equal
 }
 
 start_writer() { # PORT: writes to a cluster in the background and records what was acknowledged

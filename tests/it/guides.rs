@@ -111,7 +111,7 @@ fn build_script(guide: &str) -> String {
 fn with_free_ports(script: &str) -> String {
     // The nodes of a local cluster need consecutive ports.
     let nodes = (7000..7010).zip(free_ports(10)..);
-    let others = [6379, 6380, 9121].map(|port| (port, free_port()));
+    let others = [6379, 6380, 9121, 26379, 26380, 26381].map(|port| (port, free_port()));
     replace_numbers(script, &nodes.chain(others).collect())
 }
 
@@ -141,18 +141,31 @@ fn find_program(name: &str) -> Option<PathBuf> {
 
 /// Returns the path of the Valkey server that `scripts/test` installed, or else the one in `PATH`.
 pub(crate) fn find_valkey() -> Option<PathBuf> {
+    find_peer("valkey-server").or_else(|| find_program("valkey-server"))
+}
+
+fn find_peer(name: &str) -> Option<PathBuf> {
     let cache = std::env::var_os("TSUBAME_TEST_CACHE").unwrap_or_default();
-    let installed = Path::new(&cache).join("peers/valkey-server");
-    if installed.is_file() { Some(installed) } else { find_program("valkey-server") }
+    Some(Path::new(&cache).join("peers").join(name)).filter(|path| path.is_file())
+}
+
+/// Returns the program that a guide runs as `valkey-server`. `TSUBAME_GUIDE_PEER` names another
+/// one, such as Redis. The Valkey build of the other tests has no TLS.
+fn peer_for(guide: &str) -> Option<PathBuf> {
+    let needs_tls = guide.contains("valkey-server --tls-port");
+    let chosen = std::env::var_os("TSUBAME_GUIDE_PEER").map(PathBuf::from);
+    chosen.or_else(|| if needs_tls { find_peer("valkey-tls") } else { find_valkey() })
 }
 
 #[track_caller]
 fn check_guide(name: &str) {
     let guide = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(name);
     let guide = std::fs::read_to_string(guide).expect("the file should exist");
-    let valkey = find_valkey();
-    let is_installed =
-        |name: &str| find_program(name).is_some() || name == "valkey-server" && valkey.is_some();
+    let valkey = peer_for(&guide);
+    let is_installed = |name: &str| match name {
+        "valkey-server" => valkey.is_some(),
+        _ => find_program(name).is_some(),
+    };
     let tools = ["redis-cli", "valkey-server", "curl", "openssl"];
     let is_missing = |name: &&&str| guide.contains(&format!("\n{name} ")) && !is_installed(name);
     if let Some(tool) = tools.iter().find(is_missing) {
@@ -218,7 +231,9 @@ macro_rules! guides {
 guides! {
     quick_start: "quick-start.md",
     moving: "moving.md",
+    moving_tls: "moving-tls.md",
     persistence: "persistence.md",
+    sentinel: "sentinel.md",
     cluster: "cluster.md",
     importing: "importing.md",
     tuning: "tuning.md",
