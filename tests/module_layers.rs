@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 /// The top-level modules from the lowest layer to the highest. A module may import only the
 /// modules that precede it.
-const LAYERS: [&str; 17] = [
+const LAYERS: [&str; 18] = [
     "logging",
     "crash",
     "process",
@@ -17,6 +17,7 @@ const LAYERS: [&str; 17] = [
     "persistence",
     "replication",
     "migration",
+    "backup",
     "node",
     "commands",
     "net",

@@ -22,6 +22,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::banner;
 use super::log_sink::AofAndReplicas;
 use crate::admin;
+use crate::backup::{self, Backup};
 use crate::commands::{self, SlotsReplyCache};
 use crate::dispatch::STACK_BYTES;
 use crate::logging;
@@ -158,6 +159,7 @@ pub fn run(
             log_sink: Box::new(AofAndReplicas),
             states: vec![
                 Box::new(Persistence::default()),
+                Box::new(Backup::default()),
                 Box::new(DirectFeeds::default()),
                 Box::new(Migration::default()),
                 Box::new(Shutdown::default()),
@@ -188,6 +190,7 @@ pub fn run(
         None => apply_cluster_role(&server, &mut PendingWrites::default()),
     }
     let replication_thread = replication::start(server.clone())?;
+    backup::start(&server)?;
     let admin = admin::start(server.clone())?;
     server.memory.accounting.share(0).publish();
     server.diagnostics.record_startup_memory(server.memory.accounting.used());
@@ -244,6 +247,7 @@ pub fn run(
     }
     Persistence::of(&server).aof.shutdown();
     persistence::save::remove_unfinished_save(&server);
+    backup::stop(&server);
     match Arc::into_inner(failure).and_then(OnceLock::into_inner) {
         Some(error) => Err(error.into()),
         None => {

@@ -158,6 +158,7 @@ pub struct LoadStatus {
     running: Mutex<Option<(u64, u64)>>,
     bytes: AtomicU64,
     last: Mutex<LoadStats>,
+    generation: AtomicU64,
 }
 
 /// The progress of a running load.
@@ -173,6 +174,15 @@ impl LoadStatus {
     pub fn progress(&self) -> Option<LoadProgress> {
         let (started_ms, bytes_total) = (*self.running.lock())?;
         Some(LoadProgress { started_ms, bytes: self.bytes.load(Ordering::Relaxed), bytes_total })
+    }
+
+    /// Returns a number that increases before keys change without a record in the log.
+    pub fn generation(&self) -> u64 {
+        self.generation.load(Ordering::SeqCst)
+    }
+
+    pub fn record_unlogged_change(&self) {
+        self.generation.fetch_add(1, Ordering::SeqCst);
     }
 
     pub(super) fn add_loaded_bytes(&self, bytes: u64) {
@@ -328,6 +338,8 @@ pub(super) fn start_loading(server: &Server, bytes_total: u64, reject_clients: b
     let loading = &Persistence::of(server).loading;
     loading.bytes.store(0, Ordering::Relaxed);
     *loading.running.lock() = Some((unix_ms(), bytes_total));
+    // After `running`: a thread that sees the new generation also sees that the load is running.
+    loading.record_unlogged_change();
     server.status.set_rejecting(RejectReason::Loading, reject_clients);
 }
 

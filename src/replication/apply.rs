@@ -166,7 +166,7 @@ impl BatchSplitter {
 }
 
 /// Runs `f` on worker 0 under the global barrier. Returns `None` if the server is shutting down.
-pub(super) async fn run_exclusive_async<R: Send + 'static>(
+pub(crate) async fn run_exclusive_async<R: Send + 'static>(
     server: &Server,
     f: impl FnOnce(&mut Executor) -> R + Send + 'static,
 ) -> Option<R> {

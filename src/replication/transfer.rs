@@ -1,4 +1,5 @@
-//! Carries one snapshot from the thread that writes it to the replicas that share it.
+//! Carries one snapshot from the thread that writes it to the replicas that share it, or to
+//! the uploader of a backup.
 //!
 //! The buffer is a private [`Oplog`] with one reader for each replica. A diskless transfer keeps a
 //! small window in memory and blocks the writer when the window is full, so it needs no disk. It
@@ -41,11 +42,11 @@ enum TransferState {
 }
 
 /// The state that the writer and the readers share.
-pub(super) struct Transfer {
+pub(crate) struct Transfer {
     server: Arc<Server>,
     buffer: Arc<Oplog>,
     is_diskless: bool,
-    pub(super) handle: Arc<SnapshotHandle>,
+    pub(crate) handle: Arc<SnapshotHandle>,
     state: watch::Sender<TransferState>,
     writer_thread: Thread,
     /// Keeps the buffer from causing eviction. The writer and the readers update it.
@@ -54,7 +55,7 @@ pub(super) struct Transfer {
 
 impl Transfer {
     /// Creates a transfer that the calling thread writes.
-    pub(super) fn new(server: Arc<Server>, is_diskless: bool) -> Arc<Self> {
+    pub(crate) fn new(server: Arc<Server>, is_diskless: bool) -> Arc<Self> {
         Arc::new(Self {
             server,
             buffer: Arc::default(),
@@ -66,12 +67,12 @@ impl Transfer {
         })
     }
 
-    pub(super) fn writer(&self) -> TransferWriter<'_> {
+    pub(crate) fn writer(&self) -> TransferWriter<'_> {
         TransferWriter { transfer: self, has_slow_reader: false }
     }
 
     /// Creates the readers, before the first write. Dropping the last one cancels the snapshot.
-    pub(super) fn readers(self: &Arc<Self>, count: usize) -> Vec<TransferReader> {
+    pub(crate) fn readers(self: &Arc<Self>, count: usize) -> Vec<TransferReader> {
         let cancel = Arc::new(CancelOnDrop(self.handle.clone()));
         let reader = |_| TransferReader {
             transfer: self.clone(),
@@ -82,7 +83,7 @@ impl Transfer {
         (0..count).map(reader).collect()
     }
 
-    pub(super) fn finish(&self, is_complete: bool) {
+    pub(crate) fn finish(&self, is_complete: bool) {
         self.state.send_replace(if is_complete {
             TransferState::Complete
         } else {
@@ -91,14 +92,16 @@ impl Transfer {
     }
 
     /// Frees the spill files if the disk is nearly full. The replicas that need them fail.
-    pub(super) fn release_disk_if_full(&self) {
+    pub(crate) fn release_disk_if_full(&self) {
         let has_spilled = self.buffer.sizes().1 > 0;
         if has_spilled && self.spill_area().must_release() {
-            tracing::warn!("The disk is nearly full: discarding a spilled snapshot for replicas");
+            tracing::warn!(
+                "The disk is nearly full: discarding the spill files of a snapshot transfer"
+            );
             self.buffer.discard_spilled();
         }
         if self.handle.spilled_bytes() > 0 && spill_area(&self.server).must_release() {
-            tracing::warn!("The disk is nearly full: cancelling the snapshot for replicas");
+            tracing::warn!("The disk is nearly full: cancelling a snapshot transfer");
             self.handle.cancel();
         }
     }
@@ -119,7 +122,7 @@ impl Transfer {
 }
 
 /// The writing end. A write blocks while the window is full.
-pub(super) struct TransferWriter<'a> {
+pub(crate) struct TransferWriter<'a> {
     transfer: &'a Transfer,
     /// One replica has held up the others for [`SPILL_AFTER`].
     has_slow_reader: bool,
@@ -152,7 +155,7 @@ impl TransferWriter<'_> {
             }
             if delays_snapshot && server.pause.is_active_for(PausePurpose::SaveOrLoad, unix_ms()) {
                 // Clients are paused until that snapshot is written, as in a shutdown.
-                tracing::warn!("Cancelling the snapshot for replicas: a blocking save is waiting");
+                tracing::warn!("Cancelling a snapshot transfer: a blocking save is waiting");
                 handle.cancel();
             } else if delays_replica && started.elapsed() >= repl_timeout(server) / 2 {
                 // Act after half of `repl-timeout`, before the other replicas time out.
@@ -180,7 +183,7 @@ impl Write for TransferWriter<'_> {
 
 /// Why a replica cannot read the rest of its snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(super) enum TransferError {
+pub(crate) enum TransferError {
     #[error("the snapshot could not be written")]
     Failed,
     #[error("the unsent part of its snapshot was discarded")]
@@ -188,7 +191,7 @@ pub(super) enum TransferError {
 }
 
 /// One replica's reading end.
-pub(super) struct TransferReader {
+pub(crate) struct TransferReader {
     transfer: Arc<Transfer>,
     reader: Reader,
     state: watch::Receiver<TransferState>,
@@ -206,7 +209,7 @@ impl TransferReader {
     }
 
     /// Waits for the next bytes. Returns no parts at the end of the snapshot.
-    pub(super) async fn read(&mut self) -> Result<Vec<SharedBytes>, TransferError> {
+    pub(crate) async fn read(&mut self) -> Result<Vec<SharedBytes>, TransferError> {
         loop {
             let state = *self.state.borrow_and_update();
             if state == TransferState::Failed {

@@ -4,6 +4,7 @@
 //! completions are derived from those declarations. The server's own options keep Valkey's syntax
 //! and are parsed by [`tsubame_config`].
 
+mod backup;
 mod check_aof;
 mod check_rdb;
 mod cluster;
@@ -26,6 +27,8 @@ enum Tool {
     LocalCluster(local_cluster::Args),
     /// Creates, inspects and resizes a cluster, and imports data into it.
     Cluster(cluster::Args),
+    /// Creates, verifies and restores backups, in a directory or in S3-compatible storage.
+    Backup(backup::Args),
     /// Validates an RDB file and summarizes its contents.
     CheckRdb(check_rdb::Args),
     /// Validates an append-only file, and can truncate it at the first error or at a timestamp.
@@ -67,6 +70,7 @@ pub fn run(program: &str, args: &[Vec<u8>]) -> Option<ExitCode> {
     let result = match tool {
         Tool::LocalCluster(args) => local_cluster::run(args),
         Tool::Cluster(args) => cluster::run(args),
+        Tool::Backup(args) => backup::run(args),
         Tool::CheckRdb(args) => return Some(check_rdb::run(&args)),
         Tool::CheckAof(args) => return Some(check_aof::run(&args)),
         Tool::Man => {

@@ -97,6 +97,11 @@ impl Tls {
         Self { config, name: None }
     }
 
+    /// Returns the rustls configuration, for connections that the application opens itself.
+    pub fn rustls_config(&self) -> &Arc<ClientConfig> {
+        &self.config
+    }
+
     /// Verifies the certificates of all nodes against `name` instead of each node's host. Clusters
     /// usually announce IP addresses, which certificates rarely contain.
     ///

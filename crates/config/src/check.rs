@@ -80,6 +80,55 @@ pub(super) fn hostname(value: &[u8]) -> Result<(), CheckError> {
     Ok(())
 }
 
+/// The value of `backup-url`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BackupUrl<'a> {
+    /// An absolute path.
+    Directory(&'a str),
+    S3 {
+        bucket: &'a str,
+        prefix: &'a str,
+    },
+}
+
+impl<'a> BackupUrl<'a> {
+    /// Parses `s3://BUCKET/PREFIX`, `file:///DIRECTORY` or `/DIRECTORY`. Percent signs are literal.
+    pub fn parse(text: &'a str) -> Result<Self, &'static str> {
+        const SYNTAX: &str = "a backup URL must be s3://BUCKET/PREFIX or file:///DIRECTORY";
+        let (url, path) = match text.strip_prefix("s3://") {
+            Some(rest) if rest.contains(['@', '?']) => {
+                return Err("set S3 credentials and options in the AWS_* environment variables");
+            }
+            Some(rest) => {
+                let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+                let is_valid = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
+                if bucket.is_empty() || !bucket.chars().all(is_valid) {
+                    return Err(SYNTAX);
+                }
+                (Self::S3 { bucket, prefix }, prefix)
+            }
+            None => {
+                let path = text.strip_prefix("file://").unwrap_or(text);
+                (Self::Directory(path), path.strip_prefix('/').ok_or(SYNTAX)?)
+            }
+        };
+        let is_invalid =
+            |part: &str| matches!(part, "" | "." | "..") || part.contains(char::is_control);
+        match path.split_terminator('/').any(is_invalid) {
+            true => Err("the path of a backup URL must not have an empty part, '.' or '..'"),
+            false => Ok(url),
+        }
+    }
+}
+
+pub(super) fn backup_url(value: &[u8]) -> Result<(), CheckError> {
+    match str::from_utf8(value) {
+        Ok("") => Ok(()),
+        Ok(text) => BackupUrl::parse(text).map(drop),
+        Err(_) => Err("a backup URL must be valid UTF-8"),
+    }
+}
+
 /// The value of `cluster-join`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinAddress {

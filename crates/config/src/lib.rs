@@ -24,7 +24,7 @@ mod words;
 
 pub use args::{ConfigSource, Invocation};
 pub use cell::{Bool, Enum, Flags, Int, Size, Text};
-pub use check::JoinAddress;
+pub use check::{BackupUrl, JoinAddress};
 pub use enums::*;
 pub use load::{Declarations, LoadError};
 pub use manual::{Description, Syntax, describe};

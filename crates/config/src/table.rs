@@ -146,6 +146,20 @@ directives! {
     auto_aof_rewrite_percentage: Int = int("auto-aof-rewrite-percentage", 100, 0, INT_MAX),
     /// Availability zone reported to clients, so that they can prefer nearby servers.
     availability_zone: Text = text_or("availability-zone", ""),
+    // Specific to Tsubame.
+    /// Memory for the log that has not been uploaded to `backup-url`. Beyond it, the backup has a
+    /// gap until the next snapshot.
+    backup_buffer_limit: Int = memory("backup-buffer-limit", 256 * MB, MB, i64::MAX),
+    // Specific to Tsubame.
+    /// Seconds for which the continuous backup can be restored. 0 keeps it forever.
+    backup_retention: Int = int("backup-retention", 7 * 86400, 0, INT_MAX),
+    // Specific to Tsubame.
+    /// Seconds between the snapshots of the continuous backup.
+    backup_snapshot_interval: Int = int("backup-snapshot-interval", 6 * 3600, 1, INT_MAX),
+    // Specific to Tsubame.
+    /// Where a primary continuously uploads snapshots and its log: `s3://BUCKET/PREFIX` or
+    /// `file:///DIRECTORY`.
+    backup_url: Text = text("backup-url").protected().check(check::backup_url),
     /// CPU affinity for background saves.
     bgsave_cpulist: Text = text("bgsave-cpulist").alias("bgsave_cpulist").immutable().without_effect(),
     /// Addresses to listen on. An address prefixed with `-` is skipped if it is unavailable.

@@ -19,6 +19,7 @@ const SECTIONS: &[&str] = &[
     "clients",
     "memory",
     "persistence",
+    "backup",
     "stats",
     "replication",
     "cpu",
@@ -55,6 +56,7 @@ pub(super) fn render(server: &Server, counts: Option<&KeyspaceCounts>, format: F
     write_errors(&mut page, &fields);
     write_certificates(&mut page, &fields);
     write_engine(&mut page, &fields);
+    write_backup(&mut page, &fields);
     write_commands(&mut page, server);
     write_latency_events(&mut page, server);
     write_command_logs(&mut page, server);
@@ -87,6 +89,23 @@ fn write_field(
 ) {
     if let Some(value) = fields.get(field).and_then(|value| numeric_value(value)) {
         page.single(metric, kind, format_args!("The INFO field {field}."), value);
+    }
+}
+
+fn write_backup(page: &mut Exposition, fields: &Fields<'_>) {
+    use MetricType::{Counter, Gauge};
+    if fields.get("backup_enabled") != Some(&"1") {
+        return;
+    }
+    for (field, metric, kind) in [
+        ("backup_failing", "tsubame_backup_failing", Gauge),
+        ("backup_lag_seconds", "tsubame_backup_lag_seconds", Gauge),
+        ("backup_lag_bytes", "tsubame_backup_lag_bytes", Gauge),
+        ("backup_last_snapshot_time", "tsubame_backup_last_snapshot_timestamp_seconds", Gauge),
+        ("backup_uploaded_bytes", "tsubame_backup_uploaded_bytes_total", Counter),
+        ("backup_errors", "tsubame_backup_errors_total", Counter),
+    ] {
+        write_field(page, fields, field, metric, kind);
     }
 }
 

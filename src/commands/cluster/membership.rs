@@ -254,20 +254,21 @@ fn replicate(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn failover(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let cluster = cluster(cx.server)?;
     // A primary that is shutting down names its successor in the replication stream, which all
     // replicas receive. The other replicas ignore the command, and so does a server that replays it
     // from a file.
     let is_replicated = cx.client.flags.intersects(ClientFlags::REPLAY);
     let names_replica = args.len() == 5 && args.is(3, "replicaid") && is_replicated;
     let is_loading = || cx.server.status.is_rejecting(RejectReason::Loading);
-    if names_replica
-        && (is_loading()
-            || cluster.with(|cluster, _| cluster.myself().id.to_string()).as_bytes() != args.at(4))
-    {
+    let is_named = || {
+        let cluster = cx.server.cluster.as_ref();
+        cluster.is_some_and(|cluster| cluster.map().my_id().as_str().as_bytes() == args.at(4))
+    };
+    if names_replica && (is_loading() || !is_named()) {
         cx.reply.ok();
         return Ok(());
     }
+    let cluster = cluster(cx.server)?;
     let mut mode =
         if names_replica { FailoverMode::PrimaryShutdown } else { FailoverMode::Coordinated };
     // TAKEOVER has precedence over FORCE.

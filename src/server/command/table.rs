@@ -293,6 +293,12 @@ impl CommandTable {
         self.all.iter().filter(|command| command.parent.is_none() && !command.is_removed)
     }
 
+    /// Returns the enabled commands that `rename-command` has renamed, each with its new name.
+    pub fn renamed(&self) -> impl Iterator<Item = (&Command, &str)> {
+        let named = self.top_level().map(|command| (command, command.effective_name.as_str()));
+        named.filter(|(command, name)| *name != command.spec.name)
+    }
+
     /// Returns the enabled commands and subcommands.
     pub fn callable(&self) -> impl Iterator<Item = &Command> {
         self.all.iter().filter(|command| !self.all[command.parent.unwrap_or(command.id)].is_removed)

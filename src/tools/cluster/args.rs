@@ -24,7 +24,7 @@ pub(in crate::tools) struct Args {
 }
 
 #[derive(clap::Args)]
-pub(super) struct CommonArgs {
+pub(in crate::tools) struct CommonArgs {
     /// Prints the planned changes without making them.
     #[arg(long, global = true)]
     pub(super) dry_run: bool,

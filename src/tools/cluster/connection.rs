@@ -6,7 +6,10 @@ use std::net::SocketAddr;
 use std::str::FromStr;
 use std::time::Duration;
 
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
 use tsubame_client::{Client, ClientBuilder, Credentials, FromReply, Mode, Tls};
 use tsubame_config::{Config, SetContext};
 
@@ -64,6 +67,13 @@ impl TlsFiles<'_> {
     }
 }
 
+/// A TCP or TLS connection.
+pub(in crate::tools) type RawStream = Box<dyn Socket>;
+
+pub(in crate::tools) trait Socket: AsyncRead + AsyncWrite + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin> Socket for T {}
+
 /// How a tool connects and authenticates to nodes.
 #[derive(Clone)]
 pub(in crate::tools) struct Connector {
@@ -86,11 +96,28 @@ impl Connector {
     }
 
     /// Returns a client for one database of the server or the whole cluster at `address`.
-    pub(super) async fn connect_to_keys(&self, address: &str, database: u32) -> Result<Client> {
+    pub(in crate::tools) async fn connect_to_keys(
+        &self,
+        address: &str,
+        database: u32,
+    ) -> Result<Client> {
         let builder = self.builder(address)?.database(database);
         builder.connect().await.map_err(|error| {
             Error::Other(format!("{address}: cannot use database {database}: {error}"))
         })
+    }
+
+    /// Opens a connection, with TLS if that is enabled, and sends nothing.
+    pub(in crate::tools) async fn connect_raw(&self, address: &str) -> io::Result<RawStream> {
+        let connect = async {
+            let socket = TcpStream::connect(address).await?;
+            let Some(tls) = &self.tls else { return Ok(Box::new(socket) as RawStream) };
+            let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+            let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned());
+            let connector = TlsConnector::from(tls.rustls_config().clone());
+            Ok(Box::new(connector.connect(name.map_err(io::Error::other)?, socket).await?))
+        };
+        tokio::time::timeout(CONNECT_TIMEOUT, connect).await?
     }
 
     fn builder(&self, address: &str) -> Result<ClientBuilder> {
@@ -125,10 +152,10 @@ impl Connector {
 /// A connection to one node. It reconnects by itself.
 #[derive(Debug, Clone)]
 pub(in crate::tools) struct Node {
-    pub(super) address: String,
+    pub(in crate::tools) address: String,
     /// The resolved address.
     pub(super) peer: SocketAddr,
-    pub(super) client: Client,
+    pub(in crate::tools) client: Client,
 }
 
 impl Node {
@@ -147,7 +174,7 @@ impl Node {
         self.call(command, args).await
     }
 
-    pub(super) fn error(&self, command: &str, error: tsubame_client::Error) -> Error {
+    pub(in crate::tools) fn error(&self, command: &str, error: tsubame_client::Error) -> Error {
         Error::Command { address: self.address.clone(), command: command.to_owned(), error }
     }
 
@@ -160,7 +187,7 @@ impl Node {
         Ok(info.text("cluster_state") == "ok")
     }
 
-    pub(super) async fn config(&self, name: &str) -> Result<String> {
+    pub(in crate::tools) async fn config(&self, name: &str) -> Result<String> {
         let mut values: HashMap<String, String> = self.call("CONFIG GET", &[name]).await?;
         Ok(values.remove(name).unwrap_or_default())
     }
@@ -171,7 +198,7 @@ impl Node {
 pub(in crate::tools) struct Info(HashMap<String, String>);
 
 impl Info {
-    pub(super) fn parse(text: &str) -> Self {
+    pub(in crate::tools) fn parse(text: &str) -> Self {
         let fields = text.lines().filter_map(|line| line.split_once(':'));
         Self(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
     }

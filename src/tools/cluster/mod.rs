@@ -8,6 +8,7 @@ mod apply;
 mod args;
 mod balance;
 mod connection;
+mod deployment;
 mod import;
 mod migrate;
 mod placement;
@@ -25,10 +26,13 @@ use std::time::{Duration, Instant};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use self::args::Action;
-pub(super) use self::args::Args;
-pub(super) use self::connection::{Connector, Info, Node, password_from_env, tls_settings};
+pub(super) use self::args::{Args, CommonArgs};
+pub(super) use self::connection::{
+    Connector, Info, Node, RawStream, password_from_env, tls_settings,
+};
+pub(super) use self::deployment::Deployment;
 use self::plan::Plan;
-use self::report::Report;
+pub(super) use self::report::{Report, describe_slots};
 use self::topology::Cluster;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -68,20 +72,26 @@ impl From<Error> for io::Error {
 pub(super) type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// What all steps of a subcommand share.
-struct Session {
-    connector: Connector,
-    report: Report,
+pub(super) struct Session {
+    pub(super) connector: Connector,
+    pub(super) report: Report,
     /// The time limit for each step.
-    timeout: Duration,
+    pub(super) timeout: Duration,
+}
+
+impl Session {
+    pub(super) fn new(common: &CommonArgs) -> Result<Self> {
+        Ok(Self {
+            connector: common.connector()?,
+            report: Report::new(common.json, common.dry_run),
+            timeout: Duration::from_secs(common.timeout.into()),
+        })
+    }
 }
 
 pub(super) fn run(args: Args) -> io::Result<()> {
     let Args { common, action } = args;
-    let session = Session {
-        connector: common.connector()?,
-        report: Report::new(common.json, common.dry_run),
-        timeout: Duration::from_secs(common.timeout.into()),
-    };
+    let session = Session::new(&common)?;
     let interrupt = Interrupt::register()?;
     let result = block_on(async {
         match action {

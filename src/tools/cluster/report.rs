@@ -22,9 +22,9 @@ enum Format {
     Silent,
 }
 
-pub(super) struct Report {
+pub(in crate::tools) struct Report {
     format: Format,
-    pub(super) is_dry_run: bool,
+    pub(in crate::tools) is_dry_run: bool,
     document: RefCell<Value>,
 }
 
@@ -39,7 +39,7 @@ impl Report {
     }
 
     /// Prints a line, in text output only.
-    pub(super) fn say(&self, line: &str) {
+    pub(in crate::tools) fn say(&self, line: &str) {
         if self.format == Format::Text {
             print(&format!("{line}\n"));
         }
@@ -50,7 +50,7 @@ impl Report {
         _ = writeln!(io::stderr(), "{line}");
     }
 
-    pub(super) fn warn(&self, warning: String) {
+    pub(in crate::tools) fn warn(&self, warning: String) {
         if self.format == Format::Text {
             self.prompt(&format!("Warning: {warning}."));
         }
@@ -58,12 +58,12 @@ impl Report {
     }
 
     /// Sets a field of the JSON output.
-    pub(super) fn set(&self, field: &str, value: Value) {
+    pub(in crate::tools) fn set(&self, field: &str, value: Value) {
         self.document.borrow_mut()[field] = value;
     }
 
     /// Adds a step to the JSON output.
-    pub(super) fn step(&self, step: Value) {
+    pub(in crate::tools) fn step(&self, step: Value) {
         self.append("steps", step);
     }
 
@@ -74,7 +74,7 @@ impl Report {
     }
 
     /// Returns a progress bar. It is drawn only if standard error is a terminal.
-    pub(super) fn progress(&self, label: &'static str, total: u64) -> ProgressBar {
+    pub(in crate::tools) fn progress(&self, label: &'static str, total: u64) -> ProgressBar {
         if self.format != Format::Text {
             return ProgressBar::hidden();
         }
@@ -128,7 +128,7 @@ impl Report {
     }
 
     /// Prints the JSON output.
-    pub(super) fn finish(&self, error: Option<&Error>) {
+    pub(in crate::tools) fn finish(&self, error: Option<&Error>) {
         if self.format == Format::Json {
             self.set("error", error.map(Error::to_string).into());
             print(&format!("{:#}\n", self.document.borrow()));
@@ -136,7 +136,7 @@ impl Report {
     }
 }
 
-fn describe_slots(slots: &SlotSet) -> String {
+pub(in crate::tools) fn describe_slots(slots: &SlotSet) -> String {
     let ranges = slots.ranges();
     if ranges.len() > RANGES_SHOWN_MAX {
         return format!("{} slots in {} ranges", slots.len(), ranges.len());

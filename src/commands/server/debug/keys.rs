@@ -5,6 +5,7 @@ use tsubame_storage::keyspace::{Key, KeyRef, Keyspace, Obj, ValueRef};
 
 use crate::commands::generic::encoding_of;
 use crate::commands::{CommandError, CommandResult, ManualCx};
+use crate::persistence::Persistence;
 
 /// Runs `f` under the global barrier, which waits for offloaded commands that may own the value.
 fn with_keyspace<R>(
@@ -171,7 +172,9 @@ pub(super) fn populate(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult 
     let count = number(2, 0)?;
     let prefix = String::from_utf8_lossy(args.get(3).unwrap_or(b"key")).into_owned();
     let size = number(4, 0)?;
+    let server = cx.server;
     cx.with_barrier(|ks| {
+        Persistence::of(server).loading.record_unlogged_change();
         for n in 0..count {
             let name = format!("{prefix}:{n}");
             let key = Key::new(name.as_bytes());

@@ -55,6 +55,7 @@ static SECTIONS: &[Section] = &[
     section("clients", true, sections::clients),
     section("memory", true, memory::memory),
     section("persistence", true, sections::persistence),
+    section("backup", false, sections::backup),
     section("threads", false, sections::threads),
     section("stats", true, stats::stats),
     section("replication", true, sections::replication),

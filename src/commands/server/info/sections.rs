@@ -9,6 +9,7 @@ use tsubame_base::sys::{cpu_seconds, monotonic_ms, thread_cpu_seconds, unix_us};
 use tsubame_config::{Choice, MaxmemoryPolicy, Supervised, TSUBAME_VERSION, VALKEY_VERSION};
 
 use super::InfoWriter;
+use crate::backup::Backup;
 use crate::node::shutdown::Shutdown;
 use crate::persistence::Persistence;
 use crate::persistence::save::unsaved_changes;
@@ -232,6 +233,22 @@ pub(super) fn threads(out: &mut InfoWriter<'_>) {
         );
         out.field(format!("thread_{id}"), line);
     }
+}
+
+/// Writes the state of the continuous backup.
+pub(super) fn backup(out: &mut InfoWriter<'_>) {
+    let status = Backup::of(out.server).status().clone();
+    out.section("Backup");
+    out.field("backup_enabled", u8::from(!out.server.config.backup_url.is_empty()));
+    out.field("backup_status", status.name());
+    out.field("backup_failing", u8::from(status.is_failing()));
+    out.field("backup_lag_seconds", format!("{:.3}", status.lag_ms() as f64 / 1000.0));
+    out.field("backup_lag_bytes", status.lag_bytes);
+    out.field("backup_last_snapshot_time", status.last_snapshot_ms / 1000);
+    out.field("backup_last_upload_time", status.last_upload_ms / 1000);
+    out.field("backup_uploaded_bytes", status.uploaded_bytes);
+    out.field("backup_errors", status.errors);
+    out.field("backup_last_error", status.last_error);
 }
 
 /// Writes the replication role, the connected replicas and the backlog state.

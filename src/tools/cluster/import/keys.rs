@@ -11,7 +11,7 @@ use tsubame_storage::keyspace::{FromConfig, Obj, ValueRef};
 use tsubame_storage::rdb::{self, Decoded, Encoder, Format};
 use tsubame_types::Limits;
 
-use super::side::Side;
+use crate::tools::cluster::Deployment;
 use crate::tools::cluster::{Error, Result};
 
 /// The number of keys in a batch. The tool holds the values of one batch from each side in memory.
@@ -32,7 +32,7 @@ struct Dump {
 pub(super) struct Database {
     pub(super) source: Client,
     pub(super) target: Client,
-    pub(super) source_side: Arc<Side>,
+    pub(super) source_side: Arc<Deployment>,
 }
 
 impl Database {

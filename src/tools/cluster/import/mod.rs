@@ -6,7 +6,6 @@
 
 mod feed;
 mod keys;
-mod side;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,7 +17,7 @@ use tsubame_client::ScanOptions;
 
 use self::feed::Feed;
 use self::keys::{BATCH_KEYS, Database, Key};
-use self::side::Side;
+use super::Deployment;
 use super::apply::restore_functions;
 use super::connection::TlsFiles;
 use super::{Connector, Error, Interrupt, POLL_INTERVAL, Result, Session};
@@ -107,9 +106,9 @@ pub(super) async fn run(session: &Session, args: &Args, interrupt: &Interrupt) -
 }
 
 /// Connects to both sides, and checks that the import can start.
-async fn prepare(session: &Session, args: &Args) -> Result<(Side, Side)> {
-    let source = Side::connect(args.source_connector()?, &args.from).await?;
-    let target = Side::connect(session.connector.clone(), &args.cluster).await?;
+async fn prepare(session: &Session, args: &Args) -> Result<(Deployment, Deployment)> {
+    let source = Deployment::connect(args.source_connector()?, &args.from).await?;
+    let target = Deployment::connect(session.connector.clone(), &args.cluster).await?;
     if !source.replication_ids().await?.is_disjoint(&target.replication_ids().await?) {
         return Err(Error::Other("the source is the target or one of its replicas".to_owned()));
     }
@@ -170,8 +169,8 @@ struct Activity {
 
 struct Import<'a> {
     session: &'a Session,
-    source: Arc<Side>,
-    target: Side,
+    source: Arc<Deployment>,
+    target: Deployment,
     feed: Feed,
     databases: BTreeMap<u32, Database>,
     /// The target's `evicted_keys` at the start.
@@ -209,7 +208,7 @@ impl Import<'_> {
             return Ok(database.clone());
         }
         let connect =
-            async |side: &Side| side.connector.connect_to_keys(&side.address, number).await;
+            async |side: &Deployment| side.connector.connect_to_keys(&side.address, number).await;
         let database = Database {
             source: connect(&self.source).await?,
             target: connect(&self.target).await?,
