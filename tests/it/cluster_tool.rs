@@ -94,7 +94,10 @@ fn slot_counts(nodes: &[Server]) -> Vec<u64> {
 }
 
 /// Runs `work` with a cluster client.
-fn with_client<T>(seed: &Server, work: impl AsyncFnOnce(tsubame_client::Client) -> T) -> T {
+pub(crate) fn with_client<T>(
+    seed: &Server,
+    work: impl AsyncFnOnce(tsubame_client::Client) -> T,
+) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.expect("a runtime").block_on(async {
         let builder = tsubame_client::Client::builder().seed(&address(seed)).expect("an address");

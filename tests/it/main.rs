@@ -6,6 +6,7 @@ mod acl_config_rewrite;
 mod admin;
 mod admin_memory;
 mod aof;
+mod backup;
 mod bad_input;
 mod blocked_clients;
 mod buffers;

@@ -26,6 +26,7 @@ pub(crate) struct Server {
     child: Child,
     dir: PathBuf,
     binary: PathBuf,
+    env: Vec<(&'static str, String)>,
     pub(crate) port: u16,
 }
 
@@ -38,7 +39,7 @@ impl Server {
     pub(crate) fn start_binary(binary: &Path, options: &[&str]) -> Self {
         // Another process may take the port between the probe and the server's bind.
         for _ in 0..5 {
-            if let Some(server) = Self::try_start(binary, None, options) {
+            if let Some(server) = Self::try_start(binary, None, options, &[]) {
                 return server;
             }
         }
@@ -48,7 +49,13 @@ impl Server {
     /// Starts the server under test with a configuration file, written to `test.conf` in its
     /// directory.
     pub(crate) fn start_with_file(lines: &str) -> Self {
-        let server = (0..5).find_map(|_| Self::try_start(&Self::binary(), Some(lines), &[]));
+        let server = (0..5).find_map(|_| Self::try_start(&Self::binary(), Some(lines), &[], &[]));
+        server.expect("the server replies to PING")
+    }
+
+    /// Starts the server under test with additional environment variables.
+    pub(crate) fn start_with_env(options: &[&str], env: &[(&'static str, String)]) -> Self {
+        let server = (0..5).find_map(|_| Self::try_start(&Self::binary(), None, options, env));
         server.expect("the server replies to PING")
     }
 
@@ -66,7 +73,12 @@ impl Server {
             .map_or_else(|| PathBuf::from(env!("CARGO_BIN_EXE_tsubame")), PathBuf::from)
     }
 
-    fn try_start(binary: &Path, file: Option<&str>, options: &[&str]) -> Option<Self> {
+    fn try_start(
+        binary: &Path,
+        file: Option<&str>,
+        options: &[&str],
+        env: &[(&'static str, String)],
+    ) -> Option<Self> {
         static STARTED: AtomicU32 = AtomicU32::new(0);
         let number = STARTED.fetch_add(1, Ordering::Relaxed);
         let dir = std::env::temp_dir().join(format!("tsubame-it-{}-{number}", std::process::id()));
@@ -75,8 +87,8 @@ impl Server {
             std::fs::write(dir.join("test.conf"), lines).expect("the directory exists");
         }
         let port = free_port();
-        let child = spawn(binary, &dir, port, options);
-        let mut server = Server { child, dir, port, binary: binary.to_owned() };
+        let child = spawn(binary, &dir, port, options, env);
+        let mut server = Server { child, dir, port, binary: binary.to_owned(), env: env.to_vec() };
         server.wait_until_ready().then_some(server)
     }
 
@@ -101,7 +113,7 @@ impl Server {
 
     /// Restarts a server that has exited, with the same files and port.
     pub(crate) fn start_again(&mut self, options: &[&str]) {
-        self.child = spawn(&self.binary, &self.dir, self.port, options);
+        self.child = spawn(&self.binary, &self.dir, self.port, options, &self.env);
         assert!(self.wait_until_ready(), "the server did not restart");
     }
 
@@ -186,7 +198,7 @@ impl Drop for Server {
 
 /// Spawns a server that keeps its files and log in `dir`. Uses the `test.conf` in that directory,
 /// if there is one.
-fn spawn(binary: &Path, dir: &Path, port: u16, options: &[&str]) -> Child {
+fn spawn(binary: &Path, dir: &Path, port: u16, options: &[&str], env: &[(&str, String)]) -> Child {
     let log = File::options().create(true).append(true).open(dir.join("server.log"));
     let log = log.expect("the directory exists");
     let file = Some(dir.join("test.conf")).filter(|path| path.is_file());
@@ -196,6 +208,7 @@ fn spawn(binary: &Path, dir: &Path, port: u16, options: &[&str]) -> Child {
         .args(["--daemonize", "no", "--dir"])
         .arg(dir)
         .args(options)
+        .envs(env.iter().cloned())
         .current_dir(dir)
         .stdin(Stdio::null())
         .stdout(log.try_clone().expect("a file handle can be cloned"))

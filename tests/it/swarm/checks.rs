@@ -14,6 +14,7 @@ use super::plan::{Feature, Persistence, Plan};
 use super::workload::{
     ACCOUNTS, BRIEF_KEYS, HASHES, History, LISTS, Outcome, SETS, SORTED_SETS, add_to_stream, sum,
 };
+use crate::backup::{self, Data};
 use crate::support::{Reply, Server};
 
 /// A seed stores a few megabytes. A server that reaches this has a buffer without a limit.
@@ -57,6 +58,21 @@ pub(super) fn after_phase(
     for node in deployment.primaries() {
         check_tables(&deployment.servers[node]);
     }
+}
+
+/// Returns the current data, and a time at which the continuous backup must restore it.
+pub(super) fn backup_checkpoint(deployment: &Deployment<'_>) -> (Data, u64) {
+    let primaries: Vec<_> =
+        deployment.primaries().iter().map(|at| &deployment.servers[*at]).collect();
+    (backup::data(&primaries), backup::checkpoint(&primaries))
+}
+
+pub(super) fn restore_backup(deployment: &Deployment<'_>, (before, time_ms): (Data, u64)) {
+    let storage = deployment.backup.as_ref().expect("the plan has a backup");
+    let after = storage.restore(&format!("--at {time_ms}"));
+    let keys = before.keys().chain(after.keys());
+    let changed: BTreeSet<_> = keys.filter(|key| before.get(*key) != after.get(*key)).collect();
+    assert!(changed.is_empty(), "a restore changed these keys: {changed:?}");
 }
 
 /// Stops every server and checks that the primaries load the same data from their own files.

@@ -7,6 +7,7 @@ use std::sync::{Arc, RwLock};
 use std::time::{Duration, Instant};
 
 use super::plan::{Feature, Plan};
+use crate::backup::Storage;
 use crate::support::{Client, Reply, Server, TEST_TIMEOUT, encode};
 
 /// Bytes that a primary may grow by in one phase before it evicts. Connections and scripts need
@@ -157,6 +158,8 @@ pub(super) struct Deployment<'a> {
     primary_of: Vec<Option<usize>>,
     primary: Arc<AtomicU16>,
     redirections: Arc<RwLock<()>>,
+    /// Declared after the servers, so that they end before their storage is removed.
+    pub(super) backup: Option<Storage>,
 }
 
 impl<'a> Deployment<'a> {
@@ -167,7 +170,9 @@ impl<'a> Deployment<'a> {
             primary_of.extend((0..shards).map(Some));
         }
         let (primary, redirections) = Default::default();
-        let mut this = Self { plan, servers: Vec::new(), primary_of, primary, redirections };
+        let backup = plan.has(Feature::Backup).then(Storage::directory);
+        let mut this =
+            Self { plan, servers: Vec::new(), primary_of, primary, redirections, backup };
         for node in 0..this.primary_of.len() {
             let options = this.options(node);
             this.servers.push(Server::start(&options.iter().map(|it| &**it).collect::<Vec<_>>()));
@@ -293,6 +298,9 @@ impl<'a> Deployment<'a> {
 
     fn options(&self, node: usize) -> Vec<String> {
         let mut options = self.plan.options();
+        if let Some(Storage { url, .. }) = &self.backup {
+            options.extend(command!["--backup-url", url, "--backup-snapshot-interval", 2]);
+        }
         if let Some(primary) = self.primary_of[node].filter(|_| !self.plan.is_cluster()) {
             options.extend(command!["--replicaof", format!("127.0.0.1 {}", self.port(primary))]);
         }

@@ -26,7 +26,7 @@ use rand::{Rng, SeedableRng};
 
 use self::deployment::Deployment;
 use self::operator::Operator;
-use self::plan::Plan;
+use self::plan::{Feature, Plan};
 use self::workload::{History, Workload};
 
 const CLIENTS: usize = 6;
@@ -55,7 +55,7 @@ fn run_seed(seed: u64) {
     let mut operator = Operator::new(&plan, rng.random());
     let mut history = History::default();
     // A slow machine gets more phases, so that no seed passes without a write.
-    let mut phase = 0;
+    let (mut phase, mut checkpoint) = (0, None);
     while phase < PHASES || history.acknowledged() == 0 {
         assert!(phase < 20 * PHASES, "no write was acknowledged");
         workload::create_fixed_keys(&plan, &deployment.addresses());
@@ -64,8 +64,14 @@ fn run_seed(seed: u64) {
         history.extend(run_phase(&plan, &mut deployment, &mut operator, rng));
         let lost_after = operator.recover(&mut deployment);
         checks::after_phase(&plan, &mut deployment, &mut history, lost_after);
+        if plan.has(Feature::Backup) && phase == seed as usize % PHASES {
+            checkpoint = Some(checks::backup_checkpoint(&deployment));
+        }
         operator.mark_checked();
         phase += 1;
+    }
+    if let Some(checkpoint) = checkpoint {
+        checks::restore_backup(&deployment, checkpoint);
     }
     checks::restart_from_files(&plan, &mut deployment, rng);
     let (kept, sent) = (history.acknowledged(), history.outcomes.len());

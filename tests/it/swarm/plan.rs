@@ -60,6 +60,8 @@ features! {
     StreamIds,
     /// Continuous defragmentation that moves every small allocation.
     Defrag,
+    /// A continuous backup with frequent snapshots, from which one phase is restored.
+    Backup,
 }
 
 use Feature::*;
@@ -183,6 +185,8 @@ impl Feature {
             _ if self.needs_cluster() => 0.2,
             // Few writes succeed during an outage.
             FullDisk => 0.3,
+            // Each check waits for two uploads.
+            Backup => 0.4,
             Defrag => 0.85,
             _ => 0.6,
         }

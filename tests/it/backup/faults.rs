@@ -1,0 +1,127 @@
+//! Damaged backups, unsuitable targets and storage that fails.
+
+use super::standalone::fill;
+use super::{Storage, address, checkpoint, data, info, start_target, wait_for_upload};
+use crate::admin::AdminServer;
+use crate::slot_migration::run;
+use crate::support::{Server, wait_until};
+
+#[test]
+fn every_missing_or_corrupt_object_is_named_before_the_target_changes() {
+    let storage = Storage::directory();
+    let mut server = storage.start_server(&["--repl-diskless-sync-delay", "0"]);
+    wait_for_upload(&[&server]);
+    for prefix in ["a:", "b:"] {
+        fill(&server, prefix);
+        wait_for_upload(&[&server]);
+    }
+    let backup = storage.succeed(&format!("create URL --from {}", address(&server)));
+    let backup = backup["backup"]["id"].as_str().expect("an ID");
+    server.restart(&[]);
+    let (target, files) = (start_target(), storage.files());
+    assert!(files.len() >= 6, "two manifests, two snapshots and two segments: {files:?}");
+    for file in files {
+        let (name, intact) = (file.display().to_string(), std::fs::read(&file).expect("a file"));
+        let id = if name.contains(backup) { format!(" --id {backup}") } else { String::new() };
+        let mut flipped = intact.clone();
+        flipped[intact.len() / 2] ^= 1;
+        for (damaged, cause) in [(Some(flipped), "corrupt"), (None, "missing")] {
+            let written = damaged.map(|bytes| std::fs::write(&file, bytes));
+            written.unwrap_or_else(|| std::fs::remove_file(&file)).expect("a writable file");
+            let cause = format!("{name} is {cause}");
+            storage.fail(&format!("restore URL --to {}{id}", address(&target)), &cause);
+            storage.fail("verify URL", &cause);
+        }
+        std::fs::write(&file, intact).expect("a writable file");
+    }
+    assert!(data(&[&target]).is_empty());
+    storage.succeed("verify URL");
+}
+
+#[test]
+fn plain_files_are_checked_against_each_other_and_the_target() {
+    let (storage, sources) = (Storage::directory(), [start_target(), start_target()]);
+    let files = sources.each_ref().map(|it| it.dir().join("dump.rdb").display().to_string());
+    for (source, prefix) in sources.iter().zip(["a:", "b:"]) {
+        fill(source, prefix);
+        source.client().call(&["SET", &format!("{prefix}large"), &"x".repeat(2 << 20)]);
+        run(&mut source.client(), "SAVE");
+    }
+    let target = start_target();
+    let restore = |files: &[&str], to| format!("restore {} --to {}", files.join(" "), address(to));
+    let both = restore(&[&files[0], &files[1]], &target);
+    storage.fail(&restore(&[&files[0], &files[0]], &target), "and in an earlier file");
+    storage.fail(&restore(&[&files[0], "absent.rdb"], &target), "absent.rdb");
+    let small = Server::start(&["--databases", "1"]);
+    storage.fail(&restore(&[&files[0]], &small), "cannot use database 1");
+    run(&mut target.client(), "CONFIG SET proto-max-bulk-len 1mb");
+    storage.fail(&both, "Raise proto-max-bulk-len");
+    assert!(data(&[&target]).is_empty());
+    let line = "CONFIG SET proto-max-bulk-len 9mb maxmemory-policy allkeys-lru maxmemory";
+    let used: u64 = info(&target, "used_memory").parse().expect("a number");
+    run(&mut target.client(), &format!("{line} {}", used + (3 << 20)));
+    storage.fail(&both, "The target is incomplete");
+    for line in ["CONFIG SET maxmemory 0", "FLUSHALL"] {
+        run(&mut target.client(), line);
+    }
+    storage.succeed(&both);
+    assert_eq!(data(&[&target]), data(&[&sources[0], &sources[1]]));
+}
+
+#[test]
+fn outage_leaves_a_gap_only_beyond_the_buffer_limit() {
+    let storage = Storage::directory();
+    let (store, saved) = (storage.dir.join("store"), storage.dir.join("saved"));
+    // A link can be replaced in one step, and nothing can be created below a link to a device.
+    let point_to = |target: &std::path::Path| {
+        std::os::unix::fs::symlink(target, storage.dir.join("link")).expect("a new link");
+        std::fs::rename(storage.dir.join("link"), &store).expect("the link is replaced");
+    };
+    std::fs::create_dir(&saved).expect("a new directory");
+    point_to(&saved);
+    let admin = AdminServer::start(&storage.server_options(&["--backup-buffer-limit", "8mb"]));
+    let server = &admin.server;
+    wait_for_upload(&[server]);
+
+    point_to("/dev/null".as_ref());
+    fill(server, "during:");
+    wait_until("the outage shows", || info(server, "backup_status") == "failing");
+    assert!(info(server, "backup_last_error").contains("cannot write"));
+    let metrics = admin.get("/metrics").body;
+    assert!(metrics.contains("\ntsubame_backup_failing 1\n"), "{metrics}");
+    point_to(&saved);
+    let (before, time_ms) = (data(&[server]), checkpoint(&[server]));
+    assert_eq!(storage.succeed("list URL")["windows"].as_array().map(Vec::len), Some(1));
+
+    point_to("/dev/null".as_ref());
+    let (mut client, value) = (server.client(), "x".repeat(1 << 20));
+    for _ in 0..200 {
+        assert_eq!(client.call(&["SET", "large", &value]).to_string(), "+OK");
+    }
+    let gap_ms = tsubame_base::sys::unix_ms();
+    wait_until("the buffer is freed", || {
+        let used: u64 = info(server, "used_memory").parse().expect("a number");
+        server.log().contains("backup-buffer-limit") && used < 16 << 20
+    });
+    point_to(&saved);
+    wait_for_upload(&[server]);
+    assert_eq!(storage.restore(""), data(&[server]));
+    let target = start_target();
+    storage.fail(&format!("restore URL --to {} --at {gap_ms}", address(&target)), "--allow-gaps");
+    assert_eq!(storage.restore(&format!("--at {gap_ms} --allow-gaps")), before);
+    assert_eq!(storage.restore(&format!("--at {time_ms}")), before);
+}
+
+#[test]
+fn invalid_urls_are_refused_at_startup() {
+    for (url, cause) in [
+        ("relative/path", "must be s3://"),
+        ("gs://bucket", "must be s3://"),
+        ("s3://", "must be s3://"),
+        ("s3://key:secret@bucket", "AWS_*"),
+        ("file:///a/../b", "must not have"),
+    ] {
+        let error = Server::startup_error(&["--backup-url", url]);
+        assert!(error.contains(cause), "{url}: {error}");
+    }
+}
