@@ -5,7 +5,7 @@ import subprocess
 import time
 from contextlib import ExitStack, suppress
 
-import run
+import support
 
 WIDE = {"width": 1280, "height": 860}
 PHONE = {"width": 390, "height": 780}
@@ -34,7 +34,7 @@ def take(browser, binary, files, directory):
 
     def screenshot(name, address, section, after=lambda page: None, **options):
         context = browser.new_context(**options)
-        run.serve_from(files, context)
+        support.serve_from(files, context)
         page = context.new_page()
         page.goto(f"{address}/#{section}")
         page.wait_for_timeout(1500)
@@ -44,16 +44,16 @@ def take(browser, binary, files, directory):
         context.close()
 
     with ExitStack() as stack:
-        port, address = stack.enter_context(run.server(binary, "--threads", "2"))
-        run.fill(port)
+        port, address = stack.enter_context(support.server(binary, "--threads", "2"))
+        support.fill(port)
         for _ in range(3):
-            stack.enter_context(run.load(port, shop))
+            stack.enter_context(support.load(port, shop))
         time.sleep(100)
         screenshot("dashboard", address, "overview", viewport=WIDE, color_scheme="light")
         screenshot("dashboard-phone", address, "overview", viewport=PHONE, color_scheme="light", device_scale_factor=1.5)
     with ExitStack() as stack:
-        port, admin = stack.enter_context(run.cluster(binary, "--cluster-slot-stats-enabled", "yes"))
-        redis = run.Redis(port)
+        port, admin = stack.enter_context(support.cluster(binary, "--cluster-slot-stats-enabled", "yes"))
+        redis = support.Redis(port)
         for number in range(9000):
             # Two thirds of the keys belong to other nodes.
             with suppress(AssertionError):

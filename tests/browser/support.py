@@ -1,0 +1,148 @@
+"""Starts servers and clusters for the browser tests, and talks to them."""
+
+import random
+import re
+import socket
+import subprocess
+import tempfile
+import threading
+import time
+from contextlib import contextmanager
+from pathlib import Path
+from urllib.parse import urlsplit
+
+
+class Redis:
+    """A minimal RESP client that returns raw replies."""
+
+    def __init__(self, port):
+        self.stream = socket.create_connection(("127.0.0.1", port), timeout=60).makefile("rwb")
+
+    def __call__(self, *args):
+        args = [arg if isinstance(arg, bytes) else str(arg).encode() for arg in args]
+        self.stream.write(b"*%d\r\n" % len(args) + b"".join(b"$%d\r\n%s\r\n" % (len(arg), arg) for arg in args))
+        self.stream.flush()
+        return self.read()
+
+    def read(self):
+        line = self.stream.readline()
+        kind, rest = line[:1], line[1:-2]
+        if kind == b"$":
+            return None if rest == b"-1" else self.stream.read(int(rest) + 2)[:-2]
+        if kind == b"*":
+            return [self.read() for _ in range(int(rest))]
+        assert kind in b"+:", line
+        return rest
+
+
+def free_port():
+    while True:
+        # Stay below the ephemeral port range.
+        port = random.randrange(10_000, 32_000)
+        with socket.socket() as probe:
+            if probe.connect_ex(("127.0.0.1", port)):
+                return port
+
+
+@contextmanager
+def process(*command, **options):
+    child = subprocess.Popen([str(arg) for arg in command], stdin=subprocess.DEVNULL, **options)
+    try:
+        yield child
+    finally:
+        child.terminate()
+        child.wait(15)
+
+
+@contextmanager
+def server(binary, *options):
+    """Starts a standalone server. Yields its port and its dashboard URL."""
+    with tempfile.TemporaryDirectory() as directory, open(Path(directory) / "log", "wb") as log:
+        port, admin = free_port(), free_port()
+        args = ["--port", port, "--admin-port", admin, "--dir", directory, "--save", "", *options]
+        with process(binary, *args, stdout=log, stderr=log):
+            wait_until(lambda: socket.create_connection(("127.0.0.1", admin)).close() is None)
+            wait_until(lambda: socket.create_connection(("127.0.0.1", port)).close() is None)
+            yield port, f"http://127.0.0.1:{admin}"
+
+
+@contextmanager
+def cluster(binary, *options):
+    """Starts three primaries with one replica each. Yields the first client port and admin port."""
+    for _ in range(5):
+        # Keep both the client ports and the bus ports below the ephemeral port range.
+        port = random.randrange(10_000, 22_000)
+        args = ["local-cluster", "--port", port, "--threads", "1", *options]
+        with process(binary, *args, stdout=subprocess.PIPE, text=True) as child:
+            for line in child.stdout:
+                if found := re.search(r"http://127\.0\.0\.1:(\d+)/", line):
+                    threading.Thread(target=child.stdout.read, daemon=True).start()
+                    yield port, int(found[1])
+                    return
+    raise AssertionError("the cluster did not start")
+
+
+def wait_until(condition, seconds=60):
+    deadline = time.monotonic() + seconds
+    while True:
+        try:
+            if condition():
+                return
+        except OSError:
+            pass
+        assert time.monotonic() < deadline, "timed out waiting for the condition"
+        time.sleep(0.05)
+
+
+@contextmanager
+def load(port, commands):
+    """Sends commands continuously from a background thread."""
+    stop = threading.Event()
+
+    def call():
+        redis = Redis(port)
+        number = 0
+        while not stop.is_set():
+            number += 1
+            for command in commands(number):
+                redis(*command)
+
+    thread = threading.Thread(target=call)
+    thread.start()
+    try:
+        yield
+    finally:
+        stop.set()
+        thread.join()
+
+
+def fill(port):
+    """Creates a key of each type."""
+    redis = Redis(port)
+    redis("SET", "greeting", "Grüße, 燕")
+    redis("SET", "site", '{"title": "Tsubame", "limits": {"perUser": 100}}')
+    redis("SET", b"raw\xff", bytes(range(256)) * 40)
+    redis("PFADD", "visitors", *range(50))
+    redis("RPUSH", "queue", *(f"job {number}" for number in range(250)))
+    redis("HSET", "user:1", "name", "Ada", "visits", 7)
+    redis("HPEXPIRE", "user:1", 3_000_000, "FIELDS", 1, "visits")
+    redis("SADD", "tags", "red", "green")
+    redis("ZADD", "board", 1.5, "Ada", 3, "Grace")
+    redis("XADD", "events", "1-1", "kind", "click")
+    redis("XGROUP", "CREATE", "events", "workers", 0)
+    redis("EXPIRE", "user:1", 5000)
+    return redis
+
+
+def serve_from(directory, context):
+    """Serves the page's files from a directory instead of from the server."""
+
+    def handle(route):
+        name = urlsplit(route.request.url).path.lstrip("/") or "index.html"
+        if (directory / name).is_file():
+            route.fulfill(path=directory / name)
+        else:
+            route.continue_()
+
+    if directory:
+        context.route("**/*", handle)
