@@ -20,8 +20,17 @@ use crate::server::Server;
 use crate::session::RelayedClient;
 
 /// An authenticated user.
-#[derive(Debug, Clone)]
-pub(super) struct Login(pub(super) RelayedClient);
+pub(super) struct Login {
+    pub(super) client: RelayedClient,
+    /// What authenticates the user on other nodes. A login by client certificate has nothing.
+    pub(super) credentials: Option<Credentials>,
+}
+
+/// A user name and a password, as the caller sent them. Not `Debug`, to keep them out of logs.
+pub(super) struct Credentials {
+    pub(super) name: Vec<u8>,
+    pub(super) password: Vec<u8>,
+}
 
 /// The reason why a request is rejected.
 #[derive(Debug, Clone, Copy)]
@@ -78,7 +87,10 @@ impl FromRequestParts<Arc<AdminServer>> for Login {
         let server = &admin.server;
         let peer = parts.extensions.get::<Arc<Peer>>();
         let peer = peer.expect("every request has its peer attached");
-        let login = |account| Self(RelayedClient { addr: peer.addr, laddr: peer.laddr, account });
+        let login = |account, credentials| Self {
+            client: RelayedClient { addr: peer.addr, laddr: peer.laddr, account },
+            credentials,
+        };
         let needs_certificate = server.config.admin_tls.get()
             && server.config.tls_auth_clients.get() == TlsAuthClients::Yes;
         if needs_certificate && peer.cert_names.is_none() {
@@ -90,21 +102,22 @@ impl FromRequestParts<Arc<AdminServer>> for Login {
         if is_protected && server.users.is_default_nopass() {
             return Err(AuthError::Protected);
         }
-        let account = if let Some(value) = parts.headers.get(header::AUTHORIZATION) {
-            let (name, password) =
-                parse_basic_auth(value.as_bytes()).ok_or(AuthError::WrongPassword)?;
-            let Some(account) = server.users.authenticate(&name, &password) else {
-                log_auth_failure(server, peer, DenialKind::Auth, &name);
+        let (account, name, password) =
+            if let Some(value) = parts.headers.get(header::AUTHORIZATION) {
+                let (name, password) =
+                    parse_basic_auth(value.as_bytes()).ok_or(AuthError::WrongPassword)?;
+                let Some(account) = server.users.authenticate(&name, &password) else {
+                    log_auth_failure(server, peer, DenialKind::Auth, &name);
+                    return Err(AuthError::WrongPassword);
+                };
+                (account, name, password)
+            } else if let Some(account) = certificate_user(server, peer) {
+                return Ok(login(account, None));
+            } else if server.users.allows_anonymous() {
+                (server.users.default_account(), DEFAULT_USER.into(), Vec::new())
+            } else {
                 return Err(AuthError::WrongPassword);
             };
-            account
-        } else if let Some(account) = certificate_user(server, peer) {
-            return Ok(login(account));
-        } else if server.users.allows_anonymous() {
-            server.users.default_account()
-        } else {
-            return Err(AuthError::WrongPassword);
-        };
         // If the user accepts any password, sending one proves nothing.
         if account.user().is_nopass() {
             if is_protected {
@@ -114,7 +127,7 @@ impl FromRequestParts<Arc<AdminServer>> for Login {
                 return Err(AuthError::UntrustedHost);
             }
         }
-        Ok(login(account))
+        Ok(login(account, Some(Credentials { name, password })))
     }
 }
 
@@ -124,7 +137,7 @@ impl Login {
         let args = OwnedArgs::from_slices(argv.iter().map(|arg| arg.as_bytes()));
         let args = args.view();
         let Some(command) = server.commands.resolve(&args) else { return false };
-        self.0
+        self.client
             .account
             .user()
             .check(&command.access_request(&args, 0, server.engine.store.databases()))

@@ -1,4 +1,5 @@
 //! `POST /api/commands`: runs the dashboard's commands as the authenticated user.
+//! `POST /api/nodes/ID/commands` runs them on the node of the cluster that has this ID.
 //!
 //! The body is a list of commands, and the response is the list of their replies ([`reply_json`]).
 //! All commands run on one connection, which is closed after the request. Browsers send JSON across
@@ -13,18 +14,21 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes, HttpBody};
-use axum::extract::{FromRequest, Request, State};
+use axum::extract::{FromRequest, Path, Request, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
+use tsubame_cluster::node::Address;
 use tsubame_storage::oplog::write_command;
+use tsubame_transport::stream::Stream;
 
-use super::auth::Login;
+use super::auth::{Credentials, Login};
 use super::batch::{Batch, PARSING_FACTOR};
 use super::buffer::{Buffer, MemoryCharge};
+use super::forward::{self, ForwardError};
 use super::service::Peer;
 use super::{AdminServer, loopback, reply_json};
 use crate::server::Server;
@@ -35,8 +39,11 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 const BODY_BYTES_MAX: usize = 2 << 20;
 
-/// A batch is sent in at most this many groups, each after the replies to the previous one. This
-/// applies backpressure to the worker and stops the batch soon after a limit is reached.
+const HELLO_BYTES_MAX: usize = 16 << 10;
+
+/// A batch is sent in this many groups, each after the replies to the previous one. This applies
+/// backpressure to the worker and stops the batch soon after a limit is reached. Each expected
+/// reply can add a group.
 const GROUPS_MAX: usize = 64;
 
 /// Replaces the first reply that exceeds a limit. The page recognizes the code and asks for less.
@@ -52,13 +59,15 @@ pub(super) async fn run(
     State(admin): State<Arc<AdminServer>>,
     login: Login,
     Extension(peer): Extension<Arc<Peer>>,
+    node: Option<Path<String>>,
     request: Request,
 ) -> Response {
     // Dropping the set aborts the task if the client disconnects.
     let mut task = JoinSet::new();
     let thread = admin.command_runtime.clone();
     let work = async move {
-        let replies = handle_batch(&admin, &login, &peer, request).await;
+        let node = node.as_ref().map(|Path(id)| id.as_str());
+        let replies = handle_batch(&admin, &login, &peer, node, request).await;
         replies.map(|json| json.into_response("application/json", &peer)).into_response()
     };
     task.spawn_on(work, &thread);
@@ -70,6 +79,7 @@ async fn handle_batch(
     admin: &AdminServer,
     login: &Login,
     peer: &Peer,
+    node: Option<&str>,
     request: Request,
 ) -> Result<Buffer, Failure> {
     let server = &admin.server;
@@ -80,20 +90,40 @@ async fn handle_batch(
     })??;
     // Reserved now, so that a response can always be sent once the commands have run.
     charge.try_resize(batch.heap_bytes() + batch.len() * TOO_LONG_AGAIN.len())?;
+    let address = node.map(|id| forward::find_node(server, id)).transpose()?.flatten();
+    let _permit = match address {
+        Some(_) => {
+            Some(timeout(REQUEST_TIMEOUT, admin.forward_permits.acquire()).await.map_err(|_| {
+                (StatusCode::SERVICE_UNAVAILABLE, "too many requests for other nodes".to_owned())
+            })?)
+        }
+        None => None,
+    };
     let _pin = admin.limiter.pin(&peer.slot).await;
-    let mut replies =
-        Replies { json: Buffer::new(server, ADMIN_REPLY_BYTES_MAX), count: 0, end: 0 };
-    replies.json.push(b"[")?;
+    let mut replies = Replies::new(server, batch.len())?;
     let relay = Arc::new(Relay::default());
-    match timeout(REQUEST_TIMEOUT, execute(server, login, &relay, &batch, &mut replies)).await {
+    let remote = match &address {
+        Some(address) => Some(open_remote(server, address, login, peer).await?),
+        None => None,
+    };
+    let work = async {
+        let stream = match remote {
+            Some(stream) => stream,
+            None => open_local(server, login, &relay).await?,
+        };
+        execute(server, stream, &batch, &mut replies).await
+    };
+    let failure =
+        |status, cause: &str| Err((status, format!("{cause}; the commands may have run")));
+    match timeout(REQUEST_TIMEOUT, work).await {
         Ok(Ok(())) => {}
         Ok(Err(error))
             if error.kind() == io::ErrorKind::OutOfMemory
                 || relay.is_over_limit.load(Ordering::Acquire) => {}
-        Ok(Err(error)) => return Err((StatusCode::BAD_GATEWAY, error.to_string())),
-        Err(_) => return Err((StatusCode::GATEWAY_TIMEOUT, "no reply within 10 seconds".into())),
+        Ok(Err(error)) => return failure(StatusCode::BAD_GATEWAY, &error.to_string()),
+        Err(_) => return failure(StatusCode::GATEWAY_TIMEOUT, "no reply within 10 seconds"),
     }
-    Ok(replies.finish(batch.len()))
+    Ok(replies.finish())
 }
 
 /// Receives and parses the body. `charge` covers the result.
@@ -126,6 +156,8 @@ async fn read_batch(
 /// The JSON list of replies under construction.
 struct Replies {
     json: Buffer,
+    /// Number of replies that the response must have.
+    total: usize,
     /// Number of complete replies.
     count: usize,
     /// The length of `json` after the last complete reply.
@@ -133,10 +165,16 @@ struct Replies {
 }
 
 impl Replies {
-    /// Closes the list, adding an error for each of the `total` replies that is missing.
-    fn finish(mut self, total: usize) -> Buffer {
+    fn new(server: &Arc<Server>, total: usize) -> Result<Self, Failure> {
+        let mut json = Buffer::new(server, ADMIN_REPLY_BYTES_MAX);
+        json.push(b"[")?;
+        Ok(Self { json, total, count: 0, end: 0 })
+    }
+
+    /// Closes the list, adding an error for each reply that is missing.
+    fn finish(mut self) -> Buffer {
         self.json.truncate(self.end.max(1));
-        let missing = total - self.count;
+        let missing = self.total - self.count;
         let comma: &[u8] = if self.count > 0 { b"," } else { b"" };
         let first = (missing > 0).then_some([comma, TOO_LONG]).into_iter().flatten();
         let others = std::iter::repeat_n(TOO_LONG_AGAIN, missing.saturating_sub(1));
@@ -146,47 +184,91 @@ impl Replies {
     }
 }
 
-/// Runs the commands as the user. Fails with `OutOfMemory` when a limit is reached.
+/// Opens a connection to this node as the user.
+async fn open_local(server: &Arc<Server>, login: &Login, relay: &Arc<Relay>) -> io::Result<Stream> {
+    let mut stream = Stream::Unix(loopback::open(server, login.client.clone(), relay.clone())?);
+    hello(server, &mut stream, None).await?.map_err(io::Error::other)?;
+    Ok(stream)
+}
+
+/// Opens a connection to another node and authenticates as the user.
+async fn open_remote(
+    server: &Arc<Server>,
+    address: &Address,
+    login: &Login,
+    peer: &Peer,
+) -> Result<Stream, ForwardError> {
+    let open = async {
+        let (mut stream, credentials) = forward::connect(server, address, login, peer).await?;
+        match hello(server, &mut stream, Some(credentials)).await? {
+            Ok(()) => Ok(stream),
+            Err(error) if error.starts_with("WRONGPASS") || error.starts_with("DENIED") => {
+                Err(ForwardError::Rejected(error))
+            }
+            Err(error) => Err(io::Error::other(error).into()),
+        }
+    };
+    let opened = timeout(forward::CONNECT_TIMEOUT, open).await;
+    opened.map_err(|_| io::Error::other("no reply within 3 seconds"))?
+}
+
+/// Switches a new connection to RESP3. The inner error is the server's error reply.
+async fn hello(
+    server: &Arc<Server>,
+    stream: &mut Stream,
+    credentials: Option<&Credentials>,
+) -> io::Result<Result<(), String>> {
+    let mut args = ["HELLO", "3", "SETNAME", "dashboard"].map(str::as_bytes).to_vec();
+    if let Some(Credentials { name, password }) = credentials {
+        args.extend([&b"AUTH"[..], name, password]);
+    }
+    let mut wire = Vec::new();
+    write_command(&mut wire, args.into_iter());
+    stream.write_all(&wire).await?;
+    let mut from = BufReader::new(stream.take(HELLO_BYTES_MAX as u64));
+    let [mut scratch, mut reply] = [(); 2].map(|()| Buffer::new(server, HELLO_BYTES_MAX));
+    reply_json::translate(&mut from, &mut scratch, &mut reply).await?;
+    if reply.as_ref().starts_with(br#"{"map":"#) {
+        return Ok(Ok(()));
+    }
+    let reply: serde_json::Value = serde_json::from_slice(reply.as_ref())?;
+    Ok(Err(reply["error"].as_str().unwrap_or("unexpected reply to HELLO").to_owned()))
+}
+
+/// Runs the commands. Fails with `OutOfMemory` when a limit is reached.
 async fn execute(
     server: &Arc<Server>,
-    login: &Login,
-    relay: &Arc<Relay>,
+    stream: Stream,
     batch: &Batch,
     replies: &mut Replies,
 ) -> io::Result<()> {
-    let (from, mut to) = loopback::open(server, login.0.clone(), relay.clone())?.into_split();
+    let (from, mut to) = tokio::io::split(stream);
     let mut from = BufReader::new(from.take(ADMIN_REPLY_BYTES_MAX as u64));
     let mut scratch = Buffer::new(server, ADMIN_REPLY_BYTES_MAX);
-
-    let mut hello = Vec::new();
-    write_command(
-        &mut hello,
-        ["HELLO", "3", "SETNAME", "dashboard"].into_iter().map(str::as_bytes),
-    );
-    to.write_all(&hello).await?;
-    let mut hello_reply = Buffer::new(server, ADMIN_REPLY_BYTES_MAX);
-    reply_json::translate(&mut from, &mut scratch, &mut hello_reply).await?;
-    if hello_reply.as_ref().starts_with(br#"{"error":"#) {
-        return Err(io::Error::other(String::from_utf8_lossy(hello_reply.as_ref())));
-    }
-
-    for (count, wire) in batch.groups(batch.len().div_ceil(GROUPS_MAX).max(1)) {
+    for group in batch.groups(batch.len().div_ceil(GROUPS_MAX).max(1)) {
+        let mut last_start = 0;
         let receive = async {
-            for _ in 0..count {
+            for _ in 0..group.count {
                 if replies.count > 0 {
                     replies.json.push(b",")?;
                 }
+                last_start = replies.json.as_ref().len();
                 reply_json::translate(&mut from, &mut scratch, &mut replies.json).await?;
                 (replies.count, replies.end) = (replies.count + 1, replies.json.as_ref().len());
             }
             Ok(())
         };
         // A long group may not fit into the socket before replies are read.
-        let done = tokio::try_join!(to.write_all(wire), receive);
+        let done = tokio::try_join!(to.write_all(group.wire), receive);
         if done.is_err() && from.get_ref().limit() == 0 {
             return Err(io::ErrorKind::OutOfMemory.into());
         }
         done?;
+        if group.expected.is_some_and(|reply| !reply.matches(&replies.json.as_ref()[last_start..]))
+        {
+            replies.total = replies.count;
+            break;
+        }
     }
     Ok(())
 }

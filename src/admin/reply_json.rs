@@ -14,6 +14,9 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt};
 /// JavaScript represents all integers up to this magnitude exactly.
 const SAFE_INTEGER_MAX: u64 = 1 << 53;
 
+/// Maximum nesting of aggregates. A reply may come from another node, so it is not trusted.
+const DEPTH_MAX: usize = 10_000;
+
 /// A buffer that the translation writes to. A write fails when the buffer reaches its limit.
 pub(super) trait Output: Write + AsRef<[u8]> {
     fn truncate(&mut self, len: usize);
@@ -74,6 +77,9 @@ pub(super) async fn translate(
         let mut is_complete = true;
         match kind {
             b'*' | b'~' | b'>' | b'%' | b'|' => {
+                if open.len() == DEPTH_MAX {
+                    return Err(io::Error::other("the reply is nested too deeply"));
+                }
                 let len = if matches!(kind, b'%' | b'|') { 2 * length()? } else { length()? };
                 out.write_all(if kind == b'%' { br#"{"map":["# } else { b"[" })?;
                 open.push(OpenAggregate { kind, len, done: 0, start });
@@ -150,7 +156,7 @@ fn write_scalar(out: &mut impl Write, kind: u8, text: &str) -> io::Result<()> {
     }
 }
 
-fn write_string(out: &mut impl Write, bytes: &[u8]) -> io::Result<()> {
+pub(super) fn write_string(out: &mut impl Write, bytes: &[u8]) -> io::Result<()> {
     match std::str::from_utf8(bytes) {
         Ok(text) => Ok(serde_json::to_writer(out, text)?),
         Err(_) => write!(out, r#"{{"base64":"{}"}}"#, Base64Display::new(bytes, &BASE64_STANDARD)),
@@ -220,6 +226,14 @@ mod tests {
     fn pushes_and_attributes_are_skipped() {
         check(b">2\r\n+invalidate\r\n*0\r\n:1\r\n", &json!(1));
         check(b"*2\r\n|1\r\n+ttl\r\n:5\r\n+a\r\n+b\r\n", &json!(["a", "b"]));
+    }
+
+    #[test]
+    fn nesting_is_limited() {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+        let wire = "*1\r\n".repeat(DEPTH_MAX + 1) + ":1\r\n";
+        let error = runtime.block_on(read(&mut wire.as_bytes())).expect_err("too deep");
+        assert!(error.to_string().contains("nested too deeply"), "{error}");
     }
 
     #[test]

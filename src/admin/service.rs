@@ -18,7 +18,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::timeout;
 use tsubame_transport::stream::Stream;
 use tsubame_transport::tls::user_names;
@@ -26,7 +26,7 @@ use tsubame_transport::tls::user_names;
 use super::buffer::MemoryCharge;
 use super::dashboard::{self, Recorder};
 use super::limiter::{ConnectionLimiter, ConnectionSlot};
-use super::{AdminServer, commands, metrics, probes};
+use super::{AdminServer, commands, forward, metrics, probes};
 use crate::server::{ListenError, Server, Watchdog, bind_admin};
 
 /// Timeout for the TLS handshake and for reading the request headers.
@@ -95,6 +95,7 @@ pub fn start(server: Arc<Server>) -> Result<Option<AdminThreads>, StartError> {
         key_counts: metrics::KeyCountCache::default(),
         recorder: Mutex::new(Recorder::new(&server)),
         limiter: ConnectionLimiter::new(),
+        forward_permits: Semaphore::new(forward::CONNECTIONS_MAX),
         command_runtime: threads.spawn_runtime("admin-commands")?,
     });
     handle.spawn(dashboard::run_recorder(admin.clone()));
@@ -121,6 +122,7 @@ fn routes(admin: Arc<AdminServer>) -> Router {
         .route("/ready", get(probes::ready))
         .route("/metrics", get(metrics::metrics))
         .route("/api/commands", post(commands::run))
+        .route("/api/nodes/{id}/commands", post(commands::run))
         .route("/api/past/{step}/{since}", get(dashboard::past))
         .with_state(admin)
 }

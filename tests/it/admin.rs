@@ -15,7 +15,7 @@ use crate::support::{Client, Server, TEST_TIMEOUT, free_port, wait_until};
 pub(crate) const JSON: (&str, &str) = ("Content-Type", "application/json");
 
 /// A non-loopback address. See [`in_network_namespace`].
-const REMOTE_ADDRESS: &str = "192.0.2.1";
+pub(crate) const REMOTE_ADDRESS: &str = "192.0.2.1";
 
 /// A server with an admin port.
 pub(crate) struct AdminServer {
@@ -128,7 +128,7 @@ impl HttpResponse {
     }
 
     #[track_caller]
-    fn assert_is(&self, status: u16, body: &str) {
+    pub(crate) fn assert_is(&self, status: u16, body: &str) {
         assert_eq!((self.status, self.body.as_str()), (status, body));
     }
 }
@@ -311,8 +311,8 @@ fn metrics_do_not_wait_for_a_busy_worker() {
 }
 
 /// Returns `true` if the test runs in its own network namespace, which has [`REMOTE_ADDRESS`].
-/// Otherwise reruns the test in one and returns `false`.
-fn in_network_namespace(test: &str) -> bool {
+/// Otherwise reruns the test in one and returns `false`. `test` includes its module.
+pub(crate) fn in_network_namespace(test: &str) -> bool {
     const INSIDE: &str = "TSUBAME_TEST_OWN_NETWORK";
     if std::env::var_os(INSIDE).is_some() {
         return true;
@@ -329,8 +329,7 @@ fn in_network_namespace(test: &str) -> bool {
         return false;
     }
     let program = std::env::current_exe().expect("the test executable should have a path");
-    let output =
-        namespace_command().arg(program).args(["--exact", &format!("admin::{test}")]).output();
+    let output = namespace_command().arg(program).args(["--exact", test]).output();
     let stdout = String::from_utf8_lossy(&output.expect("unshare should run").stdout).into_owned();
     assert!(stdout.contains("ok. 1 passed"), "{stdout}");
     false
@@ -347,7 +346,7 @@ fn nopass_credentials_do_not_bypass_the_host_check() {
 
 #[test]
 fn nopass_credentials_do_not_bypass_protected_mode() {
-    if !in_network_namespace("nopass_credentials_do_not_bypass_protected_mode") {
+    if !in_network_namespace("admin::nopass_credentials_do_not_bypass_protected_mode") {
         return;
     }
     let admin = AdminServer::start(&["--admin-bind", REMOTE_ADDRESS]);
@@ -400,7 +399,7 @@ fn commands_run_with_the_address_of_the_http_client() {
 
 #[test]
 fn remote_http_clients_are_not_treated_as_local() {
-    if !in_network_namespace("remote_http_clients_are_not_treated_as_local") {
+    if !in_network_namespace("admin::remote_http_clients_are_not_treated_as_local") {
         return;
     }
     let local = ["--enable-debug-command", "local", "--enable-protected-configs", "local"];

@@ -4,6 +4,7 @@
 mod acl;
 mod acl_config_rewrite;
 mod admin;
+mod admin_forwarding;
 mod admin_memory;
 mod aof;
 mod bad_input;

@@ -797,6 +797,91 @@ fn admin_port_requires_a_client_certificate_except_for_probes() {
     assert_eq!(whoami(None, &password), r#"["default"]"#);
 }
 
+/// Starts two nodes with TLS ports on `address`. The first has an admin port on every address.
+/// Returns the nodes, the admin port and the path that forwards to the second node.
+fn start_forwarding_pair(
+    ca: &TestCa,
+    address: &str,
+    first: &[&str],
+    second: &[&str],
+) -> ([TlsServer; 2], u16, String) {
+    let port = free_port();
+    let common = ["--cluster-enabled", "yes", "--protected-mode", "no"];
+    let common = [&common[..], &["--bind", "0.0.0.0", "--cluster-announce-ip", address]].concat();
+    let admin = ["--admin-port", &port.to_string(), "--admin-bind", "0.0.0.0"];
+    let nodes =
+        [ca.start(&[&common, first, &admin].concat()), ca.start(&[&common, second].concat())];
+    let is_tls = first.contains(&"--tls-cluster");
+    let target = if is_tls { nodes[1].port } else { nodes[1].server.port };
+    call(&mut nodes[0].server.client(), &format!("CLUSTER MEET {address} {target}"));
+    let id = node_text(&nodes[1].server, "CLUSTER MYID");
+    wait_until("the nodes have met", || node_text(&nodes[0].server, "CLUSTER NODES").contains(&id));
+    (nodes, port, format!("/api/nodes/{id}/commands"))
+}
+
+#[test]
+fn forwarding_uses_tls_but_not_the_identity_of_the_node_certificate() {
+    let ca = TestCa::new();
+    let options = ["--tls-cluster", "yes", "--tls-auth-clients-user", "CN"];
+    let ([_first, second], port, path) =
+        start_forwarding_pair(&ca, "127.0.0.1", &options, &options);
+    let client = &mut second.server.client();
+    // The certificate of the nodes names this user.
+    call(client, "ACL SETUSER server on +@all");
+    let forward = || {
+        let socket = admin::connect("127.0.0.1", port).expect("a connection");
+        let headers = [("Host", "localhost"), admin::JSON];
+        admin::http_request_over(socket, "POST", &path, &headers, r#"[["CLIENT", "INFO"]]"#)
+            .expect("an HTTP response")
+    };
+    let body = forward().body;
+    let laddr = format!(" laddr=127.0.0.1:{} ", second.port);
+    assert!(body.contains(&laddr) && body.contains(" user=default "), "{body}");
+    call(client, "CONFIG SET requirepass secret");
+    let response = forward();
+    assert!(response.status == 403 && response.body.contains("WRONGPASS"), "{response:?}");
+}
+
+#[test]
+fn forwarding_does_not_weaken_tls() {
+    if !admin::in_network_namespace("tls::forwarding_does_not_weaken_tls") {
+        return;
+    }
+    let (ca, address) = (TestCa::new(), admin::REMOTE_ADDRESS);
+    let whoami = r#"[["ACL", "WHOAMI"]]"#;
+    let headers = [("Host", address), admin::JSON];
+
+    // A remote caller without a certificate cannot use that of the node.
+    let options = ["--tls-cluster", "yes"];
+    let ([first, _second], port, path) = start_forwarding_pair(&ca, address, &options, &options);
+    let forward = || {
+        let socket = admin::connect(address, port).expect("a connection");
+        admin::http_request_over(socket, "POST", &path, &headers, whoami).expect("a response").body
+    };
+    assert!(forward().contains("needs a client certificate"));
+    call(&mut first.server.client(), "CONFIG SET tls-auth-clients optional");
+    assert_eq!(forward(), r#"["default"]"#);
+
+    // The second node has no TLS port.
+    let options = ["--admin-tls", "yes", "--tls-auth-clients-user", "CN"];
+    let ([first, _second], port, path) =
+        start_forwarding_pair(&ca, address, &options, &["--tls-port", "0"]);
+    let forward = |login: &[(&str, &str)]| {
+        let name = ServerName::IpAddress(std::net::Ipv4Addr::LOCALHOST.into());
+        let conn = ClientConnection::new(ca.client_config(Some("client")), name);
+        let socket = admin::connect(address, port).expect("a connection");
+        let stream = StreamOwned::new(conn.expect("a session"), socket);
+        let headers = [&headers, login].concat();
+        admin::http_request_over(stream, "POST", &path, &headers, whoami).expect("a response").body
+    };
+    assert_eq!(forward(&[]), r#"["default"]"#);
+    // default:secret
+    let body = forward(&[("Authorization", "Basic ZGVmYXVsdDpzZWNyZXQ=")]);
+    assert!(body.contains("the password arrived over TLS"), "{body}");
+    call(&mut first.server.client(), "ACL SETUSER alice on +acl");
+    assert!(forward(&[]).contains("valid only on this node"));
+}
+
 #[test]
 fn ciphers_must_match_the_key_type() {
     let ca = TestCa::new();
