@@ -18,17 +18,19 @@ import traceback
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
+from cluster_wide import ClusterTests
+from editing import EditingTests
 from playwright.sync_api import expect, sync_playwright
 from support import Redis, cluster, fill, load, serve_from, server, wait_until
 
 BROWSERS = ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"]
-SECTIONS = ["overview", "keys", "slow", "clients", "cluster"]
+SECTIONS = ["overview", "keys", "slow", "clients", "cluster", "console"]
 PHONE = {"width": 360, "height": 740}
 TIMEOUT_MS = 60_000
 expect.set_options(timeout=TIMEOUT_MS)
 
 
-class Tests:
+class Tests(ClusterTests, EditingTests):
     def __init__(self, binary, browser, directory):
         self.binary, self.browser, self.directory = binary, browser, directory
         self.stack = ExitStack()
@@ -56,7 +58,7 @@ class Tests:
 
     def test_every_section_opens_without_errors(self):
         with self.page() as page:
-            for name in ["Keys", "Slow log", "Clients", "Cluster", "Overview"]:
+            for name in ["Keys", "Slow log", "Clients", "Cluster", "Console", "Overview"]:
                 page.get_by_role("link", name=name, exact=True).click()
                 expect(page.get_by_role("heading", level=1)).to_be_visible()
                 page.wait_for_timeout(200)
@@ -272,15 +274,11 @@ class Tests:
             offset = admin - port
             first, successor = Redis(port), port + 3
             pid = re.search(rb"process_id:(\d+)", first("INFO", "server"))[1]
-            with self.page(f"http://127.0.0.1:{successor + offset}", "cluster") as page:
+            with self.page(f"http://127.0.0.1:{successor + offset}", "cluster", expected="502 (Bad Gateway)") as page:
                 strip = page.get_by_role("img", name="16384 slots")
                 expect(strip).to_have_attribute("aria-label", re.compile(f"shard 1, 127.0.0.1:{port}, has 5461"))
-                page.get_by_role("link", name="Keys", exact=True).click()
-                # "foo" hashes to slot 12182.
-                page.get_by_role("searchbox", name="Find keys").fill("foo")
                 other = page.get_by_role("link", name=f"127.0.0.1:{port + 2}")
-                expect(other).to_have_attribute("href", f"http://127.0.0.1:{admin + 2}/#keys/0/=foo")
-                page.get_by_role("link", name="Cluster", exact=True).click()
+                expect(other).to_have_attribute("href", f"http://127.0.0.1:{admin + 2}/#cluster")
                 subprocess.run(["kill", "-9", pid], check=True)
                 expect(strip).to_have_attribute("aria-label", re.compile(f"shard 1, 127.0.0.1:{successor}, has 5461"))
                 for told in ["was marked as failed", "This node was promoted to primary", "5461 slots moved from", "The cluster serves all"]:

@@ -65,4 +65,4 @@ def take(browser, binary, files, directory):
         subprocess.run(["kill", "-9", pid], check=True)
         time.sleep(4)
         address = f"http://127.0.0.1:{admin + 3}"
-        screenshot("dashboard-cluster", address, "cluster", viewport={"width": 1280, "height": 716}, color_scheme="dark")
+        screenshot("dashboard-cluster", address, "cluster", viewport={"width": 1280, "height": 860}, color_scheme="dark")

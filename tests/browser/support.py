@@ -1,4 +1,4 @@
-"""Starts servers and clusters for the browser tests, and talks to them."""
+"""Starts servers and clusters for the browser tests, talks to them, and operates the page."""
 
 import random
 import re
@@ -11,11 +11,14 @@ from contextlib import contextmanager
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from playwright.sync_api import expect
+
 
 class Redis:
     """A minimal RESP client that returns raw replies."""
 
     def __init__(self, port):
+        self.address = f"127.0.0.1:{port}"
         self.stream = socket.create_connection(("127.0.0.1", port), timeout=60).makefile("rwb")
 
     def __call__(self, *args):
@@ -146,3 +149,31 @@ def serve_from(directory, context):
 
     if directory:
         context.route("**/*", handle)
+
+
+def submit(page, button, error=None, **inputs):
+    """Fills the open dialog and submits it. It must close, or show `error`."""
+    dialog = page.get_by_role("dialog")
+    for label, value in inputs.items():
+        dialog.get_by_label(label, exact=True).fill(value)
+    dialog.get_by_role("button", name=button, exact=True).click()
+    if error:
+        expect(dialog).to_contain_text(error)
+    else:
+        expect(page.locator("dialog")).to_have_count(0)
+
+
+def create_key(page, kind, name, **inputs):
+    page.get_by_role("button", name="New key").click()
+    page.get_by_role("combobox", name="Type of the key").select_option(kind)
+    submit(page, "Create", Name=name, **inputs)
+
+
+def run_line(page, line):
+    """Runs a line in the console. Returns its entry in the transcript."""
+    prompt = page.get_by_role("textbox", name="Command")
+    prompt.fill(line)
+    prompt.press("Enter")
+    entry = page.get_by_role("log").get_by_role("listitem").last
+    expect(entry.locator("code")).to_have_text(line)
+    return entry

@@ -9,6 +9,7 @@ import { Keys } from './keys.js'
 import { Clients } from './clients.js'
 import { SlowLog } from './slow.js'
 import { Cluster } from './cluster.js'
+import { Console } from './console.js'
 
 const SECTIONS = [
   ['overview', 'Overview', Overview],
@@ -16,6 +17,7 @@ const SECTIONS = [
   ['slow', 'Slow log', SlowLog],
   ['clients', 'Clients', Clients],
   ['cluster', 'Cluster', Cluster],
+  ['console', 'Console', Console],
 ]
 
 // Chart time ranges: duration in seconds, label, and sample interval in seconds.
@@ -133,7 +135,7 @@ function App() {
   }, [section])
   useEffect(() => {
     const onKeyDown = event => {
-      if (event.ctrlKey || event.metaKey || event.altKey || event.target.matches('input, select, textarea')) return
+      if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest('input, select, textarea, dialog')) return
       const chosen = SECTIONS[Number(event.key) - 1]
       if (chosen) location.hash = chosen[0]
       if (event.key === '/') {

@@ -1,4 +1,4 @@
-// The Cluster section: slot ownership, replication, slot migrations and the event log.
+// The Cluster section: totals, nodes, slot ownership, replication, slot migrations and the event log.
 
 import {
   Loading,
@@ -19,8 +19,8 @@ import {
   useState,
 } from './dom.js'
 import { throwIfError, dashboardUrl, fields, parseInfo, run, runAll } from './server.js'
-
-const SLOTS = 16384
+import { Nodes, Totals, useNodeStats } from './nodes.js'
+import { SLOTS, parseNodes, rangeText, slotCount } from './routing.js'
 
 // Events that are further apart than this belong to different groups.
 const GROUP_GAP_MS = 30_000
@@ -58,51 +58,6 @@ export function Events({ events, now, limit = Infinity }) {
   }
   return html`<ol class="events">${groups.reverse().slice(0, limit).map(renderGroup)}</ol>`
 }
-
-// Parses the key-by-key migrations (`[7000->-ID]`) that CLUSTER NODES lists for the local node.
-// Returns the slot ranges grouped by peer and direction.
-function parseOpenSlots(tokens) {
-  const migrations = new Map()
-  for (const [, slot, direction, peer] of tokens.map(token => /^\[(\d+)-([<>])-(\w+)\]$/.exec(token)).filter(Boolean)) {
-    const migration = migrations.get(direction + peer) ?? { peer, isImport: direction === '<', ranges: [] }
-    const last = migration.ranges.at(-1)
-    if (last?.[1] === slot - 1) last[1]++
-    else migration.ranges.push([Number(slot), Number(slot)])
-    migrations.set(direction + peer, migration)
-  }
-  return [...migrations.values()]
-}
-
-// Parses the reply of CLUSTER NODES.
-function parseNodes(reply) {
-  return reply
-    .trim()
-    .split('\n')
-    .map(line => {
-      const [id, endpoint, flags, primary, , , epoch, link, ...slots] = line.split(' ')
-      const [address, name] = endpoint.split(',')
-      const hasFlag = flag => flags.split(',').includes(flag)
-      return {
-        id,
-        address: address.replace(/@.*/, ''),
-        name,
-        primary: primary === '-' ? null : primary,
-        epoch: Number(epoch),
-        isMyself: hasFlag('myself'),
-        isPrimary: hasFlag('master'),
-        health: hasFlag('fail') ? 'failed' : hasFlag('fail?') ? 'unreachable' : link === 'connected' ? 'up' : 'disconnected',
-        ranges: slots
-          .filter(slot => !slot.startsWith('['))
-          .map(slot => slot.split('-').map(Number))
-          .map(([first, last = first]) => [first, last]),
-        openSlots: parseOpenSlots(slots.filter(slot => slot.startsWith('['))),
-      }
-    })
-}
-
-const slotCount = ranges => ranges.reduce((sum, [first, last]) => sum + last - first + 1, 0)
-
-const rangeText = ranges => ranges.map(([first, last]) => (first === last ? first : `${first}–${last}`)).join(', ')
 
 // Maps a node ID to its shard number, which determines the colour. The number is stable across
 // failovers and slot migrations.
@@ -356,6 +311,7 @@ export function Cluster({ server, error: historyError, events }) {
     1000,
     [server?.isCluster],
   )
+  const [stats, statsError] = useNodeStats(server?.isCluster, Boolean(server))
   if (!server) return html`<${Loading} error=${historyError} />`
 
   const shards = cluster ? groupIntoShards(cluster.nodes) : []
@@ -383,7 +339,8 @@ export function Cluster({ server, error: historyError, events }) {
         ${` ${plural(cluster.nodes.length, 'node')} · ${plural(shards.length, 'shard')} · epoch ${cluster.info.cluster_current_epoch}`}
       </p>`}
     </div>
-    <${ErrorMessage} error=${error} />
+    <${ErrorMessage} error=${error ?? statsError} />
+    ${server.isCluster && html`<${Totals} stats=${stats} />`}
     ${
       cluster &&
       html`
@@ -424,6 +381,7 @@ export function Cluster({ server, error: historyError, events }) {
       <//>
       <${Migrations} migrations=${cluster.migrations} />`
     }
+    ${stats && html`<${Nodes} stats=${stats} shards=${shards} />`}
     <div class="columns">
       <${Card} title="Events seen by this node"><${Events} events=${events} now=${server.now} /><//>
       <div>

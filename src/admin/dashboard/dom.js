@@ -2,8 +2,6 @@
 
 import { html, useEffect, useRef, useState } from './vendor/preact.js'
 
-import { dashboardUrl } from './server.js'
-
 export { html, useEffect, useRef, useState }
 
 const trim = (number, digits) => number.toFixed(digits).replace(/\.0+$/, '')
@@ -85,15 +83,9 @@ export function useQuery(query, millis, inputs = []) {
   return [state.result, state.error, () => load()]
 }
 
-// Shows why a part of the page has no data. For a MOVED error, links to the URL fragment `hash` on
-// the dashboard of the node that owns the slot.
-export function ErrorMessage({ error, hash = location.hash }) {
+// Shows why a part of the page has no data.
+export function ErrorMessage({ error }) {
   if (!error) return null
-  const [, slot, address] = /^MOVED (\d+) (.+)/.exec(error.message) ?? []
-  if (slot) {
-    const link = dashboardUrl(address)
-    return html`<p class="empty" role="status">Slot ${slot} is on ${link ? html`<a href=${link + hash}>${address}</a>` : address}.</p>`
-  }
   const isForbidden = /^NOPERM/.test(error.message) || error.status === 403
   return html`<p class="error" role="status">
     ${isForbidden ? 'Permission denied: ' : ''}${error.message}
@@ -110,22 +102,26 @@ export const Card = ({ title, side, children, ...rest }) => html`
     ${children}
   </section>`
 
-// A confirmation dialog. `onConfirm` receives the value of `field`, if there is one.
+// A confirmation dialog. `onConfirm` receives the value of the input named `value`, if `field` has
+// one. The dialog stays open if it throws.
 export function Dialog({ title, text, field, button, isDanger, onConfirm, onClose }) {
   const dialog = useRef()
   const [error, setError] = useState(null)
+  const [isBusy, setIsBusy] = useState(false)
   useEffect(() => {
     dialog.current.showModal()
     dialog.current.querySelector('input, textarea')?.focus()
   }, [])
   const submit = async event => {
     event.preventDefault()
+    setIsBusy(true)
     try {
       await onConfirm(event.target.elements.value?.value)
-      dialog.current.close()
+      dialog.current?.close()
     } catch (error) {
       setError(error)
     }
+    setIsBusy(false)
   }
   return html`
     <dialog ref=${dialog} onClose=${onClose} aria-label=${title}>
@@ -136,7 +132,7 @@ export function Dialog({ title, text, field, button, isDanger, onConfirm, onClos
         <${ErrorMessage} error=${error} />
         <footer>
           <button type="button" onClick=${() => dialog.current.close()}>Cancel</button>
-          <button class=${isDanger ? 'danger' : ''}>${button}</button>
+          <button disabled=${isBusy} class=${isDanger ? 'danger' : ''}>${button}</button>
         </footer>
       </form>
     </dialog>`

@@ -16,7 +16,10 @@ import {
   useRef,
   useState,
 } from './dom.js'
-import { throwIfError, extensionTypes, fields, parseInfo, isBinary, run, runAll, text } from './server.js'
+import { NewKey } from './edit.js'
+import { runIn, runOnNode } from './routing.js'
+import { Coverage, Scan } from './scan.js'
+import { throwIfError, extensionTypes, fields, parseInfo, isBinary, run, text } from './server.js'
 import { Value } from './values.js'
 
 const TYPES = ['string', 'hash', 'list', 'set', 'zset', 'stream']
@@ -32,14 +35,6 @@ const BIG_KEYS_MAX = 50
 
 const TRACKING_SECONDS = 10
 
-// Runs commands in a database without updating the idle time of the keys.
-export async function runIn({ db, isCluster }, commands) {
-  const setup = [['CLIENT', 'NO-TOUCH', 'ON'], isCluster ? ['READONLY'] : ['SELECT', db]]
-  const replies = await runAll([...setup, ...commands])
-  if (!isCluster && db !== 0) throwIfError(replies[1])
-  return replies.slice(setup.length)
-}
-
 // Returns the URL fragment of a key.
 const keyFragment = (db, key) =>
   `#keys/${db}/${isBinary(key) ? `~${encodeURIComponent(key.base64)}` : `=${encodeURIComponent(key)}`}`
@@ -52,10 +47,11 @@ function parseKey(part) {
 
 export const ttlText = millis => (millis === -1 ? 'no expiry' : millis < 0 ? 'expired' : formatSeconds(millis / 1000))
 
-// Returns the type, TTL and memory usage of keys. Omits keys that no longer exist.
-async function describe(target, keys) {
-  const replies = await runIn(
-    target,
+// Returns the type, TTL and memory usage of keys. Omits keys that no longer exist. `runBatch` runs
+// the commands where the keys are.
+async function describe(runBatch, keys) {
+  if (!keys.length) return []
+  const replies = await runBatch(
     keys.flatMap(key => [
       ['TYPE', key],
       ['PTTL', key],
@@ -65,7 +61,6 @@ async function describe(target, keys) {
   return keys
     .map((key, i) => {
       const [type, ttl, memory] = replies.slice(3 * i, 3 * i + 3)
-      if (/^MOVED/.test(type?.error)) throwIfError(type)
       // A user may be allowed to list keys but not to read them.
       return {
         key,
@@ -75,6 +70,12 @@ async function describe(target, keys) {
       }
     })
     .filter(({ type }) => type !== 'none')
+}
+
+// Keeps the first row of each key. SCAN can return a key more than once.
+function distinct(rows) {
+  const known = new Set()
+  return rows.filter(({ key }) => !known.has(JSON.stringify(key)) && known.add(JSON.stringify(key)))
 }
 
 const KeyList = ({ rows, db, selected, side }) => {
@@ -102,59 +103,42 @@ const KeyList = ({ rows, db, selected, side }) => {
     </ul>`
 }
 
-function Browse({ target, selected }) {
+function Browse({ target, selected, revision }) {
   const [query, setQuery] = useState({ pattern: '', type: '' })
-  const [state, setState] = useState({ rows: [], cursor: null })
+  const [state, setState] = useState({ rows: [] })
   const latestSearchId = useRef(0)
 
-  // Starts a new search, or continues the previous one from its cursor.
+  // Starts a new search, or continues the previous one.
   const search = async isContinuation => {
     const searchId = ++latestSearchId.current
+    const isLatest = () => searchId === latestSearchId.current
     const { pattern, type } = query
     const isPattern = /[*?[\\]/.test(pattern)
+    setState(old => ({ ...old, isBusy: true }))
+    const scan = isContinuation ? state.scan : await Scan.start(target)
     let rows = isContinuation ? state.rows : []
-    let cursor = isContinuation ? state.cursor : '0'
-    // The error of the exact lookup, typically MOVED because the key belongs to another node.
-    let lookupError = null
-    setState(old => ({ ...old, isBusy: true, error: null }))
-    try {
-      const known = new Set(rows.map(({ key }) => text(key)))
-      if (!isContinuation && pattern && !isPattern) {
-        // Look up the exact name first, so that the user need not wait for the scan.
-        try {
-          rows = (await describe(target, [pattern])).filter(row => !type || row.type === type)
-          rows.forEach(({ key }) => known.add(text(key)))
-        } catch (error) {
-          lookupError = error
-        }
-      }
-      const deadline = Date.now() + SEARCH_MS
-      const found = []
-      do {
-        const args = ['SCAN', cursor, 'COUNT', pattern || type ? SCAN_COUNT : RESULTS_MAX]
-        if (pattern) args.push('MATCH', isPattern ? pattern : `*${pattern}*`)
-        if (type) args.push('TYPE', type)
-        const [reply] = await runIn(target, [args])
-        const [next, keys] = throwIfError(reply)
-        cursor = next
-        for (const key of keys) {
-          if (!known.has(text(key))) found.push(key)
-          known.add(text(key))
-        }
-      } while (cursor !== '0' && found.length < RESULTS_MAX && Date.now() < deadline && searchId === latestSearchId.current)
-      rows = [...rows, ...(await describe(target, found))]
-      if (searchId === latestSearchId.current) setState({ rows, cursor, error: lookupError })
-    } catch (error) {
-      if (searchId === latestSearchId.current) setState(old => ({ ...old, isBusy: false, error }))
+    if (!isContinuation && pattern && !isPattern) {
+      // Look up the exact name first, because a scan may take long to reach it. If this fails, the
+      // scan finds the key or reports its shard.
+      const exact = await describe(commands => runIn({ ...target, route: {} }, commands), [pattern]).catch(() => [])
+      rows = exact.filter(row => row.type && (!type || row.type === type))
     }
+    const count = pattern || type ? SCAN_COUNT : Math.ceil(RESULTS_MAX / (scan.shards.length || 1))
+    const options = ['COUNT', count, ...(pattern ? ['MATCH', isPattern ? pattern : `*${pattern}*`] : []), ...(type ? ['TYPE', type] : [])]
+    const [wanted, deadline] = [rows.length + RESULTS_MAX, Date.now() + SEARCH_MS]
+    do {
+      const found = await scan.next(options, (node, keys) => describe(commands => runOnNode(target, node, commands), keys))
+      rows = distinct([...rows, ...found])
+    } while (scan.hasMore && rows.length < wanted && Date.now() < deadline && isLatest())
+    if (isLatest()) setState({ rows, scan })
   }
   useEffect(() => {
     const timer = setTimeout(search, query.pattern ? 250 : 0)
-    return () => clearTimeout(timer)
-  }, [query, target.db])
+    return () => (clearTimeout(timer), latestSearchId.current++)
+  }, [query, revision])
 
-  const hasMore = !state.isBusy && state.cursor !== null && state.cursor !== '0'
-  const isCounted = state.rows.length > 0 || (state.cursor !== null && !state.error)
+  const { scan, isBusy } = state
+  const isCounted = scan && (state.rows.length > 0 || scan.scannedShards > 0)
   const side = ({ ttl, memory }) => html`${ttl !== null && ttl >= 0 && html`<small>${ttlText(ttl)}</small>`} ${formatBytes(memory ?? NaN)}`
   return html`
     <form class="search" role="search" onSubmit=${event => (event.preventDefault(), search())}>
@@ -170,56 +154,50 @@ function Browse({ target, selected }) {
         ${[...TYPES, ...extensionTypes].map(type => html`<option key=${type} value=${type}>${type}</option>`)}
       </select>
     </form>
-    <${ErrorMessage} error=${state.error} hash=${keyFragment(target.db, query.pattern)} />
+    ${!isBusy && html`<${Coverage} scan=${scan} />`}
     <${KeyList} rows=${state.rows} db=${target.db} selected=${selected} side=${side} />
     <p class="end" role="status">
-      ${state.isBusy ? 'Searching…' : isCounted && plural(state.rows.length, 'key')}
-      ${hasMore && html` <button type="button" onClick=${() => search(true)}>Load more</button>`}
+      ${isBusy ? 'Searching…' : isCounted && `${plural(state.rows.length, 'key')}${scan.extent}`}
+      ${!isBusy && scan?.hasMore && html` <button type="button" onClick=${() => search(true)}>Load more</button>`}
     </p>`
 }
 
 function BigKeys({ target, selected }) {
-  const [state, setState] = useState({ rows: [], cursor: '0', scanned: 0 })
+  const [state, setState] = useState({ rows: [], scanned: 0 })
   const isUnmounted = useRef(false)
   useEffect(() => () => (isUnmounted.current = true), [])
-  const scan = async () => {
-    let { rows, cursor, scanned } = state.isDone ? { rows: [], cursor: '0', scanned: 0 } : state
+  const measure = async (node, keys) => {
+    const commands = keys.flatMap(key => [
+      ['MEMORY', 'USAGE', key],
+      ['TYPE', key],
+    ])
+    const replies = await runOnNode(target, node, commands)
+    return keys.map((key, i) => {
+      const [memory, type] = replies.slice(2 * i, 2 * i + 2)
+      return { key, memory: throwIfError(memory) ?? 0, type: type?.error ? undefined : type }
+    })
+  }
+  const start = async () => {
+    setState(old => ({ ...old, isBusy: true }))
+    let { rows, scan, scanned } = state.scan?.hasMore ? state : { rows: [], scan: await Scan.start(target), scanned: 0 }
     const limit = scanned + MEASURED_KEYS_MAX
-    try {
-      do {
-        const [reply] = await runIn(target, [['SCAN', cursor, 'COUNT', 500]])
-        const [next, keys] = throwIfError(reply)
-        const sizes = await runIn(
-          target,
-          keys.map(key => ['MEMORY', 'USAGE', key]),
-        )
-        sizes.forEach(throwIfError)
-        rows = [...rows, ...keys.map((key, i) => ({ key, memory: sizes[i] ?? 0 }))]
-          .sort((a, b) => b.memory - a.memory)
-          .slice(0, BIG_KEYS_MAX)
-        cursor = next
-        scanned += keys.length
-        if (isUnmounted.current) return
-        setState({ rows, cursor, scanned, isBusy: true })
-      } while (cursor !== '0' && scanned < limit)
-      const types = await runIn(
-        target,
-        rows.map(({ key }) => ['TYPE', key]),
-      )
-      rows = rows.map((row, i) => ({ ...row, type: types[i] }))
-      setState({ rows, cursor, scanned, isDone: cursor === '0' })
-    } catch (error) {
-      setState({ rows, cursor, scanned, error })
+    for (let isBusy = true; isBusy && !isUnmounted.current; ) {
+      const found = await scan.next(['COUNT', 500], measure)
+      rows = distinct([...rows, ...found].sort((a, b) => b.memory - a.memory)).slice(0, BIG_KEYS_MAX)
+      scanned += found.length
+      isBusy = scan.hasMore && scanned < limit
+      setState({ rows, scan, scanned, isBusy })
     }
   }
-  const action = state.scanned === 0 ? 'Scan keys' : state.isDone ? 'Scan again' : 'Continue'
+  const { scan } = state
+  const action = !scan ? 'Scan keys' : scan.hasMore ? 'Continue' : 'Scan again'
   return html`
     <p class="hint">Measures the memory usage of ${formatCount(MEASURED_KEYS_MAX)} keys at a time and lists the largest.</p>
-    <${ErrorMessage} error=${state.error} />
+    <${Coverage} scan=${scan} />
     <${KeyList} rows=${state.rows} db=${target.db} selected=${selected} side=${row => html`<b>${formatBytes(row.memory)}</b>`} />
     <p class="end" role="status">
-      ${state.scanned > 0 && `${state.isDone ? 'All ' : ''}${plural(state.scanned, 'key')} scanned. `}
-      ${!state.isBusy && html`<button type="button" onClick=${scan}>${action}</button>`}
+      ${state.scanned > 0 && `Scanned ${plural(state.scanned, 'key')}${scan.extent}. `}
+      ${!state.isBusy && html`<button type="button" onClick=${start}>${action}</button>`}
     </p>`
 }
 
@@ -256,6 +234,7 @@ function HotKeys({ target, selected }) {
       ['by-cpu-time-us', 'By CPU time'],
       ['by-net-bytes', 'By traffic'],
     ]} value=${by} onChange=${setBy} />
+    ${target.isCluster && html`<p class="hint">Hot keys are tracked on this node only.</p>`}
     <${ErrorMessage} error=${startError ?? error} />
     <${KeyList} rows=${rows} db=${target.db} selected=${selected} side=${row => html`
       <meter min="0" max=${rows[0].cost} value=${row.cost}></meter>
@@ -275,6 +254,10 @@ const LISTS = [
 
 export function Keys({ server, rest }) {
   const [list, setList] = useState('browse')
+  const [isCreating, setIsCreating] = useState(false)
+  // Counts the keys that were created or deleted here, so that the list is reloaded.
+  const [revision, setRevision] = useState(0)
+  const reload = () => setRevision(old => old + 1)
   const db = Number(rest[0]) || 0
   const key = parseKey(rest[1])
   const [counts] = useQuery(async () => parseInfo(await run('INFO', 'keyspace')), 5000)
@@ -293,16 +276,19 @@ export function Keys({ server, rest }) {
         (dbs.length > 1 || db > 0) &&
         html`
         <select aria-label="Database" value=${db} onChange=${event => (location.hash = `keys/${event.target.value}`)}>
-          ${dbs.map(([number, keys]) => html`<option key=${number} value=${number}>database ${number}${counts && ` · ${formatCount(Number(keys))}`}</option>`)}
+          ${dbs.map(([number, keys]) => html`<option key=${number} value=${number}>database ${number}${counts && !target.isCluster && ` · ${formatCount(Number(keys))}`}</option>`)}
         </select>`
       }
+      <button type="button" onClick=${() => setIsCreating(true)}>New key</button>
     </div>
+    ${isCreating &&
+    html`<${NewKey} target=${target} onCreate=${key => ((location.hash = keyFragment(db, key)), reload())} onClose=${() => setIsCreating(false)} />`}
     <div class=${`browser ${key === null ? '' : 'has-value'}`}>
-      <${Card}><${View} key=${`${list} ${db}`} target=${target} selected=${key === null ? '' : keyFragment(db, key)} /><//>
+      <${Card}><${View} key=${`${list} ${db}`} target=${target} revision=${revision} selected=${key === null ? '' : keyFragment(db, key)} /><//>
       ${
         key === null
           ? html`<section class="card placeholder"><p class="empty">Select a key to view its value.</p></section>`
-          : html`<${Value} key=${location.hash} target=${target} keyName=${key} back=${`#keys/${db}`} />`
+          : html`<${Value} key=${`${keyFragment(db, key)} ${revision}`} keyspace=${target} keyName=${key} onDelete=${reload} back=${`#keys/${db}`} />`
       }
     </div>`
 }

@@ -1,8 +1,9 @@
 // The Overview section: key figures, charts and per-command statistics.
 
 import { Chart } from './charts.js'
-import { Loading, Card, ToggleGroup, Table, formatBytes, formatCount, formatMicros, html, useQuery, useState } from './dom.js'
+import { Loading, Card, ErrorMessage, ToggleGroup, Table, formatBytes, formatCount, formatMicros, html, useQuery, useState } from './dom.js'
 import { Events } from './cluster.js'
+import { Totals, useNodeStats } from './nodes.js'
 import { run } from './server.js'
 
 // Colours for the most frequent commands. All other commands share one area.
@@ -84,6 +85,7 @@ function latencySeries(samples, selected) {
 export function Overview({ server, error, samples, events, seconds, theme, timeRanges, onTimeRange }) {
   const [selected, setSelected] = useState(null)
   const [keys] = useQuery(() => run('DBSIZE'), 3000)
+  const [nodeStats, nodesError] = useNodeStats(true, Boolean(server?.isCluster))
   if (!server) return html`<${Loading} error=${error} />`
 
   const last = samples.at(-1) ?? {}
@@ -141,6 +143,11 @@ export function Overview({ server, error, samples, events, seconds, theme, timeR
       <h1>Overview</h1>
       <${ToggleGroup} label="Time range" options=${timeRanges} value=${seconds} onChange=${onTimeRange} />
     </div>
+    ${server.isCluster &&
+    html`<h2 class="scope"><a href="#cluster">Cluster</a></h2>
+      <${ErrorMessage} error=${nodesError} />
+      <${Totals} stats=${nodeStats} />
+      <h2 class="scope">This node</h2>`}
     <dl class="stats">
       ${stats.map(([name, value, note]) => html`<div key=${name}><dt>${name}</dt><dd>${value}</dd><dd class="more">${note}</dd></div>`)}
     </dl>

@@ -1,9 +1,11 @@
 // Requests to the server's admin API, and helpers that decode the replies.
 
-// A failed request. `status` is the HTTP status, or 0 if the server is unreachable.
+// A failed request. `status` is the HTTP status, or 0 if the server is unreachable. The
+// message is the `reason`, after the address of the node if the request was for a specific one.
 export class RequestError extends Error {
-  constructor(status, text) {
-    super(text)
+  constructor(status, reason, node) {
+    super(node ? `${node.address}: ${reason}` : reason)
+    this.reason = reason
     this.status = status
   }
 }
@@ -45,12 +47,15 @@ export function dashboardUrl(address) {
     : null
 }
 
-// Runs commands on one connection and returns all replies. An error reply is `{error}`.
-export const runAll = commands =>
-  request('api/commands', {
+// Runs commands on one connection and returns all replies. An error reply is `{error}`. If `node`
+// has an `id`, the server forwards the commands to that node of the cluster.
+export const runAll = (commands, node) =>
+  request(node?.id ? `api/nodes/${node.id}/commands` : 'api/commands', {
     method: 'POST',
     headers: { 'content-type': 'application/json' },
     body: JSON.stringify(commands),
+  }).catch(error => {
+    throw node?.id ? new RequestError(error.status, error.message, node) : error
   })
 
 // Runs one command. Throws if the reply is an error.
@@ -80,7 +85,7 @@ export const toBytes = bulk =>
 
 export const isBinary = bulk => bulk?.base64 !== undefined
 
-const hex = byte => byte.toString(16).padStart(2, '0')
+export const hex = byte => byte.toString(16).padStart(2, '0')
 
 // Formats a bulk string for display. Unprintable bytes are escaped as `\xff`, as in redis-cli.
 export function text(bulk) {

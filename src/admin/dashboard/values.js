@@ -1,8 +1,10 @@
 // Shows the value of a key one page at a time, so that a large value is never fetched in full.
 
-import { ToggleGroup, Dialog, ErrorMessage, formatBytes, html, plural, formatSeconds, useEffect, useState } from './dom.js'
+import { ToggleGroup, ErrorMessage, formatBytes, html, plural, formatSeconds, useEffect, useRef, useState } from './dom.js'
+import { EditDialog, KeyActions, RowActions } from './edit.js'
+import { runIn } from './routing.js'
 import { toBytes, throwIfError, fields, text } from './server.js'
-import { runIn, ttlText } from './keys.js'
+import { ttlText } from './keys.js'
 
 const PAGE_SIZE = 100
 const STRING_PAGE_BYTES = 4096
@@ -53,11 +55,19 @@ const Pagination = ({ from, size, total, onChange }) =>
     <button type="button" disabled=${from + size >= total} onClick=${() => onChange(Math.floor((total - 1) / size) * size)}>End</button>
   </nav>`
 
-const Rows = ({ label = 'Elements', head, rows }) => html`
+// If `actions` is given, it returns the buttons for the row with an index.
+const Rows = ({ label = 'Elements', head, rows, actions }) => html`
   <div class="scroll" tabindex="0" role="region" aria-label=${label}>
     <table class="elements">
-      <thead><tr>${head.map(title => html`<th key=${title} scope="col">${title}</th>`)}</tr></thead>
-      <tbody>${rows.map((row, at) => html`<tr key=${at}>${row.map((cell, column) => html`<td key=${column}>${cell}</td>`)}</tr>`)}</tbody>
+      <thead><tr>${head.map(title => html`<th key=${title} scope="col">${title}</th>`)}${actions && html`<td></td>`}</tr></thead>
+      <tbody>
+        ${rows.map(
+          (row, at) => html`<tr key=${at}>
+            ${row.map((cell, column) => html`<td key=${column} class=${column === row.length - 1 ? 'last' : ''}>${cell}</td>`)}
+            ${actions && html`<td class="buttons">${actions(at)}</td>`}
+          </tr>`,
+        )}
+      </tbody>
     </table>
   </div>`
 
@@ -125,17 +135,21 @@ function StringValue({ target, keyName, total, revision }) {
     <${Pagination} from=${from} size=${STRING_PAGE_BYTES} total=${total} onChange=${setFrom} />`
 }
 
-function ListValue({ target, keyName, total, revision }) {
+function ListValue({ target, keyName, total, revision, onEdit }) {
   const [from, setFrom] = useState(0)
   const [size, shrink] = usePageSize()
   const [replies, error] = useReplies(target, [['LRANGE', keyName, from, from + size - 1]], [from, size, revision], shrink)
   if (!replies) return html`<${ErrorMessage} error=${error} />`
   return html`
-    <${Rows} head=${['Index', 'Element']} rows=${replies[0].map((element, at) => [from + at, html`<${BulkString} value=${element} />`])} />
+    <${Rows}
+      head=${['Index', 'Element']}
+      rows=${replies[0].map((element, at) => [from + at, html`<${BulkString} value=${element} />`])}
+      actions=${at => html`<${RowActions} type="list" element=${{ index: from + at, value: replies[0][at] }} onEdit=${onEdit} />`}
+    />
     <${Pagination} from=${from} size=${size} total=${total} onChange=${setFrom} />`
 }
 
-function SortedSetValue({ target, keyName, total, revision }) {
+function SortedSetValue({ target, keyName, total, revision, onEdit }) {
   const [from, setFrom] = useState(0)
   const [order, setOrder] = useState('up')
   const [size, shrink] = usePageSize()
@@ -151,13 +165,14 @@ function SortedSetValue({ target, keyName, total, revision }) {
     <${Rows}
       head=${['Rank', 'Score', 'Member']}
       rows=${replies[0].map(([member, score], at) => [from + at, score, html`<${BulkString} value=${member} />`])}
+      actions=${at => html`<${RowActions} type="zset" element=${{ member: replies[0][at][0], score: String(replies[0][at][1]) }} onEdit=${onEdit} />`}
     />
     <${Pagination} from=${from} size=${size} total=${total} onChange=${setFrom} />`
 }
 
 // Shows a hash or set. They are unordered, so more elements are scanned on demand. `toRows`
-// converts a batch of scanned elements to table rows.
-function ScannedValue({ target, keyName, total, revision, name, head, toRows }) {
+// converts a batch of scanned elements to table rows, each `{element, cells}`.
+function ScannedValue({ target, keyName, total, revision, onEdit, type, name, head, toRows }) {
   const [pattern, setPattern] = useState('')
   const [state, setState] = useState({ rows: [], cursor: '0' })
   const [size, shrink] = usePageSize()
@@ -192,7 +207,11 @@ function ScannedValue({ target, keyName, total, revision, name, head, toRows }) 
       onInput=${event => setPattern(event.target.value)}
     />`}
     <${ErrorMessage} error=${state.error} />
-    <${Rows} head=${head} rows=${state.rows} />
+    <${Rows}
+      head=${head}
+      rows=${state.rows.map(({ cells }) => cells)}
+      actions=${at => html`<${RowActions} type=${type} element=${state.rows[at].element} onEdit=${onEdit} />`}
+    />
     ${state.cursor !== '0' &&
     html`<nav class="pages" aria-label="Pages">
       <span>${state.rows.length.toLocaleString('en')} of ${total.toLocaleString('en')}</span>
@@ -208,16 +227,19 @@ function HashValue(props) {
     const [ttls] = await runIn(props.target, [['HPTTL', props.keyName, 'FIELDS', names.length, ...names]])
     return names.map((name, at) => {
       const ttl = ttls?.[at] >= 0 && html`<span class="chip">expires in ${ttlText(ttls[at])}</span>`
-      return [html`<${BulkString} value=${name} />`, html`<${BulkString} value=${part[2 * at + 1]} /> ${ttl}`]
+      const value = part[2 * at + 1]
+      return { element: { field: name, value }, cells: [html`<${BulkString} value=${name} />`, html`<${BulkString} value=${value} /> ${ttl}`] }
     })
   }
-  return html`<${ScannedValue} ...${props} name="HSCAN" head=${['Field', 'Value']} toRows=${toRows} />`
+  return html`<${ScannedValue} ...${props} type="hash" name="HSCAN" head=${['Field', 'Value']} toRows=${toRows} />`
 }
 
-const SetValue = props =>
-  html`<${ScannedValue} ...${props} name="SSCAN" head=${['Member']} toRows=${part => part.map(member => [html`<${BulkString} value=${member} />`])} />`
+function SetValue(props) {
+  const toRows = part => part.map(member => ({ element: { member }, cells: [html`<${BulkString} value=${member} />`] }))
+  return html`<${ScannedValue} ...${props} type="set" name="SSCAN" head=${['Member']} toRows=${toRows} />`
+}
 
-function StreamValue({ target, keyName, revision }) {
+function StreamValue({ target, keyName, revision, onEdit }) {
   // The start IDs of the pages visited so far, from newest to oldest.
   const [starts, setStarts] = useState(['+'])
   const [size, shrink] = usePageSize()
@@ -245,69 +267,15 @@ function StreamValue({ target, keyName, revision }) {
       head=${['Group', 'Consumers', 'Pending', 'Last delivered', 'Lag']}
       rows=${groups.map(fields).map(group => [text(group.name), group.consumers, group.pending, group['last-delivered-id'], group.lag ?? '?'])}
     />`}
-    <${Rows} head=${['ID', 'Fields']} rows=${entries.map(cells)} />
+    <${Rows}
+      head=${['ID', 'Fields']}
+      rows=${entries.map(cells)}
+      actions=${at => html`<${RowActions} type="stream" element=${{ id: entries[at][0] }} onEdit=${onEdit} />`}
+    />
     <nav class="pages" aria-label="Pages">
       <button type="button" disabled=${starts.length === 1} onClick=${() => setStarts(starts.slice(0, -1))}>Newer</button>
       <button type="button" disabled=${entries.length < size} onClick=${() => setStarts([...starts, `(${entries.at(-1)[0]}`])}>Older</button>
     </nav>`
-}
-
-// The actions that modify a key. The server checks the user's permissions.
-function KeyActions({ target, keyName, meta, onChange }) {
-  const [open, setOpen] = useState(null)
-  const [old, setOld] = useState('')
-  const name = text(keyName)
-  const change = async (...command) => {
-    const [reply] = await runIn(target, [command])
-    return throwIfError(reply)
-  }
-  const edit = async () => {
-    const part = decodeText(toBytes(await change('GETRANGE', keyName, 0, STRING_PAGE_BYTES - 1)))
-    setOld(part ?? '')
-    // A textarea converts CR and CRLF to LF, which would change the value when it is saved.
-    setOpen(part === null || part.includes('\r') ? 'binary' : 'value')
-  }
-  const unit = TYPES[meta.type]?.[1]
-  const contents = unit ? plural(meta.total, unit, unit === 'entry' ? 'entries' : undefined) : 'The value'
-  const dialogs = {
-    delete: {
-      title: `Delete ${name}?`,
-      text: `${contents} will be permanently deleted.`,
-      button: 'Delete',
-      isDanger: true,
-      onConfirm: () => change('UNLINK', keyName),
-    },
-    expiry: {
-      title: `Set the expiry of ${name}`,
-      text: 'Time to live in seconds. Leave empty to remove the expiry.',
-      field: html`<input name="value" type="number" min="1" aria-label="Seconds" value=${meta.ttl > 0 ? Math.ceil(meta.ttl / 1000) : ''} />`,
-      button: 'Set',
-      onConfirm: seconds => (seconds ? change('EXPIRE', keyName, seconds) : change('PERSIST', keyName)),
-    },
-    value: {
-      title: name,
-      text: 'The value is saved only if it has not changed in the meantime. The expiry is kept.',
-      field: html`<textarea name="value" aria-label="Value">${old}</textarea>`,
-      button: 'Save',
-      onConfirm: async value => {
-        if ((await change('SET', keyName, value, 'IFEQ', old, 'KEEPTTL')) === null)
-          throw new Error('The value was changed by another client and was not saved.')
-      },
-    },
-    binary: {
-      title: name,
-      text: 'Binary values and values with carriage returns cannot be edited here.',
-      button: 'OK',
-      onConfirm: () => {},
-    },
-  }
-  return html`
-    <p class="actions">
-      ${meta.type === 'string' && meta.total <= STRING_PAGE_BYTES && html`<button type="button" onClick=${edit}>Edit</button>`}
-      <button type="button" onClick=${() => setOpen('expiry')}>Expiry</button>
-      <button type="button" onClick=${() => setOpen('delete')}>Delete</button>
-    </p>
-    ${open && html`<${Dialog} key=${open} ...${dialogs[open]} onClose=${() => (setOpen(null), onChange())} />`}`
 }
 
 // For each type: the length command, the unit of the length, and the component that shows it.
@@ -320,7 +288,10 @@ const TYPES = {
   stream: ['XLEN', 'entry', StreamValue],
 }
 
-export function Value({ target, keyName, back }) {
+export function Value({ keyspace, keyName, back, onDelete }) {
+  const target = { ...keyspace, route: useRef({}).current }
+  // The open dialog, as `{action, element}`.
+  const [edit, setEdit] = useState(null)
   const [revision, setRevision] = useState(0)
   const [state, setState] = useState({})
   useEffect(() => {
@@ -335,7 +306,7 @@ export function Value({ target, keyName, back }) {
       ])
       const known = TYPES[throwIfError(type)]
       const total = known ? throwIfError((await runIn(target, [[known[0], keyName]]))[0]) : 0
-      return { type, ttl, encoding, memory, usage, total }
+      return { type, ttl, encoding, memory, usage, total, node: target.route.last }
     }
     load()
       .then(meta => !isCancelled && setState({ meta }))
@@ -344,6 +315,7 @@ export function Value({ target, keyName, back }) {
   }, [revision])
   const { meta, error } = state
   const [, unit, View] = TYPES[meta?.type] ?? []
+  const length = unit && plural(meta.total, unit, unit === 'entry' ? 'entries' : undefined)
   const stat = (name, value) =>
     value?.error === undefined &&
     value !== null &&
@@ -364,15 +336,19 @@ export function Value({ target, keyName, back }) {
         html`
         <dl class="stats small">
           ${stat('Type', html`<span class=${`type ${meta.type}`}>${meta.type}</span>`)}
-          ${unit && stat('Length', plural(meta.total, unit, unit === 'entry' ? 'entries' : `${unit}s`))}
+          ${unit && stat('Length', length)}
           ${stat('Expires', meta.ttl?.error ? meta.ttl : meta.ttl >= 0 ? `in ${ttlText(meta.ttl)}` : 'never')}
           ${stat('Memory', meta.memory?.error ? meta.memory : formatBytes(meta.memory))}
           ${stat('Encoding', meta.encoding)}
           ${target.isLfu ? stat('Frequency', meta.usage) : stat('Idle', meta.usage?.error ? meta.usage : formatSeconds(meta.usage))}
+          ${target.isCluster && stat('Node', meta.node?.address ?? 'this node')}
         </dl>
-        ${View && html`<${View} target=${target} keyName=${keyName} total=${meta.total} revision=${revision} />`}
+        ${View && html`<${View} target=${target} keyName=${keyName} total=${meta.total} revision=${revision} onEdit=${setEdit} />`}
         ${!View && html`<p class="empty">The dashboard cannot display values of type ${meta.type}.</p>`}
-        <${KeyActions} target=${target} keyName=${keyName} meta=${meta} onChange=${() => setRevision(revision + 1)} />`
+        <${KeyActions} target=${target} keyName=${keyName} meta=${meta} onEdit=${setEdit} onError=${error => setState({ meta, error })} />`
       }
+      ${edit &&
+      html`<${EditDialog} ...${edit} target=${target} keyName=${keyName} meta=${meta} length=${length} onDelete=${onDelete}
+        onClose=${() => (setEdit(null), setRevision(revision + 1))} />`}
     </section>`
 }

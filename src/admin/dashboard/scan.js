@@ -1,0 +1,85 @@
+// Scans the keys of all shards, and keeps track of what the scan could not cover.
+
+import { ErrorMessage, html, plural } from './dom.js'
+import { SLOTS, fetchNodes, rangeText, runOnNode, slotCount } from './routing.js'
+import { throwIfError } from './server.js'
+
+export class Scan {
+  // Each shard is `{node, cursor, isDone, error}`. Without a node, it is the server of this page.
+  shards = []
+  // The reasons why keys may be missing, other than the errors of shards.
+  gaps = []
+
+  static async start(target) {
+    const scan = Object.assign(new Scan(), { target })
+    let nodes = [undefined]
+    try {
+      if (target.isCluster) nodes = (await fetchNodes()).filter(node => node.ranges.length)
+    } catch (error) {
+      scan.gaps.push(`Only this node was searched: ${error.message}`)
+    }
+    const unassigned = SLOTS - slotCount(nodes.flatMap(node => node?.ranges ?? [[0, SLOTS - 1]]))
+    if (unassigned) scan.gaps.push(`No node serves ${plural(unassigned, 'slot')}.`)
+    scan.shards = nodes.map(node => ({ node, cursor: '0' }))
+    return scan
+  }
+
+  get hasMore() {
+    return this.shards.some(({ isDone }) => !isDone)
+  }
+
+  get scannedShards() {
+    return this.shards.filter(({ error }) => !error).length
+  }
+
+  get problems() {
+    const failed = this.shards.filter(({ error }) => error)
+    const describe = ({ node, error }) => (node ? `${node.address} (slots ${rangeText(node.ranges)}): ${error.reason}` : error.message)
+    return [...failed.map(describe), ...this.gaps]
+  }
+
+  // The words that qualify a number of keys, such as " in 2 of 3 shards (incomplete)".
+  get extent() {
+    const total = this.shards.length
+    const part = this.scannedShards < total ? `${this.scannedShards} of ` : ''
+    const shards = this.shards[0]?.node ? ` in ${part}${plural(total, 'shard')}` : ''
+    return `${this.hasMore ? ' so far' : ''}${shards}${this.problems.length ? ' (incomplete)' : ''}`
+  }
+
+  // Sends one SCAN with `options` to each unfinished shard. `toRows(node, keys)` converts the keys
+  // of a shard. Returns the rows of all shards. A shard that fails is not scanned further.
+  async next(options, toRows) {
+    const step = async shard => {
+      let rows = []
+      try {
+        const [reply] = await runOnNode(this.target, shard.node, [['SCAN', shard.cursor, ...options]])
+        const [cursor, keys] = throwIfError(reply)
+        if (keys.length) rows = await toRows(shard.node, keys)
+        Object.assign(shard, { cursor, isDone: cursor === '0' })
+        if (shard.isDone && shard.node) await this.checkSlots(shard.node)
+      } catch (error) {
+        Object.assign(shard, { error, isDone: true })
+      }
+      return rows
+    }
+    return (await Promise.all(this.shards.filter(({ isDone }) => !isDone).map(step))).flat()
+  }
+
+  // A key that moves between two shards during the scan can be missed on both.
+  async checkSlots(node) {
+    const now = (await fetchNodes(node)).find(({ isMyself }) => isMyself)
+    if (now.openSlots.length || rangeText(now.ranges) !== rangeText(node.ranges))
+      this.gaps.push(`${node.address}: slots were being moved during the search.`)
+  }
+}
+
+// Says why the result of a scan is not complete.
+export function Coverage({ scan }) {
+  if (!scan?.problems.length) return null
+  if (!scan.target.isCluster) return html`<${ErrorMessage} error=${scan.shards[0].error} />`
+  return html`
+    <div class="partial" role="alert">
+      <b>The result is incomplete.</b>
+      <ul>${scan.problems.map(problem => html`<li key=${problem}>${problem}</li>`)}</ul>
+    </div>`
+}

@@ -1,0 +1,142 @@
+"""Tests that one node's dashboard covers the whole cluster."""
+
+import os
+import re
+import signal
+from contextlib import contextmanager
+
+from playwright.sync_api import expect
+from support import Redis, cluster, create_key, run_line, submit
+
+# A hash tag for each of the three shards. Their slots are 5061, 7365 and 12182.
+TAGS = ["{bar}", "{c}", "{foo}"]
+
+
+@contextmanager
+def filled_cluster(binary, *options):
+    """Starts a cluster with 50 keys in each shard. Yields a connection to each node, the primaries
+    first, and the dashboard URL of the first node."""
+    with cluster(binary, *options) as (port, admin):
+        nodes = [Redis(port + index) for index in range(6)]
+        for redis, tag in zip(nodes, TAGS):
+            redis("MSET", *(arg for number in range(50) for arg in (f"{tag}:{number}", f"value of {tag}")))
+        yield nodes, f"http://127.0.0.1:{admin}"
+
+
+def node_row(page, redis):
+    return page.get_by_role("region", name="Nodes").get_by_role("row", name=redis.address)
+
+
+def search(page, pattern):
+    page.get_by_role("searchbox", name="Find keys").fill(pattern)
+    return page.locator(".end")
+
+
+class ClusterTests:
+    def test_one_node_shows_and_edits_the_whole_cluster(self):
+        with filled_cluster(self.binary) as (nodes, address), self.page(address) as page:
+            totals = page.get_by_role("group", name="Cluster totals")
+            expect(totals).to_contain_text(re.compile(r"6 of 6.*Keys150in 3 shards.*0 Bhighest"))
+            page.get_by_role("link", name="Cluster", exact=True).first.click()
+            expect(node_row(page, nodes[2])).to_contain_text(re.compile(r"primaryup.* MB50"))
+            expect(node_row(page, nodes[5])).to_contain_text(re.compile(r"replicaup.*0 B"))
+            # A paused replica does not apply the writes of its primary.
+            nodes[5]("CLIENT", "PAUSE", 60_000, "WRITE")
+            nodes[2]("SET", "foo", "x" * 200_000)
+            expect(node_row(page, nodes[5])).to_contain_text("195 KB")
+            nodes[5]("CLIENT", "UNPAUSE")
+            self.check_backup_status(page, nodes)
+
+            page.get_by_role("link", name="Keys", exact=True).click()
+            expect(search(page, "*:7")).to_have_text("3 keys in 3 shards")
+            page.get_by_role("link", name="{foo}:7").click()
+            value = page.get_by_role("region", name="Value", exact=True)
+            expect(value).to_contain_text(re.compile(f"{nodes[2].address}.*value of {{foo}}"))
+            page.get_by_role("button", name="Edit").click()
+            submit(page, "Save", Value="edited")
+            assert nodes[2]("GET", "{foo}:7") == b"edited"
+            expect(search(page, "")).to_contain_text("so far")
+            page.get_by_role("button", name="Load more").click()
+            expect(page.locator(".end")).to_have_text("151 keys in 3 shards")
+            page.get_by_role("button", name="Big").click()
+            page.get_by_role("button", name="Scan keys").click()
+            expect(page.locator(".keys .name").first).to_have_text("foo")
+
+            created = {
+                "string": ({"Value": "v"}, ["GET"], b"v"),
+                "hash": ({"Field": "f", "Value": "v"}, ["HGETALL"], [b"f", b"v"]),
+                "list": ({"Value": "v"}, ["LRANGE", 0, -1], [b"v"]),
+                "set": ({"Member": "m"}, ["SMEMBERS"], [b"m"]),
+                "zset": ({"Member": "m", "Score": "2"}, ["ZSCORE", "m"], b"2"),
+                "stream": ({"Field": "f", "Value": "v"}, ["XLEN"], b"1"),
+            }
+            for kind, (inputs, (command, *args), reply) in created.items():
+                key = "{c}" + kind
+                create_key(page, kind, key, Seconds="1000", **inputs)
+                expect(value.get_by_role("heading").first).to_have_text(key)
+                assert nodes[1](command, key, *args) == reply and int(nodes[1]("TTL", key)) > 900, kind
+                if kind != "string":
+                    value.get_by_role("button", name="Remove").click()
+                    submit(page, "Remove")
+                    assert nodes[1](*(["XLEN"] if kind == "stream" else ["EXISTS"]), key) == b"0", kind
+
+            # During a key-by-key migration, a key that is not on the source causes ASK.
+            nodes[1]("CLUSTER", "SETSLOT", 12182, "IMPORTING", nodes[2]("CLUSTER", "MYID"))
+            nodes[2]("CLUSTER", "SETSLOT", 12182, "MIGRATING", nodes[1]("CLUSTER", "MYID"))
+            create_key(page, "hash", "{foo}new", Field="f", Value="asked", Seconds="1000")
+            expect(value).to_contain_text(re.compile(f"{nodes[1].address}.*asked"))
+            page.get_by_role("button", name="All", exact=True).click()
+            expect(search(page, "*:7")).to_contain_text("incomplete")
+            expect(page.get_by_role("alert")).to_contain_text("slots were being moved")
+
+            page.get_by_role("link", name="Console").click()
+            expect(run_line(page, "get {foo}:7")).to_contain_text(f'{nodes[2].address}"edited"')
+            expect(run_line(page, "hget {foo}new f")).to_contain_text(f'{nodes[1].address}"asked"')
+            page.get_by_role("combobox", name="Node").select_option(label=f"{nodes[4].address} · replica")
+            expect(run_line(page, "cluster myid")).to_contain_text(nodes[4]("CLUSTER", "MYID").decode())
+
+    def check_backup_status(self, page, nodes):
+        """Checks the Backup column of the open Cluster section. These nodes have no `backup-url`.
+        A check of nodes that have one belongs here."""
+        for redis in nodes:
+            expect(node_row(page, redis)).to_contain_text("not configured")
+
+    def test_restricted_users_and_failed_nodes_are_reported(self):
+        login = {"username": "shop", "password": "pass"}
+        with filled_cluster(self.binary, "--cluster-node-timeout", "60000") as (nodes, address):
+            # The second primary does not know the user, and the third allows it only to read.
+            rules = ["on", ">pass", "~*:7", "+@read", "+@connection", "+@transaction", "+info", "+cluster|nodes", "+cluster|info"]
+            for redis in [nodes[0], *nodes[2:]]:
+                redis("ACL", "SETUSER", "shop", *rules)
+            nodes[0]("ACL", "SETUSER", "shop", "+@write")
+            nodes[0]("CONFIG", "SET", "requirepass", "secret")
+            with self.page(address, "cluster", expected="Failed to load resource", http_credentials=login) as page:
+                expect(node_row(page, nodes[1])).to_contain_text("user rejected")
+                expect(page.get_by_role("group", name="Cluster totals")).to_contain_text(re.compile("5 of 6.*Keys≥ 100"))
+
+                page.get_by_role("link", name="Keys", exact=True).click()
+                expect(search(page, "*:7")).to_have_text("2 keys in 2 of 3 shards (incomplete)")
+                expect(page.get_by_role("alert")).to_contain_text(re.compile(f"{nodes[1].address} .*rejected the user"))
+                page.get_by_role("link", name="{foo}:7").click()
+                page.get_by_role("button", name="Edit").click()
+                submit(page, "Save", error="Permission denied", Value="edited")
+                page.keyboard.press("Escape")
+                create_key(page, "set", "{foo}new:7", error="Permission denied", Member="m")
+                page.keyboard.press("Escape")
+                assert nodes[2]("GET", "{foo}:7") == b"value of {foo}" and nodes[2]("DBSIZE") == b"50"
+                create_key(page, "set", "{bar}new:7", Member="m")
+
+                page.get_by_role("link", name="Console").click()
+                expect(run_line(page, "get {foo}:7")).to_contain_text("value of {foo}")
+                expect(run_line(page, "get {foo}:8")).to_contain_text("NOPERM")
+                expect(run_line(page, "get {c}:7")).to_contain_text("rejected the user")
+
+                os.kill(int(re.search(rb"process_id:(\d+)", nodes[2]("INFO", "server"))[1]), signal.SIGKILL)
+                page.get_by_role("link", name="Cluster", exact=True).click()
+                expect(node_row(page, nodes[2])).to_contain_text("unreachable")
+                expect(node_row(page, nodes[5])).to_contain_text("link down")
+                page.get_by_role("link", name="Keys", exact=True).click()
+                expect(search(page, "*:7")).to_have_text("2 keys in 1 of 3 shards (incomplete)")
+                nodes[0]("ACL", "SETUSER", "shop", "-cluster|nodes")
+                expect(search(page, "*:8")).to_have_text("1 key (incomplete)")
+                expect(page.get_by_role("alert")).to_contain_text("Only this node was searched")

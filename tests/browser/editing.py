@@ -1,0 +1,132 @@
+"""Tests of creating and editing keys, and of the console, on a standalone server."""
+
+import re
+
+from playwright.sync_api import expect
+from support import Redis, create_key, run_line, server, submit
+
+
+def row_button(page, row, name):
+    return page.get_by_role("region", name="Elements").get_by_role("row", name=row).get_by_role("button", name=name)
+
+
+class EditingTests:
+    def test_edits_keep_bytes_and_expiry(self):
+        with server(self.binary) as (port, address), self.page(address, "keys") as page:
+            redis = Redis(port)
+            values = {"binary": bytes(range(256)) * 40, "crlf": b"a\r\nb\\x41", "text": "\ufeff\n燕\\n ".encode() * 2000}
+            for key, value in values.items():
+                redis("SET", key, value, "EX", 1000)
+                page.goto(f"{address}/#keys/0/={key}")
+                expect(page.get_by_role("heading", name=key)).to_be_visible()
+                page.get_by_role("button", name="Edit").click()
+                page.get_by_role("textbox", name="Value").press("Control+End")
+                page.keyboard.type("!")
+                submit(page, "Save")
+                assert redis("GET", key) == value + b"!" and int(redis("TTL", key)) > 900, key
+
+            redis("SETRANGE", "text", 300_000, "x")
+            page.get_by_role("button", name="Edit").click()
+            expect(page.get_by_text("cannot be edited here")).to_be_visible()
+
+            # The row shows only the start of this value.
+            redis("HSET", "hash", b"f\xff", "x" * 1000)
+            redis("HEXPIRE", "hash", 1000, "FIELDS", 1, b"f\xff")
+            page.goto(f"{address}/#keys/0/=hash")
+            row_button(page, r"f\xff", "Edit").click()
+            page.get_by_role("checkbox", name="Value with escapes").check()
+            page.get_by_role("textbox", name="Value").press("Control+End")
+            page.keyboard.type(r"\x8")
+            submit(page, "Save", error="Invalid escape")
+            page.get_by_role("textbox", name="Value").press("0")
+            submit(page, "Save")
+            assert redis("HGET", "hash", b"f\xff") == b"x" * 1000 + b"\x80"
+            assert int(redis("HTTL", "hash", "FIELDS", 1, b"f\xff")[0]) > 900
+
+            redis("SADD", "set", "only")
+            page.goto(f"{address}/#keys/0/=set")
+            expect(page.get_by_role("heading", name="set")).to_be_visible()
+            page.get_by_role("button", name="Expiry").click()
+            submit(page, "Set", Seconds="1000")
+            row_button(page, "only", "Edit").click()
+            submit(page, "Save", Member="other")
+            assert redis("SMEMBERS", "set") == [b"other"] and int(redis("TTL", "set")) > 900
+            page.get_by_role("button", name="Expiry").click()
+            submit(page, "Set", Seconds="")
+            assert redis("TTL", "set") == b"-1"
+
+    def test_edits_do_not_overwrite_what_the_user_has_not_seen(self):
+        with server(self.binary) as (port, address), self.page(address, "keys") as page:
+            redis = Redis(port)
+            redis("RPUSH", "list", "same", "middle", "same")
+            for kind, inputs in [("string", {"Value": "x"}), ("list", {"Value": "x"})]:
+                create_key(page, kind, "list", error="already exists", Seconds="5", **inputs)
+                page.keyboard.press("Escape")
+            assert redis("LLEN", "list") == b"3" and redis("TTL", "list") == b"-1"
+
+            page.goto(f"{address}/#keys/0/=list")
+            row_button(page, "2 same", "Remove").click()
+            submit(page, "Remove")
+            assert redis("LRANGE", "list", 0, -1) == [b"same", b"middle"]
+            row_button(page, "1 middle", "Edit").click()
+            redis("LPUSH", "list", "first")
+            submit(page, "Save", error="changed by another client", Value="edited")
+            page.keyboard.press("Escape")
+            row_button(page, "2 middle", "Edit").click()
+            submit(page, "Save", Value="edited")
+            assert redis("LRANGE", "list", 0, -1) == [b"first", b"same", b"edited"]
+            page.get_by_role("button", name="Add element").click()
+            redis("DEL", "list")
+            submit(page, "Add", error="no longer exists", Value="x")
+            assert redis("EXISTS", "list") == b"0"
+            page.keyboard.press("Escape")
+
+            redis("HSET", "hash", "name", "Ada")
+            page.goto(f"{address}/#keys/0/=hash")
+            page.get_by_role("button", name="Add field").click()
+            submit(page, "Add", error="already exists", Field="name", Value="x")
+            page.keyboard.press("Escape")
+            row_button(page, "name", "Edit").click()
+            redis("HSET", "hash", "name", "Grace")
+            submit(page, "Save", error="changed by another client", Value="x")
+            assert redis("HGET", "hash", "name") == b"Grace"
+            page.keyboard.press("Escape")
+
+            redis("ZADD", "zset", 1, "Ada", "inf", "Grace")
+            page.goto(f"{address}/#keys/0/=zset")
+            for member in ["Ada", "Grace"]:
+                row_button(page, member, "Edit").click()
+                submit(page, "Save", Score="0.1")
+                assert redis("ZSCORE", "zset", member) == b"0.1"
+
+            # If SELECT is refused, the command must not run in database 0.
+            redis("COPY", "hash", "hash", "DB", 1)
+            page.goto(f"{address}/#keys/1/=hash")
+            expect(page.get_by_role("heading", name="hash")).to_be_visible()
+            page.get_by_role("button", name="Delete").click()
+            redis("ACL", "SETUSER", "default", "-select")
+            submit(page, "Delete", error="Permission denied")
+            assert redis("EXISTS", "hash") == b"1"
+
+    def test_the_console_gives_hints_and_runs_commands(self):
+        with server(self.binary) as (port, address), self.page(address, "console") as page:
+            redis = Redis(port)
+            prompt, hints = page.get_by_role("textbox", name="Command"), page.get_by_role("note", name="Hints")
+            prompt.fill("hgeta")
+            expect(hints).to_contain_text("HGETALL")
+            prompt.press("Tab")
+            expect(prompt).to_have_value("HGETALL ")
+            prompt.fill("config get x")
+            expect(hints).to_contain_text("CONFIG GET parameter [parameter ...]")
+            prompt.fill("set a")
+            expect(hints).to_contain_text(re.compile(r"SET key value \[NX \| XX .*\[EX seconds \| .*Sets a key"))
+
+            expect(run_line(page, r"""rpush 'a list' "\xff\n\"" 燕 "" """)).to_contain_text("3")
+            assert redis("LRANGE", "a list", 0, -1) == [b'\xff\n"', "燕".encode(), b""]
+            expect(run_line(page, 'lrange "a list" 0 -1')).to_contain_text(r'1) "\xff\n\"" 2) "燕" 3) ""')
+            prompt.press("ArrowUp")
+            expect(prompt).to_have_value('lrange "a list" 0 -1')
+            expect(run_line(page, 'del "a list')).to_contain_text("Unbalanced quotes")
+            expect(run_line(page, "multi")).to_contain_text("MULTI is not available")
+            run_line(page, "select 2")
+            expect(run_line(page, "dbsize").locator("pre")).to_have_text("0")
