@@ -49,7 +49,9 @@ class EditingTests:
             page.get_by_role("button", name="Expiry").click()
             submit(page, "Set", Seconds="1000")
             row_button(page, "only", "Edit").click()
-            submit(page, "Save", Member="other")
+            page.get_by_role("textbox", name="Member").fill("other")
+            page.keyboard.press("Enter")
+            expect(page.locator("dialog")).to_have_count(0)
             assert redis("SMEMBERS", "set") == [b"other"] and int(redis("TTL", "set")) > 900
             page.get_by_role("button", name="Expiry").click()
             submit(page, "Set", Seconds="")

@@ -112,11 +112,17 @@ function BulkInput({ label, draft, onChange }) {
       setError({ message: error.message })
     }
   }
+  // In a name, Enter submits the form. It would otherwise add a line feed that is easy to overlook.
+  const onKeyDown = event => {
+    if (event.key !== 'Enter' || event.shiftKey || event.isComposing || label.startsWith('Value')) return
+    event.preventDefault()
+    event.target.form.querySelector('footer :last-child').click()
+  }
   return html`
     <div class="field">
       <header>${label}</header>
       <textarea aria-label=${label} class=${label === 'Value' ? 'tall' : ''} rows="1" spellcheck=${false} autocapitalize="off"
-        value=${draft.text} onInput=${event => onChange({ ...draft, text: event.target.value })}></textarea>
+        value=${draft.text} onKeyDown=${onKeyDown} onInput=${event => onChange({ ...draft, text: event.target.value })}></textarea>
       <label><input type="checkbox" aria-label=${`${label} with escapes`} checked=${draft.isEscaped} onChange=${toggle} />Escapes (\\xff)</label>
       ${error && html`<p class="error">${error.message}</p>`}
     </div>`
