@@ -3,7 +3,7 @@
 import random
 import subprocess
 import time
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 
 import support
 
@@ -54,15 +54,17 @@ def take(browser, binary, files, directory):
     with ExitStack() as stack:
         port, admin = stack.enter_context(support.cluster(binary, "--cluster-slot-stats-enabled", "yes"))
         redis = support.Redis(port)
-        for number in range(9000):
-            # Two thirds of the keys belong to other nodes.
-            with suppress(AssertionError):
-                redis("SET", f"item:{number}", "x" * random.randint(10, 400))
+        # A hash tag for each shard.
+        tags = ["{bar}", "{c}", "{foo}"]
+        for index, tag in enumerate(tags):
+            shard = support.Redis(port + index)
+            for number in range(3000 + 500 * index):
+                shard("SET", f"{tag}:{number}", "x" * random.randint(10, 4000))
         info = redis("INFO", "server").decode()
         pid = info.split("process_id:")[1].split("\r\n")[0]
-        # Wait until the startup events form a separate group.
-        time.sleep(31)
         subprocess.run(["kill", "-9", pid], check=True)
-        time.sleep(4)
+        time.sleep(8)
+        for index, tag in zip([3, 1, 2], tags):
+            stack.enter_context(support.load(port + index, lambda n, tag=tag: [("INCR", tag), ("GET", f"{tag}:{n % 3000}")]))
         address = f"http://127.0.0.1:{admin + 3}"
-        screenshot("dashboard-cluster", address, "cluster", viewport={"width": 1280, "height": 860}, color_scheme="dark")
+        screenshot("dashboard-cluster", address, "cluster", lambda page: page.wait_for_timeout(3000), viewport={"width": 1280, "height": 790}, color_scheme="dark")
