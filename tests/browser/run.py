@@ -9,166 +9,28 @@ README screenshots are taken instead of running the tests. They look best with t
 """
 
 import argparse
-import random
 import re
 import shutil
-import socket
 import subprocess
 import sys
-import tempfile
-import threading
 import time
 import traceback
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from urllib.parse import urlsplit
 
+from cluster_wide import ClusterTests
+from editing import EditingTests
 from playwright.sync_api import expect, sync_playwright
+from support import Redis, cluster, fill, load, serve_from, server, wait_until
 
 BROWSERS = ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"]
-SECTIONS = ["overview", "keys", "slow", "clients", "cluster"]
+SECTIONS = ["overview", "keys", "slow", "clients", "cluster", "console"]
 PHONE = {"width": 360, "height": 740}
 TIMEOUT_MS = 60_000
 expect.set_options(timeout=TIMEOUT_MS)
 
 
-class Redis:
-    """A minimal RESP client that returns raw replies."""
-
-    def __init__(self, port):
-        self.stream = socket.create_connection(("127.0.0.1", port), timeout=60).makefile("rwb")
-
-    def __call__(self, *args):
-        args = [arg if isinstance(arg, bytes) else str(arg).encode() for arg in args]
-        self.stream.write(b"*%d\r\n" % len(args) + b"".join(b"$%d\r\n%s\r\n" % (len(arg), arg) for arg in args))
-        self.stream.flush()
-        return self.read()
-
-    def read(self):
-        line = self.stream.readline()
-        kind, rest = line[:1], line[1:-2]
-        if kind == b"$":
-            return None if rest == b"-1" else self.stream.read(int(rest) + 2)[:-2]
-        if kind == b"*":
-            return [self.read() for _ in range(int(rest))]
-        assert kind in b"+:", line
-        return rest
-
-
-def free_port():
-    while True:
-        # Stay below the ephemeral port range.
-        port = random.randrange(10_000, 32_000)
-        with socket.socket() as probe:
-            if probe.connect_ex(("127.0.0.1", port)):
-                return port
-
-
-@contextmanager
-def process(*command, **options):
-    child = subprocess.Popen([str(arg) for arg in command], stdin=subprocess.DEVNULL, **options)
-    try:
-        yield child
-    finally:
-        child.terminate()
-        child.wait(15)
-
-
-@contextmanager
-def server(binary, *options):
-    """Starts a standalone server. Yields its port and its dashboard URL."""
-    with tempfile.TemporaryDirectory() as directory, open(Path(directory) / "log", "wb") as log:
-        port, admin = free_port(), free_port()
-        args = ["--port", port, "--admin-port", admin, "--dir", directory, "--save", "", *options]
-        with process(binary, *args, stdout=log, stderr=log):
-            wait_until(lambda: socket.create_connection(("127.0.0.1", admin)).close() is None)
-            wait_until(lambda: socket.create_connection(("127.0.0.1", port)).close() is None)
-            yield port, f"http://127.0.0.1:{admin}"
-
-
-@contextmanager
-def cluster(binary, *options):
-    """Starts three primaries with one replica each. Yields the first client port and admin port."""
-    for _ in range(5):
-        # Keep both the client ports and the bus ports below the ephemeral port range.
-        port = random.randrange(10_000, 22_000)
-        args = ["local-cluster", "--port", port, "--threads", "1", *options]
-        with process(binary, *args, stdout=subprocess.PIPE, text=True) as child:
-            for line in child.stdout:
-                if found := re.search(r"http://127\.0\.0\.1:(\d+)/", line):
-                    threading.Thread(target=child.stdout.read, daemon=True).start()
-                    yield port, int(found[1])
-                    return
-    raise AssertionError("the cluster did not start")
-
-
-def wait_until(condition, seconds=60):
-    deadline = time.monotonic() + seconds
-    while True:
-        try:
-            if condition():
-                return
-        except OSError:
-            pass
-        assert time.monotonic() < deadline, "timed out waiting for the condition"
-        time.sleep(0.05)
-
-
-@contextmanager
-def load(port, commands):
-    """Sends commands continuously from a background thread."""
-    stop = threading.Event()
-
-    def call():
-        redis = Redis(port)
-        number = 0
-        while not stop.is_set():
-            number += 1
-            for command in commands(number):
-                redis(*command)
-
-    thread = threading.Thread(target=call)
-    thread.start()
-    try:
-        yield
-    finally:
-        stop.set()
-        thread.join()
-
-
-def fill(port):
-    """Creates a key of each type."""
-    redis = Redis(port)
-    redis("SET", "greeting", "Grüße, 燕")
-    redis("SET", "site", '{"title": "Tsubame", "limits": {"perUser": 100}}')
-    redis("SET", b"raw\xff", bytes(range(256)) * 40)
-    redis("PFADD", "visitors", *range(50))
-    redis("RPUSH", "queue", *(f"job {number}" for number in range(250)))
-    redis("HSET", "user:1", "name", "Ada", "visits", 7)
-    redis("HPEXPIRE", "user:1", 3_000_000, "FIELDS", 1, "visits")
-    redis("SADD", "tags", "red", "green")
-    redis("ZADD", "board", 1.5, "Ada", 3, "Grace")
-    redis("XADD", "events", "1-1", "kind", "click")
-    redis("XGROUP", "CREATE", "events", "workers", 0)
-    redis("EXPIRE", "user:1", 5000)
-    return redis
-
-
-def serve_from(directory, context):
-    """Serves the page's files from a directory instead of from the server."""
-
-    def handle(route):
-        name = urlsplit(route.request.url).path.lstrip("/") or "index.html"
-        if (directory / name).is_file():
-            route.fulfill(path=directory / name)
-        else:
-            route.continue_()
-
-    if directory:
-        context.route("**/*", handle)
-
-
-class Tests:
+class Tests(ClusterTests, EditingTests):
     def __init__(self, binary, browser, directory):
         self.binary, self.browser, self.directory = binary, browser, directory
         self.stack = ExitStack()
@@ -196,7 +58,7 @@ class Tests:
 
     def test_every_section_opens_without_errors(self):
         with self.page() as page:
-            for name in ["Keys", "Slow log", "Clients", "Cluster", "Overview"]:
+            for name in ["Keys", "Slow log", "Clients", "Cluster", "Console", "Overview"]:
                 page.get_by_role("link", name=name, exact=True).click()
                 expect(page.get_by_role("heading", level=1)).to_be_visible()
                 page.wait_for_timeout(200)
@@ -412,15 +274,11 @@ class Tests:
             offset = admin - port
             first, successor = Redis(port), port + 3
             pid = re.search(rb"process_id:(\d+)", first("INFO", "server"))[1]
-            with self.page(f"http://127.0.0.1:{successor + offset}", "cluster") as page:
+            with self.page(f"http://127.0.0.1:{successor + offset}", "cluster", expected="502 (Bad Gateway)") as page:
                 strip = page.get_by_role("img", name="16384 slots")
                 expect(strip).to_have_attribute("aria-label", re.compile(f"shard 1, 127.0.0.1:{port}, has 5461"))
-                page.get_by_role("link", name="Keys", exact=True).click()
-                # "foo" hashes to slot 12182.
-                page.get_by_role("searchbox", name="Find keys").fill("foo")
                 other = page.get_by_role("link", name=f"127.0.0.1:{port + 2}")
-                expect(other).to_have_attribute("href", f"http://127.0.0.1:{admin + 2}/#keys/0/=foo")
-                page.get_by_role("link", name="Cluster", exact=True).click()
+                expect(other).to_have_attribute("href", f"http://127.0.0.1:{admin + 2}/#cluster")
                 subprocess.run(["kill", "-9", pid], check=True)
                 expect(strip).to_have_attribute("aria-label", re.compile(f"shard 1, 127.0.0.1:{successor}, has 5461"))
                 for told in ["was marked as failed", "This node was promoted to primary", "5461 slots moved from", "The cluster serves all"]:

@@ -3,9 +3,9 @@
 import random
 import subprocess
 import time
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 
-import run
+import support
 
 WIDE = {"width": 1280, "height": 860}
 PHONE = {"width": 390, "height": 780}
@@ -34,7 +34,7 @@ def take(browser, binary, files, directory):
 
     def screenshot(name, address, section, after=lambda page: None, **options):
         context = browser.new_context(**options)
-        run.serve_from(files, context)
+        support.serve_from(files, context)
         page = context.new_page()
         page.goto(f"{address}/#{section}")
         page.wait_for_timeout(1500)
@@ -44,25 +44,27 @@ def take(browser, binary, files, directory):
         context.close()
 
     with ExitStack() as stack:
-        port, address = stack.enter_context(run.server(binary, "--threads", "2"))
-        run.fill(port)
+        port, address = stack.enter_context(support.server(binary, "--threads", "2"))
+        support.fill(port)
         for _ in range(3):
-            stack.enter_context(run.load(port, shop))
+            stack.enter_context(support.load(port, shop))
         time.sleep(100)
         screenshot("dashboard", address, "overview", viewport=WIDE, color_scheme="light")
         screenshot("dashboard-phone", address, "overview", viewport=PHONE, color_scheme="light", device_scale_factor=1.5)
     with ExitStack() as stack:
-        port, admin = stack.enter_context(run.cluster(binary, "--cluster-slot-stats-enabled", "yes"))
-        redis = run.Redis(port)
-        for number in range(9000):
-            # Two thirds of the keys belong to other nodes.
-            with suppress(AssertionError):
-                redis("SET", f"item:{number}", "x" * random.randint(10, 400))
+        port, admin = stack.enter_context(support.cluster(binary, "--cluster-slot-stats-enabled", "yes"))
+        redis = support.Redis(port)
+        # A hash tag for each shard.
+        tags = ["{bar}", "{c}", "{foo}"]
+        for index, tag in enumerate(tags):
+            shard = support.Redis(port + index)
+            for number in range(3000 + 500 * index):
+                shard("SET", f"{tag}:{number}", "x" * random.randint(10, 4000))
         info = redis("INFO", "server").decode()
         pid = info.split("process_id:")[1].split("\r\n")[0]
-        # Wait until the startup events form a separate group.
-        time.sleep(31)
         subprocess.run(["kill", "-9", pid], check=True)
-        time.sleep(4)
+        time.sleep(8)
+        for index, tag in zip([3, 1, 2], tags):
+            stack.enter_context(support.load(port + index, lambda n, tag=tag: [("INCR", tag), ("GET", f"{tag}:{n % 3000}")]))
         address = f"http://127.0.0.1:{admin + 3}"
-        screenshot("dashboard-cluster", address, "cluster", viewport={"width": 1280, "height": 716}, color_scheme="dark")
+        screenshot("dashboard-cluster", address, "cluster", lambda page: page.wait_for_timeout(3000), viewport={"width": 1280, "height": 790}, color_scheme="dark")
