@@ -23,7 +23,7 @@ use super::{Backup, Store, StoreError, retention, snapshot};
 use crate::persistence::snapshot_size_estimate;
 use crate::replication::run_exclusive_async;
 use crate::server::Server;
-use crate::server::command::Flags;
+use crate::server::command::{Command, Flags};
 
 /// The interval between uploads of the log, and between attempts after a failure.
 const UPLOAD_INTERVAL: Duration = Duration::from_secs(1);
@@ -316,8 +316,12 @@ impl SegmentReader {
 
 fn new_manifest(server: &Server) -> TimelineManifest {
     // Other new names are not needed for a replay, and may be secret.
+    let can_be_logged = |command: &Command| {
+        command.flags.intersects(Flags::WRITE | Flags::MAY_REPLICATE)
+            || matches!(command.spec.name, "cluster" | "function")
+    };
     let renamed_commands = (server.commands.renamed())
-        .filter(|(it, _)| it.flags.contains(Flags::WRITE) || it.spec.name == "function")
+        .filter(|(command, _)| can_be_logged(command))
         .map(|(command, name)| (command.spec.name.to_owned(), name.to_owned()));
     TimelineManifest {
         version: VERSION,

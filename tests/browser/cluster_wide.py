@@ -3,6 +3,8 @@
 import os
 import re
 import signal
+import tempfile
+import time
 from contextlib import contextmanager
 
 from playwright.sync_api import expect
@@ -34,7 +36,8 @@ def search(page, pattern):
 
 class ClusterTests:
     def test_one_node_shows_and_edits_the_whole_cluster(self):
-        with filled_cluster(self.binary) as (nodes, address), self.page(address) as page:
+        options = ["--enable-protected-configs", "yes"]
+        with filled_cluster(self.binary, *options) as (nodes, address), self.page(address) as page:
             totals = page.get_by_role("group", name="Cluster totals")
             expect(totals).to_contain_text(re.compile(r"6 of 6.*Keys150in 3 shards.*0 Bhighest"))
             page.get_by_role("link", name="Cluster", exact=True).first.click()
@@ -96,10 +99,20 @@ class ClusterTests:
             expect(run_line(page, "cluster myid")).to_contain_text(nodes[4]("CLUSTER", "MYID").decode())
 
     def check_backup_status(self, page, nodes):
-        """Checks the Backup column of the open Cluster section. These nodes have no `backup-url`.
-        A check of nodes that have one belongs here."""
+        """Checks the Backup column of the open Cluster section."""
         for redis in nodes:
             expect(node_row(page, redis)).to_contain_text("not configured")
+        with tempfile.TemporaryDirectory() as directory:
+            for redis, url in [(nodes[0], directory), (nodes[1], "/dev/null/backups"), (nodes[3], directory)]:
+                redis("CONFIG", "SET", "backup-url", url)
+            expect(node_row(page, nodes[0])).to_contain_text(re.compile("streaming.*behind.*snapshot.*ago"))
+            expect(node_row(page, nodes[1])).to_contain_text(re.compile("failing.*cannot write /dev/null"))
+            expect(node_row(page, nodes[3])).to_contain_text("standby")
+            nodes[0]("CONFIG", "SET", "backup-url", "")
+            deadline = time.monotonic() + 60
+            while b"backup_status:disabled" not in nodes[0]("INFO", "backup"):
+                assert time.monotonic() < deadline, "the backup did not stop"
+                time.sleep(0.05)
 
     def test_restricted_users_and_failed_nodes_are_reported(self):
         login = {"username": "shop", "password": "pass"}

@@ -233,6 +233,7 @@ guides! {
     moving: "moving.md",
     moving_tls: "moving-tls.md",
     persistence: "persistence.md",
+    backup: "backup.md",
     sentinel: "sentinel.md",
     cluster: "cluster.md",
     importing: "importing.md",

@@ -202,6 +202,10 @@ fn flush_slots(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 /// CLUSTER SETSLOT. Runs under the barrier, so that no key is added between counting the keys and
 /// assigning the slot.
 fn set_slot(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
+    if cx.is_replay && !cx.server.is_cluster {
+        // A standalone server can replay the log of a cluster node.
+        return Ok(());
+    }
     let cluster = cluster(cx.server)?;
     if !cx.is_replay && cluster.with(|cluster, _| cluster.myself().is_replica()) {
         return Err(AdminError::SetSlotOnReplica.into());

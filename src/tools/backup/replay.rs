@@ -49,12 +49,13 @@ impl Drop for TemporaryServer {
     }
 }
 
-/// Replaces the RDB file `snapshot` with its state after `log`, and removes `log`.
+/// Replaces the RDB file `snapshot` with its state after `log`, and removes `log`. Returns a
+/// description of the commands that failed, if there are any.
 pub(super) async fn apply_log(
     timeline: &TimelineManifest,
     snapshot: &Path,
     log: &Path,
-) -> Result<()> {
+) -> Result<Option<String>> {
     let dir = WorkDir::create(snapshot.parent().expect("a file in the work directory"))?;
     let aof_dir = dir.join("aof");
     fs::create_dir(&aof_dir)
@@ -66,13 +67,16 @@ pub(super) async fn apply_log(
     let socket_dir = WorkDir::create(&std::env::temp_dir())?;
     let socket = socket_dir.join("socket");
     let mut server = spawn(timeline, &dir, &socket)?;
-    load_and_save(&mut server, &socket).await.map_err(|cause| {
+    let result = load_and_save(&mut server, &socket).await;
+    let describe = |cause: String| {
         let text = fs::read_to_string(dir.join("server.log")).unwrap_or_default();
         let lines: Vec<_> = text.lines().collect();
-        let last = lines[lines.len().saturating_sub(LOG_LINES_MAX)..].join("\n");
-        Error::Other(format!("cannot replay the timeline {}: {cause}\n{last}", timeline.id))
-    })?;
-    fs::rename(dir.join("dump.rdb"), snapshot).map_err(file_error(snapshot))
+        let last = lines[lines.len().saturating_sub(LOG_LINES_MAX)..].join("; ");
+        format!("the replay of the timeline {} failed: {cause} ({last})", timeline.id)
+    };
+    let failures = result.map_err(|cause| Error::Other(describe(cause)))?;
+    fs::rename(dir.join("dump.rdb"), snapshot).map_err(file_error(snapshot))?;
+    Ok((failures > 0).then(|| describe(format!("{failures} command(s) returned an error"))))
 }
 
 fn spawn(timeline: &TimelineManifest, dir: &WorkDir, socket: &Path) -> Result<TemporaryServer> {
@@ -94,7 +98,8 @@ fn spawn(timeline: &TimelineManifest, dir: &WorkDir, socket: &Path) -> Result<Te
     command.spawn().map(TemporaryServer).map_err(failed)
 }
 
-async fn load_and_save(server: &mut TemporaryServer, socket: &Path) -> Result<(), String> {
+/// Returns the number of commands that failed.
+async fn load_and_save(server: &mut TemporaryServer, socket: &Path) -> Result<u64, String> {
     let mut check_running = || match server.0.try_wait() {
         Ok(None) => Ok(()),
         Ok(Some(status)) => Err(format!("the temporary server ended with {status}")),
@@ -128,10 +133,7 @@ async fn load_and_save(server: &mut TemporaryServer, socket: &Path) -> Result<()
         }
     };
     tokio::select! {
-        result = save => match result.map_err(|error| error.to_string())? {
-            0 => Ok(()),
-            count => Err(format!("{count} command(s) of the log failed")),
-        },
+        result = save => result.map_err(|error| error.to_string()),
         cause = exited => Err(cause),
     }
 }

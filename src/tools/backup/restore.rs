@@ -100,7 +100,9 @@ async fn stage_backup(
         report.say(&format!("Read {slots} from the timeline {id} as of {time}"));
         let slots = source.slots.ranges();
         report.step(json!({ "action": "read", "id": id, "time": time, "slots": slots }));
-        files.push(stage_source(store, source, path(number)).await?);
+        let (file, failures) = stage_source(store, source, path(number)).await?;
+        failures.map_or(Ok(()), |problem| allow_gap(report, args, problem))?;
+        files.push(file);
     }
     Ok(files)
 }

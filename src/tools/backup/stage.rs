@@ -56,20 +56,22 @@ pub(super) async fn stage_shard(
     Ok(RdbFile { path, name, slots: Some(shard.slots.iter().collect()) })
 }
 
-/// Writes the state of a timeline at one time to `path`.
+/// Writes the state of a timeline at one time to `path`. Also returns a description of the commands
+/// that failed in the replay, if there are any.
 pub(super) async fn stage_source(
     store: &Store,
     source: &Source<'_>,
     path: PathBuf,
-) -> Result<RdbFile> {
+) -> Result<(RdbFile, Option<String>)> {
     let snapshot = source.snapshot();
     let name = snapshot_name(&source.timeline.id, snapshot.number);
     download(store, &name, &snapshot.file, &path).await?;
     let log_path = path.with_extension("aof");
-    if download_log(store, source, &log_path).await? > 0 {
-        replay::apply_log(source.timeline, &path, &log_path).await?;
-    }
-    Ok(RdbFile { path, name, slots: Some(source.slots.clone()) })
+    let failures = match download_log(store, source, &log_path).await? {
+        0 => None,
+        _ => replay::apply_log(source.timeline, &path, &log_path).await?,
+    };
+    Ok((RdbFile { path, name, slots: Some(source.slots.clone()) }, failures))
 }
 
 /// Returns the names and contents of the segments from `first` on, in order.

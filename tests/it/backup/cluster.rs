@@ -151,15 +151,18 @@ fn slot_that_is_split_between_two_nodes_is_a_gap() {
     assert_eq!(list["windows"].as_array().map(Vec::len), Some(2), "{list:#}");
 }
 
-/// The order to take over is in the log, and a standalone server must be able to replay it.
+/// The log has `CLUSTER FLUSHSLOT` and `CLUSTER FAILOVER`, and a standalone server replays it.
 #[test]
-fn failover_at_shutdown_leaves_a_restorable_timeline() {
+fn cluster_commands_in_the_log_are_replayed() {
     let storage = Storage::directory();
     let mut nodes = [(); 2].map(|()| storage.start_server(OPTIONS));
     create_cluster(&nodes, 1);
     wait_for_upload(&[&nodes[0]]);
-    ok(&nodes[0], "SET key value");
-    assert_eq!(run(&mut nodes[0].client(), "WAIT 1 0"), ":1");
+    let mut client = nodes[0].client();
+    for line in ["SET key value", "SET {b}flushed value", "CLUSTER FLUSHSLOT 3300"] {
+        assert_eq!(run(&mut client, line), "+OK");
+    }
+    assert_eq!(run(&mut client, "WAIT 1 0"), ":1");
     let (before, list) = (data(&[&nodes[0]]), storage.succeed("list URL"));
     nodes[0].client().send(&["SHUTDOWN", "FAILOVER"]).expect("the request is sent");
     wait_until("the primary has exited", || nodes[0].has_exited());
