@@ -101,7 +101,11 @@ impl DefragState {
     pub fn tick(&self, server: &Server) -> Vec<Arc<Mutex<WorkerPass>>> {
         let mut controller = self.controller.lock();
         let percent = controller.tick(server, self.cpu_percent());
-        self.cpu_percent.store(percent, Ordering::Relaxed);
+        let was_running = self.cpu_percent.swap(percent, Ordering::Relaxed) > 0;
+        if was_running != (percent > 0) {
+            // A pass empties many adjacent slabs, and a slice has no time to purge them.
+            allocator::set_defers_purging(percent > 0);
+        }
         self.timer.update(percent > 0, unix_ms());
         controller.pass.clone()
     }

@@ -156,6 +156,22 @@ pub fn purge() {
     run_action(c"arena.4096.purge");
 }
 
+/// Leaves all purging of slabs to the background threads, or restores the default.
+///
+/// By default, a `free` that merges unused slabs into a range of 8 MiB returns that range to the
+/// operating system itself, which takes milliseconds. The arena for allocations of that size is not
+/// affected by this function.
+pub fn set_defers_purging(defers: bool) {
+    let default = read_ctl(b"opt.oversize_threshold").unwrap_or(0) as usize;
+    let threshold = if defers { usize::MAX } else { default };
+    for arena in 0..read_ctl(b"opt.narenas").unwrap_or(0) {
+        let name = format!("arena.{arena}.oversize_threshold\0");
+        // SAFETY: the name ends with a NUL, and the setting is a `size_t`. The call fails for an
+        // arena that is not in use.
+        let _ = unsafe { raw::write(name.as_bytes(), threshold) };
+    }
+}
+
 /// Frees the blocks in the cache of the calling thread. Each keeps its slab in use.
 pub fn flush_thread_cache() {
     run_action(c"thread.tcache.flush");
@@ -192,5 +208,14 @@ mod tests {
     fn actions_are_supported() {
         assert!(super::run_action(c"arena.4096.purge"));
         assert!(super::run_ctl(b"thread.tcache.flush"));
+    }
+
+    #[test]
+    fn purge_threshold_can_be_raised_and_restored() {
+        let threshold = |defers| {
+            super::set_defers_purging(defers);
+            super::read_ctl(b"arena.0.oversize_threshold").map(|bytes| bytes as usize)
+        };
+        assert_eq!([threshold(true), threshold(false)], [Some(usize::MAX), Some(8 << 20)]);
     }
 }

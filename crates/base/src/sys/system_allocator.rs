@@ -31,6 +31,9 @@ pub fn purge() {}
 /// Does nothing: there is no thread cache.
 pub fn flush_thread_cache() {}
 
+/// Does nothing: purging is not supported.
+pub fn set_defers_purging(_defers: bool) {}
+
 /// Returns 0: per-thread counters are not available.
 pub fn thread_balance() -> i64 {
     0
