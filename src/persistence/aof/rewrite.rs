@@ -241,7 +241,8 @@ fn rewrite(
     let temp_path = location.dir.join(format!("temp-rewriteaof-bg-{}.aof", std::process::id()));
     let permit = snapshot::acquire_permit(server);
     let (mut is_new, mut first_incr_seq) = (false, u64::MAX);
-    let at_snapshot_point: SnapshotPointHook = if aof.is_on() {
+    let was_on = aof.is_on();
+    let at_snapshot_point: SnapshotPointHook = if was_on {
         // Create the file now, so that the snapshot point does not wait for I/O.
         first_incr_seq = aof.request_and_wait(SyncerRequest::PrepareIncr)?;
         Box::new(|executor| {
@@ -264,7 +265,9 @@ fn rewrite(
     };
     let result = write_base(server, permit, &temp_path, is_rdb, handle, at_snapshot_point)
         .and_then(|suffix| {
-            if !aof.is_on() {
+            // A shutdown may have closed the AOF meanwhile. The request below then fails, whereas
+            // `install_base` would delete the writes that followed the snapshot point.
+            if !was_on && !is_new {
                 return install_base(server, &location, &temp_path, suffix);
             }
             let (location, temp_path) = (location.clone(), temp_path.clone());
@@ -345,7 +348,7 @@ pub(super) fn write_first_base(server: &Server, path: &Path) -> io::Result<()> {
     written.map(|_| ()).map_err(|error| io::Error::other(error.to_string()))
 }
 
-/// Installs a base while the AOF is off.
+/// Installs a base as the only file of an AOF that was off at the snapshot point.
 fn install_base(
     server: &Server,
     location: &AofLocation,

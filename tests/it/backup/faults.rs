@@ -6,6 +6,16 @@ use crate::admin::AdminServer;
 use crate::slot_migration::run;
 use crate::support::{Server, wait_until};
 
+/// Starts or ends an outage of a directory storage. Call it once before the storage is used.
+fn set_available(storage: &Storage, is_available: bool) {
+    let (objects, link) = (storage.dir.join("objects"), storage.dir.join("link"));
+    std::fs::create_dir_all(&objects).expect("a writable directory");
+    // A link can be replaced in one step, and nothing can be created below a link to a device.
+    let target = if is_available { objects } else { "/dev/null".into() };
+    std::os::unix::fs::symlink(target, &link).expect("a new link");
+    std::fs::rename(link, storage.dir.join("store")).expect("the link is replaced");
+}
+
 #[test]
 fn every_missing_or_corrupt_object_is_named_before_the_target_changes() {
     let storage = Storage::directory();
@@ -71,29 +81,22 @@ fn plain_files_are_checked_against_each_other_and_the_target() {
 #[test]
 fn outage_leaves_a_gap_only_beyond_the_buffer_limit() {
     let storage = Storage::directory();
-    let (store, saved) = (storage.dir.join("store"), storage.dir.join("saved"));
-    // A link can be replaced in one step, and nothing can be created below a link to a device.
-    let point_to = |target: &std::path::Path| {
-        std::os::unix::fs::symlink(target, storage.dir.join("link")).expect("a new link");
-        std::fs::rename(storage.dir.join("link"), &store).expect("the link is replaced");
-    };
-    std::fs::create_dir(&saved).expect("a new directory");
-    point_to(&saved);
+    set_available(&storage, true);
     let admin = AdminServer::start(&storage.server_options(&["--backup-buffer-limit", "8mb"]));
     let server = &admin.server;
     wait_for_upload(&[server]);
 
-    point_to("/dev/null".as_ref());
+    set_available(&storage, false);
     fill(server, "during:");
     wait_until("the outage shows", || info(server, "backup_status") == "failing");
     assert!(info(server, "backup_last_error").contains("cannot write"));
     let metrics = admin.get("/metrics").body;
     assert!(metrics.contains("\ntsubame_backup_failing 1\n"), "{metrics}");
-    point_to(&saved);
+    set_available(&storage, true);
     let (before, time_ms) = (data(&[server]), checkpoint(&[server]));
     assert_eq!(storage.succeed("list URL")["windows"].as_array().map(Vec::len), Some(1));
 
-    point_to("/dev/null".as_ref());
+    set_available(&storage, false);
     let (mut client, value) = (server.client(), "x".repeat(1 << 20));
     for _ in 0..200 {
         assert_eq!(client.call(&["SET", "large", &value]).to_string(), "+OK");
@@ -103,13 +106,38 @@ fn outage_leaves_a_gap_only_beyond_the_buffer_limit() {
         let used: u64 = info(server, "used_memory").parse().expect("a number");
         server.log().contains("backup-buffer-limit") && used < 16 << 20
     });
-    point_to(&saved);
+    set_available(&storage, true);
     wait_for_upload(&[server]);
     assert_eq!(storage.restore(""), data(&[server]));
     let target = start_target();
     storage.fail(&format!("restore URL --to {} --at {gap_ms}", address(&target)), "--allow-gaps");
     assert_eq!(storage.restore(&format!("--at {gap_ms} --allow-gaps")), before);
     assert_eq!(storage.restore(&format!("--at {time_ms}")), before);
+}
+
+/// The outage keeps the process alive after it has closed the AOF. A rewrite that finished in that
+/// time used to delete the incremental file.
+#[test]
+fn aof_rewrite_that_finishes_during_a_shutdown_loses_no_write() {
+    let storage = Storage::directory();
+    set_available(&storage, true);
+    let aof = ["--appendonly", "yes", "--aof-use-rdb-preamble", "no", "--shutdown-timeout", "3"];
+    let mut server = storage.start_server(&aof);
+    let mut client = server.client();
+    let fill = "for i = 1, 50000 do redis.call('SET', i, i) end";
+    client.call(&["EVAL", fill, "0"]);
+    wait_for_upload(&[&server]);
+    set_available(&storage, false);
+    run(&mut client, "BGREWRITEAOF");
+    let snapshot = format!("appendonlydir/temp-rewriteaof-bg-{}.rdb", server.pid());
+    wait_until("the snapshot is being converted to commands", || {
+        server.dir().join(&snapshot).exists() || info(&server, "aof_rewrite_in_progress") == "0"
+    });
+    assert_eq!(run(&mut client, "SET late 1"), "+OK");
+    client.send(&["SHUTDOWN", "NOSAVE"]).expect("the request is sent");
+    wait_until("the server exits", || server.has_exited());
+    server.start_again(&aof);
+    assert_eq!(run(&mut server.client(), "DBSIZE"), ":50001");
 }
 
 #[test]
