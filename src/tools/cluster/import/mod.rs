@@ -108,7 +108,11 @@ pub(super) async fn run(session: &Session, args: &Args, interrupt: &Interrupt) -
 
 /// Connects to both sides, and checks that the import can start.
 async fn prepare(session: &Session, args: &Args) -> Result<(Side, Side)> {
-    let source = Side::connect(args.source_connector()?, &args.from).await?;
+    let source = Side::connect(args.source_connector()?, &args.from).await.map_err(|error| {
+        // The connector's hint names the option for the target.
+        let text = error.to_string().replace("use --tls", "use --source-tls");
+        Error::Other(format!("cannot use the source: {text}"))
+    })?;
     let target = Side::connect(session.connector.clone(), &args.cluster).await?;
     if !source.replication_ids().await?.is_disjoint(&target.replication_ids().await?) {
         return Err(Error::Other("the source is the target or one of its replicas".to_owned()));
