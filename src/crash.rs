@@ -1,4 +1,4 @@
-//! Crash reports for fatal signals and panics, and the thread report for `SIGALRM`.
+//! Crash reports for fatal signals and panics.
 #![expect(
     unsafe_code,
     reason = "installs handlers for synchronous signals, which cannot be deferred"
@@ -6,8 +6,7 @@
 
 use std::backtrace::Backtrace;
 use std::ffi::CString;
-use std::fmt::Write as _;
-use std::io::{self, Write as _};
+use std::io::Write as _;
 use std::os::fd::AsFd;
 use std::panic::{PanicHookInfo, set_hook};
 use std::sync::{Arc, OnceLock};
@@ -72,34 +71,6 @@ extern "C" fn on_fault(signal: c_int, info: *mut siginfo_t, context: *mut c_void
     let _ = emulate_default_handler(signal);
 }
 
-/// Returns one line per thread with its name, state and CPU time. An operator requests it with
-/// `SIGALRM` to diagnose a stall.
-pub fn thread_report() -> io::Result<String> {
-    let mut lines = String::new();
-    for thread in std::fs::read_dir("/proc/self/task")? {
-        // The thread may have exited in the meantime.
-        let Ok(stat) = std::fs::read_to_string(thread?.path().join("stat")) else { continue };
-        let Some((name, status)) = parse_thread_stat(&stat) else { continue };
-        let _ = writeln!(lines, "{name}: {status}");
-    }
-    Ok(lines)
-}
-
-/// Parses `/proc/PID/task/TID/stat` into the thread's name and a description of its state.
-fn parse_thread_stat(stat: &str) -> Option<(&str, String)> {
-    let (name, fields) = stat.split_once('(')?.1.rsplit_once(") ")?;
-    let fields: Vec<&str> = fields.split(' ').collect();
-    let state = match *fields.first()? {
-        "R" => "running",
-        "S" => "sleeping",
-        "D" => "waiting for disk I/O",
-        other => other,
-    };
-    // These fields are in hundredths of a second, regardless of the kernel's tick rate.
-    let ticks = fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?;
-    Some((name, format!("{state}, {}.{:02} s of CPU time", ticks / 100, ticks % 100)))
-}
-
 /// Installs a hook that logs a panic on any thread and aborts the process.
 ///
 /// Continuing without the thread would leave its clients without replies and expose its partial
@@ -140,15 +111,6 @@ fn bug_report(trace: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    #[test]
-    fn thread_report_shows_state_and_cpu_time() {
-        let stat = "7 (core (1)) R 1 7 7 0 -1 64 9 0 0 0 1234 66 0 0 20 0 4 0 1";
-        let (name, status) = super::parse_thread_stat(stat).expect("the line is valid");
-        assert_eq!((name, status.as_str()), ("core (1)", "running, 13.00 s of CPU time"));
-        let threads = super::thread_report().expect("/proc is mounted");
-        assert!(threads.contains("s of CPU time"), "{threads}");
-    }
-
     #[test]
     fn bug_report_contains_the_start_marker() {
         let report = super::bug_report("0: main");

@@ -218,7 +218,7 @@ fn json_string(text: &str) -> String {
     out
 }
 
-/// A connection to the syslog daemon for `syslog-enabled` (RFC 3164 over `/dev/log`).
+/// A connection to the syslog daemon for `syslog-enabled` (RFC 3164 over a Unix socket).
 struct Syslog {
     socket: UnixDatagram,
     facility: u8,
@@ -231,7 +231,7 @@ impl Syslog {
             return None;
         }
         let socket = UnixDatagram::unbound().ok()?;
-        socket.connect("/dev/log").ok()?;
+        socket.connect(tsubame_base::sys::os::SYSLOG_PATH).ok()?;
         socket.set_nonblocking(true).ok()?;
         // user is facility 1, local0 to local7 are 16 to 23.
         let facility = match config.syslog_facility.get().index() {

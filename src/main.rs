@@ -4,7 +4,6 @@ use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
 
 use tsubame::{app, cli, commands, process, tools};
-use tsubame_base::sys;
 
 #[global_allocator]
 static ALLOCATOR: tsubame_base::sys::Allocator = tsubame_base::sys::Allocator;
@@ -17,7 +16,7 @@ static ALLOCATOR: tsubame_base::sys::Allocator = tsubame_base::sys::Allocator;
     reason = "functions in this section run before main; this one neither allocates nor panics"
 )]
 #[unsafe(link_section = ".init_array.00101")]
-static BEFORE_MAIN: extern "C" fn() = sys::huge_pages::suspend;
+static BEFORE_MAIN: extern "C" fn() = tsubame_base::sys::huge_pages::suspend;
 
 fn main() -> ExitCode {
     process::title::prepare();

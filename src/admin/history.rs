@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use serde::Serialize;
-use tsubame_base::sys::{cpu_seconds, thread_cpu_seconds, unix_ms};
-use tsubame_storage::stats::{CoarseHistogram, rss};
+use tsubame_base::sys::{cpu_seconds, os, thread_cpu_seconds, unix_ms};
+use tsubame_storage::stats::CoarseHistogram;
 
 use crate::server::Server;
 use crate::server::replication::ReplicaState;
@@ -145,7 +145,7 @@ fn gauges(server: &Server) -> [f32; 6] {
     let replicas = replicas.iter().filter(|replica| replica.state() == ReplicaState::Online);
     [
         server.memory.accounting.used() as f32,
-        rss() as f32,
+        os::resident_bytes() as f32,
         clients.len().saturating_sub(count(ClientFlags::REPLICA)) as f32,
         count(ClientFlags::BLOCKED) as f32,
         (stall.max().unwrap_or(0) / 1_000_000) as f32,

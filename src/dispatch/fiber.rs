@@ -9,9 +9,9 @@
 use std::cell::Cell;
 use std::ptr::NonNull;
 
-use corosensei::stack::DefaultStack;
+use corosensei::stack::{DefaultStack, Stack};
 use corosensei::{Coroutine, CoroutineResult, Yielder};
-use tsubame_base::sys::{TemporaryMemory, fault_injection, temporary};
+use tsubame_base::sys::{TemporaryMemory, fault_injection, os, temporary};
 
 use super::executor::{EventLoopState, Executor};
 
@@ -151,16 +151,7 @@ impl Executor {
 #[cold]
 fn new_stack() -> Option<DefaultStack> {
     let stack = DefaultStack::new(STACK_BYTES).ok()?;
-    #[cfg(target_os = "linux")]
-    {
-        use corosensei::stack::Stack;
-        use rustix::mm::{Advice, madvise};
-        let start = std::ptr::with_exposed_provenance_mut(stack.base().get() - STACK_BYTES);
-        // A fiber usually touches only a few kilobytes of its stack, so avoid huge pages. The call
-        // fails only on kernels without them.
-        //
-        // SAFETY: the pages belong to this stack, and this advice does not change their contents.
-        _ = unsafe { madvise(start, STACK_BYTES, Advice::LinuxNoHugepage) };
-    }
+    // A fiber usually touches only a few kilobytes of its stack.
+    os::avoid_huge_pages(stack.base().get() - STACK_BYTES..stack.base().get());
     Some(stack)
 }

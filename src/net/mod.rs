@@ -9,7 +9,6 @@ mod conn;
 mod conns;
 mod event_loop;
 mod output_queue;
-mod readiness;
 mod round;
 
 pub use event_loop::EventLoop;

@@ -20,7 +20,6 @@ use tsubame_base::sys::unix_ms;
 use tsubame_cluster::state::Cluster;
 use tsubame_config::ShutdownFlags;
 
-use crate::crash;
 use crate::dispatch::Task;
 use crate::persistence::Persistence;
 use crate::persistence::save::{has_complete_data, remove_unfinished_save, save_on_shutdown};
@@ -317,7 +316,8 @@ pub fn spawn_signal_thread(server: Arc<Server>) -> io::Result<()> {
     std::thread::Builder::new().name("signals".into()).spawn(move || {
         for signal in signals.forever() {
             if signal == SIGALRM {
-                let threads = crash::thread_report().unwrap_or_default();
+                let threads = tsubame_base::sys::os::thread_report();
+                let threads = threads.unwrap_or_else(|error| error.to_string());
                 tracing::warn!("Received SIGALRM. The threads:\n{}", threads.trim_end());
                 continue;
             }

@@ -2,7 +2,6 @@
 
 use std::ffi::OsStr;
 use std::io::{self, Write};
-use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::os::unix::process::CommandExt;
@@ -10,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use parking_lot::Mutex;
+use tsubame_base::sys::os;
 use tsubame_config::{Config, OomScoreAdj, Supervised};
 
 /// Set in the environment of the daemonized process.
@@ -23,7 +23,7 @@ const DEFAULT_PID_FILE: &str = "/var/run/tsubame.pid";
 /// Requests `SIGTERM` when the parent process exits, if [`PARENT_PID_ENV`] is set.
 pub fn exit_with_parent() -> io::Result<()> {
     let Some(parent) = std::env::var_os(PARENT_PID_ENV) else { return Ok(()) };
-    rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::TERM))?;
+    os::terminate_with_parent()?;
     // The parent may have exited before the signal was registered.
     let current = rustix::process::getppid().map(|pid| pid.to_string());
     if current.is_none_or(|current| parent != *current) {
@@ -56,7 +56,7 @@ pub fn daemonize(config: &Config, dir: &Path, stdin: &[u8]) -> io::Result<bool> 
     tsubame_base::sys::huge_pages::resume();
     let mut args = std::env::args_os();
     let name = args.next().unwrap_or_else(|| "tsubame".into());
-    let mut child = Command::new("/proc/self/exe")
+    let mut child = Command::new(os::program_path()?)
         // The name shown by tools such as `ps`.
         .arg0(name)
         .args(args)
@@ -77,7 +77,10 @@ pub fn daemonize(config: &Config, dir: &Path, stdin: &[u8]) -> io::Result<bool> 
 pub fn reexec(name: &str, args: &[Vec<u8>], dir: &Path) -> io::Error {
     tsubame_base::sys::huge_pages::resume();
     let args = args.iter().map(|arg| OsStr::from_bytes(arg));
-    Command::new("/proc/self/exe").arg0(name).args(args).current_dir(dir).exec()
+    match os::program_path() {
+        Ok(program) => Command::new(program).arg0(name).args(args).current_dir(dir).exec(),
+        Err(error) => error,
+    }
 }
 
 /// The PID file. It is removed on drop.
@@ -164,7 +167,7 @@ fn notify_systemd(state: &str) -> io::Result<()> {
     let path = std::env::var_os("NOTIFY_SOCKET")
         .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "NOTIFY_SOCKET not found"))?;
     let address = match path.as_bytes() {
-        [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
+        [b'@', name @ ..] => os::abstract_socket_address(name)?,
         path => SocketAddr::from_pathname(std::ffi::OsStr::from_bytes(path))?,
     };
     UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address).map(drop)
@@ -182,14 +185,13 @@ pub fn watch_oom_score_adj(config: &Config, is_replica: impl Fn() -> bool + Send
         if original.is_none() && mode == OomScoreAdj::No {
             return Ok(());
         }
-        let base = original.or_else(read_score).unwrap_or(0);
+        let base = original.or_else(os::oom_score_adj).unwrap_or(0);
         let score = match mode {
             OomScoreAdj::No => base,
             OomScoreAdj::Relative => base + value,
             OomScoreAdj::Absolute => value,
         };
-        let score = score.clamp(-1000, 1000).to_string();
-        std::fs::write("/proc/self/oom_score_adj", score).map_err(|error| {
+        os::set_oom_score_adj(score.clamp(-1000, 1000)).map_err(|error| {
             tracing::warn!(
                 "Unable to write oom_score_adj: {}",
                 tsubame_base::sys::error_text(&error)
@@ -204,10 +206,6 @@ pub fn watch_oom_score_adj(config: &Config, is_replica: impl Fn() -> bool + Send
         let _ = apply(config);
     }
     config.on_change(&["oom-score-adj", "oom-score-adj-values"], apply);
-}
-
-fn read_score() -> Option<i32> {
-    std::fs::read_to_string("/proc/self/oom_score_adj").ok()?.trim().parse().ok()
 }
 
 #[cfg(test)]

@@ -4,17 +4,15 @@
 //! arguments and the environment that follows them. The environment is copied elsewhere at startup.
 #![expect(unsafe_code, reason = "moves the environment out of the title area")]
 
-use std::fs::File;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::FileExt;
 use std::sync::{Arc, OnceLock};
 
+use tsubame_base::sys::os;
 use tsubame_config::Config;
 
-/// The memory that holds the title, and the original program name.
+/// The length of the memory that holds the title, and the original program name.
 struct TitleArea {
-    start: u64,
     len: usize,
     program: String,
 }
@@ -24,14 +22,14 @@ static TITLE_AREA: OnceLock<TitleArea> = OnceLock::new();
 /// Moves the environment out of the title area. Must be called once, before a second thread exists.
 pub fn prepare() {
     let program = std::env::args_os().next().unwrap_or_default();
-    let Some((start, len)) = arguments_and_environment() else { return };
+    let Some(len) = os::arguments_len() else { return };
     for (name, value) in std::env::vars_os() {
         // SAFETY: `main` calls this first, so no other thread can access the environment yet.
         unsafe { std::env::set_var(name, value) };
     }
     let program = String::from_utf8_lossy(program.as_bytes()).into_owned();
     // A second call would store the same values.
-    let _ = TITLE_AREA.set(TitleArea { start, len, program });
+    let _ = TITLE_AREA.set(TitleArea { len, program });
 }
 
 /// Sets the title now and whenever the template changes, unless `set-proc-title` is `no`.
@@ -94,19 +92,7 @@ fn write_title(area: &TitleArea, title: &[u8]) -> io::Result<()> {
     let mut bytes = vec![0; area.len];
     let len = title.len().min(area.len - 1);
     bytes[..len].copy_from_slice(&title[..len]);
-    File::options().write(true).open("/proc/self/mem")?.write_all_at(&bytes, area.start)
-}
-
-/// Returns the address and length of the arguments and the environment, if they are contiguous.
-fn arguments_and_environment() -> Option<(u64, usize)> {
-    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
-    // The name in parentheses can contain any character. Field 3 follows it.
-    let (_, fields) = stat.rsplit_once(") ")?;
-    let mut bounds = fields.split(' ').skip(48 - 3).map_while(|field| field.trim().parse().ok());
-    let (arg_start, arg_end): (u64, u64) = (bounds.next()?, bounds.next()?);
-    let (env_start, env_end): (u64, u64) = (bounds.next()?, bounds.next()?);
-    let len = usize::try_from(env_end.checked_sub(arg_start)?).ok()?;
-    (arg_start != 0 && arg_end == env_start && len > 1).then_some((arg_start, len))
+    os::overwrite_arguments(&bytes)
 }
 
 #[cfg(test)]
@@ -123,19 +109,12 @@ mod tests {
     #[test]
     fn template_values_come_from_the_config() {
         let config = Config::default();
-        let area = TitleArea { start: 0, len: 0, program: "bin/tsubame".to_owned() };
+        let area = TitleArea { len: 0, program: "bin/tsubame".to_owned() };
         let value = |name: &str| template_value(&config, &area, name);
         assert_eq!(value("title"), "bin/tsubame");
         assert_eq!(value("listen-addr"), "*:6379");
         assert_eq!(value("server-mode"), "");
         assert_eq!(value("tls-port"), "0");
         assert_eq!(value("config-file"), "");
-    }
-
-    #[test]
-    fn argument_and_environment_area_is_found() {
-        let (_, len) = arguments_and_environment().expect("/proc/self/stat reports the area");
-        let args: usize = std::env::args_os().map(|arg| arg.len() + 1).sum();
-        assert!(len >= args);
     }
 }

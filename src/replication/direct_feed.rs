@@ -113,7 +113,7 @@ impl DirectFeed {
         let mut sent = 0;
         if self.check(&state.reader, server).is_ok() {
             while let Some(part) = parts.first_mut() {
-                let flags = SendFlags::NOSIGNAL | SendFlags::DONTWAIT;
+                let flags = tsubame_base::sys::os::NO_SIGPIPE | SendFlags::DONTWAIT;
                 // The task retries the write and handles any error.
                 let len = rustix::net::send(socket, part, flags).unwrap_or(0);
                 sent += len as u64;

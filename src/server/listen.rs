@@ -1,14 +1,15 @@
 //! Binds the listening sockets that the configuration specifies.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 
 use mio::net::TcpListener;
 use parking_lot::Mutex;
-use socket2::{Domain, Protocol, SockAddr, SockRef, Socket as RawSocket, Type};
-use tsubame_base::sys::error_text;
+use socket2::{Domain, Protocol, SockAddr, Socket as RawSocket, Type};
+use tsubame_base::sys::{error_text, os};
 use tsubame_config::Config;
 use tsubame_transport::socket::Listener;
 
@@ -40,9 +41,8 @@ impl Listeners {
     fn close_tcp(&self) {
         self.listeners.lock().retain(|listener| match listener.as_ref() {
             Listener::Tcp(socket) | Listener::Tls(socket) => {
-                // Shutting the socket down frees its address. If that fails, the next bind reports
-                // it.
-                let _ = SockRef::from(socket).shutdown(Shutdown::Both);
+                // If this fails, the next bind reports it.
+                let _ = os::stop_listening(socket.as_fd());
                 false
             }
             Listener::Unix(..) => true,
@@ -141,7 +141,7 @@ fn is_address_unavailable(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::AddrNotAvailable | io::ErrorKind::Unsupported | io::ErrorKind::NotFound
-    ) || error.raw_os_error() == Some(97)
+    ) || error.raw_os_error() == Some(rustix::io::Errno::AFNOSUPPORT.raw_os_error())
 }
 
 fn bind_tcp(host: &str, port: u16, backlog: i32) -> io::Result<TcpListener> {

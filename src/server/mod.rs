@@ -30,7 +30,7 @@ use crate::session::{
 use tsubame_acl::{RuleContext, Users};
 use tsubame_base::shard::{Barrier, WakeSet};
 use tsubame_base::sys::huge_pages::HugePagePolicy;
-use tsubame_base::sys::{monotonic_ms, program_pages};
+use tsubame_base::sys::{monotonic_ms, os};
 use tsubame_config::{AclPubsubDefault, ClientClass, Config};
 use tsubame_scripting::Scripting;
 use tsubame_storage::keyspace::{ExpiryPolicy, Store};
@@ -324,7 +324,7 @@ impl Server {
     /// is loaded.
     pub fn release_startup_pages(&self, now_ms: u64) {
         if now_ms >= self.status.started_ms + 1000 && !self.status.is_starting() {
-            program_pages::release_startup_pages();
+            os::release_startup_pages();
         }
     }
 

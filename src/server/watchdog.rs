@@ -5,7 +5,7 @@
 //! in one loop iteration without using the CPU, for example on a hung disk.
 
 use parking_lot::Mutex;
-use tsubame_base::sys::{monotonic_ms, thread_cpu_seconds};
+use tsubame_base::sys::{monotonic_ms, os, thread_cpu_seconds};
 
 use super::Server;
 
@@ -28,8 +28,7 @@ impl Watchdog {
     /// Returns `true` if a busy worker has made no progress for more than `timeout_ms`. Must be
     /// called several times within that period.
     pub fn is_stalled(&self, server: &Server, timeout_ms: u64) -> bool {
-        // Per-thread CPU time is available only on Linux.
-        if !cfg!(target_os = "linux") {
+        if !os::HAS_THREAD_CPU_TIME {
             return false;
         }
         let (mut observations, now_ms) = (self.observations.lock(), monotonic_ms());

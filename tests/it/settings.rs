@@ -63,6 +63,15 @@ fn incomplete_tls_configuration_is_rejected() {
 }
 
 #[test]
+fn bind_can_change_to_addresses_that_overlap_the_old_ones() {
+    let server = Server::start(&["--threads", "2"]);
+    let reply = server.client().call(&["CONFIG", "SET", "bind", "127.0.0.1 127.0.0.2"]);
+    assert_eq!(reply.to_string(), "+OK");
+    assert_replies(&mut server.client(), &[("PING", "+PONG")]);
+    std::net::TcpStream::connect(("127.0.0.2", server.port)).expect("the new address is bound");
+}
+
+#[test]
 fn each_ignored_setting_is_logged_once() {
     let quiet = Server::start(&["--appendonly", "no", "--save", "900 1", "--hz", "20"]);
     assert_eq!(ignored_settings(&quiet), [""; 0]);

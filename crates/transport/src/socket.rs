@@ -7,7 +7,8 @@ use mio::event::Source;
 use mio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use mio::{Interest, Registry, Token};
 use rustix::buffer::Buffer;
-use rustix::net::{RecvFlags, SendFlags};
+use rustix::net::RecvFlags;
+use tsubame_base::sys::os;
 
 use crate::tls::{Session, Tls, Transport};
 
@@ -39,7 +40,7 @@ impl Transport for TcpStream {
     }
 
     fn send(&self, bytes: &[u8]) -> io::Result<usize> {
-        Ok(rustix::net::send(self, bytes, SendFlags::NOSIGNAL)?)
+        Ok(rustix::net::send(self, bytes, os::NO_SIGPIPE)?)
     }
 }
 
@@ -134,7 +135,7 @@ impl Write for Socket {
         if let Self::Tls(socket) = self {
             return socket.session.send(&socket.tcp, buf);
         }
-        Ok(rustix::net::send(self.as_fd(), buf, SendFlags::NOSIGNAL)?)
+        Ok(rustix::net::send(self.as_fd(), buf, os::NO_SIGPIPE)?)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -151,25 +152,12 @@ pub enum Listener {
 }
 
 impl Listener {
-    /// Registers the listener with a poll. If several polls are waiting, a new connection wakes
-    /// only one of them.
-    #[cfg(target_os = "linux")]
     pub fn register(&self, registry: &Registry, token: Token) -> io::Result<()> {
-        use rustix::event::epoll::{self, EventData, EventFlags};
-        let flags = EventFlags::IN | EventFlags::ET | EventFlags::EXCLUSIVE;
-        Ok(epoll::add(registry, self, EventData::new_u64(token.0 as u64), flags)?)
-    }
-
-    /// Registers the listener with a poll. A new connection wakes all registered polls.
-    #[cfg(not(target_os = "linux"))]
-    pub fn register(&self, registry: &Registry, token: Token) -> io::Result<()> {
-        let fd = self.as_fd().as_raw_fd();
-        mio::unix::SourceFd(&fd).register(registry, token, Interest::READABLE)
+        os::register_listener(registry, self.as_fd(), token)
     }
 
     pub fn deregister(&self, registry: &Registry) -> io::Result<()> {
-        let fd = self.as_fd().as_raw_fd();
-        mio::unix::SourceFd(&fd).deregister(registry)
+        os::deregister_listener(registry, self.as_fd())
     }
 
     pub fn accept(&self, tls: &Tls) -> io::Result<Socket> {

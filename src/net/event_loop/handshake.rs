@@ -2,12 +2,12 @@
 //! clients then stay responsive when thousands of new ones connect at once.
 
 use tsubame_acl::{DenialContext, DenialEvent, DenialKind};
+use tsubame_base::sys::os::Ready;
 use tsubame_transport::socket::Socket;
 use tsubame_transport::tls::user_names;
 
 use super::accept::protected_mode_reply;
 use super::{ConnState, EventLoop};
-use crate::net::readiness::Ready;
 use crate::server::describe_client;
 use crate::session::ClientFlags;
 

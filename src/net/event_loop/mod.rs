@@ -30,6 +30,7 @@ use std::time::Duration;
 use mio::{Poll, Token};
 use tsubame_base::protocol::Reply;
 use tsubame_base::sys::TemporaryMemory;
+use tsubame_base::sys::os::{self, Readiness};
 use tsubame_config::ClientClass;
 use tsubame_storage::keyspace::WatchFlag;
 use tsubame_transport::socket::Listener;
@@ -39,7 +40,6 @@ use self::rebalance::Rebalancer;
 use self::scheduler::Scheduler;
 use super::conn::ConnState;
 use super::conns::ConnTable;
-use super::readiness::Readiness;
 use super::round::{ConnOutcome, Round};
 use crate::dispatch::{Executor, Task, WaitReason};
 use crate::server::{BlockedState, Server, WatchedKey};
@@ -189,7 +189,7 @@ impl EventLoop {
     fn serve(&mut self) -> io::Result<()> {
         let mut readiness = Readiness::with_capacity(EVENTS_MAX);
         let mut elapsed = Duration::ZERO;
-        self.executor.stats.thread.set(rustix::thread::gettid().as_raw_pid() as u64);
+        self.executor.stats.thread.set(os::thread_id().into());
         while !self.is_stopping {
             self.executor.publish_memory();
             let idle = self.ready.is_empty()
@@ -241,13 +241,13 @@ impl EventLoop {
     /// readers.
     fn wait(&mut self, readiness: &mut Readiness, timeout: Duration) -> io::Result<()> {
         if self.executor.has_unpublished_writes() && !timeout.is_zero() {
-            readiness.wait(&self.poll, Duration::ZERO)?;
+            readiness.wait(&mut self.poll, Duration::ZERO)?;
             if readiness.iter().next().is_some() {
                 return Ok(());
             }
             self.executor.publish_writes();
         }
-        readiness.wait(&self.poll, timeout)
+        readiness.wait(&mut self.poll, timeout)
     }
 
     /// Handles new connections, socket events, pending output and messages. `now` is the current

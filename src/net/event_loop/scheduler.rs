@@ -12,13 +12,13 @@ use std::sync::atomic::Ordering;
 use smallvec::SmallVec;
 use tsubame_base::shard::EXECUTORS_PER_WORKER;
 use tsubame_base::sys::CapacityCheck;
+use tsubame_base::sys::os::Ready;
 
 use super::{ConnState, EventLoop};
 use crate::dispatch::{
     BUSY_SLICE_US_MAX, Executor, Fiber, ResumePolicy, SliceOutcome, StackPool, Suspension,
     TimeSlice, WaitReason,
 };
-use crate::net::readiness::Ready;
 use crate::net::round::{REPLY_DELAY_US_MAX, Round, TransactionRequest};
 use crate::session::{ClientFlags, ConnId, Message};
 

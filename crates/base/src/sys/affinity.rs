@@ -2,17 +2,19 @@
 
 use std::ops::RangeInclusive;
 
-use rustix::thread::{CpuSet, sched_setaffinity};
+use super::os;
+
+/// Limits the work for a range with a huge end.
+const CPUS_MAX: usize = 1 << 16;
 
 /// Pins the calling thread, and the threads that it spawns later, to a CPU list such as `0,2`,
 /// `0-3` or `0-7:2`. As in Valkey, a list that is invalid or names no existing CPU is ignored.
 pub fn pin(list: &str) {
     let Some(ranges) = parse(list) else { return };
-    let mut cpus = CpuSet::new();
-    for (range, step) in ranges {
-        range.step_by(step).filter(|&cpu| cpu < CpuSet::MAX_CPU).for_each(|cpu| cpus.set(cpu));
-    }
-    if let Err(error) = sched_setaffinity(None, &cpus) {
+    let cpus = ranges
+        .into_iter()
+        .flat_map(|(range, step)| range.step_by(step).take_while(|&cpu| cpu < CPUS_MAX));
+    if let Err(error) = os::pin_thread(cpus) {
         tracing::debug!("CPUs {list}: {error}");
     }
 }
@@ -50,8 +52,11 @@ mod tests {
         }
     }
 
+    #[cfg(all(target_os = "linux", not(feature = "portable")))]
     #[test]
     fn pin_sets_the_thread_affinity() {
+        use rustix::thread::CpuSet;
+
         let cpus = || rustix::thread::sched_getaffinity(None).expect("the affinity is readable");
         let all = cpus();
         let first =

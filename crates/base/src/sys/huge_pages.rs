@@ -10,10 +10,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-#[cfg(target_os = "linux")]
-use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
-
-use super::allocator;
+use super::{allocator, os};
 
 /// Memory usage at which huge pages are enabled. From here on, a few megabytes of sparsely used
 /// huge pages are a small overhead.
@@ -89,8 +86,8 @@ impl HugePagePolicy {
 /// Disables huge pages temporarily. The first call must precede the first allocation. If the parent
 /// process or [`disable`] has already disabled them, they stay disabled.
 pub extern "C" fn suspend() {
-    if !transparent_huge_pages_are_disabled().unwrap_or(true) {
-        IS_SUSPENDED.store(disable_transparent_huge_pages(true).is_ok(), Ordering::Relaxed);
+    if os::are_huge_pages_allowed() {
+        IS_SUSPENDED.store(os::allow_huge_pages(false).is_ok(), Ordering::Relaxed);
     }
 }
 
@@ -99,26 +96,16 @@ pub extern "C" fn suspend() {
 pub fn resume() {
     if IS_SUSPENDED.load(Ordering::Relaxed) && IS_SUSPENDED.swap(false, Ordering::Relaxed) {
         // The same call succeeded in `suspend`.
-        let _ = disable_transparent_huge_pages(false);
+        let _ = os::allow_huge_pages(true);
     }
 }
 
 /// Disables huge pages permanently.
 pub fn disable() {
     IS_SUSPENDED.store(false, Ordering::Relaxed);
-    if let Err(error) = disable_transparent_huge_pages(true) {
+    if let Err(error) = os::allow_huge_pages(false) {
         tracing::warn!("Failed to disable transparent huge pages: {error}");
     }
-}
-
-#[cfg(not(target_os = "linux"))]
-fn transparent_huge_pages_are_disabled() -> rustix::io::Result<bool> {
-    Ok(true)
-}
-
-#[cfg(not(target_os = "linux"))]
-fn disable_transparent_huge_pages(_disable: bool) -> rustix::io::Result<()> {
-    Ok(())
 }
 
 #[cfg(test)]

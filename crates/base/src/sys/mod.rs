@@ -15,7 +15,7 @@ mod heap;
 pub mod huge_pages;
 pub mod large_allocs;
 pub mod lazy_free;
-pub mod program_pages;
+pub mod os;
 mod size_class;
 #[cfg(feature = "jemalloc")]
 mod slabs;
@@ -23,6 +23,7 @@ mod slabs;
 #[path = "system_slabs.rs"]
 mod slabs;
 mod spill;
+mod system_memory;
 pub mod temporary;
 mod time;
 
@@ -33,10 +34,12 @@ pub use files::{create_temp_file, replace_file, sync_parent_dir};
 #[cfg(feature = "jemalloc")]
 pub use heap::Allocator;
 pub use lazy_free::LazyFree;
+pub use os::thread_cpu_seconds;
 pub use size_class::size_class;
 pub use spill::{Extent, SpillArea, SpillWriter};
+pub use system_memory::system_memory_bytes;
 pub use temporary::TemporaryMemory;
-pub use time::{cpu_seconds, monotonic_ms, thread_cpu_seconds, unix_ms, unix_us};
+pub use time::{cpu_seconds, monotonic_ms, unix_ms, unix_us};
 
 /// Returns the `strerror` text of an error, without the "(os error N)" suffix.
 pub fn error_text(error: &std::io::Error) -> String {

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeVal;
-use rustix::time::{ClockId, clock_gettime};
+use rustix::time::clock_gettime;
 
 /// Returns the Unix time in microseconds.
 pub fn unix_us() -> u64 {
@@ -23,11 +23,7 @@ pub fn unix_ms() -> u64 {
 /// advances during suspend. It starts at [`unix_ms`], so that a timestamp of 0 is far in the past.
 pub fn monotonic_ms() -> u64 {
     static ORIGIN: OnceLock<(u64, u64)> = OnceLock::new();
-    #[cfg(target_os = "linux")]
-    const CLOCK: ClockId = ClockId::Boottime;
-    #[cfg(not(target_os = "linux"))]
-    const CLOCK: ClockId = ClockId::Monotonic;
-    let time = clock_gettime(CLOCK);
+    let time = clock_gettime(super::os::MONOTONIC_CLOCK);
     let now = time.tv_sec as u64 * 1000 + time.tv_nsec as u64 / 1_000_000;
     let (wall, origin) = ORIGIN.get_or_init(|| (unix_ms(), now));
     wall + now.saturating_sub(*origin)
@@ -42,19 +38,4 @@ pub fn cpu_seconds() -> (f64, f64) {
     let Ok(usage) = getrusage(UsageWho::RUSAGE_SELF) else { return (0.0, 0.0) };
     let seconds = |time: TimeVal| time.tv_sec() as f64 + time.tv_usec() as f64 / 1e6;
     (seconds(usage.user_time()), seconds(usage.system_time()))
-}
-
-/// Returns the user and system CPU time of one thread, in seconds, with a resolution of 10 ms.
-pub fn thread_cpu_seconds(thread: u32) -> (f64, f64) {
-    let path = format!("/proc/self/task/{thread}/stat");
-    let stat = std::fs::read_to_string(path).unwrap_or_default();
-    // The second field is a name in parentheses, which may contain spaces.
-    let fields = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
-    let mut fields = fields.split_ascii_whitespace().skip(11);
-    let per_second = rustix::param::clock_ticks_per_second() as f64;
-    let mut next = || {
-        let ticks: f64 = fields.next().and_then(|n| n.parse().ok()).unwrap_or(0.0);
-        ticks / per_second
-    };
-    (next(), next())
 }

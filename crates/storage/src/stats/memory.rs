@@ -1,6 +1,6 @@
 //! Memory usage as reported by the allocator and the kernel.
 
-use tsubame_base::sys::allocator;
+use tsubame_base::sys::{allocator, os};
 
 /// A reading of the allocator's statistics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -26,15 +26,16 @@ impl MemoryUsage {
     pub fn read() -> Self {
         let [allocated, active, resident, retained] = allocator::usage();
         let [fragmented, _] = allocator::fragmentation();
-        Self { allocated, active, fragmented, resident, retained, muzzy: 0, rss: rss() }
+        Self {
+            allocated,
+            active,
+            fragmented,
+            resident,
+            retained,
+            muzzy: 0,
+            rss: os::resident_bytes(),
+        }
     }
-}
-
-/// Returns the resident set size of the process, in bytes.
-pub fn rss() -> u64 {
-    let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    let pages: u64 = statm.split(' ').nth(1).and_then(|n| n.parse().ok()).unwrap_or(0);
-    pages * rustix::param::page_size() as u64
 }
 
 /// Formats a size in a human-readable form, such as `1.45M`.

@@ -21,6 +21,6 @@ pub use errors::ErrorStats;
 pub use histogram::{CoarseHistogram, Distribution, Histogram};
 pub use hot_keys::{HotKeyOptions, HotKeySample, HotKeySampler, HotKeys, KeyCost};
 pub use latency::{LatencyEvents, LatencySample, LatencySeries};
-pub use memory::{MemoryUsage, human_bytes, rss};
+pub use memory::{MemoryUsage, human_bytes};
 pub use rates::{RateMetric, Rates};
 pub use slots::{SlotCounter, SlotCounters};

@@ -26,7 +26,7 @@ pub(super) fn memory(out: &mut InfoWriter<'_>) {
     out.field("allocator_active", used.active);
     out.field("allocator_resident", used.resident);
     out.field("allocator_muzzy", used.muzzy);
-    write_bytes(out, "total_system_memory", system_memory());
+    write_bytes(out, "total_system_memory", tsubame_base::sys::system_memory_bytes());
     let scripting = &server.scripting;
     let (vm, cache) = (scripting.vm_bytes() as u64, scripting.cache.stats());
     out.field("used_memory_lua", vm);
@@ -103,9 +103,4 @@ fn write_zeros(out: &mut InfoWriter<'_>, names: &[&str]) {
     for name in names {
         out.field(name, 0);
     }
-}
-
-fn system_memory() -> u64 {
-    let info = rustix::system::sysinfo();
-    info.totalram * u64::from(info.mem_unit.max(1))
 }

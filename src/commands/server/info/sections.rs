@@ -44,7 +44,7 @@ pub(super) fn server(out: &mut InfoWriter<'_>) {
     out.field("os", &*OS);
     out.field("arch_bits", usize::BITS);
     out.field("monotonic_clock", "quanta");
-    out.field("multiplexing_api", "epoll");
+    out.field("multiplexing_api", tsubame_base::sys::os::MULTIPLEXING_API);
     // Tools expect this field, although the server is not built with GCC.
     out.field("gcc_version", "0.0.0");
     out.field("process_id", std::process::id());

@@ -1,25 +1,52 @@
-//! Releases code pages that were needed only during startup.
-//!
-//! The kernel maps more pages of a file than a program touches, and keeps them mapped until memory
-//! is short. These pages would make up half of the resident size of an empty server.
+//! Memory statistics, huge pages and code pages.
 #![expect(unsafe_code, reason = "calls madvise on raw addresses")]
 
+use std::io;
+use std::ops::Range;
+use std::ptr::with_exposed_provenance_mut;
 use std::sync::Once;
+
+use rustix::mm::{Advice, madvise};
+
+/// Returns the resident set size of the process, in bytes.
+pub fn resident_bytes() -> u64 {
+    let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
+    let pages: u64 = statm.split(' ').nth(1).and_then(|n| n.parse().ok()).unwrap_or(0);
+    pages * rustix::param::page_size() as u64
+}
+
+/// Returns `false` if transparent huge pages are disabled for this process. Does not allocate.
+pub fn are_huge_pages_allowed() -> bool {
+    rustix::thread::transparent_huge_pages_are_disabled() == Ok(false)
+}
+
+/// Allows or disables transparent huge pages for this process. Does not allocate.
+pub fn allow_huge_pages(is_allowed: bool) -> io::Result<()> {
+    Ok(rustix::thread::disable_transparent_huge_pages(!is_allowed)?)
+}
+
+/// Asks the kernel to use small pages for a range of addresses.
+pub fn avoid_huge_pages(addresses: Range<usize>) {
+    let start = with_exposed_provenance_mut(addresses.start);
+    // SAFETY: this advice changes neither the contents nor the protection of any page. It fails on
+    // kernels without huge pages.
+    _ = unsafe { madvise(start, addresses.len(), Advice::LinuxNoHugepage) };
+}
 
 /// Drops the resident code pages of the program and its libraries. Only the first call has an
 /// effect. Pages that are still needed are faulted back in from the page cache.
+///
+/// The kernel maps more pages of a file than a program touches, and keeps them mapped until memory
+/// is short. These pages would make up half of the resident size of an empty server.
 pub fn release_startup_pages() {
     static START: Once = Once::new();
     START.call_once(release_code_pages);
 }
 
-#[cfg(target_os = "linux")]
 fn release_code_pages() {
-    use rustix::mm::{Advice, madvise};
-
     let maps = std::fs::read_to_string("/proc/self/maps").unwrap_or_default();
     for (start, end) in maps.lines().filter_map(parse_code_mapping) {
-        let start = std::ptr::with_exposed_provenance_mut(start);
+        let start = with_exposed_provenance_mut(start);
         // SAFETY: the mapping is read-only and backed by a file, so its pages have the same content
         // when they are faulted in again.
         let result = unsafe { madvise(start, end - start.addr(), Advice::LinuxDontNeed) };
@@ -28,9 +55,6 @@ fn release_code_pages() {
         }
     }
 }
-
-#[cfg(not(target_os = "linux"))]
-fn release_code_pages() {}
 
 /// Parses a line of `/proc/self/maps`. Returns the address range if it is a file-backed code
 /// mapping.

@@ -1,0 +1,11 @@
+//! The implementations for Linux. Their documentation applies to the fallbacks too.
+
+mod memory;
+mod net;
+mod process;
+mod threads;
+
+pub use memory::*;
+pub use net::*;
+pub use process::*;
+pub use threads::*;

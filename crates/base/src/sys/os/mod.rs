@@ -1,0 +1,27 @@
+//! The calls that differ between operating systems.
+//!
+//! [`linux`] and [`portable`] export the same items, and this module re-exports one of the two.
+//! The `portable` feature selects the fallbacks on Linux too, so that they can be tested there. See
+//! `docs/internals/portability.md`.
+
+#[cfg(target_os = "linux")]
+pub mod linux;
+pub mod portable;
+#[cfg(test)]
+mod tests;
+
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
+pub use linux::*;
+#[cfg(any(not(target_os = "linux"), feature = "portable"))]
+pub use portable::*;
+
+/// A readiness event for one socket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Ready {
+    pub token: mio::Token,
+    /// A read will return data, EOF or an error.
+    pub readable: bool,
+    pub writable: bool,
+    /// The peer has closed its sending side.
+    pub read_closed: bool,
+}
