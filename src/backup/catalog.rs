@@ -20,6 +20,10 @@ const HANDOVER_MS: u64 = 1000;
 /// For [`Goal::Latest`], timelines that end within this time of each other are equally recent.
 const LATEST_TOLERANCE_MS: u64 = 10_000;
 
+/// Two nodes of one cluster can claim a slot for this long, because their clocks differ and a node
+/// learns late that it has been replaced.
+const CLUSTER_OVERLAP_MS_MAX: u64 = 5000;
+
 /// The number of concurrent reads of manifests.
 const READS_MAX: usize = 16;
 
@@ -49,12 +53,12 @@ pub struct Source<'a> {
     pub is_stale: bool,
 }
 
-impl<'a> Source<'a> {
-    /// Returns the snapshot from which the log is replayed.
-    pub fn snapshot(&self) -> &'a Snapshot {
+impl Source<'_> {
+    /// Returns the snapshots from which the log can be replayed, oldest first. There is at least
+    /// one.
+    pub fn snapshots(&self) -> &[Snapshot] {
         let snapshots = &self.timeline.snapshots;
-        let found = snapshots.iter().rfind(|snapshot| snapshot.time_ms <= self.time_ms);
-        found.expect("a source is not older than the first snapshot")
+        &snapshots[..snapshots.partition_point(|snapshot| snapshot.time_ms <= self.time_ms)]
     }
 }
 
@@ -65,9 +69,8 @@ pub struct Selection<'a> {
     pub sources: Vec<Source<'a>>,
     /// The slots that no timeline has at or before the goal.
     pub missing: SlotSet,
-    /// The timelines of standalone servers that were primaries at the same time, if there are
-    /// several.
-    pub conflicting: Vec<&'a TimelineManifest>,
+    /// Two timelines that both claim a slot at the goal.
+    pub conflicting: Option<[&'a TimelineManifest; 2]>,
 }
 
 /// The restorable part of an [`Ownership`].
@@ -109,6 +112,11 @@ impl Catalog {
         backups.sort_by_key(BackupManifest::time_ms);
         let timelines = load_all(store, TIMELINES_DIR, &mut damaged).await?;
         Ok(Self { backups, timelines, damaged })
+    }
+
+    /// Reads the manifest of one timeline again. Returns `None` if it has been deleted.
+    pub async fn reload(store: &Store, id: &str) -> Result<Option<TimelineManifest>, StoreError> {
+        load_one(store, TIMELINES_DIR, id).await
     }
 
     /// Returns the last time that any timeline can restore.
@@ -186,17 +194,18 @@ impl Catalog {
     }
 }
 
-/// Returns the timelines of the claims that overlap the best one, if standalone servers are
-/// involved. Nothing in the backup tells which of them the clients used.
-fn conflicting<'a>(claims: &[Claim<'a>]) -> Vec<&'a TimelineManifest> {
-    let Some((best, others)) = claims.split_first() else { return Vec::new() };
-    let conflicts = |other: &&Claim<'_>| {
-        (other.timeline.node_id.is_none() || best.timeline.node_id.is_none())
-            && other.timeline.id != best.timeline.id
-            && other.until_ms > best.from_ms
-    };
-    let others: Vec<_> = others.iter().filter(conflicts).map(|claim| claim.timeline).collect();
-    if others.is_empty() { others } else { [vec![best.timeline], others].concat() }
+/// Returns the first two timelines that had a slot at the same time. Nothing in the backup tells
+/// which of them the clients used.
+fn conflicting<'a>(claims: &[Claim<'a>]) -> Option<[&'a TimelineManifest; 2]> {
+    let mut pairs = claims.iter().flat_map(|a| claims.iter().map(move |b| [a, b]));
+    let found = pairs.find(|[a, b]| {
+        let is_cluster = a.timeline.node_id.is_some() && b.timeline.node_id.is_some();
+        let overlap_ms = a.until_ms.min(b.until_ms).saturating_sub(a.from_ms.max(b.from_ms));
+        a.timeline.id < b.timeline.id
+            && overlap_ms > if is_cluster { CLUSTER_OVERLAP_MS_MAX } else { 0 }
+            && a.slots.intersects(b.slots)
+    });
+    found.map(|pair| pair.map(|claim| claim.timeline))
 }
 
 /// Reads the manifest of each subdirectory of `dir`, in the order of their names.
@@ -213,7 +222,7 @@ async fn load_all<T: DeserializeOwned>(
     while let Some((result, id)) = results.next().await {
         match result {
             Ok(manifest) => manifests.extend(manifest),
-            Err(error @ (StoreError::Missing { .. } | StoreError::Corrupt { .. })) => {
+            Err(error) if error.is_damage() => {
                 damaged.push((id.clone(), error));
             }
             Err(error) => return Err(error),
@@ -292,7 +301,7 @@ pub(super) mod tests {
             .collect();
         words.sort();
         words.extend((!selection.missing.is_empty()).then(|| "missing".to_owned()));
-        words.extend((!selection.conflicting.is_empty()).then(|| "conflict".to_owned()));
+        words.extend(selection.conflicting.map(|_| "conflict".to_owned()));
         assert_eq!(words.join(" "), expected);
     }
 
@@ -329,10 +338,12 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn promoted_replica_wins_over_a_primary_that_was_suspended() {
-        let catalog = catalog(&[timeline("a", &[(10, 41, ALL)]), timeline("b", &[(20, 40, ALL)])]);
-        check(&catalog, Goal::At(30_000), "b@30000:0");
-        check(&catalog, Goal::Latest, "b@40000:0");
+    fn cluster_nodes_conflict_only_after_a_long_overlap() {
+        let failover = catalog(&[timeline("a", &[(10, 23, ALL)]), timeline("b", &[(20, 22, ALL)])]);
+        check(&failover, Goal::At(21_000), "b@21000:0");
+        check(&failover, Goal::Latest, "b@22000:0");
+        let two = catalog(&[timeline("a", &[(10, 40, ALL)]), timeline("b", &[(20, 40, LOW)])]);
+        check(&two, Goal::At(21_000), "a@21000:100 b@21000:0 conflict");
     }
 
     #[test]

@@ -49,6 +49,10 @@ impl SlotRanges {
         self.0.is_empty()
     }
 
+    pub fn intersects(&self, other: &Self) -> bool {
+        self.0.iter().any(|a| other.0.iter().any(|b| a.0 <= b.1 && b.0 <= a.1))
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = u16> + '_ {
         self.0.iter().flat_map(|(first, last)| *first..=(*last).min(SLOTS - 1))
     }
@@ -98,6 +102,8 @@ pub struct TimelineManifest {
     /// The settings that a server needs to replay the log.
     pub databases: u16,
     pub renamed_commands: Vec<(String, String)>,
+    /// The primary served slots but had no keys at the first snapshot.
+    pub has_started_empty: bool,
     /// The log is complete up to this time.
     pub time_ms: u64,
     /// The number of the next segment.

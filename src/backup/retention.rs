@@ -38,7 +38,9 @@ pub(super) async fn run(timeline: &Timeline) -> Infallible {
             continue;
         }
         let cutoff_ms = unix_ms().saturating_sub(retention.as_millis() as u64);
-        expire_snapshots(&mut timeline.manifest.borrow_mut(), cutoff_ms);
+        // While a slot is missing from the marks, only an earlier time can restore it.
+        let own_cutoff_ms = cutoff_ms.min(timeline.complete_ms.get());
+        expire_snapshots(&mut timeline.manifest.borrow_mut(), own_cutoff_ms);
         if let Err(error) = delete_expired(timeline, cutoff_ms, &mut oldest).await {
             tracing::warn!("Failed to delete expired backup objects: {error}");
             Backup::of(&timeline.server).status().record_error(&error);
@@ -47,15 +49,12 @@ pub(super) async fn run(timeline: &Timeline) -> Infallible {
     }
 }
 
-/// Removes the snapshots and periods before the one that restores `cutoff_ms`. The last period of
-/// ownership always stays, because no other timeline may have its slots.
+/// Removes the snapshots and periods before the snapshot that restores `cutoff_ms`.
 fn expire_snapshots(manifest: &mut TimelineManifest, cutoff_ms: u64) {
-    let last_owned_ms = manifest.ownership.last().map_or(u64::MAX, |period| period.until_ms);
-    let cutoff_ms = cutoff_ms.min(manifest.time_ms).min(last_owned_ms);
     let expired = manifest.snapshots.partition_point(|snapshot| snapshot.time_ms <= cutoff_ms);
     manifest.snapshots.drain(..expired.saturating_sub(1));
     if let Some(first) = manifest.snapshots.first() {
-        manifest.ownership.retain(|period| period.until_ms >= first.time_ms.min(last_owned_ms));
+        manifest.ownership.retain(|period| period.until_ms >= first.time_ms);
     }
 }
 

@@ -112,6 +112,10 @@ async fn upload(timeline: &Timeline, number: u64) -> Result<Snapshot, SnapshotEr
         }
     };
     let file = tokio::select! { file = upload => file?, never = watch_disk => never };
+    if number == 0 {
+        let (_, keys) = transfer.handle.progress();
+        timeline.manifest.borrow_mut().has_started_empty = keys == 0 && !mark.slots.is_empty();
+    }
     Ok(Snapshot { number, time_ms: mark.time_ms, offset: mark.offset, first_segment, file })
 }
 

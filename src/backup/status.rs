@@ -32,6 +32,8 @@ pub struct Status {
     /// The last time that can be restored. Before there is one, the time since which this server
     /// has needed a backup. `None` if it needs none.
     pub(super) restorable_ms: Option<u64>,
+    /// The cluster is down, or a slot of this node is moving key by key.
+    pub(super) has_missing_slots: bool,
     /// The log bytes that have not been uploaded.
     pub lag_bytes: u64,
     /// Unix times, or 0 for never.
@@ -51,6 +53,7 @@ impl Status {
             State::Standby => "standby",
             State::Waiting => "waiting",
             State::Snapshotting => "snapshotting",
+            State::Streaming if self.has_missing_slots => "waiting",
             State::Streaming => "streaming",
         }
     }

@@ -1,5 +1,6 @@
 //! Reads and writes objects under a backup URL. This module does not know what they contain.
 
+use std::ffi::OsStr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,6 +41,13 @@ pub enum StoreError {
     Failed { operation: &'static str, object: String, cause: String },
 }
 
+impl StoreError {
+    /// Returns `true` if the storage works, but the object is missing or corrupt.
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Self::Missing { .. } | Self::Corrupt { .. })
+    }
+}
+
 /// The storage at one backup URL. Object names are relative to it and use `/` as the separator.
 #[derive(Debug, Clone)]
 pub struct Store {
@@ -63,6 +71,9 @@ impl Store {
                 (Arc::new(files), Path::parse(path))
             }
             Ok(BackupUrl::S3 { bucket, prefix }) => {
+                std::env::vars_os()
+                    .try_for_each(|it| check_variable(&it.0, &it.1))
+                    .map_err(invalid)?;
                 let s3 = s3_builder(bucket).build().map_err(|error| invalid(describe(&error)))?;
                 (Arc::new(s3), Path::parse(prefix))
             }
@@ -234,6 +245,32 @@ impl Store {
     }
 }
 
+/// Checks an environment variable. `object_store` panics in its first request if a URL or a header
+/// that it builds from one is invalid.
+fn check_variable(name: &OsStr, value: &OsStr) -> Result<(), String> {
+    let (name, value) = (name.to_string_lossy(), value.to_string_lossy());
+    if !name.starts_with("AWS_") {
+        return Ok(());
+    }
+    let is_url = || {
+        let uri = value.parse::<hyper::Uri>().ok().filter(|_| reqwest::Url::parse(&value).is_ok());
+        uri.is_some_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")))
+    };
+    let is_label = || value.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_.".contains(&it));
+    let expected = match name.to_ascii_lowercase().parse() {
+        Ok(AmazonS3ConfigKey::Endpoint | AmazonS3ConfigKey::S3Endpoint) if !is_url() => {
+            "a URL that starts with https:// or http://"
+        }
+        Ok(AmazonS3ConfigKey::Region | AmazonS3ConfigKey::DefaultRegion) if !is_label() => {
+            "the name of a region"
+        }
+        Ok(AmazonS3ConfigKey::Client(_)) | Err(_) => return Ok(()),
+        Ok(_) if value.contains(char::is_control) => "one line without a final newline",
+        Ok(_) => return Ok(()),
+    };
+    Err(format!("{name} must be {expected}"))
+}
+
 fn s3_builder(bucket: &str) -> AmazonS3Builder {
     // This fails only if the provider is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
@@ -307,6 +344,18 @@ impl Drop for PendingUpload {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unusable_aws_variables_are_refused() {
+        let is_valid =
+            |name: &str, value: &str| check_variable(name.as_ref(), value.as_ref()).is_ok();
+        assert!(is_valid("AWS_ENDPOINT_URL", "http://[::1]:9000/path"));
+        assert!(is_valid("AWS_REGION", "eu-west-1") && is_valid("AWS_PAGER", "a\nb"));
+        assert!(!is_valid("AWS_ENDPOINT_URL", "ftp://example.com"));
+        assert!(!is_valid("AWS_ENDPOINT_URL_S3", "ftp://example.com"));
+        assert!(!is_valid("AWS_DEFAULT_REGION", "eu/west"));
+        assert!(!is_valid("AWS_SECRET_ACCESS_KEY", "secret\n"));
+    }
 
     #[test]
     fn parts_have_one_size_whatever_the_chunks() {

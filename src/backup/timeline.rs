@@ -48,6 +48,8 @@ pub(super) enum TimelineError {
     Discarded,
     #[error("the end of the log could not be uploaded within shutdown-timeout")]
     Unfinished,
+    #[error("the system clock has been changed")]
+    ClockChanged,
 }
 
 /// The state that the tasks of a timeline share. They all run on the `backup` thread.
@@ -61,6 +63,8 @@ pub(super) struct Timeline {
     pub(super) upload_now: Notify,
     /// The log is in the storage up to this offset.
     uploaded_offset: Cell<u64>,
+    /// The time of the last uploaded mark that has all slots of this server.
+    pub(super) complete_ms: Cell<u64>,
     /// The last mark that was added to the manifest.
     last_mark: RefCell<Option<Mark>>,
 }
@@ -78,6 +82,7 @@ pub(super) async fn run(
         manifest: RefCell::new(new_manifest(server)),
         upload_now: Notify::new(),
         uploaded_offset: Cell::new(0),
+        complete_ms: Cell::new(0),
         last_mark: RefCell::new(None),
     };
     let unwanted = async {
@@ -99,6 +104,11 @@ pub(super) async fn run(
     };
     let result = result.await;
     timeline.marks.close();
+    let manifest = timeline.manifest.take();
+    if manifest.snapshots.is_empty() && manifest.next_segment > 0 {
+        let id = &manifest.id;
+        tracing::warn!("The backup timeline {id} ended without a snapshot and cannot be restored");
+    }
     // The reader is gone, so the log may not be needed any more.
     let disable = run_exclusive_async(server, |executor| {
         executor.server.clone().update_log_state(&mut executor.effects.log);
@@ -109,7 +119,7 @@ pub(super) async fn run(
         }
     };
     tokio::select! { biased; () = stopped => {}, _ = disable => {} }
-    result
+    if timeline.marks.has_clock_changed() { Err(TimelineError::ClockChanged) } else { result }
 }
 
 impl Timeline {
@@ -169,7 +179,7 @@ impl Timeline {
 
     /// Uploads the log and the manifest until the timeline has ended.
     async fn upload_log(&self, reader: Reader) -> Result<(), TimelineError> {
-        let mut log = SegmentReader { reader, unused: Vec::new() };
+        let mut log = SegmentReader { reader, unused: Vec::new(), temporary: Default::default() };
         loop {
             let next_upload = Instant::now() + UPLOAD_INTERVAL;
             self.marks.record();
@@ -206,9 +216,8 @@ impl Timeline {
             let times = advancing.map(|mark| (mark.time_ms, mark.offset)).collect();
             let number = batch.first_segment + batch.segments.len() as u64;
             let header = SegmentHeader { timeline: self.id(), number, offset, marks: times };
-            let segment = log.read_segment(&header, len as usize)?;
-            batch.temporary.add(segment.len() as i64);
-            batch.segments.push(segment);
+            batch.temporary.add(len as i64);
+            batch.segments.push(log.read_segment(&header, len as usize)?);
             batch.marks.extend(marks);
         }
         batch.marks.extend(self.marks.take_until(batch.end));
@@ -240,6 +249,9 @@ impl Timeline {
         let previous = self.last_mark.replace(Some(mark.clone()));
         let is_unchanged = previous.is_some_and(|previous| previous.slots == mark.slots);
         manifest.time_ms = mark.time_ms;
+        if mark.is_complete {
+            self.complete_ms.set(mark.time_ms);
+        }
         match manifest.ownership.last_mut() {
             _ if mark.slots.is_empty() => {}
             Some(period) if is_unchanged => period.until_ms = mark.time_ms,
@@ -260,7 +272,10 @@ impl Timeline {
         status.record_success(Upload::Log, bytes);
         let mut snapshots = manifest.snapshots.iter().map(|snapshot| snapshot.time_ms);
         if let Some(snapshot_ms) = snapshots.rfind(|time_ms| *time_ms <= manifest.time_ms) {
-            status.restorable_ms = Some(manifest.time_ms);
+            let complete_ms = Some(self.complete_ms.get());
+            let is_restorable = complete_ms >= manifest.snapshots.first().map(|it| it.time_ms);
+            status.restorable_ms = if is_restorable { complete_ms } else { status.restorable_ms };
+            status.has_missing_slots = self.complete_ms.get() < manifest.time_ms;
             status.last_snapshot_ms = snapshot_ms;
         }
         Ok(())
@@ -286,11 +301,16 @@ struct SegmentReader {
     reader: Reader,
     /// Data that has been read but is not in a segment yet.
     unused: Vec<SharedBytes>,
+    /// Keeps the chunks from causing eviction between their removal from the log and their release.
+    temporary: TemporaryMemory,
 }
 
 impl SegmentReader {
     /// Encodes the next `len` bytes, which must be in the log already.
     fn read_segment(&mut self, header: &SegmentHeader, len: usize) -> Result<Bytes, TimelineError> {
+        let heap_bytes = |parts: &[SharedBytes]| parts.iter().map(SharedBytes::heap_bytes).sum();
+        // The log may drop a chunk as soon as it has been read.
+        self.temporary.add(len as i64);
         let mut parts = std::mem::take(&mut self.unused);
         let mut available: usize = parts.iter().map(|part| part.len()).sum();
         while available < len {
@@ -301,6 +321,7 @@ impl SegmentReader {
             available += more.iter().map(|part| part.len()).sum::<usize>();
             parts.extend(more);
         }
+        self.temporary.set(heap_bytes(&parts));
         let (mut used, mut left) = (Vec::new(), len);
         for part in &parts {
             let count = left.min(part.len());
@@ -310,7 +331,10 @@ impl SegmentReader {
                 self.unused.push(part.slice(count..part.len()));
             }
         }
-        Ok(encode_segment(header, &used))
+        let segment = encode_segment(header, &used);
+        drop(parts);
+        self.temporary.set(heap_bytes(&self.unused));
+        Ok(segment)
     }
 }
 

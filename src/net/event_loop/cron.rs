@@ -16,6 +16,12 @@ use crate::session::{ClientFlags, ClientInfo, Message};
 /// Minimum number of clients that one cron tick visits.
 const CLIENTS_PER_TICK_MIN: usize = 5;
 
+/// Returns `true` if a deadline that was set at most one second ahead has passed. One that is
+/// further ahead counts as passed, because the system clock has been set back.
+pub(super) fn is_due(deadline_ms: u64, now_ms: u64) -> bool {
+    !(1..=1000).contains(&deadline_ms.saturating_sub(now_ms))
+}
+
 impl EventLoop {
     pub(super) fn cron(&mut self) {
         let now = self.executor.now_ms;
@@ -27,7 +33,7 @@ impl EventLoop {
         }
         // There is no wake-up when a pause times out.
         self.retry_all();
-        let is_new_second = now >= self.next_second_ms;
+        let is_new_second = is_due(self.next_second_ms, now);
         if is_new_second {
             self.next_second_ms = now + 1000;
             self.close_idle();
@@ -183,5 +189,14 @@ impl EventLoop {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn cron_runs_after_the_clock_is_set_back() {
+        let due = [6000, 5000, 4999, 4000, 3999].map(|now_ms| super::is_due(5000, now_ms));
+        assert_eq!(due, [true, true, false, false, true]);
     }
 }

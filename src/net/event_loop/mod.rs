@@ -277,7 +277,7 @@ impl EventLoop {
             self.check_log_waiters();
         }
         self.run_timers();
-        if self.executor.now_ms >= self.next_tick_ms {
+        if cron::is_due(self.next_tick_ms, self.executor.now_ms) {
             let start = self.executor.ticks();
             self.cron();
             self.executor.stats.cron_ticks.add(self.executor.ticks().wrapping_sub(start));

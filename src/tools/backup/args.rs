@@ -42,9 +42,9 @@ pub(super) enum Action {
     #[command(after_help = DETAILS)]
     Verify {
         url: String,
-        /// Checks only this backup or timeline.
+        /// Checks only this backup or timeline. It can be repeated.
         #[arg(long)]
-        id: Option<String>,
+        id: Vec<String>,
     },
     /// Restores a backup or RDB files into an empty server or cluster of any size.
     #[command(after_help = DETAILS)]
@@ -63,9 +63,9 @@ pub(super) struct RestoreArgs {
     /// "2026-01-31 12:00:00" in local time, or a Unix time in seconds or milliseconds.
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub(super) at: Option<u64>,
-    /// Uses only this backup or timeline.
+    /// Uses only this backup or timeline. Repeat it for the timelines of several shards.
     #[arg(long)]
-    pub(super) id: Option<String>,
+    pub(super) id: Vec<String>,
     /// Restores an earlier state of the slots that have no backup at that time, or omits them.
     #[arg(long)]
     pub(super) allow_gaps: bool,

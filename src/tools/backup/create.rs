@@ -20,7 +20,7 @@ use crate::backup::format::{
 use crate::tools::cluster::{Connector, Deployment, Error, Node, RawStream, Result, Session};
 
 /// The length of the marker that ends a snapshot of unknown length.
-const MARKER_BYTES: usize = 40;
+pub(super) const MARKER_BYTES: usize = 40;
 const LINE_BYTES_MAX: u64 = 4096;
 const READ_BYTES: usize = 256 * 1024;
 

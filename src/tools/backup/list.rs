@@ -4,9 +4,9 @@ use serde_json::json;
 use tsubame_storage::stats::human_bytes;
 
 use crate::backup::Store;
-use crate::backup::catalog::Catalog;
+use crate::backup::catalog::{Catalog, Goal};
 use crate::backup::format::format_time;
-use crate::tools::cluster::{Report, Result, Session};
+use crate::tools::cluster::{Report, Result, Session, describe_slots};
 
 pub(super) async fn run(session: &Session, store: &Store) -> Result<()> {
     let (report, catalog) = (&session.report, Catalog::load(store).await?);
@@ -59,4 +59,8 @@ fn show_windows(report: &Report, catalog: &Catalog) {
         json!({ "from": from, "until": until })
     });
     report.set("windows", rows.collect());
+    let missing = catalog.select(Goal::Latest).missing;
+    if catalog.latest_ms().is_some() && !missing.is_empty() {
+        report.warn(format!("no timeline has {}", describe_slots(&missing)));
+    }
 }

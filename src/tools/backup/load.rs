@@ -25,6 +25,8 @@ pub(super) struct Contents {
     databases: BTreeSet<u32>,
     /// The size of the largest request, and the name of its key.
     largest: (usize, Vec<u8>),
+    /// The key with the shortest payload.
+    smallest: Option<Key>,
     /// Without duplicates. Of two versions of a library, the one from the later file comes later.
     libraries: Vec<Vec<u8>>,
 }
@@ -69,7 +71,10 @@ impl Contents {
                 self.databases.insert(key.database);
                 let bytes = key.payload.len() + key.name.len() + REQUEST_OVERHEAD_BYTES;
                 if bytes > self.largest.0 {
-                    self.largest = (bytes, key.name);
+                    self.largest = (bytes, key.name.clone());
+                }
+                if self.smallest.as_ref().is_none_or(|it| key.payload.len() < it.payload.len()) {
+                    self.smallest = Some(key);
                 }
             }
         }
@@ -100,7 +105,7 @@ impl Target {
         }
     }
 
-    /// Fails if the target lacks a database or would refuse the largest key.
+    /// Fails if the target lacks a database, or would refuse `RESTORE` or the largest key.
     pub(super) async fn check(&mut self, contents: &Contents) -> Result<()> {
         let Deployment { connector, address, primaries, .. } = &self.deployment;
         for database in &contents.databases {
@@ -121,7 +126,9 @@ impl Target {
                 }
             }
         }
-        Ok(())
+        // A key that has already expired is not created.
+        let probe = contents.smallest.clone().map(|key| Key { expires_at_ms: Some(1), ..key });
+        self.write(probe.as_slice()).await
     }
 
     pub(super) async fn load(

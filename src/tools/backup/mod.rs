@@ -23,14 +23,17 @@ use crate::backup::{Store, StoreError};
 pub(super) fn run(args: Args) -> io::Result<()> {
     let session = Session::new(&args.common)?;
     let interrupt = Interrupt::register()?;
-    let result = block_on(interrupt.or(async {
+    let result = block_on(async {
+        let session = &session;
         match &args.action {
-            Action::Create { url, from } => create::run(&session, &open(url)?, from).await,
-            Action::List { url } => list::run(&session, &open(url)?).await,
-            Action::Verify { url, id } => verify::run(&session, &open(url)?, id.as_deref()).await,
-            Action::Restore(args) => restore::run(&session, args).await,
+            Action::Create { url, from } => {
+                interrupt.or(create::run(session, &open(url)?, from)).await
+            }
+            Action::List { url } => interrupt.or(list::run(session, &open(url)?)).await,
+            Action::Verify { url, id } => interrupt.or(verify::run(session, &open(url)?, id)).await,
+            Action::Restore(args) => restore::run(session, args, &interrupt).await,
         }
-    }))?;
+    })?;
     session.report.finish(result.as_ref().err());
     Ok(result?)
 }
@@ -50,17 +53,28 @@ fn open(url: &str) -> Result<Store> {
     Ok(Store::open(&path.map_err(file_error(Path::new(url)))?.to_string_lossy())?)
 }
 
-/// Reads the catalog, or only the backup or timeline `id`. Fails if that leaves nothing.
-async fn load_catalog(store: &Store, id: Option<&str>) -> Result<Catalog> {
+/// Reads the catalog, limited to `ids` unless that is empty. Fails if that leaves nothing.
+async fn load_catalog(store: &Store, ids: &[String]) -> Result<Catalog> {
     let mut catalog = Catalog::load(store).await?;
-    if let Some(id) = id {
-        catalog.backups.retain(|backup| backup.id == id);
-        catalog.timelines.retain(|timeline| timeline.id == id);
-        catalog.damaged.retain(|(damaged_id, _)| damaged_id == id);
+    if !ids.is_empty() {
+        catalog.backups.retain(|backup| ids.contains(&backup.id));
+        catalog.timelines.retain(|timeline| ids.contains(&timeline.id));
+        catalog.damaged.retain(|(id, _)| ids.contains(id));
+    }
+    let is_found = |id: &&String| {
+        let (backups, timelines) = (catalog.backups.iter(), catalog.timelines.iter());
+        let damaged = catalog.damaged.iter().map(|(id, _)| id);
+        backups
+            .map(|it| &it.id)
+            .chain(timelines.map(|it| &it.id))
+            .chain(damaged)
+            .any(|it| it == *id)
+    };
+    if let Some(id) = ids.iter().find(|id| !is_found(id)) {
+        return Err(Error::Other(format!("{} has no backup with the ID {id}", store.url())));
     }
     if catalog.backups.is_empty() && catalog.latest_ms().is_none() && catalog.damaged.is_empty() {
-        let name = id.map_or(String::new(), |id| format!(" with the ID {id}"));
-        return Err(Error::Other(format!("{} has no complete backup{name}", store.url())));
+        return Err(Error::Other(format!("{} has no complete backup", store.url())));
     }
     Ok(catalog)
 }

@@ -11,6 +11,7 @@ use tsubame_storage::keyspace::{FromConfig, key_slot};
 use tsubame_storage::rdb::{self, Decoded, Encoder, Format, Item, Parser, Record};
 use tsubame_types::Limits;
 
+use super::create::MARKER_BYTES;
 use super::file_error;
 use crate::tools::cluster::{Error, Result};
 
@@ -31,6 +32,7 @@ pub(super) enum Entry {
     Library(Vec<u8>),
 }
 
+#[derive(Clone)]
 pub(super) struct Key {
     pub(super) database: u32,
     pub(super) name: Vec<u8>,
@@ -91,7 +93,14 @@ impl Entries<'_> {
                 Item::ModuleAux { module, is_empty: false } => {
                     return Err(format!("the data of module {module} is not supported").into());
                 }
-                Item::End => return Ok(None),
+                Item::End => {
+                    // A snapshot that was saved from a replication stream may end with a marker.
+                    let len = std::fs::metadata(&self.file.path)?.len();
+                    return match len.saturating_sub(self.parser.position()) as usize {
+                        0 | MARKER_BYTES => Ok(None),
+                        _ => Err("it continues after the snapshot, as an AOF does".into()),
+                    };
+                }
                 Item::Aux { .. }
                 | Item::ResizeDb { .. }
                 | Item::SlotInfo { .. }

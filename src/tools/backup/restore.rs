@@ -6,6 +6,7 @@
 use std::path::Path;
 
 use serde_json::json;
+use tsubame_base::sys::unix_ms;
 use tsubame_cluster::SlotSet;
 
 use super::args::RestoreArgs;
@@ -15,33 +16,21 @@ use super::stage::{WorkDir, stage_shard, stage_source};
 use super::{load_catalog, open};
 use crate::backup::Store;
 use crate::backup::catalog::{Catalog, Goal, Selection};
-use crate::backup::format::{BackupManifest, format_time};
-use crate::tools::cluster::{Error, Report, Result, Session, describe_slots};
+use crate::backup::format::{BackupManifest, TimelineManifest, format_time};
+use crate::tools::cluster::{Error, Interrupt, Report, Result, Session, describe_slots};
 
-pub(super) async fn run(session: &Session, args: &RestoreArgs) -> Result<()> {
+/// The clocks of the servers may be this far ahead of the clock of the tool.
+const CLOCK_TOLERANCE_MS: u64 = 10_000;
+
+pub(super) async fn run(
+    session: &Session,
+    args: &RestoreArgs,
+    interrupt: &Interrupt,
+) -> Result<()> {
     let report = &session.report;
-    // This refuses a wrong target before the download.
-    Target::connect(session, &args.to).await?;
     let dir = WorkDir::create(&args.work_dir.clone().unwrap_or_else(std::env::temp_dir))?;
-    let files = match &args.sources[..] {
-        [url] if !Path::new(url).is_file() && !url.ends_with(".rdb") => {
-            stage_backup(report, &open(url)?, args, &dir).await?
-        }
-        paths => plain_files(paths, args)?,
-    };
-    let contents = Contents::read(&files).await?;
+    let (files, contents, target) = interrupt.or(prepare(session, args, &dir)).await?;
     let Contents { keys, expired, .. } = contents;
-    let is_chosen = args.at.is_some() || args.id.is_some() || files[0].slots.is_none();
-    if keys == 0 && !is_chosen {
-        // A server that replaces a lost one starts a backup of its own, empty data set.
-        return Err(Error::Other(
-            "the newest backup has no keys. Run `tsubame backup list`, and choose an earlier one \
-             with --at or --id"
-                .to_owned(),
-        ));
-    }
-    let mut target = Target::connect(session, &args.to).await?;
-    target.check(&contents).await?;
     report.set("restore", json!({ "keys": keys, "expired_keys": expired }));
     if expired > 0 {
         report.say(&format!("Skip {expired} key(s) whose expiry time has passed"));
@@ -51,7 +40,7 @@ pub(super) async fn run(session: &Session, args: &RestoreArgs) -> Result<()> {
         report.say("This was a dry run. Nothing has changed.");
         return Ok(());
     }
-    target.load(session, &files, &contents).await.map_err(|error| {
+    interrupt.or(target.load(session, &files, &contents)).await.map_err(|error| {
         let advice = "The target is incomplete: empty it before you restore again";
         Error::Other(format!("{}. {advice}", error.to_string().trim_end_matches('.')))
     })?;
@@ -59,8 +48,37 @@ pub(super) async fn run(session: &Session, args: &RestoreArgs) -> Result<()> {
     Ok(())
 }
 
+/// Does everything that leaves the target unchanged.
+async fn prepare(
+    session: &Session,
+    args: &RestoreArgs,
+    dir: &WorkDir,
+) -> Result<(Vec<RdbFile>, Contents, Target)> {
+    // This refuses a wrong target before the download.
+    Target::connect(session, &args.to).await?;
+    let files = match &args.sources[..] {
+        [url] if !Path::new(url).is_file() && !url.ends_with(".rdb") => {
+            stage_backup(&session.report, &open(url)?, args, dir).await?
+        }
+        paths => plain_files(paths, args)?,
+    };
+    let contents = Contents::read(&files).await?;
+    let is_chosen = args.at.is_some() || !args.id.is_empty() || files[0].slots.is_none();
+    if contents.keys == 0 && !is_chosen {
+        // A server that replaces a lost one starts a backup of its own, empty data set.
+        return Err(Error::Other(
+            "the newest backup has no keys. Run `tsubame backup list`, and choose an earlier one \
+             with --at or --id"
+                .to_owned(),
+        ));
+    }
+    let mut target = Target::connect(session, &args.to).await?;
+    target.check(&contents).await?;
+    Ok((files, contents, target))
+}
+
 fn plain_files(paths: &[String], args: &RestoreArgs) -> Result<Vec<RdbFile>> {
-    if args.at.is_some() || args.id.is_some() {
+    if args.at.is_some() || !args.id.is_empty() {
         return Err(Error::Other("--at and --id need a backup URL, not RDB files".to_owned()));
     }
     let file = |path: &String| RdbFile { path: path.into(), name: path.clone(), slots: None };
@@ -74,7 +92,7 @@ async fn stage_backup(
     args: &RestoreArgs,
     dir: &WorkDir,
 ) -> Result<Vec<RdbFile>> {
-    let catalog = load_catalog(store, args.id.as_deref()).await?;
+    let catalog = load_catalog(store, &args.id).await?;
     for (_, error) in &catalog.damaged {
         allow_gap(report, args, error.to_string())?;
     }
@@ -90,8 +108,11 @@ async fn stage_backup(
         }
         return Ok(files);
     }
-    let mut selection = catalog.select(args.at.map_or(Goal::Latest, Goal::At));
+    let mut selection = catalog.select(choose_goal(report, args, &catalog)?);
     check_selection(report, args, &catalog, &selection)?;
+    if args.at.is_none() {
+        warn_about_restarts(report, &catalog, &selection);
+    }
     // The newest version of a function library is loaded last.
     selection.sources.sort_by_key(|source| source.time_ms);
     for (number, source) in selection.sources.iter().enumerate() {
@@ -100,11 +121,50 @@ async fn stage_backup(
         report.say(&format!("Read {slots} from the timeline {id} as of {time}"));
         let slots = source.slots.ranges();
         report.step(json!({ "action": "read", "id": id, "time": time, "slots": slots }));
-        let (file, failures) = stage_source(store, source, path(number)).await?;
+        let (file, failures) = stage_source(report, store, source, path(number)).await?;
         failures.map_or(Ok(()), |problem| allow_gap(report, args, problem))?;
         files.push(file);
     }
     Ok(files)
+}
+
+fn choose_goal(report: &Report, args: &RestoreArgs, catalog: &Catalog) -> Result<Goal> {
+    let is_ahead = |time_ms: &u64| *time_ms > unix_ms() + CLOCK_TOLERANCE_MS;
+    match (args.at, catalog.latest_ms().filter(is_ahead)) {
+        (Some(time_ms), _) => Ok(Goal::At(time_ms)),
+        (None, None) => Ok(Goal::Latest),
+        // The timeline that ends last may not be the newest one.
+        (None, Some(latest_ms)) => {
+            let end = format_time(latest_ms);
+            allow_gap(
+                report,
+                args,
+                format!("a clock is wrong: the backup ends in the future, at {end}"),
+            )?;
+            Ok(Goal::At(unix_ms()))
+        }
+    }
+}
+
+/// Warns if the newest state may not be the one that the user expects.
+fn warn_about_restarts(report: &Report, catalog: &Catalog, selection: &Selection<'_>) {
+    for source in selection.sources.iter().filter(|it| it.timeline.has_started_empty) {
+        let start_ms = source.snapshots()[0].time_ms;
+        let earlier = catalog.select(Goal::At(start_ms.saturating_sub(1)));
+        if !source.slots.difference(&earlier.missing).is_empty() {
+            let (id, start) = (&source.timeline.id, format_time(start_ms));
+            report.warn(format!(
+                "the primary of the timeline {id} had no keys at {start}. If it had lost its data, \
+                 restore an earlier time with --at"
+            ));
+        }
+    }
+    let oldest_ms = selection.sources.iter().map(|source| source.time_ms).min().unwrap_or(0);
+    let is_unusable = |it: &&TimelineManifest| it.snapshots.is_empty() && it.next_segment > 0;
+    for timeline in catalog.timelines.iter().filter(is_unusable).filter(|it| it.time_ms > oldest_ms)
+    {
+        report.warn(format!("the timeline {} has newer writes, but no snapshot", timeline.id));
+    }
 }
 
 /// Fails unless the selection is the complete state at its time, or `--allow-gaps` accepts less.
@@ -124,11 +184,10 @@ fn check_selection(
         };
         return Err(Error::Other(format!("cannot restore {time}: {cause}")));
     }
-    if !selection.conflicting.is_empty() {
-        let ids: Vec<_> = selection.conflicting.iter().map(|it| it.id.as_str()).collect();
+    if let Some([first, second]) = selection.conflicting {
         return Err(Error::Other(format!(
-            "several servers were primaries at {time}. Choose one timeline with --id: {}",
-            ids.join(", ")
+            "the timelines {} and {} had the same slots at {time}. Choose the timelines with --id",
+            first.id, second.id
         )));
     }
     let stale = selection.sources.iter().filter(|source| source.is_stale);

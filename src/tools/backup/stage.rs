@@ -13,11 +13,11 @@ use super::rdb_file::RdbFile;
 use super::{file_error, replay};
 use crate::backup::catalog::Source;
 use crate::backup::format::{
-    BackupManifest, FileInfo, SegmentHeader, TimelineManifest, decode_segment, segment_name,
-    shard_name, snapshot_name,
+    BackupManifest, FileInfo, SegmentHeader, Snapshot, TimelineManifest, decode_segment,
+    segment_name, shard_name, snapshot_name,
 };
 use crate::backup::{Store, StoreError};
-use crate::tools::cluster::Result;
+use crate::tools::cluster::{Error, Report, Result};
 
 /// The number of concurrent reads of segments.
 const READS_MAX: usize = 16;
@@ -59,32 +59,40 @@ pub(super) async fn stage_shard(
 /// Writes the state of a timeline at one time to `path`. Also returns a description of the commands
 /// that failed in the replay, if there are any.
 pub(super) async fn stage_source(
+    report: &Report,
     store: &Store,
     source: &Source<'_>,
     path: PathBuf,
 ) -> Result<(RdbFile, Option<String>)> {
-    let snapshot = source.snapshot();
-    let name = snapshot_name(&source.timeline.id, snapshot.number);
-    download(store, &name, &snapshot.file, &path).await?;
+    let mut snapshots = source.snapshots().iter().rev().peekable();
+    let (snapshot, name) = loop {
+        let snapshot = snapshots.next().expect("a source has a snapshot");
+        let name = snapshot_name(&source.timeline.id, snapshot.number);
+        match download(store, &name, &snapshot.file, &path).await {
+            Ok(()) => break (snapshot, name),
+            // An earlier snapshot and a longer log give the same state.
+            Err(DownloadError::Store(error)) if error.is_damage() && snapshots.peek().is_some() => {
+                report.warn(format!("{error}. The previous snapshot is used"));
+            }
+            Err(error) => return Err(error.into()),
+        }
+    };
     let log_path = path.with_extension("aof");
-    let failures = match download_log(store, source, &log_path).await? {
+    let failures = match download_log(store, source, snapshot, &log_path).await? {
         0 => None,
         _ => replay::apply_log(source.timeline, &path, &log_path).await?,
     };
     Ok((RdbFile { path, name, slots: Some(source.slots.clone()) }, failures))
 }
 
-/// Returns the names and contents of the segments from `first` on, in order.
+/// Returns the numbers and contents of the segments from `first` on, in order.
 pub(super) fn segments(
     store: &Store,
     timeline: &TimelineManifest,
     first: u64,
-) -> impl Stream<Item = (String, Result<Bytes, StoreError>)> {
-    let get = move |number| async move {
-        let name = segment_name(&timeline.id, number);
-        let object = store.get(&name).await;
-        (name, object)
-    };
+) -> impl Stream<Item = (u64, Result<Bytes, StoreError>)> {
+    let get =
+        move |number| async move { (number, store.get(&segment_name(&timeline.id, number)).await) };
     stream::iter(first..timeline.next_segment).map(get).buffered(READS_MAX)
 }
 
@@ -103,13 +111,13 @@ impl<'a> LogReader<'a> {
 
     pub(super) fn decode(
         &mut self,
-        name: &str,
+        number: u64,
         object: Result<Bytes, StoreError>,
     ) -> Result<(SegmentHeader, Bytes), StoreError> {
-        let previous_end = self.end.take();
+        let (name, previous_end) = (&segment_name(&self.timeline.id, number), self.end.take());
         let (header, log) =
             decode_segment(object?).map_err(|cause| self.store.corrupt(name, cause))?;
-        if name != segment_name(&self.timeline.id, header.number)
+        if header.number != number
             || header.timeline != self.timeline.id
             || previous_end.is_some_and(|end| end != header.offset)
         {
@@ -120,21 +128,47 @@ impl<'a> LogReader<'a> {
     }
 }
 
-async fn download(store: &Store, name: &str, expected: &FileInfo, path: &Path) -> Result<()> {
+#[derive(Debug, thiserror::Error)]
+enum DownloadError {
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    File(#[from] Error),
+}
+
+impl From<DownloadError> for Error {
+    fn from(error: DownloadError) -> Self {
+        Self::Other(error.to_string())
+    }
+}
+
+async fn download(
+    store: &Store,
+    name: &str,
+    expected: &FileInfo,
+    path: &Path,
+) -> Result<(), DownloadError> {
     let mut file = File::create(path).map_err(file_error(path))?;
-    store.download(name, expected, |chunk| file.write_all(chunk).map_err(file_error(path))).await
+    let write = |chunk: &[u8]| Ok(file.write_all(chunk).map_err(file_error(path))?);
+    store.download(name, expected, write).await
 }
 
 /// Writes the log from the snapshot point to the last mark at or before the source's time. Returns
 /// its length.
-async fn download_log(store: &Store, source: &Source<'_>, path: &Path) -> Result<u64> {
-    let (snapshot, mut log) = (source.snapshot(), LogReader::new(store, source.timeline));
+async fn download_log(
+    store: &Store,
+    source: &Source<'_>,
+    snapshot: &Snapshot,
+    path: &Path,
+) -> Result<u64> {
+    let mut log = LogReader::new(store, source.timeline);
     let mut file = File::create(path).map_err(file_error(path))?;
     let (mut written_offset, mut cut_offset) = (snapshot.offset, snapshot.offset);
     let mut segments = pin!(segments(store, source.timeline, snapshot.first_segment));
-    while let Some((name, object)) = segments.next().await {
-        let (header, bytes) = log.decode(&name, object)?;
+    while let Some((number, object)) = segments.next().await {
+        let (header, bytes) = log.decode(number, object)?;
         let Some(skipped) = written_offset.checked_sub(header.offset) else {
+            let name = segment_name(&source.timeline.id, number);
             return Err(store.corrupt(&name, "it starts after the snapshot point").into());
         };
         let new = &bytes[skipped.min(bytes.len() as u64) as usize..];

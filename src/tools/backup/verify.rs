@@ -7,7 +7,8 @@ use serde_json::json;
 
 use super::load_catalog;
 use super::stage::{LogReader, segments};
-use crate::backup::format::{FileInfo, TimelineManifest, shard_name, snapshot_name};
+use crate::backup::catalog::Catalog;
+use crate::backup::format::{FileInfo, Snapshot, TimelineManifest, shard_name, snapshot_name};
 use crate::backup::{Store, StoreError};
 use crate::tools::cluster::{Error, Result, Session};
 
@@ -26,7 +27,7 @@ impl Findings {
     fn add(&mut self, result: Result<(), StoreError>) -> Result<()> {
         self.objects += 1;
         match result {
-            Err(error @ (StoreError::Missing { .. } | StoreError::Corrupt { .. })) => {
+            Err(error) if error.is_damage() => {
                 self.damaged += 1;
                 if self.problems.len() < PROBLEMS_MAX {
                     self.problems.push(error.to_string());
@@ -38,8 +39,8 @@ impl Findings {
     }
 }
 
-pub(super) async fn run(session: &Session, store: &Store, id: Option<&str>) -> Result<()> {
-    let (report, catalog) = (&session.report, load_catalog(store, id).await?);
+pub(super) async fn run(session: &Session, store: &Store, ids: &[String]) -> Result<()> {
+    let (report, catalog) = (&session.report, load_catalog(store, ids).await?);
     let mut findings = Findings::default();
     for (_, error) in catalog.damaged {
         findings.add(Err(error))?;
@@ -71,15 +72,30 @@ async fn check_timeline(
     timeline: &TimelineManifest,
     findings: &mut Findings,
 ) -> Result<()> {
+    // The primary deletes expired objects meanwhile. Those are before its current first snapshot.
+    let has_expired = async |result: &Result<(), StoreError>,
+                             is_before: &dyn Fn(&Snapshot) -> bool| {
+        if !matches!(result, Err(StoreError::Missing { .. })) {
+            return Ok::<_, Error>(false);
+        }
+        let current = Catalog::reload(store, &timeline.id).await?.unwrap_or_default();
+        Ok(current.snapshots.first().is_none_or(is_before))
+    };
     for snapshot in &timeline.snapshots {
         let name = snapshot_name(&timeline.id, snapshot.number);
-        findings.add(check_file(store, &name, &snapshot.file).await)?;
+        let result = check_file(store, &name, &snapshot.file).await;
+        if !has_expired(&result, &|first| snapshot.number < first.number).await? {
+            findings.add(result)?;
+        }
     }
-    let Some(first) = timeline.snapshots.first() else { return Ok(()) };
-    let mut segments = pin!(segments(store, timeline, first.first_segment));
+    let Some(Snapshot { first_segment, .. }) = timeline.snapshots.first() else { return Ok(()) };
+    let mut segments = pin!(segments(store, timeline, *first_segment));
     let mut log = LogReader::new(store, timeline);
-    while let Some((name, object)) = segments.next().await {
-        findings.add(log.decode(&name, object).map(drop))?;
+    while let Some((number, object)) = segments.next().await {
+        let result = log.decode(number, object).map(drop);
+        if !has_expired(&result, &|first| number < first.first_segment).await? {
+            findings.add(result)?;
+        }
     }
     Ok(())
 }

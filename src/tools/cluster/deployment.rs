@@ -89,8 +89,12 @@ impl Deployment {
     pub(in crate::tools) async fn check_unchanged(&self) -> Result<()> {
         self.check_primaries().await?;
         for node in self.primaries.iter().filter(|_| !self.owners.is_empty()) {
-            if slot_owners(&View::read(node).await?.members) != self.owners {
+            let members = View::read(node).await?.members;
+            if slot_owners(&members) != self.owners {
                 return Err(changed(node, "reports a failover or moved slots"));
+            }
+            if members.iter().any(|member| member.has_open_slots) {
+                return Err(changed(node, "has importing or migrating slots"));
             }
         }
         Ok(())

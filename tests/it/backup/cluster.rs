@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use serde_json::Value;
 use tsubame_base::sys::unix_ms;
 
-use super::{Storage, address, checkpoint, data, info, mark_time, start_target, wait_for_upload};
+use super::{Storage, address, data, info, mark_time, start_target, wait_for_upload};
 use crate::cluster::node_text;
 use crate::cluster_tool::with_client;
 use crate::slot_migration::{ok, run};
@@ -134,9 +134,17 @@ fn slot_that_is_split_between_two_nodes_is_a_gap() {
     ok(source, &format!("CLUSTER SETSLOT 3300 MIGRATING {}", ids[1]));
     let migrate = |key| ok(source, &format!("MIGRATE 127.0.0.1 {} {key} 0 60000", target.port));
     migrate("{b}1");
-    let opened_ms = unix_ms();
-    wait_until("the tolerance for a handover has passed", || unix_ms() > opened_ms + 1000);
-    let time_ms = checkpoint(&[source, target]);
+    for node in &nodes {
+        wait_until("the status shows the open slot", || info(node, "backup_status") == "waiting");
+    }
+    // This is beyond the tolerance for a handover.
+    let time_ms = unix_ms() + 1000;
+    let is_uploaded = |node: &Server| {
+        info(node, "backup_last_upload_time")
+            .parse()
+            .is_ok_and(|it: u64| it * 1000 > time_ms + 2000)
+    };
+    wait_until("that time has been uploaded", || nodes.iter().all(is_uploaded));
     let empty = start_target();
     storage.fail(&format!("restore URL --to {} --at {time_ms}", address(&empty)), "(3300-3300)");
     storage.fail(&format!("create URL --from {}", address(source)), "migrating slots");

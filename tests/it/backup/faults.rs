@@ -66,8 +66,15 @@ fn plain_files_are_checked_against_each_other_and_the_target() {
     storage.fail(&restore(&[&files[0]], &small), "cannot use database 1");
     run(&mut target.client(), "CONFIG SET proto-max-bulk-len 1mb");
     storage.fail(&both, "Raise proto-max-bulk-len");
+    run(&mut target.client(), "CONFIG SET proto-max-bulk-len 9mb");
+    run(&mut target.client(), "ACL SETUSER default -restore");
+    storage.fail(&format!("{both} --dry-run"), "NOPERM");
+    run(&mut target.client(), "ACL SETUSER default +restore");
+    let (aof, snapshot) = (storage.dir.join("old.aof"), std::fs::read(&files[0]).expect("a file"));
+    std::fs::write(&aof, [&snapshot[..], b"*1\r\n$8\r\nFLUSHALL\r\n"].concat()).expect("a file");
+    storage.fail(&restore(&[&aof.to_string_lossy()], &target), "as an AOF does");
     assert!(data(&[&target]).is_empty());
-    let line = "CONFIG SET proto-max-bulk-len 9mb maxmemory-policy allkeys-lru maxmemory";
+    let line = "CONFIG SET maxmemory-policy allkeys-lru maxmemory";
     let used: u64 = info(&target, "used_memory").parse().expect("a number");
     run(&mut target.client(), &format!("{line} {}", used + (3 << 20)));
     storage.fail(&both, "The target is incomplete");
@@ -138,6 +145,44 @@ fn aof_rewrite_that_finishes_during_a_shutdown_loses_no_write() {
     wait_until("the server exits", || server.has_exited());
     server.start_again(&aof);
     assert_eq!(run(&mut server.client(), "DBSIZE"), ":50001");
+}
+
+#[test]
+fn missing_snapshot_is_replaced_by_the_previous_one_and_more_of_the_log() {
+    let storage = Storage::directory();
+    let mut server = storage.start_server(&["--backup-snapshot-interval", "1"]);
+    let snapshots = || {
+        let files = storage.files().into_iter();
+        Vec::from_iter(files.filter(|file| file.extension().is_some_and(|it| it == "rdb")))
+    };
+    wait_for_upload(&[&server]);
+    fill(&server, "");
+    wait_until("there is a second snapshot", || snapshots().len() > 1);
+    wait_for_upload(&[&server]);
+    let before = data(&[&server]);
+    server.restart(&[]);
+    snapshots()[1..].iter().for_each(|file| std::fs::remove_file(file).expect("a file"));
+    assert_eq!(storage.restore(""), before);
+    storage.fail("verify URL", "is missing");
+}
+
+#[test]
+fn uploads_cause_no_eviction() {
+    let storage = Storage::directory();
+    let server = storage.start_server(&["--backup-snapshot-interval", "1"]);
+    let (mut client, value) = (server.client(), "x".repeat(100_000));
+    let mut overwrite = || {
+        (0..200).for_each(|key| _ = client.call(&["SET", &key.to_string(), &value]));
+        wait_for_upload(&[&server]);
+    };
+    overwrite();
+    // The log of that pass may not have been freed yet.
+    let used = || info(&server, "used_memory").parse::<u64>().expect("a number");
+    wait_until("the buffers are freed", || used() < 30 << 20);
+    let line = format!("CONFIG SET maxmemory-policy allkeys-lru maxmemory {}", used() + (3 << 20));
+    assert_eq!(run(&mut server.client(), &line), "+OK");
+    (0..3).for_each(|_| overwrite());
+    assert_eq!(info(&server, "evicted_keys"), "0");
 }
 
 #[test]

@@ -114,6 +114,11 @@ fn shutdown_uploads_the_last_write_and_an_empty_restart_hides_nothing() {
     let list = storage.succeed("list URL");
     let until = list["windows"][0]["until"].as_str().expect("a window");
     assert_eq!(storage.restore(&format!("--at {until}")), before);
+    run(&mut server.client(), "SET new 1");
+    wait_for_upload(&[&server]);
+    let target = start_target();
+    let report = storage.succeed(&format!("restore URL --to {}", address(&target)));
+    assert!(report["warnings"].to_string().contains("had no keys"), "{report:#}");
 }
 
 /// These changes are not in the log, so each needs a new snapshot.
