@@ -32,6 +32,10 @@ pub(super) async fn health(State(admin): State<Arc<AdminServer>>) -> ProbeRespon
 /// Readiness: succeeds if the dataset is loaded and, on a replica, the first sync is complete. A
 /// replica that has lost its primary stays ready, because it may be promoted, unless it refuses to
 /// serve stale data.
+///
+/// A cluster node must also have joined a cluster, which means that it knows the owner of a slot. It
+/// can then serve or redirect clients, even without slots of its own. The state of other nodes is
+/// ignored: one failed shard would otherwise make all nodes unready and block their restart.
 pub(super) async fn ready(State(admin): State<Arc<AdminServer>>) -> ProbeResponse {
     let server = &admin.server;
     if server.is_stopping() || Shutdown::of(server).deadline_ms().is_some() {
@@ -39,6 +43,9 @@ pub(super) async fn ready(State(admin): State<Arc<AdminServer>>) -> ProbeRespons
     }
     if server.status.is_rejecting(RejectReason::Loading) {
         return unavailable("loading\n");
+    }
+    if server.cluster.as_ref().is_some_and(|cluster| !cluster.map().has_assigned_slots()) {
+        return unavailable("has not joined a cluster\n");
     }
     match server.promotion_blocker() {
         Some(PromotionBlocker::IncompleteSync) => return unavailable("synchronizing\n"),

@@ -158,6 +158,29 @@ fn probes_follow_the_replication_state() {
 }
 
 #[test]
+fn cluster_node_is_ready_once_it_knows_the_owner_of_a_slot() {
+    let is_outside = |node: &AdminServer| node.get("/ready").body == "has not joined a cluster\n";
+    let options = ["--cluster-enabled", "yes", "--cluster-node-timeout", "1000"];
+    let first = AdminServer::start(&options);
+    let seed = format!("127.0.0.1:{}", first.server.port);
+    let second = AdminServer::start(&[&options[..], &["--cluster-join", &seed]].concat());
+    let client = &mut second.server.client();
+    wait_until("the nodes have met", || {
+        call(client, "CLUSTER SHARDS").contains(&first.server.port.to_string())
+    });
+    assert!(is_outside(&first) && is_outside(&second));
+    assert_eq!([first.get("/ready").status, first.get("/health").status], [503, 200]);
+    assert_replies(&mut first.server.client(), &[("CLUSTER ADDSLOTSRANGE 0 16383", "+OK")]);
+    first.get("/ready").assert_is(200, "ready\n");
+    wait_until("the node without slots is ready", || second.get("/ready").status == 200);
+    drop(first);
+    wait_until("the cluster is down", || call(client, "GET a").starts_with("-CLUSTERDOWN"));
+    second.get("/ready").assert_is(200, "ready\n");
+    assert_replies(client, &[("CLUSTER RESET HARD", "+OK")]);
+    assert!(is_outside(&second));
+}
+
+#[test]
 fn loading_server_is_healthy_but_not_ready() {
     let mut admin = AdminServer::start(&["--enable-debug-command", "yes"]);
     assert_replies(&mut admin.server.client(), &[("DEBUG POPULATE 1000", "+OK"), ("SAVE", "+OK")]);

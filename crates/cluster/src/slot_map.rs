@@ -214,6 +214,11 @@ impl SlotMap {
         self.ok
     }
 
+    /// Returns `true` if any slot has an owner, which may be another node or a failed one.
+    pub fn has_assigned_slots(&self) -> bool {
+        self.owners.iter().any(|owner| *owner != NO_OWNER)
+    }
+
     pub fn my_id(&self) -> &NodeId {
         &self.nodes[self.myself as usize].id
     }
