@@ -4,6 +4,8 @@
 //! process limits.
 
 use std::io::{Read, Write};
+use std::os::unix::ffi::OsStringExt;
+use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 
@@ -17,6 +19,31 @@ use crate::process;
 use crate::process::limits;
 use crate::tools::{self, print};
 
+const NO_SENTINEL_MODE: &str = "\
+Tsubame has no Sentinel mode. For automatic failover, use one of the following:
+  * A cluster, which needs no Sentinel. See `tsubame help cluster create` and docs/cluster.md.
+  * Valkey's Sentinel, which can monitor Tsubame servers: `valkey-server sentinel.conf --sentinel`.
+    See \"Automatic failover with Sentinel\" in docs/persistence.md.";
+
+/// The names under which the server is commonly started.
+const SERVER_NAMES: [&str; 3] = ["tsubame", "redis-server", "valkey-server"];
+
+/// Returns the arguments after the program name, in the form that the tools and [`start`] parse.
+///
+/// A container runtime appends the command to the image's entry point, as in `tsubame redis-server
+/// --port 7000`. Such a second program name is dropped, unless it names a configuration file.
+pub fn arguments() -> Vec<Vec<u8>> {
+    let mut args: Vec<Vec<u8>> = std::env::args_os().skip(1).map(OsStringExt::into_vec).collect();
+    let is_word = |arg: &[u8], word: &str| arg == word.as_bytes() && !Path::new(word).is_file();
+    if args.first().is_some_and(|first| SERVER_NAMES.iter().any(|name| is_word(first, name))) {
+        args.remove(0);
+    }
+    if matches!(&args[..], [only] if is_word(only, "help")) {
+        args[0] = b"--help".to_vec();
+    }
+    args
+}
+
 fn help() -> String {
     let tools = tools::synopses().into_iter().map(|synopsis| format!("       {synopsis}\n"));
     format!(
@@ -25,13 +52,14 @@ Usage: tsubame [/path/to/tsubame.conf] [options] [-]
        tsubame - (read config from stdin)
 {}       tsubame -v or --version
        tsubame -h or --help
+       tsubame help [COMMAND...]
 
 Examples:
        tsubame (run the server with default conf)
        echo 'maxmemory 128mb' | tsubame -
        tsubame /etc/tsubame/6379.conf
        tsubame --port 7777
-       tsubame --port 7777 --threads 4
+       tsubame --port=7777 --threads=4
        tsubame --port 7000 --cluster-enabled yes --cluster-config-file nodes-7000.conf
        tsubame /etc/tsubame/6379.conf --loglevel verbose -
 
@@ -71,6 +99,11 @@ pub fn start(args: &[Vec<u8>], is_command: &dyn Fn(&[u8]) -> bool) -> Result<Sta
         Invocation::Help => {
             print(&help());
             Err(ExitCode::SUCCESS)
+        }
+        Invocation::Sentinel => {
+            // If standard error is closed, only the exit code reports the failure.
+            let _ = writeln!(std::io::stderr(), "{NO_SENTINEL_MODE}");
+            Err(ExitCode::FAILURE)
         }
         Invocation::Serve(source) => configure(source, args.is_empty(), is_command),
     }

@@ -1,6 +1,5 @@
 //! The `tsubame` binary.
 
-use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
 
 use tsubame::{app, cli, commands, process, tools};
@@ -22,7 +21,7 @@ static BEFORE_MAIN: extern "C" fn() = sys::huge_pages::suspend;
 fn main() -> ExitCode {
     process::title::prepare();
     commands::value_types::register(&[]);
-    let args: Vec<Vec<u8>> = std::env::args_os().skip(1).map(OsStringExt::into_vec).collect();
+    let args = cli::arguments();
     let program = std::env::args().next().unwrap_or_default();
     if let Some(code) = tools::run(&program, &args) {
         return code;

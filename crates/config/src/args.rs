@@ -13,6 +13,8 @@ pub enum Invocation {
     Version,
     /// `-h` or `--help`.
     Help,
+    /// `--sentinel`, in any position.
+    Sentinel,
 }
 
 /// The sources of the configuration: a file, standard input and command-line options. They are
@@ -35,6 +37,7 @@ impl Invocation {
         match args {
             [first, ..] if matches!(first.as_slice(), b"-v" | b"--version") => Self::Version,
             [first, ..] if matches!(first.as_slice(), b"-h" | b"--help") => Self::Help,
+            _ if args.iter().any(|arg| arg == b"--sentinel") => Self::Sentinel,
             _ => Self::Serve(parse_serve(args)),
         }
     }
@@ -63,7 +66,7 @@ fn parse_serve(args: &[Vec<u8>]) -> ConfigSource {
 
 /// Converts options to configuration lines: `--port 7000` becomes `port "7000"`. An argument with
 /// two dashes starts a new option only after the previous option's first value, so that a value can
-/// begin with dashes.
+/// begin with dashes. `--port=7000` is equivalent to `--port 7000`.
 fn option_lines(args: &[Vec<u8>]) -> Vec<u8> {
     let mut lines = Vec::new();
     let mut expects_option = true;
@@ -77,6 +80,10 @@ fn option_lines(args: &[Vec<u8>]) -> Vec<u8> {
         if !lines.is_empty() {
             lines.push(b'\n');
         }
+        if let Some((name, value)) = split_assignment(option) {
+            lines.extend([name, b" ", &quote(value), b" "].concat());
+            continue;
+        }
         lines.extend_from_slice(option);
         lines.push(b' ');
         // A single argument such as `"--port 7000"` already includes its value.
@@ -88,6 +95,13 @@ fn option_lines(args: &[Vec<u8>]) -> Vec<u8> {
         }
     }
     lines
+}
+
+/// Splits `NAME=VALUE`. In `"requirepass a=b"`, the equals sign belongs to the value.
+fn split_assignment(option: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (name, rest) = option.split_at(option.iter().position(|byte| *byte == b'=')?);
+    let is_name = !name.is_empty() && !name.iter().any(u8::is_ascii_whitespace);
+    is_name.then_some((name, &rest[1..]))
 }
 
 #[cfg(test)]
@@ -109,6 +123,15 @@ mod tests {
         check(&["--save", "--port", "1"], "save \"\"\nport \"1\" ");
         check(&["--foo", "--bar"], "foo \"--bar\" ");
         check(&["-x"], "\"-x\" ");
+    }
+
+    #[test]
+    fn equals_sign_separates_only_a_name_from_its_value() {
+        check(&["--port=7000", "--save=", "--hz", "1"], "port \"7000\" \nsave \"\" \nhz \"1\" ");
+        check(&["--requirepass=a b=c"], "requirepass \"a b=c\" ");
+        check(&["--bind=a", "b"], "bind \"a\" \"b\" ");
+        check(&["--requirepass a=b"], "requirepass a=b ");
+        check(&["--requirepass", "--a=b"], "requirepass \"--a=b\" ");
     }
 
     #[test]

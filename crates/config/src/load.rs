@@ -11,7 +11,7 @@ use super::directive::{Source, lookup};
 use super::enums::AclPubsubDefault;
 use super::table::{Config, DIRECTIVES};
 use super::words::split_args;
-use super::{ConfigSource, VALKEY_VERSION};
+use super::{ConfigSource, VALKEY_VERSION, describe};
 
 /// Obsolete directives. They are accepted with one argument and ignored.
 const DEPRECATED: [&str; 5] = [
@@ -74,6 +74,8 @@ pub(super) struct Loader<'a> {
     pub(super) declarations: Declarations,
     /// Returns `true` if a command with this name exists, for `rename-command`.
     pub(super) is_command: &'a dyn Fn(&[u8]) -> bool,
+    /// The index of the first line that comes from the command line.
+    pub(super) first_option_line: usize,
 }
 
 impl Loader<'_> {
@@ -109,9 +111,15 @@ impl Loader<'_> {
             if matches!(line, [] | [b'#', ..]) {
                 continue;
             }
+            let fatal =
+                |reason| LoadError::Fatal { line: Some((index + 1, redacted_line(line))), reason };
+            let dashes = if depth == 0 && index >= self.first_option_line { "--" } else { "" };
             self.load_line(line, depth).map_err(|error| match error {
-                LineError::Reason(reason) => {
-                    LoadError::Fatal { line: Some((index + 1, redacted_line(line))), reason }
+                LineError::Reason(reason) => fatal(reason),
+                LineError::Unknown { similar } => {
+                    let hint = similar.map(|name| format!("\nDid you mean '{dashes}{name}'?"));
+                    let hint = hint.unwrap_or_default();
+                    fatal(format!("Bad directive or wrong number of arguments{hint}"))
                 }
                 LineError::Included(error) => error,
             })?;
@@ -179,7 +187,7 @@ impl Loader<'_> {
                 ))),
             },
             (_, [_]) if DEPRECATED.iter().any(|old| old.as_bytes() == name) => Ok(()),
-            _ => Err("Bad directive or wrong number of arguments".into()),
+            _ => Err(LineError::Unknown { similar: similar_directive(name) }),
         }
     }
 
@@ -245,6 +253,10 @@ impl Loader<'_> {
 
 enum LineError {
     Reason(String),
+    /// The line names no directive. `similar` is one that the user may have meant.
+    Unknown {
+        similar: Option<&'static str>,
+    },
     /// An error that is reported unchanged, such as one from an included file.
     Included(LoadError),
 }
@@ -259,6 +271,16 @@ impl From<String> for LineError {
     fn from(reason: String) -> Self {
         Self::Reason(reason)
     }
+}
+
+/// Returns the directive that is closest to `name`, if few edits separate them.
+fn similar_directive(name: &[u8]) -> Option<&'static str> {
+    let name = std::str::from_utf8(name).ok()?.replace('_', "-");
+    let edits_max = (name.len() / 4).clamp(1, 3);
+    let known = describe().flat_map(|directive| [Some(directive.name), directive.alias]).flatten();
+    let close = known.filter(|known| known.len().abs_diff(name.len()) <= edits_max);
+    let (edits, closest) = close.map(|known| (strsim::osa_distance(&name, known), known)).min()?;
+    (edits <= edits_max).then_some(closest)
 }
 
 /// Returns a line for an error report, with the value of a sensitive directive redacted.
@@ -322,12 +344,14 @@ impl Config {
             None => Vec::new(),
         };
         content.extend_from_slice(&source.stdin);
+        let first_option_line = content.split(|byte| *byte == b'\n').count();
         if !source.options.is_empty() {
             // Line numbers in error reports count this newline, even without a file.
             content.push(b'\n');
             content.extend_from_slice(&source.options);
         }
-        let mut loader = Loader { config: self, declarations: Declarations::default(), is_command };
+        let declarations = Declarations::default();
+        let mut loader = Loader { config: self, declarations, is_command, first_option_line };
         loader.load(&content, 0)?;
         Ok(loader.declarations)
     }
@@ -406,6 +430,20 @@ mod tests {
             "replicaof directive not allowed in cluster mode",
         );
         check_fatal("logfile /nonexistent/x", "Can't open the log file: No such file or directory");
+    }
+
+    #[test]
+    fn misspelled_directive_gets_a_suggestion() {
+        let last_line = |file: &str, options: &str| {
+            let (stdin, options) = (file.into(), options.into());
+            let source = ConfigSource { stdin, options, ..Default::default() };
+            let error = Config::default().load(&source, &|_| false).expect_err("a bad line");
+            error.to_string().lines().last().expect("a report").to_owned()
+        };
+        assert_eq!(last_line("hz 5", "prot 1"), "Did you mean '--port'?");
+        assert_eq!(last_line("hz 5\nprot 1", "hz 5"), "Did you mean 'port'?");
+        assert_eq!(last_line("", "max_memory 1"), "Did you mean '--maxmemory'?");
+        assert_eq!(last_line("", "colour 1"), "Bad directive or wrong number of arguments");
     }
 
     #[test]
