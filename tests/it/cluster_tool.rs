@@ -161,6 +161,58 @@ fn scaling_out_and_in_fails_no_request() {
 }
 
 #[test]
+fn resize_keeps_the_data_whichever_roles_the_removed_nodes_have() {
+    let nodes: [Server; 6] = start_nodes();
+    let resize = |options: &str, count| format!("resize {options} {}", addresses(&nodes[..count]));
+    fail(&resize("--only-shrink", 4), "cannot determine the members");
+    succeed(&resize("--replicas 1", 6));
+    let keys = || (0..200).map(|n| format!("key:{n}"));
+    with_client(&nodes[0], async |client| {
+        for key in keys() {
+            client.incr(key).await.expect("no error");
+        }
+    });
+    let library = "#!lua name=lib\nredis.register_function('seven', function() return 7 end)";
+    nodes[..3].iter().for_each(|node| _ = node.client().call(&["FUNCTION", "LOAD", library]));
+    // Both nodes that the next step removes become primaries.
+    for primary in &nodes[1..3] {
+        succeed(&format!("failover {0} {0}", address(primary)));
+    }
+    assert!(actions(&succeed(&resize("--replicas 1", 6))).is_empty());
+    // A listed node that does not exist yet is no obstacle if no node is removed.
+    succeed(&format!("{} 127.0.0.1:1 127.0.0.1:2", resize("--only-shrink", 6)));
+
+    ok(&nodes[0], "CONFIG SET maxmemory 1");
+    fail(&resize("--only-shrink", 4), "maxmemory");
+    assert_eq!(node_text(&nodes[0], "CLUSTER NODES").lines().count(), 6);
+    ok(&nodes[0], "CONFIG SET maxmemory 0");
+    let planned = succeed(&resize("--dry-run", 4));
+    let shrunk = succeed(&resize("--only-shrink", 4));
+    assert_eq!(actions(&shrunk), ["move", "move", "replicate", "remove", "remove"]);
+    assert_eq!(actions(&planned), actions(&shrunk));
+    assert_eq!(slot_counts(&nodes[..4]).iter().filter(|count| **count == 8192).count(), 2);
+    assert_eq!(node_text(&nodes[5], "CLUSTER NODES").lines().count(), 1);
+
+    assert!(actions(&succeed(&resize("--replicas 0", 4))).contains(&"detach"));
+    assert_eq!(slot_counts(&nodes[..4]), [4096; 4]);
+    assert!(nodes[..4].iter().all(|node| call_node(node, "FUNCTION LIST").contains("seven")));
+    with_client(&nodes[0], async |client| {
+        for key in keys() {
+            assert_eq!(client.incr(key).await.expect("no error"), 2);
+        }
+    });
+}
+
+#[test]
+fn resize_removes_no_node_while_a_primary_is_down() {
+    let mut nodes: [Server; 3] = start_nodes();
+    succeed(&format!("resize --replicas 0 {}", addresses(&nodes)));
+    nodes[2].kill();
+    fail(&format!("resize --replicas 0 --only-shrink {}", addresses(&nodes[..2])), "refused");
+    assert_eq!(node_text(&nodes[0], "CLUSTER NODES").lines().count(), 3);
+}
+
+#[test]
 fn interrupted_command_continues_when_it_is_run_again() {
     let nodes: [Server; 2] = start_nodes();
     succeed(&format!("create --replicas 0 {}", address(&nodes[0])));

@@ -21,6 +21,9 @@ const DRAIN_TIME_MAX: Duration = Duration::from_secs(10);
 pub(super) async fn run(session: &Session, cluster: &Cluster, plan: &Plan) -> Result<()> {
     let members = &cluster.members;
     join(session, cluster, plan).await?;
+    for &replica in &plan.detached {
+        members[replica].node()?.run("CLUSTER REPLICATE", &["NO", "ONE"]).await?;
+    }
     if let Some((source, targets)) = &plan.copies {
         for &target in targets {
             copy_users(session, members[*source].node()?, members[target].node()?).await?;
@@ -50,7 +53,9 @@ pub(super) async fn run(session: &Session, cluster: &Cluster, plan: &Plan) -> Re
     }
     let leaving = || members.iter().filter(|member| member.is_leaving && member.is_up());
     let mut reconfigured = Vec::new();
-    for member in leaving().filter(|_| !plan.moves.is_empty()) {
+    let emptied = plan.moves.iter().map(|it| &members[it.source]).filter(|it| it.slots.is_empty());
+    let is_emptied = |member: &&Member| emptied.clone().any(|it| it.id == member.shard());
+    for member in members.iter().filter(|member| member.is_up()).filter(is_emptied) {
         let node = member.node()?;
         if node.config(REPLICA_MIGRATION).await? == "yes" {
             node.run("CONFIG SET", &[REPLICA_MIGRATION, "no"]).await?;

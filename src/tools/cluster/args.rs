@@ -2,7 +2,7 @@
 
 use super::connection::{Connector, TlsFiles, password_from_env};
 use super::weights::Metric;
-use super::{Result, import};
+use super::{Result, import, resize};
 
 const DETAILS: &str = "\
 CLUSTER is the HOST:PORT of any node. NODE is a HOST:PORT, a node ID, or at least eight characters
@@ -34,6 +34,12 @@ pub(super) struct CommonArgs {
     /// The time limit for each step. It does not apply to the transfer of keys.
     #[arg(long, global = true, value_name = "SECONDS", default_value_t = 300)]
     pub(super) timeout: u32,
+    #[command(flatten)]
+    pub(super) connection: ConnectionArgs,
+}
+
+#[derive(clap::Args)]
+pub(in crate::tools) struct ConnectionArgs {
     /// The ACL user. The password is read from REDISCLI_AUTH.
     #[arg(long, global = true, value_name = "NAME", default_value = "default")]
     user: String,
@@ -51,8 +57,8 @@ pub(super) struct CommonArgs {
     key: Option<String>,
 }
 
-impl CommonArgs {
-    pub(super) fn connector(&self) -> Result<Connector> {
+impl ConnectionArgs {
+    pub(in crate::tools) fn connector(&self) -> Result<Connector> {
         let files = TlsFiles { cacert: &self.cacert, cert: &self.cert, key: &self.key };
         let tls = files.load(self.tls, "--")?;
         Ok(Connector { user: self.user.clone(), password: password_from_env(), tls })
@@ -103,6 +109,8 @@ pub(super) enum Action {
         #[arg(long)]
         allow_eviction: bool,
     },
+    /// Creates or changes a cluster so that it consists of exactly these nodes, in equal shards.
+    Resize(resize::Args),
     /// Moves slots so that all primaries, including those without slots, have an equal share.
     Rebalance {
         cluster: String,

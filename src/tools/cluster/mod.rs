@@ -13,6 +13,7 @@ mod migrate;
 mod placement;
 mod plan;
 mod report;
+mod resize;
 mod status;
 mod topology;
 mod weights;
@@ -25,7 +26,7 @@ use std::time::{Duration, Instant};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use self::args::Action;
-pub(super) use self::args::Args;
+pub(super) use self::args::{Args, ConnectionArgs};
 pub(super) use self::connection::{Connector, Info, Node, password_from_env, tls_settings};
 use self::plan::Plan;
 use self::report::Report;
@@ -78,7 +79,7 @@ struct Session {
 pub(super) fn run(args: Args) -> io::Result<()> {
     let Args { common, action } = args;
     let session = Session {
-        connector: common.connector()?,
+        connector: common.connection.connector()?,
         report: Report::new(common.json, common.dry_run),
         timeout: Duration::from_secs(common.timeout.into()),
     };
@@ -99,6 +100,7 @@ async fn run_action(session: &Session, action: Action) -> Result<()> {
         Action::Import(_) => unreachable!("the caller runs imports"),
         Action::Status { cluster } => return status::run(session, &cluster).await,
         Action::Create { replicas, nodes } => return create_with(session, &nodes, replicas).await,
+        Action::Resize(args) => return resize::run(session, &args).await,
         Action::AddNode { cluster, nodes, shards, no_rebalance, allow_eviction } => {
             let mut cluster = Cluster::load_stable(session, &cluster).await?;
             let new = cluster.add_candidates(topology::connect_all(session, &nodes).await?).await?;
@@ -166,19 +168,27 @@ async fn create_with(session: &Session, nodes: &[String], replicas: usize) -> Re
 }
 
 async fn execute(session: &Session, cluster: &Cluster, plan: &Plan) -> Result<()> {
+    perform(session, cluster, plan).await?;
+    summarize(&session.report, cluster);
+    Ok(())
+}
+
+/// Prints the steps of a plan, and performs them unless this is a dry run.
+async fn perform(session: &Session, cluster: &Cluster, plan: &Plan) -> Result<()> {
     let report = &session.report;
     report.describe(&cluster.members, plan);
     placement::shared_locations(&cluster.members).for_each(|warning| report.warn(warning));
     migrate::check_capacity(cluster, plan).await?;
+    if report.is_dry_run { Ok(()) } else { apply::run(session, cluster, plan).await }
+}
+
+fn summarize(report: &Report, cluster: &Cluster) {
     if report.is_dry_run {
-        report.say("This was a dry run. Nothing has changed.");
-        return Ok(());
+        return report.say("This was a dry run. Nothing has changed.");
     }
-    apply::run(session, cluster, plan).await?;
     let members = cluster.members.iter().filter(|member| !member.is_leaving);
     let shards = members.clone().filter(|member| !member.slots.is_empty()).count();
     report.say(&format!("The cluster has {shards} shard(s) and {} node(s).", members.count()));
-    Ok(())
 }
 
 /// Calls `is_done` until it returns `true` or an error.

@@ -9,11 +9,13 @@ use super::placement::{assign_replicas, choose_primaries, replicas_of};
 use super::topology::{Member, unassigned_slots};
 use super::{Error, Result, balance};
 
-const EQUAL_WEIGHTS: &[f64] = &[1.0; SLOTS as usize];
+pub(super) const EQUAL_WEIGHTS: &[f64] = &[1.0; SLOTS as usize];
 
 /// The steps of a subcommand. Nodes that join or leave are marked in their [`Member`].
 #[derive(Debug, Default)]
 pub(super) struct Plan {
+    /// Replicas that become primaries without slots, and lose their copy of the data.
+    pub(super) detached: Vec<usize>,
     /// A primary with slots, and the nodes that receive its ACL users and functions.
     pub(super) copies: Option<(usize, Vec<usize>)>,
     pub(super) failovers: Vec<Failover>,
@@ -41,15 +43,15 @@ pub(super) struct Move {
     pub(super) slots: SlotSet,
 }
 
-fn refuse<T>(problem: String) -> Result<T> {
+pub(super) fn refuse<T>(problem: String) -> Result<T> {
     Err(Error::Other(problem))
 }
 
-fn select(members: &[Member], is_wanted: impl Fn(&Member) -> bool) -> Vec<usize> {
+pub(super) fn select(members: &[Member], is_wanted: impl Fn(&Member) -> bool) -> Vec<usize> {
     (0..members.len()).filter(|at| is_wanted(&members[*at])).collect()
 }
 
-fn has_slots(member: &Member) -> bool {
+pub(super) fn has_slots(member: &Member) -> bool {
     !member.slots.is_empty()
 }
 
@@ -60,7 +62,7 @@ fn spare_nodes(members: &[Member], listed: &[usize], primaries: &[usize]) -> Vec
 }
 
 /// Plans the copying of ACL users and functions to those of `nodes` that have no role yet.
-fn copies(members: &[Member], nodes: &[usize]) -> Option<(usize, Vec<usize>)> {
+pub(super) fn copies(members: &[Member], nodes: &[usize]) -> Option<(usize, Vec<usize>)> {
     let source = members.iter().position(|member| has_slots(member) && member.is_up())?;
     let is_new = |at: &usize| members[*at].primary.is_none() && !has_slots(&members[*at]);
     Some((source, nodes.iter().copied().filter(is_new).collect()))
@@ -231,7 +233,7 @@ fn protect_slots(
 }
 
 /// Returns `true` if `replica` may have writes that its primary lost in a restart.
-fn may_be_ahead(replica: &Member, primary: &Member) -> bool {
+pub(super) fn may_be_ahead(replica: &Member, primary: &Member) -> bool {
     let has_more = replica.info.key_count() > primary.info.key_count()
         || replica.replication_offset() > primary.replication_offset();
     !replica.is_replicating() && replica.info.key_count() > 0 && (primary.is_failed || has_more)
@@ -257,7 +259,7 @@ pub(super) fn failover(
     Ok(Plan { failovers: vec![promote(members, primary, replica, option)?], ..Plan::default() })
 }
 
-fn promote(
+pub(super) fn promote(
     members: &mut [Member],
     primary: usize,
     wanted: Option<usize>,
@@ -305,7 +307,7 @@ pub(super) fn check_can_migrate(members: &[Member]) -> Result<()> {
 }
 
 /// Distributes the slots of `primaries` and `homeless` among `primaries`.
-fn redistribute(
+pub(super) fn redistribute(
     members: &mut [Member],
     primaries: &[usize],
     homeless: &SlotSet,

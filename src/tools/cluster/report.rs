@@ -94,6 +94,10 @@ impl Report {
             let id = id.as_str();
             step(format!("Add {address}"), json!({ "action": "add", "node": address, "id": id }));
         }
+        for node in plan.detached.iter().map(|at| name(*at)) {
+            let text = format!("Detach {node} from its primary");
+            step(text, json!({ "action": "detach", "node": node }));
+        }
         if let Some((source, targets)) = &plan.copies {
             for (from, node) in targets.iter().map(|at| (name(*source), name(*at))) {
                 let text = format!("Copy ACL users and functions from {from} to {node}");

@@ -127,7 +127,7 @@ impl Member {
         self
     }
 
-    fn has_name(&self, name: &str) -> bool {
+    pub(super) fn has_name(&self, name: &str) -> bool {
         let addresses = [&self.ip, &self.hostname].map(|host| join_address(host, self.port));
         name == self.address
             || addresses.iter().any(|address| address == name)
