@@ -9,10 +9,13 @@ mod check_rdb;
 mod cluster;
 mod local_cluster;
 mod manual;
+mod merge_acl;
+mod ping;
 
 use std::ffi::OsString;
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStringExt;
+use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{Command, CommandFactory, Parser, Subcommand};
@@ -26,6 +29,10 @@ enum Tool {
     LocalCluster(local_cluster::Args),
     /// Creates, inspects and resizes a cluster, and imports data into it.
     Cluster(cluster::Args),
+    /// Checks that a server answers PING. Exits with status 0 if it does, and otherwise with 1.
+    Ping(ping::Args),
+    /// Merges declared users into the ACL file of a stopped server.
+    MergeAcl(merge_acl::Args),
     /// Validates an RDB file and summarizes its contents.
     CheckRdb(check_rdb::Args),
     /// Validates an append-only file, and can truncate it at the first error or at a timestamp.
@@ -41,9 +48,13 @@ enum Tool {
 pub fn run(program: &str, args: &[Vec<u8>]) -> Option<ExitCode> {
     // As with Redis and Valkey, the check tools can be links to the server binary.
     let link = ["check-aof", "check-rdb"].into_iter().find(|name| program.ends_with(name));
-    let mut args =
+    let args =
         (link.map(OsString::from).into_iter()).chain(args.iter().cloned().map(OsString::from_vec));
-    let name = args.next()?.into_string().ok().filter(|name| Tool::has_subcommand(name))?;
+    let mut args = args.collect::<Vec<_>>();
+    let asks_for_help = replace_help_word(&mut args);
+    let mut args = args.into_iter();
+    let name = args.next()?.into_string().ok();
+    let name = name.filter(|name| asks_for_help || Tool::has_subcommand(name))?;
     let args = match name.as_str() {
         "local-cluster" => local_cluster::move_directives_last(args),
         _ => args.collect(),
@@ -67,6 +78,8 @@ pub fn run(program: &str, args: &[Vec<u8>]) -> Option<ExitCode> {
     let result = match tool {
         Tool::LocalCluster(args) => local_cluster::run(args),
         Tool::Cluster(args) => cluster::run(args),
+        Tool::Ping(args) => ping::run(&args),
+        Tool::MergeAcl(args) => merge_acl::run(&args),
         Tool::CheckRdb(args) => return Some(check_rdb::run(&args)),
         Tool::CheckAof(args) => return Some(check_aof::run(&args)),
         Tool::Man => {
@@ -82,6 +95,20 @@ pub fn run(program: &str, args: &[Vec<u8>]) -> Option<ExitCode> {
     // If standard error is closed, only the exit code reports the failure.
     let _ = writeln!(io::stderr(), "tsubame {name}: {error}");
     Some(ExitCode::FAILURE)
+}
+
+/// Rewrites `help cluster create`, `cluster help create` and `cluster create help` to `cluster create
+/// --help`. Returns `true` if it did. A file with the name `help` remains an argument.
+fn replace_help_word(args: &mut Vec<OsString>) -> bool {
+    let Some(at) = args.iter().position(|arg| arg == "help") else { return false };
+    let root = Tool::command();
+    let parent = args[..at].iter().try_fold(&root, |parent, name| parent.find_subcommand(name));
+    if parent.is_none() || Path::new("help").is_file() {
+        return false;
+    }
+    args.remove(at);
+    args.push("--help".into());
+    true
 }
 
 /// Returns the synopsis of each tool, such as `tsubame check-rdb <FILE>`.

@@ -879,6 +879,20 @@ fn cluster_tool_connects_with_tls_and_verifies_the_nodes() {
 }
 
 #[test]
+fn ping_connects_with_tls_and_verifies_the_server() {
+    let ca = TestCa::new();
+    let server = ca.start(&[]);
+    let run = |authority: &TestCa| {
+        let mut tool = std::process::Command::new(Server::binary());
+        tool.args(["ping", &format!("127.0.0.1:{}", server.port), "--timeout", "60", "--tls"]);
+        tool.args(["--cacert", &authority.path("ca.crt")]);
+        tool.args(["--cert", &ca.path("client.crt"), "--key", &ca.path("client.key")]);
+        tool.output().expect("failed to run the tool").status.code()
+    };
+    assert_eq!([run(&ca), run(&TestCa::new())], [Some(0), Some(1)]);
+}
+
+#[test]
 fn local_cluster_runs_with_tls_and_a_bus_secret() {
     let (ca, port) = (TestCa::new(), crate::support::free_ports(2));
     let mut tool = std::process::Command::new(Server::binary());
