@@ -208,6 +208,9 @@ macro_rules! guides {
                 "benchmarks-operations.md",
                 "benchmarks.md",
                 "compatibility.md",
+                // packaging/test.py checks these two.
+                "docker.md",
+                "kubernetes.md",
                 "settings.md",
             ];
             assert_eq!(unchecked, reference);

@@ -1,0 +1,81 @@
+"""The rendered Helm chart: its validation of values, and its alerts."""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+import textwrap
+from pathlib import Path
+
+from .support import HERE, require, run
+
+CHART = HERE / "helm/tsubame"
+ALL_FEATURES = ("--set=tls.enabled=true,tls.existingSecret=tls,backup.url=s3://bucket/prefix,backup.retentionSeconds=6048000,"
+                "serviceMonitor.enabled=true,prometheusRule.enabled=true,networkPolicy.monitors[0].podSelector.matchLabels.a=b")
+# For each alert, series that raise it and series that must not. `1x20` is the value 1 for 20 minutes.
+ALERTS = {
+    "TsubameNodesMissing": ({"up": "5x20"}, {"up": "6x20"}),
+    "TsubameClusterDown": ({"redis_cluster_state": "0x20"}, {"redis_cluster_state": "1x20"}),
+    "TsubameReplicationDown": ({"redis_master_link_up": "0x20"}, {"redis_master_link_up": "1x20"}),
+    "TsubamePrimaryWithoutReplica": ({"redis_connected_slaves": "0x20"}, {"redis_connected_slaves": "0x20", "redis_master_link_up": "1x20"}),
+    "TsubameMemoryHigh": ({"redis_memory_used_bytes": "95x20", "redis_memory_max_bytes": "100x20"},
+                          {"redis_memory_used_bytes": "85x20", "redis_memory_max_bytes": "100x20"}),
+    "TsubamePersistenceFailing": ({"redis_aof_last_write_status": "0x20", "redis_rdb_last_bgsave_status": "1x20"},
+                                  {"redis_aof_last_write_status": "1x20", "redis_rdb_last_bgsave_status": "1x20"}),
+    "TsubameConnectionsRejected": ({"redis_rejected_connections_total": "0+1x20"}, {"redis_rejected_connections_total": "9x20"}),
+    "TsubameCertificateExpiring": ({"redis_tls_server_cert_expires_in_seconds": "86400x20"},
+                                   {"redis_tls_server_cert_expires_in_seconds": "8640000x20"}),
+    "TsubameBackupFailing": ({"tsubame_backup_failing": "1x20"}, {"tsubame_backup_failing": "0x20"}),
+    "TsubameBackupLagging": ({"tsubame_backup_lag_seconds": "90x20"}, {"tsubame_backup_lag_seconds": "2x20"}),
+}
+
+
+def render(*options: str) -> str:
+    return run("helm", "template", "tsubame", CHART, "--namespace=default", *options)
+
+
+def rules() -> str:
+    """Returns the PrometheusRule as a rule file of Prometheus."""
+    return textwrap.dedent(render(ALL_FEATURES, "--show-only=templates/prometheusrule.yaml").split("\nspec:\n")[1])
+
+
+def server_metrics() -> set[str]:
+    """Returns the metrics in the alerts that a server without backups has."""
+    return set(re.findall(r"\bredis_\w+", rules()))
+
+
+def check_chart(_: Path, __: Path) -> None:
+    require("helm")
+    run("helm", "lint", "--strict", CHART)
+    run("helm", "lint", "--strict", CHART, ALL_FEATURES)
+    rendered = render(ALL_FEATURES, "--set=maxmemory=2gb,config.maxclients=2000000,config.lazyfree-lazy-expire=false,config.save=")
+    for text in ["maxmemory 2gb", '"limits":{"memory":"3200Mi"}', '"memory":"3200Mi"}}', "maxclients 2000000", 'save ""',
+                 "lazyfree-lazy-expire no", 'backup-url "s3://bucket/prefix"', "backup-retention 6048000"]:
+        assert text in rendered, text
+    assert "Backup" not in render("--set=prometheusRule.enabled=true")
+    for value, cause in [("shard=4", "shard"), ("shards=0", "shards"), ("maxmemory=1G", "maxmemory"), ("config.port=1", "port"),
+                         ("resources.limits.memory=1Mi", "memory"), ("acl.users.default=off", "default"),
+                         ("serviceMonitor.enabled=true", "networkPolicy.monitors")]:
+        done = subprocess.run(["helm", "template", CHART, "--set", value], text=True, capture_output=True)
+        assert done.returncode != 0 and cause in done.stderr, f"{value}: {done.stderr}"
+
+
+def check_alerts(_: Path, work: Path) -> None:
+    require("helm", "promtool")
+    text = rules()
+    assert set(re.findall(r"alert: (\w+)", text)) == set(ALERTS)
+    (work / "rules.yaml").write_text(text)
+    run("promtool", "check", "rules", work / "rules.yaml")
+    labels = '{namespace="default", service="tsubame-nodes", pod="tsubame-0"}'
+    tests = []
+    for alert, cases in ALERTS.items():
+        for series, count in zip(cases, (1, 0)):
+            firing = f'count(ALERTS{{alertname="{alert}", alertstate="firing"}}) or vector(0)'
+            tests.append({
+                "interval": "1m",
+                "input_series": [{"series": name + labels, "values": values} for name, values in series.items()],
+                "promql_expr_test": [{"expr": firing, "eval_time": "15m", "exp_samples": [{"labels": "{}", "value": count}]}],
+            })
+    (work / "tests.yaml").write_text(json.dumps({"rule_files": ["rules.yaml"], "tests": tests}))
+    run("promtool", "test", "rules", work / "tests.yaml")

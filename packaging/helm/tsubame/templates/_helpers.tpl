@@ -1,0 +1,124 @@
+{{/* The prefix of all names. It leaves room for the suffixes that Kubernetes adds. */}}
+{{- define "tsubame.name" -}}
+{{- $name := ternary .Release.Name (printf "%s-tsubame" .Release.Name) (contains "tsubame" .Release.Name) -}}
+{{- if gt (len $name) 50 }}{{ fail (printf "the name %s is longer than 50 characters; use a shorter release name" $name) }}{{ end -}}
+{{- $name -}}
+{{- end }}
+
+{{/* Selects the nodes and the Jobs. */}}
+{{- define "tsubame.releaseLabels" -}}
+app.kubernetes.io/name: tsubame
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{/* Selects the nodes. */}}
+{{- define "tsubame.nodeLabels" -}}
+{{ include "tsubame.releaseLabels" . }}
+app.kubernetes.io/component: node
+{{- end }}
+
+{{- define "tsubame.labels" -}}
+{{ include "tsubame.releaseLabels" . }}
+app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
+{{- end }}
+
+{{- define "tsubame.podCount" -}}
+{{ mul .Values.shards (add1 .Values.replicasPerShard) }}
+{{- end }}
+
+{{/* The DNS suffix of the Services. */}}
+{{- define "tsubame.domain" -}}
+{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{/* The DNS suffix of the pods. */}}
+{{- define "tsubame.nodeDomain" -}}
+{{ include "tsubame.name" . }}-nodes.{{ include "tsubame.domain" . }}
+{{- end }}
+
+{{- define "tsubame.authSecret" -}}
+{{ .Values.auth.existingSecret | default (include "tsubame.name" .) }}
+{{- end }}
+
+{{- define "tsubame.tlsSecret" -}}
+{{ .Values.tls.existingSecret | default (printf "%s-tls" (include "tsubame.name" .)) }}
+{{- end }}
+
+{{/* The memory request and limit of a node. */}}
+{{- define "tsubame.memory" -}}
+{{- $unit := ternary 1024 1 (hasSuffix "gb" .Values.maxmemory) -}}
+{{- $mebibytes := mul (regexFind "^[0-9]+" .Values.maxmemory | atoi) $unit -}}
+{{ add 128 (div (mul $mebibytes (add 100 .Values.memoryOverheadPercent)) 100) }}Mi
+{{- end }}
+
+{{/* The fields that all containers share. */}}
+{{- define "tsubame.container" -}}
+image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: { drop: [ALL] }
+{{- end }}
+
+{{/* The fields that all pods share. */}}
+{{- define "tsubame.pod" -}}
+automountServiceAccountToken: false
+enableServiceLinks: false
+securityContext: {{ toJson .Values.podSecurityContext }}
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets: {{ toJson . }}
+{{- end }}
+{{- range $field := list "serviceAccountName" "priorityClassName" "nodeSelector" "tolerations" }}
+{{- with get $.Values $field }}
+{{ $field }}: {{ toJson . }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "tsubame.config" -}}
+dir /data
+aclfile /data/users.acl
+maxmemory {{ .Values.maxmemory }}
+cluster-enabled yes
+# This name resolves to the nodes that have already joined.
+cluster-join {{ include "tsubame.name" . }}-members.{{ include "tsubame.domain" . }}:6379
+# All endpoints except the probes require authentication.
+admin-port 8079
+admin-bind * -::*
+# A primary fails over to a replica before it stops, so no write is lost.
+shutdown-on-sigterm failover
+shutdown-timeout 20
+{{- if .Values.tls.enabled }}
+port 0
+tls-port 6379
+tls-cert-file /etc/tsubame-tls/tls.crt
+tls-key-file /etc/tsubame-tls/tls.key
+tls-ca-cert-file /etc/tsubame-tls/ca.crt
+tls-auth-clients {{ ternary "yes" "no" .Values.tls.requireClientCertificate }}
+tls-auto-reload-interval 60
+tls-cluster yes
+tls-replication yes
+admin-tls yes
+# The certificate contains the names of the pods, not their addresses.
+cluster-preferred-endpoint-type hostname
+{{- end }}
+{{- if .Values.backup.url }}
+backup-url {{ quote .Values.backup.url }}
+{{- if not (kindIs "invalid" .Values.backup.retentionSeconds) }}
+backup-retention {{ int64 .Values.backup.retentionSeconds }}
+{{- end }}
+{{- end }}
+{{- range $name, $value := .Values.config }}
+{{- /* YAML reads an unquoted `yes` as a boolean, and Helm prints a large number with an exponent. */}}
+{{- if kindIs "bool" $value }}
+{{ $name }} {{ ternary "yes" "no" $value }}
+{{- else if kindIs "string" $value }}
+{{ $name }} {{ $value | default "\"\"" }}
+{{- else }}
+{{ $name }} {{ int64 $value }}
+{{- end }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,83 @@
+{{- if .Values.prometheusRule.enabled }}
+{{- $name := include "tsubame.name" . }}
+{{- $nodes := printf "{namespace=%q, service=\"%s-nodes\"}" .Release.Namespace $name }}
+{{- $pod := "{{ $labels.pod }}" }}
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  name: {{ $name }}
+  labels:
+    {{- include "tsubame.labels" . | nindent 4 }}
+    {{- with .Values.prometheusRule.labels }}{{ toYaml . | nindent 4 }}{{ end }}
+spec:
+  groups:
+    - name: {{ $name }}
+      rules:
+        - alert: TsubameNodesMissing
+          expr: (sum(up{{ $nodes }}) or vector(0)) < {{ include "tsubame.podCount" . }}
+          for: 5m
+          labels: { severity: warning, namespace: {{ quote .Release.Namespace }}, service: {{ $name }}-nodes }
+          annotations:
+            summary: Prometheus cannot scrape all nodes of {{ $name }}.
+        - alert: TsubameClusterDown
+          expr: min by (namespace, service) (redis_cluster_state{{ $nodes }}) == 0
+          for: 1m
+          labels: { severity: critical }
+          annotations:
+            summary: A node of {{ $name }} refuses requests with CLUSTERDOWN.
+        {{- if .Values.replicasPerShard }}
+        - alert: TsubameReplicationDown
+          expr: redis_master_link_up{{ $nodes }} == 0
+          for: 5m
+          labels: { severity: warning }
+          annotations:
+            summary: The replica {{ $pod }} has no link to its primary.
+        - alert: TsubamePrimaryWithoutReplica
+          expr: redis_connected_slaves{{ $nodes }} == 0 unless on (pod) redis_master_link_up{{ $nodes }}
+          for: 10m
+          labels: { severity: warning }
+          annotations:
+            summary: The primary {{ $pod }} has no replica.
+        {{- end }}
+        {{- /* A cache that evicts keys is expected to be full. */}}
+        {{- if not (hasPrefix "allkeys" (get .Values.config "maxmemory-policy")) }}
+        - alert: TsubameMemoryHigh
+          expr: redis_memory_used_bytes{{ $nodes }} > 0.9 * (redis_memory_max_bytes{{ $nodes }} > 0)
+          for: 5m
+          labels: { severity: warning }
+          annotations:
+            summary: The node {{ $pod }} uses more than 90% of maxmemory.
+        {{- end }}
+        - alert: TsubamePersistenceFailing
+          expr: redis_rdb_last_bgsave_status{{ $nodes }} == 0 or redis_aof_last_write_status{{ $nodes }} == 0
+          for: 1m
+          labels: { severity: critical }
+          annotations:
+            summary: The node {{ $pod }} cannot write to its volume.
+        - alert: TsubameConnectionsRejected
+          expr: increase(redis_rejected_connections_total{{ $nodes }}[5m]) > 0
+          labels: { severity: warning }
+          annotations:
+            summary: The node {{ $pod }} has rejected connections.
+        {{- if .Values.tls.enabled }}
+        - alert: TsubameCertificateExpiring
+          expr: redis_tls_server_cert_expires_in_seconds{{ $nodes }} < 7 * 86400
+          labels: { severity: warning }
+          annotations:
+            summary: The certificate of {{ $pod }} expires within seven days.
+        {{- end }}
+        {{- if .Values.backup.url }}
+        - alert: TsubameBackupFailing
+          expr: tsubame_backup_failing{{ $nodes }} == 1
+          for: 5m
+          labels: { severity: critical }
+          annotations:
+            summary: The node {{ $pod }} cannot write its backup. See INFO backup.
+        - alert: TsubameBackupLagging
+          expr: tsubame_backup_lag_seconds{{ $nodes }} > 60
+          for: 5m
+          labels: { severity: warning }
+          annotations:
+            summary: The backup of {{ $pod }} is more than a minute behind.
+        {{- end }}
+{{- end }}

@@ -1,0 +1,119 @@
+# docs/kubernetes.md explains how to install, scale and upgrade the cluster.
+
+# The number of primaries. Automatic failover needs at least three. A change moves slots.
+shards: 3
+# The cluster has shards * (1 + replicasPerShard) pods.
+replicasPerShard: 1
+
+image:
+  repository: tsubame
+  # Defaults to the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# The data limit of each node, in mb or gb.
+maxmemory: 1gb
+# Replication, snapshots and fragmentation use memory beyond maxmemory. The memory request and limit
+# of a pod are maxmemory, plus this percentage of it, plus 128 MiB.
+memoryOverheadPercent: 50
+# Requests and limits other than memory.
+resources:
+  requests: { cpu: "1" }
+  limits: {}
+
+# Directives of tsubame.conf. A change restarts the pods one at a time.
+config:
+  appendonly: "yes"
+  cluster-node-timeout: 5000
+  # The default is one thread for each CPU of the host, unless the pod has a CPU limit.
+  threads: 2
+
+# The volume of each pod. These values cannot be changed after the installation.
+persistence:
+  size: 10Gi
+  # Empty selects the default storage class.
+  storageClass: ""
+
+auth:
+  # The password of the default user. If empty, the chart generates one and keeps it.
+  password: ""
+  # A Secret with the keys `password` and `bus-secret`, instead of the one that the chart creates.
+  existingSecret: ""
+  # A key of that Secret with a former bus secret that the nodes still accept, during a rotation.
+  previousBusSecretKey: ""
+
+acl:
+  # Users and their rules, as in ACL SETUSER. Example: `shop: "on #SHA256 ~shop:* +@read +@write"`
+  users: {}
+  # A Secret with further users in the key `users.acl`, in the format of an ACL file.
+  existingSecret: ""
+
+# Encrypts client connections, replication, the cluster bus and the admin port. This cannot be
+# switched on or off in a running cluster.
+tls:
+  enabled: false
+  # A Secret with the keys `tls.crt`, `tls.key` and `ca.crt`. If empty, the chart generates a
+  # certificate that is valid for ten years, and keeps it.
+  existingSecret: ""
+  requireClientCertificate: false
+
+backup:
+  # The server's backup-url, such as s3://bucket/prefix. Empty disables continuous backups.
+  url: ""
+  # The server's backup-retention. null keeps the server's default.
+  retentionSeconds: null
+  # A Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID.
+  existingSecret: ""
+
+# Only the nodes can reach the cluster bus. The lists contain NetworkPolicy peers.
+networkPolicy:
+  enabled: true
+  # The peers that can reach the client port. The default is every pod in the namespace.
+  clients:
+    - podSelector: {}
+  # The peers that can reach the admin port, such as Prometheus.
+  monitors: []
+
+podDisruptionBudget:
+  enabled: true
+  maxUnavailable: 1
+
+# Both resources need the Prometheus Operator. The alerts use the labels that the ServiceMonitor adds.
+serviceMonitor:
+  enabled: false
+  interval: 15s
+  labels: {}
+prometheusRule:
+  enabled: false
+  labels: {}
+
+# The Jobs that run `tsubame cluster resize`.
+resize:
+  # Scales in even if the remaining nodes would exceed maxmemory. They then evict keys or refuse
+  # writes.
+  allowEviction: false
+  # The time limit for each step except the transfer of keys.
+  timeoutSeconds: 300
+
+# How long a restarted pod must be ready before the next one is restarted.
+minReadySeconds: 10
+clusterDomain: cluster.local
+serviceAccountName: ""
+priorityClassName: ""
+podAnnotations: {}
+podLabels: {}
+nodeSelector: {}
+tolerations: []
+affinity: {}
+# If empty, the pods prefer different hosts.
+topologySpreadConstraints: []
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 1000
+  runAsGroup: 1000
+  fsGroup: 1000
+  seccompProfile: { type: RuntimeDefault }
+# Additions to the server's pod, for example a shared volume for a file:// backup.
+extraVolumes: []
+extraVolumeMounts: []
