@@ -213,6 +213,17 @@ fn resize_removes_no_node_while_a_primary_is_down() {
 }
 
 #[test]
+fn resize_keeps_a_stopped_replica_whose_primary_has_lost_its_data() {
+    let mut nodes: [Server; 2] = start_nodes();
+    succeed(&format!("resize {}", addresses(&nodes)));
+    ok(&nodes[0], "SET key value");
+    nodes.iter_mut().rev().for_each(Server::kill);
+    nodes[0].start_again(OPTIONS);
+    fail(&format!("resize --replicas 0 {}", address(&nodes[0])), "does not serve requests");
+    assert_eq!(node_text(&nodes[0], "CLUSTER NODES").lines().count(), 2);
+}
+
+#[test]
 fn interrupted_command_continues_when_it_is_run_again() {
     let nodes: [Server; 2] = start_nodes();
     succeed(&format!("create --replicas 0 {}", address(&nodes[0])));

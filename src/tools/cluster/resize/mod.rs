@@ -84,6 +84,12 @@ async fn check_health(cluster: &Cluster, target: &Target) -> Result<()> {
         member.node()?;
     }
     for primary in cluster.members.iter().filter(|member| plan::has_slots(member)) {
+        // A primary that has lost data refuses requests until its replicas respond. Removing such a
+        // replica would make it serve the incomplete data.
+        if !primary.node()?.is_cluster_ok().await? {
+            let address = &primary.address;
+            return Err(Error::Other(format!("{address} does not serve requests (CLUSTERDOWN)")));
+        }
         let is_ahead =
             |it: &&Member| it.primary == Some(primary.id) && plan::may_be_ahead(it, primary);
         if let Some(replica) = cluster.members.iter().find(is_ahead) {
