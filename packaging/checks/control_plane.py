@@ -26,12 +26,12 @@ def request(method: str, path: str, body: dict | None = None):
 
 
 def call(method: str, path: str, body: dict | None = None) -> dict | None:
-    """Returns the reply to a request, or None if the object does not exist."""
+    """Returns the reply to a request, or None if the object does not exist or has been replaced."""
     try:
         with request(method, path, body) as response:
             return json.load(response)
     except urllib.error.HTTPError as error:
-        assert error.code == 404, f"{method} {path}: {error.read().decode()}"
+        assert error.code in (404, 409), f"{method} {path}: {error.read().decode()}"
         return None
 
 

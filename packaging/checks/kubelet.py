@@ -161,7 +161,7 @@ class Pod(threading.Thread):
         """Reports changes of the readiness until the container exits. A container is not restarted."""
         probed = 0.0
         while self.process.poll() is None:
-            if self.is_deleted.wait(0.05):
+            if self.is_deleted.wait(0.15):
                 self.is_ready = False
                 self.process.terminate()
                 self.kubelet.update_dns()

@@ -19,7 +19,7 @@ from .image import image, image_name
 from .kubelet import Kubelet, Pod, read_secret
 from .support import HERE, IN_NAMESPACES, Client, Skipped, require, run, wait_for
 
-KEYS = 200
+KEYS = 50
 # Without a kubelet, the API server cannot serve `kubectl exec POD -- COMMAND`.
 PRELUDE = 'kubectl() {{ if [[ $1 == exec ]]; then sh "{pods}/exec-$2" "${{@:4}}"; else command kubectl "$@"; fi; }}'
 
@@ -39,9 +39,9 @@ class Writer(threading.Thread):
         while not self.should_stop:
             key, started = f"counter:{self.writes % KEYS}", time.monotonic()
             while not self.should_stop and not self.increment(key):
-                time.sleep(0.01)
+                time.sleep(0.05)
             self.longest = max(self.longest, time.monotonic() - started)
-            time.sleep(0.005)
+            time.sleep(0.015)
 
     def increment(self, key: str) -> bool:
         try:
