@@ -307,7 +307,7 @@ pub(super) fn check_can_migrate(members: &[Member]) -> Result<()> {
 }
 
 /// Distributes the slots of `primaries` and `homeless` among `primaries`.
-pub(super) fn redistribute(
+fn redistribute(
     members: &mut [Member],
     primaries: &[usize],
     homeless: &SlotSet,
@@ -316,6 +316,17 @@ pub(super) fn redistribute(
 ) -> Vec<Move> {
     let mut shares: Vec<SlotSet> = primaries.iter().map(|at| members[*at].slots.clone()).collect();
     balance::distribute(&mut shares, homeless, weights, tolerance);
+    assign_shares(members, primaries, shares, homeless)
+}
+
+/// Returns the moves that give each of `primaries` its share. `homeless` are the slots that the
+/// shares take from other nodes.
+pub(super) fn assign_shares(
+    members: &mut [Member],
+    primaries: &[usize],
+    shares: Vec<SlotSet>,
+    homeless: &SlotSet,
+) -> Vec<Move> {
     let mut moves = Vec::new();
     for (source, member) in members.iter().enumerate() {
         for (&target, share) in primaries.iter().zip(&shares).filter(|(at, _)| **at != source) {

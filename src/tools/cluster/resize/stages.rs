@@ -5,10 +5,10 @@ use std::cmp::Reverse;
 
 use tsubame_cluster::SlotSet;
 
-use crate::tools::cluster::Result;
 use crate::tools::cluster::placement::{assign_replicas, choose_primaries, replicas_of};
-use crate::tools::cluster::plan::{self, EQUAL_WEIGHTS, Plan, has_slots, refuse, select};
+use crate::tools::cluster::plan::{self, EQUAL_WEIGHTS, Move, Plan, has_slots, refuse, select};
 use crate::tools::cluster::topology::{Member, unassigned_slots};
+use crate::tools::cluster::{Result, balance};
 
 type Stage = fn(&mut [Member], &Target) -> Result<Plan>;
 
@@ -134,11 +134,21 @@ fn move_slots(members: &mut [Member], target: &Target) -> Result<Plan> {
         ));
     }
     plan.replicas = target.assign_replicas(members, &primaries);
+    plan.moves = equalize(members, &primaries);
+    Ok(plan)
+}
+
+/// Returns the moves that divide all slots equally among `primaries`.
+fn equalize(members: &mut [Member], primaries: &[usize]) -> Vec<Move> {
     let mut homeless = SlotSet::new();
     let others = (0..members.len()).filter(|at| !primaries.contains(at));
     others.for_each(|at| homeless.insert_all(&members[at].slots));
-    plan.moves = plan::redistribute(members, &primaries, &homeless, EQUAL_WEIGHTS, 0.0);
-    Ok(plan)
+    let mut shares: Vec<SlotSet> = primaries.iter().map(|at| members[*at].slots.clone()).collect();
+    // The first pass only places the homeless slots, which may be too few for the new shards.
+    for slots in [&homeless, &SlotSet::new()] {
+        balance::distribute(&mut shares, slots, EQUAL_WEIGHTS, 0.0);
+    }
+    plan::assign_shares(members, primaries, shares, &homeless)
 }
 
 /// Makes replicas of the listed nodes of emptied shards, and removes the nodes that are not listed.
