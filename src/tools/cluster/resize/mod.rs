@@ -39,7 +39,10 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<()> {
     let mut is_changed = false;
     for stage in STAGES {
         let health = check_health(&cluster, &target).await;
-        let mut plan = stage(&mut cluster.members, &target)?;
+        let mut plan = match stage(&mut cluster.members, &target) {
+            Ok(plan) => plan,
+            Err(refusal) => return health.and(Err(refusal)),
+        };
         if !stages::has_steps(&cluster.members, &plan) {
             continue;
         }
