@@ -81,10 +81,20 @@ impl SlotSet {
 
     /// Iterates over the slots in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = u16> + '_ {
-        self.bits.iter().enumerate().flat_map(|(index, &byte)| {
-            (0..8)
-                .filter(move |bit| byte & (1 << bit) != 0)
-                .map(move |bit| (index * 8 + bit) as u16)
+        // Whole words are skipped, because some callers repeatedly take only the first slot.
+        let (words, _) = self.bits.as_chunks::<8>();
+        let (mut loaded, mut word) = (0, 0u64);
+        std::iter::from_fn(move || {
+            while word == 0 {
+                if loaded == words.len() {
+                    return None;
+                }
+                word = u64::from_le_bytes(words[loaded]);
+                loaded += 1;
+            }
+            let slot = (loaded as u16 - 1) * 64 + word.trailing_zeros() as u16;
+            word &= word - 1;
+            Some(slot)
         })
     }
 
