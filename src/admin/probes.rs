@@ -33,9 +33,9 @@ pub(super) async fn health(State(admin): State<Arc<AdminServer>>) -> ProbeRespon
 /// replica that has lost its primary stays ready, because it may be promoted, unless it refuses to
 /// serve stale data.
 ///
-/// A cluster node must also have joined a cluster, which means that it knows the owner of a slot. It
-/// can then serve or redirect clients, even without slots of its own. The state of other nodes is
-/// ignored: one failed shard would otherwise make all nodes unready and block their restart.
+/// A cluster node must also have joined a cluster, which means that it knows the owner of a slot.
+/// It can then serve or redirect clients, even without slots of its own. The state of other nodes
+/// is ignored: one failed shard would otherwise make all nodes unready and block their restart.
 pub(super) async fn ready(State(admin): State<Arc<AdminServer>>) -> ProbeResponse {
     let server = &admin.server;
     if server.is_stopping() || Shutdown::of(server).deadline_ms().is_some() {

@@ -97,8 +97,8 @@ pub fn run(program: &str, args: &[Vec<u8>]) -> Option<ExitCode> {
     Some(ExitCode::FAILURE)
 }
 
-/// Rewrites `help cluster create`, `cluster help create` and `cluster create help` to `cluster create
-/// --help`. Returns `true` if it did. A file with the name `help` remains an argument.
+/// Rewrites `help cluster create`, `cluster help create` and `cluster create help` to
+/// `cluster create --help`. Returns `true` if it did. A file named `help` remains an argument.
 fn replace_help_word(args: &mut Vec<OsString>) -> bool {
     let Some(at) = args.iter().position(|arg| arg == "help") else { return false };
     let root = Tool::command();

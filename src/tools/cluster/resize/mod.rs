@@ -76,8 +76,8 @@ async fn load(session: &Session, args: &Args) -> Result<(Cluster, Target)> {
     Ok((cluster, Target { nodes, replicas: args.replicas }))
 }
 
-/// Checks that the data of every shard is available from its primary. A replica can then give up its
-/// copy. A cluster that is still being created has no data.
+/// Checks that the data of every shard is available from its primary. A replica can then give up
+/// its copy. A cluster that is still being created has no data.
 async fn check_health(cluster: &Cluster, target: &Target) -> Result<()> {
     if !unassigned_slots(&cluster.members).is_empty() {
         return Ok(());
