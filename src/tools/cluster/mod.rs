@@ -14,6 +14,7 @@ mod migrate;
 mod placement;
 mod plan;
 mod report;
+mod resize;
 mod status;
 mod topology;
 mod weights;
@@ -26,7 +27,7 @@ use std::time::{Duration, Instant};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use self::args::Action;
-pub(super) use self::args::{Args, CommonArgs};
+pub(super) use self::args::{Args, CommonArgs, ConnectionArgs};
 pub(super) use self::connection::{
     Connector, Info, Node, RawStream, password_from_env, tls_settings,
 };
@@ -82,7 +83,7 @@ pub(super) struct Session {
 impl Session {
     pub(super) fn new(common: &CommonArgs) -> Result<Self> {
         Ok(Self {
-            connector: common.connector()?,
+            connector: common.connection.connector()?,
             report: Report::new(common.json, common.dry_run),
             timeout: Duration::from_secs(common.timeout.into()),
         })
@@ -109,6 +110,7 @@ async fn run_action(session: &Session, action: Action) -> Result<()> {
         Action::Import(_) => unreachable!("the caller runs imports"),
         Action::Status { cluster } => return status::run(session, &cluster).await,
         Action::Create { replicas, nodes } => return create_with(session, &nodes, replicas).await,
+        Action::Resize(args) => return resize::run(session, &args).await,
         Action::AddNode { cluster, nodes, shards, no_rebalance, allow_eviction } => {
             let mut cluster = Cluster::load_stable(session, &cluster).await?;
             let new = cluster.add_candidates(topology::connect_all(session, &nodes).await?).await?;
@@ -176,19 +178,27 @@ async fn create_with(session: &Session, nodes: &[String], replicas: usize) -> Re
 }
 
 async fn execute(session: &Session, cluster: &Cluster, plan: &Plan) -> Result<()> {
+    perform(session, cluster, plan).await?;
+    summarize(&session.report, cluster);
+    Ok(())
+}
+
+/// Prints the steps of a plan, and performs them unless this is a dry run.
+async fn perform(session: &Session, cluster: &Cluster, plan: &Plan) -> Result<()> {
     let report = &session.report;
     report.describe(&cluster.members, plan);
     placement::shared_locations(&cluster.members).for_each(|warning| report.warn(warning));
     migrate::check_capacity(cluster, plan).await?;
+    if report.is_dry_run { Ok(()) } else { apply::run(session, cluster, plan).await }
+}
+
+fn summarize(report: &Report, cluster: &Cluster) {
     if report.is_dry_run {
-        report.say("This was a dry run. Nothing has changed.");
-        return Ok(());
+        return report.say("This was a dry run. Nothing has changed.");
     }
-    apply::run(session, cluster, plan).await?;
     let members = cluster.members.iter().filter(|member| !member.is_leaving);
     let shards = members.clone().filter(|member| !member.slots.is_empty()).count();
     report.say(&format!("The cluster has {shards} shard(s) and {} node(s).", members.count()));
-    Ok(())
 }
 
 /// Calls `is_done` until it returns `true` or an error.
