@@ -294,6 +294,12 @@ fn describe(error: &object_store::Error) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
+/// Returns the memory of buffers with this total length. The allocator rounds up by at most a
+/// quarter.
+pub(super) fn allocated_bytes_max(len: usize) -> usize {
+    len + len / 4
+}
+
 /// Regroups chunks into parts of one size, which some S3 implementations require.
 struct Parts {
     chunks: Vec<Bytes>,
@@ -311,7 +317,7 @@ impl Parts {
     fn push(&mut self, chunk: Bytes) {
         self.bytes += chunk.len();
         self.chunks.push(chunk);
-        self.temporary.set(self.bytes);
+        self.temporary.set(allocated_bytes_max(self.bytes));
     }
 
     /// Call this after every `push` until it returns `None`.

@@ -19,6 +19,7 @@ use super::format::{
 use super::marks::{Generation, Mark, Marks};
 use super::service::{TICK, is_wanted};
 use super::status::Upload;
+use super::store::allocated_bytes_max;
 use super::{Backup, Store, StoreError, retention, snapshot};
 use crate::persistence::snapshot_size_estimate;
 use crate::replication::run_exclusive_async;
@@ -216,7 +217,7 @@ impl Timeline {
             let times = advancing.map(|mark| (mark.time_ms, mark.offset)).collect();
             let number = batch.first_segment + batch.segments.len() as u64;
             let header = SegmentHeader { timeline: self.id(), number, offset, marks: times };
-            batch.temporary.add(len as i64);
+            batch.temporary.add(allocated_bytes_max(len as usize) as i64);
             batch.segments.push(log.read_segment(&header, len as usize)?);
             batch.marks.extend(marks);
         }

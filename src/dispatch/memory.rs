@@ -46,6 +46,9 @@ const CENSUS_ATTEMPTS_MAX: u64 = 256;
 /// untracked thread may have freed memory since.
 const CORRECTION_AGE_MS: u64 = 10;
 
+/// A correction is repeated up to this many times if another thread frees a buffer during it.
+const CORRECTIONS_MAX: usize = 8;
+
 /// A worker measures the spare capacity of its buffers again when its *balance* (bytes allocated
 /// minus bytes freed) has changed by more than this.
 const GROWTH_BYTES: u64 = 64 << 10;
@@ -319,9 +322,14 @@ impl Executor {
         if server.memory_above(max) == 0 {
             return Ok(None);
         }
-        accounting.correct_if_older(CORRECTION_AGE_MS);
-        if server.memory_above(max) == 0 {
-            return Ok(None);
+        for _ in 0..CORRECTIONS_MAX {
+            accounting.correct_if_older(CORRECTION_AGE_MS);
+            if server.memory_above(max) == 0 {
+                return Ok(None);
+            }
+            if !accounting.has_uncorrected_release() {
+                break;
+            }
         }
         // The keys of slots that this primary has lost are about to be dropped.
         let drops_slots =

@@ -218,10 +218,16 @@ impl MemoryAccounting {
     /// old and no untracked thread is known to have freed memory since.
     pub fn correct_if_older(&self, age_ms: u64) {
         if monotonic_ms() >= self.corrected_ms.load(Ordering::Acquire) + age_ms
-            || temporary::untracked_releases() != self.corrected_releases.load(Ordering::Acquire)
+            || self.has_uncorrected_release()
         {
             self.correct();
         }
+    }
+
+    /// Returns `true` if an untracked thread has freed temporary memory since the last correction.
+    /// That memory counts towards `maxmemory` until the next one.
+    pub fn has_uncorrected_release(&self) -> bool {
+        temporary::untracked_releases() != self.corrected_releases.load(Ordering::Acquire)
     }
 
     /// Compares the allocator's total with the live counters of the tracked threads, not with what
