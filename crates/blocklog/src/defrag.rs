@@ -1,0 +1,148 @@
+//! Frees blocks by moving their live records to other blocks.
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::Arc;
+
+use crate::append::RESERVED_BLOCKS;
+use crate::blocks::PIN;
+use crate::device::PAGE_BYTES;
+use crate::record::{self, RECORD_ALIGNMENT};
+use crate::{AlignedBuffer, AppendError, Appender, BlockLog, Location};
+
+/// Defragmentation keeps one block in this many free, besides the reserved ones. Starting later
+/// leaves more time for records to be released, and so moves fewer.
+const FREE_DIVISOR: u32 = 32;
+const FREE_BLOCKS_MIN: u32 = 2;
+
+/// A block is moved only if one part in this many of it is garbage. That limits the write
+/// amplification on a nearly full device.
+const GARBAGE_DIVISOR: usize = 8;
+
+/// A block that could not be emptied is skipped for this many steps.
+const RETRY_STEPS: u64 = 64;
+
+/// One scan of the block table selects up to this many blocks.
+const CANDIDATES_MAX: usize = 256;
+
+/// The caller's map from keys to locations.
+pub trait Index {
+    /// Returns `true` if `key` refers to `location`.
+    fn contains(&mut self, key: &[u8], location: Location) -> bool;
+
+    /// Makes `key` refer to `new` if it still refers to `old`, in one atomic step. Returns `true`
+    /// if it did. The defragmenter releases the location that is no longer used.
+    fn replace(&mut self, key: &[u8], old: Location, new: Location) -> bool;
+}
+
+/// The reason that a step failed. No record has been moved or lost.
+#[derive(Debug, thiserror::Error)]
+pub enum DefragError {
+    #[error("read error: {0}")]
+    Read(io::Error),
+    #[error(transparent)]
+    Append(#[from] AppendError),
+}
+
+/// Defragments one log. A log must have at most one, because it uses the reserved blocks.
+pub struct Defragmenter {
+    log: Arc<BlockLog>,
+    /// Records that survive tend to live long, so they get blocks of their own.
+    appender: Appender,
+    /// The next blocks to empty with their generations, the best one last.
+    candidates: Vec<(u32, u64)>,
+    steps: u64,
+    /// For generations of blocks that were not emptied, the step at which they are tried again.
+    retry_at: HashMap<u64, u64>,
+}
+
+impl Defragmenter {
+    pub fn new(log: Arc<BlockLog>) -> Self {
+        let appender = Appender::for_defragmentation(log.clone());
+        Self { log, appender, candidates: Vec::new(), steps: 0, retry_at: HashMap::new() }
+    }
+
+    /// Empties one block if few are free. Returns `false` if there is nothing to do or to gain. It
+    /// blocks for one read and one or two writes.
+    ///
+    /// A record with a wrong checksum, or one that `index` does not contain, stays where it is until
+    /// it is released.
+    pub fn step(&mut self, index: &mut impl Index) -> Result<bool, DefragError> {
+        self.steps += 1;
+        let blocks = &self.log.blocks;
+        let wanted = RESERVED_BLOCKS + FREE_BLOCKS_MIN.max(blocks.count() / FREE_DIVISOR);
+        if blocks.free_count() >= wanted {
+            self.candidates.clear();
+            return Ok(false);
+        }
+        let Some(block) = self.pin_next_block() else { return Ok(false) };
+        let result = self.move_records(block, index);
+        if self.log.blocks.live_bytes(block) > 0 {
+            self.retry_at.insert(self.log.blocks.generation(block), self.steps + RETRY_STEPS);
+        }
+        self.log.blocks.remove(block, PIN);
+        result.map(|()| true)
+    }
+
+    fn pin_next_block(&mut self) -> Option<u32> {
+        loop {
+            if self.candidates.is_empty() {
+                self.find_candidates();
+            }
+            let ((block, generation), blocks) = (self.candidates.pop()?, &self.log.blocks);
+            if blocks.try_pin_closed(block) {
+                if blocks.generation(block) == generation {
+                    return Some(block);
+                }
+                blocks.remove(block, PIN);
+            }
+        }
+    }
+
+    /// Selects the closed blocks with the fewest live bytes.
+    fn find_candidates(&mut self) {
+        self.retry_at.retain(|_, step| *step > self.steps);
+        let (blocks, garbage_min) = (&self.log.blocks, self.log.block_bytes / GARBAGE_DIVISOR);
+        let candidate = |block: u32| {
+            let (live, generation) = (blocks.live_bytes(block), blocks.generation(block));
+            // Moving the records adds up to a page of padding again.
+            let gain = blocks.used_bytes(block).saturating_sub(live.next_multiple_of(PAGE_BYTES));
+            let is_wanted = live > 0 && gain >= garbage_min && !blocks.is_open(block);
+            (is_wanted && !self.retry_at.contains_key(&generation))
+                .then_some((live, block, generation))
+        };
+        let mut found: Vec<_> = (0..blocks.count()).filter_map(candidate).collect();
+        found.sort_unstable();
+        found.truncate(
+            CANDIDATES_MAX.min(1 + blocks.count() as usize / (4 * FREE_DIVISOR) as usize),
+        );
+        self.candidates =
+            found.iter().rev().map(|(_, block, generation)| (*block, *generation)).collect();
+    }
+
+    fn move_records(&mut self, block: u32, index: &mut impl Index) -> Result<(), DefragError> {
+        let (log, block_offset) = (&*self.log, self.log.block_offset(block));
+        let mut bytes = AlignedBuffer::new(log.blocks.used_bytes(block), PAGE_BYTES);
+        log.device.read_at(&mut bytes, block_offset).map_err(DefragError::Read)?;
+        let (mut records, mut old_locations, mut at) = (Vec::new(), Vec::new(), 0);
+        while at < bytes.len() {
+            let (offset, rest) = (block_offset + at as u64, &bytes[at..]);
+            // Padding and damage are skipped in small steps, until a checksum matches again.
+            let Some(parts) = record::decode(rest, log.seed(block, offset)) else {
+                at += RECORD_ALIGNMENT;
+                continue;
+            };
+            let location = Location::new(offset, parts.size());
+            if index.contains(&rest[parts.key.clone()], location) {
+                records.push((&rest[parts.key], &rest[parts.value]));
+                old_locations.push(location);
+            }
+            at += location.size();
+        }
+        let new_locations = self.appender.append(&records)?;
+        for (((key, _), old), new) in records.iter().zip(old_locations).zip(new_locations) {
+            log.release(if index.replace(key, old, new) { old } else { new });
+        }
+        Ok(())
+    }
+}
