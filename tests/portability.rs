@@ -6,6 +6,9 @@ use std::path::{Path, PathBuf};
 
 const OS_DIR: &str = "crates/base/src/sys/os";
 
+/// The block log has a Linux module and a fallback of its own, in `device/`.
+const BLOCK_LOG_DIR: &str = "crates/blocklog";
+
 /// Text that indicates a Linux-only interface, or a choice between systems.
 const FORBIDDEN: &[&str] = &[
     "\"/proc",
@@ -77,7 +80,9 @@ fn linux_interfaces_are_used_only_in_sys_os() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let files = ["src", "crates"].into_iter().flat_map(|dir| rust_files(root.join(dir)));
     let mut found = Vec::new();
-    for file in files.filter(|file| !file.starts_with(root.join(OS_DIR))) {
+    let is_exempt =
+        |file: &PathBuf| [OS_DIR, BLOCK_LOG_DIR].iter().any(|it| file.starts_with(root.join(it)));
+    for file in files.filter(|file| !is_exempt(file)) {
         let name = file.strip_prefix(root).expect("a file in the workspace").display().to_string();
         found.extend(forbidden_in(&file).into_iter().map(|text| (name.clone(), text)));
     }

@@ -326,6 +326,40 @@ fn concurrent_use_of_a_failing_device_never_returns_wrong_data_or_leaks_space() 
     store.assert_no_space_has_leaked();
 }
 
+/// Needs root, and attaches a loop device to a temporary file.
+#[test]
+#[ignore = "changes the state of the machine"]
+fn raw_device_is_used_unless_it_is_mounted_or_has_a_file_system() {
+    let run = |line: String| {
+        let output = Command::new("sh").args(["-c", &line]).output().expect("a shell");
+        assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8_lossy(&output.stdout).trim().to_owned()
+    };
+    for sector_bytes in [512, 4096] {
+        let (file, dir) = (TempFile::new(), TempFile::new());
+        let (image, dir) = (file.0.display(), dir.0.display());
+        let name =
+            run(format!("truncate -s 32M {image} && losetup -f --show -b {sector_bytes} {image}"));
+        let (path, detach) =
+            (Path::new(&name), format!("umount {dir}; rmdir {dir}; losetup -d {name}"));
+        let checked = std::panic::catch_unwind(|| {
+            assert!(matches!(open(path, 33 * MIB), Err(OpenError::Size { .. })));
+            let log = open(path, 32 * MIB).expect("a blank device");
+            assert!(matches!(open(path, 32 * MIB), Err(OpenError::InUse)));
+            let locations = Appender::new(log.clone()).append(&[(b"a", b"1"), (b"b", b"2")]);
+            let record = log.pin(locations.expect("room")[1]).read().expect("the record");
+            assert_eq!(record.value(), b"2");
+            drop(log);
+            run(format!("mkfs.ext4 -q -F {name}"));
+            assert!(matches!(open(path, 32 * MIB), Err(OpenError::ForeignData)));
+            run(format!("mkdir {dir} && mount {name} {dir}"));
+            assert!(matches!(open(path, 32 * MIB), Err(OpenError::InUse)));
+        });
+        run(detach);
+        checked.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+    }
+}
+
 #[test]
 fn foreign_data_is_refused_and_left_unchanged() {
     let file = TempFile::new();

@@ -2,9 +2,9 @@
 
 mod faulty;
 mod file;
-#[cfg(target_os = "linux")]
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod linux;
-#[cfg(not(target_os = "linux"))]
+#[cfg(any(not(target_os = "linux"), feature = "portable"))]
 mod portable;
 mod thread_pool;
 
@@ -13,9 +13,9 @@ use std::os::fd::AsFd;
 
 pub use faulty::{Fault, FaultyDevice};
 pub use file::{FileDevice, ReadMethod};
-#[cfg(target_os = "linux")]
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
 use linux as os;
-#[cfg(not(target_os = "linux"))]
+#[cfg(any(not(target_os = "linux"), feature = "portable"))]
 use portable as os;
 
 use crate::AlignedBuffer;

@@ -1,4 +1,4 @@
-//! Replacements for [`super::linux`] on other systems: buffered I/O and no io_uring.
+//! Replacements for `linux.rs` on other systems: buffered I/O and no io_uring.
 
 use std::fs::File;
 use std::io;
