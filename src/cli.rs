@@ -23,7 +23,7 @@ const NO_SENTINEL_MODE: &str = "\
 Tsubame has no Sentinel mode. For automatic failover, use one of the following:
   * A cluster, which needs no Sentinel. See `tsubame help cluster create` and docs/cluster.md.
   * Valkey's Sentinel, which can monitor Tsubame servers: `valkey-server sentinel.conf --sentinel`.
-    See \"Automatic failover with Sentinel\" in docs/persistence.md.";
+    See docs/sentinel.md.";
 
 /// The names under which the server is commonly started.
 const SERVER_NAMES: [&str; 3] = ["tsubame", "redis-server", "valkey-server"];
@@ -63,7 +63,7 @@ Examples:
        tsubame --port 7000 --cluster-enabled yes --cluster-config-file nodes-7000.conf
        tsubame /etc/tsubame/6379.conf --loglevel verbose -
 
-Every directive of Valkey's configuration file is accepted as an option; `tsubame man` explains them.
+The directives of the configuration file can be passed as options; `tsubame man` explains them.
 ",
         tools.collect::<String>()
     )

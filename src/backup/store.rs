@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, PutPayload, RetryConfig};
@@ -257,15 +257,27 @@ fn check_variable(name: &OsStr, value: &OsStr) -> Result<(), String> {
         uri.is_some_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")))
     };
     let is_label = || value.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_.".contains(&it));
+    let is_ascii_line = |text: &str| text.bytes().all(|it| it == b' ' || it.is_ascii_graphic());
+    // A file that cannot be read gives an ordinary error later.
+    let is_token_file =
+        || std::fs::read_to_string(&*value).ok().is_none_or(|it| is_ascii_line(&it));
     let expected = match name.to_ascii_lowercase().parse() {
-        Ok(AmazonS3ConfigKey::Endpoint | AmazonS3ConfigKey::S3Endpoint) if !is_url() => {
-            "a URL that starts with https:// or http://"
+        Ok(
+            Key::Endpoint
+            | Key::S3Endpoint
+            | Key::MetadataEndpoint
+            | Key::StsEndpoint
+            | Key::ContainerCredentialsFullUri,
+        ) if !is_url() => "a URL that starts with https:// or http://",
+        Ok(Key::Region | Key::DefaultRegion) if !is_label() => "the name of a region",
+        Ok(Key::ContainerCredentialsRelativeUri) if value.parse::<hyper::Uri>().is_err() => {
+            "a path"
         }
-        Ok(AmazonS3ConfigKey::Region | AmazonS3ConfigKey::DefaultRegion) if !is_label() => {
-            "the name of a region"
+        Ok(Key::ContainerAuthorizationTokenFile) if !is_token_file() => {
+            "a file with one line of ASCII characters and no final newline"
         }
-        Ok(AmazonS3ConfigKey::Client(_)) | Err(_) => return Ok(()),
-        Ok(_) if value.contains(char::is_control) => "one line without a final newline",
+        Ok(Key::Client(_)) | Err(_) => return Ok(()),
+        Ok(_) if !is_ascii_line(&value) => "one line of ASCII characters without a final newline",
         Ok(_) => return Ok(()),
     };
     Err(format!("{name} must be {expected}"))
@@ -275,7 +287,7 @@ fn s3_builder(bucket: &str) -> AmazonS3Builder {
     // This fails only if the provider is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
-    let is_http = [AmazonS3ConfigKey::Endpoint, AmazonS3ConfigKey::S3Endpoint]
+    let is_http = [Key::Endpoint, Key::S3Endpoint]
         .iter()
         .any(|key| builder.get_config_value(key).is_some_and(|it| it.starts_with("http://")));
     // The default of ten retries in three minutes would delay the report of an outage.
@@ -359,6 +371,8 @@ mod tests {
         assert!(is_valid("AWS_REGION", "eu-west-1") && is_valid("AWS_PAGER", "a\nb"));
         assert!(!is_valid("AWS_ENDPOINT_URL", "ftp://example.com"));
         assert!(!is_valid("AWS_ENDPOINT_URL_S3", "ftp://example.com"));
+        assert!(!is_valid("AWS_METADATA_ENDPOINT", "ftp://example.com"));
+        assert!(!is_valid("AWS_SECRET_ACCESS_KEY", "sécret"));
         assert!(!is_valid("AWS_DEFAULT_REGION", "eu/west"));
         assert!(!is_valid("AWS_SECRET_ACCESS_KEY", "secret\n"));
     }

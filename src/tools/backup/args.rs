@@ -30,6 +30,7 @@ pub(super) enum Action {
     /// Stores a snapshot of a server, or of every shard of a cluster.
     #[command(after_help = DETAILS)]
     Create {
+        /// The location of the backups.
         url: String,
         /// The server or cluster to back up.
         #[arg(long, value_name = "HOST:PORT")]
@@ -37,10 +38,14 @@ pub(super) enum Action {
     },
     /// Shows the backups, and the periods for point-in-time restore.
     #[command(after_help = DETAILS)]
-    List { url: String },
+    List {
+        /// The location of the backups.
+        url: String,
+    },
     /// Reads every object and checks it. Exits with status 1 if one is missing or corrupt.
     #[command(after_help = DETAILS)]
     Verify {
+        /// The location of the backups.
         url: String,
         /// Checks only this backup or timeline. It can be repeated.
         #[arg(long)]
@@ -81,8 +86,8 @@ fn parse_time(text: &str) -> Result<u64, String> {
         _ => parse_unix_seconds(text).or_else(|| parse_date(text)),
     };
     let valid = time_ms.filter(|time_ms| DateTime::from_timestamp_millis(*time_ms).is_some());
-    let expected = "expected a time such as 2026-01-31T12:00:00Z, or a Unix time. A local time \
-                    must not fall into a change of daylight saving time";
+    let expected = "expected a time such as 2026-01-31T12:00:00Z, an unambiguous local time, or a \
+                    Unix time";
     valid.and_then(|time_ms| u64::try_from(time_ms).ok()).ok_or(expected.to_owned())
 }
 

@@ -28,7 +28,7 @@ pub(super) async fn run(session: &Session, store: &Store, address: &str) -> Resu
     let report = &session.report;
     let source = Deployment::connect(session.connector.clone(), address).await?;
     let (keys, count) = (source.key_count().await?, source.primaries.len());
-    report.say(&format!("Back up {keys} key(s) from {count} shard(s) to {}", store.url()));
+    report.say(&format!("Backing up {keys} key(s) from {count} shard(s) to {}", store.url()));
     if report.is_dry_run {
         report.say("This was a dry run. Nothing has changed.");
         return Ok(());
@@ -71,7 +71,8 @@ async fn upload_shards(
     };
     let shards = try_join_all(source.primaries.iter().enumerate().map(upload)).await?;
     // A key that moved between two snapshot points would be in neither snapshot.
-    source.check_unchanged().await?;
+    let unchanged = source.check_unchanged().await;
+    unchanged.map_err(|error| Error::Other(format!("no backup was created: {error}")))?;
     Ok(shards)
 }
 

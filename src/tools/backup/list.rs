@@ -35,19 +35,17 @@ fn show_backups(report: &Report, catalog: &Catalog) {
 
 fn show_timelines(report: &Report, catalog: &Catalog) {
     if catalog.latest_ms().is_some() {
-        report.say(&format!("{:27}{:26}{:26}{:11}NODE", "TIMELINE", "FROM", "UNTIL", "SNAPSHOTS"));
+        report.say(&format!("{:27}{:26}{:26}{:7}NODE", "TIMELINE", "FROM", "UNTIL", "SLOTS"));
     }
     let rows = catalog.timelines.iter().filter_map(|timeline| {
         let from_ms = timeline.snapshots.first()?.time_ms;
-        let until_ms = timeline.ownership.last().filter(|it| it.until_ms >= from_ms)?.until_ms;
-        let (from, until) = (format_time(from_ms), format_time(until_ms));
-        let (id, snapshots) = (&timeline.id, timeline.snapshots.len());
+        let last = timeline.ownership.last().filter(|it| it.until_ms >= from_ms)?;
+        let (from, until) = (format_time(from_ms), format_time(last.until_ms));
+        let (id, slots) = (&timeline.id, last.slots.iter().count());
         let node = timeline.node_id.as_deref().unwrap_or("standalone");
-        report.say(&format!("{id:27}{from:26}{until:26}{snapshots:<11}{node}"));
+        report.say(&format!("{id:27}{from:26}{until:26}{slots:<7}{node}"));
         let node = &timeline.node_id;
-        Some(
-            json!({ "id": id, "from": from, "until": until, "snapshots": snapshots, "node": node }),
-        )
+        Some(json!({ "id": id, "from": from, "until": until, "slots": last.slots, "node": node }))
     });
     report.set("timelines", rows.collect());
 }

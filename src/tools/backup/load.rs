@@ -128,7 +128,11 @@ impl Target {
         }
         // A key that has already expired is not created.
         let probe = contents.smallest.clone().map(|key| Key { expires_at_ms: Some(1), ..key });
-        self.write(probe.as_slice()).await
+        self.write(probe.as_slice()).await.map_err(|error| {
+            let is_old = error.to_string().contains("payload version");
+            let hint = if is_old { "The target must be Tsubame or Valkey 9. " } else { "" };
+            Error::Other(format!("{error}. {hint}Nothing has changed"))
+        })
     }
 
     pub(super) async fn load(

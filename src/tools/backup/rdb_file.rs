@@ -1,6 +1,7 @@
 //! Reads the keys and functions of a local RDB file, in the form that `RESTORE` accepts.
 
 use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
 use std::path::PathBuf;
 
 use tsubame_base::sys::unix_ms;
@@ -93,14 +94,10 @@ impl Entries<'_> {
                 Item::ModuleAux { module, is_empty: false } => {
                     return Err(format!("the data of module {module} is not supported").into());
                 }
-                Item::End => {
-                    // A snapshot that was saved from a replication stream may end with a marker.
-                    let len = std::fs::metadata(&self.file.path)?.len();
-                    return match len.saturating_sub(self.parser.position()) as usize {
-                        0 | MARKER_BYTES => Ok(None),
-                        _ => Err("it continues after the snapshot, as an AOF does".into()),
-                    };
+                Item::End if self.has_trailing_data()? => {
+                    return Err("it continues after the snapshot, as an AOF does".into());
                 }
+                Item::End => return Ok(None),
                 Item::Aux { .. }
                 | Item::ResizeDb { .. }
                 | Item::SlotInfo { .. }
@@ -108,6 +105,15 @@ impl Entries<'_> {
                 | Item::ModuleAux { .. } => {}
             }
         }
+    }
+
+    fn has_trailing_data(&self) -> io::Result<bool> {
+        let (mut file, mut rest) = (File::open(&self.file.path)?, Vec::new());
+        file.seek(SeekFrom::Start(self.parser.position()))?;
+        file.take(MARKER_BYTES as u64 + 1).read_to_end(&mut rest)?;
+        // A snapshot that was saved from a replication stream may end with a marker.
+        let is_marker = rest.len() == MARKER_BYTES && rest.iter().all(u8::is_ascii_hexdigit);
+        Ok(!rest.is_empty() && !is_marker)
     }
 
     fn convert(&self, record: &Record) -> Result<Option<Entry>, Box<dyn std::error::Error>> {

@@ -4,6 +4,7 @@
 //! ([`super::stage`]), and every key is decoded ([`super::load`]).
 
 use std::path::Path;
+use std::time::Duration;
 
 use serde_json::json;
 use tsubame_base::sys::unix_ms;
@@ -22,6 +23,10 @@ use crate::tools::cluster::{Error, Interrupt, Report, Result, Session, describe_
 /// The clocks of the servers may be this far ahead of the clock of the tool.
 const CLOCK_TOLERANCE_MS: u64 = 10_000;
 
+/// A time that has not been uploaded is waited for until it is this old.
+const UPLOAD_WAIT_MS: u64 = 3000;
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
 pub(super) async fn run(
     session: &Session,
     args: &RestoreArgs,
@@ -33,7 +38,7 @@ pub(super) async fn run(
     let Contents { keys, expired, .. } = contents;
     report.set("restore", json!({ "keys": keys, "expired_keys": expired }));
     if expired > 0 {
-        report.say(&format!("Skip {expired} key(s) whose expiry time has passed"));
+        report.say(&format!("Skipping {expired} key(s) whose expiry time has passed"));
     }
     if report.is_dry_run {
         report.say(&format!("{keys} key(s) can be restored."));
@@ -92,7 +97,7 @@ async fn stage_backup(
     args: &RestoreArgs,
     dir: &WorkDir,
 ) -> Result<Vec<RdbFile>> {
-    let catalog = load_catalog(store, &args.id).await?;
+    let catalog = load_current_catalog(store, args).await?;
     for (_, error) in &catalog.damaged {
         allow_gap(report, args, error.to_string())?;
     }
@@ -101,14 +106,14 @@ async fn stage_backup(
     let path = |number: usize| dir.join(&format!("{number}.rdb"));
     if let Some(backup) = catalog.backups.last().filter(is_newest).filter(|_| args.at.is_none()) {
         let (id, time) = (&backup.id, format_time(backup.time_ms()));
-        report.say(&format!("Read the backup {id} of {time}"));
+        report.say(&format!("Reading the backup {id} of {time}"));
         report.step(json!({ "action": "read", "id": id, "time": time }));
         for number in 0..backup.shards.len() {
             files.push(stage_shard(store, backup, number, path(number)).await?);
         }
         return Ok(files);
     }
-    let mut selection = catalog.select(choose_goal(report, args, &catalog)?);
+    let mut selection = catalog.select(choose_goal(args, &catalog)?);
     check_selection(report, args, &catalog, &selection)?;
     if args.at.is_none() {
         warn_about_restarts(report, &catalog, &selection);
@@ -118,7 +123,7 @@ async fn stage_backup(
     for (number, source) in selection.sources.iter().enumerate() {
         let (id, time) = (&source.timeline.id, format_time(source.time_ms));
         let slots = describe_slots(&source.slots);
-        report.say(&format!("Read {slots} from the timeline {id} as of {time}"));
+        report.say(&format!("Reading {slots} from the timeline {id} as of {time}"));
         let slots = source.slots.ranges();
         report.step(json!({ "action": "read", "id": id, "time": time, "slots": slots }));
         let (file, failures) = stage_source(report, store, source, path(number)).await?;
@@ -128,21 +133,35 @@ async fn stage_backup(
     Ok(files)
 }
 
-fn choose_goal(report: &Report, args: &RestoreArgs, catalog: &Catalog) -> Result<Goal> {
-    let is_ahead = |time_ms: &u64| *time_ms > unix_ms() + CLOCK_TOLERANCE_MS;
-    match (args.at, catalog.latest_ms().filter(is_ahead)) {
-        (Some(time_ms), _) => Ok(Goal::At(time_ms)),
-        (None, None) => Ok(Goal::Latest),
-        // The timeline that ends last may not be the newest one.
-        (None, Some(latest_ms)) => {
-            let end = format_time(latest_ms);
-            allow_gap(
-                report,
-                args,
-                format!("a clock is wrong: the backup ends in the future, at {end}"),
-            )?;
-            Ok(Goal::At(unix_ms()))
+/// Reads the catalog. If `--at` is very recent, waits for the next upload.
+async fn load_current_catalog(store: &Store, args: &RestoreArgs) -> Result<Catalog> {
+    loop {
+        let catalog = load_catalog(store, &args.id).await?;
+        let is_pending = args.at.is_some_and(|time_ms| {
+            time_ms.abs_diff(unix_ms()) < UPLOAD_WAIT_MS
+                && catalog.select(Goal::At(time_ms)).sources.iter().any(|source| source.is_stale)
+        });
+        if !is_pending {
+            return Ok(catalog);
         }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn choose_goal(args: &RestoreArgs, catalog: &Catalog) -> Result<Goal> {
+    let is_ahead = |it: &&TimelineManifest| {
+        it.time_ms > unix_ms() + CLOCK_TOLERANCE_MS && !it.snapshots.is_empty()
+    };
+    match (args.at, catalog.timelines.iter().find(is_ahead)) {
+        (Some(time_ms), _) => Ok(Goal::At(time_ms)),
+        // A clock is or was wrong, so the timeline that ends last may not be the newest one.
+        (None, Some(timeline)) if args.id.is_empty() => Err(Error::Other(format!(
+            "the timeline {} ends in the future, at {}, so the newest state is unknown. Check the \
+             clocks, and choose the timelines with --id",
+            timeline.id,
+            format_time(timeline.time_ms)
+        ))),
+        (None, _) => Ok(Goal::Latest),
     }
 }
 
@@ -154,7 +173,7 @@ fn warn_about_restarts(report: &Report, catalog: &Catalog, selection: &Selection
         if !source.slots.difference(&earlier.missing).is_empty() {
             let (id, start) = (&source.timeline.id, format_time(start_ms));
             report.warn(format!(
-                "the primary of the timeline {id} had no keys at {start}. If it had lost its data, \
+                "the primary of the timeline {id} had no keys at {start}. If it lost its data, \
                  restore an earlier time with --at"
             ));
         }
