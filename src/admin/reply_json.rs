@@ -76,6 +76,8 @@ pub(super) async fn translate(
             || text.parse::<i64>().map(|len| len.max(0) as usize).map_err(io::Error::other);
         let mut is_complete = true;
         match kind {
+            // The null replies of RESP2.
+            b'$' | b'*' if text == "-1" => out.write_all(b"null")?,
             b'*' | b'~' | b'>' | b'%' | b'|' => {
                 if open.len() == DEPTH_MAX {
                     return Err(io::Error::other("the reply is nested too deeply"));
@@ -226,6 +228,11 @@ mod tests {
     fn pushes_and_attributes_are_skipped() {
         check(b">2\r\n+invalidate\r\n*0\r\n:1\r\n", &json!(1));
         check(b"*2\r\n|1\r\n+ttl\r\n:5\r\n+a\r\n+b\r\n", &json!(["a", "b"]));
+    }
+
+    #[test]
+    fn resp2_nulls_have_no_content() {
+        check(b"*3\r\n$-1\r\n*-1\r\n:1\r\n", &json!([null, null, 1]));
     }
 
     #[test]

@@ -11,8 +11,8 @@ use crate::commands;
 
 const DETAILS: &str = "\
 A declared user replaces a saved user of the same name. A user that is no longer declared is
-removed; ACLFILE.declared records the declared users for that purpose. The saved default user is
-removed too, so that requirepass sets its password. All other saved users are kept.
+removed; ACLFILE.declared records the declared users for that purpose. The default user is always
+removed, so that requirepass sets its password. All other saved users are kept.
 
 If a file is invalid, nothing is changed.";
 
@@ -31,7 +31,10 @@ pub(super) fn run(args: &Args) -> io::Result<()> {
     let record = Path::new(&record);
     let mut declared = Vec::new();
     for file in &args.declared {
-        let users = read(file)?;
+        let mut users = read(file)?;
+        if users.extract_if(.., |user| user.name == DEFAULT_USER.as_bytes()).count() > 0 {
+            print(&format!("Ignoring the default user in {}.\n", file.display()));
+        }
         remove(&mut declared, &users);
         declared.extend(users);
     }

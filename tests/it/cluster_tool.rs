@@ -265,6 +265,60 @@ fn nodes_that_would_lose_keys_are_refused() {
 }
 
 #[test]
+fn large_keys_that_a_sample_misses_count_towards_the_capacity() {
+    let nodes: [Server; 2] = start_nodes();
+    let [a, b] = nodes.each_ref().map(address);
+    succeed(&format!("create --replicas 0 {a} {b}"));
+    // The hash tag `a` is in a slot of the second node.
+    ok(&nodes[1], "DEBUG POPULATE 5000 {a}");
+    assert_eq!(call_node(&nodes[1], "SETRANGE {a}large 30000000 x"), ":30000001");
+    ok(&nodes[0], "CONFIG SET maxmemory 25mb maxmemory-policy allkeys-lru");
+    fail(&format!("remove-node {a} {b}"), "would need about");
+}
+
+#[test]
+fn replica_is_not_reset_after_its_primary_has_restarted() {
+    let mut nodes: [Server; 2] = start_nodes();
+    let [a, b] = nodes.each_ref().map(address);
+    succeed(&format!("create --replicas 1 {a} {b}"));
+    ok(&nodes[0], "SET key value");
+    wait_until("the key is replicated", || call_node(&nodes[1], "DBSIZE") == ":1");
+    let (mut monitor, mut redirected) = (nodes[1].client(), nodes[1].client());
+    monitor.call(&["MONITOR"]);
+    let tool = spawn(&format!("remove-node {a} {b}"));
+    let pid = Pid::from_raw(tool.id() as i32).expect("a process ID");
+    // The tool waits for as long as the replica redirects clients.
+    let is_stopped = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            wait_until("the tool is stopped", || {
+                redirected.call(&["GET", "key"]);
+                is_stopped.load(Ordering::Relaxed)
+            });
+        });
+        while !monitor.read().expect("a command").to_string().contains("errorstats") {}
+        kill_process(pid, Signal::STOP).expect("the signal is sent");
+        is_stopped.store(true, Ordering::Relaxed);
+    });
+    nodes[0].kill();
+    nodes[0].start_again(OPTIONS);
+    kill_process(pid, Signal::CONT).expect("the signal is sent");
+    let report = finish(tool);
+    assert!(!report["error"].is_null(), "{report:#}");
+    wait_until("the replica takes over", || call_node(&nodes[1], "GET key") == "\"value\"");
+}
+
+#[test]
+fn new_node_loses_the_users_that_the_cluster_lacks() {
+    let nodes: [Server; 2] = start_nodes();
+    let [a, b] = nodes.each_ref().map(address);
+    succeed(&format!("create --replicas 0 {a}"));
+    ok(&nodes[1], "ACL SETUSER revoked on >old");
+    succeed(&format!("add-node {a} {b} --no-rebalance"));
+    assert_eq!(call_node(&nodes[1], "ACL USERS"), call_node(&nodes[0], "ACL USERS"));
+}
+
+#[test]
 fn failed_nodes_are_replaced_and_removed() {
     let mut nodes: [Server; 4] = start_nodes();
     let [a, b, c, d] = nodes.each_ref().map(address);

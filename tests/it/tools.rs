@@ -134,7 +134,7 @@ fn merge_acl_follows_the_declared_users_and_keeps_the_saved_ones() {
     let before = std::fs::read(&aclfile).expect("the file should exist");
     assert_eq!(merge("user app on +nonsense"), Some(1));
     assert_eq!(std::fs::read(&aclfile).expect("the file should exist"), before);
-    assert_eq!(merge("user app on >two +ping"), Some(0));
+    assert_eq!(merge("user app on >two +ping\nuser default on nopass +@all"), Some(0));
     server.kill();
     server.start_again(&["--aclfile", &path, "--requirepass", "two"]);
     let accepts = |login: &&str| call(&mut server.client(), &format!("AUTH {login}")) == "+OK";

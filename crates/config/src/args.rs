@@ -54,6 +54,13 @@ fn parse_serve(args: &[Vec<u8>]) -> ConfigSource {
         source.file = Some(std::path::absolute(&path).unwrap_or(path));
         args = rest;
     }
+    if let [dash, rest @ ..] = args
+        && dash == b"-"
+        && source.file.is_none()
+    {
+        source.from_stdin = true;
+        args = rest;
+    }
     if let [rest @ .., last] = args
         && last == b"-"
     {

@@ -22,6 +22,7 @@ pub(super) async fn run(session: &Session, cluster: &Cluster, plan: &Plan) -> Re
     let members = &cluster.members;
     join(session, cluster, plan).await?;
     for &replica in &plan.detached {
+        check_is_redundant(cluster, &members[replica]).await?;
         members[replica].node()?.run("CLUSTER REPLICATE", &["NO", "ONE"]).await?;
     }
     if let Some((source, targets)) = &plan.copies {
@@ -101,7 +102,8 @@ async fn join(session: &Session, cluster: &Cluster, plan: &Plan) -> Result<()> {
         }
     }
     let goal = "the nodes to know each other (check that their bus ports are reachable, and that \
-                cluster-bus-secret and tls-cluster are the same on all of them)";
+                cluster-bus-secret and tls-cluster are the same on all of them; a node that was \
+                removed while it was down must be started with an empty directory)";
     wait_for(goal, session.timeout, async || {
         for (_, node) in cluster.reachable() {
             let view = View::read(node).await?;
@@ -148,7 +150,7 @@ async fn move_slots<'a>(
         // A new node refuses requests at first, so clients must not be redirected to it yet.
         wait_until_serving(session, cluster).await?;
     }
-    migrate::run(session, cluster, &plan.moves).await?;
+    migrate::run(session, cluster, plan).await?;
     wait_for("the nodes to agree on the owners of the slots", session.timeout, async || {
         Ok(cluster.find_disagreeing().await?.is_none())
     })
@@ -174,7 +176,7 @@ fn live_leaving(cluster: &Cluster) -> impl Iterator<Item = &Member> + Clone {
     cluster.members.iter().filter(|member| member.is_leaving && member.is_up())
 }
 
-/// Creates or updates the ACL users of `source` on `target`.
+/// Gives `target` exactly the ACL users of `source`.
 async fn copy_users(session: &Session, source: &Node, target: &Node) -> Result<()> {
     let wanted: Vec<String> = source.call("ACL LIST", &[]).await?;
     let present: Vec<String> = target.call("ACL LIST", &[]).await?;
@@ -184,6 +186,16 @@ async fn copy_users(session: &Session, source: &Node, target: &Node) -> Result<(
         let mut args: Vec<&str> = user.split(' ').skip(1).collect();
         args.insert(args.len().min(1), "reset");
         target.run("ACL SETUSER", &args).await?;
+    }
+    // A node that returns with its old files may have users that were deleted meanwhile.
+    let name = |user: &String| user.split(' ').nth(1).unwrap_or_default().to_owned();
+    for extra in present.iter().map(name).filter(|it| !wanted.iter().any(|user| name(user) == *it))
+    {
+        target.run("ACL DELUSER", &[&extra]).await?;
+        let address = &target.address;
+        session
+            .report
+            .warn(format!("deleted the ACL user {extra} on {address}: the cluster lacks it"));
     }
     if !target.config("aclfile").await?.is_empty() {
         target.run("ACL SAVE", &[]).await?;
@@ -286,12 +298,30 @@ async fn drain(nodes: impl Iterator<Item = &Member> + Clone) -> Result<()> {
 
 /// Removes `member` from the view of every remaining node.
 async fn forget(session: &Session, cluster: &Cluster, member: &Member) -> Result<()> {
+    // All nodes are asked first, so that none forgets the member if another one is down.
+    let mut knowing = Vec::new();
     for (_, node) in cluster.reachable() {
-        if View::read(node).await?.get(member.id).is_some() {
-            retry(session, node, "CLUSTER FORGET", &[member.id.as_str()]).await?;
-        }
+        knowing.extend(View::read(node).await?.get(member.id).map(|_| node));
+    }
+    for node in knowing {
+        retry(session, node, "CLUSTER FORGET", &[member.id.as_str()]).await?;
     }
     Ok(())
+}
+
+/// Fails if `member` may have the only copy of some data, because its primary has failed or
+/// restarted since the plan was made.
+async fn check_is_redundant(cluster: &Cluster, member: &Member) -> Result<()> {
+    let view = View::read(member.node()?).await?;
+    let primary = view.members[0].primary.and_then(|id| view.get(id));
+    let Some(primary) = primary.filter(|primary| !primary.slots.is_empty()) else { return Ok(()) };
+    let known = cluster.members.iter().find(|it| it.id == primary.id && !primary.is_failed);
+    if let Some(Member { node: Ok(node), info, .. }) = known
+        && node.info("server").await.is_ok_and(|now| now.text("run_id") == info.text("run_id"))
+    {
+        return Ok(());
+    }
+    Err(Error::Other(format!("the primary of {} has failed or restarted", member.address)))
 }
 
 /// Removes a live node, and makes it an empty node that belongs to no cluster.
@@ -304,12 +334,9 @@ async fn reset(session: &Session, cluster: &Cluster, member: &Member) -> Result<
         let problem = format!("{} has changed its role; run the command again", member.address);
         return Err(Error::Other(problem));
     }
-    // Its primary may have failed meanwhile, which makes this replica's data the only copy.
-    let is_needed = |primary: &Member| primary.is_failed && !primary.slots.is_empty();
-    if own.primary.and_then(|id| view.get(id)).is_some_and(is_needed) {
-        return Err(Error::Other(format!("the primary of {} has failed", member.address)));
-    }
+    check_is_redundant(cluster, member).await?;
     forget(session, cluster, member).await?;
+    check_is_redundant(cluster, member).await?;
     // A primary refuses this until it has deleted the keys of its former slots.
     retry(session, node, "CLUSTER RESET", &["HARD"]).await
 }

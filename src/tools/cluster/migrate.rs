@@ -86,16 +86,19 @@ pub(super) async fn check_capacity(cluster: &Cluster, plan: &Plan) -> Result<()>
     Ok(())
 }
 
-/// Performs `moves`, which must be sorted by source. The sources work in parallel.
-pub(super) async fn run(session: &Session, cluster: &Cluster, moves: &[Move]) -> Result<()> {
+/// Performs the moves, which must be sorted by source. The sources work in parallel.
+pub(super) async fn run(session: &Session, cluster: &Cluster, plan: &Plan) -> Result<()> {
+    let (members, moves) = (&cluster.members, &plan.moves);
     if moves.is_empty() {
         return Ok(());
     }
     let total = moves.iter().map(|it| u64::from(it.slots.len())).sum();
     let progress = session.report.progress("Moving slots", total);
     let by_source = moves.chunk_by(|a, b| a.source == b.source);
-    try_join_all(by_source.map(|moves| run_source(session, &cluster.members, moves, &progress)))
-        .await?;
+    try_join_all(
+        by_source.map(|moves| run_source(session, members, moves, plan.allows_eviction, &progress)),
+    )
+    .await?;
     progress.finish();
     Ok(())
 }
@@ -104,13 +107,25 @@ async fn run_source(
     session: &Session,
     members: &[Member],
     moves: &[Move],
+    allows_eviction: bool,
     progress: &ProgressBar,
 ) -> Result<()> {
     for Move { source, target, slots } in moves {
         for chunk in slots.iter().collect::<Vec<u16>>().chunks(SLOTS_PER_MIGRATION) {
             let slots = chunk.iter().copied().collect();
-            migrate(session, members[*source].node()?, &members[*target], &slots).await?;
+            let target = &members[*target];
+            let evictions =
+                async || Ok::<_, Error>(target.node()?.info("stats").await?.number("evicted_keys"));
+            let before = evictions().await?;
+            migrate(session, members[*source].node()?, target, &slots).await?;
             progress.inc(chunk.len() as u64);
+            // `check_capacity` has only an estimate, and clients keep writing.
+            if !allows_eviction && evictions().await? > before {
+                return Err(Error::Other(format!(
+                    "{} has started to evict keys. Raise its maxmemory, or use --allow-eviction",
+                    target.address
+                )));
+            }
         }
     }
     Ok(())

@@ -77,6 +77,7 @@ async fn slot_loads(node: &Node, duration: Duration) -> Result<HashMap<u16, f64>
 }
 
 /// Estimates the bytes in each slot of a primary that has keys. Only database 0 is sampled.
+/// Samples can miss large keys, so the sizes are scaled up to the size of the data set.
 pub(super) async fn slot_sizes(owner: &Member) -> Result<HashMap<u16, f64>> {
     let node = owner.node()?;
     let mut counts: Vec<(u16, f64)> = slot_stats(node, "key-count").await?.into_iter().collect();
@@ -107,5 +108,8 @@ pub(super) async fn slot_sizes(owner: &Member) -> Result<HashMap<u16, f64>> {
             sizes.insert(*slot, count * sampled.map_or(average as f64, |bytes| bytes as f64));
         }
     }
+    let total = sizes.values().sum::<f64>().max(1.0);
+    let scale = (owner.info.number("used_memory_dataset") as f64 / total).max(1.0);
+    sizes.values_mut().for_each(|size| *size *= scale);
     Ok(sizes)
 }
