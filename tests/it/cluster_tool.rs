@@ -277,6 +277,17 @@ fn large_keys_that_a_sample_misses_count_towards_the_capacity() {
 }
 
 #[test]
+fn primary_is_not_replaced_by_a_replica_that_would_evict_its_keys() {
+    let nodes: [Server; 2] = start_nodes();
+    let [a, b] = nodes.each_ref().map(address);
+    succeed(&format!("create --replicas 1 {a} {b}"));
+    ok(&nodes[1], "CONFIG SET maxmemory 8mb maxmemory-policy allkeys-lru");
+    assert_eq!(call_node(&nodes[0], "SETRANGE large 10000000 x"), ":10000001");
+    wait_until("the key is replicated", || call_node(&nodes[1], "DBSIZE") == ":1");
+    fail(&format!("remove-node {a} {a}"), "exceeds its maxmemory");
+}
+
+#[test]
 fn replica_is_not_reset_after_its_primary_has_restarted() {
     let mut nodes: [Server; 2] = start_nodes();
     let [a, b] = nodes.each_ref().map(address);

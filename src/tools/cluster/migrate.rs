@@ -9,7 +9,7 @@ use tsubame_client::Value;
 use tsubame_cluster::SlotSet;
 
 use super::apply::{range_args, retry};
-use super::plan::{Move, Plan};
+use super::plan::{Failover, Move, Plan};
 use super::topology::{Cluster, Member};
 use super::{Error, Node, Result, Session, wait_for, weights};
 
@@ -54,11 +54,23 @@ pub(super) async fn is_running(node: &Node) -> Result<bool> {
     }
 }
 
-/// Fails if the keys of the moved slots would take a target beyond its `maxmemory`. The target
-/// would then evict keys or refuse writes.
+/// Fails if the target of a move or a promoted replica would exceed its `maxmemory`. It would then
+/// evict keys or refuse writes.
 pub(super) async fn check_capacity(cluster: &Cluster, plan: &Plan) -> Result<()> {
     let members = &cluster.members;
     let limit = |at: usize| members[at].info.number("maxmemory") as f64;
+    for Failover { primary, replica, .. } in plan.failovers.iter().filter(|_| !plan.allows_eviction)
+    {
+        // A replica ignores its limit until it is promoted.
+        let (member, own, current) = (&members[*replica], limit(*replica), limit(*primary));
+        let is_lower = own > 0.0 && (current == 0.0 || own < current);
+        if is_lower && member.info.number("used_memory") as f64 > own {
+            return Err(Error::Other(format!(
+                "the replica {} exceeds its maxmemory. Raise that limit, or use --allow-eviction",
+                member.address
+            )));
+        }
+    }
     if plan.allows_eviction || plan.moves.iter().all(|it| limit(it.target) == 0.0) {
         return Ok(());
     }

@@ -144,7 +144,9 @@ async fn run_action(session: &Session, action: Action) -> Result<()> {
                 session.report.warn(format!("{address} is already a replica"));
             }
             let option = takeover.then_some("TAKEOVER").or(force.then_some("FORCE"));
-            let plan = plan::failover(&mut cluster.members, primary, replica, option)?;
+            let mut plan = plan::failover(&mut cluster.members, primary, replica, option)?;
+            // An explicit failover may be the only way to keep the shard available.
+            plan.allows_eviction = true;
             (cluster, plan)
         }
     };

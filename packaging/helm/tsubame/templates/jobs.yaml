@@ -9,6 +9,11 @@ See docs/decisions/helm-scaling.md.
 {{- if and $installed $mayDeletePods $creation (not $creation.status.conditions) }}
 {{- fail (printf "cannot scale in while the Job %s-create is running; wait for it or delete it" $name) }}
 {{- end }}
+{{- $maxmemory := toString .Values.maxmemory }}
+{{- $changesMaxmemory := ne $maxmemory (dig "metadata" "annotations" "tsubame/maxmemory" $maxmemory $installed) }}
+{{- if and $changesMaxmemory (lt (int (dig "spec" "replicas" 0 $installed)) (include "tsubame.podCount" . | int)) }}
+{{- fail "add the pods first and change maxmemory afterwards: the pods would restart before any slot has moved" }}
+{{- end }}
 
 {{- define "tsubame.job" }}
 {{- $name := include "tsubame.name" .root }}
