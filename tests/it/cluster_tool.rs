@@ -12,7 +12,7 @@ use crate::cluster::{call_node, node_text};
 use crate::slot_migration::{await_state, ok, run};
 use crate::support::{Server, wait_until};
 
-const OPTIONS: &[&str] = &[
+pub(crate) const OPTIONS: &[&str] = &[
     "--cluster-enabled",
     "yes",
     "--cluster-node-timeout",

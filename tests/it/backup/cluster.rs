@@ -8,22 +8,9 @@ use tsubame_base::sys::unix_ms;
 
 use super::{Storage, address, data, info, mark_time, start_target, wait_for_upload};
 use crate::cluster::node_text;
-use crate::cluster_tool::with_client;
+use crate::cluster_tool::{OPTIONS, with_client};
 use crate::slot_migration::{ok, run};
 use crate::support::{Server, wait_until};
-
-const OPTIONS: &[&str] = &[
-    "--cluster-enabled",
-    "yes",
-    "--cluster-node-timeout",
-    "60000",
-    "--cluster-manual-failover-timeout",
-    "60000",
-    "--repl-diskless-sync-delay",
-    "0",
-    "--enable-debug-command",
-    "yes",
-];
 
 const KEYS: u64 = 200;
 
