@@ -17,4 +17,5 @@ pub mod pubsub;
 pub mod replication;
 pub mod server;
 pub mod session;
+pub mod tiering;
 pub mod tools;

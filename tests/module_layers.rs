@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 /// The top-level modules from the lowest layer to the highest. A module may import only the
 /// modules that precede it.
-const LAYERS: [&str; 18] = [
+const LAYERS: [&str; 19] = [
     "logging",
     "crash",
     "process",
@@ -14,6 +14,7 @@ const LAYERS: [&str; 18] = [
     "pubsub",
     "server",
     "dispatch",
+    "tiering",
     "persistence",
     "replication",
     "migration",

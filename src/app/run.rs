@@ -43,6 +43,7 @@ use crate::server::{
     NodeStatus, PauseState, Placement, Server, Services, Workers, bind_all,
 };
 use crate::session::{ClientRegistry, WorkerMailbox};
+use crate::tiering::{self, OpenTierError};
 
 /// An error that prevents startup or stops the server.
 #[derive(Debug, thiserror::Error)]
@@ -65,6 +66,8 @@ pub enum RunError {
     // Test suites look for the start of this text.
     #[error("Fatal error loading the DB. Exiting. {0}")]
     Load(#[from] StartError),
+    #[error(transparent)]
+    Tier(#[from] OpenTierError),
     #[error("Failed to configure TLS: {0}")]
     Tls(#[from] TlsError),
     #[error(transparent)]
@@ -97,6 +100,7 @@ pub fn run(
     tls.configure(&config)?;
     let users = load_users(&config, declared)?;
     let listeners = bind_all(&config)?;
+    let (tiering, tier_jobs) = tiering::open(&config)?.unzip();
     let mut polls = Vec::new();
     let mut mailboxes = Vec::new();
     for _ in 0..threads {
@@ -111,6 +115,7 @@ pub fn run(
     let lazy_free =
         LazyFree::start(config.bio_cpulist.string(), accounting.frees.clone(), publish)?;
     let mut store = Store::new(config.clone(), threads, threads, is_cluster);
+    store.tier = tiering.as_ref().map(|tiering| tiering.tier);
     if let Some(prepared) = &prepared {
         store.pending_deletion = prepared.handle.pending_deletion();
     }
@@ -147,6 +152,7 @@ pub fn run(
             defrag: Default::default(),
             huge_pages: Default::default(),
         },
+        tiering,
         diagnostics: Diagnostics::default(),
         hot_keys: HotKeyTracker::new(threads),
         clock: quanta::Clock::new(),
@@ -191,6 +197,7 @@ pub fn run(
     }
     let replication_thread = replication::start(server.clone())?;
     backup::start(&server)?;
+    tier_jobs.map(|jobs| tiering::start(server.clone(), jobs)).transpose()?;
     let admin = admin::start(server.clone())?;
     server.memory.accounting.share(0).publish();
     server.diagnostics.record_startup_memory(server.memory.accounting.used());

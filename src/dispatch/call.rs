@@ -6,7 +6,7 @@ use tsubame_storage::keyspace::{ExpiryPolicy, Key, KeyHint, Keyspace};
 use super::command_locks::{self, StopReason};
 use super::command_log::{CommandCost, record_command};
 use super::executor::{Buffers, Executor, Timing};
-use super::{blocking, hot_keys, tracking};
+use super::{blocking, cold_values, hot_keys, tracking};
 use crate::server::command::{
     BlockRequest, Command, CommandError, CommandResult, Cx, Flags, Run, RunFn,
 };
@@ -69,10 +69,15 @@ pub(super) fn call(
         }
         Run::Container => unreachable!("lookup resolves a container command to a subcommand"),
     };
-    if let Err(CommandError::Pending | CommandError::Offload) = result {
+    if let Err(error @ (CommandError::Pending | CommandError::Offload | CommandError::Cold)) =
+        &result
+    {
         out.truncate(reply_start);
-        let is_expensive = result == Err(CommandError::Offload);
-        return Err(if is_expensive { StopReason::Expensive } else { StopReason::WouldBlock });
+        return Err(match error {
+            CommandError::Offload => StopReason::Expensive,
+            CommandError::Cold => StopReason::Cold,
+            _ => StopReason::WouldBlock,
+        });
     }
     finish(executor, client, (command, args), out, result, origin, (start, reply_start));
     Ok(())
@@ -186,6 +191,11 @@ pub(super) fn execute(
         ks.no_touch = client.flags.intersects(ClientFlags::NO_TOUCH);
         ks.writer_id = client.id;
         ks.expiry_policy = server.expired_key_policy(client, *now_ms);
+    }
+    if let Some(tier) = server.engine.store.tier
+        && let Err(error) = cold_values::load(&mut ks, tier, client, (command, args), origin)
+    {
+        return (Err(error), None);
     }
     let can_block = !is_nested && origin != Origin::Replay;
     let mut cx = Cx {

@@ -9,7 +9,7 @@ use super::executor::Executor;
 use super::process::drop_reply;
 use super::transaction::LockConflict;
 use super::wait::WouldBlock;
-use super::{exec, key_locks, push_delivery, redirect, script};
+use super::{cold_values, exec, key_locks, push_delivery, redirect, script};
 use crate::server::Client;
 use crate::server::command::{
     Command, CommandError, CommandResult, Flags, LockProvider, LockScope, ManualCx, Run, RunFn,
@@ -23,6 +23,8 @@ pub(super) enum StopReason {
     WouldBlock,
     /// The command is too expensive to run on the worker and must be offloaded.
     Expensive,
+    /// The command is part of a transaction, and needs values from tiered storage.
+    Cold,
     /// The check under the locks found that this node cannot serve the command, at least not now.
     Rejected(CommandError),
 }
@@ -211,10 +213,11 @@ impl LockProvider for CommandLocks<'_> {
 }
 
 /// Repeats, under the locks, the checks whose result may have changed since admission: key locks
-/// and slot ownership. Nested commands are covered by the checks of their transaction.
+/// and slot ownership. Then loads cold values. Nested commands are covered by the checks of their
+/// transaction.
 pub(super) fn recheck_under_locks(
     executor: &mut Executor,
-    client: &Client,
+    client: &mut Client,
     command: &Command,
     args: &Args<'_>,
     is_top_level: bool,
@@ -230,6 +233,9 @@ pub(super) fn recheck_under_locks(
         executor.transaction.attempt.was_cluster_readable = was_writable || slot.is_some();
         executor.transaction.attempt.was_cluster_writable =
             was_writable || is_cluster_writable(executor);
+        if let Some(tier) = executor.server.engine.store.tier {
+            cold_values::check(executor, tier, client, (command, args))?;
+        }
         push_delivery::take_pushes_before_reply(executor, client);
     }
     Ok(())

@@ -596,6 +596,9 @@ impl Executor {
             // Publish before releasing the latches, so that observers see the changes of a key in
             // execution order.
             self.publish_effects();
+            if self.effects.cold_values.has_values_to_unload() {
+                self.keyspace(0).unload_marked_values();
+            }
         }
         self.release();
         if has_effects {

@@ -31,6 +31,14 @@ pub enum FastPath {
     No,
 }
 
+/// Why a fast-path command must go through `process` after all.
+#[derive(Debug, Clone, Copy)]
+pub enum Deferral {
+    Expensive,
+    /// Its value has to be read from tiered storage.
+    Cold,
+}
+
 /// Looks up a command and checks whether it qualifies for the fast path. Never rejects a command:
 /// `process` handles all errors and unclear cases.
 #[inline]
@@ -70,7 +78,7 @@ impl Client {
 }
 
 /// Runs a fast-path command whose shard is latched. `start` is the current tick. Returns the tick
-/// at which the command ended, or `None` if it is expensive and has done nothing.
+/// at which the command ended, or why it has done nothing.
 #[inline]
 pub fn run_fast(
     executor: &mut Executor,
@@ -79,14 +87,16 @@ pub fn run_fast(
     args: &Args<'_>,
     out: &mut Vec<u8>,
     start: u64,
-) -> Option<u64> {
+) -> Result<u64, Deferral> {
     let Run::OnShard(handler) = command.spec.run else {
         unreachable!("only OnShard commands take the fast path")
     };
     let reply_start = out.len();
     let (result, _) = execute(executor, client, command, handler, args, out, Origin::Window(key));
-    if let Err(CommandError::Offload) = result {
-        return None;
+    match result {
+        Err(CommandError::Offload) => return Err(Deferral::Expensive),
+        Err(CommandError::Cold) => return Err(Deferral::Cold),
+        _ => {}
     }
     finish_call(executor, client, command, args, out, result, (start, reply_start));
     if executor.has_slot_stats() {
@@ -101,5 +111,5 @@ pub fn run_fast(
     if executor.hot_keys.is_active() && executor.hot_keys.should_sample() {
         hot_keys::sample(executor, (command, args), Some(key), out, reply_start);
     }
-    Some(start.wrapping_add(executor.time.last_ticks))
+    Ok(start.wrapping_add(executor.time.last_ticks))
 }

@@ -19,6 +19,7 @@ use tsubame_storage::keyspace::{
     CandidateState, Entry, EvictableCounts, EvictionCandidate, EvictionPool,
 };
 
+use super::demotion::DemotionOutlook;
 use super::executor::Executor;
 use super::script;
 
@@ -64,6 +65,8 @@ pub struct EvictionState {
     pub is_blocked: bool,
     /// Eviction is blocked and the slack is used up: commands that need memory wait.
     is_stalled: bool,
+    /// The flags above describe demotion to tiered storage instead of eviction.
+    is_demoting: bool,
     has_parked_clients: bool,
     /// Holds back new long work while clients wait for eviction and transactions own its keys.
     lock_request: Option<LockRequest>,
@@ -108,6 +111,10 @@ impl EvictionState {
         self.is_stalled
     }
 
+    pub(super) fn waits_for_demotion(&self) -> bool {
+        self.is_stalled && self.is_demoting
+    }
+
     /// Returns `true`, once, when clients that were parked for memory can be retried.
     #[inline]
     pub fn take_resumable(&mut self) -> bool {
@@ -117,7 +124,7 @@ impl EvictionState {
     #[inline]
     fn reset(&mut self) {
         (self.is_oom, self.is_behind) = (false, false);
-        (self.is_blocked, self.is_stalled) = (false, false);
+        (self.is_blocked, self.is_stalled, self.is_demoting) = (false, false, false);
         if self.lock_request.is_some() {
             self.lock_request = None;
         }
@@ -212,6 +219,19 @@ impl Executor {
 
     fn enforce_maxmemory(&mut self, max: u64) {
         let server = self.server.clone();
+        // Demotion changes no data, so it also runs on a replica, during a pause and while loading.
+        if let Some(tiering) = &server.tiering
+            && self.is_in_batch()
+            && !self.is_nested()
+            && let DemotionOutlook::Sufficient { used_bytes, has_more } =
+                self.demote_if_needed(tiering, max)
+        {
+            self.eviction.reset();
+            (self.eviction.is_demoting, self.eviction.is_behind) = (true, has_more);
+            self.eviction.is_blocked = used_bytes > max;
+            self.eviction.is_stalled = used_bytes > max + max / SLACK_DIVISOR;
+            return server.memory.over_limit_timer.update(used_bytes > max, self.now_ms);
+        }
         if server.replication.is_replica() && server.config.replica_ignore_maxmemory.get() {
             // The primary decides which keys are evicted.
             return self.eviction.reset();
@@ -429,6 +449,7 @@ impl Executor {
         let entry = self.keyspace(0).evict(candidate);
         self.commit();
         if let Some(entry) = entry {
+            server.tiering.iter().for_each(|it| it.record_eviction((entry.size() + bytes) as u64));
             self.free_evicted(entry, is_large);
         }
         self.publish_memory();

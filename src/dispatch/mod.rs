@@ -16,10 +16,12 @@ mod access;
 mod admission;
 mod blocking;
 mod call;
+mod cold_values;
 mod command_locks;
 mod command_log;
 mod cron;
 mod defrag;
+mod demotion;
 mod exec;
 mod executor;
 mod fast;
@@ -47,7 +49,7 @@ pub use self::executor::Executor;
 pub use blocking::{serve_deferred_keys, unregister_blocked};
 pub use call::record_unserved_call;
 pub use cron::{drop_slots, ticks_per_second};
-pub use fast::{FastCommand, FastPath, check_fast_path, run_fast};
+pub use fast::{Deferral, FastCommand, FastPath, check_fast_path, run_fast};
 pub use fiber::{
     BUSY_SLICE_US_MAX, Fiber, ResumePolicy, STACK_BYTES, SliceOutcome, StackPool, Suspension,
     TimeSlice,

@@ -19,8 +19,8 @@ use super::call::{self, Origin};
 use super::command_locks::StopReason;
 use super::executor::Executor;
 use super::fiber::ResumePolicy;
-use super::tracking;
 use super::transaction::LockConflict;
+use super::{cold_values, tracking};
 use crate::server::Client;
 use crate::server::command::{Command, Cx, Flags, Run};
 use crate::session::{ClientFlags, Message};
@@ -38,22 +38,48 @@ pub(super) fn call_nested(
     out: &mut Vec<u8>,
     origin: Origin,
 ) -> Result<(), LockConflict> {
-    executor.transaction.attempt.can_offload = executor.can_become_long();
     let result = executor.run_nested(command, |executor| {
-        match call::call(executor, client, command, args, out, origin) {
-            Ok(()) => Ok(()),
-            Err(StopReason::Expensive) => match run(executor, client, command, args, out, origin) {
-                Err(_) if executor.transaction.attempt.is_irrevocable => {
-                    executor.transaction.attempt.must_stay_short = true;
-                    call_nested(executor, client, command, args, out, origin)
-                }
-                result => result,
-            },
-            Err(_) => Err(executor.transaction.attempt.conflict.take().expect("a lock conflict")),
-        }
+        call_or_offload(executor, client, command, args, out, origin)
     });
     executor.transaction.attempt.has_written |= command.is_write();
     result.and_then(|()| executor.end_command())
+}
+
+/// Repeats the call after its cold values have been read, or if it cannot be offloaded after all.
+#[inline]
+fn call_or_offload(
+    executor: &mut Executor,
+    client: &mut Client,
+    command: &'static Command,
+    args: &Args<'_>,
+    out: &mut Vec<u8>,
+    origin: Origin,
+) -> Result<(), LockConflict> {
+    let mut was_cold = false;
+    loop {
+        executor.transaction.attempt.can_offload = executor.can_become_long();
+        match call::call(executor, client, command, args, out, origin) {
+            Ok(()) => break,
+            Err(StopReason::Expensive) => match run(executor, client, command, args, out, origin) {
+                Ok(()) => break,
+                Err(_) if executor.transaction.attempt.is_irrevocable => {
+                    executor.transaction.attempt.must_stay_short = true;
+                }
+                Err(conflict) => return Err(conflict),
+            },
+            Err(StopReason::Cold) => {
+                cold_values::fetch_nested(executor, client, command, args)?;
+                was_cold = true;
+            }
+            Err(_) => {
+                return Err(executor.transaction.attempt.conflict.take().expect("a lock conflict"));
+            }
+        }
+    }
+    if was_cold {
+        cold_values::finish_nested(executor, client, command, args);
+    }
+    Ok(())
 }
 
 /// Runs an expensive command on the pool, and records its statistics. The shards of its keys are
@@ -118,7 +144,7 @@ pub(super) fn run(
 
 /// Runs `work` on the pool, and suspends the transaction until it has finished. Runs it on the
 /// worker if the pool cannot be created.
-fn run_on_pool<R: Send>(executor: &mut Executor, work: impl FnOnce() -> R + Send) -> R {
+pub(super) fn run_on_pool<R: Send>(executor: &mut Executor, work: impl FnOnce() -> R + Send) -> R {
     let (server, worker_id) = (Arc::clone(&executor.server), executor.worker_id);
     let Some(pool) = pool(server.worker_count()) else { return work() };
     let (sender, results) = channel();

@@ -38,6 +38,7 @@ pub fn process(
     executor.is_expensive = false;
     if executor.transaction.is_active {
         executor.transaction.attempt = Attempt::default();
+        executor.transaction.read_failure = None;
     }
     executor.effects.locks.reset();
     executor.flush_acl_log();
@@ -278,9 +279,9 @@ fn run_with_locks(
         return Err(executor.stop_for(RetryCause::Latch));
     }
     let run_locked = |executor: &mut Executor, client: &mut Client, out: &mut Vec<u8>| {
+        routing::prefetch_keys(executor, command, client.db);
         // Check again under the locks: the slot may have moved since admission, for example.
         command_locks::recheck_under_locks(executor, client, command, args, true)?;
-        routing::prefetch_keys(executor, command, client.db);
         run_or_offload(executor, client, command, args, out)
     };
     let result = match command.spec.run {
@@ -321,6 +322,7 @@ fn run_with_locks(
     match result {
         Ok(()) => Ok(()),
         Err(StopReason::WouldBlock) => Err(WouldBlock),
+        Err(StopReason::Cold) => unreachable!("the check under the locks has loaded the values"),
         Err(StopReason::Expensive) => {
             executor.is_expensive = true;
             Err(executor.stop_for(RetryCause::Fiber))

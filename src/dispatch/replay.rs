@@ -244,16 +244,19 @@ impl Executor {
         };
         parts().for_each(|(db, key)| db.prefetch_bucket(key.slot, key.hash));
         parts().for_each(|(db, key)| db.prefetch_entry(key.slot, key.hash));
+        if let Some(tier) = self.server.engine.store.tier {
+            let commands = window.iter().enumerate().map(|(at, it)| (it.db, it.command, args(at)));
+            self.fetch_for_replay(tier, client, commands);
+        }
         let mut out = Vec::new();
-        for (index, entry) in window.iter().enumerate() {
+        let failed = window.iter().enumerate().position(|(index, entry)| {
             client.db = entry.db;
             self.keys.clear();
             self.keys.extend(entry.key.map(|(_, key)| key));
-            if !self.replay_locked(client, entry.command, &args(index), &mut out, source) {
-                return Some(index);
-            }
-        }
-        None
+            !self.replay_locked(client, entry.command, &args(index), &mut out, source)
+        });
+        client.cold_reads = None;
+        failed
     }
 
     /// Replays a range of the primary's commands in order, until one fails in a way that stops

@@ -25,7 +25,9 @@ pub enum WaitReason {
     Fiber,
     /// Another thread is working on the command.
     Completion,
-    /// Eviction has to free memory first, or a cluster bus link has to drain.
+    /// The command needs values from tiered storage, which the event loop reads.
+    Read,
+    /// Eviction or demotion has to free memory first, or a cluster bus link has to drain.
     Backpressure,
     /// `CLIENT PAUSE` or an internal pause applies to the command.
     Pause,
@@ -40,6 +42,7 @@ pub enum WaitReason {
 pub(super) enum RetryCause {
     Latch,
     Fiber,
+    Read,
     Lock(LockTarget),
 }
 
@@ -120,6 +123,7 @@ impl Executor {
         Some(match self.retry_cause.take()? {
             RetryCause::Latch => WaitReason::Latch,
             RetryCause::Fiber => WaitReason::Fiber,
+            RetryCause::Read => WaitReason::Read,
             RetryCause::Lock(target) => {
                 let (server, worker) = (Arc::clone(&self.server), self.worker_id);
                 let waker = Arc::new(move || server.post(worker, wake()));

@@ -788,6 +788,9 @@ impl Batch {
     fn run_slice(&mut self, executor: &mut Executor) -> TaskProgress {
         let started = executor.ticks();
         loop {
+            if executor.must_wait_for_demotion() {
+                return TaskProgress::WouldBlock;
+            }
             let result = match self.insert_group(executor) {
                 Ok(true) => Ok(self.stats),
                 Ok(false)

@@ -30,7 +30,7 @@ use super::primary_link::{LinkError, PrimaryConnection, record_received, repl_ti
 use crate::dispatch::{Executor, Task, TaskProgress};
 use crate::persistence::{Persistence, is_aof_behind};
 use crate::replication::role::record_repl_id_in_aof;
-use crate::server::replication::LinkState;
+use crate::server::replication::{Halt, LinkState};
 use crate::server::{Client, PausePurpose, RejectReason, Server};
 use crate::session::{ClientFlags, ClientInfo, ConnId, Message};
 
@@ -202,6 +202,8 @@ enum StopReason {
     Replaced,
     /// A command could not be applied.
     Halted,
+    /// A command could not read its value from tiered storage.
+    ColdRead,
 }
 
 struct QueueState {
@@ -242,6 +244,7 @@ impl ApplyQueue {
                 match state.stop_reason {
                     Some(StopReason::Replaced) => return Err(LinkError::Replaced),
                     Some(StopReason::Halted) => return Err(LinkError::Halted),
+                    Some(StopReason::ColdRead) => return Err(LinkError::ColdRead),
                     None if state.applied_bytes >= bytes => return Ok(()),
                     None => state.wake_at_bytes = Some(bytes),
                 }
@@ -258,6 +261,10 @@ impl ApplyQueue {
             while let Some(batch) = next.take().or_else(|| this.pop(&mut client))
                 && let Some(primary_client) = &mut client
             {
+                if executor.must_wait_for_demotion() {
+                    next = Some(batch);
+                    return TaskProgress::WouldBlock;
+                }
                 let (bytes, mut batch) = (batch.bytes.len(), Some(batch));
                 let ran = executor.with_barrier(|executor| {
                     // DEBUG RELOAD and the final save would lose what is applied after their
@@ -310,7 +317,14 @@ impl ApplyQueue {
         if !replication.is_current(self.generation) {
             return Err(StopReason::Replaced);
         }
-        let halt = BatchPlan::new(executor, client, batch).run(executor, client);
+        let read_errors = self.server.cold_read_errors();
+        let mut halt = BatchPlan::new(executor, client, batch).run(executor, client);
+        let has_lost_value = self.server.cold_read_errors() != read_errors;
+        if has_lost_value {
+            // Only a full synchronization can restore the value.
+            let (command, offset) = ("(tiered storage)".to_owned(), self.server.engine.oplog.end());
+            halt = Some(Halt { command, offset, has_diverged: true, is_skippable: false });
+        }
         replication.set_selected_db(client.db);
         replication.record_applied(self.server.engine.oplog.end());
         let Some(halt) = halt else { return Ok(()) };
@@ -320,7 +334,7 @@ impl ApplyQueue {
             // The replication ID has changed, and a rewritten AOF must not carry the old one.
             record_repl_id_in_aof(&self.server);
         }
-        Err(StopReason::Halted)
+        Err(if has_lost_value { StopReason::ColdRead } else { StopReason::Halted })
     }
 
     fn record_applied(&self, bytes: usize, stop_reason: Option<StopReason>) {

@@ -70,6 +70,8 @@ pub(super) enum LinkError {
     UnknownDatabase(i64),
     #[error("the primary sent a command that this server cannot apply")]
     Halted,
+    #[error("a command of the primary needs a value that tiered storage cannot read")]
+    ColdRead,
     #[error("the snapshot cannot be read: {0}")]
     Snapshot(String),
     #[error(
@@ -133,6 +135,10 @@ pub(super) async fn run(server: Arc<Server>, generation: u64, host: String, port
             LinkError::InvalidStream(_) => {
                 // The corruption may also have affected earlier commands, so do a full sync.
                 tracing::warn!("Closing the connection with the primary: {error}");
+                link.needs_full_sync = true;
+            }
+            LinkError::ColdRead => {
+                tracing::warn!("Requesting a full synchronization: {error}");
                 link.needs_full_sync = true;
             }
             LinkError::UnknownDatabase(_) | LinkError::Halted => {

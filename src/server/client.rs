@@ -11,6 +11,7 @@ use tsubame_base::sys::Buffer;
 use tsubame_cluster::slot_map::AddressKind;
 use tsubame_config::ClientClass;
 use tsubame_storage::keyspace::{LockSet, WatchFlag};
+use tsubame_storage::tier::Fetches;
 
 use crate::pubsub::{ChannelKind, Tracker};
 use crate::server::command::{Command, CommandError, PendingReply, TimeoutReply, WaitTarget};
@@ -238,6 +239,16 @@ pub struct RetryState {
     pub needs_fiber: bool,
 }
 
+/// The records that a client's next commands need from tiered storage.
+#[derive(Debug, Default)]
+pub struct ColdReads {
+    pub fetches: Fetches,
+    /// The client's command count when it was last parked for reads, and how often it has been
+    /// parked at that count.
+    pub commands: u64,
+    pub parks: u8,
+}
+
 /// The argument of `CLIENT REPLY`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplyMode {
@@ -272,6 +283,8 @@ pub struct Client {
     pub blocked: Option<Box<BlockedState>>,
     /// What its parked command keeps for the next attempt.
     retry: Option<Box<RetryState>>,
+    /// The reads from tiered storage for its next commands.
+    pub cold_reads: Option<Box<ColdReads>>,
     /// Whether its last transaction was long, which predicts the next one. `None` before the first.
     pub was_long: Option<bool>,
     /// Set while another thread works on its command.
@@ -320,6 +333,7 @@ impl Client {
             prefixes: None,
             blocked: None,
             retry: None,
+            cold_reads: None,
             was_long: None,
             pending_reply: None,
             commands: 0,

@@ -17,6 +17,7 @@ pub mod replication;
 mod services;
 pub mod slot_migrations;
 mod status;
+pub mod tiering;
 mod watchdog;
 
 use std::sync::Arc;
@@ -44,8 +45,8 @@ use self::command::CommandTable;
 use self::replication::Replication;
 use self::slot_migrations::SlotMigrations;
 pub use client::{
-    BlockedState, Client, Multi, Prefixes, QueuedCommand, ReplyMode, RetryState, Subscriptions,
-    UnblockReason, WatchedKey,
+    BlockedState, Client, ColdReads, Multi, Prefixes, QueuedCommand, ReplyMode, RetryState,
+    Subscriptions, UnblockReason, WatchedKey,
 };
 pub use debug_switches::{DebugSwitches, REPLY_PEAK_RESET_MS};
 pub use defrag::{DefragState, WorkerPass};
@@ -99,6 +100,8 @@ pub struct Server {
     pub debug: DebugSwitches,
     pub network: Network,
     pub memory: Memory,
+    /// `None` unless tiered storage is enabled.
+    pub tiering: Option<tiering::Tiering>,
     /// Command logs, error counts, latency events, rates and peak memory.
     pub diagnostics: Diagnostics,
     pub hot_keys: HotKeyTracker,
@@ -292,6 +295,11 @@ impl Server {
     fn backlog_bytes_max(&self) -> u64 {
         let keeps = self.replication.keeps_backlog();
         if keeps { self.config.repl_backlog_size.get() as u64 } else { 0 }
+    }
+
+    /// Returns the number of values that could not be read from tiered storage.
+    pub fn cold_read_errors(&self) -> u64 {
+        self.engine.store.tier.map_or(0, |tier| tier.stats.read_errors.get())
     }
 
     /// Returns the sum of a counter over all workers.

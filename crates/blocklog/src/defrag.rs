@@ -25,14 +25,15 @@ const RETRY_STEPS: u64 = 64;
 /// One scan of the block table selects up to this many blocks.
 const CANDIDATES_MAX: usize = 256;
 
-/// The caller's map from keys to locations.
+/// The caller's map from keys to locations. It is asked about all records of a block at once.
 pub trait Index {
-    /// Returns `true` if `key` refers to `location`.
-    fn contains(&mut self, key: &[u8], location: Location) -> bool;
+    /// Returns for each record whether its key refers to its location.
+    fn contains(&mut self, records: &[(&[u8], Location)]) -> Vec<bool>;
 
-    /// Makes `key` refer to `new` if it still refers to `old`, in one atomic step. Returns `true`
-    /// if it did. The defragmenter releases the location that is no longer used.
-    fn replace(&mut self, key: &[u8], old: Location, new: Location) -> bool;
+    /// Makes each key refer to its location in `new` if it still refers to the old one, atomically
+    /// for that key. Returns for each record whether it did. The defragmenter releases the location
+    /// that is no longer used.
+    fn replace(&mut self, records: &[(&[u8], Location)], new: &[Location]) -> Vec<bool>;
 }
 
 /// The reason that a step failed. No record has been moved or lost.
@@ -124,7 +125,7 @@ impl Defragmenter {
         let (log, block_offset) = (&*self.log, self.log.block_offset(block));
         let mut bytes = AlignedBuffer::new(log.blocks.used_bytes(block), PAGE_BYTES);
         log.device.read_at(&mut bytes, block_offset).map_err(DefragError::Read)?;
-        let (mut records, mut old_locations, mut at) = (Vec::new(), Vec::new(), 0);
+        let (mut found, mut values, mut at) = (Vec::new(), Vec::new(), 0);
         while at < bytes.len() {
             let (offset, rest) = (block_offset + at as u64, &bytes[at..]);
             // Padding and damage are skipped in small steps, until a checksum matches again.
@@ -133,15 +134,21 @@ impl Defragmenter {
                 continue;
             };
             let location = Location::new(offset, parts.size());
-            if index.contains(&rest[parts.key.clone()], location) {
-                records.push((&rest[parts.key], &rest[parts.value]));
-                old_locations.push(location);
-            }
+            found.push((&rest[parts.key], location));
+            values.push(&rest[parts.value]);
             at += location.size();
         }
+        let (mut live, mut records) = (Vec::new(), Vec::new());
+        for ((record, value), is_live) in found.iter().zip(values).zip(index.contains(&found)) {
+            if is_live {
+                live.push(*record);
+                records.push((record.0, value));
+            }
+        }
         let new_locations = self.appender.append(&records)?;
-        for (((key, _), old), new) in records.iter().zip(old_locations).zip(new_locations) {
-            log.release(if index.replace(key, old, new) { old } else { new });
+        let replaced = index.replace(&live, &new_locations);
+        for (((_, old), new), is_replaced) in live.into_iter().zip(new_locations).zip(replaced) {
+            log.release(if is_replaced { old } else { new });
         }
         Ok(())
     }

@@ -34,7 +34,7 @@ pub enum OpenError {
 pub struct Usage {
     pub blocks: u32,
     pub free_blocks: u32,
-    /// The size of the records that have not been released.
+    /// The size of the records that have not been released, counted once for each owner.
     pub live_bytes: u64,
 }
 
@@ -72,6 +72,10 @@ impl BlockLog {
         Ok(Arc::new(Self { device, blocks: Blocks::new(count as u32), block_bytes }))
     }
 
+    pub fn block_bytes(&self) -> usize {
+        self.block_bytes
+    }
+
     /// Returns the limit for the length of a key plus the length of its value.
     pub fn payload_bytes_max(&self) -> usize {
         self.block_bytes - HEADER_BYTES
@@ -86,7 +90,13 @@ impl BlockLog {
         PinnedRecord { log: self.clone(), location }
     }
 
-    /// Marks a record as garbage. Call this exactly once for each location. It does no I/O.
+    /// Adds an owner to a live record, which then needs one more [`BlockLog::release`]. Unlike a
+    /// pin, this needs no handle. A record can have up to 32 owners.
+    pub fn retain(&self, location: Location) {
+        self.blocks.add(self.block_of(location), location.size() as u64);
+    }
+
+    /// Marks a record as garbage. Call this exactly once for each owner. It does no I/O.
     pub fn release(&self, location: Location) {
         self.blocks.remove(self.block_of(location), location.size() as u64);
     }

@@ -4,7 +4,9 @@ use std::collections::VecDeque;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
+use std::time::Duration;
 
+use rustix::event::{PollFd, PollFlags, Timespec};
 use slab::Slab;
 
 use crate::blocks::PIN;
@@ -138,6 +140,13 @@ impl<T> Reader<T> {
                 on_done(request, pinned, record);
             }
         }
+    }
+
+    /// Blocks until a read may have completed since the last [`Reader::poll`], or for `timeout`.
+    pub fn wait(&self, timeout: Duration) {
+        let timeout = Timespec::try_from(timeout).ok();
+        // After an interruption or an error, the caller polls and waits again.
+        _ = rustix::event::poll(&mut [PollFd::new(self, PollFlags::IN)], timeout.as_ref());
     }
 
     fn start_reads(&mut self) {

@@ -126,13 +126,19 @@ fn number(key: &[u8]) -> u32 {
 }
 
 impl Index for &Store {
-    fn contains(&mut self, key: &[u8], location: Location) -> bool {
-        self.index.lock().get(&number(key)).is_some_and(|entry| entry.0 == location)
+    fn contains(&mut self, records: &[(&[u8], Location)]) -> Vec<bool> {
+        let contains = |(key, location): &(&[u8], Location)| {
+            self.index.lock().get(&number(key)).is_some_and(|entry| entry.0 == *location)
+        };
+        records.iter().map(contains).collect()
     }
 
-    fn replace(&mut self, key: &[u8], old: Location, new: Location) -> bool {
-        let mut index = self.index.lock();
-        index.get_mut(&number(key)).filter(|it| it.0 == old).map(|it| it.0 = new).is_some()
+    fn replace(&mut self, records: &[(&[u8], Location)], new: &[Location]) -> Vec<bool> {
+        let replace = |((key, old), new): (&(&[u8], Location), &Location)| {
+            let mut index = self.index.lock();
+            index.get_mut(&number(key)).filter(|it| it.0 == *old).map(|it| it.0 = *new).is_some()
+        };
+        records.iter().zip(new).map(replace).collect()
     }
 }
 

@@ -668,6 +668,16 @@ directives! {
     // Specific to Tsubame.
     /// Number of worker threads. 0 starts one per available CPU.
     threads: Int = int("threads", 0, 0, 1024).immutable(),
+    // Specific to Tsubame.
+    /// For tests: moves every value to tiered storage after every command.
+    tiered_storage_demote_all: Bool = yes_no("tiered-storage-demote-all", false).hidden().immutable(),
+    // Specific to Tsubame.
+    /// File or block device that holds the values that do not fit into `maxmemory`. Empty disables
+    /// tiered storage.
+    tiered_storage_path: Text = text("tiered-storage-path").immutable(),
+    // Specific to Tsubame.
+    /// Space that tiered storage uses at `tiered-storage-path`.
+    tiered_storage_size: Size = size("tiered-storage-size", 0).immutable(),
     /// Seconds after which an idle client is disconnected. 0 disables the timeout.
     timeout: Int = int("timeout", 0, 0, INT_MAX),
     /// Whether TLS clients must present a certificate.

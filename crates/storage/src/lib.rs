@@ -1,4 +1,4 @@
-//! The keyspace, the operation log, the RDB format and statistics.
+//! The keyspace, the operation log, the RDB format, the SSD tier and statistics.
 //!
 //! This crate does not know about commands or client sessions. `ARCHITECTURE.md` describes the
 //! layers.
@@ -7,3 +7,4 @@ pub mod keyspace;
 pub mod oplog;
 pub mod rdb;
 pub mod stats;
+pub mod tier;

@@ -549,6 +549,13 @@ impl ListLoader {
         self.nodes.append_plain(value);
     }
 
+    /// Like [`ListLoader::finish`], but recreates a list that had this encoding, whatever its size.
+    pub fn finish_as(self, is_listpack: bool) -> List {
+        let mut list = List { repr: Repr::Quicklist(Box::new(self.nodes)) };
+        list.pack_if(|_, _| is_listpack);
+        list
+    }
+
     pub fn finish(self, limit: NodeLimit) -> List {
         let mut list = List { repr: Repr::Quicklist(Box::new(self.nodes)) };
         list.choose_encoding(limit);

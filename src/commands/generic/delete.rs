@@ -4,7 +4,8 @@ use tsubame_base::protocol::Args;
 use tsubame_storage::keyspace::{ExpiryPolicy, KeyRef};
 
 use crate::commands::{
-    Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec, Run,
+    Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec, ReadsValues,
+    Run,
 };
 
 static DEL: CommandSpec = CommandSpec {
@@ -19,6 +20,7 @@ static DEL: CommandSpec = CommandSpec {
     keys: &[KeySpec::range(1, -1, 1).with(KeyFlags::RM.union(KeyFlags::DELETE))],
     args: &[Arg::key("key").multiple()],
     tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
+    reads_values: ReadsValues::Never,
     run: Run::OnShard(del),
     ..CommandSpec::DEFAULT
 };
@@ -35,6 +37,7 @@ static UNLINK: CommandSpec = CommandSpec {
     keys: &[KeySpec::range(1, -1, 1).with(KeyFlags::RM.union(KeyFlags::DELETE))],
     args: &[Arg::key("key").multiple()],
     tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
+    reads_values: ReadsValues::Never,
     run: Run::OnShard(del),
     ..CommandSpec::DEFAULT
 };
@@ -52,6 +55,7 @@ static EXISTS: CommandSpec = CommandSpec {
     args: &[Arg::key("key").multiple()],
     tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
     history: &[("3.0.3", "Accepts multiple keys.")],
+    reads_values: ReadsValues::Never,
     run: Run::OnShard(exists),
     ..CommandSpec::DEFAULT
 };
@@ -68,6 +72,7 @@ static TOUCH: CommandSpec = CommandSpec {
     keys: &[KeySpec::range(1, -1, 1).with(KeyFlags::RO)],
     args: &[Arg::key("key").multiple()],
     tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
+    reads_values: ReadsValues::Never,
     run: Run::OnShard(touch),
     ..CommandSpec::DEFAULT
 };
@@ -83,6 +88,7 @@ static TYPE: CommandSpec = CommandSpec {
     acl: Acl::KEYSPACE,
     keys: &[KeySpec::at(1).with(KeyFlags::RO)],
     args: &[Arg::key("key")],
+    reads_values: ReadsValues::Never,
     run: Run::OnShard(type_of),
     ..CommandSpec::DEFAULT
 };

@@ -6,7 +6,7 @@ use tsubame_storage::keyspace::{KeyRef, NotifyClass};
 
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
-    Run, int_arg,
+    ReadsValues, Run, int_arg,
 };
 
 static EXPIRE: CommandSpec = CommandSpec {
@@ -35,6 +35,7 @@ static EXPIRE: CommandSpec = CommandSpec {
         .since("7.0.0"),
     ],
     history: &[("7.0.0", "New options `NX`, `XX`, `GT`, `LT`.")],
+    reads_values: ReadsValues::Never,
     run: Run::OnShard(expire),
     ..CommandSpec::DEFAULT
 };
@@ -65,6 +66,7 @@ static EXPIREAT: CommandSpec = CommandSpec {
         .since("7.0.0"),
     ],
     history: &[("7.0.0", "New options `NX`, `XX`, `GT`, `LT`.")],
+    reads_values: ReadsValues::Never,
     run: Run::OnShard(expireat),
     ..CommandSpec::DEFAULT
 };
@@ -95,6 +97,7 @@ static PEXPIRE: CommandSpec = CommandSpec {
         .since("7.0.0"),
     ],
     history: &[("7.0.0", "New options `NX`, `XX`, `GT`, `LT`.")],
+    reads_values: ReadsValues::Never,
     run: Run::OnShard(pexpire),
     ..CommandSpec::DEFAULT
 };
@@ -125,6 +128,7 @@ static PEXPIREAT: CommandSpec = CommandSpec {
         .since("7.0.0"),
     ],
     history: &[("7.0.0", "New options `NX`, `XX`, `GT`, `LT`.")],
+    reads_values: ReadsValues::Never,
     run: Run::OnShard(pexpireat),
     ..CommandSpec::DEFAULT
 };
@@ -142,6 +146,7 @@ static TTL: CommandSpec = CommandSpec {
     args: &[Arg::key("key")],
     tips: &["nondeterministic_output"],
     history: &[("2.8.0", "Returns -2 if the key does not exist.")],
+    reads_values: ReadsValues::Never,
     run: Run::OnShard(ttl),
     ..CommandSpec::DEFAULT
 };
@@ -159,6 +164,7 @@ static PTTL: CommandSpec = CommandSpec {
     args: &[Arg::key("key")],
     tips: &["nondeterministic_output"],
     history: &[("2.8.0", "Returns -2 if the key does not exist.")],
+    reads_values: ReadsValues::Never,
     run: Run::OnShard(pttl),
     ..CommandSpec::DEFAULT
 };
@@ -174,6 +180,7 @@ static EXPIRETIME: CommandSpec = CommandSpec {
     acl: Acl::KEYSPACE,
     keys: &[KeySpec::at(1).read_only()],
     args: &[Arg::key("key")],
+    reads_values: ReadsValues::Never,
     run: Run::OnShard(expiretime),
     ..CommandSpec::DEFAULT
 };
@@ -189,6 +196,7 @@ static PEXPIRETIME: CommandSpec = CommandSpec {
     acl: Acl::KEYSPACE,
     keys: &[KeySpec::at(1).read_only()],
     args: &[Arg::key("key")],
+    reads_values: ReadsValues::Never,
     run: Run::OnShard(pexpiretime),
     ..CommandSpec::DEFAULT
 };
@@ -204,6 +212,7 @@ static PERSIST: CommandSpec = CommandSpec {
     acl: Acl::KEYSPACE,
     keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::UPDATE))],
     args: &[Arg::key("key")],
+    reads_values: ReadsValues::Never,
     run: Run::OnShard(persist),
     ..CommandSpec::DEFAULT
 };

@@ -248,6 +248,8 @@ fn write_restore(
     out: &mut Vec<u8>,
 ) -> Result<bool, CommandError> {
     let now_ms = ks.now_ms;
+    // Within a transaction, the values have not been loaded.
+    ks.load_value(key, None)?;
     let Some(found) = ks.read_entry(key) else { return Ok(false) };
     let ttl_ms = found.expires_at_ms().map_or(0, |at| at.saturating_sub(now_ms).max(1));
     // Use the format set by `rdb-format`, so that an older target can read the payload.

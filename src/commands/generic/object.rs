@@ -5,7 +5,7 @@ use tsubame_storage::keyspace::{KeyRef, ValueRef};
 
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
-    Run,
+    ReadsValues, Run,
 };
 
 static OBJECT: CommandSpec = CommandSpec {
@@ -54,6 +54,7 @@ static OBJECT_FREQ: CommandSpec = CommandSpec {
     keys: &[KeySpec::at(2).with(KeyFlags::RO)],
     args: &[Arg::key("key")],
     tips: &["nondeterministic_output"],
+    reads_values: ReadsValues::Never,
     run: Run::OnShard(object_freq),
     ..CommandSpec::DEFAULT
 };
@@ -83,6 +84,7 @@ static OBJECT_IDLETIME: CommandSpec = CommandSpec {
     keys: &[KeySpec::at(2).with(KeyFlags::RO)],
     args: &[Arg::key("key")],
     tips: &["nondeterministic_output"],
+    reads_values: ReadsValues::Never,
     run: Run::OnShard(object_idletime),
     ..CommandSpec::DEFAULT
 };
@@ -99,6 +101,7 @@ static OBJECT_REFCOUNT: CommandSpec = CommandSpec {
     keys: &[KeySpec::at(2).with(KeyFlags::RO)],
     args: &[Arg::key("key")],
     tips: &["nondeterministic_output"],
+    reads_values: ReadsValues::Never,
     run: Run::OnShard(object_refcount),
     ..CommandSpec::DEFAULT
 };

@@ -7,7 +7,7 @@ use tsubame_storage::keyspace::{Key, NotifyClass};
 use crate::commands::cost::{copy_steps, offload_if_expensive};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
-    Run, db_arg,
+    ReadsValues, Run, db_arg,
 };
 
 static RENAME: CommandSpec = CommandSpec {
@@ -80,6 +80,7 @@ static MOVE: CommandSpec = CommandSpec {
     keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::ACCESS).union(KeyFlags::UPDATE))],
     find_databases: Some(|_| smallvec![2]),
     args: &[Arg::key("key"), Arg::integer("db")],
+    reads_values: ReadsValues::Never,
     run: Run::OnShard(move_key),
     ..CommandSpec::DEFAULT
 };

@@ -538,22 +538,25 @@ fn sort_by_pattern(
     Ok(options.sort_range(items, range, |a, b| values.at(a).cmp(values.at(b))))
 }
 
-/// Extends the lock set with the keys that the patterns form from the elements.
+/// Extends the lock set with the keys that the patterns form from the elements, and loads their
+/// values if they are cold.
 fn lock_pattern_keys<'e>(
     cx: &mut Cx<'_>,
     patterns: &[Pattern<'_>],
-    elements: impl Iterator<Item = &'e [u8]>,
+    elements: impl Iterator<Item = &'e [u8]> + Clone,
 ) -> CommandResult {
-    cx.extend_lock_set(|add_key| {
+    let visit_keys = |add_key: &mut dyn FnMut(&[u8])| {
         let mut name = Vec::new();
-        for element in elements {
+        for element in elements.clone() {
             for pattern in patterns {
                 if pattern.key_for(element, &mut name) {
                     add_key(&name);
                 }
             }
         }
-    })
+    };
+    cx.extend_lock_set(visit_keys)?;
+    Ok(cx.ks.load_values(visit_keys)?)
 }
 
 /// Stores the result, replacing any existing value. An empty result deletes the key.
@@ -600,7 +603,7 @@ impl StringBuffer {
         &self.bytes[start..self.ends[index]]
     }
 
-    fn iter(&self) -> impl Iterator<Item = &[u8]> {
+    fn iter(&self) -> impl Iterator<Item = &[u8]> + Clone {
         (0..self.len()).map(|index| self.at(index))
     }
 }

@@ -9,7 +9,7 @@ use super::condition::Condition;
 use super::expiry::{self, Expiry};
 use crate::commands::{
     Acl, Arg, Arity, BeginSearch, CommandError, CommandResult, CommandSpec, Cx, FindKeys, Flags,
-    Group, KeyFlags, KeySpec, Run, int_arg,
+    Group, KeyFlags, KeySpec, ReadsValues, Run, int_arg,
 };
 
 static APPEND: CommandSpec = CommandSpec {
@@ -145,6 +145,7 @@ static SET: CommandSpec = CommandSpec {
         )
         .with_notes("The old value is read only with `GET`. Otherwise it is just overwritten.")],
     key_flags: Some(set_key_flags),
+    reads_values: ReadsValues::If(set_reads_value),
     args: &[
         Arg::key("key"),
         Arg::string("value"),
@@ -237,6 +238,12 @@ fn set_key_flags(args: &Args<'_>) -> KeyFlags {
     } else {
         KeyFlags::OW.union(KeyFlags::UPDATE)
     }
+}
+
+/// Returns `true` if a SET call returns or compares the old value.
+fn set_reads_value(args: &Args<'_>) -> bool {
+    let options = ["get", "ifeq", "ifne", "ifdeq", "ifdne"];
+    (3..args.len()).any(|index| options.iter().any(|option| args.is(index, option)))
 }
 
 fn set(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {

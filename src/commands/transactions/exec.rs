@@ -8,7 +8,7 @@ use tsubame_storage::keyspace::Key;
 
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
-    Run,
+    ReadsValues, Run,
 };
 use crate::server::WatchedKey;
 use crate::session::ClientFlags;
@@ -98,6 +98,7 @@ static WATCH: CommandSpec = CommandSpec {
     keys: &[KeySpec::range(1, -1, 1).with(KeyFlags::RO)],
     args: &[Arg::key("key").multiple()],
     runs_in_multi: true,
+    reads_values: ReadsValues::Never,
     run: Run::OnShard(watch),
     ..CommandSpec::DEFAULT
 };

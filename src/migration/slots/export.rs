@@ -78,6 +78,8 @@ enum ExportError {
     PauseTimeout,
     #[error("The buffered changes exceed client-output-buffer-limit for replicas")]
     Overflow,
+    #[error("Slot export {0}")]
+    ColdRead(tsubame_storage::tier::ColdReadError),
     #[error("Slots are no longer owned by myself")]
     NotOwner,
     #[error("Unpaused before migration completed (migration may have succeeded with lost writes)")]
@@ -637,6 +639,7 @@ impl CopySender<'_> {
                 }
                 BatchEvent::End(slots) => return Ok(slots),
                 BatchEvent::Overflow => return Err(ExportError::Overflow),
+                BatchEvent::ReadError(error) => return Err(ExportError::ColdRead(error)),
             };
             if selected.replace(chunk.db) != Some(chunk.db) {
                 let (mut select, db) = (Vec::new(), chunk.db.to_string());

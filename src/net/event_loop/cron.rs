@@ -55,6 +55,7 @@ impl EventLoop {
             self.check_shutdown();
             self.executor.expire_replica_keys();
             self.executor.schedule_defrag();
+            self.executor.demotion_cron();
         }
         self.executor.active_expire_cycle();
         self.executor.tracking_cron();

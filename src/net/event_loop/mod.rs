@@ -6,6 +6,7 @@
 //! - messages from other threads,
 //! - new connections ([`accept`]) and TLS handshakes ([`handshake`]),
 //! - blocked clients ([`blocked`]) and clients that wait for a log offset ([`log_waiters`]),
+//! - reads from tiered storage ([`cold_reads`]),
 //! - periodic maintenance ([`cron`]) and background tasks ([`background`]),
 //! - the migration of connections to other workers ([`rebalance`]),
 //! - suspended scripts and transactions ([`scheduler`]).
@@ -13,6 +14,7 @@
 mod accept;
 mod background;
 mod blocked;
+mod cold_reads;
 mod cron;
 mod handshake;
 mod log_waiters;
@@ -36,6 +38,7 @@ use tsubame_storage::keyspace::WatchFlag;
 use tsubame_transport::socket::Listener;
 
 use self::background::BackgroundTasks;
+use self::cold_reads::{ColdReader, READS};
 use self::rebalance::Rebalancer;
 use self::scheduler::Scheduler;
 use super::conn::ConnState;
@@ -90,6 +93,8 @@ pub struct EventLoop {
     /// Dropped watches that are still registered in their shards.
     stale_watches: Vec<(Vec<WatchedKey>, WatchFlag)>,
     round: Round,
+    /// `None` unless tiered storage is enabled.
+    cold_reader: Option<Box<ColdReader>>,
     inbox: Vec<Message>,
     /// Connections with unsent push messages.
     push_recipients: Vec<usize>,
@@ -134,6 +139,7 @@ impl EventLoop {
     /// `poll`.
     pub fn new(worker_id: usize, server: Arc<Server>, poll: Poll) -> io::Result<Self> {
         let scheduler = Scheduler::new(Executor::new(worker_id, server.clone()));
+        let cold_reader = cold_reads::new_reader(&server, &poll)?.map(Box::new);
         let mut this = Self {
             executor: Box::new(Executor::new(worker_id, server)),
             poll,
@@ -151,6 +157,7 @@ impl EventLoop {
             background_tasks: BackgroundTasks::default(),
             stale_watches: Vec::new(),
             round: Round::default(),
+            cold_reader,
             inbox: Vec::new(),
             push_recipients: Vec::new(),
             listeners: Vec::new(),
@@ -222,6 +229,7 @@ impl EventLoop {
             while conns_left > 0 && !self.ready.is_empty() {
                 conns_left -= self.read_ready_conns(conns_left);
                 self.run_round();
+                self.poll_reads();
             }
             let now = self.executor.ticks();
             self.rebalancer.round_ticks += now.saturating_sub(start);
@@ -230,6 +238,7 @@ impl EventLoop {
             self.run_background_task(is_idle);
             if !self.scheduler.is_empty() {
                 self.resume_transactions(start);
+                self.poll_reads();
             }
             self.executor.stats.busy_since.set(0);
             elapsed = self.record_iteration(start, commands);
@@ -258,6 +267,7 @@ impl EventLoop {
             self.accept(listener);
         }
         self.handle_events(readiness);
+        self.poll_reads();
         if !self.handshakes.is_empty() {
             self.run_handshakes();
         }
@@ -314,7 +324,7 @@ impl EventLoop {
     fn handle_events(&mut self, readiness: &Readiness) {
         for ready in readiness.iter() {
             let slot = ready.token.0;
-            if ready.token == WAKE {
+            if ready.token == WAKE || ready.token == READS {
                 continue;
             }
             if slot >= FIRST_LISTENER_TOKEN {
@@ -558,6 +568,7 @@ impl EventLoop {
                     if conn.is_held() {
                         // The wait can be long, so it must not hold up the queue of a key.
                         conn.client.take_retry_state();
+                        conn.client.cold_reads = None;
                         conn.state = ConnState::Waiting(WaitReason::Durability);
                     } else {
                         self.read(slot);
@@ -611,7 +622,9 @@ impl EventLoop {
         let has_buffered_input = !conn.query_buffer.is_empty();
         let mut received = Received { slot, bytes: 0..0, is_eof: false };
         // Each attempt of a waiting command parses the whole buffer again, so it must not grow.
-        if conn.readable && !conn.client.flags.intersects(ClientFlags::RETRYING) {
+        let is_retrying = conn.client.flags.intersects(ClientFlags::RETRYING)
+            || has_buffered_input && conn.client.cold_reads.is_some();
+        if conn.readable && !is_retrying {
             let result = if has_buffered_input {
                 conn.read_into_query_buffer()
             } else {
@@ -702,6 +715,10 @@ impl EventLoop {
             self.log_waiters.push(slot);
         }
         let had_fiber_turn = std::mem::take(&mut conn.has_fiber_turn);
+        if outcome.stopped.is_none_or(|it| matches!(it, WaitReason::Blocked | WaitReason::Pause)) {
+            // Unused records would keep their blocks pinned.
+            conn.client.cold_reads = None;
+        }
         let Some(reason) = outcome.stopped else {
             if std::mem::take(&mut conn.awaits_auth) && conn.state == ConnState::Idle {
                 self.enqueue(slot);
@@ -721,6 +738,7 @@ impl EventLoop {
                 self.parked.push(slot);
             }
             WaitReason::Lock | WaitReason::Durability => {}
+            WaitReason::Read => self.queue_reads(slot),
             WaitReason::Fiber => self.scheduler.add_waiter(slot, had_fiber_turn),
             WaitReason::Pause => self.paused.push(slot),
             WaitReason::Blocked if conn.read_closed => self.close(slot),

@@ -186,7 +186,7 @@ impl EventLoop {
             SliceOutcome::Done(executor, (request, result)) => {
                 self.scheduler.spare_executor =
                     Some(std::mem::replace(&mut self.executor, executor));
-                self.round.finish_transaction(&self.executor, &mut self.conns, request, result);
+                self.round.finish_transaction(&mut self.executor, &mut self.conns, request, result);
             }
             SliceOutcome::Suspended(fiber, suspension) => {
                 self.executor.stats.busy_ticks.add(self.executor.ticks().wrapping_sub(started_at));
@@ -318,7 +318,7 @@ impl EventLoop {
         }
         self.executor.server.workers.mailboxes[self.executor.worker_id]
             .requeue_front(suspended.deferred);
-        self.round.finish_transaction(&self.executor, &mut self.conns, request, result);
+        self.round.finish_transaction(&mut self.executor, &mut self.conns, request, result);
         self.run_round();
     }
 }

@@ -34,6 +34,9 @@ const OUT_BYTES_SOFT_MAX: usize = 64 * 1024;
 /// would wake their clients one at a time, which costs more than a short script.
 pub(super) const REPLY_DELAY_US_MAX: u64 = 200;
 
+/// The number of requests of a pipeline whose cold values are read together.
+const READ_AHEAD_REQUESTS: usize = 256;
+
 /// Size of the input buffer that the connections of a round share.
 const INPUT_BUFFER_BYTES: usize = 256 * 1024;
 
@@ -58,6 +61,8 @@ enum RequestKind {
     Large,
     /// The fast path has found that its command is expensive.
     Expensive,
+    /// The fast path has found that its value is in tiered storage.
+    Cold,
 }
 
 /// The requests and replies of one connection in a round.
@@ -307,12 +312,33 @@ impl Round {
         pipeline.hold_offset = pipeline.hold_offset.max(executor.take_reply_hold_offset());
         self.out = out;
         self.shared.append(&mut executor.buffers.shared_reply_parts);
-        self.apply_result(conns, at, result);
+        self.apply_result(executor, conns, at, result);
+    }
+
+    /// Requests the cold values of the requests that follow the one at index `at` in its pipeline.
+    #[cold]
+    fn read_ahead(&self, executor: &mut Executor, conns: &mut ConnTable, at: usize) {
+        let pipeline = self.requests[at].pipeline;
+        let client = &mut conns[self.pipelines[pipeline as usize].slot].client;
+        for &request in self.requests[at + 1..].iter().take(READ_AHEAD_REQUESTS) {
+            if request.pipeline != pipeline || !executor.read_ahead(client, &self.args(request)) {
+                break;
+            }
+        }
     }
 
     /// Applies the result of the request at index `at` to the rest of its pipeline.
-    fn apply_result(&mut self, conns: &mut ConnTable, at: usize, result: Result<(), WaitReason>) {
+    fn apply_result(
+        &mut self,
+        executor: &mut Executor,
+        conns: &mut ConnTable,
+        at: usize,
+        result: Result<(), WaitReason>,
+    ) {
         if let Err(reason) = result {
+            if reason == WaitReason::Read && executor.is_in_batch() {
+                self.read_ahead(executor, conns, at);
+            }
             // A blocked request has been consumed. Only the later ones go back.
             let first = at + usize::from(reason == WaitReason::Blocked);
             self.stop_pipeline(conns, self.requests[at].pipeline, first, reason);

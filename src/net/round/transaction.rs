@@ -141,7 +141,7 @@ impl Round {
     /// Takes back a request that [`Round::run`] returned, with its reply and its connection.
     pub(in crate::net) fn finish_transaction(
         &mut self,
-        executor: &Executor,
+        executor: &mut Executor,
         conns: &mut ConnTable,
         transaction: TransactionRequest,
         result: Result<(), WaitReason>,
@@ -175,7 +175,7 @@ impl Round {
         spans.clear();
         replies.clear();
         self.script_buffers = Some(buffers);
-        self.apply_result(conns, self.next_request, result);
+        self.apply_result(executor, conns, self.next_request, result);
         self.next_request += 1;
     }
 

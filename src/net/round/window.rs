@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use tsubame_base::protocol::Args;
 
 use super::{RequestKind, Round, VALUE_PREFETCH_DEPTH};
-use crate::dispatch::{Executor, FastCommand, FastPath, check_fast_path, run_fast};
+use crate::dispatch::{Deferral, Executor, FastCommand, FastPath, check_fast_path, run_fast};
 use crate::net::conn::Conn;
 use crate::net::conns::ConnTable;
 use crate::server::command::{Flags, Group};
@@ -134,7 +134,7 @@ impl Round {
         self.window.len()
     }
 
-    /// Runs a window up to its first expensive command, and commits. Returns the number of commands
+    /// Runs a window up to its first deferred command, and commits. Returns the number of commands
     /// that ran.
     pub(super) fn run_window(
         &mut self,
@@ -160,10 +160,16 @@ impl Round {
             }
             let Conn { client, usage, .. } = &mut conns[pipeline.slot];
             let ended = run_fast(executor, client, command, &self.args(request), &mut out, start);
-            let Some(end) = ended else {
-                self.requests[first + index].kind = RequestKind::Expensive;
-                self.window.truncate(index);
-                break;
+            let end = match ended {
+                Ok(end) => end,
+                Err(deferral) => {
+                    self.requests[first + index].kind = match deferral {
+                        Deferral::Expensive => RequestKind::Expensive,
+                        Deferral::Cold => RequestKind::Cold,
+                    };
+                    self.window.truncate(index);
+                    break;
+                }
             };
             start = end;
             if self.has_tracking_client && client.flags.intersects(ClientFlags::TRACKING) {

@@ -74,6 +74,8 @@ pub enum AofError {
     Truncated { file: String },
     #[error("Fatal error: the truncated file {file} is not the last file")]
     TruncatedNotLast { file: String },
+    #[error("Error replaying the append only file {file}: tiered storage failed to read a value")]
+    ColdRead { file: String },
     #[error("Failed to start the AOF: {}", error_text(.error))]
     Start { error: io::Error },
     #[error(transparent)]
@@ -232,7 +234,12 @@ impl FileLoader<'_> {
         let result = source.seek(SeekFrom::Start(offset));
         result.map_err(|error| AofError::Read { file: file(), error })?;
         let mut replayer = Replayer::new(self.server, self.name);
+        let read_errors = self.server.cold_read_errors();
         match replayer.replay(CommandReader::new(source, offset, Vec::new())) {
+            // A command that could not read its value has been skipped.
+            _ if self.server.cold_read_errors() != read_errors => {
+                Err(AofError::ColdRead { file: file() })
+            }
             Ok(()) => Ok(Some(replayer.log)),
             Err(ReplayError::Command(error)) => Err(AofError::Command { file: file(), error }),
             Err(ReplayError::UnknownCommand(name)) => {
@@ -506,6 +513,9 @@ impl Partition {
                 // The receiver is gone during shutdown.
                 let _ = self.done.send(());
                 return TaskProgress::Done;
+            }
+            if executor.must_wait_for_demotion() {
+                return TaskProgress::WouldBlock;
             }
             logged.clear();
             let large_command =

@@ -18,6 +18,10 @@ use super::large::{LargeValue, LargeValueQueue};
 /// Walkers pause while more than this many bytes are queued.
 const QUEUED_BYTES_MAX: usize = 16 << 20;
 
+/// Walkers also pause while stubs for this many bytes are queued. Each stub keeps a block of tiered
+/// storage from being reused, so it must not wait for long.
+const UNREAD_BYTES_MAX: usize = 2 << 20;
+
 /// A string of at least this length is only cloned under its latch. The sequencer thread encodes
 /// it.
 const LONG_STRING_BYTES: usize = 8 * 1024;
@@ -29,6 +33,8 @@ pub(super) struct SharedState {
     /// written.
     pub(super) unsequenced_bytes: AtomicUsize,
     pub(super) unwritten_bytes: AtomicUsize,
+    /// The size of the records in tiered storage that the queued stubs refer to.
+    pub(super) unread_bytes: AtomicUsize,
     /// Set if the RDB format cannot represent a key.
     pub(super) error: OnceLock<Unsupported>,
     pub(super) handle: Arc<SnapshotHandle>,
@@ -64,10 +70,16 @@ impl SharedState {
         self.unwritten_bytes.load(Ordering::Relaxed) > QUEUED_BYTES_MAX
     }
 
+    /// Returns the size of the sequenced output that waits in memory.
+    pub(super) fn spooled_memory_bytes(&self) -> usize {
+        self.unwritten_bytes.load(Ordering::Relaxed).saturating_sub(self.handle.spilled_bytes())
+    }
+
     /// Returns `true` if walkers must pause.
     pub(super) fn is_full(&self) -> bool {
         let unsequenced = self.unsequenced_bytes.load(Ordering::Relaxed);
         unsequenced + self.unwritten_bytes.load(Ordering::Relaxed) > QUEUED_BYTES_MAX
+            || self.unread_bytes.load(Ordering::Relaxed) > UNREAD_BYTES_MAX
     }
 }
 
@@ -117,6 +129,9 @@ impl Copier {
     }
 
     fn encode(&self, entry: &mut Entry, block: &mut Block) {
+        if block.add_if_stub(entry) {
+            return;
+        }
         let usage = Usage::from_access_bits(entry.access(), self.now_ms, &self.config);
         let long = match entry.obj() {
             Some(obj @ Obj::Raw(bytes)) if bytes.len() >= LONG_STRING_BYTES => Some(obj),
@@ -152,6 +167,7 @@ impl EntrySink for Copier {
     }
 
     fn write_block(&self, block: Block) {
+        self.shared.unread_bytes.fetch_add(block.cold_bytes, Ordering::Relaxed);
         self.shared.temporary.measure(|| self.send(Fragment::Block(block)));
     }
 }

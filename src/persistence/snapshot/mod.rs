@@ -29,6 +29,7 @@ use tsubame_scripting::functions::Registry;
 use tsubame_storage::keyspace::{Block, EntrySink};
 use tsubame_storage::rdb::{Checksum, Encoder, Unsupported};
 use tsubame_storage::stats::ScratchThread;
+use tsubame_storage::tier::ColdReadError;
 
 use self::copier::{Copier, Fragment, SharedState};
 use self::spool::Spool;
@@ -99,6 +100,8 @@ pub enum SnapshotError {
     Cancelled,
     #[error(transparent)]
     Unsupported(#[from] Unsupported),
+    #[error(transparent)]
+    ColdRead(#[from] ColdReadError),
     #[error(transparent)]
     Io(#[from] io::Error),
 }

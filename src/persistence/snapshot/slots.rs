@@ -11,10 +11,12 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::task::JoinHandle;
 use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_base::sys::TemporaryMemory;
 use tsubame_cluster::SLOTS;
 use tsubame_storage::keyspace::{Block, Entry, EntrySink, Key, Obj};
+use tsubame_storage::tier::{ColdReadError, Tier};
 use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
 
 use super::{POLL_INTERVAL, acquire_permit};
@@ -67,6 +69,9 @@ pub struct Chunk {
     bytes: Vec<u8>,
     /// A long string that is shared with the keyspace, and its position in `bytes`.
     shared: Option<(usize, SharedBytes)>,
+    /// Keys whose values have to be read from tiered storage, and the size of their records.
+    stubs: Vec<Entry>,
+    cold_bytes: usize,
     /// Excludes the chunk from `maxmemory`. Evicting a key copies it into a chunk, so eviction
     /// would otherwise free nothing.
     temporary: TemporaryMemory,
@@ -84,7 +89,18 @@ impl Chunk {
     /// Returns the size that counts against the queue limit. One huge value fills the queue, but it
     /// must not exceed the hard limit by itself.
     fn cost(&self) -> u64 {
-        self.slices().iter().map(|slice| slice.len() as u64).sum::<u64>().min(QUEUE_BYTES)
+        let bytes = self.slices().iter().map(|slice| slice.len()).sum::<usize>() + self.cold_bytes;
+        (bytes as u64).min(QUEUE_BYTES)
+    }
+
+    /// Reads the values of the stubs, and appends their commands. Returns `true` if one of them is a
+    /// stream that has used IDMP.
+    fn encode_stubs(&mut self, tier: &Tier) -> Result<bool, ColdReadError> {
+        let mut entries = std::mem::take(&mut self.stubs);
+        tier.load_all(&mut entries)?;
+        entries.iter().for_each(|entry| write_entry(&mut self.bytes, entry));
+        self.temporary.set(self.bytes.capacity());
+        Ok(entries.iter().any(has_used_idmp))
     }
 }
 
@@ -98,12 +114,19 @@ pub enum BatchEvent {
     End(VecDeque<u16>),
     /// Concurrent writes pushed the queue past its hard limit, so the copy is incomplete.
     Overflow,
+    /// A value cannot be read from tiered storage, so the copy is incomplete.
+    ReadError(ColdReadError),
 }
 
 /// The copy of some slots, in progress. Dropping it cancels the copy.
 pub struct SlotBatch {
     receiver: UnboundedReceiver<BatchEvent>,
     queued: Arc<AtomicU64>,
+    tier: Option<&'static Tier>,
+    /// The job that reads the cold values of the next chunk.
+    reading: Option<JoinHandle<(Chunk, Result<bool, ColdReadError>)>>,
+    /// A chunk that follows the event that was returned last.
+    next_chunk: Option<Chunk>,
 }
 
 impl SlotBatch {
@@ -116,7 +139,7 @@ impl SlotBatch {
         queued: Arc<AtomicU64>,
         bytes_max: u64,
     ) -> Self {
-        let (sender, receiver) = unbounded_channel();
+        let ((sender, receiver), tier) = (unbounded_channel(), server.engine.store.tier);
         let queue = Arc::new(Queue {
             sender,
             queued: queued.clone(),
@@ -139,16 +162,38 @@ impl SlotBatch {
                 && ended.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout)
             {}
         });
-        Self { receiver, queued }
+        Self { receiver, queued, tier, reading: None, next_chunk: None }
     }
 
     /// Returns `None` if the server is shutting down. Cancel safe.
     pub async fn next(&mut self) -> Option<BatchEvent> {
-        let event = self.receiver.recv().await?;
-        if let BatchEvent::Chunk(chunk) = &event {
-            self.queued.fetch_sub(chunk.cost(), Ordering::Relaxed);
+        if let Some(chunk) = self.next_chunk.take() {
+            return Some(BatchEvent::Chunk(chunk));
         }
-        Some(event)
+        if self.reading.is_none() {
+            let mut chunk = match self.receiver.recv().await? {
+                BatchEvent::Chunk(chunk) => chunk,
+                event => return Some(event),
+            };
+            self.queued.fetch_sub(chunk.cost(), Ordering::Relaxed);
+            let Some(tier) = self.tier.filter(|_| !chunk.stubs.is_empty()) else {
+                return Some(BatchEvent::Chunk(chunk));
+            };
+            self.reading = Some(tokio::task::spawn_blocking(move || {
+                let result = chunk.encode_stubs(tier);
+                (chunk, result)
+            }));
+        }
+        let joined = self.reading.as_mut()?.await;
+        self.reading = None;
+        Some(match joined.ok()? {
+            (chunk, Ok(false)) => BatchEvent::Chunk(chunk),
+            (chunk, Ok(true)) => {
+                self.next_chunk = Some(chunk);
+                BatchEvent::IdmpStream
+            }
+            (_, Err(error)) => BatchEvent::ReadError(error),
+        })
     }
 }
 
@@ -195,10 +240,10 @@ struct Copier {
 
 impl EntrySink for Copier {
     fn copy(&self, entry: &mut Entry, block: &mut Block) {
-        if self.queue.is_cancelled() {
+        if self.queue.is_cancelled() || block.add_if_stub(entry) {
             return;
         }
-        if matches!(entry.obj(), Some(Obj::Stream(stream)) if stream.producers().is_some()) {
+        if has_used_idmp(entry) {
             _ = self.queue.sender.send(BatchEvent::IdmpStream);
         }
         match entry.obj() {
@@ -227,9 +272,13 @@ impl EntrySink for Copier {
         }
     }
 
-    fn write_block(&self, Block { db, keys, bytes }: Block) {
-        self.queue.push(Chunk { db, keys, bytes, ..Chunk::default() });
+    fn write_block(&self, Block { db, keys, bytes, stubs, cold_bytes }: Block) {
+        self.queue.push(Chunk { db, keys, bytes, stubs, cold_bytes, ..Chunk::default() });
     }
+}
+
+fn has_used_idmp(entry: &Entry) -> bool {
+    matches!(entry.obj(), Some(Obj::Stream(stream)) if stream.producers().is_some())
 }
 
 /// A large collection that is being copied in steps.

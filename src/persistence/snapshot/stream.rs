@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 
 use tsubame_base::sys::unix_ms;
 use tsubame_config::{Config, VALKEY_VERSION};
-use tsubame_storage::keyspace::Block;
+use tsubame_storage::keyspace::{Block, Usage};
 use tsubame_storage::rdb::{Checksum, Encoder, Format};
 
 use super::copier::{Fragment, SharedState};
-use super::{POLL_INTERVAL, SnapshotError, SnapshotHandle, SnapshotPoint};
+use super::{MEMORY_BYTES_MAX, POLL_INTERVAL, SnapshotError, SnapshotHandle, SnapshotPoint};
 use crate::server::Server;
 
 /// The number of elements of an owned value that are copied between polls of the channel.
@@ -126,17 +126,18 @@ impl SnapshotWriter<'_> {
 
     fn write_fragment(&mut self, fragment: Fragment) -> Result<(), SnapshotError> {
         let len = fragment.len();
-        let Block { db, keys, bytes } = match fragment {
-            Fragment::Block(block) => block,
+        let (db, keys, bytes) = match fragment {
+            Fragment::Block(mut block) => {
+                self.encode_stubs(&mut block)?;
+                (block.db, block.keys, block.bytes)
+            }
             Fragment::LongString(db, entry, usage) => {
                 let mut bytes = Vec::new();
                 self.encoder.entry(&mut bytes, &entry, usage)?;
                 self.shared.release(entry);
-                Block { db, keys: 1, bytes }
+                (db, 1, bytes)
             }
-            Fragment::Part { db, bytes, is_last, .. } => {
-                Block { db, keys: usize::from(is_last), bytes }
-            }
+            Fragment::Part { db, bytes, is_last, .. } => (db, usize::from(is_last), bytes),
         };
         if !self.sequencer.is_in_large_value {
             self.select_db(db)?;
@@ -146,6 +147,28 @@ impl SnapshotWriter<'_> {
         unsequenced_bytes.fetch_sub(len, Ordering::Relaxed);
         handle.keys.fetch_add(keys, Ordering::Relaxed);
         apply_save_delay(&self.server.config, keys, handle);
+        Ok(())
+    }
+
+    /// Reads the values of a block's stubs from tiered storage, and appends them to its bytes.
+    fn encode_stubs(&self, block: &mut Block) -> Result<(), SnapshotError> {
+        let Some(tier) = self.server.engine.store.tier.filter(|_| !block.stubs.is_empty()) else {
+            return Ok(());
+        };
+        // If the spool cannot spill, the values must stay on the device: they may not fit in memory.
+        while self.shared.spooled_memory_bytes() > 2 * MEMORY_BYTES_MAX {
+            if self.shared.is_aborted() || self.server.is_stopping() {
+                return Err(SnapshotError::Cancelled);
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        tier.load_all(&mut block.stubs)?;
+        let (now_ms, config) = (unix_ms(), &self.server.config);
+        for entry in block.stubs.drain(..) {
+            let usage = Usage::from_access_bits(entry.access(), now_ms, config);
+            self.encoder.entry(&mut block.bytes, &entry, usage)?;
+        }
+        self.shared.unread_bytes.fetch_sub(block.cold_bytes, Ordering::Relaxed);
         Ok(())
     }
 

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use tsubame_base::protocol::{Args, escape_arg};
 use tsubame_config::Config;
 use tsubame_storage::keyspace::WrongType;
+use tsubame_storage::tier::ColdReadError;
 use tsubame_types::hll;
 
 /// An error reply. Clients match on the first word, so every error code has a variant. `Err`
@@ -104,6 +105,9 @@ pub enum CommandError {
     /// Not a reply: the command has done nothing and must be offloaded. See [`super::cost`].
     #[error("")]
     Offload,
+    /// Not a reply: the command has done nothing and needs a value from tiered storage.
+    #[error("")]
+    Cold,
     /// Not a reply: the result is not available yet. See [`super::PendingReply`].
     #[error("")]
     Pending,
@@ -144,6 +148,13 @@ impl CommandError {
     /// Creates an `ERR` error with a formatted message.
     pub fn text(text: String) -> Self {
         Self::Err(Cow::Owned(text))
+    }
+}
+
+impl From<ColdReadError> for CommandError {
+    fn from(error: ColdReadError) -> Self {
+        let code = if error == ColdReadError::TooLarge { "OOM" } else { "IOERR" };
+        Self::Raw(format!("{code} {error}"))
     }
 }
 

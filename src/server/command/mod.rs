@@ -17,7 +17,8 @@ pub use manual_cx::{LockProvider, LockScope, ManualCx};
 pub use pending::{Completion, Outcome, PendingReply};
 pub use spec::{
     Acl, Arg, ArgKind, Arity, BeginSearch, Channels, CommandSpec, FindDatabasesFn, FindKeys,
-    FindKeysFn, FindScriptFn, Flags, Group, KeyFlags, KeySpec, Run, RunFn, ScriptFlagsFn,
+    FindKeysFn, FindScriptFn, Flags, Group, KeyFlags, KeySpec, ReadsValues, Run, RunFn,
+    ScriptFlagsFn,
 };
 pub use table::{Command, CommandTable, KeyPosition, KeyPositions};
 pub use wait_target::WaitTarget;

@@ -488,6 +488,17 @@ pub enum Run {
 /// Finds the keys of a command whose key specs are incomplete.
 pub type FindKeysFn = fn(&Args<'_>) -> Option<KeyPositions>;
 
+/// Which values a command reads. A handler that reads any other value may panic with tiered storage.
+#[derive(Debug, Clone, Copy)]
+pub enum ReadsValues {
+    /// Those of all keys without the flag `OW`.
+    UnlessOverwritten,
+    /// The command uses only names, types, expiry times and access statistics.
+    Never,
+    /// Those of all keys if the function returns `true`, and otherwise none.
+    If(fn(&Args<'_>) -> bool),
+}
+
 /// Which arguments are channels that require ACL permission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Channels {
@@ -519,6 +530,8 @@ pub struct CommandSpec {
     pub find_keys: Option<FindKeysFn>,
     /// Computes the key flags of a call, for commands where they depend on the options.
     pub key_flags: Option<fn(&Args<'_>) -> KeyFlags>,
+    /// Whether a call reads the values of its keys, which tiered storage must then load.
+    pub reads_values: ReadsValues,
     pub channels: Channels,
     pub find_databases: Option<FindDatabasesFn>,
     pub args: &'static [Arg],
@@ -558,6 +571,7 @@ impl CommandSpec {
         keys: &[],
         find_keys: None,
         key_flags: None,
+        reads_values: ReadsValues::UnlessOverwritten,
         channels: Channels::None,
         find_databases: None,
         args: &[],

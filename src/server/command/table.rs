@@ -6,7 +6,9 @@ use std::sync::OnceLock;
 use smallvec::SmallVec;
 use tsubame_base::protocol::{Args, parse_i64};
 
-use super::spec::{Acl, BeginSearch, CommandSpec, FindKeys, Flags, KeyFlags, KeySpec, Run};
+use super::spec::{
+    Acl, BeginSearch, CommandSpec, FindKeys, Flags, KeyFlags, KeySpec, ReadsValues, Run,
+};
 
 /// The maximum length of a command name.
 const NAME_BYTES_MAX: usize = 256;
@@ -106,6 +108,17 @@ impl Command {
             found.iter_mut().for_each(|key: &mut KeyPosition| key.flags = flags(args));
         }
         Some(found)
+    }
+
+    /// Returns the positions of the keys whose values the handler may read.
+    pub fn value_keys(&self, args: &Args<'_>) -> impl Iterator<Item = usize> + use<> {
+        let (reads_any, skipped) = match self.spec.reads_values {
+            ReadsValues::UnlessOverwritten => (true, KeyFlags::OW),
+            ReadsValues::Never => (false, KeyFlags::empty()),
+            ReadsValues::If(reads) => (reads(args), KeyFlags::empty()),
+        };
+        let keys = reads_any.then(|| self.keys(args)).flatten().unwrap_or_default();
+        keys.into_iter().filter(move |key| !key.flags.intersects(skipped)).map(|key| key.index)
     }
 
     /// Like [`Command::keys`], but includes shard channels, which hash to slots like keys.

@@ -4,6 +4,7 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -25,6 +26,10 @@ pub enum Fault {
     WriteBitFlip,
     /// A write succeeds, but stores nothing.
     LostWrite,
+    /// A write does not start for as long as the fault keeps occurring.
+    WriteStall,
+    /// Likewise for a read. A queue must be polled to notice the end of the fault.
+    ReadStall,
 }
 
 /// A device whose operations fail at random. It starts without faults.
@@ -69,6 +74,12 @@ impl State {
         rng.random_bool(*probability).then(|| rng.random_range(0..limit.max(1)))
     }
 
+    fn stall(&self, fault: Fault) {
+        while self.draw(fault, 1).is_some() {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+
     fn finish_read(&self, buffer: &mut [u8]) -> io::Result<()> {
         self.reads.fetch_add(1, Ordering::Relaxed);
         if let Some(bit) = self.draw(Fault::ReadBitFlip, buffer.len() * 8) {
@@ -96,10 +107,12 @@ impl Device for FaultyDevice {
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.state.stall(Fault::ReadStall);
         self.inner.read_at(buffer, offset).and_then(|()| self.state.finish_read(buffer))
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.state.stall(Fault::WriteStall);
         self.state.written_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
         if let Some(pages) = self.state.draw(Fault::WriteError, bytes.len() / PAGE_BYTES) {
             self.inner.write_at(&bytes[..pages * PAGE_BYTES], offset)?;
@@ -122,13 +135,15 @@ impl Device for FaultyDevice {
     }
 
     fn read_queue(&self) -> io::Result<Box<dyn ReadQueue>> {
-        Ok(Box::new(FaultyQueue { inner: self.inner.read_queue()?, state: self.state.clone() }))
+        let (inner, state) = (self.inner.read_queue()?, self.state.clone());
+        Ok(Box::new(FaultyQueue { inner, state, added: Vec::new() }))
     }
 }
 
 struct FaultyQueue {
     inner: Box<dyn ReadQueue>,
     state: Arc<State>,
+    added: Vec<ReadRequest>,
 }
 
 impl ReadQueue for FaultyQueue {
@@ -137,10 +152,13 @@ impl ReadQueue for FaultyQueue {
     }
 
     fn push(&mut self, request: ReadRequest) {
-        self.inner.push(request);
+        self.added.push(request);
     }
 
     fn poll(&mut self, completed: &mut Vec<(ReadRequest, io::Result<()>)>) {
+        if !self.added.is_empty() && self.state.draw(Fault::ReadStall, 1).is_none() {
+            self.added.drain(..).for_each(|request| self.inner.push(request));
+        }
         let first = completed.len();
         self.inner.poll(completed);
         for (request, result) in completed[first..].iter_mut().filter(|it| it.1.is_ok()) {

@@ -182,6 +182,13 @@ impl Db {
         self.table_for_slot_mut(key.slot)?.find_mut(key.hash, key.bytes)
     }
 
+    /// Like [`Db::find_mut`], for a change that is not a write: it moves the value to or from the
+    /// SSD tier.
+    #[inline]
+    pub(super) fn find_to_move(&mut self, key: &Key<'_>) -> Option<RefMut<'_, Entry>> {
+        self.table_for_slot_mut(key.slot)?.find_mut(key.hash, key.bytes)
+    }
+
     /// Copies an entry to the snapshot in progress, if any, before the entry changes.
     #[inline]
     fn before_write(&mut self, key: &Key<'_>) {

@@ -98,7 +98,7 @@ fn start_entry(
 ) -> Option<UnfinishedValue> {
     let hits = defrag.hits();
     entry.defragment(defrag);
-    if let Some(obj) = entry.obj_mut() {
+    if let Some(obj) = entry.obj_mut_unchanged() {
         obj.defragment_outer(defrag);
     }
     let has_moved = defrag.hits() > hits;
@@ -119,7 +119,7 @@ impl UnfinishedValue {
     ) -> Option<Self> {
         let hits = defrag.hits();
         let is_complete =
-            entry.obj_mut().is_none_or(|obj| obj.defragment(defrag, &mut self.cursor));
+            entry.obj_mut_unchanged().is_none_or(|obj| obj.defragment(defrag, &mut self.cursor));
         self.has_moved |= defrag.hits() > hits;
         if !is_complete {
             // This ends the step and the scan, even if an extension type has charged nothing.

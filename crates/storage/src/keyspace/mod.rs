@@ -7,10 +7,12 @@
 mod access;
 mod blocked;
 mod changes;
+mod cold_values;
 mod counts;
 mod databases;
 mod db;
 mod defrag;
+mod demotion;
 mod detached;
 mod entry;
 mod events;
@@ -39,9 +41,11 @@ mod view;
 mod watch;
 
 pub use blocked::{BlockedKind, Waiter, Waiters};
+pub use cold_values::LoadedValues;
 pub use databases::Databases;
 pub use db::{Db, TableId};
 pub use defrag::ShardDefrag;
+pub use demotion::{ClockHand, DemotionScan, WriteBatch};
 pub use detached::DetachedEntries;
 pub use entry::{EMBEDDED_BYTES_MAX, Entry, KeyRef, ValueRef};
 pub use events::{Event, Invalidation, NotifyClass};

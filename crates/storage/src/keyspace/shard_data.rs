@@ -23,7 +23,7 @@ pub struct ShardData {
     pub(super) dbs: Databases,
     /// Databases that are being loaded and will replace `dbs`. Their keys cannot be evicted, so
     /// they are left out of the shard total.
-    staged: Option<Box<Databases>>,
+    pub(super) staged: Option<Box<Databases>>,
     pub locked: LockedKeys,
     pub waiters: Waiters,
     pub watchers: Watchers,

@@ -32,6 +32,9 @@ use super::entry::Entry;
 /// A block is flushed to the sink when it reaches this size.
 const BLOCK_BYTES: usize = 32 * 1024;
 
+/// The same limit for the records of a block's stubs, which are read concurrently.
+const COLD_BYTES: usize = 256 * 1024;
+
 /// The destination of a snapshot. Its methods are called with shards latched and must not block.
 pub trait EntrySink: Send + Sync {
     /// Copies an entry that is unchanged since the snapshot point. The sink appends it to `block`,
@@ -43,17 +46,32 @@ pub trait EntrySink: Send + Sync {
 }
 
 /// Serialized entries of one database.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub struct Block {
     /// The database number at the snapshot point.
     pub db: u16,
     pub keys: usize,
     pub bytes: Vec<u8>,
+    /// Copies of stubs, whose values the sink has to read from the SSD tier. They are included in
+    /// `keys`.
+    pub stubs: Vec<Entry>,
+    /// The size of the records of `stubs`.
+    pub cold_bytes: usize,
 }
 
 impl Block {
     fn new(db: u16) -> Self {
         Self { db, ..Self::default() }
+    }
+
+    /// Adds a copy of `entry` if it is a stub. Returns `false` otherwise.
+    #[inline]
+    pub fn add_if_stub(&mut self, entry: &Entry) -> bool {
+        let Some(location) = entry.stub_location() else { return false };
+        self.stubs.extend(entry.copy_of_stub());
+        self.cold_bytes += location.size();
+        self.keys += 1;
+        true
     }
 
     /// Passes the block to the sink unless it is empty, and starts a new block for database `db`.
@@ -146,7 +164,7 @@ fn copy_if_needed(sink: &dyn EntrySink, copied_mark: bool, entry: &mut Entry, bl
     if entry.snapshot_bit() != copied_mark {
         sink.copy(entry, block);
         entry.set_snapshot_bit(copied_mark);
-        if block.bytes.len() >= BLOCK_BYTES {
+        if block.bytes.len() >= BLOCK_BYTES || block.cold_bytes >= COLD_BYTES {
             block.flush(sink, block.db);
         }
     }

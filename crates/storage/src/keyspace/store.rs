@@ -15,6 +15,7 @@ use super::recent_expiries::RecentExpiries;
 use super::replica_keys::ReplicaKeys;
 use super::shard_data::ShardData;
 use super::tracking::TrackingState;
+use crate::tier::Tier;
 
 /// All shards, and the keyspace state that is shared between them.
 pub struct Store {
@@ -43,6 +44,8 @@ pub struct Store {
     /// Keys that this server must expire itself while it is a replica.
     pub replica_keys: ReplicaKeys,
     pub tracking: TrackingState,
+    /// The SSD tier, if tiered storage is enabled.
+    pub tier: Option<&'static Tier>,
     /// In a scratch store, the hashes and databases of the modified keys. `None` in the main store.
     pub(super) changed_keys: Option<Mutex<BTreeSet<(u64, u16)>>>,
 }
@@ -88,6 +91,7 @@ impl Store {
             recent_expiries: RecentExpiries::default(),
             replica_keys,
             tracking,
+            tier: None,
             changed_keys: None,
         }
     }

@@ -141,7 +141,8 @@ impl Keyspace<'_> {
         }
         let before = self.effects.undo.patched.get(&(db, key.hash)).copied().unwrap_or(0);
         let saved_bytes = before + size_of::<UndoRecord>() + key.bytes.len() + range.len();
-        let record = self.db_for_key_mut(db, key).find(key).and_then(|entry| match entry.value() {
+        let resident = self.db_for_key_mut(db, key).find(key).filter(|entry| !entry.is_stub());
+        let record = resident.and_then(|entry| match entry.value() {
             // Fall back to a full copy once the saved ranges would be larger than the string.
             ValueRef::Bytes(all) if all.len() > saved_bytes.max(COPIED_BYTES_MAX) => {
                 let (len, at) = (all.len(), range.start.min(all.len()));

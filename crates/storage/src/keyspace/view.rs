@@ -11,8 +11,9 @@ use tsubame_base::sys::{CapacityCheck, unix_us};
 use tsubame_types::table::RefMut;
 
 use super::access::AccessClock;
+use super::cold_values::LoadedValues;
 use super::db::Db;
-use super::entry::{Entry, KeyRef, into_obj_mut};
+use super::entry::{Entry, KeyRef, into_typed_mut};
 use super::events::{Event, NotifyClass};
 use super::expire::ExpiryPolicy;
 use super::key::{Key, KeyHint};
@@ -61,6 +62,7 @@ pub struct Effects {
     pub log: PendingWrites,
     /// The keys and locks of the running command or transaction.
     pub locks: LockSet,
+    pub cold_values: LoadedValues,
 }
 
 impl Effects {
@@ -71,11 +73,23 @@ impl Effects {
             && self.flushed.is_empty()
             && self.latency_samples.is_empty()
             && self.log.is_empty()
+            && self.cold_values.to_unload.is_empty()
     }
 
     /// Checks all buffers for excess capacity.
     pub fn check_capacity(&mut self, check: &mut CapacityCheck) {
-        let Self { ready, events, garbage, flushed, latency_samples, undo, log, locks } = self;
+        let Self {
+            ready,
+            events,
+            garbage,
+            flushed,
+            latency_samples,
+            undo,
+            log,
+            locks,
+            cold_values,
+        } = self;
+        check.visit(&mut cold_values.to_unload);
         check.visit(ready);
         check.visit(events);
         check.visit(garbage);
@@ -202,7 +216,11 @@ impl<'a> Keyspace<'a> {
 
     /// Returns `true` if the shard of the key is latched.
     pub fn is_latched(&self, key: &Key<'_>) -> bool {
-        self.held.contains(self.store.shards.of_slot(key.slot))
+        self.is_slot_latched(key.slot)
+    }
+
+    pub fn is_slot_latched(&self, slot: u16) -> bool {
+        self.held.contains(self.store.shards.of_slot(slot))
     }
 
     pub fn shard(&self, index: usize) -> &ShardData {
@@ -224,7 +242,7 @@ impl<'a> Keyspace<'a> {
     }
 
     #[inline]
-    fn db_for_key(&self, db: u16, key: &Key<'_>) -> &Db {
+    pub(super) fn db_for_key(&self, db: u16, key: &Key<'_>) -> &Db {
         self.shard(self.store.shards.of_slot(key.slot)).db(db)
     }
 
@@ -355,13 +373,8 @@ impl<'a> Keyspace<'a> {
         };
         stats.keyspace_hits.add(1);
         if touch {
-            let old = found.access();
-            let new = access.after_access(old);
-            // Avoid dirtying the cache line if the bits are unchanged.
-            if new != old {
-                // SAFETY: `self` is borrowed mutably, so no other code reads the entry.
-                unsafe { found.set_access(new) };
-            }
+            // SAFETY: `self` is borrowed mutably, so no other code reads the entry.
+            unsafe { found.record_access(|bits| access.after_access(bits)) };
         }
         Some(found)
     }
@@ -377,7 +390,7 @@ impl<'a> Keyspace<'a> {
         let access = self.access_clock();
         let found = self.find_live(key, false)?;
         // SAFETY: `self` is borrowed mutably, so no other code reads the entry.
-        unsafe { found.set_access(access.after_access(found.access())) };
+        unsafe { found.record_access(|bits| access.after_access(bits)) };
         Some(found)
     }
 
@@ -451,7 +464,7 @@ impl<'a> Keyspace<'a> {
     ) -> Result<Option<&mut T>, WrongType> {
         let Some(mut entry) = self.find_live_mut(key) else { return Ok(None) };
         touch(access, &mut entry);
-        into_obj_mut(entry).and_then(T::of_mut).ok_or(WrongType).map(Some)
+        into_typed_mut(entry).map(Some)
     }
 
     /// Looks up a value of type `T` for writing, and creates an empty one if the key does not
@@ -493,7 +506,7 @@ impl<'a> Keyspace<'a> {
                 self.db_for_key_mut(db, key).find_mut(key).expect("the key was just inserted")
             }
         };
-        into_obj_mut(entry).and_then(T::of_mut).ok_or(WrongType)
+        into_typed_mut(entry)
     }
 
     /// Returns `true` if the key exists. Deletes it if it has expired.
@@ -632,9 +645,5 @@ impl<'a> Keyspace<'a> {
 
 #[inline]
 fn touch(access: AccessClock, entry: &mut Entry) {
-    let old = entry.access();
-    let new = access.after_access(old);
-    if new != old {
-        entry.set_access(new);
-    }
+    entry.record_access(|bits| access.after_access(bits));
 }

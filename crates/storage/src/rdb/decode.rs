@@ -9,7 +9,7 @@ use std::collections::HashSet;
 use smallvec::SmallVec;
 use tsubame_types::hash::{Hash, HashLimits, SetOutcome, Ttl};
 use tsubame_types::intset::Intset;
-use tsubame_types::list::{End, List, NodeLimit};
+use tsubame_types::list::{End, List, ListLoader, NodeLimit};
 use tsubame_types::listpack::{Listpack, Value};
 use tsubame_types::set::{Set, SetLimits};
 use tsubame_types::table::hash_bytes;
@@ -63,7 +63,7 @@ pub(super) fn decode_entry(
             Obj::List(list.finish(limits.list))
         }
         RdbType::ListQuicklist | RdbType::ListQuicklist2 => {
-            Obj::List(decode_quicklist(kind, reader, limits.list)?)
+            Obj::List(decode_list_nodes(kind, reader, limits.list)?.finish(limits.list))
         }
         RdbType::Set => Obj::Set(decode_set(reader, &limits.set)?),
         RdbType::SetIntset => Obj::Set(decode_intset(&reader.string()?, &limits.set)?),
@@ -163,11 +163,11 @@ fn decode_list(reader: &mut Reader<'_>, limit: NodeLimit) -> Result<List, RdbErr
     Ok(list)
 }
 
-fn decode_quicklist(
+pub(super) fn decode_list_nodes(
     kind: RdbType,
     reader: &mut Reader<'_>,
     limit: NodeLimit,
-) -> Result<List, RdbError> {
+) -> Result<ListLoader, RdbError> {
     let mut list = List::loader(limit);
     for _ in 0..reader.length()? {
         if kind == RdbType::ListQuicklist {
@@ -182,7 +182,7 @@ fn decode_quicklist(
             _ => return Err(RdbError::Malformed("corrupt quicklist node")),
         }
     }
-    Ok(list.finish(limit))
+    Ok(list)
 }
 
 /// Reads and inserts `count` elements in groups. `read` prefetches each element's bucket, so that

@@ -29,6 +29,7 @@ mod parts;
 mod payload;
 mod reader;
 mod stream;
+pub(crate) mod tier_value;
 mod ziplist;
 mod zipmap;
 

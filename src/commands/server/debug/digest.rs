@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 
 use tsubame_base::protocol::Args;
 use tsubame_storage::keyspace::value::Digest;
-use tsubame_storage::keyspace::{Db, Key, KeyRef, ValueRef};
+use tsubame_storage::keyspace::{Db, Key, KeyRef, Keyspace, ValueRef};
+use tsubame_storage::tier::ColdReadError;
 
 use crate::commands::{CommandResult, ManualCx};
 
@@ -27,12 +28,12 @@ pub(super) fn digest_dataset(cx: &mut ManualCx<'_>) -> CommandResult {
                 let found = KeyRef::from(entry);
                 let mut digest = Digest::default();
                 digest.mix(found.key_bytes());
-                mix_value(&mut digest, found, expiry_cutoff_ms);
+                mix_entry(&mut digest, ks, found, expiry_cutoff_ms)?;
                 total.xor(&digest.0);
             }
         }
-        total
-    })?;
+        Ok::<_, ColdReadError>(total)
+    })??;
     write_digest(cx, &digest);
     Ok(())
 }
@@ -46,12 +47,12 @@ pub(super) fn digest_values(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandRe
             let shard = ks.shard(ks.store.shards.of_slot(key.slot));
             // A key that has expired but has not been deleted yet still has a digest.
             if let Some(found) = shard.db(ks.db).find(&key) {
-                mix_value(&mut digest, KeyRef::from(found), expiry_cutoff_ms);
+                mix_entry(&mut digest, ks, KeyRef::from(found), expiry_cutoff_ms)?;
             }
-            digest
+            Ok(digest)
         };
-        names.iter().map(digest_of).collect::<Vec<Digest>>()
-    })?;
+        names.iter().map(digest_of).collect::<Result<Vec<Digest>, ColdReadError>>()
+    })??;
     cx.reply.array(digests.len());
     for digest in digests {
         write_digest(cx, &digest);
@@ -61,6 +62,19 @@ pub(super) fn digest_values(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandRe
 
 fn write_digest(cx: &mut ManualCx<'_>, digest: &Digest) {
     cx.reply.simple(&hex::encode(digest.0));
+}
+
+/// Reads a cold value into a copy of its entry, so that it does not stay in memory.
+fn mix_entry(
+    digest: &mut Digest,
+    ks: &Keyspace<'_>,
+    found: KeyRef<'_>,
+    expiry_cutoff_ms: u64,
+) -> Result<(), ColdReadError> {
+    let mut copy = found.copy_of_stub();
+    ks.store.tier.iter().try_for_each(|tier| tier.load_all(copy.as_mut_slice()))?;
+    mix_value(digest, copy.as_ref().map_or(found, KeyRef::from), expiry_cutoff_ms);
+    Ok(())
 }
 
 fn mix_value(digest: &mut Digest, found: KeyRef<'_>, expiry_cutoff_ms: u64) {

@@ -25,6 +25,7 @@ fn describe_key(
     // This also finds a key that has expired but has not been deleted yet.
     let text = with_keyspace(cx, |ks| {
         let db = ks.db;
+        ks.load_value(&key, None)?;
         match ks.shard_for_key_mut(&key).db(db).find(&key) {
             Some(found) => describe(KeyRef::from(found)),
             None => Err(CommandError::NoSuchKey),
@@ -130,6 +131,7 @@ pub(super) fn sdslen(cx: &mut ManualCx<'_>, name: &[u8]) -> CommandResult {
 pub(super) fn htstats_key(cx: &mut ManualCx<'_>, name: &[u8]) -> CommandResult {
     let key = Key::new(name);
     let text = with_keyspace(cx, |ks| {
+        ks.load_value(&key, None)?;
         let found = ks.peek_shared(&key).ok_or(CommandError::NoSuchKey)?;
         match encoding_of(found) {
             "hashtable" | "skiplist" => {

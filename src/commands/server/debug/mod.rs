@@ -5,6 +5,7 @@ mod keys;
 mod protocol;
 mod reload;
 mod switches;
+mod tier_faults;
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -92,6 +93,7 @@ fn debug(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
         ("clusterlink", 5) if args.is(2, "kill") => kill_cluster_links(cx, args)?,
         ("set-disable-deny-scripts", 3) => switches::set_disable_deny_scripts(cx, args.at(2)),
         ("fault-injection", 3) => switches::fault_injection(cx, args.at(2))?,
+        ("tiered-storage-faults", _) => tier_faults::set_faults(cx, args)?,
         ("force-defrag", 3) => switches::force_defrag(cx, args.at(2)),
         ("oplog", 2) => switches::oplog(cx)?,
         ("pause-cron", 3) => switches::pause_cron(cx, args.at(2)),
@@ -224,6 +226,9 @@ fn help(cx: &mut ManualCx<'_>) {
             "    Drop cluster bus packets of this type (-1: none, -2: all).",
             "ERROR <string>",
             "    Return <string> as an error reply.",
+            "TIERED-STORAGE-FAULTS [<fault> <percent> ...]",
+            "    Replace the faults of the tiered storage device: READ-ERROR, READ-BIT-FLIP,",
+            "    READ-STALL, WRITE-ERROR, WRITE-BIT-FLIP, WRITE-STALL or LOST-WRITE.",
             "FAULT-INJECTION <percent>",
             "    Randomly offload commands, suspend scripts and delay threads. 0 disables this.",
             "FORCE-DEFRAG <0|1>",

@@ -56,6 +56,7 @@ static SECTIONS: &[Section] = &[
     section("memory", true, memory::memory),
     section("persistence", true, sections::persistence),
     section("backup", false, sections::backup),
+    section("tiered", false, memory::tiered),
     section("threads", false, sections::threads),
     section("stats", true, stats::stats),
     section("replication", true, sections::replication),

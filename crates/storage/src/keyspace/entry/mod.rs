@@ -24,10 +24,15 @@
 //! With the 6-byte header, a 16-byte key and a 32-byte value fit the 56-byte size class, or the
 //! 64-byte class with an expiry time.
 //!
+//! With tiered storage, an entry can also be a *stub* for a value on the SSD, or end with a
+//! reference to a copy of its value there. See [`residency`].
+//!
 //! # Invariants
 //! - The size of the allocation is derived from the header and is not stored elsewhere.
 //! - `Obj` is initialised if and only if the `OBJECT` flag is set.
 #![expect(unsafe_code, reason = "manual memory layout")]
+
+mod residency;
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error, realloc};
 use std::marker::PhantomData;
@@ -41,6 +46,7 @@ use tsubame_base::sys::size_class;
 use tsubame_types::snapshot::IncrementalSnapshot;
 use tsubame_types::table::{Pointer, Ref, RefMut, prefetch_line};
 
+pub(super) use self::residency::Residency;
 use super::obj::{Obj, ObjType, Typed, WrongType};
 use super::str_ref::StrRef;
 
@@ -52,10 +58,17 @@ const RAW_ENCODING: u8 = 8;
 /// Tracks whether a snapshot has copied the entry. Its meaning flips with each snapshot; see
 /// [`super::snapshot`].
 const SNAPSHOT_BIT: u8 = 16;
+/// The value is on the SSD tier. The layout is the embedded one, with a reference as its value.
+const STUB: u8 = 32;
+/// The entry ends with eight bytes that describe a copy of its value on the SSD tier.
+const HAS_TRAILER: u8 = 64;
+/// The key has not been accessed since the demotion scan last passed it.
+const IDLE: u8 = 128;
 
 const EMBEDDED_HEADER: usize = 6;
 const OBJECT_HEADER: usize = 8 + size_of::<Obj>();
 const EXPIRY_BYTES: usize = 8;
+const TRAILER_BYTES: usize = 8;
 
 /// Spare capacity of a temporary string buffer, so that small appends do not reallocate it.
 const SPARE_CAPACITY_BYTES: usize = 16;
@@ -209,6 +222,8 @@ impl Entry {
         unsafe { std::slice::from_raw_parts_mut(self.0.as_ptr().add(at + len), value_len) }
     }
 
+    /// # Panics
+    /// If the entry is a stub. Dispatch loads the values that a command needs before it runs.
     #[inline]
     pub fn value(&self) -> ValueRef<'_> {
         if let Some(obj) = self.obj() {
@@ -220,9 +235,10 @@ impl Entry {
             };
         }
         let bytes = self.embedded_value();
-        if self.flags() & INTEGER == 0 {
+        if self.flags() & (INTEGER | STUB) == 0 {
             return ValueRef::Bytes(bytes);
         }
+        assert!(!self.is_stub(), "the value was not loaded from the SSD tier");
         ValueRef::Int(match *bytes {
             [a] => i64::from(a as i8),
             [a, b] => i64::from(i16::from_le_bytes([a, b])),
@@ -238,14 +254,28 @@ impl Entry {
         self.is_object().then(|| unsafe { &*self.0.as_ptr().add(8).cast::<Obj>() })
     }
 
+    /// Returns the object for modification. A copy of the value on the SSD tier becomes invalid.
     #[inline]
     pub fn obj_mut(&mut self) -> Option<&mut Obj> {
+        if self.flags() & HAS_TRAILER != 0 {
+            self.discard_copy();
+        }
+        self.obj_mut_unchanged()
+    }
+
+    /// Like [`Entry::obj_mut`], for a caller that does not change the contents.
+    #[inline]
+    pub(super) fn obj_mut_unchanged(&mut self) -> Option<&mut Obj> {
         // SAFETY: as in `obj`, and the entry is borrowed mutably.
         self.is_object().then(|| unsafe { &mut *self.0.as_ptr().add(8).cast::<Obj>() })
     }
 
     pub fn kind(&self) -> ObjType {
-        self.obj().map_or(ObjType::String, Obj::kind)
+        match self.obj() {
+            Some(obj) => obj.kind(),
+            None if self.is_stub() => self.stub_kind(),
+            None => ObjType::String,
+        }
     }
 
     /// Returns `true` if the string was modified in place since it was set.
@@ -327,6 +357,20 @@ impl Entry {
         unsafe { ptr::copy_nonoverlapping(bytes.as_ptr(), self.0.as_ptr().add(1), 3) }
     }
 
+    /// Records an access: replaces the access bits with `update`'s result, and clears `IDLE`.
+    #[inline]
+    pub(super) fn record_access(&mut self, update: impl FnOnce(u32) -> u32) {
+        let header = self.0.as_ptr().cast::<u32>();
+        // SAFETY: the allocation is aligned, and starts with the flags and the access bits.
+        let old = u32::from_le(unsafe { header.read() });
+        let new = update(old >> 8) << 8 | old & u32::from(!IDLE);
+        // Avoid dirtying the cache line if the bits are unchanged.
+        if new != old {
+            // SAFETY: as above, and the entry is borrowed mutably.
+            unsafe { header.write(new.to_le()) }
+        }
+    }
+
     /// Returns the bit that tracks whether a snapshot has copied this entry.
     #[inline]
     pub(super) fn snapshot_bit(&self) -> bool {
@@ -382,7 +426,7 @@ impl Entry {
     }
 
     fn set_embedded(&mut self, value: &[u8], kind: u8) {
-        if self.is_object() {
+        if self.flags() & (OBJECT | STUB | HAS_TRAILER) != 0 {
             let mut new_entry =
                 Self::embedded(self.key_bytes(), value.len(), kind, self.expires_at_ms());
             new_entry.embedded_value_mut().copy_from_slice(value);
@@ -518,7 +562,12 @@ impl Entry {
     }
 
     /// Returns a copy with another key and the given expiry time.
+    ///
+    /// A stub can be copied only under the same key.
     pub fn duplicate(&self, key: &[u8], expiry: Option<u64>) -> Self {
+        if self.is_stub() {
+            return self.duplicate_stub(key, expiry);
+        }
         match self.value() {
             ValueRef::Int(value) => Self::int(key, value, expiry),
             ValueRef::Bytes(bytes) if fits_embedded(key.len(), bytes.len()) => {
@@ -599,7 +648,17 @@ impl<'a> KeyRef<'a> {
     /// Returns the value if it is a collection of type `T`.
     #[inline]
     pub fn typed<T: Typed>(self) -> Result<&'a T, WrongType> {
-        self.obj().and_then(T::of).ok_or(WrongType)
+        self.obj().and_then(T::of).ok_or_else(|| self.entry().wrong_type())
+    }
+
+    /// Returns `true` if the value is on the SSD tier, and therefore cannot be accessed.
+    pub fn is_stub(self) -> bool {
+        self.entry().is_stub()
+    }
+
+    /// Returns a copy of a stub, which keeps its record readable.
+    pub fn copy_of_stub(self) -> Option<Entry> {
+        self.entry().copy_of_stub()
     }
 
     pub fn kind(self) -> ObjType {
@@ -618,14 +677,14 @@ impl<'a> KeyRef<'a> {
         self.entry().is_raw_encoded()
     }
 
-    /// Sets the access bits through a shared reference.
+    /// Calls [`Entry::record_access`] through a shared reference.
     ///
     /// # Safety
-    /// The caller must have exclusive access to the entry's keyspace, so that the access bits are
-    /// not read concurrently.
+    /// The caller must have exclusive access to the entry's keyspace, so that the header is not
+    /// read concurrently.
     #[inline]
-    pub(super) unsafe fn set_access(self, access: u32) {
-        self.entry().set_access(access);
+    pub(super) unsafe fn record_access(self, update: impl FnOnce(u32) -> u32) {
+        self.entry().record_access(update);
     }
 
     /// Returns the size of the entry's allocation in bytes.
@@ -652,6 +711,12 @@ impl<'a> From<Ref<'a, Entry>> for KeyRef<'a> {
     }
 }
 
+impl<'a> From<&'a Entry> for KeyRef<'a> {
+    fn from(entry: &'a Entry) -> Self {
+        Self(entry.0, PhantomData)
+    }
+}
+
 /// Converts an entry guard into a reference to its object that lives as long as the table borrow.
 pub(super) fn into_obj_mut<'a>(mut guard: RefMut<'a, Entry>) -> Option<&'a mut Obj> {
     let obj: Option<&mut Obj> = guard.obj_mut();
@@ -660,10 +725,24 @@ pub(super) fn into_obj_mut<'a>(mut guard: RefMut<'a, Entry>) -> Option<&'a mut O
     unsafe { mem::transmute::<Option<&mut Obj>, Option<&'a mut Obj>>(obj) }
 }
 
+/// Like [`into_obj_mut`], for a value that must have type `T`.
+#[inline]
+pub(super) fn into_typed_mut<'a, T: Typed>(
+    guard: RefMut<'a, Entry>,
+) -> Result<&'a mut T, WrongType> {
+    if !guard.is_object() {
+        return Err(guard.wrong_type());
+    }
+    into_obj_mut(guard).and_then(T::of_mut).ok_or(WrongType)
+}
+
 impl Drop for Entry {
     fn drop(&mut self) {
         let size = self.size();
-        if let Some(obj) = self.obj_mut() {
+        if self.flags() & (STUB | HAS_TRAILER) != 0 {
+            self.release_record();
+        }
+        if let Some(obj) = self.obj_mut_unchanged() {
             if obj.snapshot_sink().is_some() {
                 mem::replace(obj, Obj::Int(0)).drop_or_hand_to_snapshot();
             }
@@ -739,12 +818,16 @@ fn expiry_bytes(flags: u8) -> usize {
     if flags & HAS_EXPIRY == 0 { 0 } else { EXPIRY_BYTES }
 }
 
+fn trailer_bytes(flags: u8) -> usize {
+    if flags & HAS_TRAILER == 0 { 0 } else { TRAILER_BYTES }
+}
+
 fn embedded_size(key_len: usize, value_len: usize, flags: u8) -> usize {
-    EMBEDDED_HEADER + expiry_bytes(flags) + key_len + value_len
+    EMBEDDED_HEADER + expiry_bytes(flags) + key_len + value_len + trailer_bytes(flags)
 }
 
 fn object_size(key_len: usize, flags: u8) -> usize {
-    OBJECT_HEADER + expiry_bytes(flags) + key_len
+    OBJECT_HEADER + expiry_bytes(flags) + key_len + trailer_bytes(flags)
 }
 
 /// Rounds the size up to 8 bytes, the spacing of the allocator's size classes, so that growth

@@ -1,0 +1,122 @@
+//! Loads cold values into their entries for a command, and unloads them afterwards if memory is
+//! short.
+//!
+//! Moving a value is not a write. It causes no log record, event or invalidation, and a snapshot or
+//! an undo log need not see it.
+
+use tsubame_blocklog::Location;
+
+use super::demotion::demotable_bytes;
+use super::entry::Residency;
+use super::key::{Key, KeyId};
+use super::view::Keyspace;
+use crate::rdb::tier_value;
+use crate::tier::{ColdReadError, Fetches};
+
+/// What an executor does with the values that its commands have loaded.
+#[derive(Debug, Default)]
+pub struct LoadedValues {
+    /// Memory is short, so loaded values do not stay in it.
+    pub is_transient: bool,
+    /// The databases and keys of the values to unload at the next commit.
+    pub(super) to_unload: Vec<(u16, Box<[u8]>)>,
+}
+
+impl LoadedValues {
+    #[inline]
+    pub fn has_values_to_unload(&self) -> bool {
+        !self.to_unload.is_empty()
+    }
+}
+
+impl Keyspace<'_> {
+    /// Returns the record of a key whose value is cold, even if the key has expired.
+    #[inline]
+    pub fn cold_location(&self, key: &Key<'_>) -> Option<Location> {
+        self.db_for_key(self.db, key).find(key)?.stub_location()
+    }
+
+    /// Returns `true` if the key with this hash has a cold value.
+    #[inline]
+    pub fn is_cold(&self, KeyId { hash, slot }: KeyId) -> bool {
+        let db = self.shard(self.store.shards.of_slot(slot)).db(self.db);
+        db.find_hash(slot, hash).is_some_and(|entry| entry.is_stub())
+    }
+
+    /// Makes the value of a key accessible. Uses a record from `fetches` if there is one, and a
+    /// blocking read otherwise.
+    pub fn load_value(
+        &mut self,
+        key: &Key<'_>,
+        fetches: Option<&mut Fetches>,
+    ) -> Result<(), ColdReadError> {
+        let (Some(tier), db) = (self.store.tier, self.db) else { return Ok(()) };
+        let Some(mut stub) = self.db_for_key_mut(db, key).find_to_move(key) else { return Ok(()) };
+        let Some(location) = stub.stub_location() else { return Ok(()) };
+        match fetches.and_then(|fetches| fetches.take(location)) {
+            Some(record) => tier.load(&mut stub, record)?,
+            None => tier.load_blocking(&mut stub)?,
+        }
+        drop(stub);
+        if self.effects.cold_values.is_transient || tier.demotes_all() {
+            self.unload_at_commit(key);
+        }
+        Ok(())
+    }
+
+    /// Like [`Keyspace::load_value`] for the keys that `visit_keys` passes to its argument. It
+    /// blocks, but reads concurrently.
+    pub fn load_values(
+        &mut self,
+        visit_keys: impl FnOnce(&mut dyn FnMut(&[u8])),
+    ) -> Result<(), ColdReadError> {
+        let Some(tier) = self.store.tier else { return Ok(()) };
+        let (mut fetches, mut names) = (Fetches::default(), Vec::<Box<[u8]>>::new());
+        visit_keys(&mut |name| {
+            if let Some(location) = self.cold_location(&Key::new(name)) {
+                fetches.request(tier, location);
+                names.push(name.into());
+            }
+        });
+        tier.check_load_size(fetches.bytes())?;
+        fetches.read_on_worker(tier);
+        names.iter().try_for_each(|name| self.load_value(&Key::new(name), Some(&mut fetches)))
+    }
+
+    /// Makes the next commit call [`Keyspace::unload_value`] for a key.
+    pub fn unload_at_commit(&mut self, key: &Key<'_>) {
+        self.effects.cold_values.to_unload.push((self.db, key.bytes.into()));
+    }
+
+    /// Unloads the values that were marked for it, if their shards are still latched.
+    #[cold]
+    pub fn unload_marked_values(&mut self) {
+        let mut marked = std::mem::take(&mut self.effects.cold_values.to_unload);
+        for (db, name) in marked.drain(..) {
+            let key = Key::new(&name);
+            if self.is_latched(&key) && !self.shard_for_key_mut(&key).locked.contains(key.hash) {
+                self.with_db(db).unload_value(&key);
+            }
+        }
+        self.effects.cold_values.to_unload = marked;
+    }
+
+    /// Frees the value of a key if the tier has a copy of it. With `tiered-storage-demote-all`, a
+    /// blocking write creates that copy.
+    pub fn unload_value(&mut self, key: &Key<'_>) {
+        let (Some(tier), db) = (self.store.tier, self.db) else { return };
+        let Some(mut entry) = self.db_for_key_mut(db, key).find_to_move(key) else { return };
+        if let Some(appender) = &tier.eager_appender
+            && matches!(entry.residency(), Residency::Dirty | Residency::Writing(_))
+            && demotable_bytes(&entry, tier).is_some()
+        {
+            let mut value = Vec::new();
+            tier_value::encode(&mut value, entry.value());
+            if let Ok(locations) = appender.lock().append(&[(key.bytes, &value)]) {
+                tier.stats.writes.increment();
+                entry.set_location(locations[0]);
+            }
+        }
+        entry.unload();
+    }
+}

@@ -1,0 +1,245 @@
+//! Chooses the values that move to the SSD tier, with the CLOCK algorithm.
+//!
+//! The [`ClockHand`] passes over all entries. It marks a resident value as idle, and demotes one
+//! that has stayed idle for a whole revolution. A clean value is freed at once. Any other is
+//! serialized into a [`WriteBatch`], and freed after the write if it is still unchanged and idle.
+
+use std::ops::Range;
+
+use tsubame_base::sys::TemporaryMemory;
+use tsubame_blocklog::Location;
+use tsubame_types::snapshot::IncrementalSnapshot;
+use tsubame_types::table::Pointer;
+
+use super::db::TableId;
+use super::entry::{Entry, Residency};
+use super::key::Key;
+use super::obj::Obj;
+use super::shard_data::ShardData;
+use crate::rdb::tier_value;
+use crate::tier::Tier;
+
+/// A value is demoted only if that frees this many bytes.
+const SAVED_BYTES_MIN: usize = 48;
+
+/// Elements of a collection that are measured to estimate its size.
+const SIZE_SAMPLES: usize = 8;
+
+/// A collection is not serialized if its memory exceeds the limit for records by this factor.
+const MEMORY_FACTOR_MAX: usize = 4;
+
+/// The position of the scan within a shard. It holds no pointers, so the shard may change in any
+/// way between steps.
+#[derive(Debug, Default)]
+pub struct ClockHand {
+    /// The hand has passed the live databases, and is in those that are being loaded.
+    is_in_staged: bool,
+    db: u16,
+    table: TableId,
+    cursor: u64,
+}
+
+/// Serialized values that wait to be written.
+#[derive(Debug, Default)]
+pub struct WriteBatch {
+    bytes: Vec<u8>,
+    values: Vec<PendingValue>,
+    /// The memory that is freed if all values are demoted.
+    pub saved_bytes: u64,
+    temporary: TemporaryMemory,
+}
+
+#[derive(Debug)]
+struct PendingValue {
+    key: Range<usize>,
+    value_end: usize,
+    ticket: u64,
+}
+
+/// The settings and the results of some steps of the scan.
+pub struct DemotionScan<'a> {
+    pub tier: &'a Tier,
+    /// Receives the values that need a write. `None` if the device accepts no writes.
+    pub batch: Option<&'a mut WriteBatch>,
+    /// Demote values even if they are not idle.
+    pub is_forced: bool,
+    /// The writes with tickets up to this one have ended.
+    pub ended_ticket: u64,
+    pub last_ticket: &'a mut u64,
+    /// The memory of the values that could be demoted, whether they were idle or not.
+    pub eligible_bytes: u64,
+    /// The memory of the values that were freed or added to the batch.
+    pub demoted_bytes: u64,
+}
+
+impl ClockHand {
+    /// Visits the entries of up to `buckets` buckets. Returns `true` at the end of the shard, and
+    /// is then ready for the next one.
+    pub fn advance(
+        &mut self,
+        shard: &mut ShardData,
+        buckets: usize,
+        scan: &mut DemotionScan<'_>,
+    ) -> bool {
+        let ShardData { dbs, staged, locked, .. } = shard;
+        let mut remaining = buckets;
+        while remaining > 0 {
+            let dbs = if self.is_in_staged { staged.as_deref_mut() } else { Some(&mut *dbs) };
+            let next = dbs.as_ref().and_then(|dbs| dbs.iter_from(self.db).next()).map(|db| db.0);
+            let (Some(dbs), Some(number)) = (dbs, next) else {
+                *self = Self { is_in_staged: !self.is_in_staged, ..Self::default() };
+                if self.is_in_staged {
+                    continue;
+                }
+                return true;
+            };
+            if number != self.db {
+                (self.db, self.table, self.cursor) = (number, 0, 0);
+            }
+            let tables = &mut dbs.get_mut(number).tables;
+            while remaining > 0
+                && let Some(table) = tables.get_mut(self.table)
+            {
+                remaining -= usize::from(!table.is_empty());
+                self.cursor = table.scan_mut(self.cursor, |entry| {
+                    if !entry.is_stub() && (locked.is_empty() || !locked.contains(entry.hash())) {
+                        scan.visit(entry);
+                    }
+                });
+                self.table += usize::from(self.cursor == 0);
+            }
+            if self.table >= tables.len() {
+                (self.db, self.table, self.cursor) = (self.db + 1, 0, 0);
+            }
+        }
+        false
+    }
+}
+
+impl DemotionScan<'_> {
+    fn visit(&mut self, entry: &mut Entry) {
+        let is_clean = match entry.residency() {
+            Residency::Writing(ticket) if ticket > self.ended_ticket => return,
+            Residency::Dirty | Residency::Writing(_) if self.batch.is_none() => return,
+            residency => matches!(residency, Residency::Clean(_)),
+        };
+        let Some(saved_bytes) = demotable_bytes(entry, self.tier) else { return };
+        if entry.mark_idle() || self.is_forced {
+            if is_clean {
+                entry.unload();
+            } else if !self.serialize(entry, saved_bytes) {
+                return;
+            }
+            self.demoted_bytes += saved_bytes as u64;
+        }
+        self.eligible_bytes += saved_bytes as u64;
+    }
+
+    /// Adds a value to the batch. Returns `false` if it is too large.
+    fn serialize(&mut self, entry: &mut Entry, saved_bytes: usize) -> bool {
+        let batch = self.batch.as_mut().expect("the device accepts writes");
+        let key = batch.bytes.len()..batch.bytes.len() + entry.key_bytes().len();
+        batch.bytes.extend_from_slice(entry.key_bytes());
+        tier_value::encode(&mut batch.bytes, entry.value());
+        // The first byte of a value is its tag.
+        let fits = batch.bytes.len() - key.end - 1 <= self.tier.value_bytes_max();
+        if fits {
+            *self.last_ticket += 1;
+            let (value_end, ticket) = (batch.bytes.len(), *self.last_ticket);
+            entry.start_write(ticket);
+            batch.values.push(PendingValue { key, value_end, ticket });
+            batch.saved_bytes += saved_bytes as u64;
+        } else {
+            batch.bytes.truncate(key.start);
+        }
+        let values_bytes = batch.values.capacity() * size_of::<PendingValue>();
+        batch.temporary.set(batch.bytes.capacity() + values_bytes);
+        fits
+    }
+}
+
+impl WriteBatch {
+    /// Returns the number of values.
+    pub fn len(&self) -> usize {
+        self.values.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.values.is_empty()
+    }
+
+    /// Returns the size of the keys and values.
+    pub fn bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// Returns the keys and the serialized values.
+    pub fn records(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+        let bytes = &self.bytes;
+        self.values.iter().map(|it| (&bytes[it.key.clone()], &bytes[it.key.end..it.value_end]))
+    }
+
+    pub fn key(&self, index: usize) -> Key<'_> {
+        Key::new(&self.bytes[self.values[index].key.clone()])
+    }
+
+    /// Returns the number that identifies the write of a value. Tickets ascend.
+    pub fn ticket(&self, index: usize) -> u64 {
+        self.values[index].ticket
+    }
+}
+
+/// These methods search all databases, because `MOVE` and `SWAPDB` keep a key's record.
+impl ShardData {
+    /// Gives a written record to its entry, and frees the value if it is still idle. Returns `false`
+    /// if the value has changed since it was serialized.
+    pub fn finish_write(&mut self, key: &Key<'_>, ticket: u64, location: Location) -> bool {
+        let is_locked = self.locked.contains(key.hash);
+        let is_match = |residency| residency == Residency::Writing(ticket);
+        self.update_entry(key, is_match, |entry| {
+            entry.set_location(location);
+            if entry.is_idle() && !is_locked {
+                entry.unload();
+            }
+        })
+    }
+
+    /// Returns `true` if an entry owns the record at `old`. If `new` is given, the entry then owns
+    /// that record instead.
+    pub fn move_record(&mut self, key: &Key<'_>, old: Location, new: Option<Location>) -> bool {
+        let is_match =
+            |residency| [Residency::Cold(old), Residency::Clean(old)].contains(&residency);
+        self.update_entry(key, is_match, |entry| entry.set_location(new.unwrap_or(old)))
+    }
+
+    fn update_entry(
+        &mut self,
+        key: &Key<'_>,
+        is_match: impl Fn(Residency) -> bool,
+        update: impl FnOnce(&mut Entry),
+    ) -> bool {
+        let db = std::iter::once(&mut self.dbs).chain(self.staged.as_deref_mut()).find_map(|dbs| {
+            dbs.find_mut(|db| db.find(key).is_some_and(|entry| is_match(entry.residency())))
+        });
+        db.and_then(|db| db.find_to_move(key)).map(|mut entry| update(&mut entry)).is_some()
+    }
+}
+
+/// Returns about how much memory the demotion of a resident value would free, or `None` if the
+/// value must stay in memory.
+pub(super) fn demotable_bytes(entry: &Entry, tier: &Tier) -> Option<usize> {
+    let heap_bytes = match entry.obj() {
+        None => 0,
+        // Active expiry needs the fields.
+        Some(Obj::Hash(hash)) if hash.volatile_len() > 0 => return None,
+        Some(obj) if obj.has_undo_log() || obj.snapshot_sink().is_some() => return None,
+        Some(Obj::Raw(text)) if text.len() > tier.value_bytes_max() => return None,
+        Some(Obj::Long(text)) if text.len() > tier.value_bytes_max() => return None,
+        Some(obj) => obj.heap_bytes(SIZE_SAMPLES),
+    };
+    let saved_bytes = (entry.size() + heap_bytes).saturating_sub(entry.stub_size());
+    let is_demotable = entry.key_bytes().len() <= Entry::STUB_KEY_BYTES_MAX
+        && heap_bytes <= MEMORY_FACTOR_MAX * tier.value_bytes_max()
+        && (saved_bytes >= SAVED_BYTES_MIN || tier.demotes_all());
+    is_demotable.then_some(saved_bytes)
+}

@@ -1,0 +1,214 @@
+//! Where the value of an entry is stored: in memory, on the SSD tier, or in both places.
+//!
+//! ```text
+//!   stub      header │ expiry? │ key │ location u64 │ type u8       (the embedded layout)
+//!   trailer   any other entry        │ location, ticket or zero u64
+//! ```
+//!
+//! # Invariants
+//! - A stub, and an entry with a location in its trailer, own that record and release it on drop.
+//! - Every change of a value clears the trailer or replaces the entry.
+//! - A record contains the key of its entry, so a stub is never renamed.
+
+use std::ptr;
+
+use tsubame_blocklog::Location;
+
+use super::{Entry, HAS_TRAILER, IDLE, RAW_ENCODING, SNAPSHOT_BIT, STUB, TRAILER_BYTES};
+use crate::keyspace::obj::{ObjType, WrongType};
+use crate::keyspace::value::extension_types;
+use crate::tier::Tier;
+
+const STUB_VALUE_BYTES: usize = 9;
+
+/// The types in the order of their codes in a stub. The extension types follow.
+const BUILT_IN_TYPES: [ObjType; 6] =
+    [ObjType::String, ObjType::List, ObjType::Set, ObjType::Zset, ObjType::Hash, ObjType::Stream];
+
+/// A ticket is stored like a location whose size, in the low bits, is zero.
+const TICKET_SHIFT: u32 = 20;
+
+/// Where a value is stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::keyspace) enum Residency {
+    /// Only in memory.
+    Dirty,
+    /// In memory, and unchanged since it was serialized for the write with this ticket. Tickets are
+    /// unique and start at 1.
+    Writing(u64),
+    /// In memory, and unchanged since it was read from or written to this record.
+    Clean(Location),
+    /// Only in this record.
+    Cold(Location),
+}
+
+impl Entry {
+    /// The longest key that a stub can hold.
+    pub(in crate::keyspace) const STUB_KEY_BYTES_MAX: usize = u8::MAX as usize;
+
+    /// Returns `true` if the value is on the SSD tier, and therefore cannot be accessed.
+    #[inline]
+    pub fn is_stub(&self) -> bool {
+        self.flags() & STUB != 0
+    }
+
+    /// Returns the record of a stub.
+    #[inline]
+    pub fn stub_location(&self) -> Option<Location> {
+        let bits = || *self.embedded_value().first_chunk().expect("a stub holds a location");
+        self.is_stub().then(|| Location::from_bits(u64::from_le_bytes(bits())))
+    }
+
+    /// Returns a copy of a stub, which keeps its record readable.
+    pub fn copy_of_stub(&self) -> Option<Entry> {
+        self.is_stub().then(|| self.duplicate_stub(self.key_bytes(), self.expires_at_ms()))
+    }
+
+    pub(in crate::keyspace) fn residency(&self) -> Residency {
+        if let Some(location) = self.stub_location() {
+            return Residency::Cold(location);
+        }
+        match self.trailer() {
+            0 => Residency::Dirty,
+            bits if bits.trailing_zeros() >= TICKET_SHIFT => {
+                Residency::Writing(bits >> TICKET_SHIFT)
+            }
+            bits => Residency::Clean(Location::from_bits(bits)),
+        }
+    }
+
+    /// Returns the size of the stub that would replace this entry.
+    pub(in crate::keyspace) fn stub_size(&self) -> usize {
+        super::embedded_size(self.key_span().1, STUB_VALUE_BYTES, self.flags() & !HAS_TRAILER)
+    }
+
+    /// Marks the entry as idle until its next access. Returns `true` if it was idle already.
+    pub(in crate::keyspace) fn mark_idle(&mut self) -> bool {
+        let was_idle = self.is_idle();
+        self.set_flags(self.flags() | IDLE);
+        was_idle
+    }
+
+    pub(in crate::keyspace) fn is_idle(&self) -> bool {
+        self.flags() & IDLE != 0
+    }
+
+    /// Records that the value has been serialized for a write. It must not be clean or cold.
+    pub(in crate::keyspace) fn start_write(&mut self, ticket: u64) {
+        self.set_trailer(ticket << TICKET_SHIFT);
+    }
+
+    /// Makes the entry the owner of another record with its value. The caller releases the previous
+    /// record, if any.
+    pub(in crate::keyspace) fn set_location(&mut self, location: Location) {
+        if self.is_stub() {
+            self.embedded_value_mut()[..8].copy_from_slice(&location.to_bits().to_le_bytes());
+        } else {
+            self.set_trailer(location.to_bits());
+        }
+    }
+
+    /// Frees a clean value, and leaves a stub. Does nothing in any other state.
+    pub(in crate::keyspace) fn unload(&mut self) {
+        let Residency::Clean(location) = self.residency() else { return };
+        let mut stub = Self::stub(self.key_bytes(), location, self.kind(), self.expires_at_ms());
+        stub.inherit_all_metadata(self);
+        self.set_trailer(0);
+        *self = stub;
+    }
+
+    /// Replaces a stub with `loaded`, which has the same key and expiry time, and the value of the
+    /// stub's record.
+    pub(crate) fn load(&mut self, mut loaded: Entry) {
+        let location = self.stub_location().expect("only a stub is loaded");
+        loaded.inherit_all_metadata(self);
+        loaded.set_trailer(location.to_bits());
+        // The record has a new owner, so the stub must not release it.
+        self.set_flags(self.flags() & !STUB);
+        Tier::installed().stats.stubs.decrement();
+        *self = loaded;
+    }
+
+    /// Returns the error for a value that does not have the requested type.
+    #[cold]
+    pub(super) fn wrong_type(&self) -> WrongType {
+        assert!(!self.is_stub(), "the value was not loaded from the SSD tier");
+        WrongType
+    }
+
+    #[cold]
+    pub(super) fn stub_kind(&self) -> ObjType {
+        let code = usize::from(self.embedded_value()[8]);
+        let extension = || ObjType::Extension(extension_types()[code - BUILT_IN_TYPES.len()]);
+        BUILT_IN_TYPES.get(code).copied().unwrap_or_else(extension)
+    }
+
+    #[cold]
+    pub(super) fn duplicate_stub(&self, key: &[u8], expiry: Option<u64>) -> Self {
+        assert!(key == self.key_bytes(), "the value was not loaded from the SSD tier");
+        let location = self.stub_location().expect("the entry is a stub");
+        Tier::installed().log.retain(location);
+        let mut copy = Self::stub(key, location, self.kind(), expiry);
+        copy.inherit_all_metadata(self);
+        copy
+    }
+
+    /// Forgets the copy on the SSD tier, because the value is about to change.
+    #[cold]
+    pub(super) fn discard_copy(&mut self) {
+        self.release_record();
+        self.set_trailer(0);
+    }
+
+    /// Releases the record that the entry owns, if any. The caller removes the reference to it.
+    #[cold]
+    pub(super) fn release_record(&self) {
+        match self.residency() {
+            Residency::Dirty | Residency::Writing(_) => {}
+            Residency::Clean(location) => Tier::installed().log.release(location),
+            Residency::Cold(location) => {
+                Tier::installed().log.release(location);
+                Tier::installed().stats.stubs.decrement();
+            }
+        }
+    }
+
+    fn stub(key: &[u8], location: Location, kind: ObjType, expiry: Option<u64>) -> Self {
+        assert!(key.len() <= Self::STUB_KEY_BYTES_MAX);
+        let extensions = extension_types().iter().map(|it| ObjType::Extension(it));
+        let code = BUILT_IN_TYPES.into_iter().chain(extensions).position(|other| other == kind);
+        let mut stub = Self::embedded(key, STUB_VALUE_BYTES, STUB, expiry);
+        stub.embedded_value_mut()[8] = code.expect("the type is registered") as u8;
+        stub.set_location(location);
+        Tier::installed().stats.stubs.increment();
+        stub
+    }
+
+    /// Copies everything that a client or a snapshot can observe, besides the value.
+    fn inherit_all_metadata(&mut self, old: &Entry) {
+        const KEPT: u8 = RAW_ENCODING | SNAPSHOT_BIT;
+        self.set_access(old.access());
+        self.set_flags(self.flags() & !KEPT | old.flags() & KEPT);
+    }
+
+    /// Returns the trailer, or 0 if there is none.
+    fn trailer(&self) -> u64 {
+        if self.flags() & HAS_TRAILER == 0 {
+            return 0;
+        }
+        // SAFETY: the flag guarantees that the last eight bytes of the entry are initialised.
+        unsafe { ptr::read_unaligned(self.0.as_ptr().add(self.size() - TRAILER_BYTES).cast()) }
+    }
+
+    fn set_trailer(&mut self, bits: u64) {
+        debug_assert!(!self.is_stub());
+        if self.flags() & HAS_TRAILER == 0 {
+            let size = self.size();
+            self.resize(size, size + TRAILER_BYTES);
+            self.set_flags(self.flags() | HAS_TRAILER);
+        }
+        let at = self.size() - TRAILER_BYTES;
+        // SAFETY: the size of the allocation includes the trailer.
+        unsafe { ptr::write_unaligned(self.0.as_ptr().add(at).cast(), bits) }
+    }
+}

@@ -1,0 +1,191 @@
+//! The SSD tier: the block log that holds cold values, and the reads from it. See
+//! `docs/internals/tiered-storage.md`.
+//!
+//! `keyspace/` moves values between entries and the tier. This module does not know about shards,
+//! and starts no threads.
+
+mod fetches;
+mod stats;
+
+use std::io;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tsubame_blocklog::{Appender, BlockLog, PinnedRecord, ReadError, Reader, Record};
+use tsubame_config::Config;
+use tsubame_types::list::NodeLimit;
+
+pub use self::fetches::Fetches;
+pub use self::stats::{SharedCounter, TierStats};
+use crate::keyspace::{Entry, FromConfig};
+use crate::rdb::tier_value;
+
+/// A larger value stays in memory, because a command has to read and decode it as a whole.
+const VALUE_BYTES_MAX: usize = 1 << 20;
+
+/// A value also takes at most one part in this many of a block.
+const BLOCK_DIVISOR: usize = 4;
+
+/// One command may load as much as `maxmemory`, but at least this much.
+const LOAD_BYTES_MIN: u64 = 16 << 20;
+
+/// The number of times that a failed read is repeated with a blocking call, unless a client waits.
+const RETRIES: usize = 3;
+
+/// A blocked thread polls its reads at least this often.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// An entry releases its record when it is dropped, on any thread, and has no room for a handle.
+static TIER: OnceLock<Tier> = OnceLock::new();
+
+/// The reason that cold values cannot be loaded. Their keys are unchanged.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ColdReadError {
+    #[error("failed to read a value from tiered storage: {0}")]
+    Unreadable(Box<str>),
+    #[error("the values that the command needs from tiered storage exceed 'maxmemory'")]
+    TooLarge,
+}
+
+/// The SSD tier of this process.
+pub struct Tier {
+    pub log: Arc<BlockLog>,
+    pub stats: TierStats,
+    config: Arc<Config>,
+    /// The idle readers of [`Tier::load_all`].
+    readers: Mutex<Vec<Reader<usize>>>,
+    /// Writes values at the end of each command, if `tiered-storage-demote-all` is set.
+    pub(crate) eager_appender: Option<Mutex<Appender>>,
+}
+
+impl Tier {
+    /// Makes `log` the tier of this process.
+    ///
+    /// # Panics
+    /// If it is called twice.
+    pub fn install(log: Arc<BlockLog>, config: Arc<Config>) -> &'static Self {
+        let demotes_all = config.tiered_storage_demote_all.get();
+        let eager_appender = demotes_all.then(|| Mutex::new(Appender::new(log.clone())));
+        let (stats, readers) = (TierStats::default(), Mutex::default());
+        let is_first = TIER.set(Self { log, stats, config, readers, eager_appender }).is_ok();
+        assert!(is_first, "a process has only one tier");
+        Self::installed()
+    }
+
+    #[inline]
+    pub(crate) fn installed() -> &'static Self {
+        TIER.get().expect("an entry refers to a record only if there is a tier")
+    }
+
+    /// Returns the size of the largest serialized value that is demoted.
+    pub fn value_bytes_max(&self) -> usize {
+        VALUE_BYTES_MAX.min(self.log.block_bytes() / BLOCK_DIVISOR)
+    }
+
+    /// Returns `true` in the test mode that demotes every value after every command.
+    #[inline]
+    pub fn demotes_all(&self) -> bool {
+        self.eager_appender.is_some()
+    }
+
+    /// Fails if one command must not load records of this total size.
+    pub fn check_load_size(&self, bytes: usize) -> Result<(), ColdReadError> {
+        let max = self.config.maxmemory.get();
+        let is_allowed = max == 0 || bytes as u64 <= max.max(LOAD_BYTES_MIN);
+        if is_allowed { Ok(()) } else { Err(ColdReadError::TooLarge) }
+    }
+
+    /// Loads the values of stubs that are not in the keyspace. It blocks, but reads concurrently.
+    pub fn load_all(&self, stubs: &mut [Entry]) -> Result<(), ColdReadError> {
+        let locations = stubs.iter().map(|stub| stub.stub_location().expect("a stub"));
+        let mut result = Ok(());
+        self.read_all(locations.map(|it| self.log.pin(it)).collect(), |index, _, record| {
+            if result.is_ok() {
+                result = self.load(&mut stubs[index], record);
+            }
+        });
+        result
+    }
+
+    /// Reads records concurrently, and blocks until `on_done` has received each with its index.
+    fn read_all(
+        &self,
+        records: Vec<PinnedRecord>,
+        mut on_done: impl FnMut(usize, PinnedRecord, Result<Record, ReadError>),
+    ) {
+        let mut on_done = |index, pinned, record| {
+            let record = retry_if_failed(&pinned, record);
+            on_done(index, pinned, record);
+        };
+        self.stats.reads.add(records.len() as u64);
+        let Some(mut reader) = (records.len() > 1).then(|| self.take_reader().ok()).flatten()
+        else {
+            for (index, pinned) in records.into_iter().enumerate() {
+                let record = pinned.read();
+                on_done(index, pinned, record);
+            }
+            return;
+        };
+        records.into_iter().enumerate().for_each(|(index, pinned)| reader.push(index, pinned));
+        loop {
+            reader.poll(&mut on_done);
+            if reader.is_idle() {
+                return self.readers.lock().push(reader);
+            }
+            reader.wait(POLL_INTERVAL);
+        }
+    }
+
+    /// Loads the value of a stub with a blocking read.
+    pub(crate) fn load_blocking(&self, stub: &mut Entry) -> Result<(), ColdReadError> {
+        let pinned = self.log.pin(stub.stub_location().expect("a stub"));
+        self.stats.reads.increment();
+        self.stats.blocking_reads.increment();
+        self.load(stub, retry_if_failed(&pinned, pinned.read()))
+    }
+
+    /// Replaces a stub with the value in its record. After an error, the stub is unchanged.
+    pub(crate) fn load(
+        &self,
+        stub: &mut Entry,
+        record: Result<Record, ReadError>,
+    ) -> Result<(), ColdReadError> {
+        let record = record.map_err(|error| self.report(stub, error))?;
+        if record.key() != stub.key_bytes() {
+            return Err(self.report(stub, "the record belongs to another key"));
+        }
+        let list = NodeLimit::from_config(&self.config);
+        let loaded = tier_value::decode(record.value(), record.key(), stub.expires_at_ms(), list);
+        let loaded = loaded.map_err(|error| self.report(stub, error))?;
+        stub.load(loaded);
+        Ok(())
+    }
+
+    /// Counts and logs a failed read. A failing device could flood the log, so the messages become
+    /// rarer.
+    #[cold]
+    fn report(&self, stub: &Entry, error: impl std::fmt::Display) -> ColdReadError {
+        let count = self.stats.read_errors.increment();
+        if count <= 100 || count.is_power_of_two() {
+            let key = match self.config.hide_user_data_from_log.get() {
+                true => String::new(),
+                false => format!(" of the key '{}'", stub.key_bytes().escape_ascii()),
+            };
+            tracing::warn!("Failed to read the value{key} from tiered storage: {error}");
+        }
+        ColdReadError::Unreadable(error.to_string().into())
+    }
+
+    fn take_reader(&self) -> io::Result<Reader<usize>> {
+        let idle = self.readers.lock().pop();
+        idle.map_or_else(|| Reader::new(&self.log), Ok)
+    }
+}
+
+fn retry_if_failed(
+    pinned: &PinnedRecord,
+    result: Result<Record, ReadError>,
+) -> Result<Record, ReadError> {
+    (0..RETRIES).fold(result, |result, _| result.or_else(|_| pinned.read()))
+}

@@ -1,0 +1,297 @@
+//! Loads the cold values that a command needs before its handler runs.
+//!
+//! | Caller | If a value is cold |
+//! | --- | --- |
+//! | A client's command, `EXEC` or script | [`check`] parks the client while the event loop reads. |
+//! | A command within a transaction | [`fetch_nested`] makes the transaction long, and suspends it. |
+//! | A replayed or unblocked command | [`load`] blocks the worker. |
+//!
+//! See `docs/internals/tiered-storage.md`.
+
+use smallvec::SmallVec;
+use tsubame_base::protocol::{Args, parse_i64};
+use tsubame_blocklog::Location;
+use tsubame_storage::keyspace::{Key, Keyspace};
+use tsubame_storage::tier::{ColdReadError, Tier};
+
+use super::call::Origin;
+use super::command_locks::StopReason;
+use super::executor::Executor;
+use super::offload;
+use super::transaction::LockConflict;
+use super::wait::RetryCause;
+use crate::server::Client;
+use crate::server::command::{Command, CommandError, CommandResult, CommandTable, Run};
+use crate::session::ClientFlags;
+
+/// A command that has been parked this often reads with blocking calls. Other clients may keep
+/// replacing its values.
+const PARKS_MAX: u8 = 4;
+
+/// Reading ahead stops when this many bytes are requested for the client, or for all clients.
+const READ_AHEAD_BYTES: usize = 512 << 10;
+const READ_AHEAD_TOTAL_BYTES: u64 = 8 << 20;
+
+/// A transaction that has loaded this many bytes of undeclared keys unloads further values again.
+const TRANSACTION_BYTES: usize = 8 << 20;
+
+/// A key whose value is needed and cold.
+struct ColdKey<'a> {
+    db: u16,
+    key: Key<'a>,
+    location: Location,
+}
+
+type ColdKeys<'a> = SmallVec<[ColdKey<'a>; 4]>;
+
+/// Loads the values of a client's top-level command, or of the commands that its `EXEC` runs. Their
+/// shards must be latched. Stops the command if it has to wait for reads, or if one has failed.
+pub(super) fn check(
+    executor: &mut Executor,
+    tier: &Tier,
+    client: &mut Client,
+    (command, args): (&Command, &Args<'_>),
+) -> Result<(), StopReason> {
+    let is_exec = matches!(command.spec.run, Run::Exec);
+    let reject = |error: ColdReadError| {
+        let error = CommandError::from(error);
+        StopReason::Rejected(match is_exec {
+            true => CommandError::ExecRejected(error.to_string()),
+            false => error,
+        })
+    };
+    if let Some(error) = executor.transaction.read_failure.take() {
+        return Err(reject(error));
+    }
+    let may_be_cold = is_exec || tier.demotes_all() || has_cold_key(executor, client.db);
+    if !may_be_cold || client.flags.intersects(ClientFlags::REPLAY) {
+        return Ok(());
+    }
+    let (multi, mut db) = (client.multi.take(), client.db);
+    let mut cold = ColdKeys::new();
+    add_cold_keys(&mut executor.keyspace(db), tier, command, args, &mut cold);
+    for queued in multi.iter().filter(|_| is_exec).flat_map(|multi| &multi.queue) {
+        let args = queued.args.view();
+        if queued.command.full_name == "select" {
+            let store = &executor.server.engine.store;
+            db = parse_i64(args.at(1)).and_then(|number| store.select_db(number)).unwrap_or(db);
+        }
+        add_cold_keys(&mut executor.keyspace(db), tier, queued.command, &args, &mut cold);
+    }
+    let result = match cold.is_empty() {
+        true => Ok(true),
+        false => request_or_load(executor, tier, client, &cold),
+    };
+    drop(cold);
+    client.multi = multi;
+    if result.map_err(reject)? {
+        return Ok(());
+    }
+    executor.stop_for(RetryCause::Read);
+    Err(StopReason::WouldBlock)
+}
+
+/// Returns `true` if one of the current keys has a cold value. This needs no hashing.
+fn has_cold_key(executor: &mut Executor, db: u16) -> bool {
+    let keys = std::mem::take(&mut executor.keys);
+    let ks = executor.keyspace(db);
+    let is_cold = keys.iter().any(|key| ks.is_slot_latched(key.slot) && ks.is_cold(key.id()));
+    executor.keys = keys;
+    is_cold
+}
+
+/// Loads all values, or requests the missing records and returns `false`.
+fn request_or_load(
+    executor: &mut Executor,
+    tier: &Tier,
+    client: &mut Client,
+    cold: &[ColdKey<'_>],
+) -> Result<bool, ColdReadError> {
+    let commands = client.commands;
+    let reads = client.cold_reads.get_or_insert_default();
+    if !cold.iter().all(|cold| reads.fetches.has(cold.location)) {
+        if reads.commands != commands {
+            // What is left of the previous reads belongs to commands that have run.
+            (reads.fetches, reads.commands, reads.parks) = (Default::default(), commands, 0);
+        }
+        cold.iter().for_each(|cold| reads.fetches.request(tier, cold.location));
+        if let Err(error) = tier.check_load_size(reads.fetches.bytes()) {
+            client.cold_reads = None;
+            return Err(error);
+        }
+        if reads.parks < PARKS_MAX {
+            reads.parks += 1;
+            return Ok(false);
+        }
+        reads.fetches.read_on_worker(tier);
+    }
+    for ColdKey { db, key, .. } in cold {
+        executor.keyspace(*db).load_value(key, Some(&mut reads.fetches))?;
+    }
+    Ok(true)
+}
+
+/// Loads the values of a command that is about to run. Fails with [`CommandError::Cold`] if a record
+/// has not been read yet and the caller can wait for it.
+#[inline]
+pub(super) fn load(
+    ks: &mut Keyspace<'_>,
+    tier: &Tier,
+    client: &mut Client,
+    (command, args): (&Command, &Args<'_>),
+    origin: Origin,
+) -> CommandResult {
+    let is_resident = |index| ks.cold_location(&ks.key(args.at(index))).is_none();
+    let is_loaded = origin == Origin::Client
+        || !tier.demotes_all() && command.single_key(args.len()).is_some_and(is_resident);
+    if is_loaded { Ok(()) } else { load_cold(ks, tier, client, (command, args), origin) }
+}
+
+#[inline(never)]
+fn load_cold(
+    ks: &mut Keyspace<'_>,
+    tier: &Tier,
+    client: &mut Client,
+    (command, args): (&Command, &Args<'_>),
+    origin: Origin,
+) -> CommandResult {
+    let mut cold = ColdKeys::new();
+    add_cold_keys(ks, tier, command, args, &mut cold);
+    let mut fetches = client.cold_reads.as_mut().map(|reads| &mut reads.fetches);
+    let is_fetched = |cold: &ColdKey<'_>| fetches.as_ref().is_some_and(|it| it.has(cold.location));
+    if matches!(origin, Origin::Window(_) | Origin::Exec | Origin::Script)
+        && !cold.iter().all(is_fetched)
+    {
+        return Err(CommandError::Cold);
+    }
+    cold.iter().try_for_each(|cold| Ok(ks.load_value(&cold.key, fetches.as_deref_mut())?))
+}
+
+/// Reads the records that a command within a transaction needs. The shards of its keys are latched
+/// before and afterwards.
+///
+/// After a failed read, the transaction is rolled back if it can be, and [`check`] rejects its next
+/// attempt. Otherwise only the command fails.
+#[cold]
+pub(super) fn fetch_nested(
+    executor: &mut Executor,
+    client: &mut Client,
+    command: &Command,
+    args: &Args<'_>,
+) -> Result<(), LockConflict> {
+    let tier = executor.server.engine.store.tier.expect("a value is cold");
+    let mut cold = ColdKeys::new();
+    add_cold_keys(&mut executor.keyspace(client.db), tier, command, args, &mut cold);
+    let fetches = &mut client.cold_reads.get_or_insert_default().fetches;
+    let is_long = executor.can_become_long() && {
+        executor.transaction.attempt.will_write |= command.is_write();
+        match executor.lock_keys() {
+            Err(_) if executor.transaction.attempt.is_irrevocable => false,
+            result => result.map(|()| true)?,
+        }
+    };
+    cold.iter().for_each(|cold| fetches.request(tier, cold.location));
+    if is_long {
+        executor.release_latches().expect("all keys are locked");
+        offload::run_on_pool(executor, || fetches.read(tier));
+        executor.begin_command(command, args)?;
+    } else {
+        fetches.read_on_worker(tier);
+    }
+    if executor.effects.undo.is_active()
+        && let Some(failed) = cold.iter().find(|cold| fetches.has_failed(cold.location))
+        && let Err(error) = executor.keyspace(failed.db).load_value(&failed.key, Some(fetches))
+    {
+        executor.transaction.read_failure = Some(error);
+        return Err(LockConflict::Keys);
+    }
+    Ok(())
+}
+
+/// Unloads the values of a command within a transaction, if that has loaded many. A script can then
+/// read more data than fits into memory.
+#[cold]
+pub(super) fn finish_nested(
+    executor: &mut Executor,
+    client: &Client,
+    command: &Command,
+    args: &Args<'_>,
+) {
+    let total_bytes = client.cold_reads.as_ref().map_or(0, |reads| reads.fetches.total_bytes());
+    if total_bytes > TRANSACTION_BYTES {
+        let mut ks = executor.keyspace(client.db);
+        for key in command.keys(args).unwrap_or_default() {
+            let key = Key::new(args.at(key.index));
+            if ks.is_latched(&key) {
+                ks.unload_value(&key);
+            }
+        }
+    }
+}
+
+impl Executor {
+    /// Requests the cold values of a request that follows a parked one, so that they are read
+    /// together. Returns `false` if no more should be requested. No latch may be held.
+    pub fn read_ahead(&mut self, client: &mut Client, args: &Args<'_>) -> bool {
+        let (Some(tier), Some(reads)) = (self.server.engine.store.tier, &mut client.cold_reads)
+        else {
+            return false;
+        };
+        let command = (!args.is_empty()).then(|| CommandTable::get().resolve(args)).flatten();
+        let Some(command) = command.filter(|it| it.spec.arity.accepts(args.len())) else {
+            return false;
+        };
+        for index in command.value_keys(args) {
+            if reads.fetches.bytes() >= READ_AHEAD_BYTES
+                || tier.stats.fetched_bytes.get() >= READ_AHEAD_TOTAL_BYTES
+            {
+                return false;
+            }
+            let (key, shards) = (Key::new(args.at(index)), &self.server.engine.store.shards);
+            if shards.spin_lock(&mut self.held, shards.of_slot(key.slot)) {
+                let location = self.keyspace(client.db).cold_location(&key);
+                location.into_iter().for_each(|location| reads.fetches.request(tier, location));
+                self.release();
+            }
+        }
+        command.full_name != "select"
+    }
+
+    /// Reads the cold values of several replayed commands concurrently, with their shards latched.
+    pub(super) fn fetch_for_replay<'a>(
+        &mut self,
+        tier: &Tier,
+        client: &mut Client,
+        commands: impl Iterator<Item = (u16, &'static Command, Args<'a>)>,
+    ) {
+        let mut cold = ColdKeys::new();
+        for (db, command, args) in commands {
+            add_cold_keys(&mut self.keyspace(db), tier, command, &args, &mut cold);
+        }
+        if !cold.is_empty() {
+            let fetches = &mut client.cold_reads.insert(Box::default()).fetches;
+            cold.iter().for_each(|cold| fetches.request(tier, cold.location));
+            fetches.read_on_worker(tier);
+        }
+    }
+}
+
+/// Appends the latched keys whose values the command needs and that are cold.
+fn add_cold_keys<'a>(
+    ks: &mut Keyspace<'_>,
+    tier: &Tier,
+    command: &Command,
+    args: &Args<'a>,
+    cold: &mut ColdKeys<'a>,
+) {
+    if tier.demotes_all() {
+        for key in command.keys(args).unwrap_or_default() {
+            ks.unload_at_commit(&Key::new(args.at(key.index)));
+        }
+    }
+    for index in command.value_keys(args) {
+        let key = ks.key(args.at(index));
+        let location = ks.is_latched(&key).then(|| ks.cold_location(&key)).flatten();
+        cold.extend(location.map(|location| ColdKey { db: ks.db, key, location }));
+    }
+}

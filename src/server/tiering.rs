@@ -1,0 +1,171 @@
+//! The state of tiered storage that the workers share with the `tier` thread. See
+//! `docs/internals/tiered-storage.md`.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::mpsc::Sender;
+
+use parking_lot::Mutex;
+use tsubame_blocklog::device::FaultyDevice;
+use tsubame_storage::keyspace::{ClockHand, WriteBatch};
+use tsubame_storage::tier::{SharedCounter, Tier};
+
+/// The encodings of [`Pressure`]. Any other number is the limit of `Exhausted`.
+const PRESSURE_NONE: u64 = 0;
+const PRESSURE_SCANNING: u64 = 1;
+
+/// Whether the device accepts writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DeviceStatus {
+    Ok,
+    Full,
+    /// Several consecutive writes have failed.
+    Failing,
+}
+
+impl DeviceStatus {
+    /// Returns the value of `tiered_status` in INFO.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Full => "full",
+            Self::Failing => "failing",
+        }
+    }
+}
+
+/// Whether demotion is needed, and whether it can help.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Pressure {
+    /// The memory in use was within the target when it was last checked.
+    None,
+    Scanning,
+    /// A revolution of the scan has found little to demote. That result holds until the memory in
+    /// use exceeds `until_bytes`.
+    Exhausted {
+        until_bytes: u64,
+    },
+}
+
+/// A batch for the `tier` thread, with the worker that finishes it after the write.
+#[derive(Debug)]
+pub struct WriteJob {
+    pub worker: usize,
+    pub batch: WriteBatch,
+}
+
+/// The position and the results of the demotion scan. One worker at a time advances it.
+#[derive(Debug, Default)]
+pub struct Demoter {
+    pub shard: usize,
+    pub hand: ClockHand,
+    pub batch: WriteBatch,
+    pub last_ticket: u64,
+    pub revolution: Revolution,
+}
+
+/// One pass of the scan over all shards.
+#[derive(Debug, Default)]
+pub struct Revolution {
+    /// The memory in use at its start.
+    pub start_bytes: u64,
+    /// It demotes values even if they are not idle, because the previous one found too few.
+    pub is_forced: bool,
+    pub finished_shards: usize,
+    pub eligible_bytes: u64,
+    pub demoted_bytes: u64,
+}
+
+/// Exists if `tiered-storage-path` is set.
+pub struct Tiering {
+    pub tier: &'static Tier,
+    /// `io_uring` or `threads`.
+    pub read_method: &'static str,
+    /// Whether I/O bypasses the page cache.
+    pub is_direct: bool,
+    /// The target of `DEBUG TIERED-STORAGE-FAULTS`, if `DEBUG` is enabled.
+    pub faults: Option<Arc<FaultyDevice>>,
+    pub demoter: Mutex<Demoter>,
+    pub jobs: Sender<WriteJob>,
+    /// The memory that the unfinished writes are expected to free.
+    pub pending_bytes: SharedCounter,
+    /// The highest ticket whose write has ended.
+    pub ended_ticket: AtomicU64,
+    status: AtomicU8,
+    pressure: AtomicU64,
+}
+
+impl Tiering {
+    pub fn new(
+        tier: &'static Tier,
+        read_method: &'static str,
+        is_direct: bool,
+        faults: Option<Arc<FaultyDevice>>,
+        jobs: Sender<WriteJob>,
+    ) -> Self {
+        Self {
+            tier,
+            read_method,
+            is_direct,
+            faults,
+            demoter: Mutex::default(),
+            jobs,
+            pending_bytes: SharedCounter::default(),
+            ended_ticket: AtomicU64::new(0),
+            status: AtomicU8::new(DeviceStatus::Ok as u8),
+            pressure: AtomicU64::new(PRESSURE_NONE),
+        }
+    }
+
+    pub fn status(&self) -> DeviceStatus {
+        let all = [DeviceStatus::Ok, DeviceStatus::Full, DeviceStatus::Failing];
+        all[usize::from(self.status.load(Ordering::Relaxed))]
+    }
+
+    /// Sets the status and returns the previous one. Only the `tier` thread calls this.
+    pub fn set_status(&self, status: DeviceStatus) -> DeviceStatus {
+        let previous = self.status();
+        if status != previous {
+            // The lock keeps a scan from reporting a result that was based on the previous status.
+            let _demoter = self.demoter.lock();
+            self.status.store(status as u8, Ordering::Relaxed);
+            if status == DeviceStatus::Ok {
+                self.set_pressure(Pressure::None);
+            }
+        }
+        previous
+    }
+
+    #[inline]
+    pub fn pressure(&self) -> Pressure {
+        match self.pressure.load(Ordering::Relaxed) {
+            PRESSURE_NONE => Pressure::None,
+            PRESSURE_SCANNING => Pressure::Scanning,
+            until_bytes => Pressure::Exhausted { until_bytes },
+        }
+    }
+
+    pub fn set_pressure(&self, pressure: Pressure) {
+        let bits = match pressure {
+            Pressure::None => PRESSURE_NONE,
+            Pressure::Scanning => PRESSURE_SCANNING,
+            Pressure::Exhausted { until_bytes } => until_bytes.max(PRESSURE_SCANNING + 1),
+        };
+        self.pressure.store(bits, Ordering::Relaxed);
+    }
+
+    /// Returns `true` if demotion cannot reduce the memory in use, which is `used_bytes`.
+    #[inline]
+    pub fn is_exhausted(&self, used_bytes: u64) -> bool {
+        matches!(self.pressure(), Pressure::Exhausted { until_bytes } if used_bytes <= until_bytes)
+    }
+
+    /// Records that eviction has freed memory. New values take its place, so it counts as growth.
+    pub fn record_eviction(&self, bytes: u64) {
+        let lower = |bits: u64| {
+            (bits > PRESSURE_SCANNING)
+                .then(|| bits.saturating_sub(bytes).max(PRESSURE_SCANNING + 1))
+        };
+        _ = self.pressure.fetch_update(Ordering::Relaxed, Ordering::Relaxed, lower);
+    }
+}

@@ -1,0 +1,64 @@
+//! Opens the device that the configuration names.
+
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, channel};
+
+use tsubame_blocklog::device::{Device, FaultyDevice, FileDevice, ReadMethod};
+use tsubame_blocklog::{BlockLog, OpenError, Reader};
+use tsubame_config::{Config, ProtectedAction};
+use tsubame_storage::tier::Tier;
+
+use crate::server::tiering::{Tiering, WriteJob};
+
+/// A device has at least this many blocks, unless they have the minimum size. Open and reserved
+/// blocks are then a small part of it.
+const BLOCKS_MIN: u64 = 256;
+const BLOCK_BYTES: (u64, u64) = (64 << 10, 4 << 20);
+
+/// The reason that tiered storage cannot start.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenTierError {
+    #[error("tiered-storage-path and tiered-storage-size must be set together")]
+    IncompleteSettings,
+    #[error("Cannot use {path} for tiered storage: {error}")]
+    Device { path: String, error: OpenError },
+}
+
+/// Opens the device and discards its records. Returns `None` if tiered storage is disabled, and
+/// otherwise also the queue for [`super::start`].
+pub fn open(config: &Arc<Config>) -> Result<Option<(Tiering, Receiver<WriteJob>)>, OpenTierError> {
+    let (path, size) = (&config.tiered_storage_path, config.tiered_storage_size.get());
+    match (path.is_empty(), size) {
+        (true, 0) => Ok(None),
+        (true, _) | (false, 0) => Err(OpenTierError::IncompleteSettings),
+        (false, _) => open_device(config, size)
+            .map(Some)
+            .map_err(|error| OpenTierError::Device { path: path.string(), error }),
+    }
+}
+
+fn open_device(
+    config: &Arc<Config>,
+    size: u64,
+) -> Result<(Tiering, Receiver<WriteJob>), OpenError> {
+    let file = FileDevice::open(&config.tiered_storage_path.path(), ReadMethod::Automatic)?;
+    let is_direct = file.is_direct();
+    let file: Arc<dyn Device> = Arc::new(file);
+    let allows_debug = config.enable_debug_command.get() != ProtectedAction::No;
+    let faults = allows_debug.then(|| Arc::new(FaultyDevice::new(file.clone(), rand::random())));
+    let device = faults.clone().map_or(file, |faulty| faulty);
+    let block_bytes = 1 << (size / BLOCKS_MIN).clamp(BLOCK_BYTES.0, BLOCK_BYTES.1).ilog2();
+    let log = BlockLog::open(device, size, block_bytes)?;
+    let read_method = Reader::<()>::new(&log)?.method();
+    let tier = Tier::install(log, config.clone());
+    tracing::info!(
+        "Tiered storage uses {size} bytes of {}, with {} I/O and {read_method} for reads",
+        config.tiered_storage_path.string(),
+        if is_direct { "direct" } else { "buffered" },
+    );
+    if config.maxmemory.get() == 0 && !tier.demotes_all() {
+        tracing::warn!("Tiered storage stays unused until maxmemory is set");
+    }
+    let (sender, jobs) = channel();
+    Ok((Tiering::new(tier, read_method, is_direct, faults, sender), jobs))
+}

@@ -1,0 +1,180 @@
+//! The `tier` thread, which writes the batches of the workers and defragments the device.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::Receiver;
+use std::time::Duration;
+
+use tsubame_blocklog::{AppendError, Appender, DefragError, Defragmenter, Location};
+use tsubame_storage::keyspace::WriteBatch;
+
+use super::index::KeyspaceIndex;
+use crate::dispatch::{Task, TaskProgress};
+use crate::server::Server;
+use crate::server::tiering::{DeviceStatus, Tiering, WriteJob};
+use crate::session::Message;
+
+/// Queued batches are combined into one write up to this size.
+const WRITE_BYTES_MAX: usize = 1 << 20;
+
+/// The device counts as failing after this many consecutive errors. Each attempt uses a new block.
+const WRITE_ATTEMPTS_MAX: usize = 8;
+
+/// The device counts as full if this many steps of defragmentation free no block.
+const DEFRAG_STEPS_MAX: usize = 64;
+
+/// How often an idle thread checks for garbage, and tests a device that is full or failing.
+const IDLE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Starts the thread. It runs until the process exits, because a save during shutdown may still
+/// need the tier.
+pub fn start(server: Arc<Server>, jobs: Receiver<WriteJob>) -> io::Result<()> {
+    let thread = std::thread::Builder::new().name("tier".to_owned());
+    thread.spawn(move || Writer::new(&server).run(&jobs)).map(drop)
+}
+
+struct Writer<'a> {
+    server: &'a Server,
+    tiering: &'a Tiering,
+    appender: Appender,
+    defragmenter: Defragmenter,
+    index: KeyspaceIndex<'a>,
+}
+
+impl<'a> Writer<'a> {
+    fn new(server: &'a Server) -> Self {
+        let tiering = server.tiering.as_ref().expect("tiered storage is enabled");
+        let tier = tiering.tier;
+        Self {
+            server,
+            tiering,
+            appender: Appender::new(tier.log.clone()),
+            defragmenter: Defragmenter::new(tier.log.clone()),
+            index: KeyspaceIndex { server, tier, next_worker: 0 },
+        }
+    }
+
+    fn run(&mut self, jobs: &Receiver<WriteJob>) {
+        let mut timeout = IDLE_INTERVAL;
+        loop {
+            if let Ok(first) = jobs.recv_timeout(timeout) {
+                let (mut bytes, mut combined) = (first.batch.bytes(), vec![first]);
+                while bytes < WRITE_BYTES_MAX
+                    && let Ok(job) = jobs.try_recv()
+                {
+                    bytes += job.batch.bytes();
+                    combined.push(job);
+                }
+                self.write(combined);
+            } else if self.tiering.status() != DeviceStatus::Ok {
+                self.probe();
+            }
+            timeout = if self.defragment() { Duration::ZERO } else { IDLE_INTERVAL };
+        }
+    }
+
+    /// Writes the batches, and returns each to its worker. After a failure, their values stay in
+    /// memory.
+    fn write(&mut self, jobs: Vec<WriteJob>) {
+        let records: Vec<_> = jobs.iter().flat_map(|job| job.batch.records()).collect();
+        let locations = self.append(&records).unwrap_or_default();
+        let stats = &self.tiering.tier.stats;
+        stats.writes.add(locations.len() as u64);
+        stats.written_bytes.add(locations.iter().map(|location| location.size() as u64).sum());
+        let mut locations = locations.into_iter();
+        for WriteJob { worker, batch } in jobs {
+            let locations = locations.by_ref().take(batch.len()).collect();
+            self.server.post(worker, Message::from(finish_task(batch, locations)));
+        }
+    }
+
+    /// Tests whether the device accepts writes again.
+    fn probe(&mut self) {
+        for location in self.append(&[(b"", b"")]).unwrap_or_default() {
+            self.tiering.tier.log.release(location);
+        }
+    }
+
+    /// Appends the records, with retries and defragmentation, and updates the device's status.
+    fn append(&mut self, records: &[(&[u8], &[u8])]) -> Option<Vec<Location>> {
+        let was_failing = self.tiering.status() == DeviceStatus::Failing;
+        let mut attempts = if was_failing { 1 } else { WRITE_ATTEMPTS_MAX };
+        let mut defrag_steps = DEFRAG_STEPS_MAX;
+        let result = loop {
+            match self.appender.append(records) {
+                Err(AppendError::Full) if defrag_steps > 0 && self.defragment() => {
+                    defrag_steps -= 1;
+                }
+                Err(AppendError::Io(error)) => {
+                    self.tiering.tier.stats.write_errors.increment();
+                    attempts -= 1;
+                    if attempts == 0 {
+                        break Err(AppendError::Io(error));
+                    }
+                }
+                result => break result,
+            }
+        };
+        self.update_status(result.as_ref().err());
+        result.ok()
+    }
+
+    fn update_status(&self, error: Option<&AppendError>) {
+        let status = match error {
+            None => DeviceStatus::Ok,
+            Some(AppendError::Full) => DeviceStatus::Full,
+            Some(AppendError::Io(_) | AppendError::TooLarge) => DeviceStatus::Failing,
+        };
+        match error {
+            _ if self.tiering.set_status(status) == status => {}
+            None => tracing::info!("Tiered storage accepts writes again"),
+            Some(error) => tracing::warn!(
+                "Failed to write to tiered storage: {error}. New values stay in memory, and \
+                 maxmemory-policy applies"
+            ),
+        }
+    }
+
+    /// Runs one step of defragmentation if space is short. Returns `false` if there is no progress.
+    fn defragment(&mut self) -> bool {
+        match self.defragmenter.step(&mut self.index) {
+            Ok(has_moved) => has_moved,
+            Err(DefragError::Append(AppendError::Full)) => false,
+            Err(error) => {
+                if matches!(error, DefragError::Append(_)) {
+                    self.tiering.tier.stats.write_errors.increment();
+                }
+                tracing::debug!("Failed to defragment tiered storage: {error}");
+                // Another block may be readable, but a failing device must not be kept busy.
+                self.tiering.status() == DeviceStatus::Ok
+            }
+        }
+    }
+}
+
+/// Returns a task that gives the written records to their entries. `locations` is empty if the
+/// write has failed.
+fn finish_task(batch: WriteBatch, locations: Vec<Location>) -> Task {
+    let mut next = 0;
+    Task::sliced(move |executor| {
+        let server = executor.server.clone();
+        let tiering = server.tiering.as_ref().expect("tiered storage is enabled");
+        let progress = executor.update_entries(
+            (&mut next, locations.len()),
+            |index| batch.key(index),
+            |shard, index, key| {
+                if !shard.finish_write(key, batch.ticket(index), locations[index]) {
+                    tiering.tier.log.release(locations[index]);
+                }
+            },
+        );
+        if progress == TaskProgress::Done {
+            // Other workers must see the freed memory before it stops counting as pending.
+            executor.publish_memory();
+            tiering.ended_ticket.fetch_max(batch.ticket(batch.len() - 1), Ordering::Relaxed);
+            tiering.pending_bytes.sub(batch.saved_bytes);
+        }
+        progress
+    })
+}
