@@ -337,7 +337,20 @@ impl Executor {
         if drops_slots || accounting.frees.any_since(free_sequence) {
             return Err(EvictionStop::Blocked);
         }
+        // A `NOEVICT` import gives up its keys first.
+        if server.engine.store.importing.has_any()
+            && server.slot_migrations.record_memory_shortage()
+        {
+            return Err(EvictionStop::Blocked);
+        }
         Ok(Some(free_sequence))
+    }
+
+    /// Returns `true` if the memory in use is within `max`. Otherwise, the `NOEVICT` imports fail,
+    /// unless memory is being freed.
+    pub fn has_room_for_import(&mut self, max: u64) -> bool {
+        self.publish_memory();
+        matches!(self.check_memory_limit(max), Ok(None))
     }
 
     /// Takes a new census if the last one is stale. Fails if there are no keys to sample.

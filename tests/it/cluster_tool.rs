@@ -9,7 +9,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::cluster::{call_node, node_text};
-use crate::slot_migration::{await_state, ok, run};
+use crate::slot_migration::{await_state, info, ok, run};
 use crate::support::{Server, wait_until};
 
 pub(crate) const OPTIONS: &[&str] = &[
@@ -277,14 +277,51 @@ fn large_keys_that_a_sample_misses_count_towards_the_capacity() {
 }
 
 #[test]
+fn keys_that_the_estimate_misses_stay_with_their_source() {
+    let nodes: [Server; 2] = start_nodes();
+    let [a, b] = nodes.each_ref().map(address);
+    succeed(&format!("create --replicas 0 {a}"));
+    // The slot of `{a}` moves, and that of `{b}` stays. Only database 0 is sampled.
+    ok(&nodes[0], "DEBUG POPULATE 100 {b} 100000");
+    ok(&nodes[0], "DEBUG POPULATE 100 {a}");
+    ok(&nodes[0], "DEBUG POPULATE 200 key");
+    let client = &mut nodes[0].client();
+    run(client, "SELECT 1");
+    run(client, "DEBUG POPULATE 200 {a} 100000");
+    let limit = info(&nodes[1], "used_memory") + 10_000_000;
+    ok(&nodes[1], &format!("CONFIG SET maxmemory {limit} maxmemory-policy allkeys-lru"));
+    fail(&format!("add-node {a} {b}"), "do not fit into the target's maxmemory. Raise");
+    assert_eq!(info(&nodes[1], "evicted_keys"), 0);
+    assert_eq!(run(client, "DBSIZE"), ":200");
+    assert_ne!(call_node(&nodes[1], "DBSIZE"), ":0");
+
+    // Imported keys are evicted only after the handover, so they must fit in any case.
+    ok(&nodes[1], "DEBUG POPULATE 200 {d} 100000");
+    ok(&nodes[1], &format!("CONFIG SET maxmemory {}", limit + 20_000_000));
+    fail(&format!("add-node {a} {b}"), "--allow-eviction");
+    succeed(&format!("add-node {a} {b} --allow-eviction"));
+    assert!(info(&nodes[1], "evicted_keys") > 0);
+}
+
+#[test]
+fn slots_do_not_move_to_a_shard_whose_replica_has_less_memory() {
+    let nodes: [Server; 3] = start_nodes();
+    let [a, b, c] = nodes.each_ref().map(address);
+    succeed(&format!("create --replicas 0 {a}"));
+    ok(&nodes[2], "CONFIG SET maxmemory 100mb");
+    fail(&format!("add-node {a} {b} {c}"), "a lower maxmemory than its primary");
+}
+
+#[test]
 fn primary_is_not_replaced_by_a_replica_that_would_evict_its_keys() {
     let nodes: [Server; 2] = start_nodes();
     let [a, b] = nodes.each_ref().map(address);
     succeed(&format!("create --replicas 1 {a} {b}"));
-    ok(&nodes[1], "CONFIG SET maxmemory 8mb maxmemory-policy allkeys-lru");
-    assert_eq!(call_node(&nodes[0], "SETRANGE large 10000000 x"), ":10000001");
-    wait_until("the key is replicated", || call_node(&nodes[1], "DBSIZE") == ":1");
-    fail(&format!("remove-node {a} {a}"), "exceeds its maxmemory");
+    let limit = info(&nodes[1], "used_memory") + 10_000_000;
+    ok(&nodes[1], &format!("CONFIG SET maxmemory {limit} maxmemory-policy allkeys-lru"));
+    // This command is not replicated, so the replica is as small as before a synchronization.
+    ok(&nodes[0], "DEBUG POPULATE 200 key 100000");
+    fail(&format!("remove-node {a} {a}"), "would exceed its maxmemory");
 }
 
 #[test]

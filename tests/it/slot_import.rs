@@ -160,6 +160,67 @@ fn an_import_fails_when_the_aof_fails_and_its_buffer_evicts_nothing() {
     assert!(info(target, "mem_aof_buffer") >= 16 << 20);
 }
 
+/// Gives `target` 100 keys of its own, and room for another 10 MB.
+fn limit_memory(target: &Server) {
+    ok(target, "DEBUG POPULATE 100 {a} 100000");
+    let limit = info(target, "used_memory") + 10_000_000;
+    ok(target, &format!("CONFIG SET maxmemory {limit} maxmemory-policy allkeys-lru"));
+}
+
+#[track_caller]
+fn await_refusal(target: &Server) {
+    await_state(target, "failed");
+    assert!(last_migration(target).contains("maxmemory"), "{}", last_migration(target));
+    assert_eq!(keys_in_slot(target), ":0");
+    assert_eq!(info(target, "evicted_keys"), 0);
+}
+
+#[test]
+fn only_a_migration_without_noevict_makes_the_target_evict() {
+    let [source, target] = &start_two_nodes();
+    limit_memory(target);
+    ok(source, "DEBUG POPULATE 150 {b} 100000");
+    let id = node_text(target, "CLUSTER MYID");
+    ok(source, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {SLOT} {SLOT} NODE {id} NOEVICT"));
+    await_refusal(target);
+    await_state(source, "failed");
+    assert_eq!(keys_in_slot(source), ":150");
+    migrate(source, target);
+    await_state(source, "success");
+    assert!(info(target, "evicted_keys") > 0);
+}
+
+#[test]
+fn noevict_import_yields_its_memory_to_the_clients_of_the_target() {
+    let [source, target] = &start_two_nodes();
+    limit_memory(target);
+    let (link, client) = (&mut target.client(), &mut target.client());
+    run(link, &format!("{} NOEVICT", establish(source, 0, SLOT)));
+    send(link, "SETRANGE {b}key 7000000 x");
+    wait_until("the key has arrived", || keys_in_slot(target) == ":1");
+    for number in 0..50 {
+        run(client, &format!("SETRANGE {{a}}new{number} 100000 x"));
+    }
+    await_refusal(target);
+    assert_eq!(call_node(target, "DBSIZE"), ":150");
+}
+
+#[test]
+fn noevict_import_of_a_large_value_leaves_no_backlog_that_evicts() {
+    let [source, target] = &start_two_nodes();
+    let replica = &replica_of(target, OPTIONS);
+    ok(target, "CONFIG SET repl-backlog-size 100mb");
+    limit_memory(target);
+    let link = &mut target.client();
+    run(link, &format!("{} NOEVICT", establish(source, 0, SLOT)));
+    // The target may close the connection before it has read the value.
+    _ = link.send(&["SET", "{b}key", &"v".repeat(12_000_000)]);
+    await_refusal(target);
+    ok(target, "SET {a}new value");
+    assert_eq!(call_node(target, "DBSIZE"), ":101");
+    assert_eq!(keys_in_slot(replica), ":0");
+}
+
 /// The deletions of a lost slot can reach a replica in several batches, and before the bus tells it
 /// that the slot has moved.
 #[test]

@@ -57,6 +57,7 @@ pub(super) static CLUSTER_MIGRATESLOTS: CommandSpec = CommandSpec {
             Arg::block("range", &[Arg::integer("start-slot"), Arg::integer("end-slot")]).multiple(),
             Arg::pure_token("node-token", "NODE"),
             Arg::string("node-id"),
+            Arg::pure_token("noevict", "NOEVICT").optional(),
         ],
     )
     .multiple()],
@@ -226,8 +227,11 @@ fn migrate_slots(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
                 return Err(CommandError::err("Target node can not be this node."));
             }
             index += 2;
+            let forbids_eviction = index < args.len() && args.is(index, "noevict");
+            index += usize::from(forbids_eviction);
             let name = NodeId::random(&mut rand::rng());
-            requested.push(SlotMigration::new(name, false, ranges, (me, target)));
+            let job = SlotMigration::new(name, false, ranges, (me, target));
+            requested.push(SlotMigration { forbids_eviction, ..job });
         }
         // Registered under the cluster lock, so that a concurrent command sees these jobs.
         requested.into_iter().for_each(|one| start_slot_export(cx.server, one));
@@ -363,11 +367,15 @@ fn sync_slots(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let job = cluster.with(|cluster, now| {
         check_role(cluster)?;
         let (mut source, mut name, mut slot_ranges) = (None, None, None);
-        let mut index = 3;
+        let (mut index, mut forbids_eviction) = (3, false);
         while index < args.len() {
             if args.is(index, "slotsrange") && slot_ranges.is_none() {
                 index += 1;
                 slot_ranges = Some(parse_ranges(cluster, args, &mut index)?);
+                continue;
+            }
+            if args.is(index, "noevict") {
+                (index, forbids_eviction) = (index + 1, true);
                 continue;
             }
             let id = args.get(index + 1).and_then(NodeId::parse).ok_or(CommandError::Syntax)?;
@@ -393,7 +401,10 @@ fn sync_slots(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             () if owner != source || !cluster.is_view_current(now) => {
                 "Target node does not agree about current slot ownership"
             }
-            () => return Ok(SlotMigration::new(name, true, ranges, (source, me))),
+            () => {
+                let job = SlotMigration::new(name, true, ranges, (source, me));
+                return Ok(SlotMigration { forbids_eviction, ..job });
+            }
         };
         Err(CommandError::err(message))
     })?;

@@ -11,6 +11,7 @@ use tsubame_acl::Account;
 use tsubame_base::protocol::{
     Args, ParseStatus, RequestLimits, RespVersion, parse_i64, parse_request,
 };
+use tsubame_base::sys::lazy_free::LARGE_BYTES;
 use tsubame_base::sys::unix_ms;
 use tsubame_cluster::SlotSet;
 use tsubame_transport::socket::Socket;
@@ -23,7 +24,8 @@ use crate::migration::run_on_worker;
 use crate::persistence::{is_aof_behind, reply_release_offset};
 use crate::server::command::Flags;
 use crate::server::slot_migrations::{
-    DUPLICATE_IMPORT, MigrationState, SlotMigration, propagate_finish,
+    DUPLICATE_IMPORT, MigrationState, NO_ROOM_FOR_IMPORT, SlotMigration, import_memory_max,
+    propagate_finish,
 };
 use crate::server::{Client, PausePurpose, RejectReason, Server};
 use crate::session::{ClientFlags, ClientInfo};
@@ -53,6 +55,10 @@ const CAUGHT_UP_BYTES_MAX: u64 = 64 * 1024;
 /// How often the replicas' acknowledgements are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
+/// The memory accounting misses a batch until its next correction, because another thread has
+/// allocated it. A `NOEVICT` import corrects it at this interval, and before each large batch.
+const CORRECTION_AGE_MS: u64 = 10;
+
 /// The reason that an import failed.
 #[derive(Debug, thiserror::Error)]
 enum ImportError {
@@ -72,6 +78,8 @@ enum ImportError {
     Flushed,
     #[error("Ran out of memory (OOM) during slot import")]
     OutOfMemory,
+    #[error("{NO_ROOM_FOR_IMPORT}")]
+    NoRoom,
     #[error(transparent)]
     ReplicaAckTimeout(#[from] ReplicaAckTimeout),
     #[error("Failed to persist the imported keys to the append-only file")]
@@ -117,6 +125,8 @@ pub(super) async fn run(
     mark_for_deletion(&server, &job);
     job.set_state(MigrationState::CleaningUp);
     clean_up(&server, &job, &error.to_string()).await;
+    // Eviction may resume next, and must not count the buffers of this import.
+    server.memory.accounting.correct();
     job.finish(MigrationState::Failed, error.to_string());
     server.hide_importing_slots();
 }
@@ -193,6 +203,25 @@ fn must_wait_for_pause(server: &Server) -> bool {
     let now_ms = unix_ms();
     let pauses = [PausePurpose::Failover, PausePurpose::Shutdown, PausePurpose::SaveOrLoad];
     server.is_stopping() || pauses.iter().any(|reason| server.pause.is_active_for(*reason, now_ms))
+}
+
+/// Checks that a `NOEVICT` import may use another `bytes` of memory. Blocks while the answer
+/// depends on memory that is being freed.
+fn check_room(
+    executor: &mut Executor,
+    job: &SlotMigration,
+    bytes: u64,
+) -> Result<Result<(), ImportError>, WouldBlock> {
+    let maxmemory = executor.server.config.maxmemory.get();
+    let has_room = !job.forbids_eviction || maxmemory == 0 || {
+        executor.server.memory.accounting.correct_if_older(CORRECTION_AGE_MS);
+        executor.has_room_for_import(import_memory_max(maxmemory).saturating_sub(bytes))
+    };
+    match job.lacks_memory.load(Ordering::Relaxed) {
+        true => Ok(Err(ImportError::NoRoom)),
+        false if has_room => Ok(Ok(())),
+        false => Err(WouldBlock),
+    }
 }
 
 struct Import {
@@ -292,6 +321,9 @@ impl Import {
         }
         if self.job.is_flushed.load(Ordering::Relaxed) {
             return Err(ImportError::Flushed);
+        }
+        if self.job.lacks_memory.load(Ordering::Relaxed) {
+            return Err(ImportError::NoRoom);
         }
         if self.server.status.is_rejecting(RejectReason::AofWriteFailed) {
             return Err(ImportError::AofNotWritten);
@@ -414,8 +446,11 @@ impl Import {
     }
 
     async fn replay(&mut self, commands: ReplayBatch) -> Result<(), ImportError> {
-        let mut client = self.client.take();
-        let mut next = 0;
+        let (mut client, job) = (self.client.take(), self.job.clone());
+        let (mut next, bytes) = (0, commands.bytes().len() as u64);
+        if job.forbids_eviction && bytes >= LARGE_BYTES as u64 {
+            self.server.memory.accounting.correct();
+        }
         // Role changes require the barrier, so the role is stable while this runs.
         let done = run_on_worker(&self.server, 0, move |executor| {
             let server = executor.server.clone();
@@ -424,6 +459,10 @@ impl Import {
             }
             if must_wait_for_pause(&server) {
                 return Err(WouldBlock);
+            }
+            // The backlog would keep its copy of the batch even after the import has failed.
+            if let Err(error) = check_room(executor, &job, bytes)? {
+                return Ok(Err(error));
             }
             if executor.check_oom()
                 && commands.any(|command| command.flags.intersects(Flags::DENYOOM))
@@ -474,6 +513,7 @@ impl Import {
             }
             ("paused", MigrationState::WaitingForPaused) => {
                 self.wait_for_durability().await?;
+                self.check_final_size().await?;
                 job.set_state(MigrationState::FailoverRequested);
                 return Ok(Some("REQUEST-FAILOVER"));
             }
@@ -507,6 +547,17 @@ impl Import {
         }
     }
 
+    /// Checks that a `NOEVICT` import fits, now that all its commands have been applied.
+    async fn check_final_size(&self) -> Result<(), ImportError> {
+        if !self.job.forbids_eviction {
+            return Ok(());
+        }
+        self.server.memory.accounting.correct();
+        let job = self.job.clone();
+        let checked = run_on_worker(&self.server, 0, move |executor| check_room(executor, &job, 0));
+        checked.await.ok_or(ImportError::ShuttingDown)?
+    }
+
     /// Takes ownership of the slots and announces it to the cluster.
     async fn claim_slots(&self) -> Result<(), ImportError> {
         let job = self.job.clone();
@@ -532,6 +583,9 @@ fn claim_slots(executor: &mut Executor, job: &SlotMigration) -> Result<(), Impor
     let server = executor.server.clone();
     if job.is_flushed.load(Ordering::Relaxed) {
         return Err(ImportError::Flushed);
+    }
+    if job.lacks_memory.load(Ordering::Relaxed) {
+        return Err(ImportError::NoRoom);
     }
     let cluster = server.cluster.as_ref().ok_or(ImportError::SourceNotOwner)?;
     let is_claimed = cluster.with_deferred_save(|cluster, now| {

@@ -21,6 +21,15 @@ use tsubame_storage::oplog::PendingWrites;
 pub const DUPLICATE_IMPORT: &str =
     "Slot is already being imported on the target by a different migration";
 
+/// The error for a `NOEVICT` import that does not fit.
+pub const NO_ROOM_FOR_IMPORT: &str = "The slots do not fit into the target's maxmemory";
+
+/// Returns the memory that the target of a `NOEVICT` migration may use. The remaining 5% are for
+/// the requests that follow the migration.
+pub fn import_memory_max(maxmemory: u64) -> u64 {
+    maxmemory - maxmemory / 20
+}
+
 /// Inclusive slot ranges.
 pub type SlotRanges = Vec<(u16, u16)>;
 
@@ -131,6 +140,8 @@ pub struct SlotMigration {
     pub is_import: bool,
     /// The import runs on this node's primary, and this node only tracks it.
     pub is_on_primary: bool,
+    /// The option `NOEVICT`: the migration fails instead of making the target evict keys.
+    pub forbids_eviction: bool,
     pub ranges: SlotRanges,
     pub source: NodeId,
     pub target: NodeId,
@@ -139,6 +150,8 @@ pub struct SlotMigration {
     pub(crate) cancelled: Notify,
     /// A flush has deleted keys that were already imported.
     pub(crate) is_flushed: AtomicBool,
+    /// The target would have evicted keys if this import had allowed it.
+    pub(crate) lacks_memory: AtomicBool,
 }
 
 impl SlotMigration {
@@ -165,6 +178,7 @@ impl SlotMigration {
             name,
             is_import,
             is_on_primary,
+            forbids_eviction: false,
             ranges,
             source,
             target,
@@ -172,6 +186,7 @@ impl SlotMigration {
             progress,
             cancelled,
             is_flushed: AtomicBool::new(false),
+            lacks_memory: AtomicBool::new(false),
         }
     }
 
@@ -280,6 +295,15 @@ impl SlotMigrations {
         {
             migration.is_flushed.store(true, Ordering::Relaxed);
         }
+    }
+
+    /// Makes the imports that forbid eviction fail. Returns `true` if any of them is unfinished, so
+    /// its memory is yet to be freed.
+    pub fn record_memory_shortage(&self) -> bool {
+        let mut imports = self.active_imports();
+        imports.retain(|import| import.forbids_eviction);
+        imports.iter().for_each(|import| import.lacks_memory.store(true, Ordering::Relaxed));
+        !imports.is_empty()
     }
 
     /// Returns the unfinished imports of this node or its primary.

@@ -9,9 +9,11 @@ use tsubame_client::Value;
 use tsubame_cluster::SlotSet;
 
 use super::apply::{range_args, retry};
-use super::plan::{Failover, Move, Plan};
+use super::capacity::{self, REMEDY};
+use super::plan::{Move, Plan};
 use super::topology::{Cluster, Member};
-use super::{Error, Node, Result, Session, wait_for, weights};
+use super::{Error, Node, Result, Session, wait_for};
+use crate::server::slot_migrations::NO_ROOM_FOR_IMPORT;
 
 /// The number of slots in one migration. Each migration pauses writes once, and is the unit of
 /// progress that a failure loses.
@@ -54,50 +56,6 @@ pub(super) async fn is_running(node: &Node) -> Result<bool> {
     }
 }
 
-/// Fails if the target of a move or a promoted replica would exceed its `maxmemory`. It would then
-/// evict keys or refuse writes.
-pub(super) async fn check_capacity(cluster: &Cluster, plan: &Plan) -> Result<()> {
-    let members = &cluster.members;
-    let limit = |at: usize| members[at].info.number("maxmemory") as f64;
-    for Failover { primary, replica, .. } in plan.failovers.iter().filter(|_| !plan.allows_eviction)
-    {
-        // A replica ignores its limit until it is promoted.
-        let (member, own, current) = (&members[*replica], limit(*replica), limit(*primary));
-        let is_lower = own > 0.0 && (current == 0.0 || own < current);
-        if is_lower && member.info.number("used_memory") as f64 > own {
-            return Err(Error::Other(format!(
-                "the replica {} exceeds its maxmemory. Raise that limit, or use --allow-eviction",
-                member.address
-            )));
-        }
-    }
-    if plan.allows_eviction || plan.moves.iter().all(|it| limit(it.target) == 0.0) {
-        return Ok(());
-    }
-    let mut growth = vec![0.0; members.len()];
-    for moves in plan.moves.chunk_by(|a, b| a.source == b.source) {
-        let sizes = weights::slot_sizes(&members[moves[0].source]).await?;
-        for Move { source, target, slots } in moves {
-            let bytes: f64 = slots.iter().filter_map(|slot| sizes.get(&slot)).sum();
-            growth[*target] += bytes;
-            growth[*source] -= bytes;
-        }
-    }
-    for (at, member) in members.iter().enumerate() {
-        let needed = member.info.number("used_memory") as f64 + growth[at];
-        if growth[at] > 0.0 && limit(at) > 0.0 && needed > limit(at) {
-            return Err(Error::Other(format!(
-                "{} would need about {:.1} MB, but its maxmemory is {:.1} MB. Raise that limit, \
-                 or use --allow-eviction",
-                member.address,
-                needed / 1e6,
-                limit(at) / 1e6
-            )));
-        }
-    }
-    Ok(())
-}
-
 /// Performs the moves, which must be sorted by source. The sources work in parallel.
 pub(super) async fn run(session: &Session, cluster: &Cluster, plan: &Plan) -> Result<()> {
     let (members, moves) = (&cluster.members, &plan.moves);
@@ -125,32 +83,31 @@ async fn run_source(
     for Move { source, target, slots } in moves {
         for chunk in slots.iter().collect::<Vec<u16>>().chunks(SLOTS_PER_MIGRATION) {
             let slots = chunk.iter().copied().collect();
-            let target = &members[*target];
-            let evictions =
-                async || Ok::<_, Error>(target.node()?.info("stats").await?.number("evicted_keys"));
-            let before = evictions().await?;
-            migrate(session, members[*source].node()?, target, &slots).await?;
+            migrate(session, &members[*source], &members[*target], &slots, allows_eviction).await?;
             progress.inc(chunk.len() as u64);
-            // `check_capacity` has only an estimate, and clients keep writing.
-            if !allows_eviction && evictions().await? > before {
-                return Err(Error::Other(format!(
-                    "{} has started to evict keys. Raise its maxmemory, or use --allow-eviction",
-                    target.address
-                )));
-            }
         }
     }
     Ok(())
 }
 
-async fn migrate(session: &Session, source: &Node, target: &Member, slots: &SlotSet) -> Result<()> {
-    let earlier = Job::list(source).await?;
+async fn migrate(
+    session: &Session,
+    source: &Member,
+    target: &Member,
+    slots: &SlotSet,
+    allows_eviction: bool,
+) -> Result<()> {
+    let node = source.node()?;
+    let earlier = Job::list(node).await?;
     let ranges = range_args(slots);
-    let ranges = ranges.iter().map(String::as_str);
-    let args: Vec<&str> =
-        ["SLOTSRANGE"].into_iter().chain(ranges).chain(["NODE", target.id.as_str()]).collect();
+    let mut args = vec!["SLOTSRANGE"];
+    args.extend(ranges.iter().map(String::as_str));
+    args.extend(["NODE", target.id.as_str()]);
+    if !allows_eviction && capacity::supports_noevict(source, target) {
+        args.push("NOEVICT");
+    }
     // A primary refuses to move slots for a short time after its start.
-    retry(session, source, "CLUSTER MIGRATESLOTS", &args).await?;
+    retry(session, node, "CLUSTER MIGRATESLOTS", &args).await?;
     let is_ours = |job: &Job| {
         job.is_export()
             && job.get("target_node") == target.id.as_str()
@@ -158,16 +115,37 @@ async fn migrate(session: &Session, source: &Node, target: &Member, slots: &Slot
     };
     // The nodes fail a migration that makes no progress, so this needs no time limit.
     wait_for("the migration", Duration::MAX, async || {
-        let cause = match Job::list(source).await?.into_iter().find(is_ours) {
+        let cause = match Job::list(node).await?.into_iter().find(is_ours) {
             Some(job) if !job.has_ended() => return Ok(false),
             Some(job) if job.get("state") == "success" => return Ok(true),
-            Some(job) => job.get("message").to_owned(),
+            Some(job) => find_cause(session, &job, target).await,
             None => "the source no longer lists it".to_owned(),
         };
+        let advice =
+            if cause == NO_ROOM_FOR_IMPORT { REMEDY } else { "Run the command again to continue" };
         Err(Error::Other(format!(
-            "the migration from {} to {} failed: {cause}. Run the command again to continue",
+            "the migration from {} to {} failed: {cause}. {advice}",
             source.address, target.address
         )))
     })
     .await
+}
+
+/// Returns the reason why `export` has failed. If the target has closed the connection, only the
+/// target knows the reason, and reports it after it has deleted the imported keys.
+async fn find_cause(session: &Session, export: &Job, target: &Member) -> String {
+    let mut cause = export.get("message").to_owned();
+    if cause.starts_with("Connection lost") {
+        _ = wait_for("the import to end", session.timeout, async || {
+            let imports = Job::list(target.node()?).await?;
+            let import = imports.iter().find(|job| job.get("name") == export.get("name"));
+            let message = import.map_or("", |job| job.get("message"));
+            if !message.is_empty() && !message.starts_with("Connection lost") {
+                message.clone_into(&mut cause);
+            }
+            Ok(import.is_none_or(Job::has_ended))
+        })
+        .await;
+    }
+    cause
 }

@@ -7,6 +7,7 @@
 mod apply;
 mod args;
 mod balance;
+mod capacity;
 mod connection;
 mod deployment;
 mod import;
@@ -190,7 +191,7 @@ async fn perform(session: &Session, cluster: &Cluster, plan: &Plan) -> Result<()
     let report = &session.report;
     report.describe(&cluster.members, plan);
     placement::shared_locations(&cluster.members).for_each(|warning| report.warn(warning));
-    migrate::check_capacity(cluster, plan).await?;
+    capacity::check(&cluster.members, plan).await?;
     if report.is_dry_run { Ok(()) } else { apply::run(session, cluster, plan).await }
 }
 
