@@ -248,6 +248,22 @@ fn interrupted_command_continues_when_it_is_run_again() {
 }
 
 #[test]
+fn repeated_removal_restores_the_setting_that_an_interrupted_one_changed() {
+    let nodes: [Server; 2] = start_nodes();
+    let [a, b] = nodes.each_ref().map(address);
+    succeed(&format!("create --replicas 0 {a} {b}"));
+    let setting = || call_node(&nodes[1], "CONFIG GET cluster-allow-replica-migration");
+    ok(&nodes[1], "DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
+    let tool = spawn(&format!("remove-node {a} {b}"));
+    await_state(&nodes[1], "waiting-to-pause");
+    terminate(tool);
+    assert!(setting().contains("\"no\""));
+    ok(&nodes[1], "DEBUG SLOTMIGRATION PREVENT-PAUSE 0");
+    succeed(&format!("remove-node {a} {b}"));
+    assert!(setting().contains("\"yes\""));
+}
+
+#[test]
 fn nodes_that_would_lose_keys_are_refused() {
     let nodes: [Server; 3] = start_nodes();
     let [a, b, c] = nodes.each_ref().map(address);

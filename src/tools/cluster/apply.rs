@@ -35,6 +35,9 @@ pub(super) async fn run(session: &Session, cluster: &Cluster, plan: &Plan) -> Re
         fail_over(session, members, failover).await?;
     }
     for &(replica, primary) in &plan.replicas {
+        if !members[replica].is_joining {
+            restore_replica_migration(cluster, &members[replica]).await?;
+        }
         let (node, id) = (members[replica].node()?, members[primary].id);
         retry(session, node, "CLUSTER REPLICATE", &[id.as_str()]).await?;
     }
@@ -47,11 +50,8 @@ pub(super) async fn run(session: &Session, cluster: &Cluster, plan: &Plan) -> Re
     if plan.failovers.iter().all(|failover| failover.option.is_none()) {
         wait_for_replicas(session, cluster).await?;
     }
-    let reconfigured = move_slots(session, cluster, plan).await?;
+    move_slots(session, cluster, plan).await?;
     remove_live(session, cluster).await?;
-    for node in reconfigured {
-        node.run("CONFIG SET", &[REPLICA_MIGRATION, "yes"]).await?;
-    }
     wait_until_serving(session, cluster).await
 }
 
@@ -127,26 +127,17 @@ async fn forget_failed(session: &Session, cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Migrates the slots, and waits until all nodes know their owners. Returns the nodes on which it
-/// has disabled [`REPLICA_MIGRATION`].
-async fn move_slots<'a>(
-    session: &Session,
-    cluster: &'a Cluster,
-    plan: &Plan,
-) -> Result<Vec<&'a Node>> {
-    let mut reconfigured = Vec::new();
+/// Migrates the slots, and waits until all nodes know their owners.
+async fn move_slots(session: &Session, cluster: &Cluster, plan: &Plan) -> Result<()> {
+    let members = &cluster.members;
+    let sources = plan.moves.iter().map(|it| &members[it.source]);
+    let is_emptied =
+        |member: &&Member| sources.clone().any(|it| it.slots.is_empty() && it.id == member.shard());
+    let emptied = members.iter().filter(|member| member.is_up()).filter(is_emptied);
+    for member in emptied.clone() {
+        member.node()?.run("CONFIG SET", &[REPLICA_MIGRATION, "no"]).await?;
+    }
     if !plan.moves.is_empty() {
-        let members = &cluster.members;
-        let emptied =
-            plan.moves.iter().map(|it| &members[it.source]).filter(|it| it.slots.is_empty());
-        let is_emptied = |member: &&Member| emptied.clone().any(|it| it.id == member.shard());
-        for member in members.iter().filter(|member| member.is_up()).filter(is_emptied) {
-            let node = member.node()?;
-            if node.config(REPLICA_MIGRATION).await? == "yes" {
-                node.run("CONFIG SET", &[REPLICA_MIGRATION, "no"]).await?;
-                reconfigured.push(node);
-            }
-        }
         // A new node refuses requests at first, so clients must not be redirected to it yet.
         wait_until_serving(session, cluster).await?;
     }
@@ -155,7 +146,25 @@ async fn move_slots<'a>(
         Ok(cluster.find_disagreeing().await?.is_none())
     })
     .await?;
-    Ok(reconfigured)
+    for member in emptied.filter(|member| !member.is_leaving) {
+        restore_replica_migration(cluster, member).await?;
+    }
+    Ok(())
+}
+
+/// Enables [`REPLICA_MIGRATION`] on `member` if all primaries with slots have it. An interrupted
+/// run may have disabled it, so the node's own former value is unknown.
+async fn restore_replica_migration(cluster: &Cluster, member: &Member) -> Result<()> {
+    let node = member.node()?;
+    if node.config(REPLICA_MIGRATION).await? != "no" {
+        return Ok(());
+    }
+    for (_, owner) in cluster.reachable().filter(|(other, _)| !other.slots.is_empty()) {
+        if owner.config(REPLICA_MIGRATION).await? != "yes" {
+            return Ok(());
+        }
+    }
+    node.run("CONFIG SET", &[REPLICA_MIGRATION, "yes"]).await
 }
 
 /// Removes the leaving nodes that are up.
@@ -334,6 +343,7 @@ async fn reset(session: &Session, cluster: &Cluster, member: &Member) -> Result<
         let problem = format!("{} has changed its role; run the command again", member.address);
         return Err(Error::Other(problem));
     }
+    restore_replica_migration(cluster, member).await?;
     check_is_redundant(cluster, member).await?;
     forget(session, cluster, member).await?;
     check_is_redundant(cluster, member).await?;
