@@ -373,13 +373,17 @@ fn replica_is_not_reset_after_its_primary_has_restarted() {
 }
 
 #[test]
-fn new_node_loses_the_users_that_the_cluster_lacks() {
-    let nodes: [Server; 2] = start_nodes();
-    let [a, b] = nodes.each_ref().map(address);
-    succeed(&format!("create --replicas 0 {a}"));
-    ok(&nodes[1], "ACL SETUSER revoked on >old");
-    succeed(&format!("add-node {a} {b} --no-rebalance"));
-    assert_eq!(call_node(&nodes[1], "ACL USERS"), call_node(&nodes[0], "ACL USERS"));
+fn new_node_loses_only_the_users_that_no_primary_has() {
+    let nodes: [Server; 3] = start_nodes();
+    let [a, b, c] = nodes.each_ref().map(address);
+    succeed(&format!("create --replicas 0 {a} {b}"));
+    // Whichever primary the users are copied from, it lacks one of them.
+    for (primary, user) in nodes.iter().zip(["first", "second"]) {
+        [primary, &nodes[2]].iter().for_each(|node| ok(node, &format!("ACL SETUSER {user} on")));
+    }
+    ok(&nodes[2], "ACL SETUSER revoked on >old");
+    succeed(&format!("add-node {a} {c} --no-rebalance"));
+    assert_eq!(call_node(&nodes[2], "ACL USERS"), r#"["default", "first", "second"]"#);
 }
 
 #[test]

@@ -27,7 +27,7 @@ pub(super) async fn run(session: &Session, cluster: &Cluster, plan: &Plan) -> Re
     }
     if let Some((source, targets)) = &plan.copies {
         for &target in targets {
-            copy_users(session, members[*source].node()?, members[target].node()?).await?;
+            copy_users(session, cluster, members[*source].node()?, members[target].node()?).await?;
             copy_functions(members[*source].node()?, members[target].node()?, "REPLACE").await?;
         }
     }
@@ -185,8 +185,13 @@ fn live_leaving(cluster: &Cluster) -> impl Iterator<Item = &Member> + Clone {
     cluster.members.iter().filter(|member| member.is_leaving && member.is_up())
 }
 
-/// Gives `target` exactly the ACL users of `source`.
-async fn copy_users(session: &Session, source: &Node, target: &Node) -> Result<()> {
+/// Gives `target` the ACL users of `source`, and deletes those that no primary with slots has.
+async fn copy_users(
+    session: &Session,
+    cluster: &Cluster,
+    source: &Node,
+    target: &Node,
+) -> Result<()> {
     let wanted: Vec<String> = source.call("ACL LIST", &[]).await?;
     let present: Vec<String> = target.call("ACL LIST", &[]).await?;
     let missing: Vec<&String> = wanted.iter().filter(|user| !present.contains(user)).collect();
@@ -197,9 +202,16 @@ async fn copy_users(session: &Session, source: &Node, target: &Node) -> Result<(
         target.run("ACL SETUSER", &args).await?;
     }
     // A node that returns with its old files may have users that were deleted meanwhile.
-    let name = |user: &String| user.split(' ').nth(1).unwrap_or_default().to_owned();
-    for extra in present.iter().map(name).filter(|it| !wanted.iter().any(|user| name(user) == *it))
-    {
+    let mut extras: Vec<String> = target.call("ACL USERS", &[]).await?;
+    for (_, node) in cluster.reachable() {
+        // The plan has already assigned slots to the new nodes, so the node itself is asked.
+        if !View::read(node).await?.members[0].slots.is_empty() {
+            let known: Vec<String> = node.call("ACL USERS", &[]).await?;
+            extras.retain(|user| !known.contains(user));
+        }
+    }
+    extras.retain(|extra| wanted.iter().all(|user| user.split(' ').nth(1) != Some(extra)));
+    for extra in extras {
         target.run("ACL DELUSER", &[&extra]).await?;
         let address = &target.address;
         session
