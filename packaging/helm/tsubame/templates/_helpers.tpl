@@ -78,6 +78,12 @@ imagePullSecrets: {{ toJson . }}
 {{- end }}
 {{- end }}
 
+{{- /* The settings contain passwords, so their hash is salted and slow (scrypt). */}}
+{{- define "tsubame.settingsChecksum" -}}
+{{- $settings := list (include "tsubame.config" .) .Values.acl .Values.auth | toJson }}
+{{- derivePassword 1 "maximum" $settings (include "tsubame.name" .) .Release.Namespace | sha256sum }}
+{{- end }}
+
 {{- define "tsubame.config" -}}
 dir /data
 aclfile /data/users.acl

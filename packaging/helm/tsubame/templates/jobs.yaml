@@ -9,10 +9,14 @@ See docs/decisions/helm-scaling.md.
 {{- if and $installed $mayDeletePods $creation (not $creation.status.conditions) }}
 {{- fail (printf "cannot scale in while the Job %s-create is running; wait for it or delete it" $name) }}
 {{- end }}
-{{- $maxmemory := toString .Values.maxmemory }}
-{{- $changesMaxmemory := ne $maxmemory (dig "metadata" "annotations" "tsubame/maxmemory" $maxmemory $installed) }}
-{{- if and $changesMaxmemory (lt (int (dig "spec" "replicas" 0 $installed)) (include "tsubame.podCount" . | int)) }}
-{{- fail "add the pods first and change maxmemory afterwards: the pods would restart before any slot has moved" }}
+{{- /*
+With a lower maxmemory, the old pods would evict keys before any slot has moved. With other users,
+the Job would copy the former users from an old pod to the new ones.
+*/}}
+{{- if and $installed (lt (int $installed.spec.replicas) (include "tsubame.podCount" . | int)) }}
+{{- if ne (include "tsubame.settingsChecksum" .) (dig "spec" "template" "metadata" "annotations" "checksum/settings" "" $installed) }}
+{{- fail "add the pods first, and change maxmemory, users and other settings in a separate upgrade" }}
+{{- end }}
 {{- end }}
 
 {{- define "tsubame.job" }}

@@ -7,8 +7,6 @@ kind: StatefulSet
 metadata:
   name: {{ $name }}
   labels: {{- include "tsubame.labels" . | nindent 4 }}
-  annotations:
-    tsubame/maxmemory: {{ toString .Values.maxmemory | quote }}
 spec:
   serviceName: {{ $name }}-nodes
   replicas: {{ include "tsubame.podCount" . }}
@@ -27,9 +25,7 @@ spec:
         {{- include "tsubame.nodeLabels" . | nindent 8 }}
         {{- with .Values.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
       annotations:
-        {{- /* The settings contain passwords, so their hash is salted and slow (scrypt). */}}
-        {{- $settings := list (include "tsubame.config" .) .Values.acl .Values.auth | toJson }}
-        checksum/settings: {{ derivePassword 1 "maximum" $settings $name .Release.Namespace | sha256sum | quote }}
+        checksum/settings: {{ include "tsubame.settingsChecksum" . | quote }}
         {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
       {{- include "tsubame.pod" . | nindent 6 }}
