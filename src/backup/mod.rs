@@ -10,6 +10,7 @@ pub mod catalog;
 pub mod format;
 mod marks;
 mod retention;
+mod s3;
 mod service;
 mod snapshot;
 mod status;

@@ -1,20 +1,18 @@
 //! Reads and writes objects under a backup URL. This module does not know what they contain.
 
-use std::ffi::OsStr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, PutPayload, RetryConfig};
+use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, PutPayload};
 use tsubame_base::sys::TemporaryMemory;
 use tsubame_config::BackupUrl;
 use tsubame_storage::rdb::Checksum;
 
 use super::format::FileInfo;
+use super::s3;
 
 /// The size of a ranged read, and the smallest part of a multipart upload.
 const PART_BYTES: u64 = 8 << 20;
@@ -71,11 +69,7 @@ impl Store {
                 (Arc::new(files), Path::parse(path))
             }
             Ok(BackupUrl::S3 { bucket, prefix }) => {
-                std::env::vars_os()
-                    .try_for_each(|it| check_variable(&it.0, &it.1))
-                    .map_err(invalid)?;
-                let s3 = s3_builder(bucket).build().map_err(|error| invalid(describe(&error)))?;
-                (Arc::new(s3), Path::parse(prefix))
+                (Arc::new(s3::open(bucket).map_err(invalid)?), Path::parse(prefix))
             }
         };
         let prefix = prefix.map_err(|error| invalid(error.to_string()))?;
@@ -245,59 +239,8 @@ impl Store {
     }
 }
 
-/// Checks an environment variable. `object_store` panics in its first request if a URL or a header
-/// that it builds from one is invalid.
-fn check_variable(name: &OsStr, value: &OsStr) -> Result<(), String> {
-    let (name, value) = (name.to_string_lossy(), value.to_string_lossy());
-    if !name.starts_with("AWS_") {
-        return Ok(());
-    }
-    let is_url = || {
-        let uri = value.parse::<hyper::Uri>().ok().filter(|_| reqwest::Url::parse(&value).is_ok());
-        uri.is_some_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")))
-    };
-    let is_label = || value.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_.".contains(&it));
-    let is_ascii_line = |text: &str| text.bytes().all(|it| it == b' ' || it.is_ascii_graphic());
-    // A file that cannot be read gives an ordinary error later.
-    let is_token_file =
-        || std::fs::read_to_string(&*value).ok().is_none_or(|it| is_ascii_line(&it));
-    let expected = match name.to_ascii_lowercase().parse() {
-        Ok(
-            Key::Endpoint
-            | Key::S3Endpoint
-            | Key::MetadataEndpoint
-            | Key::StsEndpoint
-            | Key::ContainerCredentialsFullUri,
-        ) if !is_url() => "a URL that starts with https:// or http://",
-        Ok(Key::Region | Key::DefaultRegion) if !is_label() => "the name of a region",
-        Ok(Key::ContainerCredentialsRelativeUri) if value.parse::<hyper::Uri>().is_err() => {
-            "a path"
-        }
-        Ok(Key::ContainerAuthorizationTokenFile) if !is_token_file() => {
-            "a file with one line of ASCII characters and no final newline"
-        }
-        Ok(Key::Client(_)) | Err(_) => return Ok(()),
-        Ok(_) if !is_ascii_line(&value) => "one line of ASCII characters without a final newline",
-        Ok(_) => return Ok(()),
-    };
-    Err(format!("{name} must be {expected}"))
-}
-
-fn s3_builder(bucket: &str) -> AmazonS3Builder {
-    // This fails only if the provider is already installed.
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    let builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
-    let is_http = [Key::Endpoint, Key::S3Endpoint]
-        .iter()
-        .any(|key| builder.get_config_value(key).is_some_and(|it| it.starts_with("http://")));
-    // The default of ten retries in three minutes would delay the report of an outage.
-    let retry_timeout = Duration::from_secs(30);
-    let retry = RetryConfig { max_retries: 3, retry_timeout, ..RetryConfig::default() };
-    builder.with_allow_http(is_http).with_retry(retry)
-}
-
 /// Returns an error and its root cause as one line.
-fn describe(error: &object_store::Error) -> String {
+pub(super) fn describe(error: &object_store::Error) -> String {
     let mut text = error.to_string();
     let causes = std::iter::successors(std::error::Error::source(error), |it| it.source());
     if let Some(root) = causes.last().map(ToString::to_string).filter(|it| !text.contains(it)) {
@@ -362,20 +305,6 @@ impl Drop for PendingUpload {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn unusable_aws_variables_are_refused() {
-        let is_valid =
-            |name: &str, value: &str| check_variable(name.as_ref(), value.as_ref()).is_ok();
-        assert!(is_valid("AWS_ENDPOINT_URL", "http://[::1]:9000/path"));
-        assert!(is_valid("AWS_REGION", "eu-west-1") && is_valid("AWS_PAGER", "a\nb"));
-        assert!(!is_valid("AWS_ENDPOINT_URL", "ftp://example.com"));
-        assert!(!is_valid("AWS_ENDPOINT_URL_S3", "ftp://example.com"));
-        assert!(!is_valid("AWS_METADATA_ENDPOINT", "ftp://example.com"));
-        assert!(!is_valid("AWS_SECRET_ACCESS_KEY", "sécret"));
-        assert!(!is_valid("AWS_DEFAULT_REGION", "eu/west"));
-        assert!(!is_valid("AWS_SECRET_ACCESS_KEY", "secret\n"));
-    }
 
     #[test]
     fn parts_have_one_size_whatever_the_chunks() {

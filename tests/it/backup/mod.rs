@@ -2,6 +2,7 @@
 //! use.
 
 mod cluster;
+mod credentials;
 mod faults;
 mod seaweedfs;
 mod standalone;
