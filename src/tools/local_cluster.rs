@@ -17,9 +17,10 @@ use std::time::{Duration, Instant};
 
 use tsubame_base::sys::{error_text, huge_pages};
 
-use super::cluster::{
-    self, Connector, Error, Interrupt, Node as Connection, block_on, password_from_env,
-    tls_settings, wait_for,
+use super::cluster;
+use super::common::{
+    Connector, Error, Interrupt, Node as Connection, block_on, password_from_env, tls_settings,
+    wait_for,
 };
 use super::print;
 use crate::process::PARENT_PID_ENV;

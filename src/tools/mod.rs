@@ -8,6 +8,7 @@ mod backup;
 mod check_aof;
 mod check_rdb;
 mod cluster;
+mod common;
 mod local_cluster;
 mod manual;
 mod merge_acl;

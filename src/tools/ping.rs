@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 use tsubame_client::{Client, ClientBuilder, Credentials, Mode, NodeAddr};
 
-use super::cluster::{ConnectionArgs, Connector, block_on};
+use super::common::{ConnectionArgs, Connector, block_on};
 use super::print;
 
 const DETAILS: &str = "\

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use chrono::{DateTime, Local, NaiveDateTime};
 
-use crate::tools::cluster::CommonArgs;
+use crate::tools::common::CommonArgs;
 
 const DETAILS: &str = "\
 URL is s3://BUCKET/PREFIX, file:///DIRECTORY or the path of a directory. For S3, set

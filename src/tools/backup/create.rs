@@ -17,7 +17,7 @@ use crate::backup::format::{
     BACKUPS_DIR, BackupManifest, Shard, SlotRanges, VERSION, encode_manifest, manifest_name,
     new_id, shard_name,
 };
-use crate::tools::cluster::{Connector, Deployment, Error, Node, RawStream, Result, Session};
+use crate::tools::common::{Connector, Deployment, Error, Node, RawStream, Result, Session};
 
 /// The length of the marker that ends a snapshot of unknown length.
 pub(super) const MARKER_BYTES: usize = 40;

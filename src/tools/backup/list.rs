@@ -6,7 +6,7 @@ use tsubame_storage::stats::human_bytes;
 use crate::backup::Store;
 use crate::backup::catalog::{Catalog, Goal};
 use crate::backup::format::format_time;
-use crate::tools::cluster::{Report, Result, Session, describe_slots};
+use crate::tools::common::{Report, Result, Session, describe_slots};
 
 pub(super) async fn run(session: &Session, store: &Store) -> Result<()> {
     let (report, catalog) = (&session.report, Catalog::load(store).await?);

@@ -8,7 +8,7 @@ use tsubame_storage::stats::human_bytes;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::rdb_file::{Entry, Key, RdbFile};
-use crate::tools::cluster::{Deployment, Error, Result, Session};
+use crate::tools::common::{Deployment, Error, Result, Session};
 
 /// A batch is sent when it reaches either limit.
 const BATCH_KEYS: usize = 1000;

@@ -16,9 +16,9 @@ use std::path::Path;
 
 use self::args::Action;
 pub(super) use self::args::Args;
-use super::cluster::{Error, Interrupt, Result, Session, block_on};
 use crate::backup::catalog::Catalog;
 use crate::backup::{Store, StoreError};
+use crate::tools::common::{Error, Interrupt, Result, Session, block_on};
 
 pub(super) fn run(args: Args) -> io::Result<()> {
     let session = Session::new(&args.common)?;

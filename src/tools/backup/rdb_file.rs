@@ -14,7 +14,7 @@ use tsubame_types::Limits;
 
 use super::create::MARKER_BYTES;
 use super::file_error;
-use crate::tools::cluster::{Error, Result};
+use crate::tools::common::{Error, Result};
 
 /// An RDB file to restore.
 pub(super) struct RdbFile {

@@ -15,7 +15,7 @@ use super::file_error;
 use super::stage::WorkDir;
 use crate::backup::format::TimelineManifest;
 use crate::process::PARENT_PID_ENV;
-use crate::tools::cluster::{Error, Info, Result};
+use crate::tools::common::{Error, Info, Result};
 
 const AOF_MANIFEST: &str = "file base.rdb seq 1 type b\nfile log.aof seq 1 type i\n";
 

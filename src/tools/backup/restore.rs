@@ -18,7 +18,7 @@ use super::{load_catalog, open};
 use crate::backup::Store;
 use crate::backup::catalog::{Catalog, Goal, Selection};
 use crate::backup::format::{BackupManifest, TimelineManifest, format_time};
-use crate::tools::cluster::{Error, Interrupt, Report, Result, Session, describe_slots};
+use crate::tools::common::{Error, Interrupt, Report, Result, Session, describe_slots};
 
 /// The clocks of the servers may be this far ahead of the clock of the tool.
 const CLOCK_TOLERANCE_MS: u64 = 10_000;

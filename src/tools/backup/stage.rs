@@ -17,7 +17,7 @@ use crate::backup::format::{
     segment_name, shard_name, snapshot_name,
 };
 use crate::backup::{Store, StoreError};
-use crate::tools::cluster::{Error, Report, Result};
+use crate::tools::common::{Error, Report, Result};
 
 /// The number of concurrent reads of segments.
 const READS_MAX: usize = 16;

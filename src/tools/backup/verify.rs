@@ -10,7 +10,7 @@ use super::stage::{LogReader, segments};
 use crate::backup::catalog::Catalog;
 use crate::backup::format::{FileInfo, Snapshot, TimelineManifest, shard_name, snapshot_name};
 use crate::backup::{Store, StoreError};
-use crate::tools::cluster::{Error, Result, Session};
+use crate::tools::common::{Error, Result, Session};
 
 /// The report names at most this many objects.
 const PROBLEMS_MAX: usize = 100;

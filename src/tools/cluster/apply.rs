@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 use tsubame_client::Value;
 use tsubame_cluster::SlotSet;
 
+use super::migrate;
 use super::plan::{Failover, Plan};
-use super::topology::{Cluster, Member, View};
-use super::{Error, Node, POLL_INTERVAL, Result, Session, migrate, wait_for};
+use crate::tools::common::topology::{Cluster, Member, View};
+use crate::tools::common::{Error, Node, POLL_INTERVAL, Result, Session, wait_for};
 
 /// With this setting, a shard that gives away its last slot joins the shard of the new owner. A
 /// repeated `remove-node --shard` would then no longer find it.

@@ -1,8 +1,8 @@
 //! The command line of `tsubame cluster`.
 
-use super::connection::{Connector, TlsFiles, password_from_env};
 use super::weights::Metric;
-use super::{Result, import, resize};
+use super::{import, resize};
+use crate::tools::common::CommonArgs;
 
 const DETAILS: &str = "\
 CLUSTER is the HOST:PORT of any node. NODE is a HOST:PORT, a node ID, or at least eight characters
@@ -21,48 +21,6 @@ pub(in crate::tools) struct Args {
     pub(super) common: CommonArgs,
     #[command(subcommand)]
     pub(super) action: Action,
-}
-
-#[derive(clap::Args)]
-pub(in crate::tools) struct CommonArgs {
-    /// Prints the planned changes without making them.
-    #[arg(long, global = true)]
-    pub(super) dry_run: bool,
-    /// Prints one JSON object instead of text.
-    #[arg(long, global = true)]
-    pub(super) json: bool,
-    /// The time limit for each step. It does not apply to the transfer of keys.
-    #[arg(long, global = true, value_name = "SECONDS", default_value_t = 300)]
-    pub(super) timeout: u32,
-    #[command(flatten)]
-    pub(super) connection: ConnectionArgs,
-}
-
-#[derive(clap::Args)]
-pub(in crate::tools) struct ConnectionArgs {
-    /// The ACL user. The password is read from REDISCLI_AUTH.
-    #[arg(long, global = true, value_name = "NAME", default_value = "default")]
-    user: String,
-    /// Connects with TLS. Each PORT must be a TLS port.
-    #[arg(long, global = true)]
-    tls: bool,
-    /// The certificate of the trusted authority, instead of the system's.
-    #[arg(long, global = true, value_name = "FILE")]
-    cacert: Option<String>,
-    /// The client certificate. Needs --cacert and --key.
-    #[arg(long, global = true, value_name = "FILE")]
-    cert: Option<String>,
-    /// The private key of the client certificate.
-    #[arg(long, global = true, value_name = "FILE")]
-    key: Option<String>,
-}
-
-impl ConnectionArgs {
-    pub(in crate::tools) fn connector(&self) -> Result<Connector> {
-        let files = TlsFiles { cacert: &self.cacert, cert: &self.cert, key: &self.key };
-        let tls = files.load(self.tls, "--")?;
-        Ok(Connector { user: self.user.clone(), password: password_from_env(), tls })
-    }
 }
 
 #[derive(clap::Subcommand)]

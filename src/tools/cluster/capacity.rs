@@ -4,9 +4,10 @@
 //! covers the nodes that cannot do so, and rejects an oversized plan before its first step.
 
 use super::plan::{Failover, Move, Plan, refuse};
-use super::topology::Member;
-use super::{Result, weights};
+use super::weights;
 use crate::server::slot_migrations::import_memory_max;
+use crate::tools::common::Result;
+use crate::tools::common::topology::Member;
 
 pub(super) const REMEDY: &str = "Raise that limit, or use --allow-eviction";
 

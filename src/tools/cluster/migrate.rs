@@ -11,9 +11,9 @@ use tsubame_cluster::SlotSet;
 use super::apply::{range_args, retry};
 use super::capacity::{self, REMEDY};
 use super::plan::{Move, Plan};
-use super::topology::{Cluster, Member};
-use super::{Error, Node, Result, Session, wait_for};
 use crate::server::slot_migrations::NO_ROOM_FOR_IMPORT;
+use crate::tools::common::topology::{Cluster, Member};
+use crate::tools::common::{Error, Node, Result, Session, wait_for};
 
 /// The number of slots in one migration. Each migration pauses writes once, and is the unit of
 /// progress that a failure loses.
@@ -54,6 +54,24 @@ pub(super) async fn is_running(node: &Node) -> Result<bool> {
         Err(error) if error.reply().is_some_and(|reply| reply.starts_with("ERR")) => Ok(false),
         Err(error) => Err(error),
     }
+}
+
+/// Like [`Cluster::load`], but first waits for running slot migrations, which an interrupted
+/// command may have left, and for the nodes to agree on the owners of the slots.
+pub(super) async fn load_stable(session: &Session, address: &str) -> Result<Cluster> {
+    let mut cluster = Cluster { members: Vec::new() };
+    let goal = "slot migrations to end and the nodes to agree on the owners of the slots";
+    wait_for(goal, session.timeout, async || {
+        cluster = Cluster::load(&session.connector, address).await?;
+        for (_, node) in cluster.reachable() {
+            if is_running(node).await? {
+                return Ok(false);
+            }
+        }
+        Ok(cluster.find_disagreeing().await?.is_none())
+    })
+    .await?;
+    Ok(cluster)
 }
 
 /// Performs the moves, which must be sorted by source. The sources work in parallel.

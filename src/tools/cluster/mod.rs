@@ -8,88 +8,23 @@ mod apply;
 mod args;
 mod balance;
 mod capacity;
-mod connection;
-mod deployment;
+mod describe;
 mod import;
 mod migrate;
 mod placement;
 mod plan;
-mod report;
 mod resize;
 mod status;
-mod topology;
 mod weights;
 
 use std::io;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
-
-use signal_hook::consts::{SIGINT, SIGTERM};
+use std::time::Duration;
 
 use self::args::Action;
-pub(super) use self::args::{Args, CommonArgs, ConnectionArgs};
-pub(super) use self::connection::{
-    Connector, Info, Node, RawStream, password_from_env, tls_settings,
-};
-pub(super) use self::deployment::Deployment;
+pub(super) use self::args::Args;
 use self::plan::Plan;
-pub(super) use self::report::{Report, describe_slots};
-use self::topology::Cluster;
-
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-
-/// Why a subcommand failed.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum Error {
-    /// No TCP connection could be opened. The node may not have started yet.
-    #[error("{address}: {error}")]
-    Unreachable { address: String, error: io::Error },
-    #[error("{address}: {command} failed: {error}")]
-    Command { address: String, command: String, error: tsubame_client::Error },
-    #[error("timed out waiting for {0}")]
-    Timeout(String),
-    #[error("interrupted")]
-    Interrupted,
-    #[error("{0}")]
-    Other(String),
-}
-
-impl Error {
-    /// Returns the error reply, if a node sent one.
-    fn reply(&self) -> Option<&str> {
-        match self {
-            Self::Command { error: tsubame_client::Error::Server(reply), .. } => Some(reply.text()),
-            _ => None,
-        }
-    }
-}
-
-impl From<Error> for io::Error {
-    fn from(error: Error) -> Self {
-        io::Error::other(error.to_string())
-    }
-}
-
-pub(super) type Result<T, E = Error> = std::result::Result<T, E>;
-
-/// What all steps of a subcommand share.
-pub(super) struct Session {
-    pub(super) connector: Connector,
-    pub(super) report: Report,
-    /// The time limit for each step.
-    pub(super) timeout: Duration,
-}
-
-impl Session {
-    pub(super) fn new(common: &CommonArgs) -> Result<Self> {
-        Ok(Self {
-            connector: common.connection.connector()?,
-            report: Report::new(common.json, common.dry_run),
-            timeout: Duration::from_secs(common.timeout.into()),
-        })
-    }
-}
+use super::common::topology::{self, Cluster};
+use super::common::{Connector, Error, Interrupt, Report, Result, Session, block_on};
 
 pub(super) fn run(args: Args) -> io::Result<()> {
     let Args { common, action } = args;
@@ -113,22 +48,22 @@ async fn run_action(session: &Session, action: Action) -> Result<()> {
         Action::Create { replicas, nodes } => return create_with(session, &nodes, replicas).await,
         Action::Resize(args) => return resize::run(session, &args).await,
         Action::AddNode { cluster, nodes, shards, no_rebalance, allow_eviction } => {
-            let mut cluster = Cluster::load_stable(session, &cluster).await?;
+            let mut cluster = migrate::load_stable(session, &cluster).await?;
             let new = cluster.add_candidates(topology::connect_all(session, &nodes).await?).await?;
             let mut plan = plan::add_nodes(&mut cluster.members, &new, shards, !no_rebalance)?;
             plan.allows_eviction = allow_eviction;
             (cluster, plan)
         }
         Action::RemoveNode { cluster, nodes, shard, discard_slots, allow_eviction } => {
-            let mut cluster = Cluster::load_stable(session, &cluster).await?;
+            let mut cluster = migrate::load_stable(session, &cluster).await?;
             let removed = cluster.find_departing(session, &nodes).await?;
             let mut plan = plan::remove_nodes(&mut cluster.members, removed, shard, discard_slots)?;
             plan.allows_eviction = allow_eviction;
             (cluster, plan)
         }
         Action::Rebalance { cluster, by, threshold, sample, allow_eviction } => {
-            let mut cluster = Cluster::load_stable(session, &cluster).await?;
-            plan::check_can_migrate(&cluster.members)?;
+            let mut cluster = migrate::load_stable(session, &cluster).await?;
+            topology::check_can_migrate(&cluster.members)?;
             let weights =
                 weights::measure(&cluster, by, Duration::from_secs(sample.into())).await?;
             let tolerance = if by == weights::Metric::Slots { 0.0 } else { f64::from(threshold) };
@@ -171,7 +106,7 @@ async fn create_with(session: &Session, nodes: &[String], replicas: usize) -> Re
     }
     let nodes = topology::connect_all(session, nodes).await?;
     let seed = topology::find_seed(&nodes).await?;
-    let mut cluster = Cluster::load_stable(session, &seed).await?;
+    let mut cluster = migrate::load_stable(session, &seed).await?;
     let listed = cluster.add_candidates(nodes).await?;
     let plan = plan::create(&mut cluster.members, &listed, shards)?;
     if shards < 3 && replicas > 0 && !plan.assignments.is_empty() {
@@ -189,7 +124,7 @@ async fn execute(session: &Session, cluster: &Cluster, plan: &Plan) -> Result<()
 /// Prints the steps of a plan, and performs them unless this is a dry run.
 async fn perform(session: &Session, cluster: &Cluster, plan: &Plan) -> Result<()> {
     let report = &session.report;
-    report.describe(&cluster.members, plan);
+    describe::describe(report, &cluster.members, plan);
     placement::shared_locations(&cluster.members).for_each(|warning| report.warn(warning));
     capacity::check(&cluster.members, plan).await?;
     if report.is_dry_run { Ok(()) } else { apply::run(session, cluster, plan).await }
@@ -202,60 +137,4 @@ fn summarize(report: &Report, cluster: &Cluster) {
     let members = cluster.members.iter().filter(|member| !member.is_leaving);
     let shards = members.clone().filter(|member| !member.slots.is_empty()).count();
     report.say(&format!("The cluster has {shards} shard(s) and {} node(s).", members.count()));
-}
-
-/// Calls `is_done` until it returns `true` or an error.
-pub(super) async fn wait_for(
-    goal: &str,
-    timeout: Duration,
-    mut is_done: impl AsyncFnMut() -> Result<bool>,
-) -> Result<()> {
-    let started = Instant::now();
-    while !is_done().await? {
-        if started.elapsed() > timeout {
-            return Err(Error::Timeout(goal.to_owned()));
-        }
-        // Long waits poll less often.
-        tokio::time::sleep((started.elapsed() / 20).clamp(POLL_INTERVAL, POLL_INTERVAL * 25)).await;
-    }
-    Ok(())
-}
-
-/// Runs a future on the calling thread.
-pub(super) fn block_on<T>(future: impl Future<Output = T>) -> io::Result<T> {
-    Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(future))
-}
-
-/// Records SIGINT and SIGTERM.
-pub(super) struct Interrupt(Arc<AtomicBool>);
-
-impl Interrupt {
-    pub(super) fn register() -> io::Result<Self> {
-        let flag = Arc::new(AtomicBool::new(false));
-        for signal in [SIGINT, SIGTERM] {
-            signal_hook::flag::register(signal, flag.clone())?;
-        }
-        Ok(Self(flag))
-    }
-
-    /// Returns `true` if a signal has arrived since the last call.
-    fn take(&self) -> bool {
-        self.0.swap(false, Ordering::Relaxed)
-    }
-
-    /// Runs `work` until it ends or a signal arrives.
-    pub(super) async fn or<T, E: From<Error>>(
-        &self,
-        work: impl Future<Output = Result<T, E>>,
-    ) -> Result<T, E> {
-        let signal = async {
-            while !self.take() {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-        };
-        tokio::select! {
-            result = work => result,
-            () = signal => Err(Error::Interrupted.into()),
-        }
-    }
 }

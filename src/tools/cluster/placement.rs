@@ -1,7 +1,7 @@
 //! Chooses roles so that the failure of one host or zone affects as few nodes of a shard as
 //! possible. Nodes are identified by their index in a slice of members.
 
-use super::topology::Member;
+use crate::tools::common::topology::Member;
 
 /// Sharing a host is worse than any number of shared zones.
 const HOST_COST: u32 = 1000;
@@ -120,8 +120,8 @@ mod tests {
     use rand::rngs::StdRng;
     use rand::seq::SliceRandom;
 
-    use super::super::topology::test_member;
     use super::*;
+    use crate::tools::common::topology::test_member;
 
     #[test]
     fn shards_span_hosts_and_zones_in_any_order_of_the_nodes() {

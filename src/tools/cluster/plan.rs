@@ -5,9 +5,10 @@
 
 use tsubame_cluster::{SLOTS, SlotSet};
 
+use super::balance;
 use super::placement::{assign_replicas, choose_primaries, replicas_of};
-use super::topology::{Member, unassigned_slots};
-use super::{Error, Result, balance};
+use crate::tools::common::topology::{Member, check_can_migrate, unassigned_slots};
+use crate::tools::common::{Error, Result};
 
 pub(super) const EQUAL_WEIGHTS: &[f64] = &[1.0; SLOTS as usize];
 
@@ -287,25 +288,6 @@ pub(super) fn promote(
     Ok(Failover { primary, replica, option })
 }
 
-/// Checks that every slot has a reachable owner, and that no manual migration is in progress.
-pub(super) fn check_can_migrate(members: &[Member]) -> Result<()> {
-    for member in members {
-        if has_slots(member) && !member.is_up() {
-            member.node()?;
-        }
-        if member.has_open_slots {
-            return refuse(format!(
-                "{} has importing or migrating slots. Close them with `redis-cli --cluster fix`",
-                member.address
-            ));
-        }
-    }
-    match unassigned_slots(members).len() {
-        0 => Ok(()),
-        count => refuse(format!("{count} slot(s) have no owner")),
-    }
-}
-
 /// Distributes the slots of `primaries` and `homeless` among `primaries`.
 fn redistribute(
     members: &mut [Member],
@@ -341,9 +323,9 @@ pub(super) fn assign_shares(
 
 #[cfg(test)]
 mod tests {
-    use super::super::Info;
-    use super::super::topology::test_member;
     use super::*;
+    use crate::tools::common::Info;
+    use crate::tools::common::topology::test_member;
 
     /// Returns the primaries 0 to 2, and their replicas 3 to 5. The nodes in `failed` are down.
     fn cluster(failed: &[usize]) -> Vec<Member> {

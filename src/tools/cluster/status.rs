@@ -2,8 +2,9 @@
 
 use serde_json::{Value, json};
 
-use super::topology::{Cluster, Member, unassigned_slots};
-use super::{Error, Result, Session, migrate, placement};
+use super::{migrate, placement};
+use crate::tools::common::topology::{Cluster, Member, unassigned_slots};
+use crate::tools::common::{Error, Result, Session};
 
 const COLUMNS: [&str; 9] =
     ["NODE", "ID", "ROLE", "SLOTS", "KEYS", "MEMORY", "OPS/S", "LAG", "ZONE"];

@@ -8,8 +8,8 @@ use tsubame_client::{Batch, Value};
 use tsubame_cluster::SLOTS;
 
 use super::migrate::fields;
-use super::topology::{Cluster, Member};
-use super::{Error, Node, Result};
+use crate::tools::common::topology::{Cluster, Member};
+use crate::tools::common::{Error, Node, Result};
 
 /// The number of keys per slot whose size is measured.
 const SAMPLES_PER_SLOT: usize = 8;

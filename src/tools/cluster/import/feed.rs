@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use tsubame_client::{Event, Message, Subscription};
 
 use super::keys::Key;
-use crate::tools::cluster::{Error, Node, Result, wait_for};
+use crate::tools::common::{Error, Node, Result, wait_for};
 
 pub(super) const SETTING: &str = "notify-keyspace-events";
 /// Key events of all classes.

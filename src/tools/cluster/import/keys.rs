@@ -11,8 +11,7 @@ use tsubame_storage::keyspace::{FromConfig, Obj, ValueRef};
 use tsubame_storage::rdb::{self, Decoded, Encoder, Format};
 use tsubame_types::Limits;
 
-use crate::tools::cluster::Deployment;
-use crate::tools::cluster::{Error, Result};
+use crate::tools::common::{Deployment, Error, Result};
 
 /// The number of keys in a batch. The tool holds the values of one batch from each side in memory.
 pub(super) const BATCH_KEYS: usize = 256;

@@ -17,10 +17,10 @@ use tsubame_client::ScanOptions;
 
 use self::feed::Feed;
 use self::keys::{BATCH_KEYS, Database, Key};
-use super::Deployment;
 use super::apply::restore_functions;
-use super::connection::TlsFiles;
-use super::{Connector, Error, Interrupt, POLL_INTERVAL, Result, Session};
+use crate::tools::common::{
+    Connector, Deployment, Error, Interrupt, POLL_INTERVAL, Result, Session, TlsFiles,
+};
 
 const DETAILS: &str = "\
 Set the password of the source in the environment variable TSUBAME_SOURCE_AUTH. The source must be

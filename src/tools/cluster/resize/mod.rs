@@ -6,8 +6,9 @@
 mod stages;
 
 use self::stages::{STAGES, Target};
-use super::topology::{self, Cluster, Member, unassigned_slots};
-use super::{Error, Result, Session, perform, plan, summarize};
+use super::{migrate, perform, plan, summarize};
+use crate::tools::common::topology::{self, Cluster, Member, unassigned_slots};
+use crate::tools::common::{Error, Result, Session};
 
 #[derive(clap::Args)]
 pub(in crate::tools) struct Args {
@@ -71,7 +72,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<()> {
 /// Reads the cluster. Waits for all listed nodes to accept connections.
 async fn load(session: &Session, args: &Args) -> Result<(Cluster, Target)> {
     let nodes = topology::connect_all(session, &args.nodes).await?;
-    let mut cluster = Cluster::load_stable(session, &topology::find_seed(&nodes).await?).await?;
+    let mut cluster = migrate::load_stable(session, &topology::find_seed(&nodes).await?).await?;
     let nodes = cluster.add_candidates(nodes).await?;
     Ok((cluster, Target { nodes, replicas: args.replicas }))
 }
@@ -82,7 +83,7 @@ async fn check_health(cluster: &Cluster, target: &Target) -> Result<()> {
     if !unassigned_slots(&cluster.members).is_empty() {
         return Ok(());
     }
-    plan::check_can_migrate(&cluster.members)?;
+    topology::check_can_migrate(&cluster.members)?;
     for member in target.nodes.iter().map(|at| &cluster.members[*at]) {
         member.node()?;
     }

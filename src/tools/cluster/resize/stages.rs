@@ -5,10 +5,11 @@ use std::cmp::Reverse;
 
 use tsubame_cluster::SlotSet;
 
+use crate::tools::cluster::balance;
 use crate::tools::cluster::placement::{assign_replicas, choose_primaries, replicas_of};
 use crate::tools::cluster::plan::{self, EQUAL_WEIGHTS, Move, Plan, has_slots, refuse, select};
-use crate::tools::cluster::topology::{Member, unassigned_slots};
-use crate::tools::cluster::{Result, balance};
+use crate::tools::common::Result;
+use crate::tools::common::topology::{Member, unassigned_slots};
 
 type Stage = fn(&mut [Member], &Target) -> Result<Plan>;
 
@@ -170,7 +171,7 @@ mod tests {
     use rand::seq::SliceRandom;
 
     use super::*;
-    use crate::tools::cluster::topology::test_member;
+    use crate::tools::common::topology::test_member;
 
     /// Returns `count` nodes. The first ones form a cluster, with random roles.
     fn cluster(count: usize, shards: usize, replicas: usize, seed: u64) -> Vec<Member> {

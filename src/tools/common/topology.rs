@@ -5,41 +5,41 @@ use std::collections::BTreeMap;
 use tokio::task::JoinSet;
 use tsubame_cluster::{NodeId, SLOTS, SlotSet};
 
-use super::{Connector, Error, Info, Node, Result, Session, migrate, wait_for};
+use super::{Connector, Error, Info, Node, Result, Session, wait_for};
 
 /// The shortest part of a node ID that names a node.
 const ID_PREFIX_LEN_MIN: usize = 8;
 
 /// A node, as `CLUSTER NODES` and the node itself describe it.
 #[derive(Debug, Clone)]
-pub(super) struct Member {
-    pub(super) id: NodeId,
+pub(crate) struct Member {
+    pub(crate) id: NodeId,
     /// `HOST:PORT`, for messages.
-    pub(super) address: String,
-    pub(super) ip: String,
+    pub(crate) address: String,
+    pub(crate) ip: String,
     hostname: String,
     port: u16,
-    pub(super) bus_port: u16,
+    pub(crate) bus_port: u16,
     /// The value of `availability-zone`, or an empty string.
-    pub(super) zone: String,
-    pub(super) primary: Option<NodeId>,
-    pub(super) slots: SlotSet,
+    pub(crate) zone: String,
+    pub(crate) primary: Option<NodeId>,
+    pub(crate) slots: SlotSet,
     /// The cluster suspects or has agreed that the node is down.
-    pub(super) is_failed: bool,
+    pub(crate) is_failed: bool,
     /// The node has slots in the importing or migrating state of `CLUSTER SETSLOT`.
-    pub(super) has_open_slots: bool,
+    pub(crate) has_open_slots: bool,
     /// The node is not in the cluster yet.
-    pub(super) is_joining: bool,
+    pub(crate) is_joining: bool,
     /// The plan removes the node.
-    pub(super) is_leaving: bool,
+    pub(crate) is_leaving: bool,
     /// The connection, or the reason why there is none.
-    pub(super) node: Result<Node, String>,
-    pub(super) info: Info,
+    pub(crate) node: Result<Node, String>,
+    pub(crate) info: Info,
 }
 
 impl Member {
     /// Parses a line of `CLUSTER NODES`.
-    pub(super) fn parse(line: &str) -> Option<Self> {
+    pub(crate) fn parse(line: &str) -> Option<Self> {
         let fields: Vec<&str> = line.split(' ').collect();
         let [id, endpoint, flags, primary, _, _, _, _, ranges @ ..] = &fields[..] else {
             return None;
@@ -73,25 +73,25 @@ impl Member {
         })
     }
 
-    pub(super) fn node(&self) -> Result<&Node> {
+    pub(crate) fn node(&self) -> Result<&Node> {
         self.node.as_ref().map_err(|cause| Error::Other(cause.clone()))
     }
 
     /// Returns `true` if the node has answered the tool.
-    pub(super) fn is_up(&self) -> bool {
+    pub(crate) fn is_up(&self) -> bool {
         !self.info.text("role").is_empty()
     }
 
     /// Returns the ID of the primary of the node's shard.
-    pub(super) fn shard(&self) -> NodeId {
+    pub(crate) fn shard(&self) -> NodeId {
         self.primary.unwrap_or(self.id)
     }
 
-    pub(super) fn is_replicating(&self) -> bool {
+    pub(crate) fn is_replicating(&self) -> bool {
         self.info.text("master_link_status") == "up"
     }
 
-    pub(super) fn replication_offset(&self) -> u64 {
+    pub(crate) fn replication_offset(&self) -> u64 {
         self.info.number("master_repl_offset")
     }
 
@@ -127,7 +127,7 @@ impl Member {
         self
     }
 
-    pub(super) fn has_name(&self, name: &str) -> bool {
+    pub(crate) fn has_name(&self, name: &str) -> bool {
         let addresses = [&self.ip, &self.hostname].map(|host| join_address(host, self.port));
         name == self.address
             || addresses.iter().any(|address| address == name)
@@ -140,26 +140,45 @@ fn join_address(host: &str, port: u16) -> String {
 }
 
 /// The slots of each primary that has any.
-pub(super) type SlotOwners = BTreeMap<NodeId, SlotSet>;
+pub(crate) type SlotOwners = BTreeMap<NodeId, SlotSet>;
 
-pub(super) fn slot_owners(members: &[Member]) -> SlotOwners {
+pub(crate) fn slot_owners(members: &[Member]) -> SlotOwners {
     let owners = members.iter().filter(|member| !member.slots.is_empty());
     owners.map(|member| (member.id, member.slots.clone())).collect()
 }
 
 /// Returns the slots that no member serves.
-pub(super) fn unassigned_slots(members: &[Member]) -> SlotSet {
+pub(crate) fn unassigned_slots(members: &[Member]) -> SlotSet {
     members.iter().fold((0..SLOTS).collect(), |rest, member| rest.difference(&member.slots))
 }
 
+/// Checks that every slot has a reachable owner, and that no manual migration is in progress.
+pub(crate) fn check_can_migrate(members: &[Member]) -> Result<()> {
+    for member in members {
+        if !member.slots.is_empty() && !member.is_up() {
+            member.node()?;
+        }
+        if member.has_open_slots {
+            return Err(Error::Other(format!(
+                "{} has importing or migrating slots. Close them with `redis-cli --cluster fix`",
+                member.address
+            )));
+        }
+    }
+    match unassigned_slots(members).len() {
+        0 => Ok(()),
+        count => Err(Error::Other(format!("{count} slot(s) have no owner"))),
+    }
+}
+
 /// The cluster according to one node.
-pub(super) struct View {
+pub(crate) struct View {
     /// The node itself comes first. Nodes in a handshake are omitted.
-    pub(super) members: Vec<Member>,
+    pub(crate) members: Vec<Member>,
 }
 
 impl View {
-    pub(super) async fn read(node: &Node) -> Result<Self> {
+    pub(crate) async fn read(node: &Node) -> Result<Self> {
         let text: String = node.call("CLUSTER NODES", &[]).await?;
         let has_flag =
             |line: &str, flag| line.split(' ').nth(2).is_some_and(|it| it.contains(flag));
@@ -171,19 +190,19 @@ impl View {
         }
     }
 
-    pub(super) fn get(&self, id: NodeId) -> Option<&Member> {
+    pub(crate) fn get(&self, id: NodeId) -> Option<&Member> {
         self.members.iter().find(|member| member.id == id)
     }
 }
 
 /// The nodes of a cluster, with a connection to each that is reachable.
-pub(super) struct Cluster {
-    pub(super) members: Vec<Member>,
+pub(crate) struct Cluster {
+    pub(crate) members: Vec<Member>,
 }
 
 impl Cluster {
     /// Reads the cluster that the node at `address` belongs to.
-    pub(super) async fn load(connector: &Connector, address: &str) -> Result<Self> {
+    pub(crate) async fn load(connector: &Connector, address: &str) -> Result<Self> {
         let (seed, view) = Member::describe(connector.connect(address).await?).await?;
         let others = view.members.into_iter().skip(1);
         let tasks: JoinSet<_> = others.map(|member| member.connect(connector.clone())).collect();
@@ -193,32 +212,14 @@ impl Cluster {
         Ok(Self { members })
     }
 
-    /// Like [`Cluster::load`], but first waits for running slot migrations, which an interrupted
-    /// command may have left, and for the nodes to agree on the owners of the slots.
-    pub(super) async fn load_stable(session: &Session, address: &str) -> Result<Self> {
-        let mut cluster = Self { members: Vec::new() };
-        let goal = "slot migrations to end and the nodes to agree on the owners of the slots";
-        wait_for(goal, session.timeout, async || {
-            cluster = Self::load(&session.connector, address).await?;
-            for (_, node) in cluster.reachable() {
-                if migrate::is_running(node).await? {
-                    return Ok(false);
-                }
-            }
-            Ok(cluster.find_disagreeing().await?.is_none())
-        })
-        .await?;
-        Ok(cluster)
-    }
-
     /// Iterates over the reachable nodes that remain in the cluster.
-    pub(super) fn reachable(&self) -> impl Iterator<Item = (&Member, &Node)> {
+    pub(crate) fn reachable(&self) -> impl Iterator<Item = (&Member, &Node)> {
         let members = self.members.iter().filter(|member| !member.is_leaving);
         members.filter_map(|member| Some((member, member.node.as_ref().ok()?)))
     }
 
     /// Returns a node that does not see the slots with the owners in `self.members`.
-    pub(super) async fn find_disagreeing(&self) -> Result<Option<&Member>> {
+    pub(crate) async fn find_disagreeing(&self) -> Result<Option<&Member>> {
         let owners = slot_owners(&self.members);
         for (member, node) in self.reachable() {
             if slot_owners(&View::read(node).await?.members) != owners {
@@ -229,7 +230,7 @@ impl Cluster {
     }
 
     /// Returns the index of the member with this address or ID.
-    pub(super) fn find(&self, name: &str) -> Result<usize> {
+    pub(crate) fn find(&self, name: &str) -> Result<usize> {
         self.try_find(name)?.ok_or_else(|| Error::Other(format!("{name} is not in the cluster")))
     }
 
@@ -243,7 +244,7 @@ impl Cluster {
 
     /// Returns the index of each node, after adding those that are not members yet. Fails if a node
     /// belongs to another cluster or has keys, which it would lose.
-    pub(super) async fn add_candidates(&mut self, nodes: Vec<Node>) -> Result<Vec<usize>> {
+    pub(crate) async fn add_candidates(&mut self, nodes: Vec<Node>) -> Result<Vec<usize>> {
         let mut indexes = Vec::new();
         for node in nodes {
             let (own, view) = Member::describe(node).await?;
@@ -268,7 +269,7 @@ impl Cluster {
 
     /// Returns the indexes of the nodes to remove. This includes a node that the cluster has
     /// already forgotten, but that still needs to be reset.
-    pub(super) async fn find_departing(
+    pub(crate) async fn find_departing(
         &mut self,
         session: &Session,
         names: &[String],
@@ -298,7 +299,7 @@ impl Cluster {
 }
 
 /// Connects to nodes, and waits for those that have not started yet.
-pub(super) async fn connect_all(session: &Session, addresses: &[String]) -> Result<Vec<Node>> {
+pub(crate) async fn connect_all(session: &Session, addresses: &[String]) -> Result<Vec<Node>> {
     let mut nodes = Vec::new();
     for address in addresses {
         let mut is_reported = false;
@@ -321,7 +322,7 @@ pub(super) async fn connect_all(session: &Session, addresses: &[String]) -> Resu
 }
 
 /// Returns the address of the first node that knows the most of an existing cluster.
-pub(super) async fn find_seed(nodes: &[Node]) -> Result<String> {
+pub(crate) async fn find_seed(nodes: &[Node]) -> Result<String> {
     let mut best = ((0, 0), String::new());
     for node in nodes {
         let members = View::read(node).await?.members;
@@ -335,7 +336,7 @@ pub(super) async fn find_seed(nodes: &[Node]) -> Result<String> {
 
 /// Returns a reachable member without slots, for tests of the planning code.
 #[cfg(test)]
-pub(super) fn test_member(number: usize, ip: &str, zone: &str) -> Member {
+pub(crate) fn test_member(number: usize, ip: &str, zone: &str) -> Member {
     let line = format!("{number:040x} {ip}:{number}@1 master - 0 0 0 connected");
     let member = Member::parse(&line).expect("a valid line");
     Member { zone: zone.to_owned(), info: Info::parse("role:master"), ..member }

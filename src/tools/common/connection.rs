@@ -19,12 +19,12 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the password from `REDISCLI_AUTH`, the variable that redis-cli also reads.
-pub(in crate::tools) fn password_from_env() -> Option<String> {
+pub(crate) fn password_from_env() -> Option<String> {
     std::env::var("REDISCLI_AUTH").ok()
 }
 
 /// Builds the TLS settings of a tool from the names and values of `tls-*` directives.
-pub(in crate::tools) fn tls_settings(directives: &[(String, String)]) -> Result<Tls, String> {
+pub(crate) fn tls_settings(directives: &[(String, String)]) -> Result<Tls, String> {
     let config = Config::default();
     for (name, value) in directives {
         let set = config.set(&[(name.as_bytes(), value.as_bytes())], SetContext::default());
@@ -34,15 +34,15 @@ pub(in crate::tools) fn tls_settings(directives: &[(String, String)]) -> Result<
 }
 
 /// The values of the options `--cacert`, `--cert` and `--key`.
-pub(super) struct TlsFiles<'a> {
-    pub(super) cacert: &'a Option<String>,
-    pub(super) cert: &'a Option<String>,
-    pub(super) key: &'a Option<String>,
+pub(crate) struct TlsFiles<'a> {
+    pub(crate) cacert: &'a Option<String>,
+    pub(crate) cert: &'a Option<String>,
+    pub(crate) key: &'a Option<String>,
 }
 
 impl TlsFiles<'_> {
     /// Returns the TLS settings if `is_enabled`. The names of the options start with `prefix`.
-    pub(super) fn load(&self, is_enabled: bool, prefix: &str) -> Result<Option<Tls>> {
+    pub(crate) fn load(&self, is_enabled: bool, prefix: &str) -> Result<Option<Tls>> {
         let needs = |option, other| Error::Other(format!("{prefix}{option} needs {prefix}{other}"));
         match (self.cacert, self.cert, self.key) {
             (_, Some(_), None) => return Err(needs("cert", "key")),
@@ -68,23 +68,23 @@ impl TlsFiles<'_> {
 }
 
 /// A TCP or TLS connection.
-pub(in crate::tools) type RawStream = Box<dyn Socket>;
+pub(crate) type RawStream = Box<dyn Socket>;
 
-pub(in crate::tools) trait Socket: AsyncRead + AsyncWrite + Unpin {}
+pub(crate) trait Socket: AsyncRead + AsyncWrite + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin> Socket for T {}
 
 /// How a tool connects and authenticates to nodes.
 #[derive(Clone)]
-pub(in crate::tools) struct Connector {
-    pub(in crate::tools) user: String,
-    pub(in crate::tools) password: Option<String>,
-    pub(in crate::tools) tls: Option<Tls>,
+pub(crate) struct Connector {
+    pub(crate) user: String,
+    pub(crate) password: Option<String>,
+    pub(crate) tls: Option<Tls>,
 }
 
 impl Connector {
     /// Connects to the node at `address`, which is `HOST:PORT`.
-    pub(in crate::tools) async fn connect(&self, address: &str) -> Result<Node> {
+    pub(crate) async fn connect(&self, address: &str) -> Result<Node> {
         let builder = self.builder(address)?.mode(Mode::Standalone);
         // This separates a node that is down from one that refuses the handshake.
         let socket = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
@@ -96,11 +96,7 @@ impl Connector {
     }
 
     /// Returns a client for one database of the server or the whole cluster at `address`.
-    pub(in crate::tools) async fn connect_to_keys(
-        &self,
-        address: &str,
-        database: u32,
-    ) -> Result<Client> {
+    pub(crate) async fn connect_to_keys(&self, address: &str, database: u32) -> Result<Client> {
         let builder = self.builder(address)?.database(database);
         builder.connect().await.map_err(|error| {
             Error::Other(format!("{address}: cannot use database {database}: {error}"))
@@ -108,7 +104,7 @@ impl Connector {
     }
 
     /// Opens a connection, with TLS if that is enabled, and sends nothing.
-    pub(in crate::tools) async fn connect_raw(&self, address: &str) -> io::Result<RawStream> {
+    pub(crate) async fn connect_raw(&self, address: &str) -> io::Result<RawStream> {
         let connect = async {
             let socket = TcpStream::connect(address).await?;
             let Some(tls) = &self.tls else { return Ok(Box::new(socket) as RawStream) };
@@ -151,43 +147,39 @@ impl Connector {
 
 /// A connection to one node. It reconnects by itself.
 #[derive(Debug, Clone)]
-pub(in crate::tools) struct Node {
-    pub(in crate::tools) address: String,
+pub(crate) struct Node {
+    pub(crate) address: String,
     /// The resolved address.
-    pub(super) peer: SocketAddr,
-    pub(in crate::tools) client: Client,
+    pub(crate) peer: SocketAddr,
+    pub(crate) client: Client,
 }
 
 impl Node {
     /// Sends `command`, which is a name with an optional subcommand, followed by `args`.
-    pub(in crate::tools) async fn call<T: FromReply>(
-        &self,
-        command: &str,
-        args: &[&str],
-    ) -> Result<T> {
+    pub(crate) async fn call<T: FromReply>(&self, command: &str, args: &[&str]) -> Result<T> {
         let request = args.iter().fold(self.client.cmd(command), |request, arg| request.arg(arg));
         request.as_().await.map_err(|error| self.error(command, error))
     }
 
     /// Like [`Node::call`], but ignores a successful reply.
-    pub(super) async fn run(&self, command: &str, args: &[&str]) -> Result<()> {
+    pub(crate) async fn run(&self, command: &str, args: &[&str]) -> Result<()> {
         self.call(command, args).await
     }
 
-    pub(in crate::tools) fn error(&self, command: &str, error: tsubame_client::Error) -> Error {
+    pub(crate) fn error(&self, command: &str, error: tsubame_client::Error) -> Error {
         Error::Command { address: self.address.clone(), command: command.to_owned(), error }
     }
 
-    pub(in crate::tools) async fn info(&self, section: &str) -> Result<Info> {
+    pub(crate) async fn info(&self, section: &str) -> Result<Info> {
         Ok(Info::parse(&self.call::<String>("INFO", &[section]).await?))
     }
 
-    pub(in crate::tools) async fn is_cluster_ok(&self) -> Result<bool> {
+    pub(crate) async fn is_cluster_ok(&self) -> Result<bool> {
         let info = Info::parse(&self.call::<String>("CLUSTER INFO", &[]).await?);
         Ok(info.text("cluster_state") == "ok")
     }
 
-    pub(in crate::tools) async fn config(&self, name: &str) -> Result<String> {
+    pub(crate) async fn config(&self, name: &str) -> Result<String> {
         let mut values: HashMap<String, String> = self.call("CONFIG GET", &[name]).await?;
         Ok(values.remove(name).unwrap_or_default())
     }
@@ -195,37 +187,37 @@ impl Node {
 
 /// The fields of an `INFO` reply.
 #[derive(Debug, Clone, Default)]
-pub(in crate::tools) struct Info(HashMap<String, String>);
+pub(crate) struct Info(HashMap<String, String>);
 
 impl Info {
-    pub(in crate::tools) fn parse(text: &str) -> Self {
+    pub(crate) fn parse(text: &str) -> Self {
         let fields = text.lines().filter_map(|line| line.split_once(':'));
         Self(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
     }
 
     /// Returns a field, or an empty string if it is missing.
-    pub(in crate::tools) fn text(&self, name: &str) -> &str {
+    pub(crate) fn text(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
     }
 
     /// Returns a field, or 0 if it is missing.
-    pub(in crate::tools) fn number(&self, name: &str) -> u64 {
+    pub(crate) fn number(&self, name: &str) -> u64 {
         self.text(name).parse().unwrap_or(0)
     }
 
     /// Returns a part of a field such as `keys=1,expires=0`, or 0 if it is missing.
-    pub(super) fn part(&self, name: &str, part: &str) -> u64 {
+    pub(crate) fn part(&self, name: &str, part: &str) -> u64 {
         let mut parts = self.text(name).split(',').filter_map(|pair| pair.split_once('='));
         parts.find(|pair| pair.0 == part).and_then(|pair| pair.1.parse().ok()).unwrap_or(0)
     }
 
     /// Returns the numbers of the databases that have keys.
-    pub(super) fn databases(&self) -> impl Iterator<Item = u32> {
+    pub(crate) fn databases(&self) -> impl Iterator<Item = u32> {
         self.0.keys().filter_map(|name| u32::from_str(name.strip_prefix("db")?).ok())
     }
 
     /// Returns the number of keys in all databases.
-    pub(in crate::tools) fn key_count(&self) -> u64 {
+    pub(crate) fn key_count(&self) -> u64 {
         self.databases().map(|database| self.part(&format!("db{database}"), "keys")).sum()
     }
 }

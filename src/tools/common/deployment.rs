@@ -5,30 +5,30 @@ use std::collections::BTreeSet;
 use futures_util::future::try_join_all;
 use tsubame_cluster::{SLOTS, SlotSet};
 
-use super::topology::{Cluster, SlotOwners, View, slot_owners};
-use super::{Connector, Error, Info, Node, Result, plan};
+use super::topology::{Cluster, SlotOwners, View, check_can_migrate, slot_owners};
+use super::{Connector, Error, Info, Node, Result};
 
 /// A standalone server, or a cluster in which every slot has a reachable owner.
-pub(in crate::tools) struct Deployment {
-    pub(in crate::tools) connector: Connector,
-    pub(in crate::tools) address: String,
-    pub(in crate::tools) primaries: Vec<Node>,
+pub(crate) struct Deployment {
+    pub(crate) connector: Connector,
+    pub(crate) address: String,
+    pub(crate) primaries: Vec<Node>,
     /// The slots of each primary. A standalone server has all.
-    pub(in crate::tools) slots: Vec<SlotSet>,
+    pub(crate) slots: Vec<SlotSet>,
     /// Empty for a standalone server.
-    pub(super) owners: SlotOwners,
+    pub(crate) owners: SlotOwners,
     /// The `run_id` of each primary.
     run_ids: Vec<String>,
 }
 
 impl Deployment {
-    pub(in crate::tools) async fn connect(connector: Connector, address: &str) -> Result<Self> {
+    pub(crate) async fn connect(connector: Connector, address: &str) -> Result<Self> {
         let node = connector.connect(address).await?;
         let (mut primaries, mut owners) = (vec![node.clone()], SlotOwners::new());
         let mut slots = vec![(0..SLOTS).collect()];
         if node.info("cluster").await?.number("cluster_enabled") == 1 {
             let members = Cluster::load(&connector, address).await?.members;
-            plan::check_can_migrate(&members)?;
+            check_can_migrate(&members)?;
             owners = slot_owners(&members);
             let serving = members.iter().filter(|member| !member.slots.is_empty());
             slots = serving.clone().map(|member| member.slots.clone()).collect();
@@ -45,11 +45,7 @@ impl Deployment {
     }
 
     /// Returns the sum over all primaries of a figure in one section of `INFO`.
-    pub(in crate::tools) async fn sum(
-        &self,
-        section: &str,
-        figure: impl Fn(&Info) -> u64,
-    ) -> Result<u64> {
+    pub(crate) async fn sum(&self, section: &str, figure: impl Fn(&Info) -> u64) -> Result<u64> {
         let mut total = 0;
         for node in &self.primaries {
             total += figure(&node.info(section).await?);
@@ -57,18 +53,18 @@ impl Deployment {
         Ok(total)
     }
 
-    pub(in crate::tools) async fn key_count(&self) -> Result<u64> {
+    pub(crate) async fn key_count(&self) -> Result<u64> {
         self.sum("keyspace", Info::key_count).await
     }
 
-    pub(in crate::tools) async fn calls(&self, commands: &[&str]) -> Result<u64> {
+    pub(crate) async fn calls(&self, commands: &[&str]) -> Result<u64> {
         self.sum("commandstats", |info| {
             commands.iter().map(|name| info.part(&format!("cmdstat_{name}"), "calls")).sum()
         })
         .await
     }
 
-    pub(in crate::tools) async fn databases(&self) -> Result<BTreeSet<u32>> {
+    pub(crate) async fn databases(&self) -> Result<BTreeSet<u32>> {
         let mut databases = BTreeSet::new();
         for node in &self.primaries {
             databases.extend(node.info("keyspace").await?.databases());
@@ -77,7 +73,7 @@ impl Deployment {
     }
 
     /// Returns the replication IDs, which a primary shares with its replicas.
-    pub(in crate::tools) async fn replication_ids(&self) -> Result<BTreeSet<String>> {
+    pub(crate) async fn replication_ids(&self) -> Result<BTreeSet<String>> {
         let mut ids = BTreeSet::new();
         for node in &self.primaries {
             ids.insert(node.info("replication").await?.text("master_replid").to_owned());
@@ -86,7 +82,7 @@ impl Deployment {
     }
 
     /// Fails if a primary may have lost keys or received some without a notification.
-    pub(in crate::tools) async fn check_unchanged(&self) -> Result<()> {
+    pub(crate) async fn check_unchanged(&self) -> Result<()> {
         self.check_primaries().await?;
         for node in self.primaries.iter().filter(|_| !self.owners.is_empty()) {
             let members = View::read(node).await?.members;
@@ -102,7 +98,7 @@ impl Deployment {
 
     /// Fails if a primary has restarted or is a replica. Otherwise, all earlier replies came from
     /// the processes that were running when the tool connected.
-    pub(in crate::tools) async fn check_primaries(&self) -> Result<()> {
+    pub(crate) async fn check_primaries(&self) -> Result<()> {
         let check = async |(node, run_id): (&Node, &String)| {
             let (server, replication) =
                 tokio::try_join!(node.info("server"), node.info("replication"))?;

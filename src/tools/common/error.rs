@@ -1,0 +1,37 @@
+//! The error type of the tools that connect to servers.
+
+use std::io;
+
+/// Why a subcommand failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    /// No TCP connection could be opened. The node may not have started yet.
+    #[error("{address}: {error}")]
+    Unreachable { address: String, error: io::Error },
+    #[error("{address}: {command} failed: {error}")]
+    Command { address: String, command: String, error: tsubame_client::Error },
+    #[error("timed out waiting for {0}")]
+    Timeout(String),
+    #[error("interrupted")]
+    Interrupted,
+    #[error("{0}")]
+    Other(String),
+}
+
+impl Error {
+    /// Returns the error reply, if a node sent one.
+    pub(crate) fn reply(&self) -> Option<&str> {
+        match self {
+            Self::Command { error: tsubame_client::Error::Server(reply), .. } => Some(reply.text()),
+            _ => None,
+        }
+    }
+}
+
+impl From<Error> for io::Error {
+    fn from(error: Error) -> Self {
+        io::Error::other(error.to_string())
+    }
+}
+
+pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
