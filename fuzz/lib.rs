@@ -3,7 +3,12 @@
 
 #![allow(dead_code, unreachable_pub, reason = "the targets use only part of the included code")]
 
+// The backup format imports `SlotSet` by this name.
+extern crate self as tsubame_cluster;
+
 pub mod aof;
+#[path = "../src/backup/format.rs"]
+pub mod backup_format;
 #[path = "../crates/cluster/src/message/mod.rs"]
 pub mod message;
 #[path = "../crates/cluster/src/node.rs"]

@@ -20,12 +20,19 @@ fn check(packet: &[u8]) {
     // Encoding can shrink a message: extensions may have excess padding, gossip with an invalid ID
     // is dropped, and only the header of an unknown message is kept.
     assert!(encoded.len() <= packet.len(), "the encoded message is longer than the input");
-    let kept = !matches!(message.body, Body::Heartbeat { invalid_gossip: 1.., .. } | Body::Unknown(_));
+    let kept =
+        !matches!(message.body, Body::Heartbeat { invalid_gossip: 1.., .. } | Body::Unknown(_));
     let again = Message::decode(&encoded).expect("an encoded message should decode");
     assert!(!kept || again == message, "the message did not round-trip");
     // Any other length is rejected.
-    assert!(Message::decode(&packet[..packet.len() - 1]).is_err(), "a truncated message was accepted");
-    assert!(Message::decode(&[packet, &[0]].concat()).is_err(), "a message with a trailing byte was accepted");
+    assert!(
+        Message::decode(&packet[..packet.len() - 1]).is_err(),
+        "a truncated message was accepted"
+    );
+    assert!(
+        Message::decode(&[packet, &[0]].concat()).is_err(),
+        "a message with a trailing byte was accepted"
+    );
 }
 
 fuzz_target!(|input: &[u8]| {

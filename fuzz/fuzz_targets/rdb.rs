@@ -5,7 +5,8 @@
 use libfuzzer_sys::fuzz_target;
 use tsubame_storage::keyspace::Entry;
 use tsubame_storage::rdb::{
-    Checksum, Decoded, Encoder, Format, Item, Parser, dump, dump_functions, restore, restore_functions,
+    Checksum, Decoded, Encoder, Format, Item, Parser, dump, dump_functions, restore,
+    restore_functions,
 };
 use tsubame_types::Limits;
 use tsubame_types::hash::HashLimits;
@@ -53,7 +54,9 @@ fn check_payload(version: u8, content: &[u8]) {
     let mut payload = [content, &[version, 0]].concat();
     payload.extend_from_slice(&Checksum::compute(&payload).to_le_bytes());
     check_functions(&payload);
-    let Ok(Decoded::Entry(entry)) = restore(&payload, b"key", None, &LIMITS(), 0, true) else { return };
+    let Ok(Decoded::Entry(entry)) = restore(&payload, b"key", None, &LIMITS(), 0, true) else {
+        return;
+    };
     let encoder = Encoder { format: Format::Valkey80, compress: version % 2 == 0 };
     let again = |entry: &Entry| {
         let written = dump(&encoder, entry.value()).expect("this format supports all types");

@@ -5,7 +5,9 @@
 use libfuzzer_sys::fuzz_target;
 use redis_protocol::resp2::decode::decode;
 use redis_protocol::resp2::types::OwnedFrame;
-use tsubame_base::protocol::{RequestLimits, ParseStatus, ProtocolError, PartialRequest, Span, parse_request};
+use tsubame_base::protocol::{
+    ParseStatus, PartialRequest, ProtocolError, RequestLimits, Span, parse_request,
+};
 
 /// When an overlong line is rejected depends on chunking. No line is overlong below this length.
 const INPUT_LEN_MAX: usize = 64 * 1024;
@@ -21,7 +23,11 @@ struct Outcome {
 
 /// Feeds `pieces` to the parser in order, as a connection does. With `waits_for_bytes`, parsing
 /// resumes only when the buffer has as many bytes as the parser asked for.
-fn feed<'a>(pieces: impl IntoIterator<Item = &'a [u8]>, limits: RequestLimits, waits_for_bytes: bool) -> Outcome {
+fn feed<'a>(
+    pieces: impl IntoIterator<Item = &'a [u8]>,
+    limits: RequestLimits,
+    waits_for_bytes: bool,
+) -> Outcome {
     let (mut buf, mut resume, mut requests) = (Vec::new(), None, Vec::new());
     for piece in pieces {
         buf.extend_from_slice(piece);
