@@ -18,15 +18,21 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
     ReqwestConnector,
 };
-use object_store::{ClientOptions, CredentialProvider, RetryConfig};
+use object_store::{ClientConfigKey, ClientOptions, CredentialProvider, RetryConfig};
 
 use super::store::describe;
 
 /// The size limit of a token or of the name of a role.
 const TOKEN_BYTES_MAX: usize = 16 << 10;
 
+/// The size limit of an endpoint, and of a bucket name with its prefix. S3 allows no longer key.
+const NAME_BYTES_MAX: usize = 1024;
+
 /// Creates a client for `bucket` without contacting the storage.
-pub(super) fn open(bucket: &str) -> Result<AmazonS3, String> {
+pub(super) fn open(bucket: &str, prefix: &str) -> Result<AmazonS3, String> {
+    if !fits_host_name(bucket) || bucket.len() + prefix.len() > NAME_BYTES_MAX {
+        return Err("the name of the bucket is invalid, or the prefix is too long".to_owned());
+    }
     std::env::vars_os().try_for_each(|(name, value)| check_variable(&name, &value))?;
     let builder = builder(bucket);
     // This client only obtains the credentials. `CredentialService` reads the token file for it.
@@ -47,12 +53,12 @@ fn check_variable(name: &OsStr, value: &OsStr) -> Result<(), String> {
     if !name.starts_with("AWS_") {
         return Ok(());
     }
+    let uri = || value.parse::<hyper::Uri>().ok().filter(|_| value.len() <= NAME_BYTES_MAX);
     let is_url = || {
-        let uri = value.parse::<hyper::Uri>().ok().filter(|_| reqwest::Url::parse(&value).is_ok());
+        let uri = uri().filter(|_| reqwest::Url::parse(&value).is_ok());
         uri.is_some_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")))
     };
-    let is_path = || value.starts_with('/') && value.parse::<hyper::Uri>().is_ok();
-    let is_label = || value.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_.".contains(&it));
+    let is_path = || value.starts_with('/') && uri().is_some();
     let expected = match name.to_ascii_lowercase().parse() {
         Ok(
             Key::Endpoint
@@ -61,8 +67,13 @@ fn check_variable(name: &OsStr, value: &OsStr) -> Result<(), String> {
             | Key::StsEndpoint
             | Key::ContainerCredentialsFullUri,
         ) if !is_url() => "a URL that starts with https:// or http://",
-        Ok(Key::Region | Key::DefaultRegion) if !is_label() => "the name of a region",
+        Ok(Key::Region | Key::DefaultRegion) if !fits_host_name(&value) => "the name of a region",
         Ok(Key::ContainerCredentialsRelativeUri) if !is_path() => "a path that starts with /",
+        Ok(Key::Client(ClientConfigKey::DefaultContentType))
+            if !is_ascii_line(value.as_bytes()) =>
+        {
+            "a media type"
+        }
         Ok(Key::Client(_) | Key::ContainerAuthorizationTokenFile | Key::WebIdentityTokenFile)
         | Err(_) => return Ok(()),
         Ok(_) if !is_ascii_line(value.as_bytes()) => {
@@ -84,6 +95,13 @@ fn builder(bucket: &str) -> AmazonS3Builder {
     let retry_timeout = Duration::from_secs(30);
     let retry = RetryConfig { max_retries: 3, retry_timeout, ..RetryConfig::default() };
     builder.with_allow_http(is_http).with_retry(retry)
+}
+
+/// Returns `true` if `name` is valid at the start of a host name.
+fn fits_host_name(name: &str) -> bool {
+    name.len() <= NAME_BYTES_MAX
+        && name.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_.".contains(&it))
+        && reqwest::Url::parse(&format!("https://{name}.example")).is_ok()
 }
 
 fn is_ascii_line(text: &[u8]) -> bool {
@@ -172,6 +190,11 @@ mod tests {
     use super::*;
 
     #[test]
+    fn names_that_s3_does_not_allow_are_refused() {
+        assert!(open("a~b", "").is_err() && open("bucket", &"a".repeat(1100)).is_err());
+    }
+
+    #[test]
     fn unusable_aws_variables_are_refused() {
         let is_valid =
             |name: &str, value: &str| check_variable(name.as_ref(), value.as_ref()).is_ok();
@@ -182,6 +205,7 @@ mod tests {
         assert!(!is_valid("AWS_METADATA_ENDPOINT", "ftp://example.com"));
         assert!(!is_valid("AWS_SECRET_ACCESS_KEY", "sécret"));
         assert!(!is_valid("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "?role"));
+        assert!(!is_valid("AWS_DEFAULT_CONTENT_TYPE", "téxt") && !is_valid("AWS_REGION", "a~b"));
         assert!(!is_valid("AWS_DEFAULT_REGION", "eu~west"));
     }
 }

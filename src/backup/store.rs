@@ -69,7 +69,7 @@ impl Store {
                 (Arc::new(files), Path::parse(path))
             }
             Ok(BackupUrl::S3 { bucket, prefix }) => {
-                (Arc::new(s3::open(bucket).map_err(invalid)?), Path::parse(prefix))
+                (Arc::new(s3::open(bucket, prefix).map_err(invalid)?), Path::parse(prefix))
             }
         };
         let prefix = prefix.map_err(|error| invalid(error.to_string()))?;
