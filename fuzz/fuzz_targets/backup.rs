@@ -1,5 +1,5 @@
-//! Fuzzes the decoders of backup manifests and segments. They must not panic, and an accepted object
-//! must round-trip.
+//! Fuzzes the decoders of backup manifests and segments. They must not panic, and an accepted
+//! object must round-trip.
 #![no_main]
 
 use bytes::Bytes;
