@@ -9,7 +9,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::cluster::{call_node, node_text};
-use crate::slot_migration::{await_state, ok, run};
+use crate::slot_migration::{await_state, info, ok, run};
 use crate::support::{Server, wait_until};
 
 pub(crate) const OPTIONS: &[&str] = &[
@@ -248,6 +248,22 @@ fn interrupted_command_continues_when_it_is_run_again() {
 }
 
 #[test]
+fn repeated_removal_restores_the_setting_that_an_interrupted_one_changed() {
+    let nodes: [Server; 2] = start_nodes();
+    let [a, b] = nodes.each_ref().map(address);
+    succeed(&format!("create --replicas 0 {a} {b}"));
+    let setting = || call_node(&nodes[1], "CONFIG GET cluster-allow-replica-migration");
+    ok(&nodes[1], "DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
+    let tool = spawn(&format!("remove-node {a} {b}"));
+    await_state(&nodes[1], "waiting-to-pause");
+    terminate(tool);
+    assert!(setting().contains("\"no\""));
+    ok(&nodes[1], "DEBUG SLOTMIGRATION PREVENT-PAUSE 0");
+    succeed(&format!("remove-node {a} {b}"));
+    assert!(setting().contains("\"yes\""));
+}
+
+#[test]
 fn nodes_that_would_lose_keys_are_refused() {
     let nodes: [Server; 3] = start_nodes();
     let [a, b, c] = nodes.each_ref().map(address);
@@ -277,14 +293,51 @@ fn large_keys_that_a_sample_misses_count_towards_the_capacity() {
 }
 
 #[test]
+fn keys_that_the_estimate_misses_stay_with_their_source() {
+    let nodes: [Server; 2] = start_nodes();
+    let [a, b] = nodes.each_ref().map(address);
+    succeed(&format!("create --replicas 0 {a}"));
+    // The slot of `{a}` moves, and that of `{b}` stays. Only database 0 is sampled.
+    ok(&nodes[0], "DEBUG POPULATE 100 {b} 100000");
+    ok(&nodes[0], "DEBUG POPULATE 100 {a}");
+    ok(&nodes[0], "DEBUG POPULATE 200 key");
+    let client = &mut nodes[0].client();
+    run(client, "SELECT 1");
+    run(client, "DEBUG POPULATE 200 {a} 100000");
+    let limit = info(&nodes[1], "used_memory") + 10_000_000;
+    ok(&nodes[1], &format!("CONFIG SET maxmemory {limit} maxmemory-policy allkeys-lru"));
+    fail(&format!("add-node {a} {b}"), "do not fit into the target's maxmemory. Raise");
+    assert_eq!(info(&nodes[1], "evicted_keys"), 0);
+    assert_eq!(run(client, "DBSIZE"), ":200");
+    assert_ne!(call_node(&nodes[1], "DBSIZE"), ":0");
+
+    // Imported keys are evicted only after the handover, so they must fit in any case.
+    ok(&nodes[1], "DEBUG POPULATE 200 {d} 100000");
+    ok(&nodes[1], &format!("CONFIG SET maxmemory {}", limit + 20_000_000));
+    fail(&format!("add-node {a} {b}"), "--allow-eviction");
+    succeed(&format!("add-node {a} {b} --allow-eviction"));
+    assert!(info(&nodes[1], "evicted_keys") > 0);
+}
+
+#[test]
+fn slots_do_not_move_to_a_shard_whose_replica_has_less_memory() {
+    let nodes: [Server; 3] = start_nodes();
+    let [a, b, c] = nodes.each_ref().map(address);
+    succeed(&format!("create --replicas 0 {a}"));
+    ok(&nodes[2], "CONFIG SET maxmemory 100mb");
+    fail(&format!("add-node {a} {b} {c}"), "a lower maxmemory than its primary");
+}
+
+#[test]
 fn primary_is_not_replaced_by_a_replica_that_would_evict_its_keys() {
     let nodes: [Server; 2] = start_nodes();
     let [a, b] = nodes.each_ref().map(address);
     succeed(&format!("create --replicas 1 {a} {b}"));
-    ok(&nodes[1], "CONFIG SET maxmemory 8mb maxmemory-policy allkeys-lru");
-    assert_eq!(call_node(&nodes[0], "SETRANGE large 10000000 x"), ":10000001");
-    wait_until("the key is replicated", || call_node(&nodes[1], "DBSIZE") == ":1");
-    fail(&format!("remove-node {a} {a}"), "exceeds its maxmemory");
+    let limit = info(&nodes[1], "used_memory") + 10_000_000;
+    ok(&nodes[1], &format!("CONFIG SET maxmemory {limit} maxmemory-policy allkeys-lru"));
+    // This command is not replicated, so the replica is as small as before a synchronization.
+    ok(&nodes[0], "DEBUG POPULATE 200 key 100000");
+    fail(&format!("remove-node {a} {a}"), "would exceed its maxmemory");
 }
 
 #[test]
@@ -320,13 +373,17 @@ fn replica_is_not_reset_after_its_primary_has_restarted() {
 }
 
 #[test]
-fn new_node_loses_the_users_that_the_cluster_lacks() {
-    let nodes: [Server; 2] = start_nodes();
-    let [a, b] = nodes.each_ref().map(address);
-    succeed(&format!("create --replicas 0 {a}"));
-    ok(&nodes[1], "ACL SETUSER revoked on >old");
-    succeed(&format!("add-node {a} {b} --no-rebalance"));
-    assert_eq!(call_node(&nodes[1], "ACL USERS"), call_node(&nodes[0], "ACL USERS"));
+fn new_node_loses_only_the_users_that_no_primary_has() {
+    let nodes: [Server; 3] = start_nodes();
+    let [a, b, c] = nodes.each_ref().map(address);
+    succeed(&format!("create --replicas 0 {a} {b}"));
+    // Whichever primary the users are copied from, it lacks one of them.
+    for (primary, user) in nodes.iter().zip(["first", "second"]) {
+        [primary, &nodes[2]].iter().for_each(|node| ok(node, &format!("ACL SETUSER {user} on")));
+    }
+    ok(&nodes[2], "ACL SETUSER revoked on >old");
+    succeed(&format!("add-node {a} {c} --no-rebalance"));
+    assert_eq!(call_node(&nodes[2], "ACL USERS"), r#"["default", "first", "second"]"#);
 }
 
 #[test]

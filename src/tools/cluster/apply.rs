@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 use tsubame_client::Value;
 use tsubame_cluster::SlotSet;
 
+use super::migrate;
 use super::plan::{Failover, Plan};
-use super::topology::{Cluster, Member, View};
-use super::{Error, Node, POLL_INTERVAL, Result, Session, migrate, wait_for};
+use crate::tools::common::topology::{Cluster, Member, View};
+use crate::tools::common::{Error, Node, POLL_INTERVAL, Result, Session, wait_for};
 
 /// With this setting, a shard that gives away its last slot joins the shard of the new owner. A
 /// repeated `remove-node --shard` would then no longer find it.
@@ -27,7 +28,7 @@ pub(super) async fn run(session: &Session, cluster: &Cluster, plan: &Plan) -> Re
     }
     if let Some((source, targets)) = &plan.copies {
         for &target in targets {
-            copy_users(session, members[*source].node()?, members[target].node()?).await?;
+            copy_users(session, cluster, members[*source].node()?, members[target].node()?).await?;
             copy_functions(members[*source].node()?, members[target].node()?, "REPLACE").await?;
         }
     }
@@ -35,6 +36,9 @@ pub(super) async fn run(session: &Session, cluster: &Cluster, plan: &Plan) -> Re
         fail_over(session, members, failover).await?;
     }
     for &(replica, primary) in &plan.replicas {
+        if !members[replica].is_joining {
+            restore_replica_migration(cluster, &members[replica]).await?;
+        }
         let (node, id) = (members[replica].node()?, members[primary].id);
         retry(session, node, "CLUSTER REPLICATE", &[id.as_str()]).await?;
     }
@@ -47,11 +51,8 @@ pub(super) async fn run(session: &Session, cluster: &Cluster, plan: &Plan) -> Re
     if plan.failovers.iter().all(|failover| failover.option.is_none()) {
         wait_for_replicas(session, cluster).await?;
     }
-    let reconfigured = move_slots(session, cluster, plan).await?;
+    move_slots(session, cluster, plan).await?;
     remove_live(session, cluster).await?;
-    for node in reconfigured {
-        node.run("CONFIG SET", &[REPLICA_MIGRATION, "yes"]).await?;
-    }
     wait_until_serving(session, cluster).await
 }
 
@@ -127,26 +128,17 @@ async fn forget_failed(session: &Session, cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Migrates the slots, and waits until all nodes know their owners. Returns the nodes on which it
-/// has disabled [`REPLICA_MIGRATION`].
-async fn move_slots<'a>(
-    session: &Session,
-    cluster: &'a Cluster,
-    plan: &Plan,
-) -> Result<Vec<&'a Node>> {
-    let mut reconfigured = Vec::new();
+/// Migrates the slots, and waits until all nodes know their owners.
+async fn move_slots(session: &Session, cluster: &Cluster, plan: &Plan) -> Result<()> {
+    let members = &cluster.members;
+    let sources = plan.moves.iter().map(|it| &members[it.source]);
+    let is_emptied =
+        |member: &&Member| sources.clone().any(|it| it.slots.is_empty() && it.id == member.shard());
+    let emptied = members.iter().filter(|member| member.is_up()).filter(is_emptied);
+    for member in emptied.clone() {
+        member.node()?.run("CONFIG SET", &[REPLICA_MIGRATION, "no"]).await?;
+    }
     if !plan.moves.is_empty() {
-        let members = &cluster.members;
-        let emptied =
-            plan.moves.iter().map(|it| &members[it.source]).filter(|it| it.slots.is_empty());
-        let is_emptied = |member: &&Member| emptied.clone().any(|it| it.id == member.shard());
-        for member in members.iter().filter(|member| member.is_up()).filter(is_emptied) {
-            let node = member.node()?;
-            if node.config(REPLICA_MIGRATION).await? == "yes" {
-                node.run("CONFIG SET", &[REPLICA_MIGRATION, "no"]).await?;
-                reconfigured.push(node);
-            }
-        }
         // A new node refuses requests at first, so clients must not be redirected to it yet.
         wait_until_serving(session, cluster).await?;
     }
@@ -155,7 +147,25 @@ async fn move_slots<'a>(
         Ok(cluster.find_disagreeing().await?.is_none())
     })
     .await?;
-    Ok(reconfigured)
+    for member in emptied.filter(|member| !member.is_leaving) {
+        restore_replica_migration(cluster, member).await?;
+    }
+    Ok(())
+}
+
+/// Enables [`REPLICA_MIGRATION`] on `member` if all primaries with slots have it. An interrupted
+/// run may have disabled it, so the node's own former value is unknown.
+async fn restore_replica_migration(cluster: &Cluster, member: &Member) -> Result<()> {
+    let node = member.node()?;
+    if node.config(REPLICA_MIGRATION).await? != "no" {
+        return Ok(());
+    }
+    for (_, owner) in cluster.reachable().filter(|(other, _)| !other.slots.is_empty()) {
+        if owner.config(REPLICA_MIGRATION).await? != "yes" {
+            return Ok(());
+        }
+    }
+    node.run("CONFIG SET", &[REPLICA_MIGRATION, "yes"]).await
 }
 
 /// Removes the leaving nodes that are up.
@@ -176,8 +186,13 @@ fn live_leaving(cluster: &Cluster) -> impl Iterator<Item = &Member> + Clone {
     cluster.members.iter().filter(|member| member.is_leaving && member.is_up())
 }
 
-/// Gives `target` exactly the ACL users of `source`.
-async fn copy_users(session: &Session, source: &Node, target: &Node) -> Result<()> {
+/// Gives `target` the ACL users of `source`, and deletes those that no primary with slots has.
+async fn copy_users(
+    session: &Session,
+    cluster: &Cluster,
+    source: &Node,
+    target: &Node,
+) -> Result<()> {
     let wanted: Vec<String> = source.call("ACL LIST", &[]).await?;
     let present: Vec<String> = target.call("ACL LIST", &[]).await?;
     let missing: Vec<&String> = wanted.iter().filter(|user| !present.contains(user)).collect();
@@ -188,9 +203,16 @@ async fn copy_users(session: &Session, source: &Node, target: &Node) -> Result<(
         target.run("ACL SETUSER", &args).await?;
     }
     // A node that returns with its old files may have users that were deleted meanwhile.
-    let name = |user: &String| user.split(' ').nth(1).unwrap_or_default().to_owned();
-    for extra in present.iter().map(name).filter(|it| !wanted.iter().any(|user| name(user) == *it))
-    {
+    let mut extras: Vec<String> = target.call("ACL USERS", &[]).await?;
+    for (_, node) in cluster.reachable() {
+        // The plan has already assigned slots to the new nodes, so the node itself is asked.
+        if !View::read(node).await?.members[0].slots.is_empty() {
+            let known: Vec<String> = node.call("ACL USERS", &[]).await?;
+            extras.retain(|user| !known.contains(user));
+        }
+    }
+    extras.retain(|extra| wanted.iter().all(|user| user.split(' ').nth(1) != Some(extra)));
+    for extra in extras {
         target.run("ACL DELUSER", &[&extra]).await?;
         let address = &target.address;
         session
@@ -334,6 +356,7 @@ async fn reset(session: &Session, cluster: &Cluster, member: &Member) -> Result<
         let problem = format!("{} has changed its role; run the command again", member.address);
         return Err(Error::Other(problem));
     }
+    restore_replica_migration(cluster, member).await?;
     check_is_redundant(cluster, member).await?;
     forget(session, cluster, member).await?;
     check_is_redundant(cluster, member).await?;
