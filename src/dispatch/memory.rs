@@ -6,6 +6,7 @@
 //! merely cannot proceed right now, writes wait. See `docs/internals/eviction.md`.
 
 use crate::server::command::{Command, Flags, Run};
+use crate::server::tiering::DeviceStatus;
 use crate::server::{Client, RejectReason};
 use std::sync::Arc;
 
@@ -370,6 +371,17 @@ impl Executor {
     /// unless memory is being freed.
     pub fn has_room_for_import(&mut self, max: u64) -> bool {
         self.publish_memory();
+        let server = self.server.clone();
+        if let Some(tiering) = server.tiering.as_ref().filter(|it| it.status() == DeviceStatus::Ok)
+        {
+            // Demotion makes room, so the import only has to wait for it.
+            let maxmemory = server.config.maxmemory.get();
+            self.demote_if_needed(tiering, maxmemory);
+            let used_bytes = server.memory_above(0);
+            if !tiering.is_exhausted(used_bytes) {
+                return used_bytes <= maxmemory;
+            }
+        }
         matches!(self.check_memory_limit(max), Ok(None))
     }
 

@@ -2,7 +2,8 @@
 //! preserves the RESP type of each reply.
 //!
 //! The server under test is the binary of this build. Set `TSUBAME_TEST_SERVER` to use another
-//! binary, for example to validate the expectations against Valkey.
+//! binary, for example to validate the expectations against Valkey. Set `TSUBAME_TEST_TIERED` to
+//! start that server with [`DEMOTE_ALL`].
 
 use std::fmt;
 use std::fs::File;
@@ -20,6 +21,16 @@ use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Number of server log lines to print when a test fails.
 const LOG_TAIL_LINES: usize = 100;
+
+/// The options that move every value to tiered storage after every command.
+pub(crate) const DEMOTE_ALL: &[&str] = &[
+    "--tiered-storage-path",
+    "tier",
+    "--tiered-storage-size",
+    "64mb",
+    "--tiered-storage-demote-all",
+    "yes",
+];
 
 /// A server process with its own temporary directory. Dropping it kills the process.
 pub(crate) struct Server {
@@ -202,8 +213,12 @@ fn spawn(binary: &Path, dir: &Path, port: u16, options: &[&str], env: &[(&str, S
     let log = File::options().create(true).append(true).open(dir.join("server.log"));
     let log = log.expect("the directory exists");
     let file = Some(dir.join("test.conf")).filter(|path| path.is_file());
+    let is_tiered = std::env::var_os("TSUBAME_TEST_TIERED").is_some()
+        && binary == Server::binary()
+        && !options.contains(&DEMOTE_ALL[0]);
     Command::new(binary)
         .args(file)
+        .args(if is_tiered { DEMOTE_ALL } else { &[] })
         .args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", ""])
         .args(["--daemonize", "no", "--dir"])
         .arg(dir)
