@@ -108,7 +108,9 @@ pub(super) fn finish(
         Origin::BlockedClient { spent_ticks } => start.wrapping_sub(spent_ticks),
         _ => start,
     };
-    finish_call(executor, client, command, args, out, result, (start, reply_start));
+    executor.record_for_rollback(command, |executor| {
+        finish_call(executor, client, command, args, out, result, (start, reply_start))
+    });
     if executor.hot_keys.is_active()
         && origin != Origin::Script
         && executor.hot_keys.should_sample()

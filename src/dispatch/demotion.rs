@@ -7,7 +7,7 @@
 use std::sync::atomic::Ordering;
 
 use tsubame_base::shard::ShardSet;
-use tsubame_storage::keyspace::{DemotionScan, Key, ShardData};
+use tsubame_storage::keyspace::{DemotionScan, Key, ShardData, WriteBatch};
 
 use super::executor::Executor;
 use super::task::{TASK_SLICE_US, TaskProgress};
@@ -23,9 +23,6 @@ const EXHAUSTED_DIVISOR: u64 = 32;
 
 /// The next revolution is forced if less than 1/N of the eligible memory was idle.
 const IDLE_DIVISOR: u64 = 8;
-
-/// The size of a write. Demotion also continues this far below its target.
-const BATCH_BYTES: usize = 256 << 10;
 
 /// The buckets that are visited under one acquisition of a latch.
 const STEP_BUCKETS: usize = 16;
@@ -67,7 +64,8 @@ impl Executor {
         } else if !tiering.is_exhausted(used_bytes)
             && (used_bytes > max || used_bytes > target_bytes(max) + tiering.pending_bytes.get())
         {
-            let goal_bytes = target_bytes(max) - (BATCH_BYTES as u64).min(max / 64);
+            // Going further than the target keeps the writes large.
+            let goal_bytes = target_bytes(max) - (WriteBatch::BYTES as u64).min(max / 64);
             let budget_us = if used_bytes > max { URGENT_BUDGET_US } else { TASK_SLICE_US };
             let request = ScanRequest { max, used_bytes, goal_bytes, budget_us };
             has_more = self.scan_for_demotion(tiering, request);
@@ -124,7 +122,7 @@ impl Executor {
             }
             let Some(freed_bytes) = self.run_scan_step(tiering, &mut demoter) else { break true };
             used_bytes = used_bytes.saturating_sub(freed_bytes);
-            if demoter.batch.bytes() >= BATCH_BYTES {
+            if demoter.batch.bytes() >= WriteBatch::BYTES {
                 self.submit_batch(tiering, &mut demoter);
             }
             // The first shard may have been scanned only in part.

@@ -140,8 +140,9 @@ fn run_commands(
         if let Err(denied) = access::check(executor, client, command, &args, DenialContext::Multi) {
             write_error(executor, out, client, &CommandError::NoPerm(denied.denial.exec_message()));
             if !std::mem::replace(&mut has_failed, true) {
-                executor
-                    .run_nested(exec, |executor| executor.stats.commands[exec.id].failed.add(1));
+                executor.record_for_rollback(exec, |executor| {
+                    executor.stats.commands[exec.id].failed.add(1)
+                });
             }
             continue;
         }

@@ -183,7 +183,10 @@ impl Executor {
     #[inline]
     pub fn evict_if_needed(&mut self) {
         match self.server.config.maxmemory.get() {
-            0 => self.eviction.reset(),
+            0 => {
+                self.eviction.reset();
+                self.effects.cold_values.is_transient = false;
+            }
             max => self.enforce_maxmemory(max),
         }
     }

@@ -38,9 +38,7 @@ pub(super) fn call_nested(
     out: &mut Vec<u8>,
     origin: Origin,
 ) -> Result<(), LockConflict> {
-    let result = executor.run_nested(command, |executor| {
-        call_or_offload(executor, client, command, args, out, origin)
-    });
+    let result = call_or_offload(executor, client, command, args, out, origin);
     executor.transaction.attempt.has_written |= command.is_write();
     result.and_then(|()| executor.end_command())
 }

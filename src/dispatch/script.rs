@@ -177,16 +177,22 @@ pub(super) fn eval(
             stats.errors.add(custom_errors.len() as u64);
             custom_errors.iter().for_each(|text| server.diagnostics.errors.add_custom(text));
             let failures = u64::from(errors.has_counted) + u64::from(!custom_errors.is_empty());
-            stats.commands[locks.command.id].failed.add(failures);
+            record_failures(locks, failures);
             Ok(())
         }
         // The failed command inside the script has already counted the error.
         ScriptOutcome::Failed { counted: true } => {
-            locks.executor.stats.commands[locks.command.id].failed.add(1);
+            record_failures(locks, 1);
             Ok(())
         }
         ScriptOutcome::Failed { counted: false } => Err(CommandError::Replied),
     }
+}
+
+fn record_failures(locks: &mut CommandLocks<'_>, count: u64) {
+    let command = locks.command;
+    let add = |executor: &mut Executor| executor.stats.commands[command.id].failed.add(count);
+    locks.executor.record_for_rollback(command, add);
 }
 
 /// Runs one attempt of a script, with the shards of its declared keys latched. Fails on a lock
@@ -648,7 +654,7 @@ impl Host<'_> {
             CallError::Error(error) => error,
         };
         if let Some(command) = command {
-            self.executor.run_nested(command, |executor| {
+            self.executor.record_for_rollback(command, |executor| {
                 executor.stats.commands[command.id].rejected.add(1)
             });
         }

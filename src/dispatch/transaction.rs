@@ -237,9 +237,10 @@ impl Executor {
         !self.lock_request().is_next_for(&LockTarget::Keys { hashes, is_long: false })
     }
 
-    /// Runs a nested command of the transaction, and records its statistics so that a rollback can
-    /// undo them.
-    pub(super) fn run_nested<R>(
+    /// Runs `f`, which updates the statistics of a nested command, and records the update so that a
+    /// rollback can undo it. `f` must not suspend, or it would include the commands of others.
+    #[inline]
+    pub(super) fn record_for_rollback<R>(
         &mut self,
         command: &Command,
         f: impl FnOnce(&mut Executor) -> R,

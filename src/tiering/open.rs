@@ -1,7 +1,9 @@
 //! Opens the device that the configuration names.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
+use std::time::{Duration, Instant};
 
 use tsubame_blocklog::device::{Device, FaultyDevice, FileDevice, ReadMethod};
 use tsubame_blocklog::{BlockLog, OpenError, Reader};
@@ -14,6 +16,10 @@ use crate::server::tiering::{Tiering, WriteJob};
 /// blocks are then a small part of it.
 const BLOCKS_MIN: u64 = 256;
 const BLOCK_BYTES: (u64, u64) = (64 << 10, 4 << 20);
+
+/// How long to wait for a locked device. The unfinished io_uring reads of a server that has just
+/// been killed keep it locked.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The reason that tiered storage cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -41,7 +47,7 @@ fn open_device(
     config: &Arc<Config>,
     size: u64,
 ) -> Result<(Tiering, Receiver<WriteJob>), OpenError> {
-    let file = FileDevice::open(&config.tiered_storage_path.path(), ReadMethod::Automatic)?;
+    let file = open_file(&config.tiered_storage_path.path())?;
     let is_direct = file.is_direct();
     let file: Arc<dyn Device> = Arc::new(file);
     let allows_debug = config.enable_debug_command.get() != ProtectedAction::No;
@@ -61,4 +67,16 @@ fn open_device(
     }
     let (sender, jobs) = channel();
     Ok((Tiering::new(tier, read_method, is_direct, faults, sender), jobs))
+}
+
+fn open_file(path: &Path) -> Result<FileDevice, OpenError> {
+    let deadline = Instant::now() + LOCK_TIMEOUT;
+    loop {
+        match FileDevice::open(path, ReadMethod::Automatic) {
+            Err(OpenError::InUse) if Instant::now() < deadline => {
+                std::thread::sleep(LOCK_TIMEOUT / 50);
+            }
+            result => return result,
+        }
+    }
 }

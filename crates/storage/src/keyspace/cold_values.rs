@@ -105,6 +105,9 @@ impl Keyspace<'_> {
     /// blocking write creates that copy.
     pub fn unload_value(&mut self, key: &Key<'_>) {
         let (Some(tier), db) = (self.store.tier, self.db) else { return };
+        if self.effects.undo.is_patched(db, key) {
+            return;
+        }
         let Some(mut entry) = self.db_for_key_mut(db, key).find_to_move(key) else { return };
         if let Some(appender) = &tier.eager_appender
             && matches!(entry.residency(), Residency::Dirty | Residency::Writing(_))

@@ -138,6 +138,9 @@ impl DemotionScan<'_> {
     /// Adds a value to the batch. Returns `false` if it is too large.
     fn serialize(&mut self, entry: &mut Entry, saved_bytes: usize) -> bool {
         let batch = self.batch.as_mut().expect("the device accepts writes");
+        if batch.bytes.capacity() == 0 {
+            batch.bytes.reserve(WriteBatch::BYTES + WriteBatch::BYTES / 4);
+        }
         let key = batch.bytes.len()..batch.bytes.len() + entry.key_bytes().len();
         batch.bytes.extend_from_slice(entry.key_bytes());
         tier_value::encode(&mut batch.bytes, entry.value());
@@ -159,6 +162,9 @@ impl DemotionScan<'_> {
 }
 
 impl WriteBatch {
+    /// The size at which a batch should be written.
+    pub const BYTES: usize = 256 << 10;
+
     /// Returns the number of values.
     pub fn len(&self) -> usize {
         self.values.len()

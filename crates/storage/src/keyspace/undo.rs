@@ -78,6 +78,12 @@ impl UndoState {
         self.saved.insert((db, key.hash))
     }
 
+    /// Returns `true` if a rollback would modify the current value of a key, which must therefore
+    /// stay in memory.
+    pub(super) fn is_patched(&self, db: u16, key: &Key<'_>) -> bool {
+        self.patched.contains_key(&(db, key.hash))
+    }
+
     /// Defers notifying the watchers of a key until the transaction commits.
     pub(super) fn defer_touch(&mut self, db: u16, key: &[u8], exists: bool) {
         self.touched.push((db, key.into(), exists));
