@@ -43,7 +43,9 @@ pub(super) fn open(bucket: &str, prefix: &str) -> Result<AmazonS3, String> {
     }
     let source = source.with_http_connector(CredentialConnector { token_file }).build();
     let credentials = source.map_err(|error| describe(&error))?.credentials().clone();
-    let client = builder.with_credentials(Arc::new(CheckedCredentials(credentials))).build();
+    let identity_file = builder.get_config_value(&Key::WebIdentityTokenFile);
+    let checked = CheckedCredentials { credentials, identity_file };
+    let client = builder.with_credentials(Arc::new(checked)).build();
     client.map_err(|error| describe(&error))
 }
 
@@ -110,14 +112,23 @@ fn is_ascii_line(text: &[u8]) -> bool {
 
 /// Rejects credentials that cannot be sent in a header.
 #[derive(Debug)]
-struct CheckedCredentials(AwsCredentialProvider);
+struct CheckedCredentials {
+    credentials: AwsCredentialProvider,
+    /// The file with the web identity token, which becomes a part of a URL.
+    identity_file: Option<String>,
+}
 
 #[async_trait]
 impl CredentialProvider for CheckedCredentials {
     type Credential = AwsCredential;
 
     async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
-        let credential = self.0.get_credential().await?;
+        let identity = self.identity_file.as_ref().and_then(|path| std::fs::metadata(path).ok());
+        if identity.is_some_and(|file| file.len() > TOKEN_BYTES_MAX as u64) {
+            let source = "the file with the web identity token is too large".into();
+            return Err(object_store::Error::Generic { store: "S3", source });
+        }
+        let credential = self.credentials.get_credential().await?;
         let token = credential.token.as_deref().unwrap_or_default();
         if is_ascii_line(credential.key_id.as_bytes()) && is_ascii_line(token.as_bytes()) {
             return Ok(credential);

@@ -338,6 +338,14 @@ fn primary_is_not_replaced_by_a_replica_that_would_evict_its_keys() {
     // This command is not replicated, so the replica is as small as before a synchronization.
     ok(&nodes[0], "DEBUG POPULATE 200 key 100000");
     fail(&format!("remove-node {a} {a}"), "would exceed its maxmemory");
+
+    // With equal limits, a replica can still need much more memory than its primary.
+    ok(&nodes[0], "FLUSHALL");
+    ok(&nodes[0], &format!("CONFIG SET maxmemory {limit}"));
+    ok(&nodes[0], "SET flushed yes");
+    wait_until("the replica has flushed", || call_node(&nodes[1], "DBSIZE") == ":1");
+    ok(&nodes[1], "DEBUG POPULATE 200 key 100000");
+    fail(&format!("remove-node {a} {a}"), "would exceed its maxmemory");
 }
 
 #[test]
@@ -373,17 +381,20 @@ fn replica_is_not_reset_after_its_primary_has_restarted() {
 }
 
 #[test]
-fn new_node_loses_only_the_users_that_no_primary_has() {
+fn new_node_gets_exactly_the_users_of_all_primaries() {
     let nodes: [Server; 3] = start_nodes();
     let [a, b, c] = nodes.each_ref().map(address);
     succeed(&format!("create --replicas 0 {a} {b}"));
-    // Whichever primary the users are copied from, it lacks one of them.
-    for (primary, user) in nodes.iter().zip(["first", "second"]) {
-        [primary, &nodes[2]].iter().for_each(|node| ok(node, &format!("ACL SETUSER {user} on")));
+    ok(&nodes[0], "ACL SETUSER first off");
+    ok(&nodes[1], "ACL SETUSER second on >new");
+    for user in ["first", "second", "revoked"] {
+        ok(&nodes[2], &format!("ACL SETUSER {user} on >old +@all"));
     }
-    ok(&nodes[2], "ACL SETUSER revoked on >old");
+    ok(&nodes[1], "ACL SETUSER first on");
+    fail(&format!("add-node {a} {c} --no-rebalance"), "define the ACL user first differently");
+    ok(&nodes[1], "ACL SETUSER first off");
     succeed(&format!("add-node {a} {c} --no-rebalance"));
-    assert_eq!(call_node(&nodes[2], "ACL USERS"), r#"["default", "first", "second"]"#);
+    assert_eq!(call_node(&nodes[2], "ACL LIST"), call_node(&nodes[1], "ACL LIST"));
 }
 
 #[test]

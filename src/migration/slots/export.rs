@@ -37,6 +37,10 @@ const LOG_READ_BYTES: usize = 256 * 1024;
 /// Writes may always be paused once no more than this many bytes remain to be sent.
 const PAUSE_THRESHOLD_BYTES_MIN: u64 = 64 * 1024;
 
+/// Memory that does not count towards `maxmemory` during an export, so that it evicts no keys. It
+/// covers the small buffers, and the error of the accounting for chunks that this thread frees.
+const ALLOWANCE_BYTES: usize = 3 << 20;
+
 /// The buffer space that is reserved for each read from the target.
 const READ_BYTES: usize = 4096;
 
@@ -90,6 +94,7 @@ enum ExportError {
 
 /// Runs an export and records its outcome in `job`.
 pub(super) async fn run(server: Arc<Server>, job: Arc<SlotMigration>) {
+    let _allowance = TemporaryMemory::new(ALLOWANCE_BYTES);
     let mut export = Export {
         server: server.clone(),
         job: job.clone(),

@@ -205,6 +205,10 @@ impl SlotMigration {
         self.ranges.iter().flat_map(|(first, last)| *first..=*last)
     }
 
+    fn contains(&self, slot: u16) -> bool {
+        self.ranges.iter().any(|(first, last)| (*first..=*last).contains(&slot))
+    }
+
     pub(crate) fn set_state(&self, state: MigrationState) {
         let mut progress = self.progress.lock();
         tracing::info!("Slot migration {}: {}", self.name, state.name());
@@ -254,7 +258,7 @@ impl SlotMigrations {
         let is_active =
             |state: MigrationState| !state.is_finished() && state != MigrationState::CleaningUp;
         let mut active = migrations.iter().filter(|other| is_active(other.progress.lock().state));
-        active.any(|other| other.is_import == is_import && other.slots().any(|at| at == slot))
+        active.any(|other| other.is_import == is_import && other.contains(slot))
     }
 
     /// Returns `true` if `slot` is being exported. A granted slot that has moved does not count,
@@ -267,9 +271,7 @@ impl SlotMigrations {
                 || state.is_finished()
                 || state == MigrationState::FailoverGranted && has_moved(slot))
         };
-        migrations
-            .iter()
-            .any(|migration| is_active_export(migration) && migration.slots().any(|at| at == slot))
+        migrations.iter().any(|migration| is_active_export(migration) && migration.contains(slot))
     }
 
     /// Returns `true` if an export has granted its slots, after which only the target can stop the

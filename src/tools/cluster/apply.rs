@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use tsubame_client::Value;
 use tsubame_cluster::SlotSet;
 
-use super::migrate;
 use super::plan::{Failover, Plan};
+use super::{migrate, users};
 use crate::tools::common::topology::{Cluster, Member, View};
 use crate::tools::common::{Error, Node, POLL_INTERVAL, Result, Session, wait_for};
 
@@ -26,9 +26,10 @@ pub(super) async fn run(session: &Session, cluster: &Cluster, plan: &Plan) -> Re
         check_is_redundant(cluster, &members[replica]).await?;
         members[replica].node()?.run("CLUSTER REPLICATE", &["NO", "ONE"]).await?;
     }
-    if let Some((source, targets)) = &plan.copies {
+    if let Some((source, targets)) = plan.copies.as_ref().filter(|it| !it.1.is_empty()) {
+        let wanted = users::of_cluster(cluster).await?;
         for &target in targets {
-            copy_users(session, cluster, members[*source].node()?, members[target].node()?).await?;
+            users::copy(session, &wanted, members[target].node()?).await?;
             copy_functions(members[*source].node()?, members[target].node()?, "REPLACE").await?;
         }
     }
@@ -184,51 +185,6 @@ async fn remove_live(session: &Session, cluster: &Cluster) -> Result<()> {
 
 fn live_leaving(cluster: &Cluster) -> impl Iterator<Item = &Member> + Clone {
     cluster.members.iter().filter(|member| member.is_leaving && member.is_up())
-}
-
-/// Gives `target` the ACL users of `source`, and deletes those that no primary with slots has.
-async fn copy_users(
-    session: &Session,
-    cluster: &Cluster,
-    source: &Node,
-    target: &Node,
-) -> Result<()> {
-    let wanted: Vec<String> = source.call("ACL LIST", &[]).await?;
-    let present: Vec<String> = target.call("ACL LIST", &[]).await?;
-    let missing: Vec<&String> = wanted.iter().filter(|user| !present.contains(user)).collect();
-    for user in &missing {
-        // Each line is `user NAME RULE...`. The server joins the words of a selector again.
-        let mut args: Vec<&str> = user.split(' ').skip(1).collect();
-        args.insert(args.len().min(1), "reset");
-        target.run("ACL SETUSER", &args).await?;
-    }
-    // A node that returns with its old files may have users that were deleted meanwhile.
-    let mut extras: Vec<String> = target.call("ACL USERS", &[]).await?;
-    for (_, node) in cluster.reachable() {
-        // The plan has already assigned slots to the new nodes, so the node itself is asked.
-        if !View::read(node).await?.members[0].slots.is_empty() {
-            let known: Vec<String> = node.call("ACL USERS", &[]).await?;
-            extras.retain(|user| !known.contains(user));
-        }
-    }
-    extras.retain(|extra| wanted.iter().all(|user| user.split(' ').nth(1) != Some(extra)));
-    for extra in extras {
-        target.run("ACL DELUSER", &[&extra]).await?;
-        let address = &target.address;
-        session
-            .report
-            .warn(format!("deleted the ACL user {extra} on {address}: the cluster lacks it"));
-    }
-    if !target.config("aclfile").await?.is_empty() {
-        target.run("ACL SAVE", &[]).await?;
-    } else if !missing.is_empty() {
-        session.report.warn(format!(
-            "{} has no aclfile and loses the copied ACL users when it restarts. Add them to its \
-             configuration file, or run CONFIG REWRITE",
-            target.address
-        ));
-    }
-    Ok(())
 }
 
 /// Loads the function libraries of `source` on `target`, which must be a primary. `policy` is that

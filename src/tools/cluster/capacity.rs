@@ -40,9 +40,13 @@ fn lower_limit(primary: &Member, replica: &Member) -> Option<u64> {
 }
 
 fn check_promotion(primary: &Member, replica: &Member) -> Result<()> {
+    let (own, other) = (replica.info.number("used_memory"), primary.info.number("used_memory"));
     // The replica may not have synchronized yet.
-    let needed = replica.info.number("used_memory").max(primary.info.number("used_memory"));
-    if lower_limit(primary, replica).is_some_and(|limit| needed > limit) {
+    let is_too_small = lower_limit(primary, replica).is_some_and(|limit| own.max(other) > limit);
+    // The replica of a full cache is slightly above its limit. One that is a Valkey server, or that
+    // lacks tiered storage, may need much more memory than its primary.
+    let is_overfull = limit(replica).is_some_and(|limit| own > limit.max(other + other / 16));
+    if is_too_small || is_overfull {
         let address = &replica.address;
         return refuse(format!("the replica {address} would exceed its maxmemory. {REMEDY}"));
     }

@@ -23,7 +23,7 @@ pub(super) fn describe(report: &Report, members: &[Member], plan: &Plan) {
     }
     if let Some((source, targets)) = &plan.copies {
         for (from, node) in targets.iter().map(|at| (name(*source), name(*at))) {
-            let text = format!("Copy ACL users and functions from {from} to {node}");
+            let text = format!("Copy the ACL users, and the functions of {from}, to {node}");
             step(text, json!({ "action": "copy", "node": node, "from": from }));
         }
     }

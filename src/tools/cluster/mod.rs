@@ -15,6 +15,7 @@ mod placement;
 mod plan;
 mod resize;
 mod status;
+mod users;
 mod weights;
 
 use std::io;

@@ -54,6 +54,17 @@ fn token_file_that_becomes_invalid_only_fails_the_upload() {
 }
 
 #[test]
+fn oversized_web_identity_token_is_an_error() {
+    let mut storage = s3_storage();
+    let file = storage.dir.join("token");
+    std::fs::write(&file, "x".repeat(17 << 10)).expect("the directory is writable");
+    storage.env.push(("AWS_WEB_IDENTITY_TOKEN_FILE", file.display().to_string()));
+    storage.env.push(("AWS_ROLE_ARN", "role".to_owned()));
+    storage.env.push(("AWS_ENDPOINT_URL_STS", "https://127.0.0.1:1".to_owned()));
+    storage.fail("list URL", "web identity token is too large");
+}
+
+#[test]
 fn invalid_reply_of_the_instance_metadata_service_is_an_error() {
     // The second reply is a valid token, but not a valid name of a role.
     for body in ["sécret", "a~b"] {
