@@ -31,6 +31,7 @@ use crate::net::EventLoop;
 use crate::node::cluster::{self, ClusterStartError, apply_cluster_role};
 use crate::node::rebind;
 use crate::node::shutdown::{self, Shutdown};
+use crate::persistence::checkpoint::{Checkpoint, close_files};
 use crate::persistence::{self, Persistence, StartError, reconcile_slots};
 use crate::process;
 use crate::process::title;
@@ -43,7 +44,7 @@ use crate::server::{
     NodeStatus, PauseState, Placement, Server, Services, Workers, bind_all,
 };
 use crate::session::{ClientRegistry, WorkerMailbox};
-use crate::tiering::{self, OpenTierError};
+use crate::tiering::{self, OpenTierError, OpenedTier};
 
 /// An error that prevents startup or stops the server.
 #[derive(Debug, thiserror::Error)]
@@ -100,7 +101,13 @@ pub fn run(
     tls.configure(&config)?;
     let users = load_users(&config, declared)?;
     let listeners = bind_all(&config)?;
-    let (tiering, tier_jobs) = tiering::open(&config)?.unzip();
+    let checkpoint = Checkpoint::take(&config);
+    let log_state = checkpoint.as_ref().map_or(&[][..], |checkpoint| &checkpoint.log_state);
+    let (tiering, tier_jobs, restored) = match tiering::open(&config, log_state)? {
+        Some(OpenedTier { tiering, jobs, restored }) => (Some(tiering), Some(jobs), restored),
+        None => (None, None, None),
+    };
+    let checkpoint = checkpoint.and_then(|checkpoint| checkpoint.with_blocks(restored));
     let mut polls = Vec::new();
     let mut mailboxes = Vec::new();
     for _ in 0..threads {
@@ -204,7 +211,7 @@ pub fn run(
     tracing::info!("Server initialized");
     let failure = Arc::new(OnceLock::new());
     let failed = failure.clone();
-    persistence::start(&server, move |server, loaded| match loaded {
+    persistence::start(&server, checkpoint, move |server, loaded| match loaded {
         Ok(()) => {
             // The cluster must know which keys were loaded before it announces their offset.
             reconcile_slots(server, |server| server.replication.enable());
@@ -252,7 +259,7 @@ pub fn run(
             tracing::error!("The cluster bus thread panicked");
         }
     }
-    Persistence::of(&server).aof.shutdown();
+    close_files(&server);
     persistence::save::remove_unfinished_save(&server);
     backup::stop(&server);
     match Arc::into_inner(failure).and_then(OnceLock::into_inner) {

@@ -14,6 +14,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tsubame_base::protocol::parse_u64;
 use tsubame_base::sys::{error_text, unix_ms};
+use tsubame_blocklog::RestoredBlocks;
 use tsubame_cluster::nodes_conf::{OPEN_SLOTS_AUX_FIELD, OpenSlot, decode_open_slots};
 use tsubame_cluster::{NodeId, SLOTS};
 use tsubame_config::Config;
@@ -23,6 +24,7 @@ use tsubame_storage::rdb::{Decoded, Item, Parser, RdbError, Record};
 use tsubame_types::Limits;
 
 use super::Persistence;
+use super::checkpoint::STUBS_AUX_FIELD;
 use crate::dispatch::{Executor, TASK_SLICE_US, Task, TaskProgress};
 use crate::persistence::save::accepts_newer_rdb;
 use crate::server::replication::ReplId;
@@ -294,6 +296,18 @@ pub(super) fn load_and_resume_log(
     run(loader, source)?.activate(server, apply_slot_imports)
 }
 
+/// Like [`load_without_status`], for the stream of a checkpoint whose records are in `blocks`.
+pub(super) fn load_checkpoint(
+    server: &Server,
+    source: impl Read,
+    options: LoadOptions,
+    blocks: Arc<RestoredBlocks>,
+    may_resume_log: bool,
+) -> Result<LoadStats, LoadError> {
+    let loader = Loader { may_resume_log, blocks: Some(blocks), ..Loader::new(server, options) };
+    run(loader, source)?.activate(server, apply_slot_imports)
+}
+
 /// Like [`load`], but the caller marks the start and end of loading. Used when the stream is part
 /// of a larger load.
 pub(super) fn load_without_status(
@@ -400,6 +414,8 @@ struct Loader<'a> {
     may_resume_log: bool,
     /// Set by [`verify`]: the size of the largest record to decode. Nothing is inserted.
     dry_run: Option<usize>,
+    /// Set by [`load_checkpoint`].
+    blocks: Option<Arc<RestoredBlocks>>,
 }
 
 impl<'a> Loader<'a> {
@@ -433,6 +449,7 @@ impl<'a> Loader<'a> {
             engine: None,
             may_resume_log: false,
             dry_run: None,
+            blocks: None,
         }
     }
 
@@ -468,6 +485,10 @@ impl<'a> Loader<'a> {
                         && import.state == MigrationState::OnPrimary
                     {
                         self.importing.push((import.name, import.ranges));
+                    }
+                    if name == STUBS_AUX_FIELD.as_bytes() {
+                        self.dispatch_batch()?;
+                        self.batch.blocks = self.blocks.clone().filter(|_| value == b"1");
                     }
                     if name == OPEN_SLOTS_AUX_FIELD.as_bytes() {
                         self.open_slots = decode_open_slots(&String::from_utf8_lossy(&value));
@@ -719,6 +740,8 @@ struct Batch {
     /// The number of keys to preallocate in each table of the database.
     keys_per_table: usize,
     records: Vec<Record>,
+    /// Set if the records are references to values in these blocks of tiered storage.
+    blocks: Option<Arc<RestoredBlocks>>,
     /// Entries that have been decoded but not inserted.
     entries: Vec<(Entry, Option<Usage>)>,
     /// Skipped keys whose deletion must be propagated.
@@ -735,6 +758,7 @@ impl Batch {
             db: 0,
             keys_per_table: 0,
             records,
+            blocks: None,
             entries,
             expired,
             stats: LoadStats::default(),
@@ -745,7 +769,12 @@ impl Batch {
     /// Returns an empty batch for the same database.
     fn new_sibling(&self) -> Self {
         let next = Self::new(self.context.clone(), self.done.clone());
-        Self { db: self.db, keys_per_table: self.keys_per_table, ..next }
+        Self {
+            db: self.db,
+            keys_per_table: self.keys_per_table,
+            blocks: self.blocks.clone(),
+            ..next
+        }
     }
 
     fn post(mut self, server: &Server, worker: usize) {
@@ -770,7 +799,14 @@ impl Batch {
         let expiry_cutoff_ms = if propagates_expired { 0 } else { *expiry_cutoff_ms };
         let decoded = record.decode(limits, expiry_cutoff_ms);
         match decoded.map_err(|error| self.context.record_error(record, error))? {
-            Decoded::Entry(entry) => self.entries.push((entry, record.usage)),
+            Decoded::Entry(mut entry) => {
+                if let Some(blocks) = &self.blocks {
+                    let invalid = RdbError::Malformed("invalid reference to tiered storage");
+                    let stub = Entry::from_reference(&entry, blocks);
+                    entry = stub.ok_or_else(|| self.context.record_error(record, invalid))?;
+                }
+                self.entries.push((entry, record.usage));
+            }
             Decoded::Expired => self.stats.expired_hashes += 1,
             Decoded::Empty => {
                 // Valkey logs the first ten per file. The limit here is per batch.

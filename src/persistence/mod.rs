@@ -5,11 +5,13 @@
 //! * [`load`] loads an RDB stream, using all workers.
 //! * [`full_sync`] replaces the data set and its files with a primary's snapshot.
 //! * [`aof`] appends every write to a file and replays that file at startup.
+//! * [`checkpoint`] shortens a restart with tiered storage.
 //!
 //! Long-running jobs execute sequentially on the `persistence` thread. This module does not depend
 //! on replication links.
 
 pub mod aof;
+pub mod checkpoint;
 pub mod full_sync;
 pub mod load;
 mod reconcile;
@@ -59,6 +61,8 @@ pub struct Persistence {
     /// The dump or the AOF base is a primary's snapshot that may not load with default settings.
     /// The cron replaces it, and retries until that succeeds.
     needs_file_rewrite: AtomicBool,
+    /// The shutdown has saved the RDB file, and writes stay paused.
+    has_final_save: AtomicBool,
 }
 
 impl Default for Persistence {
@@ -75,6 +79,7 @@ impl Default for Persistence {
             loading: LoadStatus::default(),
             aof: Aof::default(),
             needs_file_rewrite: AtomicBool::new(false),
+            has_final_save: AtomicBool::new(false),
         }
     }
 }

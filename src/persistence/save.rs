@@ -190,7 +190,9 @@ pub fn save_on_shutdown(
     Persistence::of(server).submit(move |server| {
         // A full synchronization may have discarded the data set. The existing files are kept
         // then.
-        let is_saved = save_now(server) || server.needs_full_sync();
+        let has_saved = save_now(server);
+        Persistence::of(server).has_final_save.store(has_saved, Ordering::Relaxed);
+        let is_saved = has_saved || server.needs_full_sync();
         if !is_saved {
             server.pause.release(PausePurpose::SaveOrLoad);
             server.wake(WakeSet::ALL);

@@ -11,6 +11,7 @@ use tsubame_base::sys::{error_text, unix_ms};
 
 use super::Job;
 use super::aof::{self, load::AofError};
+use super::checkpoint::UsableCheckpoint;
 use super::load::{LoadError, LoadMode, LoadOptions, load, load_and_resume_log};
 use crate::persistence::Persistence;
 use crate::persistence::load::{end_loading, start_loading};
@@ -34,10 +35,11 @@ pub enum StartError {
     Aof(#[from] AofError),
 }
 
-/// Starts the persistence thread and loads the AOF or the RDB file, if one exists. Then calls
-/// `on_ready` with the result.
+/// Starts the persistence thread and loads the AOF or the RDB file, if one exists. A checkpoint
+/// takes their place. Then calls `on_ready` with the result.
 pub fn start(
     server: &Arc<Server>,
+    checkpoint: Option<UsableCheckpoint>,
     on_ready: impl FnOnce(&Arc<Server>, Result<(), StartError>) + Send + 'static,
 ) -> Result<(), StartError> {
     Persistence::of(server).saves.mark_saved(0);
@@ -73,9 +75,11 @@ pub fn start(
     server.pause.start_client_pause(PauseKind::All, paused_until_ms, now_ms);
     Persistence::of(server).submit(move |server| {
         let result = match (aof_startup, rdb_file) {
-            (Some(start), rdb_file) => start.run(server, rdb_file).map_err(StartError::from),
+            (Some(start), rdb_file) => {
+                start.run(server, rdb_file, checkpoint).map_err(StartError::from)
+            }
             (None, Some(file)) => {
-                load_rdb_file(server, file, LoadMode::Replace, true).map_err(StartError::from)
+                load_rdb_file_or_checkpoint(server, file, checkpoint).map_err(StartError::from)
             }
             (None, None) => Ok(()),
         };
@@ -105,6 +109,19 @@ fn open_rdb_file(server: &Server) -> Result<Option<File>, StartError> {
 
 fn file_len(file: &File) -> u64 {
     file.metadata().map_or(0, |metadata| metadata.len())
+}
+
+fn load_rdb_file_or_checkpoint(
+    server: &Server,
+    file: File,
+    checkpoint: Option<UsableCheckpoint>,
+) -> Result<(), LoadError> {
+    let (mode, drop_expired) = (LoadMode::Replace, !server.replication.is_replica());
+    let options = LoadOptions { mode, bytes_total: 0, drop_expired, link_generation: None };
+    match checkpoint.map(|it| it.load(server, options, true)).transpose()?.flatten() {
+        Some(_) => Ok(()),
+        None => load_rdb_file(server, file, mode, true),
+    }
 }
 
 /// Loads an RDB file. With `is_startup`, also resumes the operation log at the position that the

@@ -22,6 +22,8 @@ pub struct NodeStatus {
     pub(super) is_stopping: AtomicBool,
     shutdown_signal: AtomicI32,
     reject_reasons: AtomicU8,
+    /// A stopping worker has left uncommitted changes in the keyspace.
+    has_abandoned_transactions: AtomicBool,
     /// The message of the current AOF write or fsync error. Empty if there is none.
     aof_failure: Mutex<String>,
 }
@@ -46,6 +48,7 @@ impl Default for NodeStatus {
             run_id: hex::encode(rand::random::<[u8; 20]>()),
             is_starting: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
+            has_abandoned_transactions: AtomicBool::new(false),
             shutdown_signal: AtomicI32::new(NO_SIGNAL),
             reject_reasons: AtomicU8::new(0),
             aof_failure: Mutex::default(),
@@ -67,6 +70,15 @@ impl NodeStatus {
     /// may be older than what other nodes have announced since.
     pub fn is_replaying(&self) -> bool {
         self.is_starting() || self.is_rejecting(RejectReason::Loading)
+    }
+
+    /// Records that a stopping worker has left uncommitted changes in the keyspace.
+    pub fn record_abandoned_transactions(&self) {
+        self.has_abandoned_transactions.store(true, Ordering::Relaxed);
+    }
+
+    pub fn has_abandoned_transactions(&self) -> bool {
+        self.has_abandoned_transactions.load(Ordering::Relaxed)
     }
 
     /// Returns the message of the current AOF error, or an empty string.

@@ -7,5 +7,5 @@ mod index;
 mod open;
 mod writer;
 
-pub use open::{OpenTierError, open};
+pub use open::{OpenTierError, OpenedTier, open};
 pub use writer::start;

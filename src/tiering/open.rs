@@ -6,7 +6,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
 use tsubame_blocklog::device::{Device, FaultyDevice, FileDevice, ReadMethod};
-use tsubame_blocklog::{BlockLog, OpenError, Reader};
+use tsubame_blocklog::{BlockLog, OpenError, Reader, RestoredBlocks};
 use tsubame_config::{Config, ProtectedAction};
 use tsubame_storage::tier::Tier;
 
@@ -30,23 +30,29 @@ pub enum OpenTierError {
     Device { path: String, error: OpenError },
 }
 
-/// Opens the device and discards its records. Returns `None` if tiered storage is disabled, and
-/// otherwise also the queue for [`super::start`].
-pub fn open(config: &Arc<Config>) -> Result<Option<(Tiering, Receiver<WriteJob>)>, OpenTierError> {
+/// An open device.
+pub struct OpenedTier {
+    pub tiering: Tiering,
+    /// The queue for [`super::start`].
+    pub jobs: Receiver<WriteJob>,
+    /// The records of the previous process, if they were kept.
+    pub restored: Option<RestoredBlocks>,
+}
+
+/// Opens the device. Discards its records unless `log_state` describes them. Returns `None` if
+/// tiered storage is disabled.
+pub fn open(config: &Arc<Config>, log_state: &[u8]) -> Result<Option<OpenedTier>, OpenTierError> {
     let (path, size) = (&config.tiered_storage_path, config.tiered_storage_size.get());
     match (path.is_empty(), size) {
         (true, 0) => Ok(None),
         (true, _) | (false, 0) => Err(OpenTierError::IncompleteSettings),
-        (false, _) => open_device(config, size)
+        (false, _) => open_device(config, size, log_state)
             .map(Some)
             .map_err(|error| OpenTierError::Device { path: path.string(), error }),
     }
 }
 
-fn open_device(
-    config: &Arc<Config>,
-    size: u64,
-) -> Result<(Tiering, Receiver<WriteJob>), OpenError> {
+fn open_device(config: &Arc<Config>, size: u64, log_state: &[u8]) -> Result<OpenedTier, OpenError> {
     let file = open_file(&config.tiered_storage_path.path())?;
     let is_direct = file.is_direct();
     let file: Arc<dyn Device> = Arc::new(file);
@@ -54,7 +60,7 @@ fn open_device(
     let faults = allows_debug.then(|| Arc::new(FaultyDevice::new(file.clone(), rand::random())));
     let device = faults.clone().map_or(file, |faulty| faulty);
     let block_bytes = 1 << (size / BLOCKS_MIN).clamp(BLOCK_BYTES.0, BLOCK_BYTES.1).ilog2();
-    let log = BlockLog::open(device, size, block_bytes)?;
+    let (log, restored) = BlockLog::reopen(device, size, block_bytes, log_state)?;
     let read_method = Reader::<()>::new(&log)?.method();
     let tier = Tier::install(log, config.clone());
     tracing::info!(
@@ -66,7 +72,8 @@ fn open_device(
         tracing::warn!("Tiered storage stays unused until maxmemory is set");
     }
     let (sender, jobs) = channel();
-    Ok((Tiering::new(tier, read_method, is_direct, faults, sender), jobs))
+    let tiering = Tiering::new(tier, read_method, is_direct, faults, sender);
+    Ok(OpenedTier { tiering, jobs, restored })
 }
 
 fn open_file(path: &Path) -> Result<FileDevice, OpenError> {

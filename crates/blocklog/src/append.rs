@@ -47,6 +47,8 @@ impl Appender {
         if records.iter().any(|(key, value)| record::size(key, value) > self.log.block_bytes) {
             return Err(AppendError::TooLarge);
         }
+        let log = self.log.clone();
+        let _writing = log.writes.read();
         let mut locations = Vec::with_capacity(records.len());
         while locations.len() < records.len() {
             if let Err(error) = self.write_prefix(&records[locations.len()..], &mut locations) {

@@ -35,6 +35,18 @@ impl Blocks {
         Self { blocks, free: Mutex::new((0..count).collect()) }
     }
 
+    /// Sets the generation and the used bytes of all blocks, which must be free. Those with used
+    /// bytes are then closed and have one [`PIN`].
+    pub(crate) fn restore(&self, states: &[[u64; 2]]) {
+        self.free.lock().retain(|number| {
+            let ([generation, used_bytes], block) = (states[*number as usize], self.get(*number));
+            block.generation.store(generation, Ordering::Relaxed);
+            block.used_bytes.store(used_bytes as u32, Ordering::Relaxed);
+            block.references.store(if used_bytes > 0 { PIN } else { 0 }, Ordering::Release);
+            used_bytes == 0
+        });
+    }
+
     pub(crate) fn count(&self) -> u32 {
         self.blocks.len() as u32
     }

@@ -6,8 +6,8 @@
 //! the record's block from being reused. It is either blocking ([`PinnedRecord::read`]) or batched
 //! ([`Reader`]). A [`Defragmenter`] empties sparse blocks by moving their records.
 //!
-//! The log is not durable: opening a device discards its records. This crate knows nothing of the
-//! keyspace, value encodings or clients.
+//! The log is not durable: opening a device discards its records, unless the log was sealed
+//! ([`BlockLog::seal`]). This crate knows nothing of the keyspace, value encodings or clients.
 
 mod append;
 mod blocks;
@@ -17,6 +17,7 @@ pub mod device;
 mod log;
 mod read;
 mod record;
+mod seal;
 mod superblock;
 
 pub use append::{AppendError, Appender};
@@ -25,3 +26,4 @@ pub use defrag::{DefragError, Defragmenter, Index};
 pub use log::{BlockLog, OpenError, Usage};
 pub use read::{PinnedRecord, ReadError, Reader, Record};
 pub use record::Location;
+pub use seal::RestoredBlocks;

@@ -3,11 +3,13 @@
 use std::io;
 use std::sync::Arc;
 
+use parking_lot::RwLock;
+
 use crate::blocks::{Blocks, PIN};
 use crate::device::{Device, PAGE_BYTES};
 use crate::record::{DEVICE_BYTES_MAX, HEADER_BYTES};
 use crate::superblock::{self, RESERVED_BYTES};
-use crate::{Location, PinnedRecord};
+use crate::{Location, PinnedRecord, RestoredBlocks};
 
 const BLOCK_BYTES_MAX: usize = 8 << 20;
 
@@ -43,6 +45,8 @@ pub struct BlockLog {
     pub(crate) device: Arc<dyn Device>,
     pub(crate) blocks: Blocks,
     pub(crate) block_bytes: usize,
+    /// Shared by the appends, and taken exclusively to seal the log.
+    pub(crate) writes: RwLock<()>,
 }
 
 impl BlockLog {
@@ -55,6 +59,17 @@ impl BlockLog {
         bytes: u64,
         block_bytes: usize,
     ) -> Result<Arc<Self>, OpenError> {
+        Self::reopen(device, bytes, block_bytes, &[]).map(|(log, _)| log)
+    }
+
+    /// Like [`BlockLog::open`], but keeps the records if `state` is from the last use of the device,
+    /// and the sizes are the same.
+    pub fn reopen(
+        device: Arc<dyn Device>,
+        bytes: u64,
+        block_bytes: usize,
+        state: &[u8],
+    ) -> Result<(Arc<Self>, Option<RestoredBlocks>), OpenError> {
         assert!(block_bytes.is_power_of_two());
         assert!((PAGE_BYTES..=BLOCK_BYTES_MAX).contains(&block_bytes));
         let size_for = |blocks: u64| RESERVED_BYTES + blocks * block_bytes as u64;
@@ -63,13 +78,19 @@ impl BlockLog {
         if !(min..=max).contains(&bytes) {
             return Err(OpenError::Size { min, max });
         }
-        if !superblock::is_usable(&*device)? {
-            return Err(OpenError::ForeignData);
-        }
+        let seal_id = superblock::read(&*device)?.ok_or(OpenError::ForeignData)?;
         let count = (bytes - RESERVED_BYTES) / block_bytes as u64;
+        let is_complete = device.size()? >= size_for(count);
+        if seal_id != 0 {
+            // Allocating may truncate the file.
+            superblock::write(&*device, 0)?;
+        }
         device.allocate(size_for(count))?;
-        superblock::write(&*device)?;
-        Ok(Arc::new(Self { device, blocks: Blocks::new(count as u32), block_bytes }))
+        superblock::write(&*device, 0)?;
+        let blocks = Blocks::new(count as u32);
+        let log = Arc::new(Self { device, blocks, block_bytes, writes: RwLock::new(()) });
+        let restored = is_complete.then(|| log.restore(seal_id, state)).flatten();
+        Ok((log, restored))
     }
 
     pub fn block_bytes(&self) -> usize {

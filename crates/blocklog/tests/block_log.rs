@@ -150,6 +150,31 @@ fn seeded_rng() -> (u64, StdRng) {
 }
 
 #[test]
+fn sealed_log_is_restored_once() {
+    let (file, bytes) = (TempFile::new(), MIB + 16 * BLOCK_BYTES as u64);
+    let reopen = |state: &[u8]| {
+        let device = FileDevice::open(&file.0, ReadMethod::Automatic).expect("an unused file");
+        BlockLog::reopen(Arc::new(device), bytes, BLOCK_BYTES, state).expect("a block log")
+    };
+    let (log, _) = reopen(&[]);
+    let records = [(&b"kept"[..], &b"1"[..]), (b"dropped", b"2")];
+    let kept = Appender::new(log.clone()).append(&records).expect("free space")[0];
+    let state = log.seal().expect("a working device");
+    drop(log);
+
+    let (log, restored) = reopen(&state);
+    let restored = restored.expect("the state matches");
+    assert!(restored.adopt(kept));
+    assert!(![0, u64::MAX].into_iter().any(|bits| restored.adopt(Location::from_bits(bits))));
+    drop(restored);
+    let (mut appender, value) = (Appender::new(log.clone()), [7; 60_000]);
+    while appender.append(&[(b"new", &value)]).is_ok() {}
+    assert_eq!(log.pin(kept).read().expect("an intact record").value(), b"1");
+    drop((appender, log));
+    assert!(reopen(&state).1.is_none());
+}
+
+#[test]
 fn each_record_takes_one_read_with_either_method() {
     for method in [ReadMethod::Automatic, ReadMethod::Threads] {
         let store = Store::new(32, method, 0);

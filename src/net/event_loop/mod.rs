@@ -188,6 +188,9 @@ impl EventLoop {
     /// Runs until the server stops.
     pub fn run(mut self) -> io::Result<()> {
         let result = self.serve();
+        if !self.scheduler.is_empty() {
+            self.executor.server.status.record_abandoned_transactions();
+        }
         self.scheduler.abandon_all();
         self.close_all();
         result

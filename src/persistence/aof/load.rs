@@ -10,7 +10,7 @@
 use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Seek, SeekFrom};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Instant;
@@ -124,6 +124,14 @@ pub(super) fn find(config: &Config, lock_last_incr: bool) -> Result<Option<AofFi
             .map_err(|error| AofError::Open { file: display_name(&part.name), error })
     });
     Ok(Some(AofFiles { last_incr: last.transpose()?, location, manifest, base_bytes, bytes }))
+}
+
+/// Returns the files of the AOF in their order. Fails if there is no manifest.
+pub(in crate::persistence) fn paths(config: &Config) -> io::Result<Vec<PathBuf>> {
+    let location = AofLocation::from_config(config);
+    let manifest = Manifest::read(&location.manifest_path()).map_err(io::Error::other)?;
+    let manifest = manifest.ok_or(io::ErrorKind::NotFound)?;
+    Ok(manifest.files().map(|part| location.dir.join(&part.name)).collect())
 }
 
 /// Returns `true` if the legacy file holds the current data: there is no newer AOF, or its upgrade

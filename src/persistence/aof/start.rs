@@ -12,6 +12,7 @@ use super::files::{AofLocation, open_locked};
 use super::load::{AofError, AofFiles, find};
 use super::manifest::{Manifest, ManifestEntry};
 use super::rewrite;
+use crate::persistence::checkpoint::UsableCheckpoint;
 use crate::persistence::load::{
     LoadMode, LoadOptions, LogPosition, load_without_status, run_exclusive,
 };
@@ -45,9 +46,10 @@ impl AofStartup {
         self,
         server: &Arc<Server>,
         rdb_file: Option<File>,
+        checkpoint: Option<UsableCheckpoint>,
     ) -> Result<(), AofError> {
         let result = match self.0 {
-            Some(files) => files.load(server).and_then(|log| {
+            Some(files) => load_files_or_checkpoint(server, &files, checkpoint).and_then(|log| {
                 resume_log(server, log)?;
                 Persistence::of(server).aof.set_base_bytes(files.base_bytes());
                 reopen(server, files).map_err(|error| AofError::Start { error })
@@ -56,6 +58,22 @@ impl AofStartup {
         };
         Persistence::of(server).saves.mark_saved(server.total(|worker| worker.dirty.get()));
         result
+    }
+}
+
+/// Returns the replication position at the end of the AOF.
+fn load_files_or_checkpoint(
+    server: &Server,
+    files: &AofFiles,
+    checkpoint: Option<UsableCheckpoint>,
+) -> Result<LogPosition, AofError> {
+    // The AOF contains the expired keys, so they are loaded and their deletion is logged later.
+    let mode = LoadMode::Replace;
+    let options = LoadOptions { mode, bytes_total: 0, drop_expired: false, link_generation: None };
+    let loaded = checkpoint.map(|checkpoint| checkpoint.load(server, options, false)).transpose();
+    match loaded.map_err(AofError::ShuttingDown)?.flatten() {
+        Some(stats) => Ok(stats.log),
+        None => files.load(server),
     }
 }
 

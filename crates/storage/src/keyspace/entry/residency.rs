@@ -12,9 +12,9 @@
 
 use std::ptr;
 
-use tsubame_blocklog::Location;
+use tsubame_blocklog::{Location, RestoredBlocks};
 
-use super::{Entry, HAS_TRAILER, IDLE, RAW_ENCODING, SNAPSHOT_BIT, STUB, TRAILER_BYTES};
+use super::{Entry, HAS_TRAILER, IDLE, RAW_ENCODING, SNAPSHOT_BIT, STUB, TRAILER_BYTES, ValueRef};
 use crate::keyspace::obj::{ObjType, WrongType};
 use crate::keyspace::value::extension_types;
 use crate::tier::Tier;
@@ -62,6 +62,44 @@ impl Entry {
     /// Returns a copy of a stub, which keeps its record readable.
     pub fn copy_of_stub(&self) -> Option<Entry> {
         self.is_stub().then(|| self.duplicate_stub(self.key_bytes(), self.expires_at_ms()))
+    }
+
+    /// Returns `true` if the tier has the current value.
+    pub fn has_record(&self) -> bool {
+        self.record().is_some()
+    }
+
+    /// Returns a string entry that refers to the record, if there is one. The string holds the
+    /// location, a byte for the `raw` encoding, and the name of the type.
+    pub fn to_reference(&self) -> Option<Entry> {
+        let (location, is_raw) = (self.record()?.to_bits(), self.is_raw_encoded().into());
+        let text = [&location.to_le_bytes()[..], &[is_raw], self.kind().name().as_bytes()].concat();
+        Some(Entry::text(self.key_bytes(), &text, self.expires_at_ms()))
+    }
+
+    /// Creates the stub for a result of [`Entry::to_reference`]. Returns `None` if that is invalid.
+    pub fn from_reference(reference: &Entry, blocks: &RestoredBlocks) -> Option<Entry> {
+        let (key, ValueRef::Bytes(text)) = (reference.key_bytes(), reference.value()) else {
+            return None;
+        };
+        let (location, [is_raw, name @ ..]) = text.split_first_chunk()? else { return None };
+        let location = Location::from_bits(u64::from_le_bytes(*location));
+        let kind = all_types().find(|kind| kind.name().as_bytes() == name)?;
+        if key.len() > Self::STUB_KEY_BYTES_MAX || !blocks.adopt(location) {
+            return None;
+        }
+        let mut stub = Self::stub(key, location, kind, reference.expires_at_ms());
+        if *is_raw != 0 {
+            stub.set_raw_encoded();
+        }
+        Some(stub)
+    }
+
+    fn record(&self) -> Option<Location> {
+        match self.residency() {
+            Residency::Clean(location) | Residency::Cold(location) => Some(location),
+            Residency::Dirty | Residency::Writing(_) => None,
+        }
     }
 
     pub(in crate::keyspace) fn residency(&self) -> Residency {
@@ -138,9 +176,7 @@ impl Entry {
 
     #[cold]
     pub(super) fn stub_kind(&self) -> ObjType {
-        let code = usize::from(self.embedded_value()[8]);
-        let extension = || ObjType::Extension(extension_types()[code - BUILT_IN_TYPES.len()]);
-        BUILT_IN_TYPES.get(code).copied().unwrap_or_else(extension)
+        all_types().nth(self.embedded_value()[8].into()).expect("a stub has a valid type")
     }
 
     #[cold]
@@ -175,8 +211,7 @@ impl Entry {
 
     fn stub(key: &[u8], location: Location, kind: ObjType, expiry: Option<u64>) -> Self {
         assert!(key.len() <= Self::STUB_KEY_BYTES_MAX);
-        let extensions = extension_types().iter().map(|it| ObjType::Extension(it));
-        let code = BUILT_IN_TYPES.into_iter().chain(extensions).position(|other| other == kind);
+        let code = all_types().position(|other| other == kind);
         let mut stub = Self::embedded(key, STUB_VALUE_BYTES, STUB, expiry);
         stub.embedded_value_mut()[8] = code.expect("the type is registered") as u8;
         stub.set_location(location);
@@ -211,4 +246,8 @@ impl Entry {
         // SAFETY: the size of the allocation includes the trailer.
         unsafe { ptr::write_unaligned(self.0.as_ptr().add(at).cast(), bits) }
     }
+}
+
+fn all_types() -> impl Iterator<Item = ObjType> {
+    BUILT_IN_TYPES.into_iter().chain(extension_types().iter().map(|it| ObjType::Extension(it)))
 }

@@ -1,0 +1,92 @@
+//! Keeps the records of a log across a restart.
+//!
+//! Sealing ends all writes and returns the state of the blocks, which the caller stores with its
+//! index. A random ID in the superblock ties that state to the device. Opening the device erases the
+//! ID before any other write, so a state is accepted at most once.
+//!
+//! ```text
+//! state = ID, block size, block count, (generation, used bytes) for each block     all u64, LE
+//! ```
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::blocks::PIN;
+use crate::superblock::{self, RESERVED_BYTES};
+use crate::{BlockLog, Location};
+
+/// How long sealing waits for a running write.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Keeps the blocks of a sealed log from being reused, until the caller has adopted their records.
+pub struct RestoredBlocks {
+    log: Arc<BlockLog>,
+    /// For each block, the length of its restored part, or 0 if it was free.
+    used_bytes: Vec<usize>,
+}
+
+impl BlockLog {
+    /// Makes the records durable, and returns the state for [`BlockLog::reopen`]. Every later append
+    /// blocks forever, so the process must be about to exit.
+    pub fn seal(&self) -> io::Result<Vec<u8>> {
+        let writes = self.writes.try_write_for(WRITE_TIMEOUT).ok_or(io::ErrorKind::TimedOut)?;
+        std::mem::forget(writes);
+        self.device.sync()?;
+        let id = rand::random_range(1..=u64::MAX);
+        superblock::write(&*self.device, id)?;
+        let mut words = vec![id, self.block_bytes as u64, self.blocks.count().into()];
+        for block in 0..self.blocks.count() {
+            let has_records = self.blocks.live_bytes(block) > 0;
+            let used_bytes = if has_records { self.blocks.used_bytes(block) } else { 0 };
+            words.extend([self.blocks.generation(block), used_bytes as u64]);
+        }
+        Ok(words.into_iter().flat_map(u64::to_le_bytes).collect())
+    }
+
+    /// Restores the blocks of a new log, if `state` belongs to the seal with this ID.
+    pub(crate) fn restore(self: &Arc<Self>, id: u64, state: &[u8]) -> Option<RestoredBlocks> {
+        let words: Vec<u64> = state.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect();
+        let (block_bytes, count) = (self.block_bytes as u64, self.blocks.count());
+        let (blocks, _) = words.strip_prefix(&[id, block_bytes, count.into()])?.as_chunks();
+        let is_valid = id != 0
+            && blocks.len() == count as usize
+            && blocks.iter().all(|[_, used_bytes]| *used_bytes <= block_bytes);
+        is_valid.then(|| {
+            self.blocks.restore(blocks);
+            let used_bytes = blocks.iter().map(|[_, used_bytes]| *used_bytes as usize).collect();
+            RestoredBlocks { log: self.clone(), used_bytes }
+        })
+    }
+}
+
+impl RestoredBlocks {
+    /// Makes the caller the owner of a record that was live when the log was sealed. Returns `false`
+    /// if there can be no record at that location.
+    pub fn adopt(&self, location: Location) -> bool {
+        let Some(offset) = location.offset().checked_sub(RESERVED_BYTES) else { return false };
+        let block_bytes = self.log.block_bytes as u64;
+        let (block, start) = ((offset / block_bytes) as usize, (offset % block_bytes) as usize);
+        let is_valid = location.size() > 0
+            && self.used_bytes.get(block).is_some_and(|used| start + location.size() <= *used)
+            && self.log.blocks.live_bytes(block as u32) + location.size() <= self.used_bytes[block];
+        if is_valid {
+            self.log.retain(location);
+        }
+        is_valid
+    }
+}
+
+impl Drop for RestoredBlocks {
+    fn drop(&mut self) {
+        for (block, _) in self.used_bytes.iter().enumerate().filter(|(_, used)| **used > 0) {
+            self.log.blocks.remove(block as u32, PIN);
+        }
+    }
+}
+
+impl std::fmt::Debug for RestoredBlocks {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("RestoredBlocks")
+    }
+}
