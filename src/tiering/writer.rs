@@ -78,7 +78,7 @@ impl<'a> Writer<'a> {
     /// memory.
     fn write(&mut self, jobs: Vec<WriteJob>) {
         let records: Vec<_> = jobs.iter().flat_map(|job| job.batch.records()).collect();
-        let locations = self.append(&records).unwrap_or_default();
+        let locations = self.append_by_block(&records);
         let stats = &self.tiering.tier.stats;
         stats.writes.add(locations.len() as u64);
         stats.written_bytes.add(locations.iter().map(|location| location.size() as u64).sum());
@@ -87,6 +87,24 @@ impl<'a> Writer<'a> {
             let locations = locations.by_ref().take(batch.len()).collect();
             self.server.post(worker, Message::from(finish_task(batch, locations)));
         }
+    }
+
+    /// Appends at most one block at a time, because defragmentation keeps only a few blocks free on
+    /// a small device. Returns the locations of the records before the first failure.
+    fn append_by_block(&mut self, records: &[(&[u8], &[u8])]) -> Vec<Location> {
+        let block_bytes = self.tiering.tier.log.block_bytes();
+        let mut locations = Vec::with_capacity(records.len());
+        while let rest @ [_, ..] = &records[locations.len()..] {
+            let mut bytes = 0;
+            let fits = |(key, value): &&(&[u8], &[u8])| {
+                bytes += key.len() + value.len();
+                bytes <= block_bytes
+            };
+            let count = rest.iter().take_while(fits).count().max(1);
+            let Some(written) = self.append(&rest[..count]) else { break };
+            locations.extend(written);
+        }
+        locations
     }
 
     /// Tests whether the device accepts writes again.
@@ -153,8 +171,8 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// Returns a task that gives the written records to their entries. `locations` is empty if the
-/// write has failed.
+/// Returns a task that gives the written records to their entries. `locations` is shorter than the
+/// batch if a write has failed.
 fn finish_task(batch: WriteBatch, locations: Vec<Location>) -> Task {
     let mut next = 0;
     Task::sliced(move |executor| {
