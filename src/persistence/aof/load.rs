@@ -39,6 +39,9 @@ use crate::session::{ClientFlags, ClientInfo, ConnId, Message};
 const BATCH_COMMANDS: usize = 16 * 1024;
 const BATCH_BYTES: u64 = 32 << 20;
 
+/// With tiered storage, a batch also takes at most 1/N of `maxmemory`. Two batches are in memory.
+const TIERED_BATCH_DIVISOR: u64 = 32;
+
 /// The minimum run of single-key commands that is worth replaying in parallel.
 const PARALLEL_COMMANDS_MIN: usize = 1024;
 
@@ -376,8 +379,17 @@ impl<'a> Replayer<'a> {
         result
     }
 
+    fn batch_bytes_max(&self) -> u64 {
+        match self.server.config.maxmemory.get() {
+            max @ 1.. if self.server.tiering.is_some() => {
+                (max / TIERED_BATCH_DIVISOR).clamp(1, BATCH_BYTES)
+            }
+            _ => BATCH_BYTES,
+        }
+    }
+
     fn add(&mut self, block: Arc<Block>) -> Result<(), ReplayError> {
-        if self.multi.is_none() && self.bytes >= BATCH_BYTES {
+        if self.multi.is_none() && self.bytes >= self.batch_bytes_max() {
             self.dispatch_batch()?;
         }
         self.bytes += block.end() - block.offset;
