@@ -115,7 +115,9 @@ impl Keyspace<'_> {
         {
             let mut value = Vec::new();
             tier_value::encode(&mut value, entry.value());
-            if let Ok(locations) = appender.lock().append(&[(key.bytes, &value)]) {
+            if value.len() <= tier.value_bytes_max()
+                && let Ok(locations) = appender.lock().append(&[(key.bytes, &value)])
+            {
                 tier.stats.writes.increment();
                 entry.set_location(locations[0]);
             }
