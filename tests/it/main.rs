@@ -72,6 +72,7 @@ mod streams;
 mod support;
 mod swarm;
 mod temp_files;
+mod tiered;
 mod tls;
 mod tools;
 mod transactions;

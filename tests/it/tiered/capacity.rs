@@ -1,0 +1,117 @@
+//! What happens when values cannot move: the device is full, failing or slow, or keys fill the
+//! memory.
+
+use super::{
+    KEYS, MAXMEMORY, VALUE_BYTES, assert_bounded, assert_values, call, fill, for_each_key, info,
+    key, run_all, set_faults, start_limited, try_fill, wait_for_info,
+};
+use crate::support::{Reply, Server, wait_until};
+
+const ALLKEYS_LRU: &[&str] = &["--maxmemory-policy", "allkeys-lru"];
+
+/// Writes keys from `first` on until the server replies OOM, and returns the refused one.
+fn fill_until_oom(server: &Server, first: usize) -> usize {
+    let client = &mut server.client();
+    let is_refused = |number: &usize| {
+        let error = try_fill(client, "key", [*number], 0).err();
+        error.inspect(|error| assert!(error.starts_with("-OOM"), "{error}")).is_some()
+    };
+    (first..KEYS).find(is_refused).expect("a write is refused")
+}
+
+fn wait_until_writable(server: &Server) {
+    wait_for_info(server, "tiered_status", "ok");
+    wait_until("a write succeeds", || try_fill(&mut server.client(), "new", 0..1, 0).is_ok());
+}
+
+#[test]
+fn a_full_device_refuses_writes_until_keys_are_deleted() {
+    let server = start_limited("8mb", &[]);
+    let client = &mut server.client();
+    let keys = fill_until_oom(&server, 0);
+    let (used, size) = (info(&server, "tiered_used_bytes"), info(&server, "tiered_size_bytes"));
+    assert!(used > size * 3 / 4, "OOM with {used} of {size} bytes in use");
+    assert_values(client, "key", 0..keys, 0);
+    // No block becomes empty, so the space needs defragmentation.
+    let deleted = (0..keys).filter(|number| number % 3 != 0);
+    let replies = for_each_key(client, deleted, |number| vec!["DEL".into(), key("key", number)]);
+    assert!(replies.iter().all(|reply| *reply == Reply::Int(1)));
+    wait_until_writable(&server);
+    fill(&server, "new", 0..keys / 2, 0);
+    assert_values(client, "key", (0..keys).step_by(3), 0);
+    assert_bounded(&server);
+}
+
+#[test]
+fn a_full_device_causes_eviction() {
+    let server = start_limited("8mb", ALLKEYS_LRU);
+    fill(&server, "key", 0..KEYS * 3 / 4, 0);
+    let kept = KEYS as u64 * 3 / 4 - info(&server, "evicted_keys");
+    assert_eq!(call(&mut server.client(), "DBSIZE"), format!(":{kept}"));
+    let kept_bytes = kept * VALUE_BYTES as u64;
+    assert!((6 << 20..(8 << 20) + MAXMEMORY).contains(&kept_bytes), "{kept} keys are left");
+    assert!(info(&server, "used_memory_peak") < 2 * MAXMEMORY);
+}
+
+#[test]
+fn the_policy_applies_when_keys_fill_the_memory() {
+    let server = start_limited("64mb", &[]);
+    let client = &mut server.client();
+    // These values are too small to be demoted.
+    let set = |number| vec!["SET".to_owned(), format!("{number:0250}"), "v".to_owned()];
+    let is_oom = |reply: &Reply| reply.to_string().starts_with("-OOM");
+    let mut batches = (0..50).map(|batch| batch * 1000..(batch + 1) * 1000);
+    assert!(batches.any(|batch| for_each_key(client, batch, set).iter().any(is_oom)));
+    assert_eq!(info(&server, "tiered_writes"), 0);
+    run_all(client, &["CONFIG SET maxmemory-policy allkeys-lru"]);
+    assert!(!for_each_key(client, 50_000..52_000, set).iter().any(is_oom));
+    assert!(info(&server, "evicted_keys") > 0);
+    assert!(info(&server, "used_memory") < MAXMEMORY + MAXMEMORY / 8);
+}
+
+#[test]
+fn values_stay_in_memory_while_writes_fail() {
+    let server = start_limited("64mb", &[]);
+    fill(&server, "key", 0..KEYS / 4, 0);
+    set_faults(&server, "write-error 100");
+    let keys = fill_until_oom(&server, KEYS / 4);
+    wait_for_info(&server, "tiered_status", "failing");
+    assert_values(&mut server.client(), "key", 0..keys, 0);
+    set_faults(&server, "");
+    wait_until_writable(&server);
+    fill(&server, "key", keys..KEYS / 2, 0);
+    assert_values(&mut server.client(), "key", 0..KEYS / 2, 0);
+    assert_bounded(&server);
+}
+
+#[test]
+fn occasional_write_errors_are_retried() {
+    let server = start_limited("64mb", &[]);
+    set_faults(&server, "write-error 10");
+    let mut keys = 0;
+    while info(&server, "tiered_write_errors") < 3 {
+        fill(&server, "key", keys..keys + 200, 0);
+        keys += 200;
+    }
+    assert_values(&mut server.client(), "key", 0..keys, 0);
+}
+
+#[test]
+fn a_stalled_device_delays_writers_and_evicts_nothing() {
+    let server = &start_limited("64mb", ALLKEYS_LRU);
+    let client = &mut server.client();
+    fill(server, "old", 0..KEYS / 4, 0);
+    set_faults(server, "write-stall 100");
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| fill(server, "key", 0..KEYS / 2, 0));
+        wait_until("memory is above the limit", || info(server, "used_memory") > MAXMEMORY);
+        // The writer would need less time than these reads.
+        (0..2).for_each(|_| assert_values(client, "old", 0..KEYS / 4, 0));
+        assert_eq!(call(client, "DEL old:0"), ":1");
+        assert!(!writer.is_finished());
+        assert_bounded(server);
+        set_faults(server, "");
+    });
+    assert_values(client, "key", 0..KEYS / 2, 0);
+    assert_bounded(server);
+}

@@ -1,0 +1,64 @@
+//! A server holds several times its `maxmemory`, and keeps the values in use in memory.
+
+use super::{
+    KEYS, MAXMEMORY, VALUE_BYTES, assert_bounded, assert_peak_below, assert_values, call, fill,
+    growth, info, key, start_limited,
+};
+use crate::support::Reply;
+
+#[test]
+fn ten_times_maxmemory_is_stored_without_eviction() {
+    let server = start_limited("128mb", &["--maxmemory-policy", "allkeys-lru", "--threads", "2"]);
+    let keys = 2 * KEYS;
+    fill(&server, "key", 0..keys, 0);
+    let cold_keys = info(&server, "tiered_cold_keys");
+    assert!(cold_keys > keys as u64 - MAXMEMORY / VALUE_BYTES as u64, "{cold_keys} cold keys");
+    let read_all = || assert_values(&mut server.client(), "key", 0..keys, 0);
+    let fields = ["tiered_reads", "tiered_blocking_reads", "tiered_writes"];
+    let [reads, blocking_reads, writes] = growth(&server, fields, read_all);
+    assert!((cold_keys..=keys as u64).contains(&reads), "{reads} reads of {cold_keys} cold keys");
+    assert_eq!(blocking_reads, 0);
+    // An unchanged value is demoted again without a write.
+    assert!(writes <= keys as u64 - cold_keys, "{writes} writes");
+    assert_bounded(&server);
+}
+
+#[test]
+fn nothing_is_demoted_while_memory_is_free() {
+    let server = start_limited("64mb", &[]);
+    fill(&server, "key", 0..100, 0);
+    assert_eq!([info(&server, "tiered_writes"), info(&server, "tiered_cold_keys")], [0, 0]);
+}
+
+#[test]
+fn values_in_use_stay_in_memory() {
+    let server = start_limited("64mb", &[]);
+    let client = &mut server.client();
+    fill(&server, "hot", 0..5, 0);
+    fill(&server, "key", 0..KEYS / 4, 0);
+    let work = || {
+        for first in (0..KEYS / 4).step_by(5) {
+            assert_values(client, "hot", 0..5, 0);
+            fill(&server, "new", first..first + 5, 0);
+        }
+    };
+    // A forced revolution also demotes values in use.
+    let [reads] = growth(&server, ["tiered_reads"], work);
+    assert!(reads < KEYS as u64 / 40, "{reads} of {} accesses needed a read", KEYS / 4);
+}
+
+#[test]
+fn a_script_can_read_more_than_one_command_may_load() {
+    let server = start_limited("64mb", &[]);
+    let client = &mut server.client();
+    fill(&server, "key", 0..KEYS, 0);
+    let mget = (0..KEYS).map(|number| key("key", number));
+    let reply = client.call(&Vec::from_iter(["MGET".to_owned()].into_iter().chain(mget)));
+    assert!(matches!(&reply, Reply::Error(error) if error.starts_with(b"OOM")), "MGET succeeded");
+    let script = "local sum = 0 for n = 0, ARGV[1] - 1 do \
+                  sum = sum + redis.call('STRLEN', 'key:' .. n) end return sum";
+    let reply = call(client, &format!("EVAL 0 {KEYS} | {script}"));
+    assert_eq!(reply, format!(":{}", KEYS * VALUE_BYTES));
+    // A script keeps the first 8 MiB that it has loaded.
+    assert_peak_below(&server, 2 * MAXMEMORY + (8 << 20));
+}

@@ -1,0 +1,69 @@
+//! Full syncs, the replication stream and slot migration work with several times `maxmemory`.
+
+use super::{
+    KEYS, assert_bounded, assert_peak_below, assert_values, call, fill, info, run_all,
+    start_limited,
+};
+use crate::cluster::{form_cluster, node_text};
+use crate::replication::{replicaof, wait_for};
+use crate::slot_migration::{self, SLOT, await_state, keys_in_slot, ok};
+use crate::support::wait_until;
+
+fn check_full_sync(diskless_sync: &str, diskless_load: &str, replica_peak_bytes: u64) {
+    let options = ["--repl-diskless-sync", diskless_sync, "--repl-diskless-load", diskless_load];
+    let options = [&options[..], &["--repl-backlog-size", "256kb"]].concat();
+    let [primary, replica] = &[(); 2].map(|()| start_limited("64mb", &options));
+    fill(primary, "key", 0..KEYS * 3 / 4, 0);
+    fill(replica, "old", 0..KEYS / 4, 0);
+    replicaof(replica, primary);
+    wait_for(replica, primary);
+    assert_bounded(primary);
+    // The replica must load a cold value for RENAME, and demote the values of the stream.
+    run_all(&mut primary.client(), &["RENAME key:0 renamed:0"]);
+    fill(primary, "key", KEYS * 3 / 4..KEYS, 0);
+    wait_for(replica, primary);
+    let client = &mut replica.client();
+    assert_eq!(call(client, "DBSIZE"), format!(":{KEYS}"));
+    assert_values(client, "key", 1..KEYS, 0);
+    assert_values(client, "renamed", 0..1, 0);
+    assert_eq!(info(primary, "sync_full"), 1);
+    assert_peak_below(replica, replica_peak_bytes);
+}
+
+#[test]
+fn a_full_sync_through_files() {
+    check_full_sync("no", "disabled", 20 << 20);
+}
+
+#[test]
+fn a_diskless_full_sync_that_keeps_the_old_data_until_it_ends() {
+    // The queue between the socket and the loader takes several megabytes more.
+    check_full_sync("yes", "swapdb", 30 << 20);
+}
+
+fn check_slot_migration(option: &str) {
+    let options = [slot_migration::OPTIONS, &["--maxmemory-policy", "allkeys-lru"]].concat();
+    let [source, target] = &[(); 2].map(|()| start_limited("64mb", &options));
+    form_cluster(&[source, target]);
+    fill(source, "{b}", 0..KEYS / 2, 0);
+    let id = node_text(target, "CLUSTER MYID");
+    ok(source, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {SLOT} {SLOT} NODE {id}{option}"));
+    await_state(source, "success");
+    await_state(target, "success");
+    wait_until("the source releases its records", || {
+        keys_in_slot(source) == ":0" && info(source, "tiered_used_bytes") == 0
+    });
+    assert_values(&mut target.client(), "{b}", 0..KEYS / 2, 0);
+    assert_bounded(source);
+    assert_bounded(target);
+}
+
+#[test]
+fn a_slot_moves_between_tiered_nodes() {
+    check_slot_migration("");
+}
+
+#[test]
+fn a_noevict_import_waits_for_demotion() {
+    check_slot_migration(" NOEVICT");
+}
