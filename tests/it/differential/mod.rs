@@ -27,7 +27,7 @@ use std::time::{Duration, Instant};
 use self::generate::{Case, Command, Generator, KnownCommand};
 use self::observe::Observer;
 use self::templates::Rule;
-use crate::support::{Client, Reply, Server, encode};
+use crate::support::{Client, DEMOTE_ALL, Reply, Server, encode};
 
 const CASE_COMMANDS: usize = 150;
 /// Number of requests in flight. They are far smaller than the socket buffers, so neither side
@@ -105,7 +105,8 @@ fn known_commands() -> Vec<KnownCommand> {
 /// The two servers. A server that exits is restarted, so that a crash counts as a single mismatch.
 struct ServerPair {
     reference_binary: PathBuf,
-    /// Options for the reference in addition to `OPTIONS`.
+    /// Options for each server in addition to `OPTIONS`.
+    candidate_options: &'static [&'static str],
     reference_options: &'static [&'static str],
     candidate: Server,
     reference: Server,
@@ -113,19 +114,26 @@ struct ServerPair {
 
 impl ServerPair {
     fn start(reference_options: &'static [&'static str]) -> Self {
+        Self::start_with(&[], reference_options)
+    }
+
+    fn start_with(
+        candidate_options: &'static [&'static str],
+        reference_options: &'static [&'static str],
+    ) -> Self {
         let binary = std::env::var_os("TSUBAME_REFERENCE");
         let reference_binary =
             PathBuf::from(binary.expect("TSUBAME_REFERENCE must name a valkey-server binary"));
-        let candidate = Server::start(OPTIONS);
+        let candidate = Server::start(&[OPTIONS, candidate_options].concat());
         let options = [OPTIONS, reference_options].concat();
         let reference = Server::start_binary(&reference_binary, &options);
-        ServerPair { reference_binary, reference_options, candidate, reference }
+        ServerPair { reference_binary, candidate_options, reference_options, candidate, reference }
     }
 
     fn restart_if_exited(&mut self) {
         if self.candidate.has_exited() {
             println!("the candidate exited; its log:\n{}", self.candidate.log());
-            self.candidate = Server::start(OPTIONS);
+            self.candidate = Server::start(&[OPTIONS, self.candidate_options].concat());
         }
         if self.reference.has_exited() {
             let options = [OPTIONS, self.reference_options].concat();
@@ -347,6 +355,12 @@ fn compressed_lists_agree_against_reference() {
         assert_eq!(server.client().call(&settings).to_string(), "+OK");
     }
     run_cases(pair, STEPS_DEFAULT / 4, &mut run_case);
+}
+
+#[test]
+#[ignore = "needs a reference server in TSUBAME_REFERENCE; scripts/test runs it"]
+fn cold_values_agree_against_reference() {
+    run_cases(ServerPair::start_with(DEMOTE_ALL, &[]), STEPS_DEFAULT / 5, &mut run_case);
 }
 
 /// Runs cases on both servers until enough commands were sent or the failure limit is reached.

@@ -8,6 +8,7 @@ use super::harness::{
     Actor, Call, Command, Verdict, bulk_strings, command, excerpt, excerpt_around, run_rounds,
     with_keys,
 };
+use crate::support::DEMOTE_ALL;
 
 const ACCOUNTS: usize = 32;
 const CLIENTS: usize = 6;
@@ -32,6 +33,9 @@ enum Method {
     /// A script that declares this many of the accounts as keys.
     Script(usize),
 }
+
+const ALL_METHODS: &[Method] =
+    &[Method::Multi, Method::Script(PARTIES), Method::Script(1), Method::Script(0)];
 
 fn transfer(method: Method, parties: &[String], amount: usize) -> Vec<Command> {
     match method {
@@ -103,9 +107,9 @@ fn check_history(history: &[Call], accounts: &[String]) -> Verdict {
 }
 
 /// Runs transfers, each with a random one of `methods`, concurrently with readers.
-fn check_transfers(methods: &[Method]) {
+fn check_transfers(options: &[&str], methods: &[Method]) {
     let accounts: Vec<String> = (0..ACCOUNTS).map(|number| format!("account:{number}")).collect();
-    run_rounds(&[], |round| {
+    run_rounds(options, |round| {
         round.run_clients(1, |actor, _| {
             actor.pipeline(accounts.iter().map(|account| command!["SET", account, 0]).collect());
         });
@@ -133,30 +137,30 @@ fn check_transfers(methods: &[Method]) {
 
 #[test]
 fn transactions_preserve_the_sum() {
-    check_transfers(&[Method::Multi]);
+    check_transfers(&[], &[Method::Multi]);
 }
 
 #[test]
 fn scripts_with_declared_keys_preserve_the_sum() {
-    check_transfers(&[Method::Script(PARTIES)]);
+    check_transfers(&[], &[Method::Script(PARTIES)]);
 }
 
 #[test]
 fn scripts_with_some_undeclared_keys_preserve_the_sum() {
-    check_transfers(&[Method::Script(1)]);
+    check_transfers(&[], &[Method::Script(1)]);
 }
 
 #[test]
 fn scripts_without_declared_keys_preserve_the_sum() {
-    check_transfers(&[Method::Script(0)]);
+    check_transfers(&[], &[Method::Script(0)]);
 }
 
 #[test]
 fn mixed_transactions_and_scripts_preserve_the_sum() {
-    check_transfers(&[
-        Method::Multi,
-        Method::Script(PARTIES),
-        Method::Script(1),
-        Method::Script(0),
-    ]);
+    check_transfers(&[], ALL_METHODS);
+}
+
+#[test]
+fn transfers_between_cold_values_preserve_the_sum() {
+    check_transfers(DEMOTE_ALL, ALL_METHODS);
 }
