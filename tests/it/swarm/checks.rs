@@ -11,6 +11,7 @@ use super::deployment::{
 };
 use super::operator::shut_down;
 use super::plan::{Feature, Persistence, Plan};
+use super::tier;
 use super::workload::{
     ACCOUNTS, BRIEF_KEYS, HASHES, History, LISTS, Outcome, SETS, SORTED_SETS, add_to_stream, sum,
 };
@@ -33,6 +34,7 @@ pub(super) fn after_phase(
     for server in &mut deployment.servers {
         assert!(!server.has_exited(), "the server on port {} has crashed", server.port);
         expect_ok(server.port, "DEBUG FAULT-INJECTION 0");
+        tier::end_faults(plan, server.port);
     }
     deployment.wait_until_stable();
     deployment.servers.iter().for_each(check_memory);

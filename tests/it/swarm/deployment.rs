@@ -7,6 +7,7 @@ use std::sync::{Arc, RwLock};
 use std::time::{Duration, Instant};
 
 use super::plan::{Feature, Plan};
+use super::tier;
 use crate::backup::Storage;
 use crate::support::{Client, Reply, Server, TEST_TIMEOUT, encode};
 
@@ -31,8 +32,8 @@ pub(super) fn call_once(port: u16, line: &str) -> Option<Reply> {
 
 /// Returns a field of INFO, or an empty string if there is none.
 pub(super) fn info(port: u16, field: &str) -> String {
-    let text =
-        call_once(port, "INFO memory persistence replication errorstats").map(|reply| text(&reply));
+    let text = call_once(port, "INFO memory persistence replication errorstats tiered")
+        .map(|reply| text(&reply));
     let value = |line: &str| Some(line.strip_prefix(field)?.strip_prefix(':')?.to_owned());
     text.unwrap_or_default().lines().find_map(value).unwrap_or_default()
 }
@@ -212,7 +213,11 @@ impl<'a> Deployment<'a> {
 
     /// Starts a server that has stopped, from its files.
     pub(super) fn start_again(&mut self, node: usize) {
-        let options = self.options(node);
+        let mut options = self.options(node);
+        // With evictable keys, a limit would change the data after the load.
+        if self.plan.has(Feature::Demotion) && !self.plan.has(Feature::Eviction) {
+            options.extend(command!["--maxmemory", "5mb"]);
+        }
         self.servers[node].start_again(&options.iter().map(|it| &**it).collect::<Vec<_>>());
     }
 
@@ -232,10 +237,10 @@ impl<'a> Deployment<'a> {
     /// Turns on fault injection and the memory limit. The checks turn both off.
     pub(super) fn prepare_for_load(&self) {
         (0..self.servers.len()).for_each(|node| self.inject_faults(node));
-        if self.plan.has(Feature::Eviction) {
-            for port in self.primaries().into_iter().map(|node| self.port(node)) {
-                limit_memory(port);
-            }
+        if self.plan.has(Feature::Demotion) {
+            self.servers.iter().for_each(|server| limit_memory(server.port));
+        } else if self.plan.has(Feature::Eviction) {
+            self.primaries().into_iter().for_each(|node| limit_memory(self.port(node)));
         }
     }
 
@@ -271,6 +276,7 @@ impl<'a> Deployment<'a> {
         if self.plan.has(Feature::Defrag) {
             expect_ok(self.port(node), "DEBUG FORCE-DEFRAG 1");
         }
+        tier::inject_steady_faults(self.plan, self.port(node));
     }
 
     fn cluster_roles(&self) -> Result<Vec<Option<usize>>, String> {
@@ -332,7 +338,7 @@ pub(super) fn expect_ok(port: u16, line: &str) {
     });
 }
 
-fn limit_memory(port: u16) {
+pub(super) fn limit_memory(port: u16) {
     let limit = counted_memory(port) + HEADROOM_BYTES;
     expect_ok(port, &format!("CONFIG SET maxmemory {limit}"));
 }

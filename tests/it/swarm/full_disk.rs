@@ -27,20 +27,28 @@ pub(super) fn free(plan: &Plan, deployment: &mut Deployment<'_>, node: usize) {
         return;
     }
     limit_file_size(server, None);
-    let expect = |field, value| match info(port, field) {
-        actual if actual == value => Ok(()),
-        actual => Err(format!("{field} on port {port} is {actual:?} after the disk was freed")),
-    };
     if plan.persistence == Persistence::Rdb {
-        // Writes are refused until a save succeeds.
-        eventually(|| {
-            expect("rdb_bgsave_in_progress", "0")?;
-            expect("rdb_last_bgsave_status", "ok").inspect_err(|_| _ = call_once(port, "BGSAVE"))
-        });
+        save_until_ok(port);
     } else {
         // As in Valkey, `everysec` acknowledges the writes that were running when the disk filled
         // up. They survive a crash once the AOF has caught up.
-        eventually(|| expect("aof_last_write_status", "ok"));
+        eventually(|| expect_info(port, "aof_last_write_status", "ok"));
+    }
+}
+
+/// Repeats a failed save, because writes are refused until one succeeds.
+pub(super) fn save_until_ok(port: u16) {
+    eventually(|| {
+        expect_info(port, "rdb_bgsave_in_progress", "0")?;
+        let status = expect_info(port, "rdb_last_bgsave_status", "ok");
+        status.inspect_err(|_| _ = call_once(port, "BGSAVE"))
+    });
+}
+
+fn expect_info(port: u16, field: &str, value: &str) -> Result<(), String> {
+    match info(port, field) {
+        actual if actual == value => Ok(()),
+        actual => Err(format!("{field} on port {port} is {actual:?} after the outage")),
     }
 }
 

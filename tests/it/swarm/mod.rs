@@ -8,6 +8,7 @@
 //! * `TSUBAME_SWARM_SECONDS`: starts new seeds for this long. By default one seed runs.
 //! * `TSUBAME_SWARM_SEED`: the first seed (default 1). A seed fixes the features, the settings
 //!   and how each phase ends, but not the interleaving of threads.
+//! * `TSUBAME_SWARM_FEATURES`: features that every seed enables, separated by commas.
 
 mod checks;
 mod deployment;
@@ -15,6 +16,7 @@ mod full_disk;
 mod key_migration;
 mod operator;
 mod plan;
+mod tier;
 mod workload;
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};

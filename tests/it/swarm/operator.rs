@@ -8,10 +8,10 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use rustix::process::Signal;
 
-use super::deployment::{Deployment, Router, call_once, eventually, info, text};
+use super::deployment::{Deployment, Router, call_once, eventually, info, limit_memory, text};
 use super::plan::{Feature, Persistence, Plan, slot_of};
 use super::workload::{TRANSFER_LOOP, transfer_script};
-use super::{full_disk, key_migration};
+use super::{full_disk, key_migration, tier};
 use crate::support::Server;
 
 /// Ends a phase whose features slow the clients down.
@@ -66,7 +66,7 @@ impl<'a> Operator<'a> {
         let ending = self.choose_ending();
         let (wanted, deadline) = (self.rng.random_range(500..4000), Instant::now() + PHASE_MAX);
         while acknowledged.load(Ordering::Relaxed) < wanted && Instant::now() < deadline {
-            if self.plan.has(Feature::Eviction) {
+            if self.plan.limits_memory() {
                 deployment.raise_exhausted_limits();
             }
             self.operate(deployment);
@@ -74,6 +74,9 @@ impl<'a> Operator<'a> {
         }
         for server in &mut deployment.servers {
             assert!(!server.has_exited(), "the server on port {} has crashed", server.port);
+            if self.plan.is_tiered() {
+                tier::print_counters(server.port);
+            }
         }
         self.end_phase(deployment, ending);
     }
@@ -116,7 +119,7 @@ impl<'a> Operator<'a> {
         let node = self.rng.random_range(0..deployment.servers.len());
         let port = deployment.port(node);
         let has = |feature| self.plan.has(feature);
-        match self.rng.random_range(0..115) {
+        match self.rng.random_range(0..127) {
             0..45 if has(Feature::Bgsave) => self.bgsave(port, deployment.primaries() == [node]),
             45..65 if has(Feature::AofRewrite) => _ = call_once(port, "BGREWRITEAOF"),
             65..75 if has(Feature::Pause) => {
@@ -137,6 +140,12 @@ impl<'a> Operator<'a> {
             80..100 if has(Feature::SlotMigration) => self.migrate_slot(deployment),
             100..103 if has(Feature::FullDisk) => self.fill_disk(deployment, node),
             103..115 if has(Feature::ClientKill) => kill_busy_clients(port),
+            115..119 if has(Feature::TierFaults) => self.fail_tier(deployment, port),
+            119..127 if has(Feature::Demotion) => {
+                tier::lower_limit(port, &mut self.rng);
+                self.let_clients_run(30);
+                limit_memory(port);
+            }
             _ => {}
         }
     }
@@ -146,6 +155,22 @@ impl<'a> Operator<'a> {
         let port = deployment.port(node);
         println!("  full disk (port {port})");
         full_disk::fill(self.plan, &deployment.servers[node], &mut self.rng);
+        self.operate_during_outage(port);
+        full_disk::free(self.plan, deployment, node);
+    }
+
+    /// Lets the clients, and possibly a snapshot or a migration, run into a failing tier.
+    fn fail_tier(&mut self, deployment: &mut Deployment<'_>, port: u16) {
+        tier::start_outage(port, &mut self.rng);
+        if self.plan.has(Feature::SlotMigration) {
+            self.migrate_slot(deployment);
+        }
+        self.operate_during_outage(port);
+        tier::end_faults(self.plan, port);
+        tier::inject_steady_faults(self.plan, port);
+    }
+
+    fn operate_during_outage(&mut self, port: u16) {
         let operations = [
             (Feature::Bgsave, "BGSAVE"),
             (Feature::AofRewrite, "BGREWRITEAOF"),
@@ -157,7 +182,6 @@ impl<'a> Operator<'a> {
             }
             self.let_clients_run(30);
         }
-        full_disk::free(self.plan, deployment, node);
     }
 
     fn bgsave(&mut self, port: u16, is_only_primary: bool) {

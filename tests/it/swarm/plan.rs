@@ -62,6 +62,12 @@ features! {
     Defrag,
     /// A continuous backup with frequent snapshots, from which one phase is restored.
     Backup,
+    /// Tiered storage that demotes every value after every command.
+    DemoteAll,
+    /// Tiered storage that demotes values under `maxmemory`, to a device that needs defragmentation.
+    Demotion,
+    /// Reads and writes of tiered storage that fail, stall or return wrong bits.
+    TierFaults,
 }
 
 use Feature::*;
@@ -89,7 +95,11 @@ pub(super) struct Plan {
 impl Plan {
     pub(super) fn random(rng: &mut StdRng) -> Self {
         let is_on = |feature: &Feature| rng.random_bool(feature.probability());
-        let features: BTreeSet<Feature> = Feature::ALL.iter().copied().filter(is_on).collect();
+        let mut features: BTreeSet<Feature> = Feature::ALL.iter().copied().filter(is_on).collect();
+        features.extend(required_features());
+        if !features.contains(&DemoteAll) && !features.contains(&Demotion) {
+            features.remove(&TierFaults);
+        }
         let is_cluster = features.iter().any(|feature| feature.needs_cluster());
         let kinds = [Persistence::Aof("always"), Persistence::Aof("everysec"), Persistence::Rdb];
         let choices: [(&str, &[&str]); 10] = [
@@ -125,6 +135,15 @@ impl Plan {
         self.features.iter().any(|feature| feature.needs_cluster())
     }
 
+    pub(super) fn is_tiered(&self) -> bool {
+        self.has(DemoteAll) || self.has(Demotion)
+    }
+
+    /// Whether servers have a `maxmemory` while the clients run.
+    pub(super) fn limits_memory(&self) -> bool {
+        self.has(Eviction) || self.has(Demotion)
+    }
+
     /// Whether a server may stop without saving. In a cluster without an AOF, the snapshots of
     /// different nodes need not add up to a consistent data set.
     pub(super) fn allows_crash(&self) -> bool {
@@ -156,6 +175,12 @@ impl Plan {
                 ("active-defrag-threshold-lower", "0"),
             ]);
         }
+        if self.is_tiered() {
+            settings.extend([("tiered-storage-path", "tier"), ("tiered-storage-size", "5mb")]);
+        }
+        if self.has(DemoteAll) {
+            settings.push(("tiered-storage-demote-all", "yes"));
+        }
         if self.is_cluster() {
             // One of two primaries is no majority, so no failover by timeout can lose writes.
             settings.extend([("cluster-enabled", "yes"), ("cluster-node-timeout", "15000")]);
@@ -178,6 +203,14 @@ pub(super) fn slot_of(group: usize) -> u16 {
     crc16(format!("g{group}").as_bytes()) % 16384
 }
 
+/// Returns the features that `TSUBAME_SWARM_FEATURES` adds to every seed.
+fn required_features() -> Vec<Feature> {
+    let find = |name| Feature::ALL.iter().copied().find(|feature| format!("{feature:?}") == name);
+    let names = std::env::var("TSUBAME_SWARM_FEATURES").unwrap_or_default();
+    let names = names.split(',').filter(|name| !name.is_empty());
+    names.map(|name| find(name).unwrap_or_else(|| panic!("{name} is not a feature"))).collect()
+}
+
 impl Feature {
     fn probability(self) -> f64 {
         match self {
@@ -188,6 +221,9 @@ impl Feature {
             // Each check waits for two uploads.
             Backup => 0.4,
             Defrag => 0.85,
+            // Each write waits for the device.
+            DemoteAll => 0.2,
+            Demotion => 0.3,
             _ => 0.6,
         }
     }

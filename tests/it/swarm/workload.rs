@@ -14,6 +14,7 @@
 //! | `account:N` | balances that each transfer changes; their sum is zero |
 //! | `count` | the number of transfers |
 //! | `cache:N`, `brief:N` | untracked strings with a TTL, for eviction and expiry |
+//! | `page:N` | untracked strings that repeat their name, for demotion |
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -35,6 +36,9 @@ pub(super) const SORTED_SETS: usize = 3;
 pub(super) const ACCOUNTS: usize = 6;
 pub(super) const BRIEF_KEYS: usize = 20;
 const CACHE_KEYS: usize = 2000;
+/// The keys `page:N` of all groups fill half of the device of tiered storage.
+const PAGE_KEYS: usize = 300;
+const PAGE_BYTES: usize = 8000;
 /// The number of sets in database 1, which no client changes.
 const FIXED_KEYS: i64 = 6;
 
@@ -145,7 +149,7 @@ impl<'a> Workload<'a> {
     pub(super) fn step(&mut self) {
         let group = self.rng.random_range(0..self.plan.groups);
         let has = |feature| self.plan.has(feature);
-        match self.rng.random_range(0..20) {
+        match self.rng.random_range(0..23) {
             0 => self.write_pipeline(group),
             1 => self.read_balances(group),
             2 | 3 if has(Feature::Offload) => self.add_and_read_union(group),
@@ -172,6 +176,7 @@ impl<'a> Workload<'a> {
                 let stream = self.plan.key(group, "stream");
                 self.send(group, &[command!["EVAL", LOWER_LAST_ID_SCRIPT, 1, stream]]);
             }
+            20..23 if has(Feature::Demotion) => self.use_pages(group),
             _ => {}
         }
     }
@@ -329,6 +334,21 @@ impl<'a> Workload<'a> {
         self.send(group, &commands);
     }
 
+    /// Overwrites some pages, and checks that others have their own content.
+    fn use_pages(&mut self, group: usize) {
+        let keys = [(); 8].map(|()| self.any_key(group, "page", PAGE_KEYS / self.plan.groups));
+        let content = |key: &String| key.repeat(PAGE_BYTES / key.len());
+        let (read, written) = keys.split_at(3);
+        let gets = read.iter().map(|key| command!["GET", key]);
+        let sets = written.iter().map(|key| command!["SET", key, content(key)]);
+        let replies = self.send(group, &Vec::from_iter(gets.chain(sets)));
+        for (key, reply) in read.iter().zip(replies.unwrap_or_default()) {
+            if let Reply::Bulk(page) = reply {
+                assert!(page == content(key).as_bytes(), "{key} has the wrong content");
+            }
+        }
+    }
+
     fn set_brief_key(&mut self, group: usize) {
         let (key, ttl_ms) =
             (self.any_key(group, "brief", BRIEF_KEYS), self.rng.random_range(1..50));
@@ -400,7 +420,10 @@ impl<'a> Workload<'a> {
         for (command, reply) in commands.iter().zip(&replies) {
             let is_expected = match reply {
                 Reply::Error(error) if error.starts_with(b"MISCONF") => {
-                    self.plan.has(Feature::FullDisk)
+                    self.plan.has(Feature::FullDisk) || self.plan.has(Feature::TierFaults)
+                }
+                Reply::Error(error) if error.starts_with(b"IOERR") => {
+                    self.plan.has(Feature::TierFaults)
                 }
                 Reply::Error(error) => REFUSALS.iter().any(|it| error.starts_with(it.as_bytes())),
                 Reply::Array(items) => !items.iter().any(|item| matches!(item, Reply::Error(_))),
