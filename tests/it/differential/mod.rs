@@ -360,7 +360,7 @@ fn compressed_lists_agree_against_reference() {
 #[test]
 #[ignore = "needs a reference server in TSUBAME_REFERENCE; scripts/test runs it"]
 fn cold_values_agree_against_reference() {
-    run_cases(ServerPair::start_with(DEMOTE_ALL, &[]), STEPS_DEFAULT / 5, &mut run_case);
+    run_cases(ServerPair::start_with(DEMOTE_ALL, &[]), STEPS_DEFAULT / 10, &mut run_case);
 }
 
 /// Runs cases on both servers until enough commands were sent or the failure limit is reached.

@@ -2,7 +2,7 @@
 
 use super::{
     KEYS, MAXMEMORY, VALUE_BYTES, assert_bounded, assert_peak_below, assert_values, call, fill,
-    growth, info, key, start_limited,
+    for_each_key, growth, info, key, start_limited,
 };
 use crate::support::Reply;
 
@@ -51,14 +51,16 @@ fn values_in_use_stay_in_memory() {
 fn a_script_can_read_more_than_one_command_may_load() {
     let server = start_limited("64mb", &[]);
     let client = &mut server.client();
-    fill(&server, "key", 0..KEYS, 0);
-    let mget = (0..KEYS).map(|number| key("key", number));
+    // The script reads one value at a time, so few large values keep the test short.
+    let (keys, value) = (600, "v".repeat(60_000));
+    for_each_key(client, 0..keys, |number| vec!["SET".into(), key("key", number), value.clone()]);
+    let mget = (0..keys).map(|number| key("key", number));
     let reply = client.call(&Vec::from_iter(["MGET".to_owned()].into_iter().chain(mget)));
     assert!(matches!(&reply, Reply::Error(error) if error.starts_with(b"OOM")), "MGET succeeded");
     let script = "local sum = 0 for n = 0, ARGV[1] - 1 do \
                   sum = sum + redis.call('STRLEN', 'key:' .. n) end return sum";
-    let reply = call(client, &format!("EVAL 0 {KEYS} | {script}"));
-    assert_eq!(reply, format!(":{}", KEYS * VALUE_BYTES));
+    let reply = call(client, &format!("EVAL 0 {keys} | {script}"));
+    assert_eq!(reply, format!(":{}", keys * value.len()));
     // A script keeps the first 8 MiB that it has loaded.
     assert_peak_below(&server, 2 * MAXMEMORY + (8 << 20));
 }

@@ -9,7 +9,7 @@ use crate::replication::{replicaof, wait_for};
 use crate::slot_migration::{self, SLOT, await_state, keys_in_slot, ok};
 use crate::support::wait_until;
 
-fn check_full_sync(diskless_sync: &str, diskless_load: &str, replica_peak_bytes: u64) {
+fn check_full_sync(diskless_sync: &str, diskless_load: &str, peak_bytes: u64) {
     let options = ["--repl-diskless-sync", diskless_sync, "--repl-diskless-load", diskless_load];
     let options = [&options[..], &["--repl-backlog-size", "256kb"]].concat();
     let [primary, replica] = &[(); 2].map(|()| start_limited("64mb", &options));
@@ -17,7 +17,7 @@ fn check_full_sync(diskless_sync: &str, diskless_load: &str, replica_peak_bytes:
     fill(replica, "old", 0..KEYS / 4, 0);
     replicaof(replica, primary);
     wait_for(replica, primary);
-    assert_bounded(primary);
+    assert_peak_below(primary, peak_bytes);
     // The replica must load a cold value for RENAME, and demote the values of the stream.
     run_all(&mut primary.client(), &["RENAME key:0 renamed:0"]);
     fill(primary, "key", KEYS * 3 / 4..KEYS, 0);
@@ -27,7 +27,7 @@ fn check_full_sync(diskless_sync: &str, diskless_load: &str, replica_peak_bytes:
     assert_values(client, "key", 1..KEYS, 0);
     assert_values(client, "renamed", 0..1, 0);
     assert_eq!(info(primary, "sync_full"), 1);
-    assert_peak_below(replica, replica_peak_bytes);
+    assert_peak_below(replica, peak_bytes);
 }
 
 #[test]
@@ -37,7 +37,7 @@ fn a_full_sync_through_files() {
 
 #[test]
 fn a_diskless_full_sync_that_keeps_the_old_data_until_it_ends() {
-    // The queue between the socket and the loader takes several megabytes more.
+    // The queues on both sides of the socket take several megabytes more.
     check_full_sync("yes", "swapdb", 30 << 20);
 }
 
