@@ -12,6 +12,8 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 TSUBAME = "Tsubame"
+# These columns are upper bounds and not peers, so a ratio below 1 is not listed as a loss.
+FIO, UNTIERED = BOUNDS = "fio", "Without a tier"
 
 
 class BenchError(Exception):

@@ -1,11 +1,13 @@
 """Runs Tsubame beside Valkey and Redis, and generates the benchmark documents.
 
-A full run takes about 12 minutes on two CPUs, after the build. It needs an otherwise idle machine.
+A full run takes about 18 minutes on two CPUs, after the build. It needs an otherwise idle machine.
 It writes docs/benchmarks.json, and generates docs/benchmarks.md, docs/images/benchmarks.svg and
 the README's figures from it. A partial run replaces only the cells that it measures.
 
 The peers are installed from conda-forge into TSUBAME_TEST_CACHE (default ~/.cache/tsubame-tests).
 Without micromamba, they are taken from PATH. Missing peers and tools are reported as skipped.
+
+The suite `tiered` needs 15 GB in TMPDIR (default /tmp), which must be on the disk to measure.
 """
 
 import argparse
@@ -91,7 +93,7 @@ def start_session(options: argparse.Namespace, results: Results) -> Session:
         print(f"warning: other programs are using {busy:.1f} CPUs", file=sys.stderr)
     session = Session(tsubame, peers, tools.find_redis_benchmark(found["Redis"]),
                       options.tsubame_bench, size, options.rounds or size.rounds, options.only,
-                      results)
+                      results, options.no_peers)
     details = {
         "Servers": ", ".join(tools.version_of(product.program) for product in session.products),
         "Tsubame build": ("given with --server" if options.server else "release profile")

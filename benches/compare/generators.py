@@ -38,10 +38,13 @@ def tsubame_bench(session: Session, server: Server, seconds: float, *options, wa
         limit = ("--requests", 1000)
     else:
         limit = ("--duration", f"{session.seconds(seconds) * 1000:.0f}ms", "--warmup", warmup)
+    return run_tsubame_bench(session, server, *limit, "--seed", 1, *options)
+
+
+def run_tsubame_bench(session: Session, server: Server, *options, timeout=TIMEOUT_SECONDS) -> dict:
     report = json.loads(tools.run(
-        session.tsubame_bench, f"127.0.0.1:{server.port}", *limit, "--threads", GENERATORS,
-        "--seed", 1, "--timeout", "60s", "--quiet", "--json", "-", *options,
-        timeout=TIMEOUT_SECONDS))
+        session.tsubame_bench, f"127.0.0.1:{server.port}", "--threads", GENERATORS,
+        "--timeout", "60s", "--quiet", "--json", "-", *options, timeout=timeout))
     if report["all"]["count"] == 0:
         raise BenchError(f"{server.name} completed no requests")
     return report

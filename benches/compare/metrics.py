@@ -26,6 +26,12 @@ METRICS = {
     "hit_percent": Metric("Hit ratio", "%", higher_is_better=True),
     "item_bytes": Metric("Memory per item", "bytes"),
     "resident_mb": Metric("Resident memory", "MB"),
+    "read_bytes": Metric("Disk reads per request", "bytes"),
+    "write_bytes": Metric("Disk writes per request", "bytes"),
+    "amplification": Metric("Write amplification", "times"),
+    "fill_percent": Metric("Part of the device in use", "%", is_compared=False),
+    "peak_percent": Metric("Peak resident memory, relative to `maxmemory`", "%"),
+    "seconds": Metric("Duration", "s"),
 }
 
 

@@ -5,11 +5,12 @@ import socket
 import subprocess
 import tempfile
 import time
+from collections.abc import Callable
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from . import BenchError
+from . import BenchError, machine
 from .resp import Connection
 
 WAIT_SECONDS = 60
@@ -21,7 +22,10 @@ class Product:
 
     name: str
     program: Path
-    options: tuple = ()
+    # A periodic snapshot of one server would disturb the measurement of another.
+    options: tuple = ("--save", "")
+    # Runs in the new process, before the program starts.
+    prepare_process: Callable[[], None] | None = None
 
     def with_options(self, *options, name: str | None = None) -> "Product":
         return replace(self, name=name or self.name, options=self.options + options)
@@ -34,11 +38,13 @@ class Server:
         self.connection = None
         self.directory = tempfile.TemporaryDirectory(prefix="tsubame-bench-")
         self.log = Path(self.directory.name, "log")
-        # A periodic snapshot of one server would disturb the measurement of another.
-        command = [product.program, "--port", self.port, "--bind", "127.0.0.1", "--save", ""]
+        self.start(product)
+
+    def start(self, product: Product) -> None:
+        command = [product.program, "--port", self.port, "--bind", "127.0.0.1"]
         with self.log.open("w") as log:
             self.process = subprocess.Popen(
-                [str(arg) for arg in (*command, *product.options)],
+                [str(arg) for arg in (*command, *product.options)], preexec_fn=product.prepare_process,
                 cwd=self.directory.name, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
     def try_connect(self) -> bool:
@@ -48,9 +54,20 @@ class Server:
             self.connection = Connection(self.port)
         except ConnectionRefusedError:
             return False
-        return self.connection.call("PING") == b"PONG"
+        # Unlike PING, INFO is answered while the server loads its data.
+        return bool(self.connection.call("INFO", "server"))
+
+    def restart(self, product: Product) -> None:
+        """Starts a new process in the same directory. It may still be loading afterwards."""
+        self.end_process()
+        self.start(product)
+        wait_until(self.try_connect, f"{self.name} to restart")
 
     def stop(self) -> None:
+        self.end_process()
+        self.directory.cleanup()
+
+    def end_process(self) -> None:
         # An instrumented build writes its profile only when it exits normally.
         self.process.terminate()
         try:
@@ -60,7 +77,6 @@ class Server:
             self.process.wait()
         if self.connection:
             self.connection.close()
-        self.directory.cleanup()
 
     def cpu_seconds(self) -> float:
         """Returns the user and system time of all threads, with nanosecond resolution."""
@@ -70,6 +86,19 @@ class Server:
     def resident_bytes(self) -> int:
         pages = Path(f"/proc/{self.process.pid}/statm").read_text().split()[1]
         return int(pages) * os.sysconf("SC_PAGE_SIZE")
+
+    def peak_resident_bytes(self) -> int:
+        return self.proc_field("status", "VmHWM") * 1024
+
+    def reset_peak(self) -> None:
+        Path(f"/proc/{self.process.pid}/clear_refs").write_text("5")
+
+    def disk_bytes(self) -> dict[str, int]:
+        """Returns the bytes transferred to and from storage. Page cache hits do not count."""
+        return {key: self.proc_field("io", key) for key in ("read_bytes", "write_bytes")}
+
+    def proc_field(self, file: str, name: str) -> int:
+        return int(machine.find(f"/proc/{self.process.pid}/{file}", rf"\b{name}:\s*(\d+)"))
 
 
 @contextmanager
@@ -88,8 +117,8 @@ def connections(servers: list[Server]) -> list[Connection]:
     return [server.connection for server in servers]
 
 
-def wait_until(condition, description: str) -> None:
-    deadline = time.monotonic() + WAIT_SECONDS
+def wait_until(condition, description: str, seconds: float = WAIT_SECONDS) -> None:
+    deadline = time.monotonic() + seconds
     while not condition():
         if time.monotonic() > deadline:
             raise BenchError(f"timed out waiting for {description}")

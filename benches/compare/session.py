@@ -40,6 +40,7 @@ class Session:
     rounds: int
     only: str
     results: Results
+    no_peers: bool
     suite: str = ""
 
     @property

@@ -14,6 +14,8 @@ TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 
 # The conda-forge package and version of each peer. Both are built with jemalloc.
 PEERS = {"Valkey": ("valkey-server", "9.1.0"), "Redis": ("redis-server", "8.8.0")}
+# Only the suite `tiered` uses these.
+KVROCKS, FIO = ("kvrocks", "2.14.0"), ("fio", "3.41")
 
 
 def run(*command, cwd: Path | None = None, timeout: int = 900) -> str:
@@ -38,22 +40,23 @@ def build(package: str) -> Path:
 
 
 def find_peer(name: str) -> Path | None:
-    """Installs a peer with micromamba. If that is not possible, searches PATH."""
-    package, version = PEERS[name]
+    program = find_program(*PEERS[name])
+    # Valkey's packages also install it under the name redis-server.
+    return program if program and version_of(program).startswith(name) else None
+
+
+def find_program(package: str, version: str) -> Path | None:
+    """Installs a conda-forge package, or searches PATH. Returns the program of the same name."""
     prefix = CACHE / f"{package}-{version}"
     program = prefix / "bin" / package
     if not program.exists() and shutil.which("micromamba"):
-        print(f"Installing {name} {version} into {prefix}", flush=True)
+        print(f"Installing {package} {version} into {prefix}", flush=True)
         try:
             run("micromamba", "create", "--yes", "--quiet", "--prefix", prefix,
                 "--channel", "conda-forge", f"{package}={version}")
         except BenchError as error:
-            print(f"Could not install {name}: {error}")
-    if program.exists():
-        return program
-    # Valkey's packages also install it under the name redis-server.
-    program = on_path(package)
-    return program if program and version_of(program).startswith(name) else None
+            print(f"Could not install {package}: {error}")
+    return program if program.exists() else on_path(package)
 
 
 def find_redis_benchmark(redis: Path | None) -> Path | None:

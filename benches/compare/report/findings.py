@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from .. import TSUBAME
+from .. import BOUNDS, TSUBAME
 from ..metrics import Comparison, compare
 from ..results import Results
 from ..suites import SUITES
@@ -31,7 +31,8 @@ def comparisons(suite: str, servers: dict, key: str) -> dict[str, Comparison]:
 
 
 def against_peers(results: Results) -> list[Finding]:
-    return collect(results, [name for name, suite in SUITES.items() if not suite.is_sweep])
+    found = collect(results, [name for name, suite in SUITES.items() if not suite.is_sweep])
+    return [finding for finding in found if finding.comparison.baseline_name not in BOUNDS]
 
 
 def thread_throughput(results: Results) -> list[Finding]:

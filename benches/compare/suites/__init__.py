@@ -1,6 +1,6 @@
 """The suites, in the order of the report."""
 
-from . import bullmq, cache, closed_loop, cluster, latency, memory
+from . import bullmq, cache, closed_loop, cluster, latency, memory, tiered
 
 SUITES = {
     "commands": closed_loop.COMMANDS,
@@ -13,4 +13,5 @@ SUITES = {
     "cluster": cluster.SUITE,
     "memory": memory.PER_ITEM,
     "memory-cases": memory.CASES,
+    "tiered": tiered.SUITE,
 }
