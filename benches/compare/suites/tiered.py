@@ -50,7 +50,7 @@ class TieredBench:
         self.session = session
         if session.size is SIZES["smoke"]:
             # An empty server needs a part of this memory.
-            self.maxmemory, self.keys = 5 * MIB, 10_000
+            self.maxmemory, self.keys = 8 * MIB, 10_000
         else:
             self.maxmemory = session.count(MAXMEMORY_MIB) * MIB
             self.keys = 10 * self.maxmemory // VALUE_BYTES
@@ -82,7 +82,7 @@ class TieredBench:
         # Kvrocks keeps obsolete WAL files for its replicas, by default up to 16 GB.
         plain = Product("Kvrocks", program, (
             "--dir", ".", "--workers", CPUS, "--rocksdb.wal_size_limit_mb", 256,
-            "--rocksdb.block_cache_size", self.maxmemory // MIB))
+            "--rocksdb.block_cache_size", max(1, self.keys * VALUE_BYTES // 10 // MIB)))
         return [plain, plain.with_options(*KVROCKS_BLOBS, name="Kvrocks with blob files")]
 
     def find(self, name: str, package: tuple[str, str]) -> Path | None:
@@ -96,10 +96,15 @@ class TieredBench:
     def send(self, server: Server, *options, keys: int | None = None) -> tuple[int, float]:
         """Returns the number of requests and the elapsed seconds. Each call has a new seed."""
         connections = generators.CONNECTIONS
-        report = generators.run_tsubame_bench(
-            self.session, server, "--mode", "standalone", "--keys", keys or self.keys,
-            "--value-size", VALUE_BYTES, "--connections", connections, "--tasks", connections,
-            "--batch", DEPTH, "--warmup", "0s", *options, timeout=TIMEOUT_SECONDS)
+        try:
+            report = generators.run_tsubame_bench(
+                self.session, server, "--mode", "standalone", "--keys", keys or self.keys,
+                "--value-size", VALUE_BYTES, "--connections", connections, "--tasks", connections,
+                "--batch", DEPTH, "--warmup", "0s", *options, timeout=TIMEOUT_SECONDS)
+        except BenchError:
+            if errors := server.connection.info("INFO", "errorstats"):
+                raise BenchError(f"{server.name} replied with errors: {errors}") from None
+            raise
         return report["all"]["count"], report["seconds"]
 
     def timed(self) -> tuple:
