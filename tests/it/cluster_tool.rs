@@ -320,6 +320,29 @@ fn keys_that_the_estimate_misses_stay_with_their_source() {
 }
 
 #[test]
+fn data_in_tiered_storage_fits_only_into_another_tiered_node() {
+    let tier = "--maxmemory 10mb --tiered-storage-path tier --tiered-storage-size 64mb";
+    let options: Vec<&str> = OPTIONS.iter().copied().chain(tier.split(' ')).collect();
+    let nodes = [Server::start(&options), Server::start(&options), Server::start(OPTIONS)];
+    let [a, b, c] = nodes.each_ref().map(address);
+    succeed(&format!("create --replicas 0 {a} {b}"));
+    // The hash tag `a` is in a slot of the second node.
+    let (client, value) = (&mut nodes[1].client(), "x".repeat(20_000));
+    for n in 0..1200 {
+        client.call(&["SET", &format!("{{a}}{n}"), &value]);
+    }
+    assert_eq!(call_node(&nodes[1], "DBSIZE"), ":1200");
+    succeed(&format!("remove-node {a} {b}"));
+    assert_eq!(call_node(&nodes[0], "DBSIZE"), ":1200");
+    let status = succeed(&format!("status {a}"));
+    assert!(status["nodes"][0]["tiered_bytes"].as_u64() > Some(12_000_000), "{status:#}");
+
+    // The memory of the first node alone would fit into this limit.
+    ok(&nodes[2], "CONFIG SET maxmemory 20mb");
+    fail(&format!("add-node {a} {c}"), "would need about");
+}
+
+#[test]
 fn slots_do_not_move_to_a_shard_whose_replica_has_less_memory() {
     let nodes: [Server; 3] = start_nodes();
     let [a, b, c] = nodes.each_ref().map(address);

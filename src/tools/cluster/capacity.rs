@@ -34,14 +34,23 @@ fn limit(member: &Member) -> Option<u64> {
 }
 
 /// Returns the limit of `replica` if it is lower than that of `primary`. A replica ignores its
-/// limit until it is promoted.
+/// limit until it is promoted. Any limit is lower if only the primary has tiered storage.
 fn lower_limit(primary: &Member, replica: &Member) -> Option<u64> {
-    limit(replica).filter(|own| limit(primary).is_none_or(|other| *own < other))
+    let lacks_tier = primary.is_tiered() && !replica.is_tiered();
+    limit(replica).filter(|own| lacks_tier || limit(primary).is_none_or(|other| *own < other))
+}
+
+/// Returns the limit on all data of `member`. With tiered storage, the memory in use stays close to
+/// `maxmemory` for any amount of data, so only `NOEVICT` can tell whether more fits.
+fn data_limit(member: &Member) -> Option<u64> {
+    limit(member).filter(|_| !member.is_tiered())
 }
 
 fn check_promotion(primary: &Member, replica: &Member) -> Result<()> {
     // The replica may not have synchronized yet.
-    let needed = replica.info.number("used_memory").max(primary.info.number("used_memory"));
+    let cold_bytes = if replica.is_tiered() { 0 } else { primary.tiered_bytes() };
+    let needed =
+        replica.info.number("used_memory").max(primary.info.number("used_memory") + cold_bytes);
     if lower_limit(primary, replica).is_some_and(|limit| needed > limit) {
         let address = &replica.address;
         return refuse(format!("the replica {address} would exceed its maxmemory. {REMEDY}"));
@@ -62,8 +71,10 @@ fn check_target(members: &[Member], source: &Member, target: &Member) -> Result<
     let mut replicas = members.iter().filter(|it| it.primary == Some(target.id) && !it.is_leaving);
     match replicas.find(|replica| lower_limit(target, replica).is_some()) {
         Some(replica) => refuse(format!(
-            "the replica {} has a lower maxmemory than its primary {}. {REMEDY}",
-            replica.address, target.address
+            "the replica {} has a lower maxmemory than its primary {}{}. {REMEDY}",
+            replica.address,
+            target.address,
+            if target.is_tiered() { ", or no tiered storage" } else { "" }
         )),
         None => Ok(()),
     }
@@ -71,7 +82,7 @@ fn check_target(members: &[Member], source: &Member, target: &Member) -> Result<
 
 /// Estimates the final size of each target. A plan that fails halfway would leave it nearly full.
 async fn check_estimate(members: &[Member], plan: &Plan) -> Result<()> {
-    if plan.moves.iter().all(|it| limit(&members[it.target]).is_none()) {
+    if plan.moves.iter().all(|it| data_limit(&members[it.target]).is_none()) {
         return Ok(());
     }
     let mut growth = vec![0.0; members.len()];
@@ -84,7 +95,7 @@ async fn check_estimate(members: &[Member], plan: &Plan) -> Result<()> {
         }
     }
     for (at, member) in members.iter().enumerate().filter(|(at, _)| growth[*at] > 0.0) {
-        let Some(limit) = limit(member) else { continue };
+        let Some(limit) = data_limit(member) else { continue };
         // A detached replica deletes its keys before it receives slots.
         let used = if plan.detached.contains(&at) { "used_memory_startup" } else { "used_memory" };
         let needed = member.info.number(used) as f64 + growth[at];

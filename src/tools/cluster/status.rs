@@ -1,6 +1,7 @@
 //! `tsubame cluster status`.
 
 use serde_json::{Value, json};
+use tsubame_storage::stats::human_bytes;
 
 use super::{migrate, placement};
 use crate::tools::common::topology::{Cluster, Member, unassigned_slots};
@@ -86,6 +87,7 @@ fn to_json(member: &Member, lag_bytes: Option<u64>) -> Value {
         "is_reachable": member.is_up(),
         "keys": if_up(member.info.key_count()),
         "memory_bytes": if_up(member.info.number("used_memory")),
+        "tiered_bytes": member.is_tiered().then(|| member.tiered_bytes()),
         "commands_per_second": if_up(member.info.number("instantaneous_ops_per_sec")),
         "lag_bytes": lag_bytes,
     })
@@ -99,11 +101,19 @@ fn to_row(member: &Member, lag_bytes: Option<u64>) -> [String; COLUMNS.len()] {
         format!("{}{}", role(member), if member.is_up() { "" } else { " (down)" }),
         if is_replica { String::new() } else { member.slots.len().to_string() },
         if member.is_up() { info.key_count().to_string() } else { String::new() },
-        info.text("used_memory_human").to_owned(),
+        describe_memory(member),
         info.text("instantaneous_ops_per_sec").to_owned(),
         lag_bytes.map_or_else(String::new, |bytes| format!("{bytes}B")),
         member.zone.clone(),
     ]
+}
+
+fn describe_memory(member: &Member) -> String {
+    let memory = member.info.text("used_memory_human");
+    match member.is_tiered() {
+        true => format!("{memory} + {} tiered", human_bytes(member.tiered_bytes())),
+        false => memory.to_owned(),
+    }
 }
 
 fn table(rows: impl Iterator<Item = [String; COLUMNS.len()]>) -> String {

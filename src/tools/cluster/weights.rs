@@ -22,7 +22,7 @@ const BASE_SHARE: f64 = 0.01;
 pub(super) enum Metric {
     /// The number of slots.
     Slots,
-    /// The memory of the keys, estimated from a sample of each slot.
+    /// The memory of the keys, estimated from a sample of each slot. Includes tiered storage.
     Memory,
     /// The CPU time of commands. Needs cluster-slot-stats-enabled.
     Load,
@@ -82,7 +82,8 @@ pub(super) async fn slot_sizes(owner: &Member) -> Result<HashMap<u16, f64>> {
     let node = owner.node()?;
     let mut counts: Vec<(u16, f64)> = slot_stats(node, "key-count").await?.into_iter().collect();
     counts.retain(|(_, count)| *count > 0.0);
-    let average = owner.info.number("used_memory_dataset") / owner.info.key_count().max(1);
+    let data_bytes = owner.info.number("used_memory_dataset") + owner.tiered_bytes();
+    let average = data_bytes / owner.info.key_count().max(1);
     let run = async |batch: Batch<'_>, command| {
         batch.run().await.all::<Value>().map_err(|error| node.error(command, error))
     };
@@ -109,7 +110,7 @@ pub(super) async fn slot_sizes(owner: &Member) -> Result<HashMap<u16, f64>> {
         }
     }
     let total = sizes.values().sum::<f64>().max(1.0);
-    let scale = (owner.info.number("used_memory_dataset") as f64 / total).max(1.0);
+    let scale = (data_bytes as f64 / total).max(1.0);
     sizes.values_mut().for_each(|size| *size *= scale);
     Ok(sizes)
 }

@@ -95,11 +95,24 @@ impl Member {
         self.info.number("master_repl_offset")
     }
 
+    pub(crate) fn is_tiered(&self) -> bool {
+        self.info.number("tiered_enabled") == 1
+    }
+
+    /// Returns the bytes of the node's values in tiered storage, or 0 without it.
+    pub(crate) fn tiered_bytes(&self) -> u64 {
+        self.info.number("tiered_used_bytes")
+    }
+
     /// Describes the node that `node` is connected to, and returns its view of the cluster too.
     async fn describe(node: Node) -> Result<(Self, View)> {
         let view = View::read(&node).await?;
         let mut member = view.members[0].clone();
         member.info = node.info("default").await?;
+        // Redis 6 accepts only one section.
+        if !member.info.text("tsubame_version").is_empty() {
+            member.info = Info::parse(&node.call::<String>("INFO", &["default", "tiered"]).await?);
+        }
         member.zone = member.info.text("availability_zone").to_owned();
         // A node learns its address from the first node that contacts it.
         if member.ip.is_empty() {
