@@ -8,6 +8,7 @@
 mod exposition;
 mod names;
 mod render;
+mod tiered;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -8,6 +8,7 @@ use tsubame_storage::stats::{CommandLogKind, Distribution};
 
 use super::exposition::{Exposition, Format, MetricType};
 use super::names::{COUNTERS, GAUGES};
+use super::tiered;
 use crate::commands::server::{KeyspaceCounts, render_sections};
 use crate::server::{CommandTotals, Server};
 
@@ -20,6 +21,7 @@ const SECTIONS: &[&str] = &[
     "memory",
     "persistence",
     "backup",
+    "tiered",
     "stats",
     "replication",
     "cpu",
@@ -31,7 +33,7 @@ const SECTIONS: &[&str] = &[
 ];
 
 /// The fields of `INFO`, by name.
-type Fields<'a> = BTreeMap<&'a str, &'a str>;
+pub(super) type Fields<'a> = BTreeMap<&'a str, &'a str>;
 
 pub(super) fn render(server: &Server, counts: Option<&KeyspaceCounts>, format: Format) -> String {
     let text = render_sections(server, counts.unwrap_or(&KeyspaceCounts::default()), SECTIONS);
@@ -57,6 +59,7 @@ pub(super) fn render(server: &Server, counts: Option<&KeyspaceCounts>, format: F
     write_certificates(&mut page, &fields);
     write_engine(&mut page, &fields);
     write_backup(&mut page, &fields);
+    tiered::write(&mut page, &fields);
     write_commands(&mut page, server);
     write_latency_events(&mut page, server);
     write_command_logs(&mut page, server);
@@ -80,7 +83,7 @@ fn subfield<'a>(value: &'a str, name: &str) -> &'a str {
     parts.find_map(|part| part.strip_prefix(name)?.strip_prefix('=')).unwrap_or_default()
 }
 
-fn write_field(
+pub(super) fn write_field(
     page: &mut Exposition,
     fields: &Fields<'_>,
     field: &str,
