@@ -68,6 +68,7 @@ static FILES: &[File] = files! {
     "/scan.js" "text/javascript" "scan.js",
     "/server.js" "text/javascript" "server.js",
     "/slow.js" "text/javascript" "slow.js",
+    "/tiered.js" "text/javascript" "tiered.js",
     "/values.js" "text/javascript" "values.js",
     "/vendor/preact.js" "text/javascript" "vendor/preact.js",
     "/vendor/uPlot.css" "text/css" "vendor/uPlot.css",

@@ -86,6 +86,27 @@ class Tests(ClusterTests, EditingTests):
             for chart in page.locator("canvas").all():
                 wait_until(lambda: chart.evaluate(coloured) > 20)
 
+    def test_tiered_storage_is_shown_only_if_it_is_enabled(self):
+        tier = "--maxmemory 8mb --tiered-storage-path tier --tiered-storage-size 64mb --enable-debug-command yes"
+        with server(self.binary, *tier.split()) as (port, address), self.page(address, viewport=PHONE) as page:
+            redis, panel = Redis(port), page.get_by_role("region", name="Tiered storage")
+            expect(panel).to_contain_text(re.compile(r"Cold keys\s*0"))
+            for number in range(600):
+                redis("SET", number, "x" * 20_000)
+            expect(panel).to_contain_text(re.compile(r"Cold keys\s*[1-9]\d\d"))
+            expect(panel.get_by_role("status")).to_have_count(0)
+            assert page.evaluate("document.documentElement.scrollWidth") <= PHONE["width"]
+            redis("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
+            redis("DEBUG", "TIERED-STORAGE-FAULTS", "WRITE-ERROR", 100)
+            for number in range(600, 900):
+                redis("SET", number, "x" * 20_000)
+            expect(panel.get_by_role("status").first).to_contain_text("Writes to the device fail")
+        with self.page() as page:
+            # The second request starts only after the first reply has been handled.
+            for _ in range(2):
+                page.wait_for_event("response", lambda response: "tiered" in (response.request.post_data or ""))
+            expect(page.get_by_role("region", name="Tiered storage")).to_have_count(0)
+
     def test_every_type_can_be_read(self):
         shown = {
             "greeting": "Grüße, 燕",

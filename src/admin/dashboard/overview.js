@@ -5,6 +5,7 @@ import { Loading, Card, ErrorMessage, ToggleGroup, Table, formatBytes, formatCou
 import { Events } from './cluster.js'
 import { Totals, useNodeStats } from './nodes.js'
 import { run } from './server.js'
+import { TieredStorage } from './tiered.js'
 
 // Colours for the most frequent commands. All other commands share one area.
 const HUES = ['--hue-1', '--hue-2', '--hue-3', '--hue-4', '--hue-5', '--hue-6']
@@ -151,6 +152,7 @@ export function Overview({ server, error, samples, events, seconds, theme, timeR
     <dl class="stats">
       ${stats.map(([name, value, note]) => html`<div key=${name}><dt>${name}</dt><dd>${value}</dd><dd class="more">${note}</dd></div>`)}
     </dl>
+    <${TieredStorage} />
     <div class="charts">
       ${charts.map(chart => html`<${Chart} key=${chart.id ?? chart.title} ...${chart} times=${times} from=${from} now=${server.now} theme=${theme} />`)}
     </div>
