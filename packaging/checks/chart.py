@@ -29,15 +29,24 @@ ALERTS = {
     "TsubameBackupFailing": ({"tsubame_backup_failing": "1x20"}, {"tsubame_backup_failing": "0x20"}),
     "TsubameBackupLagging": ({"tsubame_backup_lag_seconds": "90x20"}, {"tsubame_backup_lag_seconds": "2x20"}),
 }
+TIERED = "--set=tieredStorage.enabled=true"
+TIERED_ALERTS = {
+    "TsubameTierFailing": ({"tsubame_tiered_failing": "1x20"}, {"tsubame_tiered_failing": "0x20"}),
+    "TsubameTierReadErrors": ({"tsubame_tiered_read_errors_total": "0x9 1x10"}, {"tsubame_tiered_read_errors_total": "9x20"}),
+    "TsubameTierUsageHigh": ({"tsubame_tiered_used_bytes": "75x20", "tsubame_tiered_size_bytes": "100x20"},
+                             {"tsubame_tiered_used_bytes": "65x20", "tsubame_tiered_size_bytes": "100x20"}),
+    "TsubameTierFull": ({"tsubame_tiered_full": "0x20", "tsubame_tiered_exhausted": "1x20"},
+                        {"tsubame_tiered_full": "0x20", "tsubame_tiered_exhausted": "0x20"}),
+}
 
 
 def render(*options: str) -> str:
     return run("helm", "template", "tsubame", CHART, "--namespace=default", *options)
 
 
-def rules() -> str:
+def rules(*options: str) -> str:
     """Returns the PrometheusRule as a rule file of Prometheus."""
-    return textwrap.dedent(render(ALL_FEATURES, "--show-only=templates/prometheusrule.yaml").split("\nspec:\n")[1])
+    return textwrap.dedent(render(ALL_FEATURES, *options, "--show-only=templates/prometheusrule.yaml").split("\nspec:\n")[1])
 
 
 def server_metrics() -> set[str]:
@@ -48,14 +57,19 @@ def server_metrics() -> set[str]:
 def check_chart(_: Path, __: Path) -> None:
     require("helm")
     run("helm", "lint", "--strict", CHART)
-    run("helm", "lint", "--strict", CHART, ALL_FEATURES)
+    run("helm", "lint", "--strict", CHART, ALL_FEATURES, TIERED)
     rendered = render(ALL_FEATURES, "--set=maxmemory=2gb,config.maxclients=2000000,config.lazyfree-lazy-expire=false,config.save=")
     for text in ["maxmemory 2gb", '"limits":{"memory":"3200Mi"}', '"memory":"3200Mi"}}', "maxclients 2000000", 'save ""',
                  "lazyfree-lazy-expire no", 'backup-url "s3://bucket/prefix"', "backup-retention 6048000"]:
         assert text in rendered, text
     assert "Backup" not in render("--set=prometheusRule.enabled=true")
+    assert "tier" not in rendered
+    rendered = render(TIERED, "--set=tieredStorage.size=100Gi,tieredStorage.storageClass=ssd")
+    for text in ["tiered-storage-path /tier/", "tiered-storage-size 92160mb", "name: tier, mountPath: /tier", "name: tier\n",
+                 'storageClassName: "ssd"', 'storage: "100Gi"']:
+        assert text in rendered, text
     for value, cause in [("shard=4", "shard"), ("shards=0", "shards"), ("maxmemory=1G", "maxmemory"), ("config.port=1", "port"),
-                         ("resources.limits.memory=1Mi", "memory"), ("acl.users.default=off", "default"),
+                         ("resources.limits.memory=1Mi", "memory"), ("acl.users.default=off", "default"), ("tieredStorage.size=20G", "size"),
                          ("serviceMonitor.enabled=true", "networkPolicy.monitors")]:
         done = subprocess.run(["helm", "template", CHART, "--set", value], text=True, capture_output=True)
         assert done.returncode != 0 and cause in done.stderr, f"{value}: {done.stderr}"
@@ -63,13 +77,18 @@ def check_chart(_: Path, __: Path) -> None:
 
 def check_alerts(_: Path, work: Path) -> None:
     require("helm", "promtool")
-    text = rules()
-    assert set(re.findall(r"alert: (\w+)", text)) == set(ALERTS)
+    check_rules(rules(), ALERTS, work)
+    with_tier = {alert: cases for alert, cases in ALERTS.items() if alert != "TsubameMemoryHigh"}
+    check_rules(rules(TIERED), with_tier | TIERED_ALERTS, work)
+
+
+def check_rules(text: str, alerts: dict, work: Path) -> None:
+    assert set(re.findall(r"alert: (\w+)", text)) == set(alerts)
     (work / "rules.yaml").write_text(text)
     run("promtool", "check", "rules", work / "rules.yaml")
     labels = '{namespace="default", service="tsubame-nodes", pod="tsubame-0"}'
     tests = []
-    for alert, cases in ALERTS.items():
+    for alert, cases in alerts.items():
         for series, count in zip(cases, (1, 0)):
             firing = f'count(ALERTS{{alertname="{alert}", alertstate="firing"}}) or vector(0)'
             tests.append({

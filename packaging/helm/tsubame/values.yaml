@@ -35,6 +35,17 @@ persistence:
   # Empty selects the default storage class.
   storageClass: ""
 
+# Moves idle values from memory to a second volume of each pod; see docs/tiered-storage.md. The
+# seccomp profile RuntimeDefault usually forbids io_uring, so the server reads with a thread pool.
+# These values cannot be changed after the installation.
+tieredStorage:
+  enabled: false
+  # The size of the volume, in Mi, Gi or Ti. The server uses 90% of it, and leaves the rest to the
+  # file system. `persistence.size` must hold the RDB and AOF files of all data.
+  size: 20Gi
+  # Choose a class of SSDs. Empty selects the default storage class.
+  storageClass: ""
+
 auth:
   # The password of the default user. If empty, the chart generates one and keeps it.
   password: ""

@@ -53,6 +53,13 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{ add 128 (div (mul $mebibytes (add 100 .Values.memoryOverheadPercent)) 100) }}Mi
 {{- end }}
 
+{{/* The part of the volume that tiered storage uses. The file system needs the rest. */}}
+{{- define "tsubame.tieredSize" -}}
+{{- $size := .Values.tieredStorage.size -}}
+{{- $unit := get (dict "Mi" 1 "Gi" 1024 "Ti" 1048576) (regexFind "[MGT]i$" $size) -}}
+{{ div (mul (regexFind "^[0-9]+" $size | atoi) $unit 90) 100 }}mb
+{{- end }}
+
 {{/* The fields that all containers share. */}}
 {{- define "tsubame.container" -}}
 image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
@@ -110,6 +117,10 @@ tls-replication yes
 admin-tls yes
 # The certificate contains the names of the pods, not their addresses.
 cluster-preferred-endpoint-type hostname
+{{- end }}
+{{- if .Values.tieredStorage.enabled }}
+tiered-storage-path /tier/values
+tiered-storage-size {{ include "tsubame.tieredSize" . }}
 {{- end }}
 {{- if .Values.backup.url }}
 backup-url {{ quote .Values.backup.url }}

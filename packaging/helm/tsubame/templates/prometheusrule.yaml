@@ -40,7 +40,35 @@ spec:
             summary: The primary {{ $pod }} has no replica.
         {{- end }}
         {{- /* A cache that evicts keys is expected to be full. */}}
-        {{- if not (hasPrefix "allkeys" (get .Values.config "maxmemory-policy")) }}
+        {{- $isCache := hasPrefix "allkeys" (get .Values.config "maxmemory-policy") }}
+        {{- if .Values.tieredStorage.enabled }}
+        - alert: TsubameTierFailing
+          expr: tsubame_tiered_failing{{ $nodes }} == 1
+          for: 1m
+          labels: { severity: critical }
+          annotations:
+            summary: The node {{ $pod }} cannot write to its tiered storage.
+        - alert: TsubameTierReadErrors
+          expr: increase(tsubame_tiered_read_errors_total{{ $nodes }}[15m]) > 0
+          labels: { severity: critical }
+          annotations:
+            summary: The node {{ $pod }} cannot read some values from its tiered storage.
+        {{- if not $isCache }}
+        - alert: TsubameTierUsageHigh
+          expr: tsubame_tiered_used_bytes{{ $nodes }} > 0.7 * tsubame_tiered_size_bytes{{ $nodes }}
+          for: 10m
+          labels: { severity: warning }
+          annotations:
+            summary: The tiered storage of {{ $pod }} is more than 70% full.
+        - alert: TsubameTierFull
+          expr: tsubame_tiered_full{{ $nodes }} == 1 or tsubame_tiered_exhausted{{ $nodes }} == 1
+          for: 1m
+          labels: { severity: critical }
+          annotations:
+            summary: The node {{ $pod }} cannot move more values out of memory. See INFO tiered.
+        {{- end }}
+        {{- /* With tiered storage, the memory in use is always close to maxmemory. */}}
+        {{- else if not $isCache }}
         - alert: TsubameMemoryHigh
           expr: redis_memory_used_bytes{{ $nodes }} > 0.9 * (redis_memory_max_bytes{{ $nodes }} > 0)
           for: 5m

@@ -116,6 +116,9 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /data }
             - { name: configuration, mountPath: /etc/tsubame }
+            {{- if .Values.tieredStorage.enabled }}
+            - { name: tier, mountPath: /tier }
+            {{- end }}
             {{- if .Values.tls.enabled }}
             - { name: tls, mountPath: /etc/tsubame-tls }
             {{- end }}
@@ -144,3 +147,14 @@ spec:
         {{- end }}
         resources:
           requests: { storage: {{ quote .Values.persistence.size }} }
+    {{- if .Values.tieredStorage.enabled }}
+    - metadata:
+        name: tier
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.tieredStorage.storageClass }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests: { storage: {{ quote .Values.tieredStorage.size }} }
+    {{- end }}
