@@ -241,6 +241,7 @@ guides! {
     cluster: "cluster.md",
     importing: "importing.md",
     tuning: "tuning.md",
+    tiered_storage: "tiered-storage.md",
     monitoring: "monitoring.md",
     upgrades: "upgrades.md",
     security: "security.md",
