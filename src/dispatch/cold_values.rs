@@ -8,6 +8,8 @@
 //!
 //! See `docs/internals/tiered-storage.md`.
 
+use std::collections::HashSet;
+
 use smallvec::SmallVec;
 use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_blocklog::Location;
@@ -60,7 +62,7 @@ pub(super) fn check(
             false => error,
         })
     };
-    if let Some(error) = executor.transaction.read_failure.take() {
+    if let Some(error) = executor.effects.cold_values.failure.take() {
         return Err(reject(error));
     }
     let may_be_cold = is_exec || tier.demotes_all() || has_cold_key(executor, client.db);
@@ -162,6 +164,11 @@ fn load_cold(
     if matches!(origin, Origin::Window(_) | Origin::Exec | Origin::Script)
         && !cold.iter().all(is_fetched)
     {
+        // A replayed script runs under the barrier, and must not be refused.
+        if cold.len() > 1 && !ks.effects.locks.covers_keyspace {
+            let locations: HashSet<Location> = cold.iter().map(|cold| cold.location).collect();
+            tier.check_load_size(locations.into_iter().map(Location::size).sum())?;
+        }
         return Err(CommandError::Cold);
     }
     cold.iter().try_for_each(|cold| Ok(ks.load_value(&cold.key, fetches.as_deref_mut())?))
@@ -202,7 +209,7 @@ pub(super) fn fetch_nested(
         && let Some(failed) = cold.iter().find(|cold| fetches.has_failed(cold.location))
         && let Err(error) = executor.keyspace(failed.db).load_value(&failed.key, Some(fetches))
     {
-        executor.transaction.read_failure = Some(error);
+        executor.effects.cold_values.failure = Some(error);
         return Err(LockConflict::Keys);
     }
     Ok(())

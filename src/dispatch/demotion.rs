@@ -93,6 +93,9 @@ impl Executor {
             let request = ScanRequest { max, used_bytes, goal_bytes, budget_us: CRON_BUDGET_US };
             self.scan_for_demotion(tiering, request);
             self.leave_batch();
+        } else if let Some(mut demoter) = tiering.demoter.try_lock() {
+            // Deletions may have ended the pressure before the batch was full.
+            self.submit_batch(tiering, &mut demoter);
         }
     }
 
@@ -175,8 +178,7 @@ impl Executor {
 
     fn submit_batch(&self, tiering: &Tiering, demoter: &mut Demoter) {
         if !demoter.batch.is_empty() {
-            let job =
-                WriteJob { worker: self.worker_id, batch: std::mem::take(&mut demoter.batch) };
+            let job = WriteJob { worker: self.worker_id, batch: demoter.batch.take() };
             tiering.jobs.send(job).expect("the tier thread runs until the process exits");
         }
     }

@@ -6,7 +6,7 @@
 //! merely cannot proceed right now, writes wait. See `docs/internals/eviction.md`.
 
 use crate::server::command::{Command, Flags, Run};
-use crate::server::tiering::DeviceStatus;
+use crate::server::tiering::{DeviceStatus, Tiering};
 use crate::server::{Client, RejectReason};
 use std::sync::Arc;
 
@@ -282,7 +282,11 @@ impl Executor {
     fn eviction_policy(&self) -> Option<MaxmemoryPolicy> {
         let config = &self.server.config;
         let policy = config.maxmemory_policy.get();
-        (policy != MaxmemoryPolicy::NoEviction && !config.import_mode.get()).then_some(policy)
+        // Making room for one value would take thousands of cold keys.
+        let is_tier_failing =
+            self.server.tiering.as_ref().is_some_and(|it| it.status() == DeviceStatus::Failing);
+        (policy != MaxmemoryPolicy::NoEviction && !config.import_mode.get() && !is_tier_failing)
+            .then_some(policy)
     }
 
     fn invalidate_census(&mut self) {
@@ -296,6 +300,8 @@ impl Executor {
                 .check_memory_limit(max)?
                 .map_or(Ok(()), |_| Err(EvictionStop::NothingEligible));
         };
+        // A cold key frees so little memory that a few large replies would evict all of them.
+        let max = max + self.server.tiering.as_ref().map_or(0, |_| self.server.clients.memory());
         let sampler = self.eviction.sampler.take().filter(|sampler| sampler.policy == policy);
         let mut sampler = sampler.unwrap_or_else(|| Sampler::new(policy));
         sampler.skipped = 0;
@@ -315,6 +321,9 @@ impl Executor {
         let budget_us = budget_us(self.server.config.maxmemory_eviction_tenacity.get());
         let (mut attempts, mut empty_attempts) = (0, 0);
         while let Some(free_sequence) = self.check_memory_limit(max)? {
+            if self.server.tiering.as_ref().is_some_and(Tiering::pauses_eviction) {
+                return Err(EvictionStop::Blocked);
+            }
             attempts += 1;
             if attempts % ATTEMPTS_PER_CLOCK_CHECK == 0
                 && self.micros(self.ticks().wrapping_sub(start)) > budget_us
@@ -477,7 +486,10 @@ impl Executor {
         let entry = self.keyspace(0).evict(candidate);
         self.commit();
         if let Some(entry) = entry {
-            server.tiering.iter().for_each(|it| it.record_eviction((entry.size() + bytes) as u64));
+            if let Some(tiering) = &server.tiering {
+                let record_bytes = entry.record().map_or(0, |record| record.size());
+                tiering.record_eviction((entry.size() + bytes) as u64, record_bytes as u64);
+            }
             self.free_evicted(entry, is_large);
         }
         self.publish_memory();

@@ -38,9 +38,9 @@ pub fn process(
     executor.is_expensive = false;
     if executor.transaction.is_active {
         executor.transaction.attempt = Attempt::default();
-        executor.transaction.read_failure = None;
     }
     executor.effects.locks.reset();
+    executor.effects.cold_values.failure = None;
     executor.flush_acl_log();
     push_delivery::insert_pushes_before_reply(executor, out, &mut reply_start);
     if result.is_err_and(|reason| reason != WaitReason::Blocked) {

@@ -15,7 +15,6 @@ use tsubame_base::sys::unix_us;
 use tsubame_scripting::Callee;
 use tsubame_storage::keyspace::{Key, KeyHint, KeyId};
 use tsubame_storage::stats::{CommandCounts, KeyspaceCounts};
-use tsubame_storage::tier::ColdReadError;
 
 use super::executor::Executor;
 use super::fiber::{ResumePolicy, TimeSlice};
@@ -59,8 +58,6 @@ pub struct Transaction {
     /// The time for which it has been suspended while no thread was working for it.
     pub(super) idle_ticks: u64,
     pub(super) attempt: Attempt,
-    /// The last attempt was rolled back, because it could not read a cold value.
-    pub(super) read_failure: Option<ColdReadError>,
     rollback_stats: RollbackStats,
 }
 

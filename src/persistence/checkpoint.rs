@@ -209,7 +209,7 @@ fn write_stream(server: &Server, out: &mut impl Write) -> io::Result<()> {
             encoder.select_db(&mut bytes, parts[0].0.into());
             encoder.resize_db(&mut bytes, parts.iter().map(|(_, db)| db.len() as u64).sum(), 0);
             for entry in parts.iter().flat_map(|(_, db)| db.tables()).flat_map(|it| it.iter()) {
-                if entry.has_record() != are_stubs {
+                if entry.record().is_some() != are_stubs {
                     continue;
                 }
                 let usage = Usage::from_access_bits(entry.access(), now_ms, &server.config);

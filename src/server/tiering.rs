@@ -14,6 +14,10 @@ use tsubame_storage::tier::{SharedCounter, Tier};
 const PRESSURE_NONE: u64 = 0;
 const PRESSURE_SCANNING: u64 = 1;
 
+/// On a full device, eviction releases the space of this many blocks between two attempts to
+/// defragment it.
+const EVICTION_STEP_BLOCKS: u64 = 2;
+
 /// Whether the device accepts writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DeviceStatus {
@@ -91,6 +95,8 @@ pub struct Tiering {
     pub pending_bytes: SharedCounter,
     /// The highest ticket whose write has ended.
     pub ended_ticket: AtomicU64,
+    /// The size of the records of the keys that were evicted since the last defragmentation.
+    pub evicted_record_bytes: AtomicU64,
     status: AtomicU8,
     pressure: AtomicU64,
 }
@@ -112,6 +118,7 @@ impl Tiering {
             jobs,
             pending_bytes: SharedCounter::default(),
             ended_ticket: AtomicU64::new(0),
+            evicted_record_bytes: AtomicU64::new(0),
             status: AtomicU8::new(DeviceStatus::Ok as u8),
             pressure: AtomicU64::new(PRESSURE_NONE),
         }
@@ -160,8 +167,21 @@ impl Tiering {
         matches!(self.pressure(), Pressure::Exhausted { until_bytes } if used_bytes <= until_bytes)
     }
 
-    /// Records that eviction has freed memory. New values take its place, so it counts as growth.
-    pub fn record_eviction(&self, bytes: u64) {
+    /// Returns `true` if eviction must wait for the `tier` thread. A cold key frees almost no memory,
+    /// but the space of its record lets other values leave memory.
+    pub fn pauses_eviction(&self) -> bool {
+        let step_bytes = EVICTION_STEP_BLOCKS * self.tier.log.block_bytes() as u64;
+        match self.status() {
+            DeviceStatus::Full => self.evicted_record_bytes.load(Ordering::Relaxed) >= step_bytes,
+            // The device has recovered since the scan was exhausted.
+            DeviceStatus::Ok | DeviceStatus::Failing => self.pressure() == Pressure::None,
+        }
+    }
+
+    /// Records that eviction has freed memory and a record. New values take the place of that
+    /// memory, so it counts as growth.
+    pub fn record_eviction(&self, bytes: u64, record_bytes: u64) {
+        self.evicted_record_bytes.fetch_add(record_bytes, Ordering::Relaxed);
         let lower = |bits: u64| {
             (bits > PRESSURE_SCANNING)
                 .then(|| bits.saturating_sub(bytes).max(PRESSURE_SCANNING + 1))

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::Receiver;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tsubame_blocklog::{AppendError, Appender, DefragError, Defragmenter, Location};
 use tsubame_storage::keyspace::WriteBatch;
@@ -24,8 +24,14 @@ const WRITE_ATTEMPTS_MAX: usize = 8;
 /// The device counts as full if this many steps of defragmentation free no block.
 const DEFRAG_STEPS_MAX: usize = 64;
 
-/// How often an idle thread checks for garbage, and tests a device that is full or failing.
+/// How often an idle thread checks for garbage, and tests a failing device.
 const IDLE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The same for a full device. Eviction waits for this check.
+const FULL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// The minimum time between two log messages of one kind. A cache becomes full again and again.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Starts the thread. It runs until the process exits, because a save during shutdown may still
 /// need the tier.
@@ -40,6 +46,11 @@ struct Writer<'a> {
     appender: Appender,
     defragmenter: Defragmenter,
     index: KeyspaceIndex<'a>,
+    /// When the last failure of a write, and of defragmentation, was logged.
+    write_logged_at: Option<Instant>,
+    defrag_logged_at: Option<Instant>,
+    /// The log says that the device refuses writes.
+    has_logged_refusal: bool,
 }
 
 impl<'a> Writer<'a> {
@@ -52,6 +63,9 @@ impl<'a> Writer<'a> {
             appender: Appender::new(tier.log.clone()),
             defragmenter: Defragmenter::new(tier.log.clone()),
             index: KeyspaceIndex { server, tier, next_worker: 0 },
+            write_logged_at: None,
+            defrag_logged_at: None,
+            has_logged_refusal: false,
         }
     }
 
@@ -70,7 +84,14 @@ impl<'a> Writer<'a> {
             } else if self.tiering.status() != DeviceStatus::Ok {
                 self.probe();
             }
-            timeout = if self.defragment() { Duration::ZERO } else { IDLE_INTERVAL };
+            timeout = match self.defragment() {
+                Ok(true) => Duration::ZERO,
+                Ok(false) if self.tiering.status() == DeviceStatus::Full => FULL_INTERVAL,
+                Ok(false) | Err(_) => IDLE_INTERVAL,
+            };
+            if !timeout.is_zero() {
+                self.tiering.evicted_record_bytes.store(0, Ordering::Relaxed);
+            }
         }
     }
 
@@ -109,6 +130,9 @@ impl<'a> Writer<'a> {
 
     /// Tests whether the device accepts writes again.
     fn probe(&mut self) {
+        if self.tiering.status() == DeviceStatus::Full && !self.tiering.tier.log.has_room() {
+            return;
+        }
         for location in self.append(&[(b"", b"")]).unwrap_or_default() {
             self.tiering.tier.log.release(location);
         }
@@ -121,7 +145,7 @@ impl<'a> Writer<'a> {
         let mut defrag_steps = DEFRAG_STEPS_MAX;
         let result = loop {
             match self.appender.append(records) {
-                Err(AppendError::Full) if defrag_steps > 0 && self.defragment() => {
+                Err(AppendError::Full) if defrag_steps > 0 && self.defragment().unwrap_or(true) => {
                     defrag_steps -= 1;
                 }
                 Err(AppendError::Io(error)) => {
@@ -138,37 +162,47 @@ impl<'a> Writer<'a> {
         result.ok()
     }
 
-    fn update_status(&self, error: Option<&AppendError>) {
+    fn update_status(&mut self, error: Option<&AppendError>) {
         let status = match error {
             None => DeviceStatus::Ok,
             Some(AppendError::Full) => DeviceStatus::Full,
             Some(AppendError::Io(_) | AppendError::TooLarge) => DeviceStatus::Failing,
         };
+        let has_changed = self.tiering.set_status(status) != status;
         match error {
-            _ if self.tiering.set_status(status) == status => {}
-            None => tracing::info!("Tiered storage accepts writes again"),
-            Some(error) => tracing::warn!(
-                "Failed to write to tiered storage: {error}. New values stay in memory, and \
-                 maxmemory-policy applies"
-            ),
+            None if std::mem::take(&mut self.has_logged_refusal) => {
+                tracing::info!("Tiered storage accepts writes again");
+            }
+            Some(error) if has_changed && is_log_due(&mut self.write_logged_at) => {
+                self.has_logged_refusal = true;
+                tracing::warn!("Failed to write to tiered storage: {error}. Values stay in memory");
+            }
+            _ => {}
         }
     }
 
-    /// Runs one step of defragmentation if space is short. Returns `false` if there is no progress.
-    fn defragment(&mut self) -> bool {
+    /// Runs one step of defragmentation if space is short. Returns `false` if there is nothing to
+    /// gain. After an error, the next step tries another block.
+    fn defragment(&mut self) -> Result<bool, DefragError> {
         match self.defragmenter.step(&mut self.index) {
-            Ok(has_moved) => has_moved,
-            Err(DefragError::Append(AppendError::Full)) => false,
-            Err(error) => {
-                if matches!(error, DefragError::Append(_)) {
-                    self.tiering.tier.stats.write_errors.increment();
+            Err(DefragError::Append(AppendError::Full)) => Ok(false),
+            result => result.inspect_err(|error| {
+                self.tiering.tier.stats.defrag_errors.increment();
+                if is_log_due(&mut self.defrag_logged_at) {
+                    tracing::warn!("Failed to defragment tiered storage: {error}");
                 }
-                tracing::debug!("Failed to defragment tiered storage: {error}");
-                // Another block may be readable, but a failing device must not be kept busy.
-                self.tiering.status() == DeviceStatus::Ok
-            }
+            }),
         }
     }
+}
+
+/// Returns `true`, and updates `logged_at`, if the last message is old enough.
+fn is_log_due(logged_at: &mut Option<Instant>) -> bool {
+    let is_due = logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL);
+    if is_due {
+        *logged_at = Some(Instant::now());
+    }
+    is_due
 }
 
 /// Returns a task that gives the written records to their entries. `locations` is shorter than the

@@ -13,7 +13,7 @@ use crate::{AlignedBuffer, AppendError, Appender, BlockLog, Location};
 /// Defragmentation keeps one block in this many free, besides the reserved ones. Starting later
 /// leaves more time for records to be released, and so moves fewer.
 const FREE_DIVISOR: u32 = 32;
-const FREE_BLOCKS_MIN: u32 = 2;
+pub(crate) const FREE_BLOCKS_MIN: u32 = 2;
 
 /// A block is moved only if one part in this many of it is garbage. That limits the write
 /// amplification on a nearly full device.
@@ -41,6 +41,8 @@ pub trait Index {
 pub enum DefragError {
     #[error("read error: {0}")]
     Read(io::Error),
+    #[error("the block at offset {offset} has a damaged record that is still in use")]
+    Damaged { offset: u64 },
     #[error(transparent)]
     Append(#[from] AppendError),
 }
@@ -66,8 +68,8 @@ impl Defragmenter {
     /// Empties one block if few are free. Returns `false` if there is nothing to do or to gain. It
     /// blocks for one read and one or two writes.
     ///
-    /// A record with a wrong checksum, or one that `index` does not contain, stays where it is until
-    /// it is released.
+    /// A record that `index` does not contain stays where it is until it is released. A block with a
+    /// damaged live record is left alone, because moving the others would use space and free none.
     pub fn step(&mut self, index: &mut impl Index) -> Result<bool, DefragError> {
         self.steps += 1;
         let blocks = &self.log.blocks;
@@ -126,10 +128,14 @@ impl Defragmenter {
         let mut bytes = AlignedBuffer::new(log.blocks.used_bytes(block), PAGE_BYTES);
         log.device.read_at(&mut bytes, block_offset).map_err(DefragError::Read)?;
         let (mut found, mut values, mut at) = (Vec::new(), Vec::new(), 0);
+        let mut is_damaged = false;
         while at < bytes.len() {
             let (offset, rest) = (block_offset + at as u64, &bytes[at..]);
             // Padding and damage are skipped in small steps, until a checksum matches again.
             let Some(parts) = record::decode(rest, log.seed(block, offset)) else {
+                // Padding consists of zeros, and never starts a page.
+                is_damaged |= at.is_multiple_of(PAGE_BYTES)
+                    || rest[..RECORD_ALIGNMENT] != [0; RECORD_ALIGNMENT];
                 at += RECORD_ALIGNMENT;
                 continue;
             };
@@ -144,6 +150,10 @@ impl Defragmenter {
                 live.push(*record);
                 records.push((record.0, value));
             }
+        }
+        let found_bytes: usize = live.iter().map(|(_, location)| location.size()).sum();
+        if is_damaged && found_bytes < log.blocks.live_bytes(block) {
+            return Err(DefragError::Damaged { offset: block_offset });
         }
         let new_locations = self.appender.append(&records)?;
         let replaced = index.replace(&live, &new_locations);

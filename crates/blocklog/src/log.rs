@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 
+use crate::append::RESERVED_BLOCKS;
 use crate::blocks::{Blocks, PIN};
+use crate::defrag::FREE_BLOCKS_MIN;
 use crate::device::{Device, PAGE_BYTES};
 use crate::record::{DEVICE_BYTES_MAX, HEADER_BYTES};
 use crate::superblock::{self, RESERVED_BYTES};
@@ -120,6 +122,12 @@ impl BlockLog {
     /// Marks a record as garbage. Call this exactly once for each owner. It does no I/O.
     pub fn release(&self, location: Location) {
         self.blocks.remove(self.block_of(location), location.size() as u64);
+    }
+
+    /// Returns `true` if appenders can open at least as many blocks as defragmentation always keeps
+    /// free.
+    pub fn has_room(&self) -> bool {
+        self.blocks.free_count() >= RESERVED_BLOCKS + FREE_BLOCKS_MIN
     }
 
     /// Takes time in proportion to the number of blocks.

@@ -308,8 +308,8 @@ fn corrupt_record_stays_an_error_and_does_not_stop_defragmentation() {
     assert_eq!(store.check(0..14 * 32).len(), 1);
     let has_stayed =
         |key: &u32| store.index.lock().get(key).is_some_and(|it| it.0 == before[key].0);
-    assert_eq!(Vec::from_iter((0..32).filter(has_stayed)), [corrupt]);
-    assert!(store.log.usage().free_blocks >= 4);
+    assert!((1..32).step_by(4).all(|key| has_stayed(&key)), "moving them would free no block");
+    assert!(store.log.has_room());
 }
 
 /// Two writers, a reader and the defragmenter run at once. A read may fail, but is never wrong.

@@ -19,6 +19,7 @@ const FIELDS: &[(&str, MetricType)] = &[
     ("tiered_writes", Counter),
     ("tiered_written_bytes", Counter),
     ("tiered_defrag_bytes", Counter),
+    ("tiered_defrag_errors", Counter),
     ("tiered_write_errors", Counter),
 ];
 

@@ -556,7 +556,7 @@ fn lock_pattern_keys<'e>(
         }
     };
     cx.extend_lock_set(visit_keys)?;
-    Ok(cx.ks.load_values(visit_keys)?)
+    cx.load_values(visit_keys)
 }
 
 /// Stores the result, replacing any existing value. An empty result deletes the key.

@@ -123,6 +123,21 @@ impl<'a> Cx<'a> {
         if self.ks.extend_lock_set(visit_keys) { Ok(()) } else { Err(CommandError::Replied) }
     }
 
+    /// Loads the cold values of keys that [`Cx::extend_lock_set`] has added. After an error, the
+    /// handler must return without having changed anything, and its transaction fails if it can be
+    /// rolled back.
+    pub fn load_values(&mut self, visit_keys: impl FnOnce(&mut dyn FnMut(&[u8]))) -> CommandResult {
+        let is_replay = self.client.flags.intersects(ClientFlags::REPLAY);
+        // A replayed script runs under the barrier, and must not be refused either.
+        let is_limited = !is_replay && !self.ks.effects.locks.covers_keyspace;
+        let Err(error) = self.ks.load_values(is_limited, visit_keys) else { return Ok(()) };
+        if !is_replay && self.ks.effects.undo.is_active() {
+            self.ks.effects.locks.has_conflict = true;
+            self.ks.effects.cold_values.failure = Some(error.clone());
+        }
+        Err(error.into())
+    }
+
     /// Returns the output length at which the client is disconnected for exceeding its output
     /// buffer limit, so that writing more is pointless. There is no limit for scripts, which
     /// consume their replies themselves.

@@ -5,7 +5,7 @@ use super::{
     KEYS, MAXMEMORY, VALUE_BYTES, assert_bounded, assert_values, call, fill, for_each_key, info,
     key, run_all, set_faults, start_limited, try_fill, wait_for_info,
 };
-use crate::support::{Reply, Server, wait_until};
+use crate::support::{Client, Reply, Server, wait_until};
 
 const ALLKEYS_LRU: &[&str] = &["--maxmemory-policy", "allkeys-lru"];
 
@@ -54,6 +54,43 @@ fn a_full_device_causes_eviction() {
 }
 
 #[test]
+fn large_values_evict_only_a_small_part_of_a_full_device() {
+    let server = start_limited("64mb", ALLKEYS_LRU);
+    let (client, value) = (&mut server.client(), "x".repeat(60_000));
+    let mut fewest = i64::MAX;
+    for number in 0..1500 {
+        assert_eq!(client.call(&["SET", &key("key", number), &value]).to_string(), "+OK");
+        if let (1100.., Reply::Int(keys)) = (number, client.call(&["DBSIZE"])) {
+            fewest = fewest.min(keys);
+        }
+    }
+    assert!(info(&server, "evicted_keys") > 0);
+    assert!(fewest * 60_000 > 50 << 20, "only {fewest} keys were left");
+}
+
+#[test]
+fn unread_replies_evict_no_cold_keys() {
+    let server = start_limited("64mb", ALLKEYS_LRU);
+    fill(&server, "key", 0..KEYS / 2, 0);
+    let keys = (0..KEYS / 2).map(|number| key("key", number));
+    let request: Vec<_> = ["MGET".to_owned()].into_iter().chain(keys).collect();
+    let mut readers = [server.client(), server.client()];
+    readers.iter_mut().for_each(|reader| reader.send(&request).expect("a running server"));
+    wait_until("both replies are queued", || readers.iter().all(Client::has_reply));
+    wait_for_info(&server, "tiered_exhausted", "1");
+    fill(&server, "new", 0..10, 0);
+    assert_eq!(info(&server, "evicted_keys"), 0);
+}
+
+#[test]
+fn large_values_under_one_hash_tag_are_demoted_in_small_steps() {
+    let server = start_limited("256mb", &["--maxmemory", "32mb"]);
+    let (client, value) = (&mut server.client(), "x".repeat(250_000));
+    (0..300).for_each(|number| _ = client.call(&["SET", &key("{tag}", number), &value]));
+    assert!(info(&server, "used_memory_peak") < 40 << 20);
+}
+
+#[test]
 fn the_policy_applies_when_keys_fill_the_memory() {
     let server = start_limited("64mb", &[]);
     let client = &mut server.client();
@@ -71,7 +108,7 @@ fn the_policy_applies_when_keys_fill_the_memory() {
 
 #[test]
 fn values_stay_in_memory_while_writes_fail() {
-    let server = start_limited("64mb", &[]);
+    let server = start_limited("64mb", ALLKEYS_LRU);
     fill(&server, "key", 0..KEYS / 4, 0);
     set_faults(&server, "write-error 100");
     let keys = fill_until_oom(&server, KEYS / 4);

@@ -10,6 +10,8 @@ mod persistence;
 mod read_faults;
 mod reads;
 mod replication;
+mod restart;
+mod sorting;
 mod space;
 mod startup;
 mod values;

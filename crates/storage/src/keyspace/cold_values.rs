@@ -20,6 +20,8 @@ pub struct LoadedValues {
     pub is_transient: bool,
     /// The databases and keys of the values to unload at the next commit.
     pub(super) to_unload: Vec<(u16, Box<[u8]>)>,
+    /// The running transaction is being rolled back because of this error, and must then fail.
+    pub failure: Option<ColdReadError>,
 }
 
 impl LoadedValues {
@@ -65,9 +67,10 @@ impl Keyspace<'_> {
     }
 
     /// Like [`Keyspace::load_value`] for the keys that `visit_keys` passes to its argument. It
-    /// blocks, but reads concurrently.
+    /// blocks, but reads concurrently. `is_limited` applies the size limit for one command.
     pub fn load_values(
         &mut self,
+        is_limited: bool,
         visit_keys: impl FnOnce(&mut dyn FnMut(&[u8])),
     ) -> Result<(), ColdReadError> {
         let Some(tier) = self.store.tier else { return Ok(()) };
@@ -78,7 +81,9 @@ impl Keyspace<'_> {
                 names.push(name.into());
             }
         });
-        tier.check_load_size(fetches.bytes())?;
+        if is_limited {
+            tier.check_load_size(fetches.bytes())?;
+        }
         fetches.read_on_worker(tier);
         names.iter().try_for_each(|name| self.load_value(&Key::new(name), Some(&mut fetches)))
     }

@@ -28,6 +28,10 @@ const SIZE_SAMPLES: usize = 8;
 /// A collection is not serialized if its memory exceeds the limit for records by this factor.
 const MEMORY_FACTOR_MAX: usize = 4;
 
+/// The ticket of a value that has turned out to be too large. Its write never ends, so the scan skips
+/// it until it changes.
+const TOO_LARGE_TICKET: u64 = u32::MAX as u64 * 4096;
+
 /// The position of the scan within a shard. It holds no pointers, so the shard may change in any
 /// way between steps.
 #[derive(Debug, Default)]
@@ -56,7 +60,7 @@ struct PendingValue {
     ticket: u64,
 }
 
-/// The settings and the results of some steps of the scan.
+/// The settings and the results of one step of the scan.
 pub struct DemotionScan<'a> {
     pub tier: &'a Tier,
     /// Receives the values that need a write. `None` if the device accepts no writes.
@@ -73,8 +77,8 @@ pub struct DemotionScan<'a> {
 }
 
 impl ClockHand {
-    /// Visits the entries of up to `buckets` buckets. Returns `true` at the end of the shard, and
-    /// is then ready for the next one.
+    /// Visits the entries of up to `buckets` buckets, and demotes about one batch at most. Returns
+    /// `true` at the end of the shard, and is then ready for the next one.
     pub fn advance(
         &mut self,
         shard: &mut ShardData,
@@ -107,6 +111,9 @@ impl ClockHand {
                     }
                 });
                 self.table += usize::from(self.cursor == 0);
+                if scan.has_reached_limit() {
+                    remaining = 0;
+                }
             }
             if self.table >= tables.len() {
                 (self.db, self.table, self.cursor) = (self.db + 1, 0, 0);
@@ -117,6 +124,10 @@ impl ClockHand {
 }
 
 impl DemotionScan<'_> {
+    fn has_reached_limit(&self) -> bool {
+        self.demoted_bytes >= WriteBatch::BYTES as u64
+    }
+
     fn visit(&mut self, entry: &mut Entry) {
         let is_clean = match entry.residency() {
             Residency::Writing(ticket) if ticket > self.ended_ticket => return,
@@ -124,7 +135,7 @@ impl DemotionScan<'_> {
             residency => matches!(residency, Residency::Clean(_)),
         };
         let Some(saved_bytes) = demotable_bytes(entry, self.tier) else { return };
-        if entry.mark_idle() || self.is_forced {
+        if (entry.mark_idle() || self.is_forced) && !self.has_reached_limit() {
             if is_clean {
                 entry.unload();
             } else if !self.serialize(entry, saved_bytes) {
@@ -154,9 +165,9 @@ impl DemotionScan<'_> {
             batch.saved_bytes += saved_bytes as u64;
         } else {
             batch.bytes.truncate(key.start);
+            entry.start_write(TOO_LARGE_TICKET);
         }
-        let values_bytes = batch.values.capacity() * size_of::<PendingValue>();
-        batch.temporary.set(batch.bytes.capacity() + values_bytes);
+        batch.update_accounting();
         fits
     }
 }
@@ -164,6 +175,21 @@ impl DemotionScan<'_> {
 impl WriteBatch {
     /// The size at which a batch should be written.
     pub const BYTES: usize = 256 << 10;
+
+    /// Takes the values for a write, and leaves an empty batch.
+    pub fn take(&mut self) -> Self {
+        // Many small batches can wait for a slow device.
+        if self.bytes.len() < Self::BYTES / 2 {
+            self.bytes.shrink_to_fit();
+            self.update_accounting();
+        }
+        std::mem::take(self)
+    }
+
+    fn update_accounting(&self) {
+        let values_bytes = self.values.capacity() * size_of::<PendingValue>();
+        self.temporary.set(self.bytes.capacity() + values_bytes);
+    }
 
     /// Returns the number of values.
     pub fn len(&self) -> usize {

@@ -78,7 +78,13 @@ pub(crate) fn decode(
         hash: HashLimits { listpack_entries: max, listpack_value: max },
     };
     match decode_entry(kind, key, expires_at_ms, reader, &limits, 0)? {
-        Decoded::Entry(entry) => Ok(entry),
+        Decoded::Entry(mut entry) => {
+            if let (RdbType::Stream4, Some(Obj::Stream(stream))) = (kind, entry.obj_mut()) {
+                // The RDB decoder drops a producer state that has only default values.
+                stream.producers_mut();
+            }
+            Ok(entry)
+        }
         Decoded::Empty | Decoded::Expired => Err(INVALID),
     }
 }

@@ -48,4 +48,6 @@ pub struct TierStats {
     pub write_errors: SharedCounter,
     /// The size of the records that defragmentation has written again.
     pub moved_bytes: SharedCounter,
+    /// Blocks that defragmentation could not read or write, or that have a damaged record.
+    pub defrag_errors: SharedCounter,
 }

@@ -128,5 +128,6 @@ pub(super) fn tiered(out: &mut InfoWriter<'_>) {
     out.field("tiered_writes", stats.writes.get());
     out.field("tiered_written_bytes", stats.written_bytes.get());
     out.field("tiered_defrag_bytes", stats.moved_bytes.get());
+    out.field("tiered_defrag_errors", stats.defrag_errors.get());
     out.field("tiered_write_errors", stats.write_errors.get());
 }

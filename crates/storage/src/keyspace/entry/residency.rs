@@ -64,11 +64,6 @@ impl Entry {
         self.is_stub().then(|| self.duplicate_stub(self.key_bytes(), self.expires_at_ms()))
     }
 
-    /// Returns `true` if the tier has the current value.
-    pub fn has_record(&self) -> bool {
-        self.record().is_some()
-    }
-
     /// Returns a string entry that refers to the record, if there is one. The string holds the
     /// location, a byte for the `raw` encoding, and the name of the type.
     pub fn to_reference(&self) -> Option<Entry> {
@@ -95,7 +90,8 @@ impl Entry {
         Some(stub)
     }
 
-    fn record(&self) -> Option<Location> {
+    /// Returns the record with the current value, if there is one.
+    pub fn record(&self) -> Option<Location> {
         match self.residency() {
             Residency::Clean(location) | Residency::Cold(location) => Some(location),
             Residency::Dirty | Residency::Writing(_) => None,
