@@ -60,7 +60,8 @@ async fn upload_shards(
 ) -> Result<Vec<Shard>> {
     let upload = async |(number, node): (usize, &Node)| {
         let failed = |error| Error::Other(format!("{}: snapshot failed: {error}", node.address));
-        let estimate = node.info("memory").await?.number("used_memory");
+        let estimate = node.info("memory").await?.number("used_memory")
+            + node.info("tiered").await?.number("tiered_used_bytes");
         let snapshot = SnapshotStream::open(&source.connector, &node.address, session.timeout);
         let mut snapshot = snapshot.await.map_err(failed)?;
         let (name, time_ms) = (shard_name(id, number), unix_ms());
