@@ -175,7 +175,7 @@ impl Timeline {
         let limit = self.server.config.backup_buffer_limit.get() as u64;
         let in_memory = lag_bytes.min(self.server.engine.oplog.sizes().0);
         in_memory + self.marks.heap_bytes() > limit
-            || lag_bytes > limit.max(snapshot_size_estimate(&self.server))
+            || lag_bytes > limit && lag_bytes > snapshot_size_estimate(&self.server)
     }
 
     /// Uploads the log and the manifest until the timeline has ended.

@@ -7,7 +7,7 @@
 use std::sync::atomic::Ordering;
 
 use tsubame_base::shard::ShardSet;
-use tsubame_storage::keyspace::{DemotionScan, Key, ShardData, WriteBatch};
+use tsubame_storage::keyspace::{DemotionScan, Key, Promotion, ShardData, WriteBatch};
 
 use super::executor::Executor;
 use super::task::{TASK_SLICE_US, TaskProgress};
@@ -72,7 +72,11 @@ impl Executor {
             used_bytes = self.server.memory_above(0);
         }
         let is_exhausted = tiering.is_exhausted(used_bytes);
-        self.effects.cold_values.is_transient = is_exhausted || used_bytes > max;
+        self.effects.cold_values.promotion = match used_bytes {
+            _ if is_exhausted || used_bytes > max => Promotion::Never,
+            _ if used_bytes > max - 2 * (max / HEADROOM_DIVISOR) => Promotion::OnSecondRead,
+            _ => Promotion::Always,
+        };
         let is_covered = used_bytes <= max + tiering.pending_bytes.get();
         if is_exhausted && !is_covered {
             DemotionOutlook::Exhausted

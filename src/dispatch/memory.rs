@@ -17,7 +17,7 @@ use tsubame_base::sys::lazy_free::{FreeSequence, LARGE_BYTES};
 use tsubame_base::sys::{CapacityCheck, temporary};
 use tsubame_config::MaxmemoryPolicy;
 use tsubame_storage::keyspace::{
-    CandidateState, Entry, EvictableCounts, EvictionCandidate, EvictionPool,
+    CandidateState, Entry, EvictableCounts, EvictionCandidate, EvictionPool, Promotion,
 };
 
 use super::demotion::DemotionOutlook;
@@ -185,7 +185,7 @@ impl Executor {
         match self.server.config.maxmemory.get() {
             0 => {
                 self.eviction.reset();
-                self.effects.cold_values.is_transient = false;
+                self.effects.cold_values.promotion = Promotion::Always;
             }
             max => self.enforce_maxmemory(max),
         }

@@ -48,6 +48,18 @@ fn values_in_use_stay_in_memory() {
 }
 
 #[test]
+fn reading_each_cold_value_once_displaces_no_others() {
+    let server = start_limited("64mb", &[]);
+    let client = &mut server.client();
+    fill(&server, "key", 0..KEYS / 2, 0);
+    let [writes] = growth(&server, ["tiered_writes"], || {
+        assert_values(client, "key", 0..KEYS / 2, 0);
+    });
+    // All resident values are dirty, so displacing them would need about 600 writes.
+    assert!(writes < 150, "{writes} writes");
+}
+
+#[test]
 fn a_script_can_read_more_than_one_command_may_load() {
     let server = start_limited("64mb", &[]);
     let client = &mut server.client();

@@ -4,6 +4,7 @@
 //! Moving a value is not a write. It causes no log record, event or invalidation, and a snapshot or
 //! an undo log need not see it.
 
+use smallvec::SmallVec;
 use tsubame_blocklog::Location;
 
 use super::demotion::demotable_bytes;
@@ -13,13 +14,23 @@ use super::view::Keyspace;
 use crate::rdb::tier_value;
 use crate::tier::{ColdReadError, Fetches};
 
+/// Whether a value that a command has read stays in memory.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Promotion {
+    #[default]
+    Always,
+    /// Only if it was also read since the demotion scan last passed it. Values that are read once
+    /// then displace no others.
+    OnSecondRead,
+    Never,
+}
+
 /// What an executor does with the values that its commands have loaded.
 #[derive(Debug, Default)]
 pub struct LoadedValues {
-    /// Memory is short, so loaded values do not stay in it.
-    pub is_transient: bool,
+    pub promotion: Promotion,
     /// The databases and keys of the values to unload at the next commit.
-    pub(super) to_unload: Vec<(u16, Box<[u8]>)>,
+    pub(super) to_unload: Vec<(u16, KeyId, SmallVec<[u8; 32]>)>,
     /// The running transaction is being rolled back because of this error, and must then fail.
     pub failure: Option<ColdReadError>,
 }
@@ -55,12 +66,18 @@ impl Keyspace<'_> {
         let (Some(tier), db) = (self.store.tier, self.db) else { return Ok(()) };
         let Some(mut stub) = self.db_for_key_mut(db, key).find_to_move(key) else { return Ok(()) };
         let Some(location) = stub.stub_location() else { return Ok(()) };
+        let was_read = stub.was_read();
         match fetches.and_then(|fetches| fetches.take(location)) {
             Some(record) => tier.load(&mut stub, record)?,
             None => tier.load_blocking(&mut stub)?,
         }
         drop(stub);
-        if self.effects.cold_values.is_transient || tier.demotes_all() {
+        let is_promoted = match self.effects.cold_values.promotion {
+            Promotion::Always => true,
+            Promotion::OnSecondRead => was_read,
+            Promotion::Never => false,
+        };
+        if !is_promoted || tier.demotes_all() {
             self.unload_at_commit(key);
         }
         Ok(())
@@ -90,15 +107,15 @@ impl Keyspace<'_> {
 
     /// Makes the next commit call [`Keyspace::unload_value`] for a key.
     pub fn unload_at_commit(&mut self, key: &Key<'_>) {
-        self.effects.cold_values.to_unload.push((self.db, key.bytes.into()));
+        self.effects.cold_values.to_unload.push((self.db, key.id(), key.bytes.into()));
     }
 
     /// Unloads the values that were marked for it, if their shards are still latched.
     #[cold]
     pub fn unload_marked_values(&mut self) {
         let mut marked = std::mem::take(&mut self.effects.cold_values.to_unload);
-        for (db, name) in marked.drain(..) {
-            let key = Key::new(&name);
+        for (db, KeyId { hash, slot }, name) in marked.drain(..) {
+            let key = Key { bytes: &name, hash, slot };
             if self.is_latched(&key) && !self.shard_for_key_mut(&key).locked.contains(key.hash) {
                 self.with_db(db).unload_value(&key);
             }
@@ -128,5 +145,6 @@ impl Keyspace<'_> {
             }
         }
         entry.unload();
+        entry.set_was_read(true);
     }
 }

@@ -106,7 +106,9 @@ impl ClockHand {
             {
                 remaining -= usize::from(!table.is_empty());
                 self.cursor = table.scan_mut(self.cursor, |entry| {
-                    if !entry.is_stub() && (locked.is_empty() || !locked.contains(entry.hash())) {
+                    if entry.is_stub() {
+                        entry.set_was_read(false);
+                    } else if locked.is_empty() || !locked.contains(entry.hash()) {
                         scan.visit(entry);
                     }
                 });

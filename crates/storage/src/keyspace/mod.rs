@@ -41,7 +41,7 @@ mod view;
 mod watch;
 
 pub use blocked::{BlockedKind, Waiter, Waiters};
-pub use cold_values::LoadedValues;
+pub use cold_values::{LoadedValues, Promotion};
 pub use databases::Databases;
 pub use db::{Db, TableId};
 pub use defrag::ShardDefrag;

@@ -32,12 +32,7 @@ impl<P: Pointer> Table<P> {
         let hash = cursor << CURSOR_SHIFT;
         let Some(segment) = self.segment(hash) else { return 0 };
         let home = segment.home_of(hash);
-        // Prefetch the entries of this bucket and of the next one.
-        for ahead in home..segment.homes().min(home + 2) {
-            // SAFETY: this is a home bucket of a live segment, and `&self` excludes writers.
-            let bucket = unsafe { segment.bucket(ahead) };
-            bucket.occupied().for_each(|slot| P::prefetch(bucket.pointer(slot)));
-        }
+        self.prefetch_home(segment, home);
         self.for_each_in_home(segment, home, |entry| visit(&entry));
         segment.end_of_home(hash, home).map_or(0, |end| end >> CURSOR_SHIFT)
     }
@@ -65,10 +60,21 @@ impl<P: Pointer> Table<P> {
         let hash = cursor << CURSOR_SHIFT;
         let Some(segment) = self.segment(hash) else { return 0 };
         let home = segment.home_of(hash);
+        self.prefetch_home(segment, home);
         let mut found = SmallVec::<[Slot; 2 * SLOTS]>::new();
         self.for_each_slot_in_home(segment, home, |slot| found.push(slot));
         found.into_iter().for_each(|slot| visit(&mut RefMut::new(self, hash, segment, slot)));
         segment.end_of_home(hash, home).map_or(0, |end| end >> CURSOR_SHIFT)
+    }
+
+    /// Prefetches the entries of a home bucket of this table, and of the next one.
+    #[inline]
+    fn prefetch_home(&self, segment: Segment, home: usize) {
+        for ahead in home..segment.homes().min(home + 2) {
+            // SAFETY: this is a home bucket of a live segment, and `&self` excludes writers.
+            let bucket = unsafe { segment.bucket(ahead) };
+            bucket.occupied().for_each(|slot| P::prefetch(bucket.pointer(slot)));
+        }
     }
 
     /// Returns all entries in unspecified order. Prefetches the entries of the next bucket during

@@ -64,6 +64,8 @@ const STUB: u8 = 32;
 const HAS_TRAILER: u8 = 64;
 /// The key has not been accessed since the demotion scan last passed it.
 const IDLE: u8 = 128;
+/// The meaning of that bit in a stub: its value has been read since the scan last passed it.
+const WAS_READ: u8 = IDLE;
 
 const EMBEDDED_HEADER: usize = 6;
 const OBJECT_HEADER: usize = 8 + size_of::<Obj>();

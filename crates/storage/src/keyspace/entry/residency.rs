@@ -14,7 +14,9 @@ use std::ptr;
 
 use tsubame_blocklog::{Location, RestoredBlocks};
 
-use super::{Entry, HAS_TRAILER, IDLE, RAW_ENCODING, SNAPSHOT_BIT, STUB, TRAILER_BYTES, ValueRef};
+use super::{
+    Entry, HAS_TRAILER, IDLE, RAW_ENCODING, SNAPSHOT_BIT, STUB, TRAILER_BYTES, ValueRef, WAS_READ,
+};
 use crate::keyspace::obj::{ObjType, WrongType};
 use crate::keyspace::value::extension_types;
 use crate::tier::Tier;
@@ -125,6 +127,18 @@ impl Entry {
 
     pub(in crate::keyspace) fn is_idle(&self) -> bool {
         self.flags() & IDLE != 0
+    }
+
+    /// Returns `true` if this stub's value has been read recently.
+    pub(in crate::keyspace) fn was_read(&self) -> bool {
+        self.flags() & WAS_READ != 0
+    }
+
+    pub(in crate::keyspace) fn set_was_read(&mut self, was_read: bool) {
+        // Avoid dirtying the cache line if the bit is unchanged.
+        if self.is_stub() && self.was_read() != was_read {
+            self.set_flags(self.flags() ^ WAS_READ);
+        }
     }
 
     /// Records that the value has been serialized for a write. It must not be clean or cold.
