@@ -31,6 +31,9 @@ const STEP_BUCKETS: usize = 16;
 const URGENT_BUDGET_US: u64 = 500;
 const CRON_BUDGET_US: u64 = 1000;
 
+/// How often the memory accounting is corrected while data is loaded or replayed.
+const CORRECTION_AGE_MS: u64 = 2;
+
 /// What demotion can do about the memory in use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DemotionOutlook {
@@ -106,6 +109,8 @@ impl Executor {
     /// Returns `true` if a task that loads or replays data must wait for demotion.
     pub fn must_wait_for_demotion(&mut self) -> bool {
         self.server.tiering.is_some() && {
+            // Such tasks free buffers of other threads, which hides their growth until a correction.
+            self.server.memory.accounting.correct_if_older(CORRECTION_AGE_MS);
             self.evict_if_needed();
             self.eviction.waits_for_demotion()
         }

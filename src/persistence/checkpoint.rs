@@ -30,7 +30,7 @@ use tsubame_storage::tier::Tier;
 use xxhash_rust::xxh3::Xxh3Default;
 
 use super::load::{LoadError, LoadOptions, LoadStats, load_checkpoint};
-use super::save::{has_complete_data, unsaved_changes};
+use super::save::{has_complete_data, rdb_path, unsaved_changes};
 use super::{Persistence, aof};
 use crate::server::{RejectReason, Server};
 
@@ -130,21 +130,36 @@ impl UsableCheckpoint {
     }
 }
 
+/// Records whether `replica-read-only` is off, now and after each change.
+pub(super) fn watch_config(server: &Arc<Server>) {
+    let weak_server = Arc::downgrade(server);
+    let record = move |config: &Config| {
+        if let Some(server) = weak_server.upgrade().filter(|_| !config.replica_read_only.get()) {
+            Persistence::of(&server).may_have_unlogged_writes.store(true, Ordering::Relaxed);
+        }
+        Ok(())
+    };
+    _ = record(&server.config);
+    server.config.on_change(&["replica-read-only"], record);
+}
+
 /// Closes the AOF, and then writes the checkpoint if tiered storage is enabled. The workers must
 /// have stopped.
 pub fn close_files(server: &Server) {
     let persistence = Persistence::of(server);
-    let had_complete_aof = persistence.aof.is_on() && persistence.aof.has_base();
+    let had_complete_aof = persistence.aof.has_base() && persistence.aof.is_at(&server.config);
     persistence.aof.shutdown();
     let Some(tier) = server.engine.store.tier else { return };
     let are_files_current = if server.config.appendonly.get() {
         had_complete_aof
+            && !persistence.may_have_unlogged_writes.load(Ordering::Relaxed)
             && persistence.aof.written_offset() == server.engine.oplog.end()
             && !server.status.is_rejecting(RejectReason::AofWriteFailed)
     } else {
-        persistence.has_final_save.load(Ordering::Relaxed) && unsaved_changes(server) == 0
+        *persistence.final_save.lock() == Some(rdb_path(&server.config))
+            && unsaved_changes(server) == 0
     };
-    if let Some(reason) = find_obstacle(server, are_files_current) {
+    if let Some(reason) = find_obstacle(server, tier, are_files_current) {
         return tracing::info!("Not writing a tiered storage checkpoint: {reason}");
     }
     match write_file(server, tier) {
@@ -157,19 +172,21 @@ pub fn close_files(server: &Server) {
 }
 
 /// Returns why loading a checkpoint could give another result than loading the standard files.
-fn find_obstacle(server: &Server, are_files_current: bool) -> Option<&'static str> {
+fn find_obstacle(server: &Server, tier: &Tier, are_files_current: bool) -> Option<&'static str> {
     let is_loading = !has_complete_data(server) || Persistence::of(server).is_replacing_data();
     let is_importing = server.engine.store.has_hidden_slots()
         || !server.slot_migrations.active_imports().is_empty();
     let obstacles = [
         (is_loading || server.status.is_starting(), "the data set is incomplete"),
-        (!are_files_current, "the data set has not been saved"),
+        (!are_files_current, "the AOF or the RDB file may lack changes"),
         (server.status.has_abandoned_transactions(), "a transaction was interrupted"),
         (is_importing, "slots are being imported or deleted"),
         (server.replication.halt().is_some(), "replication has stopped at a command"),
-        (server.replication.is_replica() && !server.refuses_writes(), "the replica is writable"),
         // Loading the standard files repairs the values.
-        (server.cold_read_errors() > 0, "the device has had read errors"),
+        (
+            tier.stats.read_errors.get() + tier.stats.defrag_errors.get() > 0,
+            "the device has had errors",
+        ),
     ];
     obstacles.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
 }
@@ -234,7 +251,7 @@ fn write_stream(server: &Server, out: &mut impl Write) -> io::Result<()> {
 fn fingerprint(config: &Config) -> io::Result<u64> {
     let paths = match config.appendonly.get() {
         true => aof::load::paths(config)?,
-        false => vec![config.dir.get().join(config.dbfilename.path())],
+        false => vec![rdb_path(config)],
     };
     let mut hasher = Xxh3Default::new();
     hasher.update(&[config.appendonly.get().into(), config.cluster_enabled.get().into()]);
@@ -255,9 +272,9 @@ fn fingerprint(config: &Config) -> io::Result<u64> {
 }
 
 fn path(config: &Config) -> PathBuf {
-    let mut name = config.dbfilename.path().into_os_string();
-    name.push(".tier-checkpoint");
-    config.dir.get().join(name)
+    let mut path = rdb_path(config).into_os_string();
+    path.push(".tier-checkpoint");
+    path.into()
 }
 
 fn ignore(reason: &str) {

@@ -488,7 +488,7 @@ impl<'a> Loader<'a> {
                     }
                     if name == STUBS_AUX_FIELD.as_bytes() {
                         self.dispatch_batch()?;
-                        self.batch.blocks = self.blocks.clone().filter(|_| value == b"1");
+                        self.batch.blocks = self.blocks.take_if(|_| value == b"1");
                     }
                     if name == OPEN_SLOTS_AUX_FIELD.as_bytes() {
                         self.open_slots = decode_open_slots(&String::from_utf8_lossy(&value));

@@ -21,6 +21,7 @@ mod spill;
 mod start;
 pub mod temp_files;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -61,8 +62,10 @@ pub struct Persistence {
     /// The dump or the AOF base is a primary's snapshot that may not load with default settings.
     /// The cron replaces it, and retries until that succeeds.
     needs_file_rewrite: AtomicBool,
-    /// The shutdown has saved the RDB file, and writes stay paused.
-    has_final_save: AtomicBool,
+    /// The RDB file that the shutdown has saved. Writes stay paused afterwards.
+    final_save: Mutex<Option<PathBuf>>,
+    /// `replica-read-only` has been off. The writes of a replica's clients are not in the AOF.
+    may_have_unlogged_writes: AtomicBool,
 }
 
 impl Default for Persistence {
@@ -79,7 +82,8 @@ impl Default for Persistence {
             loading: LoadStatus::default(),
             aof: Aof::default(),
             needs_file_rewrite: AtomicBool::new(false),
-            has_final_save: AtomicBool::new(false),
+            final_save: Mutex::new(None),
+            may_have_unlogged_writes: AtomicBool::new(false),
         }
     }
 }

@@ -13,7 +13,7 @@ use std::time::Instant;
 use parking_lot::Mutex;
 use tsubame_base::shard::WakeSet;
 use tsubame_base::sys::{create_temp_file, error_text, unix_ms};
-use tsubame_config::SavePoint;
+use tsubame_config::{Config, SavePoint};
 use tsubame_storage::rdb::{Encoder, Format};
 
 use super::snapshot::{self, SnapshotError, SnapshotHandle, SnapshotOptions, SnapshotPoint};
@@ -190,8 +190,8 @@ pub fn save_on_shutdown(
     Persistence::of(server).submit(move |server| {
         // A full synchronization may have discarded the data set. The existing files are kept
         // then.
-        let has_saved = save_now(server);
-        Persistence::of(server).has_final_save.store(has_saved, Ordering::Relaxed);
+        let (path, has_saved) = (rdb_path(&server.config), save_now(server));
+        *Persistence::of(server).final_save.lock() = has_saved.then_some(path);
         let is_saved = has_saved || server.needs_full_sync();
         if !is_saved {
             server.pause.release(PausePurpose::SaveOrLoad);
@@ -311,6 +311,11 @@ enum SaveError {
     Snapshot(#[from] SnapshotError),
     #[error("Error moving temp DB file {} to {}: {}", .0.display(), .1.display(), error_text(.2))]
     Rename(PathBuf, PathBuf, io::Error),
+}
+
+/// Returns the path of the RDB file, according to the current settings.
+pub(super) fn rdb_path(config: &Config) -> PathBuf {
+    config.dir.get().join(config.dbfilename.path())
 }
 
 fn temp_file_path(dir: &Path) -> PathBuf {

@@ -11,11 +11,11 @@ use tsubame_base::sys::{error_text, unix_ms};
 
 use super::Job;
 use super::aof::{self, load::AofError};
-use super::checkpoint::UsableCheckpoint;
+use super::checkpoint::{self, UsableCheckpoint};
 use super::load::{LoadError, LoadMode, LoadOptions, load, load_and_resume_log};
 use crate::persistence::Persistence;
 use crate::persistence::load::{end_loading, start_loading};
-use crate::persistence::save::{cancel_save, save_now, update_save_error_state};
+use crate::persistence::save::{cancel_save, rdb_path, save_now, update_save_error_state};
 use crate::server::{PauseKind, PausePurpose, Server};
 
 /// For this long after startup, clients are paused instead of receiving `-LOADING`. Many programs
@@ -45,6 +45,7 @@ pub fn start(
     Persistence::of(server).saves.mark_saved(0);
     watch_config(server);
     aof::watch_config(server);
+    checkpoint::watch_config(server);
     let aof_startup =
         server.config.appendonly.get().then(|| aof::start::AofStartup::find(server)).transpose()?;
     let has_aof = aof_startup.as_ref().is_some_and(|start| start.exists());
@@ -99,7 +100,7 @@ pub fn start(
 
 /// Opens the RDB file. Returns `None` if it does not exist.
 fn open_rdb_file(server: &Server) -> Result<Option<File>, StartError> {
-    let path = server.config.dir.get().join(server.config.dbfilename.path());
+    let path = rdb_path(&server.config);
     match File::open(&path) {
         Ok(file) => Ok(Some(file)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

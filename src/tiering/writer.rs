@@ -46,6 +46,8 @@ struct Writer<'a> {
     appender: Appender,
     defragmenter: Defragmenter,
     index: KeyspaceIndex<'a>,
+    /// The live bytes of a full device when `evicted_record_bytes` was 0.
+    live_bytes_before_eviction: u64,
     /// When the last failure of a write, and of defragmentation, was logged.
     write_logged_at: Option<Instant>,
     defrag_logged_at: Option<Instant>,
@@ -63,6 +65,7 @@ impl<'a> Writer<'a> {
             appender: Appender::new(tier.log.clone()),
             defragmenter: Defragmenter::new(tier.log.clone()),
             index: KeyspaceIndex { server, tier, next_worker: 0 },
+            live_bytes_before_eviction: 0,
             write_logged_at: None,
             defrag_logged_at: None,
             has_logged_refusal: false,
@@ -90,6 +93,21 @@ impl<'a> Writer<'a> {
                 Ok(false) | Err(_) => IDLE_INTERVAL,
             };
             if !timeout.is_zero() {
+                self.resume_eviction();
+            }
+        }
+    }
+
+    /// Lets eviction continue after defragmentation has gained nothing, unless the records of the
+    /// evicted keys are still live. A snapshot keeps them until it has read them.
+    fn resume_eviction(&mut self) {
+        let evicted_bytes = self.tiering.evicted_record_bytes.load(Ordering::Relaxed);
+        if evicted_bytes > 0 {
+            let live_bytes = self.tiering.tier.log.usage().live_bytes;
+            if self.tiering.status() != DeviceStatus::Full
+                || live_bytes + evicted_bytes / 2 <= self.live_bytes_before_eviction
+            {
+                self.live_bytes_before_eviction = live_bytes;
                 self.tiering.evicted_record_bytes.store(0, Ordering::Relaxed);
             }
         }
@@ -168,6 +186,10 @@ impl<'a> Writer<'a> {
             Some(AppendError::Full) => DeviceStatus::Full,
             Some(AppendError::Io(_) | AppendError::TooLarge) => DeviceStatus::Failing,
         };
+        if status == DeviceStatus::Full {
+            self.live_bytes_before_eviction = self.tiering.tier.log.usage().live_bytes;
+            self.tiering.evicted_record_bytes.store(0, Ordering::Relaxed);
+        }
         let has_changed = self.tiering.set_status(status) != status;
         match error {
             None if std::mem::take(&mut self.has_logged_refusal) => {

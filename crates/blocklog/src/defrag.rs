@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use crate::append::RESERVED_BLOCKS;
 use crate::blocks::PIN;
@@ -74,7 +75,7 @@ impl Defragmenter {
         self.steps += 1;
         let blocks = &self.log.blocks;
         let wanted = RESERVED_BLOCKS + FREE_BLOCKS_MIN.max(blocks.count() / FREE_DIVISOR);
-        if blocks.free_count() >= wanted {
+        if blocks.free_count() >= wanted || self.log.is_restoring.load(Ordering::Acquire) {
             self.candidates.clear();
             return Ok(false);
         }
@@ -108,8 +109,11 @@ impl Defragmenter {
         let (blocks, garbage_min) = (&self.log.blocks, self.log.block_bytes / GARBAGE_DIVISOR);
         let candidate = |block: u32| {
             let (live, generation) = (blocks.live_bytes(block), blocks.generation(block));
+            // The unused end of a block counts only if the block was closed early, by a restart.
+            let (used, size) = (blocks.used_bytes(block), self.log.block_bytes);
+            let reclaimable = if used < size / 4 { size } else { used };
             // Moving the records adds up to a page of padding again.
-            let gain = blocks.used_bytes(block).saturating_sub(live.next_multiple_of(PAGE_BYTES));
+            let gain = reclaimable.saturating_sub(live.next_multiple_of(PAGE_BYTES));
             let is_wanted = live > 0 && gain >= garbage_min && !blocks.is_open(block);
             (is_wanted && !self.retry_at.contains_key(&generation))
                 .then_some((live, block, generation))

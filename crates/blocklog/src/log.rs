@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use parking_lot::RwLock;
 
@@ -49,6 +50,8 @@ pub struct BlockLog {
     pub(crate) block_bytes: usize,
     /// Shared by the appends, and taken exclusively to seal the log.
     pub(crate) writes: RwLock<()>,
+    /// A [`RestoredBlocks`] exists, so the live bytes of the blocks are not known yet.
+    pub(crate) is_restoring: AtomicBool,
 }
 
 impl BlockLog {
@@ -90,7 +93,8 @@ impl BlockLog {
         device.allocate(size_for(count))?;
         superblock::write(&*device, 0)?;
         let blocks = Blocks::new(count as u32);
-        let log = Arc::new(Self { device, blocks, block_bytes, writes: RwLock::new(()) });
+        let (writes, is_restoring) = (RwLock::new(()), AtomicBool::new(false));
+        let log = Arc::new(Self { device, blocks, block_bytes, writes, is_restoring });
         let restored = is_complete.then(|| log.restore(seal_id, state)).flatten();
         Ok((log, restored))
     }

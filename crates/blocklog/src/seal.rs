@@ -10,6 +10,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::blocks::PIN;
@@ -20,6 +21,7 @@ use crate::{BlockLog, Location};
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Keeps the blocks of a sealed log from being reused, until the caller has adopted their records.
+/// Defragmentation does nothing meanwhile.
 pub struct RestoredBlocks {
     log: Arc<BlockLog>,
     /// For each block, the length of its restored part, or 0 if it was free.
@@ -51,8 +53,11 @@ impl BlockLog {
         let (blocks, _) = words.strip_prefix(&[id, block_bytes, count.into()])?.as_chunks();
         let is_valid = id != 0
             && blocks.len() == count as usize
-            && blocks.iter().all(|[_, used_bytes]| *used_bytes <= block_bytes);
+            && blocks.iter().all(|[_, used_bytes]| *used_bytes <= block_bytes)
+            // Defragmentation needs a free block.
+            && blocks.iter().any(|[_, used_bytes]| *used_bytes == 0);
         is_valid.then(|| {
+            self.is_restoring.store(true, Ordering::Relaxed);
             self.blocks.restore(blocks);
             let used_bytes = blocks.iter().map(|[_, used_bytes]| *used_bytes as usize).collect();
             RestoredBlocks { log: self.clone(), used_bytes }
@@ -82,6 +87,7 @@ impl Drop for RestoredBlocks {
         for (block, _) in self.used_bytes.iter().enumerate().filter(|(_, used)| **used > 0) {
             self.log.blocks.remove(block as u32, PIN);
         }
+        self.log.is_restoring.store(false, Ordering::Release);
     }
 }
 

@@ -469,7 +469,7 @@ impl Import {
             {
                 return Ok(Err(ImportError::OutOfMemory));
             }
-            if next == 0 && executor.eviction.is_stalled() {
+            if next == 0 && (executor.eviction.is_stalled() || executor.must_wait_for_demotion()) {
                 return Err(WouldBlock);
             }
             if let Some(client) = &mut client

@@ -130,6 +130,12 @@ impl Aof {
         self.syncer.lock().as_ref().map(|syncer| syncer.location.clone())
     }
 
+    /// Returns `true` if the AOF is on, and a start with `config` would load its files.
+    pub(super) fn is_at(&self, config: &tsubame_config::Config) -> bool {
+        let manifest = self.location().map(|location| location.manifest_path());
+        manifest == Some(AofLocation::from_config(config).manifest_path())
+    }
+
     /// Records that the AOF has moved to another directory.
     fn set_location(&self, location: &AofLocation) {
         if let Some(syncer) = &mut *self.syncer.lock() {

@@ -67,7 +67,7 @@ impl SnapshotWriter<'_> {
                 return Err((*error).into());
             }
             match fragment {
-                Ok(fragment) => self.add(fragment)?,
+                Ok(fragment) => self.add_merged(fragment, fragments)?,
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => break,
             }
@@ -92,6 +92,25 @@ impl SnapshotWriter<'_> {
             large.finish(&mut *value);
         }
         Ok(())
+    }
+
+    /// Like [`Self::add`], but first merges the following blocks into one that has few stubs, so that
+    /// their values are read concurrently. A writer sends each stub on its own.
+    fn add_merged(
+        &mut self,
+        mut fragment: Fragment,
+        fragments: &Receiver<Fragment>,
+    ) -> Result<(), SnapshotError> {
+        while let Fragment::Block(block) = &mut fragment
+            && block.has_room_for_stubs()
+            && let Ok(next) = fragments.try_recv()
+        {
+            match next {
+                Fragment::Block(next) if next.db == block.db => block.append(next),
+                next => return self.add(fragment).and_then(|()| self.add(next)),
+            }
+        }
+        self.add(fragment)
     }
 
     /// Writes a fragment, or defers it until its position in the stream is reached.

@@ -108,6 +108,7 @@ impl Walker {
             return StepResult::Finished;
         }
         if shared.is_full() && !shared.is_aborted() {
+            self.block.flush_stubs(&*self.copier);
             return StepResult::Blocked;
         }
         let server = executor.server.clone();

@@ -10,7 +10,7 @@ use crate::support::{Client, Reply, Server, wait_until};
 const ALLKEYS_LRU: &[&str] = &["--maxmemory-policy", "allkeys-lru"];
 
 /// Writes keys from `first` on until the server replies OOM, and returns the refused one.
-fn fill_until_oom(server: &Server, first: usize) -> usize {
+pub(super) fn fill_until_oom(server: &Server, first: usize) -> usize {
     let client = &mut server.client();
     let is_refused = |number: &usize| {
         let error = try_fill(client, "key", [*number], 0).err();
@@ -19,7 +19,7 @@ fn fill_until_oom(server: &Server, first: usize) -> usize {
     (first..KEYS).find(is_refused).expect("a write is refused")
 }
 
-fn wait_until_writable(server: &Server) {
+pub(super) fn wait_until_writable(server: &Server) {
     wait_for_info(server, "tiered_status", "ok");
     wait_until("a write succeeds", || try_fill(&mut server.client(), "new", 0..1, 0).is_ok());
 }
@@ -66,6 +66,19 @@ fn large_values_evict_only_a_small_part_of_a_full_device() {
     }
     assert!(info(&server, "evicted_keys") > 0);
     assert!(fewest * 60_000 > 50 << 20, "only {fewest} keys were left");
+}
+
+#[test]
+fn slow_snapshot_of_a_full_device_causes_no_further_eviction() {
+    let server = start_limited("8mb", ALLKEYS_LRU);
+    let client = &mut server.client();
+    fill(&server, "key", 0..KEYS / 2, 0);
+    run_all(client, &["CONFIG SET rdb-key-save-delay 1000", "BGSAVE"]);
+    for first in (0..400).step_by(20) {
+        fill(&server, "new", first..first + 20, 0);
+        let Reply::Int(keys) = client.call(&["DBSIZE"]) else { panic!("DBSIZE failed") };
+        assert!(keys * VALUE_BYTES as i64 > 6 << 20, "only {keys} keys are left");
+    }
 }
 
 #[test]

@@ -2,8 +2,10 @@
 
 use std::os::unix::fs::FileExt;
 
+use super::capacity::{fill_until_oom, wait_until_writable};
 use super::{
-    assert_values, call, fill, info, limited_options, run_all, send_all, set_faults, wait_for_info,
+    assert_values, call, fill, for_each_key, info, key, limited_options, run_all, send_all,
+    set_faults, wait_for_info,
 };
 use crate::cluster::node_text;
 use crate::slot_migration::ok;
@@ -58,7 +60,7 @@ fn restart_keeps_the_values_on_the_device() {
             stop(&mut server, "SHUTDOWN");
             assert!(starts_from_checkpoint(&mut server, &options));
             assert!(info(&server, "tiered_cold_keys") > KEYS as u64 / 2);
-            assert!(info(&server, "tiered_writes") < KEYS as u64 / 10);
+            assert!(info(&server, "tiered_writes") < KEYS as u64 / 2);
             assert_eq!(call(&mut server.client(), "DEBUG DIGEST"), digest);
             assert_eq!(call(&mut server.client(), "FCALL f 0"), ":7");
         }
@@ -125,6 +127,38 @@ fn data_that_the_standard_files_lack_does_not_survive_a_restart() {
     stop(&mut server, "SHUTDOWN NOSAVE");
     assert!(!starts_from_checkpoint(&mut server, &options));
     assert_eq!(call(&mut server.client(), "EXISTS partial"), ":0");
+}
+
+#[test]
+fn checkpoint_is_not_written_for_files_that_differ_from_the_keyspace() {
+    let options = [AOF, &["--enable-protected-configs", "yes"]].concat();
+    let options = limited_options("32mb", &options);
+    let mut server = Server::start(&options);
+    let writable = ["CONFIG SET replica-read-only no", "CONFIG SET replica-read-only yes"];
+    run_all(&mut server.client(), &writable);
+    stop(&mut server, "SHUTDOWN");
+    assert!(!starts_from_checkpoint(&mut server, &options));
+
+    // The running AOF stays in its directory if the new one has an AOF too.
+    let mut other = Server::start(AOF);
+    stop(&mut other, "SHUTDOWN");
+    run_all(&mut server.client(), &[&format!("CONFIG SET dir {}", other.dir().display())]);
+    stop(&mut server, "SHUTDOWN");
+    assert!(!other.dir().join(CHECKPOINT).exists());
+}
+
+#[test]
+fn full_device_can_be_defragmented_after_a_restart() {
+    let options = limited_options("8mb", &[AOF, &["--key-load-delay", "200"]].concat());
+    let mut server = Server::start(&options);
+    let keys = fill_until_oom(&server, 0);
+    stop(&mut server, "SHUTDOWN");
+    assert!(starts_from_checkpoint(&mut server, &options));
+    assert!(info(&server, "tiered_free_bytes") > 0);
+    let deleted = (0..keys).filter(|number| number % 3 != 0);
+    for_each_key(&mut server.client(), deleted, |number| vec!["DEL".into(), key("key", number)]);
+    wait_until_writable(&server);
+    fill(&server, "new", 0..keys / 2, 0);
 }
 
 #[test]

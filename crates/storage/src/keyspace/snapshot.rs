@@ -74,6 +74,27 @@ impl Block {
         true
     }
 
+    /// Flushes the block if it has stubs. Call this before it may stay unflushed for long, because
+    /// each stub keeps a part of the SSD tier from being reused.
+    #[inline]
+    pub fn flush_stubs(&mut self, sink: &dyn EntrySink) {
+        if !self.stubs.is_empty() {
+            self.flush(sink, self.db);
+        }
+    }
+
+    /// Returns `true` if the block has stubs, and more could be read together with them.
+    pub fn has_room_for_stubs(&self) -> bool {
+        (1..COLD_BYTES).contains(&self.cold_bytes) && self.bytes.len() < BLOCK_BYTES
+    }
+
+    /// Adds the entries of another block of the same database.
+    pub fn append(&mut self, mut other: Block) {
+        (self.keys, self.cold_bytes) = (self.keys + other.keys, self.cold_bytes + other.cold_bytes);
+        self.bytes.append(&mut other.bytes);
+        self.stubs.append(&mut other.stubs);
+    }
+
     /// Passes the block to the sink unless it is empty, and starts a new block for database `db`.
     pub fn flush(&mut self, sink: &dyn EntrySink, db: u16) {
         let block = std::mem::replace(self, Self::new(db));
@@ -124,6 +145,7 @@ impl SnapshotIter {
     #[inline]
     pub(super) fn copy_before_write(&mut self, table: TableId, entry: &mut Entry) {
         copy_if_needed(&*self.sink, self.copied_mark.for_table(table), entry, &mut self.block);
+        self.block.flush_stubs(&*self.sink);
     }
 
     /// Copies the entries of about `budget` buckets. Returns `true` when the scan is complete.
