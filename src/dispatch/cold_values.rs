@@ -133,8 +133,8 @@ fn request_or_load(
     Ok(true)
 }
 
-/// Loads the values of a command that is about to run. Fails with [`CommandError::Cold`] if a record
-/// has not been read yet and the caller can wait for it.
+/// Loads the values of a command that is about to run. Fails with [`CommandError::Cold`] if a
+/// record has not been read yet and the caller can wait for it.
 #[inline]
 pub(super) fn load(
     ks: &mut Keyspace<'_>,

@@ -109,7 +109,8 @@ impl Executor {
     /// Returns `true` if a task that loads or replays data must wait for demotion.
     pub fn must_wait_for_demotion(&mut self) -> bool {
         self.server.tiering.is_some() && {
-            // Such tasks free buffers of other threads, which hides their growth until a correction.
+            // Such tasks free buffers of other threads, which hides their growth until a
+            // correction.
             self.server.memory.accounting.correct_if_older(CORRECTION_AGE_MS);
             self.evict_if_needed();
             self.eviction.waits_for_demotion()

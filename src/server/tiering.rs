@@ -167,8 +167,8 @@ impl Tiering {
         matches!(self.pressure(), Pressure::Exhausted { until_bytes } if used_bytes <= until_bytes)
     }
 
-    /// Returns `true` if eviction must wait for the `tier` thread. A cold key frees almost no memory,
-    /// but the space of its record lets other values leave memory.
+    /// Returns `true` if eviction must wait for the `tier` thread. A cold key frees almost no
+    /// memory, but the space of its record lets other values leave memory.
     pub fn pauses_eviction(&self) -> bool {
         let step_bytes = EVICTION_STEP_BLOCKS * self.tier.log.block_bytes() as u64;
         match self.status() {

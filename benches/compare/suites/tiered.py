@@ -30,6 +30,7 @@ COLD, COLD_FALLBACK, COLD_FIO = "Cold GET", "Cold GET without io_uring", "Cold G
 SET, AMPLIFICATION = "Sustained SET with AOF", "Overwrites at half full"
 HOT = {"Hot GET": 0, "Hot SET": 100}
 LOAD, BGSAVE, RESTART = "Loading with SET", "BGSAVE", "Restart from the RDB file"
+FAST_RESTART = "Restart from the checkpoint"
 KEY_RESIDENT, KEY_ALLOCATED = "Cold key, resident memory", "Cold key, `used_memory`"
 
 
@@ -38,7 +39,7 @@ def run(session: Session) -> None:
     for cells, run_cells in (
         ((COLD, COLD_FALLBACK, COLD_FIO, SET, AMPLIFICATION), bench.run_beside_peers),
         (HOT, bench.run_hot_keys),
-        ((LOAD, BGSAVE, RESTART, KEY_RESIDENT, KEY_ALLOCATED), bench.run_memory),
+        ((LOAD, BGSAVE, RESTART, FAST_RESTART, KEY_RESIDENT, KEY_ALLOCATED), bench.run_memory),
     ):
         if any(map(session.wants, cells)):
             with session.reporting_failure(f"tiered: {', '.join(cells)}"):
@@ -194,22 +195,33 @@ class TieredBench:
         with running([self.tiered]) as [server]:
             time.sleep(self.session.seconds(SETTLE_SECONDS))
             empty = server.resident_bytes(), int(info(server)["used_memory"])
+            server.reset_peak()
             with self.recording_peak(LOAD, server):
                 self.fill(server)
+            server.reset_peak()
             with self.recording_peak(BGSAVE, server):
                 server.connection.call("BGSAVE")
                 settle(server)
-            with self.recording_peak(RESTART, server):
-                server.restart(self.tiered)
-                settle(server)
-            if server.connection.call("DBSIZE") != self.keys:
-                raise BenchError("the restart has lost keys")
-            self.check_values(server)
+            self.restart(RESTART, server)
             self.record_cold_keys(server, *empty)
+            # A shutdown that saves also writes the checkpoint.
+            server.connection.call("CONFIG", "SET", "maxmemory", self.maxmemory, "save", "3600 1")
+            self.restart(FAST_RESTART, server)
+            if int(info(server)["tiered_writes"]) > self.keys / 2:
+                raise BenchError("the server has not started from its checkpoint")
+
+    def restart(self, cell: str, server: Server) -> None:
+        server.end_process()
+        os.sync()
+        with self.recording_peak(cell, server):
+            server.restart(self.tiered)
+            wait_until(lambda: info(server)["loading"] == "0", "the load", TIMEOUT_SECONDS)
+        if server.connection.call("DBSIZE") != self.keys:
+            raise BenchError("the restart has lost keys")
+        self.check_values(server)
 
     @contextmanager
     def recording_peak(self, cell: str, server: Server):
-        server.reset_peak()
         started = time.monotonic()
         yield
         self.session.record(cell, {TSUBAME: [{

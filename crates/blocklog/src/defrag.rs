@@ -69,8 +69,9 @@ impl Defragmenter {
     /// Empties one block if few are free. Returns `false` if there is nothing to do or to gain. It
     /// blocks for one read and one or two writes.
     ///
-    /// A record that `index` does not contain stays where it is until it is released. A block with a
-    /// damaged live record is left alone, because moving the others would use space and free none.
+    /// A record that `index` does not contain stays where it is until it is released. A block with
+    /// a damaged live record is left alone, because moving the others would use space and free
+    /// none.
     pub fn step(&mut self, index: &mut impl Index) -> Result<bool, DefragError> {
         self.steps += 1;
         let blocks = &self.log.blocks;

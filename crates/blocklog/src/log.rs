@@ -67,8 +67,8 @@ impl BlockLog {
         Self::reopen(device, bytes, block_bytes, &[]).map(|(log, _)| log)
     }
 
-    /// Like [`BlockLog::open`], but keeps the records if `state` is from the last use of the device,
-    /// and the sizes are the same.
+    /// Like [`BlockLog::open`], but keeps the records if `state` is from the last use of the
+    /// device, and the sizes are the same.
     pub fn reopen(
         device: Arc<dyn Device>,
         bytes: u64,

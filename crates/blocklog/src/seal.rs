@@ -1,8 +1,8 @@
 //! Keeps the records of a log across a restart.
 //!
 //! Sealing ends all writes and returns the state of the blocks, which the caller stores with its
-//! index. A random ID in the superblock ties that state to the device. Opening the device erases the
-//! ID before any other write, so a state is accepted at most once.
+//! index. A random ID in the superblock ties that state to the device. Opening the device erases
+//! the ID before any other write, so a state is accepted at most once.
 //!
 //! ```text
 //! state = ID, block size, block count, (generation, used bytes) for each block     all u64, LE
@@ -29,8 +29,8 @@ pub struct RestoredBlocks {
 }
 
 impl BlockLog {
-    /// Makes the records durable, and returns the state for [`BlockLog::reopen`]. Every later append
-    /// blocks forever, so the process must be about to exit.
+    /// Makes the records durable, and returns the state for [`BlockLog::reopen`]. Every later
+    /// append blocks forever, so the process must be about to exit.
     pub fn seal(&self) -> io::Result<Vec<u8>> {
         let writes = self.writes.try_write_for(WRITE_TIMEOUT).ok_or(io::ErrorKind::TimedOut)?;
         std::mem::forget(writes);
@@ -66,8 +66,8 @@ impl BlockLog {
 }
 
 impl RestoredBlocks {
-    /// Makes the caller the owner of a record that was live when the log was sealed. Returns `false`
-    /// if there can be no record at that location.
+    /// Makes the caller the owner of a record that was live when the log was sealed. Returns
+    /// `false` if there can be no record at that location.
     pub fn adopt(&self, location: Location) -> bool {
         let Some(offset) = location.offset().checked_sub(RESERVED_BYTES) else { return false };
         let block_bytes = self.log.block_bytes as u64;

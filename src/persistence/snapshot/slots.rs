@@ -93,8 +93,8 @@ impl Chunk {
         (bytes as u64).min(QUEUE_BYTES)
     }
 
-    /// Reads the values of the stubs, and appends their commands. Returns `true` if one of them is a
-    /// stream that has used IDMP.
+    /// Reads the values of the stubs, and appends their commands. Returns `true` if one of them is
+    /// a stream that has used IDMP.
     fn encode_stubs(&mut self, tier: &Tier) -> Result<bool, ColdReadError> {
         let mut entries = std::mem::take(&mut self.stubs);
         tier.load_all(&mut entries)?;

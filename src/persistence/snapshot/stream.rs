@@ -94,8 +94,8 @@ impl SnapshotWriter<'_> {
         Ok(())
     }
 
-    /// Like [`Self::add`], but first merges the following blocks into one that has few stubs, so that
-    /// their values are read concurrently. A writer sends each stub on its own.
+    /// Like [`Self::add`], but first merges the following blocks into one that has few stubs, so
+    /// that their values are read concurrently. A writer sends each stub on its own.
     fn add_merged(
         &mut self,
         mut fragment: Fragment,
@@ -174,7 +174,8 @@ impl SnapshotWriter<'_> {
         let Some(tier) = self.server.engine.store.tier.filter(|_| !block.stubs.is_empty()) else {
             return Ok(());
         };
-        // If the spool cannot spill, the values must stay on the device: they may not fit in memory.
+        // If the spool cannot spill, the values must stay on the device: they may not fit in
+        // memory.
         while self.shared.spooled_memory_bytes() > 2 * MEMORY_BYTES_MAX {
             if self.shared.is_aborted() || self.server.is_stopping() {
                 return Err(SnapshotError::Cancelled);

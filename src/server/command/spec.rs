@@ -488,7 +488,8 @@ pub enum Run {
 /// Finds the keys of a command whose key specs are incomplete.
 pub type FindKeysFn = fn(&Args<'_>) -> Option<KeyPositions>;
 
-/// Which values a command reads. A handler that reads any other value may panic with tiered storage.
+/// Which values a command reads. A handler that reads any other value may panic with tiered
+/// storage.
 #[derive(Debug, Clone, Copy)]
 pub enum ReadsValues {
     /// Those of all keys without the flag `OW`.

@@ -64,7 +64,8 @@ features! {
     Backup,
     /// Tiered storage that demotes every value after every command.
     DemoteAll,
-    /// Tiered storage that demotes values under `maxmemory`, to a device that needs defragmentation.
+    /// Tiered storage that demotes values under `maxmemory`, to a device that needs
+    /// defragmentation.
     Demotion,
     /// Reads and writes of tiered storage that fail, stall or return wrong bits.
     TierFaults,

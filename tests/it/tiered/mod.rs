@@ -25,7 +25,8 @@ use crate::support::{Client, DEMOTE_ALL, Reply, Server, encode, wait_until};
 const OPTIONS: &[&str] = &[
     "--enable-debug-command",
     "yes",
-    // Any blocking read then delays all clients. The server also has few shards, and needs less CPU.
+    // Any blocking read then delays all clients. The server also has few shards, and needs less
+    // CPU.
     "--threads",
     "1",
     "--repl-diskless-sync-delay",

@@ -28,8 +28,8 @@ const SIZE_SAMPLES: usize = 8;
 /// A collection is not serialized if its memory exceeds the limit for records by this factor.
 const MEMORY_FACTOR_MAX: usize = 4;
 
-/// The ticket of a value that has turned out to be too large. Its write never ends, so the scan skips
-/// it until it changes.
+/// The ticket of a value that has turned out to be too large. Its write never ends, so the scan
+/// skips it until it changes.
 const TOO_LARGE_TICKET: u64 = u32::MAX as u64 * 4096;
 
 /// The position of the scan within a shard. It holds no pointers, so the shard may change in any
@@ -225,8 +225,8 @@ impl WriteBatch {
 
 /// These methods search all databases, because `MOVE` and `SWAPDB` keep a key's record.
 impl ShardData {
-    /// Gives a written record to its entry, and frees the value if it is still idle. Returns `false`
-    /// if the value has changed since it was serialized.
+    /// Gives a written record to its entry, and frees the value if it is still idle. Returns
+    /// `false` if the value has changed since it was serialized.
     pub fn finish_write(&mut self, key: &Key<'_>, ticket: u64, location: Location) -> bool {
         let is_locked = self.locked.contains(key.hash);
         let is_match = |residency| residency == Residency::Writing(ticket);
