@@ -46,8 +46,8 @@ struct Writer<'a> {
     appender: Appender,
     defragmenter: Defragmenter,
     index: KeyspaceIndex<'a>,
-    /// The live bytes of a full device when `evicted_record_bytes` was 0.
-    live_bytes_before_eviction: u64,
+    /// The value that `snapshot_unpinned_bytes` must reach before eviction continues.
+    awaited_unpinned_bytes: Option<u64>,
     /// When the last failure of a write, and of defragmentation, was logged.
     write_logged_at: Option<Instant>,
     defrag_logged_at: Option<Instant>,
@@ -65,7 +65,7 @@ impl<'a> Writer<'a> {
             appender: Appender::new(tier.log.clone()),
             defragmenter: Defragmenter::new(tier.log.clone()),
             index: KeyspaceIndex { server, tier, next_worker: 0 },
-            live_bytes_before_eviction: 0,
+            awaited_unpinned_bytes: None,
             write_logged_at: None,
             defrag_logged_at: None,
             has_logged_refusal: false,
@@ -98,18 +98,21 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Lets eviction continue after defragmentation has gained nothing, unless the records of the
-    /// evicted keys are still live. A snapshot keeps them until it has read them.
+    /// Lets eviction continue after defragmentation has gained nothing. A snapshot pins the records
+    /// of evicted keys, so it must first read the records that it has pinned so far.
     fn resume_eviction(&mut self) {
-        let evicted_bytes = self.tiering.evicted_record_bytes.load(Ordering::Relaxed);
-        if evicted_bytes > 0 {
-            let live_bytes = self.tiering.tier.log.usage().live_bytes;
-            if self.tiering.status() != DeviceStatus::Full
-                || live_bytes + evicted_bytes / 2 <= self.live_bytes_before_eviction
-            {
-                self.live_bytes_before_eviction = live_bytes;
-                self.tiering.evicted_record_bytes.store(0, Ordering::Relaxed);
-            }
+        let Tiering { tier, evicted_record_bytes, .. } = self.tiering;
+        let awaited_bytes = self.awaited_unpinned_bytes.take();
+        if evicted_record_bytes.load(Ordering::Relaxed) == 0 {
+            return;
+        }
+        let awaited_bytes = awaited_bytes.unwrap_or_else(|| tier.stats.snapshot_pinned_bytes.get());
+        if self.tiering.status() == DeviceStatus::Full
+            && tier.stats.snapshot_unpinned_bytes.get() < awaited_bytes
+        {
+            self.awaited_unpinned_bytes = Some(awaited_bytes);
+        } else {
+            evicted_record_bytes.store(0, Ordering::Relaxed);
         }
     }
 
@@ -187,7 +190,7 @@ impl<'a> Writer<'a> {
             Some(AppendError::Io(_) | AppendError::TooLarge) => DeviceStatus::Failing,
         };
         if status == DeviceStatus::Full {
-            self.live_bytes_before_eviction = self.tiering.tier.log.usage().live_bytes;
+            self.awaited_unpinned_bytes = None;
             self.tiering.evicted_record_bytes.store(0, Ordering::Relaxed);
         }
         let has_changed = self.tiering.set_status(status) != status;

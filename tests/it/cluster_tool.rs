@@ -413,9 +413,13 @@ fn new_node_gets_exactly_the_users_of_all_primaries() {
     for user in ["first", "second", "revoked"] {
         ok(&nodes[2], &format!("ACL SETUSER {user} on >old +@all"));
     }
-    ok(&nodes[1], "ACL SETUSER first on");
-    fail(&format!("add-node {a} {c} --no-rebalance"), "define the ACL user first differently");
-    ok(&nodes[1], "ACL SETUSER first off");
+    for rules in ["on -@dangerous +@keyspace", "off +@keyspace -@dangerous"] {
+        ok(&nodes[0], "ACL SETUSER first off +@all -@dangerous +@keyspace");
+        ok(&nodes[1], &format!("ACL SETUSER first +@all {rules}"));
+        fail(&format!("add-node {a} {c} --no-rebalance"), "define the ACL user first differently");
+        assert_eq!(node_text(&nodes[2], "CLUSTER NODES").lines().count(), 1);
+    }
+    ok(&nodes[1], "ACL SETUSER first +@all -@dangerous +@keyspace");
     succeed(&format!("add-node {a} {c} --no-rebalance"));
     assert_eq!(call_node(&nodes[2], "ACL LIST"), call_node(&nodes[1], "ACL LIST"));
 }

@@ -167,7 +167,7 @@ impl EntrySink for Copier {
     }
 
     fn write_block(&self, block: Block) {
-        self.shared.unread_bytes.fetch_add(block.cold_bytes, Ordering::Relaxed);
+        self.shared.unread_bytes.fetch_add(block.cold_bytes.get(), Ordering::Relaxed);
         self.shared.temporary.measure(|| self.send(Fragment::Block(block)));
     }
 }

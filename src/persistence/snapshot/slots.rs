@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_base::sys::TemporaryMemory;
 use tsubame_cluster::SLOTS;
-use tsubame_storage::keyspace::{Block, Entry, EntrySink, Key, Obj};
+use tsubame_storage::keyspace::{Block, ColdBytes, Entry, EntrySink, Key, Obj};
 use tsubame_storage::tier::{ColdReadError, Tier};
 use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
 
@@ -71,7 +71,7 @@ pub struct Chunk {
     shared: Option<(usize, SharedBytes)>,
     /// Keys whose values have to be read from tiered storage, and the size of their records.
     stubs: Vec<Entry>,
-    cold_bytes: usize,
+    cold_bytes: ColdBytes,
     /// Excludes the chunk from `maxmemory`. Evicting a key copies it into a chunk, so eviction
     /// would otherwise free nothing.
     temporary: TemporaryMemory,
@@ -89,8 +89,8 @@ impl Chunk {
     /// Returns the size that counts against the queue limit. One huge value fills the queue, but it
     /// must not exceed the hard limit by itself.
     fn cost(&self) -> u64 {
-        let bytes = self.slices().iter().map(|slice| slice.len()).sum::<usize>() + self.cold_bytes;
-        (bytes as u64).min(QUEUE_BYTES)
+        let bytes = self.slices().iter().map(|slice| slice.len()).sum::<usize>();
+        ((bytes + self.cold_bytes.get()) as u64).min(QUEUE_BYTES)
     }
 
     /// Reads the values of the stubs, and appends their commands. Returns `true` if one of them is

@@ -188,7 +188,8 @@ impl SnapshotWriter<'_> {
             let usage = Usage::from_access_bits(entry.access(), now_ms, config);
             self.encoder.entry(&mut block.bytes, &entry, usage)?;
         }
-        self.shared.unread_bytes.fetch_sub(block.cold_bytes, Ordering::Relaxed);
+        let cold_bytes = std::mem::take(&mut block.cold_bytes);
+        self.shared.unread_bytes.fetch_sub(cold_bytes.get(), Ordering::Relaxed);
         Ok(())
     }
 

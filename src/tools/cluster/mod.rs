@@ -128,6 +128,10 @@ async fn perform(session: &Session, cluster: &Cluster, plan: &Plan) -> Result<()
     describe::describe(report, &cluster.members, plan);
     placement::shared_locations(&cluster.members).for_each(|warning| report.warn(warning));
     capacity::check(&cluster.members, plan).await?;
+    if plan.copies.as_ref().is_some_and(|(_, targets)| !targets.is_empty()) {
+        // A conflict between ACL users must be found before the first change.
+        users::of_cluster(cluster).await?;
+    }
     if report.is_dry_run { Ok(()) } else { apply::run(session, cluster, plan).await }
 }
 

@@ -77,6 +77,12 @@ async fn list(node: &Node) -> Result<Users> {
     Ok(lines.into_iter().map(with_name).collect())
 }
 
-fn rules(line: &str) -> BTreeSet<&str> {
-    line.split(' ').filter(|rule| !IMPLIED_RULES.contains(rule)).collect()
+/// Returns the rules whose order has no effect, and the others: command rules and selectors.
+fn rules(line: &str) -> (BTreeSet<&str>, Vec<&str>) {
+    let words = line.split(' ').filter(|rule| !IMPLIED_RULES.contains(rule));
+    let mut unordered: Vec<&str> = words.collect();
+    // `ACL LIST` prints the flags, passwords and patterns first.
+    let first = unordered.iter().position(|rule| rule.starts_with(['+', '-', '(']));
+    let ordered = unordered.split_off(first.unwrap_or(unordered.len()));
+    (unordered.into_iter().collect(), ordered)
 }

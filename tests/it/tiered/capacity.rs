@@ -82,6 +82,27 @@ fn slow_snapshot_of_a_full_device_causes_no_further_eviction() {
 }
 
 #[test]
+fn writes_to_a_full_device_continue_during_a_snapshot() {
+    let server = start_limited("32mb", ALLKEYS_LRU);
+    for first in (0..).step_by(20).take(10 * KEYS) {
+        fill(&server, "key", first..first + 20, 0);
+        if info(&server, "evicted_keys") > 0 {
+            break;
+        }
+    }
+    // The snapshot takes about 20 s, and the writes need only a small part of it.
+    run_all(&mut server.client(), &["CONFIG SET rdb-key-save-delay 5000", "BGSAVE"]);
+    let evicted_keys = info(&server, "evicted_keys");
+    for first in (0..).step_by(20).take(KEYS) {
+        fill(&server, "new", first..first + 20, 0);
+        if (info(&server, "evicted_keys") - evicted_keys) as usize * VALUE_BYTES > 600 << 10 {
+            break;
+        }
+    }
+    assert_eq!(info(&server, "rdb_bgsave_in_progress"), 1);
+}
+
+#[test]
 fn unread_replies_evict_no_cold_keys() {
     let server = start_limited("64mb", ALLKEYS_LRU);
     fill(&server, "key", 0..KEYS / 2, 0);

@@ -60,7 +60,7 @@ pub use locks::{LockSet, LockedKeys};
 pub use obj::{Obj, ObjType, Typed, WrongType};
 pub use replica_keys::ReplicaKeys;
 pub use shard_data::ShardData;
-pub use snapshot::{Block, EntrySink, RemovedTables};
+pub use snapshot::{Block, ColdBytes, EntrySink, RemovedTables};
 pub use store::Store;
 pub use str_ref::StrRef;
 pub use tracking::{TrackingState, TrackingTable};

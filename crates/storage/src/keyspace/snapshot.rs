@@ -28,6 +28,7 @@ use tsubame_types::table::Table;
 
 use super::db::{Db, TableId};
 use super::entry::Entry;
+use crate::tier::Tier;
 
 /// A block is flushed to the sink when it reaches this size.
 const BLOCK_BYTES: usize = 32 * 1024;
@@ -55,8 +56,31 @@ pub struct Block {
     /// Copies of stubs, whose values the sink has to read from the SSD tier. They are included in
     /// `keys`.
     pub stubs: Vec<Entry>,
-    /// The size of the records of `stubs`.
-    pub cold_bytes: usize,
+    pub cold_bytes: ColdBytes,
+}
+
+/// The size of the records of a block's stubs. The tier counts them as pinned until this is
+/// dropped.
+#[derive(Debug, Default)]
+pub struct ColdBytes(usize);
+
+impl ColdBytes {
+    pub fn get(&self) -> usize {
+        self.0
+    }
+
+    fn add(&mut self, bytes: usize) {
+        Tier::installed().stats.snapshot_pinned_bytes.add(bytes as u64);
+        self.0 += bytes;
+    }
+}
+
+impl Drop for ColdBytes {
+    fn drop(&mut self) {
+        if self.0 > 0 {
+            Tier::installed().stats.snapshot_unpinned_bytes.add(self.0 as u64);
+        }
+    }
 }
 
 impl Block {
@@ -69,7 +93,7 @@ impl Block {
     pub fn add_if_stub(&mut self, entry: &Entry) -> bool {
         let Some(location) = entry.stub_location() else { return false };
         self.stubs.extend(entry.copy_of_stub());
-        self.cold_bytes += location.size();
+        self.cold_bytes.add(location.size());
         self.keys += 1;
         true
     }
@@ -85,12 +109,13 @@ impl Block {
 
     /// Returns `true` if the block has stubs, and more could be read together with them.
     pub fn has_room_for_stubs(&self) -> bool {
-        (1..COLD_BYTES).contains(&self.cold_bytes) && self.bytes.len() < BLOCK_BYTES
+        (1..COLD_BYTES).contains(&self.cold_bytes.0) && self.bytes.len() < BLOCK_BYTES
     }
 
     /// Adds the entries of another block of the same database.
     pub fn append(&mut self, mut other: Block) {
-        (self.keys, self.cold_bytes) = (self.keys + other.keys, self.cold_bytes + other.cold_bytes);
+        self.keys += other.keys;
+        self.cold_bytes.0 += std::mem::take(&mut other.cold_bytes.0);
         self.bytes.append(&mut other.bytes);
         self.stubs.append(&mut other.stubs);
     }
@@ -186,7 +211,7 @@ fn copy_if_needed(sink: &dyn EntrySink, copied_mark: bool, entry: &mut Entry, bl
     if entry.snapshot_bit() != copied_mark {
         sink.copy(entry, block);
         entry.set_snapshot_bit(copied_mark);
-        if block.bytes.len() >= BLOCK_BYTES || block.cold_bytes >= COLD_BYTES {
+        if block.bytes.len() >= BLOCK_BYTES || block.cold_bytes.0 >= COLD_BYTES {
             block.flush(sink, block.db);
         }
     }

@@ -37,6 +37,10 @@ pub struct TierStats {
     pub stubs: SharedCounter,
     /// The current size of the records that clients have requested and not used yet.
     pub fetched_bytes: SharedCounter,
+    /// The total size of the records whose stubs snapshots have copied, and the part of it that
+    /// they no longer need.
+    pub snapshot_pinned_bytes: SharedCounter,
+    pub snapshot_unpinned_bytes: SharedCounter,
     /// Records that were read.
     pub reads: SharedCounter,
     /// The part of `reads` during which a worker served no other client.
