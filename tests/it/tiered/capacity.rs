@@ -82,23 +82,27 @@ fn slow_snapshot_of_a_full_device_causes_no_further_eviction() {
 }
 
 #[test]
-fn writes_to_a_full_device_continue_during_a_snapshot() {
-    let server = start_limited("32mb", ALLKEYS_LRU);
-    for first in (0..).step_by(20).take(10 * KEYS) {
-        fill(&server, "key", first..first + 20, 0);
-        if info(&server, "evicted_keys") > 0 {
-            break;
-        }
+fn eviction_from_a_full_device_continues_during_a_snapshot() {
+    // With small values and random eviction, one round of eviction frees no block.
+    let server = start_limited("32mb", &[]);
+    let value = "v".repeat(4000);
+    let set = |number| vec!["SET".to_owned(), key("key", number), value.clone()];
+    let replies = super::for_each_key(&mut server.client(), 0..10_000, set);
+    assert!(replies.iter().any(|reply| matches!(reply, Reply::Error(_))), "the device is full");
+    let used_bytes = info(&server, "tiered_used_bytes");
+    run_all(&mut server.client(), &["CONFIG SET rdb-key-save-delay 1500", "BGSAVE"]);
+    wait_until("the snapshot has pinned records", || {
+        info(&server, "tiered_used_bytes") > used_bytes + (1 << 20)
+    });
+    run_all(&mut server.client(), &["CONFIG SET maxmemory-policy allkeys-random"]);
+    // These writes wait for eviction, which pauses after about 64 values.
+    let writer = &mut server.client();
+    for number in 0..120 {
+        writer.send(&["SET", &key("new", number), &value]).expect("the command is sent");
     }
-    // The snapshot takes about 20 s, and the writes need only a small part of it.
-    run_all(&mut server.client(), &["CONFIG SET rdb-key-save-delay 5000", "BGSAVE"]);
-    let evicted_keys = info(&server, "evicted_keys");
-    for first in (0..).step_by(20).take(KEYS) {
-        fill(&server, "new", first..first + 20, 0);
-        if (info(&server, "evicted_keys") - evicted_keys) as usize * VALUE_BYTES > 600 << 10 {
-            break;
-        }
-    }
+    wait_until("eviction has resumed", || info(&server, "evicted_keys") > 120);
+    let saved_keys = info(&server, "current_save_keys_processed");
+    assert!(saved_keys < 6000, "eviction waited for {saved_keys} keys");
     assert_eq!(info(&server, "rdb_bgsave_in_progress"), 1);
 }
 
