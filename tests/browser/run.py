@@ -96,10 +96,13 @@ class Tests(ClusterTests, EditingTests):
             expect(panel).to_contain_text(re.compile(r"Cold keys\s*[1-9]\d\d"))
             expect(panel.get_by_role("status")).to_have_count(0)
             assert page.evaluate("document.documentElement.scrollWidth") <= PHONE["width"]
-            redis("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
             redis("DEBUG", "TIERED-STORAGE-FAULTS", "WRITE-ERROR", 100)
-            for number in range(600, 900):
-                redis("SET", number, "x" * 20_000)
+            # The server refuses writes once the memory is full.
+            try:
+                for number in range(600, 900):
+                    redis("SET", number, "x" * 20_000)
+            except AssertionError as error:
+                assert "-OOM" in str(error), error
             expect(panel.get_by_role("status").first).to_contain_text("Writes to the device fail")
         with self.page() as page:
             # The second request starts only after the first reply has been handled.
