@@ -219,7 +219,7 @@ impl Executor {
         self.stats.rollback(self.transaction.rollback_stats.keyspace);
         for (id, counts) in self.transaction.rollback_stats.commands.drain(..) {
             self.stats.commands[id].rollback(counts);
-            self.stats.commands_processed.sub(counts.calls());
+            self.stats.commands_processed.rollback(counts.calls());
         }
         // The next attempt of a killed client is not admitted.
         Err(result.err().unwrap_or(LockConflict::Keys))

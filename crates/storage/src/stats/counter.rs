@@ -20,6 +20,11 @@ impl Counter {
         self.0.store(self.0.load(Ordering::Relaxed).wrapping_sub(n), Ordering::Relaxed);
     }
 
+    /// Undoes additions, which `CONFIG RESETSTAT` may already have discarded.
+    pub fn rollback(&self, n: u64) {
+        self.set(self.get().saturating_sub(n));
+    }
+
     #[inline]
     pub fn set(&self, n: u64) {
         self.0.store(n, Ordering::Relaxed);
@@ -79,7 +84,10 @@ impl CommandStats {
     /// Subtracts the counts of calls that were rolled back. Their durations stay in the histogram,
     /// because the time was really spent.
     pub fn rollback(&self, CommandCounts(counts): CommandCounts) {
-        self.counters().into_iter().zip(counts).for_each(|(counter, count)| counter.sub(count));
+        self.counters()
+            .into_iter()
+            .zip(counts)
+            .for_each(|(counter, count)| counter.rollback(count));
     }
 }
 
@@ -248,5 +256,20 @@ impl WorkerStats {
             commands: (0..commands).map(|_| CommandStats::default()).collect(),
             ..Self::default()
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rollback_after_a_reset_leaves_zero() {
+        let stats = WorkerStats::new(1);
+        stats.commands[0].calls.add(2);
+        let counts = stats.commands[0].counts();
+        stats.reset();
+        stats.commands[0].rollback(counts);
+        assert_eq!(stats.commands[0].calls.get(), 0);
     }
 }
