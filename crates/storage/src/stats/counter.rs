@@ -99,7 +99,7 @@ impl CommandCounts {
         CommandCounts(after): CommandCounts,
     ) {
         for (sum, (before, after)) in self.0.iter_mut().zip(before.into_iter().zip(after)) {
-            *sum += after.wrapping_sub(before);
+            *sum += after.saturating_sub(before);
         }
     }
 
