@@ -300,8 +300,11 @@ impl Executor {
                 .check_memory_limit(max)?
                 .map_or(Ok(()), |_| Err(EvictionStop::NothingEligible));
         };
-        // A cold key frees so little memory that a few large replies would evict all of them.
-        let max = max + self.server.tiering.as_ref().map_or(0, |_| self.server.clients.memory());
+        // A cold key frees so little memory that a few large replies would evict all of them. The
+        // same is true of the records that clients have read from the device and not used yet.
+        let client_bytes =
+            |it: &Tiering| self.server.clients.memory() + it.tier.stats.fetched_bytes.get();
+        let max = max + self.server.tiering.as_ref().map_or(0, client_bytes);
         let sampler = self.eviction.sampler.take().filter(|sampler| sampler.policy == policy);
         let mut sampler = sampler.unwrap_or_else(|| Sampler::new(policy));
         sampler.skipped = 0;
