@@ -46,8 +46,12 @@ fn a_full_device_refuses_writes_until_keys_are_deleted() {
 fn a_full_device_causes_eviction() {
     let server = start_limited("8mb", ALLKEYS_LRU);
     fill(&server, "key", 0..KEYS * 3 / 4, 0);
-    let kept = KEYS as u64 * 3 / 4 - info(&server, "evicted_keys");
-    assert_eq!(call(&mut server.client(), "DBSIZE"), format!(":{kept}"));
+    // Eviction can continue after the last write, and thus between the two commands.
+    let kept_keys = || KEYS as u64 * 3 / 4 - info(&server, "evicted_keys");
+    wait_until("every key is kept or evicted", || {
+        call(&mut server.client(), "DBSIZE") == format!(":{}", kept_keys())
+    });
+    let kept = kept_keys();
     let kept_bytes = kept * VALUE_BYTES as u64;
     assert!((6 << 20..(8 << 20) + MAXMEMORY).contains(&kept_bytes), "{kept} keys are left");
     assert!(info(&server, "used_memory_peak") < 2 * MAXMEMORY);
