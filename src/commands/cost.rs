@@ -5,6 +5,7 @@
 use tsubame_base::sys::fault_injection;
 use tsubame_storage::keyspace::{KeyRef, Obj};
 use tsubame_types::list::List;
+use tsubame_types::node_tiering::{NodeLoader, ReadMode};
 
 use super::CommandError;
 use super::CommandResult;
@@ -76,7 +77,8 @@ pub fn list_search_steps(list: &List, value: &[u8], rank: i64) -> usize {
     let full_scan_steps = list_scan_steps(list, list.len());
     let is_found_early = || {
         let probed = (list.len() * PROBE_STEPS).div_ceil(full_scan_steps);
-        !list.positions(value, rank, 1, probed).is_empty()
+        let loader = &mut NodeLoader::unlimited(ReadMode::NonBlocking);
+        list.positions(value, (rank, 1, probed), loader).is_ok_and(|found| !found.is_empty())
     };
     if full_scan_steps >= OFFLOAD_THRESHOLD && rank != 0 && is_found_early() {
         PROBE_STEPS

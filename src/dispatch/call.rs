@@ -96,6 +96,9 @@ pub(super) fn finish(
     origin: Origin,
     (start, reply_start): (u64, usize),
 ) {
+    if let Err(CommandError::UnreadableNode(error)) = &result {
+        cold_values::fail_transaction(executor, client, error, origin);
+    }
     if executor.server.engine.durable_offset.holds_replies() {
         hold_reply_until_durable(executor, command, args);
     }

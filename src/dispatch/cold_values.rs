@@ -215,6 +215,23 @@ pub(super) fn fetch_nested(
     Ok(())
 }
 
+/// Makes a transaction fail after one of its commands could not read a node, if it can be rolled
+/// back. [`check`] then rejects its next attempt.
+#[cold]
+pub(super) fn fail_transaction(
+    executor: &mut Executor,
+    client: &Client,
+    error: &ColdReadError,
+    origin: Origin,
+) {
+    if matches!(origin, Origin::Exec | Origin::Script)
+        && executor.effects.undo.is_active()
+        && !client.flags.intersects(ClientFlags::REPLAY)
+    {
+        executor.effects.cold_values.failure = Some(error.clone());
+    }
+}
+
 /// Unloads the values of a command within a transaction, if that has loaded many. A script can then
 /// read more data than fits into memory.
 #[cold]

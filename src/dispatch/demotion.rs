@@ -11,7 +11,9 @@ use tsubame_storage::keyspace::{DemotionScan, Key, Promotion, ShardData, WriteBa
 
 use super::executor::Executor;
 use super::task::{TASK_SLICE_US, TaskProgress};
-use crate::server::tiering::{Demoter, DeviceStatus, Pressure, Revolution, Tiering, WriteJob};
+use crate::server::tiering::{
+    Demoter, DeviceStatus, Pressure, Revolution, Tiering, WriteJob, WriteOrigin,
+};
 
 /// Demotion starts when less than 1/N of `maxmemory` is free. The same fraction limits the values
 /// that wait for their writes, within [`PENDING_BYTES`].
@@ -60,15 +62,16 @@ impl Executor {
     pub(super) fn demote_if_needed(&mut self, tiering: &Tiering, max: u64) -> DemotionOutlook {
         self.publish_memory();
         let (mut used_bytes, mut has_more) = (self.server.memory_above(0), false);
-        if used_bytes <= target_bytes(max) {
+        if used_bytes <= demotion_target_bytes(max) {
             if tiering.pressure() != Pressure::None {
                 tiering.set_pressure(Pressure::None);
             }
         } else if !tiering.is_exhausted(used_bytes)
-            && (used_bytes > max || used_bytes > target_bytes(max) + tiering.pending_bytes.get())
+            && (used_bytes > max
+                || used_bytes > demotion_target_bytes(max) + tiering.pending_bytes.get())
         {
             // Going further than the target keeps the writes large.
-            let goal_bytes = target_bytes(max) - (WriteBatch::BYTES as u64).min(max / 64);
+            let goal_bytes = demotion_target_bytes(max) - (WriteBatch::BYTES as u64).min(max / 64);
             let budget_us = if used_bytes > max { URGENT_BUDGET_US } else { TASK_SLICE_US };
             let request = ScanRequest { max, used_bytes, goal_bytes, budget_us };
             has_more = self.scan_for_demotion(tiering, request);
@@ -95,8 +98,9 @@ impl Executor {
         let Some(tiering) = &server.tiering else { return };
         let (max, used_bytes) = (server.config.maxmemory.get(), server.memory_above(0));
         let demotes_all = tiering.tier.demotes_all();
-        if (demotes_all || max > 0 && used_bytes > target_bytes(max)) && self.enter_batch() {
-            let goal_bytes = if demotes_all { 0 } else { target_bytes(max) };
+        if (demotes_all || max > 0 && used_bytes > demotion_target_bytes(max)) && self.enter_batch()
+        {
+            let goal_bytes = if demotes_all { 0 } else { demotion_target_bytes(max) };
             let request = ScanRequest { max, used_bytes, goal_bytes, budget_us: CRON_BUDGET_US };
             self.scan_for_demotion(tiering, request);
             self.leave_batch();
@@ -188,8 +192,8 @@ impl Executor {
 
     fn submit_batch(&self, tiering: &Tiering, demoter: &mut Demoter) {
         if !demoter.batch.is_empty() {
-            let job = WriteJob { worker: self.worker_id, batch: demoter.batch.take() };
-            tiering.jobs.send(job).expect("the tier thread runs until the process exits");
+            let origin = WriteOrigin::Worker(self.worker_id);
+            tiering.submit(WriteJob { origin, batch: demoter.batch.take() });
         }
     }
 
@@ -227,7 +231,8 @@ impl Executor {
     }
 }
 
-fn target_bytes(max: u64) -> u64 {
+/// Returns the memory in use above which values are demoted.
+pub fn demotion_target_bytes(max: u64) -> u64 {
     max - max / HEADROOM_DIVISOR
 }
 

@@ -17,8 +17,9 @@ use tsubame_base::sys::lazy_free::{FreeSequence, LARGE_BYTES};
 use tsubame_base::sys::{CapacityCheck, temporary};
 use tsubame_config::MaxmemoryPolicy;
 use tsubame_storage::keyspace::{
-    CandidateState, Entry, EvictableCounts, EvictionCandidate, EvictionPool, Promotion,
+    CandidateState, Entry, EvictableCounts, EvictionCandidate, EvictionPool, Obj, Promotion,
 };
+use tsubame_types::node_tiering::TieredNodes;
 
 use super::demotion::DemotionOutlook;
 use super::executor::Executor;
@@ -490,7 +491,9 @@ impl Executor {
         self.commit();
         if let Some(entry) = entry {
             if let Some(tiering) = &server.tiering {
-                let record_bytes = entry.record().map_or(0, |record| record.size());
+                let nodes = entry.obj().and_then(Obj::tiered_nodes);
+                let record_bytes = entry.record().map_or(0, |record| record.size())
+                    + nodes.map_or(0, TieredNodes::stored_bytes);
                 tiering.record_eviction((entry.size() + bytes) as u64, record_bytes as u64);
             }
             self.free_evicted(entry, is_large);

@@ -49,6 +49,7 @@ pub use self::executor::Executor;
 pub use blocking::{serve_deferred_keys, unregister_blocked};
 pub use call::record_unserved_call;
 pub use cron::{drop_slots, ticks_per_second};
+pub use demotion::demotion_target_bytes;
 pub use fast::{Deferral, FastCommand, FastPath, check_fast_path, run_fast};
 pub use fiber::{
     BUSY_SLICE_US_MAX, Fiber, ResumePolicy, STACK_BYTES, SliceOutcome, StackPool, Suspension,

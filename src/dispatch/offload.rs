@@ -74,6 +74,9 @@ fn call_or_offload(
             }
         }
     }
+    if executor.effects.cold_values.failure.is_some() {
+        return Err(LockConflict::Keys);
+    }
     if was_cold {
         cold_values::finish_nested(executor, client, command, args);
     }

@@ -10,8 +10,8 @@
 //! └───────┴─────────────────┴────────────┴───────────────────┴────────────┴──────────┘
 //! ```
 //!
-//! The stream starts with the stubs, as strings that refer to their records. [`STUBS_AUX_FIELD`]
-//! marks the start and the end of that part.
+//! The stream starts with the values that have records, as strings that refer to them.
+//! [`STUBS_AUX_FIELD`] marks the start and the end of that part.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -35,7 +35,7 @@ use super::{Persistence, aof};
 use crate::server::{RejectReason, Server};
 
 /// Its version also covers the formats of records and of references to them.
-const MAGIC: &[u8] = b"Tsubame checkpoint, version 1\n";
+const MAGIC: &[u8] = b"Tsubame checkpoint, version 2\n";
 
 /// With the value `1`, the following strings are references. `0` ends them.
 pub(super) const STUBS_AUX_FIELD: &str = "tsubame-stubs";
@@ -226,7 +226,7 @@ fn write_stream(server: &Server, out: &mut impl Write) -> io::Result<()> {
             encoder.select_db(&mut bytes, parts[0].0.into());
             encoder.resize_db(&mut bytes, parts.iter().map(|(_, db)| db.len() as u64).sum(), 0);
             for entry in parts.iter().flat_map(|(_, db)| db.tables()).flat_map(|it| it.iter()) {
-                if entry.record().is_some() != are_stubs {
+                if entry.has_records() != are_stubs {
                     continue;
                 }
                 let usage = Usage::from_access_bits(entry.access(), now_ms, &server.config);

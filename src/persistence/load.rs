@@ -31,6 +31,7 @@ use crate::server::replication::ReplId;
 use crate::server::slot_migrations::{MigrationState, RedisImport, SlotRanges};
 use crate::server::{RejectReason, Server};
 use crate::session::Message;
+use crate::tiering::LoadDemoter;
 
 /// A batch is dispatched when it reaches either of these limits.
 const BATCH_RECORDS: usize = 256;
@@ -337,6 +338,9 @@ fn new_parser<R: Read>(server: &Server, source: R) -> Parser<R> {
     if accepts_newer_rdb(server) {
         parser = parser.accepting_newer();
     }
+    if server.tiering.is_some() {
+        parser = parser.splitting_long_values();
+    }
     parser
 }
 
@@ -469,6 +473,7 @@ impl<'a> Loader<'a> {
                 self.resume_log()?;
             }
             match item {
+                Item::Key(record) if parser.is_split(&record) => self.add_split(&record, parser)?,
                 Item::Key(record) => self.add(record, decoders)?,
                 Item::SelectDb(number) => {
                     self.dispatch_batch()?;
@@ -580,6 +585,35 @@ impl<'a> Loader<'a> {
         self.batch.records.push(record);
         let is_full = self.batch.records.len() >= BATCH_RECORDS || self.batch_bytes >= BATCH_BYTES;
         if is_full { self.dispatch_batch() } else { Ok(()) }
+    }
+
+    /// Adds a long list or stream. It is decoded on this thread as it arrives, so that its nodes can
+    /// move to tiered storage.
+    fn add_split<R: Read>(
+        &mut self,
+        record: &Record,
+        parser: &mut Parser<R>,
+    ) -> Result<(), LoadError> {
+        let (server, context) = (self.server, self.context.clone());
+        if self.dry_run.is_some() || self.batch.skip_if_expired(record)? {
+            let skipped = parser.skip_split(record);
+            return skipped.map_err(|error| LoadError::Corrupt { error, at: parser.position() });
+        }
+        apply_load_delay(&server.config);
+        let mut demoter = LoadDemoter::new(server);
+        let decoded = parser.decode_split(record, &context.limits, |nodes, bytes| {
+            demoter.on_node(nodes, bytes);
+            Persistence::of(server).loading.add_loaded_bytes(bytes as u64);
+            !server.is_stopping()
+        });
+        let decoded = decoded.map_err(|error| match error {
+            RdbError::Truncated | RdbError::Io(_) => {
+                LoadError::Corrupt { error, at: parser.position() }
+            }
+            error => context.record_error(record, error),
+        })?;
+        self.batch.add_decoded(record, decoded.ok_or(LoadError::ShuttingDown)?)?;
+        self.dispatch_batch()
     }
 
     /// Sends the current batch to a worker. Blocks while too many batches are in flight.
@@ -784,25 +818,35 @@ impl Batch {
         );
     }
 
+    /// Returns `true` if the key has expired, and is therefore not loaded.
+    fn skip_if_expired(&mut self, record: &Record) -> Result<bool, LoadError> {
+        let is_expired = record.expires_at_ms.is_some_and(|at| at <= self.context.expiry_cutoff_ms);
+        self.stats.expired += u64::from(is_expired);
+        if is_expired && self.context.propagates_expired.load(Ordering::Relaxed) {
+            let key = record.key().map_err(|error| self.context.record_error(record, error))?;
+            self.expired.push(key);
+        }
+        Ok(is_expired)
+    }
+
     fn decode(&mut self, record: &Record) -> Result<(), LoadError> {
-        let LoadContext { limits, expiry_cutoff_ms, propagates_expired, .. } = &*self.context;
-        let propagates_expired = propagates_expired.load(Ordering::Relaxed);
-        if record.expires_at_ms.is_some_and(|at| at <= *expiry_cutoff_ms) {
-            self.stats.expired += 1;
-            if propagates_expired {
-                let key = record.key().map_err(|error| self.context.record_error(record, error))?;
-                self.expired.push(key);
-            }
+        if self.skip_if_expired(record)? {
             return Ok(());
         }
+        let LoadContext { limits, expiry_cutoff_ms, propagates_expired, .. } = &*self.context;
         // Keep expired fields, so that their deletion is propagated when they expire normally.
-        let expiry_cutoff_ms = if propagates_expired { 0 } else { *expiry_cutoff_ms };
-        let decoded = record.decode(limits, expiry_cutoff_ms);
-        match decoded.map_err(|error| self.context.record_error(record, error))? {
+        let keeps_fields = propagates_expired.load(Ordering::Relaxed);
+        let decoded = record.decode(limits, if keeps_fields { 0 } else { *expiry_cutoff_ms });
+        let decoded = decoded.map_err(|error| self.context.record_error(record, error))?;
+        self.add_decoded(record, decoded)
+    }
+
+    fn add_decoded(&mut self, record: &Record, decoded: Decoded) -> Result<(), LoadError> {
+        match decoded {
             Decoded::Entry(mut entry) => {
                 if let Some(blocks) = &self.blocks {
                     let invalid = RdbError::Malformed("invalid reference to tiered storage");
-                    let stub = Entry::from_reference(&entry, blocks);
+                    let stub = Entry::from_reference(&entry, blocks, self.context.limits.list);
                     entry = stub.ok_or_else(|| self.context.record_error(record, invalid))?;
                 }
                 self.entries.push((entry, record.usage));

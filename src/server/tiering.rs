@@ -51,11 +51,19 @@ pub enum Pressure {
     },
 }
 
-/// A batch for the `tier` thread, with the worker that finishes it after the write.
+/// A batch for the `tier` thread.
 #[derive(Debug)]
 pub struct WriteJob {
-    pub worker: usize,
+    pub origin: WriteOrigin,
     pub batch: WriteBatch,
+}
+
+/// The thread that gets a batch back after the write.
+#[derive(Debug)]
+pub enum WriteOrigin {
+    Worker(usize),
+    /// A thread that loads a long value. Its batches have only nodes.
+    Loader(Sender<WriteBatch>),
 }
 
 /// The position and the results of the demotion scan. One worker at a time advances it.
@@ -90,7 +98,7 @@ pub struct Tiering {
     /// The target of `DEBUG TIERED-STORAGE-FAULTS`, if `DEBUG` is enabled.
     pub faults: Option<Arc<FaultyDevice>>,
     pub demoter: Mutex<Demoter>,
-    pub jobs: Sender<WriteJob>,
+    jobs: Sender<WriteJob>,
     /// The memory that the unfinished writes are expected to free.
     pub pending_bytes: SharedCounter,
     /// The highest ticket whose write has ended.
@@ -122,6 +130,10 @@ impl Tiering {
             status: AtomicU8::new(DeviceStatus::Ok as u8),
             pressure: AtomicU64::new(PRESSURE_NONE),
         }
+    }
+
+    pub fn submit(&self, job: WriteJob) {
+        self.jobs.send(job).expect("the tier thread runs until the process exits");
     }
 
     pub fn status(&self) -> DeviceStatus {

@@ -29,9 +29,23 @@ impl Index for KeyspaceIndex<'_> {
 }
 
 impl KeyspaceIndex<'_> {
-    /// Returns for each record whether an entry owns it. That entry gets the location at the same
-    /// index in `new`, if there is one.
+    /// Returns for each record whether an entry or a node owns it. That owner gets the location at
+    /// the same index in `new`, if there is one.
     fn move_records(&mut self, records: &[(&[u8], Location)], new: Vec<Location>) -> Vec<bool> {
+        let nodes = &self.tier.nodes;
+        let move_node = |(index, (key, old)): (usize, &(&[u8], Location))| {
+            key.is_empty() && nodes.move_record(*old, new.get(index).copied())
+        };
+        let are_nodes: Vec<bool> = records.iter().enumerate().map(move_node).collect();
+        let are_values = self.move_values(records, new);
+        are_nodes
+            .into_iter()
+            .zip(are_values)
+            .map(|(is_node, is_value)| is_node || is_value)
+            .collect()
+    }
+
+    fn move_values(&mut self, records: &[(&[u8], Location)], new: Vec<Location>) -> Vec<bool> {
         let mut names = Vec::new();
         let copy = |(name, location): &(&[u8], Location)| {
             names.extend_from_slice(name);

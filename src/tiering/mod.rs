@@ -4,8 +4,10 @@
 //! (`dispatch/cold_values.rs`). See `docs/internals/tiered-storage.md`.
 
 mod index;
+mod load;
 mod open;
 mod writer;
 
+pub use load::LoadDemoter;
 pub use open::{OpenTierError, OpenedTier, open};
 pub use writer::start;

@@ -7,12 +7,12 @@ use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
 use tsubame_blocklog::{AppendError, Appender, DefragError, Defragmenter, Location};
-use tsubame_storage::keyspace::WriteBatch;
+use tsubame_storage::keyspace::{NodeRun, WriteBatch};
 
 use super::index::KeyspaceIndex;
 use crate::dispatch::{Task, TaskProgress};
 use crate::server::Server;
-use crate::server::tiering::{DeviceStatus, Tiering, WriteJob};
+use crate::server::tiering::{DeviceStatus, Tiering, WriteJob, WriteOrigin};
 use crate::session::Message;
 
 /// Queued batches are combined into one write up to this size.
@@ -116,7 +116,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Writes the batches, and returns each to its worker. After a failure, their values stay in
+    /// Writes the batches, and returns each to its origin. After a failure, their values stay in
     /// memory.
     fn write(&mut self, jobs: Vec<WriteJob>) {
         let records: Vec<_> = jobs.iter().flat_map(|job| job.batch.records()).collect();
@@ -125,9 +125,15 @@ impl<'a> Writer<'a> {
         stats.writes.add(locations.len() as u64);
         stats.written_bytes.add(locations.iter().map(|location| location.size() as u64).sum());
         let mut locations = locations.into_iter();
-        for WriteJob { worker, batch } in jobs {
-            let locations = locations.by_ref().take(batch.len()).collect();
-            self.server.post(worker, Message::from(finish_task(batch, locations)));
+        for WriteJob { origin, batch } in jobs {
+            let locations = batch.finish_nodes(locations.by_ref().take(batch.len()).collect());
+            match origin {
+                WriteOrigin::Worker(worker) => {
+                    self.server.post(worker, Message::from(finish_task(batch, locations)));
+                }
+                // The loader stops waiting at shutdown.
+                WriteOrigin::Loader(sender) => _ = sender.send(batch),
+            }
         }
     }
 
@@ -230,18 +236,21 @@ fn is_log_due(logged_at: &mut Option<Instant>) -> bool {
     is_due
 }
 
-/// Returns a task that gives the written records to their entries. `locations` is shorter than the
-/// batch if a write has failed.
+/// Returns a task that gives the written records to their entries, and then frees the written
+/// nodes. `locations` lacks the values whose write has failed.
 fn finish_task(batch: WriteBatch, locations: Vec<Location>) -> Task {
     let mut next = 0;
     Task::sliced(move |executor| {
         let server = executor.server.clone();
         let tiering = server.tiering.as_ref().expect("tiered storage is enabled");
+        let node_run = |index: usize| Some(&batch.node_runs()[index.checked_sub(locations.len())?]);
         let progress = executor.update_entries(
-            (&mut next, locations.len()),
-            |index| batch.key(index),
+            (&mut next, locations.len() + batch.node_runs().len()),
+            |index| node_run(index).map_or_else(|| batch.key(index), NodeRun::key),
             |shard, index, key| {
-                if !shard.finish_write(key, batch.ticket(index), locations[index]) {
+                if let Some(run) = node_run(index) {
+                    shard.unload_nodes(tiering.tier, key, run);
+                } else if !shard.finish_write(key, batch.ticket(index), locations[index]) {
                     tiering.tier.log.release(locations[index]);
                 }
             },
@@ -249,7 +258,7 @@ fn finish_task(batch: WriteBatch, locations: Vec<Location>) -> Task {
         if progress == TaskProgress::Done {
             // Other workers must see the freed memory before it stops counting as pending.
             executor.publish_memory();
-            tiering.ended_ticket.fetch_max(batch.ticket(batch.len() - 1), Ordering::Relaxed);
+            tiering.ended_ticket.fetch_max(batch.last_ticket(), Ordering::Relaxed);
             tiering.pending_bytes.sub(batch.saved_bytes);
         }
         progress

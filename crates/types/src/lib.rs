@@ -16,6 +16,7 @@ pub mod list;
 pub mod listpack;
 pub mod long_double;
 pub mod lzf;
+pub mod node_tiering;
 mod quicklist;
 pub mod set;
 pub mod snapshot;

@@ -13,6 +13,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use super::list::NodeRef;
+use super::node_tiering::ColdNode;
 use super::stream::{StreamId, StreamPart};
 use super::table::{Pointer, Table, cursor_for_hash};
 
@@ -33,6 +34,9 @@ pub enum SnapshotPart<'a> {
     },
     ListNode(NodeRef<'a>),
     StreamNode(StreamId, &'a [u8]),
+    /// A node of a list or a stream that is on the SSD tier. The sink reads it later, without a
+    /// latch.
+    ColdNode(&'a ColdNode),
     /// The data that follows the nodes of a stream.
     Stream(StreamPart<'a>),
     /// The next item of a value of an extension type. The order of items is preserved.

@@ -13,6 +13,7 @@ const FIELDS: &[(&str, MetricType)] = &[
     ("tiered_free_bytes", Gauge),
     ("tiered_pending_bytes", Gauge),
     ("tiered_cold_keys", Gauge),
+    ("tiered_stored_nodes", Gauge),
     ("tiered_reads", Counter),
     ("tiered_blocking_reads", Counter),
     ("tiered_read_errors", Counter),

@@ -81,11 +81,12 @@ const RESTORE_HISTORY: &[(&str, &str)] = &[
 
 fn dump(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let compress = cx.server.config.rdbcompression.get();
-    let key = cx.ks.key(args.at(1));
+    let (key, loader) = (cx.ks.key(args.at(1)), &mut cx.node_loader());
     match cx.ks.read_entry(&key) {
         None => cx.reply.null(),
         Some(found) => {
             offload_if_expensive(copy_steps(found), cx.can_offload)?;
+            found.obj().map_or(Ok(()), |obj| obj.load_nodes(loader))?;
             let encoder = Encoder { format: Format::Valkey80, compress };
             let payload = rdb::dump(&encoder, found.value())
                 .map_err(|error| CommandError::text(error.to_string()))?;

@@ -8,6 +8,7 @@ use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_storage::keyspace::{Key, Keyspace, LockSet};
 use tsubame_storage::oplog::write_command;
 use tsubame_storage::rdb;
+use tsubame_types::node_tiering::{NodeLoader, ReadMode};
 
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, FindKeys, Flags, Group, KeyFlags,
@@ -251,6 +252,8 @@ fn write_restore(
     // Within a transaction, the values have not been loaded.
     ks.load_value(key, None)?;
     let Some(found) = ks.read_entry(key) else { return Ok(false) };
+    let loader = &mut NodeLoader::new(ReadMode::OnWorker, true);
+    found.obj().map_or(Ok(()), |obj| obj.load_nodes(loader))?;
     let ttl_ms = found.expires_at_ms().map_or(0, |at| at.saturating_sub(now_ms).max(1));
     // Use the format set by `rdb-format`, so that an older target can read the payload.
     let payload = rdb::dump(&rdb_encoder(server), found.value())

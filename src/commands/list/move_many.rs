@@ -1,9 +1,10 @@
 //! LMOVEM and BLMOVEM, from Redis 8.10: move several elements between lists.
 
 use tsubame_base::protocol::{Args, parse_i64};
-use tsubame_storage::keyspace::{BlockedKind, NotifyClass, ObjType};
+use tsubame_storage::keyspace::{BlockedKind, NotifyClass};
 use tsubame_types::list::{End, List};
 
+use super::move_one::check_destination;
 use super::node_limit;
 use super::notify_popped;
 use super::parse_end;
@@ -133,14 +134,16 @@ fn move_elements(
     let (limit, MoveOptions { from, to, .. }) = (node_limit(cx), options);
     let (source, destination) = (cx.ks.key(source_name), cx.ks.key(destination_name));
     let Some(len) = cx.ks.write::<List>(&source)?.map(|list| list.len()) else { return Ok(false) };
-    if cx.ks.touch(&destination).is_some_and(|found| found.kind() != ObjType::List) {
-        return Err(CommandError::WrongType);
-    }
-    if options.is_exact && len < options.count {
+    let has_too_few = options.is_exact && len < options.count;
+    // An offloaded command cannot block.
+    let loader = &mut if has_too_few { cx.blocking_node_loader() } else { cx.node_loader() };
+    check_destination(cx, &destination, to, loader)?;
+    if has_too_few {
         return Ok(false);
     }
     let count = options.count.min(len);
     let Some(list) = cx.ks.write_no_touch::<List>(&source)? else { return Ok(false) };
+    list.load_end(from, count, loader)?;
     let start = if from == End::Head { 0 } else { len - count };
     let mut moved = Vec::with_capacity(count);
     list.for_each(start, count, |value| moved.push(value.to_vec()));

@@ -1,8 +1,9 @@
 //! Commands that move an element between lists: LMOVE, RPOPLPUSH.
 
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::{NotifyClass, ObjType};
+use tsubame_storage::keyspace::{Key, NotifyClass, Obj};
 use tsubame_types::list::{End, List};
+use tsubame_types::node_tiering::NodeLoader;
 
 use super::{node_limit, notify_popped, parse_end};
 use crate::commands::{
@@ -82,16 +83,15 @@ pub(super) fn move_element(
     from: End,
     to: End,
 ) -> Result<bool, CommandError> {
-    let limit = node_limit(cx);
+    let (limit, loader) = (node_limit(cx), &mut cx.node_loader());
     let source = cx.ks.key(source_name);
     let destination = cx.ks.key(destination_name);
     if cx.ks.write::<List>(&source)?.is_none() {
         return Ok(false);
     }
-    if cx.ks.touch(&destination).is_some_and(|found| found.kind() != ObjType::List) {
-        return Err(CommandError::WrongType);
-    }
+    check_destination(cx, &destination, to, loader)?;
     let Some(list) = cx.ks.write_no_touch::<List>(&source)? else { return Ok(false) };
+    list.load_end(from, 1, loader)?;
     let is_rotation = source_name == destination_name;
     let value = if is_rotation { list.rotate(from, to, limit) } else { list.pop(from, limit) };
     let Some(value) = value else { return Ok(false) };
@@ -107,6 +107,20 @@ pub(super) fn move_element(
     notify_popped(cx, &source, from, 1, is_empty);
     cx.reply.bulk(&value);
     Ok(true)
+}
+
+/// Checks the type of the destination of a move, and loads the end that receives the elements.
+pub(super) fn check_destination(
+    cx: &mut Cx<'_>,
+    key: &Key<'_>,
+    end: End,
+    loader: &mut NodeLoader,
+) -> CommandResult {
+    match cx.ks.touch(key).map(|found| found.obj()) {
+        None => Ok(()),
+        Some(Some(Obj::List(list))) => Ok(list.load_end(end, 0, loader)?),
+        Some(_) => Err(CommandError::WrongType),
+    }
 }
 
 pub(super) static COMMANDS: &[&CommandSpec] = &[&LMOVE, &RPOPLPUSH];

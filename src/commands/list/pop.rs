@@ -111,9 +111,10 @@ pub(super) fn pop_one(
     end: End,
     with_key: bool,
 ) -> Result<bool, CommandError> {
-    let limit = node_limit(cx);
+    let (limit, loader) = (node_limit(cx), &mut cx.node_loader());
     let key = cx.ks.key(key_name);
     let Some(list) = cx.ks.write::<List>(&key)? else { return Ok(false) };
+    list.load_end(end, 1, loader)?;
     let Some(value) = list.peek(end) else { return Ok(false) };
     if with_key {
         cx.reply.array(2);
@@ -146,7 +147,7 @@ pub(super) fn pop_many(
     count: usize,
     with_key: bool,
 ) -> Result<bool, CommandError> {
-    let limit = node_limit(cx);
+    let (limit, loader) = (node_limit(cx), &mut cx.node_loader());
     let key = cx.ks.key(key_name);
     let Some(list) = cx.ks.write::<List>(&key)? else { return Ok(false) };
     let len = list.len();
@@ -154,6 +155,7 @@ pub(super) fn pop_many(
     if count == 0 {
         return Ok(false);
     }
+    list.load_end(end, count, loader)?;
     if with_key {
         cx.reply.array(2);
         cx.reply.bulk(key_name);

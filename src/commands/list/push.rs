@@ -130,7 +130,7 @@ fn rpushx(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn push(cx: &mut Cx<'_>, args: &Args<'_>, end: End, must_exist: bool) -> CommandResult {
-    let limit = node_limit(cx);
+    let (limit, loader) = (node_limit(cx), &mut cx.node_loader());
     let key = cx.ks.key(args.at(1));
     let list = if must_exist {
         let Some(list) = cx.ks.write::<List>(&key)? else {
@@ -141,6 +141,7 @@ fn push(cx: &mut Cx<'_>, args: &Args<'_>, end: End, must_exist: bool) -> Command
     } else {
         cx.ks.write_or_create::<List>(&key)?
     };
+    list.load_end(end, 0, loader)?;
     list.push(end, (2..args.len()).map(|index| args.at(index)), limit);
     let len = list.len();
     let event = match end {
@@ -160,14 +161,14 @@ fn linsert(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     } else {
         return Err(CommandError::Syntax);
     };
-    let limit = node_limit(cx);
+    let (limit, loader) = (node_limit(cx), &mut cx.node_loader());
     let key = cx.ks.key(args.at(1));
     let Some(list) = cx.ks.write::<List>(&key)? else {
         cx.reply.int(0);
         return Ok(());
     };
     offload_if_expensive(list_search_steps(list, args.at(3), 1), cx.can_offload)?;
-    if !list.insert(args.at(3), args.at(4), after, limit) {
+    if !list.insert(args.at(3), args.at(4), after, limit, loader)? {
         cx.reply.int(-1);
         return Ok(());
     }
@@ -178,12 +179,13 @@ fn linsert(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn lset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let limit = node_limit(cx);
+    let (limit, loader) = (node_limit(cx), &mut cx.node_loader());
     let key = cx.ks.key(args.at(1));
     // Look up the key before parsing the index, to match the error precedence of Valkey and Redis.
     let list = cx.ks.write::<List>(&key)?.ok_or(CommandError::NoSuchKey)?;
     // Valkey 9.1 truncates the index to 32 bits.
     let index = i64::from(int_arg(args, 2)? as i32);
+    list.load_index(index, loader)?;
     if !list.set(index, args.at(3), limit) {
         return Err(CommandError::IndexOutOfRange);
     }

@@ -87,13 +87,15 @@ fn llen(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn lindex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let key = cx.ks.key(args.at(1));
+    let (key, loader) = (cx.ks.key(args.at(1)), &mut cx.node_loader());
     // Like Valkey and Redis, reply for a missing key before validating the index.
     let Some(list) = cx.ks.read::<List>(&key)? else {
         cx.reply.null();
         return Ok(());
     };
-    if list.read(int_arg(args, 2)?, |value| bulk_value(&mut cx.reply, value)).is_none() {
+    let index = int_arg(args, 2)?;
+    list.load_index(index, loader)?;
+    if list.read(index, |value| bulk_value(&mut cx.reply, value)).is_none() {
         cx.reply.null();
     }
     Ok(())
@@ -101,7 +103,7 @@ fn lindex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 fn lrange(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (start, stop) = (int_arg(args, 2)?, int_arg(args, 3)?);
-    let key = cx.ks.key(args.at(1));
+    let (key, loader) = (cx.ks.key(args.at(1)), &mut cx.node_loader());
     let Some(list) = cx.ks.read::<List>(&key)? else {
         cx.reply.array(0);
         return Ok(());
@@ -110,6 +112,7 @@ fn lrange(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         None => cx.reply.array(0),
         Some((start, count)) => {
             offload_if_expensive(count / 2 + decompression_steps(list, count), cx.can_offload)?;
+            list.load_range(start, count, loader)?;
             cx.reply.array(count);
             list.for_each(start, count, |value| bulk_value(&mut cx.reply, value));
         }
@@ -154,7 +157,7 @@ fn lpos(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         }
         index += 2;
     }
-    let key = cx.ks.key(args.at(1));
+    let (key, loader) = (cx.ks.key(args.at(1)), &mut cx.node_loader());
     let positions = match cx.ks.read::<List>(&key)? {
         Some(list) => {
             let last_rank = match count.unwrap_or(1) as i64 {
@@ -168,7 +171,7 @@ fn lpos(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
                 _ => list_search_steps(list, args.at(2), last_rank),
             };
             offload_if_expensive(steps, cx.can_offload)?;
-            list.positions(args.at(2), rank, count.unwrap_or(1), maxlen)
+            list.positions(args.at(2), (rank, count.unwrap_or(1), maxlen), loader)?
         }
         None => Vec::new(),
     };

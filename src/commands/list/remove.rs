@@ -45,14 +45,14 @@ fn lrem(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let count = parse_negatable(args.at(2))?;
     let max = if count == 0 { usize::MAX } else { count.unsigned_abs() as usize };
     let from = if count < 0 { End::Tail } else { End::Head };
-    let limit = node_limit(cx);
+    let (limit, loader) = (node_limit(cx), &mut cx.node_loader());
     let key = cx.ks.key(args.at(1));
     let Some(list) = cx.ks.write::<List>(&key)? else {
         cx.reply.int(0);
         return Ok(());
     };
     offload_if_expensive(list_search_steps(list, args.at(3), count), cx.can_offload)?;
-    let removed = list.remove(args.at(3), max, from, limit);
+    let removed = list.remove(args.at(3), max, from, limit, loader)?;
     let is_empty = list.is_empty();
     if removed > 0 {
         cx.ks.elements_removed(&key, NotifyClass::LIST, "lrem", removed, is_empty);
@@ -63,7 +63,7 @@ fn lrem(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 fn ltrim(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (start, stop) = (int_arg(args, 2)?, int_arg(args, 3)?);
-    let limit = node_limit(cx);
+    let (limit, loader) = (node_limit(cx), &mut cx.node_loader());
     let key = cx.ks.key(args.at(1));
     let Some(list) = cx.ks.write::<List>(&key)? else {
         cx.reply.ok();
@@ -72,6 +72,7 @@ fn ltrim(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let old_len = list.len();
     let (start, count) = index_range(start, stop, old_len).unwrap_or((0, 0));
     offload_if_expensive((old_len - count) / LIST_ITEMS_PER_STEP, cx.can_offload)?;
+    list.load_for_trim(start, count, loader)?;
     list.trim(start, count, limit);
     cx.ks.elements_removed(&key, NotifyClass::LIST, "ltrim", old_len - count, count == 0);
     cx.reply.ok();

@@ -58,6 +58,7 @@ fn xack(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn xackdel(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let loader = &mut cx.node_loader();
     let (key, group) = (cx.ks.key(args.at(1)), args.at(2));
     let stream = cx.ks.write::<Stream>(&key)?;
     let selection = DeleteArgs::parse(args, 3)?;
@@ -66,6 +67,7 @@ fn xackdel(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Ok(());
     };
     let ids = selection.ids()?;
+    stream.entries.load_ids(ids.iter().copied(), loader)?;
     cx.reply.array(ids.len());
     let (mut acknowledged, mut deleted) = (0, 0);
     for id in ids {

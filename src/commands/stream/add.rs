@@ -73,6 +73,7 @@ const ID_TOO_SMALL: CommandError = CommandError::err(
 );
 
 fn xadd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let loader = &mut cx.node_loader();
     let options = AddTrimOptions::parse(cx, args, true)?;
     let (requested_id, fields_at) = options.id()?;
     let parts = args.from(fields_at);
@@ -125,6 +126,10 @@ fn xadd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Ok(());
     }
     let id = choose_id(&stream.entries, requested_id, now_ms)?;
+    stream.entries.load_last_node(loader)?;
+    if let Some(trim) = &options.trim {
+        stream.load_for_trim(trim, options.references, 1, loader)?;
+    }
     stream.entries.push(id, &fields, limits);
     let adopted = adopt_limits(stream, configured);
     if let Some((producer, name)) = &idempotency_key {
@@ -200,6 +205,7 @@ fn choose_id(
 }
 
 fn xsetid(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let loader = &mut cx.node_loader();
     let last_id = parse_id(args.at(2))?;
     let (mut added, mut max_deleted_id) = (None, StreamId::ZERO);
     let mut index = 3;
@@ -238,6 +244,7 @@ fn xsetid(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             "The entries_added specified in XSETID is smaller than the target stream length",
         ));
     }
+    stream.entries.load_for_last_id(last_id, loader)?;
     summary.last_id = last_id;
     summary.entries_added = added.unwrap_or(summary.entries_added);
     if max_deleted_id != StreamId::ZERO {

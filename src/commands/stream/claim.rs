@@ -191,6 +191,7 @@ impl ClaimOptions {
 const NACK_POSITION_MAX: i64 = 1 << 32;
 
 fn xclaim(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let loader = &mut cx.node_loader();
     let (key, now_ms) = (cx.ks.key(args.at(1)), cx.ks.now_ms);
     let mut changes = PelChanges::new(&cx.ks);
     let no_group_error = || no_key_or_group_error(args.at(1), args.at(2));
@@ -200,6 +201,7 @@ fn xclaim(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let min_idle_ms =
         min_idle_arg(args, CommandError::err("Invalid min-idle-time argument for XCLAIM"))?;
     let options = ClaimOptions::parse(args, now_ms)?;
+    entries.load_ids(options.ids.iter().copied(), loader)?;
     let before = GroupProgress::from_group(group);
     group.last_id = group.last_id.max(options.last_id);
     let mut released = 0;
@@ -281,6 +283,7 @@ impl AutoClaimOptions {
 }
 
 fn xautoclaim(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let loader = &mut cx.node_loader();
     let (key, now_ms) = (cx.ks.key(args.at(1)), cx.ks.now_ms);
     let mut changes = PelChanges::new(&cx.ks);
     // Argument errors take precedence over WRONGTYPE, but the lookup is still counted.
@@ -292,9 +295,19 @@ fn xautoclaim(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let no_group_error = || no_key_or_group_error(args.at(1), args.at(2));
     let Stream { entries, groups, .. } = stream?.ok_or_else(no_group_error)?;
     let group = groups.get_mut(args.at(2)).ok_or_else(no_group_error)?;
+    let (just_id, attempts) = (options.just_id, options.count.saturating_mul(ATTEMPTS_FACTOR));
+    let claim =
+        Claim { consumer: UNOWNED, min_idle_ms, now_ms, at_ms: now_ms, count: None, just_id };
+    // The scan below ends after `count` claimable entries, or earlier.
+    let mut claimable = 0;
+    let scanned = group.pending().range(start..).take(attempts).take_while(|(_, delivery)| {
+        let is_scanned = claimable < options.count;
+        claimable += usize::from(claim.is_claimable(delivery));
+        is_scanned
+    });
+    entries.load_ids(scanned.map(|(id, _)| *id), loader)?;
     let (consumer, is_new) = get_or_create_consumer(group, args.at(3), now_ms);
-    let just_id = options.just_id;
-    let claim = Claim { consumer, min_idle_ms, now_ms, at_ms: now_ms, count: None, just_id };
+    let claim = Claim { consumer, ..claim };
 
     let (mut claimed, mut deleted) = (Vec::new(), Vec::new());
     let mut next = Bound::Included(start);
@@ -304,7 +317,7 @@ fn xautoclaim(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         next = found.map_or(next, |(id, _)| Bound::Excluded(id));
         found
     };
-    for _ in 0..options.count.saturating_mul(ATTEMPTS_FACTOR) {
+    for _ in 0..attempts {
         if claimed.len() + deleted.len() == options.count {
             break;
         }

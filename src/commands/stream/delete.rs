@@ -99,12 +99,14 @@ pub(super) fn write_deletion(reply: &mut Reply<'_>, deletion: DeleteOutcome) {
 }
 
 fn xdel(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let loader = &mut cx.node_loader();
     let key = cx.ks.key(args.at(1));
     let Some(stream) = cx.ks.write::<Stream>(&key)? else {
         cx.reply.int(0);
         return Ok(());
     };
     let ids = parse_ids(&args.from(2))?;
+    stream.entries.load_ids(ids.iter().copied(), loader)?;
     let deleted = ids.iter().filter(|id| stream.entries.remove(**id)).count();
     if deleted > 0 {
         cx.ks.changed_without_wake(&key, NotifyClass::STREAM, "xdel", deleted);
@@ -114,6 +116,7 @@ fn xdel(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn xdelex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let loader = &mut cx.node_loader();
     let key = cx.ks.key(args.at(1));
     let stream = cx.ks.write::<Stream>(&key)?;
     let request = DeleteArgs::parse(args, 2)?;
@@ -122,6 +125,7 @@ fn xdelex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Ok(());
     };
     let ids = request.ids()?;
+    stream.entries.load_ids(ids.iter().copied(), loader)?;
     cx.reply.array(ids.len());
     let (mut deleted, mut dereferenced) = (0, 0);
     for id in ids {

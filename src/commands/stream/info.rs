@@ -2,7 +2,7 @@
 
 use tsubame_base::protocol::{Args, Reply};
 use tsubame_types::stream;
-use tsubame_types::stream::{Consumer, Entry, Stream, StreamId, UNOWNED};
+use tsubame_types::stream::{Consumer, Entry, ReadOrder, Stream, StreamId, UNOWNED};
 
 use super::{no_such_group_error, unlimited_if_zero, write_entries, write_entry, write_id};
 use crate::commands::cost::offload_if_expensive;
@@ -120,6 +120,7 @@ fn write_optional_field(reply: &mut Reply<'_>, name: &str, value: Option<i64>) {
 }
 
 fn stream(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let loader = &mut cx.node_loader();
     let (key, now_ms) = (cx.ks.key(args.at(2)), cx.ks.now_ms);
     let stream = cx.ks.read::<Stream>(&key)?.ok_or(CommandError::NoSuchKey)?;
     let full = match args.len() {
@@ -139,6 +140,9 @@ fn stream(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             cx.can_offload,
         )?;
     }
+    let all = (StreamId::ZERO, StreamId::MAX);
+    stream.entries.load_range(all, full.unwrap_or(1), ReadOrder::Ascending, loader)?;
+    stream.entries.load_range(all, usize::from(full.is_none()), ReadOrder::Descending, loader)?;
     let reply = &mut cx.reply;
     let producers = stream.producers();
     // Valkey has no idempotent producers. Add their fields only if the stream uses them, so that
@@ -171,7 +175,6 @@ fn stream(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
                     None => reply.null(),
                 }
             };
-            let all = (StreamId::ZERO, StreamId::MAX);
             write_edge("first-entry", stream.entries.range(all.0, all.1).next());
             write_edge("last-entry", stream.entries.range_rev(all.0, all.1).next());
         }

@@ -64,6 +64,7 @@ impl CountUpdate {
 }
 
 fn xnack(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let loader = &mut cx.node_loader();
     let key = cx.ks.key(args.at(1));
     let no_group_error = || no_key_or_group_error(args.at(1), args.at(2));
     // NOGROUP takes precedence over argument errors.
@@ -105,6 +106,7 @@ fn xnack(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let Stream { entries, groups, .. } =
         read_for_update(&mut cx.ks, &key)?.ok_or_else(no_group_error)?;
     let group = groups.get_mut(args.at(2)).ok_or_else(no_group_error)?;
+    entries.load_ids(ids.iter().copied().filter(|_| force), loader)?;
     let mut nacked = 0;
     for id in ids {
         let delivery = match group.pending().get(&id) {

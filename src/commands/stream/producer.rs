@@ -138,12 +138,14 @@ fn xcfgset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn xidmprecord(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let loader = &mut cx.node_loader();
     let id = parse_id(args.at(4))?;
     let (key, now_ms) = (cx.ks.key(args.at(1)), cx.ks.now_ms);
     // A replayed record may refer to an entry that was trimmed by the XADD that added it.
     let must_exist = !cx.client.flags.intersects(ClientFlags::REPLAY);
     let configured = configured_limits(cx);
     let stream = cx.ks.write::<Stream>(&key)?.ok_or(CommandError::NoSuchKey)?;
+    stream.entries.load_ids(must_exist.then_some(id), loader)?;
     if must_exist && stream.entries.get(id).is_none() {
         return Err(CommandError::err("No such message in stream"));
     }

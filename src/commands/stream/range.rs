@@ -3,6 +3,8 @@
 use tsubame_base::protocol::Args;
 use tsubame_types::stream::Stream;
 
+use tsubame_types::stream::ReadOrder;
+
 use super::ids::{parse_end, parse_start};
 use super::write_entries;
 use crate::commands::cost::{OFFLOAD_THRESHOLD, offload_if_expensive};
@@ -84,6 +86,7 @@ fn xrevrange(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn range_generic(cx: &mut Cx<'_>, args: &Args<'_>, is_reverse: bool) -> CommandResult {
+    let loader = &mut cx.node_loader();
     let (start, end) = if is_reverse { (3, 2) } else { (2, 3) };
     let (from, to) = (parse_start(args.at(start))?, parse_end(args.at(end))?);
     let mut count = usize::MAX;
@@ -104,6 +107,8 @@ fn range_generic(cx: &mut Cx<'_>, args: &Args<'_>, is_reverse: bool) -> CommandR
             cx.can_offload,
         )?;
     }
+    let order = if is_reverse { ReadOrder::Descending } else { ReadOrder::Ascending };
+    stream.entries.load_range((from, to), count, order, loader)?;
     if count == 0 {
         // COUNT 0 on an existing stream yields a null array, not an empty one.
         cx.reply.null_array();

@@ -1,11 +1,13 @@
 //! XREAD and XREADGROUP: read from several streams, optionally blocking.
 
+use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use tsubame_base::protocol::{Args, OwnedArgs, Reply, escape_arg, parse_i64};
-use tsubame_storage::keyspace::{BlockedKind, NotifyClass};
+use tsubame_storage::keyspace::{BlockedKind, NotifyClass, Typed};
+use tsubame_types::node_tiering::NodeLoader;
 use tsubame_types::stream;
-use tsubame_types::stream::{Entries, PendingEntry, Stream, StreamId};
+use tsubame_types::stream::{Entries, PendingEntry, ReadOrder, Stream, StreamId};
 
 use super::ids::parse_id;
 use super::propagate::{GroupProgress, GroupPropagator, PelChanges};
@@ -25,6 +27,9 @@ const MAX_COUNT: Arg = Arg::integer("max-count").token("MAXCOUNT").optional().si
 const MAX_SIZE: Arg = Arg::integer("max-size").token("MAXSIZE").optional().since("8.10.0");
 /// The keys are the first half of the arguments after STREAMS.
 const FIRST_HALF: FindKeys = FindKeys::Range { last: -1, step: 1, limit: 2 };
+
+/// An entry takes at least this much of a reply, even if it is deleted.
+const ENTRY_REPLY_BYTES_MIN: usize = 16;
 
 static XREAD: CommandSpec = CommandSpec {
     name: "xread",
@@ -248,11 +253,13 @@ impl<'a> ReadRequest<'a> {
     }
 
     /// Resolves the start position of each stream. For XREADGROUP, fails if a stream or its group
-    /// does not exist.
+    /// does not exist. Loads the entries that are going to be read.
     fn positions(&self, cx: &mut Cx<'_>) -> Result<Vec<Position>, CommandError> {
+        let mut may_have_stored_nodes = false;
         let find = |(name, id): (&[u8], &[u8])| {
             let key = cx.ks.key(name);
             let stream = cx.ks.read::<Stream>(&key)?;
+            may_have_stored_nodes |= stream.is_some_and(|it| it.entries.may_have_stored_nodes());
             match self.reader {
                 Some(GroupReader { group, .. }) => {
                     if stream.is_none_or(|stream| stream.groups.get(group).is_none()) {
@@ -263,7 +270,68 @@ impl<'a> ReadRequest<'a> {
                 None => parse_position(id, stream),
             }
         };
-        self.keys.iter().zip(self.ids.iter()).map(find).collect()
+        let positions: Result<Vec<_>, _> =
+            self.keys.iter().zip(self.ids.iter()).map(find).collect();
+        let positions = positions?;
+        if may_have_stored_nodes {
+            self.load_entries(cx, &positions)?;
+        }
+        Ok(positions)
+    }
+
+    /// Loads the cold nodes that the command may read.
+    ///
+    /// An offloaded command cannot block. That is harmless, because a node is needed only if there
+    /// is an entry to return. The exception is `CLAIM`, whose entries may turn out to be deleted.
+    #[cold]
+    fn load_entries(&self, cx: &mut Cx<'_>, positions: &[Position]) -> CommandResult {
+        let claim = self.reader.and_then(|it| it.claim_idle_ms).map(|ms| (ms, cx.ks.now_ms));
+        let loader = &mut match claim.is_some() && self.block.is_some() {
+            true => cx.blocking_node_loader(),
+            false => cx.node_loader(),
+        };
+        // The budget of the reply is checked after the next entry has been found.
+        let budget = self.entries_max.min(self.bytes_max / ENTRY_REPLY_BYTES_MIN + 1);
+        let count = self.count.min(budget.saturating_add(1));
+        let mut occurrences = BTreeMap::<&[u8], usize>::new();
+        for (name, position) in self.keys.iter().zip(positions) {
+            let key = cx.ks.key(name);
+            // A group advances each time that its stream is named.
+            let repeats = *occurrences.entry(name).and_modify(|count| *count += 1).or_insert(1);
+            let after = |entries: &Entries, id: StreamId, count, loader: &mut NodeLoader| {
+                let range = (id.next().unwrap_or(StreamId::MAX), StreamId::MAX);
+                entries.load_range(range, count, ReadOrder::Sequential, loader)
+            };
+            let Some(reader) = self.reader else {
+                let stream = cx.ks.peek(&key).and_then(|found| found.obj()).and_then(Stream::of);
+                if let (Some(stream), Position::After(id)) = (stream, position) {
+                    after(&stream.entries, *id, count, loader)?;
+                }
+                continue;
+            };
+            let Some(Stream { entries, groups, .. }) = cx.ks.write_no_touch(&key)? else {
+                continue;
+            };
+            let Some(group) = groups.get_mut(reader.group) else { continue };
+            if let Position::After(id) = position {
+                let consumer = group.find_consumer(reader.consumer).map(|it| group.consumer(it));
+                let ids = (Bound::Excluded(*id), Bound::Unbounded);
+                let pending = consumer.into_iter().flat_map(|it| it.pending().range(ids));
+                entries.load_ids(pending.take(count).copied(), loader)?;
+                continue;
+            }
+            if let Some(claim) = claim {
+                reclaim::load_idle(
+                    group,
+                    entries,
+                    claim,
+                    self.count.saturating_mul(repeats),
+                    loader,
+                )?;
+            }
+            after(entries, group.last_id, count.saturating_mul(repeats), loader)?;
+        }
+        Ok(())
     }
 }
 

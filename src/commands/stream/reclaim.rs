@@ -1,6 +1,7 @@
 //! The CLAIM option of XREADGROUP, from Redis 8.4: delivers idle pending entries before new ones.
 
 use tsubame_base::protocol::Reply;
+use tsubame_types::node_tiering::{NodeError, NodeLoader};
 use tsubame_types::stream::{Entries, Entry, Group, PendingEntry, StreamId, UNOWNED};
 
 use super::propagate::PelChanges;
@@ -18,8 +19,10 @@ pub(super) fn find_idle(
     let due = group.by_time().iter().take_while(|(at_ms, _)| *at_ms <= idle_before_ms);
     let (mut ids, mut deleted) = (Vec::new(), Vec::new());
     for &(at_ms, id) in due {
+        if ids.len() == count {
+            break;
+        }
         match entries.get(id) {
-            _ if ids.len() == count => break,
             Some(_) => ids.push(id),
             None => deleted.push((at_ms, id)),
         }
@@ -27,6 +30,27 @@ pub(super) fn find_idle(
     // Deleted entries cannot be delivered but stay in the PEL. Skip them in later searches.
     group.prune_time_index(&deleted);
     ids.into_iter().map(|id| (id, group.pending()[&id])).collect()
+}
+
+/// Loads the entries that [`find_idle`] looks up.
+pub(super) fn load_idle(
+    group: &mut Group,
+    entries: &Entries,
+    (min_idle_ms, now_ms): (u64, u64),
+    count: usize,
+    loader: &mut NodeLoader,
+) -> Result<(), NodeError> {
+    let Some(idle_before_ms) = now_ms.checked_sub(min_idle_ms) else { return Ok(()) };
+    let due = group.by_time().iter().take_while(|(at_ms, _)| *at_ms <= idle_before_ms);
+    let (mut due, mut missing) = (due.map(|(_, id)| *id), count);
+    loop {
+        let ids: Vec<StreamId> = due.by_ref().take(missing).collect();
+        if ids.is_empty() {
+            return Ok(());
+        }
+        entries.load_ids(ids.iter().copied(), loader)?;
+        missing -= ids.into_iter().filter(|id| entries.get(*id).is_some()).count();
+    }
 }
 
 /// Returns the time at which the next entry reaches `min_idle_ms`. Entries delivered from now on

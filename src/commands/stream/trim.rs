@@ -211,11 +211,13 @@ impl AddTrimOptions {
 }
 
 fn xtrim(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let loader = &mut cx.node_loader();
     let options = AddTrimOptions::parse(cx, args, false)?;
     let trim = options.trim.ok_or(CommandError::Syntax)?;
     let key = cx.ks.key(args.at(1));
     let (mut deleted, mut len) = (0, 0);
     if let Some(stream) = cx.ks.write::<Stream>(&key)? {
+        stream.load_for_trim(&trim, options.references, 0, loader)?;
         deleted = stream.trim(&trim, options.references);
         len = stream.entries.metadata().len;
     }

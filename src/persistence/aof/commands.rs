@@ -169,18 +169,24 @@ pub(crate) struct PartWriter {
 
 impl PartWriter {
     pub(crate) fn new(entry: &Entry) -> Self {
+        let payload = match entry.obj() {
+            Some(Obj::Extension(value)) => Some(ModulePayload::start(&**value)),
+            _ => None,
+        };
+        Self { expires_at_ms: entry.expires_at_ms(), payload, ..Self::for_key(entry.key_bytes()) }
+    }
+
+    /// Creates a writer for some nodes of a list or a stream.
+    pub(crate) fn for_key(key: &[u8]) -> Self {
         Self {
-            key: entry.key_bytes().into(),
-            expires_at_ms: entry.expires_at_ms(),
+            key: key.into(),
+            expires_at_ms: None,
             out: Vec::new(),
             name: b"",
             args: Vec::new(),
             arg_count: 0,
             stream: StreamWriter::default(),
-            payload: match entry.obj() {
-                Some(Obj::Extension(value)) => Some(ModulePayload::start(&**value)),
-                _ => None,
-            },
+            payload: None,
         }
     }
 
@@ -206,6 +212,7 @@ impl PartWriter {
             SnapshotPart::StreamNode(first, node) => {
                 for_each_in_node(first, node, |entry| write_stream_entry(out, key, &entry));
             }
+            SnapshotPart::ColdNode(_) => unreachable!("the sink reads a cold node first"),
             SnapshotPart::Stream(part) => stream.write(out, key, part),
             SnapshotPart::Module(item) => {
                 self.payload.as_mut().expect("only an extension value has items").write(item);
@@ -221,6 +228,16 @@ impl PartWriter {
     /// Returns the complete commands if they amount to at least `bytes_min`.
     pub(crate) fn take(&mut self, bytes_min: usize) -> Option<Vec<u8>> {
         (self.out.len() >= bytes_min).then(|| std::mem::take(&mut self.out))
+    }
+
+    pub(crate) fn key(&self) -> &[u8] {
+        &self.key
+    }
+
+    /// Ends the current command, and returns all commands so far.
+    pub(crate) fn flush(&mut self) -> Vec<u8> {
+        self.end_command();
+        std::mem::take(&mut self.out)
     }
 
     /// Returns the remaining commands, after the last part.

@@ -9,10 +9,11 @@ use tsubame_base::sys::TemporaryMemory;
 use tsubame_base::sys::allocator::thread_balance;
 use tsubame_config::Config;
 use tsubame_storage::keyspace::{Block, Entry, EntrySink, Obj, Usage, ValueRef};
-use tsubame_storage::rdb::{Encoder, Unsupported};
+use tsubame_storage::rdb::{Encoder, PartEncoder, Unsupported};
 use tsubame_types::snapshot::IncrementalSnapshot;
 
 use super::SnapshotHandle;
+use super::cold_nodes::ColdRun;
 use super::large::{LargeValue, LargeValueQueue};
 
 /// Walkers pause while more than this many bytes are queued.
@@ -35,6 +36,8 @@ pub(super) struct SharedState {
     pub(super) unwritten_bytes: AtomicUsize,
     /// The size of the records in tiered storage that the queued stubs refer to.
     pub(super) unread_bytes: AtomicUsize,
+    /// The same for cold nodes. It is separate because stubs wait for the end of a large value.
+    pub(super) unread_node_bytes: AtomicUsize,
     /// Set if the RDB format cannot represent a key.
     pub(super) error: OnceLock<Unsupported>,
     pub(super) handle: Arc<SnapshotHandle>,
@@ -68,6 +71,7 @@ impl SharedState {
     /// Returns `true` if the destination is so far behind that large values must pause too.
     pub(super) fn has_backpressure(&self) -> bool {
         self.unwritten_bytes.load(Ordering::Relaxed) > QUEUED_BYTES_MAX
+            || self.unread_node_bytes.load(Ordering::Relaxed) > UNREAD_BYTES_MAX
     }
 
     /// Returns the size of the sequenced output that waits in memory.
@@ -94,6 +98,8 @@ pub(super) enum Fragment {
         seq: u64,
         db: u16,
         bytes: Vec<u8>,
+        /// The nodes that follow `bytes`, and their encoder.
+        cold: (ColdRun, PartEncoder),
         is_last: bool,
     },
 }

@@ -14,6 +14,7 @@ use tsubame_storage::keyspace::{Entry, Usage};
 use tsubame_storage::rdb::{PartEncoder, Unsupported};
 use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
 
+use super::cold_nodes::ColdRun;
 use super::copier::{Copier, Fragment, SharedState};
 
 /// Encoded output is sent to the sequencer thread when it reaches this size.
@@ -38,6 +39,8 @@ struct CopyState {
     key: Box<[u8]>,
     /// Encoded output that has not been sent.
     bytes: Vec<u8>,
+    /// The cold nodes that follow `bytes`.
+    cold: ColdRun,
     /// The value, once the snapshot owns it.
     owned_value: Option<Box<dyn IncrementalSnapshot + Send>>,
 }
@@ -78,8 +81,8 @@ impl LargeValue {
             unreachable!("strings are not copied incrementally");
         };
         let (shared, sender) = (copier.shared.clone(), copier.sender.clone());
-        let state =
-            Mutex::new(CopyState { key: entry.key_bytes().into(), bytes, owned_value: None });
+        let (key, cold) = (entry.key_bytes().into(), ColdRun::default());
+        let state = Mutex::new(CopyState { key, bytes, cold, owned_value: None });
         let mut queue = copier.shared.large_values.queue.lock();
         let seq = copier.shared.large_values.next_seq.fetch_add(1, Ordering::Relaxed) as u64;
         let large =
@@ -103,29 +106,42 @@ impl LargeValue {
         self.copy_lock.try_lock()
     }
 
-    fn send_part(&self, bytes: Vec<u8>, is_last: bool) {
+    fn send_part(&self, state: &mut CopyState, is_last: bool) {
+        let (bytes, cold) = (std::mem::take(&mut state.bytes), std::mem::take(&mut state.cold));
         self.shared.unsequenced_bytes.fetch_add(bytes.len(), Ordering::Relaxed);
+        self.shared.unread_node_bytes.fetch_add(cold.bytes, Ordering::Relaxed);
+        let (seq, db, cold) = (self.seq, self.db, (cold, self.encoder));
         // The receiver is gone if the snapshot has failed.
-        let _ = self.sender.send(Fragment::Part { seq: self.seq, db: self.db, bytes, is_last });
+        let _ = self.sender.send(Fragment::Part { seq, db, bytes, cold, is_last });
     }
 
     /// Finishes a copy that is complete or cancelled.
     pub(super) fn finish(&self, value: &mut dyn IncrementalSnapshot) {
         value.end_snapshot();
-        let mut bytes = std::mem::take(&mut self.state.lock().bytes);
-        self.shared.temporary.measure(|| self.encoder.finish(&mut bytes));
-        self.send_part(bytes, true);
+        let mut state = self.state.lock();
+        // Only a list can end with cold nodes, and nothing follows its nodes.
+        self.shared.temporary.measure(|| self.encoder.finish(&mut state.bytes));
+        self.send_part(&mut state, true);
+        drop(state);
         self.shared.large_values.queue.lock().retain(|large| large.seq != self.seq);
     }
 }
 
 impl SnapshotSink for LargeValue {
     fn write_part(&self, part: SnapshotPart<'_>) {
-        let bytes = &mut self.state.lock().bytes;
+        let state = &mut *self.state.lock();
         self.shared.temporary.measure(|| {
-            self.encoder.write(bytes, part);
-            if bytes.len() >= PART_BYTES {
-                self.send_part(std::mem::take(bytes), false);
+            let is_full = if let SnapshotPart::ColdNode(node) = part {
+                state.cold.push(node)
+            } else {
+                if !state.cold.is_empty() {
+                    self.send_part(state, false);
+                }
+                self.encoder.write(&mut state.bytes, part);
+                state.bytes.len() >= PART_BYTES
+            };
+            if is_full {
+                self.send_part(state, false);
             }
         });
     }

@@ -10,6 +10,7 @@
 //! Writers never wait. Walkers pause while too much output is queued, so a slow destination
 //! accumulates only the entries that clients change in the meantime ([`spool`]).
 
+mod cold_nodes;
 mod copier;
 mod large;
 pub mod slots;

@@ -17,8 +17,10 @@ use tsubame_base::sys::TemporaryMemory;
 use tsubame_cluster::SLOTS;
 use tsubame_storage::keyspace::{Block, ColdBytes, Entry, EntrySink, Key, Obj};
 use tsubame_storage::tier::{ColdReadError, Tier};
+use tsubame_types::node_tiering::ColdNode;
 use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
 
+use super::cold_nodes::ColdRun;
 use super::{POLL_INTERVAL, acquire_permit};
 use crate::dispatch::{Executor, TASK_SLICE_US, Task, TaskProgress, WouldBlock};
 use crate::persistence::aof::commands::{PartWriter, frame_string, write_entry};
@@ -72,6 +74,8 @@ pub struct Chunk {
     /// Keys whose values have to be read from tiered storage, and the size of their records.
     stubs: Vec<Entry>,
     cold_bytes: ColdBytes,
+    /// Nodes that have to be read from tiered storage and follow `bytes`, and their key.
+    cold_nodes: (ColdRun, Box<[u8]>),
     /// Excludes the chunk from `maxmemory`. Evicting a key copies it into a chunk, so eviction
     /// would otherwise free nothing.
     temporary: TemporaryMemory,
@@ -90,12 +94,20 @@ impl Chunk {
     /// must not exceed the hard limit by itself.
     fn cost(&self) -> u64 {
         let bytes = self.slices().iter().map(|slice| slice.len()).sum::<usize>();
-        ((bytes + self.cold_bytes.get()) as u64).min(QUEUE_BYTES)
+        ((bytes + self.cold_bytes.get() + self.cold_nodes.0.bytes) as u64).min(QUEUE_BYTES)
     }
 
-    /// Reads the values of the stubs, and appends their commands. Returns `true` if one of them is
-    /// a stream that has used IDMP.
-    fn encode_stubs(&mut self, tier: &Tier) -> Result<bool, ColdReadError> {
+    fn needs_reads(&self) -> bool {
+        !self.stubs.is_empty() || !self.cold_nodes.0.is_empty()
+    }
+
+    /// Reads the cold nodes and the values of the stubs, and appends their commands. Returns `true`
+    /// if one of the values is a stream that has used IDMP.
+    fn encode_cold_data(&mut self, tier: &Tier) -> Result<bool, ColdReadError> {
+        let (cold, key) = std::mem::take(&mut self.cold_nodes);
+        let mut writer = PartWriter::for_key(&key);
+        ColdNode::read_all(&cold.nodes, |part| writer.write(part))?;
+        self.bytes.append(&mut writer.flush());
         let mut entries = std::mem::take(&mut self.stubs);
         tier.load_all(&mut entries)?;
         entries.iter().for_each(|entry| write_entry(&mut self.bytes, entry));
@@ -176,11 +188,11 @@ impl SlotBatch {
                 event => return Some(event),
             };
             self.queued.fetch_sub(chunk.cost(), Ordering::Relaxed);
-            let Some(tier) = self.tier.filter(|_| !chunk.stubs.is_empty()) else {
+            let Some(tier) = self.tier.filter(|_| chunk.needs_reads()) else {
                 return Some(BatchEvent::Chunk(chunk));
             };
             self.reading = Some(tokio::task::spawn_blocking(move || {
-                let result = chunk.encode_stubs(tier);
+                let result = chunk.encode_cold_data(tier);
                 (chunk, result)
             }));
         }
@@ -258,6 +270,7 @@ impl EntrySink for Copier {
                     db: block.db,
                     queue: self.queue.clone(),
                     writer: Mutex::new(PartWriter::new(entry)),
+                    cold: Mutex::default(),
                     key: Mutex::new(entry.key_bytes().into()),
                     detached: Mutex::new(None),
                     temporary: TemporaryMemory::default(),
@@ -286,6 +299,8 @@ struct LargeValue {
     db: u16,
     queue: Arc<Queue>,
     writer: Mutex<PartWriter>,
+    /// The cold nodes that follow the output of `writer`.
+    cold: Mutex<ColdRun>,
     /// The current name of the key.
     key: Mutex<Box<[u8]>>,
     /// The value, once it has been deleted from the keyspace.
@@ -301,9 +316,20 @@ impl LargeValue {
             return false;
         }
         value.end_snapshot();
-        let bytes = self.writer.lock().finish();
+        let mut writer = self.writer.lock();
+        self.flush_cold_nodes(&mut writer);
+        let bytes = writer.finish();
         self.queue.push(Chunk { db: self.db, keys: 1, bytes, ..Chunk::default() });
         true
+    }
+
+    /// Queues the cold nodes, if there are any, after the commands that precede them.
+    fn flush_cold_nodes(&self, writer: &mut PartWriter) {
+        let cold = std::mem::take(&mut *self.cold.lock());
+        if !cold.is_empty() {
+            let (bytes, cold_nodes) = (writer.flush(), (cold, writer.key().into()));
+            self.queue.push(Chunk { db: self.db, bytes, cold_nodes, ..Chunk::default() });
+        }
     }
 }
 
@@ -313,6 +339,13 @@ impl SnapshotSink for LargeValue {
             return;
         }
         let mut writer = self.writer.lock();
+        if let SnapshotPart::ColdNode(node) = part {
+            if self.cold.lock().push(node) {
+                self.flush_cold_nodes(&mut writer);
+            }
+            return;
+        }
+        self.flush_cold_nodes(&mut writer);
         let before = writer.payload_bytes();
         writer.write(part);
         self.temporary.add((writer.payload_bytes() - before) as i64);

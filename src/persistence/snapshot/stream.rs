@@ -11,8 +11,11 @@ use std::time::{Duration, Instant};
 use tsubame_base::sys::unix_ms;
 use tsubame_config::{Config, VALKEY_VERSION};
 use tsubame_storage::keyspace::{Block, Usage};
-use tsubame_storage::rdb::{Checksum, Encoder, Format};
+use tsubame_storage::rdb::{Checksum, Encoder, Format, PartEncoder};
+use tsubame_storage::tier::ColdReadError;
+use tsubame_types::node_tiering::ColdNode;
 
+use super::cold_nodes::ColdRun;
 use super::copier::{Fragment, SharedState};
 use super::{MEMORY_BYTES_MAX, POLL_INTERVAL, SnapshotError, SnapshotHandle, SnapshotPoint};
 use crate::server::Server;
@@ -156,7 +159,10 @@ impl SnapshotWriter<'_> {
                 self.shared.release(entry);
                 (db, 1, bytes)
             }
-            Fragment::Part { db, bytes, is_last, .. } => (db, usize::from(is_last), bytes),
+            Fragment::Part { db, mut bytes, cold, is_last, .. } => {
+                self.encode_cold_nodes(cold, &mut bytes)?;
+                (db, usize::from(is_last), bytes)
+            }
         };
         if !self.sequencer.is_in_large_value {
             self.select_db(db)?;
@@ -174,14 +180,7 @@ impl SnapshotWriter<'_> {
         let Some(tier) = self.server.engine.store.tier.filter(|_| !block.stubs.is_empty()) else {
             return Ok(());
         };
-        // If the spool cannot spill, the values must stay on the device: they may not fit in
-        // memory.
-        while self.shared.spooled_memory_bytes() > 2 * MEMORY_BYTES_MAX {
-            if self.shared.is_aborted() || self.server.is_stopping() {
-                return Err(SnapshotError::Cancelled);
-            }
-            std::thread::sleep(POLL_INTERVAL);
-        }
+        self.wait_for_spool()?;
         tier.load_all(&mut block.stubs)?;
         let (now_ms, config) = (unix_ms(), &self.server.config);
         for entry in block.stubs.drain(..) {
@@ -190,6 +189,33 @@ impl SnapshotWriter<'_> {
         }
         let cold_bytes = std::mem::take(&mut block.cold_bytes);
         self.shared.unread_bytes.fetch_sub(cold_bytes.get(), Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Reads nodes from tiered storage, and appends them to `out`.
+    fn encode_cold_nodes(
+        &self,
+        (cold, encoder): (ColdRun, PartEncoder),
+        out: &mut Vec<u8>,
+    ) -> Result<(), SnapshotError> {
+        if !cold.is_empty() {
+            self.wait_for_spool()?;
+            let read = ColdNode::read_all(&cold.nodes, |part| encoder.write(out, part));
+            read.map_err(ColdReadError::from)?;
+            self.shared.unread_node_bytes.fetch_sub(cold.bytes, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Waits before a read from tiered storage. If the spool cannot spill, the values must stay on
+    /// the device: they may not fit in memory.
+    fn wait_for_spool(&self) -> Result<(), SnapshotError> {
+        while self.shared.spooled_memory_bytes() > 2 * MEMORY_BYTES_MAX {
+            if self.shared.is_aborted() || self.server.is_stopping() {
+                return Err(SnapshotError::Cancelled);
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
         Ok(())
     }
 

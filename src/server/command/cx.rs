@@ -2,6 +2,7 @@
 
 use tsubame_base::protocol::{Args, OwnedArgs, Reply, parse_i64};
 use tsubame_storage::keyspace::{BlockedKind, Keyspace, StrRef};
+use tsubame_types::node_tiering::{NodeLoader, ReadMode};
 
 use super::error::CommandError;
 use super::spec::{CommandSpec, Run};
@@ -128,14 +129,38 @@ impl<'a> Cx<'a> {
     /// rolled back.
     pub fn load_values(&mut self, visit_keys: impl FnOnce(&mut dyn FnMut(&[u8]))) -> CommandResult {
         let is_replay = self.client.flags.intersects(ClientFlags::REPLAY);
-        // A replayed script runs under the barrier, and must not be refused either.
-        let is_limited = !is_replay && !self.ks.effects.locks.covers_keyspace;
-        let Err(error) = self.ks.load_values(is_limited, visit_keys) else { return Ok(()) };
+        let Err(error) = self.ks.load_values(self.is_load_limited(), visit_keys) else {
+            return Ok(());
+        };
         if !is_replay && self.ks.effects.undo.is_active() {
             self.ks.effects.locks.has_conflict = true;
             self.ks.effects.cold_values.failure = Some(error.clone());
         }
         Err(error.into())
+    }
+
+    /// Returns the loader for the cold nodes of lists and streams. The handler loads them before it
+    /// changes or replies anything, and returns any error at once. A cold node makes the command
+    /// expensive, so that it is offloaded if possible.
+    #[inline]
+    pub fn node_loader(&self) -> NodeLoader {
+        match self.can_offload {
+            true => NodeLoader::unlimited(ReadMode::NonBlocking),
+            false => self.blocking_node_loader(),
+        }
+    }
+
+    /// Like [`Cx::node_loader`], for a command that must not be offloaded.
+    pub fn blocking_node_loader(&self) -> NodeLoader {
+        let mode =
+            if self.ks.store.is_scratch() { ReadMode::OffWorker } else { ReadMode::OnWorker };
+        NodeLoader::new(mode, self.is_load_limited())
+    }
+
+    /// Returns `true` if the command may be refused because it needs too many cold values. A
+    /// replayed script runs under the barrier, and must not be refused either.
+    fn is_load_limited(&self) -> bool {
+        !self.client.flags.intersects(ClientFlags::REPLAY) && !self.ks.effects.locks.covers_keyspace
     }
 
     /// Returns the output length at which the client is disconnected for exceeding its output

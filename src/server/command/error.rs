@@ -7,6 +7,7 @@ use tsubame_config::Config;
 use tsubame_storage::keyspace::WrongType;
 use tsubame_storage::tier::ColdReadError;
 use tsubame_types::hll;
+use tsubame_types::node_tiering::NodeError;
 
 /// An error reply. Clients match on the first word, so every error code has a variant. `Err`
 /// carries the text that follows `ERR`.
@@ -102,6 +103,9 @@ pub enum CommandError {
     /// A complete error line including its code, such as an error raised by a script.
     #[error("{0}")]
     Raw(String),
+    /// A node of a list or a stream cannot be read from tiered storage.
+    #[error("IOERR {0}")]
+    UnreadableNode(Box<ColdReadError>),
     /// Not a reply: the command has done nothing and must be offloaded. See [`super::cost`].
     #[error("")]
     Offload,
@@ -155,6 +159,17 @@ impl From<ColdReadError> for CommandError {
     fn from(error: ColdReadError) -> Self {
         let code = if error == ColdReadError::TooLarge { "OOM" } else { "IOERR" };
         Self::Raw(format!("{code} {error}"))
+    }
+}
+
+impl From<NodeError> for CommandError {
+    #[cold]
+    fn from(error: NodeError) -> Self {
+        match error {
+            NodeError::WouldBlock => Self::Offload,
+            NodeError::TooLarge => ColdReadError::TooLarge.into(),
+            NodeError::Unreadable(_) => Self::UnreadableNode(Box::new(error.into())),
+        }
     }
 }
 

@@ -363,6 +363,17 @@ fn cold_values_agree_against_reference() {
     run_cases(ServerPair::start_with(DEMOTE_ALL, &[]), STEPS_DEFAULT / 10, &mut run_case);
 }
 
+#[test]
+#[ignore = "needs a reference server in TSUBAME_REFERENCE; scripts/test runs it"]
+fn cold_nodes_agree_against_reference() {
+    let pair = ServerPair::start_with(DEMOTE_ALL, &[]);
+    for server in [&pair.candidate, &pair.reference] {
+        let settings = "CONFIG SET list-max-listpack-size 2 stream-node-max-entries 2";
+        assert_eq!(server.client().call(&Vec::from_iter(settings.split(' '))).to_string(), "+OK");
+    }
+    run_cases(pair, STEPS_DEFAULT / 10, &mut run_case);
+}
+
 /// Runs cases on both servers until enough commands were sent or the failure limit is reached.
 fn run_cases(mut pair: ServerPair, steps: usize, run: &mut RunCase<'_>) {
     let steps = env_number("TSUBAME_DIFF_STEPS", steps);

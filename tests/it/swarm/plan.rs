@@ -103,7 +103,7 @@ impl Plan {
         }
         let is_cluster = features.iter().any(|feature| feature.needs_cluster());
         let kinds = [Persistence::Aof("always"), Persistence::Aof("everysec"), Persistence::Rdb];
-        let choices: [(&str, &[&str]); 10] = [
+        let choices: [(&str, &[&str]); 11] = [
             ("threads", &["1", "2", "2", "4", "4"]),
             ("repl-backlog-size", &["16kb", "10mb"]),
             ("repl-diskless-sync", &["yes", "no"]),
@@ -113,6 +113,7 @@ impl Plan {
             // Nodes of 16 IDs are large enough to be compressed.
             ("list-max-listpack-size", &["-2", "2", "16", "16"]),
             ("list-compress-depth", &["0", "1", "1", "2"]),
+            ("stream-node-max-entries", &["100", "2", "16"]),
             ("maxmemory-policy", &["volatile-lru", "volatile-lfu", "volatile-ttl"]),
             // With fault injection, connections also migrate at random.
             ("connection-migration", &["yes", "yes", "yes", "no"]),

@@ -6,6 +6,7 @@
 mod capacity;
 mod commands;
 mod demotion;
+mod nodes;
 mod persistence;
 mod read_faults;
 mod reads;

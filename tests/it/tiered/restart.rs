@@ -12,7 +12,7 @@ use crate::slot_migration::ok;
 use crate::support::{Server, wait_until};
 
 const KEYS: usize = 1500;
-const AOF: &[&str] = &["--appendonly", "yes", "--auto-aof-rewrite-percentage", "0"];
+pub(super) const AOF: &[&str] = &["--appendonly", "yes", "--auto-aof-rewrite-percentage", "0"];
 const RDB: &[&str] = &["--save", "3600 1000000"];
 const CHECKPOINT: &str = "dump.rdb.tier-checkpoint";
 const LOADED: &str = "DB loaded from the tiered storage checkpoint";
@@ -24,13 +24,13 @@ fn start_filled(persistence: &'static [&str]) -> (Server, Vec<&'static str>) {
     (server, options)
 }
 
-fn stop(server: &mut Server, command: &str) {
+pub(super) fn stop(server: &mut Server, command: &str) {
     send_all(&mut server.client(), &[command]);
     wait_until("the server exits", || server.has_exited());
 }
 
 /// Starts a server again, and returns whether it has loaded a checkpoint.
-fn starts_from_checkpoint(server: &mut Server, options: &[&str]) -> bool {
+pub(super) fn starts_from_checkpoint(server: &mut Server, options: &[&str]) -> bool {
     std::fs::remove_file(server.dir().join("server.log")).expect("the log exists");
     server.start_again(options);
     assert!(!server.dir().join(CHECKPOINT).exists());

@@ -10,7 +10,9 @@ use tsubame_blocklog::Location;
 use super::demotion::demotable_bytes;
 use super::entry::Residency;
 use super::key::{Key, KeyId};
+use super::node_demotion::{demote_nodes, movable_nodes, moves_by_nodes};
 use super::view::Keyspace;
+use super::write_batch::WriteBatch;
 use crate::rdb::tier_value;
 use crate::tier::{ColdReadError, Fetches};
 
@@ -132,6 +134,17 @@ impl Keyspace<'_> {
         }
         let Some(mut entry) = self.db_for_key_mut(db, key).find_to_move(key) else { return };
         if let Some(appender) = &tier.eager_appender
+            && moves_by_nodes(&entry, tier)
+        {
+            let write = |batch: WriteBatch| {
+                let locations = appender.lock().append(&batch.records().collect::<Vec<_>>());
+                tier.stats.writes.add(locations.as_ref().map_or(0, Vec::len) as u64);
+                let is_written = locations.is_ok();
+                batch.finish_nodes(locations.unwrap_or_default());
+                is_written
+            };
+            movable_nodes(&mut entry).map(|nodes| demote_nodes(tier, nodes, 0, write));
+        } else if let Some(appender) = &tier.eager_appender
             && matches!(entry.residency(), Residency::Dirty | Residency::Writing(_))
             && demotable_bytes(&entry, tier).is_some()
         {

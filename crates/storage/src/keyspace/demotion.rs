@@ -3,34 +3,34 @@
 //! The [`ClockHand`] passes over all entries. It marks a resident value as idle, and demotes one
 //! that has stayed idle for a whole revolution. A clean value is freed at once. Any other is
 //! serialized into a [`WriteBatch`], and freed after the write if it is still unchanged and idle.
+//! The hand passes over the nodes of a long list or stream in the same way.
 
-use std::ops::Range;
-
-use tsubame_base::sys::TemporaryMemory;
 use tsubame_blocklog::Location;
+use tsubame_types::node_tiering::NodePosition;
 use tsubame_types::snapshot::IncrementalSnapshot;
 use tsubame_types::table::Pointer;
 
 use super::db::TableId;
 use super::entry::{Entry, Residency};
 use super::key::Key;
+use super::node_demotion::moves_by_nodes;
 use super::obj::Obj;
 use super::shard_data::ShardData;
-use crate::rdb::tier_value;
+use super::write_batch::WriteBatch;
 use crate::tier::Tier;
 
 /// A value is demoted only if that frees this many bytes.
 const SAVED_BYTES_MIN: usize = 48;
 
 /// Elements of a collection that are measured to estimate its size.
-const SIZE_SAMPLES: usize = 8;
+pub(super) const SIZE_SAMPLES: usize = 8;
 
 /// A collection is not serialized if its memory exceeds the limit for records by this factor.
 const MEMORY_FACTOR_MAX: usize = 4;
 
 /// The ticket of a value that has turned out to be too large. Its write never ends, so the scan
 /// skips it until it changes.
-const TOO_LARGE_TICKET: u64 = u32::MAX as u64 * 4096;
+pub(super) const TOO_LARGE_TICKET: u64 = u32::MAX as u64 * 4096;
 
 /// The position of the scan within a shard. It holds no pointers, so the shard may change in any
 /// way between steps.
@@ -41,23 +41,9 @@ pub struct ClockHand {
     db: u16,
     table: TableId,
     cursor: u64,
-}
-
-/// Serialized values that wait to be written.
-#[derive(Debug, Default)]
-pub struct WriteBatch {
-    bytes: Vec<u8>,
-    values: Vec<PendingValue>,
-    /// The memory that is freed if all values are demoted.
-    pub saved_bytes: u64,
-    temporary: TemporaryMemory,
-}
-
-#[derive(Debug)]
-struct PendingValue {
-    key: Range<usize>,
-    value_end: usize,
-    ticket: u64,
+    /// The databases and keys of the last bucket's values whose nodes have yet to be visited, and
+    /// their next positions.
+    long_values: Vec<(u16, Box<[u8]>, NodePosition)>,
 }
 
 /// The settings and the results of one step of the scan.
@@ -89,6 +75,15 @@ impl ClockHand {
         let mut remaining = buckets;
         while remaining > 0 {
             let dbs = if self.is_in_staged { staged.as_deref_mut() } else { Some(&mut *dbs) };
+            if let Some((number, name, from)) = self.long_values.pop() {
+                let key = Key::new(&name);
+                let dbs = dbs.filter(|_| !locked.contains(key.hash));
+                let entry = dbs.and_then(|dbs| dbs.get_mut(number).find_to_move(&key));
+                let entry = entry.filter(|entry| moves_by_nodes(entry, scan.tier));
+                let next = entry.and_then(|mut entry| scan.visit_nodes(&mut entry, from));
+                self.long_values.extend(next.map(|next| (number, name, next)));
+                break;
+            }
             let next = dbs.as_ref().and_then(|dbs| dbs.iter_from(self.db).next()).map(|db| db.0);
             let (Some(dbs), Some(number)) = (dbs, next) else {
                 *self = Self { is_in_staged: !self.is_in_staged, ..Self::default() };
@@ -108,12 +103,14 @@ impl ClockHand {
                 self.cursor = table.scan_mut(self.cursor, |entry| {
                     if entry.is_stub() {
                         entry.set_was_read(false);
+                    } else if moves_by_nodes(entry, scan.tier) {
+                        self.long_values.push((number, entry.key_bytes().into(), 0));
                     } else if locked.is_empty() || !locked.contains(entry.hash()) {
                         scan.visit(entry);
                     }
                 });
                 self.table += usize::from(self.cursor == 0);
-                if scan.has_reached_limit() {
+                if scan.has_reached_limit() || !self.long_values.is_empty() {
                     remaining = 0;
                 }
             }
@@ -151,75 +148,15 @@ impl DemotionScan<'_> {
     /// Adds a value to the batch. Returns `false` if it is too large.
     fn serialize(&mut self, entry: &mut Entry, saved_bytes: usize) -> bool {
         let batch = self.batch.as_mut().expect("the device accepts writes");
-        if batch.bytes.capacity() == 0 {
-            batch.bytes.reserve(WriteBatch::BYTES + WriteBatch::BYTES / 4);
-        }
-        let key = batch.bytes.len()..batch.bytes.len() + entry.key_bytes().len();
-        batch.bytes.extend_from_slice(entry.key_bytes());
-        tier_value::encode(&mut batch.bytes, entry.value());
-        // The first byte of a value is its tag.
-        let fits = batch.bytes.len() - key.end - 1 <= self.tier.value_bytes_max();
+        let fits = batch.add_value(entry, *self.last_ticket + 1, self.tier.value_bytes_max());
         if fits {
             *self.last_ticket += 1;
-            let (value_end, ticket) = (batch.bytes.len(), *self.last_ticket);
-            entry.start_write(ticket);
-            batch.values.push(PendingValue { key, value_end, ticket });
+            entry.start_write(*self.last_ticket);
             batch.saved_bytes += saved_bytes as u64;
         } else {
-            batch.bytes.truncate(key.start);
             entry.start_write(TOO_LARGE_TICKET);
         }
-        batch.update_accounting();
         fits
-    }
-}
-
-impl WriteBatch {
-    /// The size at which a batch should be written.
-    pub const BYTES: usize = 256 << 10;
-
-    /// Takes the values for a write, and leaves an empty batch.
-    pub fn take(&mut self) -> Self {
-        // Many small batches can wait for a slow device.
-        if self.bytes.len() < Self::BYTES / 2 {
-            self.bytes.shrink_to_fit();
-            self.update_accounting();
-        }
-        std::mem::take(self)
-    }
-
-    fn update_accounting(&self) {
-        let values_bytes = self.values.capacity() * size_of::<PendingValue>();
-        self.temporary.set(self.bytes.capacity() + values_bytes);
-    }
-
-    /// Returns the number of values.
-    pub fn len(&self) -> usize {
-        self.values.len()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.values.is_empty()
-    }
-
-    /// Returns the size of the keys and values.
-    pub fn bytes(&self) -> usize {
-        self.bytes.len()
-    }
-
-    /// Returns the keys and the serialized values.
-    pub fn records(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
-        let bytes = &self.bytes;
-        self.values.iter().map(|it| (&bytes[it.key.clone()], &bytes[it.key.end..it.value_end]))
-    }
-
-    pub fn key(&self, index: usize) -> Key<'_> {
-        Key::new(&self.bytes[self.values[index].key.clone()])
-    }
-
-    /// Returns the number that identifies the write of a value. Tickets ascend.
-    pub fn ticket(&self, index: usize) -> u64 {
-        self.values[index].ticket
     }
 }
 
@@ -229,7 +166,7 @@ impl ShardData {
     /// `false` if the value has changed since it was serialized.
     pub fn finish_write(&mut self, key: &Key<'_>, ticket: u64, location: Location) -> bool {
         let is_locked = self.locked.contains(key.hash);
-        let is_match = |residency| residency == Residency::Writing(ticket);
+        let is_match = |entry: &Entry| entry.residency() == Residency::Writing(ticket);
         self.update_entry(key, is_match, |entry| {
             entry.set_location(location);
             if entry.is_idle() && !is_locked {
@@ -241,20 +178,19 @@ impl ShardData {
     /// Returns `true` if an entry owns the record at `old`. If `new` is given, the entry then owns
     /// that record instead.
     pub fn move_record(&mut self, key: &Key<'_>, old: Location, new: Option<Location>) -> bool {
-        let is_match =
-            |residency| [Residency::Cold(old), Residency::Clean(old)].contains(&residency);
+        let is_match = |entry: &Entry| entry.record() == Some(old);
         self.update_entry(key, is_match, |entry| entry.set_location(new.unwrap_or(old)))
     }
 
-    fn update_entry(
+    pub(super) fn update_entry(
         &mut self,
         key: &Key<'_>,
-        is_match: impl Fn(Residency) -> bool,
+        is_match: impl Fn(&Entry) -> bool,
         update: impl FnOnce(&mut Entry),
     ) -> bool {
-        let db = std::iter::once(&mut self.dbs).chain(self.staged.as_deref_mut()).find_map(|dbs| {
-            dbs.find_mut(|db| db.find(key).is_some_and(|entry| is_match(entry.residency())))
-        });
+        let db = std::iter::once(&mut self.dbs)
+            .chain(self.staged.as_deref_mut())
+            .find_map(|dbs| dbs.find_mut(|db| db.find(key).is_some_and(|entry| is_match(&entry))));
         db.and_then(|db| db.find_to_move(key)).map(|mut entry| update(&mut entry)).is_some()
     }
 }
@@ -267,6 +203,7 @@ pub(super) fn demotable_bytes(entry: &Entry, tier: &Tier) -> Option<usize> {
         // Active expiry needs the fields.
         Some(Obj::Hash(hash)) if hash.volatile_len() > 0 => return None,
         Some(obj) if obj.has_undo_log() || obj.snapshot_sink().is_some() => return None,
+        Some(obj) if obj.has_stored_nodes() => return None,
         Some(Obj::Raw(text)) if text.len() > tier.value_bytes_max() => return None,
         Some(Obj::Long(text)) if text.len() > tier.value_bytes_max() => return None,
         Some(obj) => obj.heap_bytes(SIZE_SAMPLES),

@@ -3,10 +3,12 @@
 use std::any::Any;
 use std::sync::Arc;
 
+use super::value::{digest_list, digest_stream};
 use tsubame_base::shared_bytes::{LONG_BYTES, SharedBytes};
 use tsubame_base::sys::defrag::{Cursor, Defrag};
 use tsubame_types::hash::Hash;
 use tsubame_types::list::List;
+use tsubame_types::node_tiering::{NodeError, NodeLoader, TieredNodes};
 use tsubame_types::set::Set;
 use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotSink};
 use tsubame_types::stream::Stream;
@@ -160,6 +162,50 @@ impl Obj {
             Self::Raw(bytes) => digest.mix(bytes),
             Self::Long(bytes) => digest.mix(bytes)
         )
+    }
+
+    /// Like [`Obj::digest`], but also reads cold nodes. It blocks, and does not load them.
+    pub fn digest_with_cold_nodes(
+        &self,
+        digest: &mut Digest,
+        expiry_cutoff_ms: u64,
+    ) -> Result<(), NodeError> {
+        match self {
+            Self::List(list) => digest_list(list, digest),
+            Self::Stream(stream) => digest_stream(stream, digest),
+            _ => {
+                self.digest(digest, expiry_cutoff_ms);
+                Ok(())
+            }
+        }
+    }
+
+    /// Returns the nodes of a value that can move to the SSD tier one by one.
+    #[inline]
+    pub fn tiered_nodes(&self) -> Option<&dyn TieredNodes> {
+        match self {
+            Self::List(list) => list.tiered_nodes(),
+            Self::Stream(stream) => Some(&stream.entries),
+            _ => None,
+        }
+    }
+
+    pub(super) fn tiered_nodes_mut(&mut self) -> Option<&mut dyn TieredNodes> {
+        match self {
+            Self::List(list) => list.tiered_nodes_mut(),
+            Self::Stream(stream) => Some(&mut stream.entries),
+            _ => None,
+        }
+    }
+
+    /// Returns `true` if some nodes of the value have records on the SSD tier.
+    pub fn has_stored_nodes(&self) -> bool {
+        self.tiered_nodes().is_some_and(TieredNodes::has_stored_nodes)
+    }
+
+    /// Loads all cold nodes, so that the value can be serialized.
+    pub fn load_nodes(&self, loader: &mut NodeLoader) -> Result<(), NodeError> {
+        self.tiered_nodes().map_or(Ok(()), |nodes| nodes.load_all(loader))
     }
 
     /// See [`Value::prefetch`].

@@ -107,6 +107,11 @@ impl Store {
         scratch
     }
 
+    #[inline]
+    pub fn is_scratch(&self) -> bool {
+        self.changed_keys.is_some()
+    }
+
     /// Returns a lower bound for the expiry times in a shard, in Unix milliseconds.
     pub fn min_expiry(&self, shard: usize) -> u64 {
         self.min_expiries[shard].load(Ordering::Relaxed)

@@ -110,10 +110,15 @@ pub(super) fn decode_entry(
         RdbType::Module => Obj::Extension(module::decode(reader)?),
         RdbType::ModulePreGa => return Err(RdbError::Module(module_name(reader.length()?))),
     };
+    Ok(finish_object(key, obj, expires_at_ms))
+}
+
+pub(super) fn finish_object(key: &[u8], obj: Obj, expires_at_ms: Option<u64>) -> Decoded {
     if is_empty(&obj) {
-        return Ok(Decoded::Empty);
+        Decoded::Empty
+    } else {
+        Decoded::Entry(Entry::object(key, obj, expires_at_ms))
     }
-    Ok(Decoded::Entry(Entry::object(key, obj, expires_at_ms)))
 }
 
 fn is_empty(obj: &Obj) -> bool {
@@ -172,17 +177,26 @@ pub(super) fn decode_list_nodes(
     for _ in 0..reader.length()? {
         if kind == RdbType::ListQuicklist {
             list.append_listpack(ziplist::to_listpack(&reader.string()?)?);
-            continue;
-        }
-        let container = reader.length()?;
-        let node = reader.string()?;
-        match u8::try_from(container) {
-            Ok(NODE_PACKED) => list.append_listpack(decode_listpack(&node)?),
-            Ok(NODE_PLAIN) if !node.is_empty() => list.append_plain(&node),
-            _ => return Err(RdbError::Malformed("corrupt quicklist node")),
+        } else {
+            decode_list_node(reader, &mut list)?;
         }
     }
     Ok(list)
+}
+
+/// Appends the next node of a `ListQuicklist2`.
+pub(super) fn decode_list_node(
+    reader: &mut Reader<'_>,
+    list: &mut ListLoader,
+) -> Result<(), RdbError> {
+    let container = reader.length()?;
+    let node = reader.string()?;
+    match u8::try_from(container) {
+        Ok(NODE_PACKED) => list.append_listpack(decode_listpack(&node)?),
+        Ok(NODE_PLAIN) if !node.is_empty() => list.append_plain(&node),
+        _ => return Err(RdbError::Malformed("corrupt quicklist node")),
+    }
+    Ok(())
 }
 
 /// Reads and inserts `count` elements in groups. `read` prefetches each element's bucket, so that

@@ -104,6 +104,16 @@ pub(super) fn value_layout(kind: RdbType) -> Option<&'static [Part]> {
     })
 }
 
+/// Returns the layouts of one node and of what follows the nodes, for a type whose nodes can be
+/// decoded one by one.
+pub(super) fn node_layouts(kind: RdbType) -> Option<(&'static [Part], &'static [Part])> {
+    let has_nodes = kind == RdbType::ListQuicklist2 || kind.type_name() == "stream";
+    let [Repeated(node), rest @ ..] = value_layout(kind).filter(|_| has_nodes)? else {
+        return None;
+    };
+    Some((node, rest))
+}
+
 /// A sequence of parts with `remaining` repetitions left, including the current one.
 #[derive(Debug)]
 struct Frame {

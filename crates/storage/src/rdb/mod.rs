@@ -23,6 +23,7 @@ mod encoder;
 mod error;
 mod functions;
 mod layout;
+pub(crate) mod long_value;
 mod module;
 mod parser;
 mod parts;

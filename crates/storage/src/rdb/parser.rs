@@ -10,12 +10,14 @@ use std::io::{ErrorKind, Read};
 
 use bytes::{Buf, Bytes, BytesMut};
 use tsubame_types::Limits;
+use tsubame_types::node_tiering::TieredNodes;
 
 use super::checksum::Checksum;
 use super::code::{Dialect, RdbType, op};
 use super::decode::{self, Decoded};
 use super::error::RdbError;
-use super::layout::{Part, Scanner, are_items_empty, opcode_layout, value_layout};
+use super::layout::{Part, Scanner, are_items_empty, node_layouts, opcode_layout, value_layout};
+use super::long_value::LongValue;
 use super::reader::{ReadError, Reader};
 use crate::keyspace::Usage;
 use crate::keyspace::value::{find_module_type, module_name};
@@ -28,6 +30,8 @@ const JOB_NAME_LEN: usize = 40;
 const READ_BYTES: usize = 256 * 1024;
 /// The allocation size of a block, which its records share.
 const BLOCK_BYTES: usize = 1024 * 1024;
+/// See [`Parser::splitting_long_values`].
+const SPLIT_NODES_MIN: u64 = 16;
 
 /// An element of an RDB file.
 #[derive(Debug)]
@@ -97,6 +101,11 @@ impl Record {
         reader.length().ok()
     }
 
+    /// Returns the number of nodes of a value that has enough of them to be split.
+    fn node_count(&self) -> Option<u64> {
+        read_node_count(self.kind, &mut Reader::new(&self.bytes)).ok()?
+    }
+
     /// Returns the name of the encoding as Redis and Valkey log it.
     pub fn encoding_name(&self) -> &'static str {
         self.kind.encoding_name()
@@ -149,6 +158,9 @@ pub struct Parser<R> {
     position: u64,
     checksum: Option<Checksum>,
     accept_newer: bool,
+    splits_long_values: bool,
+    /// The type of the split value that `scanner` is in, and its nodes that are yet to be scanned.
+    split_value: Option<(RdbType, u64)>,
 }
 
 impl<R: Read> Parser<R> {
@@ -167,6 +179,8 @@ impl<R: Read> Parser<R> {
             position: 0,
             checksum: Some(Checksum::new()),
             accept_newer: false,
+            splits_long_values: false,
+            split_value: None,
         }
     }
 
@@ -181,6 +195,49 @@ impl<R: Read> Parser<R> {
     pub fn accepting_newer(mut self) -> Self {
         self.accept_newer = true;
         self
+    }
+
+    /// Keeps a list or a stream with many nodes from being buffered as a whole. If
+    /// [`Parser::is_split`] holds for a record, it lacks its value, and the next call must be
+    /// [`Parser::decode_split`] or [`Parser::skip_split`].
+    pub fn splitting_long_values(mut self) -> Self {
+        self.splits_long_values = true;
+        self
+    }
+
+    #[inline]
+    pub fn is_split(&self, record: &Record) -> bool {
+        self.splits_long_values && record.node_count().is_some()
+    }
+
+    /// Reads and decodes the value of a split record. `on_node` receives the nodes so far and the
+    /// size of the last one. It can store them, and returns `false` to stop with `None`.
+    pub fn decode_split(
+        &mut self,
+        record: &Record,
+        limits: &Limits,
+        mut on_node: impl FnMut(&mut dyn TieredNodes, usize) -> bool,
+    ) -> Result<Option<Decoded>, RdbError> {
+        let mut value = LongValue::new(record.kind, limits.list);
+        for _ in 0..record.node_count().expect("the record is split") {
+            let node = self.next_bytes()?.ok_or(RdbError::Truncated)?;
+            value.decode_node(&mut Reader::new(&node))?;
+            let bytes = node.len();
+            // The node keeps its whole block allocated.
+            drop(node);
+            if !on_node(value.nodes(), bytes) {
+                return Ok(None);
+            }
+        }
+        let rest = self.next_bytes()?.ok_or(RdbError::Truncated)?;
+        let obj = value.finish(&mut Reader::new(&rest))?;
+        Ok(Some(decode::finish_object(&record.key()?, obj, record.expires_at_ms)))
+    }
+
+    /// Reads and discards the value of a split record.
+    pub fn skip_split(&mut self, record: &Record) -> Result<(), RdbError> {
+        (0..=record.node_count().expect("the record is split"))
+            .try_for_each(|_| self.next_bytes()?.map(drop).ok_or(RdbError::Truncated))
     }
 
     /// Returns the RDB version and dialect. Reads the header on the first call.
@@ -218,13 +275,22 @@ impl<R: Read> Parser<R> {
         reason = "parsing is fallible and never yields `None`"
     )]
     pub fn next(&mut self) -> Result<Item, RdbError> {
+        let (_, dialect) = self.version()?;
+        let position = self.position;
+        let Some(bytes) = self.next_bytes()? else { return Ok(Item::End) };
+        parse_item(bytes, dialect, self.checksum.as_ref()).inspect_err(|_| self.position = position)
+    }
+
+    /// Returns the next item or part of a split value, or `None` at the end.
+    #[inline]
+    fn next_bytes(&mut self) -> Result<Option<Bytes>, RdbError> {
         let (version, dialect) = self.version()?;
         while self.lens.is_empty() {
             if let Some(error) = self.pending_error.take() {
                 return Err(error);
             }
             if self.is_fully_scanned() {
-                return Ok(Item::End);
+                return Ok(None);
             }
             self.scan(version, dialect);
             if self.lens.is_empty() && self.pending_error.is_none() {
@@ -232,10 +298,8 @@ impl<R: Read> Parser<R> {
             }
         }
         let len = self.lens.pop_front().unwrap_or_default();
-        let bytes = self.items.split_to(len);
-        let item = parse_item(bytes, dialect, self.checksum.as_ref())?;
         self.position += len as u64;
-        Ok(item)
+        Ok(Some(self.items.split_to(len)))
     }
 
     /// Returns `true` if all items of the file have been found.
@@ -258,10 +322,38 @@ impl<R: Read> Parser<R> {
                 self.lens.push_back(reader.position - end);
                 end = reader.position;
             }
+            if let Some((kind, nodes)) = self.split_value.take() {
+                let (node, rest) = node_layouts(kind).expect("the type has nodes");
+                self.split_value = nodes.checked_sub(1).map(|nodes| (kind, nodes));
+                match (nodes, rest) {
+                    (0, []) => self.lens.push_back(0),
+                    _ => self.scanner.push(if nodes > 0 { node } else { rest }),
+                }
+                continue;
+            }
+            let before_code = reader;
             let code = match reader.byte() {
                 Ok(code) if !self.has_reached_eof => code,
                 _ => break Ok(()),
             };
+            if self.splits_long_values
+                && let Some(kind) = RdbType::from_code(code, dialect)
+            {
+                let mut ahead = reader;
+                match read_node_count(kind, &mut ahead) {
+                    Ok(Some(nodes)) => {
+                        (reader, self.split_value, self.ends_item) =
+                            (ahead, Some((kind, nodes)), true);
+                        continue;
+                    }
+                    Err(ReadError::Incomplete) => {
+                        reader = before_code;
+                        break Ok(());
+                    }
+                    // The scanner reports an error.
+                    Ok(None) | Err(_) => {}
+                }
+            }
             self.ends_item = !is_prefix(code);
             self.has_reached_eof = code == op::EOF;
             if let Err(error) = start_item(&mut self.scanner, code, version, dialect) {
@@ -301,6 +393,16 @@ impl<R: Read> Parser<R> {
             _ => Ok(()),
         }
     }
+}
+
+/// Reads a key and the number of nodes of its value. Returns `None` unless the value can be split.
+#[inline]
+fn read_node_count(kind: RdbType, reader: &mut Reader<'_>) -> Result<Option<u64>, ReadError> {
+    if node_layouts(kind).is_none() {
+        return Ok(None);
+    }
+    let _key = reader.encoded_string()?;
+    Ok(Some(reader.length()?).filter(|nodes| *nodes >= SPLIT_NODES_MIN))
 }
 
 /// Parses the magic string into a version and dialect.

@@ -15,7 +15,7 @@ use crate::keyspace::{Entry, Obj, Usage};
 const COMPRESS_BYTES_MAX: usize = 64 * 1024;
 
 /// Encodes the parts of one value.
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy)]
 pub struct PartEncoder {
     encoder: Encoder,
     kind: RdbType,
@@ -80,6 +80,7 @@ impl PartEncoder {
             }
             SnapshotPart::ListNode(node) => self.encoder.list_node(out, node),
             SnapshotPart::StreamNode(first, node) => self.encoder.stream_node(out, first, node),
+            SnapshotPart::ColdNode(_) => unreachable!("the sink reads a cold node first"),
             SnapshotPart::Stream(part) => self.encoder.stream_part(out, self.kind, part),
             SnapshotPart::Module(item @ ModuleItem::Bytes(bytes)) => {
                 encoder(bytes.len()).module_item(out, item);

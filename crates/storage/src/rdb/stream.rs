@@ -48,19 +48,31 @@ fn write_id(out: &mut Vec<u8>, id: StreamId) {
 }
 
 fn raw_id(id: StreamId) -> [u8; 16] {
-    (u128::from(id.ms) << 64 | u128::from(id.seq)).to_be_bytes()
+    id.to_bits().to_be_bytes()
 }
 
 /// Decodes the next stream in `reader`.
 pub(super) fn decode(kind: RdbType, reader: &mut Reader<'_>) -> Result<Stream, RdbError> {
     let mut stream = Stream::default();
     for _ in 0..reader.length()? {
-        let first = read_raw_id(&mut Reader::new(&reader.string()?))?;
-        let node = reader.string()?;
-        if !stream.entries.push_node(first, &node) {
-            return Err(RdbError::Malformed("corrupt stream node"));
-        }
+        decode_node(reader, &mut stream)?;
     }
+    decode_after_nodes(kind, reader, &mut stream)?;
+    Ok(stream)
+}
+
+pub(super) fn decode_node(reader: &mut Reader<'_>, stream: &mut Stream) -> Result<(), RdbError> {
+    let first = read_raw_id(&mut Reader::new(&reader.string()?))?;
+    let is_valid = stream.entries.push_node(first, &reader.string()?);
+    if is_valid { Ok(()) } else { Err(RdbError::Malformed("corrupt stream node")) }
+}
+
+/// Decodes the metadata, the groups and the producers of a stream that has all its nodes.
+pub(super) fn decode_after_nodes(
+    kind: RdbType,
+    reader: &mut Reader<'_>,
+    stream: &mut Stream,
+) -> Result<(), RdbError> {
     let len = reader.length()?;
     let last_id = read_id(reader)?;
     let known = stream.entries.metadata();
@@ -82,9 +94,9 @@ pub(super) fn decode(kind: RdbType, reader: &mut Reader<'_>) -> Result<Stream, R
         }
     }
     if matches!(kind, RdbType::Stream4 | RdbType::Stream5) {
-        decode_producers(reader, &mut stream)?;
+        decode_producers(reader, stream)?;
     }
-    Ok(stream)
+    Ok(())
 }
 
 fn decode_producers(reader: &mut Reader<'_>, stream: &mut Stream) -> Result<(), RdbError> {

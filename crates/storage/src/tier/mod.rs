@@ -5,8 +5,10 @@
 //! and starts no threads.
 
 mod fetches;
+mod nodes;
 mod stats;
 
+use std::fmt::Display;
 use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -15,8 +17,10 @@ use parking_lot::Mutex;
 use tsubame_blocklog::{Appender, BlockLog, PinnedRecord, ReadError, Reader, Record};
 use tsubame_config::Config;
 use tsubame_types::list::NodeLimit;
+use tsubame_types::node_tiering::NodeError;
 
 pub use self::fetches::Fetches;
+pub use self::nodes::{NodeHandle, NodeIndex};
 pub use self::stats::{SharedCounter, TierStats};
 use crate::keyspace::{Entry, FromConfig};
 use crate::rdb::tier_value;
@@ -48,10 +52,21 @@ pub enum ColdReadError {
     TooLarge,
 }
 
+impl From<NodeError> for ColdReadError {
+    fn from(error: NodeError) -> Self {
+        match error {
+            NodeError::TooLarge => Self::TooLarge,
+            NodeError::Unreadable(cause) => Self::Unreadable(cause),
+            NodeError::WouldBlock => unreachable!("the caller may block"),
+        }
+    }
+}
+
 /// The SSD tier of this process.
 pub struct Tier {
     pub log: Arc<BlockLog>,
     pub stats: TierStats,
+    pub nodes: NodeIndex,
     config: Arc<Config>,
     /// The idle readers of [`Tier::load_all`].
     readers: Mutex<Vec<Reader<usize>>>,
@@ -67,8 +82,9 @@ impl Tier {
     pub fn install(log: Arc<BlockLog>, config: Arc<Config>) -> &'static Self {
         let demotes_all = config.tiered_storage_demote_all.get();
         let eager_appender = demotes_all.then(|| Mutex::new(Appender::new(log.clone())));
-        let (stats, readers) = (TierStats::default(), Mutex::default());
-        let is_first = TIER.set(Self { log, stats, config, readers, eager_appender }).is_ok();
+        let (stats, nodes, readers) = Default::default();
+        let is_first =
+            TIER.set(Self { log, stats, nodes, config, readers, eager_appender }).is_ok();
         assert!(is_first, "a process has only one tier");
         Self::installed()
     }
@@ -91,9 +107,14 @@ impl Tier {
 
     /// Fails if one command must not load records of this total size.
     pub fn check_load_size(&self, bytes: usize) -> Result<(), ColdReadError> {
-        let max = self.config.maxmemory.get();
-        let is_allowed = max == 0 || bytes as u64 <= max.max(LOAD_BYTES_MIN);
-        if is_allowed { Ok(()) } else { Err(ColdReadError::TooLarge) }
+        if bytes <= self.load_bytes_max() { Ok(()) } else { Err(ColdReadError::TooLarge) }
+    }
+
+    fn load_bytes_max(&self) -> usize {
+        match self.config.maxmemory.get() {
+            0 => usize::MAX,
+            max => max.max(LOAD_BYTES_MIN) as usize,
+        }
     }
 
     /// Loads the values of stubs that are not in the keyspace. It blocks, but reads concurrently.
@@ -162,19 +183,24 @@ impl Tier {
         Ok(())
     }
 
+    #[cold]
+    fn report(&self, stub: &Entry, error: impl Display) -> ColdReadError {
+        let describe = || match self.config.hide_user_data_from_log.get() {
+            true => "the value".to_owned(),
+            false => format!("the value of the key '{}'", stub.key_bytes().escape_ascii()),
+        };
+        self.log_read_error(describe, &error);
+        ColdReadError::Unreadable(error.to_string().into())
+    }
+
     /// Counts and logs a failed read. A failing device could flood the log, so the messages become
     /// rarer.
     #[cold]
-    fn report(&self, stub: &Entry, error: impl std::fmt::Display) -> ColdReadError {
+    fn log_read_error(&self, describe: impl FnOnce() -> String, error: &dyn Display) {
         let count = self.stats.read_errors.increment();
         if count <= 100 || count.is_power_of_two() {
-            let key = match self.config.hide_user_data_from_log.get() {
-                true => String::new(),
-                false => format!(" of the key '{}'", stub.key_bytes().escape_ascii()),
-            };
-            tracing::warn!("Failed to read the value{key} from tiered storage: {error}");
+            tracing::warn!("Failed to read {} from tiered storage: {error}", describe());
         }
-        ColdReadError::Unreadable(error.to_string().into())
     }
 
     fn take_reader(&self) -> io::Result<Reader<usize>> {

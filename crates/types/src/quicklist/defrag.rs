@@ -18,6 +18,7 @@ impl Quicklist {
                 Node::Plain(plain) | Node::Compressed { data: Compressed(plain), .. } => {
                     plain.0.defragment(defrag)
                 }
+                Node::Stored { stored, .. } => defrag.boxed(stored),
             }
             *next += 1;
             if !defrag.has_budget() {

@@ -11,6 +11,7 @@
 //! - `count` is the sum of `Node::len` over all nodes, and the `count` of a packed node is the
 //!   length of its listpack.
 //! - Only interior nodes are compressed (`compress.rs`), so the first and last node never are.
+//! - Any node may be cold (`tiering.rs`), and must then be loaded before it is read or changed.
 
 mod compress;
 mod defrag;
@@ -18,6 +19,7 @@ mod limit;
 mod node;
 #[cfg(test)]
 mod tests;
+mod tiering;
 mod undo;
 
 use std::collections::VecDeque;
@@ -29,8 +31,11 @@ use smallvec::smallvec;
 pub use self::limit::{NodeLimit, set_packed_threshold};
 pub use self::node::NodeRef;
 use self::node::{Node, Plain};
+pub(super) use self::tiering::SearchStep;
 use self::undo::{ListSnapshot, UndoRecord};
+use crate::list::End;
 use crate::listpack::{self, Listpack, Needle, Value};
+use crate::node_tiering::{NodeError, NodeLoader};
 use crate::table::prefetch_line;
 use crate::undo_log::UndoLog;
 
@@ -52,6 +57,8 @@ pub(super) struct Quicklist {
     /// Set if the conversion to a listpack is deferred until recording or a snapshot ends.
     /// Meanwhile, the list reports and behaves as a listpack.
     is_logically_listpack: bool,
+    /// Set for good when the first node is stored.
+    may_have_stored_nodes: bool,
     undo_log: UndoLog<UndoRecord, ListSnapshot>,
 }
 
@@ -62,6 +69,7 @@ impl Quicklist {
             count: 0,
             limit: limit.clamp_for_quicklist(),
             is_logically_listpack: false,
+            may_have_stored_nodes: false,
             undo_log: UndoLog::default(),
         }
     }
@@ -82,7 +90,7 @@ impl Quicklist {
                 _ if depth == 0 => prefetch_line((&raw const *node).cast()),
                 Node::Packed { entries, .. } => entries.prefetch_head(),
                 Node::Plain(plain) => prefetch_line(plain.0.address()),
-                Node::Compressed { .. } => {}
+                Node::Compressed { .. } | Node::Stored { .. } => {}
             }
         }
     }
@@ -126,9 +134,12 @@ impl Quicklist {
         &mut self,
         accepts: impl Fn(usize, usize) -> bool,
     ) -> Option<Listpack> {
-        match self.nodes.front()? {
-            Node::Packed { entries, .. }
-                if self.nodes.len() == 1 && accepts(entries.bytes(), self.count) => {}
+        if self.nodes.len() != 1 {
+            return None;
+        }
+        self.nodes[0].decompress();
+        match &self.nodes[0] {
+            Node::Packed { entries, .. } if accepts(entries.bytes(), self.count) => {}
             _ => return None,
         }
         if self.undo_log.is_active() {
@@ -188,10 +199,18 @@ impl Quicklist {
         nodes.flat_map(|node| node.as_ref().values()).skip(offset).take(range.len())
     }
 
-    /// Returns the node and the offset of the first entry that matches.
-    pub(super) fn find(&self, needle: &Needle<'_>) -> Option<(usize, usize)> {
-        let mut nodes = self.nodes.iter().enumerate();
-        nodes.find_map(|(at, node)| Some((at, node.read(|node| node.position(needle))?)))
+    /// Returns the node and the offset of the first entry that matches, and loads that node.
+    pub(super) fn find(
+        &self,
+        needle: &Needle<'_>,
+        loader: &mut NodeLoader,
+    ) -> Result<Option<(usize, usize)>, NodeError> {
+        let mut found = None;
+        self.search(End::Head, loader, |index, node| {
+            found = node.position(needle).map(|offset| (index, offset));
+            SearchStep { should_load: found.is_some(), is_last: found.is_some() }
+        })?;
+        Ok(found)
     }
 
     // --- structural changes ---------------------------------------------------------------------
@@ -217,6 +236,7 @@ impl Quicklist {
     /// Prepares a node for a change in place. [`Quicklist::finish_edit`] must follow the change.
     fn begin_edit(&mut self, node: usize) {
         self.save_for_snapshot(node..node + 1);
+        self.nodes[node].resident();
         self.nodes[node].decompress();
     }
 
@@ -366,7 +386,9 @@ impl Quicklist {
                     list.merge_around(node + 1);
                 }
             }),
-            Node::Compressed { .. } => unreachable!("the node was decompressed"),
+            Node::Compressed { .. } | Node::Stored { .. } => {
+                unreachable!("the node was decompressed")
+            }
         }
     }
 
@@ -497,8 +519,15 @@ impl Quicklist {
 
     /// Removes at most `max` entries equal to `value`, from the head or the tail. Returns the
     /// number removed.
-    pub(super) fn remove_value(&mut self, value: &[u8], max: usize, from_tail: bool) -> usize {
-        let needle = Needle::new(value);
+    pub(super) fn remove_value(
+        &mut self,
+        value: &[u8],
+        max: usize,
+        from: End,
+        loader: &mut NodeLoader,
+    ) -> Result<usize, NodeError> {
+        let (needle, from_tail) = (Needle::new(value), from == End::Tail);
+        self.load_matches(&needle, max, from, loader)?;
         let mut removed = 0;
         let mut node = if from_tail { self.nodes.len().wrapping_sub(1) } else { 0 };
         while removed < max && node < self.nodes.len() {
@@ -510,7 +539,7 @@ impl Quicklist {
             };
         }
         self.shrink_deque();
-        removed
+        Ok(removed)
     }
 
     /// Like [`Quicklist::remove_value`], for one node. Removes the node if it becomes empty.
@@ -521,6 +550,13 @@ impl Quicklist {
         max: usize,
         from_tail: bool,
     ) -> usize {
+        if let Node::Stored { stored, .. } = &self.nodes[node] {
+            // The nodes with matches have been loaded.
+            if !stored.peek().is_some_and(|loaded| loaded.contains(needle)) {
+                return 0;
+            }
+            self.begin_edit(node);
+        }
         let mut records_entries = self.undo_log.is_active();
         if let Some(copy) = self.nodes[node].decompressed() {
             if !copy.contains(needle) {
@@ -576,7 +612,10 @@ impl Quicklist {
     pub(super) fn heap_bytes(&self, samples: usize) -> usize {
         let deque = self.nodes.capacity() * size_of::<Node>();
         let sampled = if samples == 0 { self.nodes.len() } else { samples.min(self.nodes.len()) };
-        let bytes: usize = self.nodes.iter().take(sampled).map(Node::heap_bytes).sum();
+        // The ends of a list with stored nodes are not typical of it.
+        let step = if self.may_have_stored_nodes { self.nodes.len() / sampled.max(1) } else { 1 };
+        let nodes = self.nodes.iter().skip(step / 2).step_by(step.max(1));
+        let bytes: usize = nodes.take(sampled).map(Node::heap_bytes).sum();
         deque + bytes * self.nodes.len() / sampled.max(1)
     }
 
@@ -584,7 +623,9 @@ impl Quicklist {
     pub(super) fn check_invariants(&self) {
         assert_eq!(self.nodes.iter().map(Node::len).sum::<usize>(), self.count);
         for node in &self.nodes {
-            assert_eq!(node.read(|node| node.values().count()), node.len());
+            if node.stored().is_none_or(|stored| !stored.is_cold()) {
+                assert_eq!(node.read(|node| node.values().count()), node.len());
+            }
             assert!(node.len() > 0, "no node is empty");
         }
         self.check_compression();

@@ -3,6 +3,7 @@
 use super::compress::Compressed;
 use super::{ENTRY_OVERHEAD, NodeLimit};
 use crate::listpack::{Listpack, Needle, Value};
+use crate::node_tiering::StoredNode;
 use crate::thin::{Format, Thin};
 
 /// A node of the list.
@@ -20,6 +21,11 @@ pub(super) enum Node {
         count: u32,
         is_plain: bool,
         data: Compressed,
+    },
+    /// Any other node, with a record on the SSD tier.
+    Stored {
+        count: u32,
+        stored: Box<StoredNode<Node, ()>>,
     },
 }
 
@@ -82,7 +88,9 @@ impl Node {
 
     pub(super) fn len(&self) -> usize {
         match self {
-            Self::Packed { count, .. } | Self::Compressed { count, .. } => *count as usize,
+            Self::Packed { count, .. }
+            | Self::Compressed { count, .. }
+            | Self::Stored { count, .. } => *count as usize,
             Self::Plain(_) => 1,
         }
     }
@@ -93,6 +101,7 @@ impl Node {
             Self::Packed { entries, .. } => entries.bytes(),
             Self::Plain(plain) => plain.value().len(),
             Self::Compressed { data, .. } => data.uncompressed_len(),
+            Self::Stored { stored, .. } => stored.bytes as usize,
         }
     }
 
@@ -102,6 +111,7 @@ impl Node {
             Self::Packed { entries, .. } => NodeRef::Packed(entries),
             Self::Plain(plain) => NodeRef::Plain(plain.value()),
             Self::Compressed { .. } => unreachable!("the node must be decompressed first"),
+            Self::Stored { stored, .. } => stored.get().as_ref(),
         }
     }
 
@@ -115,6 +125,9 @@ impl Node {
         value: &[u8],
         limit: NodeLimit,
     ) -> Option<(&mut u32, &mut Listpack)> {
+        if let Self::Stored { .. } = self {
+            self.discard_record();
+        }
         match self {
             Self::Packed { count, entries } if !limit.is_large(value.len()) => {
                 let bytes = entries.bytes() + value.len() + ENTRY_OVERHEAD;
@@ -129,6 +142,7 @@ impl Node {
             Self::Packed { entries, .. } => entries.heap_bytes(),
             Self::Plain(plain) => plain.0.heap_bytes(),
             Self::Compressed { data, .. } => data.0.0.heap_bytes(),
+            Self::Stored { stored, .. } => stored.heap_bytes(),
         }
     }
 }

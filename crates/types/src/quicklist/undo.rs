@@ -10,6 +10,7 @@ use smallvec::SmallVec;
 use super::{LISTPACK_OVERHEAD, Node, NodeLimit, NodeRef, Quicklist};
 use crate::deque_snapshot::{DequeSnapshot, SnapshotNode};
 use crate::listpack::{self, Listpack};
+use crate::node_tiering::NodeCodec;
 use crate::snapshot::{SnapshotPart, SnapshotSink};
 use crate::undo_log::ChangeObserver;
 
@@ -166,14 +167,11 @@ impl Quicklist {
         let Some(ListSnapshot { sink, nodes_snapshot }) = self.undo_log.snapshot_mut() else {
             return true;
         };
+        let mut write = |part: SnapshotPart<'_>| sink.write_part(part);
         (0..count).any(|_| {
             match nodes_snapshot.next(&self.nodes) {
-                Some(SnapshotNode::Live(node)) => {
-                    node.read(|node| sink.write_part(SnapshotPart::ListNode(node)))
-                }
-                Some(SnapshotNode::Saved(node)) => {
-                    node.read(|node| sink.write_part(SnapshotPart::ListNode(node)))
-                }
+                Some(SnapshotNode::Live(node)) => node.visit_part(0, &mut write),
+                Some(SnapshotNode::Saved(node)) => node.visit_part(0, &mut write),
                 None => return true,
             }
             false

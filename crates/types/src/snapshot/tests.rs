@@ -12,8 +12,11 @@ use super::*;
 use crate::hash::{Hash, HashLimits, Ttl};
 use crate::list::{End, List, NodeLimit};
 use crate::listpack::Value;
+use crate::node_tiering::test_store::loader;
 use crate::set::{Set, SetLimits};
-use crate::stream::{Group, PendingEntry, Stream, StreamNodeLimits, TrimOptions, TrimStrategy};
+use crate::stream::{
+    Group, PendingEntry, RefPolicy, Stream, StreamNodeLimits, TrimOptions, TrimStrategy,
+};
 use crate::zset;
 use crate::zset::Zset;
 
@@ -202,8 +205,8 @@ fn list_snapshot_is_point_in_time() {
                 4..9 => _ = list.pop(end(rng), limit),
                 9 => _ = list.rotate(end(rng), end(rng), limit),
                 10..13 => _ = list.set(at as i64, &value, limit),
-                13..16 => _ = list.insert(&name(rng), &value, rng.random(), limit),
-                16 => _ = list.remove(&name(rng), 2, end(rng), limit),
+                13..16 => _ = list.insert(&name(rng), &value, rng.random(), limit, &mut loader()),
+                16 => _ = list.remove(&name(rng), 2, end(rng), limit, &mut loader()),
                 17 => list.remove_range(at, rng.random_range(0..200), limit),
                 18 => list.trim(rng.random_range(0..40), list.len(), limit),
                 _ => list.push(end(rng), [&value[..]; 30], limit),
@@ -239,7 +242,7 @@ fn stream_snapshot_is_point_in_time() {
                 let strategy =
                     TrimStrategy::MaxLen(stream.entries.metadata().len.saturating_sub(7));
                 let trim = TrimOptions { strategy, is_approximate: rng.random(), limit: 0 };
-                stream.entries.trim(&trim, None);
+                stream.trim(&trim, RefPolicy::KeepRef);
             }
         }
     });

@@ -8,6 +8,7 @@ use tsubame_base::sys::defrag::{Cursor, Defrag, KeyRange};
 
 use super::group::GroupPosition;
 use super::producers::ProducersPosition;
+use super::slot::NodeSlot;
 use super::{Stream, StreamId};
 
 #[derive(Default)]
@@ -55,8 +56,11 @@ impl Stream {
     /// Runs one step of defragmentation. Returns `true` if the stream is complete.
     pub fn defragment(&mut self, defrag: &mut Defrag, cursor: &mut Cursor) -> bool {
         cursor.resume(|StreamPosition { nodes, groups, producers }| {
-            nodes.advance(&mut self.entries.nodes, defrag, |node, (), defrag| {
-                node.defragment(defrag);
+            nodes.advance(&mut self.entries.nodes, defrag, |slot, (), defrag| {
+                match slot {
+                    NodeSlot::Resident(node) => node.defragment(defrag),
+                    NodeSlot::Stored(stored) => defrag.boxed(stored),
+                }
                 true
             }) && groups.advance(&mut self.groups.by_name, defrag, |group, position, defrag| {
                 group.defragment(defrag, position)

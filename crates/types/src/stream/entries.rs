@@ -3,6 +3,9 @@
 //! Nodes are stored in a B-tree, keyed by the ID of their first entry. Appending, trimming at the
 //! head and finding an ID therefore stay fast in a long stream, and an append never has to move
 //! existing nodes.
+//!
+//! Nodes may be on the SSD tier. The caller must load the entries that it reads or changes
+//! (`tiering.rs`).
 
 use std::collections::BTreeMap;
 
@@ -11,6 +14,7 @@ use smallvec::{SmallVec, smallvec};
 use super::id::StreamId;
 use super::node::{Entry, Field, Node};
 use super::radix;
+use super::slot::NodeSlot;
 use super::snapshot::NodesSnapshot;
 use crate::listpack;
 use crate::undo_log::UndoLog;
@@ -36,24 +40,6 @@ pub struct StreamMetadata {
     pub max_deleted_id: StreamId,
 }
 
-/// Selects the entries that trimming keeps.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TrimStrategy {
-    /// Keeps this many of the newest entries.
-    MaxLen(u64),
-    /// Keeps the entries with this ID or a higher one.
-    MinId(StreamId),
-}
-
-#[derive(Debug, Clone, Copy)]
-pub struct TrimOptions {
-    pub strategy: TrimStrategy,
-    /// Only removes whole nodes (the `~` option).
-    pub is_approximate: bool,
-    /// Maximum number of entries to delete. 0 means no limit.
-    pub limit: u64,
-}
-
 /// The information needed to revert one change.
 pub(super) enum UndoRecord {
     /// The metadata when recording started.
@@ -62,12 +48,14 @@ pub(super) enum UndoRecord {
     EntryAdded,
     /// Entries were marked as deleted. Holds the key of their node and their offsets in it.
     EntriesDeleted(StreamId, SmallVec<[usize; 1]>),
-    NodeRemoved(StreamId, Node),
+    NodeRemoved(StreamId, NodeSlot),
 }
 
 #[derive(Debug, Clone, Default)]
 pub struct Entries {
-    pub(super) nodes: BTreeMap<StreamId, Node>,
+    pub(super) nodes: BTreeMap<StreamId, NodeSlot>,
+    /// Set for good when the first node is stored on the SSD tier.
+    pub(super) may_have_stored_nodes: bool,
     metadata: StreamMetadata,
     pub(super) undo_log: UndoLog<UndoRecord, NodesSnapshot>,
 }
@@ -85,11 +73,11 @@ impl Entries {
         while let Some((&first, node)) = self.nodes.last_key_value()
             && node.last_id(first) > metadata.last_id
         {
-            let mut truncated = node.clone();
+            let mut truncated = node.node().clone();
             truncated.truncate_deleted(first, metadata.last_id);
             self.remove_node(first);
             if truncated.total_count() > 0 {
-                self.nodes.insert(first, truncated);
+                self.nodes.insert(first, NodeSlot::Resident(truncated));
                 break;
             }
         }
@@ -98,7 +86,7 @@ impl Entries {
     /// Prefetches the last node, which appends and most reads access.
     #[inline]
     pub fn prefetch_last(&self, depth: u32) {
-        if let Some((_, node)) = self.nodes.last_key_value() {
+        if let Some((_, NodeSlot::Resident(node))) = self.nodes.last_key_value() {
             node.prefetch(depth);
         }
     }
@@ -107,9 +95,10 @@ impl Entries {
         self.nodes.len()
     }
 
-    /// Returns the nodes with the IDs of their first entries, as stored in RDB.
+    /// Returns the nodes with the IDs of their first entries, as stored in RDB. No node may be
+    /// cold.
     pub fn nodes(&self) -> impl DoubleEndedIterator<Item = (StreamId, &Node)> {
-        self.nodes.iter().map(|(first, node)| (*first, node))
+        self.nodes.iter().map(|(first, node)| (*first, node.node()))
     }
 
     /// Returns the number of nodes that the radix tree of Redis or Valkey would have for this
@@ -122,9 +111,18 @@ impl Entries {
     pub fn heap_bytes(&self, samples: usize) -> usize {
         let count = self.nodes.len();
         let sampled = count.min(samples);
-        let bytes: usize = self.nodes.values().take(sampled).map(Node::heap_bytes).sum();
+        let bytes: usize = match (self.nodes.keys().next(), self.nodes.keys().next_back()) {
+            // The ends of a stream with stored nodes are not typical of it.
+            (Some(first), Some(last)) if self.may_have_stored_nodes && sampled < count => {
+                let step = (last.to_bits() - first.to_bits()) / (sampled as u128 + 1);
+                let id = |index| StreamId::from_bits(first.to_bits() + index as u128 * step);
+                let slots = (1..=sampled).filter_map(|index| self.nodes.range(id(index)..).next());
+                slots.map(|(_, slot)| slot.heap_bytes()).sum()
+            }
+            _ => self.nodes.values().take(sampled).map(NodeSlot::heap_bytes).sum(),
+        };
         let estimate = (bytes as u64 * count as u64).checked_div(sampled as u64);
-        estimate.unwrap_or(0) as usize + super::btree_bytes::<(StreamId, Node)>(count)
+        estimate.unwrap_or(0) as usize + super::btree_bytes::<(StreamId, NodeSlot)>(count)
     }
 
     // --- reading --------------------------------------------------------------------------------
@@ -134,20 +132,46 @@ impl Entries {
         self.nodes.range(..=id).next_back().map(|(first, _)| *first)
     }
 
+    /// Returns the nodes that may have entries with IDs in `from..=to`.
+    #[inline]
+    pub(super) fn slots(
+        &self,
+        from: StreamId,
+        to: StreamId,
+    ) -> impl Iterator<Item = (StreamId, &NodeSlot)> + Clone {
+        let slots = self.nodes.range(self.node_key_for(from).unwrap_or(from)..);
+        let slots = slots.map(|(first, slot)| (*first, slot));
+        slots
+            .take_while(move |(first, _)| *first <= to)
+            .filter(move |(_, slot)| slot.may_overlap(from, to))
+    }
+
+    /// Like [`Entries::slots`], in reverse order.
+    #[inline]
+    pub(super) fn slots_rev(
+        &self,
+        from: StreamId,
+        to: StreamId,
+    ) -> impl Iterator<Item = (StreamId, &NodeSlot)> + Clone {
+        let slots = self.nodes.range(..=to).rev().map(|(first, slot)| (*first, slot));
+        let mut is_past_start = false;
+        slots
+            .take_while(move |(first, _)| !std::mem::replace(&mut is_past_start, *first <= from))
+            .filter(move |(_, slot)| slot.may_overlap(from, to))
+    }
+
     /// Returns the entries with IDs in `from..=to`.
     pub fn range(&self, from: StreamId, to: StreamId) -> impl Iterator<Item = Entry<'_>> {
-        let nodes = self.nodes.range(self.node_key_for(from).unwrap_or(from)..);
-        nodes
-            .flat_map(|(first, node)| node.entries(*first))
+        self.slots(from, to)
+            .flat_map(|(first, slot)| slot.node().entries(first))
             .skip_while(move |entry| entry.id < from)
             .take_while(move |entry| entry.id <= to)
     }
 
     /// Returns the entries with IDs in `from..=to`, in reverse order.
     pub fn range_rev(&self, from: StreamId, to: StreamId) -> impl Iterator<Item = Entry<'_>> {
-        let nodes = self.nodes.range(..=to).rev();
-        nodes
-            .flat_map(|(first, node)| node.entries_rev(*first))
+        self.slots_rev(from, to)
+            .flat_map(|(first, slot)| slot.node().entries_rev(first))
             .skip_while(move |entry| entry.id > to)
             .take_while(move |entry| entry.id >= from)
     }
@@ -175,7 +199,7 @@ impl Entries {
 
     /// Returns the ID of the last entry that is not deleted.
     pub fn last_entry_id(&self) -> Option<StreamId> {
-        self.range_rev(StreamId::ZERO, StreamId::MAX).next().map(|entry| entry.id)
+        self.nodes.iter().rev().find_map(|(first, slot)| slot.last_live_id(*first))
     }
 
     /// Returns `true` if an entry at or after `id` may have been deleted. In that case, counting
@@ -225,7 +249,7 @@ impl Entries {
             bytes => bytes.min(listpack::BYTES_MAX),
         };
         let last = self.nodes.last_entry().filter(|last| {
-            let node = last.get();
+            let node = last.get().node();
             node.listpack_bytes() + bytes < bytes_max
                 && (limits.entries == 0 || node.total_count() < limits.entries)
         });
@@ -235,7 +259,7 @@ impl Entries {
                 if let Some(snapshot) = self.undo_log.snapshot_mut() {
                     snapshot.save(first, last.get());
                 }
-                last.get_mut().push(first, id, fields);
+                last.get_mut().node_mut().push(first, id, fields);
             }
             None => {
                 if let Some(snapshot) = self.undo_log.snapshot_mut() {
@@ -243,7 +267,7 @@ impl Entries {
                 }
                 let mut node = Node::new(fields);
                 node.push(id, id, fields);
-                self.nodes.insert(id, node);
+                self.nodes.insert(id, NodeSlot::Resident(node));
             }
         }
         self.metadata.len += 1;
@@ -259,31 +283,31 @@ impl Entries {
     /// Updates the length and the last ID from its entries; [`Entries::set_metadata`] can override
     /// them later.
     pub fn push_node(&mut self, first: StreamId, bytes: &[u8]) -> bool {
-        let Some(node) = Node::from_listpack(first, bytes) else { return false };
+        let node = Node::from_listpack(first, bytes);
+        node.is_some_and(|node| self.push_slot(first, NodeSlot::Resident(node)))
+    }
+
+    pub(super) fn push_slot(&mut self, first: StreamId, node: NodeSlot) -> bool {
         if !self.nodes.is_empty() && first <= self.metadata.last_id {
             return false;
         }
         self.metadata.last_id = node.last_id(first);
         self.metadata.len += node.live_count() as u64;
-        self.nodes.insert(first, node);
         if self.metadata.first_id == StreamId::ZERO {
-            self.update_first_id();
+            self.metadata.first_id = node.first_live_id(first).unwrap_or(StreamId::ZERO);
         }
+        self.nodes.insert(first, node);
         true
     }
 
     /// Deletes an entry. Returns `false` if it does not exist.
     pub fn remove(&mut self, id: StreamId) -> bool {
-        let Some((&first, node)) = self.nodes.range_mut(..=id).next_back() else { return false };
-        let Some(at) = node.find(first, id) else { return false };
-        if node.live_count() == 1 {
+        let Some((first, slot)) = self.slots_rev(id, id).next() else { return false };
+        let Some(at) = slot.node().find(first, id) else { return false };
+        if slot.live_count() == 1 {
             self.remove_node(first);
         } else {
-            if let Some(snapshot) = self.undo_log.snapshot_mut() {
-                snapshot.save(first, node);
-            }
-            node.delete(&[at]);
-            self.undo_log.record(|| UndoRecord::EntriesDeleted(first, smallvec![at]));
+            self.delete_in_node(first, smallvec![at]);
         }
         self.metadata.len -= 1;
         self.metadata.max_deleted_id = self.metadata.max_deleted_id.max(id);
@@ -293,7 +317,19 @@ impl Entries {
         true
     }
 
-    fn remove_node(&mut self, first: StreamId) {
+    /// Marks entries as deleted. The caller updates the metadata.
+    pub(super) fn delete_in_node(&mut self, first: StreamId, offsets: SmallVec<[usize; 1]>) {
+        if let Some(slot) = self.nodes.get_mut(&first).filter(|_| !offsets.is_empty()) {
+            if let Some(snapshot) = self.undo_log.snapshot_mut() {
+                snapshot.save(first, slot);
+            }
+            slot.node_mut().delete(&offsets);
+            self.undo_log.record(|| UndoRecord::EntriesDeleted(first, offsets));
+        }
+    }
+
+    /// Removes a node. The caller updates the metadata.
+    pub(super) fn remove_node(&mut self, first: StreamId) {
         let Some(node) = self.nodes.remove(&first) else { return };
         let is_recording = self.undo_log.is_recording();
         if let Some(snapshot) = self.undo_log.snapshot_mut() {
@@ -306,73 +342,14 @@ impl Entries {
     }
 
     fn update_first_id(&mut self) {
-        let first = self.iter().next().map(|entry| entry.id);
+        let first = self.nodes.iter().find_map(|(first, slot)| slot.first_live_id(*first));
         self.metadata.first_id = first.unwrap_or(StreamId::ZERO);
     }
 
-    /// Deletes entries from the head and returns their number. If `can_delete` is given, entries
-    /// for which it returns `false` are kept. It may be called twice for an entry.
-    ///
-    /// Nodes are removed as in Valkey, which can leave a node whose entries are all marked as
-    /// deleted.
-    pub fn trim(
-        &mut self,
-        trim: &TrimOptions,
-        mut can_delete: Option<&mut dyn FnMut(StreamId) -> bool>,
-    ) -> u64 {
-        let (mut deleted, mut next) = (0, StreamId::ZERO);
-        while let Some((&first, node)) = self.nodes.range(next..).next() {
-            let (len, live) = (self.metadata.len, node.live_count() as u64);
-            let (is_done, removes_node) = match trim.strategy {
-                TrimStrategy::MaxLen(threshold) => {
-                    (len <= threshold, len.saturating_sub(live) >= threshold)
-                }
-                TrimStrategy::MinId(id) => (first >= id, node.last_id(first) < id),
-            };
-            if is_done || trim.limit > 0 && deleted + live > trim.limit {
-                break;
-            }
-            let removes_node = removes_node
-                && can_delete.as_mut().is_none_or(|can_delete| {
-                    node.entries(first).map(|entry| entry.id).all(&mut **can_delete)
-                });
-            if removes_node {
-                self.remove_node(first);
-                self.metadata.len -= live;
-                deleted += live;
-            } else if trim.is_approximate {
-                break;
-            } else {
-                let surplus = match trim.strategy {
-                    TrimStrategy::MaxLen(threshold) => (len - threshold) as usize,
-                    TrimStrategy::MinId(_) => usize::MAX,
-                };
-                let offsets = node
-                    .offsets(first)
-                    .take_while(|(_, id)| match trim.strategy {
-                        TrimStrategy::MaxLen(_) => true,
-                        TrimStrategy::MinId(threshold) => *id < threshold,
-                    })
-                    .filter(|(_, id)| can_delete.as_mut().is_none_or(|can_delete| can_delete(*id)))
-                    .map(|(at, _)| at);
-                let offsets: SmallVec<[usize; 1]> = offsets.take(surplus).collect();
-                self.metadata.len -= offsets.len() as u64;
-                deleted += offsets.len() as u64;
-                if let Some(node) = self.nodes.get_mut(&first).filter(|_| !offsets.is_empty()) {
-                    if let Some(snapshot) = self.undo_log.snapshot_mut() {
-                        snapshot.save(first, node);
-                    }
-                    node.delete(&offsets);
-                    self.undo_log.record(|| UndoRecord::EntriesDeleted(first, offsets));
-                }
-            }
-            let Some(successor) = first.next() else { break };
-            next = successor;
-        }
-        if deleted > 0 {
-            self.update_first_id();
-        }
-        deleted
+    /// Updates the metadata after trimming has left `len` entries.
+    pub(super) fn finish_trim(&mut self, len: u64) {
+        self.metadata.len = len;
+        self.update_first_id();
     }
 
     // --- rollback -------------------------------------------------------------------------------
@@ -398,13 +375,14 @@ impl Entries {
                 UndoRecord::Metadata(metadata) => self.metadata = metadata,
                 UndoRecord::EntryAdded => {
                     let mut last = self.nodes.last_entry().expect("the added entry exists");
-                    last.get_mut().pop();
-                    if last.get().total_count() == 0 {
+                    last.get_mut().node_mut().pop();
+                    if last.get().node().total_count() == 0 {
                         last.remove();
                     }
                 }
                 UndoRecord::EntriesDeleted(first, offsets) => {
-                    self.nodes.get_mut(&first).expect("the node exists").restore(&offsets);
+                    let slot = self.nodes.get_mut(&first).expect("the node exists");
+                    slot.node_mut().restore(&offsets);
                 }
                 UndoRecord::NodeRemoved(first, node) => {
                     self.nodes.insert(first, node);

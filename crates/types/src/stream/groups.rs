@@ -1,7 +1,9 @@
 //! The consumer groups of a stream, by name.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
+use super::RefPolicy;
 use super::group::Group;
 use super::id::StreamId;
 use super::snapshot_groups::GroupsSnapshot;
@@ -17,6 +19,15 @@ pub(super) enum UndoRecord {
 pub struct Groups {
     pub(super) by_name: BTreeMap<Box<[u8]>, Group>,
     pub(super) undo_log: UndoLog<UndoRecord, GroupsSnapshot>,
+}
+
+/// The entries in a range of IDs that groups refer to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum References {
+    None,
+    /// Any number of them.
+    Some,
+    All,
 }
 
 impl Groups {
@@ -81,6 +92,25 @@ impl Groups {
     /// Returns `true` if any group has not yet read or acknowledged the entry.
     pub fn is_referenced(&self, id: StreamId) -> bool {
         self.by_name.values().any(|group| id > group.last_id || group.pending().contains_key(&id))
+    }
+
+    /// Returns which of the IDs have references that matter to `policy`.
+    pub(super) fn references(
+        &self,
+        ids: RangeInclusive<StreamId>,
+        policy: RefPolicy,
+    ) -> References {
+        let is_unread = |id| {
+            policy == RefPolicy::Acked && self.by_name.values().any(|group| id > group.last_id)
+        };
+        let has_pending = |group: &Group| group.pending().range(ids.clone()).next().is_some();
+        if is_unread(*ids.start()) {
+            References::All
+        } else if is_unread(*ids.end()) || self.by_name.values().any(has_pending) {
+            References::Some
+        } else {
+            References::None
+        }
     }
 
     /// Removes `id` from the pending entries of every group. Returns `false` if it was not pending

@@ -32,6 +32,15 @@ impl StreamId {
         }
     }
 
+    /// Returns a number that sorts like the ID.
+    pub fn to_bits(self) -> u128 {
+        u128::from(self.ms) << 64 | u128::from(self.seq)
+    }
+
+    pub fn from_bits(bits: u128) -> Self {
+        Self { ms: (bits >> 64) as u64, seq: bits as u64 }
+    }
+
     /// Returns the ID of an entry from its delta to this ID, the first of its node.
     pub(super) fn add_delta(self, ms: i64, seq: i64) -> Self {
         Self { ms: self.ms.wrapping_add_signed(ms), seq: self.seq.wrapping_add_signed(seq) }

@@ -16,20 +16,25 @@ mod id;
 mod node;
 mod producers;
 mod radix;
+mod slot;
 mod snapshot;
 mod snapshot_groups;
 #[cfg(test)]
 mod tests;
+mod tiering;
+mod trim;
 
 use std::sync::Arc;
 
-pub use self::entries::{Entries, StreamMetadata, StreamNodeLimits, TrimOptions, TrimStrategy};
+pub use self::entries::{Entries, StreamMetadata, StreamNodeLimits};
 pub use self::group::{Consumer, ConsumerId, Group, PendingEntry, UNOWNED};
 pub use self::groups::Groups;
 pub use self::id::{IdText, StreamId};
 pub use self::node::{Entry, Field};
 pub use self::producers::{IdmpLimits, ProducerIids, Producers};
 pub use self::snapshot::{StreamPart, for_each_in_node};
+pub use self::tiering::ReadOrder;
+pub use self::trim::{TrimOptions, TrimStrategy};
 use super::table::prefetch_all;
 use tsubame_base::sys::size_class;
 
@@ -105,23 +110,6 @@ impl Stream {
             (true, _) => DeleteOutcome::Deleted,
             (false, true) => DeleteOutcome::RefsRemoved,
             (false, false) => DeleteOutcome::NotFound,
-        }
-    }
-
-    /// Deletes entries from the head, subject to the reference policy. Returns the number of
-    /// deleted entries.
-    pub fn trim(&mut self, trim: &TrimOptions, ref_policy: RefPolicy) -> u64 {
-        let Self { entries, groups, .. } = self;
-        match ref_policy {
-            RefPolicy::KeepRef => entries.trim(trim, None),
-            RefPolicy::DelRef => entries.trim(
-                trim,
-                Some(&mut |id| {
-                    groups.remove_pending(id);
-                    true
-                }),
-            ),
-            RefPolicy::Acked => entries.trim(trim, Some(&mut |id| !groups.is_referenced(id))),
         }
     }
 

@@ -10,7 +10,9 @@ use super::group::{Consumer, UNOWNED};
 use super::id::StreamId;
 use super::node::{Entry, Node};
 use super::producers::{ProducerIids, Producers};
+use super::slot::NodeSlot;
 use super::snapshot_groups::GroupsSnapshot;
+use crate::node_tiering::TieredNodes;
 use crate::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink, is_large_collection};
 use crate::undo_log::ChangeObserver;
 
@@ -130,7 +132,7 @@ pub(super) struct NodesSnapshot {
     last: StreamId,
     /// The original versions of nodes that were modified or removed. `None` marks a node that was
     /// added after the snapshot point.
-    saved: BTreeMap<StreamId, Option<Node>>,
+    saved: BTreeMap<StreamId, Option<NodeSlot>>,
     producers: Option<ProducersSnapshot>,
 }
 
@@ -146,14 +148,14 @@ impl NodesSnapshot {
     }
 
     /// Saves a copy of a node if it is still needed. Must be called before the node is modified.
-    pub(super) fn save(&mut self, first: StreamId, node: &Node) {
+    pub(super) fn save(&mut self, first: StreamId, node: &NodeSlot) {
         if self.is_uncopied(first) {
             self.saved.insert(first, Some(node.clone()));
         }
     }
 
     /// Keeps a removed node if it is still needed.
-    pub(super) fn save_removed(&mut self, first: StreamId, node: Node) {
+    pub(super) fn save_removed(&mut self, first: StreamId, node: NodeSlot) {
         if self.is_uncopied(first) {
             self.saved.insert(first, Some(node));
         }
@@ -167,7 +169,7 @@ impl NodesSnapshot {
     }
 
     /// Copies the next `count` nodes. Returns `true` if all nodes have been copied.
-    pub(super) fn step(&mut self, nodes: &BTreeMap<StreamId, Node>, count: usize) -> bool {
+    pub(super) fn step(&mut self, nodes: &BTreeMap<StreamId, NodeSlot>, count: usize) -> bool {
         for _ in 0..count {
             if self.next > self.last {
                 return true;
@@ -175,14 +177,11 @@ impl NodesSnapshot {
             let live = nodes.range(self.next..=self.last).next().map(|(first, _)| *first);
             let saved = self.saved.keys().next().copied();
             let Some(first) = live.into_iter().chain(saved).min() else { return true };
+            let mut write = |part: SnapshotPart<'_>| self.sink.write_part(part);
             match self.saved.remove(&first) {
                 Some(None) => {}
-                Some(Some(node)) => {
-                    self.sink.write_part(SnapshotPart::StreamNode(first, &node.to_listpack()))
-                }
-                None => self
-                    .sink
-                    .write_part(SnapshotPart::StreamNode(first, &nodes[&first].to_listpack())),
+                Some(Some(slot)) => slot.visit_part(first, &mut write),
+                None => nodes[&first].visit_part(first, &mut write),
             }
             let Some(next) = first.next() else { return true };
             self.next = next;
@@ -193,16 +192,16 @@ impl NodesSnapshot {
 
 impl IncrementalSnapshot for Stream {
     fn is_large(&self) -> bool {
-        let nodes = self.entries.nodes().map(|(_, node)| node.listpack_bytes());
+        let nodes = self.entries.nodes.values().map(NodeSlot::listpack_bytes);
         let producers = self.producers().map_or(0, Producers::len);
         is_large_collection(
             self.entries.node_count().max(self.groups.item_count()).max(producers),
             nodes,
-        )
+        ) || self.entries.has_stored_nodes()
     }
 
     fn start_snapshot(&mut self, sink: Arc<dyn SnapshotSink>) {
-        let last = self.entries.nodes().next_back().map_or(StreamId::ZERO, |(first, _)| first);
+        let last = self.entries.nodes.keys().next_back().copied().unwrap_or(StreamId::ZERO);
         self.groups
             .undo_log
             .start_snapshot(GroupsSnapshot::new(self.entries.metadata(), self.groups.len()));

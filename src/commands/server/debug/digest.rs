@@ -73,18 +73,22 @@ fn mix_entry(
 ) -> Result<(), ColdReadError> {
     let mut copy = found.copy_of_stub();
     ks.store.tier.iter().try_for_each(|tier| tier.load_all(copy.as_mut_slice()))?;
-    mix_value(digest, copy.as_ref().map_or(found, KeyRef::from), expiry_cutoff_ms);
-    Ok(())
+    mix_value(digest, copy.as_ref().map_or(found, KeyRef::from), expiry_cutoff_ms)
 }
 
-fn mix_value(digest: &mut Digest, found: KeyRef<'_>, expiry_cutoff_ms: u64) {
+fn mix_value(
+    digest: &mut Digest,
+    found: KeyRef<'_>,
+    expiry_cutoff_ms: u64,
+) -> Result<(), ColdReadError> {
     digest.mix_type(found.kind().descriptor());
     match found.value() {
         ValueRef::Int(int) => digest.mix(itoa::Buffer::new().format(int).as_bytes()),
         ValueRef::Bytes(bytes) => digest.mix(bytes),
-        ValueRef::Obj(obj) => obj.digest(digest, expiry_cutoff_ms),
+        ValueRef::Obj(obj) => obj.digest_with_cold_nodes(digest, expiry_cutoff_ms)?,
     }
     if found.expires_at_ms().is_some() {
         digest.xor(b"!!expire!!");
     }
+    Ok(())
 }

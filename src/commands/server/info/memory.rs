@@ -122,6 +122,7 @@ pub(super) fn tiered(out: &mut InfoWriter<'_>) {
     out.field("tiered_value_max_bytes", tier.value_bytes_max());
     out.field("tiered_pending_bytes", tiering.pending_bytes.get());
     out.field("tiered_cold_keys", stats.stubs.get());
+    out.field("tiered_stored_nodes", tier.nodes.count());
     out.field("tiered_reads", stats.reads.get());
     out.field("tiered_blocking_reads", stats.blocking_reads.get());
     out.field("tiered_read_errors", stats.read_errors.get());

@@ -13,12 +13,14 @@
 use std::ptr;
 
 use tsubame_blocklog::{Location, RestoredBlocks};
+use tsubame_types::list::NodeLimit;
 
 use super::{
     Entry, HAS_TRAILER, IDLE, RAW_ENCODING, SNAPSHOT_BIT, STUB, TRAILER_BYTES, ValueRef, WAS_READ,
 };
-use crate::keyspace::obj::{ObjType, WrongType};
+use crate::keyspace::obj::{Obj, ObjType, WrongType};
 use crate::keyspace::value::extension_types;
+use crate::rdb::long_value;
 use crate::tier::Tier;
 
 const STUB_VALUE_BYTES: usize = 9;
@@ -26,6 +28,9 @@ const STUB_VALUE_BYTES: usize = 9;
 /// The types in the order of their codes in a stub. The extension types follow.
 const BUILT_IN_TYPES: [ObjType; 6] =
     [ObjType::String, ObjType::List, ObjType::Set, ObjType::Zset, ObjType::Hash, ObjType::Stream];
+
+/// Takes the place of the location in the reference to a value with stored nodes.
+const HAS_NODES: [u8; 8] = [0; 8];
 
 /// A ticket is stored like a location whose size, in the low bits, is zero.
 const TICKET_SHIFT: u32 = 20;
@@ -66,19 +71,40 @@ impl Entry {
         self.is_stub().then(|| self.duplicate_stub(self.key_bytes(), self.expires_at_ms()))
     }
 
-    /// Returns a string entry that refers to the record, if there is one. The string holds the
-    /// location, a byte for the `raw` encoding, and the name of the type.
+    /// Returns `true` if the value, or some of its nodes, have records.
+    pub fn has_records(&self) -> bool {
+        self.record().is_some() || self.obj().is_some_and(Obj::has_stored_nodes)
+    }
+
+    /// Returns a string entry that refers to the records, if there are any. The string holds the
+    /// location, a byte for the `raw` encoding, and the name of the type. For a value with stored
+    /// nodes, [`HAS_NODES`] precedes the nodes.
     pub fn to_reference(&self) -> Option<Entry> {
+        if let Some(obj) =
+            self.obj().filter(|obj| self.record().is_none() && obj.has_stored_nodes())
+        {
+            let mut text = HAS_NODES.to_vec();
+            long_value::encode_references(&mut text, obj);
+            return Some(Entry::text(self.key_bytes(), &text, self.expires_at_ms()));
+        }
         let (location, is_raw) = (self.record()?.to_bits(), self.is_raw_encoded().into());
         let text = [&location.to_le_bytes()[..], &[is_raw], self.kind().name().as_bytes()].concat();
         Some(Entry::text(self.key_bytes(), &text, self.expires_at_ms()))
     }
 
-    /// Creates the stub for a result of [`Entry::to_reference`]. Returns `None` if that is invalid.
-    pub fn from_reference(reference: &Entry, blocks: &RestoredBlocks) -> Option<Entry> {
+    /// Creates the entry for a result of [`Entry::to_reference`]. Returns `None` if that is invalid.
+    pub fn from_reference(
+        reference: &Entry,
+        blocks: &RestoredBlocks,
+        list: NodeLimit,
+    ) -> Option<Entry> {
         let (key, ValueRef::Bytes(text)) = (reference.key_bytes(), reference.value()) else {
             return None;
         };
+        if let Some(nodes) = text.strip_prefix(&HAS_NODES) {
+            let obj = long_value::decode_references(nodes, blocks, list).ok()?;
+            return Some(Self::object(key, obj, reference.expires_at_ms()));
+        }
         let (location, [is_raw, name @ ..]) = text.split_first_chunk()? else { return None };
         let location = Location::from_bits(u64::from_le_bytes(*location));
         let kind = all_types().find(|kind| kind.name().as_bytes() == name)?;

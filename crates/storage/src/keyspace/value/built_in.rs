@@ -1,9 +1,12 @@
 //! The value interface of the built-in types. Their RDB encodings are in `rdb/`.
 
+use std::ops::ControlFlow;
+
 use itoa::Buffer;
 use tsubame_types::double::format_grisu;
 use tsubame_types::hash::Hash;
-use tsubame_types::list::List;
+use tsubame_types::list::{End, List};
+use tsubame_types::node_tiering::{NodeError, NodeLoader, ReadMode};
 use tsubame_types::set::Set;
 use tsubame_types::snapshot::IncrementalSnapshot;
 use tsubame_types::stream::Stream;
@@ -78,7 +81,7 @@ impl Value for List {
     }
 
     fn digest(&self, digest: &mut Digest, _: u64) {
-        self.for_each(0, usize::MAX, |item| digest.mix(item.bytes(&mut Buffer::new())));
+        digest_list(self, digest).expect("no node is cold");
     }
 
     #[inline]
@@ -198,17 +201,31 @@ impl Value for Stream {
     }
 
     fn digest(&self, digest: &mut Digest, _: u64) {
-        for entry in self.entries.iter() {
-            digest.mix(format!("{}.{}", entry.id.ms, entry.id.seq).as_bytes());
-            for (name, value) in entry.fields() {
-                digest.mix(name.bytes(&mut Buffer::new()));
-                digest.mix(value.bytes(&mut Buffer::new()));
-            }
-        }
+        digest_stream(self, digest).expect("no node is cold");
     }
 
     #[inline]
     fn prefetch(&self, depth: u32, _: Option<&[u8]>) -> bool {
         Self::prefetch(self, depth)
     }
+}
+
+pub(in crate::keyspace) fn digest_list(list: &List, digest: &mut Digest) -> Result<(), NodeError> {
+    list.search(End::Head, &mut NodeLoader::unlimited(ReadMode::OnWorker), |item| {
+        digest.mix(item.bytes(&mut Buffer::new()));
+        ControlFlow::Continue(())
+    })
+}
+
+pub(in crate::keyspace) fn digest_stream(
+    stream: &Stream,
+    digest: &mut Digest,
+) -> Result<(), NodeError> {
+    stream.entries.read_all(&mut NodeLoader::unlimited(ReadMode::OnWorker), |entry| {
+        digest.mix(format!("{}.{}", entry.id.ms, entry.id.seq).as_bytes());
+        for (name, value) in entry.fields() {
+            digest.mix(name.bytes(&mut Buffer::new()));
+            digest.mix(value.bytes(&mut Buffer::new()));
+        }
+    })
 }

@@ -78,6 +78,15 @@ impl Node {
         Self::finish(bytes, [0, 0, rdb::empty_size(names.len(), names_bytes)]).expect(FITS)
     }
 
+    /// Creates a node from the result of [`Node::as_bytes`].
+    pub(super) fn from_trusted_bytes(bytes: &[u8]) -> Self {
+        Self(Thin::new(bytes))
+    }
+
+    pub(super) fn as_bytes(&self) -> &[u8] {
+        self.0.as_slice()
+    }
+
     /// Returns the length of [`Node::to_listpack`]. The node size limit applies to this length.
     pub fn listpack_bytes(&self) -> usize {
         let size = |count| encoded_int_size(self.count(count) as i64);

@@ -6,6 +6,9 @@
 //! The interior nodes of a quicklist may be compressed. Their entries exist only while a node is
 //! being read, so most reads pass the entries to a closure instead of returning them.
 //!
+//! Nodes may also be on the [SSD tier](super::node_tiering). A method without a [`NodeLoader`] needs
+//! its entries in memory: see [`List::load_range`] and [`List::load_end`].
+//!
 //! Conversions follow Valkey. A growing list converts based on what is about to be added. A
 //! shrinking list converts back only at half the limit, so that a list near the limit does not
 //! convert with every command. This module does not depend on keys, clients or RESP.
@@ -16,8 +19,9 @@ use std::sync::Arc;
 use tsubame_base::sys::defrag::{Cursor, Defrag};
 
 use super::listpack::{Listpack, Needle, Value};
-use super::quicklist::Quicklist;
+use super::node_tiering::{NodeError, NodeLoader, TieredNodes};
 pub use super::quicklist::{NodeCopies, NodeLimit, NodeRef, set_packed_threshold};
+use super::quicklist::{Quicklist, SearchStep};
 use super::snapshot::{IncrementalSnapshot, SnapshotSink, is_large_collection};
 use super::table::prefetch_all;
 
@@ -167,6 +171,86 @@ impl List {
         (index < len).then_some(index)
     }
 
+    // --- loading from the SSD tier --------------------------------------------------------------
+
+    /// Returns the nodes, unless the list is small.
+    pub fn tiered_nodes(&self) -> Option<&dyn TieredNodes> {
+        let Repr::Quicklist(nodes) = &self.repr else { return None };
+        Some(&**nodes)
+    }
+
+    pub fn tiered_nodes_mut(&mut self) -> Option<&mut dyn TieredNodes> {
+        let Repr::Quicklist(nodes) = &mut self.repr else { return None };
+        Some(&mut **nodes)
+    }
+
+    /// Loads `count` entries from `start` on, as far as they exist.
+    #[inline]
+    pub fn load_range(
+        &self,
+        start: usize,
+        count: usize,
+        loader: &mut NodeLoader,
+    ) -> Result<(), NodeError> {
+        self.nodes_to_load().map_or(Ok(()), |nodes| nodes.load_range(start, count, loader))
+    }
+
+    /// Loads the entry at `index`, if it exists. A negative index counts from the tail.
+    #[inline]
+    pub fn load_index(&self, index: i64, loader: &mut NodeLoader) -> Result<(), NodeError> {
+        let Some(nodes) = self.nodes_to_load() else { return Ok(()) };
+        self.resolve_index(index).map_or(Ok(()), |index| nodes.load_range(index, 1, loader))
+    }
+
+    /// Loads what is needed to pop `count` entries at `end`, and then to push there.
+    #[inline]
+    pub fn load_end(
+        &self,
+        end: End,
+        count: usize,
+        loader: &mut NodeLoader,
+    ) -> Result<(), NodeError> {
+        self.nodes_to_load().map_or(Ok(()), |nodes| nodes.load_end(end, count, loader))
+    }
+
+    /// Loads what [`List::trim`] needs. The nodes that it removes completely are not read.
+    #[inline]
+    pub fn load_for_trim(
+        &self,
+        start: usize,
+        len: usize,
+        loader: &mut NodeLoader,
+    ) -> Result<(), NodeError> {
+        self.load_range(start, len.min(1), loader)?;
+        self.load_range((start + len).saturating_sub(1), len.min(1), loader)
+    }
+
+    #[inline]
+    fn nodes_to_load(&self) -> Option<&Quicklist> {
+        let Repr::Quicklist(nodes) = &self.repr else { return None };
+        Some(&**nodes).filter(|nodes| nodes.may_have_stored_nodes())
+    }
+
+    /// Visits the entries, starting at the given end, until `visit` breaks. Cold nodes are read,
+    /// but not loaded.
+    pub fn search(
+        &self,
+        from: End,
+        loader: &mut NodeLoader,
+        mut visit: impl FnMut(Value<'_>) -> ControlFlow<()>,
+    ) -> Result<(), NodeError> {
+        let towards = if from == End::Head { End::Tail } else { End::Head };
+        let mut visit_node = |node: NodeRef<'_>| scan_node(node, None, towards, &mut visit);
+        match &self.repr {
+            Repr::Packed(entries) => _ = visit_node(NodeRef::Packed(entries)),
+            Repr::Quicklist(nodes) => nodes.search(from, loader, |_, node| SearchStep {
+                should_load: false,
+                is_last: visit_node(node).is_break(),
+            })?,
+        }
+        Ok(())
+    }
+
     // --- reading --------------------------------------------------------------------------------
 
     /// Calls `read` with the entry at `index`, if it exists. A negative index counts from the tail.
@@ -256,17 +340,18 @@ impl List {
     /// Starts at match number `rank`, where 1 is the first and a negative rank searches from the
     /// tail. Returns at most `count` matches and compares at most `maxlen` entries. For both, 0
     /// means no limit.
-    pub fn positions(&self, value: &[u8], rank: i64, count: usize, maxlen: usize) -> Vec<usize> {
+    pub fn positions(
+        &self,
+        value: &[u8],
+        (rank, count, maxlen): (i64, usize, usize),
+        loader: &mut NodeLoader,
+    ) -> Result<Vec<usize>, NodeError> {
         let len = self.len();
-        if len == 0 {
-            return Vec::new();
-        }
         let backward = rank < 0;
         let mut skip = rank.unsigned_abs().saturating_sub(1);
         let needle = Needle::new(value);
-        let (end, start) = if backward { (End::Head, len - 1) } else { (End::Tail, 0) };
         let (mut positions, mut compared) = (Vec::new(), 0);
-        self.scan(end, start, |entry| {
+        self.search(if backward { End::Tail } else { End::Head }, loader, |entry| {
             compared += 1;
             if needle.matches(entry) {
                 match skip.checked_sub(1) {
@@ -278,8 +363,8 @@ impl List {
                 }
             }
             if compared == maxlen { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-        });
-        positions
+        })?;
+        Ok(positions)
     }
 
     // --- modification ---------------------------------------------------------------------------
@@ -351,12 +436,19 @@ impl List {
 
     /// Inserts before or after the first entry equal to `pivot`. Returns `false` if there is no
     /// such entry.
-    pub fn insert(&mut self, pivot: &[u8], value: &[u8], after: bool, limit: NodeLimit) -> bool {
+    pub fn insert(
+        &mut self,
+        pivot: &[u8],
+        value: &[u8],
+        after: bool,
+        limit: NodeLimit,
+        loader: &mut NodeLoader,
+    ) -> Result<bool, NodeError> {
         // As in Redis and Valkey, convert before the search, even if the pivot is then not found.
         self.convert_if_growing(value.len(), 1, limit);
         match &mut self.repr {
             Repr::Packed(entries) => {
-                let Some(pos) = entries.find(pivot, 0) else { return false };
+                let Some(pos) = entries.find(pivot, 0) else { return Ok(false) };
                 if after {
                     entries.insert_after(pos, value);
                 } else {
@@ -364,25 +456,34 @@ impl List {
                 }
             }
             Repr::Quicklist(nodes) => {
-                let Some((node, offset)) = nodes.find(&Needle::new(pivot)) else { return false };
+                let Some((node, offset)) = nodes.find(&Needle::new(pivot), loader)? else {
+                    return Ok(false);
+                };
                 nodes.insert(node, offset, value, after);
             }
         }
-        true
+        Ok(true)
     }
 
     /// Removes at most `max` entries equal to `value`, starting from the given end. Returns the
     /// number removed.
-    pub fn remove(&mut self, value: &[u8], max: usize, from: End, limit: NodeLimit) -> usize {
+    pub fn remove(
+        &mut self,
+        value: &[u8],
+        max: usize,
+        from: End,
+        limit: NodeLimit,
+        loader: &mut NodeLoader,
+    ) -> Result<usize, NodeError> {
         let from_tail = from == End::Tail;
         let removed = match &mut self.repr {
             Repr::Packed(entries) => entries.remove_matching(&Needle::new(value), max, from_tail),
-            Repr::Quicklist(nodes) => nodes.remove_value(value, max, from_tail),
+            Repr::Quicklist(nodes) => nodes.remove_value(value, max, from, loader)?,
         };
         if removed > 0 {
             self.convert_if_shrunk(limit);
         }
-        removed
+        Ok(removed)
     }
 
     /// Removes `len` entries starting at `start`. The range is clamped to the list.
@@ -404,6 +505,7 @@ impl List {
 
     /// Keeps only the `len` entries starting at `start`.
     pub fn trim(&mut self, start: usize, len: usize, limit: NodeLimit) {
+        let start = if len == 0 { 0 } else { start };
         let end = start.saturating_add(len).min(self.len());
         self.remove_range(end, usize::MAX, limit);
         self.remove_range(0, start, limit);
@@ -506,7 +608,7 @@ impl List {
 impl IncrementalSnapshot for List {
     fn is_large(&self) -> bool {
         let Repr::Quicklist(nodes) = &self.repr else { return false };
-        is_large_collection(nodes.node_count(), nodes.node_sizes())
+        is_large_collection(nodes.node_count(), nodes.node_sizes()) || nodes.has_stored_nodes()
     }
 
     fn start_snapshot(&mut self, sink: Arc<dyn SnapshotSink>) {
@@ -547,6 +649,10 @@ impl ListLoader {
 
     pub fn append_plain(&mut self, value: &[u8]) {
         self.nodes.append_plain(value);
+    }
+
+    pub fn tiered_nodes_mut(&mut self) -> &mut dyn TieredNodes {
+        &mut self.nodes
     }
 
     /// Like [`ListLoader::finish`], but recreates a list that had this encoding, whatever its size.
@@ -591,268 +697,4 @@ fn scan_node(
 }
 
 #[cfg(test)]
-mod tests {
-    use std::collections::VecDeque;
-
-    use proptest::prelude::*;
-
-    use super::*;
-
-    fn list_of(values: &[&str], limit: NodeLimit) -> List {
-        let mut list = List::new();
-        list.push(End::Tail, values.iter().map(|value| value.as_bytes()), limit);
-        list
-    }
-
-    #[test]
-    fn list_is_two_words() {
-        assert_eq!(size_of::<List>(), 16);
-    }
-
-    #[test]
-    fn converts_above_the_limit_and_back_at_half_of_it() {
-        let limit = NodeLimit::new(4);
-        let mut list = list_of(&["a", "b", "c", "d"], limit);
-        assert_eq!(list.encoding(), "listpack");
-        list.push(End::Tail, [&b"e"[..]], limit);
-        assert_eq!(list.encoding(), "quicklist");
-        for (len, encoding) in [(4, "quicklist"), (3, "quicklist"), (2, "listpack")] {
-            assert!(list.remove_end(End::Tail, limit));
-            assert_eq!((list.len(), list.encoding()), (len, encoding));
-        }
-        // All arguments of a command count towards the limit before the first one is pushed.
-        let mut bulk = List::new();
-        bulk.push(End::Tail, ["1", "2", "3", "4", "5"].map(str::as_bytes), limit);
-        assert_eq!(bulk.encoding(), "quicklist");
-    }
-
-    #[test]
-    fn rotation_does_not_count_as_shrinking() {
-        let limit = NodeLimit::new(4);
-        let mut list = list_of(&["a", "b", "c", "d", "e"], limit);
-        list.remove_range(3, 2, limit);
-        assert_eq!((list.len(), list.encoding()), (3, "quicklist"));
-        assert_eq!(list.rotate(End::Head, End::Tail, limit), Some(b"a".to_vec()));
-        assert_eq!((list.len(), list.encoding()), (3, "quicklist"));
-        assert_eq!(list.iter_copied().collect::<Vec<_>>(), [b"b", b"c", b"a"]);
-        assert_eq!(List::new().rotate(End::Head, End::Tail, limit), None);
-    }
-
-    #[test]
-    fn failed_insert_may_still_convert() {
-        let limit = NodeLimit::new(2);
-        let mut list = list_of(&["a", "b"], limit);
-        assert!(!list.insert(b"no such", b"x", true, limit));
-        assert_eq!((list.len(), list.encoding()), (2, "quicklist"));
-    }
-
-    #[test]
-    fn positions_follow_rank_count_and_maxlen() {
-        for limit in [-2, 2] {
-            let list = list_of(&["a", "b", "c", "1", "2", "3", "c", "c"], NodeLimit::new(limit));
-            let check = |rank, count, maxlen, expected: &[usize]| {
-                assert_eq!(list.positions(b"c", rank, count, maxlen), expected);
-            };
-            check(1, 1, 0, &[2]);
-            check(2, 1, 0, &[6]);
-            check(4, 1, 0, &[]);
-            check(-1, 1, 0, &[7]);
-            check(-3, 1, 0, &[2]);
-            check(1, 0, 0, &[2, 6, 7]);
-            check(-1, 2, 0, &[7, 6]);
-            check(-1, 0, 2, &[7, 6]);
-            check(1, 0, 2, &[]);
-            check(i64::MIN, 0, 0, &[]);
-        }
-    }
-
-    #[derive(Debug, Clone)]
-    enum Op {
-        Push(bool, Vec<Vec<u8>>),
-        Pop(bool),
-        Insert(usize, Vec<u8>, bool),
-        Set(i64, Vec<u8>),
-        Remove(usize, usize, bool),
-        RemoveRange(usize, usize),
-        Trim(usize, usize),
-        Rotate(bool, bool),
-    }
-
-    fn end(tail: bool) -> End {
-        if tail { End::Tail } else { End::Head }
-    }
-
-    impl Op {
-        fn apply(self, list: &mut List, model: &mut VecDeque<Vec<u8>>, limit: NodeLimit) {
-            let len = model.len();
-            match self {
-                Op::Push(tail, values) => {
-                    list.push(end(tail), values.iter().map(Vec::as_slice), limit);
-                    for value in values {
-                        if tail { model.push_back(value) } else { model.push_front(value) }
-                    }
-                }
-                Op::Pop(tail) => {
-                    let expected = if tail { model.pop_back() } else { model.pop_front() };
-                    assert_eq!(list.pop(end(tail), limit), expected);
-                }
-                Op::Insert(at, value, after) => {
-                    let pivot = model.get(at % len.max(1)).cloned().unwrap_or_default();
-                    let found = model.iter().position(|entry| *entry == pivot);
-                    assert_eq!(list.insert(&pivot, &value, after, limit), found.is_some());
-                    if let Some(found) = found {
-                        model.insert(found + usize::from(after), value);
-                    }
-                }
-                Op::Set(index, value) => {
-                    let at = if index < 0 { index + len as i64 } else { index };
-                    let slot = usize::try_from(at).ok().and_then(|at| model.get_mut(at));
-                    assert_eq!(list.set(index, &value, limit), slot.is_some());
-                    if let Some(slot) = slot {
-                        *slot = value;
-                    }
-                }
-                Op::Remove(at, max, tail) => {
-                    let value = model.get(at % len.max(1)).cloned().unwrap_or_default();
-                    let mut expected = 0;
-                    while expected < max {
-                        let found = if tail {
-                            model.iter().rposition(|entry| *entry == value)
-                        } else {
-                            model.iter().position(|entry| *entry == value)
-                        };
-                        let Some(found) = found else { break };
-                        model.remove(found);
-                        expected += 1;
-                    }
-                    assert_eq!(list.remove(&value, max, end(tail), limit), expected);
-                }
-                Op::RemoveRange(start, count) => {
-                    list.remove_range(start, count, limit);
-                    let start = start.min(len);
-                    model.drain(start..(start + count).min(len));
-                }
-                Op::Trim(start, count) => {
-                    let start = start % (len + 1);
-                    list.trim(start, count, limit);
-                    model.truncate(start + count);
-                    model.drain(..start.min(model.len()));
-                }
-                Op::Rotate(from, to) => {
-                    let moved = if from { model.pop_back() } else { model.pop_front() };
-                    assert_eq!(list.rotate(end(from), end(to), limit), moved);
-                    if let Some(value) = moved {
-                        if to { model.push_back(value) } else { model.push_front(value) }
-                    }
-                }
-            }
-        }
-    }
-
-    fn value() -> impl Strategy<Value = Vec<u8>> {
-        prop_oneof![
-            6 => (0u8..12).prop_map(|int| int.to_string().into_bytes()),
-            3 => proptest::collection::vec(any::<u8>(), 0..20),
-            4 => (b'a'..b'd').prop_map(|byte| vec![byte; 70]),
-            1 => (4080usize..4110).prop_map(|len| vec![b'x'; len]),
-            1 => (8180usize..8200).prop_map(|len| vec![b'y'; len]),
-        ]
-    }
-
-    fn op() -> impl Strategy<Value = Op> {
-        let at = 0usize..64;
-        prop_oneof![
-            5 => (any::<bool>(), proptest::collection::vec(value(), 1..5))
-                .prop_map(|(tail, values)| Op::Push(tail, values)),
-            3 => any::<bool>().prop_map(Op::Pop),
-            4 => (at.clone(), value(), any::<bool>()).prop_map(|(a, v, b)| Op::Insert(a, v, b)),
-            3 => (-20i64..20, value()).prop_map(|(index, value)| Op::Set(index, value)),
-            1 => (at.clone(), 1usize..4, any::<bool>()).prop_map(|(a, n, b)| Op::Remove(a, n, b)),
-            1 => (at.clone(), 0usize..9).prop_map(|(start, n)| Op::RemoveRange(start, n)),
-            1 => (at, 0usize..30).prop_map(|(start, n)| Op::Trim(start, n)),
-            1 => any::<(bool, bool)>().prop_map(|(from, to)| Op::Rotate(from, to)),
-        ]
-    }
-
-    fn check_same(list: &List, other: &List) {
-        list.check_invariants();
-        assert!(list.iter_copied().eq(other.iter_copied()), "{list:?} is not {other:?}");
-        assert_eq!((list.len(), list.encoding()), (other.len(), other.encoding()));
-    }
-
-    fn limit() -> impl Strategy<Value = NodeLimit> {
-        (prop_oneof![Just(-1), Just(-2), 0i64..6], 0usize..4)
-            .prop_map(|(size, depth)| NodeLimit::new(size).with_compress_depth(depth))
-    }
-
-    proptest! {
-        #![proptest_config(ProptestConfig::with_cases(512))]
-
-        /// A list holds the same entries as a plain deque, for any node limit and compression
-        /// depth.
-        #[test]
-        fn list_matches_a_deque(limit in limit(), ops in proptest::collection::vec(op(), 0..80)) {
-            let (mut list, mut model) = (List::new(), VecDeque::new());
-            for op in ops {
-                op.apply(&mut list, &mut model, limit);
-                list.check_invariants();
-                let entries: Vec<_> = list.iter_copied().collect();
-                prop_assert!(entries.iter().eq(&model), "{entries:?} is not {model:?}");
-                prop_assert_eq!(list.len(), model.len());
-            }
-            for (index, value) in model.iter().enumerate() {
-                let read = list.read(index as i64, |entry| entry.to_vec());
-                prop_assert_eq!(read.as_ref(), Some(value));
-                let (mut from, mut back) = (Vec::new(), Vec::new());
-                list.for_each(index, usize::MAX, |entry| from.push(entry.to_vec()));
-                prop_assert!(from.iter().eq(model.range(index..)));
-                let (range, mut copies) = (index / 2..index, NodeCopies::default());
-                let part = list.values(range.clone(), &mut copies).into_iter().map(Value::to_vec);
-                prop_assert!(part.eq(model.range(range).cloned()));
-                list.for_each_towards(End::Head, index, usize::MAX, |it| back.push(it.to_vec()));
-                prop_assert!(back.iter().eq(model.range(..=index).rev()));
-                let positions = list.positions(value, 1, 0, 0);
-                prop_assert!(positions.iter().all(|&at| model[at] == *value));
-                prop_assert!(positions.contains(&index));
-            }
-            prop_assert_eq!(list.read(model.len() as i64, |_| ()), None);
-        }
-
-        /// Recording and committing do not change the behavior of a list. A rollback restores it,
-        /// and it remains usable. The limit may have changed since the list was created.
-        #[test]
-        fn commit_keeps_and_rollback_reverts_changes(
-            limits in (limit(), limit()),
-            start in proptest::collection::vec(value(), 1..60),
-            before in proptest::collection::vec(op(), 0..10),
-            after in proptest::collection::vec(op(), 0..40),
-        ) {
-            let (mut list, mut model) = (List::new(), VecDeque::new());
-            Op::Push(true, start).apply(&mut list, &mut model, limits.0);
-            before.into_iter().for_each(|op| op.apply(&mut list, &mut model, limits.0));
-            let (old, mut plain) = (list.clone(), list.clone());
-            prop_assume!(list.start_recording());
-            for round in 0..2 {
-                let mut model = model.clone();
-                for op in &after {
-                    op.clone().apply(&mut list, &mut model.clone(), limits.1);
-                    op.clone().apply(&mut plain, &mut model, limits.1);
-                    prop_assert!(list.is_recording() && list.start_recording());
-                    check_same(&list, &plain);
-                    check_same(&list.clone(), &plain);
-                }
-                if round == 0 {
-                    list.rollback();
-                    prop_assert!(!list.is_recording());
-                    check_same(&list, &old);
-                    list.start_recording();
-                    plain = old.clone();
-                }
-            }
-            list.commit();
-            prop_assert!(!list.is_recording());
-            check_same(&list, &plain);
-            prop_assert_eq!(list.encoding() == "listpack", matches!(list.repr, Repr::Packed(_)));
-        }
-    }
-}
+mod tests;

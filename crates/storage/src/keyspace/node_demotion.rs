@@ -1,0 +1,190 @@
+//! Moves single nodes of long lists and streams to the SSD tier. See
+//! `docs/internals/tiered-nodes.md`.
+
+use std::sync::Arc;
+
+use tsubame_types::node_tiering::{NodePosition, NodeRecord, NodeScan, TieredNodes};
+
+use super::demotion::{DemotionScan, SIZE_SAMPLES, TOO_LARGE_TICKET};
+use super::entry::{Entry, Residency};
+use super::key::Key;
+use super::obj::Obj;
+use super::shard_data::ShardData;
+use super::write_batch::{NodeRun, WriteBatch};
+use crate::tier::Tier;
+
+/// This many nodes at each end stay in memory, because most commands access the ends.
+const KEPT_NODES: usize = 2;
+
+/// A smaller node would free little more than its handle takes.
+const NODE_BYTES_MIN: usize = 512;
+
+/// The nodes that one step of the scan visits.
+const STEP_NODES: usize = 128;
+
+/// The indexes of a list may have moved by this much during a write.
+const SHIFT_NODES_MAX: usize = 32;
+
+/// With `tiered-storage-demote-all`, a value with this many nodes moves by nodes.
+const TEST_NODES_MIN: usize = 3;
+
+/// One step of a scan over the nodes of a value.
+struct NodeStep<'a> {
+    tier: &'a Tier,
+    /// Receives the nodes that need a write. `None` if none must be written.
+    batch: Option<&'a mut WriteBatch>,
+    unloads: Unloads,
+    remaining_nodes: usize,
+    first_written: Option<NodePosition>,
+    eligible_bytes: u64,
+    demoted_bytes: u64,
+}
+
+/// The written nodes that a step frees.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Unloads {
+    /// The idle ones. The others are marked as idle.
+    ByClock,
+    Idle,
+    All,
+}
+
+impl<'a> NodeStep<'a> {
+    fn new(
+        tier: &'a Tier,
+        batch: Option<&'a mut WriteBatch>,
+        unloads: Unloads,
+        nodes: usize,
+    ) -> Self {
+        let (eligible_bytes, demoted_bytes) = (0, 0);
+        Self {
+            tier,
+            batch,
+            unloads,
+            remaining_nodes: nodes,
+            first_written: None,
+            eligible_bytes,
+            demoted_bytes,
+        }
+    }
+}
+
+impl NodeScan for NodeStep<'_> {
+    fn kept_nodes(&self) -> usize {
+        if self.tier.demotes_all() { 0 } else { KEPT_NODES }
+    }
+
+    fn should_visit(&mut self) -> bool {
+        let has_room = self.batch.as_ref().is_none_or(|batch| batch.bytes() < WriteBatch::BYTES);
+        let has_budget = self.remaining_nodes > 0;
+        self.remaining_nodes -= usize::from(has_budget);
+        has_room && has_budget
+    }
+
+    fn write(
+        &mut self,
+        position: NodePosition,
+        heap_bytes: usize,
+        encode: &dyn Fn(&mut Vec<u8>),
+    ) -> Option<Arc<dyn NodeRecord>> {
+        let (batch, bytes_max) = (self.batch.as_mut()?, self.tier.value_bytes_max());
+        if heap_bytes > bytes_max || heap_bytes < NODE_BYTES_MIN && !self.tier.demotes_all() {
+            return None;
+        }
+        let handle = batch.add_node(encode, bytes_max)?;
+        batch.saved_bytes += heap_bytes as u64;
+        self.first_written.get_or_insert(position);
+        self.eligible_bytes += heap_bytes as u64;
+        self.demoted_bytes += heap_bytes as u64;
+        Some(handle)
+    }
+
+    fn unload(&mut self, heap_bytes: usize, is_idle: &mut bool) -> bool {
+        let should_unload = *is_idle || self.unloads == Unloads::All;
+        *is_idle |= self.unloads == Unloads::ByClock;
+        self.eligible_bytes += heap_bytes as u64;
+        self.demoted_bytes += if should_unload { heap_bytes as u64 } else { 0 };
+        should_unload
+    }
+}
+
+impl DemotionScan<'_> {
+    /// Visits some nodes of a value, starting at `from`. Returns where to continue, if anywhere.
+    pub(super) fn visit_nodes(
+        &mut self,
+        entry: &mut Entry,
+        from: NodePosition,
+    ) -> Option<NodePosition> {
+        let unloads = if self.is_forced { Unloads::All } else { Unloads::ByClock };
+        let mut step = NodeStep::new(self.tier, self.batch.as_deref_mut(), unloads, STEP_NODES);
+        let next = movable_nodes(entry)?.scan(from, &mut step);
+        self.eligible_bytes += step.eligible_bytes;
+        self.demoted_bytes += step.demoted_bytes;
+        if let (Some(batch), Some(first)) = (step.batch, step.first_written) {
+            batch.node_runs.push(NodeRun { key: entry.key_bytes().into(), first });
+        }
+        next
+    }
+}
+
+impl ShardData {
+    /// Frees the nodes of a run that are written and still idle. The scan finds any that this
+    /// misses, for example after a `RENAME`.
+    pub fn unload_nodes(&mut self, tier: &Tier, key: &Key<'_>, run: &NodeRun) {
+        if self.locked.contains(key.hash) {
+            return;
+        }
+        let has_stored_nodes = |entry: &Entry| entry.obj().is_some_and(Obj::has_stored_nodes);
+        self.update_entry(key, has_stored_nodes, |entry| {
+            let mut step =
+                NodeStep::new(tier, None, Unloads::Idle, STEP_NODES + 2 * SHIFT_NODES_MAX);
+            let from = run.first.saturating_sub(SHIFT_NODES_MAX as NodePosition);
+            movable_nodes(entry).and_then(|nodes| nodes.scan(from, &mut step));
+        });
+    }
+}
+
+/// Writes and frees the nodes from `from` on, whether they are idle or not. `write` must block
+/// until it has called [`WriteBatch::finish_nodes`], and returns `false` to stop. Returns the
+/// position from which to continue after more nodes have been appended.
+pub fn demote_nodes(
+    tier: &Tier,
+    nodes: &mut dyn TieredNodes,
+    mut from: NodePosition,
+    mut write: impl FnMut(WriteBatch) -> bool,
+) -> NodePosition {
+    loop {
+        let mut batch = WriteBatch::default();
+        let mut step = NodeStep::new(tier, Some(&mut batch), Unloads::All, usize::MAX);
+        let (next, first_written) = (nodes.scan(from, &mut step), step.first_written);
+        let Some(first_written) = first_written else { return from };
+        let visited = usize::MAX - step.remaining_nodes;
+        let should_continue = write(batch);
+        nodes.scan(from, &mut NodeStep::new(tier, None, Unloads::All, visited));
+        match next {
+            Some(next) if should_continue => from = next,
+            _ => return first_written,
+        }
+    }
+}
+
+/// Returns `true` if a resident value is demoted by nodes rather than as a whole.
+pub(super) fn moves_by_nodes(entry: &Entry, tier: &Tier) -> bool {
+    let Some((obj, nodes)) = entry.obj().and_then(|obj| Some((obj, obj.tiered_nodes()?))) else {
+        return false;
+    };
+    match entry.residency() {
+        Residency::Clean(_) | Residency::Cold(_) => false,
+        Residency::Writing(TOO_LARGE_TICKET) => true,
+        Residency::Dirty | Residency::Writing(_) => {
+            nodes.has_stored_nodes()
+                || obj.heap_bytes(SIZE_SAMPLES) > tier.value_bytes_max()
+                || tier.demotes_all() && nodes.node_count() >= TEST_NODES_MIN
+        }
+    }
+}
+
+/// Returns the nodes of a value, unless a rollback may need them.
+pub(super) fn movable_nodes(entry: &mut Entry) -> Option<&mut dyn TieredNodes> {
+    entry.obj_mut_unchanged().filter(|obj| !obj.has_undo_log())?.tiered_nodes_mut()
+}

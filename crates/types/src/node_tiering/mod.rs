@@ -1,0 +1,103 @@
+//! Lets single nodes of a long list or stream leave memory. See `docs/internals/tiered-nodes.md`.
+//!
+//! A *stored* node has a record in a [`NodeStore`]. It is *cold* unless a copy is loaded. A caller
+//! loads the nodes that an operation needs with a [`NodeLoader`], before it changes anything. The
+//! operation itself then does no I/O and cannot fail.
+//!
+//! This module does not know about devices, keys or threads.
+
+mod loader;
+mod stored;
+#[cfg(test)]
+pub(crate) mod test_store;
+#[cfg(test)]
+mod tests;
+
+use std::any::Any;
+use std::fmt::Debug;
+use std::sync::Arc;
+
+pub use self::loader::{NodeError, NodeLoader, ReadMode};
+pub use self::stored::ColdNode;
+pub(crate) use self::stored::{NodeCodec, StoredNode};
+
+/// Identifies a node within its value: its index in a list, or its first ID in a stream.
+pub type NodePosition = u128;
+
+/// The progress of the write of a record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RecordState {
+    Writing,
+    Written,
+    Failed,
+}
+
+/// The serialized form of one node. It never changes, so copies of a value share it. Dropping it
+/// releases its space.
+pub trait NodeRecord: Any + Debug + Send + Sync {
+    fn state(&self) -> RecordState;
+
+    fn store(&self) -> &'static dyn NodeStore;
+}
+
+/// Receives the index of a record, and its bytes or the description of an error.
+pub type OnRead<'a> = dyn FnMut(usize, Result<&[u8], Box<str>>) + 'a;
+
+/// The storage of records.
+pub trait NodeStore: Sync {
+    /// Reads written records concurrently, and blocks until `on_read` has received each. The bytes
+    /// must be exactly those that were written.
+    fn read(&self, records: &[&dyn NodeRecord], mode: ReadMode, on_read: &mut OnRead<'_>);
+
+    /// Returns the size of the nodes that one command may load.
+    fn load_bytes_max(&self) -> usize;
+}
+
+/// Decides which nodes leave memory.
+pub trait NodeScan {
+    /// Returns the number of nodes at each end that are never visited.
+    fn kept_nodes(&self) -> usize;
+
+    /// Called before each node. `false` ends the scan.
+    fn should_visit(&mut self) -> bool;
+
+    /// Offers a node without a record, which takes `heap_bytes`. Returns its future record if the
+    /// scan has serialized it with `encode`.
+    fn write(
+        &mut self,
+        position: NodePosition,
+        heap_bytes: usize,
+        encode: &dyn Fn(&mut Vec<u8>),
+    ) -> Option<Arc<dyn NodeRecord>>;
+
+    /// Offers the loaded copy of a written node. Returns `true` to free it. Each access to the node
+    /// clears `is_idle`.
+    fn unload(&mut self, heap_bytes: usize, is_idle: &mut bool) -> bool;
+}
+
+/// Receives a node from [`TieredNodes::export`].
+pub type OnExport<'a> = dyn FnMut(Option<&dyn NodeRecord>, &[u8]) + 'a;
+
+/// The nodes of a value that can be stored one by one.
+pub trait TieredNodes {
+    fn node_count(&self) -> usize;
+
+    fn has_stored_nodes(&self) -> bool;
+
+    /// Returns the total size of the stored nodes, without compression.
+    fn stored_bytes(&self) -> usize;
+
+    /// Loads every node.
+    fn load_all(&self, loader: &mut NodeLoader) -> Result<(), NodeError>;
+
+    /// Offers the nodes from `from` on to `scan`. Returns the position at which the scan has
+    /// stopped, or `None` if it has reached the end. The value must not have an undo log.
+    fn scan(&mut self, from: NodePosition, scan: &mut dyn NodeScan) -> Option<NodePosition>;
+
+    /// Visits all nodes without reading any: a written node as its record and its metadata, and any
+    /// other as its contents.
+    fn export(&self, visit: &mut OnExport<'_>);
+
+    /// Appends a node that [`TieredNodes::export`] has visited. Returns `false` if it is invalid.
+    fn import(&mut self, record: Option<Arc<dyn NodeRecord>>, bytes: &[u8]) -> bool;
+}

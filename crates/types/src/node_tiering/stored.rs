@@ -1,0 +1,178 @@
+//! A node that has a record, and perhaps a copy in memory.
+
+use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use super::{NodeError, NodeLoader, NodePosition, NodeRecord, NodeScan, ReadMode, RecordState};
+use crate::snapshot::SnapshotPart;
+
+/// About the memory of a record's handle and of its entry in the index of the store.
+const RECORD_OVERHEAD_BYTES: usize = 64;
+
+/// The serialization of a node.
+pub(crate) trait NodeCodec: Clone {
+    fn encode(&self, out: &mut Vec<u8>);
+
+    /// Decodes the output of [`NodeCodec::encode`], which a checksum has protected.
+    fn decode(bytes: &[u8]) -> Self;
+
+    fn heap_bytes(&self) -> usize;
+
+    /// Passes the node at `position` to `visit` as a part of a snapshot.
+    fn visit_part(&self, position: NodePosition, visit: &mut dyn FnMut(SnapshotPart<'_>));
+}
+
+/// A node of type `N` with a record. `M` is what its value must know about it while it is cold.
+///
+/// # Invariants
+/// - `loaded` is empty only if the record is written.
+pub(crate) struct StoredNode<N, M> {
+    pub(super) record: Arc<dyn NodeRecord>,
+    pub(super) loaded: OnceLock<N>,
+    /// The size of the node without compression.
+    pub(crate) bytes: u32,
+    is_idle: AtomicBool,
+    pub(crate) metadata: M,
+}
+
+/// A node that a snapshot has yet to read. It keeps its record alive.
+#[derive(Debug, Clone)]
+pub struct ColdNode {
+    record: Arc<dyn NodeRecord>,
+    position: NodePosition,
+    bytes: u32,
+    visit_part: VisitPart,
+}
+
+type VisitPart = fn(&[u8], NodePosition, &mut dyn FnMut(SnapshotPart<'_>));
+
+impl<N: NodeCodec, M> StoredNode<N, M> {
+    /// Creates a cold node for a written record.
+    pub(crate) fn cold(record: Arc<dyn NodeRecord>, bytes: u32, metadata: M) -> Box<Self> {
+        let (loaded, is_idle) = (OnceLock::new(), AtomicBool::new(true));
+        Box::new(Self { record, loaded, bytes, is_idle, metadata })
+    }
+
+    /// Creates an idle node for a record that is being written.
+    pub(crate) fn new(record: Arc<dyn NodeRecord>, node: N, bytes: u32, metadata: M) -> Box<Self> {
+        let stored = Self::cold(record, bytes, metadata);
+        _ = stored.loaded.set(node);
+        stored
+    }
+
+    pub(crate) fn is_cold(&self) -> bool {
+        self.loaded.get().is_none()
+    }
+
+    /// Returns the node, which the caller must have loaded.
+    pub(crate) fn get(&self) -> &N {
+        if self.is_idle.load(Ordering::Relaxed) {
+            self.is_idle.store(false, Ordering::Relaxed);
+        }
+        self.loaded.get().unwrap_or_else(|| self.load_unexpectedly())
+    }
+
+    /// Returns the loaded node, without counting as an access.
+    pub(crate) fn peek(&self) -> Option<&N> {
+        self.loaded.get()
+    }
+
+    /// Takes the loaded node. The caller must then drop `self`.
+    pub(crate) fn take(&mut self) -> Option<N> {
+        self.loaded.take()
+    }
+
+    /// Returns the record if it is written.
+    pub(crate) fn written_record(&self) -> Option<&dyn NodeRecord> {
+        Some(&*self.record).filter(|record| record.state() == RecordState::Written)
+    }
+
+    pub(crate) fn heap_bytes(&self) -> usize {
+        size_of::<Self>() + RECORD_OVERHEAD_BYTES + self.peek().map_or(0, N::heap_bytes)
+    }
+
+    /// Offers the loaded copy to `scan`. If the write has failed, returns the node, which must then
+    /// replace `self`.
+    pub(crate) fn offer(&mut self, scan: &mut dyn NodeScan) -> Option<N> {
+        let heap_bytes = self.peek()?.heap_bytes();
+        match self.record.state() {
+            RecordState::Failed => return self.take(),
+            RecordState::Written if scan.unload(heap_bytes, self.is_idle.get_mut()) => {
+                drop(self.take());
+            }
+            RecordState::Written | RecordState::Writing => {}
+        }
+        None
+    }
+
+    /// Passes the node to `visit`, as a [`SnapshotPart::ColdNode`] if it is cold.
+    pub(crate) fn visit_part(
+        &self,
+        position: NodePosition,
+        visit: &mut dyn FnMut(SnapshotPart<'_>),
+    ) {
+        if let Some(node) = self.peek() {
+            return node.visit_part(position, visit);
+        }
+        let visit_part: VisitPart = |bytes, position, visit| {
+            N::decode(bytes).visit_part(position, visit);
+        };
+        let (record, bytes) = (self.record.clone(), self.bytes);
+        visit(SnapshotPart::ColdNode(&ColdNode { record, position, bytes, visit_part }));
+    }
+
+    /// Covers for a caller that has not loaded the node. Tests fail here.
+    #[cold]
+    fn load_unexpectedly(&self) -> &N {
+        debug_assert!(false, "the node was not loaded from the SSD tier");
+        let loaded = NodeLoader::unlimited(ReadMode::OnWorker).load([self], []);
+        loaded.expect("a node that was not loaded in advance is readable");
+        self.loaded.get().expect("the node was just loaded")
+    }
+}
+
+/// A clone shares the record, and is cold if that is written.
+impl<N: NodeCodec, M: Clone> Clone for StoredNode<N, M> {
+    fn clone(&self) -> Self {
+        let is_written = self.written_record().is_some();
+        Self {
+            record: self.record.clone(),
+            loaded: if is_written { OnceLock::new() } else { self.loaded.clone() },
+            bytes: self.bytes,
+            is_idle: AtomicBool::new(true),
+            metadata: self.metadata.clone(),
+        }
+    }
+}
+
+impl<N, M> fmt::Debug for StoredNode<N, M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "StoredNode({:?})", self.record)
+    }
+}
+
+impl ColdNode {
+    /// Returns the size of the node without compression.
+    pub fn bytes(&self) -> usize {
+        self.bytes as usize
+    }
+
+    /// Reads the nodes concurrently, and passes them to `visit` in order. It blocks, and holds all
+    /// of them in memory.
+    pub fn read_all(
+        nodes: &[Self],
+        mut visit: impl FnMut(SnapshotPart<'_>),
+    ) -> Result<(), NodeError> {
+        let Some(first) = nodes.first() else { return Ok(()) };
+        let records: Vec<_> = nodes.iter().map(|node| &*node.record).collect();
+        let mut results = vec![Ok(Vec::new()); nodes.len()];
+        first.record.store().read(&records, ReadMode::OffWorker, &mut |index, bytes| {
+            results[index] = bytes.map(<[u8]>::to_vec);
+        });
+        for (node, bytes) in nodes.iter().zip(results) {
+            (node.visit_part)(&bytes.map_err(NodeError::Unreadable)?, node.position, &mut visit);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,106 @@
+//! The place of a node in a stream. It holds the node, or its record on the SSD tier.
+
+use super::id::StreamId;
+use super::node::Node;
+use crate::node_tiering::StoredNode;
+
+#[derive(Debug, Clone)]
+pub(super) enum NodeSlot {
+    Resident(Node),
+    Stored(Box<StoredNode<Node, NodeSummary>>),
+}
+
+/// What trimming and range queries must know about a node to skip it without a read.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct NodeSummary {
+    pub(super) live_count: u32,
+    /// The IDs of the first and the last entry that are not deleted. Zero if there is none.
+    pub(super) first_live_id: StreamId,
+    pub(super) last_live_id: StreamId,
+    /// The ID of the last entry, even if it is deleted.
+    pub(super) last_id: StreamId,
+}
+
+/// `first` is always the ID under which the node is stored.
+impl NodeSlot {
+    /// Returns the node, which must not be cold.
+    #[inline]
+    pub(super) fn node(&self) -> &Node {
+        match self {
+            Self::Resident(node) => node,
+            Self::Stored(stored) => stored.get(),
+        }
+    }
+
+    /// Returns the node for a change, and releases its record. It must not be cold.
+    #[inline]
+    pub(super) fn node_mut(&mut self) -> &mut Node {
+        if let Self::Stored(stored) = self {
+            stored.get();
+            *self = Self::Resident(stored.take().expect("the node is loaded"));
+        }
+        let Self::Resident(node) = self else { unreachable!("the record was discarded") };
+        node
+    }
+
+    #[inline]
+    pub(super) fn stored(&self) -> Option<&StoredNode<Node, NodeSummary>> {
+        let Self::Stored(stored) = self else { return None };
+        Some(stored)
+    }
+
+    #[inline]
+    pub(super) fn live_count(&self) -> usize {
+        match self {
+            Self::Resident(node) => node.live_count(),
+            Self::Stored(stored) => stored.metadata.live_count as usize,
+        }
+    }
+
+    pub(super) fn listpack_bytes(&self) -> usize {
+        self.stored().map_or_else(|| self.node().listpack_bytes(), |stored| stored.bytes as usize)
+    }
+
+    pub(super) fn heap_bytes(&self) -> usize {
+        self.stored().map_or_else(|| self.node().heap_bytes(), StoredNode::heap_bytes)
+    }
+
+    /// Returns the ID of the last entry, even if it is deleted.
+    pub(super) fn last_id(&self, first: StreamId) -> StreamId {
+        self.stored().map_or_else(|| self.node().last_id(first), |stored| stored.metadata.last_id)
+    }
+
+    pub(super) fn first_live_id(&self, first: StreamId) -> Option<StreamId> {
+        match self {
+            Self::Resident(node) => node.entries(first).next().map(|entry| entry.id),
+            Self::Stored(stored) => {
+                (self.live_count() > 0).then_some(stored.metadata.first_live_id)
+            }
+        }
+    }
+
+    pub(super) fn last_live_id(&self, first: StreamId) -> Option<StreamId> {
+        match self {
+            Self::Resident(node) => node.entries_rev(first).next().map(|entry| entry.id),
+            Self::Stored(stored) => (self.live_count() > 0).then_some(stored.metadata.last_live_id),
+        }
+    }
+
+    /// Returns `false` for a stored node that certainly has no entry in `from..=to`.
+    #[inline]
+    pub(super) fn may_overlap(&self, from: StreamId, to: StreamId) -> bool {
+        self.stored().is_none_or(|stored| {
+            let NodeSummary { live_count, first_live_id, last_live_id, .. } = stored.metadata;
+            live_count > 0 && first_live_id <= to && from <= last_live_id
+        })
+    }
+
+    pub(super) fn summary(&self, first: StreamId) -> NodeSummary {
+        NodeSummary {
+            live_count: self.live_count() as u32,
+            first_live_id: self.first_live_id(first).unwrap_or_default(),
+            last_live_id: self.last_live_id(first).unwrap_or_default(),
+            last_id: self.last_id(first),
+        }
+    }
+}
