@@ -142,6 +142,12 @@ impl Executor {
             if demoter.batch.bytes() >= WriteBatch::BYTES {
                 self.submit_batch(tiering, &mut demoter);
             }
+            if demoter.revolution.eligible_bytes > max / EXHAUSTED_DIVISOR
+                && tiering.pressure() != Pressure::Scanning
+            {
+                // The cron has found values that were not eligible before.
+                tiering.set_pressure(Pressure::Scanning);
+            }
             // The first shard may have been scanned only in part.
             if demoter.revolution.finished_shards > shard_count
                 && finish_revolution(tiering, &mut demoter.revolution, max, used_bytes)
@@ -160,7 +166,8 @@ impl Executor {
         has_more
     }
 
-    /// Scans a few buckets. Returns the memory that it has freed, or `None` if the shard is busy.
+    /// Scans a few buckets. Returns the memory that it has freed, or `None` if the shard or a long
+    /// value is busy.
     fn run_scan_step(&mut self, tiering: &Tiering, demoter: &mut Demoter) -> Option<u64> {
         let Demoter { shard, hand, batch, last_ticket, revolution } = demoter;
         let shards = &self.server.engine.store.shards;
@@ -176,18 +183,21 @@ impl Executor {
             last_ticket,
             eligible_bytes: 0,
             demoted_bytes: 0,
+            is_waiting: false,
+            has_skipped: false,
         };
         if hand.advance(shards.data_mut(&mut self.held, *shard), STEP_BUCKETS, &mut scan) {
             *shard = (*shard + 1) % shards.count();
             revolution.finished_shards += 1;
         }
         self.release();
-        let DemotionScan { eligible_bytes, demoted_bytes, .. } = scan;
+        let DemotionScan { eligible_bytes, demoted_bytes, is_waiting, has_skipped, .. } = scan;
+        revolution.has_skipped |= has_skipped;
         revolution.eligible_bytes += eligible_bytes;
         revolution.demoted_bytes += demoted_bytes;
         let queued_bytes = batch.saved_bytes - queued_before;
         tiering.pending_bytes.add(queued_bytes);
-        Some(demoted_bytes - queued_bytes)
+        (!is_waiting).then_some(demoted_bytes - queued_bytes)
     }
 
     fn submit_batch(&self, tiering: &Tiering, demoter: &mut Demoter) {
@@ -243,8 +253,8 @@ fn finish_revolution(
     max: u64,
     used_bytes: u64,
 ) -> bool {
-    let Revolution { start_bytes, eligible_bytes, demoted_bytes, .. } = *revolution;
-    let is_exhausted = eligible_bytes <= max / EXHAUSTED_DIVISOR;
+    let Revolution { start_bytes, eligible_bytes, demoted_bytes, has_skipped, .. } = *revolution;
+    let is_exhausted = eligible_bytes <= max / EXHAUSTED_DIVISOR && !has_skipped;
     // Values that were written during the revolution may be behind the hand.
     let until_bytes = start_bytes.min(used_bytes) + max / EXHAUSTED_DIVISOR;
     tiering.set_pressure(match is_exhausted {

@@ -63,7 +63,10 @@ pub(super) fn exec(locks: &mut CommandLocks<'_>, out: &mut Vec<u8>) -> CommandRe
     // Without an undo log, the transaction must be sure that it can become long.
     let may_have_to_wait = locks.executor.server.engine.store.lock_table.has_waiters()
         || !locks.executor.transaction.may_suspend;
-    if may_conflict || is_restartable && may_have_to_wait {
+    // The nodes of lists and streams are read by each command, so a read can fail after a write.
+    let tier = locks.executor.server.engine.store.tier;
+    let may_fail = tier.is_some_and(|tier| tier.nodes.has_been_used());
+    if may_conflict || is_restartable && (may_have_to_wait || may_fail) {
         return locks.run_restartable(|executor, client| run_queue(executor, client, command, out));
     }
     locks.with_shards(&locks.executor.shards_of(locks.executor.all_keys()), |executor, client| {

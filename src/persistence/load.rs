@@ -29,6 +29,7 @@ use crate::dispatch::{Executor, TASK_SLICE_US, Task, TaskProgress};
 use crate::persistence::save::accepts_newer_rdb;
 use crate::server::replication::ReplId;
 use crate::server::slot_migrations::{MigrationState, RedisImport, SlotRanges};
+use crate::server::tiering::Tiering;
 use crate::server::{RejectReason, Server};
 use crate::session::Message;
 use crate::tiering::LoadDemoter;
@@ -364,6 +365,8 @@ pub(super) fn start_loading(server: &Server, bytes_total: u64, reject_clients: b
 /// Marks the end of a load. Commands are accepted again before the status is cleared, so that
 /// INFO reports loading for as long as they are rejected.
 pub(super) fn end_loading(server: &Server) {
+    // The scan cannot see a value while it is decoded, and may have counted as exhausted.
+    server.tiering.iter().for_each(Tiering::restart_scan);
     server.status.set_rejecting(RejectReason::Loading, false);
     *Persistence::of(server).loading.running.lock() = None;
 }

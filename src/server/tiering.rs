@@ -86,6 +86,8 @@ pub struct Revolution {
     pub finished_shards: usize,
     pub eligible_bytes: u64,
     pub demoted_bytes: u64,
+    /// A long value was in use and has not been visited.
+    pub has_skipped: bool,
 }
 
 /// Exists if `tiered-storage-path` is set.
@@ -171,6 +173,14 @@ impl Tiering {
             Pressure::Exhausted { until_bytes } => until_bytes.max(PRESSURE_SCANNING + 1),
         };
         self.pressure.store(bits, Ordering::Relaxed);
+    }
+
+    /// Makes the next check of the memory start a new scan, because the results so far are
+    /// outdated.
+    pub fn restart_scan(&self) {
+        // The lock keeps a running scan from reporting its result afterwards.
+        let _demoter = self.demoter.lock();
+        self.set_pressure(Pressure::None);
     }
 
     /// Returns `true` if demotion cannot reduce the memory in use, which is `used_bytes`.

@@ -274,7 +274,13 @@ impl<'a> ReadRequest<'a> {
             self.keys.iter().zip(self.ids.iter()).map(find).collect();
         let positions = positions?;
         if may_have_stored_nodes {
-            self.load_entries(cx, &positions)?;
+            let loaded = self.load_entries(cx, &positions);
+            if loaded == Err(CommandError::Offload) {
+                // Each stream is looked up again when it is read, and an offloaded command counts
+                // no hits or misses.
+                self.keys.iter().for_each(|name| _ = cx.ks.inspect(&cx.ks.key(name), true));
+            }
+            loaded?;
         }
         Ok(positions)
     }

@@ -1,6 +1,7 @@
 //! Long lists and streams move to the device node by node. See `docs/internals/tiered-nodes.md`.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use super::restart::{AOF, starts_from_checkpoint, stop};
 use super::{
@@ -107,8 +108,9 @@ fn defragmentation_moves_the_nodes_of_renamed_and_copied_values() {
     let lines = [format!("RENAME {LIST} a"), format!("COPY {STREAM} b"), format!("DEL {STREAM}")];
     let move_keys = || lines.iter().for_each(|line| run_all(client, &[line]));
     assert_eq!(growth(&server, ["tiered_reads"], move_keys), [0]);
-    fill(&server, "key", 0..2100, 0);
-    assert!(info(&server, "tiered_defrag_bytes") > 1 << 20);
+    fill(&server, "key", 0..2500, 0);
+    let moved_bytes = info(&server, "tiered_defrag_bytes");
+    assert!(moved_bytes > 1 << 20, "{moved_bytes}");
     assert_eq!(value_digests(client, "a b".into()), expected);
 }
 
@@ -194,6 +196,29 @@ fn stalled_read_of_a_node_delays_only_the_clients_of_its_key() {
     assert_eq!(call(client, "XLEN stream"), ":20");
     set_faults(&server, "");
     assert_eq!(read(reader), r#"["list", "e1"]"#);
+}
+
+#[test]
+fn offloaded_list_is_not_evicted_and_is_demoted_afterwards() {
+    let server = start_limited("64mb", &["--maxmemory-policy", "allkeys-lru"]);
+    let (client, reader) = (&mut server.client(), &mut server.client());
+    append(&server, 0..2000);
+    // The stream is gone, and so the resident part of the list is all that can leave memory.
+    run_all(client, &[&format!("DEL {STREAM}"), &format!("LRANGE {LIST} 0 1200"), "SET other 1"]);
+    run_all(client, &["CONFIG SET maxmemory 4mb"]);
+    wait_until("some nodes are cold", || info(&server, "used_memory") < 4 << 20);
+    set_faults(&server, "read-stall 100");
+    let reads = info(&server, "tiered_reads");
+    send_all(reader, &[format!("LPOS {LIST} missing")]);
+    wait_until("the read starts", || info(&server, "tiered_reads") > reads);
+    run_all(client, &["CONFIG SET maxmemory 2500kb"]);
+    // Several revolutions pass without access to the list.
+    std::thread::sleep(Duration::from_millis(500));
+    assert_eq!(info(&server, "tiered_exhausted"), 0);
+    set_faults(&server, "");
+    assert_eq!(read(reader), "$-1");
+    run_all(client, &["SET other 2"]);
+    assert_eq!(info(&server, "evicted_keys"), 0);
 }
 
 #[test]

@@ -6,14 +6,13 @@
 //! The hand passes over the nodes of a long list or stream in the same way.
 
 use tsubame_blocklog::Location;
-use tsubame_types::node_tiering::NodePosition;
 use tsubame_types::snapshot::IncrementalSnapshot;
 use tsubame_types::table::Pointer;
 
 use super::db::TableId;
 use super::entry::{Entry, Residency};
 use super::key::Key;
-use super::node_demotion::moves_by_nodes;
+use super::node_demotion::{LongValueQueue, may_be_offloaded, moves_by_nodes};
 use super::obj::Obj;
 use super::shard_data::ShardData;
 use super::write_batch::WriteBatch;
@@ -41,9 +40,7 @@ pub struct ClockHand {
     db: u16,
     table: TableId,
     cursor: u64,
-    /// The databases and keys of the last bucket's values whose nodes have yet to be visited, and
-    /// their next positions.
-    long_values: Vec<(u16, Box<[u8]>, NodePosition)>,
+    long_values: LongValueQueue,
 }
 
 /// The settings and the results of one step of the scan.
@@ -60,6 +57,10 @@ pub struct DemotionScan<'a> {
     pub eligible_bytes: u64,
     /// The memory of the values that were freed or added to the batch.
     pub demoted_bytes: u64,
+    /// The hand waits for a long value that a command is using.
+    pub is_waiting: bool,
+    /// It has given up on such a value, so `eligible_bytes` is incomplete.
+    pub has_skipped: bool,
 }
 
 impl ClockHand {
@@ -75,13 +76,8 @@ impl ClockHand {
         let mut remaining = buckets;
         while remaining > 0 {
             let dbs = if self.is_in_staged { staged.as_deref_mut() } else { Some(&mut *dbs) };
-            if let Some((number, name, from)) = self.long_values.pop() {
-                let key = Key::new(&name);
-                let dbs = dbs.filter(|_| !locked.contains(key.hash));
-                let entry = dbs.and_then(|dbs| dbs.get_mut(number).find_to_move(&key));
-                let entry = entry.filter(|entry| moves_by_nodes(entry, scan.tier));
-                let next = entry.and_then(|mut entry| scan.visit_nodes(&mut entry, from));
-                self.long_values.extend(next.map(|next| (number, name, next)));
+            if !self.long_values.is_empty() {
+                self.long_values.step(dbs, |hash| locked.contains(hash), scan);
                 break;
             }
             let next = dbs.as_ref().and_then(|dbs| dbs.iter_from(self.db).next()).map(|db| db.0);
@@ -102,10 +98,12 @@ impl ClockHand {
                 remaining -= usize::from(!table.is_empty());
                 self.cursor = table.scan_mut(self.cursor, |entry| {
                     if entry.is_stub() {
-                        entry.set_was_read(false);
-                    } else if moves_by_nodes(entry, scan.tier) {
-                        self.long_values.push((number, entry.key_bytes().into(), 0));
-                    } else if locked.is_empty() || !locked.contains(entry.hash()) {
+                        return entry.set_was_read(false);
+                    }
+                    let is_locked = !locked.is_empty() && locked.contains(entry.hash());
+                    if moves_by_nodes(entry, scan.tier) || is_locked && may_be_offloaded(entry) {
+                        self.long_values.push(number, entry.key_bytes());
+                    } else if !is_locked {
                         scan.visit(entry);
                     }
                 });

@@ -2,9 +2,11 @@
 //! `docs/internals/tiered-nodes.md`.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use tsubame_types::node_tiering::{NodePosition, NodeRecord, NodeScan, TieredNodes};
 
+use super::databases::Databases;
 use super::demotion::{DemotionScan, SIZE_SAMPLES, TOO_LARGE_TICKET};
 use super::entry::{Entry, Residency};
 use super::key::Key;
@@ -24,6 +26,9 @@ const STEP_NODES: usize = 128;
 
 /// The indexes of a list may have moved by this much during a write.
 const SHIFT_NODES_MAX: usize = 32;
+
+/// The hand waits this long for a value that a command is using.
+const WAIT_MAX: Duration = Duration::from_millis(50);
 
 /// With `tiered-storage-demote-all`, a value with this many nodes moves by nodes.
 const TEST_NODES_MIN: usize = 3;
@@ -99,6 +104,11 @@ impl NodeScan for NodeStep<'_> {
         Some(handle)
     }
 
+    fn skip_unwritten(&mut self, heap_bytes: usize) {
+        // The end of the write may not free the node, so the scan must not count as exhausted.
+        self.eligible_bytes += heap_bytes as u64;
+    }
+
     fn unload(&mut self, heap_bytes: usize, is_idle: &mut bool) -> bool {
         let should_unload = *is_idle || self.unloads == Unloads::All;
         *is_idle |= self.unloads == Unloads::ByClock;
@@ -108,20 +118,69 @@ impl NodeScan for NodeStep<'_> {
     }
 }
 
-impl DemotionScan<'_> {
-    /// Visits some nodes of a value, starting at `from`. Returns where to continue, if anywhere.
-    pub(super) fn visit_nodes(
+/// The values of a bucket whose nodes the hand has yet to visit.
+#[derive(Debug, Default)]
+pub(super) struct LongValueQueue {
+    /// Their databases, keys and next positions. The current one is last.
+    values: Vec<(u16, Box<[u8]>, NodePosition)>,
+    /// When the current value was first found in use.
+    waiting_since: Option<Instant>,
+}
+
+impl LongValueQueue {
+    pub(super) fn is_empty(&self) -> bool {
+        self.values.is_empty()
+    }
+
+    pub(super) fn push(&mut self, db: u16, key: &[u8]) {
+        self.values.push((db, key.into(), 0));
+    }
+
+    /// Visits some nodes of the current value. `is_locked` tests the hash of a key.
+    pub(super) fn step(
         &mut self,
-        entry: &mut Entry,
+        dbs: Option<&mut Databases>,
+        is_locked: impl Fn(u64) -> bool,
+        scan: &mut DemotionScan<'_>,
+    ) {
+        let Some((db, name, from)) = self.values.pop() else { return };
+        let (key, waiting_since) = (Key::new(&name), self.waiting_since.take());
+        let Some(mut entry) = dbs.and_then(|dbs| dbs.get_mut(db).find_to_move(&key)) else {
+            return;
+        };
+        let is_long = moves_by_nodes(&entry, scan.tier);
+        let nodes = movable_nodes(&mut entry).filter(|_| is_long);
+        let next = if let Some(nodes) = nodes {
+            scan.visit_nodes(&name, nodes, from)
+        } else if is_locked(key.hash) && (is_long || may_be_offloaded(&entry)) {
+            // One value can hold most of the memory, and each read of a cold node offloads it.
+            let since = waiting_since.unwrap_or_else(Instant::now);
+            scan.is_waiting = since.elapsed() < WAIT_MAX;
+            scan.has_skipped |= !scan.is_waiting;
+            self.waiting_since = scan.is_waiting.then_some(since);
+            scan.is_waiting.then_some(from)
+        } else {
+            None
+        };
+        self.values.extend(next.map(|next| (db, name, next)));
+    }
+}
+
+impl DemotionScan<'_> {
+    /// Visits some nodes, starting at `from`. Returns where to continue, if anywhere.
+    fn visit_nodes(
+        &mut self,
+        key: &[u8],
+        nodes: &mut dyn TieredNodes,
         from: NodePosition,
     ) -> Option<NodePosition> {
         let unloads = if self.is_forced { Unloads::All } else { Unloads::ByClock };
         let mut step = NodeStep::new(self.tier, self.batch.as_deref_mut(), unloads, STEP_NODES);
-        let next = movable_nodes(entry)?.scan(from, &mut step);
+        let next = nodes.scan(from, &mut step);
         self.eligible_bytes += step.eligible_bytes;
         self.demoted_bytes += step.demoted_bytes;
         if let (Some(batch), Some(first)) = (step.batch, step.first_written) {
-            batch.node_runs.push(NodeRun { key: entry.key_bytes().into(), first });
+            batch.node_runs.push(NodeRun { key: key.into(), first });
         }
         next
     }
@@ -131,9 +190,6 @@ impl ShardData {
     /// Frees the nodes of a run that are written and still idle. The scan finds any that this
     /// misses, for example after a `RENAME`.
     pub fn unload_nodes(&mut self, tier: &Tier, key: &Key<'_>, run: &NodeRun) {
-        if self.locked.contains(key.hash) {
-            return;
-        }
         let has_stored_nodes = |entry: &Entry| entry.obj().is_some_and(Obj::has_stored_nodes);
         self.update_entry(key, has_stored_nodes, |entry| {
             let mut step =
@@ -182,6 +238,14 @@ pub(super) fn moves_by_nodes(entry: &Entry, tier: &Tier) -> bool {
                 || tier.demotes_all() && nodes.node_count() >= TEST_NODES_MIN
         }
     }
+}
+
+/// Returns `true` if the entry of a locked key may be the placeholder of a list or a stream that an
+/// offloaded command has taken.
+pub(super) fn may_be_offloaded(entry: &Entry) -> bool {
+    entry
+        .obj()
+        .is_some_and(|obj| matches!(obj, Obj::List(_) | Obj::Stream(_)) && obj.element_count() == 0)
 }
 
 /// Returns the nodes of a value, unless a rollback may need them.

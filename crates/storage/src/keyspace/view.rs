@@ -366,7 +366,8 @@ impl<'a> Keyspace<'a> {
         let found = self.find_live(key, true).map(|found| unsafe { found.extend_lifetime() });
         let Some(found) = found else {
             stats.keyspace_misses.add(1);
-            if notify {
+            // An offloaded command has already looked up its keys for the cost estimate.
+            if notify && !self.store.is_scratch() {
                 self.notify(NotifyClass::KEY_MISS, "keymiss", key);
             }
             return None;

@@ -6,6 +6,7 @@
 use std::any::Any;
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use ahash::AHasher;
@@ -28,18 +29,27 @@ enum HandleState {
 
 /// The handles of all written records. Its lock is taken before that of a handle.
 #[derive(Debug, Default)]
-pub struct NodeIndex(Mutex<HashMap<Location, Weak<NodeHandle>, BuildHasherDefault<AHasher>>>);
+pub struct NodeIndex {
+    handles: Mutex<HashMap<Location, Weak<NodeHandle>, BuildHasherDefault<AHasher>>>,
+    has_been_used: AtomicBool,
+}
 
 impl NodeIndex {
     /// Returns the number of records.
     pub fn count(&self) -> usize {
-        self.0.lock().len()
+        self.handles.lock().len()
+    }
+
+    /// Returns `true` if any node has been stored since startup.
+    #[inline]
+    pub fn has_been_used(&self) -> bool {
+        self.has_been_used.load(Ordering::Relaxed)
     }
 
     /// Returns `true` if a handle owns the record at `old`. If `new` is given, the handle then owns
     /// that record instead.
     pub fn move_record(&self, old: Location, new: Option<Location>) -> bool {
-        let mut handles = self.0.lock();
+        let mut handles = self.handles.lock();
         let handle = handles.get(&old).and_then(Weak::upgrade);
         if let (Some(handle), Some(new)) = (&handle, new) {
             handles.remove(&old);
@@ -57,7 +67,8 @@ impl NodeIndex {
         location: Location,
         blocks: &RestoredBlocks,
     ) -> Option<Arc<NodeHandle>> {
-        let mut handles = self.0.lock();
+        let mut handles = self.handles.lock();
+        self.has_been_used.store(true, Ordering::Relaxed);
         // A copy of a value shares its records.
         handles.get(&location).and_then(Weak::upgrade).or_else(|| {
             let state = blocks.adopt(location).then_some(HandleState::Written(location))?;
@@ -71,12 +82,13 @@ impl NodeIndex {
 impl NodeHandle {
     /// Creates the handle of a record that is about to be written.
     pub(crate) fn new() -> Arc<Self> {
+        Tier::installed().nodes.has_been_used.store(true, Ordering::Relaxed);
         Arc::new(Self(Mutex::new(HandleState::Writing)))
     }
 
     /// Ends the write, and takes ownership of its record. `None` means that it has failed.
     pub(crate) fn finish_write(self: &Arc<Self>, location: Option<Location>) {
-        let mut handles = Tier::installed().nodes.0.lock();
+        let mut handles = Tier::installed().nodes.handles.lock();
         handles.extend(location.map(|location| (location, Arc::downgrade(self))));
         *self.0.lock() = location.map_or(HandleState::Failed, HandleState::Written);
     }
@@ -94,7 +106,7 @@ impl NodeHandle {
 impl Drop for NodeHandle {
     fn drop(&mut self) {
         if let HandleState::Written(location) = *self.0.get_mut() {
-            let (tier, mut handles) = (Tier::installed(), Tier::installed().nodes.0.lock());
+            let (tier, mut handles) = (Tier::installed(), Tier::installed().nodes.handles.lock());
             // `adopt` may have replaced the entry.
             if handles.get(&location).is_some_and(|handle| handle.strong_count() == 0) {
                 handles.remove(&location);

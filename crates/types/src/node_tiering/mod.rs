@@ -70,6 +70,9 @@ pub trait NodeScan {
         encode: &dyn Fn(&mut Vec<u8>),
     ) -> Option<Arc<dyn NodeRecord>>;
 
+    /// Reports a node whose write has not ended.
+    fn skip_unwritten(&mut self, _heap_bytes: usize) {}
+
     /// Offers the loaded copy of a written node. Returns `true` to free it. Each access to the node
     /// clears `is_idle`.
     fn unload(&mut self, heap_bytes: usize, is_idle: &mut bool) -> bool;

@@ -101,7 +101,8 @@ impl<N: NodeCodec, M> StoredNode<N, M> {
             RecordState::Written if scan.unload(heap_bytes, self.is_idle.get_mut()) => {
                 drop(self.take());
             }
-            RecordState::Written | RecordState::Writing => {}
+            RecordState::Written => {}
+            RecordState::Writing => scan.skip_unwritten(heap_bytes),
         }
         None
     }
