@@ -37,7 +37,7 @@ fn compress_with<const N: usize>(input: &[u8], out: &mut Vec<u8>, end_max: usize
     let shift = 32 - N.trailing_zeros();
     // Stores the position plus one, so that zero means empty.
     let mut table = [0u32; N];
-    let (mut at, mut literals) = (0, 0);
+    let (mut at, mut literals, mut last_gain) = (0, 0, 0);
     while let Some(&[a, b, c]) = input.get(at..at + MATCH_MIN) {
         let hash = u32::from_le_bytes([a, b, c, 0]).wrapping_mul(0x9E37_79B1) >> shift;
         let candidate = std::mem::replace(&mut table[hash as usize], at as u32 + 1) as usize;
@@ -46,8 +46,8 @@ fn compress_with<const N: usize>(input: &[u8], out: &mut Vec<u8>, end_max: usize
             || distance > DISTANCE_MAX
             || input[candidate - 1..][..MATCH_MIN] != [a, b, c]
         {
-            // Skip ahead faster after a long run without a match.
-            at += 1 + (at - literals) / 128;
+            // Skip ahead faster after a long run without a gain.
+            at += 1 + (at - last_gain) / 64;
             if out.len() + at.min(input.len()) - literals > end_max {
                 return false;
             }
@@ -59,6 +59,10 @@ fn compress_with<const N: usize>(input: &[u8], out: &mut Vec<u8>, end_max: usize
         write_match(distance - 1, len - 2, out);
         at += len;
         literals = at;
+        // Random text has many matches of the minimum length, and they save nothing.
+        if len > MATCH_MIN {
+            last_gain = at;
+        }
     }
     write_literals(&input[literals..], out);
     out.len() <= end_max
