@@ -59,8 +59,8 @@ pub struct Persistence {
     pub saves: SaveTracker,
     pub loading: LoadStatus,
     pub aof: Aof,
-    /// The dump or the AOF base is a primary's snapshot that may not load with default settings.
-    /// The cron replaces it, and retries until that succeeds.
+    /// The dump or the AOF base is a primary's snapshot that may not load with default settings,
+    /// or the AOF lacks changes. The cron replaces it, and retries until that succeeds.
     needs_file_rewrite: AtomicBool,
     /// The RDB file that the shutdown has saved. Writes stay paused afterwards.
     final_save: Mutex<Option<PathBuf>>,

@@ -8,7 +8,7 @@ use tsubame_storage::oplog::PendingWrites;
 
 use crate::logging::{self, Role};
 use crate::persistence::Persistence;
-use crate::persistence::aof::rewrite::start_rewrite;
+use crate::persistence::aof::rewrite::rewrite_after_promotion;
 use crate::server::Server;
 use crate::server::replication::ReplId;
 use crate::session::Message;
@@ -39,10 +39,7 @@ pub fn become_primary(server: &Server, log: &mut PendingWrites) -> bool {
         if let Some(reason) = blocker {
             tracing::warn!("Becoming a primary by request although {reason}");
         }
-        if halt.is_some_and(|halt| halt.has_diverged) && server.config.appendonly.get() {
-            // The data set has changes that the AOF lacks.
-            let _ = start_rewrite(server);
-        }
+        rewrite_after_promotion(server, halt.is_some_and(|halt| halt.has_diverged));
         record_repl_id_in_aof(server);
         server.config.replicaof.store(None);
         set_role(server, Role::Primary);

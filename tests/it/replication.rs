@@ -34,6 +34,26 @@ fn hello_reports_the_role() {
 }
 
 #[test]
+fn promoted_replica_keeps_its_local_writes_in_the_aof() {
+    let options = ["--appendonly", "yes", "--replica-read-only", "no"];
+    let (primary, mut replica) = (start("1"), Server::start(&options));
+    replicaof(&replica, &primary);
+    wait_for(&replica, &primary);
+    let client = &mut replica.client();
+    let is_rewriting = |client: &mut Client| {
+        ["aof_rewrite_in_progress", "aof_rewrite_scheduled"].map(|it| info(client, it))
+            != ["0", "0"]
+    };
+    wait_until("the AOF has its base", || !is_rewriting(client));
+    assert_eq!(client.call(&["SET", "local", "1"]).to_string(), "+OK");
+    assert_eq!(client.call(&["REPLICAOF", "NO", "ONE"]).to_string(), "+OK");
+    wait_until("the rewrite ends", || !is_rewriting(client));
+    replica.kill();
+    replica.start_again(&options);
+    assert_eq!(replica.client().call(&["EXISTS", "local"]).to_string(), ":1");
+}
+
+#[test]
 fn debug_change_repl_id_forces_a_full_sync() {
     let (primary, replica) = (start("1"), start("1"));
     replicaof(&replica, &primary);

@@ -166,6 +166,18 @@ pub fn start_rewrite(server: &Server) -> Result<RewriteStart, InProgress> {
     Ok(start)
 }
 
+/// Rewrites the AOF of a promoted replica if it may lack changes: the writes of the replica's own
+/// clients, or others if `has_diverged`. The cron retries until a rewrite succeeds.
+pub fn rewrite_after_promotion(server: &Server, has_diverged: bool) {
+    let persistence = Persistence::of(server);
+    let is_incomplete =
+        has_diverged || persistence.may_have_unlogged_writes.load(Ordering::Relaxed);
+    if is_incomplete && server.config.appendonly.get() {
+        persistence.needs_file_rewrite.store(true, Ordering::Relaxed);
+        let _ = start_rewrite(server);
+    }
+}
+
 /// Starts a rewrite if the AOF has grown past its threshold. Called by the cron of worker 0.
 pub fn check_auto_rewrite(server: &Server) {
     let (config, aof) = (&server.config, &Persistence::of(server).aof);
@@ -180,7 +192,7 @@ pub fn check_auto_rewrite(server: &Server) {
         }
     }
     if !aof.has_base() || Persistence::of(server).needs_file_rewrite.load(Ordering::Relaxed) {
-        // Enabling the AOF failed earlier, so retry.
+        // An earlier attempt has failed or could not start.
         let _ = start_rewrite(server);
         return;
     }
@@ -208,6 +220,10 @@ fn run(server: &Arc<Server>) {
     };
     let pid = std::process::id();
     tracing::info!("Background append only file rewriting started by a thread of process {pid}");
+    // A request that arrives during the rewrite needs another one.
+    let (is_required, is_on) =
+        (&Persistence::of(server).needs_file_rewrite, &server.config.appendonly);
+    let was_required = is_on.get() && is_required.swap(false, Ordering::Relaxed);
     let result = rewrite(server, &handle, is_rdb);
     match &result {
         Ok(()) => tracing::info!("Background AOF rewrite finished successfully"),
@@ -217,8 +233,8 @@ fn run(server: &Arc<Server>) {
         }
         Err(error) => tracing::warn!("Background AOF rewrite terminated with error: {error}"),
     }
-    if result.is_ok() && server.config.appendonly.get() {
-        Persistence::of(server).needs_file_rewrite.store(false, Ordering::Relaxed);
+    if was_required && !(result.is_ok() && is_on.get()) {
+        is_required.store(true, Ordering::Relaxed);
     }
     rewrites.record_result(result.is_ok());
 }
