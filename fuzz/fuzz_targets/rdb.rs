@@ -30,8 +30,16 @@ fuzz_target!(|input: (u8, &[u8])| {
 
 fn check_file(file: &[u8]) {
     let mut parser = Parser::new(file).without_checksum().accepting_newer();
+    if file.len().is_multiple_of(2) {
+        parser = parser.splitting_long_values();
+    }
     loop {
         match parser.next() {
+            Ok(Item::Key(record)) if parser.is_split(&record) => {
+                if parser.decode_split(&record, &LIMITS(), |_, _| true).is_err() {
+                    break;
+                }
+            }
             Ok(Item::Key(record)) => _ = record.decode(&LIMITS(), 1000),
             Ok(Item::End) | Err(_) => break,
             Ok(_) => {}

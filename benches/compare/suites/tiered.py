@@ -22,6 +22,7 @@ VALUE_BYTES = 1024
 RECORD_BYTES = 1072
 DEPTH = 16
 SECONDS = 2
+WARMUP_ROUNDS = 3
 TIMEOUT_SECONDS = 600
 KVROCKS_BLOBS = ("--rocksdb.enable_blob_files", "yes", "--rocksdb.min_blob_size", 512,
                  "--rocksdb.block_size", 4096)
@@ -186,7 +187,10 @@ class TieredBench:
         with running([self.tiered, self.session.tsubame.with_options(name=UNTIERED)]) as servers:
             for server in servers:
                 self.fill(server)
-                send_load(server, 0)
+                # A value stays in memory only after its second read, and the fill leaves work for
+                # defragmentation.
+                for _ in range(WARMUP_ROUNDS):
+                    send_load(server, 0)
             for cell in filter(self.session.wants, HOT):
                 self.session.alternate(cell, servers, lambda server: generators.rates(
                     [server], lambda: send_load(server, HOT[cell])))

@@ -123,7 +123,7 @@ fn make_entry(
         }
         4 => {
             let mut stream = Stream::default();
-            let node_limits = StreamNodeLimits { bytes: 300, entries: 6 };
+            let node_limits = StreamNodeLimits { bytes: 300, entries: limits.zset.entries.min(6) };
             for (name, value, number) in elements {
                 let now_ms = number.abs() as u64 >> 8;
                 let id = stream.entries.next_id(now_ms).expect("IDs are not exhausted");
@@ -169,8 +169,9 @@ proptest! {
         values in vec((text(), value(), proptest::option::of(0u64..1 << 62)), 0..6),
         format in 0usize..4,
         compress in any::<bool>(),
-        entries_max in 1usize..40,
+        entries_max in prop_oneof![1usize..3, 1usize..40],
         step in prop_oneof![1usize..50, 1000usize..100_000],
+        splits in any::<bool>(),
     ) {
         let (encoder, limits) = (Encoder { format: FORMATS[format], compress }, limits(entries_max));
         let entries: Vec<Entry> = values
@@ -179,6 +180,9 @@ proptest! {
             .collect();
         let bytes = [&encode_file(encoder, &entries)[..], b"rest"].concat();
         let mut parser = Parser::new(SlowReader(&bytes, step));
+        if splits {
+            parser = parser.splitting_long_values();
+        }
         let mut found = Vec::new();
         loop {
             match parser.next().expect("the file is valid") {
@@ -188,9 +192,11 @@ proptest! {
                 Item::ResizeDb { keys, expires } => prop_assert_eq!((keys, expires), (entries.len() as u64, 1)),
                 Item::Key(record) => {
                     prop_assert_eq!(record.usage, Some(Usage::Idle(70)));
-                    let Ok(Decoded::Entry(entry)) = record.decode(&limits, 0) else {
-                        panic!("{record:?}");
+                    let decoded = match parser.is_split(&record) {
+                        true => parser.decode_split(&record, &limits, |_, _| true),
+                        false => record.decode(&limits, 0).map(Some),
                     };
+                    let Ok(Some(Decoded::Entry(entry))) = decoded else { panic!("{record:?}") };
                     prop_assert_eq!(&record.key().expect("the key is valid")[..], entry.key_bytes());
                     found.push(entry);
                 }
