@@ -32,11 +32,13 @@
 //! - `Obj` is initialised if and only if the `OBJECT` flag is set.
 #![expect(unsafe_code, reason = "manual memory layout")]
 
+mod key_ref;
 mod residency;
+#[cfg(test)]
+mod tests;
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error, realloc};
-use std::marker::PhantomData;
-use std::mem::{self, ManuallyDrop};
+use std::mem::{self};
 use std::ptr::{self, NonNull};
 
 use tsubame_base::protocol::parse_i64;
@@ -44,11 +46,11 @@ use tsubame_base::shared_bytes::{LONG_BYTES, write_at};
 use tsubame_base::sys::defrag::Defrag;
 use tsubame_base::sys::size_class;
 use tsubame_types::snapshot::IncrementalSnapshot;
-use tsubame_types::table::{Pointer, Ref, RefMut, prefetch_line};
+use tsubame_types::table::{Pointer, RefMut, prefetch_line};
 
+pub use self::key_ref::KeyRef;
 pub(super) use self::residency::Residency;
 use super::obj::{Obj, ObjType, Typed, WrongType};
-use super::str_ref::StrRef;
 
 const OBJECT: u8 = 1;
 const INTEGER: u8 = 2;
@@ -616,109 +618,6 @@ impl Entry {
     }
 }
 
-/// A borrowed entry. References obtained from it live as long as the borrow of its table.
-#[derive(Clone, Copy)]
-pub struct KeyRef<'a>(NonNull<u8>, PhantomData<&'a Entry>);
-
-impl<'a> KeyRef<'a> {
-    fn entry(self) -> ManuallyDrop<Entry> {
-        ManuallyDrop::new(Entry(self.0))
-    }
-
-    #[inline]
-    pub fn value(self) -> ValueRef<'a> {
-        // SAFETY: the value is owned by the entry's allocation, which lives for 'a.
-        unsafe { mem::transmute::<ValueRef<'_>, ValueRef<'a>>(self.entry().value()) }
-    }
-
-    pub fn key_bytes(self) -> &'a [u8] {
-        // SAFETY: the key is in the entry's allocation, which lives for 'a.
-        unsafe { mem::transmute::<&[u8], &'a [u8]>(self.entry().key_bytes()) }
-    }
-
-    pub fn obj(self) -> Option<&'a Obj> {
-        // SAFETY: the object is in the entry's allocation, which lives for 'a.
-        unsafe { mem::transmute::<Option<&Obj>, Option<&'a Obj>>(self.entry().obj()) }
-    }
-
-    /// Returns the value if it is a string.
-    #[inline]
-    pub fn string(self) -> Result<StrRef<'a>, WrongType> {
-        StrRef::try_from(self)
-    }
-
-    /// Returns the value if it is a collection of type `T`.
-    #[inline]
-    pub fn typed<T: Typed>(self) -> Result<&'a T, WrongType> {
-        self.obj().and_then(T::of).ok_or_else(|| self.entry().wrong_type())
-    }
-
-    /// Returns `true` if the value is on the SSD tier, and therefore cannot be accessed.
-    pub fn is_stub(self) -> bool {
-        self.entry().is_stub()
-    }
-
-    /// Returns a copy of a stub, which keeps its record readable.
-    pub fn copy_of_stub(self) -> Option<Entry> {
-        self.entry().copy_of_stub()
-    }
-
-    pub fn kind(self) -> ObjType {
-        self.entry().kind()
-    }
-
-    pub fn expires_at_ms(self) -> Option<u64> {
-        self.entry().expires_at_ms()
-    }
-
-    pub fn access(self) -> u32 {
-        self.entry().access()
-    }
-
-    pub fn is_raw_encoded(self) -> bool {
-        self.entry().is_raw_encoded()
-    }
-
-    /// Calls [`Entry::record_access`] through a shared reference.
-    ///
-    /// # Safety
-    /// The caller must have exclusive access to the entry's keyspace, so that the header is not
-    /// read concurrently.
-    #[inline]
-    pub(super) unsafe fn record_access(self, update: impl FnOnce(u32) -> u32) {
-        self.entry().record_access(update);
-    }
-
-    /// Returns the size of the entry's allocation in bytes.
-    pub fn size(self) -> usize {
-        self.entry().size()
-    }
-
-    pub fn duplicate(self, key: &[u8], expiry: Option<u64>) -> Entry {
-        self.entry().duplicate(key, expiry)
-    }
-
-    /// Returns the same reference with an unbounded lifetime.
-    ///
-    /// # Safety
-    /// The caller must tie the result to a borrow of the table that holds the entry.
-    pub(super) unsafe fn extend_lifetime<'b>(self) -> KeyRef<'b> {
-        KeyRef(self.0, PhantomData)
-    }
-}
-
-impl<'a> From<Ref<'a, Entry>> for KeyRef<'a> {
-    fn from(guard: Ref<'a, Entry>) -> Self {
-        Self(guard.0, PhantomData)
-    }
-}
-
-impl<'a> From<&'a Entry> for KeyRef<'a> {
-    fn from(entry: &'a Entry) -> Self {
-        Self(entry.0, PhantomData)
-    }
-}
-
 /// Converts an entry guard into a reference to its object that lives as long as the table borrow.
 pub(super) fn into_obj_mut<'a>(mut guard: RefMut<'a, Entry>) -> Option<&'a mut Obj> {
     let obj: Option<&mut Obj> = guard.obj_mut();
@@ -844,95 +743,4 @@ fn allocate(size: usize) -> NonNull<u8> {
     // SAFETY: `size` includes the header, so it is not zero.
     let raw = unsafe { alloc(layout(size)) };
     NonNull::new(raw).unwrap_or_else(|| handle_alloc_error(layout(size)))
-}
-
-#[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    fn text(entry: &Entry) -> Vec<u8> {
-        match entry.value() {
-            ValueRef::Bytes(bytes) => bytes.to_vec(),
-            ValueRef::Int(int) => int.to_string().into_bytes(),
-            ValueRef::Obj(_) => panic!("a string was expected"),
-        }
-    }
-
-    #[test]
-    fn typical_entry_takes_56_bytes() {
-        assert!(Entry::string(&[b'k'; 16], &[b'v'; 32], None).size() <= 56);
-        assert!(Entry::string(&[b'k'; 16], &[b'v'; 32], Some(1)).size() <= 64);
-        assert!(Entry::string(&[b'k'; 16], b"123456789", None).size() <= 32);
-    }
-
-    #[derive(Debug, Clone)]
-    enum Op {
-        Set(Vec<u8>),
-        Text(Vec<u8>),
-        Int(i64),
-        SetExpiry(Option<u64>),
-        Append(Vec<u8>),
-        SetByte(usize, u8),
-        Truncate(usize),
-        Rename(Vec<u8>),
-        Access(u32),
-    }
-
-    fn op() -> impl Strategy<Value = Op> {
-        let bytes = || proptest::collection::vec(any::<u8>(), 0..300);
-        prop_oneof![
-            bytes().prop_map(Op::Set),
-            bytes().prop_map(Op::Text),
-            any::<i64>().prop_map(Op::Int),
-            (-200i64..200).prop_map(Op::Int),
-            proptest::option::of(any::<u64>()).prop_map(Op::SetExpiry),
-            bytes().prop_map(Op::Append),
-            (0usize..300, any::<u8>()).prop_map(|(at, byte)| Op::SetByte(at, byte)),
-            (0usize..300).prop_map(Op::Truncate),
-            bytes().prop_map(Op::Rename),
-            (0u32..1 << 24).prop_map(Op::Access),
-        ]
-    }
-
-    proptest! {
-        /// After any sequence of operations, an entry matches a model made of plain variables.
-        #[test]
-        fn entry_matches_a_reference_model(ops in proptest::collection::vec(op(), 0..30)) {
-            let (mut key, mut value) = (b"key".to_vec(), b"value".to_vec());
-            let (mut expiry, mut access) = (None, 0);
-            let mut entry = Entry::string(&key, &value, None);
-            for op in ops {
-                match op {
-                    Op::Set(bytes) => { entry.set_string(&bytes); value = bytes; }
-                    Op::Text(bytes) => { entry.set_text(&bytes); value = bytes; }
-                    Op::Int(int) => { entry.set_int(int); value = int.to_string().into_bytes(); }
-                    Op::SetExpiry(at) => { entry.set_expiry(at); expiry = at; }
-                    Op::Append(bytes) => {
-                        entry.write_at(value.len(), &bytes);
-                        value.extend_from_slice(&bytes);
-                    }
-                    Op::SetByte(at, byte) => {
-                        entry.modify_bytes(at + 1, |bytes| bytes[at] = byte);
-                        value.resize(value.len().max(at + 1), 0);
-                        value[at] = byte;
-                    }
-                    Op::Truncate(len) => {
-                        entry.modify_buffer(|bytes| bytes.truncate(len));
-                        value.truncate(len);
-                    }
-                    Op::Rename(bytes) => { entry = entry.renamed(&bytes); key = bytes; }
-                    Op::Access(bits) => { entry.set_access(bits); access = bits; }
-                }
-                prop_assert_eq!(entry.key_bytes(), &key[..]);
-                prop_assert_eq!(text(&entry), value.clone());
-                prop_assert_eq!(entry.expires_at_ms(), expiry);
-                prop_assert_eq!(entry.access(), access);
-            }
-            let copy = entry.duplicate(b"other", None);
-            prop_assert_eq!(text(&copy), value);
-            prop_assert_eq!(copy.expires_at_ms(), None);
-        }
-    }
 }

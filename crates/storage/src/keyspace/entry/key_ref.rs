@@ -1,0 +1,114 @@
+//! A reference to an entry in a table.
+
+use std::marker::PhantomData;
+use std::mem::{self, ManuallyDrop};
+use std::ptr::NonNull;
+
+use tsubame_types::table::Ref;
+
+use super::{Entry, ValueRef};
+use crate::keyspace::obj::{Obj, ObjType, Typed, WrongType};
+use crate::keyspace::str_ref::StrRef;
+
+/// A borrowed entry. References obtained from it live as long as the borrow of its table.
+#[derive(Clone, Copy)]
+pub struct KeyRef<'a>(NonNull<u8>, PhantomData<&'a Entry>);
+
+impl<'a> KeyRef<'a> {
+    fn entry(self) -> ManuallyDrop<Entry> {
+        ManuallyDrop::new(Entry(self.0))
+    }
+
+    #[inline]
+    pub fn value(self) -> ValueRef<'a> {
+        // SAFETY: the value is owned by the entry's allocation, which lives for 'a.
+        unsafe { mem::transmute::<ValueRef<'_>, ValueRef<'a>>(self.entry().value()) }
+    }
+
+    pub fn key_bytes(self) -> &'a [u8] {
+        // SAFETY: the key is in the entry's allocation, which lives for 'a.
+        unsafe { mem::transmute::<&[u8], &'a [u8]>(self.entry().key_bytes()) }
+    }
+
+    pub fn obj(self) -> Option<&'a Obj> {
+        // SAFETY: the object is in the entry's allocation, which lives for 'a.
+        unsafe { mem::transmute::<Option<&Obj>, Option<&'a Obj>>(self.entry().obj()) }
+    }
+
+    /// Returns the value if it is a string.
+    #[inline]
+    pub fn string(self) -> Result<StrRef<'a>, WrongType> {
+        StrRef::try_from(self)
+    }
+
+    /// Returns the value if it is a collection of type `T`.
+    #[inline]
+    pub fn typed<T: Typed>(self) -> Result<&'a T, WrongType> {
+        self.obj().and_then(T::of).ok_or_else(|| self.entry().wrong_type())
+    }
+
+    /// Returns `true` if the value is on the SSD tier, and therefore cannot be accessed.
+    pub fn is_stub(self) -> bool {
+        self.entry().is_stub()
+    }
+
+    /// Returns a copy of a stub, which keeps its record readable.
+    pub fn copy_of_stub(self) -> Option<Entry> {
+        self.entry().copy_of_stub()
+    }
+
+    pub fn kind(self) -> ObjType {
+        self.entry().kind()
+    }
+
+    pub fn expires_at_ms(self) -> Option<u64> {
+        self.entry().expires_at_ms()
+    }
+
+    pub fn access(self) -> u32 {
+        self.entry().access()
+    }
+
+    pub fn is_raw_encoded(self) -> bool {
+        self.entry().is_raw_encoded()
+    }
+
+    /// Calls [`Entry::record_access`] through a shared reference.
+    ///
+    /// # Safety
+    /// The caller must have exclusive access to the entry's keyspace, so that the header is not
+    /// read concurrently.
+    #[inline]
+    pub(in crate::keyspace) unsafe fn record_access(self, update: impl FnOnce(u32) -> u32) {
+        self.entry().record_access(update);
+    }
+
+    /// Returns the size of the entry's allocation in bytes.
+    pub fn size(self) -> usize {
+        self.entry().size()
+    }
+
+    pub fn duplicate(self, key: &[u8], expiry: Option<u64>) -> Entry {
+        self.entry().duplicate(key, expiry)
+    }
+
+    /// Returns the same reference with an unbounded lifetime.
+    ///
+    /// # Safety
+    /// The caller must tie the result to a borrow of the table that holds the entry.
+    pub(in crate::keyspace) unsafe fn extend_lifetime<'b>(self) -> KeyRef<'b> {
+        KeyRef(self.0, PhantomData)
+    }
+}
+
+impl<'a> From<Ref<'a, Entry>> for KeyRef<'a> {
+    fn from(guard: Ref<'a, Entry>) -> Self {
+        Self(guard.0, PhantomData)
+    }
+}
+
+impl<'a> From<&'a Entry> for KeyRef<'a> {
+    fn from(entry: &'a Entry) -> Self {
+        Self(entry.0, PhantomData)
+    }
+}

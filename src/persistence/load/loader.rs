@@ -1,0 +1,354 @@
+//! Reads the items of an RDB stream, and dispatches its records to the workers.
+
+use std::io::Read;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, channel};
+use std::time::Duration;
+
+use tsubame_base::sys::unix_ms;
+use tsubame_blocklog::RestoredBlocks;
+use tsubame_cluster::nodes_conf::{OPEN_SLOTS_AUX_FIELD, OpenSlot, decode_open_slots};
+use tsubame_cluster::{NodeId, SLOTS};
+use tsubame_config::Config;
+use tsubame_scripting::functions::{FunctionEngine, Registry};
+use tsubame_storage::keyspace::FromConfig;
+use tsubame_storage::rdb::{Item, Parser, RdbError, Record};
+use tsubame_types::Limits;
+
+use super::batch::{Batch, DecoderPool, LoadContext};
+use super::{
+    LoadError, LoadMode, LoadOptions, LoadStats, LogPosition, RdbInfo, StagedLoad, receive,
+    replace_all, run_exclusive,
+};
+use crate::persistence::Persistence;
+use crate::persistence::checkpoint::STUBS_AUX_FIELD;
+use crate::server::Server;
+use crate::server::slot_migrations::{MigrationState, RedisImport, SlotRanges};
+use crate::tiering::LoadDemoter;
+
+/// A batch is dispatched when it reaches either of these limits.
+const BATCH_RECORDS: usize = 256;
+const BATCH_BYTES: usize = 128 * 1024;
+
+/// The maximum number of batches in flight, per worker.
+const BATCHES_PER_WORKER: usize = 8;
+
+/// Records of at least this size are decoded on separate threads, so that they do not stall a
+/// worker's clients.
+const LARGE_RECORD_BYTES: usize = 64 * 1024;
+
+/// The minimum serialized size of a key: type, name and value.
+const KEY_BYTES_MIN: u64 = 3;
+
+/// The time limit for a library's top-level code. It is generous because the source server has
+/// already accepted the library.
+const LIBRARY_LOAD_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Splits the stream into batches of records and dispatches them to the workers.
+pub(super) struct Loader<'a> {
+    pub(super) server: &'a Server,
+    context: Arc<LoadContext>,
+    batch: Batch,
+    batch_bytes: usize,
+    next_worker: usize,
+    /// The number of dispatched batches that have not reported a result.
+    in_flight: usize,
+    results: Receiver<Result<LoadStats, LoadError>>,
+    pub(super) stats: LoadStats,
+    open_slots: Vec<OpenSlot>,
+    importing: Vec<(NodeId, SlotRanges)>,
+    /// The libraries loaded so far, and the Lua engine that ran them. The engine is created on
+    /// first use.
+    libraries: Registry,
+    engine: Option<FunctionEngine>,
+    /// Whether to resume the operation log at the position that the stream records.
+    pub(super) may_resume_log: bool,
+    /// Set by [`verify`]: the size of the largest record to decode. Nothing is inserted.
+    pub(super) dry_run: Option<usize>,
+    /// Set by [`load_checkpoint`].
+    pub(super) blocks: Option<Arc<RestoredBlocks>>,
+}
+
+impl<'a> Loader<'a> {
+    pub(super) fn new(server: &'a Server, options: LoadOptions) -> Self {
+        let (done, results) = channel();
+        let expiry_cutoff_ms = if options.drop_expired { unix_ms() } else { 0 };
+        let limits = Limits::from_config(&server.config);
+        let logs_key_names = !server.config.hide_user_data_from_log.get();
+        let propagates_expired = AtomicBool::new(false);
+        let context = Arc::new(LoadContext {
+            options,
+            limits,
+            expiry_cutoff_ms,
+            propagates_expired,
+            logs_key_names,
+        });
+        let batch = Batch::new(context.clone(), done);
+
+        Self {
+            server,
+            context,
+            batch,
+            batch_bytes: 0,
+            next_worker: 0,
+            in_flight: 0,
+            results,
+            stats: LoadStats::default(),
+            open_slots: Vec::new(),
+            importing: Vec::new(),
+            libraries: Registry::default(),
+            engine: None,
+            may_resume_log: false,
+            dry_run: None,
+            blocks: None,
+        }
+    }
+
+    pub(super) fn read<R: Read>(
+        &mut self,
+        parser: &mut Parser<R>,
+        decoders: &mut DecoderPool<'_, '_>,
+    ) -> Result<(), LoadError> {
+        loop {
+            let item = parser.next().map_err(|error| match error {
+                RdbError::Checksum { .. } => LoadError::Checksum(error),
+                error => LoadError::Corrupt { error, at: parser.position() },
+            })?;
+            if self.may_resume_log && !matches!(item, Item::Aux { .. }) {
+                // The aux fields come first, so the position is known by now.
+                self.may_resume_log = false;
+                self.resume_log()?;
+            }
+            match item {
+                Item::Key(record) if parser.is_split(&record) => self.add_split(&record, parser)?,
+                Item::Key(record) => self.add(record, decoders)?,
+                Item::SelectDb(number) => {
+                    self.dispatch_batch()?;
+                    let store = &self.server.engine.store;
+                    let db = i64::try_from(number).ok().and_then(|number| store.select_db(number));
+                    self.batch.db = db.ok_or(LoadError::Databases(store.databases()))?;
+                    self.batch.keys_per_table = 0;
+                }
+                Item::Aux { name, value } => {
+                    log_aux_field(&name, &value);
+                    self.stats.log.apply_aux_field(&name, &value);
+                    if name == RedisImport::AUX_FIELD
+                        && let Some(import) = RedisImport::parse(&value)
+                        && import.state == MigrationState::OnPrimary
+                    {
+                        self.importing.push((import.name, import.ranges));
+                    }
+                    if name == STUBS_AUX_FIELD.as_bytes() {
+                        self.dispatch_batch()?;
+                        self.batch.blocks = self.blocks.take_if(|_| value == b"1");
+                    }
+                    if name == OPEN_SLOTS_AUX_FIELD.as_bytes() {
+                        self.open_slots = decode_open_slots(&String::from_utf8_lossy(&value));
+                    }
+                }
+                Item::Function(code) => self.add_library(&code)?,
+                Item::ModuleAux { module, is_empty } => self.skip_module_aux(module, is_empty)?,
+                Item::SlotImport { job, ranges } => {
+                    let slot = |slot| u16::try_from(slot).ok().filter(|slot| *slot < SLOTS);
+                    let range = |(first, last)| Some((slot(first)?, slot(last)?));
+                    let ranges = ranges.into_iter().map(range).collect::<Option<_>>();
+                    self.importing.extend(NodeId::parse(&job).zip(ranges));
+                }
+                Item::ResizeDb { keys, expires } => {
+                    self.dispatch_batch()?;
+                    self.batch.keys_per_table =
+                        self.expected_keys_per_table(keys.saturating_sub(expires));
+                }
+                Item::SlotInfo { .. } => {}
+                Item::End => return Ok(()),
+            }
+            Persistence::of(self.server).loading.bytes.store(parser.position(), Ordering::Relaxed);
+        }
+    }
+
+    /// Skips an aux record of a module. Dropping real data requires `rdb-skip-module-aux`.
+    fn skip_module_aux(&self, module: String, is_empty: bool) -> Result<(), LoadError> {
+        if is_empty {
+            tracing::info!("Skipping an empty aux record of module type '{module}'");
+        } else if self.server.config.rdb_skip_module_aux.get() {
+            tracing::warn!("Discarding data of module type '{module}': rdb-skip-module-aux is set");
+        } else {
+            return Err(LoadError::ModuleAux(module));
+        }
+        Ok(())
+    }
+
+    /// Returns the number of keys to preallocate per table. The declared count is capped by the
+    /// number of keys that fit in the stream.
+    fn expected_keys_per_table(&self, keys: u64) -> usize {
+        let store = &self.server.engine.store;
+        let keys = keys.min(self.context.options.bytes_total / KEY_BYTES_MIN);
+        keys as usize / store.table_count()
+    }
+
+    /// Loads a function library. In merge mode it becomes visible immediately.
+    fn add_library(&mut self, code: &[u8]) -> Result<(), LoadError> {
+        let scripting = &self.server.scripting;
+        let engine = self.engine.get_or_insert_with(|| scripting.new_engine());
+        let LoadMode::Merge { overwrite } = self.context.options.mode else {
+            self.libraries =
+                self.libraries.with_source(engine, code, LIBRARY_LOAD_TIMEOUT, false)?;
+            return Ok(());
+        };
+        let current = scripting.functions.get();
+        let library = current.with_source(engine, code, LIBRARY_LOAD_TIMEOUT, overwrite)?;
+        run_exclusive(self.server, move |executor| {
+            executor.server.scripting.functions.replace(library);
+        })
+    }
+
+    /// Resumes the operation log at the snapshot's replication position, if it has one.
+    fn resume_log(&self) -> Result<(), LoadError> {
+        let LogPosition { id: Some(id), offset: Some(offset), db } = self.stats.log else {
+            return Ok(());
+        };
+        self.context.propagates_expired.store(true, Ordering::Relaxed);
+        run_exclusive(self.server, move |executor| {
+            executor.server.clone().resume_log(&mut executor.effects.log, id, offset, db);
+        })
+    }
+
+    fn add(&mut self, record: Record, decoders: &mut DecoderPool<'_, '_>) -> Result<(), LoadError> {
+        if let Some(decoded_bytes_max) = self.dry_run {
+            // A module's value is rejected at its first bytes, whatever its size.
+            if record.len() <= decoded_bytes_max || record.type_name() == "module" {
+                let decoded = record.decode(&self.context.limits, 0);
+                decoded.map_err(|error| self.context.record_error(&record, error))?;
+            }
+            return Ok(());
+        }
+        apply_load_delay(&self.server.config);
+        if record.len() >= LARGE_RECORD_BYTES {
+            let worker = self.choose_worker()?;
+            decoders.decode(self.batch.new_sibling(), record, worker);
+            return Ok(());
+        }
+        self.batch_bytes += record.len();
+        self.batch.records.push(record);
+        let is_full = self.batch.records.len() >= BATCH_RECORDS || self.batch_bytes >= BATCH_BYTES;
+        if is_full { self.dispatch_batch() } else { Ok(()) }
+    }
+
+    /// Adds a long list or stream. It is decoded on this thread as it arrives, so that its nodes can
+    /// move to tiered storage.
+    fn add_split<R: Read>(
+        &mut self,
+        record: &Record,
+        parser: &mut Parser<R>,
+    ) -> Result<(), LoadError> {
+        let (server, context) = (self.server, self.context.clone());
+        if self.dry_run.is_some() || self.batch.skip_if_expired(record)? {
+            let skipped = parser.skip_split(record);
+            return skipped.map_err(|error| LoadError::Corrupt { error, at: parser.position() });
+        }
+        apply_load_delay(&server.config);
+        let mut demoter = LoadDemoter::new(server);
+        let decoded = parser.decode_split(record, &context.limits, |nodes, bytes| {
+            demoter.on_node(nodes, bytes);
+            Persistence::of(server).loading.add_loaded_bytes(bytes as u64);
+            !server.is_stopping()
+        });
+        let decoded = decoded.map_err(|error| match error {
+            RdbError::Truncated | RdbError::Io(_) => {
+                LoadError::Corrupt { error, at: parser.position() }
+            }
+            error => context.record_error(record, error),
+        })?;
+        self.batch.add_decoded(record, decoded.ok_or(LoadError::ShuttingDown)?)?;
+        self.dispatch_batch()
+    }
+
+    /// Sends the current batch to a worker. Blocks while too many batches are in flight.
+    pub(super) fn dispatch_batch(&mut self) -> Result<(), LoadError> {
+        if self.dry_run.is_some() {
+            return Ok(());
+        }
+        let worker = self.choose_worker()?;
+        let next = self.batch.new_sibling();
+        std::mem::replace(&mut self.batch, next).post(self.server, worker);
+        self.batch_bytes = 0;
+        Ok(())
+    }
+
+    /// Returns the worker for the next batch, round-robin. Blocks while too many batches are in
+    /// flight.
+    fn choose_worker(&mut self) -> Result<usize, LoadError> {
+        if self
+            .context
+            .options
+            .link_generation
+            .is_some_and(|link| !self.server.replication.is_current(link))
+        {
+            return Err(LoadError::Cancelled);
+        }
+        while self.in_flight >= BATCHES_PER_WORKER * self.server.worker_count() {
+            self.wait_for_batch()?;
+        }
+        self.in_flight += 1;
+        self.next_worker = (self.next_worker + 1) % self.server.worker_count();
+        Ok(self.next_worker)
+    }
+
+    fn wait_for_batch(&mut self) -> Result<(), LoadError> {
+        let batch = receive(self.server, &self.results)?;
+        self.in_flight -= 1;
+        let batch = batch?;
+        self.stats.keys += batch.keys;
+        self.stats.expired += batch.expired;
+        self.stats.expired_hashes += batch.expired_hashes;
+        self.stats.empty += batch.empty;
+        Ok(())
+    }
+
+    /// Waits for all batches. After an error, drops the staged data.
+    pub(super) fn finish(
+        mut self,
+        mut result: Result<(), LoadError>,
+    ) -> Result<StagedLoad, LoadError> {
+        while self.in_flight > 0 {
+            match self.wait_for_batch() {
+                Err(LoadError::ShuttingDown) => return Err(LoadError::ShuttingDown),
+                batch => result = result.and(batch),
+            }
+        }
+        let options = self.context.options;
+        if result.is_err() && options.mode == LoadMode::Replace {
+            replace_all(self.server, false, options.link_generation, Registry::default(), |_| {})?;
+        }
+        let Self { stats, open_slots, importing, libraries, .. } = self;
+        let info = RdbInfo { log: stats.log, open_slots, importing };
+        result.map(|()| StagedLoad { stats, options, info, libraries })
+    }
+}
+
+/// Logs the aux fields that describe the origin of the file.
+fn log_aux_field(name: &[u8], value: &[u8]) {
+    let text = String::from_utf8_lossy(value);
+    match name {
+        b"redis-ver" => tracing::info!("Loading RDB produced by Redis version {text}"),
+        b"valkey-ver" => tracing::info!("Loading RDB produced by Valkey version {text}"),
+        b"ctime" => {
+            let age_s = text.parse::<u64>().ok().map(|at| (unix_ms() / 1000).saturating_sub(at));
+            tracing::info!("RDB age {} seconds", age_s.unwrap_or_default());
+        }
+        _ => {}
+    }
+}
+
+/// Applies `key-load-delay`, which slows loading for tests. A negative value `-n` sleeps 1 µs for
+/// one in `n` keys on average.
+fn apply_load_delay(config: &Config) {
+    let micros = match config.key_load_delay.get() {
+        0 => return,
+        keys @ ..0 if rand::random_range(0..keys.unsigned_abs()) != 0 => return,
+        ..0 => 1,
+        micros => micros.unsigned_abs(),
+    };
+    std::thread::sleep(Duration::from_micros(micros));
+}
