@@ -35,7 +35,7 @@ fn check_file(file: &[u8]) {
     }
     loop {
         match parser.next() {
-            Ok(Item::Key(record)) if parser.is_split(&record) => {
+            Ok(Item::Key(record)) if parser.is_split() => {
                 if parser.decode_split(&record, &LIMITS(), |_, _| true).is_err() {
                     break;
                 }

@@ -243,12 +243,36 @@ pub(super) fn finish_nested(
 ) {
     let total_bytes = client.cold_reads.as_ref().map_or(0, |reads| reads.fetches.total_bytes());
     if total_bytes > TRANSACTION_BYTES {
-        let mut ks = executor.keyspace(client.db);
-        for key in command.keys(args).unwrap_or_default() {
-            let key = Key::new(args.at(key.index));
-            if ks.is_latched(&key) {
-                ks.unload_value(&key);
-            }
+        for_each_latched_key(executor, client, (command, args), Keyspace::unload_value);
+    }
+}
+
+/// Like [`finish_nested`], for the nodes of lists and streams. `read_bytes` is the size of the nodes
+/// that the whole server has read during the command.
+#[cold]
+pub(super) fn finish_node_reads(
+    executor: &mut Executor,
+    client: &Client,
+    (command, args): (&Command, &Args<'_>),
+    read_bytes: u64,
+) {
+    executor.transaction.attempt.read_node_bytes += read_bytes;
+    if executor.transaction.attempt.read_node_bytes > TRANSACTION_BYTES as u64 {
+        for_each_latched_key(executor, client, (command, args), Keyspace::unload_nodes);
+    }
+}
+
+fn for_each_latched_key<'a>(
+    executor: &'a mut Executor,
+    client: &Client,
+    (command, args): (&Command, &Args<'_>),
+    visit: fn(&mut Keyspace<'a>, &Key<'_>),
+) {
+    let mut ks = executor.keyspace(client.db);
+    for key in command.keys(args).unwrap_or_default() {
+        let key = Key::new(args.at(key.index));
+        if ks.is_latched(&key) {
+            visit(&mut ks, &key);
         }
     }
 }

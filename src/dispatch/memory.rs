@@ -17,9 +17,11 @@ use tsubame_base::sys::lazy_free::{FreeSequence, LARGE_BYTES};
 use tsubame_base::sys::{CapacityCheck, temporary};
 use tsubame_config::MaxmemoryPolicy;
 use tsubame_storage::keyspace::{
-    CandidateState, Entry, EvictableCounts, EvictionCandidate, EvictionPool, Obj, Promotion,
+    CandidateState, ColdBytes, Entry, EvictableCounts, EvictionCandidate, EvictionPool, Obj,
+    Promotion,
 };
 use tsubame_types::node_tiering::TieredNodes;
+use tsubame_types::snapshot::IncrementalSnapshot;
 
 use super::demotion::DemotionOutlook;
 use super::executor::Executor;
@@ -492,8 +494,12 @@ impl Executor {
         if let Some(entry) = entry {
             if let Some(tiering) = &server.tiering {
                 let nodes = entry.obj().and_then(Obj::tiered_nodes);
-                let record_bytes = entry.record().map_or(0, |record| record.size())
-                    + nodes.map_or(0, TieredNodes::stored_bytes);
+                let node_bytes = nodes.map_or(0, TieredNodes::stored_bytes);
+                if let Some(sink) = entry.obj().and_then(IncrementalSnapshot::snapshot_sink) {
+                    // The nodes keep their space until the snapshot has read them.
+                    sink.hold(Box::new(ColdBytes::new(node_bytes)));
+                }
+                let record_bytes = entry.record().map_or(node_bytes, |record| record.size());
                 tiering.record_eviction((entry.size() + bytes) as u64, record_bytes as u64);
             }
             self.free_evicted(entry, is_large);

@@ -53,7 +53,8 @@ fn call_or_offload(
     out: &mut Vec<u8>,
     origin: Origin,
 ) -> Result<(), LockConflict> {
-    let mut was_cold = false;
+    let (mut was_cold, tier) = (false, executor.server.engine.store.tier);
+    let node_bytes_before = tier.map(|tier| tier.stats.read_node_bytes.get());
     loop {
         executor.transaction.attempt.can_offload = executor.can_become_long();
         match call::call(executor, client, command, args, out, origin) {
@@ -74,8 +75,14 @@ fn call_or_offload(
             }
         }
     }
-    if executor.effects.cold_values.failure.is_some() {
-        return Err(LockConflict::Keys);
+    if let Some((tier, before)) = tier.zip(node_bytes_before) {
+        if executor.effects.cold_values.failure.is_some() {
+            return Err(LockConflict::Keys);
+        }
+        let read_bytes = tier.stats.read_node_bytes.get() - before;
+        if read_bytes > 0 {
+            cold_values::finish_node_reads(executor, client, (command, args), read_bytes);
+        }
     }
     if was_cold {
         cold_values::finish_nested(executor, client, command, args);

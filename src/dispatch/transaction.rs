@@ -87,6 +87,8 @@ pub(super) struct Attempt {
     pub is_committing: bool,
     /// The running command may report that it is expensive.
     pub can_offload: bool,
+    /// About the size of the cold nodes that its commands have read.
+    pub read_node_bytes: u64,
     /// The conflict that stopped a nested command.
     pub conflict: Option<LockConflict>,
     /// The script and key count of the running command of an `EXEC`.

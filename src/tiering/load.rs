@@ -12,9 +12,8 @@ use crate::dispatch::demotion_target_bytes;
 use crate::server::Server;
 use crate::server::tiering::{DeviceStatus, WriteJob, WriteOrigin};
 
-/// The memory in use is checked whenever the value has grown by this much of the stream. The stream
-/// may be compressed.
-const CHECK_BYTES: usize = 32 << 10;
+/// The memory in use is checked whenever the value has grown by this much.
+const CHECK_BYTES: usize = 128 << 10;
 
 /// How often the memory accounting is corrected.
 const CORRECTION_AGE_MS: u64 = 2;
@@ -27,24 +26,25 @@ pub struct LoadDemoter<'a> {
     server: &'a Server,
     /// The nodes before this position have been offered.
     position: NodePosition,
-    unchecked_bytes: usize,
+    /// The size of the value at the last check.
+    checked_bytes: usize,
 }
 
 impl<'a> LoadDemoter<'a> {
     pub fn new(server: &'a Server) -> Self {
-        Self { server, position: 0, unchecked_bytes: 0 }
+        Self { server, position: 0, checked_bytes: 0 }
     }
 
-    /// Call this after each node, which took `bytes` of the stream. If memory is short, it writes
-    /// the nodes so far, and blocks until they are freed.
+    /// Call this after each node, with the size of all nodes so far. If memory is short, it writes
+    /// them, and blocks until they are freed.
     pub fn on_node(&mut self, nodes: &mut dyn TieredNodes, bytes: usize) {
-        self.unchecked_bytes += bytes;
         let (server, max) = (self.server, self.server.config.maxmemory.get());
-        let Some(tiering) = server.tiering.as_ref().filter(|_| self.unchecked_bytes >= CHECK_BYTES)
-        else {
+        let Some(tiering) = &server.tiering else { return };
+        // A smaller value takes less memory if it moves as a whole.
+        if bytes <= tiering.tier.value_bytes_max() || bytes - self.checked_bytes < CHECK_BYTES {
             return;
-        };
-        self.unchecked_bytes = 0;
+        }
+        self.checked_bytes = bytes;
         server.memory.accounting.correct_if_older(CORRECTION_AGE_MS);
         let is_short = max > 0 && server.memory_above(0) > demotion_target_bytes(max);
         let is_usable = || tiering.status() == DeviceStatus::Ok && !server.is_stopping();

@@ -65,6 +65,9 @@ pub trait SnapshotSink: Send + Sync {
     /// Called when the value has moved to `key`.
     fn on_rename(&self, key: &[u8]);
 
+    /// Keeps `guard` until the copy has ended.
+    fn hold(&self, _guard: Box<dyn Send>) {}
+
     /// Takes ownership of a value that the keyspace has dropped. `bytes` is its approximate memory
     /// usage.
     fn take_ownership(&self, value: Box<dyn IncrementalSnapshot + Send>, bytes: usize);

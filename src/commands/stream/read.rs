@@ -304,13 +304,19 @@ impl<'a> ReadRequest<'a> {
             let key = cx.ks.key(name);
             // A group advances each time that its stream is named.
             let repeats = *occurrences.entry(name).and_modify(|count| *count += 1).or_insert(1);
-            let after = |entries: &Entries, id: StreamId, count, loader: &mut NodeLoader| {
-                let range = (id.next().unwrap_or(StreamId::MAX), StreamId::MAX);
-                entries.load_range(range, count, ReadOrder::Sequential, loader)
+            let after = |entries: &Entries, id: StreamId, count: usize, loader: &mut NodeLoader| {
+                let from = id.next().unwrap_or(StreamId::MAX);
+                let count = match self.bytes_max {
+                    usize::MAX => count,
+                    max => count.min(entries.count_to_exceed(from, max) + 1),
+                };
+                entries.load_range((from, StreamId::MAX), count, ReadOrder::Sequential, loader)
             };
             let Some(reader) = self.reader else {
                 let stream = cx.ks.peek(&key).and_then(|found| found.obj()).and_then(Stream::of);
-                if let (Some(stream), Position::After(id)) = (stream, position) {
+                if let (Some(stream), Position::After(id)) = (stream, position)
+                    && *id < StreamId::MAX
+                {
                     after(&stream.entries, *id, count, loader)?;
                 }
                 continue;

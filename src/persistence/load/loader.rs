@@ -121,7 +121,7 @@ impl<'a> Loader<'a> {
                 self.resume_log()?;
             }
             match item {
-                Item::Key(record) if parser.is_split(&record) => self.add_split(&record, parser)?,
+                Item::Key(record) if parser.is_split() => self.add_split(&record, parser)?,
                 Item::Key(record) => self.add(record, decoders)?,
                 Item::SelectDb(number) => {
                     self.dispatch_batch()?;
@@ -242,17 +242,20 @@ impl<'a> Loader<'a> {
         record: &Record,
         parser: &mut Parser<R>,
     ) -> Result<(), LoadError> {
-        let (server, context) = (self.server, self.context.clone());
-        if self.dry_run.is_some() || self.batch.skip_if_expired(record)? {
-            let skipped = parser.skip_split(record);
-            return skipped.map_err(|error| LoadError::Corrupt { error, at: parser.position() });
+        let (server, context, dry_run) = (self.server, self.context.clone(), self.dry_run);
+        let skip = |parser: &mut Parser<R>| {
+            parser.skip_split().map_err(|error| LoadError::Corrupt { error, at: parser.position() })
+        };
+        if dry_run.is_none() && self.batch.skip_if_expired(record)? {
+            return skip(parser);
         }
-        apply_load_delay(&server.config);
         let mut demoter = LoadDemoter::new(server);
-        let decoded = parser.decode_split(record, &context.limits, |nodes, bytes| {
-            demoter.on_node(nodes, bytes);
-            Persistence::of(server).loading.add_loaded_bytes(bytes as u64);
-            !server.is_stopping()
+        let decoded = parser.decode_split(record, &context.limits, |nodes, bytes| match dry_run {
+            Some(decoded_bytes_max) => bytes <= decoded_bytes_max,
+            None => {
+                demoter.on_node(nodes, bytes);
+                !server.is_stopping()
+            }
         });
         let decoded = decoded.map_err(|error| match error {
             RdbError::Truncated | RdbError::Io(_) => {
@@ -260,6 +263,10 @@ impl<'a> Loader<'a> {
             }
             error => context.record_error(record, error),
         })?;
+        if dry_run.is_some() {
+            return skip(parser);
+        }
+        apply_load_delay(&server.config);
         self.batch.add_decoded(record, decoded.ok_or(LoadError::ShuttingDown)?)?;
         self.dispatch_batch()
     }

@@ -32,6 +32,7 @@ pub(super) struct LargeValue {
     state: Mutex<CopyState>,
     /// Held by the worker that is advancing the copy.
     copy_lock: Mutex<()>,
+    guard: Mutex<Option<Box<dyn Send>>>,
 }
 
 struct CopyState {
@@ -85,8 +86,16 @@ impl LargeValue {
         let state = Mutex::new(CopyState { key, bytes, cold, owned_value: None });
         let mut queue = copier.shared.large_values.queue.lock();
         let seq = copier.shared.large_values.next_seq.fetch_add(1, Ordering::Relaxed) as u64;
-        let large =
-            Self { seq, db, encoder: parts, shared, sender, state, copy_lock: Mutex::new(()) };
+        let large = Self {
+            seq,
+            db,
+            encoder: parts,
+            shared,
+            sender,
+            state,
+            copy_lock: Mutex::new(()),
+            guard: Mutex::new(None),
+        };
         let large = Arc::new(large);
         queue.push_back(large.clone());
         drop(queue);
@@ -148,6 +157,10 @@ impl SnapshotSink for LargeValue {
 
     fn on_rename(&self, key: &[u8]) {
         self.state.lock().key = key.into();
+    }
+
+    fn hold(&self, guard: Box<dyn Send>) {
+        *self.guard.lock() = Some(guard);
     }
 
     fn take_ownership(&self, value: Box<dyn IncrementalSnapshot + Send>, bytes: usize) {

@@ -273,6 +273,7 @@ impl EntrySink for Copier {
                     cold: Mutex::default(),
                     key: Mutex::new(entry.key_bytes().into()),
                     detached: Mutex::new(None),
+                    guard: Mutex::new(None),
                     temporary: TemporaryMemory::default(),
                 });
                 self.large_values.lock().push_back(large.clone());
@@ -305,6 +306,7 @@ struct LargeValue {
     key: Mutex<Box<[u8]>>,
     /// The value, once it has been deleted from the keyspace.
     detached: Mutex<Option<Box<dyn IncrementalSnapshot + Send>>>,
+    guard: Mutex<Option<Box<dyn Send>>>,
     /// Keeps the deleted value and an unfinished `RESTORE` payload from causing eviction.
     temporary: TemporaryMemory,
 }
@@ -356,6 +358,10 @@ impl SnapshotSink for LargeValue {
 
     fn on_rename(&self, key: &[u8]) {
         *self.key.lock() = key.into();
+    }
+
+    fn hold(&self, guard: Box<dyn Send>) {
+        *self.guard.lock() = Some(guard);
     }
 
     fn take_ownership(&self, value: Box<dyn IncrementalSnapshot + Send>, bytes: usize) {

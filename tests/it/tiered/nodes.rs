@@ -115,6 +115,42 @@ fn defragmentation_moves_the_nodes_of_renamed_and_copied_values() {
 }
 
 #[test]
+fn lists_below_the_size_limit_move_as_a_whole_after_a_load() {
+    // The limit is 256 KiB for this device. Each list has 17 nodes.
+    let options = limited_options("256mb", &[]);
+    let mut server = Server::start(&options);
+    let push = |list| [vec!["RPUSH".into(), format!("l{list}")], vec![element(list); 68]].concat();
+    for_each_key(&mut server.client(), 0..100, push);
+    run_all(&mut server.client(), &["SAVE"]);
+    server.restart(&options);
+    assert_eq!(info(&server, "tiered_stored_nodes"), 0);
+    assert!(info(&server, "tiered_cold_keys") > 50);
+}
+
+#[test]
+fn ends_of_idle_lists_leave_memory() {
+    // The limit is 32 KiB for this device. The ends of all lists take more than `maxmemory`.
+    let server = start_limited("32mb", &[]);
+    let push = |list| [vec!["RPUSH".into(), format!("l{list}")], vec![element(list); 24]].concat();
+    let replies = for_each_key(&mut server.client(), 0..300, push);
+    assert!(replies.iter().all(|reply| reply.to_string() == ":24"));
+    assert_eq!(call(&mut server.client(), "RPUSH l0 x"), ":25");
+}
+
+#[test]
+fn eviction_from_a_full_device_waits_for_the_snapshot_of_evicted_lists() {
+    let server = start_limited("20mb", &["--maxmemory-policy", "allkeys-lru"]);
+    let client = &mut server.client();
+    let push = |list| [vec!["RPUSH".into(), format!("l{list}")], vec![element(list); 100]].concat();
+    let mut push_all = |lists: Range<usize>| lists.for_each(|it| _ = client.call(&push(it)));
+    push_all(0..130);
+    assert!(info(&server, "evicted_keys") > 0);
+    run_all(&mut server.client(), &["CONFIG SET rdb-key-save-delay 30000", "BGSAVE"]);
+    let [evicted] = growth(&server, ["evicted_keys"], || push_all(130..145));
+    assert!(evicted < 40, "{evicted}");
+}
+
+#[test]
 fn commands_read_only_the_nodes_that_they_need() {
     let server = start_with_cold_nodes();
     let client = &mut server.client();
@@ -155,6 +191,9 @@ fn search_of_a_list_larger_than_memory_loads_only_the_matches() {
         assert!(call(client, &line).starts_with("-OOM the values"), "{line}");
     }
     assert_bounded(&server);
+    let script = "for i = 0, 11999, 100 do redis.call('LRANGE', KEYS[1], i, i + 99) end return 1";
+    assert_eq!(call(client, &format!("EVAL 1 {LIST} | {script}")), ":1");
+    assert_peak_below(&server, 20 << 20);
 }
 
 #[test]

@@ -10,7 +10,7 @@ use tsubame_blocklog::Location;
 use super::demotion::demotable_bytes;
 use super::entry::Residency;
 use super::key::{Key, KeyId};
-use super::node_demotion::{demote_nodes, movable_nodes, moves_by_nodes};
+use super::node_demotion::{demote_nodes, movable_nodes, moves_by_nodes, unload_all_nodes};
 use super::view::Keyspace;
 use super::write_batch::WriteBatch;
 use crate::rdb::tier_value;
@@ -123,6 +123,14 @@ impl Keyspace<'_> {
             }
         }
         self.effects.cold_values.to_unload = marked;
+    }
+
+    /// Frees the nodes of a list or a stream that the tier has copies of.
+    pub fn unload_nodes(&mut self, key: &Key<'_>) {
+        let (Some(tier), db) = (self.store.tier, self.db) else { return };
+        if let Some(mut entry) = self.db_for_key_mut(db, key).find_to_move(key) {
+            unload_all_nodes(tier, &mut entry);
+        }
     }
 
     /// Frees the value of a key if the tier has a copy of it. With `tiered-storage-demote-all`, a

@@ -102,7 +102,7 @@ impl ClockHand {
                     }
                     let is_locked = !locked.is_empty() && locked.contains(entry.hash());
                     if moves_by_nodes(entry, scan.tier) || is_locked && may_be_offloaded(entry) {
-                        self.long_values.push(number, entry.key_bytes());
+                        self.long_values.push(number, entry);
                     } else if !is_locked {
                         scan.visit(entry);
                     }

@@ -15,9 +15,6 @@ use super::shard_data::ShardData;
 use super::write_batch::{NodeRun, WriteBatch};
 use crate::tier::Tier;
 
-/// This many nodes at each end stay in memory, because most commands access the ends.
-const KEPT_NODES: usize = 2;
-
 /// A smaller node would free little more than its handle takes.
 const NODE_BYTES_MIN: usize = 512;
 
@@ -39,6 +36,8 @@ struct NodeStep<'a> {
     /// Receives the nodes that need a write. `None` if none must be written.
     batch: Option<&'a mut WriteBatch>,
     unloads: Unloads,
+    /// Whether the nodes at the ends stay resident.
+    keeps_ends: bool,
     remaining_nodes: usize,
     first_written: Option<NodePosition>,
     eligible_bytes: u64,
@@ -66,6 +65,7 @@ impl<'a> NodeStep<'a> {
             tier,
             batch,
             unloads,
+            keeps_ends: !tier.demotes_all(),
             remaining_nodes: nodes,
             first_written: None,
             eligible_bytes,
@@ -75,10 +75,6 @@ impl<'a> NodeStep<'a> {
 }
 
 impl NodeScan for NodeStep<'_> {
-    fn kept_nodes(&self) -> usize {
-        if self.tier.demotes_all() { 0 } else { KEPT_NODES }
-    }
-
     fn should_visit(&mut self) -> bool {
         let has_room = self.batch.as_ref().is_none_or(|batch| batch.bytes() < WriteBatch::BYTES);
         let has_budget = self.remaining_nodes > 0;
@@ -89,11 +85,16 @@ impl NodeScan for NodeStep<'_> {
     fn write(
         &mut self,
         position: NodePosition,
+        is_at_end: bool,
         heap_bytes: usize,
         encode: &dyn Fn(&mut Vec<u8>),
     ) -> Option<Arc<dyn NodeRecord>> {
         let (batch, bytes_max) = (self.batch.as_mut()?, self.tier.value_bytes_max());
         if heap_bytes > bytes_max || heap_bytes < NODE_BYTES_MIN && !self.tier.demotes_all() {
+            return None;
+        }
+        if is_at_end && self.keeps_ends {
+            self.eligible_bytes += heap_bytes as u64;
             return None;
         }
         let handle = batch.add_node(encode, bytes_max)?;
@@ -121,10 +122,19 @@ impl NodeScan for NodeStep<'_> {
 /// The values of a bucket whose nodes the hand has yet to visit.
 #[derive(Debug, Default)]
 pub(super) struct LongValueQueue {
-    /// Their databases, keys and next positions. The current one is last.
-    values: Vec<(u16, Box<[u8]>, NodePosition)>,
+    /// The current one is last.
+    values: Vec<LongValue>,
     /// When the current value was first found in use.
     waiting_since: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct LongValue {
+    db: u16,
+    key: Box<[u8]>,
+    next: NodePosition,
+    /// The key has not been accessed for a whole revolution.
+    is_idle: bool,
 }
 
 impl LongValueQueue {
@@ -132,8 +142,9 @@ impl LongValueQueue {
         self.values.is_empty()
     }
 
-    pub(super) fn push(&mut self, db: u16, key: &[u8]) {
-        self.values.push((db, key.into(), 0));
+    pub(super) fn push(&mut self, db: u16, entry: &mut Entry) {
+        let (key, is_idle) = (entry.key_bytes().into(), entry.mark_idle());
+        self.values.push(LongValue { db, key, next: 0, is_idle });
     }
 
     /// Visits some nodes of the current value. `is_locked` tests the hash of a key.
@@ -143,44 +154,44 @@ impl LongValueQueue {
         is_locked: impl Fn(u64) -> bool,
         scan: &mut DemotionScan<'_>,
     ) {
-        let Some((db, name, from)) = self.values.pop() else { return };
-        let (key, waiting_since) = (Key::new(&name), self.waiting_since.take());
-        let Some(mut entry) = dbs.and_then(|dbs| dbs.get_mut(db).find_to_move(&key)) else {
+        let Some(value) = self.values.pop() else { return };
+        let (key, waiting_since) = (Key::new(&value.key), self.waiting_since.take());
+        let Some(mut entry) = dbs.and_then(|dbs| dbs.get_mut(value.db).find_to_move(&key)) else {
             return;
         };
         let is_long = moves_by_nodes(&entry, scan.tier);
         let nodes = movable_nodes(&mut entry).filter(|_| is_long);
         let next = if let Some(nodes) = nodes {
-            scan.visit_nodes(&name, nodes, from)
+            scan.visit_nodes(&value, nodes)
         } else if is_locked(key.hash) && (is_long || may_be_offloaded(&entry)) {
             // One value can hold most of the memory, and each read of a cold node offloads it.
             let since = waiting_since.unwrap_or_else(Instant::now);
             scan.is_waiting = since.elapsed() < WAIT_MAX;
             scan.has_skipped |= !scan.is_waiting;
             self.waiting_since = scan.is_waiting.then_some(since);
-            scan.is_waiting.then_some(from)
+            scan.is_waiting.then_some(value.next)
         } else {
             None
         };
-        self.values.extend(next.map(|next| (db, name, next)));
+        self.values.extend(next.map(|next| LongValue { next, ..value }));
     }
 }
 
 impl DemotionScan<'_> {
-    /// Visits some nodes, starting at `from`. Returns where to continue, if anywhere.
+    /// Visits the next nodes of a value. Returns where to continue, if anywhere.
     fn visit_nodes(
         &mut self,
-        key: &[u8],
+        value: &LongValue,
         nodes: &mut dyn TieredNodes,
-        from: NodePosition,
     ) -> Option<NodePosition> {
         let unloads = if self.is_forced { Unloads::All } else { Unloads::ByClock };
         let mut step = NodeStep::new(self.tier, self.batch.as_deref_mut(), unloads, STEP_NODES);
-        let next = nodes.scan(from, &mut step);
+        step.keeps_ends &= !value.is_idle && !self.is_forced;
+        let next = nodes.scan(value.next, &mut step);
         self.eligible_bytes += step.eligible_bytes;
         self.demoted_bytes += step.demoted_bytes;
         if let (Some(batch), Some(first)) = (step.batch, step.first_written) {
-            batch.node_runs.push(NodeRun { key: key.into(), first });
+            batch.node_runs.push(NodeRun { key: value.key.clone(), first });
         }
         next
     }
@@ -221,6 +232,13 @@ pub fn demote_nodes(
             Some(next) if should_continue => from = next,
             _ => return first_written,
         }
+    }
+}
+
+/// Frees the loaded copies of all written nodes. Unlike a write, this is safe during a transaction.
+pub(super) fn unload_all_nodes(tier: &Tier, entry: &mut Entry) {
+    if let Some(nodes) = entry.obj_mut_unchanged().and_then(Obj::tiered_nodes_mut) {
+        nodes.scan(0, &mut NodeStep::new(tier, None, Unloads::All, usize::MAX));
     }
 }
 

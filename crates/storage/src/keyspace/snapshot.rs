@@ -59,12 +59,18 @@ pub struct Block {
     pub cold_bytes: ColdBytes,
 }
 
-/// The size of the records of a block's stubs. The tier counts them as pinned until this is
+/// The size of the records that a snapshot needs, such as those of a block's stubs. The tier counts them as pinned until this is
 /// dropped.
 #[derive(Debug, Default)]
 pub struct ColdBytes(usize);
 
 impl ColdBytes {
+    pub fn new(bytes: usize) -> Self {
+        let mut pinned = Self(0);
+        pinned.add(bytes);
+        pinned
+    }
+
     pub fn get(&self) -> usize {
         self.0
     }

@@ -184,11 +184,11 @@ pub(super) fn decode_list_nodes(
     Ok(list)
 }
 
-/// Appends the next node of a `ListQuicklist2`.
+/// Appends the next node of a `ListQuicklist2`, and returns its size.
 pub(super) fn decode_list_node(
     reader: &mut Reader<'_>,
     list: &mut ListLoader,
-) -> Result<(), RdbError> {
+) -> Result<usize, RdbError> {
     let container = reader.length()?;
     let node = reader.string()?;
     match u8::try_from(container) {
@@ -196,7 +196,7 @@ pub(super) fn decode_list_node(
         Ok(NODE_PLAIN) if !node.is_empty() => list.append_plain(&node),
         _ => return Err(RdbError::Malformed("corrupt quicklist node")),
     }
-    Ok(())
+    Ok(node.len())
 }
 
 /// Reads and inserts `count` elements in groups. `read` prefetches each element's bucket, so that

@@ -41,8 +41,9 @@ impl LongValue {
         }
     }
 
-    /// Appends the next node in `reader`, which has the RDB format.
-    pub(super) fn decode_node(&mut self, reader: &mut Reader<'_>) -> Result<(), RdbError> {
+    /// Appends the next node in `reader`, which has the RDB format. Returns its size without
+    /// compression.
+    pub(super) fn decode_node(&mut self, reader: &mut Reader<'_>) -> Result<usize, RdbError> {
         match self {
             Self::List(list, _) => decode_list_node(reader, list),
             Self::Stream(stream, _) => stream::decode_node(reader, stream),

@@ -161,6 +161,8 @@ pub struct Parser<R> {
     splits_long_values: bool,
     /// The type of the split value that `scanner` is in, and its nodes that are yet to be scanned.
     split_value: Option<(RdbType, u64)>,
+    /// The parts of the last record that have not been returned: its nodes, and what follows them.
+    unread_parts: u64,
 }
 
 impl<R: Read> Parser<R> {
@@ -181,6 +183,7 @@ impl<R: Read> Parser<R> {
             accept_newer: false,
             splits_long_values: false,
             split_value: None,
+            unread_parts: 0,
         }
     }
 
@@ -198,46 +201,49 @@ impl<R: Read> Parser<R> {
     }
 
     /// Keeps a list or a stream with many nodes from being buffered as a whole. If
-    /// [`Parser::is_split`] holds for a record, it lacks its value, and the next call must be
+    /// [`Parser::is_split`] holds after a record, that lacks its value, and the next call must be
     /// [`Parser::decode_split`] or [`Parser::skip_split`].
     pub fn splitting_long_values(mut self) -> Self {
         self.splits_long_values = true;
         self
     }
 
+    /// Returns `true` if the record that was returned last is split.
     #[inline]
-    pub fn is_split(&self, record: &Record) -> bool {
-        self.splits_long_values && record.node_count().is_some()
+    pub fn is_split(&self) -> bool {
+        self.unread_parts > 0
     }
 
-    /// Reads and decodes the value of a split record. `on_node` receives the nodes so far and the
-    /// size of the last one. It can store them, and returns `false` to stop with `None`.
+    /// Reads and decodes the value of a split record. `on_node` receives the nodes so far, which it
+    /// can store, and their size without compression.
+    ///
+    /// If `on_node` returns `false`, the result is `None`. The next call must then be
+    /// [`Parser::skip_split`].
     pub fn decode_split(
         &mut self,
         record: &Record,
         limits: &Limits,
         mut on_node: impl FnMut(&mut dyn TieredNodes, usize) -> bool,
     ) -> Result<Option<Decoded>, RdbError> {
-        let mut value = LongValue::new(record.kind, limits.list);
-        for _ in 0..record.node_count().expect("the record is split") {
-            let node = self.next_bytes()?.ok_or(RdbError::Truncated)?;
-            value.decode_node(&mut Reader::new(&node))?;
-            let bytes = node.len();
-            // The node keeps its whole block allocated.
-            drop(node);
+        let (mut value, mut bytes) = (LongValue::new(record.kind, limits.list), 0);
+        while self.unread_parts > 1 {
+            bytes += value.decode_node(&mut Reader::new(&self.next_part()?))?;
             if !on_node(value.nodes(), bytes) {
                 return Ok(None);
             }
         }
-        let rest = self.next_bytes()?.ok_or(RdbError::Truncated)?;
-        let obj = value.finish(&mut Reader::new(&rest))?;
+        let obj = value.finish(&mut Reader::new(&self.next_part()?))?;
         Ok(Some(decode::finish_object(&record.key()?, obj, record.expires_at_ms)))
     }
 
-    /// Reads and discards the value of a split record.
-    pub fn skip_split(&mut self, record: &Record) -> Result<(), RdbError> {
-        (0..=record.node_count().expect("the record is split"))
-            .try_for_each(|_| self.next_bytes()?.map(drop).ok_or(RdbError::Truncated))
+    /// Reads and discards the rest of the value of a split record.
+    pub fn skip_split(&mut self) -> Result<(), RdbError> {
+        (0..self.unread_parts).try_for_each(|_| self.next_part().map(drop))
+    }
+
+    fn next_part(&mut self) -> Result<Bytes, RdbError> {
+        self.unread_parts -= 1;
+        self.next_bytes()?.ok_or(RdbError::Truncated)
     }
 
     /// Returns the RDB version and dialect. Reads the header on the first call.
@@ -278,7 +284,12 @@ impl<R: Read> Parser<R> {
         let (_, dialect) = self.version()?;
         let position = self.position;
         let Some(bytes) = self.next_bytes()? else { return Ok(Item::End) };
-        parse_item(bytes, dialect, self.checksum.as_ref()).inspect_err(|_| self.position = position)
+        let item = parse_item(bytes, dialect, self.checksum.as_ref());
+        let item = item.inspect_err(|_| self.position = position)?;
+        if let (Item::Key(record), true) = (&item, self.splits_long_values) {
+            self.unread_parts = record.node_count().map_or(0, |nodes| nodes.saturating_add(1));
+        }
+        Ok(item)
     }
 
     /// Returns the next item or part of a split value, or `None` at the end.

@@ -61,10 +61,12 @@ pub(super) fn decode(kind: RdbType, reader: &mut Reader<'_>) -> Result<Stream, R
     Ok(stream)
 }
 
-pub(super) fn decode_node(reader: &mut Reader<'_>, stream: &mut Stream) -> Result<(), RdbError> {
+/// Appends the next node, and returns its size.
+pub(super) fn decode_node(reader: &mut Reader<'_>, stream: &mut Stream) -> Result<usize, RdbError> {
     let first = read_raw_id(&mut Reader::new(&reader.string()?))?;
-    let is_valid = stream.entries.push_node(first, &reader.string()?);
-    if is_valid { Ok(()) } else { Err(RdbError::Malformed("corrupt stream node")) }
+    let node = reader.string()?;
+    let is_valid = stream.entries.push_node(first, &node);
+    if is_valid { Ok(node.len()) } else { Err(RdbError::Malformed("corrupt stream node")) }
 }
 
 /// Decodes the metadata, the groups and the producers of a stream that has all its nodes.

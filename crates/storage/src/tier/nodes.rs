@@ -138,7 +138,10 @@ impl NodeStore for Tier {
         }
         let pinned = records.iter().map(|record| NodeHandle::pin(*record)).collect();
         self.read_all(pinned, |index, _, record| match record {
-            Ok(record) => on_read(index, Ok(record.value())),
+            Ok(record) => {
+                self.stats.read_node_bytes.add(record.value().len() as u64);
+                on_read(index, Ok(record.value()));
+            }
             Err(error) => {
                 self.log_read_error(|| "a node of a list or a stream".to_owned(), &error);
                 on_read(index, Err(error.to_string().into()));

@@ -43,6 +43,8 @@ pub struct TierStats {
     pub snapshot_unpinned_bytes: SharedCounter,
     /// Records that were read.
     pub reads: SharedCounter,
+    /// The size of the records of nodes that were read.
+    pub read_node_bytes: SharedCounter,
     /// The part of `reads` during which a worker served no other client.
     pub blocking_reads: SharedCounter,
     pub read_errors: SharedCounter,

@@ -69,7 +69,8 @@ impl NodeLoader {
         if needed_len > 0 {
             let following = following.into_iter().take(READ_AHEAD_NODES).flatten();
             let is_small = |node: &&StoredNode<N, M>| node.bytes as usize <= BATCH_BYTES / 4;
-            nodes.extend(following.filter(|node| node.is_cold()).filter(is_small));
+            let following = following.filter(|node| node.is_cold()).filter(is_small);
+            nodes.extend(following.take_while(|node| self.reserve(node).is_ok()));
         }
         let mut done = 0;
         while done < nodes.len() {
@@ -133,9 +134,12 @@ impl NodeLoader {
     }
 
     fn reserve<N, M>(&mut self, node: &StoredNode<N, M>) -> Result<(), NodeError> {
-        self.loaded_bytes += node.bytes as usize;
-        let fits = !self.is_limited || self.loaded_bytes <= node.record.store().load_bytes_max();
-        if fits { Ok(()) } else { Err(NodeError::TooLarge) }
+        let total = self.loaded_bytes + node.bytes as usize;
+        if self.is_limited && total > node.record.store().load_bytes_max() {
+            return Err(NodeError::TooLarge);
+        }
+        self.loaded_bytes = total;
+        Ok(())
     }
 
     /// Returns a copy of each node. `nodes` must not be empty.

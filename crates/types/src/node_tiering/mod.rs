@@ -21,6 +21,9 @@ pub use self::loader::{NodeError, NodeLoader, ReadMode};
 pub use self::stored::ColdNode;
 pub(crate) use self::stored::{NodeCodec, StoredNode};
 
+/// The number of nodes at each end of a value that most commands access.
+pub const END_NODES: usize = 2;
+
 /// Identifies a node within its value: its index in a list, or its first ID in a stream.
 pub type NodePosition = u128;
 
@@ -55,17 +58,16 @@ pub trait NodeStore: Sync {
 
 /// Decides which nodes leave memory.
 pub trait NodeScan {
-    /// Returns the number of nodes at each end that are never visited.
-    fn kept_nodes(&self) -> usize;
-
     /// Called before each node. `false` ends the scan.
     fn should_visit(&mut self) -> bool;
 
     /// Offers a node without a record, which takes `heap_bytes`. Returns its future record if the
-    /// scan has serialized it with `encode`.
+    /// scan has serialized it with `encode`. `is_at_end` holds for the first and last
+    /// [`END_NODES`].
     fn write(
         &mut self,
         position: NodePosition,
+        is_at_end: bool,
         heap_bytes: usize,
         encode: &dyn Fn(&mut Vec<u8>),
     ) -> Option<Arc<dyn NodeRecord>>;
@@ -94,7 +96,8 @@ pub trait TieredNodes {
     fn load_all(&self, loader: &mut NodeLoader) -> Result<(), NodeError>;
 
     /// Offers the nodes from `from` on to `scan`. Returns the position at which the scan has
-    /// stopped, or `None` if it has reached the end. The value must not have an undo log.
+    /// stopped, or `None` if it has reached the end. If the value has an undo log, `scan` must
+    /// write nothing: a rollback changes the resident nodes.
     fn scan(&mut self, from: NodePosition, scan: &mut dyn NodeScan) -> Option<NodePosition>;
 
     /// Visits all nodes without reading any: a written node as its record and its metadata, and any

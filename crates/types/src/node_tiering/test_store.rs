@@ -44,20 +44,19 @@ impl NodeStore for MemoryStore {
 }
 
 /// Takes its decisions from the bits of a number. All bits set make every node cold.
-struct ArbitraryScan(u64);
+struct ArbitraryScan {
+    choices: u64,
+    may_write: bool,
+}
 
 impl ArbitraryScan {
     fn next(&mut self) -> bool {
-        self.0 = self.0.rotate_left(1);
-        self.0 & 1 == 1
+        self.choices = self.choices.rotate_left(1);
+        self.choices & 1 == 1
     }
 }
 
 impl NodeScan for ArbitraryScan {
-    fn kept_nodes(&self) -> usize {
-        0
-    }
-
     fn should_visit(&mut self) -> bool {
         true
     }
@@ -65,10 +64,12 @@ impl NodeScan for ArbitraryScan {
     fn write(
         &mut self,
         _: NodePosition,
+        _: bool,
         _: usize,
         encode: &dyn Fn(&mut Vec<u8>),
     ) -> Option<Arc<dyn NodeRecord>> {
         let state = match (self.next(), self.next() || self.next()) {
+            _ if !self.may_write => return None,
             (true, _) => 1,
             (false, true) => return None,
             (false, false) => 2 * u8::from(self.next()),
@@ -84,8 +85,8 @@ impl NodeScan for ArbitraryScan {
 }
 
 /// Stores and unloads the nodes that the bits of `choices` select.
-pub(crate) fn demote(nodes: &mut dyn TieredNodes, choices: u64) {
-    let mut scan = ArbitraryScan(choices);
+pub(crate) fn demote(nodes: &mut dyn TieredNodes, choices: u64, may_write: bool) {
+    let mut scan = ArbitraryScan { choices, may_write };
     nodes.scan(0, &mut scan);
     nodes.scan(0, &mut scan);
 }

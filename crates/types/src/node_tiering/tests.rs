@@ -65,10 +65,8 @@ fn check<T: Subject>(create: impl Fn(&mut StdRng) -> T) {
         tiered.start_snapshot(sink.clone());
         let mut saved = None;
         for _ in 0..100 {
-            if saved.is_none()
-                && let Some(nodes) = tiered.nodes()
-            {
-                demote(nodes, if rng.random() { u64::MAX } else { rng.random() });
+            if let Some(nodes) = tiered.nodes() {
+                demote(nodes, if rng.random() { u64::MAX } else { rng.random() }, saved.is_none());
             }
             assert_eq!(tiered.apply(&mut rng.clone()), plain.apply(&mut rng));
             match rng.random_range(0..12) {
@@ -193,7 +191,9 @@ impl Subject for Stream {
                 let pending =
                     PendingEntry { delivered_at_ms: 1, delivery_count: 1, consumer: UNOWNED };
                 group.last_id = b;
-                group.set_pending(StreamId::new(ids.start + count, 0), pending);
+                let first = ids.start + count;
+                let ids = (first..first + rng.random_range(1..9)).map(|ms| StreamId::new(ms, 0));
+                ids.for_each(|id| _ = group.set_pending(id, pending));
                 group.pending().len().to_string()
             }
             8 => {
@@ -263,7 +263,7 @@ fn stream_behaves_the_same_with_stored_nodes() {
 fn reading_past_the_last_entry_and_removing_whole_nodes_read_nothing() {
     let mut stream = new_stream();
     assert!(stream.entries.remove(StreamId::new(80, 0)));
-    demote(&mut stream.entries, u64::MAX);
+    demote(&mut stream.entries, u64::MAX, true);
     let loader = &mut NodeLoader::unlimited(ReadMode::NonBlocking);
     let mut load_from = |ms| {
         let range = (StreamId::new(ms, 0), StreamId::MAX);
@@ -274,4 +274,18 @@ fn reading_past_the_last_entry_and_removing_whole_nodes_read_nothing() {
     assert_eq!(stream.load_for_trim(&trim, RefPolicy::Acked, 0, loader), Ok(()));
     assert_eq!(stream.trim(&trim, RefPolicy::Acked), 16);
     assert_eq!(stream.entries.metadata().first_id, StreamId::new(17, 0));
+}
+
+#[test]
+fn acked_trimming_reads_no_node_whose_entries_are_all_pending() {
+    let mut stream = new_stream();
+    let group = stream.groups.get_mut(b"group").expect("the group exists");
+    let pending = PendingEntry { delivered_at_ms: 1, delivery_count: 1, consumer: UNOWNED };
+    group.last_id = StreamId::new(80, 0);
+    (1..=80).for_each(|ms| _ = group.set_pending(StreamId::new(ms, 0), pending));
+    demote(&mut stream.entries, u64::MAX, true);
+    let loader = &mut NodeLoader::unlimited(ReadMode::NonBlocking);
+    let trim = TrimOptions { strategy: TrimStrategy::MaxLen(5), is_approximate: false, limit: 0 };
+    assert_eq!(stream.load_for_trim(&trim, RefPolicy::Acked, 0, loader), Ok(()));
+    assert_eq!(stream.trim(&trim, RefPolicy::Acked), 0);
 }

@@ -16,8 +16,8 @@ use super::node::{Node, NodeRef, Plain};
 use crate::list::End;
 use crate::listpack::{Listpack, Needle};
 use crate::node_tiering::{
-    NodeCodec, NodeError, NodeLoader, NodePosition, NodeRecord, NodeScan, OnExport, StoredNode,
-    TieredNodes,
+    END_NODES, NodeCodec, NodeError, NodeLoader, NodePosition, NodeRecord, NodeScan, OnExport,
+    StoredNode, TieredNodes,
 };
 use crate::snapshot::SnapshotPart;
 
@@ -132,16 +132,15 @@ impl TieredNodes for Quicklist {
     }
 
     fn scan(&mut self, from: NodePosition, scan: &mut dyn NodeScan) -> Option<NodePosition> {
-        debug_assert!(!self.is_recording());
         if self.is_logically_listpack {
             return None;
         }
-        let (from, kept) = (usize::try_from(from).ok()?, scan.kept_nodes());
-        for index in from.max(kept)..self.nodes.len().saturating_sub(kept) {
+        let interior = END_NODES..self.nodes.len().saturating_sub(END_NODES);
+        for index in usize::try_from(from).ok()?..self.nodes.len() {
             if !scan.should_visit() {
                 return Some(index as NodePosition);
             }
-            self.nodes[index].offer(index as NodePosition, scan);
+            self.nodes[index].offer(index as NodePosition, !interior.contains(&index), scan);
             self.may_have_stored_nodes |= self.nodes[index].stored().is_some();
         }
         None
@@ -201,13 +200,14 @@ impl Node {
         }
     }
 
-    fn offer(&mut self, position: NodePosition, scan: &mut dyn NodeScan) {
+    fn offer(&mut self, position: NodePosition, is_at_end: bool, scan: &mut dyn NodeScan) {
         if let Self::Stored { stored, .. } = self {
             let Some(node) = stored.offer(scan) else { return };
             *self = node;
         }
         if let Ok(bytes) = u32::try_from(self.uncompressed_bytes())
-            && let Some(record) = scan.write(position, self.heap_bytes(), &|out| self.encode(out))
+            && let Some(record) =
+                scan.write(position, is_at_end, self.heap_bytes(), &|out| self.encode(out))
         {
             let count = self.len() as u32;
             let node = std::mem::replace(self, Self::packed(Listpack::new()));

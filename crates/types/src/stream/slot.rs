@@ -14,6 +14,10 @@ pub(super) enum NodeSlot {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct NodeSummary {
     pub(super) live_count: u32,
+    /// The length of the names and values of the entries that are not deleted.
+    pub(super) live_bytes: u32,
+    /// The result of [`hash_ids`] for those entries.
+    pub(super) live_ids_hash: u64,
     /// The IDs of the first and the last entry that are not deleted. Zero if there is none.
     pub(super) first_live_id: StreamId,
     pub(super) last_live_id: StreamId,
@@ -95,12 +99,36 @@ impl NodeSlot {
         })
     }
 
+    /// Returns `true` if the node is stored, and its entries are exactly `ids`, which ascend.
+    pub(super) fn has_stored_ids(&self, ids: impl Iterator<Item = StreamId> + Clone) -> bool {
+        self.stored().is_some_and(|stored| {
+            ids.clone().count() == self.live_count()
+                && hash_ids(ids) == stored.metadata.live_ids_hash
+        })
+    }
+
     pub(super) fn summary(&self, first: StreamId) -> NodeSummary {
+        let node = match self {
+            Self::Resident(node) => node,
+            Self::Stored(stored) => return stored.metadata,
+        };
+        let fields = node.entries(first).flat_map(|entry| entry.fields());
+        let live_bytes: usize = fields.map(|(name, value)| name.len() + value.len()).sum();
         NodeSummary {
             live_count: self.live_count() as u32,
+            live_bytes: u32::try_from(live_bytes).unwrap_or(u32::MAX),
+            live_ids_hash: hash_ids(node.offsets(first).map(|(_, id)| id)),
             first_live_id: self.first_live_id(first).unwrap_or_default(),
             last_live_id: self.last_live_id(first).unwrap_or_default(),
             last_id: self.last_id(first),
         }
     }
+}
+
+/// Hashes a sequence of IDs. The result is stored in checkpoints, so it has no random seed.
+fn hash_ids(ids: impl Iterator<Item = StreamId>) -> u64 {
+    ids.flat_map(|id| [id.ms, id.seq]).fold(1, |hash, word| {
+        let product = u128::from(hash ^ word) * 0x9E37_79B9_7F4A_7C15;
+        (product as u64 ^ (product >> 64) as u64).wrapping_add(hash.rotate_left(23))
+    })
 }

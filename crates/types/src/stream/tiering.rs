@@ -5,10 +5,11 @@
 //!
 //! ```text
 //! exported node  = first ID, record
-//! metadata       = first ID, first live ID, last live ID, last ID, (bytes, live entries)
+//! metadata       = first ID, first live ID, last live ID, last ID, (bytes, live entries),
+//!                  (live bytes, hash of the live IDs)
 //! ```
 //!
-//! Each ID, and the last pair, is 16 big-endian bytes.
+//! Each ID, and each pair, is 16 big-endian bytes.
 
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
@@ -18,8 +19,8 @@ use super::id::StreamId;
 use super::node::{Entry, Node};
 use super::slot::{NodeSlot, NodeSummary};
 use crate::node_tiering::{
-    NodeCodec, NodeError, NodeLoader, NodePosition, NodeRecord, NodeScan, OnExport, StoredNode,
-    TieredNodes,
+    END_NODES, NodeCodec, NodeError, NodeLoader, NodePosition, NodeRecord, NodeScan, OnExport,
+    StoredNode, TieredNodes,
 };
 use crate::snapshot::SnapshotPart;
 
@@ -56,6 +57,20 @@ impl Entries {
             }
             _ => load_first(self.slots(from, to), (from, to), count, order, loader),
         }
+    }
+
+    /// Returns an upper bound for the number of entries, from `from` on, that it takes to exceed
+    /// `bytes` of names and values. It reads no node.
+    pub fn count_to_exceed(&self, from: StreamId, bytes: usize) -> usize {
+        let (mut count, mut total) = (0, 0);
+        for (first, slot) in self.slots(from, StreamId::MAX) {
+            count += slot.live_count();
+            total += if first >= from { slot.summary(first).live_bytes as usize } else { 0 };
+            if total > bytes {
+                break;
+            }
+        }
+        count
     }
 
     /// Loads what is needed to look up or delete these IDs.
@@ -134,15 +149,14 @@ impl TieredNodes for Entries {
     }
 
     fn scan(&mut self, from: NodePosition, scan: &mut dyn NodeScan) -> Option<NodePosition> {
-        debug_assert!(!self.is_recording());
-        let kept = scan.kept_nodes();
-        let start = StreamId::from_bits(from).max(*self.nodes.keys().nth(kept)?);
-        let end = *self.nodes.keys().nth_back(kept).filter(|end| start <= **end)?;
-        for (first, slot) in self.nodes.range_mut(start..=end) {
+        let [start, end] =
+            [self.nodes.keys().nth(END_NODES), self.nodes.keys().nth_back(END_NODES)];
+        let interior = start.zip(end).map(|(start, end)| *start..=*end);
+        for (first, slot) in self.nodes.range_mut(StreamId::from_bits(from)..) {
             if !scan.should_visit() {
                 return Some(first.to_bits());
             }
-            slot.offer(*first, scan);
+            slot.offer(*first, interior.as_ref().is_none_or(|it| !it.contains(first)), scan);
             self.may_have_stored_nodes |= slot.stored().is_some();
         }
         None
@@ -153,10 +167,11 @@ impl TieredNodes for Entries {
             let mut bytes = first.to_bits().to_be_bytes().to_vec();
             let record = slot.stored().and_then(|stored| stored.written_record());
             if record.is_some() {
-                let NodeSummary { live_count, first_live_id, last_live_id, last_id } =
-                    slot.summary(*first);
-                let sizes = StreamId::new(slot.listpack_bytes() as u64, live_count.into());
-                let words = [first_live_id, last_live_id, last_id, sizes];
+                let summary = slot.summary(*first);
+                let sizes = StreamId::new(slot.listpack_bytes() as u64, summary.live_count.into());
+                let live = StreamId::new(summary.live_bytes.into(), summary.live_ids_hash);
+                let words =
+                    [summary.first_live_id, summary.last_live_id, summary.last_id, sizes, live];
                 bytes.extend(words.into_iter().flat_map(|word| word.to_bits().to_be_bytes()));
             } else {
                 slot.node().encode(&mut bytes);
@@ -170,10 +185,19 @@ impl TieredNodes for Entries {
         let Some((first, rest)) = bytes.split_first_chunk() else { return false };
         let slot = match (record, rest.as_chunks()) {
             (None, _) if !rest.is_empty() => NodeSlot::Resident(Node::decode(rest)),
-            (Some(record), (&[a, b, c, d], [])) => {
-                let [first_live_id, last_live_id, last_id, sizes] = [a, b, c, d].map(read_id);
-                let live_count = sizes.seq as u32;
-                let summary = NodeSummary { live_count, first_live_id, last_live_id, last_id };
+            (Some(record), (words, [])) if words.len() == 5 => {
+                let [first_live_id, last_live_id, last_id, sizes, live] =
+                    std::array::from_fn(|index| read_id(words[index]));
+                let (live_count, live_bytes, live_ids_hash) =
+                    (sizes.seq as u32, live.ms as u32, live.seq);
+                let summary = NodeSummary {
+                    live_count,
+                    live_bytes,
+                    live_ids_hash,
+                    first_live_id,
+                    last_live_id,
+                    last_id,
+                };
                 self.may_have_stored_nodes = true;
                 NodeSlot::Stored(StoredNode::cold(record, sizes.ms as u32, summary))
             }
@@ -192,14 +216,14 @@ impl NodeSlot {
         }
     }
 
-    fn offer(&mut self, first: StreamId, scan: &mut dyn NodeScan) {
+    fn offer(&mut self, first: StreamId, is_at_end: bool, scan: &mut dyn NodeScan) {
         if let Self::Stored(stored) = self {
             let Some(node) = stored.offer(scan) else { return };
             *self = Self::Resident(node);
         }
         let encode = |out: &mut Vec<u8>| self.node().encode(out);
         if let Ok(bytes) = u32::try_from(self.listpack_bytes())
-            && let Some(record) = scan.write(first.to_bits(), self.heap_bytes(), &encode)
+            && let Some(record) = scan.write(first.to_bits(), is_at_end, self.heap_bytes(), &encode)
         {
             let summary = self.summary(first);
             let node = std::mem::replace(self.node_mut(), Node::new(&[]));

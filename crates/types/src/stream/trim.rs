@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 use super::groups::References;
 use super::id::StreamId;
 use super::slot::NodeSlot;
-use super::{RefPolicy, Stream};
+use super::{Group, RefPolicy, Stream};
 use crate::node_tiering::{NodeError, NodeLoader};
 
 /// Selects the entries that trimming keeps.
@@ -122,6 +122,9 @@ impl Trimmer {
         match references {
             References::None if covers_node => {}
             References::All => step.offsets = Some(SmallVec::new()),
+            References::Some if self.is_all_pending(stream, first, slot) => {
+                step.offsets = Some(SmallVec::new());
+            }
             References::None | References::Some => {
                 load(first)?;
                 self.select_entries(stream, slot, covers_node, &mut step);
@@ -134,6 +137,17 @@ impl Trimmer {
         (self.next, self.len) = (first.next(), self.len - deleted);
         self.deleted += deleted;
         Ok(Some(step))
+    }
+
+    /// Returns `true` if `ACKED` keeps every entry of a stored node because one group has them all
+    /// pending. A slow consumer would otherwise make each trim read its whole backlog.
+    fn is_all_pending(&self, stream: &Stream, first: StreamId, slot: &NodeSlot) -> bool {
+        let has_all = |group: &Group| {
+            slot.has_stored_ids(
+                group.pending().range(first..=slot.last_id(first)).map(|(id, _)| *id),
+            )
+        };
+        self.ref_policy == RefPolicy::Acked && stream.groups.iter().any(|(_, group)| has_all(group))
     }
 
     /// Completes the step for a node whose entries have to be examined one by one.
