@@ -139,15 +139,25 @@ fn ends_of_idle_lists_leave_memory() {
 
 #[test]
 fn eviction_from_a_full_device_waits_for_the_snapshot_of_evicted_lists() {
-    let server = start_limited("20mb", &["--maxmemory-policy", "allkeys-lru"]);
-    let client = &mut server.client();
-    let push = |list| [vec!["RPUSH".into(), format!("l{list}")], vec![element(list); 100]].concat();
-    let mut push_all = |lists: Range<usize>| lists.for_each(|it| _ = client.call(&push(it)));
-    push_all(0..130);
-    assert!(info(&server, "evicted_keys") > 0);
-    run_all(&mut server.client(), &["CONFIG SET rdb-key-save-delay 30000", "BGSAVE"]);
-    let [evicted] = growth(&server, ["evicted_keys"], || push_all(130..145));
-    assert!(evicted < 40, "{evicted}");
+    let server =
+        start_limited("32mb", &["--maxmemory", "12mb", "--maxmemory-policy", "allkeys-lru"]);
+    let (client, writer) = (&mut server.client(), &mut server.client());
+    let push = |list| [vec!["RPUSH".into(), format!("l{list}")], vec![element(list); 200]].concat();
+    let mut lists = 0..;
+    let mut push_list = || writer.call(&push(lists.next().expect("a number")));
+    while info(&server, "evicted_keys") == 0 {
+        push_list();
+    }
+    run_all(client, &["CONFIG SET rdb-key-save-delay 10000000", "BGSAVE"]);
+    let [evicted] = growth(&server, ["evicted_keys"], || {
+        std::thread::scope(|scope| {
+            scope.spawn(|| (0..10).for_each(|_| _ = push_list()));
+            // Eviction frees no space on the device during this time.
+            std::thread::sleep(Duration::from_secs(1));
+            run_all(client, &["CONFIG SET rdb-key-save-delay 0"]);
+        });
+    });
+    assert!(evicted < 35, "{evicted}");
 }
 
 #[test]
