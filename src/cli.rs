@@ -10,9 +10,11 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use tsubame_config::{
-    Config, ConfigSource, Declarations, Invocation, LoadError, TSUBAME_VERSION, VALKEY_VERSION,
+    Config, ConfigSource, Declarations, Invocation, LoadError, ModuleDeclaration, TSUBAME_VERSION,
+    VALKEY_VERSION,
 };
 
+use crate::commands::value_types;
 use crate::crash;
 use crate::logging;
 use crate::process;
@@ -140,6 +142,7 @@ fn configure(
     })?;
     // The configuration may have changed the log level.
     tracing::callsite::rebuild_interest_cache();
+    check_modules(&declarations.modules)?;
     match process::daemonize(&config, &start_dir, &source.stdin) {
         Ok(true) => return Err(ExitCode::SUCCESS),
         Ok(false) => {}
@@ -162,6 +165,28 @@ fn configure(
     limits::watch_maxclients(&config);
     let pid_file = process::PidFile::create(&config);
     Ok(Startup { config, declarations, pid_file })
+}
+
+/// Accepts the `loadmodule` directives of modules whose types are built in. Any other module stops
+/// the startup, because its data could not be loaded. So do arguments, because they can change how
+/// long a module keeps data.
+fn check_modules(modules: &[ModuleDeclaration]) -> Result<(), ExitCode> {
+    for declared in modules {
+        let path = declared.path.display();
+        let Some(module) = value_types::module_for_library(&declared.path) else {
+            tracing::warn!("Can't load module from {path}: server aborting");
+            return Err(ExitCode::FAILURE);
+        };
+        let name = module.name;
+        if declared.has_arguments {
+            tracing::warn!(
+                "Can't load module from {path}: {name} is built in and takes no arguments"
+            );
+            return Err(ExitCode::FAILURE);
+        }
+        tracing::info!("Ignoring loadmodule {path}: {name} is built in");
+    }
+    Ok(())
 }
 
 fn log_banner(without_arguments: bool) {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tsubame::commands::{self, Command};
+use tsubame::commands::{self, Command, Group};
 
 /// One row of the reference table, indexed by column name.
 type Row = BTreeMap<&'static str, &'static str>;
@@ -91,6 +91,8 @@ fn command_specs_match_valkey() {
                     mismatches.push(format!("{}: {difference}", command.full_name));
                 }
             }
+            // The commands of extension types are those of Redis modules.
+            None if command.spec.group == Group::Module => {}
             None if NOT_IN_VALKEY.iter().any(|(name, _)| *name == command.full_name) => {}
             None => mismatches.push(format!("{} is not a Valkey command", command.full_name)),
         }

@@ -3,8 +3,13 @@
 //! A transcript lists commands with the replies and keyspace events that Valkey produces. See the
 //! files in `transcripts/` for the format. To validate a transcript against another server, set
 //! `TSUBAME_TEST_SERVER`.
+//!
+//! A transcript that [`check_recorded`] replays is recorded from a peer that CI cannot install. To
+//! record it again, set `TSUBAME_TEST_SERVER` to the peer and `TSUBAME_BLESS=1`. A command marked
+//! with `=` differs from the peer on purpose: the peer runs it, but its expectations are kept.
 #![allow(clippy::unwrap_used, reason = "tests panic on failure")]
 
+use std::fmt::Write as _;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -14,6 +19,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 mod support;
 
 use support::{Server, TEST_TIMEOUT};
+use tsubame::commands::value_types;
 
 fn start() -> Server {
     let options = ["--notify-keyspace-events", "KEA", "--threads", "2"];
@@ -99,16 +105,23 @@ fn split_args(line: &str) -> Vec<String> {
 
 #[derive(Default)]
 struct Exchange {
+    /// The comment lines that precede the command.
+    comments: String,
     command: String,
     replies: [String; 2],
     events: Vec<String>,
 }
 
 fn parse_transcript(transcript: &str) -> Vec<Exchange> {
-    let mut exchanges: Vec<Exchange> = Vec::new();
-    for line in transcript.lines().filter(|line| !line.starts_with('#')) {
+    let (mut exchanges, mut comments) = (Vec::<Exchange>::new(), String::new());
+    for line in transcript.lines() {
+        if line.starts_with('#') {
+            writeln!(comments, "{line}").unwrap();
+            continue;
+        }
         let Some(expectation) = line.strip_prefix("  ") else {
-            exchanges.push(Exchange { command: line.to_owned(), ..Exchange::default() });
+            let (comments, command) = (std::mem::take(&mut comments), line.to_owned());
+            exchanges.push(Exchange { comments, command, ..Exchange::default() });
             continue;
         };
         let exchange = exchanges.last_mut().expect("a command comes first");
@@ -123,29 +136,81 @@ fn parse_transcript(transcript: &str) -> Vec<Exchange> {
     exchanges
 }
 
-fn replay(transcript: &str) {
-    for (version, reply_index) in [("2", 0), ("3", 1)] {
+/// A new server, with a connection for commands and one for keyspace events.
+struct Session {
+    client: Client,
+    events: Client,
+    _server: Server,
+}
+
+impl Session {
+    fn start(protocol: usize) -> Self {
         let server = start();
         let (mut client, mut events) = (Client::connect(&server), Client::connect(&server));
-        client.call(&split_args(&format!("HELLO {version}")), false);
+        client.call(&split_args(&format!("HELLO {protocol}")), false);
         events.call(&split_args("PSUBSCRIBE __keyevent@0__:* end"), false);
         events.reply(false);
-        for exchange in parse_transcript(transcript) {
-            let (line, sorted) = match exchange.command.strip_prefix('~') {
-                Some(line) => (line, true),
-                None => (exchange.command.as_str(), false),
-            };
-            let reply = client.call(&split_args(line), sorted);
-            assert_eq!(reply, exchange.replies[reply_index], "RESP{version}: {line}");
-            client.call(&split_args("PUBLISH end x"), false);
-            for expected in exchange.events.iter().map(String::as_str).chain(["end"]) {
-                let message = events.reply(false);
-                let (event, key) = expected.split_once(' ').unwrap_or((expected, "x"));
-                let is_expected = message.ends_with(&format!("{event}\", \"{key}\"]"));
-                assert!(is_expected, "RESP{version}: {line}: got {message}, expected {expected}");
+        Self { client, events, _server: server }
+    }
+
+    /// Runs a command of a transcript. Returns its reply and its events, each as `event key`.
+    fn run(&mut self, command: &str) -> (String, Vec<String>) {
+        let line = command.trim_start_matches('=');
+        let mut reply =
+            self.client.call(&split_args(line.trim_start_matches('~')), line.starts_with('~'));
+        if line == "ACL CAT" {
+            // Valkey lacks the categories of the extension types.
+            for kind in value_types::extensions() {
+                reply = reply.replace(&format!(", \"{}\"", kind.category_name), "");
             }
         }
+        self.client.call(&split_args("PUBLISH end x"), false);
+        let mut events = Vec::new();
+        loop {
+            let message = self.events.reply(false);
+            let Some((_, event)) = message.split_once(":*\", \"__keyevent@0__:") else {
+                assert!(message.ends_with(r#""end", "x"]"#), "{line}: got {message}");
+                return (reply, events);
+            };
+            events.push(event.strip_suffix("\"]").unwrap().replacen("\", \"", " ", 1));
+        }
     }
+}
+
+fn replay(transcript: &str) {
+    for protocol in [2, 3] {
+        let mut session = Session::start(protocol);
+        for Exchange { command, replies, events, .. } in parse_transcript(transcript) {
+            let (reply, emitted) = session.run(&command);
+            assert_eq!(reply, replies[protocol - 2], "RESP{protocol}: {command}");
+            assert_eq!(emitted, events, "RESP{protocol}: {command}");
+        }
+    }
+}
+
+/// Replays a file in `transcripts/`, or records it if `TSUBAME_BLESS` is set.
+#[expect(dead_code, reason = "no transcript is recorded yet")]
+fn check_recorded(file: &str) {
+    let path = format!("{}/tests/transcripts/{file}", env!("CARGO_MANIFEST_DIR"));
+    let transcript = std::fs::read_to_string(&path).unwrap();
+    if std::env::var_os("TSUBAME_BLESS").is_none() {
+        return replay(&transcript);
+    }
+    let (mut sessions, mut output) = ([2, 3].map(Session::start), String::new());
+    for Exchange { comments, command, mut replies, mut events } in parse_transcript(&transcript) {
+        let [resp2, resp3] = sessions.each_mut().map(|session| session.run(&command));
+        if !command.starts_with('=') {
+            (replies, events) = ([resp2.0, resp3.0], resp2.1);
+        }
+        writeln!(output, "{comments}{command}\n  {}", replies[0]).unwrap();
+        if replies[1] != replies[0] {
+            writeln!(output, "  3: {}", replies[1]).unwrap();
+        }
+        for event in events {
+            writeln!(output, "  ! {event}").unwrap();
+        }
+    }
+    std::fs::write(&path, output).unwrap();
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! The registry of value types. See `docs/internals/adding-a-type.md`.
 
+use std::path::Path;
 use std::sync::OnceLock;
 
 use tsubame_storage::keyspace::value::{self, TypeDescriptor};
@@ -27,6 +28,18 @@ pub struct ValueType {
     /// The name of the category, without the `@`.
     pub category_name: &'static str,
     pub category: Acl,
+    /// The Redis module that the type replaces.
+    pub module: Option<&'static Module>,
+}
+
+/// A Redis module whose types are built in. Clients look for it in `MODULE LIST`.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Module {
+    pub name: &'static str,
+    /// The version whose commands are implemented: 2.8.3 is 20803.
+    pub version: u32,
+    /// The file names that a `loadmodule` directive may give, without `lib` and the extension.
+    pub libraries: &'static [&'static str],
 }
 
 impl ValueType {
@@ -36,7 +49,12 @@ impl ValueType {
         category_name: &'static str,
         category: Acl,
     ) -> Self {
-        Self { descriptor, commands, category_name, category }
+        Self { descriptor, commands, category_name, category, module: None }
+    }
+
+    /// Declares that the type replaces one of `module`. Several types can name the same module.
+    pub const fn replacing(self, module: &'static Module) -> Self {
+        Self { module: Some(module), ..self }
     }
 }
 
@@ -67,4 +85,24 @@ pub fn all() -> impl Iterator<Item = &'static ValueType> {
 /// Returns the types that add commands and an ACL category to those that Valkey has.
 pub fn extensions() -> impl Iterator<Item = &'static ValueType> {
     all().filter(|kind| kind.descriptor.module_id().is_some())
+}
+
+/// Returns the modules that the registered types replace, each one once.
+pub fn modules() -> Vec<&'static Module> {
+    let mut modules = Vec::new();
+    for module in all().filter_map(|kind| kind.module) {
+        if !modules.contains(&module) {
+            modules.push(module);
+        }
+    }
+    modules
+}
+
+/// Returns the built-in module that replaces the shared library at `path`. The file is not read.
+pub fn module_for_library(path: &Path) -> Option<&'static Module> {
+    let file_name = path.file_name()?.to_str()?.to_ascii_lowercase();
+    // Release archives have names such as `rejson.Linux-x86_64.2.8.3.so`.
+    let stem = file_name.split('.').next()?;
+    let stem = stem.strip_prefix("lib").unwrap_or(stem);
+    modules().into_iter().find(|module| module.libraries.contains(&stem))
 }

@@ -155,6 +155,28 @@ fn commands_are_in_the_acl_category_of_their_type() {
 }
 
 #[test]
+fn replaced_modules_are_listed_and_their_directives_accepted() {
+    crate::register_types();
+    let server = start(&["--loadmodule", "/missing/libTestTypes.Linux.1.2.3.so"]);
+    let client = &mut server.client();
+    assert!(server.log().contains("testtypes is built in"), "{}", server.log());
+    let (list, info) = (run(client, "MODULE LIST"), run(client, "INFO modules"));
+    for kind in value_types::all() {
+        let Some(value_types::Module { name, version, .. }) = kind.module else { continue };
+        assert_eq!(list.matches(&format!("\"{name}\", \"ver\", :{version},")).count(), 1, "{list}");
+        assert_eq!(
+            info.matches(&format!("module:name={name},ver={version},")).count(),
+            1,
+            "{info}"
+        );
+        let commands = run(client, &format!("COMMAND LIST FILTERBY MODULE {name}"));
+        assert!(commands.contains(kind.commands[0][0].name), "{commands}");
+    }
+    let refusal = Server::startup_error(&["--loadmodule", "/missing/redisearch.so"]);
+    assert!(refusal.contains("Can't load module from /missing/redisearch.so"), "{refusal}");
+}
+
+#[test]
 fn changes_emit_events_of_the_declared_class() {
     let server = start(&[]);
     let (client, subscriber) = (&mut server.client(), &mut server.client());

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
 
-use tsubame::commands::value_types::ValueType;
+use tsubame::commands::value_types::{Module, ValueType};
 use tsubame::commands::{
     Acl, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec, Run,
     int_arg,
@@ -19,9 +19,11 @@ use tsubame_storage::keyspace::value::{
 use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
 
 pub(crate) static TYPES: &[ValueType] = &[
-    ValueType::new(&GAUGE, &[&[&GAUGE_ADD]], "testgauge", GAUGE_ACL),
-    ValueType::new(&LOG, &[&[&LOG_SET]], "testlog", LOG_ACL),
+    ValueType::new(&GAUGE, &[&[&GAUGE_ADD]], "testgauge", GAUGE_ACL).replacing(&MODULE),
+    ValueType::new(&LOG, &[&[&LOG_SET]], "testlog", LOG_ACL).replacing(&MODULE),
 ];
+
+static MODULE: Module = Module { name: "testtypes", version: 10203, libraries: &["testtypes"] };
 
 /// The last two categories, which leaves the others to the shipped types.
 const GAUGE_ACL: Acl = Acl::extension(9);

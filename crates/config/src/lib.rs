@@ -26,7 +26,7 @@ pub use args::{ConfigSource, Invocation};
 pub use cell::{Bool, Enum, Flags, Int, Size, Text};
 pub use check::{BackupUrl, JoinAddress};
 pub use enums::*;
-pub use load::{Declarations, LoadError};
+pub use load::{Declarations, LoadError, ModuleDeclaration};
 pub use manual::{Description, Syntax, describe};
 pub use memory::parse_memory;
 pub use rewrite::RewriteError;

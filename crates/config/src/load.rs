@@ -66,6 +66,17 @@ pub struct Declarations {
     pub renames: Vec<(Vec<u8>, Vec<u8>)>,
     /// The `user` lines.
     pub users: Vec<UserDeclaration>,
+    /// The `loadmodule` lines. The caller must refuse those that it cannot honor.
+    pub modules: Vec<ModuleDeclaration>,
+}
+
+/// A `loadmodule` line.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ModuleDeclaration {
+    /// The shared library.
+    pub path: PathBuf,
+    /// Whether arguments for the module follow the path.
+    pub has_arguments: bool,
 }
 
 /// Applies configuration text to a [`Config`].
@@ -172,10 +183,11 @@ impl Loader<'_> {
             }
             (b"rename-command", [from, to]) => Ok(self.load_rename(from, to)?),
             (b"user", [name, rules @ ..]) => Ok(self.load_user(name, rules)?),
-            (b"loadmodule", [path, ..]) => {
-                let path = String::from_utf8_lossy(path);
-                let text = format!("Can't load module from {path}: server aborting");
-                Err(LineError::Included(LoadError::Logged(text)))
+            (b"loadmodule", [path, arguments @ ..]) => {
+                let path = PathBuf::from(String::from_utf8_lossy(path).as_ref());
+                let has_arguments = !arguments.is_empty();
+                self.declarations.modules.push(ModuleDeclaration { path, has_arguments });
+                Ok(())
             }
             (b"sentinel", _) => Err("sentinel directive while not in sentinel mode".into()),
             _ if name.contains(&b'.') => match values {

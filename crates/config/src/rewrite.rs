@@ -83,7 +83,6 @@ impl Config {
             let users = describe().unwrap_or_default();
             file.put("user", users.into_iter().map(|user| (user, true)).collect());
         }
-        file.put("loadmodule", Vec::new());
         file.finish()
     }
 }

@@ -207,18 +207,23 @@ fn write_hello_reply(reply: &mut Reply<'_>, server: &Server, id: u64) {
     write_modules(reply);
 }
 
-/// Writes the module list for HELLO and MODULE LIST. Its only entry is Tsubame itself.
+/// Writes the module list for HELLO and MODULE LIST: Tsubame itself, followed by the modules whose
+/// types are built in.
 pub(in crate::commands) fn write_modules(reply: &mut Reply<'_>) {
-    reply.array(1);
-    reply.map(4);
-    reply.bulk_str("name");
-    reply.bulk_str("tsubame");
-    reply.bulk_str("ver");
-    reply.int(version_number());
-    reply.bulk_str("path");
-    reply.bulk_str("");
-    reply.bulk_str("args");
-    reply.array(0);
+    let modules = crate::commands::value_types::modules();
+    reply.array(1 + modules.len());
+    let built_in = modules.iter().map(|module| (module.name, i64::from(module.version)));
+    for (name, version) in [("tsubame", version_number())].into_iter().chain(built_in) {
+        reply.map(4);
+        reply.bulk_str("name");
+        reply.bulk_str(name);
+        reply.bulk_str("ver");
+        reply.int(version);
+        reply.bulk_str("path");
+        reply.bulk_str("");
+        reply.bulk_str("args");
+        reply.array(0);
+    }
 }
 
 /// Returns the Tsubame version as an integer: 1.2.3 is 10203.

@@ -1,5 +1,5 @@
-//! MODULE. Modules are not supported, so loading always fails. MODULE LIST reports only the server
-//! itself.
+//! MODULE. Modules are not supported, so loading always fails. MODULE LIST reports the server
+//! itself, and the modules whose types are built in.
 
 use tsubame_base::protocol::Args;
 use tsubame_config::{Config, ProtectedAction};

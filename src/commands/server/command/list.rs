@@ -3,7 +3,7 @@
 use tsubame_base::glob;
 use tsubame_base::protocol::Args;
 
-use crate::commands::{Acl, Command, CommandError, CommandResult, CommandTable, Cx};
+use crate::commands::{Acl, Command, CommandError, CommandResult, CommandTable, Cx, value_types};
 
 pub(super) fn count(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     cx.reply.len_int(CommandTable::get().top_level().count());
@@ -18,7 +18,7 @@ pub(super) fn list(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         5 if args.is(2, "filterby") => {
             let filter = args.at(4);
             if args.is(3, "module") {
-                Vec::new()
+                in_module(table, filter)
             } else if args.is(3, "aclcat") {
                 in_category(table, filter)
             } else if args.is(3, "pattern") {
@@ -40,4 +40,10 @@ pub(super) fn list(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 fn in_category<'t>(table: &'t CommandTable, name: &[u8]) -> Vec<&'t Command> {
     let category = Acl::from_bits_retain(crate::commands::catalog().category(name).unwrap_or(0));
     table.callable().filter(|c| c.spec.acl_categories().intersects(category)).collect()
+}
+
+fn in_module<'t>(table: &'t CommandTable, name: &[u8]) -> Vec<&'t Command> {
+    let types = value_types::all()
+        .filter(|kind| kind.module.is_some_and(|module| module.name.as_bytes() == name));
+    types.flat_map(|kind| in_category(table, kind.category_name.as_bytes())).collect()
 }

@@ -356,6 +356,11 @@ pub(super) fn cpu(out: &mut InfoWriter<'_>) {
 
 pub(super) fn modules(out: &mut InfoWriter<'_>) {
     out.section("Modules");
+    for module in crate::commands::value_types::modules() {
+        let (name, version) = (module.name, module.version);
+        let rest = "api=1,filters=0,usedby=[],using=[],options=[]";
+        out.field("module", format!("name={name},ver={version},{rest}"));
+    }
 }
 
 pub(super) fn cluster(out: &mut InfoWriter<'_>) {
