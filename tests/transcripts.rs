@@ -189,7 +189,6 @@ fn replay(transcript: &str) {
 }
 
 /// Replays a file in `transcripts/`, or records it if `TSUBAME_BLESS` is set.
-#[expect(dead_code, reason = "no transcript is recorded yet")]
 fn check_recorded(file: &str) {
     let path = format!("{}/tests/transcripts/{file}", env!("CARGO_MANIFEST_DIR"));
     let transcript = std::fs::read_to_string(&path).unwrap();
@@ -290,4 +289,9 @@ fn redis_only_commands_match_redis() {
 #[test]
 fn newer_redis_commands_match_their_documentation() {
     replay(include_str!("transcripts/redis-later.txt"));
+}
+
+#[test]
+fn json_commands_match_redis_stack() {
+    check_recorded("json.txt");
 }

@@ -7,6 +7,7 @@ the README's figures from it. A partial run replaces only the cells that it meas
 The peers are installed from conda-forge into TSUBAME_TEST_CACHE (default ~/.cache/tsubame-tests).
 Without micromamba, they are taken from PATH. Missing peers and tools are reported as skipped.
 
+The suite `json` needs TSUBAME_REDIS_STACK: a program that starts Redis with the JSON module.
 The suite `tiered` needs 15 GB in TMPDIR (default /tmp), which must be on the disk to measure.
 """
 

@@ -245,7 +245,7 @@ impl Client {
     /// client.cmd("SET").arg("k").arg(7).await?;
     /// let encoding: String = client.cmd("OBJECT ENCODING").arg("k").as_().await?;
     /// assert_eq!(encoding, "int");
-    /// let unknown = client.cmd("JSON.SET").key("doc").arg("$").arg("{}"); // routed by its key
+    /// let unknown = client.cmd("CUSTOM.SET").key("doc").arg("value"); // routed by its key
     /// # drop(unknown);
     /// # Ok(()) });
     /// ```

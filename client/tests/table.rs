@@ -78,8 +78,15 @@ const IDEMPOTENT: &[&str] = &["PING", "ECHO", "TIME", "SCRIPT LOAD", "SCRIPT EXI
 /// Reads that must not be cached although they have no `nondeterministic_output` tip. Their replies
 /// change without an invalidation (remaining time, consumer group state, memory usage), or they are
 /// sent for their side effect (`TOUCH`).
-const VOLATILE_READS: &[&str] =
-    &["HPTTL", "HTTL", "MEMORY USAGE", "TOUCH", "XINFO GROUPS", "XINFO STREAM"];
+const VOLATILE_READS: &[&str] = &[
+    "HPTTL",
+    "HTTL",
+    "JSON.DEBUG MEMORY",
+    "MEMORY USAGE",
+    "TOUCH",
+    "XINFO GROUPS",
+    "XINFO STREAM",
+];
 
 /// The command tip for replies that can change without a write.
 const NONDETERMINISTIC: &str = "nondeterministic_output";
@@ -153,7 +160,7 @@ fn generate_table(command_data: &str) -> String {
         let words: Vec<&str> = name.split(' ').collect();
         let encoded: String =
             words.iter().map(|word| format!("${}\\r\\n{word}\\r\\n", word.len())).collect();
-        let ident = name.replace([' ', '-', '|'], "_");
+        let ident = name.replace([' ', '-', '|', '.'], "_");
         writeln!(
             out,
             "    pub(crate) static {ident}: CommandInfo = CommandInfo {{ name: \"{name}\", encoded: b\"{encoded}\", \
@@ -165,7 +172,7 @@ fn generate_table(command_data: &str) -> String {
     }
     out.push_str("}\n\n/// All commands, sorted by name.\n#[rustfmt::skip]\npub(super) static TABLE: &[&CommandInfo] = &[\n");
     for row in &rows {
-        writeln!(out, "    &commands::{},", row[0].replace([' ', '-', '|'], "_")).unwrap();
+        writeln!(out, "    &commands::{},", row[0].replace([' ', '-', '|', '.'], "_")).unwrap();
     }
     out.push_str("];\n");
     out
@@ -254,6 +261,11 @@ const UNTYPED: &[(&str, &str)] = &[
     ("HOTKEYS RESET", "only Redis and Tsubame have it"),
     ("HOTKEYS START", "only Redis and Tsubame have it"),
     ("HOTKEYS STOP", "only Redis and Tsubame have it"),
+    ("JSON.DEBUG", "container command"),
+    ("JSON.DEBUG MEMORY", "see Client::memory_usage"),
+    ("JSON.FORGET", "an alias of JSON.DEL"),
+    ("JSON.NUMPOWBY", "not documented by Redis"),
+    ("JSON.RESP", "deprecated by Redis; see JSON.GET"),
     ("INCREX", "only Redis and Tsubame have it"),
     ("LMOVEM", "only Redis and Tsubame have it"),
     ("SDIFFCARD", "only Redis and Tsubame have it"),
@@ -317,7 +329,7 @@ fn parse_modules(text: &str) -> Vec<Module<'_>> {
             let (name, method) = words.rsplit_once(' ').unwrap();
             let rest = &line[words.len()..];
             let declaration =
-                format!("{} {}", name.replace([' ', '-'], "_"), with_parameters(method, rest));
+                format!("{} {}", name.replace([' ', '-', '.'], "_"), with_parameters(method, rest));
             let name = name.to_owned();
             module.commands.push(TypedCommand {
                 declaration,
@@ -343,6 +355,7 @@ const VARIADIC_FORMS: &[&str] = &[
     "fields",
     "fields_pairs",
     "triples",
+    "keyed_triples",
     "streams",
 ];
 

@@ -61,6 +61,7 @@ static FILES: &[File] = files! {
     "/edit.js" "text/javascript" "edit.js",
     "/escapes.js" "text/javascript" "escapes.js",
     "/hints.js" "text/javascript" "hints.js",
+    "/json.js" "text/javascript" "json.js",
     "/keys.js" "text/javascript" "keys.js",
     "/nodes.js" "text/javascript" "nodes.js",
     "/overview.js" "text/javascript" "overview.js",

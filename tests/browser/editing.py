@@ -11,6 +11,20 @@ def row_button(page, row, name):
 
 
 class EditingTests:
+    def test_json_document_is_a_tree(self):
+        with server(self.binary) as (port, address), self.page(address, "keys") as page:
+            document = '{"id":18446744073709551615,"a \\"b":{"list":%s}}' % list(range(1000, 1060))
+            Redis(port)("JSON.SET", "doc", "$", document)
+            page.goto(f"{address}/#keys/0/=doc")
+            tree = page.get_by_role("region", name="Document")
+            expect(tree).to_contain_text("18446744073709551615")
+            tree.get_by_text('a "b').click()
+            tree.get_by_text("60 elements").click()
+            expect(tree).to_contain_text("1049")
+            expect(tree).not_to_contain_text("1059")
+            tree.get_by_role("button", name="More").click()
+            expect(tree).to_contain_text("1059")
+
     def test_edits_keep_bytes_and_expiry(self):
         with server(self.binary) as (port, address), self.page(address, "keys") as page:
             redis = Redis(port)

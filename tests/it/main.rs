@@ -41,6 +41,7 @@ mod idle_connections;
 mod import_mode;
 mod introspection;
 mod isolation;
+mod json;
 mod large_values;
 mod limits;
 mod list_compression;

@@ -15,6 +15,8 @@ const DICTIONARY: &[u8] = b"\xF7\x81\xB1\xC7\x6D\xCA\x97\xB4\xD0\x01\x02\x02\x02
 
 const STRING_KEY: &[u8] = b"\xFE\x00\x00\x01a\xC0\x01";
 const JSON_KEY: &[u8] = b"\x07\x03doc\x81\x45\xE2\x52\x38\xDF\x91\x2C\x03\x05\x02{}\x00";
+/// The same record with another letter in the name of its type.
+const UNKNOWN_KEY: &[u8] = b"\x07\x03doc\x81\x49\xE2\x52\x38\xDF\x91\x2C\x03\x05\x02{}\x00";
 
 /// Returns a stopped server whose RDB file consists of these records.
 fn stopped_server_with_rdb(records: &[&[u8]]) -> Server {
@@ -48,8 +50,15 @@ fn aux_records_with_data_are_dropped_only_on_request() {
 }
 
 #[test]
-fn keys_of_module_types_are_never_dropped() {
-    let server = stopped_server_with_rdb(&[STRING_KEY, JSON_KEY]);
+fn json_keys_are_loaded() {
+    let mut server = stopped_server_with_rdb(&[NO_INDEXES, STRING_KEY, JSON_KEY, NO_DICTIONARIES]);
+    server.start_again(&[]);
+    assert_replies(&mut server.client(), &[("JSON.GET doc", "\"{}\"")]);
+}
+
+#[test]
+fn keys_of_unknown_module_types_are_never_dropped() {
+    let server = stopped_server_with_rdb(&[STRING_KEY, UNKNOWN_KEY]);
     let log = load_error(&server, &["--rdb-skip-module-aux", "yes"]);
-    assert!(log.contains("a key of module type 'ReJSON-RL'"), "{log}");
+    assert!(log.contains("a key of module type 'SeJSON-RL'"), "{log}");
 }

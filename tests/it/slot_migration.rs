@@ -226,7 +226,7 @@ fn target_that_is_shutting_down_takes_no_slots() {
 fn import_fails_on_a_command_that_it_cannot_apply() {
     let [source, target] = &start_two_nodes();
     let id = node_text(source, "CLUSTER MYID");
-    let commands = ["JSON.SET {b}doc $ 1", "LPUSH {b}text x", "SET {b}key", "SELECT 2"];
+    let commands = ["NOSUCH.SET {b}doc $ 1", "LPUSH {b}text x", "SET {b}key", "SELECT 2"];
     for (number, command) in commands.iter().enumerate() {
         let mut link = target.client();
         let job = format!("SOURCE {id} NAME {number:040} SLOTSRANGE {SLOT} {SLOT}");

@@ -439,7 +439,7 @@ fn extension_values_have_the_format_of_modules() {
     let items = b"\x05\x02ab\x02\x01\x04\0\0\0\0\0\0\x08\x40";
     let last = b"\x03\0\0\x40\x40";
     let payload = |version: u8, rest: &[u8]| {
-        with_checksum(&[&id[..], &[version], items, rest, b"\0\x50\0", &[0; 8]].concat())
+        with_checksum(&[&id[..], &[version], items, rest, b"\0\x0a\0", &[0; 8]].concat())
     };
     run(client, "TESTGAUGE.ADD key ab 3");
     assert_eq!(dump(client, "key"), Some(payload(2, last)));

@@ -1,6 +1,6 @@
 """The suites, in the order of the report."""
 
-from . import bullmq, cache, closed_loop, cluster, latency, memory, tiered
+from . import bullmq, cache, closed_loop, cluster, json, latency, memory, tiered
 
 SUITES = {
     "commands": closed_loop.COMMANDS,
@@ -13,5 +13,6 @@ SUITES = {
     "cluster": cluster.SUITE,
     "memory": memory.PER_ITEM,
     "memory-cases": memory.CASES,
+    "json": json.SUITE,
     "tiered": tiered.SUITE,
 }

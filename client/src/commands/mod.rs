@@ -11,6 +11,7 @@ mod connection;
 mod geo;
 mod hashes;
 mod hyperloglog;
+mod json;
 mod keys;
 mod lists;
 mod scripts;
@@ -25,6 +26,7 @@ pub use connection::*;
 pub use geo::*;
 pub use hashes::*;
 pub use hyperloglog::*;
+pub use json::*;
 pub use keys::*;
 pub use lists::*;
 pub use scripts::*;
@@ -43,7 +45,7 @@ pub use strings::*;
 /// * `key`, `arg`: one key or argument.
 /// * `keys`, `args`: any number of keys or arguments.
 /// * `pairs`, `triples`: groups of two or three arguments.
-/// * `keyed`: pairs whose first element is a key.
+/// * `keyed`, `keyed_triples`: pairs or triples whose first element is a key.
 /// * `keys_n`, `args_n`, `keyed_n`: like `keys`, `args` and `keyed`, preceded by their count.
 /// * `fields`, `fields_pairs`: `FIELDS`, a count, and then arguments or pairs.
 /// * `streams`: pairs of key and ID, written as `STREAMS`, all keys and then all IDs.
@@ -141,6 +143,7 @@ macro_rules! form_type {
     (fields_pairs $m:ident) => { impl $crate::Tuples<2, $m> };
     (streams $m:ident) => { impl $crate::Tuples<2, $m> };
     (triples $m:ident) => { impl $crate::Tuples<3, $m> };
+    (keyed_triples $m:ident) => { impl $crate::Tuples<3, $m> };
     (trim) => { $crate::streams::Trim };
     ($form:ident $m:ident) => { impl $crate::Args<$m> };
     ($form:ident) => { impl $crate::Arg };
@@ -192,6 +195,13 @@ macro_rules! push_form {
     };
     ($request:ident, $arg:ident, triples) => {
         $crate::Tuples::each($arg).for_each(|triple| $request.parts($crate::Tuple::parts(&triple)))
+    };
+    ($request:ident, $arg:ident, keyed_triples) => {
+        for triple in $crate::Tuples::each($arg) {
+            let [key, second, third] = $crate::Tuple::parts(&triple);
+            $request.key_ref(key);
+            $request.parts([second, third]);
+        }
     };
     ($request:ident, $arg:ident, streams) => {
         $request.mark_options();

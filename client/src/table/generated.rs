@@ -218,6 +218,33 @@ pub(crate) mod commands {
     pub(crate) static INCRBYFLOAT: CommandInfo = CommandInfo { name: "INCRBYFLOAT", encoded: b"$11\r\nINCRBYFLOAT\r\n", words: 1, arity: 3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static INCREX: CommandInfo = CommandInfo { name: "INCREX", encoded: b"$6\r\nINCREX\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static INFO: CommandInfo = CommandInfo { name: "INFO", encoded: b"$4\r\nINFO\r\n", words: 1, arity: -1, keys: KeySpec::None, flags: Flags::NONE.or(Flags::CHANGING), request: RequestPolicy::AllShards, response: ResponsePolicy::Special };
+    pub(crate) static JSON_ARRAPPEND: CommandInfo = CommandInfo { name: "JSON.ARRAPPEND", encoded: b"$14\r\nJSON.ARRAPPEND\r\n", words: 1, arity: -4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static JSON_ARRINDEX: CommandInfo = CommandInfo { name: "JSON.ARRINDEX", encoded: b"$13\r\nJSON.ARRINDEX\r\n", words: 1, arity: -4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static JSON_ARRINSERT: CommandInfo = CommandInfo { name: "JSON.ARRINSERT", encoded: b"$14\r\nJSON.ARRINSERT\r\n", words: 1, arity: -5, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static JSON_ARRLEN: CommandInfo = CommandInfo { name: "JSON.ARRLEN", encoded: b"$11\r\nJSON.ARRLEN\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static JSON_ARRPOP: CommandInfo = CommandInfo { name: "JSON.ARRPOP", encoded: b"$11\r\nJSON.ARRPOP\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static JSON_ARRTRIM: CommandInfo = CommandInfo { name: "JSON.ARRTRIM", encoded: b"$12\r\nJSON.ARRTRIM\r\n", words: 1, arity: -5, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static JSON_CLEAR: CommandInfo = CommandInfo { name: "JSON.CLEAR", encoded: b"$10\r\nJSON.CLEAR\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static JSON_DEBUG: CommandInfo = CommandInfo { name: "JSON.DEBUG", encoded: b"$10\r\nJSON.DEBUG\r\n", words: 1, arity: -2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static JSON_DEBUG_HELP: CommandInfo = CommandInfo { name: "JSON.DEBUG HELP", encoded: b"$10\r\nJSON.DEBUG\r\n$4\r\nHELP\r\n", words: 2, arity: -2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static JSON_DEBUG_MEMORY: CommandInfo = CommandInfo { name: "JSON.DEBUG MEMORY", encoded: b"$10\r\nJSON.DEBUG\r\n$6\r\nMEMORY\r\n", words: 2, arity: -3, keys: range(2, 2, 1), flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static JSON_DEL: CommandInfo = CommandInfo { name: "JSON.DEL", encoded: b"$8\r\nJSON.DEL\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static JSON_FORGET: CommandInfo = CommandInfo { name: "JSON.FORGET", encoded: b"$11\r\nJSON.FORGET\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static JSON_GET: CommandInfo = CommandInfo { name: "JSON.GET", encoded: b"$8\r\nJSON.GET\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static JSON_MERGE: CommandInfo = CommandInfo { name: "JSON.MERGE", encoded: b"$10\r\nJSON.MERGE\r\n", words: 1, arity: -4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static JSON_MGET: CommandInfo = CommandInfo { name: "JSON.MGET", encoded: b"$9\r\nJSON.MGET\r\n", words: 1, arity: -3, keys: range(1, -2, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static JSON_MSET: CommandInfo = CommandInfo { name: "JSON.MSET", encoded: b"$9\r\nJSON.MSET\r\n", words: 1, arity: -4, keys: range(1, -1, 3), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static JSON_NUMINCRBY: CommandInfo = CommandInfo { name: "JSON.NUMINCRBY", encoded: b"$14\r\nJSON.NUMINCRBY\r\n", words: 1, arity: -4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static JSON_NUMMULTBY: CommandInfo = CommandInfo { name: "JSON.NUMMULTBY", encoded: b"$14\r\nJSON.NUMMULTBY\r\n", words: 1, arity: -4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static JSON_NUMPOWBY: CommandInfo = CommandInfo { name: "JSON.NUMPOWBY", encoded: b"$13\r\nJSON.NUMPOWBY\r\n", words: 1, arity: -4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static JSON_OBJKEYS: CommandInfo = CommandInfo { name: "JSON.OBJKEYS", encoded: b"$12\r\nJSON.OBJKEYS\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static JSON_OBJLEN: CommandInfo = CommandInfo { name: "JSON.OBJLEN", encoded: b"$11\r\nJSON.OBJLEN\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static JSON_RESP: CommandInfo = CommandInfo { name: "JSON.RESP", encoded: b"$9\r\nJSON.RESP\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static JSON_SET: CommandInfo = CommandInfo { name: "JSON.SET", encoded: b"$8\r\nJSON.SET\r\n", words: 1, arity: -4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static JSON_STRAPPEND: CommandInfo = CommandInfo { name: "JSON.STRAPPEND", encoded: b"$14\r\nJSON.STRAPPEND\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static JSON_STRLEN: CommandInfo = CommandInfo { name: "JSON.STRLEN", encoded: b"$11\r\nJSON.STRLEN\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static JSON_TOGGLE: CommandInfo = CommandInfo { name: "JSON.TOGGLE", encoded: b"$11\r\nJSON.TOGGLE\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static JSON_TYPE: CommandInfo = CommandInfo { name: "JSON.TYPE", encoded: b"$9\r\nJSON.TYPE\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static KEYS: CommandInfo = CommandInfo { name: "KEYS", encoded: b"$4\r\nKEYS\r\n", words: 1, arity: 2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::AllShards, response: ResponsePolicy::Default };
     pub(crate) static LASTSAVE: CommandInfo = CommandInfo { name: "LASTSAVE", encoded: b"$8\r\nLASTSAVE\r\n", words: 1, arity: 1, keys: KeySpec::None, flags: Flags::NONE.or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static LATENCY: CommandInfo = CommandInfo { name: "LATENCY", encoded: b"$7\r\nLATENCY\r\n", words: 1, arity: -2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
@@ -642,6 +669,33 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::INCRBYFLOAT,
     &commands::INCREX,
     &commands::INFO,
+    &commands::JSON_ARRAPPEND,
+    &commands::JSON_ARRINDEX,
+    &commands::JSON_ARRINSERT,
+    &commands::JSON_ARRLEN,
+    &commands::JSON_ARRPOP,
+    &commands::JSON_ARRTRIM,
+    &commands::JSON_CLEAR,
+    &commands::JSON_DEBUG,
+    &commands::JSON_DEBUG_HELP,
+    &commands::JSON_DEBUG_MEMORY,
+    &commands::JSON_DEL,
+    &commands::JSON_FORGET,
+    &commands::JSON_GET,
+    &commands::JSON_MERGE,
+    &commands::JSON_MGET,
+    &commands::JSON_MSET,
+    &commands::JSON_NUMINCRBY,
+    &commands::JSON_NUMMULTBY,
+    &commands::JSON_NUMPOWBY,
+    &commands::JSON_OBJKEYS,
+    &commands::JSON_OBJLEN,
+    &commands::JSON_RESP,
+    &commands::JSON_SET,
+    &commands::JSON_STRAPPEND,
+    &commands::JSON_STRLEN,
+    &commands::JSON_TOGGLE,
+    &commands::JSON_TYPE,
     &commands::KEYS,
     &commands::LASTSAVE,
     &commands::LATENCY,

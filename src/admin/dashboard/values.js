@@ -2,6 +2,7 @@
 
 import { ToggleGroup, ErrorMessage, formatBytes, html, plural, formatSeconds, useEffect, useRef, useState } from './dom.js'
 import { EditDialog, KeyActions, RowActions } from './edit.js'
+import { JsonValue } from './json.js'
 import { runIn } from './routing.js'
 import { toBytes, throwIfError, fields, text } from './server.js'
 import { ttlText } from './keys.js'
@@ -286,6 +287,7 @@ const TYPES = {
   set: ['SCARD', 'member', SetValue],
   zset: ['ZCARD', 'member', SortedSetValue],
   stream: ['XLEN', 'entry', StreamValue],
+  'ReJSON-RL': [null, null, JsonValue],
 }
 
 export function Value({ keyspace, keyName, back, onDelete }) {
@@ -305,7 +307,7 @@ export function Value({ keyspace, keyName, back, onDelete }) {
         ['OBJECT', target.isLfu ? 'FREQ' : 'IDLETIME', keyName],
       ])
       const known = TYPES[throwIfError(type)]
-      const total = known ? throwIfError((await runIn(target, [[known[0], keyName]]))[0]) : 0
+      const total = known?.[0] ? throwIfError((await runIn(target, [[known[0], keyName]]))[0]) : 0
       return { type, ttl, encoding, memory, usage, total, node: target.route.last }
     }
     load()

@@ -126,6 +126,13 @@ fn read_group(plan: &Plan, router: &mut Router, group: usize, found: &mut HashMa
     if plan.has(Feature::Streams) {
         ids.extend(read_stream(plan, router, group));
     }
+    if plan.has(Feature::Json) {
+        let json =
+            router.call(group, command!["JSON.GET", plan.key(group, "json"), "$['list','map'].*"]);
+        let numbers = if json == Reply::NullBulk { String::new() } else { text(&json) };
+        let numbers = numbers.split(['[', ',', '"', ']']).filter(|number| !number.is_empty());
+        ids.extend(numbers.map(|number| Reply::Bulk(number.into())));
+    }
     let ids = ids.iter().map(|id| text(id).parse::<u64>().expect("an id"));
     ids.filter(|id| *id != 0).for_each(|id| *found.entry(id).or_default() += 1);
 }

@@ -69,6 +69,8 @@ features! {
     Demotion,
     /// Reads and writes of tiered storage that fail, stall or return wrong bits.
     TierFaults,
+    /// A JSON document that is large enough for an incremental snapshot.
+    Json,
 }
 
 use Feature::*;

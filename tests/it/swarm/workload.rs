@@ -7,6 +7,7 @@
 //! | `list:N`, `set:N` | ids of single-command writes; LMOVEM moves them between the lists |
 //! | `hash:N` | ids as fields; the value is the field's expiry time, or -1 |
 //! | `zset:N` | ids as members, each with itself as the score |
+//! | `json` | ids in the array `list`, and as members of the object `map` |
 //! | `stream` | ids in entries, which the consumer group `group` reads |
 //! | `acked` | the stream IDs that the consumer group has acknowledged |
 //! | `queue`, `done` | ids that blocked clients move from the first list to the second |
@@ -74,6 +75,12 @@ const LOWER_LAST_ID_SCRIPT: &str = "local last = redis.call('XREVRANGE', KEYS[1]
     redis.call('XDEL', KEYS[1], high) \
     redis.call('XSETID', KEYS[1], high, 'MAXDELETEDID', '0-1') \
     redis.call('XSETID', KEYS[1], last[1])";
+
+/// Appends an id to the array of a document. The long string makes the document a large one.
+const JSON_APPEND_SCRIPT: &str = "redis.call('JSON.SET', KEYS[1], '$', '{}', 'NX') \
+    if redis.call('JSON.SET', KEYS[1], '$.list', '[]', 'NX') then \
+    redis.call('JSON.SET', KEYS[1], '$.padding', '\"' .. string.rep('x', 66000) .. '\"') end \
+    return redis.call('JSON.ARRAPPEND', KEYS[1], '.list', ARGV[1])";
 
 /// The part of the script between its first and its second half.
 pub(super) const TRANSFER_LOOP: &str = "for _ = 1, tonumber(ARGV[6]) do end";
@@ -200,7 +207,7 @@ impl<'a> Workload<'a> {
     /// Returns a command that stores `id` in a key of any enabled type.
     fn any_write(&mut self, group: usize, id: u64) -> Command {
         let has = |feature| self.plan.has(feature);
-        match self.rng.random_range(0..6) {
+        match self.rng.random_range(0..8) {
             0 if has(Feature::Hashes) => {
                 command!["HSET", self.any_key(group, "hash", HASHES), id, -1]
             }
@@ -212,6 +219,13 @@ impl<'a> Workload<'a> {
                 command!["ZADD", self.any_key(group, "zset", SORTED_SETS), id, id]
             }
             3 if has(Feature::Streams) => add_to_stream(self.plan, group, id),
+            4 if has(Feature::Json) => {
+                let patch = format!(r#"{{"map":{{"{id}":"{id:0200}"}}}}"#);
+                command!["JSON.MERGE", self.plan.key(group, "json"), "$", patch]
+            }
+            5 if has(Feature::Json) => {
+                command!["EVAL", JSON_APPEND_SCRIPT, 1, self.plan.key(group, "json"), id]
+            }
             _ if self.rng.random() => command!["RPUSH", self.any_key(group, "list", LISTS), id],
             _ => command!["SADD", self.any_key(group, "set", SETS), id],
         }

@@ -12,7 +12,7 @@ use super::decode::{self, Decoded};
 use super::encoder::{Encoder, Unsupported};
 use super::error::RdbError;
 use super::reader::Reader;
-use crate::keyspace::ValueRef;
+use crate::keyspace::{Obj, ValueRef};
 
 const FOOTER_BYTES: usize = 10;
 
@@ -29,7 +29,9 @@ pub enum PayloadError {
 pub fn dump(encoder: &Encoder, value: ValueRef<'_>) -> Result<Vec<u8>, Unsupported> {
     let mut out = Vec::new();
     encoder.typed_value(&mut out, value, |_, _| {})?;
-    append_footer(&mut out, encoder.format);
+    // Module values are the same in every format, and Redis accepts only its own versions.
+    let is_module = matches!(value, ValueRef::Obj(Obj::Extension(_)));
+    append_footer(&mut out, if is_module { Format::Redis10 } else { encoder.format });
     Ok(out)
 }
 

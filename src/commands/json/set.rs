@@ -1,0 +1,173 @@
+//! Commands that store values and can create keys: JSON.SET, JSON.MSET and JSON.MERGE.
+
+use std::collections::HashMap;
+
+use tsubame_base::protocol::Args;
+use tsubame_json::{Budget, Document, Editor, Kind, outermost};
+
+use super::access::{PathArg, budgeted, parse_json, read_for_write, store};
+use super::{GROW, KEY, PATH};
+use crate::commands::{
+    Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, KeyFlags, KeySpec,
+};
+
+const VALUE: Arg = Arg::string("value");
+
+static SET: CommandSpec = CommandSpec {
+    name: "json.set",
+    summary: "Sets the values at a path. Creates the key if the path is the root.",
+    arity: Arity::AtLeast(4),
+    args: &[
+        KEY,
+        PATH,
+        VALUE,
+        Arg::one_of("condition", &[Arg::pure_token("nx", "NX"), Arg::pure_token("xx", "XX")])
+            .optional(),
+    ],
+    run: budgeted!(set),
+    ..GROW
+};
+
+static MSET: CommandSpec = CommandSpec {
+    name: "json.mset",
+    summary: "Sets the values at paths in one or more keys atomically.",
+    since: "2.6.0",
+    arity: Arity::AtLeast(4),
+    keys: &[
+        KeySpec::range(1, -1, 3).with(KeyFlags::RW.union(KeyFlags::ACCESS).union(KeyFlags::UPDATE))
+    ],
+    args: &[Arg::block("data", &[KEY, PATH, VALUE]).multiple()],
+    run: budgeted!(mset),
+    ..GROW
+};
+
+static MERGE: CommandSpec = CommandSpec {
+    name: "json.merge",
+    summary: "Applies a merge patch to the values at a path.",
+    since: "2.6.0",
+    arity: Arity::AtLeast(4),
+    args: &[KEY, PATH, VALUE],
+    run: budgeted!(merge),
+    ..GROW
+};
+
+pub(super) static COMMANDS: &[&CommandSpec] = &[&SET, &MSET, &MERGE];
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Set,
+    IfMissing,
+    IfExists,
+    Merge,
+}
+
+fn set(cx: &mut Cx<'_>, args: &Args<'_>, budget: &mut Budget) -> CommandResult {
+    set_one(cx, args, Mode::Set, budget)
+}
+
+fn merge(cx: &mut Cx<'_>, args: &Args<'_>, budget: &mut Budget) -> CommandResult {
+    set_one(cx, args, Mode::Merge, budget)
+}
+
+/// Each triple sees the effect of the previous ones. If one cannot be applied, none is.
+fn mset(cx: &mut Cx<'_>, args: &Args<'_>, budget: &mut Budget) -> CommandResult {
+    if args.len() % 3 != 1 {
+        return Err(CommandError::WrongArity(MSET.name.to_owned()));
+    }
+    let triples = (1..args.len()).step_by(3);
+    let mut staged: HashMap<&[u8], Document> = HashMap::new();
+    for at in triples.clone() {
+        let (key, path) = (cx.ks.key(args.at(at)), PathArg::at(args, at + 1));
+        let old = match staged.remove(args.at(at)) {
+            Some(document) => Some(document),
+            None => read_for_write(&mut cx.ks, &key, budget)?,
+        };
+        let value = parse_json(args.at(at + 2), budget)?;
+        let new = assign(old.as_ref(), path, value, Mode::Set, budget)?;
+        staged.insert(args.at(at), new.ok_or_else(|| path.missing(""))?);
+    }
+    for name in triples.map(|at| args.at(at)) {
+        let key = cx.ks.key(name);
+        store(cx, &key, staged[name].clone(), MSET.name);
+    }
+    cx.reply.ok();
+    Ok(())
+}
+
+fn set_one(cx: &mut Cx<'_>, args: &Args<'_>, mode: Mode, budget: &mut Budget) -> CommandResult {
+    let (mode, key) = (parse_options(args, mode)?, cx.ks.key(args.at(1)));
+    let old = read_for_write(&mut cx.ks, &key, budget)?;
+    let value = parse_json(args.at(3), budget)?;
+    match assign(old.as_ref(), PathArg::at(args, 2), value, mode, budget)? {
+        Some(new) => {
+            store(cx, &key, new, cx.spec.name);
+            cx.reply.ok();
+        }
+        None => cx.reply.null(),
+    }
+    Ok(())
+}
+
+/// Redis accepts `FORMAT JSON` and `FORMAT STRING`, which have no effect.
+fn parse_options(args: &Args<'_>, mut mode: Mode) -> Result<Mode, CommandError> {
+    let mut at = 4;
+    while at < args.len() {
+        if args.is(at, "nx") && mode == Mode::Set {
+            mode = Mode::IfMissing;
+        } else if args.is(at, "xx") && mode == Mode::Set {
+            mode = Mode::IfExists;
+        } else if args.is(at, "format")
+            && at + 1 < args.len()
+            && (args.is(at + 1, "json") || args.is(at + 1, "string"))
+        {
+            at += 1;
+        } else {
+            return Err(CommandError::Syntax);
+        }
+        at += 1;
+    }
+    Ok(mode)
+}
+
+/// Returns the document with `value` at `path`, or `None` if the condition of `mode` fails or the
+/// parent of a new member is not an object.
+fn assign(
+    old: Option<&Document>,
+    path: PathArg<'_>,
+    value: Document,
+    mode: Mode,
+    budget: &mut Budget,
+) -> Result<Option<Document>, CommandError> {
+    let path = path.parse(budget)?;
+    let Some(old) = old else {
+        return match mode {
+            Mode::IfExists => Ok(None),
+            _ if path.is_root() => Ok(Some(value)),
+            _ => Err(CommandError::err("new objects must be created at the root")),
+        };
+    };
+    let mut locations = path.locate(old.root(), budget)?.locations(budget)?;
+    if !locations.is_empty() && mode != Mode::IfMissing {
+        outermost(&mut locations);
+        let mut editor = Editor::new(old, budget);
+        locations.iter().try_for_each(|location| match mode {
+            Mode::Merge => editor.merge(location, &value),
+            _ => editor.set(location, &value),
+        })?;
+        return Ok(editor.finish());
+    }
+    if mode != Mode::IfExists && !path.is_singular() {
+        return Err(CommandError::Raw("Err wrong static path".to_owned()));
+    }
+    if mode == Mode::IfExists || !locations.is_empty() {
+        return Ok(None);
+    }
+    let name = path.last_name().ok_or(CommandError::err("array index out of range"))?;
+    let parents = path.locate_parents(old.root(), budget)?;
+    let parent = parents.values().zip(parents.locations(budget)?).next();
+    let mut editor = Editor::new(old, budget);
+    if let Some((_, location)) = parent.filter(|(parent, _)| parent.kind() == Kind::Object) {
+        editor.add_member(&location, name, &value)?;
+    }
+    Ok(editor.finish())
+}

@@ -1,0 +1,158 @@
+//! A JSON document as the value of a key.
+
+use std::fmt;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use tsubame_json::{DEPTH_MAX, Document, Relocator};
+use tsubame_storage::keyspace::NotifyClass;
+use tsubame_storage::keyspace::value::{
+    CorruptValue, Defrag, DefragCursor, Digest, Extension, ItemReader, ModuleItem, TypeDescriptor,
+    Value,
+};
+use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
+
+pub static TYPE: TypeDescriptor =
+    TypeDescriptor::extension("ReJSON-RL", ENCODING_VERSION, NotifyClass::MODULE, Json::load);
+
+/// The version in which a value is one string of JSON.
+const ENCODING_VERSION: u16 = 3;
+
+/// A longer document is serialized in parts.
+const LARGE_BYTES: usize = 64 * 1024;
+
+/// The approximate size of a piece of a document, and so of one element of a snapshot.
+const PIECE_BYTES: usize = 1024;
+
+/// Copies of a document share its memory, so a rollback needs no undo log.
+pub(super) struct Json {
+    pub(super) document: Document,
+    snapshot: Option<Box<Snapshot>>,
+}
+
+struct Snapshot {
+    sink: Arc<dyn SnapshotSink>,
+    /// The document as it was at the start of the snapshot.
+    document: Document,
+    written_bytes: usize,
+}
+
+impl Json {
+    pub(super) fn new(document: Document) -> Self {
+        Self { document, snapshot: None }
+    }
+
+    fn load(input: &mut dyn ItemReader, version: u16) -> Result<Box<dyn Extension>, CorruptValue> {
+        if version != ENCODING_VERSION {
+            return Err(CorruptValue("unsupported encoding version of a JSON value"));
+        }
+        match Document::parse(&input.bytes()?, DEPTH_MAX) {
+            Ok(document) => Ok(Box::new(Self::new(document))),
+            Err(_) => Err(CorruptValue("a JSON value is invalid or nested too deeply")),
+        }
+    }
+}
+
+impl fmt::Debug for Json {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.document.fmt(f)
+    }
+}
+
+impl Value for Json {
+    fn descriptor(&self) -> &'static TypeDescriptor {
+        &TYPE
+    }
+
+    fn element_count(&self) -> usize {
+        1
+    }
+
+    fn heap_bytes(&self, _samples: usize) -> usize {
+        size_of::<Self>() + self.document.heap_bytes()
+    }
+
+    fn free_effort(&self) -> usize {
+        1 + self.document.heap_bytes() / PIECE_BYTES
+    }
+
+    fn digest(&self, digest: &mut Digest, _expiry_cutoff_ms: u64) {
+        digest.mix(&self.document.root().to_text());
+    }
+
+    fn defragment(&mut self, defrag: &mut Defrag, cursor: &mut DefragCursor) -> bool {
+        cursor.resume(|position| self.document.defragment(&mut Defragmenter(defrag), position))
+    }
+
+    fn incremental(&self) -> Option<&dyn IncrementalSnapshot> {
+        Some(self)
+    }
+
+    fn incremental_mut(&mut self) -> Option<&mut dyn IncrementalSnapshot> {
+        Some(self)
+    }
+}
+
+impl Extension for Json {
+    fn duplicate(&self) -> Box<dyn Extension> {
+        Box::new(Self::new(self.document.clone()))
+    }
+
+    fn save(&self, write: &mut dyn FnMut(ModuleItem<'_>)) {
+        if !self.is_large() {
+            return write(ModuleItem::Bytes(&self.document.root().to_text()));
+        }
+        write(ModuleItem::BytesHeader(self.document.text_len() as u64));
+        let _: ControlFlow<()> = self.document.write_from(0, &mut |part| {
+            write(ModuleItem::BytesChunk(part));
+            ControlFlow::Continue(())
+        });
+    }
+}
+
+impl IncrementalSnapshot for Json {
+    fn is_large(&self) -> bool {
+        self.document.text_len() > LARGE_BYTES
+    }
+
+    fn start_snapshot(&mut self, sink: Arc<dyn SnapshotSink>) {
+        let document = self.document.clone();
+        sink.write_part(SnapshotPart::Module(ModuleItem::BytesHeader(document.text_len() as u64)));
+        self.snapshot = Some(Box::new(Snapshot { sink, document, written_bytes: 0 }));
+    }
+
+    fn snapshot_sink(&self) -> Option<&Arc<dyn SnapshotSink>> {
+        self.snapshot.as_ref().map(|snapshot| &snapshot.sink)
+    }
+
+    fn snapshot_step(&mut self, count: usize) -> bool {
+        let Some(Snapshot { sink, document, written_bytes }) = self.snapshot.as_deref_mut() else {
+            return true;
+        };
+        let len = count.saturating_mul(PIECE_BYTES).min(document.text_len() - *written_bytes);
+        let mut chunk = Vec::with_capacity(len);
+        let _: ControlFlow<()> = document.write_from(*written_bytes, &mut |part| {
+            chunk.extend_from_slice(&part[..part.len().min(len - chunk.len())]);
+            if chunk.len() < len { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+        sink.write_part(SnapshotPart::Module(ModuleItem::BytesChunk(&chunk)));
+        *written_bytes += len;
+        *written_bytes == document.text_len()
+    }
+
+    fn end_snapshot(&mut self) {
+        self.snapshot = None;
+    }
+}
+
+struct Defragmenter<'a>(&'a mut Defrag);
+
+impl Relocator for Defragmenter<'_> {
+    fn has_budget(&self) -> bool {
+        self.0.has_budget()
+    }
+
+    fn should_move<T: ?Sized>(&mut self, allocation: &Arc<T>) -> bool {
+        self.0.should_copy(allocation)
+    }
+}
