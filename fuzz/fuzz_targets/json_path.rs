@@ -5,7 +5,9 @@
 use libfuzzer_sys::fuzz_target;
 use tsubame_json::{Budget, DEPTH_MAX, Document, Editor, Error, INPUT_DEPTH_MAX, Path, outermost};
 
-fuzz_target!(|input: &[u8]| _ = check(input));
+fuzz_target!(|input: &[u8]| {
+    let _: Result<(), Error> = check(input);
+});
 
 fn check(input: &[u8]) -> Result<(), Error> {
     let mut parts = input.splitn(2, |byte| *byte == 0);

@@ -1,4 +1,4 @@
-"""Measures JSON documents. The peer is Redis with the JSON module, which the script cannot install."""
+"""Measures JSON documents. The peer is Redis with the JSON module, which is not installed."""
 
 import json
 import os
@@ -54,8 +54,8 @@ def run(session: Session) -> None:
         resp.load(connections(servers), commands)
         time.sleep(session.seconds(SETTLE_SECONDS))
         if session.wants(cell := "Memory per document"):
-            session.record(cell, {s.name: [{"item_bytes": (s.resident_bytes() - empty[s.name]) / keys}]
-                                  for s in servers})
+            growth = {s.name: s.resident_bytes() - empty[s.name] for s in servers}
+            session.record(cell, {name: [{"item_bytes": growth[name] / keys}] for name in growth})
         for workload in WORKLOADS:
             if session.wants(cell := f"{workload.name}, depth {DEPTH}"):
                 with session.reporting_failure(f"json: {cell}"):
@@ -64,6 +64,6 @@ def run(session: Session) -> None:
 
 SUITE = Suite(
     "JSON",
-    f"{KEYS:,} orders with ten items and {len(ORDER):,} bytes of JSON each. They differ only in their "
-    "SKUs. Memory is the growth of resident memory.",
+    f"{KEYS:,} orders with ten items and {len(ORDER):,} bytes of JSON each. They differ only in "
+    "their SKUs. Memory is the growth of resident memory.",
     run)

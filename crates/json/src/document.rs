@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use crate::container::{Builder, Container};
 use crate::relocate::{Relocator, Walk};
-use crate::text::{self, Run};
+use crate::text::Run;
 use crate::tree::ARC_BYTES;
 use crate::value::{Entry, Value};
-use crate::{Error, Number, parse};
+use crate::{Error, Number, parse, scan};
 
 /// The longest array, object or run that is stored as one text. It bounds the bytes that a lookup
 /// scans and that a change copies. Unit tests use a small value to get many pieces.
@@ -121,7 +121,7 @@ impl Document {
         if let (Repr::Text(text), Repr::Text(new)) = (&self.0, &new.0) {
             let old = self.root().descend(location).and_then(Value::text_from_start);
             let old = old.expect("the location exists");
-            let (before, after) = (&text[..text.len() - old.len()], &old[text::value_len(old)..]);
+            let (before, after) = (&text[..text.len() - old.len()], &old[scan::value_len(old)..]);
             if before.len() + new.len() + after.len() <= TEXT_BYTES_MAX {
                 return *self = Self::from_text(&[before, new, after].concat());
             }
@@ -139,13 +139,13 @@ impl Document {
     /// Builds the value at the start of canonical text, in one pass.
     fn split(text: &[u8]) -> Self {
         if !matches!(text[0], b'[' | b'{') {
-            return Self::from_text(&text[..text::value_len(text)]);
+            return Self::from_text(&text[..scan::value_len(text)]);
         }
         let mut run = Run::inside(text);
         let mut builder = Builder::new(run.is_object);
         while let Some((name, value)) = run.peek() {
             let long;
-            let entry = match text::try_value_len(&value[..value.len().min(TEXT_BYTES_MAX + 1)]) {
+            let entry = match scan::try_value_len(&value[..value.len().min(TEXT_BYTES_MAX + 1)]) {
                 Some(len @ ..=TEXT_BYTES_MAX) => {
                     Entry { name, value: Value::starting(&value[..len]) }
                 }

@@ -1,6 +1,6 @@
 //! Formatting of JSON with whitespace.
 
-use crate::{BYTES_MAX, Budget, Error, text};
+use crate::{BYTES_MAX, Budget, Error, scan};
 
 /// The strings that separate the parts of formatted JSON. The default gives canonical text.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -19,7 +19,7 @@ impl Format<'_> {
         let (mut out, mut at, mut depth) = (Vec::with_capacity(text.len()), 0, 0);
         while at < text.len() {
             let len = match text[at..] {
-                [b'"', ..] => text::value_len(&text[at..]),
+                [b'"', ..] => scan::value_len(&text[at..]),
                 [b'[', b']', ..] | [b'{', b'}', ..] => 2,
                 _ => 1,
             };

@@ -1,8 +1,8 @@
 //! JSON documents and JSONPath queries. Knows nothing of keys, clients or RESP.
 //!
-//! A [`Document`] is stored as *canonical text*: JSON without whitespace, with one spelling for each
-//! string and number. A large array or object is a tree of pieces of that text. Copies share all of
-//! their pieces, so a copy costs O(1) and a change rewrites only the pieces on its way. See
+//! A [`Document`] is stored as *canonical text*: JSON without whitespace, with one spelling for
+//! each string and number. A large array or object is a tree of pieces of that text. Copies share
+//! all of their pieces, so a copy costs O(1) and a change rewrites only the pieces on its way. See
 //! `docs/internals/json.md`.
 
 mod budget;
@@ -15,6 +15,7 @@ mod number;
 mod parse;
 mod path;
 mod relocate;
+mod scan;
 #[cfg(test)]
 mod tests;
 mod text;

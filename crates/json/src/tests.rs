@@ -67,7 +67,7 @@ fn member<'a>(members: &'a mut Vec<(String, Model)>, name: &str) -> &'a mut Mode
 }
 
 fn names() -> impl Strategy<Value = String> {
-    prop_oneof![4 => "[a-f]{1,2}", 1 => r#"([a,:\]}é]|\\"|\\\\|\\n|\\u001f){0,20}"#]
+    prop_oneof![4 => "[a-f]{1,2}", 1 => r#"([a,:\[\]{}éݢ]|\\"|\\\\|\\n|\\u001f){0,20}"#]
 }
 
 fn models() -> impl Strategy<Value = Model> {

@@ -1,10 +1,9 @@
-//! Scanning and escaping of canonical text.
-//!
-//! The functions that scan rely on their input being canonical, which only `parse` establishes.
+//! Strings and runs of entries in canonical text, which only `parse` makes from untrusted input.
 
 use std::borrow::Cow;
 use std::ops::Range;
 
+use crate::scan::{string_len, value_len};
 use crate::value::{Entry, Value};
 
 /// The name of a member, escaped as in canonical text and without its quotes. Two names are equal
@@ -74,56 +73,6 @@ pub(crate) fn unescape(mut escaped: &[u8]) -> Cow<'_, [u8]> {
     Cow::Owned(out)
 }
 
-/// Returns the offset after the string that opens at `start`, or `None` if `text` ends first.
-#[inline]
-pub(crate) fn string_end(text: &[u8], start: usize) -> Option<usize> {
-    /// Most strings end within this many bytes, where a plain loop is faster than `memchr`.
-    const SHORT: usize = 12;
-    let mut at = start + 1;
-    loop {
-        if at - start > SHORT {
-            at += memchr::memchr2(b'"', b'\\', text.get(at..)?)?;
-        }
-        match *text.get(at)? {
-            b'"' => return Some(at + 1),
-            b'\\' => at += 2,
-            _ => at += 1,
-        }
-    }
-}
-
-/// Returns the length of the value at the start of `text`, or `None` if it is a string or a
-/// container that does not end there.
-#[inline]
-pub(crate) fn try_value_len(text: &[u8]) -> Option<usize> {
-    match *text.first()? {
-        b'"' => string_end(text, 0),
-        b'[' | b'{' => {
-            let (mut at, mut depth) = (1, 1_usize);
-            while depth > 0 {
-                match *text.get(at)? {
-                    b'"' => at = string_end(text, at)? - 1,
-                    b'[' | b'{' => depth += 1,
-                    b']' | b'}' => depth -= 1,
-                    _ => {}
-                }
-                at += 1;
-            }
-            Some(at)
-        }
-        _ => {
-            let end = text.iter().position(|byte| matches!(byte, b',' | b']' | b'}'));
-            Some(end.unwrap_or(text.len()))
-        }
-    }
-}
-
-/// Returns the length of the value at the start of `text`.
-#[inline]
-pub(crate) fn value_len(text: &[u8]) -> usize {
-    try_value_len(text).expect("canonical text is complete")
-}
-
 /// A position in a *run*: the elements of an array or the members of an object, separated by
 /// commas. The run ends at a closing bracket or at the end of the text.
 #[derive(Debug, Clone)]
@@ -150,7 +99,7 @@ impl<'a> Run<'a> {
         match self.rest {
             [] | [b']' | b'}', ..] => None,
             rest if self.is_object => {
-                let end = string_end(rest, 0)?;
+                let end = string_len(rest)?;
                 Some((Some(Name(&rest[1..end - 1])), &rest[end + 1..]))
             }
             rest => Some((None, rest)),

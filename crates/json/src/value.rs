@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use crate::container::{Container, PieceEntries};
 use crate::document::{Document, Repr, TEXT_BYTES_MAX};
 use crate::text::{self, Name, Run};
-use crate::{Budget, Error, Number};
+use crate::{Budget, Error, Number, scan};
 
 /// The type of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -127,7 +127,7 @@ impl<'a> Value<'a> {
     #[inline]
     pub fn text_len(self) -> usize {
         match self.0 {
-            Inner::Embedded(text) => text::value_len(text),
+            Inner::Embedded(text) => scan::value_len(text),
             Inner::Whole(document) => document.text_len(),
         }
     }
@@ -135,7 +135,7 @@ impl<'a> Value<'a> {
     /// Returns the bytes that the value occupies in its document.
     pub fn heap_bytes(self) -> usize {
         match self.0 {
-            Inner::Embedded(text) => text::value_len(text),
+            Inner::Embedded(text) => scan::value_len(text),
             Inner::Whole(document) => document.heap_bytes(),
         }
     }
@@ -143,7 +143,7 @@ impl<'a> Value<'a> {
     /// Appends the canonical text.
     pub fn write(self, out: &mut Vec<u8>) {
         match self.0 {
-            Inner::Embedded(text) => out.extend_from_slice(&text[..text::value_len(text)]),
+            Inner::Embedded(text) => out.extend_from_slice(&text[..scan::value_len(text)]),
             Inner::Whole(document) => {
                 out.reserve(document.text_len() + 1);
                 let _: ControlFlow<()> = document.write_from(0, &mut |part| {
@@ -166,7 +166,7 @@ impl<'a> Value<'a> {
     /// Returns a copy. It shares the memory of a long value.
     pub fn to_document(self) -> Document {
         match self.0 {
-            Inner::Embedded(text) => Document::from_text(&text[..text::value_len(text)]),
+            Inner::Embedded(text) => Document::from_text(&text[..scan::value_len(text)]),
             Inner::Whole(document) => document.clone(),
         }
     }

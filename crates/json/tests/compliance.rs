@@ -31,8 +31,8 @@ fn valid_queries_select_what_the_rfc_specifies() {
     assert_eq!(failures.collect::<Vec<_>>(), [""; 0]);
 }
 
-/// The extensions are those of Redis: more characters in names, whitespace after a dot or at the end,
-/// `-0` as an index, and comparisons of queries that could select several values.
+/// The extensions are those of Redis: more characters in names, whitespace after a dot or at the
+/// end, `-0` as an index, and comparisons of queries that could select several values.
 #[test]
 fn invalid_queries_are_refused_unless_an_extension_covers_them() {
     let invalid = cases().filter(|(_, case)| case["invalid_selector"] == true);

@@ -38,9 +38,7 @@ fn del(cx: &mut Cx<'_>, args: &Args<'_>, budget: &mut Budget) -> CommandResult {
         return Ok(());
     };
     let path = PathArg::at(args, 2).parse(budget)?;
-    let mut locations = path.locate(document.root(), budget)?.locations(budget)?;
-    outermost(&mut locations);
-    if locations.first().is_some_and(Location::is_empty) {
+    if path.is_root() {
         // The entry then holds the last reference, so the document can be freed lazily.
         drop(document);
         cx.ks.remove_silently(&key);
@@ -48,6 +46,10 @@ fn del(cx: &mut Cx<'_>, args: &Args<'_>, budget: &mut Budget) -> CommandResult {
         cx.reply.int(1);
         return Ok(());
     }
+    let mut locations = path.locate(document.root(), budget)?.locations(budget)?;
+    // A filter can select a root that is a scalar. As in Redis, that does not delete the key.
+    locations.retain(|location| !location.is_empty());
+    outermost(&mut locations);
     let mut editor = Editor::new(&document, budget);
     for adjacent in locations.chunk_by(is_followed_by).rev() {
         let (first, parent) = adjacent[0].split_last().expect("the location is not the root");

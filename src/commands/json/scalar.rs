@@ -1,5 +1,6 @@
 //! Commands that change scalars: JSON.NUMINCRBY, JSON.NUMMULTBY, JSON.NUMPOWBY, JSON.STRAPPEND and
-//! JSON.TOGGLE. As in Redis, an invalid operand is reported only if the path selects a value for it.
+//! JSON.TOGGLE. As in Redis, an invalid operand is reported only if the path selects a value for
+//! it.
 
 use tsubame_base::protocol::Args;
 use tsubame_json::{Budget, Document, Error, Kind, Operation};

@@ -163,6 +163,18 @@ fn copy(from: &mut Client, to: &mut Client, key: &str) {
     }
 }
 
+/// The peer's writes ignore the members that a filter selects from an object.
+fn writes_through_object_filter(client: &mut Client, command: &[String]) -> bool {
+    let name = &command[0]["JSON.".len()..];
+    let is_write = |template: &&str| template.starts_with(&format!("{name} k W"));
+    let path = command[2].trim_start_matches('$');
+    TEMPLATES.iter().any(is_write)
+        && path.match_indices("[?").any(|(at, _)| {
+            let types = client.call(&["JSON.TYPE", "k", &format!("${}", &path[..at])]);
+            types.to_string().contains("object")
+        })
+}
+
 /// Runs a command on both servers, and leaves them with the same document.
 fn compare(ours: &mut Client, theirs: &mut Client, command: &[String]) -> Result<(), String> {
     let before = ours.call(&["JSON.GET", "k"]);
@@ -212,7 +224,10 @@ fn random_commands_agree_with_redis_stack() {
             client.call(&["JSON.SET", "k", "$", &document]);
         }
         for _ in 0..COMMANDS_PER_DOCUMENT {
-            differences.extend(compare(ours, theirs, &generator.command()).err());
+            let command = generator.command();
+            if !writes_through_object_filter(ours, &command) {
+                differences.extend(compare(ours, theirs, &command).err());
+            }
         }
     }
     differences.sort_by_key(String::len);
