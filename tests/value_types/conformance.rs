@@ -155,6 +155,28 @@ fn commands_are_in_the_acl_category_of_their_type() {
 }
 
 #[test]
+fn replaced_modules_are_listed_and_their_directives_accepted() {
+    crate::register_types();
+    let server = start(&["--loadmodule", "/missing/libTestTypes.Linux.1.2.3.so"]);
+    let client = &mut server.client();
+    assert!(server.log().contains("testtypes is built in"), "{}", server.log());
+    let (list, info) = (run(client, "MODULE LIST"), run(client, "INFO modules"));
+    for kind in value_types::all() {
+        let Some(value_types::Module { name, version, .. }) = kind.module else { continue };
+        assert_eq!(list.matches(&format!("\"{name}\", \"ver\", :{version},")).count(), 1, "{list}");
+        assert_eq!(
+            info.matches(&format!("module:name={name},ver={version},")).count(),
+            1,
+            "{info}"
+        );
+        let commands = run(client, &format!("COMMAND LIST FILTERBY MODULE {name}"));
+        assert!(commands.contains(kind.commands[0][0].name), "{commands}");
+    }
+    let refusal = Server::startup_error(&["--loadmodule", "/missing/redisearch.so"]);
+    assert!(refusal.contains("Can't load module from /missing/redisearch.so"), "{refusal}");
+}
+
+#[test]
 fn changes_emit_events_of_the_declared_class() {
     let server = start(&[]);
     let (client, subscriber) = (&mut server.client(), &mut server.client());
@@ -417,7 +439,7 @@ fn extension_values_have_the_format_of_modules() {
     let items = b"\x05\x02ab\x02\x01\x04\0\0\0\0\0\0\x08\x40";
     let last = b"\x03\0\0\x40\x40";
     let payload = |version: u8, rest: &[u8]| {
-        with_checksum(&[&id[..], &[version], items, rest, b"\0\x50\0", &[0; 8]].concat())
+        with_checksum(&[&id[..], &[version], items, rest, b"\0\x0a\0", &[0; 8]].concat())
     };
     run(client, "TESTGAUGE.ADD key ab 3");
     assert_eq!(dump(client, "key"), Some(payload(2, last)));
