@@ -72,6 +72,7 @@ impl Keyspace<'_> {
             None => tier.load_blocking(&mut stub)?,
         }
         drop(stub);
+        self.index_labels(key);
         let is_promoted = match self.effects.cold_values.promotion {
             Promotion::Always => true,
             Promotion::OnSecondRead => was_read,

@@ -8,6 +8,7 @@ use super::counts::{KeyCounts, ShardCount};
 use super::entry::Entry;
 use super::fields::FieldExpiryIndex;
 use super::key::Key;
+use super::labels::LabelIndex;
 use super::listing::Listing;
 use super::snapshot::{CopiedMark, RemovedTables, SnapshotIter};
 
@@ -65,6 +66,7 @@ pub struct Db {
     /// by eviction.
     pub(super) counts: KeyCounts,
     pub(super) field_expiries: FieldExpiryIndex,
+    pub(super) label_index: LabelIndex,
     /// The value of the snapshot bit in entries that the latest snapshot has copied or that were
     /// created after it started.
     pub(super) copied_mark: CopiedMark,
@@ -84,6 +86,7 @@ impl Db {
             expiry_stats: ExpiryStats::default(),
             counts: KeyCounts::new(shard),
             field_expiries: FieldExpiryIndex::default(),
+            label_index: LabelIndex::default(),
             copied_mark: CopiedMark::default(),
             snapshot: None,
             listings: Vec::new(),
@@ -220,6 +223,7 @@ impl Db {
         self.expiry_stats.add(expiry);
         self.counts.add(self.table_id(key.slot), 1, expiry.is_some().into());
         let field_expiry = self.field_expiries.on_insert(key, &entry);
+        self.label_index.on_insert(key, &entry);
         let table = self.table_for_slot_mut(key.slot).expect("tables were just allocated");
         table.insert_unique(key.hash, entry);
         if !self.listings.is_empty() {
@@ -255,6 +259,7 @@ impl Db {
         self.counts.add(self.table_id(key.slot), -1, -i64::from(entry.expires_at_ms().is_some()));
         self.expiry_stats.remove(entry.expires_at_ms());
         self.field_expiries.on_remove(&entry);
+        self.label_index.on_remove(|| key.hash);
         Some(entry)
     }
 
@@ -289,6 +294,7 @@ impl Db {
         self.counts.reset(0);
         self.expiry_stats = ExpiryStats::default();
         self.field_expiries.clear();
+        self.label_index = LabelIndex::default();
         self.listings.clear();
         RemovedTables { tables: std::mem::take(&mut self.tables), snapshot: self.snapshot.take() }
     }
@@ -300,10 +306,14 @@ impl Db {
         let id = self.table_id(slot);
         self.keys -= table.len();
         self.counts.clear_table(id);
-        if self.expiry_stats.count > 0 || self.field_expiries.len() > 0 {
+        if self.expiry_stats.count > 0
+            || self.field_expiries.len() > 0
+            || !self.label_index.is_empty()
+        {
             for entry in table.iter() {
                 self.expiry_stats.remove(entry.expires_at_ms());
                 self.field_expiries.on_remove(&entry);
+                self.label_index.on_remove(|| entry.hash());
             }
         }
         let snapshot = self.snapshot.as_ref().and_then(|snapshot| snapshot.for_table(id));
@@ -332,6 +342,7 @@ impl Db {
             removed_count += 1;
             self.expiry_stats.remove(entry.expires_at_ms());
             self.field_expiries.on_remove(&entry);
+            self.label_index.on_remove(|| entry.hash());
             on_removed(entry);
         });
         self.keys -= removed_count;

@@ -21,6 +21,7 @@ mod expire;
 mod fields;
 mod flush;
 mod key;
+mod labels;
 mod limits;
 mod listing;
 mod loading;
@@ -53,6 +54,7 @@ pub use evict::{CandidateState, EvictableCounts, EvictionCandidate, EvictionPool
 pub use expire::{ExpiryPolicy, VolatileCounts};
 pub use flush::DROP_SLOT_MESSAGE;
 pub use key::{Key, KeyHint, KeyId, key_slot};
+pub use labels::Labels;
 pub use limits::FromConfig;
 pub use listing::{KeyCollector, KeyNames};
 pub use loading::DuplicateKey;

@@ -125,7 +125,10 @@ impl Entry {
         entry
     }
 
-    pub fn object(key: &[u8], obj: Obj, expiry: Option<u64>) -> Self {
+    pub fn object(key: &[u8], mut obj: Obj, expiry: Option<u64>) -> Self {
+        if let Obj::Extension(value) = &mut obj {
+            value.set_key(key);
+        }
         let flags = OBJECT | if expiry.is_some() { HAS_EXPIRY } else { 0 };
         let raw = allocate(object_size(key.len(), flags));
         // SAFETY: the allocation is 8-aligned and holds OBJECT_HEADER, the expiry time and the key.

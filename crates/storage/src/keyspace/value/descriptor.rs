@@ -28,6 +28,8 @@ pub struct TypeDescriptor {
     pub event_class: NotifyClass,
     /// The number that identifies the type in a digest, as in Redis and Valkey.
     pub(super) digest_tag: u32,
+    /// Whether values can have [labels](Extension::labels), which the keyspace then indexes.
+    pub(in crate::keyspace) has_labels: bool,
     /// The module type ID and the decoder of an extension type.
     module: Option<(u64, LoadFn)>,
 }
@@ -38,7 +40,7 @@ impl TypeDescriptor {
         event_class: NotifyClass,
         digest_tag: u32,
     ) -> Self {
-        Self { name, event_class, digest_tag, module: None }
+        Self { name, event_class, digest_tag, has_labels: false, module: None }
     }
 
     /// Describes an extension type whose values are saved with encoding `version`.
@@ -53,7 +55,13 @@ impl TypeDescriptor {
         load: LoadFn,
     ) -> Self {
         let module = Some((module_id(name, version), load));
-        Self { name, event_class, digest_tag: MODULE_DIGEST_TAG, module }
+        Self { name, event_class, digest_tag: MODULE_DIGEST_TAG, has_labels: false, module }
+    }
+
+    /// Makes the keyspace index the [labels](Extension::labels) of the type's values.
+    pub const fn with_labels(mut self) -> Self {
+        self.has_labels = true;
+        self
     }
 
     /// Returns the ID that precedes a value in RDB, or `None` for a built-in type.

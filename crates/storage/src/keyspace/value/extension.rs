@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use super::{Defrag, Digest, ModuleItem, TypeDescriptor, Value};
+use crate::keyspace::Labels;
 
 /// A value of an extension type. Its descriptor comes from [`TypeDescriptor::extension`].
 pub trait Extension: Value + Sync + DefragmentBox {
@@ -12,6 +13,15 @@ pub trait Extension: Value + Sync + DefragmentBox {
     /// Serializes the value for RDB files, `DUMP`, `MIGRATE`, slot migration and AOF rewrites. An
     /// incremental snapshot must produce items that the same decoder accepts.
     fn save(&self, write: &mut dyn FnMut(ModuleItem<'_>));
+
+    /// Returns the labels of the value. See [`TypeDescriptor::with_labels`]. A command that changes
+    /// them must call `Keyspace::index_labels`.
+    fn labels(&self) -> Option<&Labels> {
+        None
+    }
+
+    /// Tells the value the name of its key when it is stored, loaded, copied or renamed.
+    fn set_key(&mut self, _key: &[u8]) {}
 }
 
 /// Moves the box that holds an extension value. Implemented for every extension type.
