@@ -1,0 +1,256 @@
+//! The RDB format of Redis time series: `TSDB-TYPE`, encoding version 8. It was derived from the
+//! output of Redis Stack 7.4. Unmarked items are integers, `D` is a double and `S` a string.
+//!
+//! ```text
+//! series  S key, retention, chunk size, encoding, last time, D last value, samples, policy,
+//!         has source, [S source], ignore time, D ignore value,
+//!         n × (S label, S value), n × rule, n × chunk
+//! rule    S destination, duration, alignment, aggregator, start of the open bucket, state
+//! chunk   uncompressed: first time, samples, size, S (u64 time, f64 value)…
+//!         compressed: size, samples, bits, first value, first time, last time, last delta,
+//!                     last value, leading zeros, trailing zeros, S data
+//! ```
+
+use std::ops::Range;
+
+use tsubame_storage::keyspace::Labels;
+use tsubame_storage::keyspace::value::ModuleItem::{self, Bytes, Double, Unsigned};
+use tsubame_storage::keyspace::value::{CorruptValue, ItemReader};
+
+use crate::aggregate::{Aggregator, Buckets, Summary};
+use crate::rule::{OpenBucket, Rule};
+use crate::series::{DuplicatePolicy, Links, Meta, Series, Settings};
+use crate::twa::Area;
+use crate::{Sample, TIMESTAMP_MAX, gorilla};
+
+pub(crate) const VERSION: u16 = 8;
+
+const UNCOMPRESSED: u64 = 1;
+const COMPRESSED: u64 = 2;
+const NO_OPEN_BUCKET: u64 = u64::MAX;
+
+/// Redis appends to the last chunk, and needs room for at least one sample in an empty one.
+const CHUNK_BYTES_MIN: usize = 48;
+
+const INVALID_SETTING: CorruptValue = CorruptValue("invalid setting of a time series");
+const INVALID_RULE: CorruptValue = CorruptValue("invalid compaction rule");
+const INVALID_CHUNK: CorruptValue = CorruptValue("invalid chunk of a time series");
+
+type Write<'a> = &'a mut dyn FnMut(ModuleItem<'_>);
+
+impl Series {
+    /// Writes the items that precede the number of chunks.
+    pub(crate) fn save_meta(&self, write: Write<'_>) {
+        let Meta { key, settings, links } = &self.meta;
+        let last = self.last().unwrap_or_default();
+        write(Bytes(key));
+        write(Unsigned(settings.retention_ms));
+        write(Unsigned(settings.chunk_bytes.into()));
+        write(Unsigned(if settings.is_uncompressed { UNCOMPRESSED } else { COMPRESSED }));
+        write(Unsigned(last.timestamp));
+        write(Double(last.value));
+        write(Unsigned(self.samples.count(self.stored_from()..=TIMESTAMP_MAX)));
+        write(Unsigned(settings.duplicate_policy.map_or(0, |policy| policy as u64)));
+        write(Unsigned(links.source.is_some().into()));
+        links.source.iter().for_each(|source| write(Bytes(source)));
+        write(Unsigned(settings.ignore_ms));
+        write(Double(settings.ignore_value));
+        write(Unsigned(settings.labels.iter().count() as u64));
+        for (name, value) in settings.labels.iter() {
+            write(Bytes(name));
+            write(Bytes(value));
+        }
+        write(Unsigned(links.rules.len() as u64));
+        links.rules.iter().for_each(|rule| save_rule(rule, write));
+    }
+
+    /// Writes the items that precede the chunks. Returns the chunks to pass to `save_chunk`.
+    pub(crate) fn save_header(&self, write: Write<'_>) -> Range<usize> {
+        self.save_meta(write);
+        // An empty series has one empty chunk.
+        let chunks = self.samples.chunks_in(&(self.stored_from()..=TIMESTAMP_MAX));
+        let chunks = if chunks.is_empty() { 0..1 } else { chunks };
+        write(Unsigned(chunks.len() as u64));
+        chunks
+    }
+
+    pub(crate) fn save_chunk(&self, index: usize, write: Write<'_>) {
+        let mut buffer = Vec::new();
+        let samples =
+            self.samples.decode(index, &(self.stored_from()..=TIMESTAMP_MAX), &mut buffer);
+        let padded = |mut bytes: Vec<u8>| {
+            bytes.resize(bytes.len().max(CHUNK_BYTES_MIN), 0);
+            bytes
+        };
+        if self.settings().is_uncompressed {
+            let words = samples.iter().flat_map(|it| [it.timestamp, it.value.to_bits()]);
+            let bytes = padded(words.flat_map(u64::to_le_bytes).collect());
+            let first = samples.first().map_or(0, |sample| sample.timestamp);
+            write_all([first, samples.len() as u64, bytes.len() as u64].map(Unsigned), write);
+            return write(Bytes(&bytes));
+        }
+        let gorilla::Encoder { header, bytes } = gorilla::Encoder::of(samples);
+        let gorilla::Header { count, bit_len, first, last, last_delta, leading, trailing } = header;
+        let bytes = padded(bytes);
+        write_all([bytes.len() as u64, count, bit_len].map(Unsigned), write);
+        write_all([first.value.to_bits(), first.timestamp, last.timestamp].map(Unsigned), write);
+        write_all([last_delta, last.value.to_bits()].map(Unsigned), write);
+        write_all([Unsigned(leading.into()), Unsigned(trailing.into()), Bytes(&bytes)], write);
+    }
+
+    pub(crate) fn load(input: &mut dyn ItemReader, version: u16) -> Result<Self, CorruptValue> {
+        if version != VERSION {
+            return Err(CorruptValue("unsupported encoding version of a time series"));
+        }
+        let mut series = Self { meta: load_meta(input)?, ..Self::default() };
+        for _ in 0..input.unsigned()? {
+            series.load_chunk(input)?;
+        }
+        // Redis leaves a bucket open when its samples are deleted.
+        let last = series.last();
+        for rule in &mut series.meta.links.rules {
+            rule.open.take_if(|open| last.is_none_or(|last| !open.bucket.contains(last.timestamp)));
+        }
+        Ok(series)
+    }
+
+    fn load_chunk(&mut self, input: &mut dyn ItemReader) -> Result<(), CorruptValue> {
+        let (capacity, samples) = (self.meta.settings.chunk_capacity(), &mut self.samples);
+        let mut push = |sample: Sample| {
+            let is_later = samples.last().is_none_or(|last| last.timestamp < sample.timestamp);
+            (is_later && sample.timestamp <= TIMESTAMP_MAX).then(|| samples.push(sample, capacity))
+        };
+        let sample = |timestamp, bits| Sample { timestamp, value: f64::from_bits(bits) };
+        if self.meta.settings.is_uncompressed {
+            let [_, count, _] = integers(input)?;
+            let bytes = input.bytes()?;
+            let pairs = bytes.as_chunks::<16>().0.get(..count as usize).ok_or(INVALID_CHUNK)?;
+            let mut pairs = pairs.iter().map(|pair| u128::from_le_bytes(*pair));
+            pairs.try_for_each(|pair| push(sample(pair as u64, (pair >> 64) as u64)))
+        } else {
+            let [_, count, _, first_bits, first_timestamp, ..] = integers::<10>(input)?;
+            gorilla::decode(sample(first_timestamp, first_bits), count, &input.bytes()?, push)
+        }
+        .ok_or(INVALID_CHUNK)
+    }
+}
+
+fn load_meta(input: &mut dyn ItemReader) -> Result<Meta, CorruptValue> {
+    let key = input.bytes()?.into();
+    // The last sample and the number of samples follow from the chunks.
+    let [retention_ms, chunk_bytes, encoding, _] = integers(input)?;
+    input.double()?;
+    let [_, policy, has_source] = integers(input)?;
+    let source = if has_source != 0 { Some(input.bytes()?.into()) } else { None };
+    let (ignore_ms, ignore_value) = (input.unsigned()?, input.double()?);
+    let mut labels = Vec::new();
+    for _ in 0..input.unsigned()? {
+        labels.push((input.bytes()?.into_owned(), input.bytes()?.into_owned()));
+    }
+    let rules = (0..input.unsigned()?).map(|_| load_rule(input)).collect::<Result<_, _>>()?;
+    let duplicate_policy = DuplicatePolicy::ALL.into_iter().find(|it| *it as u64 == policy);
+    if retention_ms.max(ignore_ms) > TIMESTAMP_MAX || duplicate_policy.is_none() && policy != 0 {
+        return Err(INVALID_SETTING);
+    }
+    let settings = Settings {
+        retention_ms,
+        chunk_bytes: chunk_bytes.try_into().map_err(|_| INVALID_SETTING)?,
+        is_uncompressed: encoding & UNCOMPRESSED != 0,
+        duplicate_policy,
+        ignore_ms,
+        ignore_value,
+        labels: Labels::new(labels.iter().map(|(name, value)| (&name[..], &value[..]))),
+    };
+    Ok(Meta { key, settings, links: Links { source, rules } })
+}
+
+fn save_rule(rule: &Rule, write: Write<'_>) {
+    let Buckets { duration, alignment } = rule.buckets;
+    let (start, end) = rule.open.map_or((0, 0), |open| (open.bucket.start, open.bucket.end));
+    let is_open = rule.open.is_some();
+    write(Bytes(&rule.destination));
+    write_all([duration, alignment, rule.aggregator as u64].map(Unsigned), write);
+    write(Unsigned(if is_open { start } else { NO_OPEN_BUCKET }));
+    let (summary, squares, area) =
+        rule.open.map(|open| (open.summary, open.squares, open.area)).unwrap_or_default();
+    let Summary { count, sum, first, last, .. } = summary;
+    let (min, max) = if is_open { (summary.min, summary.max) } else { (f64::MAX, f64::MIN) };
+    match rule.aggregator {
+        Aggregator::Min => write_all([f64::MIN, min].map(Double), write),
+        Aggregator::Max => write_all([max, f64::MAX].map(Double), write),
+        Aggregator::Range => write_all([max, min].map(Double), write),
+        Aggregator::Sum => write(Double(sum)),
+        Aggregator::Count => write(Double(count as f64)),
+        Aggregator::Last => write(Double(last.value)),
+        Aggregator::Avg => write_all([Double(sum), Double(count as f64), Unsigned(0)], write),
+        Aggregator::First => write_all([Double(first.value), Unsigned((!is_open).into())], write),
+        Aggregator::StdP | Aggregator::StdS | Aggregator::VarP | Aggregator::VarS => {
+            write_all([Double(sum), Double(squares), Unsigned(count)], write);
+        }
+        Aggregator::Twa => {
+            let Area { area, start: area_start, last } = area;
+            write_all([Double(area), Unsigned(last.timestamp), Double(last.value)], write);
+            write_all([start, end, area_start, last.timestamp].map(Unsigned), write);
+            // Whether no sample precedes the bucket, whether it has a sample, and a constant.
+            let is_first = !is_open || area_start > start;
+            write_all([is_first.into(), is_open.into(), 0].map(Unsigned), write);
+        }
+    }
+}
+
+fn load_rule(input: &mut dyn ItemReader) -> Result<Rule, CorruptValue> {
+    let destination = input.bytes()?.into();
+    let [duration, alignment, code, start] = integers(input)?;
+    let aggregator =
+        Aggregator::ALL.into_iter().find(|it| *it as u64 == code).ok_or(INVALID_RULE)?;
+    if duration == 0 || duration.max(alignment) > TIMESTAMP_MAX {
+        return Err(INVALID_RULE);
+    }
+    let mut summary = Summary { count: 1, ..Summary::default() };
+    let (mut squares, mut area) = (0.0, Area::default());
+    match aggregator {
+        Aggregator::Min | Aggregator::Max | Aggregator::Range => {
+            (summary.max, summary.min) = (input.double()?, input.double()?);
+        }
+        Aggregator::Sum => summary.sum = input.double()?,
+        Aggregator::Count => summary.count = input.double()? as u64,
+        Aggregator::Last => summary.last.value = input.double()?,
+        Aggregator::Avg => {
+            (summary.sum, summary.count) = (input.double()?, input.double()? as u64);
+            input.unsigned()?;
+        }
+        Aggregator::First => {
+            (summary.first.value, summary.count) =
+                (input.double()?, (input.unsigned()? == 0).into());
+        }
+        Aggregator::StdP | Aggregator::StdS | Aggregator::VarP | Aggregator::VarS => {
+            (summary.sum, squares) = (input.double()?, input.double()?);
+            summary.count = input.unsigned()?;
+        }
+        Aggregator::Twa => {
+            area.area = input.double()?;
+            area.last = Sample { timestamp: input.unsigned()?, value: input.double()? };
+            [_, _, area.start, _, _, summary.count, _] = integers(input)?;
+        }
+    }
+    let buckets = Buckets { duration, alignment };
+    let open = (start <= TIMESTAMP_MAX && summary.count > 0).then(|| OpenBucket {
+        bucket: buckets.containing(start),
+        summary,
+        squares,
+        area,
+    });
+    Ok(Rule { destination, aggregator, buckets, open })
+}
+
+fn write_all<const N: usize>(items: [ModuleItem<'_>; N], write: Write<'_>) {
+    items.into_iter().for_each(write);
+}
+
+fn integers<const N: usize>(input: &mut dyn ItemReader) -> Result<[u64; N], CorruptValue> {
+    let mut numbers = [0; N];
+    for number in &mut numbers {
+        *number = input.unsigned()?;
+    }
+    Ok(numbers)
+}

@@ -1,0 +1,189 @@
+//! The value interface of a series: rollback, snapshots, defragmentation and serialization.
+
+use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
+
+use tsubame_storage::keyspace::value::{
+    Defrag, DefragCursor, Digest, Extension, ModuleItem, TypeDescriptor, Value,
+};
+use tsubame_storage::keyspace::{Labels, NotifyClass};
+use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
+
+use crate::series::{Links, Meta, Series};
+use crate::{Rule, TIMESTAMP_MAX, rdb};
+
+pub static TYPE: TypeDescriptor =
+    TypeDescriptor::extension("TSDB-TYPE", rdb::VERSION, NotifyClass::MODULE, |input, version| {
+        Ok(Box::new(Series::load(input, version)?))
+    })
+    .with_labels();
+
+/// Serializing a chunk takes about as long as serializing this many elements of a collection.
+const ELEMENTS_PER_CHUNK: usize = 64;
+
+/// A series with more chunks is saved incrementally.
+const SMALL_CHUNKS_MAX: usize = 4;
+
+/// A snapshot in progress. It shares the sealed chunks with the series, so writes ignore it.
+pub(crate) struct Snapshot {
+    sink: Arc<dyn SnapshotSink>,
+    series: Series,
+    remaining_chunks: Range<usize>,
+}
+
+impl fmt::Debug for Snapshot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Snapshot({:?})", self.remaining_chunks)
+    }
+}
+
+impl Series {
+    /// Returns a copy that shares the sealed chunks.
+    fn copy(&self) -> Self {
+        Self { meta: self.meta.clone(), samples: self.samples.clone(), ..Self::default() }
+    }
+}
+
+impl Value for Series {
+    fn descriptor(&self) -> &'static TypeDescriptor {
+        &TYPE
+    }
+
+    fn element_count(&self) -> usize {
+        self.count(0..=TIMESTAMP_MAX) as usize
+    }
+
+    fn heap_bytes(&self, samples: usize) -> usize {
+        let Meta { key, settings, links } = &self.meta;
+        let destinations = links.rules.iter().map(|rule| &rule.destination);
+        let names = [key].into_iter().chain(&links.source).chain(destinations);
+        size_of::<Self>()
+            + names.map(|name| 2 * size_of::<usize>() + name.len()).sum::<usize>()
+            + links.rules.capacity() * size_of::<Rule>()
+            + settings.labels.heap_bytes()
+            + self.samples.heap_bytes(samples)
+    }
+
+    /// This also decides whether `DUMP` is offloaded, which has to encode every chunk again.
+    fn free_effort(&self) -> usize {
+        1 + (self.samples.chunk_count() - 1) * ELEMENTS_PER_CHUNK
+    }
+
+    fn digest(&self, digest: &mut Digest, _: u64) {
+        // The first item is the name of the key, which is not part of the value.
+        let mut is_key = true;
+        self.save_meta(&mut |item| match item {
+            _ if std::mem::take(&mut is_key) => {}
+            ModuleItem::Bytes(bytes) => digest.mix(bytes),
+            other => digest.mix(format!("{other:?}").as_bytes()),
+        });
+        let mut block = Vec::new();
+        self.samples.for_each(self.stored_from()..=TIMESTAMP_MAX, |samples| {
+            for sample in samples {
+                // The bits of a computed NaN depend on the processor.
+                let value = if sample.value.is_nan() { f64::NAN } else { sample.value };
+                block.extend(sample.timestamp.to_le_bytes().into_iter().chain(value.to_le_bytes()));
+                if block.len() >= 4096 {
+                    digest.mix(&std::mem::take(&mut block));
+                }
+            }
+        });
+        digest.mix(&block);
+    }
+
+    fn start_undo_log(&mut self) -> bool {
+        if self.undo.is_none() {
+            self.undo = Some(Box::new(self.meta.clone()));
+            self.samples.start_undo_log();
+        }
+        true
+    }
+
+    fn has_undo_log(&self) -> bool {
+        self.undo.is_some()
+    }
+
+    fn commit(&mut self) {
+        self.undo = None;
+        self.samples.commit();
+    }
+
+    fn rollback(&mut self) {
+        if let Some(meta) = self.undo.take() {
+            self.meta = *meta;
+            self.samples.rollback();
+        }
+    }
+
+    fn defragment(&mut self, defrag: &mut Defrag, cursor: &mut DefragCursor) -> bool {
+        let is_complete = cursor.resume(|next: &mut usize| self.samples.defragment(defrag, next));
+        if is_complete {
+            defrag.vec(&mut self.meta.links.rules);
+            if !self.meta.key.is_empty() && defrag.should_copy(&self.meta.key) {
+                self.meta.key = Arc::from(&*self.meta.key);
+            }
+        }
+        is_complete
+    }
+
+    fn incremental(&self) -> Option<&dyn IncrementalSnapshot> {
+        Some(self)
+    }
+
+    fn incremental_mut(&mut self) -> Option<&mut dyn IncrementalSnapshot> {
+        Some(self)
+    }
+}
+
+impl Extension for Series {
+    fn duplicate(&self) -> Box<dyn Extension> {
+        Box::new(self.copy())
+    }
+
+    fn save(&self, write: &mut dyn FnMut(ModuleItem<'_>)) {
+        self.save_header(write).for_each(|index| self.save_chunk(index, write));
+    }
+
+    fn labels(&self) -> Option<&Labels> {
+        Some(&self.settings().labels)
+    }
+
+    /// The other ends of the rules still name the old key, so a copy has no rules.
+    fn set_key(&mut self, key: &[u8]) {
+        if *self.meta.key != *key {
+            self.meta.key = key.into();
+            self.meta.links = Links::default();
+        }
+    }
+}
+
+impl IncrementalSnapshot for Series {
+    fn is_large(&self) -> bool {
+        self.samples.chunk_count() > SMALL_CHUNKS_MAX
+    }
+
+    fn start_snapshot(&mut self, sink: Arc<dyn SnapshotSink>) {
+        let remaining_chunks =
+            self.save_header(&mut |item| sink.write_part(SnapshotPart::Module(item)));
+        self.snapshot = Some(Box::new(Snapshot { sink, series: self.copy(), remaining_chunks }));
+    }
+
+    fn snapshot_sink(&self) -> Option<&Arc<dyn SnapshotSink>> {
+        self.snapshot.as_ref().map(|snapshot| &snapshot.sink)
+    }
+
+    fn snapshot_step(&mut self, count: usize) -> bool {
+        let Some(Snapshot { sink, series, remaining_chunks }) = self.snapshot.as_deref_mut() else {
+            return true;
+        };
+        for index in remaining_chunks.take(count.div_ceil(ELEMENTS_PER_CHUNK)) {
+            series.save_chunk(index, &mut |item| sink.write_part(SnapshotPart::Module(item)));
+        }
+        Range::is_empty(remaining_chunks)
+    }
+
+    fn end_snapshot(&mut self) {
+        self.snapshot = None;
+    }
+}
