@@ -22,6 +22,7 @@ pub mod set;
 pub mod sorted_set;
 pub mod stream;
 pub mod string;
+pub mod time_series;
 mod timeout;
 pub mod transactions;
 pub mod value_types;

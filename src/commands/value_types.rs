@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 
 use tsubame_storage::keyspace::value::{self, TypeDescriptor};
 
-use super::{Acl, CommandSpec, hash, list, set, sorted_set, stream, string};
+use super::{Acl, CommandSpec, hash, list, set, sorted_set, stream, string, time_series};
 
 /// The types of the server, one per line. The commands of the built-in types are command groups,
 /// and their categories are those of Valkey. Both exist independently of this list.
@@ -15,6 +15,7 @@ static TYPES: &[ValueType] = &[
     ValueType::new(&value::ZSET, sorted_set::COMMANDS, "sortedset", Acl::SORTEDSET),
     ValueType::new(&value::HASH, hash::COMMANDS, "hash", Acl::HASH),
     ValueType::new(&value::STREAM, stream::COMMANDS, "stream", Acl::STREAM),
+    ValueType::new(&time_series::TYPE, time_series::COMMANDS, "timeseries", time_series::ACL),
 ];
 
 /// The types that [`register`] added to [`TYPES`].

@@ -134,7 +134,9 @@ fn hold_reply_until_durable(executor: &mut Executor, command: &Command, args: &A
                 .unwrap_or(0)
         }
         // These commands can reveal any key.
-        Run::Exclusive(_) | Run::Manual(_) if accesses_data => server.engine.oplog.end(),
+        Run::Exclusive(_) | Run::Manual(_) | Run::Extending(_) if accesses_data => {
+            server.engine.oplog.end()
+        }
         _ => 0,
     };
     executor.hold_replies_until(offset);

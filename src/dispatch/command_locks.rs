@@ -13,6 +13,7 @@ use super::{cold_values, exec, key_locks, push_delivery, redirect, script};
 use crate::server::Client;
 use crate::server::command::{
     Command, CommandError, CommandResult, Flags, LockProvider, LockScope, ManualCx, Run, RunFn,
+    reply_bytes_max,
 };
 use crate::session::ClientFlags;
 
@@ -65,11 +66,15 @@ pub(super) fn run(
             let reply = Reply::new(out, resp);
             let server = &server;
             let pending_reply = is_top_level.then_some(&mut pending_reply);
+            let (user, reply_bytes_max) =
+                (locks.client.user.clone(), reply_bytes_max(server, locks.client));
             let locks = &mut locks;
             handler(
                 &mut ManualCx {
                     server,
                     reply,
+                    reply_bytes_max,
+                    user,
                     db,
                     now_ms,
                     locks,
@@ -95,7 +100,7 @@ fn run_with_extensible_locks(
     origin: Origin,
 ) -> CommandResult {
     let (command, args) = (locks.command, locks.args);
-    locks.run_restartable(|executor, client| {
+    let mut attempt = |executor: &mut Executor, client: &mut Client| {
         let reply_start = out.len();
         let (result, _) = execute(executor, client, command, handler, args, out, origin);
         if !std::mem::take(&mut executor.effects.locks.has_conflict) {
@@ -103,7 +108,20 @@ fn run_with_extensible_locks(
         }
         drop_reply(executor, out, reply_start);
         Err(LockConflict::Keys)
-    })?
+    };
+    // The handler extends its lock set before its first write, and most calls have no conflict. The
+    // first attempt of a top-level command therefore needs no undo log.
+    let executor = &mut *locks.executor;
+    if locks.is_top_level && !executor.is_nested() && !executor.effects.locks.is_used() {
+        let set = executor.shards_of(executor.all_keys());
+        if let Ok(result) = locks.with_shards(&set, &mut attempt)? {
+            locks.executor.effects.locks.reset();
+            return result;
+        }
+        locks.executor.stats.transaction_retries.add(1);
+        locks.executor.read_clock();
+    }
+    locks.run_restartable(attempt)?
 }
 
 impl CommandLocks<'_> {

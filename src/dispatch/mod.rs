@@ -56,6 +56,7 @@ pub use fiber::{
 };
 pub use key_locks::{MigrateResult, finish_migrate};
 pub use monitor::feed_monitors_from_primary;
+pub use offload::spawn_on_pool;
 pub use process::process;
 pub use redirect::blocked_client_redirect;
 pub use replay::{ParallelReplay, ReplayBatch, ReplayCommand, ReplayFailure};

@@ -21,8 +21,8 @@ use super::executor::Executor;
 use super::fiber::ResumePolicy;
 use super::transaction::LockConflict;
 use super::{cold_values, tracking};
-use crate::server::Client;
 use crate::server::command::{Command, Cx, Flags, Run};
+use crate::server::{Client, Server};
 use crate::session::{ClientFlags, Message};
 
 /// The size of the pool, per worker. More threads would only take CPU time from the workers.
@@ -164,6 +164,18 @@ pub(super) fn run_on_pool<R: Send>(executor: &mut Executor, work: impl FnOnce() 
             }
         }
     })
+}
+
+/// Runs `work` on the pool without waiting for it. Runs it on the calling thread if the pool cannot
+/// be created.
+pub fn spawn_on_pool(server: &Arc<Server>, work: impl FnOnce(&Server) + Send + 'static) {
+    let Some(pool) = pool(server.worker_count()) else { return work(server) };
+    let server = Arc::clone(server);
+    pool.spawn(move || {
+        let allocated = TemporaryMemory::default();
+        let _scratch = server.memory.accounting.scratch_thread(&allocated);
+        work(&server);
+    });
 }
 
 /// Returns the pool, which is created on first use. A failure is retried on the next call.

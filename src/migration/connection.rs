@@ -1,4 +1,4 @@
-//! A connection to the target of MIGRATE.
+//! A connection to the target of MIGRATE, or to a primary that answers a query.
 
 use std::io;
 use std::sync::Arc;
@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+use tsubame_base::protocol::parse_i64;
 use tsubame_storage::oplog::write_command;
 use tsubame_transport::stream::Stream;
 use tsubame_transport::tls::TlsContext;
@@ -76,7 +77,41 @@ impl MigrateConnection {
         };
         let socket =
             with_timeout(time_limit, connecting).await.map_err(|_| TransferError::Connecting)?;
-        Ok(Self { socket, received: Vec::new(), db: None, last_used: Instant::now() })
+        Ok(Self::new(socket))
+    }
+
+    pub(super) fn new(socket: Stream) -> Self {
+        Self { socket, received: Vec::new(), db: None, last_used: Instant::now() }
+    }
+
+    /// Sends `preamble_count` commands with one-line replies, and one whose reply is a bulk string.
+    /// Returns that string, or the first error. The connection is unusable after any error.
+    pub(super) async fn query(
+        &mut self,
+        request: &[u8],
+        preamble_count: usize,
+        bytes_max: usize,
+        time_limit: Duration,
+    ) -> Result<Result<Vec<u8>, String>, TransferError> {
+        let written = with_timeout(time_limit, self.socket.write_all(request)).await;
+        written.map_err(|timed_out| TransferError::Writing { timed_out })?;
+        for _ in 0..preamble_count {
+            if let Some(error) = self.read_reply(time_limit).await? {
+                return Ok(Err(error));
+            }
+        }
+        let line = self.read_line(time_limit).await?;
+        let len = line.trim_ascii_end().strip_prefix(b"$").and_then(parse_i64);
+        let len = match len.and_then(|len| usize::try_from(len).ok()) {
+            Some(len) if len <= bytes_max => len,
+            Some(_) => return Ok(Err("more data than proto-max-bulk-len allows".to_owned())),
+            None => return Ok(Err(error_text(&line).unwrap_or("no string".to_owned()))),
+        };
+        while self.received.len() < len + 2 {
+            self.receive(time_limit).await?;
+        }
+        self.received.truncate(len);
+        Ok(Ok(std::mem::take(&mut self.received)))
     }
 
     /// Sends a batch, and records the replies in `replies` as they arrive.
@@ -121,21 +156,33 @@ impl MigrateConnection {
 
     /// Reads one reply. Returns the message of an error reply, or `None` for any other reply.
     async fn read_reply(&mut self, time_limit: Duration) -> Result<Option<String>, TransferError> {
+        Ok(error_text(&self.read_line(time_limit).await?))
+    }
+
+    async fn read_line(&mut self, time_limit: Duration) -> Result<Vec<u8>, TransferError> {
         loop {
             if let Some(end) = memchr::memchr(b'\n', &self.received) {
-                let line: Vec<u8> = self.received.drain(..=end).collect();
-                let text = line.strip_prefix(b"-").map(<[u8]>::trim_ascii_end);
-                return Ok(text.map(|text| String::from_utf8_lossy(text).into_owned()));
+                return Ok(self.received.drain(..=end).collect());
             }
             if self.received.len() > LINE_BYTES_MAX {
                 return Err(TransferError::Reading { timed_out: false });
             }
-            self.received.reserve(READ_BYTES);
-            match with_timeout(time_limit, self.socket.read_buf(&mut self.received)).await {
-                Ok(0) => return Err(TransferError::Reading { timed_out: false }),
-                Ok(_) => {}
-                Err(timed_out) => return Err(TransferError::Reading { timed_out }),
-            }
+            self.receive(time_limit).await?;
         }
     }
+
+    async fn receive(&mut self, time_limit: Duration) -> Result<(), TransferError> {
+        self.received.reserve(READ_BYTES);
+        match with_timeout(time_limit, self.socket.read_buf(&mut self.received)).await {
+            Ok(0) => Err(TransferError::Reading { timed_out: false }),
+            Ok(_) => Ok(()),
+            Err(timed_out) => Err(TransferError::Reading { timed_out }),
+        }
+    }
+}
+
+/// Returns the message of an error reply, or `None` for any other line.
+fn error_text(line: &[u8]) -> Option<String> {
+    let text = line.strip_prefix(b"-").map(<[u8]>::trim_ascii_end);
+    text.map(|text| String::from_utf8_lossy(text).into_owned())
 }

@@ -5,6 +5,7 @@
 //! does not depend on value types: a [`MigrateBatch`] contains serialized commands.
 
 mod connection;
+mod primaries;
 pub mod slots;
 
 use std::collections::HashMap;
@@ -22,6 +23,7 @@ use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_storage::keyspace::LockSet;
 
 use self::connection::{BatchReplies, MigrateConnection, TransferError};
+pub use self::primaries::ask_other_primaries;
 use crate::dispatch::{Executor, MigrateResult, Task, WouldBlock, finish_migrate};
 use crate::server::Server;
 use crate::server::command::{CommandError, CommandResult, Completion};
@@ -99,6 +101,8 @@ pub struct Migration {
     /// `None` if the thread could not be started.
     tasks: OnceLock<Option<UnboundedSender<BoxedFuture>>>,
     connections: Arc<ConnectionCache>,
+    /// These are logged in as `primaryuser`, so MIGRATE must not use them.
+    primary_connections: Arc<ConnectionCache>,
 }
 
 impl fmt::Debug for Migration {
@@ -120,7 +124,8 @@ impl Migration {
     /// Spawns a task on the migration thread. Returns `false` if the thread is not running.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> bool {
         let tasks = self.tasks.get_or_init(|| {
-            let started = spawn_thread(self.connections.clone());
+            let started =
+                spawn_thread([&self.connections, &self.primary_connections].map(Arc::clone));
             started
                 .inspect_err(|error| {
                     tracing::warn!("Failed to start the migration thread: {error}")
@@ -131,7 +136,7 @@ impl Migration {
     }
 }
 
-fn spawn_thread(connections: Arc<ConnectionCache>) -> io::Result<UnboundedSender<BoxedFuture>> {
+fn spawn_thread(caches: [Arc<ConnectionCache>; 2]) -> io::Result<UnboundedSender<BoxedFuture>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (sender, mut tasks) = unbounded_channel::<BoxedFuture>();
     std::thread::Builder::new().name("migration".into()).spawn(move || {
@@ -140,8 +145,9 @@ fn spawn_thread(connections: Arc<ConnectionCache>) -> io::Result<UnboundedSender
                 match tokio::time::timeout(Duration::from_secs(1), tasks.recv()).await {
                     Ok(Some(task)) => drop(tokio::spawn(task)),
                     Ok(None) => break,
-                    Err(_) => connections
-                        .evict(|_, connection| connection.last_used.elapsed() >= IDLE_TIMEOUT),
+                    Err(_) => caches.iter().for_each(|cache| {
+                        cache.evict(|_, connection| connection.last_used.elapsed() >= IDLE_TIMEOUT);
+                    }),
                 }
             }
         });

@@ -239,6 +239,23 @@ impl SlotMap {
         self.stable.contains(slot)
     }
 
+    /// Returns the slots for which [`SlotMap::is_stable`] holds.
+    pub fn stable_slots(&self) -> &SlotSet {
+        &self.stable
+    }
+
+    /// Returns the IP address and the client port of each other node that owns slots.
+    pub fn other_owners(&self, is_tls: bool) -> Vec<(String, u16)> {
+        let mut owners: Vec<u16> = self.owners.chunk_by(u16::eq).map(|run| run[0]).collect();
+        owners.sort_unstable();
+        owners.dedup();
+        let others = owners.into_iter().filter(|owner| *owner != self.myself);
+        let nodes = others.filter_map(|owner| self.nodes.get(usize::from(owner)));
+        nodes
+            .map(|node| (node.ip.clone(), if is_tls { node.tls_port } else { node.port }))
+            .collect()
+    }
+
     /// Returns `true` if any slot is importing or migrating.
     pub fn has_open_slots(&self) -> bool {
         !self.migrating.is_empty() || !self.importing.is_empty()

@@ -5,6 +5,7 @@ use tsubame_base::protocol::Args;
 use tsubame_storage::keyspace::{Key, NotifyClass};
 
 use crate::commands::cost::{copy_steps, offload_if_expensive};
+use crate::commands::time_series::RenamedLinks;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     ReadsValues, Run, db_arg,
@@ -24,7 +25,7 @@ static RENAME: CommandSpec = CommandSpec {
         KeySpec::at(2).with(KeyFlags::OW.union(KeyFlags::UPDATE)),
     ],
     args: &[Arg::key("key"), Arg::key("newkey").key_spec(1)],
-    run: Run::OnShard(rename),
+    run: Run::Extending(rename),
     ..CommandSpec::DEFAULT
 };
 
@@ -43,7 +44,7 @@ static RENAMENX: CommandSpec = CommandSpec {
     ],
     args: &[Arg::key("key"), Arg::key("newkey").key_spec(1)],
     history: &[("3.2.0", "The old and new names may be equal.")],
-    run: Run::OnShard(renamenx),
+    run: Run::Extending(renamenx),
     ..CommandSpec::DEFAULT
 };
 
@@ -125,8 +126,10 @@ fn rename_generic(cx: &mut Cx<'_>, args: &Args<'_>, replace: bool) -> Result<boo
     if cx.ks.touch(&to).is_some() && !replace {
         return Ok(false);
     }
+    let links = RenamedLinks::lock(cx, &from, &to)?;
     cx.ks.remove_silently(&to);
     cx.ks.move_entry(&from, cx.ks.db, &to);
+    links.apply(&mut cx.ks, &from, &to);
     cx.ks.changed(&from, NotifyClass::GENERIC, "rename_from", 0);
     cx.ks.changed(&to, NotifyClass::GENERIC, "rename_to", 1);
     Ok(true)

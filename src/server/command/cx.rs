@@ -142,15 +142,7 @@ impl<'a> Cx<'a> {
     /// buffer limit, so that writing more is pointless. There is no limit for scripts, which
     /// consume their replies themselves.
     pub fn reply_len_max(&self) -> usize {
-        if self.client.flags.intersects(ClientFlags::PROXY) {
-            return usize::MAX;
-        }
-        match self.server.output_bytes_max(&self.client.info, self.client.output_class()) {
-            0 => usize::MAX,
-            hard_limit => {
-                self.reply.len() + hard_limit as usize + 2 * REPLY_BUFFER_BYTES_MAX as usize
-            }
-        }
+        self.reply.len().saturating_add(reply_bytes_max(self.server, self.client))
     }
 
     /// Like [`Cx::reply_len_max`], for a reply whose number of elements is chosen by the client.
@@ -185,6 +177,18 @@ impl<'a> Cx<'a> {
             StrRef::Long(bytes) => reply.shared_bulk(bytes),
             StrRef::Int(int) => reply.bulk_int(int),
         }
+    }
+}
+
+/// Returns the size of a reply that certainly exceeds the client's output buffer limit, or
+/// `usize::MAX` if there is no limit.
+pub fn reply_bytes_max(server: &Server, client: &Client) -> usize {
+    if client.flags.intersects(ClientFlags::PROXY) {
+        return usize::MAX;
+    }
+    match server.output_bytes_max(&client.info, client.output_class()) {
+        0 => usize::MAX,
+        hard_limit => hard_limit as usize + 2 * REPLY_BUFFER_BYTES_MAX as usize,
     }
 }
 

@@ -1,5 +1,8 @@
 //! The context of commands that acquire their locks manually, such as SCAN and INFO.
 
+use std::sync::Arc;
+
+use tsubame_acl::Account;
 use tsubame_base::protocol::Reply;
 use tsubame_base::shard::ShardSet;
 use tsubame_storage::keyspace::Keyspace;
@@ -31,8 +34,12 @@ pub trait LockProvider {
 
 /// The context of a command that starts without locks and acquires them as needed.
 pub struct ManualCx<'a> {
-    pub server: &'a Server,
+    pub server: &'a Arc<Server>,
     pub reply: Reply<'a>,
+    /// The size of a reply at which the client is disconnected. See `Cx::reply_len_max`.
+    pub reply_bytes_max: usize,
+    /// The client's user.
+    pub user: Option<Arc<Account>>,
     /// The client's selected database.
     pub db: u16,
     /// The start time of the command, in Unix milliseconds.

@@ -11,7 +11,9 @@ mod table;
 mod wait_target;
 
 pub use access::{catalog, may_read_all_keys};
-pub use cx::{BlockRequest, CommandResult, Cx, TimeoutReply, db_arg, int_arg, write_timeout};
+pub use cx::{
+    BlockRequest, CommandResult, Cx, TimeoutReply, db_arg, int_arg, reply_bytes_max, write_timeout,
+};
 pub use error::CommandError;
 pub use manual_cx::{LockProvider, LockScope, ManualCx};
 pub use pending::{Completion, Outcome, PendingReply};

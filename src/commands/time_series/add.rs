@@ -1,0 +1,275 @@
+//! Commands that change samples: TS.ADD, TS.MADD, TS.INCRBY, TS.DECRBY, TS.DEL.
+//!
+//! They are propagated with explicit timestamps. A replica computes the compactions itself.
+
+use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::{Key, Keyspace, NotifyClass, Typed};
+use tsubame_timeseries::{Added, DuplicatePolicy, Sample, Series, Settings, TYPE};
+use tsubame_types::double::parse_double;
+
+use super::links::{self, Name};
+use super::options::{
+    CHUNK_SIZE, DUPLICATE_POLICY, ENCODING, IGNORE, LABELS, RETENTION, after, parse_policy,
+    parse_settings, parse_timestamp, parse_value,
+};
+use super::query_args::{FROM, TO, parse_range};
+use super::{
+    DELETES, UPDATED, WRITE_COMMAND, WRONG_TYPE, error, existing, existing_mut, wrong_arity,
+};
+use crate::commands::{Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, KeySpec, Run};
+
+const ADD_COMPLEXITY: &str =
+    "O(R) where R is the number of compaction rules. A late sample recomputes a bucket of each.";
+
+static TS_ADD: CommandSpec = CommandSpec {
+    name: "ts.add",
+    summary: "Adds a sample to a time series. Creates the key if it does not exist.",
+    complexity: ADD_COMPLEXITY,
+    arity: Arity::AtLeast(4),
+    args: &[
+        Arg::key("key"),
+        Arg::string("timestamp"),
+        Arg::double("value"),
+        RETENTION,
+        ENCODING,
+        CHUNK_SIZE,
+        DUPLICATE_POLICY,
+        Arg { name: "override", ..DUPLICATE_POLICY }.token("ON_DUPLICATE"),
+        IGNORE,
+        LABELS,
+    ],
+    run: Run::Extending(add),
+    ..WRITE_COMMAND
+};
+
+static TS_MADD: CommandSpec = CommandSpec {
+    name: "ts.madd",
+    summary: "Adds samples to existing time series.",
+    complexity: "O(N*R) where N is the number of samples and R the number of compaction rules.",
+    arity: Arity::AtLeast(4),
+    keys: &[KeySpec::range(1, -1, 3).with(UPDATED)],
+    args: &[Arg::block(
+        "sample",
+        &[Arg::key("key"), Arg::string("timestamp"), Arg::double("value")],
+    )
+    .multiple()],
+    run: Run::Extending(madd),
+    ..WRITE_COMMAND
+};
+
+const INCREMENT_COMMAND: CommandSpec = CommandSpec {
+    complexity: ADD_COMPLEXITY,
+    arity: Arity::AtLeast(3),
+    args: &[
+        Arg::key("key"),
+        Arg::double("value"),
+        Arg::string("timestamp").token("TIMESTAMP").optional(),
+        RETENTION,
+        ENCODING,
+        CHUNK_SIZE,
+        DUPLICATE_POLICY,
+        IGNORE,
+        LABELS,
+    ],
+    ..WRITE_COMMAND
+};
+
+static TS_INCRBY: CommandSpec = CommandSpec {
+    name: "ts.incrby",
+    summary: "Adds a sample whose value is that of the last sample plus a number.",
+    run: Run::Extending(|cx, args| increment(cx, args, 1.0)),
+    ..INCREMENT_COMMAND
+};
+
+static TS_DECRBY: CommandSpec = CommandSpec {
+    name: "ts.decrby",
+    summary: "Adds a sample whose value is that of the last sample minus a number.",
+    run: Run::Extending(|cx, args| increment(cx, args, -1.0)),
+    ..INCREMENT_COMMAND
+};
+
+static TS_DEL: CommandSpec = CommandSpec {
+    name: "ts.del",
+    summary: "Deletes the samples of a time series between two timestamps.",
+    complexity: "O(N) where N is the number of deleted chunks.",
+    arity: Arity::Exactly(4),
+    flags: DELETES,
+    args: &[Arg::key("key"), FROM, TO],
+    run: Run::Extending(del),
+    ..WRITE_COMMAND
+};
+
+/// A command's time is taken before it gets its lock, so another worker may have stored a later
+/// one. An increment at the current time then uses that timestamp instead of failing.
+const CLOCK_SKEW_MAX_MS: u64 = 5000;
+
+const NOT_A_SERIES: CommandError = CommandError::err("TSDB: the key is not a TSDB key");
+
+fn add(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let (key, options) = (cx.ks.key(args.at(1)), args.from(4));
+    let sample = parse_sample(&args.from(2), cx.ks.now_ms)?;
+    let mut policy = None;
+    if let Some(found) = cx.ks.peek(&key) {
+        let series = found.typed().map_err(|_| NOT_A_SERIES)?;
+        policy = parse_policy(&options, "on_duplicate")?;
+        let destinations: Vec<Name> = destinations(series, sample.timestamp).collect();
+        links::lock(cx, &destinations)?;
+    } else {
+        create(cx, &key, &options)?;
+    }
+    let added = add_sample(&mut cx.ks, &key, sample, policy, (TYPE.event_class, "ts.add"))?;
+    if added == Added::Stored && args.at(2) == b"*" {
+        cx.ks.propagate_as(|command| {
+            command.args(args.first(2).iter()).number(sample.timestamp).args(args.from(3).iter())
+        });
+    }
+    cx.reply.int(reported_timestamp(added, sample));
+    Ok(())
+}
+
+fn madd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    if args.len() % 3 != 1 {
+        return Err(wrong_arity(cx.spec));
+    }
+    let (mut samples, mut names) = (Vec::with_capacity(args.len() / 3), Vec::new());
+    for at in (1..args.len()).step_by(3) {
+        let key = cx.ks.key(args.at(at));
+        samples.push(parse_sample(&args.from(at + 1), cx.ks.now_ms).and_then(|sample| {
+            let series = links::as_series(cx.ks.peek(&key)).ok_or(NOT_A_SERIES)?;
+            names.extend(destinations(series, sample.timestamp));
+            Ok((key, sample))
+        }));
+    }
+    names.sort_unstable();
+    names.dedup();
+    links::lock(cx, &names)?;
+    cx.reply.array(samples.len());
+    let (mut stored, mut is_verbatim) = (Vec::with_capacity(samples.len()), true);
+    for (at, parsed) in (1..).step_by(3).zip(samples) {
+        let result = parsed.and_then(|(key, sample)| {
+            Ok((add_sample(&mut cx.ks, &key, sample, None, (TYPE.event_class, "ts.add"))?, sample))
+        });
+        match &result {
+            Ok((added, sample)) => cx.reply.int(reported_timestamp(*added, *sample)),
+            Err(error) => cx.reply.error(&error.to_string()),
+        }
+        is_verbatim &= matches!(result, Ok((Added::Stored, _))) && args.at(at + 1) != b"*";
+        if let Ok((Added::Stored, sample)) = result {
+            stored.push((at, sample.timestamp));
+        }
+    }
+    if !is_verbatim && !stored.is_empty() {
+        cx.ks.propagate_as(|command| {
+            stored.into_iter().fold(command.arg(args.at(0)), |command, (at, timestamp)| {
+                command.arg(args.at(at)).number(timestamp).arg(args.at(at + 2))
+            })
+        });
+    }
+    Ok(())
+}
+
+fn increment(cx: &mut Cx<'_>, args: &Args<'_>, sign: f64) -> CommandResult {
+    let (key, options, now_ms) = (cx.ks.key(args.at(1)), args.from(3), cx.ks.now_ms);
+    let series = cx.ks.peek(&key).map(|found| found.typed::<Series>().map_err(|_| WRONG_TYPE));
+    let series = series.transpose()?;
+    let amount =
+        parse_double(args.at(2)).ok_or_else(|| error("invalid increase/decrease value"))?;
+    let last = series.and_then(Series::last).unwrap_or_default();
+    let timestamp = match after(&options, "timestamp") {
+        Some(args) if !args.is(0, "*") => parse_timestamp(args.get(0).unwrap_or_default(), now_ms)?,
+        _ if last.timestamp <= now_ms + CLOCK_SKEW_MAX_MS => now_ms.max(last.timestamp),
+        _ => now_ms,
+    };
+    if timestamp < last.timestamp {
+        let text = "TSDB: timestamp must be equal to or higher than the maximum existing timestamp";
+        return Err(CommandError::Raw(text.to_owned()));
+    }
+    match series.map(|series| destinations(series, timestamp).collect::<Vec<_>>()) {
+        Some(destinations) => links::lock(cx, &destinations)?,
+        None => create(cx, &key, &options)?,
+    }
+    let sample = Sample { timestamp, value: last.value + sign * amount };
+    let event = (NotifyClass::GENERIC, cx.spec.name);
+    let added = add_sample(&mut cx.ks, &key, sample, Some(DuplicatePolicy::Last), event)?;
+    if added == Added::Stored {
+        // The first `TIMESTAMP` takes effect.
+        cx.ks.propagate_as(|command| {
+            command
+                .args(args.first(3).iter())
+                .arg("TIMESTAMP")
+                .number(timestamp)
+                .args(options.iter())
+        });
+    }
+    cx.reply.int(reported_timestamp(added, sample));
+    Ok(())
+}
+
+fn del(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let (key, range) = (cx.ks.key(args.at(1)), parse_range(&args.from(2))?);
+    existing(cx.ks.touch(&key))?;
+    let rules = links::lock_all(cx, &key)?.rules;
+    let series = existing(cx.ks.peek(&key))?;
+    if rules.iter().any(|rule| series.has_expired_bucket(rule, *range.start())) {
+        return Err(error(
+            "When a series has compactions, deleting samples or compaction buckets beyond the \
+             series retention period is not possible",
+        ));
+    }
+    let mut compactions = Vec::new();
+    let count = cx.without_touch(|cx| {
+        existing_mut(&mut cx.ks, &key).map(|series| series.delete(range, &mut compactions))
+    })?;
+    if count > 0 {
+        links::apply(&mut cx.ks, &key, &mut compactions, None);
+        cx.ks.changed_without_wake(&key, TYPE.event_class, "ts.del", 1);
+    }
+    cx.reply.int(count as i64);
+    Ok(())
+}
+
+/// Parses a timestamp and a value.
+fn parse_sample(args: &Args<'_>, now_ms: u64) -> Result<Sample, CommandError> {
+    let value = parse_value(args.at(1))?;
+    Ok(Sample { timestamp: parse_timestamp(args.at(0), now_ms)?, value })
+}
+
+/// Creates a series. Its first sample cannot fail, and reports the change.
+fn create(cx: &mut Cx<'_>, key: &Key<'_>, options: &Args<'_>) -> CommandResult {
+    let settings = parse_settings(cx.spec, options, Settings::default())?;
+    cx.ks.set_obj(key, Series::new(settings).into_obj());
+    Ok(())
+}
+
+/// Returns the keys that a sample may change. Most samples fall into the open buckets, and so need
+/// no further locks.
+fn destinations(series: &Series, timestamp: u64) -> impl Iterator<Item = Name> {
+    let rules = series.links().rules.iter().filter(move |rule| rule.may_write(timestamp));
+    rules.map(|rule| rule.destination.clone())
+}
+
+/// Adds a sample to an existing series, whose [`destinations`] are locked.
+fn add_sample(
+    ks: &mut Keyspace<'_>,
+    key: &Key<'_>,
+    sample: Sample,
+    policy: Option<DuplicatePolicy>,
+    (class, event): (NotifyClass, &'static str),
+) -> Result<Added, CommandError> {
+    let mut compactions = Vec::new();
+    let added = existing_mut(ks, key)?.add(sample, policy, &mut compactions).map_err(error)?;
+    if added == Added::Stored {
+        links::apply(ks, key, &mut compactions, Some("ts.add:dest"));
+        ks.changed(key, class, event, 1);
+    }
+    Ok(added)
+}
+
+fn reported_timestamp(added: Added, sample: Sample) -> i64 {
+    match added {
+        Added::Stored => sample.timestamp as i64,
+        Added::Ignored(timestamp) => timestamp as i64,
+    }
+}
+
+pub(super) static COMMANDS: &[&CommandSpec] = &[&TS_ADD, &TS_DECRBY, &TS_DEL, &TS_INCRBY, &TS_MADD];

@@ -1,0 +1,147 @@
+//! The other ends of compaction rules, which are keys that no argument names.
+//!
+//! A rule is in effect only while each of its keys names the other. Deleting, replacing or moving a
+//! key therefore needs no access to the other one. A command calls [`lock`] before its first change
+//! and before it looks at such a key.
+
+use std::sync::Arc;
+
+use tsubame_storage::keyspace::{Key, KeyRef, Keyspace};
+use tsubame_timeseries::{Compaction, Links, Sample, Series, TYPE};
+
+use crate::commands::{CommandError, CommandResult, Cx};
+
+pub(super) type Name = Arc<[u8]>;
+
+/// Locks the keys that series are linked to, and loads their values. After an error, the handler
+/// must return without having changed anything.
+pub(super) fn lock(cx: &mut Cx<'_>, names: &[Name]) -> CommandResult {
+    if names.is_empty() {
+        return Ok(());
+    }
+    let visit_keys = |add: &mut dyn FnMut(&[u8])| names.iter().for_each(|name| add(name));
+    cx.extend_lock_set(visit_keys)?;
+    cx.load_values(visit_keys)
+}
+
+/// Locks the other ends of the rules of `key`. Returns the links that are in effect, which are none
+/// unless the key is a series.
+pub(super) fn lock_all(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<Links, CommandError> {
+    let Some(series) = as_series(cx.ks.peek_shared(key)) else { return Ok(Links::default()) };
+    let mut links = series.links().clone();
+    let destinations = links.rules.iter().map(|rule| &rule.destination);
+    let names: Vec<Name> = links.source.iter().chain(destinations).cloned().collect();
+    lock(cx, &names)?;
+    if cx.spec.is_write() {
+        // A replica sees an expired key until its deletion has been propagated.
+        names.iter().for_each(|name| _ = cx.ks.peek(&Key::new(name)));
+    }
+    let ks = &cx.ks;
+    links.source.take_if(|source| source_of(ks, key, source).is_none());
+    links.rules.retain(|rule| is_destination(ks, key, &Key::new(&rule.destination)));
+    Ok(links)
+}
+
+/// Returns the open bucket of the rule that writes to the series `key`, for `LATEST`. Its source
+/// must be locked.
+pub(super) fn latest(ks: &Keyspace<'_>, key: &Key<'_>) -> Option<Sample> {
+    let source = as_series(ks.peek_shared(key))?.links().source.as_ref()?;
+    source_of(ks, key, source)?.latest_for(key.bytes)
+}
+
+/// Returns the name of the key that a series considers its source.
+pub(super) fn source_name(ks: &Keyspace<'_>, key: &Key<'_>) -> Option<Name> {
+    as_series(ks.peek_shared(key))?.links().source.clone()
+}
+
+/// Applies the writes of the rules of `source`. Their destinations must be locked.
+pub(super) fn apply(
+    ks: &mut Keyspace<'_>,
+    source: &Key<'_>,
+    compactions: &mut Vec<Compaction>,
+    event: Option<&'static str>,
+) {
+    for Compaction { destination, write } in compactions.drain(..) {
+        let key = Key::new(&destination);
+        if ks.exists(&key)
+            && is_destination(ks, source, &key)
+            && let Ok(Some(series)) = ks.write::<Series>(&key)
+            && series.apply(write)
+        {
+            match event {
+                Some(event) => ks.changed_without_wake(&key, TYPE.event_class, event, 0),
+                None => ks.signal_modified(&key),
+            }
+        }
+    }
+}
+
+/// The links of a key that is being renamed.
+pub(in crate::commands) struct RenamedLinks(Links);
+
+impl RenamedLinks {
+    /// Locks the other ends of the rules of `from`, if it is a series. A rule between `from` and
+    /// `to` ends, because `to` is replaced.
+    pub(in crate::commands) fn lock(
+        cx: &mut Cx<'_>,
+        from: &Key<'_>,
+        to: &Key<'_>,
+    ) -> Result<Self, CommandError> {
+        let mut links = lock_all(cx, from)?;
+        let is_involved = |name: &[u8]| name == from.bytes || name == to.bytes;
+        links.source.take_if(|source| is_involved(source));
+        links.rules.retain(|rule| !is_involved(&rule.destination));
+        Ok(Self(links))
+    }
+
+    /// Makes the rules follow the key, which has been renamed.
+    pub(in crate::commands) fn apply(self, ks: &mut Keyspace<'_>, from: &Key<'_>, to: &Key<'_>) {
+        let Self(links) = self;
+        if links.source.is_none() && links.rules.is_empty() {
+            return;
+        }
+        for rule in &links.rules {
+            change(ks, &rule.destination, |links| links.source = Some(to.bytes.into()));
+        }
+        if let Some(source) = &links.source {
+            change(ks, source, |links| {
+                links.rules.retain(|rule| *rule.destination != *to.bytes);
+                let rules = links.rules.iter_mut().filter(|rule| *rule.destination == *from.bytes);
+                rules.for_each(|rule| rule.destination = to.bytes.into());
+            });
+        }
+        change(ks, to.bytes, |renamed| *renamed = links);
+    }
+}
+
+/// Changes the links of a series that exists.
+pub(super) fn change(ks: &mut Keyspace<'_>, name: &[u8], change: impl FnOnce(&mut Links)) {
+    let key = Key::new(name);
+    if let Ok(Some(series)) = ks.write_no_touch::<Series>(&key) {
+        series.change_links(change);
+        ks.signal_modified(&key);
+    }
+}
+
+pub(super) fn as_series(found: Option<KeyRef<'_>>) -> Option<&Series> {
+    found?.typed().ok()
+}
+
+/// Returns the series `source` if it has a rule for `destination`.
+fn source_of<'a>(ks: &'a Keyspace<'_>, destination: &Key<'_>, source: &[u8]) -> Option<&'a Series> {
+    let series = linked_series(ks, destination, &Key::new(source))?;
+    let has_rule = series.links().rules.iter().any(|rule| *rule.destination == *destination.bytes);
+    has_rule.then_some(series)
+}
+
+fn is_destination(ks: &Keyspace<'_>, source: &Key<'_>, destination: &Key<'_>) -> bool {
+    let series = linked_series(ks, source, destination);
+    series.is_some_and(|series| series.links().source.as_deref() == Some(source.bytes))
+}
+
+/// Data from a standalone server can have a rule between two slots. In a cluster it has no effect,
+/// because the slots can move independently.
+fn linked_series<'a>(ks: &'a Keyspace<'_>, key: &Key<'_>, other: &Key<'_>) -> Option<&'a Series> {
+    let is_reachable = key.slot == other.slot || !ks.store.config.cluster_enabled.get();
+    as_series(ks.peek_shared(other).filter(|_| is_reachable))
+}

@@ -1,0 +1,120 @@
+//! Runs a read-only command on the other primaries of the cluster, for queries that name no key.
+//!
+//! The connections are like those of a slot migration: they follow `tls-replication` and log in
+//! with `primaryuser` and `primaryauth`. This module does not know what the replies mean.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::future::try_join_all;
+use tokio::time::timeout;
+use tsubame_base::protocol::Args;
+use tsubame_storage::oplog::write_command;
+
+use super::connection::{MigrateConnection, TransferError};
+use super::{MigrateTarget, Migration};
+use crate::replication::connect;
+use crate::server::Server;
+use crate::server::command::CommandError;
+
+type Answers = Result<Vec<Vec<u8>>, CommandError>;
+
+/// Sends `command` to every other node that owns slots. Each must reply with a bulk string.
+/// `on_done` receives the replies or the first failure, and must not block.
+pub fn ask_other_primaries(
+    server: &Arc<Server>,
+    db: u16,
+    command: &Args<'_>,
+    on_done: impl FnOnce(&Arc<Server>, Answers) + Send + 'static,
+) {
+    let config = &server.config;
+    let (user, password) = (config.primaryuser.string(), config.primaryauth.string());
+    let mut request = Request { bytes: Vec::new(), preamble_count: 1 };
+    if !password.is_empty() {
+        let args = ["AUTH", &user, &password].map(str::as_bytes);
+        let args: Vec<&[u8]> = args.into_iter().filter(|arg| !arg.is_empty()).collect();
+        write_command(&mut request.bytes, args.into_iter());
+        request.preamble_count += 1;
+    }
+    write_command(&mut request.bytes, [&b"SELECT"[..], db.to_string().as_bytes()].into_iter());
+    write_command(&mut request.bytes, command.iter());
+    let is_tls = config.tls_replication.get();
+    let addresses = server.cluster.iter().flat_map(|cluster| cluster.map().other_owners(is_tls));
+    let targets: Vec<_> = addresses.map(|(host, port)| MigrateTarget { host, port }).collect();
+    let job = Job { server: server.clone(), on_done: Some(Box::new(on_done)) };
+    // If the thread is not running, dropping the job reports the failure.
+    Migration::of(server).spawn(async move {
+        let mut job = job;
+        let replies = targets.iter().map(|target| ask(&job.server, target, &request));
+        let answers = try_join_all(replies).await;
+        job.finish(answers);
+    });
+}
+
+struct Request {
+    bytes: Vec<u8>,
+    /// The number of commands that precede the query.
+    preamble_count: usize,
+}
+
+type OnDone = Box<dyn FnOnce(&Arc<Server>, Answers) + Send>;
+
+struct Job {
+    server: Arc<Server>,
+    on_done: Option<OnDone>,
+}
+
+impl Job {
+    fn finish(&mut self, answers: Answers) {
+        if let Some(on_done) = self.on_done.take() {
+            on_done(&self.server, answers);
+        }
+    }
+}
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        self.finish(Err(CommandError::err("failed to start the thread that queries other nodes")));
+    }
+}
+
+async fn ask(
+    server: &Server,
+    target: &MigrateTarget,
+    request: &Request,
+) -> Result<Vec<u8>, CommandError> {
+    let MigrateTarget { host, port } = target;
+    let unreachable =
+        || CommandError::Raw(format!("TRYAGAIN The node {host}:{port} did not answer"));
+    let time_limit = Duration::from_millis(server.config.cluster_node_timeout.get() as u64);
+    let bytes_max = usize::try_from(server.config.proto_max_bulk_len.get()).unwrap_or(usize::MAX);
+    let cache = &Migration::of(server).primary_connections;
+    loop {
+        let cached = cache.take(target);
+        let was_cached = cached.is_some();
+        let mut connection = match cached {
+            Some(connection) => connection,
+            None => match timeout(time_limit, connect(server, host, *port)).await {
+                Ok(Ok(socket)) => MigrateConnection::new(socket),
+                _ => return Err(unreachable()),
+            },
+        };
+        match connection.query(&request.bytes, request.preamble_count, bytes_max, time_limit).await
+        {
+            Ok(Ok(reply)) => {
+                connection.last_used = Instant::now();
+                cache.put(target, connection);
+                return Ok(reply);
+            }
+            Ok(Err(text)) => {
+                return Err(CommandError::text(format!("the node {host}:{port} replied: {text}")));
+            }
+            // The node has probably closed this connection, and the other cached ones too.
+            Err(
+                TransferError::Writing { timed_out: false }
+                | TransferError::Reading { timed_out: false },
+            ) if was_cached => cache.evict(|other, _| other == target),
+            Err(_) => return Err(unreachable()),
+        }
+    }
+}
