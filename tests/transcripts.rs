@@ -189,7 +189,6 @@ fn replay(transcript: &str) {
 }
 
 /// Replays a file in `transcripts/`, or records it if `TSUBAME_BLESS` is set.
-#[expect(dead_code, reason = "no transcript is recorded yet")]
 fn check_recorded(file: &str) {
     let path = format!("{}/tests/transcripts/{file}", env!("CARGO_MANIFEST_DIR"));
     let transcript = std::fs::read_to_string(&path).unwrap();
@@ -280,6 +279,11 @@ fn hash_fields_expire_actively() {
     assert!(received[2].contains(":hexpired\", \"other\""), "{received:?}");
     assert_eq!(client.call(&split_args("HLEN h"), false), ":1");
     assert_eq!(client.call(&split_args("EXISTS other"), false), ":0");
+}
+
+#[test]
+fn time_series_commands_match_redis_stack() {
+    check_recorded("time-series.txt");
 }
 
 #[test]

@@ -16,7 +16,8 @@ static TYPES: &[ValueType] = &[
     ValueType::new(&value::ZSET, sorted_set::COMMANDS, "sortedset", Acl::SORTEDSET),
     ValueType::new(&value::HASH, hash::COMMANDS, "hash", Acl::HASH),
     ValueType::new(&value::STREAM, stream::COMMANDS, "stream", Acl::STREAM),
-    ValueType::new(&time_series::TYPE, time_series::COMMANDS, "timeseries", time_series::ACL),
+    ValueType::new(&time_series::TYPE, time_series::COMMANDS, "timeseries", time_series::ACL)
+        .replacing(&time_series::MODULE),
 ];
 
 /// The types that [`register`] added to [`TYPES`].

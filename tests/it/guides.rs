@@ -242,6 +242,7 @@ guides! {
     importing: "importing.md",
     tuning: "tuning.md",
     tiered_storage: "tiered-storage.md",
+    time_series: "time-series.md",
     monitoring: "monitoring.md",
     upgrades: "upgrades.md",
     security: "security.md",

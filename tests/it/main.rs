@@ -73,6 +73,7 @@ mod support;
 mod swarm;
 mod temp_files;
 mod tiered;
+mod time_series;
 mod tls;
 mod tools;
 mod transactions;

@@ -203,7 +203,7 @@ pub fn reduce(mut samples: Vec<Sample>, reducer: Aggregator, query: &Query) -> V
             summary.extend(&[*sample]);
             deviations.extend(&[*sample]);
         }
-        let is_defined = summary.count > 0 || reducer == Aggregator::Count;
+        let is_defined = summary.count > 0;
         let value =
             if is_defined { reducer.result(&summary, deviations.total()) } else { f64::NAN };
         Sample { timestamp: samples[0].timestamp, value }

@@ -10,6 +10,7 @@ use tsubame_storage::keyspace::{Key, KeyRef, Keyspace};
 use tsubame_timeseries::{Compaction, Links, Sample, Series, TYPE};
 
 use crate::commands::{CommandError, CommandResult, Cx};
+use crate::session::ClientFlags;
 
 pub(super) type Name = Arc<[u8]>;
 
@@ -21,7 +22,18 @@ pub(super) fn lock(cx: &mut Cx<'_>, names: &[Name]) -> CommandResult {
     }
     let visit_keys = |add: &mut dyn FnMut(&[u8])| names.iter().for_each(|name| add(name));
     cx.extend_lock_set(visit_keys)?;
+    if names.iter().any(|name| may_be_on_other_node(cx, &Key::new(name))) {
+        return Err(CommandError::TryAgain);
+    }
     cx.load_values(visit_keys)
+}
+
+/// Returns `true` if a key is missing while its slot moves key by key. Treating it as deleted would
+/// lose a bucket or the rule. A replayed command has passed this check on its primary.
+fn may_be_on_other_node(cx: &Cx<'_>, key: &Key<'_>) -> bool {
+    cx.server.cluster.as_ref().is_some_and(|cluster| cluster.map().is_open(key.slot))
+        && !cx.client.flags.intersects(ClientFlags::REPLAY)
+        && cx.ks.peek_shared(key).is_none()
 }
 
 /// Locks the other ends of the rules of `key`. Returns the links that are in effect, which are none

@@ -22,9 +22,13 @@ use tsubame_storage::keyspace::{Key, KeyRef, Keyspace};
 use tsubame_timeseries::Series;
 pub use tsubame_timeseries::TYPE;
 
+use super::value_types::Module;
 use super::{Acl, CommandError, CommandSpec, Flags, Group, KeyFlags, KeySpec};
 
 pub const ACL: Acl = Acl::extension(1);
+
+pub static MODULE: Module =
+    Module { name: "timeseries", version: 11202, libraries: &["redistimeseries"] };
 
 pub(super) static COMMANDS: &[&[&CommandSpec]] = &[
     add::COMMANDS,

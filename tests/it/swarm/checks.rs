@@ -11,10 +11,10 @@ use super::deployment::{
 };
 use super::operator::shut_down;
 use super::plan::{Feature, Persistence, Plan};
-use super::tier;
 use super::workload::{
     ACCOUNTS, BRIEF_KEYS, HASHES, History, LISTS, Outcome, SETS, SORTED_SETS, add_to_stream, sum,
 };
+use super::{tier, time_series};
 use crate::backup::{self, Data};
 use crate::support::{Reply, Server};
 
@@ -125,6 +125,9 @@ fn read_group(plan: &Plan, router: &mut Router, group: usize, found: &mut HashMa
     }
     if plan.has(Feature::Streams) {
         ids.extend(read_stream(plan, router, group));
+    }
+    if plan.has(Feature::TimeSeries) {
+        ids.extend(time_series::read(plan, router, group));
     }
     let ids = ids.iter().map(|id| text(id).parse::<u64>().expect("an id"));
     ids.filter(|id| *id != 0).for_each(|id| *found.entry(id).or_default() += 1);

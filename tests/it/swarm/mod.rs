@@ -17,6 +17,7 @@ mod key_migration;
 mod operator;
 mod plan;
 mod tier;
+mod time_series;
 mod workload;
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -62,6 +63,7 @@ fn run_seed(seed: u64) {
         assert!(phase < 20 * PHASES, "no write was acknowledged");
         workload::create_fixed_keys(&plan, &deployment.addresses());
         workload::create_streams(&plan, &deployment.addresses());
+        time_series::create(&plan, &deployment.addresses());
         deployment.prepare_for_load();
         history.extend(run_phase(&plan, &mut deployment, &mut operator, rng));
         let lost_after = operator.recover(&mut deployment);

@@ -46,6 +46,8 @@ features! {
     SortedSets,
     /// A stream with a consumer group and an idempotent producer.
     Streams,
+    /// A labeled time series with a compaction rule.
+    TimeSeries,
     /// A cluster of two shards whose slots move key by key, with MIGRATE.
     KeyMigration,
     /// kill -9 of the source or the target during a key-by-key migration.

@@ -9,6 +9,7 @@
 //! | `zset:N` | ids as members, each with itself as the score |
 //! | `stream` | ids in entries, which the consumer group `group` reads |
 //! | `acked` | the stream IDs that the consumer group has acknowledged |
+//! | `series`, `sums` | ids as samples, and their compaction; see `time_series.rs` |
 //! | `queue`, `done` | ids that blocked clients move from the first list to the second |
 //! | `transfers` | ids of scripts and transactions |
 //! | `account:N` | balances that each transfer changes; their sum is zero |
@@ -27,6 +28,7 @@ use rand::{Rng, SeedableRng};
 
 use super::deployment::{Addresses, Command, Router, command, redirection, text};
 use super::plan::{Feature, Plan};
+use super::time_series;
 use crate::support::Reply;
 
 pub(super) const LISTS: usize = 8;
@@ -212,6 +214,7 @@ impl<'a> Workload<'a> {
                 command!["ZADD", self.any_key(group, "zset", SORTED_SETS), id, id]
             }
             3 if has(Feature::Streams) => add_to_stream(self.plan, group, id),
+            4 if has(Feature::TimeSeries) => time_series::add(self.plan, group, id, &mut self.rng),
             _ if self.rng.random() => command!["RPUSH", self.any_key(group, "list", LISTS), id],
             _ => command!["SADD", self.any_key(group, "set", SETS), id],
         }
