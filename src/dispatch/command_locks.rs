@@ -246,8 +246,12 @@ pub(super) fn recheck_under_locks(
         key_locks::check(executor, client, command).map_err(|WouldBlock| StopReason::WouldBlock)?;
         // Read this first, so that an outage that starts after the check does not count.
         let was_writable = is_cluster_writable(executor);
-        let slot =
-            redirect::check(executor, client, command, args, true).map_err(StopReason::Rejected)?;
+        // A replica, an importing node and a node that loads its AOF do not serve the slot.
+        let slot = match client.flags.intersects(ClientFlags::REPLAY) {
+            true => None,
+            false => redirect::check(executor, client, command, args, true)
+                .map_err(StopReason::Rejected)?,
+        };
         executor.transaction.attempt.was_cluster_readable = was_writable || slot.is_some();
         executor.transaction.attempt.was_cluster_writable =
             was_writable || is_cluster_writable(executor);

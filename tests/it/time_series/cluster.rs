@@ -2,7 +2,7 @@
 //! and the second one `{a}`.
 
 use super::{call, check};
-use crate::cluster::{node_text, wait_for_cluster};
+use crate::cluster::{form_cluster, node_text, wait_for_cluster};
 use crate::slot_migration::{OPTIONS, SLOT, await_state, migrate, ok, replica_of, start_two_nodes};
 use crate::support::Server;
 
@@ -96,4 +96,27 @@ fn a_rule_is_not_lost_while_its_keys_are_on_two_nodes() {
     migrate("{b}1");
     ok(target, &format!("CLUSTER SETSLOT {SLOT} NODE {target_id}"));
     check(&mut target.client(), "TS.ADD {b}1 10 1\nTS.RANGE {b}sums - + => [[:0, +3]]");
+}
+
+/// Commands that extend their lock set were redirected when a cluster node replayed them.
+#[test]
+fn a_cluster_replica_and_the_aof_replay_commands_that_lock_further_keys() {
+    let options = [OPTIONS, &["--appendonly", "yes"]].concat();
+    let mut primary = Server::start(&options);
+    form_cluster(&[&primary]);
+    let replica = replica_of(&primary, OPTIONS);
+    let mut client = primary.client();
+    check(
+        &mut client,
+        "RPUSH {b}list 2 1
+        SORT {b}list STORE {b}sorted
+        RENAME {b}sorted {b}renamed
+        TS.ADD {b}1 1 1
+        WAIT 1 60000 => :1",
+    );
+    let digest = format!("DEBUG DIGEST => {}", call(&mut client, "DEBUG DIGEST"));
+    check(&mut replica.client(), &digest);
+    drop(replica);
+    primary.restart(&options);
+    check(&mut primary.client(), &digest);
 }

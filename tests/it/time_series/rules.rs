@@ -1,6 +1,7 @@
 //! Compaction rules, whose destinations no command names, and the propagation of writes.
 
 use super::{OPTIONS, call, check, dump, restore};
+use crate::cluster::node_text;
 use crate::slot_migration::{info, rewrite_aof};
 use crate::support::{Client, DEMOTE_ALL, Server, wait_until};
 
@@ -84,7 +85,7 @@ fn a_restarted_script_applies_its_samples_once() {
             {'RENAME', 'src', 'src2'}, {'DBSIZE'}} do redis.call(unpack(command)) end";
         check(client, "TS.ADD src 5 1\nTS.ALTER src LABELS a 1");
         assert_eq!(client.call(&["EVAL", script, "0"]).to_string(), "$-1");
-        assert!(info(server, "transaction_retries") > 0);
+        assert!(node_text(server, "INFO everything").contains("transaction_retries=1"));
         check(client, "TS.RANGE new - + LATEST => [[:0, +12], [:10, +2]]");
         check(client, "TS.QUERYINDEX a=(1,2) => [\"src2\"]");
     });
