@@ -87,6 +87,7 @@ pub mod streams;
 #[cfg(feature = "sync")]
 pub mod sync;
 mod table;
+pub mod time_series;
 mod topology;
 mod url;
 mod value;

@@ -153,7 +153,7 @@ fn generate_table(command_data: &str) -> String {
         let words: Vec<&str> = name.split(' ').collect();
         let encoded: String =
             words.iter().map(|word| format!("${}\\r\\n{word}\\r\\n", word.len())).collect();
-        let ident = name.replace([' ', '-', '|'], "_");
+        let ident = name.replace([' ', '-', '|', '.'], "_");
         writeln!(
             out,
             "    pub(crate) static {ident}: CommandInfo = CommandInfo {{ name: \"{name}\", encoded: b\"{encoded}\", \
@@ -165,7 +165,7 @@ fn generate_table(command_data: &str) -> String {
     }
     out.push_str("}\n\n/// All commands, sorted by name.\n#[rustfmt::skip]\npub(super) static TABLE: &[&CommandInfo] = &[\n");
     for row in &rows {
-        writeln!(out, "    &commands::{},", row[0].replace([' ', '-', '|'], "_")).unwrap();
+        writeln!(out, "    &commands::{},", row[0].replace([' ', '-', '|', '.'], "_")).unwrap();
     }
     out.push_str("];\n");
     out
@@ -259,6 +259,7 @@ const UNTYPED: &[(&str, &str)] = &[
     ("SDIFFCARD", "only Redis and Tsubame have it"),
     ("SUNIONCARD", "only Redis and Tsubame have it"),
     ("TRIMSLOTS", "internal to servers"),
+    ("TS.SHARDQUERY", "internal to servers"),
     ("XACKDEL", "only Redis and Tsubame have it"),
     ("XCFGSET", "only Redis and Tsubame have it"),
     ("XDELEX", "only Redis and Tsubame have it"),
@@ -317,7 +318,7 @@ fn parse_modules(text: &str) -> Vec<Module<'_>> {
             let (name, method) = words.rsplit_once(' ').unwrap();
             let rest = &line[words.len()..];
             let declaration =
-                format!("{} {}", name.replace([' ', '-'], "_"), with_parameters(method, rest));
+                format!("{} {}", name.replace([' ', '-', '.'], "_"), with_parameters(method, rest));
             let name = name.to_owned();
             module.commands.push(TypedCommand {
                 declaration,
@@ -335,6 +336,7 @@ fn parse_modules(text: &str) -> Vec<Module<'_>> {
 const VARIADIC_FORMS: &[&str] = &[
     "keys",
     "args",
+    "filter",
     "keys_n",
     "args_n",
     "pairs",
@@ -343,6 +345,7 @@ const VARIADIC_FORMS: &[&str] = &[
     "fields",
     "fields_pairs",
     "triples",
+    "keyed_triples",
     "streams",
 ];
 

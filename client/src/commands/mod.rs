@@ -19,6 +19,7 @@ mod sets;
 mod sorted_sets;
 mod streams;
 mod strings;
+mod time_series;
 
 pub use cluster::*;
 pub use connection::*;
@@ -33,6 +34,7 @@ pub use sets::*;
 pub use sorted_sets::*;
 pub use streams::*;
 pub use strings::*;
+pub use time_series::*;
 
 /// Declares commands as `NAME function(argument: form, …) -> Reply;`. A command with options ends
 /// in `-> Reply, Kind;`.
@@ -43,15 +45,17 @@ pub use strings::*;
 /// * `key`, `arg`: one key or argument.
 /// * `keys`, `args`: any number of keys or arguments.
 /// * `pairs`, `triples`: groups of two or three arguments.
-/// * `keyed`: pairs whose first element is a key.
+/// * `keyed`, `keyed_triples`: pairs or triples whose first element is a key.
 /// * `keys_n`, `args_n`, `keyed_n`: like `keys`, `args` and `keyed`, preceded by their count.
 /// * `fields`, `fields_pairs`: `FIELDS`, a count, and then arguments or pairs.
 /// * `streams`: pairs of key and ID, written as `STREAMS`, all keys and then all IDs.
 /// * `group`, `block`: one argument preceded by `GROUP` or `BLOCK`.
 /// * `after_options`: one argument that the command's options must precede.
+/// * `filter`: any number of arguments preceded by `FILTER`, which the options must precede.
 /// * `trim`: a [`Trim`](crate::streams::Trim).
 ///
-/// Options are inserted before a `streams` or `after_options` argument, and otherwise appended.
+/// Options are inserted before a `streams`, `filter` or `after_options` argument, and otherwise
+/// appended.
 macro_rules! commands {
     ($(
         $(#[doc = $doc:literal])+
@@ -141,6 +145,7 @@ macro_rules! form_type {
     (fields_pairs $m:ident) => { impl $crate::Tuples<2, $m> };
     (streams $m:ident) => { impl $crate::Tuples<2, $m> };
     (triples $m:ident) => { impl $crate::Tuples<3, $m> };
+    (keyed_triples $m:ident) => { impl $crate::Tuples<3, $m> };
     (trim) => { $crate::streams::Trim };
     ($form:ident $m:ident) => { impl $crate::Args<$m> };
     ($form:ident) => { impl $crate::Arg };
@@ -193,6 +198,13 @@ macro_rules! push_form {
     ($request:ident, $arg:ident, triples) => {
         $crate::Tuples::each($arg).for_each(|triple| $request.parts($crate::Tuple::parts(&triple)))
     };
+    ($request:ident, $arg:ident, keyed_triples) => {
+        for triple in $crate::Tuples::each($arg) {
+            let [key, second, third] = $crate::Tuple::parts(&triple);
+            $request.key_ref(key);
+            $request.parts([second, third]);
+        }
+    };
     ($request:ident, $arg:ident, streams) => {
         $request.mark_options();
         $request.arg("STREAMS");
@@ -203,6 +215,11 @@ macro_rules! push_form {
     ($request:ident, $arg:ident, after_options) => {
         $request.mark_options();
         $request.arg($arg);
+    };
+    ($request:ident, $arg:ident, filter) => {
+        $request.mark_options();
+        $request.arg("FILTER");
+        $crate::commands::push_form!($request, $arg, args);
     };
     ($request:ident, $arg:ident, trim) => {
         $arg.write(&mut $request)

@@ -365,6 +365,24 @@ pub(crate) mod commands {
     pub(crate) static TIME: CommandInfo = CommandInfo { name: "TIME", encoded: b"$4\r\nTIME\r\n", words: 1, arity: 1, keys: KeySpec::None, flags: Flags::NONE.or(Flags::IDEMPOTENT).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static TOUCH: CommandInfo = CommandInfo { name: "TOUCH", encoded: b"$5\r\nTOUCH\r\n", words: 1, arity: -2, keys: range(1, -1, 1), flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::MultiShard, response: ResponsePolicy::Sum };
     pub(crate) static TRIMSLOTS: CommandInfo = CommandInfo { name: "TRIMSLOTS", encoded: b"$9\r\nTRIMSLOTS\r\n", words: 1, arity: -5, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TS_ADD: CommandInfo = CommandInfo { name: "TS.ADD", encoded: b"$6\r\nTS.ADD\r\n", words: 1, arity: -4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TS_ALTER: CommandInfo = CommandInfo { name: "TS.ALTER", encoded: b"$8\r\nTS.ALTER\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TS_CREATE: CommandInfo = CommandInfo { name: "TS.CREATE", encoded: b"$9\r\nTS.CREATE\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TS_CREATERULE: CommandInfo = CommandInfo { name: "TS.CREATERULE", encoded: b"$13\r\nTS.CREATERULE\r\n", words: 1, arity: -6, keys: range(1, 2, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TS_DECRBY: CommandInfo = CommandInfo { name: "TS.DECRBY", encoded: b"$9\r\nTS.DECRBY\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TS_DEL: CommandInfo = CommandInfo { name: "TS.DEL", encoded: b"$6\r\nTS.DEL\r\n", words: 1, arity: 4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TS_DELETERULE: CommandInfo = CommandInfo { name: "TS.DELETERULE", encoded: b"$13\r\nTS.DELETERULE\r\n", words: 1, arity: 3, keys: range(1, 2, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TS_GET: CommandInfo = CommandInfo { name: "TS.GET", encoded: b"$6\r\nTS.GET\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TS_INCRBY: CommandInfo = CommandInfo { name: "TS.INCRBY", encoded: b"$9\r\nTS.INCRBY\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TS_INFO: CommandInfo = CommandInfo { name: "TS.INFO", encoded: b"$7\r\nTS.INFO\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TS_MADD: CommandInfo = CommandInfo { name: "TS.MADD", encoded: b"$7\r\nTS.MADD\r\n", words: 1, arity: -4, keys: range(1, -1, 3), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TS_MGET: CommandInfo = CommandInfo { name: "TS.MGET", encoded: b"$7\r\nTS.MGET\r\n", words: 1, arity: -3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TS_MRANGE: CommandInfo = CommandInfo { name: "TS.MRANGE", encoded: b"$9\r\nTS.MRANGE\r\n", words: 1, arity: -4, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TS_MREVRANGE: CommandInfo = CommandInfo { name: "TS.MREVRANGE", encoded: b"$12\r\nTS.MREVRANGE\r\n", words: 1, arity: -4, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TS_QUERYINDEX: CommandInfo = CommandInfo { name: "TS.QUERYINDEX", encoded: b"$13\r\nTS.QUERYINDEX\r\n", words: 1, arity: -2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TS_RANGE: CommandInfo = CommandInfo { name: "TS.RANGE", encoded: b"$8\r\nTS.RANGE\r\n", words: 1, arity: -4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TS_REVRANGE: CommandInfo = CommandInfo { name: "TS.REVRANGE", encoded: b"$11\r\nTS.REVRANGE\r\n", words: 1, arity: -4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TS_SHARDQUERY: CommandInfo = CommandInfo { name: "TS.SHARDQUERY", encoded: b"$13\r\nTS.SHARDQUERY\r\n", words: 1, arity: -3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static TTL: CommandInfo = CommandInfo { name: "TTL", encoded: b"$3\r\nTTL\r\n", words: 1, arity: 2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static TYPE: CommandInfo = CommandInfo { name: "TYPE", encoded: b"$4\r\nTYPE\r\n", words: 1, arity: 2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static UNLINK: CommandInfo = CommandInfo { name: "UNLINK", encoded: b"$6\r\nUNLINK\r\n", words: 1, arity: -2, keys: range(1, -1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::MultiShard, response: ResponsePolicy::Sum };
@@ -789,6 +807,24 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::TIME,
     &commands::TOUCH,
     &commands::TRIMSLOTS,
+    &commands::TS_ADD,
+    &commands::TS_ALTER,
+    &commands::TS_CREATE,
+    &commands::TS_CREATERULE,
+    &commands::TS_DECRBY,
+    &commands::TS_DEL,
+    &commands::TS_DELETERULE,
+    &commands::TS_GET,
+    &commands::TS_INCRBY,
+    &commands::TS_INFO,
+    &commands::TS_MADD,
+    &commands::TS_MGET,
+    &commands::TS_MRANGE,
+    &commands::TS_MREVRANGE,
+    &commands::TS_QUERYINDEX,
+    &commands::TS_RANGE,
+    &commands::TS_REVRANGE,
+    &commands::TS_SHARDQUERY,
     &commands::TTL,
     &commands::TYPE,
     &commands::UNLINK,
