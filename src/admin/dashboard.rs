@@ -66,6 +66,7 @@ static FILES: &[File] = files! {
     "/overview.js" "text/javascript" "overview.js",
     "/routing.js" "text/javascript" "routing.js",
     "/scan.js" "text/javascript" "scan.js",
+    "/series.js" "text/javascript" "series.js",
     "/server.js" "text/javascript" "server.js",
     "/slow.js" "text/javascript" "slow.js",
     "/tiered.js" "text/javascript" "tiered.js",

@@ -239,6 +239,19 @@ class Tests(ClusterTests, EditingTests):
             with self.page(address.replace("//", "//default:secret@"), "clients", expected=address) as page:
                 expect(page.get_by_role("row", name="dashboard").first).to_be_visible()
 
+    def test_a_time_series_is_a_chart(self):
+        with server(self.binary) as (port, address):
+            redis = Redis(port)
+            redis("TS.CREATE", "temp", "LABELS", "room", "kitchen")
+            samples = [("temp", 1_700_000_000_000 + n * 600_000, n % 90 - 40.5) for n in range(1000)]
+            redis("TS.MADD", *(arg for sample in samples for arg in sample))
+            with self.page(address, "keys/0/=temp") as page:
+                value = page.get_by_role("region", name="Value", exact=True)
+                expect(value).to_contain_text(re.compile("1,000.*room.*kitchen", re.S))
+                expect(value.get_by_role("img", name=re.compile("^Averages over"))).to_be_visible()
+                value.get_by_text("Last hour").click()
+                expect(value.get_by_role("img", name="Samples: value -31.5")).to_be_visible()
+
     def test_large_elements_reduce_the_page_size(self):
         add_commands = {"list": ["RPUSH"], "set": ["SADD"], "zset": ["ZADD", 1], "stream": ["XADD", "*", "field"]}
         with server(self.binary) as (port, address):

@@ -16,13 +16,17 @@ function colour(name) {
 
 const withAlpha = (rgb, alpha) => rgb.replace(/^rgb\((.*)\)$/, `rgba($1, ${alpha})`)
 
-// Formats the time axis labels. Includes seconds if ticks are less than a minute apart, and omits
-// labels that the right edge would clip.
+const DAY_SECONDS = 86400
+
+// Formats the time axis labels. Shows dates if ticks are a day or more apart.
+// Includes seconds if they are less than a minute apart, and omits labels that the right edge would
+// clip.
 const timeLabels = range => (plot, all) => {
   const [from, to] = range.current
   const length = all[1] - all[0] < 60 ? 8 : 5
   const pixelsToEdge = seconds => ((to - seconds) / (to - from)) * plot.width
-  return all.map(seconds => (pixelsToEdge(seconds) > 3 * length - 10 ? new Date(seconds * 1000).toLocaleTimeString('en-GB').slice(0, length) : ''))
+  const label = date => (all[1] - all[0] < DAY_SECONDS ? date.toLocaleTimeString('en-GB').slice(0, length) : date.toLocaleDateString('en-GB', { dateStyle: 'short' }))
+  return all.map(seconds => (pixelsToEdge(seconds) > 3 * length - 10 ? label(new Date(seconds * 1000)) : ''))
 }
 
 // Stacks each series on top of the following ones, so that the areas add up to the total.
@@ -45,7 +49,7 @@ const powersOfTen = (_, axis, min, max) => {
   return all
 }
 
-function plotOptions({ series, isStacked, isLog, isBytes, minTop = 1, format, range }, width, onCursor) {
+function plotOptions({ series, isStacked, isLog, isBytes, isFitted, minTop = 1, format, range }, width, onCursor) {
   const [labelColour, gridColour] = [colour('--faint'), colour('--line')]
   const font = `11px ${getComputedStyle(document.body).fontFamily}`
   const axis = { stroke: labelColour, font, ticks: { show: false } }
@@ -65,7 +69,9 @@ function plotOptions({ series, isStacked, isLog, isBytes, minTop = 1, format, ra
               10 ** Math.ceil(Math.log10(Math.max(max, 1) * 1.01)),
             ],
           }
-        : { range: (_, min, max) => [0, Math.max(max * 1.12, minTop)] },
+        : isFitted
+          ? {}
+          : { range: (_, min, max) => [0, Math.max(max * 1.12, minTop)] },
     },
     axes: [
       { ...axis, size: 24, space: 60, grid: { show: false }, values: timeLabels(range) },
@@ -99,8 +105,9 @@ function plotOptions({ series, isStacked, isLog, isBytes, minTop = 1, format, ra
 }
 
 // Each of `series` is {name, hue, values}. `times` are in Unix seconds. The y axis extends to at
-// least `minTop`. The legend shows the values under the cursor, or else the latest ones.
-export function Chart({ title, times, from, now, series, format, isStacked, isLog, isBytes, minTop, theme }) {
+// least `minTop`, or covers just the values if `isFitted`. The legend shows the values under the
+// cursor, or else the latest ones.
+export function Chart({ title, times, from, now, series, format, isStacked, isLog, isBytes, isFitted, minTop, theme }) {
   const container = useRef()
   const plot = useRef()
   const range = useRef()
@@ -119,7 +126,7 @@ export function Chart({ title, times, from, now, series, format, isStacked, isLo
     const createPlot = () => {
       plot.current?.destroy()
       plot.current = new uPlot(
-        plotOptions({ series, isStacked, isLog, isBytes, minTop, format, range }, width(), setCursorIndex),
+        plotOptions({ series, isStacked, isLog, isBytes, isFitted, minTop, format, range }, width(), setCursorIndex),
         data,
         container.current,
       )
@@ -153,7 +160,7 @@ export function Chart({ title, times, from, now, series, format, isStacked, isLo
     <section class="card chart">
       <header>
         <h2>${title}</h2>
-        <time class=${cursorIndex === null ? 'hidden' : ''}>${index >= 0 && new Date(times[index] * 1000).toLocaleTimeString('en-GB')}</time>
+        <time class=${cursorIndex === null ? 'hidden' : ''}>${index >= 0 && new Date(times[index] * 1000)[now - from > DAY_SECONDS * 1000 ? 'toLocaleString' : 'toLocaleTimeString']('en-GB')}</time>
       </header>
       <div
         ref=${container}

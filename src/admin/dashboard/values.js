@@ -5,6 +5,7 @@ import { EditDialog, KeyActions, RowActions } from './edit.js'
 import { runIn } from './routing.js'
 import { toBytes, throwIfError, fields, text } from './server.js'
 import { ttlText } from './keys.js'
+import { SeriesValue } from './series.js'
 
 const PAGE_SIZE = 100
 const STRING_PAGE_BYTES = 4096
@@ -280,6 +281,7 @@ function StreamValue({ target, keyName, revision, onEdit }) {
 
 // For each type: the length command, the unit of the length, and the component that shows it.
 const TYPES = {
+  'TSDB-TYPE': [null, null, SeriesValue],
   string: ['STRLEN', 'byte', StringValue],
   list: ['LLEN', 'element', ListValue],
   hash: ['HLEN', 'field', HashValue],
@@ -305,7 +307,7 @@ export function Value({ keyspace, keyName, back, onDelete }) {
         ['OBJECT', target.isLfu ? 'FREQ' : 'IDLETIME', keyName],
       ])
       const known = TYPES[throwIfError(type)]
-      const total = known ? throwIfError((await runIn(target, [[known[0], keyName]]))[0]) : 0
+      const total = known?.[0] ? throwIfError((await runIn(target, [[known[0], keyName]]))[0]) : 0
       return { type, ttl, encoding, memory, usage, total, node: target.route.last }
     }
     load()
