@@ -1,6 +1,6 @@
 """The suites, in the order of the report."""
 
-from . import bullmq, cache, closed_loop, cluster, latency, memory, tiered
+from . import bullmq, cache, closed_loop, cluster, latency, memory, tiered, time_series
 
 SUITES = {
     "commands": closed_loop.COMMANDS,
@@ -14,4 +14,5 @@ SUITES = {
     "memory": memory.PER_ITEM,
     "memory-cases": memory.CASES,
     "tiered": tiered.SUITE,
+    "time-series": time_series.SUITE,
 }
