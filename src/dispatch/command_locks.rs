@@ -110,9 +110,11 @@ fn run_with_extensible_locks(
         Err(LockConflict::Keys)
     };
     // The handler extends its lock set before its first write, and most calls have no conflict. The
-    // first attempt of a top-level command therefore needs no undo log.
+    // first attempt of a top-level command therefore needs no undo log. A tracking client needs the
+    // invalidations of the added keys, which only a transaction collects.
+    let is_simple = locks.is_top_level && !locks.client.flags.intersects(ClientFlags::TRACKING);
     let executor = &mut *locks.executor;
-    if locks.is_top_level && !executor.is_nested() && !executor.effects.locks.is_used() {
+    if is_simple && !executor.is_nested() && !executor.effects.locks.is_used() {
         let set = executor.shards_of(executor.all_keys());
         if let Ok(result) = locks.with_shards(&set, &mut attempt)? {
             locks.executor.effects.locks.reset();

@@ -242,8 +242,8 @@ guides! {
     importing: "importing.md",
     tuning: "tuning.md",
     tiered_storage: "tiered-storage.md",
-    time_series: "time-series.md",
     monitoring: "monitoring.md",
     upgrades: "upgrades.md",
     security: "security.md",
+    time_series: "time-series.md",
 }

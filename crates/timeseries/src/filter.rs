@@ -2,6 +2,9 @@
 
 use tsubame_storage::keyspace::Labels;
 
+/// Each expression is tested on every candidate while all workers wait.
+const EXPRESSIONS_MAX: usize = 256;
+
 /// Conditions that a series must all satisfy.
 #[derive(Debug)]
 pub struct Filter<'a> {
@@ -14,6 +17,8 @@ pub enum FilterError {
     Syntax,
     #[error("please provide at least one matcher")]
     NoValue,
+    #[error("a filter can have at most {EXPRESSIONS_MAX} expressions")]
+    TooLong,
 }
 
 /// Tests whether a series has a label.
@@ -29,6 +34,9 @@ impl<'a> Filter<'a> {
     /// Parses filter expressions. At least one must require a value.
     pub fn parse(expressions: impl Iterator<Item = &'a [u8]>) -> Result<Self, FilterError> {
         let matchers = expressions.map(Matcher::parse).collect::<Result<Vec<_>, _>>()?;
+        if matchers.len() > EXPRESSIONS_MAX {
+            return Err(FilterError::TooLong);
+        }
         let filter = Self { matchers };
         if filter.required().next().is_some() { Ok(filter) } else { Err(FilterError::NoValue) }
     }

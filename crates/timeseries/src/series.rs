@@ -140,7 +140,7 @@ impl Series {
     }
 
     pub fn set_settings(&mut self, settings: Settings) {
-        if settings.retention_ms != self.settings().retention_ms {
+        if settings.retention_ms == 0 || settings.retention_ms > self.settings().retention_ms {
             self.remove_before(self.visible_from());
         }
         self.meta.settings = settings;
@@ -154,6 +154,12 @@ impl Series {
     pub fn change_links(&mut self, change: impl FnOnce(&mut Links)) {
         self.remove_before(self.stored_from());
         change(&mut self.meta.links);
+    }
+
+    /// Gives a renamed series links that it had under its old name. Unlike `change_links`, this
+    /// keeps the expired samples that its rules need.
+    pub fn restore_links(&mut self, links: Links) {
+        self.meta.links = links;
     }
 
     pub fn last(&self) -> Option<Sample> {

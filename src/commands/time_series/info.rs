@@ -14,6 +14,7 @@ static TS_INFO: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of chunks.",
     arity: Arity::AtLeast(2),
     args: &[Arg::key("key"), Arg::pure_token("debug", "DEBUG").optional()],
+    tips: &["nondeterministic_output"],
     run: Run::Extending(info),
     ..READ_COMMAND
 };

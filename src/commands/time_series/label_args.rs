@@ -33,6 +33,9 @@ pub(super) enum ShownLabels<'a> {
     Selected(Args<'a>),
 }
 
+/// The names of `SELECTED_LABELS` are repeated for every series in the reply.
+const SELECTED_BYTES_MAX: u64 = 4096;
+
 /// The keywords that end the list of `SELECTED_LABELS`.
 const KEYWORDS: [&str; 7] =
     ["withlabels", "aggregation", "align", "count", "latest", "filter_by_ts", "filter_by_value"];
@@ -99,6 +102,9 @@ fn parse_shown_labels<'a>(options: &Args<'a>) -> Result<ShownLabels<'a>, Command
     match (0..names.len()).find(is_keyword).unwrap_or(names.len()) {
         0 => Err(error("SELECT_LABELS should have at least 1 parameter")),
         _ if has_all => Err(error("cannot accept WITHLABELS and SELECT_LABELS together")),
+        len if names.first(len).wire_bytes() > SELECTED_BYTES_MAX => {
+            Err(error(format_args!("SELECTED_LABELS is limited to {SELECTED_BYTES_MAX} bytes")))
+        }
         len => Ok(ShownLabels::Selected(names.first(len))),
     }
 }

@@ -39,6 +39,7 @@ const SHOWN_LABELS: Arg = Arg::one_of(
 const LABEL_COMMAND: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of series with the most selective label.",
     keys: &[],
+    tips: &["nondeterministic_output"],
     ..READ_COMMAND
 };
 

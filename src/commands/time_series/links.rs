@@ -122,7 +122,9 @@ impl RenamedLinks {
                 rules.for_each(|rule| rule.destination = to.bytes.into());
             });
         }
-        change(ks, to.bytes, |renamed| *renamed = links);
+        if let Ok(Some(series)) = ks.write_no_touch::<Series>(to) {
+            series.restore_links(links);
+        }
     }
 }
 

@@ -123,11 +123,11 @@ fn read_group(plan: &Plan, router: &mut Router, group: usize, found: &mut HashMa
     for hash in plan.keys(group, "hash", HASHES) {
         ids.extend(read_hash(router, group, &hash));
     }
-    if plan.has(Feature::Streams) {
-        ids.extend(read_stream(plan, router, group));
-    }
     if plan.has(Feature::TimeSeries) {
         ids.extend(time_series::read(plan, router, group));
+    }
+    if plan.has(Feature::Streams) {
+        ids.extend(read_stream(plan, router, group));
     }
     let ids = ids.iter().map(|id| text(id).parse::<u64>().expect("an id"));
     ids.filter(|id| *id != 0).for_each(|id| *found.entry(id).or_default() += 1);

@@ -201,6 +201,9 @@ impl<'a> Workload<'a> {
 
     /// Returns a command that stores `id` in a key of any enabled type.
     fn any_write(&mut self, group: usize, id: u64) -> Command {
+        if self.plan.has(Feature::TimeSeries) && self.rng.random_bool(0.2) {
+            return time_series::add(self.plan, group, id, &mut self.rng);
+        }
         let has = |feature| self.plan.has(feature);
         match self.rng.random_range(0..6) {
             0 if has(Feature::Hashes) => {
@@ -214,7 +217,6 @@ impl<'a> Workload<'a> {
                 command!["ZADD", self.any_key(group, "zset", SORTED_SETS), id, id]
             }
             3 if has(Feature::Streams) => add_to_stream(self.plan, group, id),
-            4 if has(Feature::TimeSeries) => time_series::add(self.plan, group, id, &mut self.rng),
             _ if self.rng.random() => command!["RPUSH", self.any_key(group, "list", LISTS), id],
             _ => command!["SADD", self.any_key(group, "set", SETS), id],
         }

@@ -48,6 +48,25 @@ fn the_index_follows_the_keyspace() {
     }
 }
 
+/// The keys share a shard, whose index then has to choose among the clauses.
+#[test]
+fn filters_select_among_many_series() {
+    let server = Server::start(OPTIONS);
+    let mut client = server.client();
+    for n in 0..30 {
+        check(
+            &mut client,
+            &format!("TS.CREATE {{k}}{n} LABELS two {} five {} all 1", n % 2, n % 5),
+        );
+    }
+    check(
+        &mut client,
+        r#"TS.QUERYINDEX all=1 two=0 five=3 => ["{k}18", "{k}28", "{k}8"]
+        TS.QUERYINDEX five=(3,3,9) two!=0 => ["{k}13", "{k}23", "{k}3"]
+        TS.QUERYINDEX two=1 five=7 => []"#,
+    );
+}
+
 #[test]
 fn cold_series_are_found_after_a_fast_restart_and_never_skipped() {
     let options = [OPTIONS, DEMOTE_ALL, &["--save", "3600 1000000"]].concat();

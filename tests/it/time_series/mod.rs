@@ -79,6 +79,12 @@ fn large_queries_are_offloaded_and_bounded() {
         TS.REVRANGE big - + COUNT 2 AGGREGATION sum 1 EMPTY => [[:9223372036854775807, +1], [:9223372036854775806, +0]]
         TS.DEL big - + => :25001",
     );
+    let many = " a=1".repeat(1000);
+    check(&mut client, &format!("TS.QUERYINDEX{many} => -ERR TSDB: a filter can have at most*"));
+    check(
+        &mut client,
+        &format!("TS.MGET SELECTED_LABELS{many} FILTER a=1 => -ERR TSDB: SELECTED*"),
+    );
 }
 
 /// Every prefix of a command, and every replacement of one argument, gets a reply.

@@ -45,6 +45,23 @@ fn a_rule_follows_rename_and_survives_dump_and_reload() {
 }
 
 #[test]
+fn a_partly_expired_bucket_is_recomputed_from_all_its_samples() {
+    with_rule(|_, client| {
+        check(
+            client,
+            "TS.ALTER src RETENTION 3
+            TS.MADD src 1 10 src 9 20
+            TS.ALTER src RETENTION 2
+            RENAME src new
+            DEBUG RELOAD
+            TS.ADD new 8 1
+            TS.RANGE new - + => [[:8, +1], [:9, +20]]
+            TS.GET dst LATEST => [:0, +31]",
+        );
+    });
+}
+
+#[test]
 fn a_rule_does_not_write_to_a_key_that_replaced_its_destination() {
     for replace in
         ["DEL dst\nTS.CREATE dst", "PEXPIREAT dst 1\nTS.CREATE dst", "COPY dst x\nRENAME x dst"]

@@ -137,20 +137,21 @@ impl Postings {
         self.by_label.range((label, 0)..=(label, u64::MAX)).map(|(_, key)| *key)
     }
 
-    /// Returns the keys that have one of the labels of the most selective clause. Its cost is
-    /// proportional to their number.
+    /// Returns the keys that have one of the labels of the most selective clause. The cost is
+    /// proportional to their number. Returns all keys if that is cheaper than the lookups.
     fn candidates(&self, clauses: &[Vec<u64>]) -> Vec<u64> {
         let keys = |clause| <[u64]>::iter(clause).flat_map(|label| self.keys_with(*label));
-        let mut cursors: Vec<_> = clauses.iter().map(|clause| keys(clause)).collect();
+        let short = clauses.iter().filter(|clause| clause.len() < self.keys.len());
+        let mut cursors: Vec<_> = short.map(|clause| (clause, keys(clause))).collect();
         while !cursors.is_empty() {
-            if let Some(shortest) = cursors.iter_mut().position(|keys| keys.next().is_none()) {
-                let mut keys: Vec<u64> = keys(&clauses[shortest]).collect();
+            if let Some(shortest) = cursors.iter_mut().position(|it| it.1.next().is_none()) {
+                let mut keys: Vec<u64> = keys(cursors[shortest].0).collect();
                 keys.sort_unstable();
                 keys.dedup();
                 return keys;
             }
         }
-        Vec::new()
+        self.keys.keys().copied().collect()
     }
 }
 
