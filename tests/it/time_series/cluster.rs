@@ -98,7 +98,8 @@ fn a_rule_is_not_lost_while_its_keys_are_on_two_nodes() {
     check(&mut target.client(), "TS.ADD {b}1 10 1\nTS.RANGE {b}sums - + => [[:0, +3]]");
 }
 
-/// Commands that extend their lock set were redirected when a cluster node replayed them.
+/// Commands that extend their lock set were checked for redirection when they were replayed. The
+/// load then never ended on a node whose cluster was down.
 #[test]
 fn a_cluster_replica_and_the_aof_replay_commands_that_lock_further_keys() {
     let options = [OPTIONS, &["--appendonly", "yes"]].concat();
@@ -117,6 +118,7 @@ fn a_cluster_replica_and_the_aof_replay_commands_that_lock_further_keys() {
     let digest = format!("DEBUG DIGEST => {}", call(&mut client, "DEBUG DIGEST"));
     check(&mut replica.client(), &digest);
     drop(replica);
+    ok(&primary, "CLUSTER DELSLOTS 0");
     primary.restart(&options);
     check(&mut primary.client(), &digest);
 }
