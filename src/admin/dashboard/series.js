@@ -58,7 +58,7 @@ export function SeriesValue({ target, keyName, revision }) {
     ...info.labels.map.map(label => label.map(text)),
   ]
   return html`
-    <dl class="entry">${facts.map(([name, value]) => html`<dt>${name}</dt><dd>${value}</dd>`)}</dl>
+    <dl class="entry facts">${facts.map(([name, value]) => html`<dt>${name}</dt><dd>${value}</dd>`)}</dl>
     ${times.length > 0 &&
     html`<${ToggleGroup} label="Range" options=${RANGES} value=${length} onChange=${setLength} />
       <${Chart} title=${title} times=${times} from=${from} now=${Math.max(last, from + 1)} isFitted
