@@ -169,7 +169,7 @@ class Commands:
         start = self.time()
         makers = [
             (30, lambda: ["TS.ADD", *self.sample(self.pick(written)), *policy]),
-            (20, lambda: ["TS.MADD", *sum([self.sample(self.pick(written)) for _ in range(9)], [])]),
+            (20, lambda: sum([self.sample(self.pick(written)) for _ in range(9)], ["TS.MADD"])),
             (4, lambda: [self.pick(["TS.INCRBY", "TS.DECRBY"]), self.pick(PLAIN), self.value(),
                          "TIMESTAMP", self.now]),
             (2, lambda: ["TS.DEL", self.pick(PLAIN), start, start + self.random.randint(0, 200)]),

@@ -1,5 +1,5 @@
-//! Fuzzes the decoders of time series: the RDB value, label filters, and the rows that cluster nodes
-//! exchange. None may panic. An accepted series must be usable and must round-trip.
+//! Fuzzes the decoders of time series: the RDB value, label filters, and the rows that cluster
+//! nodes exchange. None may panic. An accepted series must be usable and must round-trip.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

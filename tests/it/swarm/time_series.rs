@@ -1,5 +1,5 @@
-//! The feature `TimeSeries`. An id is a sample whose timestamp and value are that id. Duplicates are
-//! summed, so a write that is applied twice shows in the value.
+//! The feature `TimeSeries`. An id is a sample whose timestamp and value are that id. Duplicates
+//! are summed, so a write that is applied twice shows in the value.
 //!
 //! Concurrent clients deliver ids out of order, so many samples are late. A rule writes to `sums`,
 //! which no client names.

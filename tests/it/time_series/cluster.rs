@@ -1,5 +1,5 @@
-//! Label queries and compaction rules in a cluster. The first of two nodes serves the hash tag `{b}`,
-//! and the second one `{a}`.
+//! Label queries and compaction rules in a cluster. The first of two nodes serves the hash tag
+//! `{b}`, and the second one `{a}`.
 
 use super::{call, check};
 use crate::cluster::{form_cluster, node_text, wait_for_cluster};
