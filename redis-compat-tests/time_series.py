@@ -104,15 +104,14 @@ class Commands:
 
     def settings(self):
         labels = [[name, self.pick("xyz")] for name in "lmn" if self.chance(0.7)]
-        return (
-            self.maybe(0.7, "CHUNK_SIZE", self.pick([128, 256, 4096]))
-            + self.maybe(0.7, "DUPLICATE_POLICY", self.pick(POLICIES))
-            + self.maybe(0.8, "LABELS", *sum(labels, []))
-        )
+        policy = self.maybe(0.7, "DUPLICATE_POLICY", self.pick(POLICIES))
+        return policy + self.maybe(0.8, "LABELS", *sum(labels, []))
 
     def setup(self):
         for key in PLAIN + SOURCES + DESTINATIONS:
             options = self.maybe(0.3, "ENCODING", "UNCOMPRESSED")
+            # Redis Stack can lose a sample after TS.ALTER has lowered the chunk size.
+            options += self.maybe(0.7, "CHUNK_SIZE", self.pick([128, 256, 4096]))
             if key in PLAIN:
                 options += self.maybe(0.2, "IGNORE", 4, 20)
             yield ["TS.CREATE", key, *options, *self.settings()]

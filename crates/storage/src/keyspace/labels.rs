@@ -66,6 +66,9 @@ impl Labels {
     }
 }
 
+/// The name of a key, and the labels of its value.
+type LabeledKey = (Box<[u8]>, Labels);
+
 /// The labeled keys of one database in one shard. Keys are identified by hash; collisions of a
 /// keyed 64-bit hash are negligible.
 #[derive(Default)]
@@ -74,7 +77,7 @@ pub(super) struct LabelIndex(Option<Box<Postings>>);
 #[derive(Default)]
 struct Postings {
     /// The name and the labels of each key. The labels are empty if they are unknown.
-    keys: HashMap<u64, (Box<[u8]>, Labels), BuildHasherDefault<IdentityHasher>>,
+    keys: HashMap<u64, LabeledKey, BuildHasherDefault<IdentityHasher>>,
     /// The hash of each label with the hash of each key that has it.
     by_label: BTreeSet<(u64, u64)>,
 }
@@ -175,7 +178,7 @@ impl Keyspace<'_> {
         &mut self,
         required: impl Iterator<Item = (&'a [u8], &'a [&'a [u8]])>,
         matches: impl Fn(&Labels) -> bool,
-    ) -> Result<Vec<(Box<[u8]>, Labels)>, ColdReadError> {
+    ) -> Result<Vec<LabeledKey>, ColdReadError> {
         self.load_unknown_labels()?;
         let hashes = |(name, values): (_, &[&[u8]])| {
             values.iter().map(|value| label_hash(name, value)).collect()
@@ -184,7 +187,7 @@ impl Keyspace<'_> {
         for postings in self.all_postings() {
             let candidates = postings.candidates(&clauses);
             let candidates = candidates.iter().map(|hash| &postings.keys[hash]);
-            let is_match = |(name, labels): &&(Box<[u8]>, Labels)| {
+            let is_match = |(name, labels): &&LabeledKey| {
                 matches(labels) && self.is_labeled_and_visible(&Key::new(name))
             };
             found.extend(candidates.filter(is_match).cloned());
