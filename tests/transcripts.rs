@@ -282,6 +282,11 @@ fn hash_fields_expire_actively() {
 }
 
 #[test]
+fn time_series_commands_match_redis_stack() {
+    check_recorded("time-series.txt");
+}
+
+#[test]
 fn redis_only_commands_match_redis() {
     replay(include_str!("transcripts/redis.txt"));
 }

@@ -271,6 +271,7 @@ const UNTYPED: &[(&str, &str)] = &[
     ("SDIFFCARD", "only Redis and Tsubame have it"),
     ("SUNIONCARD", "only Redis and Tsubame have it"),
     ("TRIMSLOTS", "internal to servers"),
+    ("TS.SHARDQUERY", "internal to servers"),
     ("XACKDEL", "only Redis and Tsubame have it"),
     ("XCFGSET", "only Redis and Tsubame have it"),
     ("XDELEX", "only Redis and Tsubame have it"),
@@ -347,6 +348,7 @@ fn parse_modules(text: &str) -> Vec<Module<'_>> {
 const VARIADIC_FORMS: &[&str] = &[
     "keys",
     "args",
+    "filter",
     "keys_n",
     "args_n",
     "pairs",

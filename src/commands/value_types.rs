@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 
 use tsubame_storage::keyspace::value::{self, TypeDescriptor};
 
-use super::{Acl, CommandSpec, hash, json, list, set, sorted_set, stream, string};
+use super::{Acl, CommandSpec, hash, json, list, set, sorted_set, stream, string, time_series};
 
 /// The types of the server, one per line. The commands of the built-in types are command groups,
 /// and their categories are those of Valkey. Both exist independently of this list.
@@ -17,6 +17,8 @@ static TYPES: &[ValueType] = &[
     ValueType::new(&value::HASH, hash::COMMANDS, "hash", Acl::HASH),
     ValueType::new(&value::STREAM, stream::COMMANDS, "stream", Acl::STREAM),
     ValueType::new(&json::TYPE, json::COMMANDS, "json", json::ACL).replacing(&json::MODULE),
+    ValueType::new(&time_series::TYPE, time_series::COMMANDS, "timeseries", time_series::ACL)
+        .replacing(&time_series::MODULE),
 ];
 
 /// The types that [`register`] added to [`TYPES`].

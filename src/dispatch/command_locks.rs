@@ -13,6 +13,7 @@ use super::{cold_values, exec, key_locks, push_delivery, redirect, script};
 use crate::server::Client;
 use crate::server::command::{
     Command, CommandError, CommandResult, Flags, LockProvider, LockScope, ManualCx, Run, RunFn,
+    reply_bytes_max,
 };
 use crate::session::ClientFlags;
 
@@ -65,11 +66,15 @@ pub(super) fn run(
             let reply = Reply::new(out, resp);
             let server = &server;
             let pending_reply = is_top_level.then_some(&mut pending_reply);
+            let (user, reply_bytes_max) =
+                (locks.client.user.clone(), reply_bytes_max(server, locks.client));
             let locks = &mut locks;
             handler(
                 &mut ManualCx {
                     server,
                     reply,
+                    reply_bytes_max,
+                    user,
                     db,
                     now_ms,
                     locks,
@@ -95,7 +100,7 @@ fn run_with_extensible_locks(
     origin: Origin,
 ) -> CommandResult {
     let (command, args) = (locks.command, locks.args);
-    locks.run_restartable(|executor, client| {
+    let mut attempt = |executor: &mut Executor, client: &mut Client| {
         let reply_start = out.len();
         let (result, _) = execute(executor, client, command, handler, args, out, origin);
         if !std::mem::take(&mut executor.effects.locks.has_conflict) {
@@ -103,7 +108,22 @@ fn run_with_extensible_locks(
         }
         drop_reply(executor, out, reply_start);
         Err(LockConflict::Keys)
-    })?
+    };
+    // The handler extends its lock set before its first write, and most calls have no conflict. The
+    // first attempt of a top-level command therefore needs no undo log. A tracking client needs the
+    // invalidations of the added keys, which only a transaction collects.
+    let is_simple = locks.is_top_level && !locks.client.flags.intersects(ClientFlags::TRACKING);
+    let executor = &mut *locks.executor;
+    if is_simple && !executor.is_nested() && !executor.effects.locks.is_used() {
+        let set = executor.shards_of(executor.all_keys());
+        if let Ok(result) = locks.with_shards(&set, &mut attempt)? {
+            locks.executor.effects.locks.reset();
+            return result;
+        }
+        locks.executor.stats.transaction_retries.add(1);
+        locks.executor.read_clock();
+    }
+    locks.run_restartable(attempt)?
 }
 
 impl CommandLocks<'_> {
@@ -228,8 +248,12 @@ pub(super) fn recheck_under_locks(
         key_locks::check(executor, client, command).map_err(|WouldBlock| StopReason::WouldBlock)?;
         // Read this first, so that an outage that starts after the check does not count.
         let was_writable = is_cluster_writable(executor);
-        let slot =
-            redirect::check(executor, client, command, args, true).map_err(StopReason::Rejected)?;
+        // A replica, an importing node and a node that loads its AOF do not serve the slot.
+        let slot = match client.flags.intersects(ClientFlags::REPLAY) {
+            true => None,
+            false => redirect::check(executor, client, command, args, true)
+                .map_err(StopReason::Rejected)?,
+        };
         executor.transaction.attempt.was_cluster_readable = was_writable || slot.is_some();
         executor.transaction.attempt.was_cluster_writable =
             was_writable || is_cluster_writable(executor);

@@ -246,4 +246,5 @@ guides! {
     monitoring: "monitoring.md",
     upgrades: "upgrades.md",
     security: "security.md",
+    time_series: "time-series.md",
 }

@@ -1,6 +1,6 @@
 """The suites, in the order of the report."""
 
-from . import bullmq, cache, closed_loop, cluster, json, latency, memory, tiered
+from . import bullmq, cache, closed_loop, cluster, json, latency, memory, tiered, time_series
 
 SUITES = {
     "commands": closed_loop.COMMANDS,
@@ -15,4 +15,5 @@ SUITES = {
     "memory-cases": memory.CASES,
     "json": json.SUITE,
     "tiered": tiered.SUITE,
+    "time-series": time_series.SUITE,
 }

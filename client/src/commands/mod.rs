@@ -20,6 +20,7 @@ mod sets;
 mod sorted_sets;
 mod streams;
 mod strings;
+mod time_series;
 
 pub use cluster::*;
 pub use connection::*;
@@ -35,6 +36,7 @@ pub use sets::*;
 pub use sorted_sets::*;
 pub use streams::*;
 pub use strings::*;
+pub use time_series::*;
 
 /// Declares commands as `NAME function(argument: form, …) -> Reply;`. A command with options ends
 /// in `-> Reply, Kind;`.
@@ -51,9 +53,11 @@ pub use strings::*;
 /// * `streams`: pairs of key and ID, written as `STREAMS`, all keys and then all IDs.
 /// * `group`, `block`: one argument preceded by `GROUP` or `BLOCK`.
 /// * `after_options`: one argument that the command's options must precede.
+/// * `filter`: any number of arguments preceded by `FILTER`, which the options must precede.
 /// * `trim`: a [`Trim`](crate::streams::Trim).
 ///
-/// Options are inserted before a `streams` or `after_options` argument, and otherwise appended.
+/// Options are inserted before a `streams`, `filter` or `after_options` argument, and otherwise
+/// appended.
 macro_rules! commands {
     ($(
         $(#[doc = $doc:literal])+
@@ -213,6 +217,11 @@ macro_rules! push_form {
     ($request:ident, $arg:ident, after_options) => {
         $request.mark_options();
         $request.arg($arg);
+    };
+    ($request:ident, $arg:ident, filter) => {
+        $request.mark_options();
+        $request.arg("FILTER");
+        $crate::commands::push_form!($request, $arg, args);
     };
     ($request:ident, $arg:ident, trim) => {
         $arg.write(&mut $request)

@@ -6,6 +6,7 @@ import { JsonValue } from './json.js'
 import { runIn } from './routing.js'
 import { toBytes, throwIfError, fields, text } from './server.js'
 import { ttlText } from './keys.js'
+import { SeriesValue } from './series.js'
 
 const PAGE_SIZE = 100
 const STRING_PAGE_BYTES = 4096
@@ -281,6 +282,7 @@ function StreamValue({ target, keyName, revision, onEdit }) {
 
 // For each type: the length command, the unit of the length, and the component that shows it.
 const TYPES = {
+  'TSDB-TYPE': [null, null, SeriesValue],
   string: ['STRLEN', 'byte', StringValue],
   list: ['LLEN', 'element', ListValue],
   hash: ['HLEN', 'field', HashValue],

@@ -10,6 +10,7 @@
 //! | `json` | ids in the array `list`, and as members of the object `map` |
 //! | `stream` | ids in entries, which the consumer group `group` reads |
 //! | `acked` | the stream IDs that the consumer group has acknowledged |
+//! | `series`, `sums` | ids as samples, and their compaction; see `time_series.rs` |
 //! | `queue`, `done` | ids that blocked clients move from the first list to the second |
 //! | `transfers` | ids of scripts and transactions |
 //! | `account:N` | balances that each transfer changes; their sum is zero |
@@ -28,6 +29,7 @@ use rand::{Rng, SeedableRng};
 
 use super::deployment::{Addresses, Command, Router, command, redirection, text};
 use super::plan::{Feature, Plan};
+use super::time_series;
 use crate::support::Reply;
 
 pub(super) const LISTS: usize = 8;
@@ -206,6 +208,9 @@ impl<'a> Workload<'a> {
 
     /// Returns a command that stores `id` in a key of any enabled type.
     fn any_write(&mut self, group: usize, id: u64) -> Command {
+        if self.plan.has(Feature::TimeSeries) && self.rng.random_bool(0.2) {
+            return time_series::add(self.plan, group, id, &mut self.rng);
+        }
         let has = |feature| self.plan.has(feature);
         match self.rng.random_range(0..8) {
             0 if has(Feature::Hashes) => {
