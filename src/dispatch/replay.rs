@@ -18,8 +18,8 @@ use tsubame_storage::keyspace::{Key, KeyHint, ReadyKey};
 use super::call::{Origin, call, execute, record_call};
 use super::executor::Executor;
 use super::wait::WouldBlock;
-use super::{admission, routing};
-use crate::server::command::{Command, CommandError, Run};
+use super::{admission, command_locks, routing};
+use crate::server::command::{Command, CommandError, CommandResult, Run};
 use crate::server::{Client, Server};
 use crate::session::{ClientFlags, ClientInfo, Message};
 
@@ -436,7 +436,13 @@ impl Executor {
             }
             Run::OnShard(_) => self.with_shards(&set, run),
             Run::Exclusive(_) => self.with_barrier(run),
-            // These commands take their own locks.
+            // These commands take their own locks. Those from a file are not counted as calls.
+            Run::Extending(_) if source == ReplaySource::File => {
+                let result =
+                    command_locks::run(self, client, command, args, &mut out, Origin::Replay);
+                self.transaction.attempt = Default::default();
+                Ok(self.finish_replay(command, result.map_err(|_| WouldBlock)?, &mut out, source))
+            }
             Run::Manual(_) | Run::Exec | Run::Script { .. } | Run::Extending(_) => {
                 let result = call(self, client, command, args, &mut out, Origin::Replay);
                 self.transaction.attempt = Default::default();
@@ -469,6 +475,18 @@ impl Executor {
             record_call(self, &client.info, command, args, (ticks, 0));
             self.stats.commands[command.id].failed.add(result.is_err().into());
         }
+        self.finish_replay(command, result, out, source)
+    }
+
+    /// Reports an error and discards the reply. Returns `false` if replication must stop.
+    #[inline]
+    fn finish_replay(
+        &mut self,
+        command: &Command,
+        result: CommandResult,
+        out: &mut Vec<u8>,
+        source: ReplaySource,
+    ) -> bool {
         let mut continues = true;
         if let Err(error) = result {
             let error = match error {

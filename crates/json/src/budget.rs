@@ -1,6 +1,6 @@
 //! Limits on the work and the memory of one command.
 
-use crate::Error;
+use crate::{BYTES_MAX, Error};
 
 /// The number of bytes of text that are scanned in one step.
 const SCANNED_BYTES_PER_STEP: usize = 64;
@@ -12,6 +12,7 @@ const COPIED_BYTES_PER_STEP: usize = 256;
 const STEPS_BASE: usize = 20_000_000;
 const STEPS_PER_BYTE: usize = 16;
 const MATCHES_BASE: usize = 1 << 20;
+const MATCHES_MAX: usize = 1 << 25;
 
 /// The work that an operation may still do. One step takes about 50 ns.
 ///
@@ -21,6 +22,8 @@ const MATCHES_BASE: usize = 1 << 20;
 pub struct Budget {
     steps: usize,
     matches_max: usize,
+    /// The bytes by which all documents may still grow.
+    growth_bytes: usize,
     is_proportional: bool,
 }
 
@@ -31,12 +34,17 @@ impl Budget {
 
     /// Returns a budget of exactly `steps` steps.
     pub fn with_steps(steps: usize) -> Self {
-        Self { steps, matches_max: steps, is_proportional: false }
+        Self { steps, matches_max: steps, growth_bytes: usize::MAX, is_proportional: false }
     }
 
     /// Returns a budget that grows with the JSON that is passed to [`Budget::extend_for`].
     pub fn proportional() -> Self {
-        Self { steps: STEPS_BASE, matches_max: MATCHES_BASE, is_proportional: true }
+        Self {
+            steps: STEPS_BASE,
+            matches_max: MATCHES_BASE,
+            growth_bytes: BYTES_MAX,
+            is_proportional: true,
+        }
     }
 
     /// Lets a proportional budget afford several passes over `bytes` more bytes of JSON, and two
@@ -44,7 +52,8 @@ impl Budget {
     pub fn extend_for(&mut self, bytes: usize) {
         if self.is_proportional {
             self.steps = self.steps.saturating_add(bytes.saturating_mul(STEPS_PER_BYTE));
-            self.matches_max = self.matches_max.max(MATCHES_BASE + bytes);
+            self.matches_max = self.matches_max.max(MATCHES_BASE + bytes).min(MATCHES_MAX);
+            self.growth_bytes = self.growth_bytes.saturating_add(bytes);
         }
     }
 
@@ -64,6 +73,12 @@ impl Budget {
     #[inline]
     pub fn charge_copy(&mut self, bytes: usize) -> Result<(), Error> {
         self.charge(1 + bytes / COPIED_BYTES_PER_STEP)
+    }
+
+    /// Charges for making a document `bytes` bytes longer.
+    pub(crate) fn charge_growth(&mut self, bytes: usize) -> Result<(), Error> {
+        self.growth_bytes = self.growth_bytes.checked_sub(bytes).ok_or(Error::TooLong)?;
+        self.charge(bytes / COPIED_BYTES_PER_STEP)
     }
 
     /// Checks the length of a list of matches, which bounds the memory of a query.

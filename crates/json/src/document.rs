@@ -32,13 +32,24 @@ pub(crate) enum Repr {
 impl Document {
     /// Parses untrusted JSON that may nest `depth_max` levels, at most [`crate::DEPTH_MAX`].
     pub fn parse(input: &[u8], depth_max: usize) -> Result<Self, Error> {
-        let text = parse::canonicalize(input, depth_max)?;
-        Ok(if text.len() <= TEXT_BYTES_MAX { Self::from_text(&text) } else { Self::split(&text) })
+        Ok(Self::from_canonical(&parse::canonicalize(input, depth_max)?))
     }
 
     #[inline]
     pub fn root(&self) -> Value<'_> {
         Value::whole(self)
+    }
+
+    /// Returns a copy that shares no memory with the original.
+    pub fn deep_copy(&self) -> Self {
+        match &self.0 {
+            Repr::Text(text) => Self::from_text(text),
+            Repr::Large(_) => Self::from_canonical(&self.root().to_text()),
+        }
+    }
+
+    fn from_canonical(text: &[u8]) -> Self {
+        if text.len() <= TEXT_BYTES_MAX { Self::from_text(text) } else { Self::split(text) }
     }
 
     /// Returns the length of the canonical text.

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use smallvec::SmallVec;
 
+use crate::document::TEXT_BYTES_MAX;
 use crate::value::{Entry, Kind, Value};
 use crate::{BYTES_MAX, Budget, DEPTH_MAX, Document, Error, Name};
 
@@ -48,7 +49,8 @@ impl<'b> Editor<'b> {
     /// Replaces the value at `location`.
     pub fn set(&mut self, location: &[u32], value: &Document) -> Result<(), Error> {
         self.check_depth(location.len(), value)?;
-        self.store(location, value.clone())
+        let value = self.unshared(value)?;
+        self.store(location, value)
     }
 
     /// Adds a member to the object at `location`, which must not have that name yet.
@@ -60,7 +62,7 @@ impl<'b> Editor<'b> {
     ) -> Result<(), Error> {
         self.check_depth(location.len() + 1, value)?;
         self.budget.charge_scan(name.0.len())?;
-        let mut object = self.get(location)?;
+        let (value, mut object) = (self.unshared(value)?, self.get(location)?);
         let count = object.root().count();
         object.splice(count..count, &[Entry { name: Some(name), value: value.root() }]);
         self.store(location, object)
@@ -77,6 +79,8 @@ impl<'b> Editor<'b> {
             self.check_depth(location.len() + 1, value)?;
             self.budget.charge_scan(value.root().scan_len())?;
         }
+        let values: SmallVec<[_; 4]> =
+            values.iter().map(|value| self.unshared(value)).collect::<Result<_, _>>()?;
         let entries = values.iter().map(|value| Entry { name: None, value: value.root() });
         let mut array = self.get(location)?;
         array.splice(position..position, &entries.collect::<SmallVec<[_; 4]>>());
@@ -114,9 +118,18 @@ impl<'b> Editor<'b> {
     /// Applies an RFC 7396 merge patch to the value at `location`.
     pub fn merge(&mut self, location: &[u32], patch: &Document) -> Result<(), Error> {
         self.check_depth(location.len(), patch)?;
-        let old = self.get(location)?;
+        let (patch, old) = (self.unshared(patch)?, self.get(location)?);
         let new = merged(Some(old.root()), patch.root(), self.budget)?;
         self.store(location, new)
+    }
+
+    /// Returns an argument for one match. Matches must not share it, because the document would then
+    /// take more memory after a restart. A short value is copied when it is stored.
+    fn unshared(&mut self, value: &Document) -> Result<Document, Error> {
+        if !self.is_changed || value.text_len() < TEXT_BYTES_MAX / 2 {
+            return Ok(value.clone());
+        }
+        self.budget.charge_scan(value.text_len()).map(|()| value.deep_copy())
     }
 
     fn store(&mut self, location: &[u32], value: Document) -> Result<(), Error> {
@@ -128,6 +141,7 @@ impl<'b> Editor<'b> {
         if new_len > old_len.max(BYTES_MAX) {
             return Err(Error::TooLong);
         }
+        self.budget.charge_growth(new_len.saturating_sub(old_len))?;
         // The caller frees the removed text when it drops the original.
         self.budget.charge_copy(old_len.saturating_sub(new_len))
     }

@@ -17,6 +17,8 @@ pub enum Error {
     /// The [`Budget`](crate::Budget) is exhausted.
     #[error("the path is too expensive to evaluate on this document")]
     TooExpensive,
+    #[error("the regular expression is too large")]
+    PatternTooLarge,
     #[error("result is not a number")]
     NotFinite,
 }

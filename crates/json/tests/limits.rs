@@ -56,6 +56,7 @@ fn exploding_paths_exhaust_the_budget() {
         format!("${}", "[0,0,0,0]".repeat(40)),
         format!("${}{}", "..[?$".repeat(20), "]".repeat(20)),
         r"$..[?@=~'(?i)[\\s\\S]']".to_owned(),
+        r"$..[?@=~'(?x)( ?i)[\\s\\S]']".to_owned(),
         "$..[?@=~'(a?){1000}b']".to_owned(),
         "$..[?@=~'((a{1000}){1000}){1000}']".to_owned(),
     ] {

@@ -39,6 +39,10 @@ pub struct ChunkInfo {
 }
 
 impl Chunk {
+    pub(crate) fn unshare(&mut self) {
+        self.bytes = Arc::from(&*self.bytes);
+    }
+
     /// Compresses samples as well as possible.
     pub(crate) fn compact(samples: &[Sample]) -> Self {
         let step = |pair: &[Sample]| pair[1].timestamp - pair[0].timestamp;

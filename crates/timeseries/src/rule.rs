@@ -86,20 +86,33 @@ impl Rule {
         self.open = Some(OpenBucket::new(bucket, self.open.map(|it| it.area.last), sample));
     }
 
-    /// Handles the deletion of the samples in `from..=to`.
+    /// Handles the deletion of the samples in `from..=to`. Those before `expired_before` had expired.
     pub(crate) fn on_delete(
         &mut self,
         (mut from, to): (u64, u64),
+        expired_before: u64,
         source: Source<'_>,
         out: &mut Vec<Compaction>,
     ) {
-        match source.samples.last() {
-            // If the end of the series is gone, an earlier bucket is open again.
-            Some(last) => from = from.min(last.timestamp),
-            None => self.open = None,
-        }
         let [first, last] = [from, to].map(|timestamp| self.buckets.containing(timestamp).start);
         self.emit(DestinationWrite::Delete(first..=last), out);
+        match source.samples.last() {
+            None => self.open = None,
+            // The end of the series is gone, so an earlier bucket may be open again.
+            Some(sample) if sample.timestamp < from => {
+                let start = self.buckets.containing(sample.timestamp).start;
+                if start < expired_before.min(first) {
+                    // Its result cannot be computed again, so it stays in the destination.
+                    self.open = None;
+                    return;
+                }
+                if start < first {
+                    self.emit(DestinationWrite::Delete(start..=start), out);
+                }
+                from = sample.timestamp;
+            }
+            Some(_) => {}
+        }
         self.recompute((from, to), source, out);
     }
 

@@ -47,6 +47,11 @@ impl Samples {
         self.newest.or_else(|| self.sealed.back().map(|chunk| chunk.summary.last))
     }
 
+    /// Copies the sealed chunks, which a clone shares.
+    pub(crate) fn unshare(&mut self) {
+        self.sealed.iter_mut().for_each(Chunk::unshare);
+    }
+
     /// Returns the number of chunks. The open chunk, which may be empty, is the last one.
     pub(crate) fn chunk_count(&self) -> usize {
         self.sealed.len() + 1

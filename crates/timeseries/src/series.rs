@@ -250,14 +250,18 @@ impl Series {
     pub fn delete(&mut self, range: RangeInclusive<u64>, out: &mut Vec<Compaction>) -> u64 {
         let count = self.count(range.clone());
         let Some(last) = self.last().filter(|_| count > 0) else { return 0 };
-        let (from, to) =
-            (self.visible_from().max(*range.start()), last.timestamp.min(*range.end()));
+        let visible_from = self.visible_from();
+        let (from, to) = (visible_from.max(*range.start()), last.timestamp.min(*range.end()));
         if to == last.timestamp {
-            self.remove_before(self.visible_from());
+            self.remove_before(visible_from);
         }
         self.samples.remove(from..=to);
         let source = Source { samples: &self.samples, from: self.stored_from() };
-        self.meta.links.rules.iter_mut().for_each(|rule| rule.on_delete((from, to), source, out));
+        self.meta
+            .links
+            .rules
+            .iter_mut()
+            .for_each(|rule| rule.on_delete((from, to), visible_from, source, out));
         count
     }
 

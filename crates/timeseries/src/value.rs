@@ -141,6 +141,10 @@ impl Extension for Series {
         Box::new(self.copy())
     }
 
+    fn unshare(&mut self) {
+        self.samples.unshare();
+    }
+
     fn save(&self, write: &mut dyn FnMut(ModuleItem<'_>)) {
         self.save_header(write).for_each(|index| self.save_chunk(index, write));
     }

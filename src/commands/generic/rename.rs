@@ -2,7 +2,7 @@
 
 use smallvec::{SmallVec, smallvec};
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::{Key, NotifyClass};
+use tsubame_storage::keyspace::{Key, NotifyClass, Obj};
 
 use crate::commands::cost::{copy_steps, offload_if_expensive};
 use crate::commands::time_series::RenamedLinks;
@@ -160,7 +160,10 @@ fn copy(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let found = cx.ks.peek(&from).expect("the key was just read");
     // Offloading is limited to keys in the client's selected database.
     offload_if_expensive(copy_steps(found), cx.can_offload && db == cx.client.db)?;
-    let entry = found.duplicate(to.bytes, found.expires_at_ms());
+    let mut entry = found.duplicate(to.bytes, found.expires_at_ms());
+    if let Some(Obj::Extension(value)) = entry.obj_mut() {
+        value.unshare();
+    }
     let mut target = cx.ks.with_db(db);
     target.remove_silently(&to);
     target.insert_entry(&to, entry);

@@ -98,6 +98,10 @@ impl Extension for Json {
         Box::new(Self::new(self.document.clone()))
     }
 
+    fn unshare(&mut self) {
+        self.document = self.document.deep_copy();
+    }
+
     fn save(&self, write: &mut dyn FnMut(ModuleItem<'_>)) {
         if !self.is_large() {
             return write(ModuleItem::Bytes(&self.document.root().to_text()));

@@ -3,10 +3,11 @@
 
 use tsubame_storage::keyspace::{Entry, Key, Keyspace, Labels, Typed};
 use tsubame_storage::tier::{ColdReadError, Tier};
-use tsubame_timeseries::{EMPTY_BUCKETS_MAX, Row, Sample, Series, View};
+use tsubame_timeseries::{Row, Sample, Series, View};
 
+use super::budget::ResultBudget;
 use super::label_args::{Kind, LabelQuery};
-use super::{error, links};
+use super::links;
 use crate::commands::CommandError;
 use crate::commands::cost::{OFFLOAD_THRESHOLD, STEPS_PER_UPDATE};
 
@@ -71,10 +72,10 @@ impl Matches {
         request: &LabelQuery<'_>,
         tier: Option<&Tier>,
     ) -> Result<Vec<Row>, CommandError> {
-        let (Self { mut rows, views, mut stubs }, mut empty_budget) = (self, EMPTY_BUCKETS_MAX);
+        let (Self { mut rows, views, mut stubs }, mut budget) = (self, ResultBudget::new());
         let mut run = |view: View<'_>| -> Result<Vec<Sample>, CommandError> {
             let query = request.query.as_ref().expect("only a range query has views");
-            view.run(query, &mut empty_budget).map_err(error)
+            budget.run(&view, query)
         };
         for (index, view) in views {
             rows[index].samples = run(view)?;

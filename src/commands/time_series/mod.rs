@@ -3,6 +3,7 @@
 //! Replies and error messages follow Redis Stack 7.4, including their irregularities.
 
 mod add;
+mod budget;
 mod create;
 mod info;
 mod label_args;

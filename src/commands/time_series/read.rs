@@ -2,8 +2,9 @@
 
 use tsubame_base::protocol::Args;
 use tsubame_storage::keyspace::Key;
-use tsubame_timeseries::{EMPTY_BUCKETS_MAX, Sample};
+use tsubame_timeseries::Sample;
 
+use super::budget::ResultBudget;
 use super::options::after;
 use super::query_args::{
     AGGREGATION, COUNT, FILTER_BY_TS, FILTER_BY_VALUE, FROM, LATEST, TO, parse_query,
@@ -67,7 +68,7 @@ fn range(cx: &mut Cx<'_>, args: &Args<'_>, is_reverse: bool) -> CommandResult {
     let view = existing(cx.ks.peek_shared(&key))?.view(latest);
     // An offloaded command can access only the keys that it names.
     offload_if_expensive(view.cost(&query), cx.can_offload && !has_latest)?;
-    let samples = view.run(&query, &mut { EMPTY_BUCKETS_MAX }).map_err(error)?;
+    let samples = ResultBudget::new().run(&view, &query)?;
     let len_max = cx.reply_len_max();
     write_samples(&mut cx.reply, &samples, len_max);
     Ok(())

@@ -167,3 +167,15 @@ fn documents_are_evicted_or_refused_at_the_memory_limit() {
     call(client, "CONFIG SET maxmemory-policy allkeys-lru");
     wait_until("the document is evicted", || call(client, "EXISTS k") == ":0");
 }
+
+#[test]
+fn copies_take_the_memory_that_they_need_after_a_restart() {
+    let server = Server::start(&[]);
+    let client = &mut server.client();
+    let used = || crate::slot_migration::info(&server, "used_memory");
+    set(client, "k", &format!("[{}0]", "0,".repeat(49)));
+    let text = format!("\"{}\"", "x".repeat(100_000));
+    assert_eq!(client.call(&["JSON.SET", "k", "$[*]", &text]).to_string(), "+OK");
+    assert_eq!(call(client, "COPY k copy"), ":1");
+    wait_until("both documents are counted", || used() > 10_000_000);
+}

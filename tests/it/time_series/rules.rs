@@ -156,3 +156,18 @@ fn a_replica_and_the_aof_compute_the_same_series() {
     primary.restart(&options);
     check(&mut primary.client(), &digest);
 }
+
+#[test]
+fn deleting_the_last_sample_keeps_the_result_of_a_partly_expired_bucket() {
+    let server = Server::start(OPTIONS);
+    check(
+        &mut server.client(),
+        "TS.CREATE src RETENTION 100
+        TS.CREATE dst
+        TS.CREATERULE src dst AGGREGATION sum 50
+        TS.MADD src 50 1 src 55 1 src 70 1 src 160 1
+        TS.DEL src 160 160
+        TS.ADD src 170 1
+        TS.RANGE dst - + => [[:50, +3]]",
+    );
+}

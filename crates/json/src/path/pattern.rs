@@ -62,7 +62,7 @@ fn compile(
     budget: &mut Budget,
 ) -> Result<Option<(Regex, usize)>, Error> {
     if text.len() > PATTERN_BYTES_MAX {
-        return Err(Error::TooExpensive);
+        return Err(Error::PatternTooLarge);
     }
     budget.charge(COMPILE_STEPS + text.len() * COMPILE_STEPS_PER_PATTERN_BYTE)?;
     budget.charge(folded_classes_max(text) * CASE_FOLDING_STEPS_PER_CLASS)?;
@@ -80,7 +80,7 @@ fn compile(
         .nfa_size_limit(Some(COMPILED_BYTES_MAX))
         .hybrid_cache_capacity(COMPILED_BYTES_MAX);
     let regex = Regex::builder().configure(config).build_from_hir(&hir);
-    let regex = regex.map_err(|_| Error::TooExpensive)?;
+    let regex = regex.map_err(|_| Error::PatternTooLarge)?;
     budget.charge(regex.memory_usage() / COMPILED_BYTES_PER_STEP)?;
     Ok(Some((regex, width)))
 }
@@ -89,7 +89,8 @@ fn compile(
 fn folded_classes_max(text: &[u8]) -> usize {
     let sets_flag = |at: usize| {
         let flags = text[at + 2..].iter().take_while(|byte| !matches!(byte, b':' | b')'));
-        flags.into_iter().any(|flag| *flag == b'i')
+        // After the flag `x`, whitespace can hide further flags from this search.
+        flags.into_iter().any(|flag| matches!(flag, b'i' | b'x'))
     };
     if !memchr::memmem::find_iter(text, "(?").any(sets_flag) {
         return 0;

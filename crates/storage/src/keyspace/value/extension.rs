@@ -10,6 +10,10 @@ pub trait Extension: Value + Sync + DefragmentBox {
     /// Returns an independent copy, which has no undo log and is not part of a snapshot.
     fn duplicate(&self) -> Box<dyn Extension>;
 
+    /// Replaces the data that a duplicate shares with its original by copies. `COPY` calls this,
+    /// because `maxmemory` must count the memory that the values take after a restart.
+    fn unshare(&mut self) {}
+
     /// Serializes the value for RDB files, `DUMP`, `MIGRATE`, slot migration and AOF rewrites. An
     /// incremental snapshot must produce items that the same decoder accepts.
     fn save(&self, write: &mut dyn FnMut(ModuleItem<'_>));

@@ -1,0 +1,37 @@
+//! Limits the results of one command. Samples are compressed, so a small series can yield a reply
+//! that does not fit in memory.
+
+use tsubame_timeseries::{EMPTY_BUCKETS_MAX, Query, Sample, View};
+
+use super::error;
+use crate::commands::CommandError;
+
+/// About 512 MiB of samples.
+const SAMPLES_MAX: usize = 1 << 25;
+
+/// What the queries of one command may still return.
+pub(super) struct ResultBudget {
+    empty_buckets: u64,
+    samples: usize,
+}
+
+impl ResultBudget {
+    pub(super) fn new() -> Self {
+        Self { empty_buckets: EMPTY_BUCKETS_MAX, samples: SAMPLES_MAX }
+    }
+
+    /// Runs a query, and subtracts its results.
+    pub(super) fn run(
+        &mut self,
+        view: &View<'_>,
+        query: &Query,
+    ) -> Result<Vec<Sample>, CommandError> {
+        let limited = (view.cost(query) >= self.samples)
+            .then(|| Query { count: query.count.min(self.samples + 1), ..query.clone() });
+        let samples =
+            view.run(limited.as_ref().unwrap_or(query), &mut self.empty_buckets).map_err(error)?;
+        let too_many = || error(format!("the reply would have more than {SAMPLES_MAX} samples"));
+        self.samples = self.samples.checked_sub(samples.len()).ok_or_else(too_many)?;
+        Ok(samples)
+    }
+}
