@@ -107,6 +107,9 @@ fn run_with_extensible_locks(
             return Ok(result);
         }
         drop_reply(executor, out, reply_start);
+        if origin == Origin::Client {
+            executor.effects.cold_values.keep_loaded();
+        }
         Err(LockConflict::Keys)
     };
     // The handler extends its lock set before its first write, and most calls have no conflict. The
@@ -120,7 +123,8 @@ fn run_with_extensible_locks(
             locks.executor.effects.locks.reset();
             return result;
         }
-        locks.executor.stats.transaction_retries.add(1);
+        let is_conflict = !locks.executor.effects.cold_values.awaits_reads;
+        locks.executor.stats.transaction_retries.add(is_conflict.into());
         locks.executor.read_clock();
     }
     locks.run_restartable(attempt)?

@@ -57,7 +57,7 @@ trait Subject: IncrementalSnapshot + Clone {
 fn check<T: Subject>(create: impl Fn(&mut StdRng) -> T) {
     for _ in 0..60 {
         let seed = rand::random();
-        println!("seed {seed}");
+        eprintln!("seed {seed}");
         let mut rng = StdRng::seed_from_u64(seed);
         let mut plain = create(&mut rng);
         let (mut tiered, expected) = (plain.clone(), plain.elements());
@@ -193,7 +193,7 @@ impl Subject for Stream {
                 group.last_id = b;
                 let first = ids.start + count;
                 let ids = (first..first + rng.random_range(1..9)).map(|ms| StreamId::new(ms, 0));
-                ids.for_each(|id| _ = group.set_pending(id, pending));
+                ids.for_each(|id| group.set_pending(id, pending));
                 group.pending().len().to_string()
             }
             8 => {
@@ -282,7 +282,7 @@ fn acked_trimming_reads_no_node_whose_entries_are_all_pending() {
     let group = stream.groups.get_mut(b"group").expect("the group exists");
     let pending = PendingEntry { delivered_at_ms: 1, delivery_count: 1, consumer: UNOWNED };
     group.last_id = StreamId::new(80, 0);
-    (1..=80).for_each(|ms| _ = group.set_pending(StreamId::new(ms, 0), pending));
+    (1..=80).for_each(|ms| group.set_pending(StreamId::new(ms, 0), pending));
     demote(&mut stream.entries, u64::MAX, true);
     let loader = &mut NodeLoader::unlimited(ReadMode::NonBlocking);
     let trim = TrimOptions { strategy: TrimStrategy::MaxLen(5), is_approximate: false, limit: 0 };
