@@ -342,11 +342,11 @@ fn volatile_policy_spares_keys_without_a_ttl() {
         ["--maxmemory-policy", "volatile-ttl", "--latency-tracking", "no", "--threads", "1"];
     let server = Server::start(&options);
     let mut client = server.client();
-    client.call(&["SET", "late", &"x".repeat(100_000), "EX", "1000"]);
-    client.call(&["SET", "soon", &"x".repeat(100_000), "EX", "100"]);
-    client.call(&["SET", "stays", &"x".repeat(100_000)]);
-    // Evicting one key is enough to meet this limit.
-    let limit = info(&mut client, "used_memory") - 50_000;
+    client.call(&["SET", "late", &"x".repeat(2_000_000), "EX", "1000"]);
+    client.call(&["SET", "soon", &"x".repeat(2_000_000), "EX", "100"]);
+    client.call(&["SET", "stays", &"x".repeat(2_000_000)]);
+    // Evicting one key is enough to meet this limit. The margin covers buffers that come and go.
+    let limit = info(&mut client, "used_memory") - 1_000_000;
     assert_eq!(call(&mut client, &format!("CONFIG SET maxmemory {limit}")), "+OK");
     wait_until("a key is evicted", || call(&mut client, "DBSIZE") == ":2");
     assert_eq!(call(&mut client, "EXISTS late stays"), ":2");
@@ -354,7 +354,7 @@ fn volatile_policy_spares_keys_without_a_ttl() {
     let expected_error = r"-OOM command not allowed when used memory > 'maxmemory'.";
     wait_until("no more keys can be evicted", || call(&mut client, "SET more x") == expected_error);
     assert_eq!(call(&mut client, "EXISTS late"), ":0");
-    assert_eq!(call(&mut client, "STRLEN stays"), ":100000");
+    assert_eq!(call(&mut client, "STRLEN stays"), ":2000000");
     assert_eq!(call(&mut client, "DEL stays"), ":1");
 }
 

@@ -275,9 +275,10 @@ impl<'a> ReadRequest<'a> {
         let positions = positions?;
         if may_have_stored_nodes {
             let loaded = self.load_entries(cx, &positions);
-            if loaded == Err(CommandError::Offload) {
-                // Each stream is looked up again when it is read, and an offloaded command counts
-                // no hits or misses.
+            if loaded == Err(CommandError::Offload) && !cx.can_block {
+                // Valkey counts two lookups for each stream, and an offloaded command counts none.
+                // A command that can block makes the second one when the dispatcher checks it
+                // again before the offload.
                 self.keys.iter().for_each(|name| _ = cx.ks.inspect(&cx.ks.key(name), true));
             }
             loaded?;
