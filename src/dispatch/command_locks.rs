@@ -107,9 +107,6 @@ fn run_with_extensible_locks(
             return Ok(result);
         }
         drop_reply(executor, out, reply_start);
-        if origin == Origin::Client {
-            executor.effects.cold_values.keep_loaded();
-        }
         Err(LockConflict::Keys)
     };
     // The handler extends its lock set before its first write, and most calls have no conflict. The
@@ -123,8 +120,7 @@ fn run_with_extensible_locks(
             locks.executor.effects.locks.reset();
             return result;
         }
-        let is_conflict = !locks.executor.effects.cold_values.awaits_reads;
-        locks.executor.stats.transaction_retries.add(is_conflict.into());
+        locks.executor.stats.transaction_retries.add(1);
         locks.executor.read_clock();
     }
     locks.run_restartable(attempt)?
