@@ -83,6 +83,19 @@ export function useQuery(query, millis, inputs = []) {
   return [state.result, state.error, () => load()]
 }
 
+// Returns `[result, error]` of `load`, which runs whenever `inputs` change.
+export function useLoaded(load, inputs) {
+  const [state, setState] = useState([])
+  useEffect(() => {
+    let isCancelled = false
+    load()
+      .then(result => !isCancelled && setState([result]))
+      .catch(error => !isCancelled && setState([null, error]))
+    return () => (isCancelled = true)
+  }, inputs)
+  return state
+}
+
 // Shows why a part of the page has no data.
 export function ErrorMessage({ error }) {
   if (!error) return null

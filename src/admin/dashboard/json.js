@@ -1,7 +1,7 @@
 // Shows a JSON document as a tree. An array or object is fetched when it is opened, one page at a
 // time. Scalars stay text, because JSON.parse would round long numbers.
 
-import { ErrorMessage, html, plural, useEffect, useState } from './dom.js'
+import { ErrorMessage, html, plural, useLoaded, useState } from './dom.js'
 import { runIn } from './routing.js'
 import { throwIfError } from './server.js'
 
@@ -27,19 +27,6 @@ async function loadChildren(target, keyName, { path, type, summary }, from) {
       : Array.from({ length: Math.min(PAGE_SIZE, summary[0] - from) }, (_, at) => from + at)
   const nodes = labels.map(label => ({ label, path: `${path}[${JSON.stringify(label)}]` }))
   return nodes.length ? describe(target, keyName, nodes) : []
-}
-
-// Returns `[result, error]` of `load`, which runs whenever `inputs` change.
-function useLoaded(load, inputs) {
-  const [state, setState] = useState([])
-  useEffect(() => {
-    let isCancelled = false
-    load()
-      .then(result => !isCancelled && setState([result]))
-      .catch(error => !isCancelled && setState([null, error]))
-    return () => (isCancelled = true)
-  }, inputs)
-  return state
 }
 
 // Shows the children from index `from` on. Each further page is another instance.

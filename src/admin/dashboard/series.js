@@ -1,7 +1,7 @@
 // Shows a time series as a chart. The server reduces a long range to a few hundred averages.
 
 import { Chart } from './charts.js'
-import { ErrorMessage, ToggleGroup, formatSeconds, html, useEffect, useState } from './dom.js'
+import { ErrorMessage, ToggleGroup, formatSeconds, html, useLoaded, useState } from './dom.js'
 import { runIn } from './routing.js'
 import { fields, text, throwIfError } from './server.js'
 
@@ -40,14 +40,7 @@ async function load(target, keyName, length) {
 
 export function SeriesValue({ target, keyName, revision }) {
   const [length, setLength] = useState(Infinity)
-  const [{ data, error }, setState] = useState({})
-  useEffect(() => {
-    let isCancelled = false
-    load(target, keyName, length)
-      .then(data => !isCancelled && setState({ data }))
-      .catch(error => !isCancelled && setState({ error }))
-    return () => (isCancelled = true)
-  }, [length, revision])
+  const [data, error] = useLoaded(() => load(target, keyName, length), [length, revision])
   if (!data) return html`<${ErrorMessage} error=${error} />`
   const { info, from, last, title, times, values } = data
   const facts = [

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use tsubame_acl::{Account, KeyAccess};
+use tsubame_acl::{Account, DenialReason, KeyAccess, User};
 use tsubame_base::protocol::{Args, OwnedArgs, Reply};
 use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_cluster::{SLOTS, SlotSet};
@@ -117,15 +117,15 @@ fn run(
 
 /// `TS.SHARDQUERY command arg ...`
 fn shard_query(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
-    let kind = match &args.at(1).to_ascii_lowercase()[..] {
+    let (spec, kind) = match &args.at(1).to_ascii_lowercase()[..] {
         _ if !cx.server.is_cluster => return Err(error("cluster support is disabled")),
-        b"ts.queryindex" => Kind::QueryIndex,
-        b"ts.mget" => Kind::Get,
-        b"ts.mrange" => Kind::Range { is_reverse: false },
-        b"ts.mrevrange" => Kind::Range { is_reverse: true },
+        b"ts.queryindex" => (&TS_QUERYINDEX, Kind::QueryIndex),
+        b"ts.mget" => (&TS_MGET, Kind::Get),
+        b"ts.mrange" => (&TS_MRANGE, Kind::Range { is_reverse: false }),
+        b"ts.mrevrange" => (&TS_MREVRANGE, Kind::Range { is_reverse: true }),
         _ => return Err(CommandError::Syntax),
     };
-    start_or_poll(cx, Call { spec: &TS_SHARDQUERY, kind, is_for_node: true }, args)
+    start_or_poll(cx, Call { spec, kind, is_for_node: true }, args)
 }
 
 #[derive(Clone, Copy)]
@@ -245,23 +245,28 @@ impl Search {
         Ok(())
     }
 
-    /// Fails unless the user may read every matching key. Like `KEYS`, `TS.QUERYINDEX` reveals the
+    /// Fails unless the user may run the query's command on every matching key. The dispatcher has
+    /// not checked the command that `TS.SHARDQUERY` names. Like `KEYS`, `TS.QUERYINDEX` reveals the
     /// names of all keys.
     fn check_permissions(&self, server: &Server, args: &Args<'_>, rows: &[Row]) -> CommandResult {
-        let is_exempt = self.call.kind == Kind::QueryIndex && !self.call.is_for_node;
-        if is_exempt || self.user.as_ref().is_some_and(|account| account.is_unrestricted()) {
+        let Call { spec, kind, is_for_node } = self.call;
+        let is_unrestricted = self.user.as_ref().is_some_and(|account| account.is_unrestricted());
+        if !is_for_node && (is_unrestricted || kind == Kind::QueryIndex) {
             return Ok(());
         }
-        let command = CommandTable::get().find(args.at(0));
-        let is_allowed = self.user.as_ref().zip(command).is_some_and(|(account, command)| {
-            let mut request =
-                command.access_request(args, self.db, server.engine.store.databases());
-            let read = |name| KeyAccess { arg_index: 0, name, reads: true, writes: false };
-            request.keys.extend(rows.iter().map(|row| read(&row.key)));
-            account.user().check(&request).is_ok()
-        });
-        let text = "No permissions to read a key that matches the filter";
-        if is_allowed { Ok(()) } else { Err(CommandError::NoPerm(text.to_owned())) }
+        let command = CommandTable::get().top_level().find(|it| it.spec.name == spec.name);
+        let command = command.ok_or_else(|| error(format_args!("{} is disabled", spec.name)))?;
+        let user = self.user.as_ref().map_or_else(User::deny_all, |account| account.user().clone());
+        let args = args.from(usize::from(is_for_node));
+        let mut request = command.access_request(&args, self.db, server.engine.store.databases());
+        let read = |name| KeyAccess { arg_index: 0, name, reads: true, writes: false };
+        request.keys.extend(rows.iter().map(|row| read(&row.key)));
+        user.check(&request).map_err(|denial| {
+            CommandError::NoPerm(match denial.reason {
+                DenialReason::Key => "No permissions to read a key that matches the filter".into(),
+                _ => denial.message(&user, spec.name),
+            })
+        })
     }
 }
 

@@ -44,7 +44,7 @@ fn a_label_query_covers_all_shards_or_fails() {
         TS.QUERYINDEX l=1 => []",
     );
     // The cached connections are closed, and a new one has to log in.
-    check(&mut second.client(), "ACL SETUSER link on >secret +ts.shardquery +select %R~*");
+    check(&mut second.client(), "ACL SETUSER link on >secret +@timeseries -@write +select %R~*");
     check(&mut second.client(), "ACL SETUSER default -ts.shardquery\nCLIENT KILL TYPE normal");
     check(&mut first.client(), "TS.QUERYINDEX l=1 => -ERR the node 127.0.0.1*");
     ok(&first, "CONFIG SET primaryuser link primaryauth secret");
@@ -57,6 +57,18 @@ fn a_label_query_covers_all_shards_or_fails() {
     );
     second.kill();
     check(&mut first.client(), "TS.QUERYINDEX l=1 => -TRYAGAIN The node 127.0.0.1*");
+}
+
+#[test]
+fn an_internal_query_needs_the_permissions_of_the_command_that_it_runs() {
+    let [first, _second] = &start_with_series();
+    check(
+        &mut first.client(),
+        "ACL SETUSER me on nopass ~* +@read -ts.mrange
+        AUTH me password
+        TS.SHARDQUERY TS.MGET FILTER l=1
+        TS.SHARDQUERY TS.MRANGE - + FILTER l=1 => -NOPERM User me has no permissions to run*",
+    );
 }
 
 #[test]

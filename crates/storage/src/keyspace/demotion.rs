@@ -59,7 +59,7 @@ pub struct DemotionScan<'a> {
     pub demoted_bytes: u64,
     /// The hand waits for a long value that a command is using.
     pub is_waiting: bool,
-    /// It has given up on such a value, so `eligible_bytes` is incomplete.
+    /// The hand has skipped such a value, so `eligible_bytes` is incomplete.
     pub has_skipped: bool,
 }
 

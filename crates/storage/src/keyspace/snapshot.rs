@@ -59,8 +59,8 @@ pub struct Block {
     pub cold_bytes: ColdBytes,
 }
 
-/// The size of the records that a snapshot needs, such as those of a block's stubs. The tier counts them as pinned until this is
-/// dropped.
+/// The size of the records that a snapshot needs, such as those of a block's stubs. The tier counts
+/// them as pinned until this is dropped.
 #[derive(Debug, Default)]
 pub struct ColdBytes(usize);
 

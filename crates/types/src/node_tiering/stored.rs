@@ -123,7 +123,7 @@ impl<N: NodeCodec, M> StoredNode<N, M> {
         visit(SnapshotPart::ColdNode(&ColdNode { record, position, bytes, visit_part }));
     }
 
-    /// Covers for a caller that has not loaded the node. Tests fail here.
+    /// Reads a node that the caller should have loaded. Panics in debug builds.
     #[cold]
     fn load_unexpectedly(&self) -> &N {
         debug_assert!(false, "the node was not loaded from the SSD tier");

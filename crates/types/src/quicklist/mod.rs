@@ -57,7 +57,7 @@ pub(super) struct Quicklist {
     /// Set if the conversion to a listpack is deferred until recording or a snapshot ends.
     /// Meanwhile, the list reports and behaves as a listpack.
     is_logically_listpack: bool,
-    /// Set for good when the first node is stored.
+    /// Set when the first node is stored on the SSD tier, and never cleared.
     may_have_stored_nodes: bool,
     undo_log: UndoLog<UndoRecord, ListSnapshot>,
 }

@@ -54,7 +54,7 @@ pub(super) enum UndoRecord {
 #[derive(Debug, Clone, Default)]
 pub struct Entries {
     pub(super) nodes: BTreeMap<StreamId, NodeSlot>,
-    /// Set for good when the first node is stored on the SSD tier.
+    /// Set when the first node is stored on the SSD tier, and never cleared.
     pub(super) may_have_stored_nodes: bool,
     metadata: StreamMetadata,
     pub(super) undo_log: UndoLog<UndoRecord, NodesSnapshot>,
