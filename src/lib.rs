@@ -2,6 +2,7 @@
 
 pub mod admin;
 pub mod app;
+pub mod archive;
 pub mod backup;
 pub mod cli;
 pub mod commands;

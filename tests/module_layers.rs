@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 /// The top-level modules from the lowest layer to the highest. A module may import only the
 /// modules that precede it.
-const LAYERS: [&str; 19] = [
+const LAYERS: [&str; 20] = [
     "logging",
     "crash",
     "process",
@@ -19,6 +19,7 @@ const LAYERS: [&str; 19] = [
     "replication",
     "migration",
     "backup",
+    "archive",
     "node",
     "commands",
     "net",

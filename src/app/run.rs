@@ -22,6 +22,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::banner;
 use super::log_sink::AofAndReplicas;
 use crate::admin;
+use crate::archive;
 use crate::backup::{self, Backup};
 use crate::commands::{self, SlotsReplyCache};
 use crate::dispatch::STACK_BYTES;
@@ -69,6 +70,8 @@ pub enum RunError {
     Load(#[from] StartError),
     #[error(transparent)]
     Tier(#[from] OpenTierError),
+    #[error(transparent)]
+    Archive(#[from] archive::StartError),
     #[error("Failed to configure TLS: {0}")]
     Tls(#[from] TlsError),
     #[error(transparent)]
@@ -205,6 +208,7 @@ pub fn run(
     let replication_thread = replication::start(server.clone())?;
     backup::start(&server)?;
     tier_jobs.map(|jobs| tiering::start(server.clone(), jobs)).transpose()?;
+    archive::start(&server, checkpoint.is_some())?;
     let admin = admin::start(server.clone())?;
     server.memory.accounting.share(0).publish();
     server.diagnostics.record_startup_memory(server.memory.accounting.used());

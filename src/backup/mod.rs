@@ -19,4 +19,4 @@ mod timeline;
 
 pub use service::{Backup, start, stop};
 pub use status::{State, Status};
-pub use store::{Store, StoreError};
+pub use store::{DELETIONS_MAX, Store, StoreError};

@@ -1,5 +1,6 @@
 //! Reads and writes objects under a backup URL. This module does not know what they contain.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -24,7 +25,7 @@ const PARTS_TARGET: u64 = 5000;
 const READS_MAX: usize = 4;
 
 /// The number of objects in one deletion, which is the limit of S3.
-pub(super) const DELETIONS_MAX: usize = 1000;
+pub const DELETIONS_MAX: usize = 1000;
 
 /// A failed operation on backup storage. `object` is a full URL or path.
 #[derive(Debug, thiserror::Error)]
@@ -90,6 +91,12 @@ impl Store {
     pub async fn get(&self, name: &str) -> Result<Bytes, StoreError> {
         let read = async { self.objects.get(&self.path(name)).await?.bytes().await };
         read.await.map_err(|error| self.error("read", name, &error))
+    }
+
+    /// Reads a part of an object. The result is shorter if the object ends within `range`.
+    pub async fn get_range(&self, name: &str, range: Range<u64>) -> Result<Bytes, StoreError> {
+        let result = self.objects.get_range(&self.path(name), range).await;
+        result.map_err(|error| self.error("read", name, &error))
     }
 
     /// Returns the size of an object in bytes.

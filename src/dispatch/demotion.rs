@@ -5,6 +5,7 @@
 //! to demote. See `docs/internals/tiered-storage.md`.
 
 use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use tsubame_base::shard::ShardSet;
 use tsubame_storage::keyspace::{DemotionScan, Key, Promotion, ShardData, WriteBatch};
@@ -92,10 +93,11 @@ impl Executor {
     }
 
     /// Continues an exhausted scan slowly, because a value can become eligible without any growth
-    /// of memory. Only one worker calls this.
+    /// of memory. Also moves the old chunks of time series. Only one worker calls this.
     pub fn demotion_cron(&mut self) {
         let server = self.server.clone();
         let Some(tiering) = &server.tiering else { return };
+        self.demote_by_age(tiering);
         let (max, used_bytes) = (server.config.maxmemory.get(), server.memory_above(0));
         let demotes_all = tiering.tier.demotes_all();
         if (demotes_all || max > 0 && used_bytes > demotion_target_bytes(max)) && self.enter_batch()
@@ -121,6 +123,33 @@ impl Executor {
         }
     }
 
+    /// Advances the scan for the old chunks of time series.
+    fn demote_by_age(&mut self, tiering: &Tiering) {
+        let (demoter, ended_at) = &mut *tiering.age_demoter.lock();
+        let interval = Duration::from_millis(self.server.config.ts_tier_interval.get() as u64);
+        if tiering.tier.age_limits().device_before_ms == 0
+            || ended_at.is_some_and(|at| at.elapsed() < interval)
+            || !self.enter_batch()
+        {
+            return;
+        }
+        let (start, shard_count) = (self.ticks(), self.server.engine.store.shards.count());
+        while tiering.pending_bytes.get() < PENDING_BYTES.1
+            && self.micros(self.ticks().wrapping_sub(start)) < CRON_BUDGET_US
+            && self.run_scan_step(tiering, demoter, true).is_some()
+        {
+            if demoter.batch.bytes() >= WriteBatch::BYTES {
+                self.submit_batch(tiering, demoter);
+            }
+            if demoter.revolution.finished_shards == shard_count {
+                (demoter.revolution, *ended_at) = (Revolution::default(), Some(Instant::now()));
+                break;
+            }
+        }
+        self.submit_batch(tiering, demoter);
+        self.leave_batch();
+    }
+
     /// Advances the scan. Returns `true` if only its time limit stopped it.
     fn scan_for_demotion(&mut self, tiering: &Tiering, request: ScanRequest) -> bool {
         let Some(mut demoter) = tiering.demoter.try_lock() else { return false };
@@ -137,7 +166,7 @@ impl Executor {
             if used_bytes <= goal_bytes + pending_bytes || pending_bytes >= pending_max {
                 break false;
             }
-            let Some(freed_bytes) = self.run_scan_step(tiering, &mut demoter) else { break true };
+            let Some(freed_bytes) = self.run_scan_step(tiering, &mut demoter, false) else { break true };
             used_bytes = used_bytes.saturating_sub(freed_bytes);
             if demoter.batch.bytes() >= WriteBatch::BYTES {
                 self.submit_batch(tiering, &mut demoter);
@@ -168,7 +197,7 @@ impl Executor {
 
     /// Scans a few buckets. Returns the memory that it has freed, or `None` if the shard or a long
     /// value is busy.
-    fn run_scan_step(&mut self, tiering: &Tiering, demoter: &mut Demoter) -> Option<u64> {
+    fn run_scan_step(&mut self, tiering: &Tiering, demoter: &mut Demoter, is_by_age: bool) -> Option<u64> {
         let Demoter { shard, hand, batch, last_ticket, revolution } = demoter;
         let shards = &self.server.engine.store.shards;
         if !shards.spin_lock(&mut self.held, *shard) {
@@ -179,6 +208,7 @@ impl Executor {
             tier: tiering.tier,
             batch: (tiering.status() == DeviceStatus::Ok).then_some(&mut *batch),
             is_forced: revolution.is_forced || tiering.tier.demotes_all(),
+            is_by_age,
             ended_ticket: tiering.ended_ticket.load(Ordering::Relaxed),
             last_ticket,
             eligible_bytes: 0,
@@ -254,7 +284,8 @@ fn finish_revolution(
     used_bytes: u64,
 ) -> bool {
     let Revolution { start_bytes, eligible_bytes, demoted_bytes, has_skipped, .. } = *revolution;
-    let is_exhausted = eligible_bytes <= max / EXHAUSTED_DIVISOR && !has_skipped;
+    let is_exhausted = eligible_bytes <= max / EXHAUSTED_DIVISOR && !has_skipped
+        && !(tiering.status() == DeviceStatus::Full && tiering.tier.archive.is_freeing_space());
     // Values that were written during the revolution may be behind the hand.
     let until_bytes = start_bytes.min(used_bytes) + max / EXHAUSTED_DIVISOR;
     tiering.set_pressure(match is_exhausted {

@@ -35,7 +35,7 @@ use super::{Persistence, aof};
 use crate::server::{RejectReason, Server};
 
 /// Its version also covers the formats of records and of references to them.
-const MAGIC: &[u8] = b"Tsubame checkpoint, version 2\n";
+const MAGIC: &[u8] = b"Tsubame checkpoint, version 3\n";
 
 /// With the value `1`, the following strings are references. `0` ends them.
 pub(super) const STUBS_AUX_FIELD: &str = "tsubame-stubs";
@@ -113,7 +113,9 @@ impl UsableCheckpoint {
     ) -> Result<Option<LoadStats>, LoadError> {
         let started = Instant::now();
         let options = LoadOptions { bytes_total: self.stream.limit(), ..options };
-        match load_checkpoint(server, self.stream, options, Arc::new(self.blocks), resumes_log) {
+        let result = load_checkpoint(server, self.stream, options, Arc::new(self.blocks), resumes_log);
+        server.engine.store.tier.iter().for_each(|tier| tier.archive.end_restore());
+        match result {
             Ok(stats) => {
                 let seconds = started.elapsed().as_secs_f64();
                 tracing::info!(
@@ -187,11 +189,13 @@ fn find_obstacle(server: &Server, tier: &Tier, are_files_current: bool) -> Optio
             tier.stats.read_errors.get() + tier.stats.defrag_errors.get() > 0,
             "the device has had errors",
         ),
+        (tier.archive.stats.damage_errors.get() > 0, "the time series archive is damaged"),
     ];
     obstacles.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
 }
 
 fn write_file(server: &Server, tier: &Tier) -> io::Result<()> {
+    tier.archive.seal();
     let (fingerprint, log_state) = (fingerprint(&server.config)?, tier.log.seal()?);
     let file = create_temp_file(&path(&server.config))?;
     let mut out = HashingWriter { out: &file, hasher: Xxh3Default::new() };

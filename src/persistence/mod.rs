@@ -35,6 +35,7 @@ use load::LoadStatus;
 use save::SaveTracker;
 
 pub use reconcile::reconcile_slots;
+pub use save::rdb_path;
 pub use spill::{snapshot_size_estimate, spill_area, sync_file_area};
 pub use start::{ReloadError, StartError, reload, start};
 

@@ -314,7 +314,7 @@ enum SaveError {
 }
 
 /// Returns the path of the RDB file, according to the current settings.
-pub(super) fn rdb_path(config: &Config) -> PathBuf {
+pub fn rdb_path(config: &Config) -> PathBuf {
     config.dir.get().join(config.dbfilename.path())
 }
 

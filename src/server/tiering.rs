@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use tsubame_blocklog::device::FaultyDevice;
@@ -100,6 +101,8 @@ pub struct Tiering {
     /// The target of `DEBUG TIERED-STORAGE-FAULTS`, if `DEBUG` is enabled.
     pub faults: Option<Arc<FaultyDevice>>,
     pub demoter: Mutex<Demoter>,
+    /// The scan for the old chunks of time series, and when its last revolution has ended.
+    pub age_demoter: Mutex<(Demoter, Option<Instant>)>,
     jobs: Sender<WriteJob>,
     /// The memory that the unfinished writes are expected to free.
     pub pending_bytes: SharedCounter,
@@ -124,6 +127,7 @@ impl Tiering {
             read_method,
             is_direct,
             faults,
+            age_demoter: Mutex::default(),
             demoter: Mutex::default(),
             jobs,
             pending_bytes: SharedCounter::default(),

@@ -80,7 +80,7 @@ pub(super) fn hostname(value: &[u8]) -> Result<(), CheckError> {
     Ok(())
 }
 
-/// The value of `backup-url`.
+/// The value of `backup-url` or `ts-archive-url`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BackupUrl<'a> {
     /// An absolute path.
@@ -94,7 +94,7 @@ pub enum BackupUrl<'a> {
 impl<'a> BackupUrl<'a> {
     /// Parses `s3://BUCKET/PREFIX`, `file:///DIRECTORY` or `/DIRECTORY`. Percent signs are literal.
     pub fn parse(text: &'a str) -> Result<Self, &'static str> {
-        const SYNTAX: &str = "a backup URL must be s3://BUCKET/PREFIX or file:///DIRECTORY";
+        const SYNTAX: &str = "the URL must be s3://BUCKET/PREFIX or file:///DIRECTORY";
         let (url, path) = match text.strip_prefix("s3://") {
             Some(rest) if rest.contains(['@', '?']) => {
                 return Err("set S3 credentials and options in the AWS_* environment variables");
@@ -115,7 +115,7 @@ impl<'a> BackupUrl<'a> {
         let is_invalid =
             |part: &str| matches!(part, "" | "." | "..") || part.contains(char::is_control);
         match path.split_terminator('/').any(is_invalid) {
-            true => Err("the path of a backup URL must not have an empty part, '.' or '..'"),
+            true => Err("the path of the URL must not have an empty part, '.' or '..'"),
             false => Ok(url),
         }
     }
@@ -125,7 +125,7 @@ pub(super) fn backup_url(value: &[u8]) -> Result<(), CheckError> {
     match str::from_utf8(value) {
         Ok("") => Ok(()),
         Ok(text) => BackupUrl::parse(text).map(drop),
-        Err(_) => Err("a backup URL must be valid UTF-8"),
+        Err(_) => Err("the URL must be valid UTF-8"),
     }
 }
 

@@ -727,6 +727,20 @@ directives! {
     tls_session_caching: Bool = yes_no("tls-session-caching", true),
     /// Maximum number of keys tracked for client-side caching. 0 means no limit.
     tracking_table_max_keys: Int = int("tracking-table-max-keys", 1000000, 0, i64::MAX),
+    // Specific to Tsubame.
+    /// Age in seconds at which samples of time series move to `ts-archive-url`. 0 moves none.
+    ts_archive_after: Int = int("ts-archive-after", 2_592_000, 0, INT_MAX),
+    // Specific to Tsubame.
+    /// Object storage for old samples of time series: `s3://BUCKET/PREFIX` or `file:///DIRECTORY`.
+    /// Requires `tiered-storage-path`.
+    ts_archive_url: Text = text("ts-archive-url").immutable().check(check::backup_url),
+    // Specific to Tsubame.
+    /// Age in seconds at which samples of time series move to `tiered-storage-path`. With 0, they
+    /// move only when memory is short or when they are due for `ts-archive-url`.
+    ts_tier_after: Int = int("ts-tier-after", 0, 0, INT_MAX),
+    // Specific to Tsubame.
+    /// For tests: milliseconds between two scans for old samples, and between two tests of the archive.
+    ts_tier_interval: Int = int("ts-tier-interval", 10_000, 10, INT_MAX).hidden(),
     /// Path of the Unix socket for clients.
     unixsocket: Text = text("unixsocket").immutable(),
     /// Group that owns the Unix socket.

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use crate::aggregate::{Aggregator, Bucket, Deviations, Summary};
-use crate::query::{Aggregation, BucketTimestamp, Query, TooManyBuckets};
+use crate::query::{Aggregation, BucketTimestamp, Query, QueryError};
 use crate::twa::{self, Area};
 use crate::{Sample, TIMESTAMP_MAX};
 
@@ -24,7 +24,7 @@ impl Run {
         range: &RangeInclusive<u64>,
         empty_budget: &mut u64,
         results: &mut Vec<Sample>,
-    ) -> Result<(), TooManyBuckets> {
+    ) -> Result<(), QueryError> {
         let offset = match timestamp {
             BucketTimestamp::Start => 0,
             BucketTimestamp::Middle => buckets.duration / 2,
@@ -48,7 +48,7 @@ impl Run {
         let start = if before.timestamp < from { first.start } else { first.end };
         let end = if after.timestamp > to { last.end } else { last.start };
         let len = end.saturating_sub(start).div_ceil(buckets.duration);
-        *empty_budget = empty_budget.checked_sub(len.min(room)).ok_or(TooManyBuckets)?;
+        *empty_budget = empty_budget.checked_sub(len.min(room)).ok_or(QueryError::TooManyBuckets)?;
         for index in 0..len.min(room) {
             let from_end = if query.is_reverse { index } else { len - 1 - index };
             let bucket_end = end - from_end * buckets.duration;

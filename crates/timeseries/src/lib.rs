@@ -17,6 +17,7 @@ mod samples;
 mod series;
 #[cfg(test)]
 mod tests;
+mod tiering;
 mod twa;
 mod value;
 
@@ -24,11 +25,12 @@ pub use aggregate::{Aggregator, Buckets};
 pub use chunk::ChunkInfo;
 pub use filter::{Filter, FilterError};
 pub use query::{
-    Aggregation, BucketTimestamp, EMPTY_BUCKETS_MAX, Query, TooManyBuckets, View, reduce,
+    Aggregation, BucketTimestamp, EMPTY_BUCKETS_MAX, Query, QueryError, View, reduce,
 };
 pub use row::Row;
 pub use rule::{Compaction, DestinationWrite, Rule};
 pub use series::{AddError, Added, DuplicatePolicy, Links, Series, Settings};
+pub use tiering::DestinationAccess;
 pub use value::TYPE;
 
 /// The largest timestamp, bucket duration and retention period. RESP integers are signed.

@@ -3,10 +3,13 @@
 use std::borrow::Cow;
 use std::ops::{ControlFlow, RangeInclusive};
 
+use tsubame_types::node_tiering::{NodeError, NodeLoader};
+
+use crate::Sample;
 use crate::aggregate::{Aggregator, Buckets, Deviations, Summary};
 use crate::bucketing::{Aggregating, Run};
 use crate::samples::Samples;
-use crate::{Sample, TIMESTAMP_MAX};
+use crate::tiering::Part;
 
 /// The number of empty buckets that one command may report. Their number does not depend on the
 /// amount of data, so a short command could otherwise exhaust the memory.
@@ -42,9 +45,19 @@ pub enum BucketTimestamp {
     End,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the reply would have more than {EMPTY_BUCKETS_MAX} empty buckets")]
-pub struct TooManyBuckets;
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum QueryError {
+    /// The result would have more than [`EMPTY_BUCKETS_MAX`] empty buckets.
+    TooManyBuckets,
+    /// A chunk in tiered storage was not read.
+    Chunk(NodeError),
+}
+
+impl From<NodeError> for QueryError {
+    fn from(error: NodeError) -> Self {
+        Self::Chunk(error)
+    }
+}
 
 /// The samples that a query can see.
 #[derive(Debug)]
@@ -68,6 +81,12 @@ impl<'a> View<'a> {
     pub fn detach(&self, query: &Query) -> View<'static> {
         let samples = Cow::Owned(self.samples.excerpt(&self.range(query)));
         View { samples, visible_from: self.visible_from }
+    }
+
+    /// Returns `true` if a chunk in the range of `query` is only in tiered storage.
+    pub fn may_read_cold_chunks(&self, query: &Query) -> bool {
+        let chunks = self.samples.chunks_in(&self.range(query));
+        chunks.filter_map(|index| self.samples.sealed(index)?.stored()).any(|it| it.is_cold())
     }
 
     /// Estimates the work of a query, in samples written to a reply.
@@ -97,13 +116,14 @@ impl<'a> View<'a> {
         &self,
         query: &Query,
         empty_budget: &mut u64,
-    ) -> Result<Vec<Sample>, TooManyBuckets> {
-        let Some(aggregation) = query.aggregation else { return Ok(self.select(query)) };
+        loader: &mut NodeLoader,
+    ) -> Result<Vec<Sample>, QueryError> {
+        let Some(aggregation) = query.aggregation else { return Ok(self.select(query, loader)?) };
         let mut range = self.range(query);
         if query.is_reverse && query.count < usize::MAX {
-            range = self.start_of_last_buckets(query, aggregation.buckets)..=*range.end();
+            range = self.start_of_last_buckets(query, aggregation.buckets, loader)?..=*range.end();
         }
-        let mut runs = self.aggregate(query, aggregation, &range);
+        let mut runs = self.aggregate(query, aggregation, &range, loader)?;
         if query.is_reverse {
             runs.reverse();
         }
@@ -119,24 +139,24 @@ impl<'a> View<'a> {
     }
 
     /// Returns the matching samples, in the order of the query.
-    fn select(&self, query: &Query) -> Vec<Sample> {
+    fn select(&self, query: &Query, loader: &mut NodeLoader) -> Result<Vec<Sample>, NodeError> {
         let mut results = Vec::new();
-        _ = self.samples.scan(&self.range(query), query.is_reverse, |samples| {
+        self.samples.read_samples(&self.range(query), query.is_reverse, loader, |samples| {
             let start = results.len();
             results.extend(samples.iter().filter(|sample| query.matches(sample)));
             if query.is_reverse {
                 results[start..].reverse();
             }
             stop_if(results.len() >= query.count)
-        });
+        })?;
         results.truncate(query.count);
-        results
+        Ok(results)
     }
 
     /// Returns a timestamp from which aggregation yields at least the last `query.count` buckets.
-    fn start_of_last_buckets(&self, query: &Query, buckets: Buckets) -> u64 {
+    fn start_of_last_buckets(&self, query: &Query, buckets: Buckets, loader: &mut NodeLoader) -> Result<u64, NodeError> {
         let (range, mut start, mut found) = (self.range(query), u64::MAX, 0);
-        let flow = self.samples.scan(&range, true, |samples| {
+        self.samples.read_samples(&range, true, loader, |samples| {
             for sample in samples.iter().rev().filter(|sample| query.matches(sample)) {
                 if sample.timestamp < start {
                     (start, found) = (buckets.containing(sample.timestamp).start, found + 1);
@@ -145,8 +165,8 @@ impl<'a> View<'a> {
                 }
             }
             ControlFlow::Continue(())
-        });
-        if flow.is_break() { start.max(*range.start()) } else { *range.start() }
+        })?;
+        Ok(if found > query.count { start.max(*range.start()) } else { *range.start() })
     }
 
     fn aggregate(
@@ -154,35 +174,40 @@ impl<'a> View<'a> {
         query: &Query,
         aggregation: Aggregation,
         range: &RangeInclusive<u64>,
-    ) -> Vec<Run> {
-        let (from, to) = (*range.start(), *range.end());
-        let is_twa = aggregation.aggregator == Aggregator::Twa && from <= to;
-        let before = is_twa.then(|| self.samples.last_before(self.visible_from, from)).flatten();
-        let after = is_twa.then(|| self.samples.first_in(to + 1..=TIMESTAMP_MAX)).flatten();
+        loader: &mut NodeLoader,
+    ) -> Result<Vec<Run>, NodeError> {
+        let (from, to, mut before, mut after) = (*range.start(), *range.end(), None, None);
+        if aggregation.aggregator == Aggregator::Twa && from <= to {
+            self.samples.load_across(from, loader)?;
+            self.samples.load_across(to + 1, loader)?;
+            before = self.samples.last_before(self.visible_from, from);
+            after = self.samples.first_from(to + 1);
+        }
         let mut state = Aggregating::new(aggregation, range, before);
         let is_filtered = query.timestamps.is_some() || query.values.is_some();
         let uses_summaries = !is_filtered && aggregation.aggregator.follows_from_summary();
-        let mut buffer = Vec::new();
-        for index in self.samples.chunks_in(range) {
-            if !query.is_reverse && state.closed >= query.count {
-                return state.runs;
+        let is_summarized = |Summary { first, last, .. }: &Summary| {
+            uses_summaries
+                && first.timestamp >= from
+                && last.timestamp <= to
+                && last.timestamp < aggregation.buckets.containing(first.timestamp).end
+        };
+        let is_complete = |state: &Aggregating| !query.is_reverse && state.closed >= query.count;
+        self.samples.read(range, false, loader, is_summarized, |part| {
+            match part {
+                Part::Summary(summary) => state.bucket_for(summary.first).summary.merge(summary),
+                Part::Samples(samples) if is_filtered => {
+                    let matches = samples.iter().filter(|sample| query.matches(sample));
+                    state.extend(&matches.copied().collect::<Vec<_>>());
+                }
+                Part::Samples(samples) => state.extend(samples),
             }
-            if let Some(chunk) = self.samples.sealed(index).filter(|_| uses_summaries)
-                && chunk.first_timestamp() >= from
-                && chunk.last_timestamp() <= to
-                && chunk.last_timestamp()
-                    < aggregation.buckets.containing(chunk.first_timestamp()).end
-            {
-                state.bucket_for(chunk.summary.first).summary.merge(&chunk.summary);
-            } else if is_filtered {
-                let samples = self.samples.decode(index, range, &mut buffer).iter();
-                state.extend(&samples.filter(|it| query.matches(it)).copied().collect::<Vec<_>>());
-            } else {
-                state.extend(self.samples.decode(index, range, &mut buffer));
-            }
+            stop_if(is_complete(&state))
+        })?;
+        if !is_complete(&state) {
+            state.close(after);
         }
-        state.close(after);
-        state.runs
+        Ok(state.runs)
     }
 }
 

@@ -11,7 +11,7 @@
 //!                     last value, leading zeros, trailing zeros, S data
 //! ```
 
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
 use tsubame_storage::keyspace::Labels;
 use tsubame_storage::keyspace::value::ModuleItem::{self, Bytes, Double, Unsigned};
@@ -40,7 +40,7 @@ type Write<'a> = &'a mut dyn FnMut(ModuleItem<'_>);
 
 impl Series {
     /// Writes the items that precede the number of chunks.
-    pub(crate) fn save_meta(&self, write: Write<'_>) {
+    pub(crate) fn save_meta(&self, sample_count: u64, write: Write<'_>) {
         let Meta { key, settings, links } = &self.meta;
         let last = self.last().unwrap_or_default();
         write(Bytes(key));
@@ -49,7 +49,7 @@ impl Series {
         write(Unsigned(if settings.is_uncompressed { UNCOMPRESSED } else { COMPRESSED }));
         write(Unsigned(last.timestamp));
         write(Double(last.value));
-        write(Unsigned(self.samples.count(self.stored_from()..=TIMESTAMP_MAX)));
+        write(Unsigned(sample_count));
         write(Unsigned(settings.duplicate_policy.map_or(0, |policy| policy as u64)));
         write(Unsigned(links.source.is_some().into()));
         links.source.iter().for_each(|source| write(Bytes(source)));
@@ -66,9 +66,9 @@ impl Series {
 
     /// Writes the items that precede the chunks. Returns the chunks to pass to `save_chunk`.
     pub(crate) fn save_header(&self, write: Write<'_>) -> Range<usize> {
-        self.save_meta(write);
+        self.save_meta(self.samples.count(self.saved_range()), write);
         // An empty series has one empty chunk.
-        let chunks = self.samples.chunks_in(&(self.stored_from()..=TIMESTAMP_MAX));
+        let chunks = self.samples.chunks_in(&self.saved_range());
         let chunks = if chunks.is_empty() { 0..1 } else { chunks };
         write(Unsigned(chunks.len() as u64));
         chunks
@@ -76,26 +76,17 @@ impl Series {
 
     pub(crate) fn save_chunk(&self, index: usize, write: Write<'_>) {
         let mut buffer = Vec::new();
-        let samples =
-            self.samples.decode(index, &(self.stored_from()..=TIMESTAMP_MAX), &mut buffer);
-        let padded = |mut bytes: Vec<u8>| {
-            bytes.resize(bytes.len().max(CHUNK_BYTES_MIN), 0);
-            bytes
-        };
-        if self.settings().is_uncompressed {
-            let words = samples.iter().flat_map(|it| [it.timestamp, it.value.to_bits()]);
-            let bytes = padded(words.flat_map(u64::to_le_bytes).collect());
-            let first = samples.first().map_or(0, |sample| sample.timestamp);
-            write_all([first, samples.len() as u64, bytes.len() as u64].map(Unsigned), write);
-            return write(Bytes(&bytes));
-        }
-        let gorilla::Encoder { header, bytes } = gorilla::Encoder::of(samples);
-        let gorilla::Header { count, bit_len, first, last, last_delta, leading, trailing } = header;
-        let bytes = padded(bytes);
-        write_all([bytes.len() as u64, count, bit_len].map(Unsigned), write);
-        write_all([first.value.to_bits(), first.timestamp, last.timestamp].map(Unsigned), write);
-        write_all([last_delta, last.value.to_bits()].map(Unsigned), write);
-        write_all([Unsigned(leading.into()), Unsigned(trailing.into()), Bytes(&bytes)], write);
+        let samples = self.samples.decode(index, &self.saved_range(), &mut buffer);
+        save_samples(samples, self.settings().is_uncompressed, write);
+    }
+
+    /// Returns the timestamps to save. A stored chunk is saved with its expired samples, because
+    /// the header must count the samples before that chunk can be read.
+    pub(crate) fn saved_range(&self) -> RangeInclusive<u64> {
+        let from = self.stored_from();
+        let first = self.samples.sealed(self.samples.chunks_in(&(from..=TIMESTAMP_MAX)).start);
+        let stored = first.filter(|chunk| chunk.stored().is_some());
+        stored.map_or(from, |chunk| chunk.first_timestamp())..=TIMESTAMP_MAX
     }
 
     pub(crate) fn load(input: &mut dyn ItemReader, version: u16) -> Result<Self, CorruptValue> {
@@ -134,6 +125,28 @@ impl Series {
         .ok_or(INVALID_CHUNK)
     }
 }
+
+/// Writes one chunk.
+pub(crate) fn save_samples(samples: &[Sample], is_uncompressed: bool, write: Write<'_>) {
+        let padded = |mut bytes: Vec<u8>| {
+            bytes.resize(bytes.len().max(CHUNK_BYTES_MIN), 0);
+            bytes
+        };
+        if is_uncompressed {
+            let words = samples.iter().flat_map(|it| [it.timestamp, it.value.to_bits()]);
+            let bytes = padded(words.flat_map(u64::to_le_bytes).collect());
+            let first = samples.first().map_or(0, |sample| sample.timestamp);
+            write_all([first, samples.len() as u64, bytes.len() as u64].map(Unsigned), write);
+            return write(Bytes(&bytes));
+        }
+        let gorilla::Encoder { header, bytes } = gorilla::Encoder::of(samples);
+        let gorilla::Header { count, bit_len, first, last, last_delta, leading, trailing } = header;
+        let bytes = padded(bytes);
+        write_all([bytes.len() as u64, count, bit_len].map(Unsigned), write);
+        write_all([first.value.to_bits(), first.timestamp, last.timestamp].map(Unsigned), write);
+        write_all([last_delta, last.value.to_bits()].map(Unsigned), write);
+        write_all([Unsigned(leading.into()), Unsigned(trailing.into()), Bytes(&bytes)], write);
+    }
 
 fn load_meta(input: &mut dyn ItemReader) -> Result<Meta, CorruptValue> {
     let key = input.bytes()?.into();

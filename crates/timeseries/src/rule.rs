@@ -12,7 +12,7 @@ use std::sync::Arc;
 use crate::aggregate::{Aggregator, Bucket, Buckets, Deviations, Summary};
 use crate::samples::Samples;
 use crate::twa::Area;
-use crate::{Sample, TIMESTAMP_MAX};
+use crate::Sample;
 
 #[derive(Debug, Clone)]
 pub struct Rule {
@@ -127,7 +127,7 @@ impl Rule {
         if self.aggregator == Aggregator::Twa {
             // The line to the adjacent samples has changed.
             let before = source.samples.last_before(source.from, from);
-            let after = source.samples.first_in(to + 1..=TIMESTAMP_MAX);
+            let after = source.samples.first_from(to + 1);
             let adjacent = before.into_iter().chain(after);
             let adjacent = adjacent.map(|sample| self.buckets.containing(sample.timestamp));
             buckets.extend(adjacent.filter(|bucket| bucket.start >= source.from));
@@ -140,7 +140,7 @@ impl Rule {
                 self.open = Some(state);
             } else {
                 let is_twa = self.aggregator == Aggregator::Twa;
-                let after = is_twa.then(|| source.samples.first_in(bucket.end..=TIMESTAMP_MAX));
+                let after = is_twa.then(|| source.samples.first_from(bucket.end));
                 self.emit(DestinationWrite::Put(self.result(&state, source, after.flatten())), out);
             }
         }

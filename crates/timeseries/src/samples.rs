@@ -6,9 +6,13 @@
 //! # Invariants
 //! - Timestamps strictly increase.
 //! - `newest` is `None` only if `open` is empty.
+//!
+//! A method that takes no loader decodes only chunks that its caller has loaded from tiered
+//! storage. For a range, those are the chunks that extend across its ends, unless it visits every
+//! sample. See `tiering.rs`.
 
 use std::collections::VecDeque;
-use std::ops::{ControlFlow, Range, RangeInclusive};
+use std::ops::{Range, RangeInclusive};
 
 use tsubame_storage::keyspace::value::Defrag;
 
@@ -17,7 +21,7 @@ use crate::{Sample, gorilla};
 
 #[derive(Debug, Default)]
 pub(crate) struct Samples {
-    sealed: VecDeque<Chunk>,
+    pub(crate) sealed: VecDeque<Chunk>,
     open: gorilla::Encoder,
     /// The last sample of the open chunk. It is not encoded, so replacing it is cheap.
     newest: Option<Sample>,
@@ -101,12 +105,10 @@ impl Samples {
             gorilla::decode_into(first, count, &self.open.bytes, buffer);
             buffer.extend(self.newest);
         }
-        let end = buffer.partition_point(|sample| sample.timestamp <= *range.end());
-        let start = buffer[..end].partition_point(|sample| sample.timestamp < *range.start());
-        &mut buffer[start..end]
+        within(buffer, range)
     }
 
-    fn to_vec(&self, index: usize) -> Vec<Sample> {
+    pub(crate) fn to_vec(&self, index: usize) -> Vec<Sample> {
         let mut samples = Vec::new();
         self.decode(index, &(0..=u64::MAX), &mut samples);
         samples
@@ -114,44 +116,41 @@ impl Samples {
 
     /// Passes the samples within `range` to `visit`, one chunk at a time.
     pub(crate) fn for_each(&self, range: RangeInclusive<u64>, mut visit: impl FnMut(&[Sample])) {
-        _ = self.scan(&range, false, |samples| {
-            visit(samples);
-            ControlFlow::<()>::Continue(())
-        });
+        let mut buffer = Vec::new();
+        self.chunks_in(&range).for_each(|index| visit(self.decode(index, &range, &mut buffer)));
     }
 
-    /// Like [`Samples::for_each`], but can stop early and visit the chunks in reverse order. The
-    /// samples of each chunk ascend in either case.
-    pub(crate) fn scan<B>(
-        &self,
-        range: &RangeInclusive<u64>,
-        is_reverse: bool,
-        mut visit: impl FnMut(&[Sample]) -> ControlFlow<B>,
-    ) -> ControlFlow<B> {
-        let (mut chunks, mut buffer) = (self.chunks_in(range), Vec::new());
-        while let Some(index) = if is_reverse { chunks.next_back() } else { chunks.next() } {
-            visit(self.decode(index, range, &mut buffer))?;
+    /// Returns the first sample at or after `from`.
+    pub(crate) fn first_from(&self, from: u64) -> Option<Sample> {
+        let range = from..=u64::MAX;
+        let index = self.chunks_in(&range).next()?;
+        match self.sealed(index) {
+            Some(chunk) if chunk.first_timestamp() >= from => Some(chunk.summary.first),
+            _ => self.decode(index, &range, &mut Vec::new()).first().copied(),
         }
-        ControlFlow::Continue(())
-    }
-
-    pub(crate) fn first_in(&self, range: RangeInclusive<u64>) -> Option<Sample> {
-        self.scan(&range, false, |samples| stop_at(samples.first())).break_value()
     }
 
     /// Returns the last sample in `from..end`.
     pub(crate) fn last_before(&self, from: u64, end: u64) -> Option<Sample> {
         let range = from..=end.checked_sub(1)?;
-        self.scan(&range, true, |samples| stop_at(samples.last())).break_value()
+        let index = self.chunks_in(&range).next_back()?;
+        match self.sealed(index) {
+            Some(chunk) if chunk.last_timestamp() < end => Some(chunk.summary.last),
+            _ => self.decode(index, &range, &mut Vec::new()).last().copied(),
+        }
+    }
+
+    /// Returns `true` if all samples of a chunk are within `range`.
+    fn is_within(&self, index: usize, range: &RangeInclusive<u64>) -> bool {
+        let ChunkInfo { first_timestamp, last_timestamp, .. } = self.info(index);
+        range.contains(&first_timestamp) && range.contains(&last_timestamp)
     }
 
     /// Counts the samples within `range`. Decodes at most two chunks.
     pub(crate) fn count(&self, range: RangeInclusive<u64>) -> u64 {
-        let count = |index| match self.info(index) {
-            it if range.contains(&it.first_timestamp) && range.contains(&it.last_timestamp) => {
-                it.count
-            }
-            _ => self.decode(index, &range, &mut Vec::new()).len() as u64,
+        let count = |index| match self.is_within(index, &range) {
+            true => self.info(index).count,
+            false => self.decode(index, &range, &mut Vec::new()).len() as u64,
         };
         self.chunks_in(&range).map(count).sum()
     }
@@ -216,7 +215,8 @@ impl Samples {
         let mut chunks = self.chunks_in(&range);
         let (first, last) = (chunks.next(), chunks.next_back());
         let remove_from = |this: &mut Self, index| {
-            let mut samples = this.to_vec(index);
+            let is_whole = this.is_within(index, &range);
+            let mut samples = if is_whole { Vec::new() } else { this.to_vec(index) };
             samples.retain(|sample| !range.contains(&sample.timestamp));
             this.rewrite(index, &samples);
         };
@@ -250,7 +250,7 @@ impl Samples {
         }
     }
 
-    fn set_open(&mut self, samples: &[Sample]) {
+    pub(crate) fn set_open(&mut self, samples: &[Sample]) {
         self.newest = samples.last().copied();
         let open = gorilla::Encoder::of(&samples[..samples.len().saturating_sub(1)]);
         let old = std::mem::replace(&mut self.open, open);
@@ -259,7 +259,7 @@ impl Samples {
         }
     }
 
-    /// Replaces sealed chunks. Every change of `sealed` passes through here.
+    /// Replaces sealed chunks. Every change of their samples passes through here.
     fn splice(&mut self, range: Range<usize>, chunks: Vec<Chunk>) {
         let inserted = range.start..range.start + chunks.len();
         let removed = self.sealed.drain(range).collect();
@@ -324,6 +324,12 @@ impl Samples {
     }
 }
 
-fn stop_at(sample: Option<&Sample>) -> ControlFlow<Sample> {
-    sample.copied().map_or(ControlFlow::Continue(()), ControlFlow::Break)
+/// Returns the part of `samples` that is within `range`.
+pub(crate) fn within<'a>(
+    samples: &'a mut [Sample],
+    range: &RangeInclusive<u64>,
+) -> &'a mut [Sample] {
+    let end = samples.partition_point(|sample| sample.timestamp <= *range.end());
+    let start = samples[..end].partition_point(|sample| sample.timestamp < *range.start());
+    &mut samples[start..end]
 }

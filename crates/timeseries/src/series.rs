@@ -15,7 +15,7 @@ use crate::query::View;
 use crate::rule::{Compaction, DestinationWrite, Rule, Source};
 use crate::samples::Samples;
 use crate::value::Snapshot;
-use crate::{Sample, TIMESTAMP_MAX};
+use crate::Sample;
 
 #[derive(Debug, Default)]
 pub struct Series {
@@ -168,7 +168,7 @@ impl Series {
 
     /// Returns the first sample that has not expired.
     pub fn first(&self) -> Option<Sample> {
-        self.samples.first_in(self.visible_from()..=TIMESTAMP_MAX)
+        self.samples.first_from(self.visible_from())
     }
 
     /// Counts the samples within `range` that have not expired.

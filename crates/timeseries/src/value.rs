@@ -1,15 +1,17 @@
 //! The value interface of a series: rollback, snapshots, defragmentation and serialization.
 
 use std::fmt;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use tsubame_storage::keyspace::value::{
     Defrag, DefragCursor, Digest, Extension, ModuleItem, TypeDescriptor, Value,
 };
 use tsubame_storage::keyspace::{Labels, NotifyClass};
+use tsubame_types::node_tiering::{NodeError, NodeLoader, ReadMode, TieredNodes};
 use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
 
+use crate::chunk::Chunk;
 use crate::series::{Links, Meta, Series};
 use crate::{Rule, TIMESTAMP_MAX, rdb};
 
@@ -50,8 +52,9 @@ impl Value for Series {
         &TYPE
     }
 
+    /// Includes the expired samples of a stored chunk, which may be cold.
     fn element_count(&self) -> usize {
-        self.count(0..=TIMESTAMP_MAX) as usize
+        self.samples.count(self.saved_range()) as usize
     }
 
     fn heap_bytes(&self, samples: usize) -> usize {
@@ -71,25 +74,7 @@ impl Value for Series {
     }
 
     fn digest(&self, digest: &mut Digest, _: u64) {
-        // The first item is the name of the key, which is not part of the value.
-        let mut is_key = true;
-        self.save_meta(&mut |item| match item {
-            _ if std::mem::take(&mut is_key) => {}
-            ModuleItem::Bytes(bytes) => digest.mix(bytes),
-            other => digest.mix(format!("{other:?}").as_bytes()),
-        });
-        let mut block = Vec::new();
-        self.samples.for_each(self.stored_from()..=TIMESTAMP_MAX, |samples| {
-            for sample in samples {
-                // The bits of a computed NaN depend on the processor.
-                let value = if sample.value.is_nan() { f64::NAN } else { sample.value };
-                block.extend(sample.timestamp.to_le_bytes().into_iter().chain(value.to_le_bytes()));
-                if block.len() >= 4096 {
-                    digest.mix(&std::mem::take(&mut block));
-                }
-            }
-        });
-        digest.mix(&block);
+        self.digest_with_cold_nodes(digest).expect("the caller has loaded the chunks");
     }
 
     fn start_undo_log(&mut self) -> bool {
@@ -149,6 +134,47 @@ impl Extension for Series {
         self.save_header(write).for_each(|index| self.save_chunk(index, write));
     }
 
+    fn tiered_nodes(&self) -> Option<&dyn TieredNodes> {
+        Some(&self.samples)
+    }
+
+    fn tiered_nodes_mut(&mut self) -> Option<&mut dyn TieredNodes> {
+        Some(&mut self.samples)
+    }
+
+    /// The copy keeps the last sample, which is part of the metadata in the RDB format. Importing
+    /// the chunks replaces it.
+    fn without_nodes(&self) -> Box<dyn Extension> {
+        let mut copy = Self { meta: self.meta.clone(), ..Self::default() };
+        copy.samples.set_open(self.last().as_slice());
+        Box::new(copy)
+    }
+
+    fn digest_with_cold_nodes(&self, digest: &mut Digest) -> Result<(), NodeError> {
+        // The first item is the name of the key, which is not part of the value.
+        let mut is_key = true;
+        self.save_meta(0, &mut |item| match item {
+            _ if std::mem::take(&mut is_key) => {}
+            ModuleItem::Bytes(bytes) => digest.mix(bytes),
+            other => digest.mix(format!("{other:?}").as_bytes()),
+        });
+        let mut block = Vec::new();
+        let (range, loader) = (self.stored_from()..=TIMESTAMP_MAX, &mut NodeLoader::unlimited(ReadMode::OnWorker));
+        self.samples.read_samples(&range, false, loader, |samples| {
+            for sample in samples {
+                // The bits of a computed NaN depend on the processor.
+                let value = if sample.value.is_nan() { f64::NAN } else { sample.value };
+                block.extend(sample.timestamp.to_le_bytes().into_iter().chain(value.to_le_bytes()));
+                if block.len() >= 4096 {
+                    digest.mix(&std::mem::take(&mut block));
+                }
+            }
+            ControlFlow::Continue(())
+        })?;
+        digest.mix(&block);
+        Ok(())
+    }
+
     fn labels(&self) -> Option<&Labels> {
         Some(&self.settings().labels)
     }
@@ -164,7 +190,7 @@ impl Extension for Series {
 
 impl IncrementalSnapshot for Series {
     fn is_large(&self) -> bool {
-        self.samples.chunk_count() > SMALL_CHUNKS_MAX
+        self.samples.chunk_count() > SMALL_CHUNKS_MAX || self.samples.has_stored_nodes()
     }
 
     fn start_snapshot(&mut self, sink: Arc<dyn SnapshotSink>) {
@@ -182,7 +208,11 @@ impl IncrementalSnapshot for Series {
             return true;
         };
         for index in remaining_chunks.take(count.div_ceil(ELEMENTS_PER_CHUNK)) {
-            series.save_chunk(index, &mut |item| sink.write_part(SnapshotPart::Module(item)));
+            let mut write = |part: SnapshotPart<'_>| sink.write_part(part);
+            match series.samples.sealed(index).and_then(Chunk::stored) {
+                Some(stored) => stored.visit_part(series.settings().is_uncompressed.into(), &mut write),
+                None => series.save_chunk(index, &mut |item| write(SnapshotPart::Module(item))),
+            }
         }
         Range::is_empty(remaining_chunks)
     }

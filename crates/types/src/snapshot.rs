@@ -34,8 +34,7 @@ pub enum SnapshotPart<'a> {
     },
     ListNode(NodeRef<'a>),
     StreamNode(StreamId, &'a [u8]),
-    /// A node of a list or a stream that is on the SSD tier. The sink reads it later, without a
-    /// latch.
+    /// A node that has left memory. The sink reads it later, without a latch.
     ColdNode(&'a ColdNode),
     /// The data that follows the nodes of a stream.
     Stream(StreamPart<'a>),

@@ -22,6 +22,13 @@ const FIELDS: &[(&str, MetricType)] = &[
     ("tiered_defrag_bytes", Counter),
     ("tiered_defrag_errors", Counter),
     ("tiered_write_errors", Counter),
+    ("tiered_archive_failing", Gauge),
+    ("tiered_archive_chunks", Gauge),
+    ("tiered_archive_bytes", Gauge),
+    ("tiered_archive_pending_bytes", Gauge),
+    ("tiered_archive_reads", Counter),
+    ("tiered_archive_read_errors", Counter),
+    ("tiered_archive_write_errors", Counter),
 ];
 
 /// Writes nothing if tiered storage is disabled.

@@ -14,7 +14,7 @@ use super::options::{
 };
 use super::query_args::{FROM, TO, parse_range};
 use super::{
-    DELETES, UPDATED, WRITE_COMMAND, WRONG_TYPE, error, existing, existing_mut, wrong_arity,
+    DELETES, UPDATED, WRITE_COMMAND, WRONG_TYPE, chunks, error, existing, existing_mut, wrong_arity,
 };
 use crate::commands::{Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, KeySpec, Run};
 
@@ -114,6 +114,7 @@ fn add(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         policy = parse_policy(&options, "on_duplicate")?;
         let destinations: Vec<Name> = destinations(series, sample.timestamp).collect();
         links::lock(cx, &destinations)?;
+        chunks::load_for_add(cx, [(&key, sample.timestamp)].into_iter())?;
     } else {
         create(cx, &key, &options)?;
     }
@@ -143,6 +144,7 @@ fn madd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     names.sort_unstable();
     names.dedup();
     links::lock(cx, &names)?;
+    chunks::load_for_add(cx, samples.iter().flatten().map(|(key, sample)| (key, sample.timestamp)))?;
     cx.reply.array(samples.len());
     let (mut stored, mut is_verbatim) = (Vec::with_capacity(samples.len()), true);
     for (at, parsed) in (1..).step_by(3).zip(samples) {
@@ -188,6 +190,7 @@ fn increment(cx: &mut Cx<'_>, args: &Args<'_>, sign: f64) -> CommandResult {
         Some(destinations) => links::lock(cx, &destinations)?,
         None => create(cx, &key, &options)?,
     }
+    chunks::load_for_add(cx, [(&key, timestamp)].into_iter())?;
     let sample = Sample { timestamp, value: last.value + sign * amount };
     let event = (NotifyClass::GENERIC, cx.spec.name);
     let added = add_sample(&mut cx.ks, &key, sample, Some(DuplicatePolicy::Last), event)?;
@@ -209,13 +212,14 @@ fn del(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (key, range) = (cx.ks.key(args.at(1)), parse_range(&args.from(2))?);
     existing(cx.ks.touch(&key))?;
     let rules = links::lock_all(cx, &key)?.rules;
-    let series = existing(cx.ks.peek(&key))?;
+    let series = existing(cx.ks.peek_shared(&key))?;
     if rules.iter().any(|rule| series.has_expired_bucket(rule, *range.start())) {
         return Err(error(
             "When a series has compactions, deleting samples or compaction buckets beyond the \
              series retention period is not possible",
         ));
     }
+    chunks::load_for_delete(cx, &key, series, &range)?;
     let mut compactions = Vec::new();
     let count = cx.without_touch(|cx| {
         existing_mut(&mut cx.ks, &key).map(|series| series.delete(range, &mut compactions))

@@ -46,6 +46,8 @@ fn alter(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let old = existing(cx.ks.peek(&key)).map(|series| series.settings().clone());
     let new = parse_settings(cx.spec, &options, old.clone().unwrap_or_default())?;
     let new = Settings { is_uncompressed: old?.is_uncompressed, ..new };
+    let loader = &mut cx.node_loader();
+    existing(cx.ks.peek(&key))?.load_for_retention(loader)?;
     existing_mut(&mut cx.ks, &key)?.set_settings(new);
     cx.ks.index_labels(&key);
     cx.ks.changed(&key, TYPE.event_class, "ts.alter", 1);

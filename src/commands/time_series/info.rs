@@ -5,7 +5,7 @@ use tsubame_storage::keyspace::value::Value;
 use tsubame_timeseries::{ChunkInfo, Links, Sample, TIMESTAMP_MAX};
 
 use super::reply::{write_double, write_entries_header, write_entry_header, write_labels};
-use super::{READ_COMMAND, existing, links, wrong_arity};
+use super::{READ_COMMAND, chunks, existing, links, wrong_arity};
 use crate::commands::{Arg, Arity, CommandResult, CommandSpec, Cx, Run};
 
 static TS_INFO: CommandSpec = CommandSpec {
@@ -26,8 +26,9 @@ fn info(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (key, is_debug) = (cx.ks.key(args.at(1)), args.is(2, "debug"));
     existing(cx.ks.read_entry(&key))?;
     let links = links::lock_all(cx, &key)?;
-    let (series, reply) = (existing(cx.ks.peek_shared(&key))?, &mut cx.reply);
-    let settings = series.settings();
+    let series = existing(cx.ks.peek_shared(&key))?;
+    series.load_for_retention(&mut chunks::loader(cx, chunks::has_links(series)))?;
+    let (settings, reply) = (series.settings(), &mut cx.reply);
     let timestamp = |sample: Option<Sample>| sample.map_or(0, |sample| sample.timestamp);
     reply.map(if is_debug { 16 } else { 14 });
     write_number(reply, "totalSamples", series.count(0..=TIMESTAMP_MAX));

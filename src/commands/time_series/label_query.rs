@@ -12,6 +12,7 @@ use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_cluster::{SLOTS, SlotSet};
 use tsubame_storage::keyspace::key_slot;
 use tsubame_timeseries::Row;
+use tsubame_types::node_tiering::ReadMode;
 
 use super::label_args::{Kind, LabelQuery};
 use super::matches::Matches;
@@ -174,7 +175,7 @@ fn start_or_poll(cx: &mut ManualCx<'_>, call: Call, args: &Args<'_>) -> CommandR
     let search = Search::run(cx, call, &request)?;
     let is_offloaded = !cx.is_replay && (asks_others || search.matches.is_expensive(&request));
     let Some(slot) = cx.pending_reply.as_mut().filter(|_| is_offloaded) else {
-        return search.finish(server, args, &[], &mut cx.reply);
+        return search.finish(server, args, &[], ReadMode::OnWorker, &mut cx.reply);
     };
     let (pending, completion) = PendingReply::new(cx.worker);
     **slot = Some(pending);
@@ -182,7 +183,8 @@ fn start_or_poll(cx: &mut ManualCx<'_>, call: Call, args: &Args<'_>) -> CommandR
     let finish = move |server: &Server, answers: Result<Vec<Vec<u8>>, CommandError>| {
         let mut out = Vec::new();
         let result = answers.and_then(|answers| {
-            search.finish(server, &owned_args.view(), &answers, &mut Reply::new(&mut out, version))
+            let reply = &mut Reply::new(&mut out, version);
+            search.finish(server, &owned_args.view(), &answers, ReadMode::OffWorker, reply)
         });
         let reply = vec![SharedBytes::from(out)];
         completion.complete_with(server, Outcome { result, reply, ticks: 0 });
@@ -225,11 +227,12 @@ impl Search {
         server: &Server,
         args: &Args<'_>,
         answers: &[Vec<u8>],
+        mode: ReadMode,
         reply: &mut Reply<'_>,
     ) -> CommandResult {
         let request = self.call.parse(args)?;
         let mut rows =
-            std::mem::take(&mut self.matches).evaluate(&request, server.engine.store.tier)?;
+            std::mem::take(&mut self.matches).evaluate(&request, server.engine.store.tier, mode)?;
         if let Some(slots) = self.slots.take() {
             rows.retain(|row| slots.contains(key_slot(&row.key)));
             let part = Part { slots, rows };

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use tsubame_storage::keyspace::{Key, KeyRef, Keyspace};
 use tsubame_timeseries::{Compaction, Links, Sample, Series, TYPE};
+use tsubame_types::node_tiering::{NodeError, NodeLoader};
 
 use crate::commands::{CommandError, CommandResult, Cx};
 use crate::session::ClientFlags;
@@ -19,6 +20,11 @@ pub(super) type Name = Arc<[u8]>;
 pub(super) fn lock(cx: &mut Cx<'_>, names: &[Name]) -> CommandResult {
     if names.is_empty() {
         return Ok(());
+    }
+    if cx.ks.store.is_scratch() {
+        // The series had no rule when the command was offloaded.
+        let text = "TRYAGAIN a compaction rule was created while the command was waiting";
+        return Err(CommandError::Raw(text.to_owned()));
     }
     let visit_keys = |add: &mut dyn FnMut(&[u8])| names.iter().for_each(|name| add(name));
     cx.extend_lock_set(visit_keys)?;
@@ -54,11 +60,27 @@ pub(super) fn lock_all(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<Links, CommandE
     Ok(links)
 }
 
+/// Loads the chunks that [`change`] needs for these keys, which must be locked.
+pub(super) fn load_for_change<'n>(
+    cx: &Cx<'_>,
+    names: impl IntoIterator<Item = &'n [u8]>,
+) -> CommandResult {
+    let loader = &mut cx.blocking_node_loader();
+    let mut found = names.into_iter().filter_map(|name| as_series(cx.ks.peek_shared(&Key::new(name))));
+    Ok(found.try_for_each(|series| series.load_for_retention(loader))?)
+}
+
 /// Returns the open bucket of the rule that writes to the series `key`, for `LATEST`. Its source
 /// must be locked.
-pub(super) fn latest(ks: &Keyspace<'_>, key: &Key<'_>) -> Option<Sample> {
-    let source = as_series(ks.peek_shared(key))?.links().source.as_ref()?;
-    source_of(ks, key, source)?.latest_for(key.bytes)
+pub(super) fn latest(
+    ks: &Keyspace<'_>,
+    key: &Key<'_>,
+    loader: &mut NodeLoader,
+) -> Result<Option<Sample>, NodeError> {
+    let Some(source) = source_name(ks, key).and_then(|name| source_of(ks, key, &name)) else {
+        return Ok(None);
+    };
+    source.load_for_latest(key.bytes, loader).map(|()| source.latest_for(key.bytes))
 }
 
 /// Returns the name of the key that a series considers its source.
@@ -103,6 +125,8 @@ impl RenamedLinks {
         let is_involved = |name: &[u8]| name == from.bytes || name == to.bytes;
         links.source.take_if(|source| is_involved(source));
         links.rules.retain(|rule| !is_involved(&rule.destination));
+        let destinations = links.rules.iter().map(|rule| &rule.destination);
+        load_for_change(cx, links.source.iter().chain(destinations).map(|name| &**name))?;
         Ok(Self(links))
     }
 
@@ -128,7 +152,7 @@ impl RenamedLinks {
     }
 }
 
-/// Changes the links of a series that exists.
+/// Changes the links of a series that exists. Call [`load_for_change`] first.
 pub(super) fn change(ks: &mut Keyspace<'_>, name: &[u8], change: impl FnOnce(&mut Links)) {
     let key = Key::new(name);
     if let Ok(Some(series)) = ks.write_no_touch::<Series>(&key) {
@@ -148,7 +172,7 @@ fn source_of<'a>(ks: &'a Keyspace<'_>, destination: &Key<'_>, source: &[u8]) -> 
     has_rule.then_some(series)
 }
 
-fn is_destination(ks: &Keyspace<'_>, source: &Key<'_>, destination: &Key<'_>) -> bool {
+pub(super) fn is_destination(ks: &Keyspace<'_>, source: &Key<'_>, destination: &Key<'_>) -> bool {
     let series = linked_series(ks, source, destination);
     series.is_some_and(|series| series.links().source.as_deref() == Some(source.bytes))
 }

@@ -4,6 +4,7 @@
 use tsubame_storage::keyspace::{Entry, Key, Keyspace, Labels, Typed};
 use tsubame_storage::tier::{ColdReadError, Tier};
 use tsubame_timeseries::{Row, Sample, Series, View};
+use tsubame_types::node_tiering::{NodeLoader, ReadMode};
 
 use super::budget::ResultBudget;
 use super::label_args::{Kind, LabelQuery};
@@ -37,10 +38,11 @@ impl Matches {
         if request.has_latest && ks.store.tier.is_some() {
             load_with_sources(ks, &found)?;
         }
+        let loader = &mut NodeLoader::unlimited(ReadMode::OnWorker);
         for (name, labels) in found {
             let (key, index, mut samples) = (Key::new(&name), matches.rows.len(), Vec::new());
             if request.kind != Kind::QueryIndex {
-                let latest = request.has_latest.then(|| links::latest(ks, &key)).flatten();
+                let latest = if request.has_latest { links::latest(ks, &key, loader)? } else { None };
                 let found = ks.read_entry(&key).expect("the search returns only visible keys");
                 match (found.obj().and_then(Series::of), &request.query) {
                     (None, _) => matches.stubs.extend(found.copy_of_stub().map(|it| (index, it))),
@@ -62,20 +64,24 @@ impl Matches {
             self.views.iter().map(|(_, view)| view.cost(query).saturating_add(64))
         });
         let cost = costs.fold(self.rows.len() * STEPS_PER_UPDATE, usize::saturating_add);
-        !self.stubs.is_empty() || cost >= OFFLOAD_THRESHOLD
+        let needs_reads = |(_, view): &(usize, View<'_>)| {
+            request.query.as_ref().is_some_and(|query| view.may_read_cold_chunks(query))
+        };
+        !self.stubs.is_empty() || cost >= OFFLOAD_THRESHOLD || self.views.iter().any(needs_reads)
     }
 
-    /// Computes the samples of all rows. Cold values are read with blocking calls, and do not enter
-    /// the keyspace.
+    /// Computes the samples of all rows. Cold values and chunks are read with blocking calls, and
+    /// do not enter the keyspace.
     pub(super) fn evaluate(
         self,
         request: &LabelQuery<'_>,
         tier: Option<&Tier>,
+        mode: ReadMode,
     ) -> Result<Vec<Row>, CommandError> {
         let (Self { mut rows, views, mut stubs }, mut budget) = (self, ResultBudget::new());
         let mut run = |view: View<'_>| -> Result<Vec<Sample>, CommandError> {
             let query = request.query.as_ref().expect("only a range query has views");
-            budget.run(&view, query)
+            budget.run(&view, query, &mut NodeLoader::unlimited(mode))
         };
         for (index, view) in views {
             rows[index].samples = run(view)?;

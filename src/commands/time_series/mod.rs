@@ -4,6 +4,7 @@
 
 mod add;
 mod budget;
+mod chunks;
 mod create;
 mod info;
 mod label_args;

@@ -65,6 +65,7 @@ fn create_rule(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if destination_links.source.is_some() {
         return Err(error("the destination key already has a src rule"));
     }
+    links::load_for_change(cx, [source.bytes, destination.bytes])?;
     let rule = Rule::new(destination.bytes, aggregator, Buckets { duration, alignment });
     source_links.rules.push(rule);
     let destination_links = Links { source: Some(source.bytes.into()), rules: Vec::new() };
@@ -82,6 +83,7 @@ fn delete_rule(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let mut source_links = links::lock_all(cx, &source)?;
     let at = source_links.rules.iter().position(|rule| *rule.destination == *destination.bytes);
     source_links.rules.remove(at.ok_or_else(|| error("compaction rule does not exist"))?);
+    links::load_for_change(cx, [source.bytes, destination.bytes])?;
     links::change(&mut cx.ks, source.bytes, |links| *links = source_links);
     links::change(&mut cx.ks, destination.bytes, |links| links.source = None);
     cx.ks.changed_without_wake(&source, TYPE.event_class, "ts.deleterule:src", 1);

@@ -9,6 +9,7 @@ use tsubame_storage::rdb::{Decoded, Item, ModulePayload, Parser, RdbError};
 use tsubame_types::double::format_double;
 use tsubame_types::list::NodeRef;
 use tsubame_types::listpack::Value;
+use tsubame_types::node_tiering::NodeError;
 use tsubame_types::snapshot::SnapshotPart;
 use tsubame_types::stream::{
     IdmpLimits, Stream, StreamId, StreamMetadata, StreamPart, for_each_in_node,
@@ -153,6 +154,7 @@ pub(crate) fn frame_string(out: &mut Vec<u8>, entry: &Entry, len: usize) -> usiz
 
 /// Like [`write_entry`] for a large collection whose elements arrive one [`SnapshotPart`] at a
 /// time.
+#[derive(Debug)]
 pub(crate) struct PartWriter {
     key: Box<[u8]>,
     expires_at_ms: Option<u64>,
@@ -212,12 +214,30 @@ impl PartWriter {
             SnapshotPart::StreamNode(first, node) => {
                 for_each_in_node(first, node, |entry| write_stream_entry(out, key, &entry));
             }
-            SnapshotPart::ColdNode(_) => unreachable!("the sink reads a cold node first"),
+            SnapshotPart::ColdNode(node) => {
+                let payload = self.payload.as_mut();
+                payload.expect("the sink reads the nodes of other types").write_cold_node(node);
+            }
             SnapshotPart::Stream(part) => stream.write(out, key, part),
             SnapshotPart::Module(item) => {
                 self.payload.as_mut().expect("only an extension value has items").write(item);
             }
         }
+    }
+
+    /// Returns `true` if the value is restored by a single command. The writer then accepts cold
+    /// nodes, and [`PartWriter::read_cold_nodes`] must precede [`PartWriter::finish`].
+    pub(crate) fn has_payload(&self) -> bool {
+        self.payload.is_some()
+    }
+
+    pub(crate) fn has_cold_nodes(&self) -> bool {
+        self.payload.as_ref().is_some_and(ModulePayload::has_cold_nodes)
+    }
+
+    /// Completes the payload. It blocks.
+    pub(crate) fn read_cold_nodes(&mut self) -> Result<(), NodeError> {
+        self.payload.as_mut().map_or(Ok(()), ModulePayload::read_cold_nodes)
     }
 
     /// Returns the memory that is held until [`PartWriter::finish`].
@@ -326,7 +346,7 @@ fn write_stream_metadata(out: &mut Vec<u8>, key: &[u8], metadata: StreamMetadata
 ///
 /// Only a stream with custom IDMP limits or unexpired idempotent IDs needs commands that Valkey
 /// lacks. Valkey fails the import at such a command, so the slot stays with the source.
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct StreamWriter {
     /// The consumer group that the next parts belong to.
     group: Vec<u8>,

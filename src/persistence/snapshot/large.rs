@@ -128,7 +128,9 @@ impl LargeValue {
     pub(super) fn finish(&self, value: &mut dyn IncrementalSnapshot) {
         value.end_snapshot();
         let mut state = self.state.lock();
-        // Only a list can end with cold nodes, and nothing follows its nodes.
+        if !state.cold.is_empty() {
+            self.send_part(&mut state, false);
+        }
         self.shared.temporary.measure(|| self.encoder.finish(&mut state.bytes));
         self.send_part(&mut state, true);
         drop(state);

@@ -76,6 +76,8 @@ pub struct Chunk {
     cold_bytes: ColdBytes,
     /// Nodes that have to be read from tiered storage and follow `bytes`, and their key.
     cold_nodes: (ColdRun, Box<[u8]>),
+    /// A value whose `RESTORE` command lacks the nodes that are in tiered storage.
+    incomplete: Option<Box<PartWriter>>,
     /// Excludes the chunk from `maxmemory`. Evicting a key copies it into a chunk, so eviction
     /// would otherwise free nothing.
     temporary: TemporaryMemory,
@@ -93,12 +95,15 @@ impl Chunk {
     /// Returns the size that counts against the queue limit. One huge value fills the queue, but it
     /// must not exceed the hard limit by itself.
     fn cost(&self) -> u64 {
+        if self.incomplete.is_some() {
+            return QUEUE_BYTES;
+        }
         let bytes = self.slices().iter().map(|slice| slice.len()).sum::<usize>();
         ((bytes + self.cold_bytes.get() + self.cold_nodes.0.bytes) as u64).min(QUEUE_BYTES)
     }
 
     fn needs_reads(&self) -> bool {
-        !self.stubs.is_empty() || !self.cold_nodes.0.is_empty()
+        !self.stubs.is_empty() || !self.cold_nodes.0.is_empty() || self.incomplete.is_some()
     }
 
     /// Reads the cold nodes and the values of the stubs, and appends their commands. Returns `true`
@@ -108,6 +113,10 @@ impl Chunk {
         let mut writer = PartWriter::for_key(&key);
         ColdNode::read_all(&cold.nodes, |part| writer.write(part))?;
         self.bytes.append(&mut writer.flush());
+        if let Some(mut writer) = self.incomplete.take() {
+            writer.read_cold_nodes()?;
+            self.bytes.append(&mut writer.finish());
+        }
         let mut entries = std::mem::take(&mut self.stubs);
         tier.load_all(&mut entries)?;
         entries.iter().for_each(|entry| write_entry(&mut self.bytes, entry));
@@ -320,8 +329,13 @@ impl LargeValue {
         value.end_snapshot();
         let mut writer = self.writer.lock();
         self.flush_cold_nodes(&mut writer);
-        let bytes = writer.finish();
-        self.queue.push(Chunk { db: self.db, keys: 1, bytes, ..Chunk::default() });
+        let mut chunk = Chunk { db: self.db, keys: 1, ..Chunk::default() };
+        if writer.has_cold_nodes() {
+            chunk.incomplete = Some(Box::new(std::mem::replace(&mut *writer, PartWriter::for_key(b""))));
+        } else {
+            chunk.bytes = writer.finish();
+        }
+        self.queue.push(chunk);
         true
     }
 
@@ -341,7 +355,7 @@ impl SnapshotSink for LargeValue {
             return;
         }
         let mut writer = self.writer.lock();
-        if let SnapshotPart::ColdNode(node) = part {
+        if let SnapshotPart::ColdNode(node) = part && !writer.has_payload() {
             if self.cold.lock().push(node) {
                 self.flush_cold_nodes(&mut writer);
             }

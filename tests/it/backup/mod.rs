@@ -4,7 +4,7 @@
 mod cluster;
 mod credentials;
 mod faults;
-mod seaweedfs;
+pub(crate) mod seaweedfs;
 mod standalone;
 
 use std::collections::BTreeMap;
@@ -20,9 +20,9 @@ use crate::support::{Reply, Server, wait_until};
 /// A backup URL, with the environment variables that give access to it.
 pub(crate) struct Storage {
     pub(crate) url: String,
-    env: Vec<(&'static str, String)>,
+    pub(crate) env: Vec<(&'static str, String)>,
     /// A temporary directory, which is removed with this value.
-    dir: PathBuf,
+    pub(crate) dir: PathBuf,
 }
 
 impl Storage {

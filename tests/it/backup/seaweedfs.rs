@@ -18,14 +18,14 @@ const IDENTITIES: &str = r#"{"identities": [{
 }]}"#;
 
 /// A SeaweedFS process, which is killed when this is dropped.
-struct SeaweedFs {
+pub(crate) struct SeaweedFs {
     process: Child,
     first_port: u16,
 }
 
 impl SeaweedFs {
     /// Returns `None` if SeaweedFS is not installed.
-    fn start(storage: &mut Storage) -> Option<Self> {
+    pub(crate) fn start(storage: &mut Storage) -> Option<Self> {
         let cache = std::env::var_os("TSUBAME_TEST_CACHE").unwrap_or_default();
         let installed = Path::new(&cache).join("seaweedfs/bin/weed");
         let mut command = Command::new(if installed.is_file() { installed } else { "weed".into() });

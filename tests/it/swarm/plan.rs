@@ -187,6 +187,11 @@ impl Plan {
         if self.has(DemoteAll) {
             settings.push(("tiered-storage-demote-all", "yes"));
         }
+        if self.has(DemoteAll) && self.has(TimeSeries) {
+            // Every sealed chunk moves to the archive, because the timestamps are from 1970.
+            let url = concat!("file://", env!("CARGO_TARGET_TMPDIR"), "/swarm-archive");
+            settings.extend([("ts-archive-url", url), ("ts-tier-interval", "50")]);
+        }
         if self.is_cluster() {
             // One of two primaries is no majority, so no failover by timeout can lose writes.
             settings.extend([("cluster-enabled", "yes"), ("cluster-node-timeout", "15000")]);

@@ -15,6 +15,7 @@ mod restart;
 mod sorting;
 mod space;
 mod startup;
+mod time_series;
 mod values;
 
 use std::ops::Range;

@@ -126,7 +126,7 @@ impl Keyspace<'_> {
         self.effects.cold_values.to_unload = marked;
     }
 
-    /// Frees the nodes of a list or a stream that the tier has copies of.
+    /// Frees the nodes of a value that the tier has copies of.
     pub fn unload_nodes(&mut self, key: &Key<'_>) {
         let (Some(tier), db) = (self.store.tier, self.db) else { return };
         if let Some(mut entry) = self.db_for_key_mut(db, key).find_to_move(key) {

@@ -12,7 +12,7 @@ use tsubame_types::table::Pointer;
 use super::db::TableId;
 use super::entry::{Entry, Residency};
 use super::key::Key;
-use super::node_demotion::{LongValueQueue, may_be_offloaded, moves_by_nodes};
+use super::node_demotion::{LongValueQueue, may_be_offloaded, moves_by_age, moves_by_nodes};
 use super::obj::Obj;
 use super::shard_data::ShardData;
 use super::write_batch::WriteBatch;
@@ -50,6 +50,8 @@ pub struct DemotionScan<'a> {
     pub batch: Option<&'a mut WriteBatch>,
     /// Demote values even if they are not idle.
     pub is_forced: bool,
+    /// Demote only the old chunks of time series, and mark no value as idle.
+    pub is_by_age: bool,
     /// The writes with tickets up to this one have ended.
     pub ended_ticket: u64,
     pub last_ticket: &'a mut u64,
@@ -97,12 +99,18 @@ impl ClockHand {
             {
                 remaining -= usize::from(!table.is_empty());
                 self.cursor = table.scan_mut(self.cursor, |entry| {
+                    if scan.is_by_age {
+                        if moves_by_age(entry) {
+                            self.long_values.push(number, entry.key_bytes().into(), true);
+                        }
+                        return;
+                    }
                     if entry.is_stub() {
                         return entry.set_was_read(false);
                     }
                     let is_locked = !locked.is_empty() && locked.contains(entry.hash());
                     if moves_by_nodes(entry, scan.tier) || is_locked && may_be_offloaded(entry) {
-                        self.long_values.push(number, entry);
+                        self.long_values.push(number, entry.key_bytes().into(), entry.mark_idle());
                     } else if !is_locked {
                         scan.visit(entry);
                     }

@@ -1,6 +1,7 @@
-//! Moves single nodes of long lists and streams to the SSD tier. See
+//! Moves single nodes of long lists, streams and time series to the SSD tier. See
 //! `docs/internals/tiered-nodes.md`.
 
+use std::any::Any;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,8 +13,9 @@ use super::entry::{Entry, Residency};
 use super::key::Key;
 use super::obj::Obj;
 use super::shard_data::ShardData;
+use super::value::Placeholder;
 use super::write_batch::{NodeRun, WriteBatch};
-use crate::tier::Tier;
+use crate::tier::{AgeLimits, Tier};
 
 /// A smaller node would free little more than its handle takes.
 const NODE_BYTES_MIN: usize = 512;
@@ -30,6 +32,10 @@ const WAIT_MAX: Duration = Duration::from_millis(50);
 /// With `tiered-storage-demote-all`, a value with this many nodes moves by nodes.
 const TEST_NODES_MIN: usize = 3;
 
+/// A time series with more nodes moves by nodes whatever its size. As a whole value, it would be
+/// read and compressed again for each new sample.
+const AGED_NODES_MAX: usize = 5;
+
 /// One step of a scan over the nodes of a value.
 struct NodeStep<'a> {
     tier: &'a Tier,
@@ -38,6 +44,8 @@ struct NodeStep<'a> {
     unloads: Unloads,
     /// Whether the nodes at the ends stay resident.
     keeps_ends: bool,
+    /// `None` if the step ignores the ages of nodes.
+    age_limits: Option<AgeLimits>,
     remaining_nodes: usize,
     first_written: Option<NodePosition>,
     eligible_bytes: u64,
@@ -66,6 +74,7 @@ impl<'a> NodeStep<'a> {
             batch,
             unloads,
             keeps_ends: !tier.demotes_all(),
+            age_limits: None,
             remaining_nodes: nodes,
             first_written: None,
             eligible_bytes,
@@ -80,6 +89,14 @@ impl NodeScan for NodeStep<'_> {
         let has_budget = self.remaining_nodes > 0;
         self.remaining_nodes -= usize::from(has_budget);
         has_room && has_budget
+    }
+
+    fn visit_age(&mut self, newest_ms: u64, record: Option<&Arc<dyn NodeRecord>>) -> bool {
+        let Some(limits) = self.age_limits else { return true };
+        if let Some(record) = record.filter(|_| newest_ms < limits.archive_before_ms) {
+            self.tier.archive.enqueue(record);
+        }
+        newest_ms < limits.device_before_ms
     }
 
     fn write(
@@ -142,8 +159,7 @@ impl LongValueQueue {
         self.values.is_empty()
     }
 
-    pub(super) fn push(&mut self, db: u16, entry: &mut Entry) {
-        let (key, is_idle) = (entry.key_bytes().into(), entry.mark_idle());
+    pub(super) fn push(&mut self, db: u16, key: Box<[u8]>, is_idle: bool) {
         self.values.push(LongValue { db, key, next: 0, is_idle });
     }
 
@@ -159,11 +175,11 @@ impl LongValueQueue {
         let Some(mut entry) = dbs.and_then(|dbs| dbs.get_mut(value.db).find_to_move(&key)) else {
             return;
         };
-        let is_long = moves_by_nodes(&entry, scan.tier);
+        let is_long = if scan.is_by_age { moves_by_age(&entry) } else { moves_by_nodes(&entry, scan.tier) };
         let nodes = movable_nodes(&mut entry).filter(|_| is_long);
         let next = if let Some(nodes) = nodes {
             scan.visit_nodes(&value, nodes)
-        } else if is_locked(key.hash) && (is_long || may_be_offloaded(&entry)) {
+        } else if !scan.is_by_age && is_locked(key.hash) && (is_long || may_be_offloaded(&entry)) {
             // One value can hold most of the memory, and each read of a cold node offloads it.
             let since = waiting_since.unwrap_or_else(Instant::now);
             scan.is_waiting = since.elapsed() < WAIT_MAX;
@@ -187,6 +203,10 @@ impl DemotionScan<'_> {
         let unloads = if self.is_forced { Unloads::All } else { Unloads::ByClock };
         let mut step = NodeStep::new(self.tier, self.batch.as_deref_mut(), unloads, STEP_NODES);
         step.keeps_ends &= !value.is_idle && !self.is_forced;
+        step.age_limits = nodes.has_ages().then(|| {
+            let limits = self.tier.age_limits();
+            if self.is_by_age { limits } else { AgeLimits { device_before_ms: u64::MAX, ..limits } }
+        });
         let next = nodes.scan(value.next, &mut step);
         self.eligible_bytes += step.eligible_bytes;
         self.demoted_bytes += step.demoted_bytes;
@@ -251,19 +271,29 @@ pub(super) fn moves_by_nodes(entry: &Entry, tier: &Tier) -> bool {
         Residency::Clean(_) | Residency::Cold(_) => false,
         Residency::Writing(TOO_LARGE_TICKET) => true,
         Residency::Dirty | Residency::Writing(_) => {
-            nodes.has_stored_nodes()
+            nodes.has_ages() && nodes.node_count() > AGED_NODES_MAX
+                || nodes.has_stored_nodes()
                 || obj.heap_bytes(SIZE_SAMPLES) > tier.value_bytes_max()
                 || tier.demotes_all() && nodes.node_count() >= TEST_NODES_MIN
         }
     }
 }
 
-/// Returns `true` if the entry of a locked key may be the placeholder of a list or a stream that an
+/// Returns `true` if the nodes of a resident value move when they are old. A value that has or is
+/// about to get a record as a whole does not need any for its nodes.
+pub(super) fn moves_by_age(entry: &Entry) -> bool {
+    entry.obj().and_then(Obj::tiered_nodes).is_some_and(|it| it.has_ages() && it.node_count() > 1)
+        && matches!(entry.residency(), Residency::Dirty | Residency::Writing(TOO_LARGE_TICKET))
+}
+
+/// Returns `true` if the entry of a locked key may be the placeholder of a value with nodes that an
 /// offloaded command has taken.
 pub(super) fn may_be_offloaded(entry: &Entry) -> bool {
-    entry
-        .obj()
-        .is_some_and(|obj| matches!(obj, Obj::List(_) | Obj::Stream(_)) && obj.element_count() == 0)
+    match entry.obj() {
+        Some(obj @ (Obj::List(_) | Obj::Stream(_))) => obj.element_count() == 0,
+        Some(Obj::Extension(value)) => (&**value as &dyn Any).is::<Placeholder>(),
+        _ => false,
+    }
 }
 
 /// Returns the nodes of a value, unless a rollback may need them.

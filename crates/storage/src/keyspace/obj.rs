@@ -173,6 +173,7 @@ impl Obj {
         match self {
             Self::List(list) => digest_list(list, digest),
             Self::Stream(stream) => digest_stream(stream, digest),
+            Self::Extension(value) if value.tiered_nodes().is_some() => value.digest_with_cold_nodes(digest),
             _ => {
                 self.digest(digest, expiry_cutoff_ms);
                 Ok(())
@@ -186,6 +187,7 @@ impl Obj {
         match self {
             Self::List(list) => list.tiered_nodes(),
             Self::Stream(stream) => Some(&stream.entries),
+            Self::Extension(value) => value.tiered_nodes(),
             _ => None,
         }
     }
@@ -194,6 +196,7 @@ impl Obj {
         match self {
             Self::List(list) => list.tiered_nodes_mut(),
             Self::Stream(stream) => Some(&mut stream.entries),
+            Self::Extension(value) => value.tiered_nodes_mut(),
             _ => None,
         }
     }

@@ -4,8 +4,10 @@
 //! The nodes come from an RDB stream, or from the following form in a checkpoint of tiered storage.
 //!
 //! ```text
-//! value = RDB type, node count, node …, the rest of a stream as in RDB
-//! node  = location of its record or 0, string          the string is from `TieredNodes::export`
+//! value = RDB type, [an extension value without its nodes], node count, node …,
+//!         the rest of a stream as in RDB
+//! node  = place, string                               the string is from `TieredNodes::export`
+//! place = 0 | 1, location on the device | 2, extent in the archive
 //! ```
 
 use std::sync::Arc;
@@ -20,16 +22,24 @@ use super::decode::decode_list_node;
 use super::encoder::{Encoder, write_length};
 use super::error::RdbError;
 use super::reader::Reader;
-use super::stream;
+use super::{module, stream};
+use crate::keyspace::value::Extension;
 use crate::keyspace::{Obj, Typed};
-use crate::tier::{NodeHandle, Tier};
+use crate::tier::{NodeHandle, Place, Tier};
 
 const INVALID: RdbError = RdbError::Malformed("invalid reference to tiered storage");
 
-/// A list or a stream that lacks its last nodes.
+/// The places of a node.
+const RESIDENT: u64 = 0;
+const ON_DEVICE: u64 = 1;
+const IN_ARCHIVE: u64 = 2;
+
+/// A value that lacks its last nodes.
 pub(super) enum LongValue {
     List(ListLoader, NodeLimit),
     Stream(Box<Stream>, RdbType),
+    /// Only a checkpoint has this form.
+    Extension(Box<dyn Extension>),
 }
 
 impl LongValue {
@@ -47,6 +57,7 @@ impl LongValue {
         match self {
             Self::List(list, _) => decode_list_node(reader, list),
             Self::Stream(stream, _) => stream::decode_node(reader, stream),
+            Self::Extension(_) => unreachable!("the parser does not split a module value"),
         }
     }
 
@@ -54,6 +65,7 @@ impl LongValue {
         match self {
             Self::List(list, _) => list.tiered_nodes_mut(),
             Self::Stream(stream, _) => &mut stream.entries,
+            Self::Extension(value) => value.tiered_nodes_mut().expect("the type has nodes"),
         }
     }
 
@@ -61,6 +73,7 @@ impl LongValue {
     pub(super) fn finish(self, reader: &mut Reader<'_>) -> Result<Obj, RdbError> {
         Ok(match self {
             Self::List(list, limit) => Obj::List(list.finish(limit)),
+            Self::Extension(value) => Obj::Extension(value),
             Self::Stream(mut stream, kind) => {
                 stream::decode_after_nodes(kind, reader, &mut stream)?;
                 Obj::Stream(stream)
@@ -69,16 +82,26 @@ impl LongValue {
     }
 }
 
-/// Appends a list or a stream to `out`, with references in place of its written nodes.
+/// Appends a value to `out`, with references in place of its written nodes.
 pub(crate) fn encode_references(out: &mut Vec<u8>, obj: &Obj) {
     let (encoder, nodes) =
         (Encoder { format: Format::Valkey80, compress: false }, obj.tiered_nodes());
     let (nodes, stream) = (nodes.expect("the value has nodes"), Stream::of(obj));
     let kind = stream.map_or(RdbType::ListQuicklist2, |stream| encoder.stream_type(stream));
-    out.push(kind.code());
+    if let Obj::Extension(value) = obj {
+        out.push(RdbType::Module.code());
+        encoder.extension(out, &*value.without_nodes());
+    } else {
+        out.push(kind.code());
+    }
     write_length(out, nodes.node_count() as u64);
     nodes.export(&mut |record, bytes| {
-        write_length(out, record.map_or(0, |it| NodeHandle::pin(it).location().to_bits()));
+        let words = match record.map(NodeHandle::pin) {
+            None => vec![RESIDENT],
+            Some(Place::Device(record)) => vec![ON_DEVICE, record.location().to_bits()],
+            Some(Place::Archive(extent)) => [&[IN_ARCHIVE], &extent.to_words()[..]].concat(),
+        };
+        words.into_iter().for_each(|word| write_length(out, word));
         encoder.raw_string(out, bytes);
     });
     if let Some(stream) = stream {
@@ -94,15 +117,25 @@ pub(crate) fn decode_references(
 ) -> Result<Obj, RdbError> {
     let reader = &mut Reader::new(bytes);
     let kind = RdbType::from_code(reader.byte()?, Dialect::Valkey).ok_or(INVALID)?;
-    let mut value = LongValue::new(kind, limit);
+    let mut value = match kind {
+        RdbType::Module => LongValue::Extension(module::decode(reader)?),
+        _ => LongValue::new(kind, limit),
+    };
+    let tier = Tier::installed();
     for _ in 0..reader.length()? {
-        let record = match reader.length()? {
-            0 => None,
-            bits => {
-                let handle = Tier::installed().nodes.adopt(Location::from_bits(bits), blocks);
-                Some(handle.ok_or(INVALID)? as Arc<dyn NodeRecord>)
+        let handle = match reader.length()? {
+            RESIDENT => None,
+            ON_DEVICE => {
+                let location = Location::from_bits(reader.length()?);
+                Some(tier.nodes.adopt(location, blocks).ok_or(INVALID)?)
             }
+            IN_ARCHIVE => {
+                let words = [reader.length()?, reader.length()?, reader.length()?, reader.length()?];
+                Some(NodeHandle::archived(tier.archive.adopt(words).ok_or(INVALID)?))
+            }
+            _ => return Err(INVALID),
         };
+        let record = handle.map(|handle| handle as Arc<dyn NodeRecord>);
         if !value.nodes().import(record, &reader.string()?) {
             return Err(INVALID);
         }

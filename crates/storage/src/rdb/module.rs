@@ -7,6 +7,9 @@
 
 use std::borrow::Cow;
 
+use tsubame_types::node_tiering::{ColdNode, NodeError};
+use tsubame_types::snapshot::SnapshotPart;
+
 use super::code::{Format, RdbType, item};
 use super::encoder::{Encoder, write_length};
 use super::error::RdbError;
@@ -18,32 +21,66 @@ use crate::keyspace::value::{
 
 /// Builds the DUMP payload of an extension value item by item, for a `RESTORE` command.
 #[derive(Debug)]
-pub struct ModulePayload(Vec<u8>);
+pub struct ModulePayload {
+    bytes: Vec<u8>,
+    /// The nodes whose items are missing, each with the offset at which they belong.
+    cold_nodes: Vec<(usize, ColdNode)>,
+}
 
 impl ModulePayload {
     /// Module values are the same in every format, and every server accepts the oldest one.
     const ENCODER: Encoder = Encoder { format: Format::Redis10, compress: false };
 
+    const READ_BATCH_NODES: usize = 256;
+
     /// Starts a payload for the type of `value`. No item is written yet.
     pub fn start(value: &dyn Extension) -> Self {
         let mut out = vec![RdbType::Module.code()];
         write_module_id(&mut out, value);
-        Self(out)
+        Self { bytes: out, cold_nodes: Vec::new() }
     }
 
     pub fn write(&mut self, item: ModuleItem<'_>) {
-        Self::ENCODER.module_item(&mut self.0, item);
+        Self::ENCODER.module_item(&mut self.bytes, item);
+    }
+
+    /// Leaves a gap, which [`ModulePayload::read_cold_nodes`] fills.
+    pub fn write_cold_node(&mut self, node: &ColdNode) {
+        self.cold_nodes.push((self.bytes.len(), node.clone()));
+    }
+
+    pub fn has_cold_nodes(&self) -> bool {
+        !self.cold_nodes.is_empty()
+    }
+
+    /// Reads the cold nodes and inserts their items. It blocks.
+    pub fn read_cold_nodes(&mut self) -> Result<(), NodeError> {
+        let (bytes, mut copied) = (std::mem::take(&mut self.bytes), 0);
+        let cold_nodes = std::mem::take(&mut self.cold_nodes);
+        let runs = cold_nodes.chunk_by(|a, b| a.0 == b.0);
+        for batch in runs.flat_map(|run| run.chunks(Self::READ_BATCH_NODES)) {
+            self.bytes.extend_from_slice(&bytes[copied..batch[0].0]);
+            copied = batch[0].0;
+            let nodes: Vec<_> = batch.iter().map(|(_, node)| node.clone()).collect();
+            ColdNode::read_all(&nodes, |part| match part {
+                SnapshotPart::Module(item) => self.write(item),
+                _ => unreachable!("an extension value has only module items"),
+            })?;
+        }
+        self.bytes.extend_from_slice(&bytes[copied..]);
+        Ok(())
     }
 
     /// Returns the size of the buffer.
     pub fn heap_bytes(&self) -> usize {
-        self.0.capacity()
+        self.bytes.capacity()
     }
 
     pub fn finish(mut self) -> Vec<u8> {
-        self.0.push(item::END);
-        append_footer(&mut self.0, Self::ENCODER.format);
-        self.0
+        assert!(!self.has_cold_nodes(), "the payload is incomplete");
+        self.bytes.push(item::END);
+        append_footer(&mut self.bytes, Self::ENCODER.format);
+        self.bytes
     }
 }
 

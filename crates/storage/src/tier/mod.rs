@@ -4,6 +4,7 @@
 //! `keyspace/` moves values between entries and the tier. This module does not know about shards,
 //! and starts no threads.
 
+mod archive;
 mod fetches;
 mod nodes;
 mod stats;
@@ -19,7 +20,9 @@ use tsubame_config::Config;
 use tsubame_types::list::NodeLimit;
 use tsubame_types::node_tiering::NodeError;
 
+pub use self::archive::{AgeLimits, Archive, SegmentError, SegmentId, SegmentRead, SegmentStore, Upload};
 pub use self::fetches::Fetches;
+pub(crate) use self::nodes::Place;
 pub use self::nodes::{NodeHandle, NodeIndex};
 pub use self::stats::{SharedCounter, TierStats};
 use crate::keyspace::{Entry, FromConfig};
@@ -67,6 +70,7 @@ pub struct Tier {
     pub log: Arc<BlockLog>,
     pub stats: TierStats,
     pub nodes: NodeIndex,
+    pub archive: Archive,
     config: Arc<Config>,
     /// The idle readers of [`Tier::load_all`].
     readers: Mutex<Vec<Reader<usize>>>,
@@ -82,9 +86,9 @@ impl Tier {
     pub fn install(log: Arc<BlockLog>, config: Arc<Config>) -> &'static Self {
         let demotes_all = config.tiered_storage_demote_all.get();
         let eager_appender = demotes_all.then(|| Mutex::new(Appender::new(log.clone())));
-        let (stats, nodes, readers) = Default::default();
+        let (stats, nodes, archive, readers) = Default::default();
         let is_first =
-            TIER.set(Self { log, stats, nodes, config, readers, eager_appender }).is_ok();
+            TIER.set(Self { log, stats, nodes, archive, config, readers, eager_appender }).is_ok();
         assert!(is_first, "a process has only one tier");
         Self::installed()
     }

@@ -1,4 +1,4 @@
-//! The records of single nodes of long lists and streams. See `docs/internals/tiered-nodes.md`.
+//! The records of single nodes of long values. See `docs/internals/tiered-nodes.md`.
 //!
 //! Such a record has no key. A value refers to it through a shared handle, and the defragmenter
 //! finds that handle by the record's location. Renaming or copying a value therefore reads nothing.
@@ -15,19 +15,28 @@ use tsubame_blocklog::{Location, PinnedRecord, RestoredBlocks};
 use tsubame_types::node_tiering::{NodeRecord, NodeStore, OnRead, ReadMode, RecordState};
 
 use super::Tier;
+use super::archive::Extent;
 
 /// The handle of a record. It owns the record, and releases it on drop.
 #[derive(Debug)]
 pub struct NodeHandle(Mutex<HandleState>);
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 enum HandleState {
     Writing,
-    Written(Location),
+    /// On the device. `is_queued` means that it waits for its upload to the archive.
+    Written { location: Location, is_queued: bool },
+    Archived(Extent),
     Failed,
 }
 
-/// The handles of all written records. Its lock is taken before that of a handle.
+/// Where a written record is. It stays readable there while this value exists.
+pub(crate) enum Place {
+    Device(PinnedRecord),
+    Archive(Extent),
+}
+
+/// The handles of all records on the device. Its lock is taken before that of a handle.
 #[derive(Debug, Default)]
 pub struct NodeIndex {
     handles: Mutex<HashMap<Location, Weak<NodeHandle>, BuildHasherDefault<AHasher>>>,
@@ -54,7 +63,9 @@ impl NodeIndex {
         if let (Some(handle), Some(new)) = (&handle, new) {
             handles.remove(&old);
             handles.insert(new, Arc::downgrade(handle));
-            *handle.0.lock() = HandleState::Written(new);
+            if let HandleState::Written { location, .. } = &mut *handle.0.lock() {
+                *location = new;
+            }
         }
         // Dropping the last reference to a handle takes the lock.
         drop(handles);
@@ -71,11 +82,17 @@ impl NodeIndex {
         self.has_been_used.store(true, Ordering::Relaxed);
         // A copy of a value shares its records.
         handles.get(&location).and_then(Weak::upgrade).or_else(|| {
-            let state = blocks.adopt(location).then_some(HandleState::Written(location))?;
+            let state = blocks.adopt(location).then_some(HandleState::written(location))?;
             let handle = Arc::new(NodeHandle(Mutex::new(state)));
             handles.insert(location, Arc::downgrade(&handle));
             Some(handle)
         })
+    }
+}
+
+impl HandleState {
+    fn written(location: Location) -> Self {
+        Self::Written { location, is_queued: false }
     }
 }
 
@@ -90,22 +107,50 @@ impl NodeHandle {
     pub(crate) fn finish_write(self: &Arc<Self>, location: Option<Location>) {
         let mut handles = Tier::installed().nodes.handles.lock();
         handles.extend(location.map(|location| (location, Arc::downgrade(self))));
-        *self.0.lock() = location.map_or(HandleState::Failed, HandleState::Written);
+        *self.0.lock() = location.map_or(HandleState::Failed, HandleState::written);
     }
 
-    /// Pins a written record at its current location.
-    pub(crate) fn pin(record: &dyn NodeRecord) -> PinnedRecord {
+    /// Creates the handle of a record that was in the archive before a restart.
+    pub(crate) fn archived(extent: Extent) -> Arc<Self> {
+        Tier::installed().nodes.has_been_used.store(true, Ordering::Relaxed);
+        Arc::new(Self(Mutex::new(HandleState::Archived(extent))))
+    }
+
+    /// Pins a written record at its current place.
+    pub(crate) fn pin(record: &dyn NodeRecord) -> Place {
         let handle: &Self = (record as &dyn Any).downcast_ref().expect("the tier created it");
-        // The lock keeps the defragmenter from releasing the location before it is pinned.
-        let state = handle.0.lock();
-        let HandleState::Written(location) = *state else { unreachable!("the record is written") };
-        Tier::installed().log.pin(location)
+        // The lock keeps other threads from releasing the location before it is pinned.
+        match &*handle.0.lock() {
+            HandleState::Written { location, .. } => {
+                Place::Device(Tier::installed().log.pin(*location))
+            }
+            HandleState::Archived(extent) => Place::Archive(extent.clone()),
+            HandleState::Writing | HandleState::Failed => unreachable!("the record is written"),
+        }
+    }
+
+    /// Marks a record on the device as queued for the archive, and returns its size. Returns `None`
+    /// if it is elsewhere or is already queued.
+    pub(super) fn mark_queued(&self) -> Option<usize> {
+        let HandleState::Written { location, is_queued } = &mut *self.0.lock() else { return None };
+        (!std::mem::replace(is_queued, true)).then(|| location.size())
+    }
+
+    /// Replaces the record on the device with its copy in the archive.
+    pub(super) fn move_to_archive(&self, extent: Extent) {
+        let tier = Tier::installed();
+        let mut handles = tier.nodes.handles.lock();
+        let old = std::mem::replace(&mut *self.0.lock(), HandleState::Archived(extent));
+        let HandleState::Written { location, .. } = old else { unreachable!("it was queued once") };
+        handles.remove(&location);
+        drop(handles);
+        tier.log.release(location);
     }
 }
 
 impl Drop for NodeHandle {
     fn drop(&mut self) {
-        if let HandleState::Written(location) = *self.0.get_mut() {
+        if let HandleState::Written { location, .. } = *self.0.get_mut() {
             let (tier, mut handles) = (Tier::installed(), Tier::installed().nodes.handles.lock());
             // `adopt` may have replaced the entry.
             if handles.get(&location).is_some_and(|handle| handle.strong_count() == 0) {
@@ -121,7 +166,7 @@ impl NodeRecord for NodeHandle {
     fn state(&self) -> RecordState {
         match *self.0.lock() {
             HandleState::Writing => RecordState::Writing,
-            HandleState::Written(_) => RecordState::Written,
+            HandleState::Written { .. } | HandleState::Archived(_) => RecordState::Written,
             HandleState::Failed => RecordState::Failed,
         }
     }
@@ -136,17 +181,29 @@ impl NodeStore for Tier {
         if mode == ReadMode::OnWorker {
             self.stats.blocking_reads.add(records.len() as u64);
         }
-        let pinned = records.iter().map(|record| NodeHandle::pin(*record)).collect();
-        self.read_all(pinned, |index, _, record| match record {
-            Ok(record) => {
-                self.stats.read_node_bytes.add(record.value().len() as u64);
-                on_read(index, Ok(record.value()));
+        let mut on_read = |index, bytes: Result<&[u8], Box<str>>| {
+            self.stats.read_node_bytes.add(bytes.as_ref().map_or(0, |bytes| bytes.len() as u64));
+            on_read(index, bytes);
+        };
+        let (mut indexes, mut pinned, mut extents) = (Vec::new(), Vec::new(), Vec::new());
+        for (index, record) in records.iter().enumerate() {
+            match NodeHandle::pin(*record) {
+                Place::Device(record) => {
+                    indexes.push(index);
+                    pinned.push(record);
+                }
+                Place::Archive(extent) => extents.push((index, extent)),
             }
+        }
+        self.read_all(pinned, |at, _, record| match record {
+            Ok(record) => on_read(indexes[at], Ok(record.value())),
             Err(error) => {
-                self.log_read_error(|| "a node of a list or a stream".to_owned(), &error);
-                on_read(index, Err(error.to_string().into()));
+                let describe = || "a node of a list, a stream or a time series".to_owned();
+                self.log_read_error(describe, &error);
+                on_read(indexes[at], Err(error.to_string().into()));
             }
         });
+        self.archive.read(&extents, mode, &mut on_read);
     }
 
     fn load_bytes_max(&self) -> usize {

@@ -54,7 +54,7 @@ impl NodeLoader {
 
     /// Loads the `needed` nodes. If one of them is cold, it also tries to load the first few nodes
     /// of `following`.
-    pub(crate) fn load<'a, N: NodeCodec + 'a, M: 'a>(
+    pub fn load<'a, N: NodeCodec + 'a, M: 'a>(
         &mut self,
         needed: impl IntoIterator<Item = &'a StoredNode<N, M>>,
         following: impl IntoIterator<Item = Option<&'a StoredNode<N, M>>>,
@@ -92,7 +92,7 @@ impl NodeLoader {
     ///
     /// For a cold node, `visit` receives a temporary copy, and can call [`NodeLoader::keep`] on it.
     /// The batches of reads grow, because a search often ends early.
-    pub(crate) fn scan<'a, T: Copy, N: NodeCodec + 'a, M: 'a>(
+    pub fn scan<'a, T: Copy, N: NodeCodec + 'a, M: 'a>(
         &mut self,
         mut items: impl Iterator<Item = T> + Clone,
         stored: impl Fn(T) -> Option<&'a StoredNode<N, M>>,
@@ -121,7 +121,7 @@ impl NodeLoader {
     }
 
     /// Loads a node from the copy that [`NodeLoader::scan`] has read.
-    pub(crate) fn keep<N: NodeCodec, M>(
+    pub fn keep<N: NodeCodec, M>(
         &mut self,
         node: &StoredNode<N, M>,
         copy: N,

@@ -1,4 +1,5 @@
-//! Lets single nodes of a long list or stream leave memory. See `docs/internals/tiered-nodes.md`.
+//! Lets single nodes of a long list, stream or time series leave memory. See
+//! `docs/internals/tiered-nodes.md`.
 //!
 //! A *stored* node has a record in a [`NodeStore`]. It is *cold* unless a copy is loaded. A caller
 //! loads the nodes that an operation needs with a [`NodeLoader`], before it changes anything. The
@@ -8,8 +9,8 @@
 
 mod loader;
 mod stored;
-#[cfg(test)]
-pub(crate) mod test_store;
+#[cfg(any(test, feature = "test-store"))]
+pub mod test_store;
 #[cfg(test)]
 mod tests;
 
@@ -18,13 +19,12 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 pub use self::loader::{NodeError, NodeLoader, ReadMode};
-pub use self::stored::ColdNode;
-pub(crate) use self::stored::{NodeCodec, StoredNode};
+pub use self::stored::{ColdNode, NodeCodec, StoredNode};
 
 /// The number of nodes at each end of a value that most commands access.
 pub const END_NODES: usize = 2;
 
-/// Identifies a node within its value: its index in a list, or its first ID in a stream.
+/// Identifies a node within its value: its first ID in a stream, and otherwise its index.
 pub type NodePosition = u128;
 
 /// The progress of the write of a record.
@@ -61,6 +61,12 @@ pub trait NodeScan {
     /// Called before each node. `false` ends the scan.
     fn should_visit(&mut self) -> bool;
 
+    /// Called next for a node that has an age, with the Unix time of its newest data and its
+    /// record. `false` skips this node and all newer ones.
+    fn visit_age(&mut self, _newest_ms: u64, _record: Option<&Arc<dyn NodeRecord>>) -> bool {
+        true
+    }
+
     /// Offers a node without a record, which takes `heap_bytes`. Returns its future record if the
     /// scan has serialized it with `encode`. `is_at_end` holds for the first and last
     /// [`END_NODES`].
@@ -88,6 +94,11 @@ pub trait TieredNodes {
     fn node_count(&self) -> usize;
 
     fn has_stored_nodes(&self) -> bool;
+
+    /// Returns `true` if the nodes have ages, as the chunks of a time series do.
+    fn has_ages(&self) -> bool {
+        false
+    }
 
     /// Returns the total size of the stored nodes, without compression.
     fn stored_bytes(&self) -> usize;

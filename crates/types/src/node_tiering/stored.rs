@@ -11,7 +11,7 @@ use crate::snapshot::SnapshotPart;
 const RECORD_OVERHEAD_BYTES: usize = 64;
 
 /// The serialization of a node.
-pub(crate) trait NodeCodec: Clone {
+pub trait NodeCodec: Clone {
     fn encode(&self, out: &mut Vec<u8>);
 
     /// Decodes the output of [`NodeCodec::encode`], which a checksum has protected.
@@ -27,13 +27,13 @@ pub(crate) trait NodeCodec: Clone {
 ///
 /// # Invariants
 /// - `loaded` is empty only if the record is written.
-pub(crate) struct StoredNode<N, M> {
+pub struct StoredNode<N, M> {
     pub(super) record: Arc<dyn NodeRecord>,
     pub(super) loaded: OnceLock<N>,
     /// The size of the node without compression.
-    pub(crate) bytes: u32,
+    pub bytes: u32,
     is_idle: AtomicBool,
-    pub(crate) metadata: M,
+    pub metadata: M,
 }
 
 /// A node that a snapshot has yet to read. It keeps its record alive.
@@ -49,24 +49,24 @@ type VisitPart = fn(&[u8], NodePosition, &mut dyn FnMut(SnapshotPart<'_>));
 
 impl<N: NodeCodec, M> StoredNode<N, M> {
     /// Creates a cold node for a written record.
-    pub(crate) fn cold(record: Arc<dyn NodeRecord>, bytes: u32, metadata: M) -> Box<Self> {
+    pub fn cold(record: Arc<dyn NodeRecord>, bytes: u32, metadata: M) -> Box<Self> {
         let (loaded, is_idle) = (OnceLock::new(), AtomicBool::new(true));
         Box::new(Self { record, loaded, bytes, is_idle, metadata })
     }
 
     /// Creates an idle node for a record that is being written.
-    pub(crate) fn new(record: Arc<dyn NodeRecord>, node: N, bytes: u32, metadata: M) -> Box<Self> {
+    pub fn new(record: Arc<dyn NodeRecord>, node: N, bytes: u32, metadata: M) -> Box<Self> {
         let stored = Self::cold(record, bytes, metadata);
         _ = stored.loaded.set(node);
         stored
     }
 
-    pub(crate) fn is_cold(&self) -> bool {
+    pub fn is_cold(&self) -> bool {
         self.loaded.get().is_none()
     }
 
     /// Returns the node, which the caller must have loaded.
-    pub(crate) fn get(&self) -> &N {
+    pub fn get(&self) -> &N {
         if self.is_idle.load(Ordering::Relaxed) {
             self.is_idle.store(false, Ordering::Relaxed);
         }
@@ -74,27 +74,31 @@ impl<N: NodeCodec, M> StoredNode<N, M> {
     }
 
     /// Returns the loaded node, without counting as an access.
-    pub(crate) fn peek(&self) -> Option<&N> {
+    pub fn peek(&self) -> Option<&N> {
         self.loaded.get()
     }
 
     /// Takes the loaded node. The caller must then drop `self`.
-    pub(crate) fn take(&mut self) -> Option<N> {
+    pub fn take(&mut self) -> Option<N> {
         self.loaded.take()
     }
 
+    pub fn record(&self) -> &Arc<dyn NodeRecord> {
+        &self.record
+    }
+
     /// Returns the record if it is written.
-    pub(crate) fn written_record(&self) -> Option<&dyn NodeRecord> {
+    pub fn written_record(&self) -> Option<&dyn NodeRecord> {
         Some(&*self.record).filter(|record| record.state() == RecordState::Written)
     }
 
-    pub(crate) fn heap_bytes(&self) -> usize {
+    pub fn heap_bytes(&self) -> usize {
         size_of::<Self>() + RECORD_OVERHEAD_BYTES + self.peek().map_or(0, N::heap_bytes)
     }
 
     /// Offers the loaded copy to `scan`. If the write has failed, returns the node, which must then
     /// replace `self`.
-    pub(crate) fn offer(&mut self, scan: &mut dyn NodeScan) -> Option<N> {
+    pub fn offer(&mut self, scan: &mut dyn NodeScan) -> Option<N> {
         let heap_bytes = self.peek()?.heap_bytes();
         match self.record.state() {
             RecordState::Failed => return self.take(),
@@ -108,7 +112,7 @@ impl<N: NodeCodec, M> StoredNode<N, M> {
     }
 
     /// Passes the node to `visit`, as a [`SnapshotPart::ColdNode`] if it is cold.
-    pub(crate) fn visit_part(
+    pub fn visit_part(
         &self,
         position: NodePosition,
         visit: &mut dyn FnMut(SnapshotPart<'_>),

@@ -1,4 +1,4 @@
-//! A store in memory, and scans with arbitrary decisions, for the tests of lists and streams.
+//! A store in memory, and scans with arbitrary decisions, for the tests of value types.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -85,12 +85,12 @@ impl NodeScan for ArbitraryScan {
 }
 
 /// Stores and unloads the nodes that the bits of `choices` select.
-pub(crate) fn demote(nodes: &mut dyn TieredNodes, choices: u64, may_write: bool) {
+pub fn demote(nodes: &mut dyn TieredNodes, choices: u64, may_write: bool) {
     let mut scan = ArbitraryScan { choices, may_write };
     nodes.scan(0, &mut scan);
     nodes.scan(0, &mut scan);
 }
 
-pub(crate) fn loader() -> NodeLoader {
+pub fn loader() -> NodeLoader {
     NodeLoader::unlimited(ReadMode::OffWorker)
 }

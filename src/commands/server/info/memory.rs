@@ -1,5 +1,7 @@
 //! The memory section of INFO.
 
+use std::sync::atomic::Ordering;
+
 use tsubame_storage::stats::human_bytes;
 
 use super::{InfoWriter, sections};
@@ -131,4 +133,14 @@ pub(super) fn tiered(out: &mut InfoWriter<'_>) {
     out.field("tiered_defrag_bytes", stats.moved_bytes.get());
     out.field("tiered_defrag_errors", stats.defrag_errors.get());
     out.field("tiered_write_errors", stats.write_errors.get());
+    let (archive, stats) = (&tier.archive, &tier.archive.stats);
+    if archive.is_enabled() {
+        out.field("tiered_archive_failing", u8::from(archive.is_failing.load(Ordering::Relaxed)));
+        out.field("tiered_archive_chunks", stats.chunks.get());
+        out.field("tiered_archive_bytes", stats.segment_bytes.get());
+        out.field("tiered_archive_pending_bytes", stats.pending_bytes.get());
+        out.field("tiered_archive_reads", stats.reads.get());
+        out.field("tiered_archive_read_errors", stats.read_errors.get());
+        out.field("tiered_archive_write_errors", stats.write_errors.get());
+    }
 }

@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use tsubame_types::node_tiering::{NodeError, TieredNodes};
+
 use super::{Defrag, Digest, ModuleItem, TypeDescriptor, Value};
 use crate::keyspace::Labels;
 
@@ -26,6 +28,27 @@ pub trait Extension: Value + Sync + DefragmentBox {
 
     /// Tells the value the name of its key when it is stored, loaded, copied or renamed.
     fn set_key(&mut self, _key: &[u8]) {}
+
+    /// Returns the nodes of a value that can move to tiered storage one by one. Such a type also
+    /// overrides the next three methods, and is [large](super::IncrementalSnapshot::is_large)
+    /// while it has stored nodes.
+    fn tiered_nodes(&self) -> Option<&dyn TieredNodes> {
+        None
+    }
+
+    fn tiered_nodes_mut(&mut self) -> Option<&mut dyn TieredNodes> {
+        None
+    }
+
+    /// Returns a copy into which [`TieredNodes::import`] can restore the nodes.
+    fn without_nodes(&self) -> Box<dyn Extension> {
+        self.duplicate()
+    }
+
+    /// Like [`Value::digest`], but reads cold nodes with blocking calls.
+    fn digest_with_cold_nodes(&self, _digest: &mut Digest) -> Result<(), NodeError> {
+        unreachable!("the type has no tiered nodes")
+    }
 }
 
 /// Moves the box that holds an extension value. Implemented for every extension type.

@@ -1,5 +1,7 @@
 //! Compares a series with a `BTreeMap`, and with itself after a reload or a rollback.
 
+mod tiering;
+
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -11,6 +13,8 @@ use tsubame_storage::keyspace::Labels;
 use tsubame_storage::keyspace::value::{
     CorruptValue, Digest, Extension, ItemReader, ModuleItem, Value,
 };
+use tsubame_types::node_tiering::ColdNode;
+use tsubame_types::node_tiering::test_store::loader;
 use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
 
 use crate::chunk::Chunk;
@@ -77,8 +81,14 @@ struct Sink(Mutex<Items>);
 
 impl SnapshotSink for Sink {
     fn write_part(&self, part: SnapshotPart<'_>) {
-        let SnapshotPart::Module(item) = part else { panic!("not a module item") };
-        self.0.lock().expect("no panic").push(item);
+        match part {
+            SnapshotPart::Module(item) => self.0.lock().expect("no panic").push(item),
+            SnapshotPart::ColdNode(node) => {
+                let read = ColdNode::read_all(std::slice::from_ref(node), |it| self.write_part(it));
+                read.expect("the store is in memory");
+            }
+            _ => panic!("a series does not write {part:?}"),
+        }
     }
 
     fn on_rename(&self, _: &[u8]) {}
@@ -209,7 +219,7 @@ fn aggregation(
 }
 
 fn run(series: &Series, query: &Query) -> Vec<Sample> {
-    series.view(None).run(query, &mut { EMPTY_BUCKETS_MAX }).expect("the query is small")
+    series.view(None).run(query, &mut { EMPTY_BUCKETS_MAX }, &mut loader()).expect("the query is small")
 }
 
 fn all(series: &Series) -> Vec<Sample> {
@@ -319,7 +329,7 @@ proptest! {
         prop_assert!(expected.is_sorted_by(|a, b| a.timestamp < b.timestamp));
         for is_reverse in [false, true] {
             let limited = Query { count, is_reverse, ..whole.clone() };
-            let actual = series.view(None).detach(&limited).run(&limited, &mut 100).expect("few buckets");
+            let actual = series.view(None).detach(&limited).run(&limited, &mut 100, &mut loader()).expect("few buckets");
             assert_close(&actual, &expected[..count.min(expected.len())]);
             expected.reverse();
         }
@@ -422,7 +432,7 @@ fn empty_buckets_are_limited_unless_count_limits_them() {
     for (aggregator, is_reverse) in [(Aggregator::Sum, false), (Aggregator::Twa, true)] {
         let aggregation = aggregation(aggregator, Buckets { duration: 1, alignment: 0 }, true);
         let whole = Query { is_reverse, ..query(0..=TIMESTAMP_MAX, aggregation) };
-        assert_eq!(series.view(None).run(&whole, &mut { EMPTY_BUCKETS_MAX }), Err(TooManyBuckets));
+        assert_eq!(series.view(None).run(&whole, &mut { EMPTY_BUCKETS_MAX }, &mut loader()), Err(QueryError::TooManyBuckets));
         assert_eq!(run(&series, &Query { count: 3, ..whole }).len(), 3);
     }
 }

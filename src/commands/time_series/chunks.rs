@@ -1,0 +1,85 @@
+//! Loads the cold chunks that a write needs, before the command changes anything. See
+//! `docs/internals/time-series-tiering.md`.
+
+use std::collections::HashMap;
+use std::ops::RangeInclusive;
+
+use tsubame_storage::keyspace::{Key, Keyspace};
+use tsubame_timeseries::{DestinationAccess, Series};
+use tsubame_types::node_tiering::NodeLoader;
+
+use super::links::{as_series, is_destination};
+use crate::commands::{CommandResult, Cx};
+
+/// Loads what adding these samples in this order needs. Their destinations must be locked.
+#[inline]
+pub(super) fn load_for_add<'k>(
+    cx: &Cx<'_>,
+    samples: impl Iterator<Item = (&'k Key<'k>, u64)> + Clone,
+) -> CommandResult {
+    if !may_be_cold(cx) {
+        return Ok(());
+    }
+    let ks = &cx.ks;
+    let found = samples.filter_map(|(key, time)| Some((key, as_series(ks.peek_shared(key))?, time)));
+    let has_rules = |series: &Series| !series.links().rules.is_empty();
+    let loader = &mut loader(cx, found.clone().any(|(_, series, _)| has_rules(series)));
+    let mut latest = HashMap::<&[u8], u64>::new();
+    for (key, series, timestamp) in found {
+        // Only a rule treats a sample differently if a later one precedes it.
+        let may_be_late = has_rules(series) && {
+            let previous = latest.get(key.bytes).copied();
+            latest.insert(key.bytes, timestamp.max(previous.unwrap_or(0)));
+            previous.is_some_and(|previous| timestamp <= previous)
+        };
+        load_destinations(ks, key, &series.load_for_add(timestamp, may_be_late, loader)?, loader)?;
+    }
+    Ok(())
+}
+
+/// Loads what deleting a range needs. The other ends of the rules must be locked.
+pub(super) fn load_for_delete(
+    cx: &Cx<'_>,
+    key: &Key<'_>,
+    series: &Series,
+    range: &RangeInclusive<u64>,
+) -> CommandResult {
+    if !may_be_cold(cx) {
+        return Ok(());
+    }
+    let loader = &mut loader(cx, has_links(series));
+    load_destinations(&cx.ks, key, &series.load_for_delete(range, loader)?, loader)
+}
+
+/// Returns the loader of a command. An offloaded command can access only the keys that it names, so
+/// one that `follows_links` is not offloaded.
+pub(super) fn loader(cx: &Cx<'_>, follows_links: bool) -> NodeLoader {
+    if follows_links { cx.blocking_node_loader() } else { cx.node_loader() }
+}
+
+pub(super) fn has_links(series: &Series) -> bool {
+    series.links().source.is_some() || !series.links().rules.is_empty()
+}
+
+/// The store of an offloaded command has no tier, so this asks the server.
+#[inline]
+fn may_be_cold(cx: &Cx<'_>) -> bool {
+    cx.server.engine.store.tier.is_some_and(|tier| tier.nodes.has_been_used())
+}
+
+fn load_destinations(
+    ks: &Keyspace<'_>,
+    source: &Key<'_>,
+    accesses: &[DestinationAccess],
+    loader: &mut NodeLoader,
+) -> CommandResult {
+    for access in accesses {
+        let key = Key::new(&access.destination);
+        if is_destination(ks, source, &key)
+            && let Some(destination) = as_series(ks.peek_shared(&key))
+        {
+            destination.load_for_apply(access, loader)?;
+        }
+    }
+    Ok(())
+}

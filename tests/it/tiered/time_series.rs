@@ -1,0 +1,314 @@
+//! The chunks of time series move to the device and to the archive. See
+//! `docs/internals/time-series-tiering.md`.
+//!
+//! Most tests send the same commands to a server without tiered storage, and compare the replies.
+
+use std::ops::Range;
+use std::path::PathBuf;
+
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use tsubame_base::sys::unix_ms;
+
+use super::restart::{AOF, starts_from_checkpoint, stop};
+use super::{
+    OPTIONS, call, growth, info, read, run_all, send_all, set_faults, wait_for_info,
+};
+use crate::backup::seaweedfs::SeaweedFs;
+use crate::backup::Storage;
+use crate::cluster::{form_cluster, node_text};
+use crate::replication::{replicaof, wait_for};
+use crate::slot_migration::{self, SLOT, await_state, ok};
+use crate::support::{Server, wait_until};
+
+const HOUR_MS: u64 = 3_600_000;
+
+/// `CHUNK_SIZE 512` holds this many samples, which take about 1 KiB.
+const CHUNK_SAMPLES: u64 = 128;
+
+/// Samples leave memory after an hour, and the device after a day.
+fn options<'a>(storage: &'a Storage, more: &[&'a str]) -> Vec<&'a str> {
+    let device = ["--tiered-storage-path", "tier", "--tiered-storage-size", "16mb"];
+    let ages = ["--ts-tier-after", "3600", "--ts-archive-after", "86400"];
+    let speed = ["--ts-tier-interval", "20", "--hz", "100"];
+    [OPTIONS, &device, &ages, &speed, &["--ts-archive-url", &storage.url], more].concat()
+}
+
+fn start(storage: &Storage, more: &[&str]) -> Server {
+    Server::start_with_env(&options(storage, more), &storage.env)
+}
+
+fn start_plain() -> Server {
+    Server::start(OPTIONS)
+}
+
+/// Adds incompressible samples, 1 ms apart. A value depends only on its timestamp.
+fn append(servers: &[&Server], key: &str, timestamps: Range<u64>) {
+    for server in servers {
+        let client = &mut server.client();
+        call(client, &format!("TS.CREATE {key} CHUNK_SIZE 512 DUPLICATE_POLICY LAST LABELS a b"));
+        for batch in Vec::from_iter(timestamps.clone()).chunks(1000) {
+            let value = |time: u64| (time.wrapping_mul(0x9e37_79b9_7f4a_7c15) as f64).sin();
+            let samples = batch.iter().map(|time| format!(" {key} {time} {}", value(*time)));
+            let reply = call(client, &format!("TS.MADD{}", samples.collect::<String>()));
+            assert!(!reply.contains('-'), "{reply:.200}");
+        }
+    }
+}
+
+/// Creates a series with `chunks` sealed chunks, and waits until the first server has archived them.
+fn append_archived(servers: &[&Server], key: &str, chunks: u64) {
+    let before = info(servers[0], "tiered_archive_chunks");
+    append(servers, key, 0..chunks * CHUNK_SAMPLES + 1);
+    wait_for_info(servers[0], "tiered_archive_chunks", &(before + chunks).to_string());
+}
+
+#[track_caller]
+fn assert_same(server: &Server, plain: &Server, lines: &[&str]) {
+    for line in lines {
+        let [actual, expected] = [server, plain].map(|it| call(&mut it.client(), line));
+        assert!(actual == expected, "{line}: {actual:.300} is not {expected:.300}");
+    }
+}
+
+/// Returns the segments of all nodes in a directory storage.
+fn segments(storage: &Storage) -> Vec<PathBuf> {
+    let list = |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().flatten();
+    let files = list(storage.dir.join("store")).flat_map(|node| list(node.path()));
+    files.filter(|file| file.file_name().len() == 16).map(|file| file.path()).collect()
+}
+
+/// Reads until the loaded copies of the chunks have been freed, and returns the error.
+fn wait_for_error(server: &Server, line: &str) -> String {
+    let mut reply = String::new();
+    wait_until("the read fails", || {
+        reply = call(&mut server.client(), line);
+        reply.starts_with('-')
+    });
+    reply
+}
+
+#[test]
+fn chunks_move_by_age_and_one_range_reads_all_three_tiers() {
+    let storage = Storage::directory();
+    let (server, plain, now_ms) = (&start(&storage, &[]), &start_plain(), unix_ms());
+    for start in [now_ms - 48 * HOUR_MS, now_ms - 2 * HOUR_MS, now_ms] {
+        append(&[server, plain], "s", start..start + 10 * CHUNK_SAMPLES);
+    }
+    wait_for_info(server, "tiered_archive_chunks", "10");
+    wait_for_info(server, "tiered_stored_nodes", "10");
+    let memory = |it: &Server| -> u64 {
+        call(&mut it.client(), "MEMORY USAGE s SAMPLES 0")[1..].parse().expect("a number")
+    };
+    wait_until("the stored chunks are freed", || memory(server) < memory(plain) * 6 / 10);
+    let fields = ["tiered_archive_reads", "tiered_reads", "tiered_blocking_reads"];
+    let without_reads = ["TS.GET s", "TS.REVRANGE s - + COUNT 5", "TS.RANGE s - + AGGREGATION count 9999999999999"];
+    assert_eq!(growth(server, fields, || assert_same(server, plain, &without_reads)), [0; 3]);
+    let [archive, device, blocking] =
+        growth(server, fields, || assert_same(server, plain, &["TS.RANGE s - +"]));
+    assert!((1..=10).contains(&archive) && device == 10 && blocking == 0, "{archive} {device}");
+    assert_same(server, plain, &["TS.MRANGE - + FILTER a=b", "DEBUG DIGEST", "DUMP s"]);
+    run_all(&mut server.client(), &["DEL s"]);
+    wait_until("the segments are deleted", || segments(&storage).is_empty());
+    wait_for_info(server, "tiered_archive_bytes", "0");
+    wait_for_info(server, "tiered_used_bytes", "0");
+}
+
+#[test]
+fn random_commands_on_stored_chunks_match_a_server_without_tiers() {
+    let seed = rand::random();
+    println!("seed {seed}");
+    let (rng, storage) = (&mut StdRng::seed_from_u64(seed), Storage::directory());
+    let (server, plain) = (&start(&storage, &["--tiered-storage-demote-all", "yes"]), &start_plain());
+    for (name, aggregation) in [("twa", "twa 7"), ("var", "var.p 300"), ("max", "max 3")] {
+        append(&[server, plain], "s", 0..0);
+        let create = format!("TS.CREATE {name} CHUNK_SIZE 48 RETENTION 1500");
+        assert_same(server, plain, &[&create, &format!("TS.CREATERULE s {name} AGGREGATION {aggregation}")]);
+    }
+    append(&[server, plain], "alone", 0..1000);
+    append(&[server, plain], "s", 0..1000);
+    for step in 0..300 {
+        let key = ["s", "s", "alone", "max"][rng.random_range(0..4)];
+        let [a, b] = [(); 2].map(|()| rng.random_range(0..1000 + 3 * step));
+        let line = match rng.random_range(0..12) {
+            0 | 1 => format!("TS.ADD {key} {a} {b}"),
+            2 => format!("TS.MADD {key} {} 1 s {a} 2 alone {b} 3", 1000 + 3 * step),
+            3 => format!("TS.DEL {key} {a} {}", a + b / 8),
+            4 => format!("TS.ALTER {key} RETENTION {}", 900 + a),
+            5 => format!("TS.RANGE {key} {a} + COUNT 9 AGGREGATION twa 50"),
+            6 => format!("TS.REVRANGE {key} - {a} COUNT 200"),
+            7 => "TS.RANGE var - + LATEST".to_owned(),
+            8 => "TS.MRANGE - + AGGREGATION max 100 FILTER a=b".to_owned(),
+            9 => "EVAL 0 | redis.call('RENAME', 'max', 'x') return redis.call('RENAME', 'x', 'max')".to_owned(),
+            10 => format!("EVAL 0 | return redis.call('TS.INFO', '{key}')[2] + redis.call('TS.DEL', 'alone', {a}, {a})"),
+            _ => format!("TS.INCRBY {key} 1 TIMESTAMP {}", 1000 + 3 * step),
+        };
+        assert_same(server, plain, &[&line]);
+    }
+    assert_same(server, plain, &["DEBUG DIGEST", "DEBUG RELOAD", "DEBUG DIGEST"]);
+    assert!(info(server, "tiered_archive_reads") > 0);
+}
+
+#[test]
+fn damaged_archive_gives_errors_and_a_restart_repairs_it() {
+    let storage = Storage::directory();
+    let (mut server, plain) = (start(&storage, AOF), &start_plain());
+    append_archived(&[&server, plain], "s", 4);
+    for path in segments(&storage) {
+        let mut bytes = std::fs::read(&path).expect("the segment exists");
+        bytes.iter_mut().step_by(300).for_each(|byte| *byte ^= 1);
+        std::fs::write(path, bytes).expect("the segment is writable");
+    }
+    wait_until("the chunks are freed", || {
+        call(&mut server.client(), "MEMORY USAGE s")[1..].parse::<u64>().is_ok_and(|it| it < 2000)
+    });
+    let client = &mut server.client();
+    for line in ["TS.RANGE s - +", "TS.MRANGE - + FILTER a=b", "TS.MADD s 900 1 s 5 1", "TS.DEL s 5 9", "DUMP s"] {
+        let reply = call(client, line);
+        assert!(reply.starts_with("-IOERR") && reply.contains("checksum"), "{line}: {reply:.200}");
+    }
+    assert!(call(client, "SAVE").starts_with('-'));
+    segments(&storage).iter().for_each(|path| _ = std::fs::remove_file(path));
+    assert!(call(client, "TS.RANGE s 5 5").contains("missing"));
+    assert_same(&server, plain, &["TS.GET s", "TS.ADD s 1000 1", "TS.RANGE s 512 +"]);
+    stop(&mut server, "SHUTDOWN NOSAVE");
+    assert!(!starts_from_checkpoint(&mut server, &options(&storage, AOF)));
+    assert_same(&server, plain, &["TS.RANGE s - +"]);
+}
+
+#[test]
+fn checkpoint_keeps_the_segments_and_a_crash_leaves_none_behind() {
+    let storage = Storage::directory();
+    let (options, mut server, plain) = (options(&storage, AOF), start(&storage, AOF), &start_plain());
+    append_archived(&[&server, plain], "s", 8);
+    let recent = unix_ms() - 2 * HOUR_MS;
+    append(&[&server, plain], "s", recent..recent + 300);
+    assert_same(&server, plain, &["COPY s copy", "TS.CREATE sums", "TS.CREATERULE s sums AGGREGATION sum 9"]);
+    append(&[&server, plain], "s", recent + 300..recent + 305);
+    let uploaded = segments(&storage);
+    stop(&mut server, "SHUTDOWN");
+    assert!(starts_from_checkpoint(&mut server, &options));
+    assert_same(&server, plain, &["DEBUG DIGEST", "TS.MRANGE - + FILTER a=b", "TS.GET sums LATEST"]);
+    assert_eq!(segments(&storage), uploaded);
+
+    server.kill();
+    assert!(!starts_from_checkpoint(&mut server, &options));
+    wait_until("the old segments are deleted", || uploaded.iter().all(|path| !path.exists()));
+    wait_until("the chunks are archived again", || info(&server, "tiered_archive_chunks") >= 8);
+    assert_same(&server, plain, &["DEBUG DIGEST"]);
+
+    stop(&mut server, "SHUTDOWN");
+    std::fs::remove_file(&segments(&storage)[0]).expect("the segment exists");
+    assert!(!starts_from_checkpoint(&mut server, &options));
+    assert_same(&server, plain, &["DEBUG DIGEST"]);
+}
+
+#[test]
+fn server_with_a_copied_directory_keeps_the_segments_of_the_original() {
+    let storage = Storage::directory();
+    let (original, plain, mut copy) = (&start(&storage, &[]), &start_plain(), start_plain());
+    append_archived(&[original, plain], "s", 4);
+    copy.kill();
+    let name = "dump.rdb.archive-id";
+    std::fs::copy(original.dir().join(name), copy.dir().join(name)).expect("the file exists");
+    copy.start_again(&options(&storage, &[]));
+    wait_until("the copy warns", || copy.log().contains("Another server also uses"));
+    // A sole owner would have deleted the segments after 60 tests of the storage.
+    let owner = segments(&storage)[0].with_file_name("owner");
+    let (mut writes, mut last) = (0, None);
+    wait_until("both servers have tested the storage often", || {
+        let modified = owner.metadata().and_then(|it| it.modified()).ok();
+        writes += u32::from(std::mem::replace(&mut last, modified) != modified);
+        writes > 150
+    });
+    assert_same(original, plain, &["TS.RANGE s - +"]);
+}
+
+#[test]
+fn failing_archive_leaves_the_chunks_on_the_device() {
+    let storage = Storage::directory();
+    let obstacle = storage.dir.join("store");
+    std::fs::write(&obstacle, "not a directory").expect("the directory is writable");
+    let (server, plain) = (&start(&storage, &[]), &start_plain());
+    append(&[server, plain], "s", 0..4 * CHUNK_SAMPLES + 1);
+    wait_for_info(server, "tiered_archive_failing", "1");
+    wait_until("an upload waits", || info(server, "tiered_archive_pending_bytes") > 0);
+    wait_for_info(server, "tiered_stored_nodes", "4");
+    assert_same(server, plain, &["TS.RANGE s - +"]);
+    std::fs::remove_file(obstacle).expect("the file exists");
+    wait_for_info(server, "tiered_archive_chunks", "4");
+    wait_for_info(server, "tiered_archive_failing", "0");
+    assert_same(server, plain, &["TS.RANGE s - +"]);
+}
+
+#[test]
+fn late_sample_in_a_cold_chunk_delays_only_the_clients_of_its_key() {
+    let storage = Storage::directory();
+    let server = &start(&storage, &["--ts-archive-after", "0"]);
+    append(&[server], "s", 0..4 * CHUNK_SAMPLES + 1);
+    wait_until("the chunks are freed", || {
+        call(&mut server.client(), "MEMORY USAGE s")[1..].parse::<u64>().is_ok_and(|it| it < 2000)
+    });
+    set_faults(server, "read-stall 100");
+    let writer = &mut server.client();
+    send_all(writer, &["TS.ADD s 5 42"]);
+    wait_for_info(server, "tiered_reads", "1");
+    run_all(&mut server.client(), &["SET other 1"]);
+    set_faults(server, "");
+    assert_eq!(read(writer), ":5");
+    assert_eq!(call(writer, "TS.RANGE s 5 5"), "[[:5, +42]]");
+}
+
+#[test]
+fn archived_chunks_reach_replicas_rewritten_files_and_other_nodes() {
+    let (storage, plain) = (Storage::directory(), &start_plain());
+    let [source, target] = &[(); 2].map(|()| start(&storage, slot_migration::OPTIONS));
+    form_cluster(&[source, target]);
+    append_archived(&[source, plain], "{b}s", 8);
+    // The series then ends with an archived chunk.
+    assert_same(source, plain, &["TS.DEL {b}s 1024 +", "TS.ALTER {b}s RETENTION 900"]);
+    let id = node_text(target, "CLUSTER MYID");
+    ok(source, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {SLOT} {SLOT} NODE {id}"));
+    await_state(target, "success");
+    wait_for_info(source, "tiered_archive_bytes", "0");
+    assert_same(target, plain, &["TS.RANGE {b}s - +"]);
+
+    let more = [AOF, &["--aof-use-rdb-preamble", "no"]].concat();
+    let (mut primary, replica) = (start(&storage, &more), &start(&storage, &[]));
+    append_archived(&[&primary, plain], "s", 8);
+    assert_same(&primary, plain, &["TS.DEL s 1024 +"]);
+    replicaof(replica, &primary);
+    wait_until("the replica archives", || info(replica, "tiered_archive_chunks") == 7);
+    assert_same(&primary, plain, &["TS.ADD s 5 1", "TS.DEL s 200 300"]);
+    wait_for(replica, &primary);
+    assert_same(replica, plain, &["TS.RANGE s - +"]);
+    let rewrites = info(&primary, "aof_rewrites");
+    run_all(&mut primary.client(), &["BGREWRITEAOF"]);
+    wait_for_info(&primary, "aof_rewrites", &(rewrites + 1).to_string());
+    wait_for_info(&primary, "aof_rewrite_in_progress", "0");
+    primary.kill();
+    primary.start_again(&options(&storage, &more));
+    assert_same(&primary, plain, &["TS.RANGE s - +"]);
+}
+
+#[test]
+fn s3_outage_fails_old_ranges_but_not_new_samples() {
+    let mut storage = Storage::directory();
+    let Some(s3) = SeaweedFs::start(&mut storage) else {
+        println!("skipped: s3_outage (SeaweedFS is not installed)");
+        return;
+    };
+    let (server, plain) = (&start(&storage, &[]), &start_plain());
+    append_archived(&[server, plain], "s", 40);
+    assert_same(server, plain, &["TS.RANGE s - +"]);
+    drop(s3);
+    let error = wait_for_error(server, "TS.RANGE s - +");
+    assert!(error.starts_with("-IOERR") && error.contains("unreachable"), "{error}");
+    assert_same(server, plain, &["TS.ADD s 9000 1", "TS.RANGE s 5120 +"]);
+}
+
+#[test]
+fn archive_requires_a_device() {
+    let error = Server::startup_error(&["--ts-archive-url", "file:///archive"]);
+    assert!(error.contains("ts-archive-url requires tiered-storage-path"), "{error}");
+}
