@@ -26,10 +26,6 @@ use crate::server::Client;
 use crate::server::command::{Command, CommandError, CommandResult, CommandTable, Run};
 use crate::session::ClientFlags;
 
-/// A command that has been parked this often reads with blocking calls. Other clients may keep
-/// replacing its values.
-const PARKS_MAX: u8 = 4;
-
 /// Reading ahead stops when this many bytes are requested for the client, or for all clients.
 const READ_AHEAD_BYTES: usize = 512 << 10;
 const READ_AHEAD_TOTAL_BYTES: u64 = 8 << 20;
@@ -64,6 +60,10 @@ pub(super) fn check(
     };
     if let Some(error) = executor.effects.cold_values.failure.take() {
         return Err(reject(error));
+    }
+    if std::mem::take(&mut executor.effects.cold_values.awaits_reads) {
+        executor.stop_for(RetryCause::Read);
+        return Err(StopReason::WouldBlock);
     }
     let may_be_cold = is_exec || tier.demotes_all() || has_cold_key(executor, client.db);
     if !may_be_cold || client.flags.intersects(ClientFlags::REPLAY) {
@@ -112,17 +112,13 @@ fn request_or_load(
     let commands = client.commands;
     let reads = client.cold_reads.get_or_insert_default();
     if !cold.iter().all(|cold| reads.fetches.has(cold.location)) {
-        if reads.commands != commands {
-            // What is left of the previous reads belongs to commands that have run.
-            (reads.fetches, reads.commands, reads.parks) = (Default::default(), commands, 0);
-        }
+        reads.begin_command(commands);
         cold.iter().for_each(|cold| reads.fetches.request(tier, cold.location));
         if let Err(error) = tier.check_load_size(reads.fetches.bytes()) {
             client.cold_reads = None;
             return Err(error);
         }
-        if reads.parks < PARKS_MAX {
-            reads.parks += 1;
+        if reads.try_park() {
             return Ok(false);
         }
         reads.fetches.read_on_worker(tier);

@@ -101,12 +101,16 @@ fn run_with_extensible_locks(
 ) -> CommandResult {
     let (command, args) = (locks.command, locks.args);
     let mut attempt = |executor: &mut Executor, client: &mut Client| {
-        let reply_start = out.len();
+        let (reply_start, lookups) = (out.len(), executor.keyspace(0).lookup_mark());
         let (result, _) = execute(executor, client, command, handler, args, out, origin);
         if !std::mem::take(&mut executor.effects.locks.has_conflict) {
             return Ok(result);
         }
         drop_reply(executor, out, reply_start);
+        executor.keyspace(0).discard_lookups(lookups);
+        if origin == Origin::Client {
+            executor.effects.cold_values.keep_loaded();
+        }
         Err(LockConflict::Keys)
     };
     // The handler extends its lock set before its first write, and most calls have no conflict. The
@@ -120,7 +124,8 @@ fn run_with_extensible_locks(
             locks.executor.effects.locks.reset();
             return result;
         }
-        locks.executor.stats.transaction_retries.add(1);
+        let is_conflict = !locks.executor.effects.cold_values.awaits_reads;
+        locks.executor.stats.transaction_retries.add(is_conflict.into());
         locks.executor.read_clock();
     }
     locks.run_restartable(attempt)?

@@ -41,6 +41,7 @@ pub fn process(
     }
     executor.effects.locks.reset();
     executor.effects.cold_values.failure = None;
+    executor.effects.cold_values.awaits_reads = false;
     executor.flush_acl_log();
     push_delivery::insert_pushes_before_reply(executor, out, &mut reply_start);
     if result.is_err_and(|reason| reason != WaitReason::Blocked) {

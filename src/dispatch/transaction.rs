@@ -155,14 +155,18 @@ impl Executor {
                 }
                 Err(error) => return Ok(Err(error)),
             };
-            self.stats.transaction_retries.add(1);
+            // A wait for cold values is not a conflict, and has its own limit.
+            let is_conflict = !self.effects.cold_values.awaits_reads;
+            self.stats.transaction_retries.add(is_conflict.into());
             self.transaction.attempt = Attempt::default();
             self.read_clock();
             let locks = &mut self.effects.locks;
             locks.keys.sort_unstable();
             locks.keys.dedup();
             match conflict {
-                LockConflict::Keys if !locks.is_too_large() => locks.restarts += 1,
+                LockConflict::Keys if !locks.is_too_large() => {
+                    locks.restarts += u8::from(is_conflict)
+                }
                 LockConflict::Keys | LockConflict::NeedsBarrier => {
                     (locks.needs_barrier, locks.keys) = (true, Vec::new())
                 }

@@ -245,8 +245,28 @@ pub struct ColdReads {
     pub fetches: Fetches,
     /// The client's command count when it was last parked for reads, and how often it has been
     /// parked at that count.
-    pub commands: u64,
-    pub parks: u8,
+    commands: u64,
+    parks: u8,
+}
+
+impl ColdReads {
+    /// A command that has been parked this often reads with blocking calls. Other clients may keep
+    /// replacing its values.
+    const PARKS_MAX: u8 = 4;
+
+    /// Must be called before records are requested. `commands` is the client's command count.
+    pub fn begin_command(&mut self, commands: u64) {
+        if self.commands != commands {
+            // What is left of the previous reads belongs to commands that have run.
+            *self = Self { commands, ..Self::default() };
+        }
+    }
+
+    /// Returns `true` if the client may be parked for its reads once more.
+    pub fn try_park(&mut self) -> bool {
+        self.parks = self.parks.saturating_add(1);
+        self.parks <= Self::PARKS_MAX
+    }
 }
 
 /// The argument of `CLIENT REPLY`.

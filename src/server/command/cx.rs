@@ -1,7 +1,7 @@
 //! The context that is passed to a command handler.
 
 use tsubame_base::protocol::{Args, OwnedArgs, Reply, parse_i64};
-use tsubame_storage::keyspace::{BlockedKind, Keyspace, StrRef};
+use tsubame_storage::keyspace::{BlockedKind, Key, Keyspace, StrRef};
 use tsubame_types::node_tiering::{NodeLoader, ReadMode};
 
 use super::error::CommandError;
@@ -129,6 +129,9 @@ impl<'a> Cx<'a> {
     /// rolled back.
     pub fn load_values(&mut self, visit_keys: impl FnOnce(&mut dyn FnMut(&[u8]))) -> CommandResult {
         let is_replay = self.client.flags.intersects(ClientFlags::REPLAY);
+        if self.ks.store.tier.is_some() && self.can_block && self.is_load_limited() {
+            return self.load_values_or_park(visit_keys);
+        }
         let Err(error) = self.ks.load_values(self.is_load_limited(), visit_keys) else {
             return Ok(());
         };
@@ -137,6 +140,34 @@ impl<'a> Cx<'a> {
             self.ks.effects.cold_values.failure = Some(error.clone());
         }
         Err(error.into())
+    }
+
+    /// Implements [`Cx::load_values`] for a top-level command. It is restarted as after a lock
+    /// conflict, and the client is parked for the reads in between.
+    fn load_values_or_park(
+        &mut self,
+        visit_keys: impl FnOnce(&mut dyn FnMut(&[u8])),
+    ) -> CommandResult {
+        let mut names = Vec::<Box<[u8]>>::new();
+        let is_cold = |name: &[u8]| self.ks.cold_location(&Key::new(name)).is_some();
+        visit_keys(&mut |name| names.extend(is_cold(name).then(|| name.into())));
+        if names.is_empty() {
+            return Ok(());
+        }
+        let mut reads = self.client.cold_reads.take().unwrap_or_default();
+        reads.begin_command(self.client.commands);
+        self.ks.request_values(&mut reads.fetches, true, |visit| {
+            names.iter().for_each(|name| visit(name))
+        })?;
+        let result = if !reads.fetches.is_complete() && reads.try_park() {
+            (self.ks.effects.locks.has_conflict, self.ks.effects.cold_values.awaits_reads) =
+                (true, true);
+            Err(CommandError::Replied)
+        } else {
+            self.ks.load_requested_values(&mut reads.fetches, &names).map_err(CommandError::from)
+        };
+        self.client.cold_reads = Some(reads);
+        result
     }
 
     /// Returns the loader for the cold nodes of lists and streams. The handler loads them before it

@@ -1,6 +1,9 @@
 //! `SORT` with patterns, whose keys are known only while it runs.
 
-use super::{call, fill, info, pipeline, run_all, set_faults, start_demoting_all, start_limited};
+use super::{
+    call, fill, growth, info, pipeline, read, run_all, set_faults, start_demoting_all, start_limited,
+    value,
+};
 use crate::support::{Server, wait_until};
 
 #[test]
@@ -17,6 +20,38 @@ fn read_error_of_a_pattern_key_rolls_back_the_transaction() {
     let script = "EVAL 0 | redis.call('SET', 'a', 1) redis.call('SORT', 'list', 'BY', 'weight:*')";
     assert!(call(client, script).starts_with("-IOERR"));
     assert_eq!(call(client, "EXISTS a"), ":0");
+}
+
+#[test]
+fn reads_of_pattern_keys_do_not_block_the_worker() {
+    let server = start_limited("64mb", &[]);
+    let client = &mut server.client();
+    fill(&server, "weight", 0..10, 0);
+    fill(&server, "name", 0..10, 1);
+    fill(&server, "other", 0..2000, 0);
+    run_all(client, &["SADD set 3 1 2"]);
+    let sort = || {
+        let reply = call(client, "SORT set BY weight:* ALPHA DESC LIMIT 0 1 GET name:*");
+        assert!(reply.contains(&value(3, 1)), "{reply:.80}");
+    };
+    let [reads, blocking_reads] = growth(&server, ["tiered_reads", "tiered_blocking_reads"], sort);
+    assert!(reads >= 2, "{reads}");
+    assert_eq!(blocking_reads, 0);
+}
+
+#[test]
+fn restart_for_cold_pattern_keys_counts_each_lookup_once() {
+    let observe = |server: Server| {
+        let (client, subscriber) = (&mut server.client(), &mut server.client());
+        run_all(client, &["RPUSH list 1 2 3", "MSET w:1 5 w:2 4 name:1 a"]);
+        run_all(client, &["CONFIG SET notify-keyspace-events Em"]);
+        run_all(subscriber, &["SUBSCRIBE __keyevent@0__:keymiss"]);
+        let sort = || run_all(client, &["SORT list BY w:* GET name:*", "GET end"]);
+        let counts = growth(&server, ["keyspace_hits", "keyspace_misses"], sort);
+        let events = std::iter::repeat_with(|| read(subscriber));
+        (counts, events.take_while(|event| !event.contains("end")).collect::<Vec<_>>())
+    };
+    assert_eq!(observe(start_demoting_all(&[])), observe(Server::start(&[])));
 }
 
 #[test]

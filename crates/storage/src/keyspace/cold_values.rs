@@ -35,9 +35,17 @@ pub struct LoadedValues {
     pub(super) to_unload: Vec<(u16, KeyId, SmallVec<[u8; 32]>)>,
     /// The running transaction is being rolled back because of this error, and must then fail.
     pub failure: Option<ColdReadError>,
+    /// The running command is being restarted, and must first wait for the reads that it has
+    /// requested.
+    pub awaits_reads: bool,
 }
 
 impl LoadedValues {
+    /// Keeps the values that have been loaded in memory, because their command is restarted.
+    pub fn keep_loaded(&mut self) {
+        self.to_unload.clear();
+    }
+
     #[inline]
     pub fn has_values_to_unload(&self) -> bool {
         !self.to_unload.is_empty()
@@ -93,8 +101,19 @@ impl Keyspace<'_> {
         is_limited: bool,
         visit_keys: impl FnOnce(&mut dyn FnMut(&[u8])),
     ) -> Result<(), ColdReadError> {
-        let Some(tier) = self.store.tier else { return Ok(()) };
-        let (mut fetches, mut names) = (Fetches::default(), Vec::<Box<[u8]>>::new());
+        let mut fetches = Fetches::default();
+        let names = self.request_values(&mut fetches, is_limited, visit_keys)?;
+        self.load_requested_values(&mut fetches, &names)
+    }
+
+    /// The first half of [`Keyspace::load_values`]. Returns the keys whose values are cold.
+    pub fn request_values(
+        &mut self,
+        fetches: &mut Fetches,
+        is_limited: bool,
+        visit_keys: impl FnOnce(&mut dyn FnMut(&[u8])),
+    ) -> Result<Vec<Box<[u8]>>, ColdReadError> {
+        let (Some(tier), mut names) = (self.store.tier, Vec::new()) else { return Ok(Vec::new()) };
         visit_keys(&mut |name| {
             if let Some(location) = self.cold_location(&Key::new(name)) {
                 fetches.request(tier, location);
@@ -104,8 +123,17 @@ impl Keyspace<'_> {
         if is_limited {
             tier.check_load_size(fetches.bytes())?;
         }
-        fetches.read_on_worker(tier);
-        names.iter().try_for_each(|name| self.load_value(&Key::new(name), Some(&mut fetches)))
+        Ok(names)
+    }
+
+    /// The second half of [`Keyspace::load_values`]. It blocks for the reads that have not started.
+    pub fn load_requested_values(
+        &mut self,
+        fetches: &mut Fetches,
+        names: &[Box<[u8]>],
+    ) -> Result<(), ColdReadError> {
+        self.store.tier.iter().for_each(|tier| fetches.read_on_worker(tier));
+        names.iter().try_for_each(|name| self.load_value(&Key::new(name), Some(fetches)))
     }
 
     /// Makes the next commit call [`Keyspace::unload_value`] for a key.

@@ -70,6 +70,6 @@ pub use store::Store;
 pub use str_ref::StrRef;
 pub use tracking::{TrackingState, TrackingTable};
 pub use usage::Usage;
-pub use view::{Effects, FlushedTables, Keyspace, ReadyKey};
+pub use view::{Effects, FlushedTables, Keyspace, LookupMark, ReadyKey};
 pub use watch::{WatchFlag, Watchers};
 pub use write_batch::{NodeRun, WriteBatch};

@@ -65,6 +65,14 @@ pub struct Effects {
     pub cold_values: LoadedValues,
 }
 
+/// The hits, misses and events of an executor before a command.
+#[derive(Debug, Clone, Copy)]
+pub struct LookupMark {
+    hits: u64,
+    misses: u64,
+    event_count: usize,
+}
+
 impl Effects {
     pub fn is_empty(&self) -> bool {
         self.ready.is_empty()
@@ -356,6 +364,24 @@ impl<'a> Keyspace<'a> {
     /// only metadata. `notify` controls the `keymiss` event, which `OBJECT` suppresses.
     pub fn inspect(&mut self, key: &Key<'_>, notify: bool) -> Option<KeyRef<'_>> {
         self.lookup_read(key, false, notify)
+    }
+
+    /// Returns the argument for [`Keyspace::discard_lookups`].
+    #[inline]
+    pub fn lookup_mark(&self) -> LookupMark {
+        let (hits, misses) = (self.stats.keyspace_hits.get(), self.stats.keyspace_misses.get());
+        LookupMark { hits, misses, event_count: self.effects.events.len() }
+    }
+
+    /// Takes back the hits, misses and `keymiss` events of a command that is going to be restarted.
+    /// The keys that its lookups have expired stay deleted.
+    #[cold]
+    pub fn discard_lookups(&mut self, mark: LookupMark) {
+        let now = self.lookup_mark();
+        self.stats.keyspace_hits.sub(now.hits.wrapping_sub(mark.hits));
+        self.stats.keyspace_misses.sub(now.misses.wrapping_sub(mark.misses));
+        let is_miss = |event: &mut Event| matches!(event, Event::Key { name: "keymiss", .. });
+        self.effects.events.extract_if(mark.event_count.., is_miss).for_each(drop);
     }
 
     #[inline]
