@@ -61,7 +61,8 @@ impl Reader {
 
 impl SegmentStore for Reader {
     fn read(&self, ranges: Vec<(SegmentId, Range<u64>)>, mode: ReadMode) -> Vec<SegmentRead> {
-        let (reader, count, is_on_worker) = (self.clone(), ranges.len(), mode == ReadMode::OnWorker);
+        let (reader, count, is_on_worker) =
+            (self.clone(), ranges.len(), mode == ReadMode::OnWorker);
         let mut results = Vec::new();
         if !(is_on_worker && self.is_unreachable.load(Ordering::Relaxed)) {
             let limit = if is_on_worker { WORKER_TIMEOUT } else { TIMEOUT };

@@ -65,7 +65,8 @@ pub fn start(server: &Arc<Server>, has_checkpoint: bool) -> Result<(), StartErro
     tier.archive.install(Box::new(reader.clone()), has_checkpoint);
     let Reader { directory, is_unreachable, .. } = reader;
     let upload_has_failed = AtomicBool::new(false);
-    let service = Service { server: server.clone(), tier, directory, is_unreachable, upload_has_failed };
+    let service =
+        Service { server: server.clone(), tier, directory, is_unreachable, upload_has_failed };
     std::thread::Builder::new().name("archive".into()).spawn(move || {
         runtime.block_on(join3(service.upload(), service.delete(), service.test()));
     })?;
@@ -202,7 +203,9 @@ impl Service {
             match result {
                 Ok(()) => tracing::info!("The time series archive works again"),
                 Err(cause) => {
-                    tracing::warn!("The time series archive is failing: {cause}. Chunks stay on the SSD");
+                    tracing::warn!(
+                        "The time series archive is failing: {cause}. Chunks stay on the SSD"
+                    );
                 }
             }
         }

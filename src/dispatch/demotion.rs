@@ -166,7 +166,9 @@ impl Executor {
             if used_bytes <= goal_bytes + pending_bytes || pending_bytes >= pending_max {
                 break false;
             }
-            let Some(freed_bytes) = self.run_scan_step(tiering, &mut demoter, false) else { break true };
+            let Some(freed_bytes) = self.run_scan_step(tiering, &mut demoter, false) else {
+                break true;
+            };
             used_bytes = used_bytes.saturating_sub(freed_bytes);
             if demoter.batch.bytes() >= WriteBatch::BYTES {
                 self.submit_batch(tiering, &mut demoter);
@@ -197,7 +199,12 @@ impl Executor {
 
     /// Scans a few buckets. Returns the memory that it has freed, or `None` if the shard or a long
     /// value is busy.
-    fn run_scan_step(&mut self, tiering: &Tiering, demoter: &mut Demoter, is_by_age: bool) -> Option<u64> {
+    fn run_scan_step(
+        &mut self,
+        tiering: &Tiering,
+        demoter: &mut Demoter,
+        is_by_age: bool,
+    ) -> Option<u64> {
         let Demoter { shard, hand, batch, last_ticket, revolution } = demoter;
         let shards = &self.server.engine.store.shards;
         if !shards.spin_lock(&mut self.held, *shard) {
@@ -284,7 +291,8 @@ fn finish_revolution(
     used_bytes: u64,
 ) -> bool {
     let Revolution { start_bytes, eligible_bytes, demoted_bytes, has_skipped, .. } = *revolution;
-    let is_exhausted = eligible_bytes <= max / EXHAUSTED_DIVISOR && !has_skipped
+    let is_exhausted = eligible_bytes <= max / EXHAUSTED_DIVISOR
+        && !has_skipped
         && !(tiering.status() == DeviceStatus::Full && tiering.tier.archive.is_freeing_space());
     // Values that were written during the revolution may be behind the hand.
     let until_bytes = start_bytes.min(used_bytes) + max / EXHAUSTED_DIVISOR;

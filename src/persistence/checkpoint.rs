@@ -113,7 +113,8 @@ impl UsableCheckpoint {
     ) -> Result<Option<LoadStats>, LoadError> {
         let started = Instant::now();
         let options = LoadOptions { bytes_total: self.stream.limit(), ..options };
-        let result = load_checkpoint(server, self.stream, options, Arc::new(self.blocks), resumes_log);
+        let result =
+            load_checkpoint(server, self.stream, options, Arc::new(self.blocks), resumes_log);
         server.engine.store.tier.iter().for_each(|tier| tier.archive.end_restore());
         match result {
             Ok(stats) => {

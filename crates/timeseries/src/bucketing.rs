@@ -48,7 +48,8 @@ impl Run {
         let start = if before.timestamp < from { first.start } else { first.end };
         let end = if after.timestamp > to { last.end } else { last.start };
         let len = end.saturating_sub(start).div_ceil(buckets.duration);
-        *empty_budget = empty_budget.checked_sub(len.min(room)).ok_or(QueryError::TooManyBuckets)?;
+        *empty_budget =
+            empty_budget.checked_sub(len.min(room)).ok_or(QueryError::TooManyBuckets)?;
         for index in 0..len.min(room) {
             let from_end = if query.is_reverse { index } else { len - 1 - index };
             let bucket_end = end - from_end * buckets.duration;

@@ -24,9 +24,7 @@ mod value;
 pub use aggregate::{Aggregator, Buckets};
 pub use chunk::ChunkInfo;
 pub use filter::{Filter, FilterError};
-pub use query::{
-    Aggregation, BucketTimestamp, EMPTY_BUCKETS_MAX, Query, QueryError, View, reduce,
-};
+pub use query::{Aggregation, BucketTimestamp, EMPTY_BUCKETS_MAX, Query, QueryError, View, reduce};
 pub use row::Row;
 pub use rule::{Compaction, DestinationWrite, Rule};
 pub use series::{AddError, Added, DuplicatePolicy, Links, Series, Settings};

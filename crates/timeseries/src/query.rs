@@ -154,7 +154,12 @@ impl<'a> View<'a> {
     }
 
     /// Returns a timestamp from which aggregation yields at least the last `query.count` buckets.
-    fn start_of_last_buckets(&self, query: &Query, buckets: Buckets, loader: &mut NodeLoader) -> Result<u64, NodeError> {
+    fn start_of_last_buckets(
+        &self,
+        query: &Query,
+        buckets: Buckets,
+        loader: &mut NodeLoader,
+    ) -> Result<u64, NodeError> {
         let (range, mut start, mut found) = (self.range(query), u64::MAX, 0);
         self.samples.read_samples(&range, true, loader, |samples| {
             for sample in samples.iter().rev().filter(|sample| query.matches(sample)) {

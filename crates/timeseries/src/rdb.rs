@@ -128,25 +128,25 @@ impl Series {
 
 /// Writes one chunk.
 pub(crate) fn save_samples(samples: &[Sample], is_uncompressed: bool, write: Write<'_>) {
-        let padded = |mut bytes: Vec<u8>| {
-            bytes.resize(bytes.len().max(CHUNK_BYTES_MIN), 0);
-            bytes
-        };
-        if is_uncompressed {
-            let words = samples.iter().flat_map(|it| [it.timestamp, it.value.to_bits()]);
-            let bytes = padded(words.flat_map(u64::to_le_bytes).collect());
-            let first = samples.first().map_or(0, |sample| sample.timestamp);
-            write_all([first, samples.len() as u64, bytes.len() as u64].map(Unsigned), write);
-            return write(Bytes(&bytes));
-        }
-        let gorilla::Encoder { header, bytes } = gorilla::Encoder::of(samples);
-        let gorilla::Header { count, bit_len, first, last, last_delta, leading, trailing } = header;
-        let bytes = padded(bytes);
-        write_all([bytes.len() as u64, count, bit_len].map(Unsigned), write);
-        write_all([first.value.to_bits(), first.timestamp, last.timestamp].map(Unsigned), write);
-        write_all([last_delta, last.value.to_bits()].map(Unsigned), write);
-        write_all([Unsigned(leading.into()), Unsigned(trailing.into()), Bytes(&bytes)], write);
+    let padded = |mut bytes: Vec<u8>| {
+        bytes.resize(bytes.len().max(CHUNK_BYTES_MIN), 0);
+        bytes
+    };
+    if is_uncompressed {
+        let words = samples.iter().flat_map(|it| [it.timestamp, it.value.to_bits()]);
+        let bytes = padded(words.flat_map(u64::to_le_bytes).collect());
+        let first = samples.first().map_or(0, |sample| sample.timestamp);
+        write_all([first, samples.len() as u64, bytes.len() as u64].map(Unsigned), write);
+        return write(Bytes(&bytes));
     }
+    let gorilla::Encoder { header, bytes } = gorilla::Encoder::of(samples);
+    let gorilla::Header { count, bit_len, first, last, last_delta, leading, trailing } = header;
+    let bytes = padded(bytes);
+    write_all([bytes.len() as u64, count, bit_len].map(Unsigned), write);
+    write_all([first.value.to_bits(), first.timestamp, last.timestamp].map(Unsigned), write);
+    write_all([last_delta, last.value.to_bits()].map(Unsigned), write);
+    write_all([Unsigned(leading.into()), Unsigned(trailing.into()), Bytes(&bytes)], write);
+}
 
 fn load_meta(input: &mut dyn ItemReader) -> Result<Meta, CorruptValue> {
     let key = input.bytes()?.into();

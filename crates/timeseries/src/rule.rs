@@ -9,10 +9,10 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use crate::Sample;
 use crate::aggregate::{Aggregator, Bucket, Buckets, Deviations, Summary};
 use crate::samples::Samples;
 use crate::twa::Area;
-use crate::Sample;
 
 #[derive(Debug, Clone)]
 pub struct Rule {

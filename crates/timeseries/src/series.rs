@@ -10,12 +10,12 @@ use std::sync::Arc;
 
 use tsubame_storage::keyspace::Labels;
 
+use crate::Sample;
 use crate::chunk::ChunkInfo;
 use crate::query::View;
 use crate::rule::{Compaction, DestinationWrite, Rule, Source};
 use crate::samples::Samples;
 use crate::value::Snapshot;
-use crate::Sample;
 
 #[derive(Debug, Default)]
 pub struct Series {

@@ -180,7 +180,8 @@ impl Samples {
     ) -> LoadResult {
         let (chunks, mut buffer, mut kept) = (self.chunks_in(range), Vec::new(), 0);
         let last = chunks.len().saturating_sub(1);
-        let indexes = (0..chunks.len()).map(|n| chunks.start + if is_reverse { last - n } else { n });
+        let indexes =
+            (0..chunks.len()).map(|n| chunks.start + if is_reverse { last - n } else { n });
         let stored = |index| self.sealed(index).filter(|it| !is_summarized(&it.summary))?.stored();
         loader.scan(indexes, stored, |loader, index, record| {
             if let Some(chunk) = self.sealed(index).filter(|it| is_summarized(&it.summary)) {

@@ -159,7 +159,8 @@ impl Extension for Series {
             other => digest.mix(format!("{other:?}").as_bytes()),
         });
         let mut block = Vec::new();
-        let (range, loader) = (self.stored_from()..=TIMESTAMP_MAX, &mut NodeLoader::unlimited(ReadMode::OnWorker));
+        let (range, loader) =
+            (self.stored_from()..=TIMESTAMP_MAX, &mut NodeLoader::unlimited(ReadMode::OnWorker));
         self.samples.read_samples(&range, false, loader, |samples| {
             for sample in samples {
                 // The bits of a computed NaN depend on the processor.
@@ -210,7 +211,9 @@ impl IncrementalSnapshot for Series {
         for index in remaining_chunks.take(count.div_ceil(ELEMENTS_PER_CHUNK)) {
             let mut write = |part: SnapshotPart<'_>| sink.write_part(part);
             match series.samples.sealed(index).and_then(Chunk::stored) {
-                Some(stored) => stored.visit_part(series.settings().is_uncompressed.into(), &mut write),
+                Some(stored) => {
+                    stored.visit_part(series.settings().is_uncompressed.into(), &mut write)
+                }
                 None => series.save_chunk(index, &mut |item| write(SnapshotPart::Module(item))),
             }
         }

@@ -144,7 +144,10 @@ fn madd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     names.sort_unstable();
     names.dedup();
     links::lock(cx, &names)?;
-    chunks::load_for_add(cx, samples.iter().flatten().map(|(key, sample)| (key, sample.timestamp)))?;
+    chunks::load_for_add(
+        cx,
+        samples.iter().flatten().map(|(key, sample)| (key, sample.timestamp)),
+    )?;
     cx.reply.array(samples.len());
     let (mut stored, mut is_verbatim) = (Vec::with_capacity(samples.len()), true);
     for (at, parsed) in (1..).step_by(3).zip(samples) {

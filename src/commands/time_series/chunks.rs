@@ -21,7 +21,8 @@ pub(super) fn load_for_add<'k>(
         return Ok(());
     }
     let ks = &cx.ks;
-    let found = samples.filter_map(|(key, time)| Some((key, as_series(ks.peek_shared(key))?, time)));
+    let found =
+        samples.filter_map(|(key, time)| Some((key, as_series(ks.peek_shared(key))?, time)));
     let has_rules = |series: &Series| !series.links().rules.is_empty();
     let loader = &mut loader(cx, found.clone().any(|(_, series, _)| has_rules(series)));
     let mut latest = HashMap::<&[u8], u64>::new();

@@ -66,7 +66,8 @@ pub(super) fn load_for_change<'n>(
     names: impl IntoIterator<Item = &'n [u8]>,
 ) -> CommandResult {
     let loader = &mut cx.blocking_node_loader();
-    let mut found = names.into_iter().filter_map(|name| as_series(cx.ks.peek_shared(&Key::new(name))));
+    let mut found =
+        names.into_iter().filter_map(|name| as_series(cx.ks.peek_shared(&Key::new(name))));
     Ok(found.try_for_each(|series| series.load_for_retention(loader))?)
 }
 

@@ -42,7 +42,8 @@ impl Matches {
         for (name, labels) in found {
             let (key, index, mut samples) = (Key::new(&name), matches.rows.len(), Vec::new());
             if request.kind != Kind::QueryIndex {
-                let latest = if request.has_latest { links::latest(ks, &key, loader)? } else { None };
+                let latest =
+                    if request.has_latest { links::latest(ks, &key, loader)? } else { None };
                 let found = ks.read_entry(&key).expect("the search returns only visible keys");
                 match (found.obj().and_then(Series::of), &request.query) {
                     (None, _) => matches.stubs.extend(found.copy_of_stub().map(|it| (index, it))),

@@ -331,7 +331,8 @@ impl LargeValue {
         self.flush_cold_nodes(&mut writer);
         let mut chunk = Chunk { db: self.db, keys: 1, ..Chunk::default() };
         if writer.has_cold_nodes() {
-            chunk.incomplete = Some(Box::new(std::mem::replace(&mut *writer, PartWriter::for_key(b""))));
+            chunk.incomplete =
+                Some(Box::new(std::mem::replace(&mut *writer, PartWriter::for_key(b""))));
         } else {
             chunk.bytes = writer.finish();
         }
@@ -355,7 +356,9 @@ impl SnapshotSink for LargeValue {
             return;
         }
         let mut writer = self.writer.lock();
-        if let SnapshotPart::ColdNode(node) = part && !writer.has_payload() {
+        if let SnapshotPart::ColdNode(node) = part
+            && !writer.has_payload()
+        {
             if self.cold.lock().push(node) {
                 self.flush_cold_nodes(&mut writer);
             }

@@ -1,8 +1,8 @@
 //! `SORT` with patterns, whose keys are known only while it runs.
 
 use super::{
-    call, fill, growth, info, pipeline, read, run_all, set_faults, start_demoting_all, start_limited,
-    value,
+    call, fill, growth, info, pipeline, read, run_all, set_faults, start_demoting_all,
+    start_limited, value,
 };
 use crate::support::{Server, wait_until};
 

@@ -11,11 +11,9 @@ use rand::{Rng, SeedableRng};
 use tsubame_base::sys::unix_ms;
 
 use super::restart::{AOF, starts_from_checkpoint, stop};
-use super::{
-    OPTIONS, call, growth, info, read, run_all, send_all, set_faults, wait_for_info,
-};
-use crate::backup::seaweedfs::SeaweedFs;
+use super::{OPTIONS, call, growth, info, read, run_all, send_all, set_faults, wait_for_info};
 use crate::backup::Storage;
+use crate::backup::seaweedfs::SeaweedFs;
 use crate::cluster::{form_cluster, node_text};
 use crate::replication::{replicaof, wait_for};
 use crate::slot_migration::{self, SLOT, await_state, ok};
@@ -102,7 +100,8 @@ fn chunks_move_by_age_and_one_range_reads_all_three_tiers() {
     };
     wait_until("the stored chunks are freed", || memory(server) < memory(plain) * 6 / 10);
     let fields = ["tiered_archive_reads", "tiered_reads", "tiered_blocking_reads"];
-    let without_reads = ["TS.GET s", "TS.REVRANGE s - + COUNT 5", "TS.RANGE s - + AGGREGATION count 9999999999999"];
+    let without_reads =
+        ["TS.GET s", "TS.REVRANGE s - + COUNT 5", "TS.RANGE s - + AGGREGATION count 9999999999999"];
     assert_eq!(growth(server, fields, || assert_same(server, plain, &without_reads)), [0; 3]);
     let [archive, device, blocking] =
         growth(server, fields, || assert_same(server, plain, &["TS.RANGE s - +"]));
@@ -119,11 +118,16 @@ fn random_commands_on_stored_chunks_match_a_server_without_tiers() {
     let seed = rand::random();
     println!("seed {seed}");
     let (rng, storage) = (&mut StdRng::seed_from_u64(seed), Storage::directory());
-    let (server, plain) = (&start(&storage, &["--tiered-storage-demote-all", "yes"]), &start_plain());
+    let (server, plain) =
+        (&start(&storage, &["--tiered-storage-demote-all", "yes"]), &start_plain());
     for (name, aggregation) in [("twa", "twa 7"), ("var", "var.p 300"), ("max", "max 3")] {
         append(&[server, plain], "s", 0..0);
         let create = format!("TS.CREATE {name} CHUNK_SIZE 48 RETENTION 1500");
-        assert_same(server, plain, &[&create, &format!("TS.CREATERULE s {name} AGGREGATION {aggregation}")]);
+        assert_same(
+            server,
+            plain,
+            &[&create, &format!("TS.CREATERULE s {name} AGGREGATION {aggregation}")],
+        );
     }
     append(&[server, plain], "alone", 0..1000);
     append(&[server, plain], "s", 0..1000);
@@ -139,8 +143,13 @@ fn random_commands_on_stored_chunks_match_a_server_without_tiers() {
             6 => format!("TS.REVRANGE {key} - {a} COUNT 200"),
             7 => "TS.RANGE var - + LATEST".to_owned(),
             8 => "TS.MRANGE - + AGGREGATION max 100 FILTER a=b".to_owned(),
-            9 => "EVAL 0 | redis.call('RENAME', 'max', 'x') return redis.call('RENAME', 'x', 'max')".to_owned(),
-            10 => format!("EVAL 0 | return redis.call('TS.INFO', '{key}')[2] + redis.call('TS.DEL', 'alone', {a}, {a})"),
+            9 => {
+                "EVAL 0 | redis.call('RENAME', 'max', 'x') return redis.call('RENAME', 'x', 'max')"
+                    .to_owned()
+            }
+            10 => format!(
+                "EVAL 0 | return redis.call('TS.INFO', '{key}')[2] + redis.call('TS.DEL', 'alone', {a}, {a})"
+            ),
             _ => format!("TS.INCRBY {key} 1 TIMESTAMP {}", 1000 + 3 * step),
         };
         assert_same(server, plain, &[&line]);
@@ -163,7 +172,13 @@ fn damaged_archive_gives_errors_and_a_restart_repairs_it() {
         call(&mut server.client(), "MEMORY USAGE s")[1..].parse::<u64>().is_ok_and(|it| it < 2000)
     });
     let client = &mut server.client();
-    for line in ["TS.RANGE s - +", "TS.MRANGE - + FILTER a=b", "TS.MADD s 900 1 s 5 1", "TS.DEL s 5 9", "DUMP s"] {
+    for line in [
+        "TS.RANGE s - +",
+        "TS.MRANGE - + FILTER a=b",
+        "TS.MADD s 900 1 s 5 1",
+        "TS.DEL s 5 9",
+        "DUMP s",
+    ] {
         let reply = call(client, line);
         assert!(reply.starts_with("-IOERR") && reply.contains("checksum"), "{line}: {reply:.200}");
     }
@@ -179,16 +194,25 @@ fn damaged_archive_gives_errors_and_a_restart_repairs_it() {
 #[test]
 fn checkpoint_keeps_the_segments_and_a_crash_leaves_none_behind() {
     let storage = Storage::directory();
-    let (options, mut server, plain) = (options(&storage, AOF), start(&storage, AOF), &start_plain());
+    let (options, mut server, plain) =
+        (options(&storage, AOF), start(&storage, AOF), &start_plain());
     append_archived(&[&server, plain], "s", 8);
     let recent = unix_ms() - 2 * HOUR_MS;
     append(&[&server, plain], "s", recent..recent + 300);
-    assert_same(&server, plain, &["COPY s copy", "TS.CREATE sums", "TS.CREATERULE s sums AGGREGATION sum 9"]);
+    assert_same(
+        &server,
+        plain,
+        &["COPY s copy", "TS.CREATE sums", "TS.CREATERULE s sums AGGREGATION sum 9"],
+    );
     append(&[&server, plain], "s", recent + 300..recent + 305);
     let uploaded = segments(&storage);
     stop(&mut server, "SHUTDOWN");
     assert!(starts_from_checkpoint(&mut server, &options));
-    assert_same(&server, plain, &["DEBUG DIGEST", "TS.MRANGE - + FILTER a=b", "TS.GET sums LATEST"]);
+    assert_same(
+        &server,
+        plain,
+        &["DEBUG DIGEST", "TS.MRANGE - + FILTER a=b", "TS.GET sums LATEST"],
+    );
     assert_eq!(segments(&storage), uploaded);
 
     server.kill();

@@ -175,7 +175,8 @@ impl LongValueQueue {
         let Some(mut entry) = dbs.and_then(|dbs| dbs.get_mut(value.db).find_to_move(&key)) else {
             return;
         };
-        let is_long = if scan.is_by_age { moves_by_age(&entry) } else { moves_by_nodes(&entry, scan.tier) };
+        let is_long =
+            if scan.is_by_age { moves_by_age(&entry) } else { moves_by_nodes(&entry, scan.tier) };
         let nodes = movable_nodes(&mut entry).filter(|_| is_long);
         let next = if let Some(nodes) = nodes {
             scan.visit_nodes(&value, nodes)

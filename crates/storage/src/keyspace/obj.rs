@@ -173,7 +173,9 @@ impl Obj {
         match self {
             Self::List(list) => digest_list(list, digest),
             Self::Stream(stream) => digest_stream(stream, digest),
-            Self::Extension(value) if value.tiered_nodes().is_some() => value.digest_with_cold_nodes(digest),
+            Self::Extension(value) if value.tiered_nodes().is_some() => {
+                value.digest_with_cold_nodes(digest)
+            }
             _ => {
                 self.digest(digest, expiry_cutoff_ms);
                 Ok(())

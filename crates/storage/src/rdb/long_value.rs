@@ -130,7 +130,8 @@ pub(crate) fn decode_references(
                 Some(tier.nodes.adopt(location, blocks).ok_or(INVALID)?)
             }
             IN_ARCHIVE => {
-                let words = [reader.length()?, reader.length()?, reader.length()?, reader.length()?];
+                let words =
+                    [reader.length()?, reader.length()?, reader.length()?, reader.length()?];
                 Some(NodeHandle::archived(tier.archive.adopt(words).ok_or(INVALID)?))
             }
             _ => return Err(INVALID),

@@ -178,7 +178,8 @@ impl Tier {
                 records.push((Arc::downgrade(handle), offset..bytes.len()));
             }
         }
-        let segment = self.archive.add_segment(&mut self.archive.segments.lock(), id, bytes.len() as u32);
+        let segment =
+            self.archive.add_segment(&mut self.archive.segments.lock(), id, bytes.len() as u32);
         let pending_bytes = queued_bytes as u64;
         Upload { bytes: bytes.into(), segment, records, pending_bytes, _temporary: temporary }
     }
@@ -287,7 +288,12 @@ impl Archive {
     }
 
     /// Reads and verifies records. Adjacent ones share a request.
-    pub(super) fn read(&self, extents: &[(usize, Extent)], mode: ReadMode, on_read: &mut OnRead<'_>) {
+    pub(super) fn read(
+        &self,
+        extents: &[(usize, Extent)],
+        mode: ReadMode,
+        on_read: &mut OnRead<'_>,
+    ) {
         let Some(store) = self.store.get().filter(|_| !extents.is_empty()) else { return };
         let mut extents: Vec<_> = extents.iter().map(|(index, extent)| (*index, extent)).collect();
         extents.sort_unstable_by_key(|(_, extent)| (extent.segment.id, extent.offset));
@@ -304,14 +310,16 @@ impl Archive {
             for (index, extent) in *run {
                 let start = (extent.offset - run[0].1.offset) as usize;
                 let bytes = bytes.as_ref().map_err(Clone::clone);
-                let record = bytes.and_then(|it| extent.verify(it.get(start..).unwrap_or_default()));
+                let record =
+                    bytes.and_then(|it| extent.verify(it.get(start..).unwrap_or_default()));
                 on_read(*index, record.map_err(|error| self.report(extent, &error)));
             }
         }
     }
 
     fn report(&self, extent: &Extent, error: &SegmentError) -> Box<str> {
-        let (count, SegmentError { cause, is_damage }) = (self.stats.read_errors.increment(), error);
+        let (count, SegmentError { cause, is_damage }) =
+            (self.stats.read_errors.increment(), error);
         self.stats.damage_errors.add(u64::from(*is_damage));
         if count.is_power_of_two() {
             let id = extent.segment.id;

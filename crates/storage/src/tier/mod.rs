@@ -20,7 +20,9 @@ use tsubame_config::Config;
 use tsubame_types::list::NodeLimit;
 use tsubame_types::node_tiering::NodeError;
 
-pub use self::archive::{AgeLimits, Archive, SegmentError, SegmentId, SegmentRead, SegmentStore, Upload};
+pub use self::archive::{
+    AgeLimits, Archive, SegmentError, SegmentId, SegmentRead, SegmentStore, Upload,
+};
 pub use self::fetches::Fetches;
 pub(crate) use self::nodes::Place;
 pub use self::nodes::{NodeHandle, NodeIndex};

@@ -25,7 +25,10 @@ pub struct NodeHandle(Mutex<HandleState>);
 enum HandleState {
     Writing,
     /// On the device. `is_queued` means that it waits for its upload to the archive.
-    Written { location: Location, is_queued: bool },
+    Written {
+        location: Location,
+        is_queued: bool,
+    },
     Archived(Extent),
     Failed,
 }

@@ -219,7 +219,10 @@ fn aggregation(
 }
 
 fn run(series: &Series, query: &Query) -> Vec<Sample> {
-    series.view(None).run(query, &mut { EMPTY_BUCKETS_MAX }, &mut loader()).expect("the query is small")
+    series
+        .view(None)
+        .run(query, &mut { EMPTY_BUCKETS_MAX }, &mut loader())
+        .expect("the query is small")
 }
 
 fn all(series: &Series) -> Vec<Sample> {
@@ -432,7 +435,10 @@ fn empty_buckets_are_limited_unless_count_limits_them() {
     for (aggregator, is_reverse) in [(Aggregator::Sum, false), (Aggregator::Twa, true)] {
         let aggregation = aggregation(aggregator, Buckets { duration: 1, alignment: 0 }, true);
         let whole = Query { is_reverse, ..query(0..=TIMESTAMP_MAX, aggregation) };
-        assert_eq!(series.view(None).run(&whole, &mut { EMPTY_BUCKETS_MAX }, &mut loader()), Err(QueryError::TooManyBuckets));
+        assert_eq!(
+            series.view(None).run(&whole, &mut { EMPTY_BUCKETS_MAX }, &mut loader()),
+            Err(QueryError::TooManyBuckets)
+        );
         assert_eq!(run(&series, &Query { count: 3, ..whole }).len(), 3);
     }
 }

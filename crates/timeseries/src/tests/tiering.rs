@@ -148,7 +148,11 @@ fn appends_and_summaries_read_no_chunk() {
     assert_eq!(series.load_for_add(5, false, loader).err(), Some(NodeError::WouldBlock));
     let whole = Buckets { duration: 10_000, alignment: 0 };
     let mut run = |aggregator| {
-        series.view(None).run(&query(0..=5000, aggregation(aggregator, whole, false)), &mut 0, loader)
+        series.view(None).run(
+            &query(0..=5000, aggregation(aggregator, whole, false)),
+            &mut 0,
+            loader,
+        )
     };
     assert_eq!(run(Aggregator::Count), Ok(vec![Sample { timestamp: 0, value: 1500.0 }]));
     assert_eq!(run(Aggregator::VarP), Err(QueryError::Chunk(NodeError::WouldBlock)));

@@ -112,11 +112,7 @@ impl<N: NodeCodec, M> StoredNode<N, M> {
     }
 
     /// Passes the node to `visit`, as a [`SnapshotPart::ColdNode`] if it is cold.
-    pub fn visit_part(
-        &self,
-        position: NodePosition,
-        visit: &mut dyn FnMut(SnapshotPart<'_>),
-    ) {
+    pub fn visit_part(&self, position: NodePosition, visit: &mut dyn FnMut(SnapshotPart<'_>)) {
         if let Some(node) = self.peek() {
             return node.visit_part(position, visit);
         }
