@@ -4,7 +4,8 @@
 //! know which thread, connection or script called it, or which latches are held. `dispatch` derives
 //! the locking from the [`CommandSpec`].
 
-pub mod bitmap;
+pub mod array;
+mod bitmap;
 pub mod cluster;
 pub mod connection;
 pub mod cost;

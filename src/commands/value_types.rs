@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 
 use tsubame_storage::keyspace::value::{self, TypeDescriptor};
 
-use super::{Acl, CommandSpec, hash, json, list, set, sorted_set, stream, string, time_series};
+use super::{Acl, CommandSpec, array, hash, json, list, set, sorted_set, stream, string, time_series};
 
 /// The types of the server, one per line. The commands of the built-in types are command groups,
 /// and their categories are those of Valkey. Both exist independently of this list.
@@ -16,6 +16,7 @@ static TYPES: &[ValueType] = &[
     ValueType::new(&value::ZSET, sorted_set::COMMANDS, "sortedset", Acl::SORTEDSET),
     ValueType::new(&value::HASH, hash::COMMANDS, "hash", Acl::HASH),
     ValueType::new(&value::STREAM, stream::COMMANDS, "stream", Acl::STREAM),
+    ValueType::new(&array::TYPE, array::COMMANDS, "array", array::ACL),
     ValueType::new(&json::TYPE, json::COMMANDS, "json", json::ACL).replacing(&json::MODULE),
     ValueType::new(&time_series::TYPE, time_series::COMMANDS, "timeseries", time_series::ACL)
         .replacing(&time_series::MODULE),
@@ -87,7 +88,7 @@ pub fn all() -> impl Iterator<Item = &'static ValueType> {
 
 /// Returns the types that add commands and an ACL category to those that Valkey has.
 pub fn extensions() -> impl Iterator<Item = &'static ValueType> {
-    all().filter(|kind| kind.descriptor.module_id().is_some())
+    all().filter(|kind| kind.descriptor.is_extension())
 }
 
 /// Returns the modules that the registered types replace, each one once.

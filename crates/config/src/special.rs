@@ -340,6 +340,8 @@ impl KeyspaceEventClasses {
     pub const MODULE: u32 = 1 << 13;
     /// `n`: a key is created; not part of `A`
     pub const NEW: u32 = 1 << 14;
+    /// `a`
+    pub const ARRAY: u32 = 1 << 24;
     /// `A`
     pub const ALL: u32 = Self::GENERIC
         | Self::STRING
@@ -350,10 +352,11 @@ impl KeyspaceEventClasses {
         | Self::EXPIRED
         | Self::EVICTED
         | Self::STREAM
-        | Self::MODULE;
+        | Self::MODULE
+        | Self::ARRAY;
 
     /// The classes of Redis 8.8 that are accepted but never published.
-    const UNSUPPORTED: u32 = 0x7f << 24;
+    const UNSUPPORTED: u32 = 0x3f << 25;
 
     /// In the order used by `CONFIG GET`. The letters from `K` on are shown in addition to `A`.
     const LETTERS: [(u8, u32); 21] = [
@@ -367,11 +370,11 @@ impl KeyspaceEventClasses {
         (b'e', Self::EVICTED),
         (b't', Self::STREAM),
         (b'd', Self::MODULE),
+        (b'a', Self::ARRAY),
         (b'n', Self::NEW),
         (b'K', Self::KEYSPACE),
         (b'E', Self::KEYEVENT),
         (b'm', Self::KEY_MISS),
-        (b'a', 1 << 24),
         (b'o', 1 << 25),
         (b'c', 1 << 26),
         (b'S', 1 << 27),

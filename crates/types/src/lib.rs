@@ -20,6 +20,7 @@ pub mod node_tiering;
 mod quicklist;
 pub mod set;
 pub mod snapshot;
+pub mod sparse_array;
 pub mod stream;
 pub mod table;
 mod thin;

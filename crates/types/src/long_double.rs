@@ -91,10 +91,7 @@ impl LongDouble {
         if self.is_infinite() {
             return format!("{sign}inf");
         }
-        // The magnitude is `fraction` × 2^`exponent`. The stored exponent has 15 bits and a bias.
-        let bits = self.0.to_bits();
-        let fraction = bits as u64;
-        let exponent = ((bits >> 64) as i32 & 0x7FFF).max(1) - 16383 - 63;
+        let (fraction, exponent) = self.parts();
         let text = if exponent >= 0 {
             format!("{sign}{}", BigUint::from(fraction) << exponent)
         } else {
@@ -105,6 +102,45 @@ impl LongDouble {
             text.trim_end_matches('0').trim_end_matches('.').to_owned()
         };
         if text == "-0" { "0".to_owned() } else { text }
+    }
+
+    /// Formats the number with 17 significant digits, like `%.17Lg` in C.
+    pub fn to_general_text(self) -> String {
+        let sign = if self.0.is_negative() { "-" } else { "" };
+        if self.is_infinite() || self.0.is_zero() {
+            return format!("{sign}{}", if self.0.is_zero() { "0" } else { "inf" });
+        }
+        let (fraction, exponent) = self.parts();
+        let factor = BigUint::from(if exponent < 0 { 5u8 } else { 2 }).pow(exponent.unsigned_abs());
+        let exact = (factor * fraction).to_string();
+        let (kept, rest) = exact.split_at(exact.len().min(DECIMALS as usize));
+        let (mut digits, rest): (u64, _) = (kept.parse().expect("17 digits"), rest.trim_end_matches('0'));
+        digits += u64::from(rest > "5" || rest == "5" && digits % 2 == 1);
+        let digits = digits.to_string();
+        // The power of ten of the first digit. Rounding can have added a digit.
+        let power = (exact.len() + digits.len() - kept.len()) as i32 + exponent.min(0) - 1;
+        let with_point = |digits: &str, at: usize| {
+            let text = format!("{sign}{}.{}", &digits[..at], &digits[at..]);
+            text.trim_end_matches('0').trim_end_matches('.').to_owned()
+        };
+        match power {
+            -4..0 => with_point(&("0".repeat(power.unsigned_abs() as usize) + &digits), 1),
+            0..17 => with_point(&digits, power as usize + 1),
+            _ => format!("{}e{power:+03}", with_point(&digits, 1)),
+        }
+    }
+
+    /// Rounds toward zero. Returns `None` if the number is outside the range of an `i64`.
+    pub fn truncate(self) -> Option<i64> {
+        let [min, max] = [i64::MIN, i64::MAX].map(Self::from_int);
+        (min.0 <= self.0 && self.0 <= max.0).then(|| self.0.to_i128(64).value as i64)
+    }
+
+    /// Returns the magnitude of a finite number as `fraction` × 2^`exponent`.
+    fn parts(self) -> (u64, i32) {
+        // The stored exponent has 15 bits and a bias.
+        let bits = self.0.to_bits();
+        (bits as u64, ((bits >> 64) as i32 & 0x7FFF).max(1) - 16383 - 63)
     }
 }
 

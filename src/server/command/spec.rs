@@ -15,6 +15,7 @@ use super::table::KeyPositions;
 /// The group of a command in COMMAND DOCS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Group {
+    Array,
     Bitmap,
     Cluster,
     Connection,
@@ -39,6 +40,7 @@ pub enum Group {
 impl Group {
     pub fn name(self) -> &'static str {
         match self {
+            Self::Array => "array",
             Self::Bitmap => "bitmap",
             Self::Cluster => "cluster",
             Self::Connection => "connection",

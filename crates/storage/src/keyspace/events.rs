@@ -26,6 +26,7 @@ impl NotifyClass {
     pub const KEY_MISS: Self = Self(1 << 11);
     pub const MODULE: Self = Self(1 << 13);
     pub const NEW: Self = Self(1 << 14);
+    pub const ARRAY: Self = Self(1 << 24);
 }
 
 /// An event that is queued under the latches and published on commit.

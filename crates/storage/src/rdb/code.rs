@@ -140,9 +140,11 @@ pub(super) enum RdbType {
     Stream4 = 26,
     /// The stream format of Redis 8.8.
     Stream5 = REDIS | 27,
+    /// An array of Redis 8.8. Valkey does not use this code, so both dialects accept it.
+    Array = 28,
 }
 
-const TYPES: [RdbType; 28] = [
+const TYPES: [RdbType; 29] = [
     RdbType::String,
     RdbType::List,
     RdbType::Set,
@@ -171,14 +173,15 @@ const TYPES: [RdbType; 28] = [
     RdbType::HashListpackTtls,
     RdbType::Stream4,
     RdbType::Stream5,
+    RdbType::Array,
 ];
 
-static REDIS_TYPES: [Option<RdbType>; 28] = build_type_table(VALKEY);
-static VALKEY_TYPES: [Option<RdbType>; 28] = build_type_table(REDIS);
+static REDIS_TYPES: [Option<RdbType>; 29] = build_type_table(VALKEY);
+static VALKEY_TYPES: [Option<RdbType>; 29] = build_type_table(REDIS);
 
 /// Builds a table of types by code, without the types flagged with `excluded_dialect`.
-const fn build_type_table(excluded_dialect: u16) -> [Option<RdbType>; 28] {
-    let (mut table, mut index) = ([None; 28], 0);
+const fn build_type_table(excluded_dialect: u16) -> [Option<RdbType>; 29] {
+    let (mut table, mut index) = ([None; 29], 0);
     while index < TYPES.len() {
         let rdb_type = TYPES[index];
         if rdb_type as u16 & excluded_dialect == 0 {
@@ -244,6 +247,7 @@ impl RdbType {
             Self::Stream1 | Self::Stream2 | Self::Stream3 | Self::Stream4 | Self::Stream5 => {
                 "stream"
             }
+            Self::Array => "array",
             Self::ModulePreGa | Self::Module => "module",
         }
     }

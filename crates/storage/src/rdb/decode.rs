@@ -108,6 +108,7 @@ pub(super) fn decode_entry(
         | RdbType::Stream4
         | RdbType::Stream5 => Obj::Stream(Box::new(stream::decode(kind, reader)?)),
         RdbType::Module => Obj::Extension(module::decode(reader)?),
+        RdbType::Array => Obj::Extension(module::decode_array(reader)?),
         RdbType::ModulePreGa => return Err(RdbError::Module(module_name(reader.length()?))),
     };
     Ok(finish_object(key, obj, expires_at_ms))

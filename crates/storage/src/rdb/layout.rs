@@ -18,9 +18,13 @@ pub(super) enum Part {
     Repeated(&'static [Part]),
     /// Module data: a sequence of type-tagged items, terminated by a zero.
     ModuleItems,
+    /// The count and the cursor of an array, followed by that many elements.
+    Array,
+    /// The index, the tag and the contents of an element of an array.
+    ArrayElement,
 }
 
-use Part::{Bytes, Length, ModuleItems, Repeated, ScoreText, String};
+use Part::{Array, ArrayElement, Bytes, Length, ModuleItems, Repeated, ScoreText, String};
 
 /// The layout of a stream: nodes, length and last ID. Version 2 adds the first ID, the maximum
 /// deleted ID and the number of entries added. The groups follow, and from version 4 on the
@@ -100,6 +104,7 @@ pub(super) fn value_layout(kind: RdbType) -> Option<&'static [Part]> {
         RdbType::Stream4 => STREAM_4,
         RdbType::Stream5 => STREAM_5,
         RdbType::Module => &[Length, ModuleItems],
+        RdbType::Array => &[Array],
         RdbType::ModulePreGa => return None,
     })
 }
@@ -169,6 +174,16 @@ impl Scanner {
                     let left = ahead.length()?;
                     inner = (left > 0).then_some(Frame { parts, next: 0, remaining: left });
                 }
+                Array => {
+                    let (remaining, has_cursor) = (ahead.length()?, ahead.length()? != 0);
+                    has_cursor.then(|| ahead.length()).transpose()?;
+                    inner = (remaining > 0).then_some(Frame { parts: &[ArrayElement], next: 0, remaining });
+                }
+                ArrayElement => match (ahead.length()?, ahead.length()?) {
+                    (_, 0 | 3) => _ = ahead.encoded_string()?,
+                    (_, 1 | 2) => _ = ahead.take(8)?,
+                    _ => return Err(ReadError::Malformed("invalid element of an array")),
+                },
                 ModuleItems => is_done = read_item(&mut ahead)?.is_none(),
             }
             *reader = ahead;

@@ -4,6 +4,8 @@
 //! value = module type ID as a length, item …, 00
 //! item  = 02 length | 03 f32 | 04 f64 | 05 string         floats are little-endian
 //! ```
+//!
+//! An array has its own RDB type. Its value is only the items, without their tags.
 
 use std::borrow::Cow;
 
@@ -16,12 +18,13 @@ use super::error::RdbError;
 use super::payload::append_footer;
 use super::reader::{ReadError, Reader};
 use crate::keyspace::value::{
-    CorruptValue, Extension, ItemReader, ModuleItem, find_module_type, module_name,
+    CorruptValue, Extension, ItemReader, ModuleItem, find_array_type, find_module_type, module_name,
 };
 
 /// Builds the DUMP payload of an extension value item by item, for a `RESTORE` command.
 #[derive(Debug)]
 pub struct ModulePayload {
+    kind: RdbType,
     bytes: Vec<u8>,
     /// The nodes whose items are missing, each with the offset at which they belong.
     cold_nodes: Vec<(usize, ColdNode)>,
@@ -35,13 +38,14 @@ impl ModulePayload {
 
     /// Starts a payload for the type of `value`. No item is written yet.
     pub fn start(value: &dyn Extension) -> Self {
-        let mut out = vec![RdbType::Module.code()];
+        let kind = extension_type(value);
+        let mut out = vec![kind.code()];
         write_module_id(&mut out, value);
-        Self { bytes: out, cold_nodes: Vec::new() }
+        Self { kind, bytes: out, cold_nodes: Vec::new() }
     }
 
     pub fn write(&mut self, item: ModuleItem<'_>) {
-        Self::ENCODER.module_item(&mut self.bytes, item);
+        Self::ENCODER.module_item(&mut self.bytes, self.kind, item);
     }
 
     /// Leaves a gap, which [`ModulePayload::read_cold_nodes`] fills.
@@ -78,7 +82,7 @@ impl ModulePayload {
 
     pub fn finish(mut self) -> Vec<u8> {
         assert!(!self.has_cold_nodes(), "the payload is incomplete");
-        self.bytes.push(item::END);
+        write_tag(&mut self.bytes, self.kind, item::END);
         append_footer(&mut self.bytes, Self::ENCODER.format);
         self.bytes
     }
@@ -86,32 +90,33 @@ impl ModulePayload {
 
 impl Encoder {
     pub(super) fn extension(&self, out: &mut Vec<u8>, value: &dyn Extension) -> RdbType {
+        let kind = extension_type(value);
         write_module_id(out, value);
-        value.save(&mut |item| self.module_item(out, item));
-        out.push(item::END);
-        RdbType::Module
+        value.save(&mut |item| self.module_item(out, kind, item));
+        write_tag(out, kind, item::END);
+        kind
     }
 
-    pub(super) fn module_item(&self, out: &mut Vec<u8>, item: ModuleItem<'_>) {
+    pub(super) fn module_item(&self, out: &mut Vec<u8>, kind: RdbType, item: ModuleItem<'_>) {
         match item {
             ModuleItem::Unsigned(number) => {
-                out.push(item::UNSIGNED);
+                write_tag(out, kind, item::UNSIGNED);
                 write_length(out, number);
             }
             ModuleItem::Float(number) => {
-                out.push(item::FLOAT);
+                write_tag(out, kind, item::FLOAT);
                 out.extend_from_slice(&number.to_le_bytes());
             }
             ModuleItem::Double(number) => {
-                out.push(item::DOUBLE);
+                write_tag(out, kind, item::DOUBLE);
                 out.extend_from_slice(&number.to_le_bytes());
             }
             ModuleItem::Bytes(bytes) => {
-                out.push(item::STRING);
+                write_tag(out, kind, item::STRING);
                 self.string(out, bytes);
             }
             ModuleItem::BytesHeader(len) => {
-                out.push(item::STRING);
+                write_tag(out, kind, item::STRING);
                 write_length(out, len);
             }
             ModuleItem::BytesChunk(bytes) => out.extend_from_slice(bytes),
@@ -119,8 +124,19 @@ impl Encoder {
     }
 }
 
+pub(super) fn extension_type(value: &dyn Extension) -> RdbType {
+    if value.descriptor().module_id().is_some() { RdbType::Module } else { RdbType::Array }
+}
+
+/// Writes nothing for an array.
 pub(super) fn write_module_id(out: &mut Vec<u8>, value: &dyn Extension) {
-    write_length(out, value.descriptor().module_id().expect("an extension type has a module ID"));
+    value.descriptor().module_id().into_iter().for_each(|id| write_length(out, id));
+}
+
+fn write_tag(out: &mut Vec<u8>, kind: RdbType, tag: u8) {
+    if kind == RdbType::Module {
+        out.push(tag);
+    }
 }
 
 /// Decodes a value of a registered type. The decoder of the type must consume every item.
@@ -128,16 +144,22 @@ pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Box<dyn Extension>, RdbE
     let id = reader.length()?;
     let (_, load, version) =
         find_module_type(id).ok_or_else(|| RdbError::Module(module_name(id)))?;
-    let mut items = Items(reader);
+    let mut items = Items(reader, RdbType::Module);
     let value = load(&mut items, version).and_then(|value| items.tag(item::END).map(|()| value));
     value.map_err(|CorruptValue(reason)| RdbError::Malformed(reason))
 }
 
-struct Items<'r, 'a>(&'r mut Reader<'a>);
+pub(super) fn decode_array(reader: &mut Reader<'_>) -> Result<Box<dyn Extension>, RdbError> {
+    let load = find_array_type().ok_or(RdbError::UnknownType(RdbType::Array.code()))?;
+    load(&mut Items(reader, RdbType::Array), 0).map_err(|CorruptValue(it)| RdbError::Malformed(it))
+}
+
+/// The items of a value of this RDB type.
+struct Items<'r, 'a>(&'r mut Reader<'a>, RdbType);
 
 impl Items<'_, '_> {
     fn tag(&mut self, expected: u8) -> Result<(), CorruptValue> {
-        let is_expected = self.0.length()? == u64::from(expected);
+        let is_expected = self.1 == RdbType::Array || self.0.length()? == u64::from(expected);
         if is_expected { Ok(()) } else { Err(CorruptValue("unexpected item in a module value")) }
     }
 }

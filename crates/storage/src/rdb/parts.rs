@@ -7,7 +7,7 @@ use tsubame_types::snapshot::SnapshotPart;
 
 use super::code::{RdbType, item};
 use super::encoder::{Encoder, REDIS_FIELD_EXPIRY_MAX, Unsupported, write_length};
-use super::module::write_module_id;
+use super::module::{extension_type, write_module_id};
 use crate::keyspace::value::ModuleItem;
 use crate::keyspace::{Entry, Obj, Usage};
 
@@ -39,7 +39,7 @@ impl PartEncoder {
             Some(Obj::Zset(_)) => RdbType::Zset,
             Some(Obj::Hash(hash)) => encoder.hash_type(hash)?,
             Some(Obj::Stream(stream)) => encoder.stream_type(stream),
-            Some(Obj::Extension(_)) => RdbType::Module,
+            Some(Obj::Extension(value)) => extension_type(&**value),
         };
         encoder.key_metadata(out, entry, usage);
         out.push(kind.code());
@@ -83,9 +83,9 @@ impl PartEncoder {
             SnapshotPart::ColdNode(_) => unreachable!("the sink reads a cold node first"),
             SnapshotPart::Stream(part) => self.encoder.stream_part(out, self.kind, part),
             SnapshotPart::Module(item @ ModuleItem::Bytes(bytes)) => {
-                encoder(bytes.len()).module_item(out, item);
+                encoder(bytes.len()).module_item(out, self.kind, item);
             }
-            SnapshotPart::Module(item) => self.encoder.module_item(out, item),
+            SnapshotPart::Module(item) => self.encoder.module_item(out, self.kind, item),
         }
     }
 

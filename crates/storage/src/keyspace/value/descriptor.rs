@@ -30,8 +30,16 @@ pub struct TypeDescriptor {
     pub(super) digest_tag: u32,
     /// Whether values can have [labels](Extension::labels), which the keyspace then indexes.
     pub(in crate::keyspace) has_labels: bool,
-    /// The module type ID and the decoder of an extension type.
-    module: Option<(u64, LoadFn)>,
+    /// The form in RDB and the decoder of an extension type.
+    extension: Option<(RdbForm, LoadFn)>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum RdbForm {
+    /// The format of Redis modules, with this module type ID.
+    Module(u64),
+    /// The RDB type of Redis arrays. Its items have no tags.
+    Array,
 }
 
 impl TypeDescriptor {
@@ -40,7 +48,7 @@ impl TypeDescriptor {
         event_class: NotifyClass,
         digest_tag: u32,
     ) -> Self {
-        Self { name, event_class, digest_tag, has_labels: false, module: None }
+        Self { name, event_class, digest_tag, has_labels: false, extension: None }
     }
 
     /// Describes an extension type whose values are saved with encoding `version`.
@@ -54,8 +62,14 @@ impl TypeDescriptor {
         event_class: NotifyClass,
         load: LoadFn,
     ) -> Self {
-        let module = Some((module_id(name, version), load));
-        Self { name, event_class, digest_tag: MODULE_DIGEST_TAG, has_labels: false, module }
+        let extension = Some((RdbForm::Module(module_id(name, version)), load));
+        Self { name, event_class, digest_tag: MODULE_DIGEST_TAG, has_labels: false, extension }
+    }
+
+    /// Describes the array type of Redis 8.8, an extension type with its own RDB type code.
+    pub const fn array(event_class: NotifyClass, load: LoadFn) -> Self {
+        let (name, extension) = ("array", Some((RdbForm::Array, load)));
+        Self { name, event_class, digest_tag: MODULE_DIGEST_TAG, has_labels: false, extension }
     }
 
     /// Makes the keyspace index the [labels](Extension::labels) of the type's values.
@@ -64,9 +78,13 @@ impl TypeDescriptor {
         self
     }
 
-    /// Returns the ID that precedes a value in RDB, or `None` for a built-in type.
+    pub fn is_extension(&self) -> bool {
+        self.extension.is_some()
+    }
+
+    /// Returns the ID that precedes a value in RDB, if it has the format of Redis modules.
     pub fn module_id(&self) -> Option<u64> {
-        self.module.map(|(id, _)| id)
+        if let Some((RdbForm::Module(id), _)) = self.extension { Some(id) } else { None }
     }
 }
 
@@ -92,10 +110,16 @@ pub fn extension_types() -> &'static [&'static TypeDescriptor] {
 /// the encoding version of the value. A version newer than the type's own cannot be decoded.
 pub(crate) fn find_module_type(id: u64) -> Option<(&'static TypeDescriptor, LoadFn, u16)> {
     extension_types().iter().find_map(|descriptor| {
-        let (own_id, load) = descriptor.module?;
+        let (own_id, (_, load)) = (descriptor.module_id()?, descriptor.extension?);
         let is_match = id >> VERSION_BITS == own_id >> VERSION_BITS && id <= own_id;
         is_match.then_some((*descriptor, load, (id % (1 << VERSION_BITS)) as u16))
     })
+}
+
+/// Returns the decoder of the array type, if that is registered.
+pub(crate) fn find_array_type() -> Option<LoadFn> {
+    let mut forms = extension_types().iter().filter_map(|descriptor| descriptor.extension);
+    forms.find(|(form, _)| *form == RdbForm::Array).map(|(_, load)| load)
 }
 
 /// Returns the name in a module type ID.

@@ -35,7 +35,7 @@ impl Digest {
     /// Mixes in the type of a value. Extension types share one tag, so their name follows it.
     pub fn mix_type(&mut self, descriptor: &TypeDescriptor) {
         self.mix(&descriptor.digest_tag.to_be_bytes());
-        if descriptor.module_id().is_some() {
+        if descriptor.is_extension() {
             self.mix(descriptor.name.as_bytes());
         }
     }

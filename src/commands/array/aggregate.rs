@@ -1,0 +1,127 @@
+//! AROP, which combines the elements in a range of an array.
+
+use std::cmp::Ordering;
+use std::ops::ControlFlow;
+
+use tsubame_base::protocol::{Args, parse_i64};
+use tsubame_types::long_double::LongDouble;
+
+use super::value::Array;
+use super::{Bounds, END, KEY, READ, START, read_steps, write_optional};
+use crate::commands::cost::offload_if_expensive;
+use crate::commands::{Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Run};
+
+/// Extended precision is computed in software.
+const STEPS_PER_NUMBER: usize = 20;
+
+static AROP: CommandSpec = CommandSpec {
+    name: "arop",
+    summary: "Combines or counts the elements in a range of an array.",
+    arity: Arity::AtLeast(5),
+    args: &[
+        KEY,
+        START,
+        END,
+        Arg::one_of(
+            "operation",
+            &[
+                Arg::pure_token("sum", "SUM"),
+                Arg::pure_token("min", "MIN"),
+                Arg::pure_token("max", "MAX"),
+                Arg::pure_token("and", "AND"),
+                Arg::pure_token("or", "OR"),
+                Arg::pure_token("xor", "XOR"),
+                Arg::string("value").token("MATCH"),
+                Arg::pure_token("used", "USED"),
+            ],
+        ),
+    ],
+    run: Run::OnShard(arop),
+    ..READ
+};
+
+pub(super) static COMMANDS: &[&CommandSpec] = &[&AROP];
+
+#[derive(Clone, Copy)]
+enum Operation<'a> {
+    Sum,
+    /// The minimum or the maximum: the number that has this order relative to all others.
+    Extreme(Ordering),
+    Bitwise(fn(i64, i64) -> i64),
+    Match(&'a [u8]),
+    Used,
+}
+
+fn arop(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let (Bounds { range, .. }, operation) = (Bounds::parse(args, 2)?, parse_operation(args)?);
+    let array = cx.ks.read::<Array>(&cx.ks.key(args.at(1)))?;
+    let size = array.map(|array| array.elements.size_of(&range)).unwrap_or_default();
+    let steps = match operation {
+        Operation::Used => 0,
+        Operation::Match(_) => read_steps(size),
+        _ => read_steps(size) * STEPS_PER_NUMBER,
+    };
+    offload_if_expensive(steps, cx.can_offload)?;
+    let for_each = |visit: &mut dyn FnMut(&[u8])| {
+        let Some(array) = array else { return };
+        array.elements.scan(&range, false, |_, value| {
+            visit(value);
+            ControlFlow::Continue(())
+        });
+    };
+    match operation {
+        Operation::Used => cx.reply.len_int(size.count),
+        Operation::Match(expected) => {
+            let mut count = 0;
+            for_each(&mut |value| count += usize::from(value == expected));
+            cx.reply.len_int(count);
+        }
+        Operation::Bitwise(combine) => {
+            let mut result = None;
+            for_each(&mut |value| {
+                let number = parse_number(value).and_then(LongDouble::truncate);
+                result = result.into_iter().chain(number).reduce(combine);
+            });
+            match result {
+                Some(result) => cx.reply.int(result),
+                None => cx.reply.null(),
+            }
+        }
+        Operation::Sum | Operation::Extreme(_) => {
+            // The inner `None` is NaN, the sum of infinities with opposite signs.
+            let mut result: Option<Option<LongDouble>> = None;
+            for_each(&mut |value| {
+                let Some(number) = parse_number(value) else { return };
+                result = Some(result.map_or(Some(number), |result| match (result?, operation) {
+                    (best, Operation::Extreme(order)) if number.compare(best) != order => Some(best),
+                    (_, Operation::Extreme(_)) => Some(number),
+                    (sum, _) => sum.checked_add(number),
+                }));
+            });
+            let text = result.map(|it| it.map_or("nan".to_owned(), LongDouble::to_general_text));
+            write_optional(&mut cx.reply, text.as_ref().map(String::as_bytes));
+        }
+    }
+    Ok(())
+}
+
+fn parse_operation<'a>(args: &Args<'a>) -> Result<Operation<'a>, CommandError> {
+    let operation = match &args.at(4).to_ascii_lowercase()[..] {
+        b"sum" => Operation::Sum,
+        b"min" => Operation::Extreme(Ordering::Less),
+        b"max" => Operation::Extreme(Ordering::Greater),
+        b"and" => Operation::Bitwise(|a, b| a & b),
+        b"or" => Operation::Bitwise(|a, b| a | b),
+        b"xor" => Operation::Bitwise(|a, b| a ^ b),
+        b"used" => Operation::Used,
+        b"match" if args.len() == 6 => return Ok(Operation::Match(args.at(5))),
+        b"match" => return Err(CommandError::err("MATCH requires a value argument")),
+        _ => return Err(CommandError::err("unknown operation")),
+    };
+    if args.len() == 5 { Ok(operation) } else { Err(CommandError::WrongArity(AROP.name.into())) }
+}
+
+/// Returns `None` for an element that is not a number. The operations skip it.
+fn parse_number(text: &[u8]) -> Option<LongDouble> {
+    parse_i64(text).map(LongDouble::from_int).or_else(|| LongDouble::parse(text))
+}

@@ -1,0 +1,223 @@
+//! ARGREP, which searches the elements in a range of an array.
+
+use std::fmt::Write;
+use std::ops::ControlFlow;
+
+use memchr::memmem::Finder;
+use regex_automata::meta::Regex;
+use regex_syntax::ParserBuilder;
+use regex_syntax::ast::ErrorKind;
+use tsubame_base::glob;
+use tsubame_base::protocol::Args;
+
+use super::value::Array;
+use super::{Bounds, INDEX_MAX, KEY, LIMIT, READ, parse_index, parse_limit, write_index};
+use crate::commands::cost::{OFFLOAD_THRESHOLD, offload_if_expensive};
+use crate::commands::{Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Run};
+
+const PREDICATES_MAX: usize = 250;
+const PATTERN_BYTES_MAX: usize = 2048;
+
+/// Limits the memory of one compiled expression, and the time to match a byte.
+const AUTOMATON_BYTES_MAX: usize = 256 << 10;
+const NESTING_MAX: u32 = 64;
+
+/// The cost of compiling an expression without counted repetitions, per byte.
+const STEPS_PER_PATTERN_BYTE: usize = 100;
+
+static ARGREP: CommandSpec = CommandSpec {
+    name: "argrep",
+    summary: "Returns the indexes in a range of an array whose elements match predicates.",
+    complexity: "O(log(N)+M*P) for N elements, M elements in the range and P predicates.",
+    arity: Arity::AtLeast(6),
+    args: &[
+        KEY,
+        Arg::string("start"),
+        Arg::string("end"),
+        Arg::one_of(
+            "predicate",
+            &[
+                Arg::string("exact").token("EXACT"),
+                Arg::string("match").token("MATCH"),
+                Arg::string("glob").token("GLOB"),
+                Arg::string("re").token("RE"),
+            ],
+        )
+        .multiple(),
+        Arg::one_of(
+            "option",
+            &[
+                Arg::pure_token("and", "AND"),
+                Arg::pure_token("or", "OR"),
+                LIMIT,
+                Arg::pure_token("withvalues", "WITHVALUES"),
+                Arg::pure_token("nocase", "NOCASE"),
+            ],
+        )
+        .optional()
+        .multiple(),
+    ],
+    run: Run::OnShard(argrep),
+    ..READ
+};
+
+pub(super) static COMMANDS: &[&CommandSpec] = &[&ARGREP];
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Exact,
+    Substring,
+    Glob,
+    Regex,
+}
+
+#[derive(Default)]
+struct Request<'a> {
+    predicates: Vec<(Kind, &'a [u8])>,
+    needs_all: bool,
+    limit: Option<usize>,
+    with_values: bool,
+    ignores_case: bool,
+}
+
+type Predicate<'a> = Box<dyn Fn(&[u8]) -> bool + 'a>;
+
+fn argrep(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let Bounds { range, is_reverse } = Bounds::new(parse_bound(args.at(2))?, parse_bound(args.at(3))?);
+    let request = Request::parse(&args.from(4))?;
+    let found = cx.ks.read::<Array>(&cx.ks.key(args.at(1)));
+    let size = found.ok().flatten().map(|it| it.elements.size_of(&range)).unwrap_or_default();
+    offload_if_expensive(request.steps(size.count + size.bytes / 16), cx.can_offload)?;
+    let (predicates, mut matches) = (request.compile()?, Vec::new());
+    if let Some(array) = found? {
+        array.elements.scan(&range, is_reverse, |index, value| {
+            let mut results = predicates.iter().map(|is_match| is_match(value));
+            if if request.needs_all { results.all(|it| it) } else { results.any(|it| it) } {
+                matches.push((index, value));
+            }
+            let is_complete = Some(matches.len()) == request.limit;
+            if is_complete { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        });
+    }
+    cx.reply.array(matches.len());
+    for (index, value) in matches {
+        if request.with_values {
+            cx.reply.array(2);
+            write_index(&mut cx.reply, index);
+            cx.reply.bulk(value);
+        } else {
+            write_index(&mut cx.reply, index);
+        }
+    }
+    Ok(())
+}
+
+fn parse_bound(text: &[u8]) -> Result<u64, CommandError> {
+    match text {
+        b"-" => Ok(0),
+        b"+" => Ok(INDEX_MAX),
+        _ => parse_index(text),
+    }
+}
+
+impl<'a> Request<'a> {
+    fn parse(args: &Args<'a>) -> Result<Self, CommandError> {
+        let (mut request, mut at) = (Self::default(), 0);
+        while at < args.len() {
+            let (word, has_operand) = (args.at(at).to_ascii_lowercase(), at + 1 < args.len());
+            at += 1;
+            match &word[..] {
+                b"and" | b"or" => request.needs_all = word == b"and",
+                b"withvalues" => request.with_values = true,
+                b"nocase" => request.ignores_case = true,
+                _ if has_operand => {
+                    match &word[..] {
+                        b"limit" => request.limit = Some(parse_limit(args, at)?),
+                        b"exact" => request.add(Kind::Exact, args.at(at))?,
+                        b"match" => request.add(Kind::Substring, args.at(at))?,
+                        b"glob" => request.add(Kind::Glob, args.at(at))?,
+                        b"re" => request.add(Kind::Regex, args.at(at))?,
+                        _ => return Err(CommandError::Syntax),
+                    }
+                    at += 1;
+                }
+                _ => return Err(CommandError::Syntax),
+            }
+        }
+        if request.predicates.is_empty() { Err(CommandError::Syntax) } else { Ok(request) }
+    }
+
+    fn add(&mut self, kind: Kind, operand: &'a [u8]) -> CommandResult {
+        if self.predicates.len() == PREDICATES_MAX {
+            let text = format!("too many predicates, maximum is {PREDICATES_MAX}");
+            return Err(CommandError::text(text));
+        }
+        if kind == Kind::Regex && operand.len() > PATTERN_BYTES_MAX {
+            let text = format!("regular expression is too long, maximum is {PATTERN_BYTES_MAX} bytes");
+            return Err(CommandError::text(text));
+        }
+        self.predicates.push((kind, operand));
+        Ok(())
+    }
+
+    /// Returns the cost of the search, if one pass over the elements takes `pass_steps`.
+    fn steps(&self, pass_steps: usize) -> usize {
+        let steps = self.predicates.iter().map(|(kind, operand)| match kind {
+            Kind::Regex if operand.contains(&b'{') => OFFLOAD_THRESHOLD,
+            Kind::Regex => operand.len().saturating_mul(STEPS_PER_PATTERN_BYTE + pass_steps),
+            Kind::Glob => operand.len().saturating_mul(pass_steps),
+            Kind::Exact | Kind::Substring => pass_steps,
+        });
+        steps.fold(0, usize::saturating_add)
+    }
+
+    fn compile(&self) -> Result<Vec<Predicate<'a>>, CommandError> {
+        let compile = |&(kind, operand): &(Kind, &'a [u8])| -> Result<Predicate<'a>, _> {
+            Ok(match (kind, self.ignores_case) {
+                (Kind::Exact, false) => Box::new(move |value| value == operand),
+                (Kind::Exact, true) => Box::new(|value| value.eq_ignore_ascii_case(operand)),
+                (Kind::Substring, false) => {
+                    let finder = Finder::new(operand);
+                    Box::new(move |value| finder.find(value).is_some())
+                }
+                (Kind::Substring, true) => {
+                    let finder = Finder::new(&operand.to_ascii_lowercase()).into_owned();
+                    Box::new(move |value| finder.find(&value.to_ascii_lowercase()).is_some())
+                }
+                (Kind::Glob, false) => Box::new(|value| glob::matches(operand, value)),
+                (Kind::Glob, true) => Box::new(|value| glob::matches_ignore_case(operand, value)),
+                (Kind::Regex, ignores_case) => {
+                    let regex = compile_regex(operand, ignores_case)?;
+                    Box::new(move |value| regex.is_match(value))
+                }
+            })
+        };
+        self.predicates.iter().map(compile).collect()
+    }
+}
+
+/// Compiles an expression that matches bytes. As in Redis, `.` also matches a line feed.
+fn compile_regex(pattern: &[u8], ignores_case: bool) -> Result<Regex, CommandError> {
+    if pattern.is_empty() {
+        return Err(CommandError::err("regular expression is empty"));
+    }
+    let mut text = String::new();
+    for byte in pattern {
+        if byte.is_ascii() { text.push(char::from(*byte)) } else { _ = write!(text, "\\x{byte:02X}") }
+    }
+    let invalid = |cause: String| CommandError::text(format!("invalid regular expression: {cause}"));
+    let mut parser = ParserBuilder::new();
+    parser.unicode(false).utf8(false).dot_matches_new_line(true).nest_limit(NESTING_MAX);
+    let parsed = parser.case_insensitive(ignores_case).build().parse(&text);
+    let parsed = parsed.map_err(|error| match error {
+        regex_syntax::Error::Parse(it) if *it.kind() == ErrorKind::UnsupportedBackreference => {
+            CommandError::err("regular expression backreferences are not supported")
+        }
+        regex_syntax::Error::Parse(error) => invalid(error.kind().to_string()),
+        regex_syntax::Error::Translate(error) => invalid(error.kind().to_string()),
+        _ => invalid("unsupported syntax".to_owned()),
+    })?;
+    let config = Regex::config().nfa_size_limit(Some(AUTOMATON_BYTES_MAX)).utf8_empty(false);
+    let built = Regex::builder().configure(config.hybrid_cache_capacity(AUTOMATON_BYTES_MAX)).build_from_hir(&parsed);
+    built.map_err(|_| invalid("it is too large".to_owned()))
+}
