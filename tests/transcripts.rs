@@ -213,6 +213,11 @@ fn check_recorded(file: &str) {
 }
 
 #[test]
+fn array_commands_match_redis_8() {
+    check_recorded("array.txt");
+}
+
+#[test]
 fn hash_commands_match_valkey() {
     replay(include_str!("transcripts/hash.txt"));
 }

@@ -5,7 +5,9 @@ use std::sync::OnceLock;
 
 use tsubame_storage::keyspace::value::{self, TypeDescriptor};
 
-use super::{Acl, CommandSpec, array, hash, json, list, set, sorted_set, stream, string, time_series};
+use super::{
+    Acl, CommandSpec, array, hash, json, list, set, sorted_set, stream, string, time_series,
+};
 
 /// The types of the server, one per line. The commands of the built-in types are command groups,
 /// and their categories are those of Valkey. Both exist independently of this list.

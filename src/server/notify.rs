@@ -15,7 +15,12 @@ impl Server {
         let mut changed = BTreeMap::new();
         for event in events.drain(..) {
             match event {
-                Event::Key { name, db, key } => self.notify_keyspace_event(name, db, &key),
+                Event::Key { name, db, key, subkeys } => {
+                    self.notify_keyspace_event(name, db, &key);
+                    if !subkeys.names().is_empty() {
+                        self.notify_subkey_event(name, db, &key, subkeys.names());
+                    }
+                }
                 Event::Message { is_sharded, channel, payload } => {
                     self.publish_cluster_wide(is_sharded, &channel, &payload);
                 }
@@ -63,5 +68,31 @@ impl Server {
         if classes & NotifyClass::KEYEVENT.0 != 0 {
             self.publish(false, format!("__keyevent@{db}__:{name}").as_bytes(), key);
         }
+    }
+
+    /// Publishes the subkey notifications of Redis 8.8. A name in a payload follows its length.
+    fn notify_subkey_event(&self, name: &str, db: u16, key: &[u8], subkeys: &[Box<[u8]>]) {
+        let classes = self.config.notify_keyspace_events.get();
+        let publish = |class: NotifyClass, prefix: &str, channel: &[&[u8]], payload: &[&[u8]]| {
+            if classes & class.0 != 0 {
+                let channel = [format!("__{prefix}@{db}__:").into_bytes(), channel.concat()];
+                self.publish(false, &channel.concat(), &payload.concat());
+            }
+        };
+        let counted = |name: &[u8]| [format!("{}:", name.len()).as_bytes(), name].concat();
+        let list = subkeys.iter().map(|subkey| counted(subkey)).collect::<Vec<_>>().join(&b',');
+        let name = name.as_bytes();
+        publish(NotifyClass::SUBKEYSPACE, "subkeyspace", &[key], &[name, b"|", &list]);
+        publish(NotifyClass::SUBKEYEVENT, "subkeyevent", &[name], &[&counted(key), b"|", &list]);
+        let is_ambiguous = key.contains(&b'\n');
+        for subkey in subkeys.iter().filter(|_| !is_ambiguous) {
+            publish(
+                NotifyClass::SUBKEYSPACE_ITEM,
+                "subkeyspaceitem",
+                &[key, b"\n", subkey],
+                &[name],
+            );
+        }
+        publish(NotifyClass::SUBKEYSPACE_EVENT, "subkeyspaceevent", &[name, b"|", key], &[&list]);
     }
 }

@@ -240,6 +240,7 @@ guides! {
     sentinel: "sentinel.md",
     cluster: "cluster.md",
     importing: "importing.md",
+    arrays: "arrays.md",
     tuning: "tuning.md",
     tiered_storage: "tiered-storage.md",
     json: "json.md",

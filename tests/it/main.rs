@@ -7,6 +7,7 @@ mod admin;
 mod admin_forwarding;
 mod admin_memory;
 mod aof;
+mod arrays;
 mod backup;
 mod bad_input;
 mod blocked_clients;

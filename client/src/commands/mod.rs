@@ -6,6 +6,7 @@
 //!
 //! The source files, one per command group, are generated from `data/typed.txt`.
 
+mod arrays;
 mod cluster;
 mod connection;
 mod geo;
@@ -22,6 +23,7 @@ mod streams;
 mod strings;
 mod time_series;
 
+pub use arrays::*;
 pub use cluster::*;
 pub use connection::*;
 pub use geo::*;

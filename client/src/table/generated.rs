@@ -31,6 +31,24 @@ pub(crate) mod commands {
     pub(crate) static ACL_USERS: CommandInfo = CommandInfo { name: "ACL USERS", encoded: b"$3\r\nACL\r\n$5\r\nUSERS\r\n", words: 2, arity: 2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static ACL_WHOAMI: CommandInfo = CommandInfo { name: "ACL WHOAMI", encoded: b"$3\r\nACL\r\n$6\r\nWHOAMI\r\n", words: 2, arity: 2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static APPEND: CommandInfo = CommandInfo { name: "APPEND", encoded: b"$6\r\nAPPEND\r\n", words: 1, arity: 3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static ARCOUNT: CommandInfo = CommandInfo { name: "ARCOUNT", encoded: b"$7\r\nARCOUNT\r\n", words: 1, arity: 2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static ARDEL: CommandInfo = CommandInfo { name: "ARDEL", encoded: b"$5\r\nARDEL\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static ARDELRANGE: CommandInfo = CommandInfo { name: "ARDELRANGE", encoded: b"$10\r\nARDELRANGE\r\n", words: 1, arity: -4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static ARGET: CommandInfo = CommandInfo { name: "ARGET", encoded: b"$5\r\nARGET\r\n", words: 1, arity: 3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static ARGETRANGE: CommandInfo = CommandInfo { name: "ARGETRANGE", encoded: b"$10\r\nARGETRANGE\r\n", words: 1, arity: 4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static ARGREP: CommandInfo = CommandInfo { name: "ARGREP", encoded: b"$6\r\nARGREP\r\n", words: 1, arity: -6, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static ARINFO: CommandInfo = CommandInfo { name: "ARINFO", encoded: b"$6\r\nARINFO\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static ARINSERT: CommandInfo = CommandInfo { name: "ARINSERT", encoded: b"$8\r\nARINSERT\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static ARLASTITEMS: CommandInfo = CommandInfo { name: "ARLASTITEMS", encoded: b"$11\r\nARLASTITEMS\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static ARLEN: CommandInfo = CommandInfo { name: "ARLEN", encoded: b"$5\r\nARLEN\r\n", words: 1, arity: 2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static ARMGET: CommandInfo = CommandInfo { name: "ARMGET", encoded: b"$6\r\nARMGET\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static ARMSET: CommandInfo = CommandInfo { name: "ARMSET", encoded: b"$6\r\nARMSET\r\n", words: 1, arity: -4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static ARNEXT: CommandInfo = CommandInfo { name: "ARNEXT", encoded: b"$6\r\nARNEXT\r\n", words: 1, arity: 2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static AROP: CommandInfo = CommandInfo { name: "AROP", encoded: b"$4\r\nAROP\r\n", words: 1, arity: -5, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static ARRING: CommandInfo = CommandInfo { name: "ARRING", encoded: b"$6\r\nARRING\r\n", words: 1, arity: -4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static ARSCAN: CommandInfo = CommandInfo { name: "ARSCAN", encoded: b"$6\r\nARSCAN\r\n", words: 1, arity: -4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static ARSEEK: CommandInfo = CommandInfo { name: "ARSEEK", encoded: b"$6\r\nARSEEK\r\n", words: 1, arity: 3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static ARSET: CommandInfo = CommandInfo { name: "ARSET", encoded: b"$5\r\nARSET\r\n", words: 1, arity: -4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static ASKING: CommandInfo = CommandInfo { name: "ASKING", encoded: b"$6\r\nASKING\r\n", words: 1, arity: 1, keys: KeySpec::None, flags: Flags::NONE.or(Flags::CONNECTION), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static AUTH: CommandInfo = CommandInfo { name: "AUTH", encoded: b"$4\r\nAUTH\r\n", words: 1, arity: -2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::CONNECTION), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BGREWRITEAOF: CommandInfo = CommandInfo { name: "BGREWRITEAOF", encoded: b"$12\r\nBGREWRITEAOF\r\n", words: 1, arity: 1, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
@@ -500,6 +518,24 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::ACL_USERS,
     &commands::ACL_WHOAMI,
     &commands::APPEND,
+    &commands::ARCOUNT,
+    &commands::ARDEL,
+    &commands::ARDELRANGE,
+    &commands::ARGET,
+    &commands::ARGETRANGE,
+    &commands::ARGREP,
+    &commands::ARINFO,
+    &commands::ARINSERT,
+    &commands::ARLASTITEMS,
+    &commands::ARLEN,
+    &commands::ARMGET,
+    &commands::ARMSET,
+    &commands::ARNEXT,
+    &commands::AROP,
+    &commands::ARRING,
+    &commands::ARSCAN,
+    &commands::ARSEEK,
+    &commands::ARSET,
     &commands::ASKING,
     &commands::AUTH,
     &commands::BGREWRITEAOF,

@@ -356,7 +356,7 @@ impl KeyspaceEventClasses {
         | Self::ARRAY;
 
     /// The classes of Redis 8.8 that are accepted but never published.
-    const UNSUPPORTED: u32 = 0x3f << 25;
+    const UNSUPPORTED: u32 = 0b11 << 25;
 
     /// In the order used by `CONFIG GET`. The letters from `K` on are shown in addition to `A`.
     const LETTERS: [(u8, u32); 21] = [

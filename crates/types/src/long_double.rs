@@ -114,7 +114,8 @@ impl LongDouble {
         let factor = BigUint::from(if exponent < 0 { 5u8 } else { 2 }).pow(exponent.unsigned_abs());
         let exact = (factor * fraction).to_string();
         let (kept, rest) = exact.split_at(exact.len().min(DECIMALS as usize));
-        let (mut digits, rest): (u64, _) = (kept.parse().expect("17 digits"), rest.trim_end_matches('0'));
+        let (mut digits, rest): (u64, _) =
+            (kept.parse().expect("17 digits"), rest.trim_end_matches('0'));
         digits += u64::from(rest > "5" || rest == "5" && digits % 2 == 1);
         let digits = digits.to_string();
         // The power of ten of the first digit. Rounding can have added a digit.

@@ -221,6 +221,26 @@ function ScannedValue({ target, keyName, total, revision, onEdit, type, name, he
     </nav>`}`
 }
 
+// `starts` holds the first index of each page so far. Indexes are strings, because they have 64 bits.
+function ArrayValue({ target, keyName, revision }) {
+  const [starts, setStarts] = useState(['0'])
+  const [size, shrink] = usePageSize()
+  const command = ['ARSCAN', keyName, starts.at(-1), '18446744073709551614', 'LIMIT', size + 1]
+  const [replies, error] = useReplies(target, [command], [starts, size, revision], shrink)
+  if (!replies) return html`<${ErrorMessage} error=${error} />`
+  const rows = replies[0].map(([index, element]) => [typeof index === 'number' ? String(index) : text(index), element])
+  return html`
+    <${Rows}
+      head=${['Index', 'Element']}
+      rows=${rows.slice(0, size).map(([index, element]) => [index, html`<${BulkString} value=${element} />`])}
+    />
+    ${(starts.length > 1 || rows.length > size) &&
+    html`<nav class="pages" aria-label="Pages">
+      <button type="button" disabled=${starts.length === 1} onClick=${() => setStarts(starts.slice(0, -1))}>Back</button>
+      <button type="button" disabled=${rows.length <= size} onClick=${() => setStarts([...starts, rows[size][0]])}>Next</button>
+    </nav>`}`
+}
+
 function HashValue(props) {
   const toRows = async part => {
     const names = part.filter((_, at) => at % 2 === 0)
@@ -285,6 +305,7 @@ const TYPES = {
   'TSDB-TYPE': [null, null, SeriesValue],
   string: ['STRLEN', 'byte', StringValue],
   list: ['LLEN', 'element', ListValue],
+  array: ['ARCOUNT', 'element', ArrayValue],
   hash: ['HLEN', 'field', HashValue],
   set: ['SCARD', 'member', SetValue],
   zset: ['ZCARD', 'member', SortedSetValue],

@@ -93,7 +93,9 @@ fn arop(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             for_each(&mut |value| {
                 let Some(number) = parse_number(value) else { return };
                 result = Some(result.map_or(Some(number), |result| match (result?, operation) {
-                    (best, Operation::Extreme(order)) if number.compare(best) != order => Some(best),
+                    (best, Operation::Extreme(order)) if number.compare(best) != order => {
+                        Some(best)
+                    }
                     (_, Operation::Extreme(_)) => Some(number),
                     (sum, _) => sum.checked_add(number),
                 }));

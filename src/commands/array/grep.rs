@@ -83,7 +83,8 @@ struct Request<'a> {
 type Predicate<'a> = Box<dyn Fn(&[u8]) -> bool + 'a>;
 
 fn argrep(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let Bounds { range, is_reverse } = Bounds::new(parse_bound(args.at(2))?, parse_bound(args.at(3))?);
+    let Bounds { range, is_reverse } =
+        Bounds::new(parse_bound(args.at(2))?, parse_bound(args.at(3))?);
     let request = Request::parse(&args.from(4))?;
     let found = cx.ks.read::<Array>(&cx.ks.key(args.at(1)));
     let size = found.ok().flatten().map(|it| it.elements.size_of(&range)).unwrap_or_default();
@@ -153,7 +154,8 @@ impl<'a> Request<'a> {
             return Err(CommandError::text(text));
         }
         if kind == Kind::Regex && operand.len() > PATTERN_BYTES_MAX {
-            let text = format!("regular expression is too long, maximum is {PATTERN_BYTES_MAX} bytes");
+            let text =
+                format!("regular expression is too long, maximum is {PATTERN_BYTES_MAX} bytes");
             return Err(CommandError::text(text));
         }
         self.predicates.push((kind, operand));
@@ -203,9 +205,14 @@ fn compile_regex(pattern: &[u8], ignores_case: bool) -> Result<Regex, CommandErr
     }
     let mut text = String::new();
     for byte in pattern {
-        if byte.is_ascii() { text.push(char::from(*byte)) } else { _ = write!(text, "\\x{byte:02X}") }
+        if byte.is_ascii() {
+            text.push(char::from(*byte))
+        } else {
+            _ = write!(text, "\\x{byte:02X}")
+        }
     }
-    let invalid = |cause: String| CommandError::text(format!("invalid regular expression: {cause}"));
+    let invalid =
+        |cause: String| CommandError::text(format!("invalid regular expression: {cause}"));
     let mut parser = ParserBuilder::new();
     parser.unicode(false).utf8(false).dot_matches_new_line(true).nest_limit(NESTING_MAX);
     let parsed = parser.case_insensitive(ignores_case).build().parse(&text);
@@ -218,6 +225,8 @@ fn compile_regex(pattern: &[u8], ignores_case: bool) -> Result<Regex, CommandErr
         _ => invalid("unsupported syntax".to_owned()),
     })?;
     let config = Regex::config().nfa_size_limit(Some(AUTOMATON_BYTES_MAX)).utf8_empty(false);
-    let built = Regex::builder().configure(config.hybrid_cache_capacity(AUTOMATON_BYTES_MAX)).build_from_hir(&parsed);
+    let built = Regex::builder()
+        .configure(config.hybrid_cache_capacity(AUTOMATON_BYTES_MAX))
+        .build_from_hir(&parsed);
     built.map_err(|_| invalid("it is too large".to_owned()))
 }

@@ -179,7 +179,8 @@ fn arinfo(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let next = Some(array.next_index()).filter(|next| *next < u64::MAX).unwrap_or(0);
     let count = array.elements.size().count as u64;
     let mut integers = vec![("count", count), ("len", array.len()), ("next-insert-index", next)];
-    integers.extend(["slices", "directory-size", "super-dir-entries", "slice-size"].map(|it| (it, 0)));
+    integers
+        .extend(["slices", "directory-size", "super-dir-entries", "slice-size"].map(|it| (it, 0)));
     let mut doubles = Vec::new();
     if is_full {
         integers.extend([("dense-slices", 0), ("sparse-slices", 0)]);

@@ -216,6 +216,7 @@ fn expire_fields(cx: &mut Cx<'_>, args: &Args<'_>, format: TimeFormat) -> Comman
     let (key, expiry_cutoff_ms) = (cx.ks.key(args.at(1)), cx.ks.expiry_cutoff_ms());
     let is_logged = cx.ks.is_logged();
     let is_past = cx.ks.is_already_expired(expires_at_ms);
+    let mut subkeys = cx.ks.subkeys();
     let mut hash = cx.ks.write::<Hash>(&key)?;
     cx.reply.array(names.len());
     let mut changes = hash.as_deref().map(FieldChanges::start).unwrap_or_default();
@@ -238,7 +239,10 @@ fn expire_fields(cx: &mut Cx<'_>, args: &Args<'_>, format: TimeFormat) -> Comman
                 SET
             }
         };
-        changes.count += usize::from(outcome > 0);
+        if outcome > 0 {
+            changes.count += 1;
+            subkeys.push(name);
+        }
         cx.reply.int(outcome);
     }
     hash.as_deref().inspect(|hash| changes.finish(hash));
@@ -249,7 +253,7 @@ fn expire_fields(cx: &mut Cx<'_>, args: &Args<'_>, format: TimeFormat) -> Comman
         } else {
             cx.ks.record_field_expiry(&key, expires_at_ms);
         }
-        super::notify_changes(cx, &key, event, changes);
+        super::notify_changes(cx, &key, (event, subkeys), changes);
         if is_past {
             cx.ks.propagate_as(|cmd| cmd.arg("HDEL").arg(key.bytes).args(deleted));
         } else {

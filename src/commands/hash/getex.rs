@@ -93,6 +93,7 @@ fn hgetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     };
     let is_past = expires_at_ms.is_some_and(|at| cx.ks.is_already_expired(at));
     let is_logged = cx.ks.is_logged();
+    let mut subkeys = cx.ks.subkeys();
     let mut hash = cx.ks.write_no_touch::<Hash>(&key)?;
     cx.reply.array(names.len());
     let mut changes = hash.as_deref().map(FieldChanges::start).unwrap_or_default();
@@ -109,8 +110,11 @@ fn hgetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             }
             None => false,
         };
-        changes.count += usize::from(is_changed);
-        changed.extend((is_changed && is_logged).then_some(name));
+        if is_changed {
+            changes.count += 1;
+            subkeys.push(name);
+            changed.extend(is_logged.then_some(name));
+        }
     }
     hash.as_deref().inspect(|hash| changes.finish(hash));
     if changes.count > 0 {
@@ -125,7 +129,7 @@ fn hgetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             }
             None => "hpersist",
         };
-        super::notify_changes(cx, &key, event, changes);
+        super::notify_changes(cx, &key, (event, subkeys), changes);
         cx.ks.propagate_as(|cmd| {
             let cmd = match expires_at_ms {
                 Some(_) if is_past => return cmd.arg("HDEL").arg(key.bytes).args(changed),

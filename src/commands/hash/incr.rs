@@ -100,7 +100,8 @@ fn store_sum(
     changes.finish(hash);
     let (_, expires_at_ms) =
         hash.get_with_expiry(name, expiry_cutoff_ms).expect("the field was just set");
-    super::notify_changes(cx, key, event, changes);
+    let subkeys = super::subkeys_of(cx, [name]);
+    super::notify_changes(cx, key, (event, subkeys), changes);
     if let Some(at) = expires_at_ms.filter(|_| cx.server.propagates_for_redis_7()) {
         // Redis 7.4 has field TTLs but no HSETEX.
         cx.ks.propagate_as(|cmd| cmd.arg("HSET").arg(key.bytes).arg(name).arg(sum));

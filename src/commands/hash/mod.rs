@@ -14,7 +14,7 @@ mod setex;
 mod ttl;
 mod write;
 
-use tsubame_storage::keyspace::{FromConfig, Key, NotifyClass};
+use tsubame_storage::keyspace::{FromConfig, Key, NotifyClass, Subkeys};
 use tsubame_types::hash::{Hash, HashLimits};
 
 use super::{CommandSpec, Cx};
@@ -61,8 +61,23 @@ impl FieldChanges {
     }
 }
 
+/// Returns the subkeys of an event that concerns all of these fields.
+#[inline]
+fn subkeys_of<'a>(cx: &Cx<'_>, names: impl IntoIterator<Item = &'a [u8]>) -> Subkeys {
+    let mut subkeys = cx.ks.subkeys();
+    if subkeys != Subkeys::default() {
+        names.into_iter().for_each(|name| subkeys.push(name));
+    }
+    subkeys
+}
+
 /// Runs the write hook and emits the events for a change. Deletes the key if the hash is empty.
-fn notify_changes(cx: &mut Cx<'_>, key: &Key<'_>, event: &'static str, changes: FieldChanges) {
+fn notify_changes(
+    cx: &mut Cx<'_>,
+    key: &Key<'_>,
+    (event, subkeys): (&'static str, Subkeys),
+    changes: FieldChanges,
+) {
     if changes.has_expired {
         cx.ks.notify(NotifyClass::HASH, "hexpired", key);
     }
@@ -70,4 +85,5 @@ fn notify_changes(cx: &mut Cx<'_>, key: &Key<'_>, event: &'static str, changes: 
         cx.ks.clear_field_expiry(key);
     }
     cx.ks.elements_removed(key, NotifyClass::HASH, event, changes.count, changes.is_empty);
+    cx.ks.attach_subkeys(key, event, subkeys);
 }

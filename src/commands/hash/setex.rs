@@ -149,7 +149,7 @@ fn hsetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         }
     }
     let is_past = expires_at_ms.is_some_and(|at| cx.ks.is_already_expired(at));
-    let is_logged = cx.ks.is_logged();
+    let (is_logged, subkeys) = (cx.ks.is_logged(), super::subkeys_of(cx, names()));
     let hash = cx.ks.write_or_create_no_touch::<Hash>(&key)?;
     let mut changes = FieldChanges { count: pairs.len() / 2, ..FieldChanges::start(hash) };
     // Fields that were removed here and must be deleted explicitly on replicas and in the AOF.
@@ -164,9 +164,11 @@ fn hsetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         changes.finish(hash);
         // Fields that did not exist before also count as expired.
         cx.ks.stats.expired_fields.add((pairs.len() / 2) as u64);
-        cx.ks.notify(NotifyClass::HASH, "hset", &key);
-        cx.ks.notify(NotifyClass::HASH, "hexpire", &key);
-        super::notify_changes(cx, &key, "hexpired", changes);
+        for event in ["hset", "hexpire"] {
+            cx.ks.notify(NotifyClass::HASH, event, &key);
+            cx.ks.attach_subkeys(&key, event, subkeys.clone());
+        }
+        super::notify_changes(cx, &key, ("hexpired", subkeys), changes);
         if changes.count > 0 {
             cx.ks.propagate_as(|cmd| cmd.arg("HDEL").arg(key.bytes).args(deleted));
         }
@@ -184,7 +186,7 @@ fn hsetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         );
     }
     changes.finish(hash);
-    super::notify_changes(cx, &key, "hset", changes);
+    super::notify_changes(cx, &key, ("hset", subkeys.clone()), changes);
     if !deleted.is_empty() {
         // Delete the overwritten expired fields first, or KEEPTTL would keep their expiry on
         // replicas.
@@ -202,6 +204,7 @@ fn hsetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if let Some(at) = expires_at_ms {
         cx.ks.record_field_expiry(&key, at);
         cx.ks.notify(NotifyClass::HASH, "hexpire", &key);
+        cx.ks.attach_subkeys(&key, "hexpire", subkeys);
     }
     cx.reply.int(1);
     Ok(())

@@ -165,13 +165,17 @@ fn reply_expiries(cx: &mut Cx<'_>, args: &Args<'_>, convert: fn(u64, u64) -> u64
 fn hpersist(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let names = fields::parse_at(args, 2, fields::numfields_error())?;
     let (key, expiry_cutoff_ms) = (cx.ks.key(args.at(1)), cx.ks.expiry_cutoff_ms());
+    let mut subkeys = cx.ks.subkeys();
     let mut hash = cx.ks.write::<Hash>(&key)?;
     cx.reply.array(names.len());
     let mut changes = hash.as_deref().map(FieldChanges::start).unwrap_or_default();
     for name in names.iter() {
         let old =
             hash.as_deref_mut().and_then(|hash| hash.set_expiry(name, None, expiry_cutoff_ms));
-        changes.count += usize::from(matches!(old, Some(Some(_))));
+        if matches!(old, Some(Some(_))) {
+            changes.count += 1;
+            subkeys.push(name);
+        }
         cx.reply.int(match old {
             None => MISSING,
             Some(None) => NO_EXPIRY,
@@ -180,7 +184,7 @@ fn hpersist(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     hash.as_deref().inspect(|hash| changes.finish(hash));
     if changes.count > 0 {
-        super::notify_changes(cx, &key, "hpersist", changes);
+        super::notify_changes(cx, &key, ("hpersist", subkeys), changes);
     }
     Ok(())
 }

@@ -131,7 +131,8 @@ fn set_pairs(cx: &mut Cx<'_>, args: &Args<'_>) -> Result<usize, CommandError> {
         created += usize::from(stored.is_new());
     }
     changes.finish(hash);
-    super::notify_changes(cx, &key, "hset", changes);
+    let subkeys = super::subkeys_of(cx, pairs.iter().step_by(2));
+    super::notify_changes(cx, &key, ("hset", subkeys), changes);
     Ok(created)
 }
 
@@ -147,7 +148,8 @@ fn hsetnx(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let stored = hash.set(name, value, Ttl::Clear, &limits, expiry_cutoff_ms);
     changes.has_expired = stored == SetOutcome::ReplacedExpired;
     changes.finish(hash);
-    super::notify_changes(cx, &key, "hset", changes);
+    let subkeys = super::subkeys_of(cx, [name]);
+    super::notify_changes(cx, &key, ("hset", subkeys), changes);
     if changes.was_volatile {
         // A replica may still have the expired field, which would make HSETNX fail there.
         cx.ks.propagate_as(|cmd| cmd.arg("HSET").args(args.from(1).iter()));
@@ -158,15 +160,21 @@ fn hsetnx(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 fn hdel(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (key, expiry_cutoff_ms) = (cx.ks.key(args.at(1)), cx.ks.expiry_cutoff_ms());
+    let mut subkeys = cx.ks.subkeys();
     let Some(hash) = cx.ks.write::<Hash>(&key)? else {
         cx.reply.int(0);
         return Ok(());
     };
     let mut changes = FieldChanges::start(hash);
-    changes.count = args.from(2).iter().filter(|name| hash.remove(name, expiry_cutoff_ms)).count();
+    changes.count = args
+        .from(2)
+        .iter()
+        .filter(|name| hash.remove(name, expiry_cutoff_ms))
+        .inspect(|name| subkeys.push(name))
+        .count();
     changes.finish(hash);
     if changes.count > 0 {
-        super::notify_changes(cx, &key, "hdel", changes);
+        super::notify_changes(cx, &key, ("hdel", subkeys), changes);
     }
     cx.reply.len_int(changes.count);
     Ok(())
@@ -175,19 +183,21 @@ fn hdel(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 fn hgetdel(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let names = fields::parse_at(args, 2, fields::numfields_error())?;
     let (key, expiry_cutoff_ms) = (cx.ks.key(args.at(1)), cx.ks.expiry_cutoff_ms());
+    let mut subkeys = cx.ks.subkeys();
     let mut hash = cx.ks.write::<Hash>(&key)?;
     cx.reply.array(names.len());
     let mut changes = hash.as_deref().map(FieldChanges::start).unwrap_or_default();
     for name in names.iter() {
         let value = hash.as_deref().and_then(|hash| hash.get(name, expiry_cutoff_ms));
         bulk_or_null(&mut cx.reply, value);
-        changes.count += usize::from(
-            hash.as_deref_mut().is_some_and(|hash| hash.remove(name, expiry_cutoff_ms)),
-        );
+        if hash.as_deref_mut().is_some_and(|hash| hash.remove(name, expiry_cutoff_ms)) {
+            changes.count += 1;
+            subkeys.push(name);
+        }
     }
     hash.as_deref().inspect(|hash| changes.finish(hash));
     if changes.count > 0 {
-        super::notify_changes(cx, &key, "hdel", changes);
+        super::notify_changes(cx, &key, ("hdel", subkeys), changes);
     }
     Ok(())
 }

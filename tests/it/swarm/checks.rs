@@ -126,6 +126,14 @@ fn read_group(plan: &Plan, router: &mut Router, group: usize, found: &mut HashMa
     if plan.has(Feature::TimeSeries) {
         ids.extend(time_series::read(plan, router, group));
     }
+    if plan.has(Feature::Arrays) {
+        let scan = command!["ARSCAN", plan.key(group, "array"), 0, i64::MAX];
+        for (index, element) in (0..).zip(items(router.call(group, scan))) {
+            let mut element = items(element);
+            assert_eq!(element[0], Reply::Int(index), "the cursor has skipped an index");
+            ids.extend(element.pop());
+        }
+    }
     if plan.has(Feature::Streams) {
         ids.extend(read_stream(plan, router, group));
     }

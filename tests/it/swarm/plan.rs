@@ -46,6 +46,8 @@ features! {
     SortedSets,
     /// A stream with a consumer group and an idempotent producer.
     Streams,
+    /// An array that receives ids at its cursor.
+    Arrays,
     /// A labeled time series with a compaction rule.
     TimeSeries,
     /// A cluster of two shards whose slots move key by key, with MIGRATE.

@@ -11,7 +11,7 @@
 //!
 //! Flushing and swapping whole databases is handled in `flush.rs`.
 
-use super::events::{Event, NotifyClass};
+use super::events::{Event, NotifyClass, Subkeys};
 use super::key::Key;
 use super::view::{Keyspace, ReadyKey};
 use crate::oplog::{ChangeScope, CommandBuilder};
@@ -219,9 +219,39 @@ impl Keyspace<'_> {
         }
     }
 
+    /// Returns an empty list for [`Keyspace::attach_subkeys`].
+    #[inline]
+    pub fn subkeys(&self) -> Subkeys {
+        let enabled = self.store.config.notify_keyspace_events.get();
+        let is_enabled = enabled & NotifyClass::ANY_SUBKEY_CHANNEL.0 != 0;
+        Subkeys((is_enabled && enabled & NotifyClass::HASH.0 != 0).then(Vec::new))
+    }
+
+    /// Adds subkeys to the event `name` of `key`, which has just been queued. A `del` event may
+    /// follow it.
+    #[inline]
+    pub fn attach_subkeys(&mut self, key: &Key<'_>, name: &str, subkeys: Subkeys) {
+        if subkeys.names().is_empty() {
+            return;
+        }
+        let found = self.effects.events.iter_mut().rev().find_map(|event| match event {
+            Event::Key { name: own, key: own_key, subkeys, .. }
+                if *own == name && **own_key == *key.bytes =>
+            {
+                Some(subkeys)
+            }
+            _ => None,
+        });
+        // `CONFIG SET` may have disabled the event in the meantime.
+        if let Some(found) = found.filter(|found| found.names().is_empty()) {
+            *found = subkeys;
+        }
+    }
+
     #[inline(never)]
     fn queue_event(&mut self, name: &'static str, key: &Key<'_>) {
-        self.effects.events.push(Event::Key { name, db: self.db, key: key.bytes.into() });
+        let (key, subkeys) = (key.bytes.into(), Subkeys::default());
+        self.effects.events.push(Event::Key { name, db: self.db, key, subkeys });
     }
 }
 

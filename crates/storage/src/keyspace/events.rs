@@ -27,13 +27,40 @@ impl NotifyClass {
     pub const MODULE: Self = Self(1 << 13);
     pub const NEW: Self = Self(1 << 14);
     pub const ARRAY: Self = Self(1 << 24);
+    /// `S`: publish subkeys to `__subkeyspace@<db>__:<key>`.
+    pub const SUBKEYSPACE: Self = Self(1 << 27);
+    /// `T`: publish subkeys to `__subkeyevent@<db>__:<event>`.
+    pub const SUBKEYEVENT: Self = Self(1 << 28);
+    /// `I`: publish to `__subkeyspaceitem@<db>__:<key>\n<subkey>` for each subkey.
+    pub const SUBKEYSPACE_ITEM: Self = Self(1 << 29);
+    /// `V`: publish subkeys to `__subkeyspaceevent@<db>__:<event>|<key>`.
+    pub const SUBKEYSPACE_EVENT: Self = Self(1 << 30);
+    pub(super) const ANY_SUBKEY_CHANNEL: Self = Self(0xF << 27);
+}
+
+/// The fields of a hash that an event concerns. It stays empty unless subkey notifications were
+/// enabled when [`Keyspace::subkeys`](super::Keyspace::subkeys) created it.
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
+pub struct Subkeys(pub(super) Option<Vec<Box<[u8]>>>);
+
+impl Subkeys {
+    #[inline]
+    pub fn push(&mut self, name: &[u8]) {
+        if let Some(names) = &mut self.0 {
+            names.push(name.into());
+        }
+    }
+
+    pub fn names(&self) -> &[Box<[u8]>] {
+        self.0.as_deref().unwrap_or_default()
+    }
 }
 
 /// An event that is queued under the latches and published on commit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
     /// A keyspace notification.
-    Key { name: &'static str, db: u16, key: Box<[u8]> },
+    Key { name: &'static str, db: u16, key: Box<[u8]>, subkeys: Subkeys },
     /// A message from `PUBLISH` or `SPUBLISH`.
     Message { is_sharded: bool, channel: Box<[u8]>, payload: Box<[u8]> },
     /// A formatted command for `MONITOR` clients.

@@ -164,10 +164,12 @@ impl Keyspace<'_> {
             self.db_for_key_mut(db, key).field_expiries.record(key, now_ms + 1);
             return;
         }
+        let mut subkeys = self.subkeys();
         let Some(entry) = self.db_for_key_mut(db, key).find_mut(key) else { return };
         let Some(hash) = into_obj_mut(entry).and_then(Hash::of_mut) else { return };
         let mut expired = Vec::new();
         let sweep = hash.sweep_expired(now_ms, STEP_FIELDS, 0, |field| {
+            subkeys.push(field.name());
             expired.extend(is_logged.then_some(field));
         });
         let (is_empty, earliest) = (hash.is_empty(), hash.min_expiry_ms());
@@ -176,6 +178,7 @@ impl Keyspace<'_> {
             self.stats.expired_fields.add(sweep.removed as u64);
             let mut ks = self.with_db(db);
             ks.elements_removed(key, NotifyClass::HASH, "hexpired", 0, is_empty);
+            ks.attach_subkeys(key, "hexpired", subkeys);
             // Expiry invalidates the key, although it does not add to the dirty counter.
             ks.signal_modified(key);
             if is_logged {

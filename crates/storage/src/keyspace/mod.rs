@@ -51,7 +51,7 @@ pub use defrag::ShardDefrag;
 pub use demotion::{ClockHand, DemotionScan};
 pub use detached::DetachedEntries;
 pub use entry::{EMBEDDED_BYTES_MAX, Entry, KeyRef, ValueRef};
-pub use events::{Event, Invalidation, NotifyClass};
+pub use events::{Event, Invalidation, NotifyClass, Subkeys};
 pub use evict::{CandidateState, EvictableCounts, EvictionCandidate, EvictionPool};
 pub use expire::{ExpiryPolicy, VolatileCounts};
 pub use flush::DROP_SLOT_MESSAGE;

@@ -177,7 +177,11 @@ impl Scanner {
                 Array => {
                     let (remaining, has_cursor) = (ahead.length()?, ahead.length()? != 0);
                     has_cursor.then(|| ahead.length()).transpose()?;
-                    inner = (remaining > 0).then_some(Frame { parts: &[ArrayElement], next: 0, remaining });
+                    inner = (remaining > 0).then_some(Frame {
+                        parts: &[ArrayElement],
+                        next: 0,
+                        remaining,
+                    });
                 }
                 ArrayElement => match (ahead.length()?, ahead.length()?) {
                     (_, 0 | 3) => _ = ahead.encoded_string()?,

@@ -167,7 +167,15 @@ impl Subtree {
                 leaf.split().into_iter().map(Node::Leaf).collect()
             }
             Node::Branch(children) => {
-                let at = child_for(children, index);
+                let mut at = child_for(children, index);
+                // Either neighbor can take an index between them. Descending writes would otherwise
+                // create a leaf for each element.
+                if let [left, right, ..] = &children[at..]
+                    && index > left.span.last
+                    && right.span.size.bytes < left.span.size.bytes
+                {
+                    at += 1;
+                }
                 let siblings = children[at].set(index, value);
                 children.reserve_exact(siblings.len());
                 children.splice(at + 1..at + 1, siblings);
@@ -274,14 +282,17 @@ impl Node {
             Self::Leaf(leaf) => {
                 let size = Size { count: 0, bytes: NODE_BYTES + leaf.heap_bytes() };
                 let first = leaf.iter().next().map_or(0, |(index, _)| index);
-                leaf.iter().fold(Span { first, last: first, size }, |span, (last, _)| {
-                    Span { last, size: Size { count: span.size.count + 1, ..size }, ..span }
+                leaf.iter().fold(Span { first, last: first, size }, |span, (last, _)| Span {
+                    last,
+                    size: Size { count: span.size.count + 1, ..size },
+                    ..span
                 })
             }
             Self::Branch(children) => {
                 let own = Size { count: 0, bytes: NODE_BYTES };
                 let size = children.iter().map(|child| child.span.size).chain([own]).sum();
-                let (first, last) = (children[0].span.first, children[children.len() - 1].span.last);
+                let (first, last) =
+                    (children[0].span.first, children[children.len() - 1].span.last);
                 Span { first, last, size }
             }
         }

@@ -5,7 +5,11 @@ use rand::{Rng, SeedableRng};
 
 use super::*;
 
-fn elements(array: &SparseArray, range: RangeInclusive<u64>, is_reverse: bool) -> Vec<(u64, Vec<u8>)> {
+fn elements(
+    array: &SparseArray,
+    range: RangeInclusive<u64>,
+    is_reverse: bool,
+) -> Vec<(u64, Vec<u8>)> {
     let mut elements = Vec::new();
     array.scan(&range, is_reverse, |index, value| {
         elements.push((index, value.to_vec()));
@@ -21,7 +25,8 @@ fn agrees_with_a_map_and_leaves_its_clones_unchanged() {
         eprintln!("seed {seed}");
         let rng = &mut StdRng::seed_from_u64(seed);
         let (mut array, mut model) = (SparseArray::default(), BTreeMap::new());
-        let (scale, mut clones) = ([1, 1 << 20, u64::MAX / 4000][rng.random_range(0..3)], Vec::new());
+        let (scale, mut clones) =
+            ([1, 1 << 20, u64::MAX / 4000][rng.random_range(0..3)], Vec::new());
         for step in 0..3000 {
             let index = rng.random_range(0..3000) * scale;
             let range = index..=index + rng.random_range(0..[3, 3, 200][step % 3]) * scale;
@@ -31,7 +36,8 @@ fn agrees_with_a_map_and_leaves_its_clones_unchanged() {
                     assert_eq!(array.remove(&range), count);
                 }
                 3..10 => {
-                    let expected = model.range(range.clone()).rev().map(|(at, it)| (*at, Vec::clone(it)));
+                    let expected =
+                        model.range(range.clone()).rev().map(|(at, it)| (*at, Vec::clone(it)));
                     assert_eq!(elements(&array, range.clone(), true), Vec::from_iter(expected));
                     assert_eq!(array.size_of(&range).count, model.range(range).count());
                 }
@@ -57,5 +63,7 @@ fn memory_does_not_depend_on_the_gaps() {
         let mut array = SparseArray::default();
         (0..5000).for_each(|n| _ = array.set(n * step, b"123"));
         assert!(array.size().bytes <= 5000 * bytes_max, "{:?}", array.size());
+        (5000..10_000).rev().for_each(|n| _ = array.set(n * step, b"123"));
+        assert!(array.size().bytes <= 12_000 * bytes_max, "descending: {:?}", array.size());
     }
 }
