@@ -191,6 +191,7 @@ fn changes_emit_events_of_the_declared_class() {
             NotifyClass::HASH => 'h',
             NotifyClass::STREAM => 't',
             NotifyClass::MODULE => 'd',
+            NotifyClass::ARRAY => 'a',
             other => panic!("{other:?} is not the class of a type"),
         };
         run(client, &format!("CONFIG SET notify-keyspace-events K{letter}"));
