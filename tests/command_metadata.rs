@@ -91,8 +91,8 @@ fn command_specs_match_valkey() {
                     mismatches.push(format!("{}: {difference}", command.full_name));
                 }
             }
-            // The commands of extension types are those of Redis modules.
-            None if command.spec.group == Group::Module => {}
+            // The commands of extension types are those of Redis and its modules.
+            None if matches!(command.spec.group, Group::Module | Group::Array) => {}
             None if NOT_IN_VALKEY.iter().any(|(name, _)| *name == command.full_name) => {}
             None => mismatches.push(format!("{} is not a Valkey command", command.full_name)),
         }
