@@ -421,7 +421,7 @@ mod tests {
             let expected = if is_marked { &[directive.name()][..] } else { &[] };
             assert_eq!(ineffective(&config), expected, "{}", directive.name());
         }
-        assert_eq!(unchangeable, ["backup-url", "rdb-format", "redis-version"]);
+        assert_eq!(unchangeable, ["backup-url", "rdb-format", "redis-version", "ts-archive-url"]);
     }
 
     #[test]

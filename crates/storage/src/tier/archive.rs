@@ -140,7 +140,8 @@ impl Tier {
     pub fn age_limits(&self) -> AgeLimits {
         let (config, now_ms) = (&self.config, unix_ms());
         let [device_age_ms, archive_age_ms] =
-            [&config.ts_tier_after, &config.ts_archive_after].map(|age| age.get() as u64 * 1000);
+            [config.ts_tier_after.get(), config.ts_archive_after.get()]
+                .map(|age| age as u64 * 1000);
         let limit = |age_ms| if age_ms == 0 { 0 } else { now_ms.saturating_sub(age_ms) };
         let archive_limit_ms = if self.archive.is_enabled() { limit(archive_age_ms) } else { 0 };
         let step_ms = (archive_age_ms / AGE_STEP_DIVISOR).max(1);
