@@ -31,8 +31,8 @@ const SOLE_OWNER_TESTS: u32 = 60;
 /// The reason that the archive cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    #[error("{0} requires tiered-storage-path")]
-    NoTier(&'static str),
+    #[error("ts-archive-url requires tiered-storage-path")]
+    NoTier,
     #[error("Invalid ts-archive-url: {0}")]
     Store(#[from] StoreError),
     #[error("Cannot use {path}: {cause}")]
@@ -46,12 +46,13 @@ pub enum StartError {
 pub fn start(server: &Arc<Server>, has_checkpoint: bool) -> Result<(), StartError> {
     let (config, tier) = (&server.config, server.engine.store.tier);
     if tier.is_none() && config.ts_tier_after.get() > 0 {
-        return Err(StartError::NoTier("ts-tier-after"));
+        // This is not an error, because `CONFIG REWRITE` may have written the setting.
+        tracing::warn!("ts-tier-after has no effect without tiered-storage-path");
     }
     if config.ts_archive_url.is_empty() {
         return Ok(());
     }
-    let tier = tier.ok_or(StartError::NoTier("ts-archive-url"))?;
+    let tier = tier.ok_or(StartError::NoTier)?;
     let (store, path) = (Store::open(&config.ts_archive_url.string())?, id_path(config));
     let node_id = load_node_id(&path).map_err(|error| StartError::IdFile {
         path: path.display().to_string(),

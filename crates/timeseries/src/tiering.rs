@@ -117,7 +117,9 @@ impl Series {
             return self.samples.load_all(loader);
         }
         if access.may_delete {
-            self.load_for_retention(loader)?;
+            // A result that is written after the deletion goes into the next chunk that remains.
+            self.samples.load_at(self.visible_from(), loader)?;
+            self.samples.load_at(access.timestamp + 1, loader)?;
         }
         self.samples.load_at(access.timestamp, loader)
     }

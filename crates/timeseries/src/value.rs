@@ -74,7 +74,7 @@ impl Value for Series {
     }
 
     fn digest(&self, digest: &mut Digest, _: u64) {
-        self.digest_with_cold_nodes(digest).expect("the caller has loaded the chunks");
+        self.digest_with_cold_nodes(digest).expect("only a series without stored chunks gets here");
     }
 
     fn start_undo_log(&mut self) -> bool {

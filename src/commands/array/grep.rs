@@ -93,7 +93,9 @@ fn argrep(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if let Some(array) = found? {
         array.elements.scan(&range, is_reverse, |index, value| {
             let mut results = predicates.iter().map(|is_match| is_match(value));
-            if if request.needs_all { results.all(|it| it) } else { results.any(|it| it) } {
+            let is_match =
+                if request.needs_all { results.all(|it| it) } else { results.any(|it| it) };
+            if is_match {
                 matches.push((index, value));
             }
             let is_complete = Some(matches.len()) == request.limit;

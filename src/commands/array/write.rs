@@ -115,10 +115,9 @@ fn store<'a>(
 fn remove(cx: &mut Cx<'_>, args: &Args<'_>, ranges: &[RangeInclusive<u64>]) -> CommandResult {
     let (key, mut count) = (cx.ks.key(args.at(1)), 0);
     if let Some(Array { elements, .. }) = cx.ks.write(&key)? {
-        if cx.spec.name == ARDELRANGE.name {
-            let total: usize = ranges.iter().map(|range| elements.size_of(range).count).sum();
-            offload_if_expensive(total / ELEMENTS_PER_LEAF, cx.can_offload)?;
-        }
+        let long_ranges = ranges.iter().filter(|range| range.start() < range.end());
+        let total: usize = long_ranges.map(|range| elements.size_of(range).count).sum();
+        offload_if_expensive(total / ELEMENTS_PER_LEAF, cx.can_offload)?;
         count = ranges.iter().map(|range| elements.remove(range)).sum();
         if count > 0 {
             let is_empty = elements.is_empty();

@@ -3,6 +3,7 @@
 
 use std::io::{self, Read, Write};
 
+use tsubame_base::sys::TemporaryMemory;
 use tsubame_base::sys::unix_ms;
 use tsubame_storage::keyspace::{Entry, Obj, ValueRef};
 use tsubame_storage::rdb::{Decoded, Item, ModulePayload, Parser, RdbError};
@@ -236,8 +237,8 @@ impl PartWriter {
     }
 
     /// Completes the payload. It blocks.
-    pub(crate) fn read_cold_nodes(&mut self) -> Result<(), NodeError> {
-        self.payload.as_mut().map_or(Ok(()), ModulePayload::read_cold_nodes)
+    pub(crate) fn read_cold_nodes(&mut self, temporary: &TemporaryMemory) -> Result<(), NodeError> {
+        self.payload.as_mut().map_or(Ok(()), |payload| payload.read_cold_nodes(temporary))
     }
 
     /// Returns the memory that is held until [`PartWriter::finish`].

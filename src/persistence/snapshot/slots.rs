@@ -114,7 +114,7 @@ impl Chunk {
         ColdNode::read_all(&cold.nodes, |part| writer.write(part))?;
         self.bytes.append(&mut writer.flush());
         if let Some(mut writer) = self.incomplete.take() {
-            writer.read_cold_nodes()?;
+            writer.read_cold_nodes(&self.temporary)?;
             self.bytes.append(&mut writer.finish());
         }
         let mut entries = std::mem::take(&mut self.stubs);

@@ -11,7 +11,10 @@ use rand::{Rng, SeedableRng};
 use tsubame_base::sys::unix_ms;
 
 use super::restart::{AOF, starts_from_checkpoint, stop};
-use super::{OPTIONS, call, growth, info, read, run_all, send_all, set_faults, wait_for_info};
+use super::{
+    OPTIONS, call, growth, info, read, run_all, send_all, set_faults, start_demoting_all,
+    wait_for_info,
+};
 use crate::backup::Storage;
 use crate::backup::seaweedfs::SeaweedFs;
 use crate::cluster::{form_cluster, node_text};
@@ -95,6 +98,7 @@ fn chunks_move_by_age_and_one_range_reads_all_three_tiers() {
     }
     wait_for_info(server, "tiered_archive_chunks", "10");
     wait_for_info(server, "tiered_stored_nodes", "10");
+    wait_for_info(server, "tiered_pending_bytes", "0");
     let memory = |it: &Server| -> u64 {
         call(&mut it.client(), "MEMORY USAGE s SAMPLES 0")[1..].parse().expect("a number")
     };
@@ -115,7 +119,8 @@ fn chunks_move_by_age_and_one_range_reads_all_three_tiers() {
 
 #[test]
 fn random_commands_on_stored_chunks_match_a_server_without_tiers() {
-    let seed = rand::random();
+    let seed = std::env::var("TSUBAME_DIFF_SEED");
+    let seed = seed.map_or_else(|_| rand::random(), |it| it.parse().expect("a number"));
     println!("seed {seed}");
     let (rng, storage) = (&mut StdRng::seed_from_u64(seed), Storage::directory());
     let (server, plain) =
@@ -329,6 +334,24 @@ fn s3_outage_fails_old_ranges_but_not_new_samples() {
     let error = wait_for_error(server, "TS.RANGE s - +");
     assert!(error.starts_with("-IOERR") && error.contains("unreachable"), "{error}");
     assert_same(server, plain, &["TS.ADD s 9000 1", "TS.RANGE s 5120 +"]);
+}
+
+#[test]
+fn offloaded_alter_updates_the_label_index() {
+    let server = &start_demoting_all(&[]);
+    append(&[server], "s", 0..4 * CHUNK_SAMPLES + 1);
+    let client = &mut server.client();
+    run_all(client, &["TS.ALTER s RETENTION 300"]);
+    let alter = || run_all(client, &["TS.ALTER s LABELS a new"]);
+    assert_eq!(growth(server, ["tiered_reads", "tiered_blocking_reads"], alter), [1, 0]);
+    assert_eq!(call(client, "TS.QUERYINDEX a=new"), r#"["s"]"#);
+    assert_eq!(call(client, "TS.QUERYINDEX a=b"), "[]");
+}
+
+#[test]
+fn age_limit_without_a_device_does_not_prevent_a_start() {
+    let server = Server::start_with_file("ts-tier-after 5\n");
+    assert!(server.log().contains("ts-tier-after has no effect"));
 }
 
 #[test]

@@ -9,6 +9,7 @@
 
 use std::borrow::Cow;
 
+use tsubame_base::sys::TemporaryMemory;
 use tsubame_types::node_tiering::{ColdNode, NodeError};
 use tsubame_types::snapshot::SnapshotPart;
 
@@ -57,8 +58,9 @@ impl ModulePayload {
         !self.cold_nodes.is_empty()
     }
 
-    /// Reads the cold nodes and inserts their items. It blocks.
-    pub fn read_cold_nodes(&mut self) -> Result<(), NodeError> {
+    /// Reads the cold nodes and inserts their items. It blocks. `temporary` follows the growing
+    /// buffer, so that it causes no eviction.
+    pub fn read_cold_nodes(&mut self, temporary: &TemporaryMemory) -> Result<(), NodeError> {
         let (bytes, mut copied) = (std::mem::take(&mut self.bytes), 0);
         let cold_nodes = std::mem::take(&mut self.cold_nodes);
         let runs = cold_nodes.chunk_by(|a, b| a.0 == b.0);
@@ -70,6 +72,7 @@ impl ModulePayload {
                 SnapshotPart::Module(item) => self.write(item),
                 _ => unreachable!("an extension value has only module items"),
             })?;
+            temporary.set(bytes.capacity() + self.bytes.capacity());
         }
         self.bytes.extend_from_slice(&bytes[copied..]);
         Ok(())

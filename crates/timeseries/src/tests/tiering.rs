@@ -157,3 +157,16 @@ fn appends_and_summaries_read_no_chunk() {
     assert_eq!(run(Aggregator::Count), Ok(vec![Sample { timestamp: 0, value: 1500.0 }]));
     assert_eq!(run(Aggregator::VarP), Err(QueryError::Chunk(NodeError::WouldBlock)));
 }
+
+/// The deletion empties the end of a chunk of the destination, so the result of the bucket that is
+/// computed again goes into the following chunk.
+#[test]
+fn deletion_loads_the_chunk_that_follows_in_the_destination() {
+    let append = [Op::Append { count: 400, step: 1, value: 1 }];
+    for age in 200..340 {
+        let mut pair = Pair::new(Aggregator::Sum, Buckets { duration: 3, alignment: 0 }, 0);
+        assert_eq!(pair.run(&append), Ok(()));
+        pair.demote(u64::MAX);
+        assert_eq!(pair.run(&[Op::Delete { age, len: 0 }]), Ok(()));
+    }
+}
