@@ -287,6 +287,11 @@ fn time_series_commands_match_redis_stack() {
 }
 
 #[test]
+fn probabilistic_commands_match_redis_stack() {
+    check_recorded("probabilistic.txt");
+}
+
+#[test]
 fn redis_only_commands_match_redis() {
     replay(include_str!("transcripts/redis.txt"));
 }

@@ -68,6 +68,7 @@ static FILES: &[File] = files! {
     "/routing.js" "text/javascript" "routing.js",
     "/scan.js" "text/javascript" "scan.js",
     "/series.js" "text/javascript" "series.js",
+    "/sketch.js" "text/javascript" "sketch.js",
     "/server.js" "text/javascript" "server.js",
     "/slow.js" "text/javascript" "slow.js",
     "/tiered.js" "text/javascript" "tiered.js",

@@ -14,6 +14,7 @@ pub mod hash;
 pub mod hyperloglog;
 pub mod json;
 pub mod list;
+pub mod probabilistic;
 pub mod pubsub;
 pub mod random_args;
 pub mod scan_args;

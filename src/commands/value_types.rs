@@ -5,6 +5,7 @@ use std::sync::OnceLock;
 
 use tsubame_storage::keyspace::value::{self, TypeDescriptor};
 
+use super::probabilistic::{self, bloom, count_min, cuckoo, t_digest, top_k};
 use super::{Acl, CommandSpec, hash, json, list, set, sorted_set, stream, string, time_series};
 
 /// The types of the server, one per line. The commands of the built-in types are command groups,
@@ -16,6 +17,16 @@ static TYPES: &[ValueType] = &[
     ValueType::new(&value::ZSET, sorted_set::COMMANDS, "sortedset", Acl::SORTEDSET),
     ValueType::new(&value::HASH, hash::COMMANDS, "hash", Acl::HASH),
     ValueType::new(&value::STREAM, stream::COMMANDS, "stream", Acl::STREAM),
+    ValueType::new(&bloom::TYPE, bloom::COMMANDS, "bloom", bloom::ACL)
+        .replacing(&probabilistic::MODULE),
+    ValueType::new(&cuckoo::TYPE, cuckoo::COMMANDS, "cuckoo", cuckoo::ACL)
+        .replacing(&probabilistic::MODULE),
+    ValueType::new(&count_min::TYPE, count_min::COMMANDS, "cms", count_min::ACL)
+        .replacing(&probabilistic::MODULE),
+    ValueType::new(&top_k::TYPE, top_k::COMMANDS, "topk", top_k::ACL)
+        .replacing(&probabilistic::MODULE),
+    ValueType::new(&t_digest::TYPE, t_digest::COMMANDS, "tdigest", t_digest::ACL)
+        .replacing(&probabilistic::MODULE),
     ValueType::new(&json::TYPE, json::COMMANDS, "json", json::ACL).replacing(&json::MODULE),
     ValueType::new(&time_series::TYPE, time_series::COMMANDS, "timeseries", time_series::ACL)
         .replacing(&time_series::MODULE),

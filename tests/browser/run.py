@@ -239,6 +239,19 @@ class Tests(ClusterTests, EditingTests):
             with self.page(address.replace("//", "//default:secret@"), "clients", expected=address) as page:
                 expect(page.get_by_role("row", name="dashboard").first).to_be_visible()
 
+    def test_probabilistic_values_show_their_parameters_and_estimates(self):
+        with server(self.binary) as (port, address):
+            redis = Redis(port)
+            redis("BF.RESERVE", "bloom", "0.01", 5000, "NONSCALING")
+            redis("TOPK.RESERVE", "top", 3)
+            redis("TOPK.ADD", "top", "tea", "tea")
+            redis("TDIGEST.CREATE", "digest")
+            redis("TDIGEST.ADD", "digest", 1, 2.5, 40)
+            for key, expected in {"bloom": "5,000", "top": "tea (2)", "digest": "2.5"}.items():
+                with self.page(address, f"keys/0/={key}") as page:
+                    value = page.get_by_role("region", name="Value", exact=True)
+                    expect(value).to_contain_text(expected)
+
     def test_a_time_series_is_a_chart(self):
         with server(self.binary) as (port, address):
             redis = Redis(port)

@@ -243,6 +243,7 @@ guides! {
     tuning: "tuning.md",
     tiered_storage: "tiered-storage.md",
     json: "json.md",
+    probabilistic: "probabilistic.md",
     monitoring: "monitoring.md",
     upgrades: "upgrades.md",
     security: "security.md",

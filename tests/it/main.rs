@@ -57,6 +57,7 @@ mod migrate;
 mod module_data;
 mod offloading;
 mod oplog;
+mod probabilistic;
 mod pubsub_order;
 mod rdb_persistence;
 mod readme_migration;

@@ -1,6 +1,7 @@
 """The suites, in the order of the report."""
 
-from . import bullmq, cache, closed_loop, cluster, json, latency, memory, tiered, time_series
+from . import (bullmq, cache, closed_loop, cluster, json, latency, memory, probabilistic, tiered,
+               time_series)
 
 SUITES = {
     "commands": closed_loop.COMMANDS,
@@ -14,6 +15,7 @@ SUITES = {
     "memory": memory.PER_ITEM,
     "memory-cases": memory.CASES,
     "json": json.SUITE,
+    "probabilistic": probabilistic.SUITE,
     "tiered": tiered.SUITE,
     "time-series": time_series.SUITE,
 }

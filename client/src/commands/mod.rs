@@ -14,6 +14,7 @@ mod hyperloglog;
 mod json;
 mod keys;
 mod lists;
+mod probabilistic;
 mod scripts;
 mod server;
 mod sets;
@@ -30,6 +31,7 @@ pub use hyperloglog::*;
 pub use json::*;
 pub use keys::*;
 pub use lists::*;
+pub use probabilistic::*;
 pub use scripts::*;
 pub use server::*;
 pub use sets::*;
@@ -53,11 +55,11 @@ pub use time_series::*;
 /// * `streams`: pairs of key and ID, written as `STREAMS`, all keys and then all IDs.
 /// * `group`, `block`: one argument preceded by `GROUP` or `BLOCK`.
 /// * `after_options`: one argument that the command's options must precede.
-/// * `filter`: any number of arguments preceded by `FILTER`, which the options must precede.
+/// * `filter`, `items`: any number of arguments preceded by `FILTER` or `ITEMS`.
 /// * `trim`: a [`Trim`](crate::streams::Trim).
 ///
-/// Options are inserted before a `streams`, `filter` or `after_options` argument, and otherwise
-/// appended.
+/// Options are inserted before a `streams`, `filter`, `items` or `after_options` argument, and
+/// otherwise appended.
 macro_rules! commands {
     ($(
         $(#[doc = $doc:literal])+
@@ -221,6 +223,11 @@ macro_rules! push_form {
     ($request:ident, $arg:ident, filter) => {
         $request.mark_options();
         $request.arg("FILTER");
+        $crate::commands::push_form!($request, $arg, args);
+    };
+    ($request:ident, $arg:ident, items) => {
+        $request.mark_options();
+        $request.arg("ITEMS");
         $crate::commands::push_form!($request, $arg, args);
     };
     ($request:ident, $arg:ident, trim) => {

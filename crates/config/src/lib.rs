@@ -32,7 +32,7 @@ pub use memory::parse_memory;
 pub use rewrite::RewriteError;
 pub use set::{SetContext, SetError};
 pub use special::{
-    Bind, BufferLimit, ClientClass, Dir, KeyspaceEventClasses, OomScoreAdjValues,
+    Bind, BufferLimit, ClientClass, Dir, ErrorRate, KeyspaceEventClasses, OomScoreAdjValues,
     OutputBufferLimits, Percentiles, RdmaBind, ReplicaOf, SavePoint, SavePoints, SlotStatsEnabled,
 };
 pub use table::Config;

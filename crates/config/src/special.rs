@@ -497,6 +497,46 @@ impl Cell for SlotStatsEnabled {
     }
 }
 
+/// `bf-error-rate`: a number between 0 and 1, exclusive.
+#[derive(Debug)]
+pub struct ErrorRate(AtomicU64);
+
+impl ErrorRate {
+    const DEFAULT: f64 = 0.01;
+
+    #[inline]
+    pub fn get(&self) -> f64 {
+        f64::from_bits(self.0.load(Relaxed))
+    }
+}
+
+impl Cell for ErrorRate {
+    type Spec = ();
+
+    fn new((): &()) -> Self {
+        Self(AtomicU64::new(Self::DEFAULT.to_bits()))
+    }
+
+    fn set(&self, (): &(), words: &[&[u8]], _: Source) -> Result<bool, String> {
+        let rate = words.first().and_then(|word| as_utf8(word)?.parse::<f64>().ok());
+        let rate = rate.filter(|rate| *rate > 0.0 && *rate < 1.0);
+        let bits = rate.ok_or("argument must be between 0 and 1, exclusive")?.to_bits();
+        Ok(self.0.swap(bits, Relaxed) != bits)
+    }
+
+    fn show(&self, (): &()) -> Vec<u8> {
+        self.get().to_string().into_bytes()
+    }
+
+    fn rewrite(&self, (): &()) -> Rewrite {
+        Rewrite::line(self.show(&()), self.get() != Self::DEFAULT)
+    }
+
+    fn syntax((): &()) -> Syntax {
+        Syntax::form("rate")
+    }
+}
+
 /// `bind` and `admin-bind`: the listen addresses. A leading `-` marks an address as optional.
 #[derive(Debug)]
 pub struct Bind(ArcSwap<Vec<String>>);

@@ -15,8 +15,8 @@ use super::directive::{
 use super::enums::*;
 use super::set::Runtime;
 use super::special::{
-    Bind, Dir, KeyspaceEventClasses, OomScoreAdjValues, OutputBufferLimits, Percentiles, RdmaBind,
-    ReplicaOf, SavePoints, SlotStatsEnabled,
+    Bind, Dir, ErrorRate, KeyspaceEventClasses, OomScoreAdjValues, OutputBufferLimits, Percentiles,
+    RdmaBind, ReplicaOf, SavePoints, SlotStatsEnabled,
 };
 
 const KB: i64 = 1 << 10;
@@ -160,6 +160,15 @@ directives! {
     /// Where a primary continuously uploads snapshots and its log: `s3://BUCKET/PREFIX` or
     /// `file:///DIRECTORY`.
     backup_url: Text = text("backup-url").protected().check(check::backup_url),
+    // From Redis 8.
+    /// Error rate of a Bloom filter that is created implicitly.
+    bf_error_rate: ErrorRate = special("bf-error-rate").hidden(),
+    // From Redis 8.
+    /// Default growth factor of a Bloom filter. 0 creates filters that do not grow.
+    bf_expansion_factor: Int = int("bf-expansion-factor", 2, 0, 32768).hidden(),
+    // From Redis 8.
+    /// Capacity of a Bloom filter that is created implicitly.
+    bf_initial_size: Int = int("bf-initial-size", 100, 1, 1 << 30).hidden(),
     /// CPU affinity for background saves.
     bgsave_cpulist: Text = text("bgsave-cpulist").alias("bgsave_cpulist").immutable().without_effect(),
     /// Addresses to listen on. An address prefixed with `-` is skipped if it is unavailable.
@@ -171,6 +180,21 @@ directives! {
     /// Milliseconds that a script may run before waiting clients receive a `BUSY` error.
     busy_reply_threshold: Int =
         int("busy-reply-threshold", 5000, 0, i64::MAX).alias("lua-time-limit"),
+    // From Redis 8.
+    /// Default number of items per bucket of a cuckoo filter.
+    cf_bucket_size: Int = int("cf-bucket-size", 2, 1, 255).hidden(),
+    // From Redis 8.
+    /// Default growth factor of a cuckoo filter. 0 creates filters that do not grow.
+    cf_expansion_factor: Int = int("cf-expansion-factor", 1, 0, 32768).hidden(),
+    // From Redis 8.
+    /// Capacity of a cuckoo filter that is created implicitly.
+    cf_initial_size: Int = int("cf-initial-size", 1024, 2, 1 << 30).hidden(),
+    // From Redis 8.
+    /// Number of sub-filters at which a cuckoo filter refuses new items.
+    cf_max_expansions: Int = int("cf-max-expansions", 32, 1, 65536).hidden(),
+    // From Redis 8.
+    /// Default number of evictions after which an insertion grows a cuckoo filter.
+    cf_max_iterations: Int = int("cf-max-iterations", 20, 1, 65535).hidden(),
     /// Output buffer limits per client class. A client is disconnected when it exceeds the first
     /// size, or stays above the second size for the given number of seconds.
     client_output_buffer_limit: OutputBufferLimits = special("client-output-buffer-limit").multi(),

@@ -7,6 +7,7 @@ import { runIn } from './routing.js'
 import { toBytes, throwIfError, fields, text } from './server.js'
 import { ttlText } from './keys.js'
 import { SeriesValue } from './series.js'
+import { sketchValue } from './sketch.js'
 
 const PAGE_SIZE = 100
 const STRING_PAGE_BYTES = 4096
@@ -283,6 +284,11 @@ function StreamValue({ target, keyName, revision, onEdit }) {
 // For each type: the length command, the unit of the length, and the component that shows it.
 const TYPES = {
   'TSDB-TYPE': [null, null, SeriesValue],
+  'MBbloom--': [null, null, sketchValue('BF')],
+  MBbloomCF: [null, null, sketchValue('CF')],
+  'CMSk-TYPE': [null, null, sketchValue('CMS')],
+  'TopK-TYPE': [null, null, sketchValue('TOPK')],
+  'TDIS-TYPE': [null, null, sketchValue('TDIGEST')],
   string: ['STRLEN', 'byte', StringValue],
   list: ['LLEN', 'element', ListValue],
   hash: ['HLEN', 'field', HashValue],

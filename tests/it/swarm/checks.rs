@@ -14,7 +14,7 @@ use super::plan::{Feature, Persistence, Plan};
 use super::workload::{
     ACCOUNTS, BRIEF_KEYS, HASHES, History, LISTS, Outcome, SETS, SORTED_SETS, add_to_stream, sum,
 };
-use super::{tier, time_series};
+use super::{sketches, tier, time_series};
 use crate::backup::{self, Data};
 use crate::support::{Reply, Server};
 
@@ -122,6 +122,9 @@ fn read_group(plan: &Plan, router: &mut Router, group: usize, found: &mut HashMa
     }
     for hash in plan.keys(group, "hash", HASHES) {
         ids.extend(read_hash(router, group, &hash));
+    }
+    if plan.has(Feature::Sketches) {
+        ids.extend(sketches::read(plan, router, group));
     }
     if plan.has(Feature::TimeSeries) {
         ids.extend(time_series::read(plan, router, group));

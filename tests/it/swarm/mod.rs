@@ -16,6 +16,7 @@ mod full_disk;
 mod key_migration;
 mod operator;
 mod plan;
+mod sketches;
 mod tier;
 mod time_series;
 mod workload;

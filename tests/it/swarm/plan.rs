@@ -73,6 +73,8 @@ features! {
     TierFaults,
     /// A JSON document that is large enough for an incremental snapshot.
     Json,
+    /// Filters and sketches of all five probabilistic types.
+    Sketches,
 }
 
 use Feature::*;

@@ -10,6 +10,7 @@
 //! | `json` | ids in the array `list`, and as members of the object `map` |
 //! | `stream` | ids in entries, which the consumer group `group` reads |
 //! | `acked` | the stream IDs that the consumer group has acknowledged |
+//! | `sketched` | ids that are also in the probabilistic types; see `sketches.rs` |
 //! | `series`, `sums` | ids as samples, and their compaction; see `time_series.rs` |
 //! | `queue`, `done` | ids that blocked clients move from the first list to the second |
 //! | `transfers` | ids of scripts and transactions |
@@ -29,6 +30,7 @@ use rand::{Rng, SeedableRng};
 
 use super::deployment::{Addresses, Command, Router, command, redirection, text};
 use super::plan::{Feature, Plan};
+use super::sketches;
 use super::time_series;
 use crate::support::Reply;
 
@@ -208,6 +210,9 @@ impl<'a> Workload<'a> {
 
     /// Returns a command that stores `id` in a key of any enabled type.
     fn any_write(&mut self, group: usize, id: u64) -> Command {
+        if self.plan.has(Feature::Sketches) && self.rng.random_bool(0.1) {
+            return sketches::add(self.plan, group, id);
+        }
         if self.plan.has(Feature::TimeSeries) && self.rng.random_bool(0.2) {
             return time_series::add(self.plan, group, id, &mut self.rng);
         }
