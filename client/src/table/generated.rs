@@ -33,6 +33,17 @@ pub(crate) mod commands {
     pub(crate) static APPEND: CommandInfo = CommandInfo { name: "APPEND", encoded: b"$6\r\nAPPEND\r\n", words: 1, arity: 3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static ASKING: CommandInfo = CommandInfo { name: "ASKING", encoded: b"$6\r\nASKING\r\n", words: 1, arity: 1, keys: KeySpec::None, flags: Flags::NONE.or(Flags::CONNECTION), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static AUTH: CommandInfo = CommandInfo { name: "AUTH", encoded: b"$4\r\nAUTH\r\n", words: 1, arity: -2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::CONNECTION), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static BF_ADD: CommandInfo = CommandInfo { name: "BF.ADD", encoded: b"$6\r\nBF.ADD\r\n", words: 1, arity: 3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static BF_CARD: CommandInfo = CommandInfo { name: "BF.CARD", encoded: b"$7\r\nBF.CARD\r\n", words: 1, arity: 2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static BF_DEBUG: CommandInfo = CommandInfo { name: "BF.DEBUG", encoded: b"$8\r\nBF.DEBUG\r\n", words: 1, arity: 2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static BF_EXISTS: CommandInfo = CommandInfo { name: "BF.EXISTS", encoded: b"$9\r\nBF.EXISTS\r\n", words: 1, arity: 3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static BF_INFO: CommandInfo = CommandInfo { name: "BF.INFO", encoded: b"$7\r\nBF.INFO\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static BF_INSERT: CommandInfo = CommandInfo { name: "BF.INSERT", encoded: b"$9\r\nBF.INSERT\r\n", words: 1, arity: -4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static BF_LOADCHUNK: CommandInfo = CommandInfo { name: "BF.LOADCHUNK", encoded: b"$12\r\nBF.LOADCHUNK\r\n", words: 1, arity: 4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static BF_MADD: CommandInfo = CommandInfo { name: "BF.MADD", encoded: b"$7\r\nBF.MADD\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static BF_MEXISTS: CommandInfo = CommandInfo { name: "BF.MEXISTS", encoded: b"$10\r\nBF.MEXISTS\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static BF_RESERVE: CommandInfo = CommandInfo { name: "BF.RESERVE", encoded: b"$10\r\nBF.RESERVE\r\n", words: 1, arity: -4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static BF_SCANDUMP: CommandInfo = CommandInfo { name: "BF.SCANDUMP", encoded: b"$11\r\nBF.SCANDUMP\r\n", words: 1, arity: 3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BGREWRITEAOF: CommandInfo = CommandInfo { name: "BGREWRITEAOF", encoded: b"$12\r\nBGREWRITEAOF\r\n", words: 1, arity: 1, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BGSAVE: CommandInfo = CommandInfo { name: "BGSAVE", encoded: b"$6\r\nBGSAVE\r\n", words: 1, arity: -1, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BITCOUNT: CommandInfo = CommandInfo { name: "BITCOUNT", encoded: b"$8\r\nBITCOUNT\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
@@ -49,6 +60,20 @@ pub(crate) mod commands {
     pub(crate) static BZMPOP: CommandInfo = CommandInfo { name: "BZMPOP", encoded: b"$6\r\nBZMPOP\r\n", words: 1, arity: -5, keys: counted(2, 1, 0), flags: Flags::NONE.or(Flags::WRITE).or(Flags::BLOCKING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BZPOPMAX: CommandInfo = CommandInfo { name: "BZPOPMAX", encoded: b"$8\r\nBZPOPMAX\r\n", words: 1, arity: -3, keys: range(1, -2, 1), flags: Flags::NONE.or(Flags::WRITE).or(Flags::BLOCKING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BZPOPMIN: CommandInfo = CommandInfo { name: "BZPOPMIN", encoded: b"$8\r\nBZPOPMIN\r\n", words: 1, arity: -3, keys: range(1, -2, 1), flags: Flags::NONE.or(Flags::WRITE).or(Flags::BLOCKING), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static CF_ADD: CommandInfo = CommandInfo { name: "CF.ADD", encoded: b"$6\r\nCF.ADD\r\n", words: 1, arity: 3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static CF_ADDNX: CommandInfo = CommandInfo { name: "CF.ADDNX", encoded: b"$8\r\nCF.ADDNX\r\n", words: 1, arity: 3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static CF_COMPACT: CommandInfo = CommandInfo { name: "CF.COMPACT", encoded: b"$10\r\nCF.COMPACT\r\n", words: 1, arity: 2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static CF_COUNT: CommandInfo = CommandInfo { name: "CF.COUNT", encoded: b"$8\r\nCF.COUNT\r\n", words: 1, arity: 3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static CF_DEBUG: CommandInfo = CommandInfo { name: "CF.DEBUG", encoded: b"$8\r\nCF.DEBUG\r\n", words: 1, arity: 2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static CF_DEL: CommandInfo = CommandInfo { name: "CF.DEL", encoded: b"$6\r\nCF.DEL\r\n", words: 1, arity: 3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static CF_EXISTS: CommandInfo = CommandInfo { name: "CF.EXISTS", encoded: b"$9\r\nCF.EXISTS\r\n", words: 1, arity: 3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static CF_INFO: CommandInfo = CommandInfo { name: "CF.INFO", encoded: b"$7\r\nCF.INFO\r\n", words: 1, arity: 2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static CF_INSERT: CommandInfo = CommandInfo { name: "CF.INSERT", encoded: b"$9\r\nCF.INSERT\r\n", words: 1, arity: -4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static CF_INSERTNX: CommandInfo = CommandInfo { name: "CF.INSERTNX", encoded: b"$11\r\nCF.INSERTNX\r\n", words: 1, arity: -4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static CF_LOADCHUNK: CommandInfo = CommandInfo { name: "CF.LOADCHUNK", encoded: b"$12\r\nCF.LOADCHUNK\r\n", words: 1, arity: 4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static CF_MEXISTS: CommandInfo = CommandInfo { name: "CF.MEXISTS", encoded: b"$10\r\nCF.MEXISTS\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static CF_RESERVE: CommandInfo = CommandInfo { name: "CF.RESERVE", encoded: b"$10\r\nCF.RESERVE\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static CF_SCANDUMP: CommandInfo = CommandInfo { name: "CF.SCANDUMP", encoded: b"$11\r\nCF.SCANDUMP\r\n", words: 1, arity: 3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static CLIENT: CommandInfo = CommandInfo { name: "CLIENT", encoded: b"$6\r\nCLIENT\r\n", words: 1, arity: -2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static CLIENT_CACHING: CommandInfo = CommandInfo { name: "CLIENT CACHING", encoded: b"$6\r\nCLIENT\r\n$7\r\nCACHING\r\n", words: 2, arity: 3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::CONNECTION), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static CLIENT_CAPA: CommandInfo = CommandInfo { name: "CLIENT CAPA", encoded: b"$6\r\nCLIENT\r\n$4\r\nCAPA\r\n", words: 2, arity: -3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::CONNECTION), request: RequestPolicy::One, response: ResponsePolicy::Default };
@@ -107,6 +132,12 @@ pub(crate) mod commands {
     pub(crate) static CLUSTER_SLOTS: CommandInfo = CommandInfo { name: "CLUSTER SLOTS", encoded: b"$7\r\nCLUSTER\r\n$5\r\nSLOTS\r\n", words: 2, arity: 2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static CLUSTER_SYNCSLOTS: CommandInfo = CommandInfo { name: "CLUSTER SYNCSLOTS", encoded: b"$7\r\nCLUSTER\r\n$9\r\nSYNCSLOTS\r\n", words: 2, arity: -3, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static CLUSTERSCAN: CommandInfo = CommandInfo { name: "CLUSTERSCAN", encoded: b"$11\r\nCLUSTERSCAN\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::Special, response: ResponsePolicy::Special };
+    pub(crate) static CMS_INCRBY: CommandInfo = CommandInfo { name: "CMS.INCRBY", encoded: b"$10\r\nCMS.INCRBY\r\n", words: 1, arity: -4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static CMS_INFO: CommandInfo = CommandInfo { name: "CMS.INFO", encoded: b"$8\r\nCMS.INFO\r\n", words: 1, arity: 2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static CMS_INITBYDIM: CommandInfo = CommandInfo { name: "CMS.INITBYDIM", encoded: b"$13\r\nCMS.INITBYDIM\r\n", words: 1, arity: 4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static CMS_INITBYPROB: CommandInfo = CommandInfo { name: "CMS.INITBYPROB", encoded: b"$14\r\nCMS.INITBYPROB\r\n", words: 1, arity: 4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static CMS_MERGE: CommandInfo = CommandInfo { name: "CMS.MERGE", encoded: b"$9\r\nCMS.MERGE\r\n", words: 1, arity: -4, keys: counted(2, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static CMS_QUERY: CommandInfo = CommandInfo { name: "CMS.QUERY", encoded: b"$9\r\nCMS.QUERY\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static COMMAND: CommandInfo = CommandInfo { name: "COMMAND", encoded: b"$7\r\nCOMMAND\r\n", words: 1, arity: -1, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static COMMAND_COUNT: CommandInfo = CommandInfo { name: "COMMAND COUNT", encoded: b"$7\r\nCOMMAND\r\n$5\r\nCOUNT\r\n", words: 2, arity: 2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static COMMAND_DOCS: CommandInfo = CommandInfo { name: "COMMAND DOCS", encoded: b"$7\r\nCOMMAND\r\n$4\r\nDOCS\r\n", words: 2, arity: -2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
@@ -389,7 +420,28 @@ pub(crate) mod commands {
     pub(crate) static SUNSUBSCRIBE: CommandInfo = CommandInfo { name: "SUNSUBSCRIBE", encoded: b"$12\r\nSUNSUBSCRIBE\r\n", words: 1, arity: -1, keys: range(1, -1, 1), flags: Flags::NONE.or(Flags::CONNECTION), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static SWAPDB: CommandInfo = CommandInfo { name: "SWAPDB", encoded: b"$6\r\nSWAPDB\r\n", words: 1, arity: 3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static SYNC: CommandInfo = CommandInfo { name: "SYNC", encoded: b"$4\r\nSYNC\r\n", words: 1, arity: 1, keys: KeySpec::None, flags: Flags::NONE.or(Flags::CONNECTION), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TDIGEST_ADD: CommandInfo = CommandInfo { name: "TDIGEST.ADD", encoded: b"$11\r\nTDIGEST.ADD\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TDIGEST_BYRANK: CommandInfo = CommandInfo { name: "TDIGEST.BYRANK", encoded: b"$14\r\nTDIGEST.BYRANK\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TDIGEST_BYREVRANK: CommandInfo = CommandInfo { name: "TDIGEST.BYREVRANK", encoded: b"$17\r\nTDIGEST.BYREVRANK\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TDIGEST_CDF: CommandInfo = CommandInfo { name: "TDIGEST.CDF", encoded: b"$11\r\nTDIGEST.CDF\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TDIGEST_CREATE: CommandInfo = CommandInfo { name: "TDIGEST.CREATE", encoded: b"$14\r\nTDIGEST.CREATE\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TDIGEST_INFO: CommandInfo = CommandInfo { name: "TDIGEST.INFO", encoded: b"$12\r\nTDIGEST.INFO\r\n", words: 1, arity: 2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TDIGEST_MAX: CommandInfo = CommandInfo { name: "TDIGEST.MAX", encoded: b"$11\r\nTDIGEST.MAX\r\n", words: 1, arity: 2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TDIGEST_MERGE: CommandInfo = CommandInfo { name: "TDIGEST.MERGE", encoded: b"$13\r\nTDIGEST.MERGE\r\n", words: 1, arity: -4, keys: counted(2, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TDIGEST_MIN: CommandInfo = CommandInfo { name: "TDIGEST.MIN", encoded: b"$11\r\nTDIGEST.MIN\r\n", words: 1, arity: 2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TDIGEST_QUANTILE: CommandInfo = CommandInfo { name: "TDIGEST.QUANTILE", encoded: b"$16\r\nTDIGEST.QUANTILE\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TDIGEST_RANK: CommandInfo = CommandInfo { name: "TDIGEST.RANK", encoded: b"$12\r\nTDIGEST.RANK\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TDIGEST_RESET: CommandInfo = CommandInfo { name: "TDIGEST.RESET", encoded: b"$13\r\nTDIGEST.RESET\r\n", words: 1, arity: 2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TDIGEST_REVRANK: CommandInfo = CommandInfo { name: "TDIGEST.REVRANK", encoded: b"$15\r\nTDIGEST.REVRANK\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TDIGEST_TRIMMED_MEAN: CommandInfo = CommandInfo { name: "TDIGEST.TRIMMED_MEAN", encoded: b"$20\r\nTDIGEST.TRIMMED_MEAN\r\n", words: 1, arity: 4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static TIME: CommandInfo = CommandInfo { name: "TIME", encoded: b"$4\r\nTIME\r\n", words: 1, arity: 1, keys: KeySpec::None, flags: Flags::NONE.or(Flags::IDEMPOTENT).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TOPK_ADD: CommandInfo = CommandInfo { name: "TOPK.ADD", encoded: b"$8\r\nTOPK.ADD\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TOPK_COUNT: CommandInfo = CommandInfo { name: "TOPK.COUNT", encoded: b"$10\r\nTOPK.COUNT\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TOPK_INCRBY: CommandInfo = CommandInfo { name: "TOPK.INCRBY", encoded: b"$11\r\nTOPK.INCRBY\r\n", words: 1, arity: -4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TOPK_INFO: CommandInfo = CommandInfo { name: "TOPK.INFO", encoded: b"$9\r\nTOPK.INFO\r\n", words: 1, arity: 2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TOPK_LIST: CommandInfo = CommandInfo { name: "TOPK.LIST", encoded: b"$9\r\nTOPK.LIST\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TOPK_QUERY: CommandInfo = CommandInfo { name: "TOPK.QUERY", encoded: b"$10\r\nTOPK.QUERY\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TOPK_RESERVE: CommandInfo = CommandInfo { name: "TOPK.RESERVE", encoded: b"$12\r\nTOPK.RESERVE\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static TOUCH: CommandInfo = CommandInfo { name: "TOUCH", encoded: b"$5\r\nTOUCH\r\n", words: 1, arity: -2, keys: range(1, -1, 1), flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::MultiShard, response: ResponsePolicy::Sum };
     pub(crate) static TRIMSLOTS: CommandInfo = CommandInfo { name: "TRIMSLOTS", encoded: b"$9\r\nTRIMSLOTS\r\n", words: 1, arity: -5, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static TS_ADD: CommandInfo = CommandInfo { name: "TS.ADD", encoded: b"$6\r\nTS.ADD\r\n", words: 1, arity: -4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
@@ -502,6 +554,17 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::APPEND,
     &commands::ASKING,
     &commands::AUTH,
+    &commands::BF_ADD,
+    &commands::BF_CARD,
+    &commands::BF_DEBUG,
+    &commands::BF_EXISTS,
+    &commands::BF_INFO,
+    &commands::BF_INSERT,
+    &commands::BF_LOADCHUNK,
+    &commands::BF_MADD,
+    &commands::BF_MEXISTS,
+    &commands::BF_RESERVE,
+    &commands::BF_SCANDUMP,
     &commands::BGREWRITEAOF,
     &commands::BGSAVE,
     &commands::BITCOUNT,
@@ -518,6 +581,20 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::BZMPOP,
     &commands::BZPOPMAX,
     &commands::BZPOPMIN,
+    &commands::CF_ADD,
+    &commands::CF_ADDNX,
+    &commands::CF_COMPACT,
+    &commands::CF_COUNT,
+    &commands::CF_DEBUG,
+    &commands::CF_DEL,
+    &commands::CF_EXISTS,
+    &commands::CF_INFO,
+    &commands::CF_INSERT,
+    &commands::CF_INSERTNX,
+    &commands::CF_LOADCHUNK,
+    &commands::CF_MEXISTS,
+    &commands::CF_RESERVE,
+    &commands::CF_SCANDUMP,
     &commands::CLIENT,
     &commands::CLIENT_CACHING,
     &commands::CLIENT_CAPA,
@@ -576,6 +653,12 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::CLUSTER_SLOTS,
     &commands::CLUSTER_SYNCSLOTS,
     &commands::CLUSTERSCAN,
+    &commands::CMS_INCRBY,
+    &commands::CMS_INFO,
+    &commands::CMS_INITBYDIM,
+    &commands::CMS_INITBYPROB,
+    &commands::CMS_MERGE,
+    &commands::CMS_QUERY,
     &commands::COMMAND,
     &commands::COMMAND_COUNT,
     &commands::COMMAND_DOCS,
@@ -858,7 +941,28 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::SUNSUBSCRIBE,
     &commands::SWAPDB,
     &commands::SYNC,
+    &commands::TDIGEST_ADD,
+    &commands::TDIGEST_BYRANK,
+    &commands::TDIGEST_BYREVRANK,
+    &commands::TDIGEST_CDF,
+    &commands::TDIGEST_CREATE,
+    &commands::TDIGEST_INFO,
+    &commands::TDIGEST_MAX,
+    &commands::TDIGEST_MERGE,
+    &commands::TDIGEST_MIN,
+    &commands::TDIGEST_QUANTILE,
+    &commands::TDIGEST_RANK,
+    &commands::TDIGEST_RESET,
+    &commands::TDIGEST_REVRANK,
+    &commands::TDIGEST_TRIMMED_MEAN,
     &commands::TIME,
+    &commands::TOPK_ADD,
+    &commands::TOPK_COUNT,
+    &commands::TOPK_INCRBY,
+    &commands::TOPK_INFO,
+    &commands::TOPK_LIST,
+    &commands::TOPK_QUERY,
+    &commands::TOPK_RESERVE,
     &commands::TOUCH,
     &commands::TRIMSLOTS,
     &commands::TS_ADD,

@@ -20,7 +20,7 @@ use crate::{AddError, BYTES_MAX, ChunkError, Filter, GrowthLimit, Part, Sketch, 
 pub static TYPE: TypeDescriptor = TypeDescriptor::extension(
     "MBbloom--",
     Bloom::VERSION,
-    NotifyClass::MODULE,
+    NotifyClass::NONE,
     Stored::<Bloom>::load,
 );
 

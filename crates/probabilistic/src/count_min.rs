@@ -11,7 +11,7 @@ use crate::{BYTES_MAX, Part, Sketch, Stored};
 pub static TYPE: TypeDescriptor = TypeDescriptor::extension(
     "CMSk-TYPE",
     CountMin::VERSION,
-    NotifyClass::MODULE,
+    NotifyClass::NONE,
     Stored::<CountMin>::load,
 );
 

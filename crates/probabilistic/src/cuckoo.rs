@@ -22,7 +22,7 @@ use crate::{AddError, BYTES_MAX, ChunkError, Filter, GrowthLimit, Part, Sketch, 
 pub static TYPE: TypeDescriptor = TypeDescriptor::extension(
     "MBbloomCF",
     Cuckoo::VERSION,
-    NotifyClass::MODULE,
+    NotifyClass::NONE,
     Stored::<Cuckoo>::load,
 );
 

@@ -20,7 +20,7 @@ use crate::{Part, Sketch, Stored};
 pub static TYPE: TypeDescriptor = TypeDescriptor::extension(
     "TDIS-TYPE",
     TDigest::VERSION,
-    NotifyClass::MODULE,
+    NotifyClass::NONE,
     Stored::<TDigest>::load,
 );
 

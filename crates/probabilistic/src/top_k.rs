@@ -19,12 +19,8 @@ use crate::paged::{Page, PagedBytes};
 use crate::value::{narrow, require};
 use crate::{Part, Sketch, Stored};
 
-pub static TYPE: TypeDescriptor = TypeDescriptor::extension(
-    "TopK-TYPE",
-    TopK::VERSION,
-    NotifyClass::MODULE,
-    Stored::<TopK>::load,
-);
+pub static TYPE: TypeDescriptor =
+    TypeDescriptor::extension("TopK-TYPE", TopK::VERSION, NotifyClass::NONE, Stored::<TopK>::load);
 
 /// The maximum `k` of a new sketch. Adding an item searches the heap linearly.
 const K_MAX: u32 = 1_000_000;
@@ -125,7 +121,8 @@ impl TopK {
         for cell in self.params.dimensions.cells(item) {
             count = count.max(self.add_to_bucket(cell, fingerprint, increment));
         }
-        if count == 0 || count < self.heap[0].count {
+        // A fingerprint and a count of 0 mark an unused entry in the RDB format.
+        if count < self.heap[0].count || (fingerprint, count) == (0, 0) {
             return None;
         }
         let position = self.position(item, fingerprint);
@@ -269,8 +266,8 @@ impl Sketch for TopK {
             let text = input.bytes()?;
             let item = text.strip_suffix(&[0]);
             let item = item.ok_or(CorruptValue("an item of a Top-K sketch is not terminated"))?;
-            heap.push(match count {
-                0 => Entry::default(),
+            heap.push(match (fingerprint, count) {
+                (0, 0) => Entry::default(),
                 _ => Entry { fingerprint, count, item: Some(item.into()) },
             });
         }

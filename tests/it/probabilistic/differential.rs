@@ -27,6 +27,7 @@ struct Kind {
 }
 
 const KINDS: &[Kind] = &[
+    // The payload has a logarithm whose last bit depends on the math library.
     Kind {
         prefix: "BF",
         create: &[
@@ -34,8 +35,14 @@ const KINDS: &[Kind] = &[
             "RESERVE k 0.01 50 NONSCALING",
             "ADD k I",
         ],
-        commands: &["ADD|EXISTS k I", "MADD|MEXISTS k I*", "INSERT k ITEMS I*", "INFO|CARD k"],
-        has_equal_dumps: true,
+        commands: &[
+            "ADD|EXISTS k I",
+            "MADD|MEXISTS k I*",
+            "INSERT k ITEMS I*",
+            "INFO|CARD k",
+            "SCANDUMP k 1|9|200|3000",
+        ],
+        has_equal_dumps: false,
     },
     Kind {
         prefix: "CF",
@@ -120,6 +127,15 @@ fn agree(ours: &Reply, theirs: &Reply) -> bool {
     }
 }
 
+/// The peer converts a rank to a quantile, which is inexact. Returns the command that it runs.
+fn rank_as_quantile(client: &mut Client, command: &[String]) -> Option<[String; 3]> {
+    let rank: i64 = command[0].contains(".BY").then(|| command[2].parse().expect("a rank"))?;
+    let total: i64 =
+        call(client, "TDIGEST.RANK k inf").trim_matches(['[', ':', ']']).parse().ok()?;
+    let rank = if command[0] == "TDIGEST.BYRANK" { rank } else { total - 1 - rank };
+    Some(["TDIGEST.QUANTILE".into(), "k".into(), (rank as f64 / total as f64).to_string()])
+}
+
 fn compare_value(kind: &Kind, ours: &mut Client, theirs: &mut Client, rng: &mut StdRng) {
     let create = expand(kind, kind.create, rng);
     assert_eq!(ours.call(&create), theirs.call(&create), "{create:?}");
@@ -129,8 +145,10 @@ fn compare_value(kind: &Kind, ours: &mut Client, theirs: &mut Client, rng: &mut 
         // The peer counts a bucket twice if it is both buckets of an item.
         let is_counted_twice = command[0] == "CF.COUNT"
             && matches!(replies, (Reply::Int(ours), Reply::Int(theirs)) if (ours..=2 * ours).contains(&theirs));
+        let is_rounded = rank_as_quantile(ours, &command)
+            .is_some_and(|quantile| agree(&ours.call(&quantile), &replies.1));
         assert!(
-            agree(&replies.0, &replies.1) || is_counted_twice,
+            agree(&replies.0, &replies.1) || is_counted_twice || is_rounded,
             "{create:?} {command:?}\nours {}\npeer {}",
             replies.0,
             replies.1
