@@ -7,10 +7,12 @@
 //! - There is at least one sub-filter, and each has at least one bit.
 
 use std::f64::consts::LN_2;
+use std::ops::Range;
 
 use murmur2::murmur64a;
 use tsubame_storage::keyspace::NotifyClass;
 use tsubame_storage::keyspace::value::{CorruptValue, Defrag, ItemReader, TypeDescriptor};
+use tsubame_types::table::prefetch_line;
 
 use crate::paged::PagedBytes;
 use crate::scan::{self, HeaderReader};
@@ -37,6 +39,12 @@ const OPTIONS_NON_SCALING: u32 = 13;
 /// many sub-filters.
 const HASHES_MAX: u32 = 1100;
 const SUB_FILTERS_MAX: usize = 1100;
+
+/// The number of items whose memory accesses overlap.
+const BATCH_ITEMS: usize = 16;
+
+/// A smaller bitmap is likely to be in the CPU cache.
+const PREFETCH_BYTES_MIN: u64 = 256 * 1024;
 
 /// The parameters of a new filter.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -90,18 +98,15 @@ impl Shape {
             && (1..=self.bytes * 8).contains(&self.bits)
     }
 
-    /// Returns the byte offset and the mask of each bit of an item.
+    /// Returns the byte offset and the mask of the bit that hash function `index` selects.
     #[inline]
-    fn positions(&self, hash: ItemHash) -> impl Iterator<Item = (usize, u8)> + use<> {
-        let bits = self.bits;
-        (0..u64::from(self.hashes)).map(move |index| {
-            let bit = hash.start.wrapping_add(index.wrapping_mul(hash.step)) % bits;
-            ((bit / 8) as usize, 1 << (bit % 8))
-        })
+    fn position(&self, hash: ItemHash, index: u32) -> (usize, u8) {
+        let bit = hash.start.wrapping_add(u64::from(index).wrapping_mul(hash.step)) % self.bits;
+        ((bit / 8) as usize, 1 << (bit % 8))
     }
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 struct ItemHash {
     start: u64,
     step: u64,
@@ -112,6 +117,18 @@ impl ItemHash {
     fn of(item: &[u8]) -> Self {
         let start = murmur64a(item, HASH_SEED);
         Self { start, step: murmur64a(item, start) }
+    }
+
+    /// Hashes as many items as fit into `buffer`. Returns `None` if no item is left.
+    fn next_batch<'a, 'b>(
+        items: &mut impl Iterator<Item = &'a [u8]>,
+        buffer: &'b mut [Self],
+    ) -> Option<&'b [Self]> {
+        let mut len = 0;
+        for (hash, item) in buffer.iter_mut().zip(items) {
+            (*hash, len) = (Self::of(item), len + 1);
+        }
+        (len > 0).then(|| &buffer[..len])
     }
 }
 
@@ -128,8 +145,36 @@ impl SubFilter {
     }
 
     #[inline]
+    fn has_bit(&self, hash: ItemHash, index: u32) -> bool {
+        let (offset, mask) = self.shape.position(hash, index);
+        self.bitmap.at(offset)[0] & mask != 0
+    }
+
+    #[inline]
     fn contains(&self, hash: ItemHash) -> bool {
-        self.shape.positions(hash).all(|(offset, mask)| self.bitmap.at(offset)[0] & mask != 0)
+        (0..self.shape.hashes).all(|index| self.has_bit(hash, index))
+    }
+
+    /// Prefetches the bits of the given hash functions, unless the bitmap is small.
+    #[inline]
+    fn prefetch(&self, batch: impl Iterator<Item = ItemHash>, indexes: Range<u32>) {
+        if self.shape.bytes < PREFETCH_BYTES_MIN {
+            return;
+        }
+        for hash in batch {
+            for index in indexes.clone() {
+                prefetch_line(self.bitmap.at(self.shape.position(hash, index).0).as_ptr());
+            }
+        }
+    }
+
+    /// Prefetches the bits that lookups will test. The first two rule out most absent items.
+    #[inline]
+    fn prefetch_lookups(&self, batch: &[ItemHash]) {
+        let (batch, first) = (batch.iter().copied(), self.shape.hashes.min(2));
+        self.prefetch(batch.clone(), 0..first);
+        let likely = batch.filter(|hash| (0..first).all(|index| self.has_bit(*hash, index)));
+        self.prefetch(likely, first..self.shape.hashes);
     }
 
     /// Returns `true` if a bit was not set before.
@@ -137,7 +182,8 @@ impl SubFilter {
     fn insert(&mut self, hash: ItemHash) -> bool {
         // Without a branch on the bytes, their cache misses overlap.
         let mut new_bits = 0;
-        for (offset, mask) in self.shape.positions(hash) {
+        for index in 0..self.shape.hashes {
+            let (offset, mask) = self.shape.position(hash, index);
             let byte = &mut self.bitmap.at_mut(offset)[0];
             new_bits |= mask & !*byte;
             *byte |= mask;
@@ -197,13 +243,53 @@ impl Bloom {
 
     #[inline]
     pub fn contains(&self, item: &[u8]) -> bool {
-        let hash = ItemHash::of(item);
+        self.contains_hash(ItemHash::of(item))
+    }
+
+    #[inline]
+    fn contains_hash(&self, hash: ItemHash) -> bool {
         self.sub_filters.iter().rev().any(|sub| sub.contains(hash))
+    }
+
+    /// Calls `report` with the result of [`Bloom::contains`] for each item, but is faster.
+    pub fn contains_each<'a>(
+        &self,
+        mut items: impl Iterator<Item = &'a [u8]>,
+        mut report: impl FnMut(bool),
+    ) {
+        let mut buffer = [ItemHash::default(); BATCH_ITEMS];
+        while let Some(batch) = ItemHash::next_batch(&mut items, &mut buffer) {
+            self.sub_filters.iter().for_each(|sub| sub.prefetch_lookups(batch));
+            batch.iter().for_each(|hash| report(self.contains_hash(*hash)));
+        }
+    }
+
+    /// Calls `report` with the result of [`Bloom::add`] for each item, up to the first error.
+    pub fn add_each<'a>(
+        &mut self,
+        mut items: impl Iterator<Item = &'a [u8]>,
+        limit: &dyn GrowthLimit,
+        mut report: impl FnMut(bool),
+    ) -> Result<(), AddError> {
+        let mut buffer = [ItemHash::default(); BATCH_ITEMS];
+        while let Some(batch) = ItemHash::next_batch(&mut items, &mut buffer) {
+            if let Some((newest, older)) = self.sub_filters.split_last() {
+                older.iter().for_each(|sub| sub.prefetch_lookups(batch));
+                newest.prefetch(batch.iter().copied(), 0..newest.shape.hashes);
+            }
+            for hash in batch {
+                report(self.add_hash(*hash, limit)?);
+            }
+        }
+        Ok(())
     }
 
     /// Returns `false` if the filter already appears to contain the item.
     pub fn add(&mut self, item: &[u8], limit: &dyn GrowthLimit) -> Result<bool, AddError> {
-        let hash = ItemHash::of(item);
+        self.add_hash(ItemHash::of(item), limit)
+    }
+
+    fn add_hash(&mut self, hash: ItemHash, limit: &dyn GrowthLimit) -> Result<bool, AddError> {
         let (newest, older) = self.sub_filters.split_last_mut().expect("a filter is not empty");
         if older.iter().rev().any(|sub| sub.contains(hash)) {
             return Ok(false);

@@ -113,6 +113,22 @@ fn grown_bloom_filter_keeps_its_items_and_its_error_rate() {
 }
 
 #[test]
+fn batches_give_the_results_of_single_operations() {
+    // The second sub-filter is large enough for prefetching.
+    let (mut single, mut batched) = (new_bloom(10, 30_000), new_bloom(10, 30_000));
+    let items: Vec<_> = (0..90).map(|number| item(number * number % 97)).collect();
+    let items = items.iter().map(|item| &item[..]);
+    let added = items.clone().take(37).map(|item| single.add(item, &UNLIMITED).unwrap());
+    let mut expected: Vec<_> = added.collect();
+    expected.extend(items.clone().map(|item| single.contains(item)));
+    let mut results = Vec::new();
+    batched.add_each(items.clone().take(37), &UNLIMITED, |it| results.push(it)).unwrap();
+    batched.contains_each(items, |it| results.push(it));
+    assert_eq!(results, expected);
+    assert_eq!(parts(&batched), parts(&single));
+}
+
+#[test]
 fn refused_growth_changes_nothing() {
     let mut filter = new_bloom(1, 2);
     filter.add(b"a", &UNLIMITED).unwrap();

@@ -264,26 +264,23 @@ fn add_items(
     if replies == Replies::Array {
         cx.reply.array(items.len());
     }
-    let (first_result, mut is_changed) = (cx.reply.len(), false);
-    let failure = items.iter().enumerate().find_map(|(index, item)| {
-        let result = filter.add(item, &limit).map(|is_new| {
-            is_changed |= is_new;
-            cx.reply.bool(is_new);
-        });
-        result.err().map(|error| (index, error))
+    let (first_result, mut accepted, mut is_changed) = (cx.reply.len(), 0, false);
+    let result = filter.add_each(items.iter(), &limit, |is_new| {
+        accepted += 1;
+        is_changed |= is_new;
+        cx.reply.bool(is_new);
     });
     if is_changed {
         changed(&mut cx.ks, &key);
     }
     // A replica has no memory limit, so it must not receive the item that failed.
-    let accepted = failure.map_or(items.len(), |(index, _)| index);
-    if is_changed && (is_created || failure.is_some()) {
+    if is_changed && (is_created || result.is_err()) {
         cx.ks.propagate_as(|it| it.arg("BF.MADD").arg(name).args(items.first(accepted).iter()));
     }
-    let error = match failure {
-        None => return Ok(()),
-        Some((_, AddError::Full)) => "ERR non scaling filter is full",
-        Some((_, AddError::CannotGrow)) => "ERR filter is full and has reached its maximum size",
+    let error = match result {
+        Ok(()) => return Ok(()),
+        Err(AddError::Full) => "ERR non scaling filter is full",
+        Err(AddError::CannotGrow) => "ERR filter is full and has reached its maximum size",
     };
     if replies == Replies::Single {
         return Err(raw(error));
@@ -314,8 +311,13 @@ fn store(cx: &mut Cx<'_>, key: &Key<'_>, params: Params, filter: Bloom) {
 fn exists(cx: &mut Cx<'_>, args: &Args<'_>, replies: Replies) -> CommandResult {
     let (filter, items) = (filter::read_or_ignore::<Bloom>(&mut cx.ks, args.at(1)), args.from(2));
     offload_probes(items.len(), filter.map_or(0, |it| it.probes()), cx.can_offload)?;
-    let contains = |item: &[u8]| filter.is_some_and(|filter| filter.contains(item));
-    filter::write_membership(&mut cx.reply, &items, replies, contains);
+    if replies == Replies::Array {
+        cx.reply.array(items.len());
+    }
+    match filter {
+        Some(filter) => filter.contains_each(items.iter(), |is_present| cx.reply.bool(is_present)),
+        None => items.iter().for_each(|_| cx.reply.bool(false)),
+    }
     Ok(())
 }
 

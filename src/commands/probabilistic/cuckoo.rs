@@ -359,8 +359,10 @@ fn add_items(
 fn exists(cx: &mut Cx<'_>, args: &Args<'_>, replies: Replies) -> CommandResult {
     let (filter, items) = (filter::read_or_ignore::<Cuckoo>(&mut cx.ks, args.at(1)), args.from(2));
     offload_probes(items.len(), filter.map_or(0, |it| it.probes()), cx.can_offload)?;
-    let contains = |item: &[u8]| filter.is_some_and(|filter| filter.contains(item));
-    filter::write_membership(&mut cx.reply, &items, replies, contains);
+    if replies == Replies::Array {
+        cx.reply.array(items.len());
+    }
+    items.iter().for_each(|item| cx.reply.bool(filter.is_some_and(|it| it.contains(item))));
     Ok(())
 }
 

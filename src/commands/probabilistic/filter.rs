@@ -1,6 +1,6 @@
 //! What the commands of Bloom and cuckoo filters have in common.
 
-use tsubame_base::protocol::{Args, Reply};
+use tsubame_base::protocol::Reply;
 use tsubame_probabilistic::{Filter, Stored};
 use tsubame_storage::keyspace::{Key, Keyspace};
 
@@ -37,19 +37,6 @@ pub(super) fn read_or_ignore<'a, T: Filter>(
 ) -> Option<&'a Stored<T>> {
     let key = ks.key(key);
     ks.read(&key).ok().flatten()
-}
-
-/// Writes the result of `contains` for each item.
-pub(super) fn write_membership(
-    reply: &mut Reply<'_>,
-    items: &Args<'_>,
-    replies: Replies,
-    contains: impl Fn(&[u8]) -> bool,
-) {
-    if replies == Replies::Array {
-        reply.array(items.len());
-    }
-    items.iter().for_each(|item| reply.bool(contains(item)));
 }
 
 /// Fails if the key exists.
