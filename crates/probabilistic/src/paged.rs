@@ -137,7 +137,7 @@ impl PagedBytes {
             Self::Short(bytes) => (Part::Bytes(bytes), Box::default()),
             Self::Long { groups, len } => (Part::BytesHeader(len as u64), groups),
         };
-        let pages = groups.into_iter().flat_map(|group| Arc::unwrap_or_clone(group)).flatten();
+        let pages = groups.into_iter().flat_map(Arc::unwrap_or_clone).flatten();
         iter::once(first).chain(pages.map(Part::BytesChunk))
     }
 }

@@ -192,7 +192,7 @@ struct Options {
 impl Options {
     fn defaults(config: &Config) -> Self {
         Self {
-            capacity: config.cf_initial_size.get() as i64,
+            capacity: config.cf_initial_size.get(),
             bucket_size: config.cf_bucket_size.get() as u8,
             iterations_max: config.cf_max_iterations.get() as u16,
             expansion: config.cf_expansion_factor.get() as u16,

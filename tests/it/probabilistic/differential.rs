@@ -71,11 +71,11 @@ const KINDS: &[Kind] = &[
         ],
         has_equal_dumps: true,
     },
-    // The peer's decay is random unless the bucket always or never decays. Its payload contains
-    // addresses.
+    // The peer's decay is random unless the bucket always or never decays. With decay, its heap is
+    // only ordered for a `k` of up to 3. Its payload contains addresses.
     Kind {
         prefix: "TOPK",
-        create: &["RESERVE k 1|5|20 20000 1|3 1", "RESERVE k 3|20 8|50 2|5 1e-100"],
+        create: &["RESERVE k 1|3 20|5000 1|3 1", "RESERVE k 3|20 8|50|900 2|5 1e-100"],
         commands: &["ADD k I*", "INCRBY k I 1|3|500", "QUERY k I*", "LIST k WITHCOUNT", "INFO k"],
         has_equal_dumps: false,
     },
