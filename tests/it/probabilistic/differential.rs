@@ -159,7 +159,10 @@ fn compare_value(kind: &Kind, ours: &mut Client, theirs: &mut Client, rng: &mut 
         assert!(is_equal || !kind.has_equal_dumps, "{create:?} {command:?}: the values differ");
         if rng.random_bool(0.05) {
             restore(ours, "k", &their_dump);
-            restore(theirs, "k", &our_dump);
+            // A Top-K that the peer has restored no longer decays.
+            if kind.prefix != "TOPK" || create[5] != "1" {
+                restore(theirs, "k", &our_dump);
+            }
         }
     }
     if matches!(kind.prefix, "BF" | "CF") {
