@@ -27,6 +27,7 @@ pub mod time_series;
 mod timeout;
 pub mod transactions;
 pub mod value_types;
+pub mod vector_set;
 
 pub use crate::server::command::*;
 pub use cluster::SlotsReplyCache;

@@ -5,7 +5,9 @@ use std::sync::OnceLock;
 
 use tsubame_storage::keyspace::value::{self, TypeDescriptor};
 
-use super::{Acl, CommandSpec, hash, json, list, set, sorted_set, stream, string, time_series};
+use super::{
+    Acl, CommandSpec, hash, json, list, set, sorted_set, stream, string, time_series, vector_set,
+};
 
 /// The types of the server, one per line. The commands of the built-in types are command groups,
 /// and their categories are those of Valkey. Both exist independently of this list.
@@ -19,6 +21,8 @@ static TYPES: &[ValueType] = &[
     ValueType::new(&json::TYPE, json::COMMANDS, "json", json::ACL).replacing(&json::MODULE),
     ValueType::new(&time_series::TYPE, time_series::COMMANDS, "timeseries", time_series::ACL)
         .replacing(&time_series::MODULE),
+    ValueType::new(&vector_set::TYPE, vector_set::COMMANDS, "vectorset", vector_set::ACL)
+        .replacing(&vector_set::MODULE),
 ];
 
 /// The types that [`register`] added to [`TYPES`].

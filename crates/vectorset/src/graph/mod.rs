@@ -1,0 +1,190 @@
+//! The HNSW graph. It knows elements only by their IDs and vectors.
+//!
+//! ```text
+//! row = number of links | predecessor | successor | ordinary links | unused
+//! ```
+//!
+//! # Invariants
+//! - Links are mutual, and an element has at most one ordinary link or ring position per neighbor.
+//! - The predecessors and successors of a layer form one ring. In a ring of one or two elements,
+//!   the predecessor is also the successor.
+//! - The entry point has the highest level.
+
+mod insert;
+mod remove;
+mod walk;
+
+use std::sync::Arc;
+
+pub(crate) use walk::{Candidate, Nearest, Walk};
+
+use crate::Id;
+use crate::pages::{ARC_HEADER_BYTES, Pages, Relocator, relocate};
+
+/// The highest layer. Layers are numbered from 0.
+pub(crate) const LEVEL_MAX: usize = 16;
+
+/// The graph of a set with a larger M is built as for this one.
+const DEGREE_MAX: usize = 128;
+
+const PAGE_BYTES: usize = 4096;
+
+/// Positions in a row.
+const COUNT: usize = 0;
+const PREDECESSOR: usize = 1;
+const SUCCESSOR: usize = 2;
+
+const RING_LINKS: usize = 2;
+
+#[derive(Clone)]
+pub(crate) struct Graph {
+    /// The rows of layer 0.
+    base: Pages<u32>,
+    /// For each element, its rows in the layers above.
+    upper: Pages<Option<Arc<[u32]>>>,
+    upper_bytes: usize,
+    /// The limit on the links of an element in an upper layer. Layer 0 allows twice as many.
+    degree: usize,
+    /// The element at which searches start. It has no meaning in an empty graph.
+    pub(crate) entry: Id,
+}
+
+impl Graph {
+    pub(crate) fn new(m: usize) -> Self {
+        let degree = m.min(DEGREE_MAX);
+        let (base, upper) = (Pages::new(1 + 2 * degree, PAGE_BYTES), Pages::new(1, PAGE_BYTES));
+        Self { base, upper, upper_bytes: 0, degree, entry: 0 }
+    }
+
+    pub(crate) fn len(&self) -> u32 {
+        self.base.len()
+    }
+
+    /// Returns the level of a new element. One element in M reaches each further layer.
+    pub(crate) fn level_for(&self, name: &[u8]) -> usize {
+        let quotient = u64::MAX / xxhash_rust::xxh3::xxh3_64(name).max(1);
+        (quotient.ilog(self.degree as u64) as usize).min(LEVEL_MAX - 1)
+    }
+
+    /// Returns the highest layer that contains an element.
+    pub(crate) fn level(&self, id: Id) -> usize {
+        self.upper.row(id)[0].as_ref().map_or(0, |rows| rows.len() / (1 + self.degree))
+    }
+
+    pub(crate) fn capacity(&self, layer: usize) -> usize {
+        if layer == 0 { 2 * self.degree } else { self.degree }
+    }
+
+    /// Returns the distinct neighbors of an element, starting with those in the ring.
+    #[inline]
+    pub(crate) fn links(&self, id: Id, layer: usize) -> &[Id] {
+        let row = self.row(id, layer);
+        match (row[PREDECESSOR], row[SUCCESSOR]) {
+            (predecessor, _) if predecessor == id => &[],
+            (predecessor, successor) if predecessor == successor => &row[SUCCESSOR..=SUCCESSOR],
+            _ => &row[PREDECESSOR..=row[COUNT] as usize],
+        }
+    }
+
+    /// Appends an element that is a ring of its own in each layer.
+    pub(crate) fn push(&mut self, level: usize) -> Id {
+        let (id, words) = (self.len(), level * (1 + self.degree));
+        self.base.push();
+        self.upper.push()[0] = (level > 0).then(|| std::iter::repeat_n(0, words).collect());
+        self.upper_bytes += self.upper_bytes_of(id);
+        (0..=level).for_each(|layer| self.set_links(id, layer, &[id, id]));
+        id
+    }
+
+    /// Replaces the links of an element, starting with its predecessor and its successor.
+    pub(crate) fn set_links(&mut self, id: Id, layer: usize, links: &[Id]) {
+        let row = self.row_mut(id, layer);
+        row[COUNT] = links.len() as u32;
+        row[PREDECESSOR..=links.len()].copy_from_slice(links);
+    }
+
+    /// Adds an ordinary link if both elements have room and are not linked yet.
+    pub(crate) fn try_link(&mut self, a: Id, b: Id, layer: usize) -> bool {
+        let can_link =
+            self.has_room(a, layer) && self.has_room(b, layer) && !self.are_linked(a, b, layer);
+        if can_link {
+            for (from, to) in [(a, b), (b, a)] {
+                let row = self.row_mut(from, layer);
+                row[COUNT] += 1;
+                row[row[COUNT] as usize] = to;
+            }
+        }
+        can_link
+    }
+
+    pub(crate) fn heap_bytes(&self) -> usize {
+        self.base.heap_bytes() + self.upper.heap_bytes() + self.upper_bytes
+    }
+
+    pub(crate) fn unshare(&mut self) {
+        self.base.unshare();
+        for id in 0..self.len() {
+            self.upper.row_mut(id)[0].as_mut().map(Arc::make_mut);
+        }
+    }
+
+    /// Offers the allocations of an element to `relocator`.
+    pub(crate) fn relocate(&mut self, id: Id, relocator: &mut impl Relocator) {
+        self.base.relocate(id, relocator);
+        if let Some([Some(rows)]) = self.upper.relocate(id, relocator) {
+            relocate(rows, relocator);
+        }
+    }
+
+    fn upper_bytes_of(&self, id: Id) -> usize {
+        self.upper.row(id)[0].as_ref().map_or(0, |rows| ARC_HEADER_BYTES + size_of_val(&**rows))
+    }
+
+    fn ordinary_links(&self, id: Id, layer: usize) -> &[Id] {
+        self.links(id, layer).get(RING_LINKS..).unwrap_or_default()
+    }
+
+    fn has_room(&self, id: Id, layer: usize) -> bool {
+        (self.row(id, layer)[COUNT] as usize) < self.capacity(layer)
+    }
+
+    fn are_linked(&self, a: Id, b: Id, layer: usize) -> bool {
+        self.links(a, layer).contains(&b)
+    }
+
+    /// Removes the ordinary link between two elements, if there is one.
+    fn unlink(&mut self, a: Id, b: Id, layer: usize) {
+        for (from, to) in [(a, b), (b, a)] {
+            let row = self.row(from, layer);
+            if let Some(at) = (SUCCESSOR + 1..=row[COUNT] as usize).find(|at| row[*at] == to) {
+                let row = self.row_mut(from, layer);
+                row[at] = row[row[COUNT] as usize];
+                row[COUNT] -= 1;
+            }
+        }
+    }
+
+    /// Makes `b` the successor of `a`.
+    fn join_ring(&mut self, a: Id, b: Id, layer: usize) {
+        self.unlink(a, b, layer);
+        self.row_mut(a, layer)[SUCCESSOR] = b;
+        self.row_mut(b, layer)[PREDECESSOR] = a;
+    }
+
+    #[inline]
+    fn row(&self, id: Id, layer: usize) -> &[u32] {
+        if layer == 0 {
+            return self.base.row(id);
+        }
+        let rows = self.upper.row(id)[0].as_ref().expect("the element is in the layer");
+        &rows[(layer - 1) * (1 + self.degree)..][..=self.degree]
+    }
+
+    fn row_mut(&mut self, id: Id, layer: usize) -> &mut [u32] {
+        if layer == 0 {
+            return self.base.row_mut(id);
+        }
+        let rows = self.upper.row_mut(id)[0].as_mut().expect("the element is in the layer");
+        &mut Arc::make_mut(rows)[(layer - 1) * (1 + self.degree)..][..=self.degree]
+    }
+}

@@ -1,0 +1,166 @@
+//! The best-first search of the graph.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
+use super::Graph;
+use crate::Id;
+use crate::kernels::prefetch;
+use crate::vectors::{Vector, Vectors};
+
+/// An element and its distance, ordered by distance and then by ID. A distance is never negative,
+/// so its bits have the same order as its value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Candidate(u64);
+
+impl Candidate {
+    #[inline]
+    pub(crate) fn new(distance: f32, id: Id) -> Self {
+        Self((u64::from(distance.to_bits()) << 32) | u64::from(id))
+    }
+
+    pub(crate) fn distance(self) -> f32 {
+        f32::from_bits((self.0 >> 32) as u32)
+    }
+
+    pub(crate) fn id(self) -> Id {
+        self.0 as Id
+    }
+}
+
+/// The nearest candidates so far, up to a limit of at least one.
+pub(crate) struct Nearest {
+    heap: BinaryHeap<Candidate>,
+    limit: usize,
+    /// The farthest candidate, once the limit is reached.
+    bound: Candidate,
+}
+
+impl Nearest {
+    pub(crate) fn new(limit: usize) -> Self {
+        Self { heap: BinaryHeap::with_capacity(limit.min(1024)), limit, bound: Candidate(u64::MAX) }
+    }
+
+    #[inline]
+    pub(crate) fn has_room_for(&self, candidate: Candidate) -> bool {
+        candidate <= self.bound
+    }
+
+    /// Adds a candidate for which there is room.
+    #[inline]
+    pub(crate) fn push(&mut self, candidate: Candidate) {
+        if self.heap.len() < self.limit {
+            self.heap.push(candidate);
+        } else if let Some(mut farthest) = self.heap.peek_mut() {
+            *farthest = candidate;
+        }
+        if self.heap.len() == self.limit {
+            self.bound = self.heap.peek().copied().unwrap_or(self.bound);
+        }
+    }
+
+    pub(crate) fn into_sorted(self) -> Vec<Candidate> {
+        let mut candidates = self.heap.into_vec();
+        candidates.sort_unstable();
+        candidates
+    }
+}
+
+/// A search for the elements near `target` in a graph that is not empty.
+pub(crate) struct Walk<'a> {
+    pub(crate) graph: &'a Graph,
+    pub(crate) vectors: &'a Vectors,
+    pub(crate) target: Vector<'a>,
+    /// The number of results per layer.
+    pub(crate) ef: usize,
+    /// The limit on the elements whose links are followed.
+    pub(crate) expansions_max: usize,
+    /// Ignores links between equal vectors, so that copies of one vector do not fill the results.
+    pub(crate) skips_equal: bool,
+}
+
+impl Walk<'_> {
+    /// Moves greedily from the entry point through the layers above `layer`.
+    pub(crate) fn descend_to(&self, layer: usize) -> Candidate {
+        let mut best = self.measure(self.graph.entry);
+        for layer in (layer + 1..=self.graph.level(self.graph.entry)).rev() {
+            while let Some(next) = self.nearest_link(best.id(), layer).filter(|it| *it < best) {
+                best = next;
+            }
+        }
+        best
+    }
+
+    /// Returns the nearest elements of a layer that `accept` allows, nearest first.
+    pub(crate) fn search(
+        &self,
+        start: Candidate,
+        layer: usize,
+        mut accept: impl FnMut(Id) -> bool,
+    ) -> Vec<Candidate> {
+        let mut visited = Visited(vec![0; self.graph.len().div_ceil(64) as usize]);
+        let (mut nearest, mut queue) = (Nearest::new(self.ef), BinaryHeap::with_capacity(512));
+        let mut fresh = Vec::with_capacity(self.graph.capacity(layer));
+        visited.insert(start.id());
+        queue.push(Reverse(start));
+        if accept(start.id()) {
+            nearest.push(start);
+        }
+        for _ in 0..self.expansions_max {
+            let Some(Reverse(current)) = queue.pop().filter(|it| nearest.has_room_for(it.0)) else {
+                break;
+            };
+            // All vectors are requested before the first is read, so their cache misses overlap.
+            for &id in self.graph.links(current.id(), layer) {
+                if visited.insert(id) {
+                    let vector = self.vectors.get(id);
+                    prefetch(vector.row);
+                    fresh.push((id, vector));
+                }
+            }
+            if let Some(Reverse(next)) = queue.peek() {
+                prefetch(self.graph.row(next.id(), layer));
+            }
+            for (id, vector) in fresh.drain(..) {
+                let candidate = Candidate::new(self.target.distance(vector), id);
+                if nearest.has_room_for(candidate) && !self.skips(current, candidate) {
+                    queue.push(Reverse(candidate));
+                    if accept(id) {
+                        nearest.push(candidate);
+                    }
+                }
+            }
+        }
+        nearest.into_sorted()
+    }
+
+    fn skips(&self, from: Candidate, to: Candidate) -> bool {
+        self.skips_equal
+            && from.distance() == to.distance()
+            && self.vectors.get(from.id()).has_direction_of(self.vectors.get(to.id()))
+    }
+
+    fn nearest_link(&self, id: Id, layer: usize) -> Option<Candidate> {
+        let links = self.graph.links(id, layer);
+        links.iter().for_each(|id| prefetch(self.vectors.get(*id).row));
+        links.iter().map(|id| self.measure(*id)).min()
+    }
+
+    fn measure(&self, id: Id) -> Candidate {
+        Candidate::new(self.target.distance(self.vectors.get(id)), id)
+    }
+}
+
+/// One bit per element.
+struct Visited(Vec<u64>);
+
+impl Visited {
+    /// Returns `true` if the element was not visited before.
+    #[inline]
+    fn insert(&mut self, id: Id) -> bool {
+        let (word, bit) = (&mut self.0[id as usize / 64], 1 << (id % 64));
+        let is_new = *word & bit == 0;
+        *word |= bit;
+        is_new
+    }
+}
