@@ -300,3 +300,8 @@ fn newer_redis_commands_match_their_documentation() {
 fn json_commands_match_redis_stack() {
     check_recorded("json.txt");
 }
+
+#[test]
+fn vector_set_commands_match_redis() {
+    check_recorded("vector-set.txt");
+}

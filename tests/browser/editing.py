@@ -25,6 +25,19 @@ class EditingTests:
             tree.get_by_role("button", name="More").click()
             expect(tree).to_contain_text("1059")
 
+    def test_vector_set_is_listed_in_pages(self):
+        with server(self.binary) as (port, address), self.page(address, "keys") as page:
+            redis = Redis(port)
+            for n in range(1000, 1102):
+                redis("VADD", "v", "VALUES", 2, 1, n, b"\xff%d" % n, "SETATTR", '{"n":%d}' % n)
+            page.goto(f"{address}/#keys/0/=v")
+            expect(page.get_by_role("region", name="Settings")).to_contain_text("int8")
+            elements = page.get_by_role("region", name="Elements")
+            expect(elements).to_contain_text('{"n":1099}')
+            page.get_by_role("button", name="Next").click()
+            expect(elements).to_contain_text('{"n":1101}')
+            expect(elements).not_to_contain_text("1099")
+
     def test_edits_keep_bytes_and_expiry(self):
         with server(self.binary) as (port, address), self.page(address, "keys") as page:
             redis = Redis(port)

@@ -247,4 +247,5 @@ guides! {
     upgrades: "upgrades.md",
     security: "security.md",
     time_series: "time-series.md",
+    vector_sets: "vector-sets.md",
 }

@@ -79,4 +79,5 @@ mod tls;
 mod tools;
 mod transactions;
 mod unsupported_commands;
+mod vector_set;
 mod write_side_effects;

@@ -1,6 +1,7 @@
 """The suites, in the order of the report."""
 
 from . import bullmq, cache, closed_loop, cluster, json, latency, memory, tiered, time_series
+from . import vector_set
 
 SUITES = {
     "commands": closed_loop.COMMANDS,
@@ -16,4 +17,5 @@ SUITES = {
     "json": json.SUITE,
     "tiered": tiered.SUITE,
     "time-series": time_series.SUITE,
+    "vector-set": vector_set.SUITE,
 }

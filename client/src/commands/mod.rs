@@ -21,6 +21,7 @@ mod sorted_sets;
 mod streams;
 mod strings;
 mod time_series;
+mod vector_sets;
 
 pub use cluster::*;
 pub use connection::*;
@@ -37,6 +38,7 @@ pub use sorted_sets::*;
 pub use streams::*;
 pub use strings::*;
 pub use time_series::*;
+pub use vector_sets::*;
 
 /// Declares commands as `NAME function(argument: form, …) -> Reply;`. A command with options ends
 /// in `-> Reply, Kind;`.
@@ -148,6 +150,7 @@ macro_rules! form_type {
     (streams $m:ident) => { impl $crate::Tuples<2, $m> };
     (triples $m:ident) => { impl $crate::Tuples<3, $m> };
     (keyed_triples $m:ident) => { impl $crate::Tuples<3, $m> };
+    (vector) => { &[f32] };
     (trim) => { $crate::streams::Trim };
     ($form:ident $m:ident) => { impl $crate::Args<$m> };
     ($form:ident) => { impl $crate::Arg };
@@ -225,6 +228,19 @@ macro_rules! push_form {
     };
     ($request:ident, $arg:ident, trim) => {
         $arg.write(&mut $request)
+    };
+    ($request:ident, $arg:ident, vector) => {
+        let bytes: Vec<u8> = $arg.iter().flat_map(|component| component.to_le_bytes()).collect();
+        $request.arg("FP32");
+        $request.arg(bytes);
+    };
+    ($request:ident, $arg:ident, reduce) => {
+        $request.arg("REDUCE");
+        $request.arg($arg);
+    };
+    ($request:ident, $arg:ident, element) => {
+        $request.arg("ELE");
+        $request.arg($arg);
     };
     ($request:ident, $arg:ident, group) => {
         $request.arg("GROUP");

@@ -415,6 +415,19 @@ pub(crate) mod commands {
     pub(crate) static UNLINK: CommandInfo = CommandInfo { name: "UNLINK", encoded: b"$6\r\nUNLINK\r\n", words: 1, arity: -2, keys: range(1, -1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::MultiShard, response: ResponsePolicy::Sum };
     pub(crate) static UNSUBSCRIBE: CommandInfo = CommandInfo { name: "UNSUBSCRIBE", encoded: b"$11\r\nUNSUBSCRIBE\r\n", words: 1, arity: -1, keys: KeySpec::None, flags: Flags::NONE.or(Flags::CONNECTION), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static UNWATCH: CommandInfo = CommandInfo { name: "UNWATCH", encoded: b"$7\r\nUNWATCH\r\n", words: 1, arity: 1, keys: KeySpec::None, flags: Flags::NONE.or(Flags::CONNECTION), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static VADD: CommandInfo = CommandInfo { name: "VADD", encoded: b"$4\r\nVADD\r\n", words: 1, arity: -5, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static VCARD: CommandInfo = CommandInfo { name: "VCARD", encoded: b"$5\r\nVCARD\r\n", words: 1, arity: 2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static VDIM: CommandInfo = CommandInfo { name: "VDIM", encoded: b"$4\r\nVDIM\r\n", words: 1, arity: 2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static VEMB: CommandInfo = CommandInfo { name: "VEMB", encoded: b"$4\r\nVEMB\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static VGETATTR: CommandInfo = CommandInfo { name: "VGETATTR", encoded: b"$8\r\nVGETATTR\r\n", words: 1, arity: 3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static VINFO: CommandInfo = CommandInfo { name: "VINFO", encoded: b"$5\r\nVINFO\r\n", words: 1, arity: 2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static VISMEMBER: CommandInfo = CommandInfo { name: "VISMEMBER", encoded: b"$9\r\nVISMEMBER\r\n", words: 1, arity: 3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static VLINKS: CommandInfo = CommandInfo { name: "VLINKS", encoded: b"$6\r\nVLINKS\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static VRANDMEMBER: CommandInfo = CommandInfo { name: "VRANDMEMBER", encoded: b"$11\r\nVRANDMEMBER\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static VRANGE: CommandInfo = CommandInfo { name: "VRANGE", encoded: b"$6\r\nVRANGE\r\n", words: 1, arity: -4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static VREM: CommandInfo = CommandInfo { name: "VREM", encoded: b"$4\r\nVREM\r\n", words: 1, arity: 3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static VSETATTR: CommandInfo = CommandInfo { name: "VSETATTR", encoded: b"$8\r\nVSETATTR\r\n", words: 1, arity: 4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static VSIM: CommandInfo = CommandInfo { name: "VSIM", encoded: b"$4\r\nVSIM\r\n", words: 1, arity: -4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static WAIT: CommandInfo = CommandInfo { name: "WAIT", encoded: b"$4\r\nWAIT\r\n", words: 1, arity: 3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::BLOCKING), request: RequestPolicy::AllShards, response: ResponsePolicy::Min };
     pub(crate) static WAITAOF: CommandInfo = CommandInfo { name: "WAITAOF", encoded: b"$7\r\nWAITAOF\r\n", words: 1, arity: 4, keys: KeySpec::None, flags: Flags::NONE.or(Flags::BLOCKING), request: RequestPolicy::AllShards, response: ResponsePolicy::Min };
     pub(crate) static WATCH: CommandInfo = CommandInfo { name: "WATCH", encoded: b"$5\r\nWATCH\r\n", words: 1, arity: -2, keys: range(1, -1, 1), flags: Flags::NONE.or(Flags::CONNECTION), request: RequestPolicy::One, response: ResponsePolicy::Default };
@@ -884,6 +897,19 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::UNLINK,
     &commands::UNSUBSCRIBE,
     &commands::UNWATCH,
+    &commands::VADD,
+    &commands::VCARD,
+    &commands::VDIM,
+    &commands::VEMB,
+    &commands::VGETATTR,
+    &commands::VINFO,
+    &commands::VISMEMBER,
+    &commands::VLINKS,
+    &commands::VRANDMEMBER,
+    &commands::VRANGE,
+    &commands::VREM,
+    &commands::VSETATTR,
+    &commands::VSIM,
     &commands::WAIT,
     &commands::WAITAOF,
     &commands::WATCH,

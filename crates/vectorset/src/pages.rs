@@ -105,7 +105,7 @@ impl<T: Clone + Default> Pages<T> {
 
     /// Copies the pages that are shared.
     pub(crate) fn unshare(&mut self) {
-        for page in self.groups.iter_mut().flat_map(|pages| Arc::make_mut(pages)) {
+        for page in self.groups.iter_mut().flat_map(Arc::make_mut) {
             Arc::make_mut(page);
         }
     }

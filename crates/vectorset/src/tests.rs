@@ -76,7 +76,8 @@ fn clustered(count: usize, seed: u64) -> Vec<Vec<f32>> {
     let random = |rng: &mut StdRng| Vec::from_iter((0..24).map(|_| rng.random_range(-1f32..1.0)));
     let centers = Vec::from_iter((0..20).map(|seed| random(&mut StdRng::seed_from_u64(seed))));
     let rng = &mut StdRng::seed_from_u64(100 + seed);
-    let near = |at: usize| centers[at % 20].iter().zip(random(rng)).map(|(a, b)| a + b / 2.0).collect();
+    let near =
+        |at: usize| centers[at % 20].iter().zip(random(rng)).map(|(a, b)| a + b / 2.0).collect();
     (0..count).map(near).collect()
 }
 
@@ -307,9 +308,15 @@ fn extreme_components_give_valid_distances() {
     let extremes = [0.0, 1e-44, 1e-30, -1e30, f32::MAX, f32::INFINITY, f32::NAN];
     for quantization in QUANTIZATIONS {
         let mut set = new_set(2, quantization, 4);
-        fill(&mut set, "", &Vec::from_iter(extremes.iter().flat_map(|a| extremes.map(|b| vec![*a, b]))));
+        fill(
+            &mut set,
+            "",
+            &Vec::from_iter(extremes.iter().flat_map(|a| extremes.map(|b| vec![*a, b]))),
+        );
         check_graph(&load(&save(&set)).expect("the set is valid"));
         let found = set.search(&[1e-30, 1e-30], &Query { count: 100, ..QUERY });
-        assert!(found[0].score() > 0.99 && found.iter().all(|it| (0.0..=1.0).contains(&it.score())));
+        assert!(
+            found[0].score() > 0.99 && found.iter().all(|it| (0.0..=1.0).contains(&it.score()))
+        );
     }
 }

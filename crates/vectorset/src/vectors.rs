@@ -83,7 +83,8 @@ impl Format {
                 }
             }
             Quantization::Binary => {
-                unit.enumerate().for_each(|(at, x)| row[at / 32] |= u32::from(x > 0.0) << (at % 32));
+                unit.enumerate()
+                    .for_each(|(at, x)| row[at / 32] |= u32::from(x > 0.0) << (at % 32));
             }
         }
         with_trailer(row, range, norm)

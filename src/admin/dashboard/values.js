@@ -4,7 +4,7 @@ import { ToggleGroup, ErrorMessage, formatBytes, html, plural, formatSeconds, us
 import { EditDialog, KeyActions, RowActions } from './edit.js'
 import { JsonValue } from './json.js'
 import { runIn } from './routing.js'
-import { toBytes, throwIfError, fields, text } from './server.js'
+import { isBinary, toBytes, throwIfError, fields, text } from './server.js'
 import { ttlText } from './keys.js'
 import { SeriesValue } from './series.js'
 
@@ -280,6 +280,38 @@ function StreamValue({ target, keyName, revision, onEdit }) {
     </nav>`
 }
 
+// Returns the bound that starts a lexicographic range after `name`.
+const exclusiveBound = name => (isBinary(name) ? { base64: btoa(`(${atob(name.base64)}`) } : `(${name}`)
+
+function VectorSetValue({ target, keyName, revision }) {
+  // The start bounds of the pages visited so far.
+  const [starts, setStarts] = useState(['-'])
+  const [size, shrink] = usePageSize()
+  const commands = [
+    ['VINFO', keyName],
+    ['VRANGE', keyName, starts.at(-1), '+', size],
+  ]
+  const [replies, error] = useReplies(target, commands, [starts, size, revision], shrink)
+  const names = replies?.[1] ?? []
+  const [attributes, attributeError] = useReplies(target, names.map(name => ['VGETATTR', keyName, name]), [replies], shrink)
+  if (!replies?.[0]) return html`<${ErrorMessage} error=${error} />`
+  const info = fields(replies[0])
+  const cells = (name, at) => [html`<${BulkString} value=${name} />`, attributes?.[at] && html`<${BulkString} value=${attributes[at]} />`]
+  const next = () => setStarts([...starts, exclusiveBound(names.at(-1))])
+  return html`
+    <${Rows}
+      label="Settings"
+      head=${['Dimensions', 'Quantization', 'M', 'Layers']}
+      rows=${[[info['vector-dim'], text(info['quant-type']), info['hnsw-m'], info['max-level'] + 1]]}
+    />
+    <${ErrorMessage} error=${attributeError} />
+    <${Rows} head=${['Element', 'Attribute']} rows=${names.map(cells)} />
+    <nav class="pages" aria-label="Pages">
+      <button type="button" disabled=${starts.length === 1} onClick=${() => setStarts(starts.slice(0, -1))}>Back</button>
+      <button type="button" disabled=${names.length < size} onClick=${next}>Next</button>
+    </nav>`
+}
+
 // For each type: the length command, the unit of the length, and the component that shows it.
 const TYPES = {
   'TSDB-TYPE': [null, null, SeriesValue],
@@ -289,6 +321,7 @@ const TYPES = {
   set: ['SCARD', 'member', SetValue],
   zset: ['ZCARD', 'member', SortedSetValue],
   stream: ['XLEN', 'entry', StreamValue],
+  vectorset: ['VCARD', 'element', VectorSetValue],
   'ReJSON-RL': [null, null, JsonValue],
 }
 

@@ -94,13 +94,17 @@ fn vrange(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let start = parse_bound(args.at(2)).ok_or(CommandError::err("invalid start range format"))?;
     let end = parse_bound(args.at(3)).ok_or(CommandError::err("invalid end range format"))?;
     if args.at(2) == b"+" || args.at(3) == b"-" {
-        return Err(CommandError::err("'-' can only be used as first argument, '+' only as second"));
+        return Err(CommandError::err(
+            "'-' can only be used as first argument, '+' only as second",
+        ));
     }
     let Some(set) = read_set(&mut cx.ks, args)? else {
         cx.reply.array(0);
         return Ok(());
     };
-    let names = set.names_from(start).take_while(|name| (Bound::Unbounded, end).contains(name));
+    let up_to_end = (Bound::Unbounded, end);
+    let names =
+        set.names_from(start).take_while(|name| RangeBounds::<[u8]>::contains(&up_to_end, *name));
     let mut found = Vec::new();
     for name in names.take(count) {
         found.push(name);

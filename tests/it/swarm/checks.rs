@@ -14,7 +14,7 @@ use super::plan::{Feature, Persistence, Plan};
 use super::workload::{
     ACCOUNTS, BRIEF_KEYS, HASHES, History, LISTS, Outcome, SETS, SORTED_SETS, add_to_stream, sum,
 };
-use super::{tier, time_series};
+use super::{tier, time_series, vector_set};
 use crate::backup::{self, Data};
 use crate::support::{Reply, Server};
 
@@ -128,6 +128,9 @@ fn read_group(plan: &Plan, router: &mut Router, group: usize, found: &mut HashMa
     }
     if plan.has(Feature::Streams) {
         ids.extend(read_stream(plan, router, group));
+    }
+    if plan.has(Feature::VectorSets) {
+        ids.extend(vector_set::read(plan, router, group));
     }
     if plan.has(Feature::Json) {
         let json =

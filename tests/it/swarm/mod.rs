@@ -18,6 +18,7 @@ mod operator;
 mod plan;
 mod tier;
 mod time_series;
+mod vector_set;
 mod workload;
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};

@@ -73,6 +73,8 @@ features! {
     TierFaults,
     /// A JSON document that is large enough for an incremental snapshot.
     Json,
+    /// A vector set that is large enough for an incremental snapshot, with removals.
+    VectorSets,
 }
 
 use Feature::*;

@@ -8,6 +8,7 @@
 //! | `hash:N` | ids as fields; the value is the field's expiry time, or -1 |
 //! | `zset:N` | ids as members, each with itself as the score |
 //! | `json` | ids in the array `list`, and as members of the object `map` |
+//! | `vectors` | ids as elements, each with itself as the attribute; element 0 comes and goes |
 //! | `stream` | ids in entries, which the consumer group `group` reads |
 //! | `acked` | the stream IDs that the consumer group has acknowledged |
 //! | `series`, `sums` | ids as samples, and their compaction; see `time_series.rs` |
@@ -29,7 +30,7 @@ use rand::{Rng, SeedableRng};
 
 use super::deployment::{Addresses, Command, Router, command, redirection, text};
 use super::plan::{Feature, Plan};
-use super::time_series;
+use super::{time_series, vector_set};
 use crate::support::Reply;
 
 pub(super) const LISTS: usize = 8;
@@ -210,6 +211,9 @@ impl<'a> Workload<'a> {
     fn any_write(&mut self, group: usize, id: u64) -> Command {
         if self.plan.has(Feature::TimeSeries) && self.rng.random_bool(0.2) {
             return time_series::add(self.plan, group, id, &mut self.rng);
+        }
+        if self.plan.has(Feature::VectorSets) && self.rng.random_bool(0.15) {
+            return vector_set::add(self.plan, group, id, &mut self.rng);
         }
         let has = |feature| self.plan.has(feature);
         match self.rng.random_range(0..8) {

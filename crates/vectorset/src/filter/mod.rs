@@ -84,7 +84,8 @@ impl Filter {
     /// Returns `true` if the attribute has every field that the expression names, and the result is
     /// true.
     pub fn matches(&self, attribute: &[u8]) -> bool {
-        self.evaluate(&attribute::read_fields(attribute, &self.fields)).is_some_and(Operand::is_true)
+        self.evaluate(&attribute::read_fields(attribute, &self.fields))
+            .is_some_and(Operand::is_true)
     }
 
     /// Estimates the cost of one evaluation, in steps of about 50 ns.

@@ -101,7 +101,8 @@ impl<'a> Parser<'a> {
             return if self.eat(")") { Ok(()) } else { Err(self.unexpected()) };
         }
         let instruction = if self.eat(".") {
-            let name = self.take_while(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte));
+            let name =
+                self.take_while(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte));
             let next_number = self.fields.len();
             Instruction::Field(*self.fields.entry(name).or_insert(next_number))
         } else if self.eat("null") {
@@ -142,7 +143,9 @@ impl<'a> Parser<'a> {
         let mut previous = b'e';
         let text = self.take_while(|byte| {
             let allows_sign = std::mem::replace(&mut previous, byte).eq_ignore_ascii_case(&b'e');
-            byte.is_ascii_digit() || b".eE".contains(&byte) || (allows_sign && b"+-".contains(&byte))
+            byte.is_ascii_digit()
+                || b".eE".contains(&byte)
+                || (allows_sign && b"+-".contains(&byte))
         });
         parse_number(text).map(Value::Number)
     }
@@ -167,7 +170,8 @@ impl<'a> Parser<'a> {
 
     /// Returns the error for the next token.
     fn unexpected(&mut self) -> FilterError {
-        let is_token = self.peek().is_none_or(|it| it.is_ascii_digit() || b"().[!\"'".contains(&it));
+        let is_token =
+            self.peek().is_none_or(|it| it.is_ascii_digit() || b"().[!\"'".contains(&it));
         let position = self.at;
         let is_token = is_token || self.eat("not") || self.operator().is_some();
         if is_token { WRONG_ORDER } else { FilterError::Syntax { position } }
@@ -184,8 +188,8 @@ impl<'a> Parser<'a> {
         self.peek();
         let is_word = token.starts_with(|it: char| it.is_ascii_alphabetic());
         let rest = self.text[self.at..].strip_prefix(token.as_bytes());
-        let follows =
-            rest.is_some_and(|rest| !(is_word && rest.first().is_some_and(u8::is_ascii_alphabetic)));
+        let follows = rest
+            .is_some_and(|rest| !(is_word && rest.first().is_some_and(u8::is_ascii_alphabetic)));
         self.at += if follows { token.len() } else { 0 };
         follows
     }

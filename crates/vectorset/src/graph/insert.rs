@@ -44,8 +44,14 @@ impl Graph {
         ef: usize,
     ) -> Vec<Vec<Candidate>> {
         let (target, ef) = (vectors.get(id), ef.max(self.degree));
-        let walk =
-            Walk { graph: self, vectors, target, ef, expansions_max: usize::MAX, skips_equal: true };
+        let walk = Walk {
+            graph: self,
+            vectors,
+            target,
+            ef,
+            expansions_max: usize::MAX,
+            skips_equal: true,
+        };
         let (mut start, mut layers) = (walk.descend_to(level), vec![Vec::new(); level + 1]);
         for layer in (0..=level).rev() {
             layers[layer] = walk.search(start, layer, |_| true);
@@ -87,7 +93,8 @@ impl Graph {
                 continue;
             }
             if self.are_linked(id, other, layer)
-                || (self.make_room(vectors, *candidate, id, layer) && self.try_link(id, other, layer))
+                || (self.make_room(vectors, *candidate, id, layer)
+                    && self.try_link(id, other, layer))
             {
                 chosen.push(vector);
             }
@@ -103,7 +110,13 @@ impl Graph {
     ///
     /// The victim is the farthest neighbor that can be reached through a nearer one, or else the
     /// farthest neighbor. A neighbor with few links is spared, because it loses the link too.
-    fn make_room(&mut self, vectors: &Vectors, owner: Candidate, new: Id, layer: usize) -> bool {
+    pub(super) fn make_room(
+        &mut self,
+        vectors: &Vectors,
+        owner: Candidate,
+        new: Id,
+        layer: usize,
+    ) -> bool {
         let (id, spared) = (owner.id(), self.capacity(layer) / 4);
         if self.has_room(id, layer) {
             return true;
@@ -121,7 +134,8 @@ impl Graph {
             other == new || self.links(other, layer).len() > spared
         });
         let not_new = |at: &usize| links[*at].id() != new;
-        let redundant = victims.clone().filter(not_new).take(EVICTION_CANDIDATES).find(is_redundant);
+        let redundant =
+            victims.clone().filter(not_new).take(EVICTION_CANDIDATES).find(is_redundant);
         let victim = redundant.or_else(|| victims.next()).filter(not_new);
         victim.inspect(|at| self.unlink(id, links[*at].id(), layer)).is_some()
     }

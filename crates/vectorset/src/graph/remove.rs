@@ -18,7 +18,7 @@ impl Graph {
             let (predecessor, successor) = (row[PREDECESSOR], row[SUCCESSOR]);
             neighbors.iter().for_each(|other| self.unlink(id, *other, layer));
             self.join_ring(predecessor, successor, layer);
-            self.repair(vectors, &neighbors, layer);
+            self.repair(vectors, id, &neighbors, layer);
         }
         let last = self.len() - 1;
         if id != last {
@@ -29,25 +29,29 @@ impl Graph {
         self.upper.swap_remove(id);
     }
 
-    /// Replaces the links that `neighbors` have lost with links among them, nearest pairs first.
-    /// Each gets one, or more if it has few links.
-    fn repair(&mut self, vectors: &Vectors, neighbors: &[Id], layer: usize) {
-        let (len, few) = (neighbors.len(), self.capacity(layer) / 2);
-        let mut pairs = Vec::with_capacity(len * len / 2);
-        for (a, b) in (0..len).flat_map(|a| (0..a).map(move |b| (a, b))) {
-            let (first, second) = (vectors.get(neighbors[a]), vectors.get(neighbors[b]));
-            if !first.has_direction_of(second) {
-                pairs.push(Candidate::new(first.distance(second), (a * len + b) as u32));
+    /// Replaces the links that `neighbors` had to the element `removed` with links among them that
+    /// lead in a similar direction. Long links come first, because they connect clusters.
+    fn repair(&mut self, vectors: &Vectors, removed: Id, neighbors: &[Id], layer: usize) {
+        let measure = |id: &Id| Candidate::new(vectors.distance(removed, *id), *id);
+        let mut neighbors: Vec<_> = neighbors.iter().map(measure).collect();
+        neighbors.sort_unstable();
+        let mut repaired = Vec::new();
+        for id in neighbors.iter().rev().map(|it| it.id()) {
+            if repaired.contains(&id) || !self.has_room(id, layer) {
+                continue;
             }
-        }
-        pairs.sort_unstable();
-        let mut is_repaired = vec![false; len];
-        for pair in pairs {
-            let (a, b) = (pair.id() as usize / len, pair.id() as usize % len);
-            let has_few = |at: usize| self.links(neighbors[at], layer).len() < few;
-            let is_wanted = !(is_repaired[a] || is_repaired[b]) || has_few(a) || has_few(b);
-            if is_wanted && self.try_link(neighbors[a], neighbors[b], layer) {
-                (is_repaired[a], is_repaired[b]) = (true, true);
+            let vector = vectors.get(id);
+            let unlinked = neighbors.iter().filter(|other| {
+                !self.are_linked(id, other.id(), layer)
+                    && !vector.has_direction_of(vectors.get(other.id()))
+            });
+            let cost = |other: &Candidate| {
+                Candidate::new(vectors.distance(id, other.id()) + other.distance(), other.id())
+            };
+            let Some(other) = unlinked.map(cost).min().map(Candidate::id) else { continue };
+            let owner = Candidate::new(vectors.distance(id, other), other);
+            if self.make_room(vectors, owner, id, layer) && self.try_link(id, other, layer) {
+                repaired.push(other);
             }
         }
     }
@@ -58,7 +62,10 @@ impl Graph {
             for id in [self.links(old, layer), &[old]].concat() {
                 let row = self.row_mut(id, layer);
                 let count = row[COUNT] as usize;
-                row[PREDECESSOR..=count].iter_mut().filter(|it| **it == old).for_each(|it| *it = new);
+                row[PREDECESSOR..=count]
+                    .iter_mut()
+                    .filter(|it| **it == old)
+                    .for_each(|it| *it = new);
             }
         }
         if self.entry == old {
