@@ -7,9 +7,8 @@ use crate::{Element, Filter, Id, Vector, VectorSet};
 /// of the graph.
 const SCAN_FACTOR: usize = 8;
 
-/// The bytes of a vector, and of an attribute, that are processed in one step of about 50 ns.
+/// The bytes of a vector that are processed in one step of about 50 ns.
 const VECTOR_BYTES_PER_STEP: usize = 512;
-const ATTRIBUTE_BYTES_PER_STEP: usize = 16;
 
 /// The options of a search.
 #[derive(Debug, Clone, Copy)]
@@ -19,8 +18,7 @@ pub struct Query<'a> {
     /// The number of candidates that the search keeps, if that is more than `count`.
     pub ef: usize,
     pub filter: Option<&'a Filter>,
-    /// With a filter, the limit on the elements whose links are followed, if that is more than the
-    /// number of candidates.
+    /// With a filter, the limit on the elements whose links are followed.
     pub filter_ef: usize,
     /// Compares the target with every element.
     pub is_exact: bool,
@@ -48,7 +46,7 @@ impl Query<'_> {
 
     /// Returns the approximate number of elements whose links are followed.
     fn effort(&self) -> usize {
-        self.candidates().max(self.filter.map_or(0, |_| self.filter_ef))
+        self.filter.map_or(self.candidates(), |_| self.filter_ef)
     }
 }
 
@@ -72,11 +70,8 @@ impl VectorSet {
     /// Estimates the cost of [`VectorSet::search`], in steps of about 50 ns.
     pub fn search_steps(&self, query: &Query<'_>) -> usize {
         let visits = if self.is_scanned(query) { self.len() } else { self.visits(query.effort()) };
-        let filter_steps = query.filter.map_or(0, |filter| {
-            let bytes = self.attribute_bytes / self.len().max(1);
-            filter.steps().saturating_mul(1 + bytes / VECTOR_BYTES_PER_STEP)
-                + bytes / ATTRIBUTE_BYTES_PER_STEP
-        });
+        let attribute_bytes = self.attribute_bytes / self.len().max(1);
+        let filter_steps = query.filter.map_or(0, |filter| filter.steps(attribute_bytes));
         visits.saturating_mul(self.distance_steps() + filter_steps) + query.count.min(self.len())
     }
 
@@ -100,7 +95,8 @@ impl VectorSet {
     }
 
     fn is_scanned(&self, query: &Query<'_>) -> bool {
-        query.is_exact || self.len() <= query.effort().saturating_mul(SCAN_FACTOR)
+        let expansions = query.candidates().min(query.effort());
+        query.is_exact || self.len() <= expansions.saturating_mul(SCAN_FACTOR)
     }
 
     fn find(

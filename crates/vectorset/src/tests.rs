@@ -299,6 +299,7 @@ fn filtered_search_finds_the_nearest_matches() {
     let filter = Filter::parse(b".n % 7 == 0").expect("a valid filter");
     let query = Query { filter: Some(&filter), filter_ef: 400, ..QUERY };
     assert_recall(&set, query);
+    assert!(recall(&set, Query { filter_ef: 1, ..query }) < 0.5);
     let found = set.search(&clustered(1, 5)[0], &query);
     assert!(found.iter().all(|it| it.element.attribute().is_some_and(|text| filter.matches(text))));
 }

@@ -188,7 +188,10 @@ fn with_trailer(mut row: Vec<u32>, range: f32, norm: f32) -> Vec<u32> {
 
 /// Returns the Euclidean length, or 1 for a zero vector.
 fn norm(components: &[f32]) -> f32 {
-    let squares: f32 = components.iter().map(|x| x * x).sum();
+    // This order of additions reproduces the norms that Redis reports.
+    let (groups, rest) = components.as_chunks::<4>();
+    let groups = groups.iter().map(|[a, b, c, d]| a * a + b * b + c * c + d * d);
+    let squares: f32 = groups.chain(rest.iter().map(|x| x * x)).sum();
     if squares.is_normal() {
         return squares.sqrt();
     }

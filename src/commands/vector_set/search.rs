@@ -137,12 +137,12 @@ impl Options {
     }
 
     fn query(&self) -> Query<'_> {
-        let count = self.count.unwrap_or(DEFAULT_COUNT);
+        let (count, ef) = (self.count.unwrap_or(DEFAULT_COUNT), self.ef.unwrap_or(DEFAULT_EF));
         Query {
             count,
-            ef: self.ef.unwrap_or(DEFAULT_EF),
+            ef,
             filter: self.filter.as_ref(),
-            filter_ef: self.filter_ef.unwrap_or(count.saturating_mul(FILTER_EF_PER_RESULT)),
+            filter_ef: self.filter_ef.unwrap_or(count.saturating_mul(FILTER_EF_PER_RESULT).max(ef)),
             is_exact: self.is_exact,
         }
     }

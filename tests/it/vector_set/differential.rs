@@ -63,8 +63,8 @@ impl Generator {
     fn filter(&mut self, depth: usize) -> String {
         match self.rng.random_range(0..if depth == 0 { 1 } else { 6 }) {
             0 => self.pick(r#".a .a .b .c 0 1 -2 2.5 "x" '1' "" null [1,"x"]"#),
-            1 => format!("not ({})", self.filter(depth - 1)),
-            2 => format!("({})", self.filter(depth - 1)),
+            1 => format!("not ({} )", self.filter(depth - 1)),
+            2 => format!("({} )", self.filter(depth - 1)),
             _ => {
                 let operator = self.pick("or and || && == != < <= > >= in + - * / % **");
                 format!("{} {operator} {}", self.filter(depth - 1), self.filter(depth - 1))

@@ -12,6 +12,9 @@ use smallvec::SmallVec;
 /// A longer string counts as 0 in arithmetic.
 const NUMBER_BYTES_MAX: usize = 255;
 
+/// The bytes of an expression or an attribute that are processed in one step.
+const BYTES_PER_STEP: usize = 32;
+
 /// Why an expression was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FilterError {
@@ -89,8 +92,10 @@ impl Filter {
     }
 
     /// Estimates the cost of one evaluation, in steps of about 50 ns.
-    pub(crate) fn steps(&self) -> usize {
-        2 + self.source_bytes / 16
+    pub(crate) fn steps(&self, attribute_bytes: usize) -> usize {
+        // The attribute is parsed once, and an operator may scan any field that it reads.
+        let reads = self.program.iter().filter(|it| matches!(it, Instruction::Field(_))).count();
+        2 + (self.source_bytes + (1 + reads) * attribute_bytes) / BYTES_PER_STEP
     }
 
     fn evaluate<'a>(&'a self, fields: &'a [Option<Value<'a>>]) -> Option<Operand<'a>> {

@@ -21,13 +21,15 @@ impl Graph {
         let (top, target) = (self.level(self.entry), vectors.get(id));
         let layers = self.find_candidates(vectors, id, level.min(top), ef);
         let mut nearest = layers[0].iter().take(RING_CANDIDATES).map(|it| it.id());
-        if let Some(equal) = nearest.find(|other| vectors.get(*other).has_direction_of(target)) {
+        let equal = nearest.find(|other| vectors.get(*other).has_direction_of(target));
+        if let Some(equal) = equal.filter(|_| level <= top) {
             self.push(0);
             return self.enter_ring(id, equal, 0);
         }
         self.push(level);
         for (layer, candidates) in layers.iter().enumerate() {
-            self.enter_ring(id, self.ring_position(vectors, id, layer, candidates), layer);
+            let position = || self.ring_position(vectors, id, layer, candidates);
+            self.enter_ring(id, equal.filter(|_| layer == 0).unwrap_or_else(position), layer);
             self.choose_links(vectors, id, layer, candidates);
         }
         if level > top {
