@@ -8,6 +8,7 @@ use tsubame_storage::keyspace::value::{self, TypeDescriptor};
 use super::probabilistic::{self, bloom, count_min, cuckoo, t_digest, top_k};
 use super::{
     Acl, CommandSpec, array, hash, json, list, set, sorted_set, stream, string, time_series,
+    vector_set,
 };
 
 /// The types of the server, one per line. The commands of the built-in types are command groups,
@@ -33,6 +34,8 @@ static TYPES: &[ValueType] = &[
     ValueType::new(&json::TYPE, json::COMMANDS, "json", json::ACL).replacing(&json::MODULE),
     ValueType::new(&time_series::TYPE, time_series::COMMANDS, "timeseries", time_series::ACL)
         .replacing(&time_series::MODULE),
+    ValueType::new(&vector_set::TYPE, vector_set::COMMANDS, "vectorset", vector_set::ACL)
+        .replacing(&vector_set::MODULE),
 ];
 
 /// The types that [`register`] added to [`TYPES`].

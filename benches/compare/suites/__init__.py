@@ -1,7 +1,7 @@
 """The suites, in the order of the report."""
 
 from . import (bullmq, cache, closed_loop, cluster, json, latency, memory, probabilistic, tiered,
-               time_series)
+               time_series, vector_set)
 
 SUITES = {
     "commands": closed_loop.COMMANDS,
@@ -18,4 +18,5 @@ SUITES = {
     "probabilistic": probabilistic.SUITE,
     "tiered": tiered.SUITE,
     "time-series": time_series.SUITE,
+    "vector-set": vector_set.SUITE,
 }

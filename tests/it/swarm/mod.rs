@@ -19,6 +19,7 @@ mod plan;
 mod sketches;
 mod tier;
 mod time_series;
+mod vector_set;
 mod workload;
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};

@@ -77,6 +77,8 @@ features! {
     Json,
     /// Filters and sketches of all five probabilistic types.
     Sketches,
+    /// A vector set that is large enough for an incremental snapshot, with removals.
+    VectorSets,
 }
 
 use Feature::*;

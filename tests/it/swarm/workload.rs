@@ -9,6 +9,7 @@
 //! | `zset:N` | ids as members, each with itself as the score |
 //! | `json` | ids in the array `list`, and as members of the object `map` |
 //! | `array` | ids at consecutive indexes |
+//! | `vectors` | ids as elements, each with itself as the attribute; element 0 comes and goes |
 //! | `stream` | ids in entries, which the consumer group `group` reads |
 //! | `acked` | the stream IDs that the consumer group has acknowledged |
 //! | `sketched` | ids that are also in the probabilistic types; see `sketches.rs` |
@@ -31,8 +32,7 @@ use rand::{Rng, SeedableRng};
 
 use super::deployment::{Addresses, Command, Router, command, redirection, text};
 use super::plan::{Feature, Plan};
-use super::sketches;
-use super::time_series;
+use super::{sketches, time_series, vector_set};
 use crate::support::Reply;
 
 pub(super) const LISTS: usize = 8;
@@ -219,6 +219,9 @@ impl<'a> Workload<'a> {
         }
         if self.plan.has(Feature::Arrays) && self.rng.random_bool(0.1) {
             return command!["ARINSERT", self.plan.key(group, "array"), id];
+        }
+        if self.plan.has(Feature::VectorSets) && self.rng.random_bool(0.15) {
+            return vector_set::add(self.plan, group, id, &mut self.rng);
         }
         let has = |feature| self.plan.has(feature);
         match self.rng.random_range(0..8) {
