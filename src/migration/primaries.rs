@@ -1,4 +1,4 @@
-//! Runs a read-only command on the other primaries of the cluster, for queries that name no key.
+//! Runs a command on other primaries of the cluster, for example a query that names no key.
 //!
 //! The connections are like those of a slot migration: they follow `tls-replication` and log in
 //! with `primaryuser` and `primaryauth`. This module does not know what the replies mean.
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
 use tokio::time::timeout;
-use tsubame_base::protocol::Args;
+use tsubame_base::protocol::{Args, OwnedArgs};
 use tsubame_storage::oplog::write_command;
 
 use super::connection::{MigrateConnection, TransferError};
@@ -28,16 +28,7 @@ pub fn ask_other_primaries(
     on_done: impl FnOnce(&Arc<Server>, Answers) + Send + 'static,
 ) {
     let config = &server.config;
-    let (user, password) = (config.primaryuser.string(), config.primaryauth.string());
-    let mut request = Request { bytes: Vec::new(), preamble_count: 1 };
-    if !password.is_empty() {
-        let args = ["AUTH", &user, &password].map(str::as_bytes);
-        let args: Vec<&[u8]> = args.into_iter().filter(|arg| !arg.is_empty()).collect();
-        write_command(&mut request.bytes, args.into_iter());
-        request.preamble_count += 1;
-    }
-    write_command(&mut request.bytes, [&b"SELECT"[..], db.to_string().as_bytes()].into_iter());
-    write_command(&mut request.bytes, command.iter());
+    let request = Request::new(server, db, command);
     let is_tls = config.tls_replication.get();
     let addresses = server.cluster.iter().flat_map(|cluster| cluster.map().other_owners(is_tls));
     let targets: Vec<_> = addresses.map(|(host, port)| MigrateTarget { host, port }).collect();
@@ -51,10 +42,37 @@ pub fn ask_other_primaries(
     });
 }
 
+/// Sends a command that can be repeated safely to one node, which must reply with a bulk string.
+pub(super) async fn ask_primary(
+    server: &Server,
+    target: &MigrateTarget,
+    command: &OwnedArgs,
+) -> Result<Vec<u8>, CommandError> {
+    let request = Request::new(server, 0, &command.view());
+    ask(server, target, &request).await
+}
+
 struct Request {
     bytes: Vec<u8>,
     /// The number of commands that precede the query.
     preamble_count: usize,
+}
+
+impl Request {
+    fn new(server: &Server, db: u16, command: &Args<'_>) -> Self {
+        let config = &server.config;
+    let (user, password) = (config.primaryuser.string(), config.primaryauth.string());
+    let mut request = Request { bytes: Vec::new(), preamble_count: 1 };
+    if !password.is_empty() {
+        let args = ["AUTH", &user, &password].map(str::as_bytes);
+        let args: Vec<&[u8]> = args.into_iter().filter(|arg| !arg.is_empty()).collect();
+        write_command(&mut request.bytes, args.into_iter());
+        request.preamble_count += 1;
+    }
+    write_command(&mut request.bytes, [&b"SELECT"[..], db.to_string().as_bytes()].into_iter());
+    write_command(&mut request.bytes, command.iter());
+        request
+    }
 }
 
 type OnDone = Box<dyn FnOnce(&Arc<Server>, Answers) + Send>;

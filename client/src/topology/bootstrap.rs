@@ -1,5 +1,6 @@
 //! Fetches the initial topology from the seeds.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use rand::seq::SliceRandom;
@@ -22,7 +23,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(2);
 ///
 /// Each round queries every seed at most once, three at a time, and rounds are separated by a
 /// backoff with jitter. Fails at `deadline`, or at `refused_deadline` if all seeds refuse the
-/// connection or the credentials. The error lists the last failure of each seed.
+/// connection or the credentials. The error lists the last failure of each seed. A request that
+/// `deadline` cuts short does not replace an earlier failure, because it says nothing about the seed.
 pub(crate) async fn bootstrap(
     seeds: &Seeds,
     source: &dyn TopologySource,
@@ -32,13 +34,14 @@ pub(crate) async fn bootstrap(
     refused_deadline: Instant,
 ) -> Result<Snapshot, Error> {
     let mut backoff = BACKOFF_MIN;
+    let mut earlier_errors = HashMap::new();
     loop {
         let listing = timeout_at(deadline.min(Instant::now() + request_timeout), seeds.list());
         let (list, source_error) = listing
             .await
             .unwrap_or_else(|_| (seeds.fixed.clone(), Some("request timed out".to_owned())));
-        let mut errors: Vec<(NodeAddr, NodeError)> =
-            list.into_iter().map(|seed| (seed, "not queried yet".into())).collect();
+        let mut errors: Vec<(NodeAddr, Option<NodeError>)> =
+            list.into_iter().map(|seed| (seed.clone(), earlier_errors.remove(&seed))).collect();
         errors.shuffle(&mut rand::rng());
         for group in errors.chunks_mut(CONCURRENCY_MAX) {
             let until = deadline.min(Instant::now() + request_timeout);
@@ -53,6 +56,7 @@ pub(crate) async fn bootstrap(
             for (task, (_, cause)) in requests.into_iter().zip(group.iter_mut()) {
                 let result: FetchResult = match task.await {
                     Ok(Ok(result)) => result,
+                    Ok(Err(_)) if until == deadline && cause.is_some() => continue,
                     Ok(Err(_)) => Err("request timed out".into()),
                     Err(_) => Err("the request was aborted".into()),
                 };
@@ -66,8 +70,8 @@ pub(crate) async fn bootstrap(
                             best_snapshot = Some(snapshot);
                         }
                     }
-                    Ok(Verdict::Reject(reason)) => *cause = reason.into(),
-                    Err(reason) => *cause = reason,
+                    Ok(Verdict::Reject(reason)) => *cause = Some(reason.into()),
+                    Err(reason) => *cause = Some(reason),
                 }
             }
             if let Some(snapshot) = best_snapshot {
@@ -75,6 +79,8 @@ pub(crate) async fn bootstrap(
                 return Ok(*snapshot);
             }
         }
+        let errors: Vec<_> =
+            errors.into_iter().filter_map(|(seed, error)| Some((seed, error?))).collect();
         let next = Instant::now() + backoff.mul_f64(rand::random());
         let all_refused = !errors.is_empty() && errors.iter().all(|(_, error)| error.is_refused);
         if next >= if all_refused { refused_deadline } else { deadline } {
@@ -83,6 +89,7 @@ pub(crate) async fn bootstrap(
             let causes: Vec<_> = causes.chain(source_cause).collect();
             return Err(Error::Topology(causes.join("; ").into()));
         }
+        earlier_errors = errors.into_iter().collect();
         sleep_until(next).await;
         backoff = (backoff * 2).min(BACKOFF_MAX);
     }

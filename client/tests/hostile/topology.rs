@@ -91,6 +91,19 @@ async fn connect_error_includes_the_seed_errors() {
     assert!((2..=30).contains(&steps), "{steps} attempts in one second");
 }
 
+/// Regression test: the timeout of the last attempt replaced the cause in the error.
+#[tokio::test(start_paused = true)]
+async fn attempt_that_the_boot_timeout_ends_keeps_the_earlier_error() {
+    let cluster = MockCluster::start(1).await;
+    let mut replies = [Action::Reply(b"-NOPERM no cluster for you\r\n".to_vec())].into_iter();
+    cluster.script(move |call| {
+        (call.name == "CLUSTER SLOTS").then(|| replies.next().unwrap_or(Action::Silence))
+    });
+    let error = cluster.builder().boot_timeout(Duration::from_secs(1)).connect().await.unwrap_err();
+    assert_eq!(cluster.calls("CLUSTER SLOTS"), 2);
+    assert!(error.to_string().contains("NOPERM no cluster for you"), "{error}");
+}
+
 /// A wrong port is reported within a second, unless the caller sets a longer `boot_timeout`.
 #[tokio::test(start_paused = true)]
 async fn refused_connection_fails_fast_without_a_boot_timeout() {

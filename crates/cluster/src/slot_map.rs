@@ -256,6 +256,12 @@ impl SlotMap {
             .collect()
     }
 
+    /// Returns the IP address and the client port of a node.
+    pub fn address_of(&self, id: &NodeId, is_tls: bool) -> Option<(String, u16)> {
+        let node = self.nodes.iter().find(|node| node.id == *id)?;
+        Some((node.ip.clone(), if is_tls { node.tls_port } else { node.port }))
+    }
+
     /// Returns `true` if any slot is importing or migrating.
     pub fn has_open_slots(&self) -> bool {
         !self.migrating.is_empty() || !self.importing.is_empty()

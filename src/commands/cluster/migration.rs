@@ -93,13 +93,11 @@ fn get_slot_migrations(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     let (reply, log_end) = (&mut cx.reply, cx.server.engine.oplog.end());
     reply.array(migrations.len());
     for migration in migrations {
-        let ranges: Vec<String> =
-            migration.ranges.iter().map(|(first, last)| format!("{first}-{last}")).collect();
         let progress = migration.progress();
         let fields = [
             ("name", migration.name.as_str()),
             ("operation", if migration.is_import { "IMPORT" } else { "EXPORT" }),
-            ("slot_ranges", &ranges.join(" ")),
+            ("slot_ranges", &format_ranges(&migration.ranges)),
             ("target_node", migration.target.as_str()),
             ("source_node", migration.source.as_str()),
         ];
@@ -131,8 +129,12 @@ fn get_slot_migrations(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
+pub(super) fn format_ranges(ranges: &SlotRanges) -> String {
+    ranges.iter().map(|(first, last)| format!("{first}-{last}")).collect::<Vec<_>>().join(" ")
+}
+
 /// Checks that this node is a primary without importing or migrating slots.
-fn check_role(cluster: &Cluster) -> CommandResult {
+pub(super) fn check_role(cluster: &Cluster) -> CommandResult {
     let message = match () {
         () if cluster.myself().is_replica() => "Slot migration can only be used on primary nodes.",
         () if !cluster.importing().is_empty() => "Slots are being manually imported",
@@ -184,11 +186,19 @@ fn parse_ranges(
 }
 
 fn migrate_slots(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    start_exports(cx, &args.from(2), None)?;
+    cx.reply.ok();
+    Ok(())
+}
+
+/// Starts an export for each group of arguments. `first_name` is the name of the first one, if the
+/// target has chosen it.
+fn start_exports(cx: &Cx<'_>, args: &Args<'_>, mut first_name: Option<NodeId>) -> CommandResult {
     let migrations = &cx.server.slot_migrations;
     cluster(cx.server)?.with(|cluster, _| {
         check_role(cluster)?;
         cluster.check_can_export()?;
-        let (mut requested, mut index) = (Vec::<SlotMigration>::new(), 2);
+        let (mut requested, mut index) = (Vec::<SlotMigration>::new(), 0);
         while index < args.len() {
             // `valkey-cli --cluster-use-atomic-slot-migration` (9.1) includes the trailing NUL.
             if !args.is(index, "slotsrange") && !args.is(index, "slotsrange\0") {
@@ -229,15 +239,27 @@ fn migrate_slots(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             index += 2;
             let forbids_eviction = index < args.len() && args.is(index, "noevict");
             index += usize::from(forbids_eviction);
-            let name = NodeId::random(&mut rand::rng());
+            let name = first_name.take().unwrap_or_else(|| NodeId::random(&mut rand::rng()));
             let job = SlotMigration::new(name, false, ranges, (me, target));
             requested.push(SlotMigration { forbids_eviction, ..job });
         }
         // Registered under the cluster lock, so that a concurrent command sees these jobs.
         requested.into_iter().for_each(|one| start_slot_export(cx.server, one));
         Ok(())
-    })?;
-    cx.reply.ok();
+    })
+}
+
+/// Handles `EXPORT name group` and `CANCEL name`, which a target sends for `CLUSTER MIGRATION`.
+fn serve_target(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let name = args.get(3).and_then(NodeId::parse).ok_or(CommandError::Syntax)?;
+    let migrations = cx.server.slot_migrations.list(cx.server.slot_migration_log_len_max());
+    match (args.is(2, "export"), migrations.iter().find(|migration| migration.name == name)) {
+        (true, None) => start_exports(cx, &args.from(4), Some(name))?,
+        (false, Some(migration)) => _ = migration.cancel_export(),
+        // The target repeats a request after a connection error.
+        (true, Some(_)) | (false, None) => {}
+    }
+    cx.reply.bulk_str(name.as_str());
     Ok(())
 }
 
@@ -346,6 +368,9 @@ fn sync_slots(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Ok(());
     }
     let cluster = cluster(cx.server)?;
+    if args.is(2, "export") || args.is(2, "cancel") {
+        return serve_target(cx, args);
+    }
     if !args.is(2, "establish") {
         let token = String::from_utf8_lossy(args.at(2)).to_uppercase();
         let is_known = [

@@ -4,6 +4,7 @@
 mod keys;
 mod membership;
 mod migration;
+mod migration_task;
 mod scan;
 mod session;
 mod slots;
@@ -53,6 +54,7 @@ static CLUSTER: CommandSpec = CommandSpec {
         &topology::CLUSTER_LINKS,
         &membership::CLUSTER_MEET,
         &migration::CLUSTER_MIGRATESLOTS,
+        &migration_task::CLUSTER_MIGRATION,
         &topology::CLUSTER_MYID,
         &topology::CLUSTER_MYSHARDID,
         &topology::CLUSTER_NODES,

@@ -12,6 +12,7 @@ mod export;
 mod filter;
 mod import;
 mod replicas;
+mod request;
 
 use std::sync::Arc;
 

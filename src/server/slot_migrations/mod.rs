@@ -220,6 +220,19 @@ impl SlotMigration {
         self.set_state(state);
     }
 
+    /// Cancels an export whose slots have not been granted to the target yet. Returns `false` for
+    /// any other migration.
+    pub fn cancel_export(&self) -> bool {
+        let state = self.progress().state;
+        let is_cancellable =
+            !self.is_import && !state.is_finished() && state != MigrationState::FailoverGranted;
+        if is_cancellable {
+            self.cancelled.notify_one();
+            self.finish(MigrationState::Cancelled, String::new());
+        }
+        is_cancellable
+    }
+
     pub(crate) fn record_ack(&self) {
         self.progress.lock().last_ack_s = unix_ms() / 1000;
     }
@@ -229,6 +242,8 @@ impl SlotMigration {
 #[derive(Debug, Default)]
 pub struct SlotMigrations {
     migrations: Mutex<VecDeque<Arc<SlotMigration>>>,
+    /// The imports that this node has asked a source for. `Success` means that the import began.
+    requests: Mutex<VecDeque<Arc<SlotMigration>>>,
     pub sent_bytes: AtomicU64,
     pub received_bytes: AtomicU64,
     /// Bytes that all exports buffer for their targets.
@@ -241,6 +256,21 @@ impl SlotMigrations {
         let mut migrations = self.migrations.lock();
         trim_finished(&mut migrations, len_max);
         migrations.iter().cloned().collect()
+    }
+
+    /// Returns the running and the recent requests for imports, newest first.
+    pub fn requests(&self) -> Vec<Arc<SlotMigration>> {
+        self.requests.lock().iter().cloned().collect()
+    }
+
+    pub fn add_request(&self, request: Arc<SlotMigration>, len_max: usize) {
+        let mut requests = self.requests.lock();
+        requests.push_front(request);
+        trim_finished(&mut requests, len_max);
+    }
+
+    pub fn has_import(&self, name: &NodeId) -> bool {
+        self.migrations.lock().iter().any(|it| it.is_import && it.name == *name)
     }
 
     /// Returns `true` if any import is running, or any export if `is_import` is false.
@@ -381,18 +411,7 @@ impl SlotMigrations {
     /// no export is running.
     pub fn cancel_exports(&self) -> bool {
         let has_exports = self.is_any_running(false);
-        let migrations = self.migrations.lock();
-        let is_cancellable = |state: MigrationState| {
-            !state.is_finished() && state != MigrationState::FailoverGranted
-        };
-        let active = migrations
-            .iter()
-            .filter(|migration| !migration.is_import && is_cancellable(migration.progress().state));
-        let cancel = |other: &Arc<SlotMigration>| {
-            other.cancelled.notify_one();
-            other.finish(MigrationState::Cancelled, String::new());
-        };
-        active.for_each(cancel);
+        self.migrations.lock().iter().for_each(|migration| _ = migration.cancel_export());
         has_exports
     }
 }
