@@ -549,6 +549,14 @@ fn import_follows_changes_that_have_no_notification_or_span_slots() {
     write(&["SELECT 1", "FLUSHDB", "SELECT 0"]);
     assert_equal(terminate(tool));
 
+    // These types have no keyspace events.
+    write(&["VADD vectors VALUES 2 1 0 a", "BF.ADD filter a"]);
+    for silent_write in ["VADD vectors VALUES 2 0 1 b", "BF.ADD filter b"] {
+        let tool = follow(" --replace --quick-finish");
+        write(&[silent_write]);
+        assert_equal(terminate(tool));
+    }
+
     // Only the second verification finds changes that were made without notifications.
     write(&["HEXPIRE hash 1000 FIELDS 1 a"]);
     let tool = follow(" --replace");

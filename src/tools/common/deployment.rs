@@ -59,7 +59,9 @@ impl Deployment {
 
     pub(crate) async fn calls(&self, commands: &[&str]) -> Result<u64> {
         self.sum("commandstats", |info| {
-            commands.iter().map(|name| info.part(&format!("cmdstat_{name}"), "calls")).sum()
+            // Redis reports the commands of some modules in uppercase.
+            let names = commands.iter().flat_map(|name| [name.to_string(), name.to_uppercase()]);
+            names.map(|name| info.part(&format!("cmdstat_{name}"), "calls")).sum()
         })
         .await
     }

@@ -8,16 +8,18 @@ mod feed;
 mod keys;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use indicatif::ProgressBar;
 use serde_json::json;
 use tsubame_client::ScanOptions;
+use tsubame_storage::keyspace::NotifyClass;
 
 use self::feed::Feed;
 use self::keys::{BATCH_KEYS, Database, Key};
 use super::apply::restore_functions;
+use crate::commands::{Flags, value_types};
 use crate::tools::common::{
     Connector, Deployment, Error, Interrupt, POLL_INTERVAL, Result, Session, TlsFiles,
 };
@@ -28,8 +30,15 @@ Redis 6 or later, Valkey or Tsubame. The tool enables keyspace notifications on 
 
 /// The source must receive no write for this long before the import is complete.
 const QUIET_TIME: Duration = Duration::from_secs(1);
-/// Commands that change keys without a keyspace notification.
-const DATABASE_COMMANDS: &[&str] = &["flushall", "flushdb", "swapdb"];
+/// Commands that change keys without a keyspace notification: those on whole databases, and the
+/// writes of the types that have no events, such as Bloom filters and vector sets.
+static SILENT_COMMANDS: LazyLock<Vec<&str>> = LazyLock::new(|| {
+    let types = value_types::all().filter(|kind| kind.descriptor.event_class == NotifyClass::NONE);
+    let commands = types.flat_map(|kind| kind.commands.iter().copied().flatten());
+    let writes = commands.filter(|spec| spec.flags.contains(Flags::WRITE)).map(|spec| spec.name);
+    writes.chain(["flushall", "flushdb", "swapdb"]).collect()
+});
+/// Commands that change consumer groups without a keyspace notification.
 const GROUP_COMMANDS: &[&str] =
     &["xreadgroup", "xack", "xackdel", "xnack", "xclaim", "xautoclaim", "xdelex"];
 
@@ -165,8 +174,8 @@ enum Pass {
 #[derive(Default, PartialEq, Eq)]
 struct Activity {
     events: u64,
-    /// The calls of [`DATABASE_COMMANDS`] and [`GROUP_COMMANDS`].
-    database_calls: u64,
+    /// The calls of [`SILENT_COMMANDS`] and [`GROUP_COMMANDS`].
+    silent_calls: u64,
     group_calls: u64,
     /// These change if a primary has been a replica meanwhile.
     replication_ids: BTreeSet<String>,
@@ -318,7 +327,7 @@ impl Import<'_> {
         self.feed.flush(self.session.timeout).await?;
         Ok(Activity {
             events: self.feed.event_count(),
-            database_calls: self.source.calls(DATABASE_COMMANDS).await?,
+            silent_calls: self.source.calls(&SILENT_COMMANDS).await?,
             group_calls: self.source.calls(GROUP_COMMANDS).await?,
             replication_ids: self.source.replication_ids().await?,
         })
@@ -330,7 +339,7 @@ impl Import<'_> {
         let before = self.activity().await?;
         let quiet_time = tokio::time::sleep(QUIET_TIME);
         let is_feed_complete = !self.feed.has_gap()
-            && before.database_calls == self.baseline.database_calls
+            && before.silent_calls == self.baseline.silent_calls
             && before.replication_ids == self.baseline.replication_ids;
         if !args.quick_finish || !is_feed_complete {
             self.verify().await?;
