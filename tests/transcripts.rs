@@ -307,6 +307,11 @@ fn newer_redis_commands_match_their_documentation() {
 }
 
 #[test]
+fn overwrite_events_match_redis() {
+    check_recorded("overwrites.txt");
+}
+
+#[test]
 fn json_commands_match_redis_stack() {
     check_recorded("json.txt");
 }

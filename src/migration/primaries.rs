@@ -61,16 +61,16 @@ struct Request {
 impl Request {
     fn new(server: &Server, db: u16, command: &Args<'_>) -> Self {
         let config = &server.config;
-    let (user, password) = (config.primaryuser.string(), config.primaryauth.string());
-    let mut request = Request { bytes: Vec::new(), preamble_count: 1 };
-    if !password.is_empty() {
-        let args = ["AUTH", &user, &password].map(str::as_bytes);
-        let args: Vec<&[u8]> = args.into_iter().filter(|arg| !arg.is_empty()).collect();
-        write_command(&mut request.bytes, args.into_iter());
-        request.preamble_count += 1;
-    }
-    write_command(&mut request.bytes, [&b"SELECT"[..], db.to_string().as_bytes()].into_iter());
-    write_command(&mut request.bytes, command.iter());
+        let (user, password) = (config.primaryuser.string(), config.primaryauth.string());
+        let mut request = Request { bytes: Vec::new(), preamble_count: 1 };
+        if !password.is_empty() {
+            let args = ["AUTH", &user, &password].map(str::as_bytes);
+            let args: Vec<&[u8]> = args.into_iter().filter(|arg| !arg.is_empty()).collect();
+            write_command(&mut request.bytes, args.into_iter());
+            request.preamble_count += 1;
+        }
+        write_command(&mut request.bytes, [&b"SELECT"[..], db.to_string().as_bytes()].into_iter());
+        write_command(&mut request.bytes, command.iter());
         request
     }
 }

@@ -1,7 +1,7 @@
 //! Checks that every configuration directive and `INFO` field of Valkey 9.1 exists.
 
 use crate::cluster::node_text;
-use crate::support::Server;
+use crate::support::{Reply, Server};
 
 /// Directives that the test harness sets or that depend on the environment.
 const OVERRIDDEN_DIRECTIVES: &[&str] =
@@ -54,4 +54,31 @@ fn every_valkey_info_field_exists() {
     let expected = table.lines().filter_map(|line| line.split_once('\t'));
     let missing: Vec<_> = expected.filter(|field| !fields.contains(field)).collect();
     assert!(missing.is_empty(), "{missing:?}");
+}
+
+/// The expected bins are those of Redis 8.8.
+#[test]
+fn keysizes_counts_the_lengths_of_values_on_request() {
+    let server = Server::start(&[]);
+    let mut client = server.client();
+    let commands = "SETRANGE long 2047 x;SET int 123;SET text abc;SET one a;RPUSH list a b c d;\
+                    SADD set a;ZADD zset 1 a 2 b;XADD stream * a 1;SELECT 3;HSET hash a 1";
+    commands.split(';').for_each(|line| _ = client.call(&line.split(' ').collect::<Vec<_>>()));
+    client.call(&["SET", "empty", ""]);
+    let mut info = |section| match client.call(&["INFO", section]) {
+        Reply::Bulk(text) => String::from_utf8(text).expect("INFO is text"),
+        other => panic!("{other}"),
+    };
+    let expected = [
+        "# Keysizes",
+        "db0_distrib_strings_sizes:1=1,2=2,2K=1",
+        "db0_distrib_lists_items:4=1",
+        "db0_distrib_sets_items:1=1",
+        "db0_distrib_zsets_items:2=1",
+        "db3_distrib_strings_sizes:0=1",
+        "db3_distrib_hashes_items:1=1",
+    ];
+    assert_eq!(info("keysizes").lines().collect::<Vec<_>>(), expected);
+    // Monitoring tools request this regularly, so it must not visit every key.
+    assert!(!info("everything").contains("Keysizes"));
 }

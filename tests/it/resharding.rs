@@ -280,6 +280,60 @@ fn keys_in_slot(node: &Server) -> String {
     call_node(node, &format!("CLUSTER COUNTKEYSINSLOT {SLOT}"))
 }
 
+/// Runs `CLUSTER MIGRATION IMPORT` for [`SLOT`]. Returns the task ID.
+fn import_slot(target: &Server) -> String {
+    node_text(target, &format!("CLUSTER MIGRATION IMPORT {SLOT} {SLOT}"))
+}
+
+fn wait_for_task(node: &Server, id: &str, state: &str) -> String {
+    let status = || call_node(node, &format!("CLUSTER MIGRATION STATUS ID {id}"));
+    wait_for_cluster(&format!("the task is {state}"), &[node], || {
+        status().contains(&format!("\"state\", \"{state}\""))
+    });
+    status()
+}
+
+#[test]
+fn target_can_start_and_cancel_a_migration() {
+    let nodes = [debug_node(), debug_node()];
+    let [source, target] = &nodes;
+    form_cluster(&[source, target]);
+    assert_eq!(call_node(source, "SET {b}1 1"), "+OK");
+    for (arguments, message) in [
+        ("IMPORT 16383 16383", "already the owner"),
+        ("IMPORT 0 16383", "different source nodes"),
+        ("IMPORT 0 5 5 6", "specified multiple times"),
+        ("IMPORT 5 0", "greater than end slot"),
+        ("IMPORT 0 5 6", "wrong number of arguments"),
+        ("STATUS other", "unknown argument"),
+    ] {
+        let reply = call_node(target, &format!("CLUSTER MIGRATION {arguments}"));
+        assert!(reply.contains(message), "{arguments}: {reply}");
+    }
+
+    assert_eq!(call_node(source, "DEBUG SLOTMIGRATION PREVENT-PAUSE 1"), "+OK");
+    let id = import_slot(target);
+    let second = call_node(target, &format!("CLUSTER MIGRATION IMPORT 0 {SLOT}"));
+    assert!(second.contains("overlapping import"), "{second}");
+    wait_for_task(source, &id, "waiting-to-pause");
+    assert_eq!(call_node(target, &format!("CLUSTER MIGRATION CANCEL ID {id}")), ":1");
+    nodes.iter().for_each(|node| _ = wait_for_task(node, &id, "canceled"));
+    wait_for_cluster("the target deletes the key", &[target], || keys_in_slot(target) == ":0");
+    assert_eq!(call_node(source, "GET {b}1"), "\"1\"");
+
+    // The permission to receive slots does not include that to send them.
+    assert_eq!(call_node(source, "DEBUG SLOTMIGRATION PREVENT-PAUSE 0"), "+OK");
+    assert_eq!(call_node(source, "ACL SETUSER default -cluster|migrateslots"), "+OK");
+    assert!(wait_for_task(target, &import_slot(target), "failed").contains("no permissions"));
+    assert_eq!(call_node(source, "ACL SETUSER default +cluster|migrateslots"), "+OK");
+
+    let id = import_slot(target);
+    assert!(wait_for_task(target, &id, "completed").contains("\"operation\", \"import\""));
+    assert!(wait_for_task(source, &id, "completed").contains("\"operation\", \"migrate\""));
+    assert_eq!(call_node(target, "GET {b}1"), "\"1\"");
+    assert_eq!(call_node(target, "CLUSTER MIGRATION CANCEL ALL"), ":0");
+}
+
 /// Regression test: FLUSHALL deleted the imported keys, and the slot moved without them. The target
 /// also imported keys while it was out of memory.
 #[test]

@@ -146,7 +146,6 @@ fn redis_8_8_directives_and_values_are_accepted_with_a_warning() {
         ("lazyexpire-nested-arbitrary-keys no", "lazyexpire-nested-arbitrary-keys"),
         ("locale-collate en_US.UTF-8", "locale-collate en_US.UTF-8"),
         ("lookahead 1", "lookahead"),
-        ("notify-keyspace-events KEAaocSTIV", "notify-keyspace-events oc"),
         ("repl-rdb-channel no", "repl-rdb-channel"),
         ("sanitize-dump-payload clients", "sanitize-dump-payload"),
     ];

@@ -243,6 +243,14 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_MIGRATESLOTS cluster_migrateslots<M>(what: args<M>) -> ();
+    /// `CLUSTER MIGRATION`: Imports slots from another node, or shows or cancels migrations: `IMPORT first last`, `STATUS` or `CANCEL` with `ALL` or `ID id` (Redis 8.4).
+    ///
+    /// ```
+    /// # tsubame_client_testing::with_cluster(async |client| {
+    /// assert_eq!(client.cluster_migration(["CANCEL", "ALL"]).await?.as_int(), Some(0));
+    /// # Ok(()) });
+    /// ```
+    CLUSTER_MIGRATION cluster_migration<M>(what: args<M>) -> Value;
     /// `CLUSTER GETSLOTMIGRATIONS`: Returns the slot migrations that a node takes part in (Valkey).
     ///
     /// ```

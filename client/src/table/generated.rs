@@ -135,6 +135,7 @@ pub(crate) mod commands {
     pub(crate) static CLUSTER_LINKS: CommandInfo = CommandInfo { name: "CLUSTER LINKS", encoded: b"$7\r\nCLUSTER\r\n$5\r\nLINKS\r\n", words: 2, arity: 2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static CLUSTER_MEET: CommandInfo = CommandInfo { name: "CLUSTER MEET", encoded: b"$7\r\nCLUSTER\r\n$4\r\nMEET\r\n", words: 2, arity: -4, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static CLUSTER_MIGRATESLOTS: CommandInfo = CommandInfo { name: "CLUSTER MIGRATESLOTS", encoded: b"$7\r\nCLUSTER\r\n$12\r\nMIGRATESLOTS\r\n", words: 2, arity: -4, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static CLUSTER_MIGRATION: CommandInfo = CommandInfo { name: "CLUSTER MIGRATION", encoded: b"$7\r\nCLUSTER\r\n$9\r\nMIGRATION\r\n", words: 2, arity: -4, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static CLUSTER_MYID: CommandInfo = CommandInfo { name: "CLUSTER MYID", encoded: b"$7\r\nCLUSTER\r\n$4\r\nMYID\r\n", words: 2, arity: 2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static CLUSTER_MYSHARDID: CommandInfo = CommandInfo { name: "CLUSTER MYSHARDID", encoded: b"$7\r\nCLUSTER\r\n$9\r\nMYSHARDID\r\n", words: 2, arity: 2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static CLUSTER_NODES: CommandInfo = CommandInfo { name: "CLUSTER NODES", encoded: b"$7\r\nCLUSTER\r\n$5\r\nNODES\r\n", words: 2, arity: 2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
@@ -687,6 +688,7 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::CLUSTER_LINKS,
     &commands::CLUSTER_MEET,
     &commands::CLUSTER_MIGRATESLOTS,
+    &commands::CLUSTER_MIGRATION,
     &commands::CLUSTER_MYID,
     &commands::CLUSTER_MYSHARDID,
     &commands::CLUSTER_NODES,

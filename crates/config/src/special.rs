@@ -355,9 +355,6 @@ impl KeyspaceEventClasses {
         | Self::MODULE
         | Self::ARRAY;
 
-    /// The classes of Redis 8.8 that are accepted but never published.
-    const UNSUPPORTED: u32 = 0b11 << 25;
-
     /// In the order used by `CONFIG GET`. The letters from `K` on are shown in addition to `A`.
     const LETTERS: [(u8, u32); 21] = [
         (b'g', Self::GENERIC),
@@ -382,12 +379,6 @@ impl KeyspaceEventClasses {
         (b'I', 1 << 29),
         (b'V', 1 << 30),
     ];
-
-    /// Returns the letters that are set but have no effect.
-    pub(super) fn ignored(&self) -> Option<String> {
-        let letters = Self::letters(self.get() & Self::UNSUPPORTED);
-        (!letters.is_empty()).then(|| String::from_utf8_lossy(&letters).into_owned())
-    }
 
     /// Returns the bits of the enabled classes, or 0 if notifications are disabled.
     #[inline]

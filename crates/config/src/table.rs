@@ -504,7 +504,7 @@ directives! {
     /// Keyspace notifications to publish. Combine `K` or `E` with the letters of the event classes,
     /// or with `A` for most classes.
     notify_keyspace_events: KeyspaceEventClasses =
-        special("notify-keyspace-events").partly_without_effect(KeyspaceEventClasses::ignored),
+        special("notify-keyspace-events"),
     /// Adjusts the score of the process for the kernel's OOM killer.
     oom_score_adj: Enum<OomScoreAdj> = choice("oom-score-adj", OomScoreAdj::No),
     /// OOM score adjustments for a primary, a replica and a background process.

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use tsubame_base::protocol::{Args, escape_arg, parse_i64};
+use tsubame_base::protocol::{Args, OwnedArgs, escape_arg, parse_i64};
 use tsubame_cluster::state::Cluster;
 use tsubame_cluster::{ClusterHandle, NodeId, SlotSet};
 
@@ -249,8 +249,22 @@ fn start_exports(cx: &Cx<'_>, args: &Args<'_>, mut first_name: Option<NodeId>) -
     })
 }
 
+/// Fails unless the client may run `CLUSTER MIGRATESLOTS`. The permission for `SYNCSLOTS` alone must
+/// not allow a client to send keys to another node.
+fn check_may_export(cx: &Cx<'_>) -> CommandResult {
+    let args = OwnedArgs::from_slices([&b"CLUSTER"[..], b"MIGRATESLOTS"]);
+    let (args, databases) = (args.view(), cx.server.engine.store.databases());
+    let command = cx.server.commands.resolve(&args);
+    let is_allowed = command.zip(cx.client.user.as_ref()).is_some_and(|(command, account)| {
+        account.user().check(&command.access_request(&args, cx.client.db, databases)).is_ok()
+    });
+    let message = "This user has no permissions to run the 'cluster|migrateslots' command";
+    if is_allowed { Ok(()) } else { Err(CommandError::NoPerm(message.into())) }
+}
+
 /// Handles `EXPORT name group` and `CANCEL name`, which a target sends for `CLUSTER MIGRATION`.
 fn serve_target(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    check_may_export(cx)?;
     let name = args.get(3).and_then(NodeId::parse).ok_or(CommandError::Syntax)?;
     let migrations = cx.server.slot_migrations.list(cx.server.slot_migration_log_len_max());
     match (args.is(2, "export"), migrations.iter().find(|migration| migration.name == name)) {

@@ -87,7 +87,10 @@ fn parse_ranges(args: &Args<'_>) -> Result<SlotRanges, CommandError> {
     Ok(ranges)
 }
 
-fn register_request(server: &Server, ranges: SlotRanges) -> Result<Arc<SlotMigration>, CommandError> {
+fn register_request(
+    server: &Server,
+    ranges: SlotRanges,
+) -> Result<Arc<SlotMigration>, CommandError> {
     // The cluster lock keeps a concurrent command from requesting the same slots.
     cluster(server)?.with(|cluster, _| {
         check_role(cluster)?;
@@ -108,7 +111,8 @@ fn register_request(server: &Server, ranges: SlotRanges) -> Result<Arc<SlotMigra
                 && task.slots().any(|slot| slots.contains(slot))
         };
         if all_tasks(server).iter().any(overlaps) {
-            let text = format!("overlapping import exists for slot range: {}", format_ranges(&ranges));
+            let text =
+                format!("overlapping import exists for slot range: {}", format_ranges(&ranges));
             return Err(CommandError::text(text));
         }
         let name = NodeId::random(&mut rand::rng());
@@ -164,7 +168,8 @@ fn find_request(server: &Server, task: &SlotMigration) -> Option<Arc<SlotMigrati
 fn write_task(reply: &mut Reply<'_>, server: &Server, task: &SlotMigration) {
     let progress = task.progress();
     let was_cancelled = || {
-        find_request(server, task).is_some_and(|it| it.progress().state == MigrationState::Cancelled)
+        find_request(server, task)
+            .is_some_and(|it| it.progress().state == MigrationState::Cancelled)
     };
     let state = match progress.state {
         MigrationState::Success => "completed",

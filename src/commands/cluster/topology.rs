@@ -334,6 +334,8 @@ fn help(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
         "    Assign the initial config epoch of a new node.",
         "MIGRATESLOTS SLOTSRANGE <first> <last> [<first> <last> ...] NODE <node-id> [SLOTSRANGE ...]",
         "    Atomically migrate slots and their keys to other nodes.",
+        "MIGRATION (IMPORT <first> <last> [<first> <last> ...]|(STATUS|CANCEL) (ALL|ID <task-id>))",
+        "    Import slots and their keys from another node, or show or cancel slot migrations.",
         "CANCELSLOTMIGRATIONS",
         "    Cancel the outgoing slot migrations of this node.",
         "GETSLOTMIGRATIONS",

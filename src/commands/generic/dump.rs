@@ -186,9 +186,13 @@ fn restore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
                 cmd.args(args.from(3).iter()).arg("ABSTTL")
             });
         }
+        let old_kind = cx.ks.peek(&key).map(|old| old.kind());
         cx.ks.remove_silently(&key);
         cx.ks.insert_entry(&key, entry);
         cx.ks.changed(&key, NotifyClass::GENERIC, "restore", 1);
+        if let Some(old_kind) = old_kind {
+            cx.ks.notify_overwritten(&key, old_kind);
+        }
         if let Some(usage) = options.usage {
             cx.ks.set_usage(&key, usage);
         }

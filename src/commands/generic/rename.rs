@@ -2,7 +2,7 @@
 
 use smallvec::{SmallVec, smallvec};
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::{Key, NotifyClass, Obj};
+use tsubame_storage::keyspace::{Key, KeyRef, NotifyClass, Obj};
 
 use crate::commands::cost::{copy_steps, offload_if_expensive};
 use crate::commands::time_series::RenamedLinks;
@@ -123,7 +123,8 @@ fn rename_generic(cx: &mut Cx<'_>, args: &Args<'_>, replace: bool) -> Result<boo
     if from.bytes == to.bytes {
         return Ok(replace);
     }
-    if cx.ks.touch(&to).is_some() && !replace {
+    let old_kind = cx.ks.touch(&to).map(KeyRef::kind);
+    if old_kind.is_some() && !replace {
         return Ok(false);
     }
     let links = RenamedLinks::lock(cx, &from, &to)?;
@@ -132,6 +133,9 @@ fn rename_generic(cx: &mut Cx<'_>, args: &Args<'_>, replace: bool) -> Result<boo
     links.apply(&mut cx.ks, &from, &to);
     cx.ks.changed(&from, NotifyClass::GENERIC, "rename_from", 0);
     cx.ks.changed(&to, NotifyClass::GENERIC, "rename_to", 1);
+    if let Some(old_kind) = old_kind {
+        cx.ks.notify_overwritten(&to, old_kind);
+    }
     Ok(true)
 }
 
@@ -165,9 +169,13 @@ fn copy(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         value.unshare();
     }
     let mut target = cx.ks.with_db(db);
+    let old_kind = target.peek(&to).map(KeyRef::kind);
     target.remove_silently(&to);
     target.insert_entry(&to, entry);
     target.changed(&to, NotifyClass::GENERIC, "copy_to", 1);
+    if let Some(old_kind) = old_kind {
+        target.notify_overwritten(&to, old_kind);
+    }
     cx.reply.int(1);
     Ok(())
 }

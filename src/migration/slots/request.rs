@@ -21,7 +21,8 @@ pub fn request_export(server: &Arc<Server>, request: Arc<SlotMigration>) {
     let server = server.clone();
     Migration::of(&server.clone()).spawn(async move {
         let slots = request.ranges.iter().flat_map(|(first, last)| [first, last]);
-        let mut words = vec!["EXPORT".to_owned(), request.name.to_string(), "SLOTSRANGE".to_owned()];
+        let mut words =
+            vec!["EXPORT".to_owned(), request.name.to_string(), "SLOTSRANGE".to_owned()];
         words.extend(slots.map(u16::to_string).chain(["NODE".into(), request.target.to_string()]));
         let result = ask_source(&server, &request, &words).await;
         let time_limit = Duration::from_millis(server.config.cluster_node_timeout.get() as u64);
@@ -54,9 +55,14 @@ pub fn cancel_export(server: &Arc<Server>, import: Arc<SlotMigration>) {
 }
 
 /// Sends a subcommand of `CLUSTER SYNCSLOTS`. The error is a description for the operator.
-async fn ask_source(server: &Server, import: &SlotMigration, words: &[String]) -> Result<(), String> {
+async fn ask_source(
+    server: &Server,
+    import: &SlotMigration,
+    words: &[String],
+) -> Result<(), String> {
     let is_tls = server.config.tls_replication.get();
-    let address = server.cluster.as_ref().and_then(|it| it.map().address_of(&import.source, is_tls));
+    let address =
+        server.cluster.as_ref().and_then(|it| it.map().address_of(&import.source, is_tls));
     let (host, port) = address.ok_or("The source node is unknown")?;
     let words = ["CLUSTER", "SYNCSLOTS"].into_iter().chain(words.iter().map(String::as_str));
     let command = OwnedArgs::from_slices(words.map(str::as_bytes));

@@ -204,6 +204,10 @@ impl<'a> Operator<'a> {
         let slot = slot_of(group);
         let primaries = deployment.primaries();
         let [source, target] = primaries.choose_multiple_array(&mut self.rng).expect("two");
+        if self.rng.random_bool(0.3) {
+            call_once(deployment.port(target), &format!("CLUSTER MIGRATION IMPORT {slot} {slot}"));
+            return;
+        }
         let target = deployment.cluster_id(target);
         let line = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {target}");
         call_once(deployment.port(source), &line);

@@ -37,7 +37,7 @@ features! {
     /// Replicas that lose their link, restart and resynchronize.
     Replicas,
     Pause,
-    /// A cluster of two shards whose slots move with CLUSTER MIGRATESLOTS.
+    /// A cluster of two shards whose slots move with CLUSTER MIGRATESLOTS or CLUSTER MIGRATION.
     SlotMigration,
     Shutdown,
     Kill,

@@ -13,6 +13,7 @@
 
 use super::events::{Event, NotifyClass, Subkeys};
 use super::key::Key;
+use super::obj::ObjType;
 use super::view::{Keyspace, ReadyKey};
 use crate::oplog::{ChangeScope, CommandBuilder};
 
@@ -216,6 +217,23 @@ impl Keyspace<'_> {
         let enabled = self.store.config.notify_keyspace_events.get();
         if enabled & class.0 != 0 {
             self.queue_event(name, key);
+        }
+    }
+
+    /// Queues the events for a key whose value of type `old` has been replaced as a whole.
+    #[inline]
+    pub fn notify_overwritten(&mut self, key: &Key<'_>, old: ObjType) {
+        let classes = NotifyClass::OVERWRITTEN.0 | NotifyClass::TYPE_CHANGED.0;
+        if self.store.config.notify_keyspace_events.get() & classes != 0 {
+            self.queue_overwrite_events(key, old);
+        }
+    }
+
+    #[cold]
+    fn queue_overwrite_events(&mut self, key: &Key<'_>, old: ObjType) {
+        self.notify(NotifyClass::OVERWRITTEN, "overwritten", key);
+        if self.db_for_key(self.db, key).find(key).is_some_and(|new| new.kind() != old) {
+            self.notify(NotifyClass::TYPE_CHANGED, "type_changed", key);
         }
     }
 

@@ -27,6 +27,10 @@ impl NotifyClass {
     pub const MODULE: Self = Self(1 << 13);
     pub const NEW: Self = Self(1 << 14);
     pub const ARRAY: Self = Self(1 << 24);
+    /// `o`: a command has replaced a whole value.
+    pub const OVERWRITTEN: Self = Self(1 << 25);
+    /// `c`: the new value has another type.
+    pub const TYPE_CHANGED: Self = Self(1 << 26);
     /// `S`: publish subkeys to `__subkeyspace@<db>__:<key>`.
     pub const SUBKEYSPACE: Self = Self(1 << 27);
     /// `T`: publish subkeys to `__subkeyevent@<db>__:<event>`.

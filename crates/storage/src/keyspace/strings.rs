@@ -7,7 +7,7 @@ use tsubame_base::shared_bytes::LONG_BYTES;
 
 use super::entry::{EMBEDDED_BYTES_MAX, Entry, KeyRef, ValueRef};
 use super::key::Key;
-use super::obj::{Obj, WrongType};
+use super::obj::{Obj, ObjType, WrongType};
 use super::str_ref::StrRef;
 use super::view::Keyspace;
 
@@ -51,8 +51,7 @@ impl Keyspace<'_> {
         };
         match self.modify_entry(key, modify) {
             None => self.insert_entry(key, new_entry(None)),
-            Some((true, Some(_))) if !keep_ttl => self.set_expiry(key, None),
-            Some((true, _)) => {}
+            Some((true, expiry)) => self.string_replaced(key, expiry.is_some() && !keep_ttl),
             Some((false, expiry)) => {
                 let expiry = expiry.filter(|_| keep_ttl);
                 self.without_touch(|ks| ks.put_entry(key, new_entry(expiry)));
@@ -82,9 +81,17 @@ impl Keyspace<'_> {
                 let expiry = expiry.filter(|_| keep_ttl);
                 self.without_touch(|ks| ks.put_entry(key, Entry::object(key.bytes, obj, expiry)));
             }
-            (Some(Some(_)), None) if !keep_ttl => self.set_expiry(key, None),
-            _ => {}
+            (expiry, None) => self.string_replaced(key, expiry.flatten().is_some() && !keep_ttl),
         }
+    }
+
+    /// Completes the replacement of a string in place.
+    #[inline]
+    fn string_replaced(&mut self, key: &Key<'_>, clears_expiry: bool) {
+        if clears_expiry {
+            self.set_expiry(key, None);
+        }
+        self.notify_overwritten(key, ObjType::String);
     }
 
     /// Sets a key to computed bytes, replacing a value of any type. They are never encoded as an

@@ -574,7 +574,7 @@ impl<'a> Keyspace<'a> {
     /// Stores an entry, replacing any existing one. The key keeps its access history.
     pub fn put_entry(&mut self, key: &Key<'_>, mut entry: Entry) {
         let db = self.db;
-        let Some(bits) = self.peek(key).map(KeyRef::access) else {
+        let Some((bits, old_kind)) = self.peek(key).map(|old| (old.access(), old.kind())) else {
             return self.insert_entry(key, entry);
         };
         entry.set_access(self.access_clock().after_access(bits));
@@ -586,6 +586,7 @@ impl<'a> Keyspace<'a> {
         if let Some(at) = expires {
             self.record_expiry(key, at);
         }
+        self.notify_overwritten(key, old_kind);
     }
 
     /// Modifies an entry in place. Returns `None` if the key does not exist.

@@ -1,6 +1,7 @@
 //! INFO: server information and statistics, organized in sections.
 
 mod commands;
+mod key_sizes;
 mod memory;
 mod sections;
 mod stats;
@@ -9,6 +10,7 @@ use std::fmt::{Display, Write as _};
 
 pub(super) use memory::OplogMemory;
 
+use self::key_sizes::KeySizes;
 use super::{BlockingKeys, KeyCounts};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Flags, Group, ManualCx, Run,
@@ -70,11 +72,12 @@ static SECTIONS: &[Section] = &[
     section("cluster_info", false, sections::cluster_info),
     section("scriptingengines", false, sections::scripting_engines),
     section("keyspace", true, sections::keyspace),
+    section("keysizes", false, key_sizes::key_sizes),
     section("debug", false, stats::debug),
 ];
 
-/// The section that is included only when requested by name.
-const HIDDEN_SECTION: &str = "debug";
+/// The sections that are included only when requested by name.
+const HIDDEN_SECTIONS: &[&str] = &["keysizes", "debug"];
 
 /// The approximate size of the default sections, in bytes.
 const REPLY_CAPACITY: usize = 8 * 1024;
@@ -86,6 +89,8 @@ struct InfoWriter<'a> {
     keys: &'a KeyCounts,
     /// Zero unless the clients or keyspace section is requested.
     blocking_keys: BlockingKeys,
+    /// Empty unless the keysizes section is requested.
+    key_sizes: &'a KeySizes,
     now_ms: u64,
     text: String,
 }
@@ -111,6 +116,7 @@ impl InfoWriter<'_> {
 pub struct KeyspaceCounts {
     keys: KeyCounts,
     blocking_keys: BlockingKeys,
+    key_sizes: KeySizes,
 }
 
 impl KeyspaceCounts {
@@ -128,9 +134,10 @@ pub(crate) fn render_sections(
     counts: &KeyspaceCounts,
     sections: &[&str],
 ) -> String {
-    let KeyspaceCounts { keys, blocking_keys } = counts;
+    let KeyspaceCounts { keys, blocking_keys, key_sizes } = counts;
     let (now_ms, text) = (unix_ms(), String::new());
-    let mut out = InfoWriter { server, keys, blocking_keys: *blocking_keys, now_ms, text };
+    let mut out =
+        InfoWriter { server, keys, blocking_keys: *blocking_keys, key_sizes, now_ms, text };
     for section in SECTIONS.iter().filter(|section| sections.contains(&section.name)) {
         (section.write)(&mut out);
     }
@@ -144,7 +151,7 @@ fn section_filter(args: &Args<'_>) -> impl Fn(&Section) -> bool {
     let everything = has("all") || has("everything");
     let default = args.len() == 1 || has("default");
     move |section| {
-        everything && section.name != HIDDEN_SECTION
+        everything && !HIDDEN_SECTIONS.contains(&section.name)
             || default && section.is_default
             || has(section.name)
     }
@@ -166,16 +173,18 @@ fn collect_counts(
     } else if wants("clients") && cx.server.clients.any_has_flag(ClientFlags::BLOCKED) {
         counts.blocking_keys = super::count_blocking_keys(cx)?;
     }
+    if wants("keysizes") {
+        counts.key_sizes = cx.with_barrier(|ks| KeySizes::count(ks))?;
+    }
     Ok(counts)
 }
 
 fn info(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     let is_selected = section_filter(args);
-    let KeyspaceCounts { keys, blocking_keys } = collect_counts(cx, &is_selected)?;
-    let server = cx.server;
-    let now_ms = cx.now_ms;
+    let KeyspaceCounts { keys, blocking_keys, key_sizes } = &collect_counts(cx, &is_selected)?;
+    let (server, now_ms, blocking_keys) = (cx.server, cx.now_ms, *blocking_keys);
     let text = String::with_capacity(REPLY_CAPACITY);
-    let mut out = InfoWriter { server, keys: &keys, blocking_keys, now_ms, text };
+    let mut out = InfoWriter { server, keys, blocking_keys, key_sizes, now_ms, text };
     for section in SECTIONS.iter().filter(|section| is_selected(section)) {
         (section.write)(&mut out);
     }

@@ -38,6 +38,8 @@ pub(super) fn stats(out: &mut InfoWriter<'_>) {
     out.field("sync_partial_err", count(&links.partial_sync_errors));
     out.field("expired_keys", total(|s| &s.expired_keys));
     out.field("expired_fields", total(|s| &s.expired_fields));
+    // The name of that field in Redis.
+    out.field("expired_subkeys", total(|s| &s.expired_fields));
     let percent = |ppm: u64| format!("{:.2}", ppm as f64 / 10_000.0 / server.worker_count() as f64);
     out.field("expired_stale_perc", percent(total(|s| &s.stale_keys_ppm)));
     let stale_hashes = percent(total(|s| &s.stale_hashes_ppm));
