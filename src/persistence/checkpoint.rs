@@ -35,7 +35,7 @@ use super::{Persistence, aof};
 use crate::server::{RejectReason, Server};
 
 /// Its version also covers the formats of records and of references to them.
-const MAGIC: &[u8] = b"Tsubame checkpoint, version 3\n";
+const MAGIC: &[u8] = b"Tsubame checkpoint, version 4\n";
 
 /// With the value `1`, the following strings are references. `0` ends them.
 pub(super) const STUBS_AUX_FIELD: &str = "tsubame-stubs";

@@ -264,6 +264,12 @@ class Tests(ClusterTests, EditingTests):
                 expect(value.get_by_role("img", name=re.compile("^Averages over"))).to_be_visible()
                 value.get_by_text("Last hour").click()
                 expect(value.get_by_role("img", name="Samples: value -31.5")).to_be_visible()
+            redis("TS.ADD", "temp", 1_800_000_000_000, "NaN")
+            with self.page(address, "keys/0/=temp") as page:
+                value = page.get_by_role("region", name="Value", exact=True)
+                expect(value.get_by_role("img", name=re.compile("^Averages.*–$"))).to_be_visible()
+                value.get_by_text("Last hour").click()
+                expect(value.get_by_role("img", name="Samples: value –")).to_be_visible()
 
     def test_large_elements_reduce_the_page_size(self):
         add_commands = {"list": ["RPUSH"], "set": ["SADD"], "zset": ["ZADD", 1], "stream": ["XADD", "*", "field"]}

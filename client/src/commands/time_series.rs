@@ -107,6 +107,11 @@ commands! {
     /// # tsubame_client_testing::with_server(async |client| {
     /// client.ts_add("t", 15, 0.5).await?;
     /// assert_eq!(client.ts_range("t", "-", "+").aggregation("avg", 10).await?, [(10, 0.5)]);
+    /// use tsubame_client::time_series::Buckets;
+    /// client.ts_add("t", 16, f64::NAN).await?;
+    /// assert!(client.ts_range("t", 16, 16).await?[0].1.is_nan());
+    /// let both = client.ts_range("t", "-", "+").aggregation("max,countAll", 10);
+    /// assert_eq!(both.as_::<Buckets>().await?.0, [(10, vec![0.5, 2.0])]);
     /// # Ok(()) });
     /// ```
     TS_RANGE ts_range(key: key, from: arg, to: arg) -> Vec<(u64, f64)>, TsQueryKind;
@@ -155,6 +160,10 @@ commands! {
     /// let filters = ["room=1", "GROUPBY", "room", "REDUCE", "max"];
     /// let groups = client.ts_mrange("-", "+", filters).aggregation("avg", 10).await?.0;
     /// assert_eq!((&groups[0].key[..], &groups[0].samples[..]), (&b"room=1"[..], &[(10, 0.5)][..]));
+    /// use tsubame_client::time_series::{Buckets, SeriesList};
+    /// let both = client.ts_mrange("-", "+", "room=1").aggregation("max,count", 10);
+    /// let found = both.as_::<SeriesList<Buckets>>().await?.0;
+    /// assert_eq!(found[0].samples.0, [(10, vec![0.5, 1.0])]);
     /// # Ok(()) });
     /// ```
     TS_MRANGE ts_mrange<M>(from: arg, to: arg, filters: filter<M>) -> SeriesList, TsQueryKind;
@@ -200,7 +209,7 @@ options! {
     count(count) => "COUNT";
     /// ALIGN: Starts a bucket at this timestamp, `start` or `end`.
     align(timestamp) => "ALIGN";
-    /// AGGREGATION: Returns one value for each bucket, such as its `avg` or `max`.
+    /// AGGREGATION: Returns one value for each bucket, such as its `avg` or `max`. For a list such as `min,max`, read the result as `Buckets`.
     aggregation(aggregator, milliseconds) => "AGGREGATION";
     /// BUCKETTIMESTAMP: Reports the `start`, `mid` or `end` of a bucket.
     bucket_timestamp(point) => "BUCKETTIMESTAMP";

@@ -169,7 +169,8 @@ integers!(i8, i16, i32, i64, isize, u16, u32, u64, usize, i128, u128);
 
 impl ToArg for f64 {
     fn write_arg(&self, out: ArgWriter<'_>) {
-        // ryu formats infinities as `inf` and `-inf`, which servers accept. They reject `NaN`.
+        // ryu formats infinities as `inf` and `-inf`, which servers accept. Only a time series
+        // accepts `NaN`.
         let mut buffer = ryu::Buffer::new();
         out.bytes(buffer.format(*self).as_bytes());
     }

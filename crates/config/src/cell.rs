@@ -109,6 +109,8 @@ pub(super) struct IntSpec {
     pub(super) min: i64,
     pub(super) max: i64,
     pub(super) unit: Unit,
+    /// The value must be a multiple of this number.
+    pub(super) step: i64,
 }
 
 impl IntSpec {
@@ -160,6 +162,9 @@ impl Cell for Int {
     fn set(&self, spec: &IntSpec, words: &[&[u8]], _: Source) -> Result<bool, String> {
         let value = spec.parse(words.first().copied().unwrap_or_default())?;
         spec.check_bounds(value)?;
+        if value % spec.step != 0 {
+            return Err(format!("argument must be a multiple of {}", spec.step));
+        }
         Ok(self.0.swap(value, Relaxed) != value)
     }
 

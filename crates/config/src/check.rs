@@ -223,6 +223,14 @@ fn is_c_locale(value: &[u8]) -> bool {
     matches!(value, b"" | b"C" | b"POSIX" | b"C.UTF-8" | b"C.utf8")
 }
 
+/// Ignoring `ts-compaction-policy` would lose the history that its rules are meant to keep.
+pub(super) fn no_compaction_policy(value: &[u8]) -> Result<(), CheckError> {
+    match value {
+        [] => Ok(()),
+        _ => Err("default compaction rules are not supported, create rules with TS.CREATERULE"),
+    }
+}
+
 /// Checks that braces are balanced and contain only known variables.
 pub(super) fn proc_title_template(value: &[u8]) -> Result<(), CheckError> {
     const ERROR: CheckError = "template format is invalid or contains unknown variables";

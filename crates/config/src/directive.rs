@@ -174,6 +174,13 @@ impl<C: Cell> Declaration<C> {
     }
 }
 
+impl Declaration<Int> {
+    pub(super) const fn multiple_of(mut self, step: i64) -> Self {
+        self.spec.step = step;
+        self
+    }
+}
+
 impl Declaration<Text> {
     pub(super) const fn check(mut self, check: TextCheck) -> Self {
         self.spec.check = Some(check);
@@ -232,7 +239,7 @@ const fn number(
     max: i64,
     unit: Unit,
 ) -> Declaration<Int> {
-    Declaration::new(name, IntSpec { default, min, max, unit })
+    Declaration::new(name, IntSpec { default, min, max, unit, step: 1 })
 }
 
 pub(super) const fn size(name: &'static str, default: u64) -> Declaration<Size> {

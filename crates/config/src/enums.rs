@@ -92,6 +92,12 @@ choices! {
     LogTimestampFormat { Legacy = "legacy", Iso8601 = "iso8601", Milliseconds = "milliseconds" }
     /// Whether an RDB file with an unknown, newer version may be loaded.
     RdbVersionCheck { Strict = "strict", Relaxed = "relaxed" }
+    /// What a new time series does with a sample whose timestamp exists.
+    TsDuplicatePolicy {
+        Block = "block", First = "first", Last = "last", Min = "min", Max = "max", Sum = "sum",
+    }
+    /// The encoding of the chunks of a time series.
+    TsEncoding { Compressed = "compressed", Uncompressed = "uncompressed" }
     /// What happens when nodes.conf cannot be saved.
     ConfigSaveBehavior { Sync = "sync", BestEffort = "best-effort" }
 }

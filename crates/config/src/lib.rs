@@ -32,8 +32,9 @@ pub use memory::parse_memory;
 pub use rewrite::RewriteError;
 pub use set::{SetContext, SetError};
 pub use special::{
-    Bind, BufferLimit, ClientClass, Dir, ErrorRate, KeyspaceEventClasses, OomScoreAdjValues,
-    OutputBufferLimits, Percentiles, RdmaBind, ReplicaOf, SavePoint, SavePoints, SlotStatsEnabled,
+    Bind, BufferLimit, ClientClass, Dir, Distance, ErrorRate, KeyspaceEventClasses,
+    OomScoreAdjValues, OutputBufferLimits, Percentiles, RdmaBind, ReplicaOf, SavePoint, SavePoints,
+    SlotStatsEnabled,
 };
 pub use table::Config;
 pub use words::{quote, split_args};

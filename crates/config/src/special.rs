@@ -531,6 +531,45 @@ impl Cell for ErrorRate {
     }
 }
 
+/// `ts-ignore-max-val-diff`: a finite number that is not negative.
+#[derive(Debug)]
+pub struct Distance(AtomicU64);
+
+impl Distance {
+    #[inline]
+    pub fn get(&self) -> f64 {
+        f64::from_bits(self.0.load(Relaxed))
+    }
+}
+
+impl Cell for Distance {
+    type Spec = ();
+
+    fn new((): &()) -> Self {
+        Self(AtomicU64::new(0f64.to_bits()))
+    }
+
+    fn set(&self, (): &(), words: &[&[u8]], _: Source) -> Result<bool, String> {
+        let distance = words.first().and_then(|word| as_utf8(word)?.parse::<f64>().ok());
+        let distance = distance.filter(|it| it.is_finite() && it.is_sign_positive());
+        let bits =
+            distance.ok_or("argument must be a finite number that is not negative")?.to_bits();
+        Ok(self.0.swap(bits, Relaxed) != bits)
+    }
+
+    fn show(&self, (): &()) -> Vec<u8> {
+        self.get().to_string().into_bytes()
+    }
+
+    fn rewrite(&self, (): &()) -> Rewrite {
+        Rewrite::line(self.show(&()), self.get() != 0.0)
+    }
+
+    fn syntax((): &()) -> Syntax {
+        Syntax::form("number")
+    }
+}
+
 /// `bind` and `admin-bind`: the listen addresses. A leading `-` marks an address as optional.
 #[derive(Debug)]
 pub struct Bind(ArcSwap<Vec<String>>);

@@ -15,8 +15,8 @@ use super::directive::{
 use super::enums::*;
 use super::set::Runtime;
 use super::special::{
-    Bind, Dir, ErrorRate, KeyspaceEventClasses, OomScoreAdjValues, OutputBufferLimits, Percentiles,
-    RdmaBind, ReplicaOf, SavePoints, SlotStatsEnabled,
+    Bind, Dir, Distance, ErrorRate, KeyspaceEventClasses, OomScoreAdjValues, OutputBufferLimits,
+    Percentiles, RdmaBind, ReplicaOf, SavePoints, SlotStatsEnabled,
 };
 
 const KB: i64 = 1 << 10;
@@ -758,6 +758,31 @@ directives! {
     /// Object storage for old samples of time series: `s3://BUCKET/PREFIX` or `file:///DIRECTORY`.
     /// Requires `tiered-storage-path`.
     ts_archive_url: Text = text("ts-archive-url").immutable().check(check::backup_url),
+    // From Redis 8.
+    /// Default `CHUNK_SIZE` of a new time series.
+    ts_chunk_size_bytes: Int = int("ts-chunk-size-bytes", 4096, 48, MB).multiple_of(8).hidden(),
+    // From Redis 8.
+    /// Default compaction rules of a new time series. Only the empty value is supported.
+    ts_compaction_policy: Text = text_or("ts-compaction-policy", "").check(check::no_compaction_policy).hidden(),
+    // From Redis 8.
+    /// Default `DUPLICATE_POLICY` of a new time series.
+    ts_duplicate_policy: Enum<TsDuplicatePolicy> =
+        choice("ts-duplicate-policy", TsDuplicatePolicy::Block).hidden(),
+    // From Redis 8.
+    /// Encoding of the time series that `ts-compaction-policy` creates.
+    ts_encoding: Enum<TsEncoding> = choice("ts-encoding", TsEncoding::Compressed).hidden().without_effect(),
+    // From Redis 8.
+    /// Default time in milliseconds for the `IGNORE` option of a new time series.
+    ts_ignore_max_time_diff: Int = int("ts-ignore-max-time-diff", 0, 0, i64::MAX).hidden(),
+    // From Redis 8.
+    /// Default difference of values for the `IGNORE` option of a new time series.
+    ts_ignore_max_val_diff: Distance = special("ts-ignore-max-val-diff").hidden(),
+    // From Redis 8.
+    /// Number of threads for label queries in a cluster.
+    ts_num_threads: Int = int("ts-num-threads", 3, 1, 16).immutable().hidden().without_effect(),
+    // From Redis 8.
+    /// Default `RETENTION` of a new time series in milliseconds. 0 keeps all samples.
+    ts_retention_policy: Int = int("ts-retention-policy", 0, 0, i64::MAX).hidden(),
     // Specific to Tsubame.
     /// Age in seconds at which samples of time series move to `tiered-storage-path`. With 0, they
     /// move only when memory is short or when they are due for `ts-archive-url`.

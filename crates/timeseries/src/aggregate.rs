@@ -1,8 +1,11 @@
 //! Aggregators, and the division of time into buckets.
 
+use std::ops::Deref;
+
 use crate::{Sample, TIMESTAMP_MAX};
 
-/// A function of the samples in a bucket. The discriminants are those of the RDB format.
+/// A function of the samples in a bucket. Most aggregators use only the *numbers*, which are the
+/// samples that are not NaN. The discriminants are those of the RDB format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Aggregator {
     Min = 1,
@@ -19,19 +22,25 @@ pub enum Aggregator {
     VarS,
     /// The time-weighted average.
     Twa,
+    /// Redis Stack 7.4 has no code for this aggregator and the next.
+    CountNan,
+    CountAll,
 }
 
 impl Aggregator {
-    pub const ALL: [Self; 13] = {
+    pub const ALL: [Self; 15] = {
         use Aggregator::*;
-        [Min, Max, Sum, Avg, Count, First, Last, Range, StdP, StdS, VarP, VarS, Twa]
+        [
+            Min, Max, Sum, Avg, Count, First, Last, Range, StdP, StdS, VarP, VarS, Twa, CountNan,
+            CountAll,
+        ]
     };
 
     /// Returns the lowercase name.
     pub fn name(self) -> &'static str {
-        const NAMES: [&str; 13] = [
+        const NAMES: [&str; 15] = [
             "min", "max", "sum", "avg", "count", "first", "last", "range", "std.p", "std.s",
-            "var.p", "var.s", "twa",
+            "var.p", "var.s", "twa", "countnan", "countall",
         ];
         NAMES[self as usize - 1]
     }
@@ -45,29 +54,74 @@ impl Aggregator {
         matches!(self, Self::StdP | Self::StdS | Self::VarP | Self::VarS)
     }
 
+    /// Returns `true` if a NaN sample makes its bucket non-empty.
+    pub(crate) fn counts_nan(self) -> bool {
+        matches!(self, Self::CountNan | Self::CountAll)
+    }
+
     /// Returns `true` if a [`Summary`] determines the result.
     pub(crate) fn follows_from_summary(self) -> bool {
         !self.is_dispersion() && self != Self::Twa
     }
 
-    /// Returns the result for one or more samples. `squared_deviations` is the sum of their squared
-    /// distances from the mean, which only a dispersion needs. `twa` has its own module.
-    pub(crate) fn result(self, summary: &Summary, squared_deviations: f64) -> f64 {
+    /// Returns the result for the numbers in `summary` and `nan_count` further samples.
+    /// `squared_deviations` is the sum of the squared distances from the mean, which only a
+    /// dispersion needs. `twa` has its own module.
+    pub(crate) fn result(self, summary: &Summary, nan_count: u64, squared_deviations: f64) -> f64 {
         let count = summary.count as f64;
         match self {
+            Self::Count => count,
+            Self::CountNan => nan_count as f64,
+            Self::CountAll => count + nan_count as f64,
+            _ if summary.count == 0 => f64::NAN,
             Self::Min => summary.min,
             Self::Max => summary.max,
             Self::Sum => summary.sum,
             Self::Avg | Self::Twa => summary.sum / count,
-            Self::Count => count,
             Self::First => summary.first.value,
             Self::Last => summary.last.value,
             Self::Range => summary.max - summary.min,
             Self::VarP => squared_deviations / count,
             Self::VarS => squared_deviations / (count - 1.0).max(1.0),
-            Self::StdP => Self::VarP.result(summary, squared_deviations).sqrt(),
-            Self::StdS => Self::VarS.result(summary, squared_deviations).sqrt(),
+            Self::StdP => Self::VarP.result(summary, nan_count, squared_deviations).sqrt(),
+            Self::StdS => Self::VarS.result(summary, nan_count, squared_deviations).sqrt(),
         }
+    }
+}
+
+/// The aggregators of one query. There is at least one, and they may repeat.
+#[derive(Debug, Clone, Copy)]
+pub struct Aggregators {
+    items: [Aggregator; Self::LEN_MAX],
+    len: u8,
+}
+
+impl Aggregators {
+    pub const LEN_MAX: usize = 16;
+
+    /// Returns `None` if the list is empty or longer than [`Self::LEN_MAX`].
+    pub fn new(list: &[Aggregator]) -> Option<Self> {
+        let mut items = [*list.first()?; Self::LEN_MAX];
+        items.get_mut(..list.len())?.copy_from_slice(list);
+        Some(Self { items, len: list.len() as u8 })
+    }
+
+    pub(crate) fn reverse(&mut self) {
+        self.items[..self.len.into()].reverse();
+    }
+}
+
+impl From<Aggregator> for Aggregators {
+    fn from(aggregator: Aggregator) -> Self {
+        Self { items: [aggregator; Self::LEN_MAX], len: 1 }
+    }
+}
+
+impl Deref for Aggregators {
+    type Target = [Aggregator];
+
+    fn deref(&self) -> &[Aggregator] {
+        &self.items[..self.len.into()]
     }
 }
 
@@ -100,12 +154,11 @@ impl Bucket {
     }
 }
 
-/// The statistics of consecutive samples.
+/// The statistics of consecutive samples. It does not leave out NaN values: its caller does.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Summary {
     pub(crate) count: u64,
     pub(crate) sum: f64,
-    /// NaN only if every value is.
     pub(crate) min: f64,
     pub(crate) max: f64,
     pub(crate) first: Sample,
@@ -115,7 +168,7 @@ pub(crate) struct Summary {
 impl Default for Summary {
     fn default() -> Self {
         let (first, last) = Default::default();
-        Self { count: 0, sum: 0.0, min: f64::NAN, max: f64::NAN, first, last }
+        Self { count: 0, sum: 0.0, min: f64::INFINITY, max: f64::NEG_INFINITY, first, last }
     }
 }
 
@@ -123,6 +176,13 @@ impl Summary {
     pub(crate) fn of(samples: &[Sample]) -> Self {
         let mut summary = Self::default();
         summary.extend(samples);
+        summary
+    }
+
+    /// Summarizes the samples that are not NaN.
+    pub(crate) fn of_numbers(samples: &[Sample]) -> Self {
+        let mut summary = Self::default();
+        samples.split(|sample| !sample.is_number()).for_each(|numbers| summary.extend(numbers));
         summary
     }
 
@@ -154,10 +214,10 @@ impl Summary {
     #[inline]
     fn add_values(&mut self, sum: f64, min: f64, max: f64) {
         self.sum += sum;
-        if min < self.min || self.min.is_nan() {
+        if min < self.min {
             self.min = min;
         }
-        if max > self.max || self.max.is_nan() {
+        if max > self.max {
             self.max = max;
         }
     }

@@ -24,7 +24,10 @@ const RECORD_HEADER_BYTES: usize = 5 * size_of::<u64>();
 /// At least one sample. A clone shares the bytes.
 #[derive(Debug, Clone)]
 pub(crate) struct Chunk {
+    /// Covers all samples, so its sum is NaN if one of them is.
     pub(crate) summary: Summary,
+    /// The summary without the NaN samples. It exists exactly if that sum is NaN.
+    numbers: Option<Box<Summary>>,
     body: Body,
 }
 
@@ -70,6 +73,12 @@ pub struct ChunkInfo {
 }
 
 impl Chunk {
+    fn new(samples: &[Sample], body: Body) -> Self {
+        let summary = Summary::of(samples);
+        let numbers = summary.sum.is_nan().then(|| Summary::of_numbers(samples).into());
+        Self { summary, numbers, body }
+    }
+
     /// Compresses samples as well as possible.
     pub(crate) fn compact(samples: &[Sample]) -> Self {
         let step = |pair: &[Sample]| pair[1].timestamp - pair[0].timestamp;
@@ -83,18 +92,23 @@ impl Chunk {
         let values: Vec<f64> = samples.iter().map(|sample| sample.value).collect();
         let values = simple_compress(&values, &ChunkConfig::default());
         bytes.extend(values.expect("the configuration is valid"));
-        Self { summary: Summary::of(samples), body: Body::Resident(format, bytes.into()) }
+        Self::new(samples, Body::Resident(format, bytes.into()))
     }
 
     /// Compresses samples quickly, for a chunk that is likely to be rewritten again.
     pub(crate) fn provisional(samples: &[Sample]) -> Self {
         let bytes = gorilla::Encoder::of(samples).bytes.into();
-        Self { summary: Summary::of(samples), body: Body::Resident(Format::Gorilla, bytes) }
+        Self::new(samples, Body::Resident(Format::Gorilla, bytes))
     }
 
     /// Returns `true` if the chunk should be compressed again. A stored chunk stays as it is.
     pub(crate) fn is_provisional(&self) -> bool {
         matches!(self.body, Body::Resident(Format::Gorilla, _))
+    }
+
+    /// Returns the summary of the samples that are not NaN, unless there are none.
+    pub(crate) fn numbers(&self) -> Option<&Summary> {
+        Some(self.numbers.as_deref().unwrap_or(&self.summary)).filter(|it| it.count > 0)
     }
 
     pub(crate) fn first_timestamp(&self) -> u64 {
@@ -123,10 +137,11 @@ impl Chunk {
     }
 
     pub(crate) fn heap_bytes(&self) -> usize {
-        match &self.body {
-            Body::Resident(_, bytes) => 2 * size_of::<usize>() + bytes.len(),
-            Body::Stored(stored) => stored.heap_bytes(),
-        }
+        self.numbers.as_deref().map_or(0, size_of_val)
+            + match &self.body {
+                Body::Resident(_, bytes) => 2 * size_of::<usize>() + bytes.len(),
+                Body::Stored(stored) => stored.heap_bytes(),
+            }
     }
 
     pub(crate) fn unshare(&mut self) {
@@ -167,12 +182,11 @@ impl Chunk {
         }
     }
 
-    /// Appends the summary, and then the size of a written record or the contents of any other.
+    /// Appends the summaries, and then the size of a written record or the contents of any other.
     /// Returns the written record.
     pub(crate) fn export(&self, out: &mut Vec<u8>) -> Option<&dyn NodeRecord> {
-        let Summary { count, sum, min, max, first, last } = self.summary;
-        write_words(out, [count, first.timestamp, last.timestamp]);
-        write_words(out, [sum, min, max, first.value, last.value].map(f64::to_bits));
+        write_summary(out, &self.summary);
+        self.numbers.iter().for_each(|numbers| write_summary(out, numbers));
         let written = self.stored().and_then(|it| Some((it.written_record()?, it.bytes)));
         match written {
             Some((_, bytes)) => out.extend(bytes.to_le_bytes()),
@@ -183,11 +197,11 @@ impl Chunk {
 
     /// Decodes the results of [`Chunk::export`], which a checksum has protected.
     pub(crate) fn import(record: Option<Arc<dyn NodeRecord>>, bytes: &[u8]) -> Option<Self> {
-        let ([count, first_timestamp, last_timestamp], bytes) = read_words(bytes)?;
-        let (values, bytes) = read_words(bytes)?;
-        let [sum, min, max, first, last] = values.map(f64::from_bits);
-        let first = Sample { timestamp: first_timestamp, value: first };
-        let last = Sample { timestamp: last_timestamp, value: last };
+        let (summary, bytes) = read_summary(bytes)?;
+        let (numbers, bytes) = match summary.sum.is_nan() {
+            true => read_summary(bytes).map(|(numbers, bytes)| (Some(numbers.into()), bytes))?,
+            false => (None, bytes),
+        };
         let body = match record {
             Some(record) => {
                 let len = u32::from_le_bytes(bytes.try_into().ok()?);
@@ -196,7 +210,7 @@ impl Chunk {
             None if bytes.len() >= RECORD_HEADER_BYTES => Encoded::parse(bytes).to_body(),
             None => return None,
         };
-        Some(Self { summary: Summary { count, sum, min, max, first, last }, body })
+        Some(Self { summary, numbers, body })
     }
 
     fn encoded(&self) -> Encoded<'_> {
@@ -283,6 +297,20 @@ impl<'a> Encoded<'a> {
             out.extend(values.zip(timestamps).map(sample));
         }
     }
+}
+
+fn write_summary(out: &mut Vec<u8>, &Summary { count, sum, min, max, first, last }: &Summary) {
+    write_words(out, [count, first.timestamp, last.timestamp]);
+    write_words(out, [sum, min, max, first.value, last.value].map(f64::to_bits));
+}
+
+fn read_summary(bytes: &[u8]) -> Option<(Summary, &[u8])> {
+    let ([count, first_timestamp, last_timestamp], bytes) = read_words(bytes)?;
+    let (values, bytes) = read_words(bytes)?;
+    let [sum, min, max, first, last] = values.map(f64::from_bits);
+    let first = Sample { timestamp: first_timestamp, value: first };
+    let last = Sample { timestamp: last_timestamp, value: last };
+    Some((Summary { count, sum, min, max, first, last }, bytes))
 }
 
 fn write_words<const N: usize>(out: &mut Vec<u8>, words: [u64; N]) {

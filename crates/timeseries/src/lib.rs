@@ -21,7 +21,7 @@ mod tiering;
 mod twa;
 mod value;
 
-pub use aggregate::{Aggregator, Buckets};
+pub use aggregate::{Aggregator, Aggregators, Buckets};
 pub use chunk::ChunkInfo;
 pub use filter::{Filter, FilterError};
 pub use query::{Aggregation, BucketTimestamp, EMPTY_BUCKETS_MAX, Query, QueryError, View, reduce};
@@ -40,4 +40,12 @@ pub struct Sample {
     /// Milliseconds, at most [`TIMESTAMP_MAX`].
     pub timestamp: u64,
     pub value: f64,
+}
+
+impl Sample {
+    /// Returns `false` if the value is NaN, which stands for a missing measurement.
+    #[inline]
+    pub fn is_number(&self) -> bool {
+        !self.value.is_nan()
+    }
 }

@@ -6,13 +6,14 @@ use std::ops::{ControlFlow, RangeInclusive};
 use tsubame_types::node_tiering::{NodeError, NodeLoader};
 
 use crate::Sample;
-use crate::aggregate::{Aggregator, Buckets, Deviations, Summary};
+use crate::aggregate::{Aggregator, Aggregators, Buckets, Deviations, Summary};
 use crate::bucketing::{Aggregating, Run};
 use crate::samples::Samples;
 use crate::tiering::Part;
 
-/// The number of empty buckets that one command may report. Their number does not depend on the
-/// amount of data, so a short command could otherwise exhaust the memory.
+/// The number of empty buckets that one command may report, each counted once for each aggregator.
+/// Their number does not depend on the amount of data, so a short command could otherwise exhaust
+/// the memory.
 pub const EMPTY_BUCKETS_MAX: u64 = 1_000_000;
 
 #[derive(Debug, Clone)]
@@ -23,18 +24,25 @@ pub struct Query {
     /// `FILTER_BY_VALUE`.
     pub values: Option<RangeInclusive<f64>>,
     pub aggregation: Option<Aggregation>,
-    /// The maximum number of results.
+    /// The maximum number of samples or buckets.
     pub count: usize,
     pub is_reverse: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
 pub struct Aggregation {
-    pub aggregator: Aggregator,
+    pub aggregators: Aggregators,
     pub buckets: Buckets,
     pub timestamp: BucketTimestamp,
     /// `EMPTY`: also report the buckets without samples that lie between samples.
     pub reports_empty: bool,
+}
+
+impl Aggregation {
+    /// Returns `true` if the result includes the buckets that have only NaN samples.
+    pub(crate) fn reports_nan_buckets(&self) -> bool {
+        self.reports_empty || self.aggregators.iter().any(|it| it.counts_nan())
+    }
 }
 
 /// The point of a bucket that is reported as its timestamp.
@@ -108,10 +116,12 @@ impl<'a> View<'a> {
         let start = self.samples.info(0).first_timestamp.max(*query.range.start());
         let results = query.count.min((end.saturating_sub(start) / buckets.duration) as usize);
         let samples: usize = samples.sum();
-        samples / 8 + if reports_empty { results } else { results.min(samples) }
+        let results = if reports_empty { results } else { results.min(samples) };
+        results.saturating_mul(query.width()).saturating_add(samples / 8)
     }
 
-    /// Runs a query. Each empty bucket that it reports is subtracted from `empty_budget`.
+    /// Runs a query. A bucket yields one sample for each aggregator. Those of the empty buckets are
+    /// subtracted from `empty_budget`.
     pub fn run(
         &self,
         query: &Query,
@@ -119,17 +129,22 @@ impl<'a> View<'a> {
         loader: &mut NodeLoader,
     ) -> Result<Vec<Sample>, QueryError> {
         let Some(aggregation) = query.aggregation else { return Ok(self.select(query, loader)?) };
-        let mut range = self.range(query);
-        if query.is_reverse && query.count < usize::MAX {
-            range = self.start_of_last_buckets(query, aggregation.buckets, loader)?..=*range.end();
+        let (mut range, mut before, mut ordered) = (self.range(query), None, aggregation);
+        if query.is_reverse {
+            // The runs are reversed below.
+            ordered.aggregators.reverse();
+            if query.count < usize::MAX {
+                let (start, number) = self.start_of_last_buckets(query, &aggregation, loader)?;
+                (range, before) = (start..=*range.end(), number);
+            }
         }
-        let mut runs = self.aggregate(query, aggregation, &range, loader)?;
+        let mut runs = self.aggregate(query, ordered, &range, before, loader)?;
         if query.is_reverse {
             runs.reverse();
         }
         let mut results = Vec::new();
         for run in runs {
-            run.expand(query, aggregation, &range, empty_budget, &mut results)?;
+            run.expand(query, &aggregation, &range, empty_budget, &mut results)?;
         }
         Ok(results)
     }
@@ -154,24 +169,31 @@ impl<'a> View<'a> {
     }
 
     /// Returns a timestamp from which aggregation yields at least the last `query.count` buckets.
+    /// The result of a bucket can depend on the number before it, so this also returns that number
+    /// if it precedes the timestamp.
     fn start_of_last_buckets(
         &self,
         query: &Query,
-        buckets: Buckets,
+        aggregation: &Aggregation,
         loader: &mut NodeLoader,
-    ) -> Result<u64, NodeError> {
-        let (range, mut start, mut found) = (self.range(query), u64::MAX, 0);
+    ) -> Result<(u64, Option<Sample>), NodeError> {
+        let (range, mut start, mut found, mut before) = (self.range(query), u64::MAX, 0, None);
+        let uses_nan = aggregation.reports_nan_buckets();
+        let is_used = |it: &&Sample| query.matches(it) && (uses_nan || it.is_number());
         self.samples.read_samples(&range, true, loader, |samples| {
-            for sample in samples.iter().rev().filter(|sample| query.matches(sample)) {
-                if sample.timestamp < start {
-                    (start, found) = (buckets.containing(sample.timestamp).start, found + 1);
-                    // The result of a bucket can depend on the one before it.
-                    stop_if(found > query.count)?;
+            for sample in samples.iter().rev().filter(is_used) {
+                if sample.timestamp < start && found <= query.count {
+                    (start, found) =
+                        (aggregation.buckets.containing(sample.timestamp).start, found + 1);
+                }
+                if found > query.count && sample.is_number() {
+                    before = Some(*sample).filter(|it| it.timestamp < start);
+                    return ControlFlow::Break(());
                 }
             }
             ControlFlow::Continue(())
         })?;
-        Ok(if found > query.count { start.max(*range.start()) } else { *range.start() })
+        Ok((if found > query.count { start.max(*range.start()) } else { *range.start() }, before))
     }
 
     fn aggregate(
@@ -179,28 +201,32 @@ impl<'a> View<'a> {
         query: &Query,
         aggregation: Aggregation,
         range: &RangeInclusive<u64>,
+        mut before: Option<Sample>,
         loader: &mut NodeLoader,
     ) -> Result<Vec<Run>, NodeError> {
-        let (from, to, mut before, mut after) = (*range.start(), *range.end(), None, None);
-        if aggregation.aggregator == Aggregator::Twa && from <= to {
-            self.samples.load_across(from, loader)?;
+        let (from, to, mut after) = (*range.start(), *range.end(), None);
+        if aggregation.aggregators.contains(&Aggregator::Twa) && from <= to {
+            let start = *self.range(query).start();
+            self.samples.load_across(start, loader)?;
             self.samples.load_across(to + 1, loader)?;
-            before = self.samples.last_before(self.visible_from, from);
-            after = self.samples.first_from(to + 1);
+            before = before.or_else(|| self.samples.last_number_before(self.visible_from, start));
+            after = self.samples.first_number_from(to + 1);
         }
-        let mut state = Aggregating::new(aggregation, range, before);
+        let count = if query.is_reverse { usize::MAX } else { query.count };
+        let mut state = Aggregating::new(aggregation, range, before, count);
         let is_filtered = query.timestamps.is_some() || query.values.is_some();
-        let uses_summaries = !is_filtered && aggregation.aggregator.follows_from_summary();
+        let uses_summaries =
+            !is_filtered && aggregation.aggregators.iter().all(|it| it.follows_from_summary());
         let is_summarized = |Summary { first, last, .. }: &Summary| {
             uses_summaries
                 && first.timestamp >= from
                 && last.timestamp <= to
                 && last.timestamp < aggregation.buckets.containing(first.timestamp).end
         };
-        let is_complete = |state: &Aggregating| !query.is_reverse && state.closed >= query.count;
+        let is_complete = |state: &Aggregating| state.closed >= count;
         self.samples.read(range, false, loader, is_summarized, |part| {
             match part {
-                Part::Summary(summary) => state.bucket_for(summary.first).summary.merge(summary),
+                Part::Summary(chunk) => state.merge(chunk),
                 Part::Samples(samples) if is_filtered => {
                     let matches = samples.iter().filter(|sample| query.matches(sample));
                     state.extend(&matches.copied().collect::<Vec<_>>());
@@ -217,25 +243,29 @@ impl<'a> View<'a> {
 }
 
 impl Query {
+    /// Returns the number of values for each timestamp of the result.
+    pub fn width(&self) -> usize {
+        self.aggregation.as_ref().map_or(1, |aggregation| aggregation.aggregators.len())
+    }
+
     fn matches(&self, sample: &Sample) -> bool {
         self.values.as_ref().is_none_or(|values| values.contains(&sample.value))
             && self.timestamps.as_ref().is_none_or(|it| it.binary_search(&sample.timestamp).is_ok())
     }
 }
 
-/// Combines the results of `query` for several series into one value for each timestamp. NaN
-/// values, which stand for empty buckets, are left out.
+/// Combines the results of `query` for several series into one value for each timestamp. The
+/// query must have at most one aggregator.
 pub fn reduce(mut samples: Vec<Sample>, reducer: Aggregator, query: &Query) -> Vec<Sample> {
     samples.sort_by_key(|it| if query.is_reverse { !it.timestamp } else { it.timestamp });
     let reduce_one = |samples: &[Sample]| {
         let (mut summary, mut deviations) = (Summary::default(), Deviations::default());
-        for sample in samples.iter().filter(|sample| !sample.value.is_nan()) {
+        for sample in samples.iter().filter(|sample| sample.is_number()) {
             summary.extend(&[*sample]);
             deviations.extend(&[*sample]);
         }
-        let is_defined = summary.count > 0;
-        let value =
-            if is_defined { reducer.result(&summary, deviations.total()) } else { f64::NAN };
+        let nan_count = samples.len() as u64 - summary.count;
+        let value = reducer.result(&summary, nan_count, deviations.total());
         Sample { timestamp: samples[0].timestamp, value }
     };
     samples.chunk_by(|a, b| a.timestamp == b.timestamp).take(query.count).map(reduce_one).collect()

@@ -194,6 +194,10 @@ fn save_rule(rule: &Rule, write: Write<'_>) {
         Aggregator::Range => write_all([max, min].map(Double), write),
         Aggregator::Sum => write(Double(sum)),
         Aggregator::Count => write(Double(count as f64)),
+        Aggregator::CountNan | Aggregator::CountAll => {
+            let nan_count = rule.open.map_or(0, |open| open.nan_count);
+            write(Double(rule.aggregator.result(&summary, nan_count, 0.0)));
+        }
         Aggregator::Last => write(Double(last.value)),
         Aggregator::Avg => write_all([Double(sum), Double(count as f64), Unsigned(0)], write),
         Aggregator::First => write_all([Double(first.value), Unsigned((!is_open).into())], write),
@@ -220,13 +224,14 @@ fn load_rule(input: &mut dyn ItemReader) -> Result<Rule, CorruptValue> {
         return Err(INVALID_RULE);
     }
     let mut summary = Summary { count: 1, ..Summary::default() };
-    let (mut squares, mut area) = (0.0, Area::default());
+    let (mut nan_count, mut squares, mut area) = (0, 0.0, Area::default());
     match aggregator {
         Aggregator::Min | Aggregator::Max | Aggregator::Range => {
             (summary.max, summary.min) = (input.double()?, input.double()?);
         }
         Aggregator::Sum => summary.sum = input.double()?,
-        Aggregator::Count => summary.count = input.double()? as u64,
+        Aggregator::Count | Aggregator::CountAll => summary.count = input.double()? as u64,
+        Aggregator::CountNan => nan_count = input.double()? as u64,
         Aggregator::Last => summary.last.value = input.double()?,
         Aggregator::Avg => {
             (summary.sum, summary.count) = (input.double()?, input.double()? as u64);
@@ -250,6 +255,7 @@ fn load_rule(input: &mut dyn ItemReader) -> Result<Rule, CorruptValue> {
     let open = (start <= TIMESTAMP_MAX && summary.count > 0).then(|| OpenBucket {
         bucket: buckets.containing(start),
         summary,
+        nan_count,
         squares,
         area,
     });

@@ -13,6 +13,7 @@ use crate::{Sample, TIMESTAMP_MAX};
 pub struct Row {
     pub key: Box<[u8]>,
     pub labels: Labels,
+    /// A bucket has one sample for each aggregator of the query.
     pub samples: Vec<Sample>,
 }
 

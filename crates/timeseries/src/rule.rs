@@ -3,6 +3,8 @@
 //! A rule accumulates the *open bucket*, which contains the last sample. A sample in a later bucket
 //! closes it. Any other write recomputes the affected buckets from the stored samples.
 //!
+//! A bucket that has only NaN samples is empty, unless the aggregator counts them.
+//!
 //! The results must not depend on chunk boundaries or on state that RDB files omit, because a
 //! replica computes them too.
 
@@ -19,7 +21,7 @@ pub struct Rule {
     pub destination: Arc<[u8]>,
     pub aggregator: Aggregator,
     pub buckets: Buckets,
-    /// `None` until the rule has seen a sample.
+    /// `None` until the rule has seen a sample, and while the bucket of the last sample is empty.
     pub(crate) open: Option<OpenBucket>,
 }
 
@@ -27,7 +29,9 @@ pub struct Rule {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct OpenBucket {
     pub(crate) bucket: Bucket,
+    /// Covers the samples that are not NaN.
     pub(crate) summary: Summary,
+    pub(crate) nan_count: u64,
     pub(crate) squares: f64,
     pub(crate) area: Area,
 }
@@ -69,21 +73,45 @@ impl Rule {
         self.open.map(|open| self.result(&open, source, None))
     }
 
-    /// Handles a sample that has been appended.
+    /// Returns `true` if appending to a series that ends with `last` may change a closed bucket.
+    /// A NaN sample closes a bucket before the end of the line of `twa` is known.
+    pub(crate) fn may_recompute_after(&self, last: Option<Sample>) -> bool {
+        self.aggregator == Aggregator::Twa && last.is_some_and(|last| !last.is_number())
+    }
+
+    /// Handles a sample that has been appended after `previous`.
     pub(crate) fn on_append(
         &mut self,
-        sample: Sample,
+        (previous, sample): (Option<Sample>, Sample),
         source: Source<'_>,
         out: &mut Vec<Compaction>,
     ) {
         if let Some(open) = self.open.as_mut().filter(|it| it.bucket.contains(sample.timestamp)) {
             return open.extend(&[sample]);
         }
+        let number = Some(sample).filter(Sample::is_number);
         if let Some(closed) = &self.open {
-            self.emit(DestinationWrite::Put(self.result(closed, source, Some(sample))), out);
+            self.emit(DestinationWrite::Put(self.result(closed, source, number)), out);
+        } else if number.is_some() && self.may_recompute_after(previous) {
+            return self.recompute((sample.timestamp, sample.timestamp), source, out);
         }
-        let bucket = self.buckets.containing(sample.timestamp);
-        self.open = Some(OpenBucket::new(bucket, self.open.map(|it| it.area.last), sample));
+        let (bucket, before) =
+            (self.buckets.containing(sample.timestamp), self.open.map(|it| it.area.last));
+        self.open = self.uses(&sample).then(|| OpenBucket::new(bucket, before, sample));
+    }
+
+    /// Handles a NaN sample that has replaced a number. If a closed bucket is now empty, its
+    /// result becomes NaN. A deletion would need other chunks of the destination than the caller
+    /// has loaded.
+    pub(crate) fn on_erase(&self, timestamp: u64, source: Source<'_>, out: &mut Vec<Compaction>) {
+        let bucket = self.buckets.containing(timestamp);
+        if !self.aggregator.counts_nan()
+            && source.samples.last().is_some_and(|last| bucket.end <= last.timestamp)
+            && source.samples.count_numbers(source.range(bucket)) == 0
+        {
+            let result = Sample { timestamp: bucket.start, value: f64::NAN };
+            self.emit(DestinationWrite::Put(result), out);
+        }
     }
 
     /// Handles the deletion of the samples in `from..=to`. Those before `expired_before` had expired.
@@ -125,9 +153,9 @@ impl Rule {
     ) {
         let mut buckets = vec![self.buckets.containing(from), self.buckets.containing(to)];
         if self.aggregator == Aggregator::Twa {
-            // The line to the adjacent samples has changed.
-            let before = source.samples.last_before(source.from, from);
-            let after = source.samples.first_from(to + 1);
+            // The line to the adjacent numbers has changed.
+            let before = source.samples.last_number_before(source.from, from);
+            let after = source.samples.first_number_from(to + 1);
             let adjacent = before.into_iter().chain(after);
             let adjacent = adjacent.map(|sample| self.buckets.containing(sample.timestamp));
             buckets.extend(adjacent.filter(|bucket| bucket.start >= source.from));
@@ -135,28 +163,29 @@ impl Rule {
         }
         buckets.dedup();
         for bucket in buckets {
-            let Some(state) = self.accumulate(bucket, source) else { continue };
-            if source.samples.last().is_some_and(|last| last.timestamp < bucket.end) {
-                self.open = Some(state);
-            } else {
+            let state = self.accumulate(bucket, source);
+            if source.samples.last().is_some_and(|last| bucket.contains(last.timestamp)) {
+                self.open = state;
+            } else if let Some(state) = state {
                 let is_twa = self.aggregator == Aggregator::Twa;
-                let after = is_twa.then(|| source.samples.first_from(bucket.end));
+                let after = is_twa.then(|| source.samples.first_number_from(bucket.end));
                 self.emit(DestinationWrite::Put(self.result(&state, source, after.flatten())), out);
             }
         }
     }
 
-    /// Returns the state for the stored samples of a bucket, or `None` if it has none.
+    /// Returns the state for the stored samples of a bucket, or `None` if it is empty.
     fn accumulate(&self, bucket: Bucket, source: Source<'_>) -> Option<OpenBucket> {
         let is_twa = self.aggregator == Aggregator::Twa;
-        let before = is_twa.then(|| source.samples.last_before(source.from, bucket.start));
+        let before = is_twa.then(|| source.samples.last_number_before(source.from, bucket.start));
         let mut state: Option<OpenBucket> = None;
-        source.for_each(bucket, |samples| match (&mut state, samples) {
-            (Some(state), _) => state.extend(samples),
-            (None, [first, rest @ ..]) => {
-                state.insert(OpenBucket::new(bucket, before.flatten(), *first)).extend(rest);
+        source.for_each(bucket, |samples| match &mut state {
+            Some(state) => state.extend(samples),
+            None => {
+                let Some(at) = samples.iter().position(|sample| self.uses(sample)) else { return };
+                let first = OpenBucket::new(bucket, before.flatten(), samples[at]);
+                state.insert(first).extend(&samples[at + 1..]);
             }
-            (None, []) => {}
         });
         state
     }
@@ -164,10 +193,16 @@ impl Rule {
     fn result(&self, state: &OpenBucket, source: Source<'_>, after: Option<Sample>) -> Sample {
         let value = match self.aggregator {
             Aggregator::Twa => state.area.average(after, state.bucket.end),
-            it if it.is_dispersion() => it.result(&state.summary, state.deviations(source).total()),
-            it => it.result(&state.summary, 0.0),
+            it if it.is_dispersion() => {
+                it.result(&state.summary, 0, state.deviations(source).total())
+            }
+            it => it.result(&state.summary, state.nan_count, 0.0),
         };
         Sample { timestamp: state.bucket.start, value }
+    }
+
+    fn uses(&self, sample: &Sample) -> bool {
+        sample.is_number() || self.aggregator.counts_nan()
     }
 
     fn emit(&self, write: DestinationWrite, out: &mut Vec<Compaction>) {
@@ -177,15 +212,22 @@ impl Rule {
 
 impl OpenBucket {
     fn new(bucket: Bucket, before: Option<Sample>, first: Sample) -> Self {
-        let (summary, area) = (Summary::of(&[first]), Area::new(before, bucket.start, first));
-        Self { bucket, summary, squares: first.value * first.value, area }
+        let area = Area::new(before, bucket.start, first);
+        let mut open =
+            Self { bucket, summary: Summary::default(), nan_count: 0, squares: 0.0, area };
+        open.extend(&[first]);
+        open
     }
 
     fn extend(&mut self, samples: &[Sample]) {
-        self.summary.extend(samples);
         for sample in samples {
-            self.squares += sample.value * sample.value;
-            self.area.push(*sample);
+            if sample.is_number() {
+                self.summary.extend(&[*sample]);
+                self.squares += sample.value * sample.value;
+                self.area.push(*sample);
+            } else {
+                self.nan_count = self.nan_count.saturating_add(1);
+            }
         }
     }
 
@@ -193,16 +235,18 @@ impl OpenBucket {
     /// A series from Redis may lack some of them.
     fn deviations(&self, source: Source<'_>) -> Deviations {
         let Summary { count, sum, .. } = self.summary;
-        let stored = source.samples.count(source.range(self.bucket));
+        let stored = source.samples.count_numbers(source.range(self.bucket));
         // The bucket may start with samples that are older than the rule.
         let Some(mut skip) = stored.checked_sub(count) else {
             return Deviations::from_sums(count, sum, self.squares);
         };
         let mut deviations = Deviations::default();
         source.for_each(self.bucket, |samples| {
-            let skipped = skip.min(samples.len() as u64);
-            deviations.extend(&samples[skipped as usize..]);
-            skip -= skipped;
+            for numbers in samples.split(|sample| !sample.is_number()) {
+                let skipped = skip.min(numbers.len() as u64);
+                deviations.extend(&numbers[skipped as usize..]);
+                skip -= skipped;
+            }
         });
         deviations
     }

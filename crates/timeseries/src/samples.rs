@@ -16,6 +16,7 @@ use std::ops::{Range, RangeInclusive};
 
 use tsubame_storage::keyspace::value::Defrag;
 
+use crate::aggregate::Summary;
 use crate::chunk::{Chunk, ChunkInfo};
 use crate::{Sample, gorilla};
 
@@ -140,6 +141,29 @@ impl Samples {
         }
     }
 
+    /// Like [`Samples::first_from`], but skips NaN samples. Decodes no further sealed chunk.
+    pub(crate) fn first_number_from(&self, from: u64) -> Option<Sample> {
+        let range = from..=u64::MAX;
+        self.chunks_in(&range).find_map(|index| match self.sealed(index) {
+            Some(chunk) if chunk.first_timestamp() >= from => chunk.numbers().map(|it| it.first),
+            _ => {
+                self.decode(index, &range, &mut Vec::new()).iter().copied().find(Sample::is_number)
+            }
+        })
+    }
+
+    /// Like [`Samples::last_before`], but skips NaN samples. Decodes no further sealed chunk.
+    pub(crate) fn last_number_before(&self, from: u64, end: u64) -> Option<Sample> {
+        let range = from..=end.checked_sub(1)?;
+        let last = self.chunks_in(&range).rev().find_map(|index| match self.sealed(index) {
+            Some(chunk) if chunk.last_timestamp() < end => chunk.numbers().map(|it| it.last),
+            _ => {
+                self.decode(index, &range, &mut Vec::new()).iter().copied().rfind(Sample::is_number)
+            }
+        });
+        last.filter(|sample| sample.timestamp >= from)
+    }
+
     /// Returns `true` if all samples of a chunk are within `range`.
     fn is_within(&self, index: usize, range: &RangeInclusive<u64>) -> bool {
         let ChunkInfo { first_timestamp, last_timestamp, .. } = self.info(index);
@@ -155,12 +179,26 @@ impl Samples {
         self.chunks_in(&range).map(count).sum()
     }
 
-    /// Copies the chunks that overlap `range`, and one more on each side.
+    /// Like [`Samples::count`], but skips NaN samples.
+    pub(crate) fn count_numbers(&self, range: RangeInclusive<u64>) -> u64 {
+        let count = |index| match self.sealed(index) {
+            Some(chunk) if self.is_within(index, &range) => {
+                chunk.numbers().map_or(0, |it| it.count)
+            }
+            _ => Summary::of_numbers(self.decode(index, &range, &mut Vec::new())).count,
+        };
+        self.chunks_in(&range).map(count).sum()
+    }
+
+    /// Copies the chunks that overlap `range`, and on each side the nearest one with a number.
     pub(crate) fn excerpt(&self, range: &RangeInclusive<u64>) -> Self {
         let Range { start, end } = self.chunks_in(range);
-        let sealed = self.sealed.range(start.saturating_sub(1)..self.sealed.len().min(end + 1));
+        let (end, has_number) = (end.min(self.sealed.len()), |it: &&Chunk| it.numbers().is_some());
+        let before = self.sealed.range(..start).rfind(has_number);
+        let after = self.sealed.range(end..).find(has_number);
+        let sealed = before.into_iter().chain(self.sealed.range(start..end)).chain(after);
         let mut excerpt = Self { sealed: sealed.cloned().collect(), ..Self::default() };
-        if end >= self.sealed.len() {
+        if after.is_none() {
             (excerpt.open, excerpt.newest) = (self.open.clone(), self.newest);
         }
         excerpt

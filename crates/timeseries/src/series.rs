@@ -43,7 +43,7 @@ pub struct Settings {
     pub chunk_bytes: u32,
     /// `ENCODING UNCOMPRESSED`. It affects only the RDB format.
     pub is_uncompressed: bool,
-    /// `None` acts like [`DuplicatePolicy::Block`].
+    /// `None`, which only a loaded value has, acts like [`DuplicatePolicy::Block`].
     pub duplicate_policy: Option<DuplicatePolicy>,
     /// `IGNORE`: a sample within both distances of the last one is dropped.
     pub ignore_ms: u64,
@@ -82,6 +82,8 @@ pub enum AddError {
     Expired,
     #[error("Error at upsert, update is not supported when DUPLICATE_POLICY is set to BLOCK mode")]
     Duplicate,
+    #[error("Error at upsert, the policies MIN, MAX and SUM cannot combine NaN with a number")]
+    NanWithNumber,
 }
 
 impl Default for Settings {
@@ -99,6 +101,11 @@ impl Default for Settings {
 }
 
 impl Settings {
+    /// Returns the duplicate policy that is in effect.
+    pub fn policy(&self) -> DuplicatePolicy {
+        self.duplicate_policy.unwrap_or(DuplicatePolicy::Block)
+    }
+
     /// Returns the number of samples in a full chunk.
     pub(crate) fn chunk_capacity(&self) -> usize {
         (self.chunk_bytes as usize / 4).clamp(32, 4096)
@@ -121,6 +128,9 @@ impl DuplicatePolicy {
     fn resolve(self, old: f64, new: f64) -> Result<f64, AddError> {
         Ok(match self {
             Self::Block => return Err(AddError::Duplicate),
+            Self::Min | Self::Max | Self::Sum if old.is_nan() != new.is_nan() => {
+                return Err(AddError::NanWithNumber);
+            }
             Self::Last => new,
             Self::Min if new < old => new,
             Self::Max if new > old => new,
@@ -200,8 +210,9 @@ impl Series {
         policy: Option<DuplicatePolicy>,
         out: &mut Vec<Compaction>,
     ) -> Result<Added, AddError> {
-        let Settings { duplicate_policy, ignore_ms, ignore_value, .. } = *self.settings();
-        let policy = policy.or(duplicate_policy).unwrap_or(DuplicatePolicy::Block);
+        let Settings { ignore_ms, ignore_value, .. } = *self.settings();
+        let policy = policy.unwrap_or(self.settings().policy());
+        // A difference of NaN is not within the limit, so a NaN sample is never ignored.
         if let (Some(last), DuplicatePolicy::Last) = (self.last(), policy)
             && sample.timestamp.checked_sub(last.timestamp).is_some_and(|ms| ms <= ignore_ms)
             && (sample.value - last.value).abs() <= ignore_value
@@ -219,21 +230,31 @@ impl Series {
         out: &mut Vec<Compaction>,
     ) -> Result<(), AddError> {
         let (Sample { timestamp, value }, from) = (sample, self.stored_from());
-        let capacity = self.settings().chunk_capacity();
-        if self.last().is_none_or(|last| last.timestamp < timestamp) {
+        let (capacity, last) = (self.settings().chunk_capacity(), self.last());
+        if last.is_none_or(|last| last.timestamp < timestamp) {
             self.samples.push(sample, capacity);
             let source = Source { samples: &self.samples, from };
-            self.meta.links.rules.iter_mut().for_each(|rule| rule.on_append(sample, source, out));
+            self.meta
+                .links
+                .rules
+                .iter_mut()
+                .for_each(|rule| rule.on_append((last, sample), source, out));
             self.samples.drop_chunks_before(self.stored_from());
             return Ok(());
         }
         if timestamp < self.visible_from() {
             return Err(AddError::Expired);
         }
-        let resolve = |old: Option<f64>| old.map_or(Ok(value), |old| policy.resolve(old, value));
-        self.samples.upsert(timestamp, capacity, resolve)?;
+        let mut erases_number = false;
+        self.samples.upsert(timestamp, capacity, |old| {
+            let Some(old) = old else { return Ok(value) };
+            policy.resolve(old, value).inspect(|new| erases_number = new.is_nan() && !old.is_nan())
+        })?;
         let source = Source { samples: &self.samples, from };
         for rule in &mut self.meta.links.rules {
+            if erases_number {
+                rule.on_erase(timestamp, source, out);
+            }
             rule.recompute((timestamp, timestamp), source, out);
         }
         Ok(())

@@ -36,13 +36,15 @@ pub struct DestinationAccess {
 
 /// A chunk that [`Samples::read`] visits.
 pub(crate) enum Part<'a> {
-    Summary(&'a Summary),
+    /// A chunk whose samples have not been read.
+    Summary(&'a Chunk),
     /// The samples within the range, in ascending order.
     Samples(&'a [Sample]),
 }
 
 impl Series {
-    /// Loads what adding a sample needs. `may_be_late` must hold if a later sample is added first.
+    /// Loads what adding a sample needs. `may_be_late` must hold if a later sample is added first,
+    /// or a NaN sample.
     pub fn load_for_add(
         &self,
         timestamp: u64,
@@ -57,6 +59,7 @@ impl Series {
         self.samples.load_at(timestamp, loader)?;
         for rule in &self.links().rules {
             let mut timestamps = vec![timestamp];
+            let is_late = is_late || rule.may_recompute_after(self.last());
             if is_late && rule.aggregator == Aggregator::Twa {
                 timestamps.extend(self.adjacent_timestamps(timestamp, timestamp));
             }
@@ -148,10 +151,13 @@ impl Series {
         buckets.try_for_each(|bucket| self.samples.load_bucket(bucket, loader))
     }
 
-    /// Returns the timestamps of the samples before `from` and after `to`.
+    /// Returns the timestamps of the sample before `from`, and then of the numbers before `from`
+    /// and after `to`.
     fn adjacent_timestamps(&self, from: u64, to: u64) -> impl Iterator<Item = u64> {
         let before = self.samples.last_before(self.stored_from(), from);
-        before.into_iter().chain(self.samples.first_from(to + 1)).map(|sample| sample.timestamp)
+        let number = self.samples.last_number_before(self.stored_from(), from);
+        let after = self.samples.first_number_from(to + 1);
+        [before, number, after].into_iter().flatten().map(|sample| sample.timestamp)
     }
 }
 
@@ -187,7 +193,7 @@ impl Samples {
         let stored = |index| self.sealed(index).filter(|it| !is_summarized(&it.summary))?.stored();
         loader.scan(indexes, stored, |loader, index, record| {
             if let Some(chunk) = self.sealed(index).filter(|it| is_summarized(&it.summary)) {
-                return Ok(visit(Part::Summary(&chunk.summary)));
+                return Ok(visit(Part::Summary(chunk)));
             }
             let (Some(record), Some(stored)) = (record, stored(index)) else {
                 return Ok(visit(Part::Samples(self.decode(index, range, &mut buffer))));

@@ -26,7 +26,8 @@ async function load(target, keyName, length) {
   let [samples, bucket] = [await call(...range, 'COUNT', POINTS_MAX + 1), 0n]
   if (samples.length > POINTS_MAX) {
     bucket = (last - from) / BigInt(POINTS_MAX) + 1n
-    samples = await call(...range, 'ALIGN', 'start', 'AGGREGATION', 'avg', String(bucket))
+    // With `countAll`, a bucket that has only NaN samples is reported, and interrupts the line.
+    samples = await call(...range, 'ALIGN', 'start', 'AGGREGATION', 'avg,countAll', String(bucket))
   }
   return {
     info,

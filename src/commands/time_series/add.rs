@@ -7,6 +7,7 @@ use tsubame_storage::keyspace::{Key, Keyspace, NotifyClass, Typed};
 use tsubame_timeseries::{Added, DuplicatePolicy, Sample, Series, Settings, TYPE};
 use tsubame_types::double::parse_double;
 
+use super::defaults::{default_settings, with_settings};
 use super::links::{self, Name};
 use super::options::{
     CHUNK_SIZE, DUPLICATE_POLICY, ENCODING, IGNORE, LABELS, RETENTION, after, parse_policy,
@@ -17,6 +18,7 @@ use super::{
     DELETES, UPDATED, WRITE_COMMAND, WRONG_TYPE, chunks, error, existing, existing_mut, wrong_arity,
 };
 use crate::commands::{Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, KeySpec, Run};
+use crate::session::ClientFlags;
 
 const ADD_COMPLEXITY: &str =
     "O(R) where R is the number of compaction rules. A late sample recomputes a bucket of each.";
@@ -108,20 +110,21 @@ const NOT_A_SERIES: CommandError = CommandError::err("TSDB: the key is not a TSD
 fn add(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (key, options) = (cx.ks.key(args.at(1)), args.from(4));
     let sample = parse_sample(&args.from(2), cx.ks.now_ms)?;
-    let mut policy = None;
+    let (mut policy, mut created) = (None, None);
     if let Some(found) = cx.ks.peek(&key) {
         let series = found.typed().map_err(|_| NOT_A_SERIES)?;
         policy = parse_policy(&options, "on_duplicate")?;
         let destinations: Vec<Name> = destinations(series, sample.timestamp).collect();
         links::lock(cx, &destinations)?;
-        chunks::load_for_add(cx, [(&key, sample.timestamp)].into_iter())?;
+        chunks::load_for_add(cx, [(&key, sample)].into_iter())?;
     } else {
-        create(cx, &key, &options)?;
+        created = Some(create(cx, &key, &options)?);
     }
     let added = add_sample(&mut cx.ks, &key, sample, policy, (TYPE.event_class, "ts.add"))?;
-    if added == Added::Stored && args.at(2) == b"*" {
+    if added == Added::Stored && (args.at(2) == b"*" || created.is_some()) {
         cx.ks.propagate_as(|command| {
-            command.args(args.first(2).iter()).number(sample.timestamp).args(args.from(3).iter())
+            let command = command.args(args.first(2).iter()).number(sample.timestamp);
+            with_settings(command.arg(args.at(3)), created.as_ref()).args(options.iter())
         });
     }
     cx.reply.int(reported_timestamp(added, sample));
@@ -144,10 +147,7 @@ fn madd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     names.sort_unstable();
     names.dedup();
     links::lock(cx, &names)?;
-    chunks::load_for_add(
-        cx,
-        samples.iter().flatten().map(|(key, sample)| (key, sample.timestamp)),
-    )?;
+    chunks::load_for_add(cx, samples.iter().flatten().map(|(key, sample)| (key, *sample)))?;
     cx.reply.array(samples.len());
     let (mut stored, mut is_verbatim) = (Vec::with_capacity(samples.len()), true);
     for (at, parsed) in (1..).step_by(3).zip(samples) {
@@ -189,22 +189,23 @@ fn increment(cx: &mut Cx<'_>, args: &Args<'_>, sign: f64) -> CommandResult {
         let text = "TSDB: timestamp must be equal to or higher than the maximum existing timestamp";
         return Err(CommandError::Raw(text.to_owned()));
     }
-    match series.map(|series| destinations(series, timestamp).collect::<Vec<_>>()) {
-        Some(destinations) => links::lock(cx, &destinations)?,
-        None => create(cx, &key, &options)?,
+    // Redis Stack 7.4 accepts this, and may be the primary.
+    if !last.is_number() && !cx.client.flags.intersects(ClientFlags::REPLAY) {
+        return Err(error("cannot increment or decrement a NaN value"));
     }
-    chunks::load_for_add(cx, [(&key, timestamp)].into_iter())?;
+    let created = match series.map(|series| destinations(series, timestamp).collect::<Vec<_>>()) {
+        Some(destinations) => links::lock(cx, &destinations).map(|()| None)?,
+        None => Some(create(cx, &key, &options)?),
+    };
     let sample = Sample { timestamp, value: last.value + sign * amount };
+    chunks::load_for_add(cx, [(&key, sample)].into_iter())?;
     let event = (NotifyClass::GENERIC, cx.spec.name);
     let added = add_sample(&mut cx.ks, &key, sample, Some(DuplicatePolicy::Last), event)?;
     if added == Added::Stored {
         // The first `TIMESTAMP` takes effect.
         cx.ks.propagate_as(|command| {
-            command
-                .args(args.first(3).iter())
-                .arg("TIMESTAMP")
-                .number(timestamp)
-                .args(options.iter())
+            let command = command.args(args.first(3).iter()).arg("TIMESTAMP").number(timestamp);
+            with_settings(command, created.as_ref()).args(options.iter())
         });
     }
     cx.reply.int(reported_timestamp(added, sample));
@@ -241,11 +242,11 @@ fn parse_sample(args: &Args<'_>, now_ms: u64) -> Result<Sample, CommandError> {
     Ok(Sample { timestamp: parse_timestamp(args.at(0), now_ms)?, value })
 }
 
-/// Creates a series. Its first sample cannot fail, and reports the change.
-fn create(cx: &mut Cx<'_>, key: &Key<'_>, options: &Args<'_>) -> CommandResult {
-    let settings = parse_settings(cx.spec, options, Settings::default())?;
-    cx.ks.set_obj(key, Series::new(settings).into_obj());
-    Ok(())
+/// Creates a series and returns its settings. Its first sample cannot fail, and reports the change.
+fn create(cx: &mut Cx<'_>, key: &Key<'_>, options: &Args<'_>) -> Result<Settings, CommandError> {
+    let settings = parse_settings(cx.spec, options, default_settings(&cx.ks.store.config))?;
+    cx.ks.set_obj(key, Series::new(settings.clone()).into_obj());
+    Ok(settings)
 }
 
 /// Returns the keys that a sample may change. Most samples fall into the open buckets, and so need

@@ -28,8 +28,8 @@ impl ResultBudget {
         query: &Query,
         loader: &mut NodeLoader,
     ) -> Result<Vec<Sample>, CommandError> {
-        let limited = (view.cost(query) >= self.samples)
-            .then(|| Query { count: query.count.min(self.samples + 1), ..query.clone() });
+        let count = query.count.min(self.samples / query.width() + 1);
+        let limited = (view.cost(query) >= self.samples).then(|| Query { count, ..query.clone() });
         let samples = view.run(limited.as_ref().unwrap_or(query), &mut self.empty_buckets, loader);
         let samples = samples.map_err(|cause| match cause {
             QueryError::TooManyBuckets => {

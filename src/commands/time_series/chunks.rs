@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::ops::RangeInclusive;
 
 use tsubame_storage::keyspace::{Key, Keyspace};
-use tsubame_timeseries::{DestinationAccess, Series};
+use tsubame_timeseries::{DestinationAccess, Sample, Series, TIMESTAMP_MAX};
 use tsubame_types::node_tiering::NodeLoader;
 
 use super::links::{as_series, is_destination};
@@ -15,22 +15,23 @@ use crate::commands::{CommandResult, Cx};
 #[inline]
 pub(super) fn load_for_add<'k>(
     cx: &Cx<'_>,
-    samples: impl Iterator<Item = (&'k Key<'k>, u64)> + Clone,
+    samples: impl Iterator<Item = (&'k Key<'k>, Sample)> + Clone,
 ) -> CommandResult {
     if !may_be_cold(cx) {
         return Ok(());
     }
     let ks = &cx.ks;
     let found =
-        samples.filter_map(|(key, time)| Some((key, as_series(ks.peek_shared(key))?, time)));
+        samples.filter_map(|(key, sample)| Some((key, as_series(ks.peek_shared(key))?, sample)));
     let has_rules = |series: &Series| !series.links().rules.is_empty();
     let loader = &mut loader(cx, found.clone().any(|(_, series, _)| has_rules(series)));
     let mut latest = HashMap::<&[u8], u64>::new();
-    for (key, series, timestamp) in found {
-        // Only a rule treats a sample differently if a later one precedes it.
+    for (key, series, sample @ Sample { timestamp, .. }) in found {
+        // Only a rule treats a sample differently if a later one or a NaN sample precedes it.
         let may_be_late = has_rules(series) && {
             let previous = latest.get(key.bytes).copied();
-            latest.insert(key.bytes, timestamp.max(previous.unwrap_or(0)));
+            let late_until = if sample.is_number() { timestamp } else { TIMESTAMP_MAX };
+            latest.insert(key.bytes, late_until.max(previous.unwrap_or(0)));
             previous.is_some_and(|previous| timestamp <= previous)
         };
         load_destinations(ks, key, &series.load_for_add(timestamp, may_be_late, loader)?, loader)?;

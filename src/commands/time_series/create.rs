@@ -4,6 +4,7 @@ use tsubame_base::protocol::Args;
 use tsubame_storage::keyspace::Typed;
 use tsubame_timeseries::{Series, Settings, TYPE};
 
+use super::defaults::{default_settings, with_settings};
 use super::options::{
     CHUNK_SIZE, DUPLICATE_POLICY, ENCODING, IGNORE, LABELS, RETENTION, parse_settings,
 };
@@ -29,13 +30,17 @@ static TS_ALTER: CommandSpec = CommandSpec {
 };
 
 fn create(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let settings = parse_settings(cx.spec, &args.from(2), Settings::default())?;
+    let options = args.from(2);
+    let settings = parse_settings(cx.spec, &options, default_settings(&cx.ks.store.config))?;
     let key = cx.ks.key(args.at(1));
     if cx.ks.touch(&key).is_some() {
         return Err(error("key already exists"));
     }
-    cx.ks.set_obj(&key, Series::new(settings).into_obj());
+    cx.ks.set_obj(&key, Series::new(settings.clone()).into_obj());
     cx.ks.changed(&key, TYPE.event_class, "ts.create", 1);
+    cx.ks.propagate_as(|command| {
+        with_settings(command.args(args.first(2).iter()), Some(&settings)).args(options.iter())
+    });
     cx.reply.ok();
     Ok(())
 }

@@ -41,10 +41,7 @@ fn info(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     reply.simple("chunkType");
     reply.simple(if settings.is_uncompressed { "uncompressed" } else { "compressed" });
     reply.simple("duplicatePolicy");
-    match settings.duplicate_policy {
-        Some(policy) => reply.simple(policy.name()),
-        None => reply.null(),
-    }
+    reply.simple(settings.policy().name());
     reply.simple("labels");
     write_labels(reply, settings.labels.iter().map(|(name, value)| (name, Some(value))));
     write_links(reply, &links);

@@ -66,6 +66,11 @@ impl<'a> LabelQuery<'a> {
             if let Some(group) = after(&filters, "groupby") {
                 filters = filters.first(filters.len() - group.len() - 1);
                 grouping = Some(parse_grouping(spec, &group)?);
+                if query.as_ref().is_some_and(|query| query.width() > 1) {
+                    return Err(error(
+                        "GROUPBY is not allowed when multiple aggregators are specified",
+                    ));
+                }
             }
             if filters.is_empty() {
                 return Err(error("missing labels for filter argument"));

@@ -35,10 +35,11 @@ impl LabelQuery<'_> {
                 continue;
             };
             if has_metadata {
-                let name = query.aggregation.map(|it| it.aggregator.name().as_bytes());
-                write_metadata(reply, "aggregators", name.as_slice());
+                let aggregators = query.aggregation.iter().flat_map(|it| it.aggregators.iter());
+                let names: Vec<_> = aggregators.map(|it| it.name().as_bytes()).collect();
+                write_metadata(reply, "aggregators", &names);
             }
-            write_samples(reply, &row.samples, len_max);
+            write_samples(reply, &row.samples, query.width(), len_max);
         }
     }
 
@@ -76,7 +77,7 @@ impl LabelQuery<'_> {
                 self.write_labels(reply, &Labels::new(labels.into_iter()));
             }
             let samples = rows.iter().flat_map(|row| &row.samples).copied().collect();
-            write_samples(reply, &reduce(samples, reducer, query), len_max);
+            write_samples(reply, &reduce(samples, reducer, query), 1, len_max);
         }
     }
 

@@ -1,11 +1,13 @@
 //! Time series commands (`TS.*`). See `docs/internals/time-series.md`.
 //!
-//! Replies and error messages follow Redis Stack 7.4, including their irregularities.
+//! Replies and error messages follow Redis Stack 7.4, including their irregularities. The additions
+//! of Redis 8.0 to 8.8 follow their documentation.
 
 mod add;
 mod budget;
 mod chunks;
 mod create;
+mod defaults;
 mod info;
 mod label_args;
 mod label_query;

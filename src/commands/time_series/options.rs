@@ -127,9 +127,12 @@ pub(super) fn parse_timestamp(text: &[u8], now_ms: u64) -> Result<u64, CommandEr
     timestamp.try_into().map_err(|_| error("invalid timestamp, must be a nonnegative integer"))
 }
 
-/// Parses the value of a sample, which must be a finite number in the syntax of JSON.
+/// Parses the value of a sample, which must be `NaN` or a finite number in the syntax of JSON.
 pub(super) fn parse_value(text: &[u8]) -> Result<f64, CommandError> {
     let unsigned = text.strip_prefix(b"-").unwrap_or(text);
+    if unsigned.eq_ignore_ascii_case(b"nan") {
+        return Ok(f64::NAN);
+    }
     let digits = unsigned.iter().take_while(|byte| byte.is_ascii_digit()).count();
     let is_json = match (&unsigned[..digits], &unsigned[digits..]) {
         ([] | [b'0', _, ..], _) => false,

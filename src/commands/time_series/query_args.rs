@@ -3,7 +3,9 @@
 use std::ops::RangeInclusive;
 
 use tsubame_base::protocol::Args;
-use tsubame_timeseries::{Aggregation, Aggregator, BucketTimestamp, Buckets, Query, TIMESTAMP_MAX};
+use tsubame_timeseries::{
+    Aggregation, Aggregator, Aggregators, BucketTimestamp, Buckets, Query, TIMESTAMP_MAX,
+};
 use tsubame_types::double::parse_double;
 
 use super::options::{after, integer, unsigned};
@@ -20,12 +22,11 @@ pub(super) const FILTER_BY_VALUE: Arg =
         .token("FILTER_BY_VALUE")
         .optional();
 pub(super) const COUNT: Arg = Arg::integer("count").token("COUNT").optional();
-pub(super) const AGGREGATOR: Arg = Arg::string("aggregator").token("AGGREGATION");
 pub(super) const AGGREGATION: Arg = Arg::block(
     "aggregation",
     &[
         Arg::string("align").token("ALIGN").optional(),
-        AGGREGATOR,
+        Arg::string("aggregators").token("AGGREGATION"),
         Arg::integer("bucket-duration"),
         Arg::string("bucket-timestamp").token("BUCKETTIMESTAMP").optional(),
         Arg::pure_token("empty", "EMPTY").optional(),
@@ -59,15 +60,19 @@ pub(super) fn parse_query(
     Ok(Query { range, timestamps, values, aggregation, count, is_reverse })
 }
 
-/// Parses the name of an aggregator and the bucket duration.
-pub(super) fn parse_aggregator(args: &Args<'_>) -> Result<(Aggregator, u64), CommandError> {
+/// Parses the names of aggregators, which commas separate, and the bucket duration.
+pub(super) fn parse_aggregators(args: &Args<'_>) -> Result<(Aggregators, u64), CommandError> {
     let duration = integer(args, 1).ok_or_else(|| error("Couldn't parse AGGREGATION"))?;
-    let aggregator = Aggregator::from_name(args.at(0));
-    let aggregator = aggregator.ok_or_else(|| error("Unknown aggregation type"))?;
+    let names = args.at(0).split(|byte| *byte == b',').take(Aggregators::LEN_MAX + 1);
+    let list: Option<Vec<_>> = names.map(Aggregator::from_name).collect();
+    let aggregators = Aggregators::new(&list.ok_or_else(|| error("Unknown aggregation type"))?);
+    let aggregators = aggregators.ok_or_else(|| {
+        error(format_args!("a query can have at most {} aggregators", Aggregators::LEN_MAX))
+    })?;
     if duration <= 0 {
         return Err(error("bucketDuration must be greater than zero"));
     }
-    Ok((aggregator, duration as u64))
+    Ok((aggregators, duration as u64))
 }
 
 fn parse_count(options: &Args<'_>) -> Result<usize, CommandError> {
@@ -88,7 +93,7 @@ fn parse_aggregation(
     options: &Args<'_>,
 ) -> Result<Option<Aggregation>, CommandError> {
     let Some(args) = after(options, "aggregation") else { return Ok(None) };
-    let (aggregator, duration) = parse_aggregator(&args)?;
+    let (aggregators, duration) = parse_aggregators(&args)?;
     let reports_empty = after(options, "empty").is_some();
     if reports_empty && !args.is(2, "empty") && !args.is(4, "empty") {
         return Err(error("EMPTY flag should be the 3rd or 5th flag after AGGREGATION flag"));
@@ -104,7 +109,7 @@ fn parse_aggregation(
         },
     };
     let buckets = Buckets { duration, alignment: 0 };
-    Ok(Some(Aggregation { aggregator, buckets, timestamp, reports_empty }))
+    Ok(Some(Aggregation { aggregators, buckets, timestamp, reports_empty }))
 }
 
 /// `bounds` starts with the arguments from which `range` was parsed.

@@ -70,7 +70,7 @@ fn range(cx: &mut Cx<'_>, args: &Args<'_>, is_reverse: bool) -> CommandResult {
     offload_if_expensive(view.cost(&query), cx.can_offload && !has_latest)?;
     let samples = ResultBudget::new().run(&view, &query, &mut chunks::loader(cx, has_latest))?;
     let len_max = cx.reply_len_max();
-    write_samples(&mut cx.reply, &samples, len_max);
+    write_samples(&mut cx.reply, &samples, query.width(), len_max);
     Ok(())
 }
 

@@ -11,25 +11,39 @@ const PLAIN_MAX: f64 = (1u64 << 52) as f64;
 
 /// Writes `[timestamp, value]`, or an empty array.
 pub(super) fn write_sample(reply: &mut Reply<'_>, sample: Option<&Sample>) {
-    let Some(&Sample { timestamp, value }) = sample else { return reply.array(0) };
-    reply.array(2);
-    reply.int(timestamp as i64);
-    if reply.is_resp3() {
-        write_double(reply, value);
-    } else {
-        reply.simple(format_value(value, &mut [0; 32]));
+    match sample {
+        Some(sample) => write_values(reply, std::slice::from_ref(sample)),
+        None => reply.array(0),
     }
 }
 
-/// Writes an array of samples. Stops early if the output exceeds `len_max`, at which the client is
-/// disconnected.
-pub(super) fn write_samples(reply: &mut Reply<'_>, samples: &[Sample], len_max: usize) {
-    reply.array(samples.len());
-    for sample in samples {
+/// Writes an array of `[timestamp, value, ...]`, each from `width` samples. Stops early if the
+/// output exceeds `len_max`, at which the client is disconnected.
+pub(super) fn write_samples(
+    reply: &mut Reply<'_>,
+    samples: &[Sample],
+    width: usize,
+    len_max: usize,
+) {
+    reply.array(samples.chunks(width).len());
+    for values in samples.chunks(width) {
         if reply.len() > len_max {
             return;
         }
-        write_sample(reply, Some(sample));
+        write_values(reply, values);
+    }
+}
+
+/// Writes one or more samples that have the same timestamp.
+fn write_values(reply: &mut Reply<'_>, samples: &[Sample]) {
+    reply.array(1 + samples.len());
+    reply.int(samples[0].timestamp as i64);
+    for &Sample { value, .. } in samples {
+        if reply.is_resp3() {
+            write_double(reply, value);
+        } else {
+            reply.simple(format_value(value, &mut [0; 32]));
+        }
     }
 }
 

@@ -4,7 +4,7 @@ use tsubame_base::protocol::Args;
 use tsubame_timeseries::{Buckets, Links, Rule, TYPE};
 
 use super::options::unsigned;
-use super::query_args::{AGGREGATOR, parse_aggregator};
+use super::query_args::parse_aggregators;
 use super::{DELETES, UPDATED, WRITE_COMMAND, error, existing, links, wrong_arity};
 use crate::commands::{Arg, Arity, CommandResult, CommandSpec, Cx, KeySpec, Run};
 
@@ -21,7 +21,7 @@ static TS_CREATERULE: CommandSpec = CommandSpec {
     args: &[
         SOURCE,
         DESTINATION,
-        AGGREGATOR,
+        Arg::string("aggregator").token("AGGREGATION"),
         Arg::integer("bucket-duration"),
         Arg::integer("align-timestamp").optional(),
     ],
@@ -45,7 +45,10 @@ fn create_rule(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if args.len() > 7 || !args.is(3, "aggregation") {
         return Err(wrong_arity(cx.spec));
     }
-    let (aggregator, duration) = parse_aggregator(&args.from(4))?;
+    let (aggregators, duration) = parse_aggregators(&args.from(4))?;
+    let [aggregator] = *aggregators else {
+        return Err(error("a compaction rule must have exactly one aggregator"));
+    };
     let alignment = if args.len() == 7 { unsigned(args, 6) } else { Some(0) };
     let alignment = alignment.ok_or_else(|| error("Couldn't parse alignTimestamp"))?;
     let (source, destination) = (cx.ks.key(args.at(1)), cx.ks.key(args.at(2)));

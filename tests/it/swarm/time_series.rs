@@ -1,5 +1,5 @@
 //! The feature `TimeSeries`. An id is a sample whose timestamp and value are that id. Duplicates
-//! are summed, so a write that is applied twice shows in the value.
+//! are summed, so a write that is applied twice shows in the value. Some values are NaN instead.
 //!
 //! Concurrent clients deliver ids out of order, so many samples are late. A rule writes to `sums`,
 //! which no client names.
@@ -13,6 +13,12 @@ use super::plan::{Feature, Plan};
 use crate::support::Reply;
 
 const BUCKET_MS: u64 = 50;
+
+/// Returns the value as the server formats it. Some buckets have only NaN samples.
+fn value_of(id: u64) -> String {
+    let is_nan = id.is_multiple_of(7) || id / BUCKET_MS % 5 == 4;
+    if is_nan { "NaN".to_owned() } else { id.to_string() }
+}
 
 /// Creates the series and their rules, unless they have survived the last phase.
 pub(super) fn create(plan: &Plan, addresses: &Addresses) {
@@ -30,7 +36,7 @@ pub(super) fn create(plan: &Plan, addresses: &Addresses) {
 /// Returns a command that stores `id`. As a script, it can become long and be rolled back.
 pub(super) fn add(plan: &Plan, group: usize, id: u64, rng: &mut StdRng) -> Command {
     let [series, sums] = ["series", "sums"].map(|name| plan.key(group, name));
-    let add = command![id, id, "ON_DUPLICATE", "sum", "LABELS", "group", group];
+    let add = command![id, value_of(id), "ON_DUPLICATE", "sum", "LABELS", "group", group];
     if !plan.has(Feature::Scripts) || rng.random() {
         return [command!["TS.ADD", series], add].concat();
     }
@@ -65,8 +71,9 @@ pub(super) fn read(plan: &Plan, router: &mut Router, group: usize) -> Vec<Reply>
     assert_eq!(items(found).iter().map(text).collect::<Vec<_>>(), [&*series], "the label index");
     let id = |sample| {
         let sample = items(sample);
-        assert_eq!(sample[0].to_string()[1..], text(&sample[1]), "a sample of {series} is wrong");
-        sample[1].clone()
+        let Reply::Int(id) = sample[0] else { panic!("{series} has no timestamp: {sample:?}") };
+        assert_eq!(text(&sample[1]), value_of(id as u64), "a sample of {series} is wrong");
+        Reply::Bulk(id.to_string().into_bytes())
     };
     items(call(command!["TS.RANGE", series, "-", "+"])).into_iter().map(id).collect()
 }

@@ -9,6 +9,7 @@ use crate::support::Server;
 const QUERIES: &str = r#"
     TS.QUERYINDEX l=1 => ["{a}1", "{b}1"]
     TS.MGET WITHLABELS FILTER l=1 => [["{a}1", [["l", "1"]], [:1, +2]], ["{b}1", [["l", "1"]], [:1, +1]]]
+    TS.MREVRANGE - + AGGREGATION max,countNaN 5 FILTER l=1 => [["{a}1", [], [[:0, +2, +0]]], ["{b}1", [], [[:0, +1, +0]]]]
     TS.MRANGE - + FILTER l=1 GROUPBY l REDUCE sum => [["l=1", [], [[:1, +3]]]]"#;
 
 fn start_with_series() -> [Server; 2] {

@@ -4,6 +4,7 @@
 mod cluster;
 mod labels;
 mod rules;
+mod settings;
 
 use crate::support::{Client, Reply, Server};
 
@@ -75,6 +76,7 @@ fn large_queries_are_offloaded_and_bounded() {
         "TS.RANGE big - + AGGREGATION sum 100000 => [[:0, +312512500]]
         TS.ADD big 9223372036854775807 1
         TS.RANGE big - + AGGREGATION max 1 EMPTY => -ERR TSDB: the reply would have more than 1000000*
+        TS.RANGE big 25000 + COUNT 600000 AGGREGATION min,max 1 EMPTY => -ERR TSDB: the reply would*
         TS.MREVRANGE - + AGGREGATION twa 1 EMPTY FILTER size=big => -ERR TSDB: the reply would*
         TS.REVRANGE big - + COUNT 2 AGGREGATION sum 1 EMPTY => [[:9223372036854775807, +1], [:9223372036854775806, +0]]
         TS.DEL big - + => :25001",
@@ -99,7 +101,7 @@ fn malformed_commands_do_not_crash_the_server() {
         "TS.MADD s 5 1 s 50 2",
         "TS.INCRBY s 1 TIMESTAMP 70",
         "TS.ALTER s RETENTION 5 LABELS l 1",
-        "TS.REVRANGE d 0 99 LATEST FILTER_BY_TS 3 FILTER_BY_VALUE 0 9 COUNT 9 ALIGN end AGGREGATION twa 5 BUCKETTIMESTAMP + EMPTY",
+        "TS.REVRANGE d 0 99 LATEST FILTER_BY_TS 3 FILTER_BY_VALUE 0 9 COUNT 9 ALIGN end AGGREGATION twa,countAll 5 BUCKETTIMESTAMP + EMPTY",
         "TS.MRANGE 0 99 LATEST SELECTED_LABELS l AGGREGATION avg 5 FILTER l=(1,2) m= GROUPBY l REDUCE max",
         "TS.MGET LATEST WITHLABELS FILTER l=1",
         "TS.SHARDQUERY TS.MGET FILTER l=1",

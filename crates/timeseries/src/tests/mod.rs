@@ -98,7 +98,7 @@ impl SnapshotSink for Sink {
 
 #[derive(Debug, Clone)]
 enum Op {
-    /// Appends `count` samples, `step` apart.
+    /// Appends `count` samples, `step` apart. See [`value_of`] for the values.
     Append {
         count: u64,
         step: u64,
@@ -133,16 +133,25 @@ fn op() -> impl Strategy<Value = Op> {
 
 type Model = BTreeMap<u64, f64>;
 
+/// The lowest seeds give only NaN, and the next ones give NaN for some `n`.
+fn value_of(seed: i8, n: u64) -> f64 {
+    match seed {
+        ..-80 => f64::NAN,
+        -80..-50 if n % 5 < 2 => f64::NAN,
+        _ => f64::from(seed) + (n % 7) as f64 / 4.0,
+    }
+}
+
 impl Op {
     fn writes(&self, last: u64) -> Vec<(Sample, DuplicatePolicy)> {
         let sample = |timestamp, value: f64| Sample { timestamp, value };
         match *self {
             Self::Append { count, step, value } => (1..=count)
-                .map(|n| sample(last + n * step, f64::from(value) + (n % 7) as f64 / 4.0))
+                .map(|n| sample(last + n * step, value_of(value, n)))
                 .map(|sample| (sample, DuplicatePolicy::Block))
                 .collect(),
             Self::Late { age, value, policy } => {
-                vec![(sample(last.saturating_sub(age), value.into()), policy)]
+                vec![(sample(last.saturating_sub(age), value_of(value, 0)), policy)]
             }
             _ => Vec::new(),
         }
@@ -172,6 +181,7 @@ impl Op {
             let merge = |old: &mut f64| match policy {
                 DuplicatePolicy::Block | DuplicatePolicy::First => {}
                 DuplicatePolicy::Last => *old = value,
+                _ if old.is_nan() != value.is_nan() => {}
                 DuplicatePolicy::Min => *old = old.min(value),
                 DuplicatePolicy::Max => *old = old.max(value),
                 DuplicatePolicy::Sum => *old += value,
@@ -215,7 +225,17 @@ fn aggregation(
     buckets: Buckets,
     reports_empty: bool,
 ) -> Option<Aggregation> {
-    Some(Aggregation { aggregator, buckets, timestamp: BucketTimestamp::Start, reports_empty })
+    let (aggregators, timestamp) = (aggregator.into(), BucketTimestamp::Start);
+    Some(Aggregation { aggregators, buckets, timestamp, reports_empty })
+}
+
+fn aggregators() -> impl Strategy<Value = Aggregators> {
+    let aggregator = prop_oneof![4 => select(&Aggregator::ALL[..]), 1 => Just(Aggregator::Twa)];
+    vec(aggregator, 1..4).prop_map(|list| Aggregators::new(&list).expect("the list is short"))
+}
+
+fn with_aggregators(query: Query, aggregators: Aggregators) -> Query {
+    Query { aggregation: query.aggregation.map(|it| Aggregation { aggregators, ..it }), ..query }
 }
 
 fn run(series: &Series, query: &Query) -> Vec<Sample> {
@@ -245,6 +265,14 @@ fn assert_close(actual: &[Sample], expected: &[Sample]) {
     assert!(is_equal, "{actual:?}\nis not\n{expected:?}");
 }
 
+/// Like [`assert_close`], but `actual` may have further timestamps.
+#[track_caller]
+fn assert_contains(actual: &[Sample], expected: &[Sample]) {
+    let is_expected =
+        |it: &Sample| expected.binary_search_by_key(&it.timestamp, |it| it.timestamp).is_ok();
+    assert_close(&actual.iter().copied().filter(is_expected).collect::<Vec<_>>(), expected);
+}
+
 /// Aggregates by the definition.
 fn aggregate_model(samples: &[Sample], aggregator: Aggregator, buckets: Buckets) -> Vec<Sample> {
     let start = |sample: &Sample| {
@@ -252,19 +280,22 @@ fn aggregate_model(samples: &[Sample], aggregator: Aggregator, buckets: Buckets)
         (sample.timestamp as i64 - offset.rem_euclid(buckets.duration as i64)).max(0) as u64
     };
     let result = |bucket: &[Sample]| {
-        let values = || bucket.iter().map(|sample| sample.value);
-        let (count, sum) = (bucket.len() as f64, values().sum::<f64>());
+        let values = || bucket.iter().map(|sample| sample.value).filter(|value| !value.is_nan());
+        let (count, sum) = (values().count() as f64, values().sum::<f64>());
         let (min, max) = (values().fold(f64::MAX, f64::min), values().fold(f64::MIN, f64::max));
         let squares: f64 = values().map(|value| (value - sum / count).powi(2)).sum();
         let sample_variance = if count > 1.0 { squares / (count - 1.0) } else { 0.0 };
         let value = match aggregator {
+            Aggregator::CountNan => bucket.len() as f64 - count,
+            Aggregator::CountAll => bucket.len() as f64,
+            _ if count == 0.0 => return None,
             Aggregator::Min => min,
             Aggregator::Max => max,
             Aggregator::Sum => sum,
             Aggregator::Avg => sum / count,
             Aggregator::Count => count,
-            Aggregator::First => bucket[0].value,
-            Aggregator::Last => bucket[bucket.len() - 1].value,
+            Aggregator::First => values().next()?,
+            Aggregator::Last => values().next_back()?,
             Aggregator::Range => max - min,
             Aggregator::StdP => (squares / count).sqrt(),
             Aggregator::StdS => sample_variance.sqrt(),
@@ -272,9 +303,9 @@ fn aggregate_model(samples: &[Sample], aggregator: Aggregator, buckets: Buckets)
             Aggregator::VarS => sample_variance,
             Aggregator::Twa => unreachable!("the transcripts of Redis Stack cover it"),
         };
-        Sample { timestamp: start(&bucket[0]), value }
+        Some(Sample { timestamp: start(&bucket[0]), value })
     };
-    samples.chunk_by(|a, b| start(a) == start(b)).map(result).collect()
+    samples.chunk_by(|a, b| start(a) == start(b)).filter_map(result).collect()
 }
 
 fn arbitrary_samples() -> impl Strategy<Value = Vec<Sample>> {
@@ -310,11 +341,39 @@ proptest! {
             prop_assert_eq!(series.count(0..=TIMESTAMP_MAX), model.len() as u64);
         }
         let sample = |(timestamp, value): (&u64, &f64)| Sample { timestamp: *timestamp, value: *value };
-        prop_assert_eq!(all(&series), model.iter().map(sample).collect::<Vec<_>>());
+        assert_close(&all(&series), &model.iter().map(sample).collect::<Vec<_>>());
         let inside: Vec<Sample> = model.range(from..=from + len).map(sample).collect();
-        for aggregator in &Aggregator::ALL[..12] {
+        for aggregator in Aggregator::ALL.iter().filter(|it| **it != Aggregator::Twa) {
             let actual = run(&series, &query(from..=from + len, aggregation(*aggregator, buckets, false)));
             assert_close(&actual, &aggregate_model(&inside, *aggregator, buckets));
+        }
+    }
+
+    /// Each aggregator of a list gives the values that it gives alone. Those that do not count NaN
+    /// samples give the values of a series without them.
+    #[test]
+    fn aggregators_ignore_each_other_and_nan(
+        ops in vec(op(), 0..30), buckets in buckets(), from in 0..900u64, len in 0..900u64,
+        aggregators in aggregators(), reports_empty: bool,
+    ) {
+        let mut series = new_series(&[], buckets);
+        ops.iter().for_each(|op| _ = op.apply(&mut series));
+        let numbers = series_of(all(&series).into_iter().filter(Sample::is_number).map(|it| (it.timestamp, it.value)));
+        let single = |aggregator| query(from..=from + len, aggregation(aggregator, buckets, reports_empty));
+        let together = run(&series, &with_aggregators(single(Aggregator::Sum), aggregators));
+        for (index, &aggregator) in aggregators.iter().enumerate() {
+            let column: Vec<_> = together.iter().skip(index).step_by(aggregators.len()).copied().collect();
+            let alone = run(&series, &single(aggregator));
+            assert_contains(&column, &alone);
+            if !aggregator.counts_nan() {
+                let expected = run(&numbers, &single(aggregator));
+                assert_contains(&alone, &expected);
+                prop_assert!(reports_empty || alone.len() == expected.len());
+            }
+        }
+        if reports_empty {
+            let starts: Vec<_> = together.iter().step_by(aggregators.len()).map(|it| it.timestamp).collect();
+            prop_assert!(starts.windows(2).all(|pair| buckets.containing(pair[0]).end == pair[1]));
         }
     }
 
@@ -322,18 +381,19 @@ proptest! {
     #[test]
     fn a_limited_query_returns_an_end_of_the_whole_result(
         ops in vec(op(), 0..30), buckets in buckets(), from in 0..900u64, len in 0..900u64,
-        count in 1..20usize, aggregator in select(&Aggregator::ALL[..]), flags: [bool; 3],
+        count in 1..20usize, aggregators in aggregators(), flags: [bool; 3],
     ) {
         let mut series = new_series(&[], buckets);
         ops.iter().for_each(|op| _ = op.apply(&mut series));
-        let mut whole = query(from..=from + len, aggregation(aggregator, buckets, flags[0]).filter(|_| flags[1]));
-        whole.values = flags[2].then_some(-50.0..=90.0);
-        let mut expected = run(&series, &whole);
-        prop_assert!(expected.is_sorted_by(|a, b| a.timestamp < b.timestamp));
+        let whole = query(from..=from + len, aggregation(Aggregator::Sum, buckets, flags[0]).filter(|_| flags[1]));
+        let whole = Query { values: flags[2].then_some(-50.0..=90.0), ..with_aggregators(whole, aggregators) };
+        let results = run(&series, &whole);
+        let mut expected: Vec<_> = results.chunks(whole.width()).collect();
+        prop_assert!(expected.is_sorted_by(|a, b| a[0].timestamp < b[0].timestamp));
         for is_reverse in [false, true] {
             let limited = Query { count, is_reverse, ..whole.clone() };
             let actual = series.view(None).detach(&limited).run(&limited, &mut 100, &mut loader()).expect("few buckets");
-            assert_close(&actual, &expected[..count.min(expected.len())]);
+            assert_close(&actual, &expected[..count.min(expected.len())].concat());
             expected.reverse();
         }
     }
@@ -352,7 +412,8 @@ proptest! {
             prop_assert!(is_announced || compactions.is_empty());
             compactions.into_iter().for_each(|it| _ = destination.apply(it.write));
         }
-        let mut actual = all(&destination);
+        // A bucket whose last number has been replaced by NaN has the result NaN.
+        let mut actual: Vec<_> = all(&destination).into_iter().filter(Sample::is_number).collect();
         actual.extend(source.latest_for(aggregator.name().as_bytes()));
         assert_close(&actual, &run(&source, &query(0..=TIMESTAMP_MAX, aggregation(aggregator, buckets, false))));
     }
@@ -367,7 +428,8 @@ proptest! {
         before.iter().for_each(|op| _ = op.apply(&mut series));
         let mut replica = Items::of(&series).load().expect("a saved series loads");
         for op in &after {
-            prop_assert_eq!(op.apply(&mut replica), op.apply(&mut series));
+            // NaN is not equal to itself, but its text is.
+            prop_assert_eq!(format!("{:?}", op.apply(&mut replica)), format!("{:?}", op.apply(&mut series)));
         }
         prop_assert_eq!(digest(&replica), digest(&series));
     }
@@ -450,7 +512,7 @@ fn extreme_buckets_do_not_overflow() {
         for alignment in [0, 1, TIMESTAMP_MAX - 1, TIMESTAMP_MAX] {
             let (buckets, timestamp) = (Buckets { duration, alignment }, BucketTimestamp::End);
             let aggregation = Aggregation {
-                aggregator: Aggregator::Count,
+                aggregators: Aggregator::Count.into(),
                 buckets,
                 timestamp,
                 reports_empty: true,

@@ -28,10 +28,10 @@ impl Pair {
         let (last, loader) = (self.source.last().unwrap_or_default().timestamp, &mut loader());
         let (mut accesses, mut latest, mut out) = (Vec::new(), None, Vec::new());
         let writes: Vec<_> = ops.iter().flat_map(|op| op.writes(last)).collect();
-        for (Sample { timestamp, .. }, _) in &writes {
+        for (sample @ Sample { timestamp, .. }, _) in &writes {
             let may_be_late = latest >= Some(*timestamp);
             accesses.extend(self.source.load_for_add(*timestamp, may_be_late, loader)?);
-            latest = latest.max(Some(*timestamp));
+            latest = latest.max(Some(if sample.is_number() { *timestamp } else { TIMESTAMP_MAX }));
         }
         match ops[0] {
             Op::Delete { age, len } if writes.is_empty() => {
@@ -96,7 +96,8 @@ proptest! {
             prop_assert_eq!(tiered.source.load_for_retention(&mut loader()), Ok(()));
             let [actual, expected] =
                 [&tiered, &plain].map(|it| (it.source.first(), it.source.count(0..=TIMESTAMP_MAX)));
-            prop_assert_eq!(actual, expected);
+            assert_close(actual.0.as_slice(), expected.0.as_slice());
+            prop_assert_eq!(actual.1, expected.1);
         }
         prop_assert_eq!(tiered.digests(), plain.digests());
     }
@@ -105,11 +106,11 @@ proptest! {
     fn a_query_reads_cold_chunks(
         ops in vec(op(), 0..30), buckets in buckets(), choices in choices(),
         from in 0..900u64, len in 0..900u64, count in prop_oneof![1..20usize, Just(usize::MAX)],
-        aggregator in select(&Aggregator::ALL[..]), flags: [bool; 3],
+        aggregators in aggregators(), flags: [bool; 3],
     ) {
         let [plain, tiered] = plain_and_tiered(&ops, buckets, choices);
-        let whole = query(from..=from + len, aggregation(aggregator, buckets, flags[0]).filter(|_| flags[1]));
-        let query = Query { count, is_reverse: flags[2], ..whole };
+        let whole = query(from..=from + len, aggregation(Aggregator::Sum, buckets, flags[0]).filter(|_| flags[1]));
+        let query = Query { count, is_reverse: flags[2], ..with_aggregators(whole, aggregators) };
         let detached = tiered.view(None).detach(&query).run(&query, &mut { EMPTY_BUCKETS_MAX }, &mut loader());
         assert_close(&detached.expect("the query is small"), &run(&plain, &query));
         assert_close(&run(&tiered, &query), &run(&plain, &query));
@@ -135,13 +136,17 @@ proptest! {
             index += 1;
         });
         prop_assert_eq!(digest(&restored), digest(&plain));
+        let summarized = Aggregators::new(&[Aggregator::Sum, Aggregator::Last, Aggregator::CountNan]);
+        let query = query(0..=TIMESTAMP_MAX, aggregation(Aggregator::Sum, buckets, false));
+        let query = with_aggregators(query, summarized.expect("the list is short"));
+        assert_close(&run(&restored, &query), &run(&plain, &query));
     }
 }
 
 #[test]
 fn appends_and_summaries_read_no_chunk() {
     let buckets = Buckets { duration: 1000, alignment: 0 };
-    let ops = [Op::Append { count: 1500, step: 1, value: 1 }];
+    let ops = [1, i8::MIN, -60].map(|value| Op::Append { count: 500, step: 1, value });
     let [_, series] = plain_and_tiered(&ops, buckets, u64::MAX);
     let loader = &mut NodeLoader::unlimited(ReadMode::NonBlocking);
     assert!(series.load_for_add(2500, false, loader).is_ok());
@@ -154,7 +159,8 @@ fn appends_and_summaries_read_no_chunk() {
             loader,
         )
     };
-    assert_eq!(run(Aggregator::Count), Ok(vec![Sample { timestamp: 0, value: 1500.0 }]));
+    assert_eq!(run(Aggregator::Count), Ok(vec![Sample { timestamp: 0, value: 800.0 }]));
+    assert_eq!(run(Aggregator::CountNan), Ok(vec![Sample { timestamp: 0, value: 700.0 }]));
     assert_eq!(run(Aggregator::VarP), Err(QueryError::Chunk(NodeError::WouldBlock)));
 }
 
