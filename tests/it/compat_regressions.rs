@@ -909,7 +909,7 @@ fn extended_compatibility_identifies_the_server_as_redis() {
         assert!(lolwut.contains(&format!("{name} ver. {version}")), "{lolwut}");
         assert_eq!(info(client, "server", mode_field), "standalone");
         assert_eq!(info(client, "server", absent_field), "");
-        assert_eq!(info(client, "server", "redis_version"), "7.4.0");
+        assert_eq!(info(client, "server", "redis_version"), "8.8.0");
         other.send(&["EVAL", "while true do end", "0"]).expect("the server accepts the request");
         let busy = format!("-BUSY {name} is busy running a script.");
         wait_until("the script is busy", || call(client, "PING").starts_with(&busy));
@@ -917,7 +917,7 @@ fn extended_compatibility_identifies_the_server_as_redis() {
         other.read().expect("the killed script replies");
     };
     check("no", ["Valkey", "9.1.2", "server_mode", "redis_mode"]);
-    check("yes", ["Redis", "7.4.0", "redis_mode", "server_mode"]);
+    check("yes", ["Redis", "8.8.0", "redis_mode", "server_mode"]);
 }
 
 #[test]

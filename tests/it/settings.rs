@@ -203,8 +203,31 @@ fn configured_idempotency_limits_apply_and_survive_a_restart_without_them() {
     check(&mut server.client());
 }
 
+/// A server with other settings replays the log, so the log must have the effective value.
 #[test]
-fn redis_version_is_7_4_unless_configured() {
+fn streams_follow_redis_with_extended_compatibility() {
+    let mut server =
+        Server::start(&["--extended-redis-compatibility", "yes", "--appendonly", "yes"]);
+    let client = &mut server.client();
+    call(client, "XGROUP CREATE s empty 0 ENTRIESREAD 7 MKSTREAM");
+    call(client, "XADD s 1-1 f v");
+    call(client, "XGROUP CREATE s moved 0");
+    call(client, "XGROUP SETID s moved $ ENTRIESREAD 7");
+    assert!(call(client, "XINFO STREAM s").contains("\"idmp-duration\", :100"));
+    let groups = call(client, "XINFO GROUPS s");
+    assert!(
+        groups.contains("\"entries-read\", :0") && groups.contains("\"entries-read\", :1"),
+        "{groups}"
+    );
+
+    server.restart(&["--appendonly", "yes"]);
+    let client = &mut server.client();
+    assert_eq!(call(client, "XINFO GROUPS s"), groups);
+    assert!(!call(client, "XINFO STREAM s").contains("idmp-duration"));
+}
+
+#[test]
+fn redis_version_is_8_8_unless_configured() {
     let check = |options: &[&str], version: &str, number: u32| {
         let server = Server::start(&[options, &["--extended-redis-compatibility", "yes"]].concat());
         let client = &mut server.client();
@@ -214,7 +237,7 @@ fn redis_version_is_7_4_unless_configured() {
         assert!(call(client, "HELLO 2").contains(version));
         assert!(call(client, "LOLWUT").contains(version));
     };
-    check(&[], "7.4.0", 0x07_04_00);
+    check(&[], "8.8.0", 0x08_08_00);
     check(&["--redis-version", "7.2.4"], "7.2.4", 0x07_02_04);
     for invalid in ["7.4", "7.4.256", "7..0", "7.4.0\r\nrole:x"] {
         assert!(

@@ -367,7 +367,8 @@ directives! {
     /// local connections.
     enable_protected_configs: Enum<ProtectedAction> =
         choice("enable-protected-configs", ProtectedAction::No).immutable(),
-    /// Makes the server identify itself to clients as Redis.
+    /// Makes the server identify itself to clients as Redis, and follow Redis 8.8 in `XINFO STREAM`
+    /// and `XGROUP ... ENTRIESREAD`.
     extended_redis_compatibility: Bool = yes_no("extended-redis-compatibility", false),
     /// Maximum number of fields in a hash with the compact listpack encoding.
     hash_max_listpack_entries: Int =
@@ -562,7 +563,7 @@ directives! {
     // Specific to Tsubame.
     /// Redis version that the server reports as `redis_version`. Clients use it to detect features.
     redis_version: Text =
-        text_or("redis-version", "7.4.0").immutable().check(check::redis_version),
+        text_or("redis-version", "8.8.0").immutable().check(check::redis_version),
     /// Size of the replication backlog, which lets a disconnected replica resume without a full
     /// sync.
     repl_backlog_size: Int = memory("repl-backlog-size", 10 * MB, 1, i64::MAX),

@@ -32,7 +32,17 @@ pub(crate) enum Repr {
 impl Document {
     /// Parses untrusted JSON that may nest `depth_max` levels, at most [`crate::DEPTH_MAX`].
     pub fn parse(input: &[u8], depth_max: usize) -> Result<Self, Error> {
-        Ok(Self::from_canonical(&parse::canonicalize(input, depth_max)?))
+        Self::parse_rounding(input, depth_max, None)
+    }
+
+    /// Like [`Document::parse`]. With a `float_type`, the elements of each array that contains only
+    /// numbers become doubles of that precision.
+    pub fn parse_rounding(
+        input: &[u8],
+        depth_max: usize,
+        float_type: Option<crate::FloatType>,
+    ) -> Result<Self, Error> {
+        Ok(Self::from_canonical(&parse::canonicalize(input, depth_max, float_type)?))
     }
 
     #[inline]

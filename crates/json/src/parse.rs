@@ -6,18 +6,22 @@ use std::ops::Range;
 use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 use smallvec::SmallVec;
 
-use crate::{Error, Number, text};
+use crate::{Error, FloatType, Number, text};
 
 /// Objects with up to this many members are checked for duplicate names without sorting.
 const PAIRWISE_MEMBERS_MAX: usize = 16;
 
 /// Returns the canonical text of `input`, which may nest `depth_max` levels.
-pub(crate) fn canonicalize(input: &[u8], depth_max: usize) -> Result<Vec<u8>, Error> {
+pub(crate) fn canonicalize(
+    input: &[u8],
+    depth_max: usize,
+    float_type: Option<FloatType>,
+) -> Result<Vec<u8>, Error> {
     let input = str::from_utf8(input).map_err(|error| {
         Error::Syntax(format!("invalid UTF-8 at offset {}", error.valid_up_to()))
     })?;
     let out = Vec::with_capacity(input.len());
-    let mut writer = Writer { out, levels_left: depth_max, members: SmallVec::new() };
+    let mut writer = Writer { out, levels_left: depth_max, members: SmallVec::new(), float_type };
     let mut parser = serde_json::Deserializer::from_str(input);
     parser.disable_recursion_limit();
     let parsed = writer.deserialize(&mut parser).and_then(|()| parser.end());
@@ -30,6 +34,8 @@ struct Writer {
     levels_left: usize,
     /// The quoted names of the members of all open objects, as ranges of `out`.
     members: SmallVec<[Range<usize>; 32]>,
+    /// The precision of the arrays that contain only numbers.
+    float_type: Option<FloatType>,
 }
 
 impl Writer {
@@ -44,6 +50,25 @@ impl Writer {
         self.levels_left += 1;
         self.out.pop_if(|last| *last == b',');
         self.out.push(bracket);
+    }
+
+    /// Rounds the elements of the innermost array if all are numbers. They start at offset `start`
+    /// and are each followed by a comma.
+    fn round_elements<E: de::Error>(&mut self, start: usize, kind: FloatType) -> Result<(), E> {
+        // The text of any other value has a byte that a number cannot have.
+        let is_numeric = |byte: &u8| matches!(byte, b'0'..=b'9' | b'-' | b'.' | b'e' | b',');
+        if !self.out[start..].iter().all(is_numeric) {
+            return Ok(());
+        }
+        let elements = self.out.split_off(start);
+        for number in elements.split(|byte| *byte == b',').filter_map(Number::from_canonical) {
+            let short = kind.shorten(number.to_f64());
+            let short =
+                short.ok_or_else(|| E::custom(format!("value out of range for {kind:?}")))?;
+            Number::Double(short).write(&mut self.out);
+            self.out.push(b',');
+        }
+        Ok(())
     }
 
     /// Leaves one member per name in the innermost object, whose members start at index `first` and
@@ -128,8 +153,12 @@ impl<'de> Visitor<'de> for &mut Writer {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<(), A::Error> {
         self.open(b'[')?;
+        let start = self.out.len();
         while elements.next_element_seed(&mut *self)?.is_some() {
             self.out.push(b',');
+        }
+        if let Some(kind) = self.float_type {
+            self.round_elements(start, kind)?;
         }
         self.close(b']');
         Ok(())

@@ -5,7 +5,8 @@
 //!
 //! ```text
 //! record = u64 count, first time, f64 first value, u64 last time, format, data     little-endian
-//! format = the size of the timestamps for `pco`, or all ones for the Gorilla encoding
+//! format = u32 size of the timestamps, u32 decimal places + 1 or 0                   for `pco`
+//!        | all ones                                                   for the Gorilla encoding
 //! ```
 
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use tsubame_types::node_tiering::{NodeCodec, NodePosition, NodeRecord, NodeScan,
 use tsubame_types::snapshot::SnapshotPart;
 
 use crate::aggregate::Summary;
-use crate::{Sample, gorilla, rdb};
+use crate::{Sample, decimal, gorilla, rdb};
 
 const RECORD_HEADER_BYTES: usize = 5 * size_of::<u64>();
 
@@ -46,6 +47,8 @@ enum Format {
     /// follow from the first and the last one, and take no bytes.
     Pco {
         timestamp_bytes: u32,
+        /// Set if the values are scaled to integers.
+        decimal_places: Option<u8>,
     },
     Gorilla,
 }
@@ -79,10 +82,13 @@ impl Chunk {
             let config = ChunkConfig::default().with_delta_spec(DeltaSpec::TryConsecutive(1));
             bytes = simple_compress(&timestamps, &config).expect("the configuration is valid");
         }
-        let format = Format::Pco { timestamp_bytes: bytes.len() as u32 };
         let values: Vec<f64> = samples.iter().map(|sample| sample.value).collect();
-        let values = simple_compress(&values, &ChunkConfig::default());
-        bytes.extend(values.expect("the configuration is valid"));
+        let (decimal_places, values) = decimal::compress(&values).map_or_else(
+            || (None, simple_compress(&values, &ChunkConfig::default()).expect("a valid default")),
+            |(places, bytes)| (Some(places), bytes),
+        );
+        let format = Format::Pco { timestamp_bytes: bytes.len() as u32, decimal_places };
+        bytes.extend(values);
         Self { summary: Summary::of(samples), body: Body::Resident(format, bytes.into()) }
     }
 
@@ -246,8 +252,13 @@ impl<'a> Encoded<'a> {
         let ([count, timestamp, value, last_timestamp, format], bytes) =
             read_words(record).expect("a record has a header");
         let first = Sample { timestamp, value: f64::from_bits(value) };
-        let format = u32::try_from(format)
-            .map_or(Format::Gorilla, |timestamp_bytes| Format::Pco { timestamp_bytes });
+        let format = match format {
+            u64::MAX => Format::Gorilla,
+            _ => Format::Pco {
+                timestamp_bytes: format as u32,
+                decimal_places: ((format >> 32) as u8).checked_sub(1),
+            },
+        };
         Self { count, first, last_timestamp, format, bytes }
     }
 
@@ -255,7 +266,10 @@ impl<'a> Encoded<'a> {
     fn write(self, out: &mut Vec<u8>) {
         let Self { count, first, last_timestamp, format, bytes } = self;
         let format = match format {
-            Format::Pco { timestamp_bytes } => timestamp_bytes.into(),
+            Format::Pco { timestamp_bytes, decimal_places } => {
+                let scale = decimal_places.map_or(0, |places| u64::from(places) + 1);
+                scale << 32 | u64::from(timestamp_bytes)
+            }
             Format::Gorilla => u64::MAX,
         };
         write_words(out, [count, first.timestamp, first.value.to_bits(), last_timestamp, format]);
@@ -268,11 +282,14 @@ impl<'a> Encoded<'a> {
 
     fn decode_into(self, out: &mut Vec<Sample>) {
         let Self { count, first, last_timestamp, format, bytes } = self;
-        let Format::Pco { timestamp_bytes } = format else {
+        let Format::Pco { timestamp_bytes, decimal_places } = format else {
             return gorilla::decode_into(first, count, bytes, out);
         };
         let (timestamps, values) = bytes.split_at(timestamp_bytes as usize);
-        let values = simple_decompress::<f64>(values).expect("pco wrote these bytes").into_iter();
+        let values = match decimal_places {
+            Some(places) => decimal::decompress(places, values).into_iter(),
+            None => simple_decompress::<f64>(values).expect("pco wrote these bytes").into_iter(),
+        };
         let sample = |(value, timestamp)| Sample { timestamp, value };
         if timestamps.is_empty() {
             let step = (last_timestamp - first.timestamp) / (count - 1).max(1);

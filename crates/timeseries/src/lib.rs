@@ -7,6 +7,7 @@
 mod aggregate;
 mod bucketing;
 mod chunk;
+mod decimal;
 mod filter;
 mod gorilla;
 mod query;

@@ -3,8 +3,8 @@
 use smallvec::SmallVec;
 use tsubame_base::protocol::Args;
 use tsubame_json::{
-    BYTES_MAX, Budget, Document, Editor, Error, INPUT_DEPTH_MAX, Kind, Location, Number, Path,
-    Value,
+    BYTES_MAX, Budget, Document, Editor, Error, FloatType, INPUT_DEPTH_MAX, Kind, Location, Number,
+    Path, Value,
 };
 use tsubame_storage::keyspace::{Key, KeyRef, Keyspace, Typed};
 
@@ -148,7 +148,16 @@ pub(super) fn reply_each<T>(
 
 /// Parses an argument that is JSON. Redis sends a syntax error without an error code.
 pub(super) fn parse_json(text: &[u8], budget: &mut Budget) -> Result<Document, CommandError> {
-    parse_operand(text, budget).map_err(|error| match error {
+    parse_json_rounding(text, None, budget)
+}
+
+/// Like [`parse_json`], with the precision of [`Document::parse_rounding`].
+pub(super) fn parse_json_rounding(
+    text: &[u8],
+    float_type: Option<FloatType>,
+    budget: &mut Budget,
+) -> Result<Document, CommandError> {
+    parse(text, float_type, budget).map_err(|error| match error {
         Error::Syntax(message) => CommandError::Raw(message),
         error => error.into(),
     })
@@ -156,9 +165,19 @@ pub(super) fn parse_json(text: &[u8], budget: &mut Budget) -> Result<Document, C
 
 /// Like [`parse_json`], for the commands whose syntax errors have the code `ERR`.
 pub(super) fn parse_operand(text: &[u8], budget: &mut Budget) -> Result<Document, Error> {
+    parse(text, None, budget)
+}
+
+fn parse(
+    text: &[u8],
+    float_type: Option<FloatType>,
+    budget: &mut Budget,
+) -> Result<Document, Error> {
     budget.extend_for(text.len());
-    budget.charge(2 + text.len() / PARSED_BYTES_PER_STEP)?;
-    let document = Document::parse(text, INPUT_DEPTH_MAX)?;
+    // Rounding formats each number several times.
+    let bytes_per_step = if float_type.is_some() { 1 } else { PARSED_BYTES_PER_STEP };
+    budget.charge(2 + text.len() / bytes_per_step)?;
+    let document = Document::parse_rounding(text, INPUT_DEPTH_MAX, float_type)?;
     if document.text_len() > BYTES_MAX { Err(Error::TooLong) } else { Ok(document) }
 }
 

@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 
 use tsubame_base::protocol::Args;
-use tsubame_json::{Budget, Document, Editor, Kind, outermost};
+use tsubame_json::{Budget, Document, Editor, FloatType, Kind, outermost};
 
-use super::access::{PathArg, budgeted, parse_json, read_for_write, store};
+use super::access::{PathArg, budgeted, parse_json, parse_json_rounding, read_for_write, store};
 use super::{GROW, KEY, PATH};
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, KeyFlags, KeySpec,
@@ -23,6 +23,7 @@ static SET: CommandSpec = CommandSpec {
         VALUE,
         Arg::one_of("condition", &[Arg::pure_token("nx", "NX"), Arg::pure_token("xx", "XX")])
             .optional(),
+        Arg::string("type").token("FPHA").optional(),
     ],
     run: budgeted!(set),
     ..GROW
@@ -95,9 +96,9 @@ fn mset(cx: &mut Cx<'_>, args: &Args<'_>, budget: &mut Budget) -> CommandResult 
 }
 
 fn set_one(cx: &mut Cx<'_>, args: &Args<'_>, mode: Mode, budget: &mut Budget) -> CommandResult {
-    let (mode, key) = (parse_options(args, mode)?, cx.ks.key(args.at(1)));
+    let ((mode, float_type), key) = (parse_options(args, mode)?, cx.ks.key(args.at(1)));
     let old = read_for_write(&mut cx.ks, &key, budget)?;
-    let value = parse_json(args.at(3), budget)?;
+    let value = parse_json_rounding(args.at(3), float_type, budget)?;
     match assign(old.as_ref(), PathArg::at(args, 2), value, mode, budget)? {
         Some(new) => {
             store(cx, &key, new, cx.spec.name);
@@ -109,13 +110,21 @@ fn set_one(cx: &mut Cx<'_>, args: &Args<'_>, mode: Mode, budget: &mut Budget) ->
 }
 
 /// Redis accepts `FORMAT JSON` and `FORMAT STRING`, which have no effect.
-fn parse_options(args: &Args<'_>, mut mode: Mode) -> Result<Mode, CommandError> {
-    let mut at = 4;
+fn parse_options(
+    args: &Args<'_>,
+    mut mode: Mode,
+) -> Result<(Mode, Option<FloatType>), CommandError> {
+    let (mut at, mut float_type) = (4, None);
     while at < args.len() {
         if args.is(at, "nx") && mode == Mode::Set {
             mode = Mode::IfMissing;
         } else if args.is(at, "xx") && mode == Mode::Set {
             mode = Mode::IfExists;
+        } else if args.is(at, "fpha") && mode != Mode::Merge && float_type.is_none() {
+            at += 1;
+            let name = args.get(at).ok_or_else(|| CommandError::WrongArity(SET.name.to_owned()))?;
+            float_type =
+                Some(FloatType::from_name(name).ok_or(CommandError::err("invalid FPHA type"))?);
         } else if args.is(at, "format")
             && at + 1 < args.len()
             && (args.is(at + 1, "json") || args.is(at + 1, "string"))
@@ -126,7 +135,7 @@ fn parse_options(args: &Args<'_>, mut mode: Mode) -> Result<Mode, CommandError> 
         }
         at += 1;
     }
-    Ok(mode)
+    Ok((mode, float_type))
 }
 
 /// Returns the document with `value` at `path`, or `None` if the condition of `mode` fails or the

@@ -12,6 +12,7 @@ use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
 };
+use crate::session::ClientFlags;
 
 static XGROUP: CommandSpec = CommandSpec {
     name: "xgroup",
@@ -166,6 +167,27 @@ impl GroupOptions {
     }
 }
 
+/// Limits `ENTRIESREAD` to the number of entries ever added, as Redis does since 8.2.2. Valkey
+/// accepts a higher value and then reports a negative lag. Call this after the group has changed.
+fn limit_entries_read(cx: &mut Cx<'_>, key: &Key<'_>, args: &Args<'_>) -> CommandResult {
+    if !cx.server.config.extended_redis_compatibility.get()
+        || cx.client.flags.intersects(ClientFlags::REPLAY)
+    {
+        return Ok(());
+    }
+    let stream = cx.ks.write_no_touch::<Stream>(key)?.ok_or(CommandError::NoSuchKey)?;
+    let added = i64::try_from(stream.entries.metadata().entries_added).unwrap_or(i64::MAX);
+    let group = stream.groups.get_mut(args.at(3));
+    if let Some(group) = group.filter(|group| group.entries_read > Some(added)) {
+        group.entries_read = Some(added);
+        cx.ks.propagate_as(|command| {
+            let command = command.args(args.first(5).iter()).arg("ENTRIESREAD").number(added);
+            if args.is(1, "create") { command.arg("MKSTREAM") } else { command }
+        });
+    }
+    Ok(())
+}
+
 /// Returns the stream at `key`, or the XGROUP error for a missing key.
 fn require_stream<'k>(cx: &'k mut Cx<'_>, key: &Key<'_>) -> Result<&'k mut Stream, CommandError> {
     cx.ks.write::<Stream>(key)?.ok_or(CommandError::err(
@@ -208,6 +230,7 @@ fn create(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if is_missing {
         cx.ks.signal_modified(&key);
     }
+    limit_entries_read(cx, &key, args)?;
     notify_group_change(cx, &key, "xgroup-create");
     cx.reply.ok();
     Ok(())
@@ -224,6 +247,7 @@ fn set_id(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     group.last_id = if args.at(4) == b"$" { last_id } else { parse_bound(args.at(4), 0)? };
     group.entries_read = options.entries_read;
+    limit_entries_read(cx, &key, args)?;
     notify_group_change(cx, &key, "xgroup-setid");
     cx.reply.ok();
     Ok(())

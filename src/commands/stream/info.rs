@@ -2,8 +2,9 @@
 
 use tsubame_base::protocol::{Args, Reply};
 use tsubame_types::stream;
-use tsubame_types::stream::{Consumer, Entry, ReadOrder, Stream, StreamId, UNOWNED};
+use tsubame_types::stream::{Consumer, Entry, Producers, ReadOrder, Stream, StreamId, UNOWNED};
 
+use super::producer::configured_limits;
 use super::{no_such_group_error, unlimited_if_zero, write_entries, write_entry, write_id};
 use crate::commands::cost::offload_if_expensive;
 use crate::commands::{
@@ -122,6 +123,9 @@ fn write_optional_field(reply: &mut Reply<'_>, name: &str, value: Option<i64>) {
 fn stream(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let loader = &mut cx.node_loader();
     let (key, now_ms) = (cx.ks.key(args.at(2)), cx.ks.now_ms);
+    let is_redis_compatible = cx.server.config.extended_redis_compatibility.get();
+    let no_producers =
+        is_redis_compatible.then(|| Producers::new(configured_limits(cx).unwrap_or_default()));
     let stream = cx.ks.read::<Stream>(&key)?.ok_or(CommandError::NoSuchKey)?;
     let full = match args.len() {
         3 => None,
@@ -144,9 +148,9 @@ fn stream(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     stream.entries.load_range(all, full.unwrap_or(1), ReadOrder::Ascending, loader)?;
     stream.entries.load_range(all, usize::from(full.is_none()), ReadOrder::Descending, loader)?;
     let reply = &mut cx.reply;
-    let producers = stream.producers();
+    let producers = stream.producers().or(no_producers.as_ref());
     // Valkey has no idempotent producers. Add their fields only if the stream uses them, so that
-    // the reply otherwise matches Valkey's.
+    // the reply otherwise matches Valkey's. Redis always has them.
     reply.map(if full.is_some() { 9 } else { 10 } + if producers.is_some() { 6 } else { 0 });
     write_int_field(reply, "length", summary.len as i64);
     write_int_field(reply, "radix-tree-keys", stream.entries.node_count() as i64);
