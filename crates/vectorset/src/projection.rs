@@ -17,7 +17,8 @@ impl Projection {
     /// computes the matrix itself, so it must be the same. Returns `None` if it is too large.
     pub fn new(input_dimensions: usize, output_dimensions: usize) -> Option<Self> {
         let entries = input_dimensions.checked_mul(output_dimensions)?;
-        let scale = 1.0 / (input_dimensions as f32).sqrt();
+        // Redis rounds once. In single precision, the last bit often differs.
+        let scale = (1.0 / (input_dimensions as f64).sqrt()) as f32;
         let entry = |at: usize| {
             let (row, column) = (at / input_dimensions, at % input_dimensions);
             if (row & column).count_ones().is_multiple_of(2) { scale } else { -scale }
