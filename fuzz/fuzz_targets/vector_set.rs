@@ -5,7 +5,7 @@
 use std::borrow::Cow;
 
 use libfuzzer_sys::fuzz_target;
-use tsubame_vectorset::{Corrupt, Filter, Item, Query, SaveCursor, Source, VectorSet};
+use tsubame_vectorset::{Budget, Corrupt, Filter, Item, Query, SaveCursor, Source, VectorSet};
 
 const TRUNCATED: Corrupt = Corrupt("truncated");
 
@@ -15,7 +15,8 @@ const WIDE: u8 = 0xFF;
 fuzz_target!(|input: &[u8]| {
     let mut parts = input.splitn(2, |byte| *byte == 0);
     if let Ok(filter) = Filter::parse(parts.next().unwrap_or_default()) {
-        filter.matches(parts.next().unwrap_or(br#"{"a":1,"b":["x",null]}"#));
+        let attribute = parts.next().unwrap_or(br#"{"a":1,"b":["x",null]}"#);
+        _ = filter.matches(attribute, &mut Budget::with_steps(100_000));
     }
     let Ok(mut set) = VectorSet::load(&mut Input(input)) else { return };
     let (name, vector) = (set.at(0).name().to_vec(), set.at(0).vector().components());
@@ -23,7 +24,7 @@ fuzz_target!(|input: &[u8]| {
     set.remove(&name);
     set.insert(&name, &vec![1.0; vector.len()], 4);
     let query = Query { count: 1, ef: 1, filter: None, filter_ef: 0, is_exact: false };
-    assert_eq!(set.search(&vector, &query).len(), 1);
+    assert_eq!(set.search(&vector, &query, Budget::UNLIMITED).map(|it| it.len()), Ok(1));
     assert_eq!(VectorSet::load(&mut Input(&save(&set))).map(|it| it.len()), Ok(set.len()));
 });
 

@@ -14,7 +14,7 @@ mod set;
 mod tests;
 mod vectors;
 
-pub use filter::{Filter, FilterError};
+pub use filter::{Budget, Filter, FilterError, TooExpensive};
 pub use pages::Relocator;
 pub use projection::Projection;
 pub use rdb::{Corrupt, Item, SaveCursor, Source};

@@ -1,7 +1,7 @@
 //! Similarity queries, and estimates of the cost of operations.
 
 use crate::graph::{Candidate, Nearest, Walk};
-use crate::{Element, Filter, Id, Vector, VectorSet};
+use crate::{Budget, Element, Filter, Id, TooExpensive, Vector, VectorSet};
 
 /// A set with at most this many elements per candidate is scanned, which is no slower than a search
 /// of the graph.
@@ -52,19 +52,34 @@ impl Query<'_> {
 
 impl VectorSet {
     /// Returns the elements that are most similar to a projected vector, best first.
-    pub fn search(&self, components: &[f32], query: &Query<'_>) -> Vec<Match<'_>> {
+    /// `budget` limits the work of the filter.
+    pub fn search(
+        &self,
+        components: &[f32],
+        query: &Query<'_>,
+        mut budget: Budget,
+    ) -> Result<Vec<Match<'_>>, TooExpensive> {
         let row = self.vectors.format.encode(components);
-        let target = self.vectors.format.view(&row);
+        let (target, mut status) = (self.vectors.format.view(&row), Ok(()));
         let mut found = match query.filter {
             Some(filter) => self.find(target, query, |id| {
-                self.at(id as usize).attribute().is_some_and(|text| filter.matches(text))
+                let Some(text) = self.at(id as usize).attribute() else { return false };
+                let result = status.and_then(|()| filter.matches(text, &mut budget));
+                status = result.map(drop);
+                result == Ok(true)
             }),
             None => self.find(target, query, |_| true),
         };
+        status?;
         found.truncate(query.count);
         let to_match =
             |it: Candidate| Match { element: self.at(it.id() as usize), distance: it.distance() };
-        found.into_iter().map(to_match).collect()
+        Ok(found.into_iter().map(to_match).collect())
+    }
+
+    /// Returns the limit on the work of a filter, which is proportional to the size of the set.
+    pub fn filter_budget(&self) -> Budget {
+        Budget::proportional(self.len(), self.attribute_bytes)
     }
 
     /// Estimates the cost of [`VectorSet::search`], in steps of about 50 ns.

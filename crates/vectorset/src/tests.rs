@@ -87,12 +87,16 @@ fn fill(set: &mut VectorSet, prefix: &str, vectors: &[Vec<f32>]) {
     }
 }
 
+fn search<'a>(set: &'a VectorSet, target: &[f32], query: &Query<'_>) -> Vec<Match<'a>> {
+    set.search(target, query, set.filter_budget()).expect("the filter is cheap")
+}
+
 /// Returns the share of results that are as near as the last result of an exact search.
 fn recall(set: &VectorSet, query: Query<'_>) -> f64 {
     let hits = clustered(100, 9).into_iter().map(|target| {
-        let exact = set.search(&target, &Query { is_exact: true, ..query });
+        let exact = search(set, &target, &Query { is_exact: true, ..query });
         let bound = exact[query.count - 1].distance;
-        set.search(&target, &query).iter().filter(|it| it.distance <= bound).count()
+        search(set, &target, &query).iter().filter(|it| it.distance <= bound).count()
     });
     hits.sum::<usize>() as f64 / (100 * query.count) as f64
 }
@@ -262,6 +266,15 @@ fn projection_is_saved_in_chunks() {
     assert!(Projection::new(65_536, 257).is_none());
 }
 
+/// The entries are from `DUMP` payloads of Redis 8.8.
+#[test]
+fn projection_has_the_scale_of_redis() {
+    for (dimensions, bits) in [(6, 0x3ed1_05ec), (300, 0x3d6c_7b90), (384, 0x3d51_05ec)] {
+        let projection = Projection::new(dimensions, 1).expect("it is small");
+        assert_eq!(projection.matrix[0].to_bits(), bits, "{dimensions}");
+    }
+}
+
 #[test]
 fn recall_stays_high_through_updates_and_removals() {
     for quantization in QUANTIZATIONS {
@@ -284,9 +297,38 @@ fn equal_vectors_are_reachable_and_do_not_hide_others() {
     for (at, vector) in vectors.iter().enumerate() {
         set.insert(at.to_string().as_bytes(), if at % 10 == 3 { &vectors[3] } else { vector }, 100);
     }
-    let found = set.search(&vectors[3], &Query { count: 600, ..QUERY });
+    let found = search(&set, &vectors[3], &Query { count: 600, ..QUERY });
     assert_eq!(found.iter().filter(|it| it.element.name().ends_with(b"3")).count(), 600);
     assert_recall(&set, QUERY);
+}
+
+#[test]
+fn search_does_not_visit_every_copy_of_a_vector() {
+    let (mut set, vectors) = (new_set(24, Quantization::Int8, 16), clustered(200, 0));
+    fill(&mut set, "", &vectors);
+    for name in (0..3000).map(|at| format!("copy{at}")) {
+        // A copy that became the entry point would be a shortcut to the oldest copies.
+        if set.graph.level_for(name.as_bytes()) == 0 {
+            set.insert(name.as_bytes(), &vectors[3], 100);
+        }
+    }
+    let (graph, vectors) = (&set.graph, &set.vectors);
+    let target = vectors.get(3);
+    let walk = graph::Walk {
+        graph,
+        vectors,
+        target,
+        ef: 10,
+        expansions_max: usize::MAX,
+        skips_equal: false,
+    };
+    let mut visits = 0;
+    let found = walk.search(walk.descend_to(0), 0, |_| {
+        visits += 1;
+        true
+    });
+    assert!(found.iter().all(|it| vectors.get(it.id()).has_direction_of(target)));
+    assert!(found.len() == 10 && visits < 200, "{visits} visits");
 }
 
 #[test]
@@ -300,8 +342,9 @@ fn filtered_search_finds_the_nearest_matches() {
     let query = Query { filter: Some(&filter), filter_ef: 400, ..QUERY };
     assert_recall(&set, query);
     assert!(recall(&set, Query { filter_ef: 1, ..query }) < 0.5);
-    let found = set.search(&clustered(1, 5)[0], &query);
-    assert!(found.iter().all(|it| it.element.attribute().is_some_and(|text| filter.matches(text))));
+    let found = search(&set, &clustered(1, 5)[0], &query);
+    let number = |it: &Match<'_>| String::from_utf8_lossy(it.element.name()).parse::<u32>();
+    assert!(found.iter().all(|it| number(it).is_ok_and(|number| number % 7 == 0)));
 }
 
 #[test]
@@ -315,7 +358,7 @@ fn extreme_components_give_valid_distances() {
             &Vec::from_iter(extremes.iter().flat_map(|a| extremes.map(|b| vec![*a, b]))),
         );
         check_graph(&load(&save(&set)).expect("the set is valid"));
-        let found = set.search(&[1e-30, 1e-30], &Query { count: 100, ..QUERY });
+        let found = search(&set, &[1e-30, 1e-30], &Query { count: 100, ..QUERY });
         assert!(
             found[0].score() > 0.99 && found.iter().all(|it| (0.0..=1.0).contains(&it.score()))
         );

@@ -2,14 +2,14 @@
 
 use tsubame_base::protocol::{Args, Reply};
 use tsubame_types::double::parse_double;
-use tsubame_vectorset::{Filter, FilterError, Match, Query, VectorSet};
+use tsubame_vectorset::{Budget, Filter, FilterError, Match, Query, VectorSet};
 
 use super::args::{
     FP32, VALUES, check_finite, check_projection_input, dimension_mismatch, parse_ef, parse_vector,
     parse_within, projection_steps,
 };
 use super::{ELEMENT, KEY, READ, read_set, reply_attribute, reply_double};
-use crate::commands::cost::offload_if_expensive;
+use crate::commands::cost::{OFFLOAD_THRESHOLD, offload_if_expensive};
 use crate::commands::{Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Run};
 
 const DEFAULT_COUNT: usize = 10;
@@ -71,8 +71,16 @@ fn vsim(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     offload_if_expensive(steps.saturating_add(set.search_steps(&query)), cx.can_offload)?;
     if let Some(projection) = projection {
         target = projection.apply(&target);
+        check_finite(&target)?;
     }
-    let mut matches = set.search(&target, &query);
+    // The estimate assumes attributes of average size, so the filter also counts its actual work.
+    let budget =
+        if cx.can_offload { Budget::with_steps(OFFLOAD_THRESHOLD) } else { set.filter_budget() };
+    let mut matches =
+        set.search(&target, &query, budget).map_err(|error| match cx.can_offload {
+            true => CommandError::Offload,
+            false => CommandError::text(error.to_string()),
+        })?;
     if let Some(epsilon) = options.epsilon {
         matches.retain(|it| f64::from(it.distance) / 2.0 <= epsilon);
     }

@@ -84,19 +84,16 @@ struct Addition<'a> {
 
 fn vadd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (addition, key) = (Addition::parse(args)?, cx.ks.key(args.at(1)));
-    // Redis accepts any float, and its replica must hold the same elements.
-    if !cx.client.flags.intersects(ClientFlags::REPLAY) {
-        check_finite(&addition.components)?;
-    }
+    let is_replay = cx.client.flags.intersects(ClientFlags::REPLAY);
     let is_new = if let Some(StoredSet { set, .. }) = cx.ks.write::<StoredSet>(&key)? {
         addition.check_against(set)?;
         let steps = addition.projection_steps() + set.insert_steps(addition.ef);
         offload_if_expensive(steps, cx.can_offload)?;
-        addition.apply(set)
+        addition.apply(set, is_replay)?
     } else {
         offload_if_expensive(2 * addition.projection_steps(), cx.can_offload)?;
         let mut set = addition.create_set()?;
-        addition.apply(&mut set);
+        addition.apply(&mut set, is_replay)?;
         cx.ks.set_obj(&key, StoredSet::new(set).into_obj());
         true
     };
@@ -209,12 +206,18 @@ impl<'a> Addition<'a> {
     }
 
     /// Returns `true` if the element is new.
-    fn apply(&self, set: &mut VectorSet) -> bool {
+    fn apply(&self, set: &mut VectorSet, is_replay: bool) -> Result<bool, CommandError> {
         let projected = set.projection().map(|projection| projection.apply(&self.components));
-        let is_new = set.insert(self.name, projected.as_ref().unwrap_or(&self.components), self.ef);
+        let components = projected.as_ref().unwrap_or(&self.components);
+        // Redis accepts any float, and its replica must hold the same elements. A projection can
+        // overflow, so the check follows it.
+        if !is_replay {
+            check_finite(components)?;
+        }
+        let is_new = set.insert(self.name, components, self.ef);
         if let Some(text) = self.attribute {
             set.set_attribute(self.name, text);
         }
-        is_new
+        Ok(is_new)
     }
 }

@@ -101,6 +101,9 @@ fn extreme_arguments_are_bounded() {
         &[
             ("VADD k VALUES 1 1 a M 4096", ":1"),
             ("VADD k VALUES 1 inf b M 4096", "-ERR invalid vector specification"),
+            ("VADD r REDUCE 1 VALUES 2 3e38 3e38 a", "-ERR invalid vector specification"),
+            ("VADD r REDUCE 1 VALUES 2 1 1 a", ":1"),
+            ("VSIM r VALUES 2 3e38 3e38", "-ERR invalid vector specification"),
             ("VSIM k VALUES 1 1e39", "-ERR invalid vector specification"),
             (&format!("VSIM k ELE a COUNT {max} FILTER 1 FILTER-EF {max}"), "[]"),
             (&format!("VSIM k ELE a COUNT {max}"), r#"["a"]"#),
@@ -136,4 +139,25 @@ fn long_search_is_offloaded() {
         is_running
     });
     assert!(is_offloaded);
+}
+
+#[test]
+fn work_of_a_filter_is_limited() {
+    let server = Server::start(&[]);
+    let client = &mut server.client();
+    call(client, &format!(r#"VADD k VALUES 1 1 a SETATTR {{"a":"{}"}}"#, "x".repeat(1 << 20)));
+    let search = |terms: usize| format!("VSIM k ELE a FILTER {}1", "(.a==.a)+".repeat(terms));
+    let refusal = "-ERR the FILTER expression is too expensive for this vector set";
+    assert_replies(client, &[(&search(100), r#"["a"]"#), (&search(20_000), refusal)]);
+}
+
+/// The estimate is below the threshold for offloading, but the actual work is not.
+#[test]
+fn filter_that_outgrows_its_estimate_completes() {
+    let server = Server::start(&[]);
+    let client = &mut server.client();
+    call(client, r#"VADD k VALUES 1 1 a SETATTR {"a":1}"#);
+    let search = format!("VSIM k ELE a FILTER {}.a", "1e300%3e-300+".repeat(1000));
+    let script = "EVAL return(redis.call(unpack(ARGV))) 0";
+    assert_replies(client, &[(&search, r#"["a"]"#), (&format!("{script} {search}"), r#"["a"]"#)]);
 }

@@ -123,7 +123,7 @@ impl Walk<'_> {
             }
             for (id, vector) in fresh.drain(..) {
                 let candidate = Candidate::new(self.target.distance(vector), id);
-                if nearest.has_room_for(candidate) && !self.skips(current, candidate) {
+                if nearest.has_room_for(candidate) && !self.skips(current, candidate, &nearest) {
                     queue.push(Reverse(candidate));
                     if accept(id) {
                         nearest.push(candidate);
@@ -134,9 +134,11 @@ impl Walk<'_> {
         nearest.into_sorted()
     }
 
-    fn skips(&self, from: Candidate, to: Candidate) -> bool {
-        self.skips_equal
-            && from.distance() == to.distance()
+    /// Once the results are complete, another copy of the farthest one cannot improve them. Without
+    /// that rule, a search would follow all copies for as long as their IDs decrease.
+    fn skips(&self, from: Candidate, to: Candidate, nearest: &Nearest) -> bool {
+        from.distance() == to.distance()
+            && (self.skips_equal || to.distance() == nearest.bound.distance())
             && self.vectors.get(from.id()).has_direction_of(self.vectors.get(to.id()))
     }
 
