@@ -29,6 +29,12 @@ pub static TYPE: TypeDescriptor = TypeDescriptor::extension(
 const EMPTY: u8 = 0;
 const SUB_FILTERS_MAX: usize = 65_536;
 
+/// A compaction stops after it has examined this many slots, because its full cost is quadratic in
+/// the number of sub-filters. A filter with the default bucket size and up to 32 sub-filters never
+/// reaches the limit.
+const COMPACTION_PROBES_BASE: usize = 1 << 20;
+const COMPACTION_PROBES_PER_SLOT: usize = 128;
+
 /// The parameters of a filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Params {
@@ -153,8 +159,9 @@ impl SubFilter {
         false
     }
 
-    /// Moves fingerprints to free slots of `older` sub-filters. Returns `true` if none is left.
-    fn drain_into(&mut self, older: &mut [Self]) -> bool {
+    /// Moves fingerprints to free slots of `older` sub-filters, as long as `probes` are left.
+    /// Returns `true` if no fingerprint is left.
+    fn drain_into(&mut self, older: &mut [Self], probes: &mut usize) -> bool {
         let mut is_empty = true;
         for slot in 0..self.slots.len() {
             let fingerprint = self.get(slot);
@@ -162,7 +169,14 @@ impl SubFilter {
                 continue;
             }
             let entry = Entry { fingerprint, bucket: (slot / self.bucket_size) as u64 };
-            if older.iter_mut().any(|sub| sub.place(entry)) {
+            if *probes == 0 {
+                return false;
+            }
+            let place = |sub: &mut Self| {
+                *probes = probes.saturating_sub(2 * sub.bucket_size);
+                sub.place(entry)
+            };
+            if older.iter_mut().any(place) {
                 self.replace(slot, EMPTY);
             } else {
                 is_empty = false;
@@ -304,9 +318,11 @@ impl Cuckoo {
 
     /// Unless `is_exhaustive`, stops at the first sub-filter that cannot be emptied.
     fn drain_sub_filters(&mut self, is_exhaustive: bool) {
+        let mut probes =
+            COMPACTION_PROBES_BASE + self.bytes() as usize * COMPACTION_PROBES_PER_SLOT;
         for index in (1..self.sub_filters.len()).rev() {
             let (older, newer) = self.sub_filters.split_at_mut(index);
-            let is_empty = newer[0].drain_into(older);
+            let is_empty = newer[0].drain_into(older, &mut probes);
             if is_empty && newer.len() == 1 {
                 self.sub_filters.pop();
             } else if !is_empty && !is_exhaustive {

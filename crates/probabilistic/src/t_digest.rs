@@ -102,6 +102,12 @@ impl TDigest {
         Ok(())
     }
 
+    /// Returns the temporary memory that adding `centroids` centroids takes.
+    pub fn buffer_bytes(&self, centroids: usize) -> u64 {
+        let len = self.centroids.len().saturating_add(centroids).min(self.capacity());
+        (len * size_of::<Centroid>()) as u64
+    }
+
     fn check_room(&self, weight: u64) -> Result<(), Overflow> {
         if weight <= WEIGHT_MAX - self.weight { Ok(()) } else { Err(Overflow) }
     }
@@ -334,8 +340,16 @@ impl Sketch for TDigest {
         let (_merged_weight, _unmerged_weight) = (input.double()?, input.double()?);
         require(len <= digest.capacity() as u64, INVALID)?;
         let mut centroids = Vec::with_capacity(input.capacity_for(len));
+        let mut mean = min;
         for _ in 0..len {
-            centroids.push(Centroid { mean: input.double()?, weight: 1.0 });
+            // Means overflow in Redis if observations are near the limits of a double.
+            mean = match input.double()? {
+                f64::INFINITY => max,
+                f64::NEG_INFINITY => min,
+                next if next.is_nan() => mean,
+                next => next,
+            };
+            centroids.push(Centroid { mean, weight: 1.0 });
         }
         for centroid in &mut centroids {
             centroid.weight = input.double()?;
@@ -349,7 +363,7 @@ impl Sketch for TDigest {
             digest.extend_range(min, max);
         }
         for &Centroid { mean, weight } in &centroids {
-            require(mean.is_finite() && is_count(weight, WEIGHT_MAX - digest.weight), INVALID)?;
+            require(is_count(weight, WEIGHT_MAX - digest.weight), INVALID)?;
             digest.weight += weight as u64;
             digest.extend_range(mean, mean);
         }

@@ -159,6 +159,24 @@ fn failed_cuckoo_insertion_changes_nothing() {
     assert_eq!(failures, 200 - 64);
 }
 
+/// Each fingerprint of the last ten sub-filters passes 980 full ones before it finds a free slot.
+#[test]
+fn compaction_of_many_sub_filters_proceeds_in_bounded_steps() {
+    let header = [1000, 1, 0, 0, 32, 20, 1].map(Part::Unsigned);
+    let subs = (0..1000).flat_map(|index| {
+        let fingerprint = u8::from(!(980..990).contains(&index));
+        [Part::Unsigned(1), Part::Bytes([fingerprint; 32].into())]
+    });
+    let mut filter = Cuckoo::decode(&mut Parts(header.into_iter().chain(subs).collect())).unwrap();
+    filter.compact();
+    assert_eq!(filter.sub_filter_count(), 998);
+    let slots = parts(&filter).into_iter().filter_map(|part| match part {
+        Part::Bytes(slots) => Some(slots),
+        _ => None,
+    });
+    assert_eq!(slots.flatten().filter(|slot| *slot != 0).count(), 990 * 32);
+}
+
 #[test]
 fn chunks_of_any_length_rebuild_a_filter() {
     fn check<T: Filter>(filter: &T) {

@@ -13,9 +13,10 @@ use super::filter::{
     Replies, SCANDUMP_ARGS,
 };
 use super::memory::{MemoryLimit, TOO_LARGE, check_allocation};
+use super::work::WorkLimit;
 use super::{
-    ITEM, KEY, READ_COMMAND, WRITE_COMMAND, changed, create, find_keyword, offload_probes, peek,
-    raw, read, write, write_count, wrong_arity,
+    ITEM, KEY, READ_COMMAND, WRITE_COMMAND, changed, create, find_keyword, peek, raw, read, write,
+    write_count, wrong_arity,
 };
 use crate::commands::cost::{BYTES_PER_STEP, offload_if_expensive};
 use crate::commands::{Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Run};
@@ -243,18 +244,19 @@ fn add_items(
     params: Option<Params>,
     replies: Replies,
 ) -> CommandResult {
+    let work = WorkLimit::of(cx);
     let (key, limit) = (cx.ks.key(name), MemoryLimit::of(cx));
     let mut is_created = false;
     let filter = match cx.ks.write::<Stored<Bloom>>(&key)? {
         Some(filter) => {
-            offload_probes(items.len(), filter.probes(), cx.can_offload)?;
+            work.check_probes(items.len(), filter.probes())?;
             filter
         }
         None => {
             let params = params.ok_or_else(|| raw(NOT_FOUND))?;
             check_allocation(cx, params.bytes())?;
             let filter = Bloom::new(params).ok_or(TOO_LARGE)?;
-            offload_probes(items.len(), filter.probes(), cx.can_offload)?;
+            work.check_probes(items.len(), filter.probes())?;
             store(cx, &key, params, filter);
             is_created = true;
             write(&mut cx.ks, &key, NOT_FOUND)?
@@ -309,8 +311,9 @@ fn store(cx: &mut Cx<'_>, key: &Key<'_>, params: Params, filter: Bloom) {
 }
 
 fn exists(cx: &mut Cx<'_>, args: &Args<'_>, replies: Replies) -> CommandResult {
+    let work = WorkLimit::of(cx);
     let (filter, items) = (filter::read_or_ignore::<Bloom>(&mut cx.ks, args.at(1)), args.from(2));
-    offload_probes(items.len(), filter.map_or(0, |it| it.probes()), cx.can_offload)?;
+    work.check_probes(items.len(), filter.map_or(0, |it| it.probes()))?;
     if replies == Replies::Array {
         cx.reply.array(items.len());
     }

@@ -9,10 +9,12 @@ use tsubame_probabilistic::count_min::{CountMin, Dimensions};
 use tsubame_types::double::parse_double;
 
 use super::memory::{TOO_LARGE, check_allocation};
+use super::work::{WorkLimit, probe_steps, table_probes};
 use super::{
-    ITEM, KEY, MERGE_KEYS, READ_COMMAND, WRITE_COMMAND, changed, create, offload_probes, peek,
-    positive, raw, read, write, write_fields, wrong_arity,
+    ITEM, KEY, MERGE_KEYS, READ_COMMAND, WRITE_COMMAND, changed, create, peek, positive, raw, read,
+    write, write_fields, wrong_arity,
 };
+use crate::commands::cost::offload_if_expensive;
 use crate::commands::{Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Run};
 
 pub const ACL: Acl = Acl::extension(4);
@@ -117,6 +119,7 @@ fn parse_error_bounds(args: &Args<'_>) -> Result<Dimensions, CommandError> {
 }
 
 fn incrby(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let work = WorkLimit::of(cx);
     if !args.len().is_multiple_of(2) {
         return Err(wrong_arity(cx.spec));
     }
@@ -127,7 +130,8 @@ fn incrby(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         u64::try_from(increment).map_err(|_| raw("CMS: Number cannot be negative"))
     };
     let increments: Vec<_> = args.iter().skip(3).step_by(2).map(parse).collect::<Result<_, _>>()?;
-    offload_probes(increments.len(), sketch.dimensions().depth as usize, cx.can_offload)?;
+    let probes = table_probes(sketch.dimensions().depth, increments.len(), args);
+    work.check_probes(increments.len(), probes)?;
     cx.reply.array(increments.len());
     for (item, increment) in args.iter().skip(2).step_by(2).zip(increments) {
         match sketch.increment(item, increment) {
@@ -140,8 +144,9 @@ fn incrby(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn query(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let work = WorkLimit::of(cx);
     let (sketch, items) = (read::<CountMin>(&mut cx.ks, args.at(1), NO_KEY)?, args.from(2));
-    offload_probes(items.len(), sketch.dimensions().depth as usize, cx.can_offload)?;
+    work.check_probes(items.len(), table_probes(sketch.dimensions().depth, items.len(), args))?;
     cx.reply.array(items.len());
     items.iter().for_each(|item| cx.reply.int(sketch.count(item).into()));
     Ok(())
@@ -153,7 +158,10 @@ fn merge(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(1));
     let destination = peek::<CountMin>(&mut cx.ks, &key)?.ok_or_else(|| raw(NO_KEY))?;
     let dimensions = destination.dimensions();
-    offload_probes(weights.len(), destination.heap_bytes() / 16, cx.can_offload)?;
+    offload_if_expensive(
+        probe_steps(weights.len(), destination.heap_bytes() / 16),
+        cx.can_offload,
+    )?;
     // A key that is named many times is cloned once.
     let mut sources = BTreeMap::new();
     for (name, weight) in args.iter().skip(3).zip(weights) {

@@ -14,9 +14,10 @@ use super::filter::{
     Replies, SCANDUMP_ARGS,
 };
 use super::memory::{MemoryLimit, TOO_LARGE, check_allocation};
+use super::work::{WorkLimit, probe_steps};
 use super::{
-    ITEM, KEY, READ_COMMAND, WRITE_COMMAND, changed, create, find_keyword, offload_probes,
-    positive, raw, read, write, write_fields, wrong_arity,
+    ITEM, KEY, READ_COMMAND, WRITE_COMMAND, changed, create, find_keyword, positive, raw, read,
+    write, write_fields, wrong_arity,
 };
 use crate::commands::cost::{BYTES_PER_STEP, offload_if_expensive};
 use crate::commands::{Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Run};
@@ -311,6 +312,7 @@ fn add_items(
     options: Option<Options>,
     duplicates: Duplicates,
 ) -> Result<Vec<Outcome>, CommandError> {
+    let work = WorkLimit::of(cx);
     let (key, limit) = (cx.ks.key(name), MemoryLimit::of(cx));
     let sub_filters_max = match limit.is_replay {
         true => usize::MAX,
@@ -325,12 +327,12 @@ fn add_items(
         }
         Some(filter) => {
             let probes = filter.probes() + eviction_probes(filter.params());
-            offload_probes(items.len(), probes, cx.can_offload)?;
+            work.check_probes(items.len(), probes)?;
             filter
         }
         None => {
             let params = options.ok_or_else(|| raw(NOT_FOUND))?.to_params()?;
-            offload_probes(items.len(), eviction_probes(params), cx.can_offload)?;
+            work.check_probes(items.len(), eviction_probes(params))?;
             store(cx, &key, params)?;
             is_created = true;
             write(&mut cx.ks, &key, NOT_FOUND)?
@@ -357,8 +359,9 @@ fn add_items(
 }
 
 fn exists(cx: &mut Cx<'_>, args: &Args<'_>, replies: Replies) -> CommandResult {
+    let work = WorkLimit::of(cx);
     let (filter, items) = (filter::read_or_ignore::<Cuckoo>(&mut cx.ks, args.at(1)), args.from(2));
-    offload_probes(items.len(), filter.map_or(0, |it| it.probes()), cx.can_offload)?;
+    work.check_probes(items.len(), filter.map_or(0, |it| it.probes()))?;
     if replies == Replies::Array {
         cx.reply.array(items.len());
     }
@@ -367,8 +370,9 @@ fn exists(cx: &mut Cx<'_>, args: &Args<'_>, replies: Replies) -> CommandResult {
 }
 
 fn count(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let work = WorkLimit::of(cx);
     let filter = filter::read_or_ignore::<Cuckoo>(&mut cx.ks, args.at(1));
-    offload_probes(1, filter.map_or(0, |it| it.probes()), cx.can_offload)?;
+    work.check_probes(1, filter.map_or(0, |it| it.probes()))?;
     cx.reply.len_int(filter.map_or(0, |filter| filter.count(args.at(2))));
     Ok(())
 }
@@ -378,7 +382,7 @@ fn del(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let filter = cx.ks.write::<Stored<Cuckoo>>(&key).ok().flatten();
     let filter = filter.ok_or_else(|| raw("Not found"))?;
     let lookups = if filter.is_compaction_due() { filter.bytes() as usize } else { 1 };
-    offload_probes(lookups, filter.probes(), cx.can_offload)?;
+    offload_if_expensive(probe_steps(lookups, filter.probes()), cx.can_offload)?;
     let is_deleted = filter.delete(args.at(2));
     if is_deleted {
         changed(&mut cx.ks, &key);
@@ -391,7 +395,7 @@ fn compact(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(1));
     let filter = cx.ks.write::<Stored<Cuckoo>>(&key).ok().flatten();
     let filter = filter.ok_or_else(|| raw("Cuckoo filter was not found"))?;
-    offload_probes(filter.bytes() as usize, filter.probes(), cx.can_offload)?;
+    offload_if_expensive(probe_steps(filter.bytes() as usize, filter.probes()), cx.can_offload)?;
     filter.compact();
     changed(&mut cx.ks, &key);
     cx.reply.ok();

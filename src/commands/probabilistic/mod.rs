@@ -10,16 +10,14 @@ mod filter;
 mod memory;
 pub mod t_digest;
 pub mod top_k;
+mod work;
 
 use tsubame_base::protocol::{Args, Reply, parse_i64};
 use tsubame_probabilistic::{Sketch, Stored};
 use tsubame_storage::keyspace::{Key, Keyspace, Typed};
 
-use super::cost::offload_if_expensive;
 use super::value_types::Module;
-use super::{
-    Arg, Arity, CommandError, CommandResult, CommandSpec, Flags, Group, KeyFlags, KeySpec,
-};
+use super::{Arg, Arity, CommandError, CommandSpec, Flags, Group, KeyFlags, KeySpec};
 
 pub static MODULE: Module =
     Module { name: "bf", version: 20802, libraries: &["redisbloom", "rebloom"] };
@@ -49,9 +47,6 @@ const WRITE_COMMAND: CommandSpec = CommandSpec {
 
 /// The keys of a command that merges sources into a destination.
 const MERGE_KEYS: &[KeySpec] = &[KeySpec::at(1).with(UPDATED), KeySpec::counted(2).read_only()];
-
-/// The number of accesses to bits, slots or counters that cost one step.
-const PROBES_PER_STEP: usize = 4;
 
 /// Creates an error without a standard code. RedisBloom has many.
 fn raw(text: &str) -> CommandError {
@@ -109,11 +104,6 @@ fn create<T: Sketch>(ks: &mut Keyspace<'_>, key: &Key<'_>, sketch: T) {
 fn changed(ks: &mut Keyspace<'_>, key: &Key<'_>) {
     ks.metadata_changed(key, 1);
     ks.signal_modified(key);
-}
-
-/// Requests offloading if `items` operations of `probes` accesses each are expensive.
-fn offload_probes(items: usize, probes: usize, can_offload: bool) -> CommandResult {
-    offload_if_expensive(items.saturating_mul(1 + probes / PROBES_PER_STEP), can_offload)
 }
 
 /// Writes an unsigned integer, saturating at the maximum of RESP.

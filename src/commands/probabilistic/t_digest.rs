@@ -6,10 +6,11 @@ pub use tsubame_probabilistic::t_digest::TYPE;
 use tsubame_probabilistic::t_digest::{Overflow, TDigest};
 use tsubame_types::double::{format_double, parse_double};
 
-use super::memory::TOO_LARGE;
+use super::memory::{TOO_LARGE, check_allocation};
+use super::work::WorkLimit;
 use super::{
-    KEY, MERGE_KEYS, READ_COMMAND, WRITE_COMMAND, changed, offload_probes, peek, read, write,
-    write_fields, wrong_arity,
+    KEY, MERGE_KEYS, READ_COMMAND, WRITE_COMMAND, changed, peek, read, write, write_fields,
+    wrong_arity,
 };
 use crate::commands::cost::offload_if_expensive;
 use crate::commands::{Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Run};
@@ -250,9 +251,11 @@ fn merge(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     for name in args.iter().skip(3).take(count) {
         sources.push(TDigest::clone(read::<TDigest>(&mut cx.ks, name, NO_KEY)?));
     }
-    offload_if_expensive(sources.iter().map(TDigest::centroid_count).sum(), cx.can_offload)?;
+    let centroids = sources.iter().map(TDigest::centroid_count).sum();
+    WorkLimit::of(cx).check_steps(centroids)?;
     let compression = compression.or_else(|| sources.iter().map(TDigest::compression).max());
     let mut merged = TDigest::new(compression.unwrap_or(COMPRESSION_DEFAULT));
+    check_allocation(cx, Some(merged.buffer_bytes(centroids)))?;
     merged.add_digests(&sources).map_err(overflow)?;
     if peek::<TDigest>(&mut cx.ks, &key)?.is_some() {
         **write::<TDigest>(&mut cx.ks, &key, NO_KEY)? = merged;
@@ -276,8 +279,9 @@ fn estimate_each<T>(
     parse: impl Fn(&[u8]) -> Result<T, CommandError>,
     write_estimate: impl Fn(&mut Reply<'_>, &TDigest, T),
 ) -> CommandResult {
+    let work = WorkLimit::of(cx);
     let digest = read::<TDigest>(&mut cx.ks, args.at(1), NO_KEY)?;
-    offload_probes(args.len(), digest.centroid_count() / 4, cx.can_offload)?;
+    work.check_probes(args.len(), digest.centroid_count() / 4)?;
     let inputs: Vec<_> = args.iter().skip(2).map(parse).collect::<Result<_, _>>()?;
     cx.reply.array(inputs.len());
     inputs.into_iter().for_each(|input| write_estimate(&mut cx.reply, digest, input));
@@ -334,6 +338,7 @@ fn by_rank(cx: &mut Cx<'_>, args: &Args<'_>, order: Order) -> CommandResult {
 }
 
 fn trimmed_mean(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let work = WorkLimit::of(cx);
     let digest = read::<TDigest>(&mut cx.ks, args.at(1), NO_KEY)?;
     let low = parse_number(args.at(2), "low_cut_percentile")?;
     let high = parse_number(args.at(3), "high_cut_percentile")?;
@@ -343,7 +348,7 @@ fn trimmed_mean(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if low >= high {
         return Err(error("low_cut_percentile should be lower than high_cut_percentile"));
     }
-    offload_probes(1, digest.centroid_count(), cx.can_offload)?;
+    work.check_probes(1, digest.centroid_count())?;
     write_double(&mut cx.reply, digest.trimmed_mean(low, high));
     Ok(())
 }

@@ -7,9 +7,10 @@ use tsubame_probabilistic::top_k::{Params, TopK};
 use tsubame_types::double::{format_double, parse_double};
 
 use super::memory::{TOO_LARGE, check_allocation};
+use super::work::{WorkLimit, table_probes};
 use super::{
-    ITEM, KEY, READ_COMMAND, WRITE_COMMAND, changed, create, offload_probes, positive, raw, read,
-    write, write_fields, wrong_arity,
+    ITEM, KEY, READ_COMMAND, WRITE_COMMAND, changed, create, positive, raw, read, write,
+    write_fields, wrong_arity,
 };
 use crate::commands::cost::offload_if_expensive;
 use crate::commands::{Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Run};
@@ -128,7 +129,7 @@ fn reserve(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 fn add(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let items = args.from(2);
-    add_items(cx, args.at(1), items.iter().map(|item| (item, 1)), 1)
+    add_items(cx, args, items.iter().map(|item| (item, 1)), 1)
 }
 
 fn incrby(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
@@ -140,20 +141,22 @@ fn incrby(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let increments = increments.ok_or_else(|| raw(BAD_INCREMENT))?;
     let largest = increments.iter().max().map_or(1, |increment| *increment as usize);
     let items = args.iter().skip(2).step_by(2).zip(increments);
-    add_items(cx, args.at(1), items, largest.min(DECAY_STEPS_MAX))
+    add_items(cx, args, items, largest.min(DECAY_STEPS_MAX))
 }
 
 fn add_items<'a>(
     cx: &mut Cx<'_>,
-    name: &[u8],
+    args: &Args<'_>,
     items: impl ExactSizeIterator<Item = (&'a [u8], u32)>,
     decay_steps: usize,
 ) -> CommandResult {
-    let key = cx.ks.key(name);
+    let work = WorkLimit::of(cx);
+    let key = cx.ks.key(args.at(1));
     let sketch = write::<TopK>(&mut cx.ks, &key, NO_KEY)?;
     let Params { k, dimensions, .. } = sketch.params();
-    let probes = dimensions.depth as usize * (1 + decay_steps) + k as usize / ENTRIES_PER_PROBE;
-    offload_probes(items.len(), probes, cx.can_offload)?;
+    let other_probes = dimensions.depth as usize * decay_steps + k as usize / ENTRIES_PER_PROBE;
+    let probes = table_probes(dimensions.depth, items.len(), args).saturating_add(other_probes);
+    work.check_probes(items.len(), probes)?;
     cx.reply.array(items.len());
     for (item, increment) in items {
         match sketch.add(item, increment) {
@@ -166,16 +169,19 @@ fn add_items<'a>(
 }
 
 fn query(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let work = WorkLimit::of(cx);
     let (sketch, items) = (read::<TopK>(&mut cx.ks, args.at(1), NO_KEY)?, args.from(2));
-    offload_probes(items.len(), sketch.params().k as usize / ENTRIES_PER_PROBE, cx.can_offload)?;
+    work.check_probes(items.len(), sketch.params().k as usize / ENTRIES_PER_PROBE)?;
     cx.reply.array(items.len());
     items.iter().for_each(|item| cx.reply.bool(sketch.contains(item)));
     Ok(())
 }
 
 fn count(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let work = WorkLimit::of(cx);
     let (sketch, items) = (read::<TopK>(&mut cx.ks, args.at(1), NO_KEY)?, args.from(2));
-    offload_probes(items.len(), sketch.params().dimensions.depth as usize, cx.can_offload)?;
+    let probes = table_probes(sketch.params().dimensions.depth, items.len(), args);
+    work.check_probes(items.len(), probes)?;
     cx.reply.array(items.len());
     items.iter().for_each(|item| cx.reply.int(sketch.count(item).into()));
     Ok(())

@@ -129,6 +129,65 @@ fn memory_limit_refuses_creation_and_growth() {
 }
 
 #[test]
+fn buffer_of_a_merge_must_fit_into_memory() {
+    let server = Server::start(&["--maxmemory", "32mb"]);
+    let client = &mut server.client();
+    call(client, "TDIGEST.CREATE a COMPRESSION 1000000");
+    call(client, &format!("TDIGEST.ADD a{}", " 1".repeat(1000)));
+    let reply = call(client, &format!("TDIGEST.MERGE b 3000{}", " a".repeat(3000)));
+    assert!(reply.starts_with("-OOM not enough memory"), "{reply}");
+    assert_eq!(call(client, "EXISTS b"), ":0");
+}
+
+/// Each of these commands would run for minutes or hours.
+#[test]
+fn excessive_work_is_refused() {
+    let server = Server::start(&DEBUG);
+    let client = &mut server.client();
+    for line in [
+        "CMS.INITBYDIM cms 1 100000",
+        "TOPK.RESERVE top 1 1 100000 0.9",
+        "CF.RESERVE cuckoo 510 BUCKETSIZE 255 MAXITERATIONS 65535 EXPANSION 0",
+        "TDIGEST.CREATE digest COMPRESSION 1000000",
+        &format!("TDIGEST.ADD digest{}", " 1".repeat(30_000)),
+    ] {
+        assert_eq!(call(client, line), "+OK");
+    }
+    let (before, long, many) =
+        (call(client, "DEBUG DIGEST"), "x".repeat(1 << 20), " 1".repeat(20_000));
+    for line in [
+        format!("CMS.QUERY cms {long}"),
+        format!("CMS.INCRBY cms {long} 1"),
+        format!("CMS.QUERY cms{many}"),
+        format!("TOPK.ADD top {long}"),
+        format!("TOPK.COUNT top {long}"),
+        format!("CF.INSERT cuckoo ITEMS{many}"),
+        format!("TDIGEST.MERGE digest 20000{}", " digest".repeat(20_000)),
+    ] {
+        let reply = call(client, &line);
+        assert_eq!(reply, "-ERR the command is too expensive for this value", "{line:.30}");
+    }
+    assert_eq!(call(client, "DEBUG DIGEST"), before);
+}
+
+/// Redis Stack 7.4 wrote this payload after `TDIGEST.CREATE k COMPRESSION 1` and 100 observations
+/// each of 1.7e308 and 1. Its means are NaN, 1 and infinity.
+#[test]
+fn digest_whose_means_overflowed_in_redis_stack_is_loaded() {
+    const PAYLOAD: &str = "\
+        07814c3212f9360f100004000000000000f03f04000000000000f03f04763b7730d142ee7f02100203020002\
+        1304000000000000694004000000000000000004000000000000f8ff04000000000000f03f04000000000000\
+        f07f040000000000005840040000000000001040040000000000005940000c00020edd96e6e6aae3";
+    let server = Server::start(&[]);
+    let client = &mut server.client();
+    restore(client, "k", &hex::decode(PAYLOAD).expect("it is hex"));
+    assert_replies(
+        client,
+        &[("TDIGEST.RANK k inf", "[:200]"), ("TDIGEST.QUANTILE k 0.1 0.9", r#"["1", "1.7e+308"]"#)],
+    );
+}
+
+#[test]
 fn absurd_sizes_are_refused_without_a_memory_limit() {
     let server = Server::start(&[]);
     let client = &mut server.client();
