@@ -2,8 +2,13 @@
 //! round-trip.
 #![no_main]
 
+#[path = "../../src/commands/array/value.rs"]
+#[expect(dead_code, reason = "only the commands use some of the methods")]
+mod array;
+
 use libfuzzer_sys::fuzz_target;
 use tsubame_storage::keyspace::Entry;
+use tsubame_storage::keyspace::value::register_extension_types;
 use tsubame_storage::rdb::{
     Checksum, Decoded, Encoder, Format, Item, Parser, dump, dump_functions, restore,
     restore_functions,
@@ -21,7 +26,7 @@ const LIMITS: fn() -> Limits = || Limits {
     hash: HashLimits { listpack_entries: 4, listpack_value: 8 },
 };
 
-fuzz_target!(|input: (u8, &[u8])| {
+fuzz_target!(init: register_extension_types(Box::new([&array::TYPE])), |input: (u8, &[u8])| {
     match input {
         (0, file) => check_file(file),
         (version, content) => check_payload(version, content),

@@ -16,6 +16,7 @@ use tsubame_base::protocol::{Args, Reply};
 use tsubame_types::sparse_array::Size;
 pub use value::TYPE;
 
+use self::value::INDEX_MAX;
 use super::cost::BYTES_PER_STEP;
 use super::{Acl, Arg, CommandError, CommandSpec, Flags, Group, KeyFlags, KeySpec, int_arg};
 
@@ -23,9 +24,6 @@ pub const ACL: Acl = Acl::extension(8);
 
 pub static COMMANDS: &[&[&CommandSpec]] =
     &[aggregate::COMMANDS, grep::COMMANDS, insert::COMMANDS, read::COMMANDS, write::COMMANDS];
-
-/// The length of an array, its highest index plus one, must fit in 64 bits.
-const INDEX_MAX: u64 = u64::MAX - 1;
 
 const INVALID_INDEX: CommandError = CommandError::err("invalid array index");
 

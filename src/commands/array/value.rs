@@ -7,6 +7,8 @@
 //! ```
 //!
 //! Redis chooses the tag by its own encoding of the element. This module writes only strings.
+//!
+//! The RDB fuzz target compiles this file by its path, so it imports nothing from the server.
 
 use std::fmt;
 use std::ops::ControlFlow;
@@ -21,7 +23,8 @@ use tsubame_storage::keyspace::value::{
 use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
 use tsubame_types::sparse_array::SparseArray;
 
-use super::INDEX_MAX;
+/// The length of an array, its highest index plus one, must fit in 64 bits.
+pub(super) const INDEX_MAX: u64 = u64::MAX - 1;
 
 pub static TYPE: TypeDescriptor = TypeDescriptor::array(NotifyClass::ARRAY, Array::load);
 
@@ -33,7 +36,7 @@ const SHORT_STRING: u64 = 3;
 /// A larger array is saved incrementally.
 const LARGE_BYTES: usize = 16 << 10;
 
-/// A step of a snapshot counts this many bytes as one further element.
+/// Saving or freeing this many bytes counts as one further element.
 const BYTES_PER_ELEMENT: usize = 256;
 
 /// Copies of an array share its memory, so a rollback needs no undo log.
@@ -120,7 +123,8 @@ impl Value for Array {
     }
 
     fn free_effort(&self) -> usize {
-        1 + super::read_steps(self.elements.size()) / 4
+        let size = self.elements.size();
+        1 + (size.count + size.bytes / BYTES_PER_ELEMENT) / 4
     }
 
     fn digest(&self, digest: &mut Digest, _expiry_cutoff_ms: u64) {
