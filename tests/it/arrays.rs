@@ -58,10 +58,21 @@ fn invalid_regular_expressions_are_refused() {
         ("((a{99}){99}){99}".to_owned(), "too large"),
         ("(".repeat(900) + &")".repeat(900), "nested"),
         ("a".repeat(2049), "too long"),
+        // Ignoring the case of a large Unicode class takes milliseconds for each one.
+        (r"(?iu)[\s\S]".to_owned(), "Unicode"),
+        (r"a(?i:b|(?u:[\s\S]))".to_owned(), "Unicode"),
     ] {
         let reply = call(client, &format!("ARGREP k - + RE {pattern}"));
         assert!(reply.starts_with("-ERR") && reply.contains(cause), "{reply}");
     }
+}
+
+#[test]
+fn backslash_before_a_non_ascii_byte_matches_that_byte() {
+    let server = Server::start(&[]);
+    let client = &mut server.client();
+    call(client, r"ARSET k 0 é \xC3\xA9 \é");
+    assert_replies(client, &[(r"ARGREP k - + RE ^\é", "[:0]"), (r"ARGREP k - + RE ^\\é", "[:2]")]);
 }
 
 /// Runs a command, and returns the channels and payloads of its notifications.

@@ -1,12 +1,13 @@
 //! ARGREP, which searches the elements in a range of an array.
 
-use std::fmt::Write;
+use std::fmt::{Display, Write};
 use std::ops::ControlFlow;
 
 use memchr::memmem::Finder;
 use regex_automata::meta::Regex;
-use regex_syntax::ParserBuilder;
-use regex_syntax::ast::ErrorKind;
+use regex_syntax::ast::parse::ParserBuilder;
+use regex_syntax::ast::{self, Ast, ErrorKind, Flag};
+use regex_syntax::hir::translate::TranslatorBuilder;
 use tsubame_base::glob;
 use tsubame_base::protocol::Args;
 
@@ -169,7 +170,7 @@ impl<'a> Request<'a> {
         let steps = self.predicates.iter().map(|(kind, operand)| match kind {
             Kind::Regex if operand.contains(&b'{') => OFFLOAD_THRESHOLD,
             Kind::Regex => operand.len().saturating_mul(STEPS_PER_PATTERN_BYTE + pass_steps),
-            Kind::Glob => operand.len().saturating_mul(pass_steps),
+            Kind::Glob => operand.len().max(1).saturating_mul(pass_steps),
             Kind::Exact | Kind::Substring => pass_steps,
         });
         steps.fold(0, usize::saturating_add)
@@ -205,30 +206,78 @@ fn compile_regex(pattern: &[u8], ignores_case: bool) -> Result<Regex, CommandErr
     if pattern.is_empty() {
         return Err(CommandError::err("regular expression is empty"));
     }
-    let mut text = String::new();
-    for byte in pattern {
-        if byte.is_ascii() {
-            text.push(char::from(*byte))
-        } else {
-            _ = write!(text, "\\x{byte:02X}")
-        }
-    }
-    let invalid =
-        |cause: String| CommandError::text(format!("invalid regular expression: {cause}"));
-    let mut parser = ParserBuilder::new();
-    parser.unicode(false).utf8(false).dot_matches_new_line(true).nest_limit(NESTING_MAX);
-    let parsed = parser.case_insensitive(ignores_case).build().parse(&text);
-    let parsed = parsed.map_err(|error| match error {
-        regex_syntax::Error::Parse(it) if *it.kind() == ErrorKind::UnsupportedBackreference => {
+    let text = escape_non_ascii(pattern);
+    let parsed = ParserBuilder::new().nest_limit(NESTING_MAX).build().parse(&text);
+    let parsed = parsed.map_err(|error| match error.kind() {
+        ErrorKind::UnsupportedBackreference => {
             CommandError::err("regular expression backreferences are not supported")
         }
-        regex_syntax::Error::Parse(error) => invalid(error.kind().to_string()),
-        regex_syntax::Error::Translate(error) => invalid(error.kind().to_string()),
-        _ => invalid("unsupported syntax".to_owned()),
+        cause => invalid_regex(cause),
     })?;
+    ast::visit(&parsed, RefuseUnicode)?;
+    let mut translator = TranslatorBuilder::new();
+    translator.unicode(false).utf8(false).dot_matches_new_line(true).case_insensitive(ignores_case);
+    let parsed = translator.build().translate(&text, &parsed);
+    let parsed = parsed.map_err(|error| invalid_regex(error.kind()))?;
     let config = Regex::config().nfa_size_limit(Some(AUTOMATON_BYTES_MAX)).utf8_empty(false);
     let built = Regex::builder()
         .configure(config.hybrid_cache_capacity(AUTOMATON_BYTES_MAX))
         .build_from_hir(&parsed);
-    built.map_err(|_| invalid("it is too large".to_owned()))
+    built.map_err(|_| invalid_regex("it is too large"))
+}
+
+/// Replaces each byte that is not ASCII with its `\x` escape, because the parser takes text.
+fn escape_non_ascii(pattern: &[u8]) -> String {
+    let (mut text, mut is_escaped) = (String::new(), false);
+    for &byte in pattern {
+        if byte.is_ascii() {
+            text.push(char::from(byte));
+        } else {
+            _ = write!(text, "{}x{byte:02X}", if is_escaped { "" } else { "\\" });
+        }
+        is_escaped = byte == b'\\' && !is_escaped;
+    }
+    text
+}
+
+fn invalid_regex(cause: impl Display) -> CommandError {
+    CommandError::text(format!("invalid regular expression: {cause}"))
+}
+
+/// Refuses the flag `u`. With it, ignoring case visits each character of a class, which can have a
+/// million, and no size limit bounds that work.
+struct RefuseUnicode;
+
+impl ast::Visitor for RefuseUnicode {
+    type Output = ();
+    type Err = CommandError;
+
+    fn finish(self) -> CommandResult {
+        Ok(())
+    }
+
+    fn visit_pre(&mut self, node: &Ast) -> CommandResult {
+        let flags = match node {
+            Ast::Flags(set) => Some(&set.flags),
+            Ast::Group(group) => group.flags(),
+            _ => None,
+        };
+        match flags.and_then(|flags| flags.flag_state(Flag::Unicode)) {
+            Some(true) => Err(invalid_regex("Unicode mode is not supported")),
+            _ => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_predicate_costs_at_least_one_pass() {
+        for kind in [Kind::Exact, Kind::Substring, Kind::Glob] {
+            let request = Request { predicates: vec![(kind, b"")], ..Request::default() };
+            assert!(request.steps(OFFLOAD_THRESHOLD) >= OFFLOAD_THRESHOLD);
+        }
+    }
 }
