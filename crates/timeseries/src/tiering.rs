@@ -253,6 +253,10 @@ impl TieredNodes for Samples {
         true
     }
 
+    fn movable_bytes(&self, node_bytes_min: usize) -> usize {
+        self.sealed.iter().map(Chunk::heap_bytes).filter(|bytes| *bytes >= node_bytes_min).sum()
+    }
+
     fn stored_bytes(&self) -> usize {
         self.sealed.iter().filter_map(Chunk::stored).map(|stored| stored.bytes as usize).sum()
     }

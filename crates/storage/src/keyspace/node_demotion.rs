@@ -2,6 +2,7 @@
 //! `docs/internals/tiered-nodes.md`.
 
 use std::any::Any;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -32,9 +33,12 @@ const WAIT_MAX: Duration = Duration::from_millis(50);
 /// With `tiered-storage-demote-all`, a value with this many nodes moves by nodes.
 const TEST_NODES_MIN: usize = 3;
 
-/// A time series with more nodes moves by nodes whatever its size. As a whole value, it would be
-/// read and compressed again for each new sample.
-const AGED_NODES_MAX: usize = 5;
+/// A time series with fewer nodes moves as a whole, and one with more moves by nodes. As a whole
+/// value, it is read and compressed again for each new sample.
+const AGED_NODES: RangeInclusive<usize> = 6..=128;
+
+/// Within [`AGED_NODES`], a series moves by nodes unless that leaves more than 1/N of its memory.
+const UNMOVABLE_DIVISOR: usize = 4;
 
 /// One step of a scan over the nodes of a value.
 struct NodeStep<'a> {
@@ -272,12 +276,21 @@ pub(super) fn moves_by_nodes(entry: &Entry, tier: &Tier) -> bool {
         Residency::Clean(_) | Residency::Cold(_) => false,
         Residency::Writing(TOO_LARGE_TICKET) => true,
         Residency::Dirty | Residency::Writing(_) => {
-            nodes.has_ages() && nodes.node_count() > AGED_NODES_MAX
+            nodes.has_ages() && is_worth_moving_by_chunks(obj, nodes)
                 || nodes.has_stored_nodes()
                 || obj.heap_bytes(SIZE_SAMPLES) > tier.value_bytes_max()
                 || tier.demotes_all() && nodes.node_count() >= TEST_NODES_MIN
         }
     }
+}
+
+/// The open chunk of a time series and its small chunks leave memory only with the whole value.
+fn is_worth_moving_by_chunks(obj: &Obj, nodes: &dyn TieredNodes) -> bool {
+    if !AGED_NODES.contains(&nodes.node_count()) {
+        return nodes.node_count() > *AGED_NODES.end();
+    }
+    let heap_bytes = obj.heap_bytes(0);
+    nodes.movable_bytes(NODE_BYTES_MIN) >= heap_bytes - heap_bytes / UNMOVABLE_DIVISOR
 }
 
 /// Returns `true` if the nodes of a resident value move when they are old. A value that has or is

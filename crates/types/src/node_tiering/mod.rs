@@ -100,6 +100,12 @@ pub trait TieredNodes {
         false
     }
 
+    /// Returns the memory of the nodes that can move and take at least `node_bytes_min` each. Only
+    /// a value with ages implements it.
+    fn movable_bytes(&self, _node_bytes_min: usize) -> usize {
+        0
+    }
+
     /// Returns the total size of the stored nodes, without compression.
     fn stored_bytes(&self) -> usize;
 
