@@ -27,6 +27,8 @@ const UNREACHABLE: SegmentError =
     SegmentError { cause: "the archive is unreachable", is_damage: false };
 const MISSING: SegmentError =
     SegmentError { cause: "a segment is missing from the archive", is_damage: true };
+const TRUNCATED: SegmentError =
+    SegmentError { cause: "a segment in the archive is truncated", is_damage: true };
 
 #[derive(Clone)]
 pub(super) struct Reader {
@@ -45,10 +47,20 @@ impl Reader {
     }
 
     async fn read_range(self, id: SegmentId, range: Range<u64>, limit: Duration) -> SegmentRead {
-        let name = self.directory.segment(id);
-        let cause = match timeout(limit, self.directory.store.get_range(&name, range)).await {
-            Ok(Ok(bytes)) => return Ok(bytes),
-            Ok(Err(error)) if error.is_damage() => return Err(MISSING),
+        let (store, name) = (&self.directory.store, self.directory.segment(id));
+        let read = async {
+            match store.get_range(&name, range.clone()).await {
+                Ok(bytes) => Ok(Ok(bytes)),
+                Err(error) if error.is_damage() => Ok(Err(MISSING)),
+                // The storage has no distinct error for a range that starts after the object.
+                Err(error) => match store.size(&name).await {
+                    Ok(size) if size < range.end => Ok(Err(TRUNCATED)),
+                    _ => Err(error),
+                },
+            }
+        };
+        let cause = match timeout(limit, read).await {
+            Ok(Ok(result)) => return result,
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("no reply from {} within {limit:?}", self.directory.url()),
         };

@@ -25,7 +25,8 @@ const DELAY_MAX: Duration = Duration::from_secs(1);
 /// The time limit of a write or a test, with its retries.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Orphaned segments are deleted after this many tests in a row have found no other writer.
+/// The segments of earlier processes are deleted only after this many tests in a row have found no
+/// other writer.
 const SOLE_OWNER_TESTS: u32 = 60;
 
 /// The reason that the archive cannot be used.
@@ -131,8 +132,8 @@ impl Service {
     async fn test(&self) {
         let (token, name): (u64, _) = (rand::random(), self.directory.owner());
         let token = Bytes::from(format!("{token:016x}\n"));
-        let (mut has_written, mut has_warned, mut has_released) = (false, false, false);
-        let mut sole_owner_tests = 0;
+        let (mut has_written, mut has_warned, mut sole_owner_tests) = (false, false, 0);
+        let archive = &self.tier.archive;
         loop {
             let read = async {
                 match self.directory.store.get(&name).await {
@@ -144,6 +145,9 @@ impl Service {
             self.is_unreachable.store(owner.is_err(), Ordering::Relaxed);
             let is_own = matches!(&owner, Ok(Some(owner)) if *owner == token);
             sole_owner_tests = if is_own { SOLE_OWNER_TESTS.min(sole_owner_tests + 1) } else { 0 };
+            if !is_own {
+                archive.end_sole_ownership();
+            }
             if has_written && !is_own && matches!(owner, Ok(Some(_))) && !has_warned {
                 has_warned = true;
                 tracing::warn!(
@@ -159,9 +163,11 @@ impl Service {
             };
             has_written |= result.is_ok();
             self.set_status(result);
-            if sole_owner_tests == SOLE_OWNER_TESTS && !has_released {
-                let listed = self.directory.list_segments().await;
-                has_released = listed.is_ok_and(|ids| self.tier.archive.release_orphans(ids));
+            if sole_owner_tests == SOLE_OWNER_TESTS
+                && !archive.is_sole_owner()
+                && let Ok(listed) = self.directory.list_segments().await
+            {
+                archive.begin_sole_ownership(listed);
             }
             self.wait_for_next_test().await;
         }

@@ -4,7 +4,7 @@
 //! Most tests send the same commands to a server without tiered storage, and compare the replies.
 
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -12,8 +12,8 @@ use tsubame_base::sys::unix_ms;
 
 use super::restart::{AOF, starts_from_checkpoint, stop};
 use super::{
-    OPTIONS, call, growth, info, read, run_all, send_all, set_faults, start_demoting_all,
-    wait_for_info,
+    MAXMEMORY, OPTIONS, call, growth, info, read, run_all, send_all, set_faults,
+    start_demoting_all, start_limited, wait_for_info,
 };
 use crate::backup::Storage;
 use crate::backup::seaweedfs::SeaweedFs;
@@ -77,6 +77,23 @@ fn segments(storage: &Storage) -> Vec<PathBuf> {
     let list = |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().flatten();
     let files = list(storage.dir.join("store")).flat_map(|node| list(node.path()));
     files.filter(|file| file.file_name().len() == 16).map(|file| file.path()).collect()
+}
+
+fn wait_until_freed(server: &Server, key: &str) {
+    wait_until("the chunks are freed", || {
+        let reply = call(&mut server.client(), &format!("MEMORY USAGE {key}"));
+        reply[1..].parse::<u64>().is_ok_and(|bytes| bytes < 2000)
+    });
+}
+
+/// Waits for more writes of `owner` than a sole owner needs before it deletes segments.
+fn wait_for_storage_tests(owner: &Path) {
+    let (mut writes, mut last) = (0, None);
+    wait_until("both servers have tested the storage often", || {
+        let modified = owner.metadata().and_then(|it| it.modified()).ok();
+        writes += u32::from(std::mem::replace(&mut last, modified) != modified);
+        writes > 150
+    });
 }
 
 /// Reads until the loaded copies of the chunks have been freed, and returns the error.
@@ -173,9 +190,7 @@ fn damaged_archive_gives_errors_and_a_restart_repairs_it() {
         bytes.iter_mut().step_by(300).for_each(|byte| *byte ^= 1);
         std::fs::write(path, bytes).expect("the segment is writable");
     }
-    wait_until("the chunks are freed", || {
-        call(&mut server.client(), "MEMORY USAGE s")[1..].parse::<u64>().is_ok_and(|it| it < 2000)
-    });
+    wait_until_freed(&server, "s");
     let client = &mut server.client();
     for line in [
         "TS.RANGE s - +",
@@ -242,15 +257,81 @@ fn server_with_a_copied_directory_keeps_the_segments_of_the_original() {
     std::fs::copy(original.dir().join(name), copy.dir().join(name)).expect("the file exists");
     copy.start_again(&options(&storage, &[]));
     wait_until("the copy warns", || copy.log().contains("Another server also uses"));
-    // A sole owner would have deleted the segments after 60 tests of the storage.
-    let owner = segments(&storage)[0].with_file_name("owner");
-    let (mut writes, mut last) = (0, None);
-    wait_until("both servers have tested the storage often", || {
-        let modified = owner.metadata().and_then(|it| it.modified()).ok();
-        writes += u32::from(std::mem::replace(&mut last, modified) != modified);
-        writes > 150
-    });
+    wait_for_storage_tests(&segments(&storage)[0].with_file_name("owner"));
     assert_same(original, plain, &["TS.RANGE s - +"]);
+}
+
+/// Both servers start from the same checkpoint, as after a copy of the whole disk.
+#[test]
+fn server_with_a_copied_checkpoint_keeps_the_segments_of_the_original() {
+    let storage = Storage::directory();
+    let (options, plain) = (options(&storage, &[]), &start_plain());
+    let (mut original, mut copy) = (start(&storage, &[]), start_plain());
+    append_archived(&[&original, plain], "s", 4);
+    stop(&mut original, "SHUTDOWN SAVE");
+    copy.kill();
+    // A checkpoint identifies the RDB file by its inode.
+    let paths = |name| (original.dir().join(name), copy.dir().join(name));
+    let (from, to) = paths("dump.rdb");
+    std::fs::hard_link(from, to).expect("the file exists");
+    for (from, to) in ["dump.rdb.archive-id", "dump.rdb.tier-checkpoint", "tier"].map(paths) {
+        std::fs::copy(from, to).expect("the file exists");
+    }
+    assert!(starts_from_checkpoint(&mut original, &options));
+    assert!(starts_from_checkpoint(&mut copy, &options));
+    let owner = segments(&storage)[0].with_file_name("owner");
+    run_all(&mut copy.client(), &["DEL s"]);
+    wait_for_storage_tests(&owner);
+    assert_same(&original, plain, &["TS.RANGE s - +"]);
+
+    copy.kill();
+    run_all(&mut original.client(), &["DEL s"]);
+    wait_until("the sole owner deletes the segments", || segments(&storage).is_empty());
+}
+
+/// The storage refuses a range that starts after the end of an object. That is not an outage.
+#[test]
+fn restart_repairs_a_truncated_segment() {
+    let storage = Storage::directory();
+    let (mut server, plain) = (start(&storage, AOF), &start_plain());
+    append_archived(&[&server, plain], "s", 4);
+    wait_until_freed(&server, "s");
+    segments(&storage).iter().for_each(|path| std::fs::write(path, "").expect("it is writable"));
+    let reply = call(&mut server.client(), "TS.RANGE s - +");
+    assert!(reply.starts_with("-IOERR") && reply.contains("truncated"), "{reply:.200}");
+    stop(&mut server, "SHUTDOWN NOSAVE");
+    assert!(!starts_from_checkpoint(&mut server, &options(&storage, AOF)));
+    assert_same(&server, plain, &["TS.RANGE s - +"]);
+}
+
+#[test]
+fn replica_that_cannot_read_its_archive_for_a_write_requests_a_full_sync() {
+    let storage = Storage::directory();
+    let (primary, replica) = (&start_plain(), &start(&storage, &[]));
+    append(&[primary], "s", 0..4 * CHUNK_SAMPLES + 1);
+    replicaof(replica, primary);
+    wait_for_info(replica, "tiered_archive_chunks", "4");
+    wait_until_freed(replica, "s");
+    segments(&storage).iter().for_each(|path| std::fs::remove_file(path).expect("it exists"));
+    run_all(&mut primary.client(), &["TS.MADD s 5 42 s 9000 43"]);
+    wait_until("the replica requests a full sync", || info(primary, "sync_full") == 2);
+    wait_for(replica, primary);
+    assert_same(replica, primary, &["TS.RANGE s - +"]);
+}
+
+/// No chunk of these series is large enough to move alone. Together they exceed `maxmemory`.
+#[test]
+fn series_of_small_chunks_moves_as_a_whole() {
+    let server = &start_limited("16mb", &[]);
+    let client = &mut server.client();
+    let samples: String = (0..100 * 32).map(|time| format!(" s {time} 7")).collect();
+    run_all(client, &["TS.CREATE s CHUNK_SIZE 48", &format!("TS.MADD{samples}")]);
+    let series_bytes: u64 = call(client, "MEMORY USAGE s")[1..].parse().expect("a number");
+    for number in 0..=MAXMEMORY / series_bytes {
+        run_all(client, &[&format!("COPY s {number}")]);
+    }
+    assert!(info(server, "tiered_cold_keys") > 0);
+    assert_eq!(call(client, "TS.RANGE 0 - +"), call(client, "TS.RANGE s - +"));
 }
 
 #[test]
@@ -275,9 +356,7 @@ fn late_sample_in_a_cold_chunk_delays_only_the_clients_of_its_key() {
     let storage = Storage::directory();
     let server = &start(&storage, &["--ts-archive-after", "0"]);
     append(&[server], "s", 0..4 * CHUNK_SAMPLES + 1);
-    wait_until("the chunks are freed", || {
-        call(&mut server.client(), "MEMORY USAGE s")[1..].parse::<u64>().is_ok_and(|it| it < 2000)
-    });
+    wait_until_freed(server, "s");
     set_faults(server, "read-stall 100");
     let writer = &mut server.client();
     send_all(writer, &["TS.ADD s 5 42"]);

@@ -86,6 +86,8 @@ pub struct ArchiveStats {
     pub read_errors: SharedCounter,
     /// The part of `read_errors` that was caused by a missing or corrupt segment.
     pub damage_errors: SharedCounter,
+    /// The failed blocking reads, which include those of replayed commands.
+    pub blocking_read_errors: SharedCounter,
     pub write_errors: SharedCounter,
 }
 
@@ -101,6 +103,8 @@ struct Segments {
     restore: Option<Restore>,
     /// A checkpoint refers to the segments, so none may be deleted any more.
     is_sealed: bool,
+    /// The server has found that no other one uses its directory in the archive.
+    is_sole_owner: bool,
 }
 
 #[derive(Default)]
@@ -116,6 +120,9 @@ struct Restore {
 struct Segment {
     id: SegmentId,
     bytes: u32,
+    /// It comes from a checkpoint. A server with a copy of that checkpoint also needs it, so it
+    /// becomes an orphan unless this server is the sole owner.
+    is_adopted: bool,
 }
 
 /// The position of a record, with its checksum, in a segment.
@@ -179,8 +186,8 @@ impl Tier {
                 records.push((Arc::downgrade(handle), offset..bytes.len()));
             }
         }
-        let segment =
-            self.archive.add_segment(&mut self.archive.segments.lock(), id, bytes.len() as u32);
+        let segment = Segment { id, bytes: bytes.len() as u32, is_adopted: false };
+        let segment = self.archive.add_segment(&mut self.archive.segments.lock(), segment);
         let pending_bytes = queued_bytes as u64;
         Upload { bytes: bytes.into(), segment, records, pending_bytes, _temporary: temporary }
     }
@@ -231,14 +238,23 @@ impl Archive {
         if segments.is_sealed { Vec::new() } else { std::mem::take(&mut segments.unused) }
     }
 
-    /// Schedules the deletion of those of the `listed` segments that are not in use. Returns
-    /// `false`, and does nothing, while a checkpoint may still adopt them.
-    pub fn release_orphans(&self, listed: impl IntoIterator<Item = SegmentId>) -> bool {
-        let Segments { used, unused, restore: None, .. } = &mut *self.segments.lock() else {
-            return false;
-        };
-        unused.extend(listed.into_iter().filter(|id| !used.contains(id)));
-        true
+    pub fn is_sole_owner(&self) -> bool {
+        self.segments.lock().is_sole_owner
+    }
+
+    /// Records that no other server uses the segments, and schedules the deletion of the `listed`
+    /// ones that are not in use. Does nothing while a checkpoint may still adopt them.
+    pub fn begin_sole_ownership(&self, listed: impl IntoIterator<Item = SegmentId>) {
+        let segments = &mut *self.segments.lock();
+        if segments.restore.is_none() {
+            segments.unused.extend(listed.into_iter().filter(|id| !segments.used.contains(id)));
+            segments.is_sole_owner = true;
+        }
+    }
+
+    /// Records that another server may use the segments of earlier processes.
+    pub fn end_sole_ownership(&self) {
+        self.segments.lock().is_sole_owner = false;
     }
 
     /// Ends the loading of a checkpoint, whether it has succeeded or not.
@@ -279,7 +295,8 @@ impl Archive {
         let segment = match restore.adopted.get(&id) {
             Some(segment) => segment.clone(),
             None if restore.listed.as_ref()?.contains(&id) => {
-                let segment = self.add_segment(segments, id, segment_bytes as u32);
+                let segment = Segment { id, bytes: segment_bytes as u32, is_adopted: true };
+                let segment = self.add_segment(segments, segment);
                 segments.restore.as_mut()?.adopted.insert(id, segment.clone());
                 segment
             }
@@ -313,15 +330,16 @@ impl Archive {
                 let bytes = bytes.as_ref().map_err(Clone::clone);
                 let record =
                     bytes.and_then(|it| extent.verify(it.get(start..).unwrap_or_default()));
-                on_read(*index, record.map_err(|error| self.report(extent, &error)));
+                on_read(*index, record.map_err(|error| self.report(extent, &error, mode)));
             }
         }
     }
 
-    fn report(&self, extent: &Extent, error: &SegmentError) -> Box<str> {
+    fn report(&self, extent: &Extent, error: &SegmentError, mode: ReadMode) -> Box<str> {
         let (count, SegmentError { cause, is_damage }) =
             (self.stats.read_errors.increment(), error);
         self.stats.damage_errors.add(u64::from(*is_damage));
+        self.stats.blocking_read_errors.add(u64::from(mode == ReadMode::OnWorker));
         if count.is_power_of_two() {
             let id = extent.segment.id;
             tracing::warn!("Failed to read a time series chunk from segment {id:016x}: {cause}");
@@ -329,10 +347,10 @@ impl Archive {
         (*cause).into()
     }
 
-    fn add_segment(&self, segments: &mut Segments, id: SegmentId, bytes: u32) -> Arc<Segment> {
-        segments.used.insert(id);
-        self.stats.segment_bytes.add(bytes.into());
-        Arc::new(Segment { id, bytes })
+    fn add_segment(&self, segments: &mut Segments, segment: Segment) -> Arc<Segment> {
+        segments.used.insert(segment.id);
+        self.stats.segment_bytes.add(segment.bytes.into());
+        Arc::new(segment)
     }
 }
 
@@ -342,7 +360,9 @@ impl Drop for Segment {
         archive.stats.segment_bytes.sub(self.bytes.into());
         let mut segments = archive.segments.lock();
         segments.used.remove(&self.id);
-        segments.unused.push(self.id);
+        if !self.is_adopted || segments.is_sole_owner {
+            segments.unused.push(self.id);
+        }
     }
 }
 
