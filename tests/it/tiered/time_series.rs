@@ -157,14 +157,15 @@ fn random_commands_on_stored_chunks_match_a_server_without_tiers() {
         let key = ["s", "s", "alone", "max"][rng.random_range(0..4)];
         let [a, b] = [(); 2].map(|()| rng.random_range(0..1000 + 3 * step));
         let line = match rng.random_range(0..12) {
-            0 | 1 => format!("TS.ADD {key} {a} {b}"),
+            0 => format!("TS.ADD {key} {a} {b}"),
+            1 => format!("TS.MADD {key} {a} NaN {key} {b} NaN"),
             2 => format!("TS.MADD {key} {} 1 s {a} 2 alone {b} 3", 1000 + 3 * step),
             3 => format!("TS.DEL {key} {a} {}", a + b / 8),
             4 => format!("TS.ALTER {key} RETENTION {}", 900 + a),
             5 => format!("TS.RANGE {key} {a} + COUNT 9 AGGREGATION twa 50"),
             6 => format!("TS.REVRANGE {key} - {a} COUNT 200"),
             7 => "TS.RANGE var - + LATEST".to_owned(),
-            8 => "TS.MRANGE - + AGGREGATION max 100 FILTER a=b".to_owned(),
+            8 => "TS.MRANGE - + AGGREGATION max,countNaN 100 FILTER a=b".to_owned(),
             9 => {
                 "EVAL 0 | redis.call('RENAME', 'max', 'x') return redis.call('RENAME', 'x', 'max')"
                     .to_owned()
@@ -178,6 +179,18 @@ fn random_commands_on_stored_chunks_match_a_server_without_tiers() {
     }
     assert_same(server, plain, &["DEBUG DIGEST", "DEBUG RELOAD", "DEBUG DIGEST"]);
     assert!(info(server, "tiered_archive_reads") > 0);
+}
+
+/// The NaN sample closes the bucket. The number completes its line, which reads the bucket again.
+#[test]
+fn a_number_after_nan_in_one_command_loads_the_previous_bucket_of_twa() {
+    let storage = Storage::directory();
+    let (server, plain) = (&start(&storage, &[]), &start_plain());
+    append(&[server, plain], "s", 0..0);
+    assert_same(server, plain, &["TS.CREATE twa", "TS.CREATERULE s twa AGGREGATION twa 10000"]);
+    append_archived(&[server, plain], "s", 4);
+    wait_until_freed(server, "s");
+    assert_same(server, plain, &["TS.MADD s 10000 NaN s 20000 1", "TS.RANGE twa - + LATEST"]);
 }
 
 #[test]

@@ -142,10 +142,18 @@ fn a_replica_and_the_aof_compute_the_same_series() {
         &mut client,
         "TS.CREATE var\nTS.CREATERULE src var AGGREGATION var.p 10\nTS.ADD src 1 0.1",
     );
+    for aggregator in ["countNaN", "countAll", "twa"] {
+        check(&mut client, &format!("TS.CREATE {aggregator}"));
+        check(&mut client, &format!("TS.CREATERULE src {aggregator} AGGREGATION {aggregator} 10"));
+    }
+    check(&mut client, "TS.MADD src 5 2 src 12 NaN");
     rewrite_aof(&primary);
     check(&mut replica.client(), &format!("REPLICAOF 127.0.0.1 {}", primary.port));
     wait_until("the replica is online", || call(&mut client, "WAIT 1 100") == ":1");
-    check(&mut client, "TS.MADD src 2 0.7 src 2 5 none 1 1 src 30 1 src 3 1\nTS.DEL src 1 1");
+    check(
+        &mut client,
+        "TS.MADD src 13 NaN src 2 0.7 src 2 5 none 1 1 src 30 1 src 3 1\nTS.DEL src 1 1",
+    );
     for add in ["TS.INCRBY n 1", "TS.DECRBY n 3 TIMESTAMP *", "TS.ADD m * 1", "TS.MADD src * 1"] {
         check(&mut client, add);
     }

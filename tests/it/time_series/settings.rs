@@ -58,7 +58,9 @@ fn a_log_replays_identically_with_other_settings() {
 
 #[test]
 fn settings_that_cannot_be_honored_are_refused() {
-    let server = Server::start_with_file("ts-compaction-policy \"\"\nts-encoding UNCOMPRESSED\nts-num-threads 8\n");
+    let server = Server::start_with_file(
+        "ts-compaction-policy \"\"\nts-encoding UNCOMPRESSED\nts-num-threads 8\n",
+    );
     for (setting, error) in [
         ("ts-compaction-policy max:1M:1h", "TS.CREATERULE"),
         ("ts-chunk-size-bytes 50", "multiple of 8"),
