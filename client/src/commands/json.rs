@@ -205,4 +205,6 @@ options! {
     nx() => "NX";
     /// XX: Sets the value only if the path selects something.
     xx() => "XX";
+    /// FPHA: Rounds arrays of numbers to `FP16`, `BF16`, `FP32` or `FP64` (Redis 8.8).
+    fpha(float_type) => "FPHA";
 }
