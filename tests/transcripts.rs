@@ -22,8 +22,10 @@ use support::{Server, TEST_TIMEOUT};
 use tsubame::commands::value_types;
 
 fn start() -> Server {
-    let options = ["--notify-keyspace-events", "KEA", "--threads", "2"];
-    // Other servers do not have the `--threads` option.
+    // A connection that moves to another worker gets other variables of a function library.
+    let options =
+        ["--notify-keyspace-events", "KEA", "--threads", "2", "--connection-migration", "no"];
+    // Other servers have only the first option.
     let is_ours = std::env::var_os("TSUBAME_TEST_SERVER").is_none();
     Server::start(if is_ours { &options } else { &options[..2] })
 }
