@@ -417,7 +417,7 @@ fn failover_with_two_writes_is_safe() {
 #[test]
 fn failover_and_restart_are_safe() {
     check(3, 1, 1, 1);
-    check(2, 2, 0, 1);
+    check(2, 2, 1, 1);
 }
 
 #[test]
