@@ -55,8 +55,8 @@ fn use_series(series: &mut Series) {
     for aggregator in [Aggregator::Sum, Aggregator::Twa] {
         let buckets = Buckets { duration: last / 7 + 1, alignment: last };
         let timestamp = BucketTimestamp::End;
-        let aggregation =
-            Some(Aggregation { aggregators: aggregator.into(), buckets, timestamp, reports_empty: true });
+        let aggregators = aggregator.into();
+        let aggregation = Some(Aggregation { aggregators, buckets, timestamp, reports_empty: true });
         let (range, is_reverse) = (last / 3..=last, aggregator == Aggregator::Twa);
         let query =
             Query { range, timestamps: None, values: None, aggregation, count: 5, is_reverse };

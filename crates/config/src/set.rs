@@ -394,7 +394,7 @@ mod tests {
         const VALUES: &str = "yes,no,7,70000,70000000,1 2,1 2 3,h 1,127.0.0.1,::1,C,x,normal 1 1 1,\
                               debug,json,iso8601,local1,systemd,now,hostname,allchannels,\
                               allkeys-lru,always,best-effort,panic,relaxed,swapdb,URI,1024,skip,\
-                              0.5";
+                              0.5,last,uncompressed";
         VALUES.split(',').any(|value| {
             let set = config.set_one(directive, value.as_bytes()).is_ok();
             set && directive.show(config) != directive.show(&Config::default())
@@ -422,7 +422,10 @@ mod tests {
             let expected = if is_marked { &[directive.name()][..] } else { &[] };
             assert_eq!(ineffective(&config), expected, "{}", directive.name());
         }
-        assert_eq!(unchangeable, ["backup-url", "rdb-format", "redis-version", "ts-archive-url"]);
+        assert_eq!(
+            unchangeable,
+            ["backup-url", "rdb-format", "redis-version", "ts-archive-url", "ts-compaction-policy"]
+        );
     }
 
     #[test]
@@ -458,8 +461,8 @@ mod tests {
         for dir in ["src", "crates"] {
             sources(&workspace.join(dir), &mut text);
         }
-        // These two take effect when they are set.
-        const APPLIED_ON_SET: [&str; 2] = ["dir", "locale-collate"];
+        // These take effect, or are refused, when they are set.
+        const APPLIED_ON_SET: [&str; 3] = ["dir", "locale-collate", "ts-compaction-policy"];
         for directive in DIRECTIVES.iter().filter(|d| !APPLIED_ON_SET.contains(&d.name())) {
             let is_read = text.contains(&format!(".{}.", directive.name().replace('-', "_")));
             let is_marked = directive.properties().without_effect;

@@ -764,14 +764,16 @@ directives! {
     ts_chunk_size_bytes: Int = int("ts-chunk-size-bytes", 4096, 48, MB).multiple_of(8).hidden(),
     // From Redis 8.
     /// Default compaction rules of a new time series. Only the empty value is supported.
-    ts_compaction_policy: Text = text_or("ts-compaction-policy", "").check(check::no_compaction_policy).hidden(),
+    ts_compaction_policy: Text =
+        text_or("ts-compaction-policy", "").check(check::no_compaction_policy).hidden(),
     // From Redis 8.
     /// Default `DUPLICATE_POLICY` of a new time series.
     ts_duplicate_policy: Enum<TsDuplicatePolicy> =
         choice("ts-duplicate-policy", TsDuplicatePolicy::Block).hidden(),
     // From Redis 8.
     /// Encoding of the time series that `ts-compaction-policy` creates.
-    ts_encoding: Enum<TsEncoding> = choice("ts-encoding", TsEncoding::Compressed).hidden().without_effect(),
+    ts_encoding: Enum<TsEncoding> =
+        choice("ts-encoding", TsEncoding::Compressed).hidden().without_effect(),
     // From Redis 8.
     /// Default time in milliseconds for the `IGNORE` option of a new time series.
     ts_ignore_max_time_diff: Int = int("ts-ignore-max-time-diff", 0, 0, i64::MAX).hidden(),
