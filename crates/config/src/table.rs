@@ -162,13 +162,13 @@ directives! {
     backup_url: Text = text("backup-url").protected().check(check::backup_url),
     // From Redis 8.
     /// Error rate of a Bloom filter that is created implicitly.
-    bf_error_rate: ErrorRate = special("bf-error-rate").hidden(),
+    bf_error_rate: ErrorRate = special("bf-error-rate"),
     // From Redis 8.
     /// Default growth factor of a Bloom filter. 0 creates filters that do not grow.
-    bf_expansion_factor: Int = int("bf-expansion-factor", 2, 0, 32768).hidden(),
+    bf_expansion_factor: Int = int("bf-expansion-factor", 2, 0, 32768),
     // From Redis 8.
     /// Capacity of a Bloom filter that is created implicitly.
-    bf_initial_size: Int = int("bf-initial-size", 100, 1, 1 << 30).hidden(),
+    bf_initial_size: Int = int("bf-initial-size", 100, 1, 1 << 30),
     /// CPU affinity for background saves.
     bgsave_cpulist: Text = text("bgsave-cpulist").alias("bgsave_cpulist").immutable().without_effect(),
     /// Addresses to listen on. An address prefixed with `-` is skipped if it is unavailable.
@@ -182,19 +182,19 @@ directives! {
         int("busy-reply-threshold", 5000, 0, i64::MAX).alias("lua-time-limit"),
     // From Redis 8.
     /// Default number of items per bucket of a cuckoo filter.
-    cf_bucket_size: Int = int("cf-bucket-size", 2, 1, 255).hidden(),
+    cf_bucket_size: Int = int("cf-bucket-size", 2, 1, 255),
     // From Redis 8.
     /// Default growth factor of a cuckoo filter. 0 creates filters that do not grow.
-    cf_expansion_factor: Int = int("cf-expansion-factor", 1, 0, 32768).hidden(),
+    cf_expansion_factor: Int = int("cf-expansion-factor", 1, 0, 32768),
     // From Redis 8.
     /// Capacity of a cuckoo filter that is created implicitly.
-    cf_initial_size: Int = int("cf-initial-size", 1024, 2, 1 << 30).hidden(),
+    cf_initial_size: Int = int("cf-initial-size", 1024, 2, 1 << 30),
     // From Redis 8.
     /// Number of sub-filters at which a cuckoo filter refuses new items.
-    cf_max_expansions: Int = int("cf-max-expansions", 32, 1, 65536).hidden(),
+    cf_max_expansions: Int = int("cf-max-expansions", 32, 1, 65536),
     // From Redis 8.
     /// Default number of evictions after which an insertion grows a cuckoo filter.
-    cf_max_iterations: Int = int("cf-max-iterations", 20, 1, 65535).hidden(),
+    cf_max_iterations: Int = int("cf-max-iterations", 20, 1, 65535),
     /// Output buffer limits per client class. A client is disconnected when it exceeds the first
     /// size, or stays above the second size for the given number of seconds.
     client_output_buffer_limit: OutputBufferLimits = special("client-output-buffer-limit").multi(),
@@ -761,7 +761,7 @@ directives! {
     ts_archive_url: Text = text("ts-archive-url").immutable().check(check::backup_url),
     // From Redis 8.
     /// Default `CHUNK_SIZE` of a new time series.
-    ts_chunk_size_bytes: Int = int("ts-chunk-size-bytes", 4096, 48, MB).multiple_of(8).hidden(),
+    ts_chunk_size_bytes: Int = int("ts-chunk-size-bytes", 4096, 48, MB).multiple_of(8),
     // From Redis 8.
     /// Default compaction rules of a new time series. Only the empty value is supported.
     ts_compaction_policy: Text =
@@ -769,23 +769,23 @@ directives! {
     // From Redis 8.
     /// Default `DUPLICATE_POLICY` of a new time series.
     ts_duplicate_policy: Enum<TsDuplicatePolicy> =
-        choice("ts-duplicate-policy", TsDuplicatePolicy::Block).hidden(),
+        choice("ts-duplicate-policy", TsDuplicatePolicy::Block),
     // From Redis 8.
     /// Encoding of the time series that `ts-compaction-policy` creates.
     ts_encoding: Enum<TsEncoding> =
         choice("ts-encoding", TsEncoding::Compressed).hidden().without_effect(),
     // From Redis 8.
     /// Default time in milliseconds for the `IGNORE` option of a new time series.
-    ts_ignore_max_time_diff: Int = int("ts-ignore-max-time-diff", 0, 0, i64::MAX).hidden(),
+    ts_ignore_max_time_diff: Int = int("ts-ignore-max-time-diff", 0, 0, i64::MAX),
     // From Redis 8.
     /// Default difference of values for the `IGNORE` option of a new time series.
-    ts_ignore_max_val_diff: Distance = special("ts-ignore-max-val-diff").hidden(),
+    ts_ignore_max_val_diff: Distance = special("ts-ignore-max-val-diff"),
     // From Redis 8.
     /// Number of threads for label queries in a cluster.
     ts_num_threads: Int = int("ts-num-threads", 3, 1, 16).immutable().hidden().without_effect(),
     // From Redis 8.
     /// Default `RETENTION` of a new time series in milliseconds. 0 keeps all samples.
-    ts_retention_policy: Int = int("ts-retention-policy", 0, 0, i64::MAX).hidden(),
+    ts_retention_policy: Int = int("ts-retention-policy", 0, 0, i64::MAX),
     // Specific to Tsubame.
     /// Age in seconds at which samples of time series move to `tiered-storage-path`. With 0, they
     /// move only when memory is short or when they are due for `ts-archive-url`.
