@@ -9,7 +9,7 @@ use stateright::{Model, Property};
 use crate::{refute, verify};
 
 const WRITES_MAX: u8 = 2;
-const VERSION_MAX: u8 = 3;
+const VERSION_MAX: u8 = 2;
 
 const NO_STALE_OWNER: &str = "a shard that serves the slot has all committed writes";
 
@@ -20,9 +20,11 @@ enum Defect {
     SourceServesReadsAfterProposing,
     SourceResumesAfterATimeout,
     TargetConfirmsBeforeCommit,
-    TargetDeletesAfterATimeout,
+    TargetDeletesWithoutANewVersion,
     MoveIgnoresTheSourceVersion,
     MoveIgnoresTheTargetVersion,
+    SourceUsesTheLatestVersion,
+    TargetUsesTheLatestVersion,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
@@ -54,6 +56,10 @@ struct State {
     /// The versions of the source and the target in a proposed move.
     proposal: Option<(u8, u8)>,
     has_moved: bool,
+    /// The last primary of each shard that was replaced, and may not know it. The source is kept
+    /// only if it was ready to propose.
+    deposed_source: Option<Shard>,
+    deposed_target: Option<Shard>,
     /// The number of writes that clients may have seen.
     acknowledged: u8,
 }
@@ -78,6 +84,8 @@ enum Action {
         keeps_uncommitted: bool,
     },
     TargetWrites,
+    DeposedSourceProposes,
+    DeposedTargetConfirms,
     RaftAccepts,
 }
 
@@ -123,6 +131,7 @@ impl Model for Migration {
             TargetWrites,
             RaftAccepts,
         ]);
+        actions.extend([DeposedSourceProposes, DeposedTargetConfirms]);
         for keeps_uncommitted in [false, true] {
             actions.extend([
                 SourceFailsOver { keeps_uncommitted },
@@ -134,8 +143,17 @@ impl Model for Migration {
     fn next_state(&self, last: &State, action: Action) -> Option<State> {
         use SourceState::*;
         let mut state = *last;
-        let State { source, target, source_state, confirmation, proposal, has_moved, acknowledged } =
-            &mut state;
+        let State {
+            source,
+            target,
+            source_state,
+            confirmation,
+            proposal,
+            has_moved,
+            deposed_source,
+            deposed_target,
+            acknowledged,
+        } = &mut state;
         let outcome = if *has_moved { Moved } else { Serving };
         match action {
             Action::SourceWrites if *source_state == Serving => source.applied += 1,
@@ -155,8 +173,10 @@ impl Model for Migration {
                 *source_state = outcome;
             }
             Action::SourceFailsOver { keeps_uncommitted } => {
+                let is_ready = *source_state == Paused && source.committed == source.applied;
+                *deposed_source = is_ready.then_some(*source);
                 source.fail_over(keeps_uncommitted);
-                (*source_state, *confirmation) = (outcome, None);
+                *source_state = outcome;
             }
             Action::TargetImports if !*has_moved => {
                 target.applied = target.applied.max(source.committed)
@@ -174,10 +194,24 @@ impl Model for Migration {
             }
             Action::TargetAborts if !*has_moved => {
                 let version =
-                    target.version + u8::from(!self.has(Defect::TargetDeletesAfterATimeout));
+                    target.version + u8::from(!self.has(Defect::TargetDeletesWithoutANewVersion));
                 *target = Shard { version, ..Shard::default() };
             }
-            Action::TargetFailsOver { keeps_uncommitted } => target.fail_over(keeps_uncommitted),
+            Action::TargetFailsOver { keeps_uncommitted } => {
+                *deposed_target = Some(*target);
+                target.fail_over(keeps_uncommitted);
+            }
+            Action::DeposedSourceProposes => {
+                let old = deposed_source.take()?;
+                let (_, version) = confirmation.filter(|(writes, _)| *writes == old.applied)?;
+                let own = if self.has(Defect::SourceUsesTheLatestVersion) { *source } else { old };
+                *proposal = Some((own.version, version));
+            }
+            Action::DeposedTargetConfirms => {
+                let old = deposed_target.take()?;
+                let own = if self.has(Defect::TargetUsesTheLatestVersion) { *target } else { old };
+                *confirmation = Some((old.committed, own.version));
+            }
             Action::TargetWrites if *has_moved => target.applied += 1,
             Action::RaftAccepts => {
                 let (source_version, target_version) = proposal.take()?;
@@ -223,9 +257,11 @@ fn each_rule_is_needed() {
         SourceServesReadsAfterProposing,
         SourceResumesAfterATimeout,
         TargetConfirmsBeforeCommit,
-        TargetDeletesAfterATimeout,
+        TargetDeletesWithoutANewVersion,
         MoveIgnoresTheSourceVersion,
         MoveIgnoresTheTargetVersion,
+        SourceUsesTheLatestVersion,
+        TargetUsesTheLatestVersion,
     ] {
         print!("{defect:?}: ");
         refute(Migration(Some(defect)), NO_STALE_OWNER);

@@ -15,6 +15,7 @@ const NODES: usize = 3;
 const COPIES_MIN: usize = 2;
 
 const NO_LOSS: &str = "every node that can be elected has all committed writes";
+const SURVIVOR: &str = "one fault leaves a node that can be elected";
 const ONE_HISTORY: &str = "committed writes form one sequence";
 const NO_STALE_READ: &str = "a node that serves reads has all committed writes";
 
@@ -43,6 +44,9 @@ enum Defect {
     PrimaryCommitsBeforeFsync,
     PrimaryResumesItsTerm,
     AnyNodeIsElected,
+    LeaversAreNeverEligible,
+    LeaversStayEligible,
+    EligibleNodeReplacesALiveMember,
     LeaseStartsAtAcknowledgement,
     SuccessorIgnoresItsPromise,
     RestartForgetsThePromise,
@@ -61,9 +65,11 @@ struct Metadata {
     version: u8,
     term: u8,
     primary: u8,
-    /// Identifies the process of the primary, like `run_id`.
+    /// Identifies the process and the incarnation that won the election.
     primary_run: u8,
     members: Members,
+    /// The nodes that have left since the set last had [`COPIES_MIN`] members.
+    eligible: Members,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -121,16 +127,16 @@ enum Action {
     EndPromise,
     /// The primary proposes to add a node to the in-sync set, or to remove it.
     ProposeChange(usize),
-    ProposeElection {
-        keeps_old_primary: bool,
-    },
+    /// The argument has a bit for each member that did not answer.
+    ProposeElection(u8),
     AcceptProposal,
     Learn,
     BecomePrimary,
     /// Restarts with everything that was synced.
     Restart,
-    /// Restarts without all acknowledged data, or begins a full synchronization.
+    /// Restarts without all acknowledged data.
     LoseData,
+    BeginFullSync,
 }
 
 impl Log {
@@ -236,19 +242,16 @@ impl Shard {
         self.propose(state, id, Metadata { members, ..state.nodes[id].view })
     }
 
-    fn propose_election(
-        &self,
-        state: &mut State,
-        id: usize,
-        keeps_old_primary: bool,
-    ) -> Option<()> {
+    fn propose_election(&self, state: &mut State, id: usize, silent: u8) -> Option<()> {
         let Node { incarnation, run, view, primary, .. } = state.nodes[id];
-        let is_eligible = self.is_member(&view.members, id, incarnation);
-        require(primary.is_none() && (is_eligible || self.has(Defect::AnyNodeIsElected)))?;
-        let mut members = view.members;
-        if !keeps_old_primary {
-            members[usize::from(view.primary)] = None;
-        }
+        // A node reports a new incarnation only after the old one has ended.
+        let is_lost = |other: usize| view.members[other] != Some(state.nodes[other].incarnation);
+        let is_candidate = self.is_member(&view.members, id, incarnation)
+            || self.is_member(&view.eligible, id, incarnation)
+                && ((0..NODES).all(is_lost) || self.has(Defect::EligibleNodeReplacesALiveMember));
+        require(primary.is_none() && (is_candidate || self.has(Defect::AnyNodeIsElected)))?;
+        let mut members: Members =
+            std::array::from_fn(|other| view.members[other].filter(|_| silent >> other & 1 == 0));
         members[id] = Some(incarnation);
         let (term, primary) = (view.term + 1, id as u8);
         self.propose(state, id, Metadata { term, primary, primary_run: run, members, ..view })
@@ -257,10 +260,24 @@ impl Shard {
     /// `record` has the version that it replaces. A proposal that Raft will reject is not kept.
     fn propose(&self, state: &mut State, id: usize, record: Metadata) -> Option<()> {
         require(record.version < self.bounds.versions)?;
-        if record.version == state.metadata.version {
-            state.proposals[id] = Some(Metadata { version: record.version + 1, ..record });
+        let old = state.metadata;
+        let keeps_leavers = match record.members.iter().flatten().count() < COPIES_MIN {
+            true => !self.has(Defect::LeaversAreNeverEligible),
+            false => self.has(Defect::LeaversStayEligible),
+        };
+        let eligible = std::array::from_fn(|node| {
+            let incarnation = old.members[node].or(old.eligible[node]);
+            incarnation.filter(|_| keeps_leavers && record.members[node].is_none())
+        });
+        if record.version == old.version {
+            state.proposals[id] = Some(Metadata { version: old.version + 1, eligible, ..record });
         }
         Some(())
+    }
+
+    fn is_electable(&self, state: &State, id: usize) -> bool {
+        let sets = [state.metadata.members, state.metadata.eligible];
+        sets.iter().any(|set| self.is_member(set, id, state.nodes[id].incarnation))
     }
 
     fn become_primary(&self, node: &mut Node, id: usize) -> Option<()> {
@@ -295,7 +312,10 @@ impl Model for Shard {
 
     fn init_states(&self) -> Vec<State> {
         let members = std::array::from_fn(|id| (id < self.bounds.members).then_some(0));
-        let metadata = Metadata { version: 0, term: 0, primary: 0, primary_run: 0, members };
+        let eligible =
+            std::array::from_fn(|id| (self.bounds.members..COPIES_MIN).contains(&id).then_some(0));
+        let metadata =
+            Metadata { version: 0, term: 0, primary: 0, primary_run: 0, members, eligible };
         let node = |id| Node {
             incarnation: 0,
             run: 0,
@@ -323,7 +343,7 @@ impl Model for Shard {
             let others = (0..NODES).filter(|other| *other != id);
             let with_others = others.flat_map(|other| [ReceiveFrom(other), ProposeChange(other)]);
             let elections =
-                [false, true].map(|keeps_old_primary| ProposeElection { keeps_old_primary });
+                (0..1 << NODES).filter(|silent| silent >> id & 1 == 0).map(ProposeElection);
             let own = [
                 Write,
                 Commit,
@@ -334,6 +354,7 @@ impl Model for Shard {
                 BecomePrimary,
                 Restart,
                 LoseData,
+                BeginFullSync,
             ];
             actions.extend(with_others.chain(elections).chain(own).map(|action| (id, action)));
         }
@@ -360,9 +381,7 @@ impl Model for Shard {
             }
             Action::EndPromise => self.end_promise(&mut state, id),
             Action::ProposeChange(other) => self.propose_change(&mut state, id, other)?,
-            Action::ProposeElection { keeps_old_primary } => {
-                self.propose_election(&mut state, id, keeps_old_primary)?;
-            }
+            Action::ProposeElection(silent) => self.propose_election(&mut state, id, silent)?,
             Action::AcceptProposal => {
                 (state.metadata, state.proposals) = (state.proposals[id]?, [None; NODES]);
             }
@@ -375,6 +394,13 @@ impl Model for Shard {
             Action::BecomePrimary => self.become_primary(node, id)?,
             Action::Restart => self.restart(&mut state, id, true)?,
             Action::LoseData => self.restart(&mut state, id, false)?,
+            Action::BeginFullSync => {
+                require(node.primary.is_none() && state.faults < self.bounds.faults)?;
+                state.faults += 1;
+                // A pending election of this node must not make the new incarnation a primary.
+                (node.incarnation, node.run) = (node.incarnation + 1, node.run + 1);
+                (node.log, node.synced) = (Log::default(), 0);
+            }
         }
         (state != *last).then_some(state)
     }
@@ -383,9 +409,11 @@ impl Model for Shard {
         vec![
             Property::<Self>::always(NO_LOSS, |model, state| {
                 state.nodes.iter().enumerate().all(|(id, node)| {
-                    !model.is_member(&state.metadata.members, id, node.incarnation)
-                        || node.log.starts_with(state.committed)
+                    !model.is_electable(state, id) || node.log.starts_with(state.committed)
                 })
+            }),
+            Property::<Self>::always(SURVIVOR, |model, state| {
+                state.faults > 1 || (0..NODES).any(|id| model.is_electable(state, id))
             }),
             Property::<Self>::always(ONE_HISTORY, |_, state| !state.has_forked),
             Property::<Self>::always(NO_STALE_READ, |model, state| {
@@ -410,28 +438,23 @@ fn check(members: usize, writes: u8, versions: u8, faults: u8) {
 }
 
 #[test]
-fn failover_with_two_writes_is_safe() {
-    check(3, 2, 1, 0);
-}
-
-#[test]
-fn failover_and_restart_are_safe() {
-    check(3, 1, 1, 1);
+fn failover_and_one_fault_are_safe() {
     check(2, 2, 1, 1);
+    check(3, 1, 1, 1);
 }
 
 #[test]
-fn joining_and_failover_are_safe() {
-    check(2, 1, 2, 0);
+fn two_changes_of_the_metadata_are_safe() {
+    check(1, 1, 2, 0);
+    check(2, 2, 2, 0);
 }
 
 #[test]
 #[ignore = "takes minutes and several gigabytes"]
 fn longer_histories_are_safe() {
-    check(2, 2, 2, 0);
     check(3, 2, 1, 1);
+    check(1, 1, 2, 1);
     check(2, 1, 2, 1);
-    check(3, 1, 2, 1);
 }
 
 #[test]
@@ -445,6 +468,10 @@ fn each_rule_is_needed() {
         (PrimaryCommitsBeforeFsync, NO_LOSS, (2, 1, 0, 1)),
         (PrimaryResumesItsTerm, NO_LOSS, (2, 2, 0, 1)),
         (AnyNodeIsElected, NO_LOSS, (2, 1, 1, 0)),
+        (PrimaryResumesItsTerm, ONE_HISTORY, (2, 2, 1, 1)),
+        (LeaversAreNeverEligible, SURVIVOR, (2, 1, 1, 1)),
+        (LeaversStayEligible, NO_LOSS, (3, 1, 1, 0)),
+        (EligibleNodeReplacesALiveMember, NO_STALE_READ, (1, 1, 2, 0)),
         (LeaseStartsAtAcknowledgement, NO_STALE_READ, (3, 1, 1, 0)),
         (SuccessorIgnoresItsPromise, NO_STALE_READ, (3, 1, 1, 0)),
         (RestartForgetsThePromise, NO_STALE_READ, (3, 1, 1, 1)),
