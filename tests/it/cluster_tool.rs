@@ -557,6 +557,26 @@ fn import_follows_changes_that_have_no_notification_or_span_slots() {
         assert_equal(terminate(tool));
     }
 
+    // These commands change a key for which they emit no event.
+    write(&[
+        "TS.CREATE {t}sums",
+        "TS.ADD {t}raw 1 1",
+        "TS.CREATERULE {t}raw {t}sums AGGREGATION sum 10",
+    ]);
+    write(&["TS.MADD {t}raw 2 1 {t}raw 15 1 {t}raw 25 1"]);
+    let tool = follow(" --replace --quick-finish");
+    write(&["TS.DEL {t}raw 0 5", "XCFGSET stream IDMP-DURATION 77"]);
+    let report = terminate(tool);
+    assert!(!report.to_string().contains("compaction rule"), "{report:#}");
+    assert_equal(report);
+    assert!(target.iter().any(|node| call_node(node, "XINFO STREAM stream").contains(":77")));
+
+    // A rule between two slots has no effect in a cluster.
+    write(&["TS.CREATE other", "TS.CREATERULE {t}raw other AGGREGATION sum 10"]);
+    let report = finish(spawn(&format!("{line} --replace"))).to_string();
+    assert!(report.contains(r#"\"other\" in database 0 lacks a compaction rule"#), "{report}");
+    write(&["TS.DELETERULE {t}raw other"]);
+
     // Only the second verification finds changes that were made without notifications.
     write(&["HEXPIRE hash 1000 FIELDS 1 a"]);
     let tool = follow(" --replace");

@@ -1,5 +1,6 @@
 //! Copies and compares batches of keys with `DUMP` and `RESTORE`.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
@@ -40,6 +41,19 @@ impl Database {
         self.write(keys, &read(&self.source, keys, "source").await?).await
     }
 
+    /// Like [`Database::copy`], and also copies the other ends of compaction rules. A write to a
+    /// time series can change them without a keyspace event.
+    pub(super) async fn copy_changed(&self, keys: &[Key]) -> Result<()> {
+        let dumps = read(&self.source, keys, "source").await?;
+        self.write(keys, &dumps).await?;
+        let links = read_links(&self.source, &time_series(keys, &dumps)).await?;
+        let linked: BTreeSet<Key> = links.into_iter().flatten().collect();
+        for batch in Vec::from_iter(linked).chunks(BATCH_KEYS) {
+            self.copy(batch).await?;
+        }
+        Ok(())
+    }
+
     /// Deletes those of `keys` from the target that the source does not have.
     pub(super) async fn prune(&self, keys: &[Key]) -> Result<()> {
         let mut batch = self.source.batch();
@@ -52,8 +66,18 @@ impl Database {
 
     /// Compares the keys and copies those that differ, which is normal after a write to the source.
     /// Fails if the target then returns another value than the one that was written.
-    pub(super) async fn verify(&self, keys: &[Key]) -> Result<()> {
-        let (keys, written) = self.differences(keys).await?;
+    ///
+    /// Returns the time series that have compaction rules on the source.
+    pub(super) async fn verify(&self, keys: &[Key]) -> Result<Vec<Key>> {
+        let (source, target) = tokio::try_join!(
+            read(&self.source, keys, "source"),
+            read(&self.target, keys, "target")
+        )?;
+        let series = time_series(keys, &source);
+        let pairs = keys.iter().zip(source).zip(target);
+        let different = pairs.filter(|((_, source), target)| !is_equal(source, target));
+        let (keys, written): (Vec<_>, Vec<_>) =
+            different.map(|((key, source), _)| (key.clone(), source)).unzip();
         self.write(&keys, &written).await?;
         let stored = read(&self.target, &keys, "target").await?;
         for ((key, written), stored) in keys.iter().zip(written).zip(stored) {
@@ -71,7 +95,17 @@ impl Database {
                 return Err(Error::Other(format!("the key \"{key}\" differs after it was copied")));
             }
         }
-        Ok(())
+        let links = read_links(&self.source, &series).await?.into_iter().zip(series);
+        Ok(links.filter_map(|(links, key)| (!links.is_empty()).then_some(key)).collect())
+    }
+
+    /// Returns those of the time series `keys` whose compaction rules differ on the target. The
+    /// `DUMP` of Redis Stack omits rules, and a rule between two slots has no effect in a cluster.
+    pub(super) async fn find_lost_rules(&self, keys: &[Key]) -> Result<Vec<Key>> {
+        let (source, target) =
+            tokio::try_join!(read_links(&self.source, keys), read_links(&self.target, keys))?;
+        let pairs = keys.iter().zip(source.into_iter().zip(target));
+        Ok(pairs.filter(|(_, (source, target))| source != target).map(|it| it.0.clone()).collect())
     }
 
     /// Overwrites or deletes keys of the target. `dumps` is their state on the source.
@@ -107,17 +141,6 @@ impl Database {
         }
         Ok(())
     }
-
-    /// Returns the keys that differ, and their state on the source.
-    async fn differences(&self, keys: &[Key]) -> Result<(Vec<Key>, Vec<Option<Dump>>)> {
-        let (source, target) = tokio::try_join!(
-            read(&self.source, keys, "source"),
-            read(&self.target, keys, "target")
-        )?;
-        let pairs = keys.iter().zip(source).zip(target);
-        let different = pairs.filter(|((_, source), target)| !is_equal(source, target));
-        Ok(different.map(|((key, source), _)| (key.clone(), source)).unzip())
-    }
 }
 
 async fn read(client: &Client, keys: &[Key], side: &str) -> Result<Vec<Option<Dump>>> {
@@ -135,6 +158,60 @@ async fn read(client: &Client, keys: &[Key], side: &str) -> Result<Vec<Option<Du
         (ttl_ms != -2).then_some(Dump { payload, ttl_ms: (ttl_ms >= 0).then_some(ttl_ms) })
     };
     Ok(replies.chunks_exact(2).map(dump).collect())
+}
+
+/// Returns the keys at the other ends of the rules of each time series.
+async fn read_links(client: &Client, keys: &[Key]) -> Result<Vec<BTreeSet<Key>>> {
+    let mut batch = client.batch();
+    keys.iter().for_each(|key| _ = batch.push(client.cmd("TS.INFO").arg(&key[..])));
+    let links = batch.run().await.into_results().into_iter().map(|result| match result {
+        Ok(info) => Ok(linked_keys(&info)),
+        // The key has been deleted or replaced meanwhile.
+        Err(error) if ["TSDB", "WRONGTYPE"].iter().any(|it| error.to_string().contains(it)) => {
+            Ok(BTreeSet::new())
+        }
+        Err(error) => Err(Error::Other(format!("TS.INFO failed: {error}"))),
+    });
+    links.collect()
+}
+
+fn time_series(keys: &[Key], dumps: &[Option<Dump>]) -> Vec<Key> {
+    let is_series =
+        |dump: &Option<Dump>| dump.as_ref().is_some_and(|it| is_time_series(&it.payload));
+    keys.iter().zip(dumps).filter(|(_, dump)| is_series(dump)).map(|it| it.0.clone()).collect()
+}
+
+/// A module value starts with its RDB type, the marker of a 64-bit length, and the ID of its type.
+fn is_time_series(payload: &[u8]) -> bool {
+    /// The low bits of an ID are the version of the encoding.
+    const VERSION_BITS: u32 = 10;
+    let id = payload.strip_prefix(&[7, 0x81]).and_then(<[u8]>::first_chunk);
+    id.map(|id| u64::from_be_bytes(*id) >> VERSION_BITS)
+        == tsubame_timeseries::TYPE.module_id().map(|id| id >> VERSION_BITS)
+}
+
+/// Returns the source and the destinations in a reply to `TS.INFO`.
+fn linked_keys(info: &Value) -> BTreeSet<Key> {
+    let fields: Vec<(&Value, &Value)> = match info {
+        Value::Map(fields) => fields.iter().map(|(name, value)| (name, value)).collect(),
+        Value::Array(items) => items.chunks_exact(2).map(|pair| (&pair[0], &pair[1])).collect(),
+        _ => Vec::new(),
+    };
+    let mut names = Vec::new();
+    for (name, value) in fields {
+        match (name.as_bytes().map(|name| &name[..]), value) {
+            (Some(b"sourceKey"), source) => names.push(source),
+            (Some(b"rules"), Value::Map(rules)) => names.extend(rules.iter().map(|rule| &rule.0)),
+            (Some(b"rules"), Value::Array(rules)) => {
+                names.extend(rules.iter().filter_map(|rule| match rule {
+                    Value::Array(parts) => parts.first(),
+                    _ => None,
+                }));
+            }
+            _ => {}
+        }
+    }
+    names.into_iter().filter_map(Value::as_bytes).cloned().collect()
 }
 
 fn is_equal(a: &Option<Dump>, b: &Option<Dump>) -> bool {

@@ -30,17 +30,27 @@ Redis 6 or later, Valkey or Tsubame. The tool enables keyspace notifications on 
 
 /// The source must receive no write for this long before the import is complete.
 const QUIET_TIME: Duration = Duration::from_secs(1);
-/// Commands that change keys without a keyspace notification: those on whole databases, and the
-/// writes of the types that have no events, such as Bloom filters and vector sets.
+/// Commands that change keys without a keyspace notification: those on whole databases, the
+/// writes of the types that have no events, such as Bloom filters and vector sets, and `BITFIELD`,
+/// which pads a string even if it then writes nothing.
 static SILENT_COMMANDS: LazyLock<Vec<&str>> = LazyLock::new(|| {
     let types = value_types::all().filter(|kind| kind.descriptor.event_class == NotifyClass::NONE);
     let commands = types.flat_map(|kind| kind.commands.iter().copied().flatten());
     let writes = commands.filter(|spec| spec.flags.contains(Flags::WRITE)).map(|spec| spec.name);
-    writes.chain(["flushall", "flushdb", "swapdb"]).collect()
+    writes.chain(["flushall", "flushdb", "swapdb", "bitfield"]).collect()
 });
-/// Commands that change consumer groups without a keyspace notification.
-const GROUP_COMMANDS: &[&str] =
-    &["xreadgroup", "xack", "xackdel", "xnack", "xclaim", "xautoclaim", "xdelex"];
+/// Commands that change consumer groups or producers without a keyspace notification.
+const STREAM_COMMANDS: &[&str] = &[
+    "xreadgroup",
+    "xack",
+    "xackdel",
+    "xnack",
+    "xclaim",
+    "xautoclaim",
+    "xdelex",
+    "xcfgset",
+    "xidmprecord",
+];
 
 #[derive(clap::Args)]
 #[command(after_help = DETAILS)]
@@ -102,12 +112,14 @@ pub(super) async fn run(session: &Session, args: &Args, interrupt: &Interrupt) -
         databases: BTreeMap::new(),
         baseline: Activity::default(),
         verified: 0,
+        linked_series: BTreeMap::new(),
     };
     let result = import.run(args, interrupt).await;
     if let Err(error) = import.feed.restore_settings().await {
         session.report.warn(format!("could not restore notify-keyspace-events: {error}"));
     }
     result?;
+    import.report_lost_rules().await?;
     let (keys, verified) = (import.target.key_count().await?, import.verified);
     session.report.set("import", json!({ "keys": keys, "verified_keys": verified }));
     session.report.say(&format!("The import is complete. The target has {keys} key(s)."));
@@ -174,9 +186,9 @@ enum Pass {
 #[derive(Default, PartialEq, Eq)]
 struct Activity {
     events: u64,
-    /// The calls of [`SILENT_COMMANDS`] and [`GROUP_COMMANDS`].
+    /// The calls of [`SILENT_COMMANDS`] and [`STREAM_COMMANDS`].
     silent_calls: u64,
-    group_calls: u64,
+    stream_calls: u64,
     /// These change if a primary has been a replica meanwhile.
     replication_ids: BTreeSet<String>,
 }
@@ -193,6 +205,8 @@ struct Import<'a> {
     baseline: Activity,
     /// The number of keys that the last verification compared.
     verified: u64,
+    /// The time series with compaction rules that the last verification found, by database.
+    linked_series: BTreeMap<u32, Vec<Key>>,
 }
 
 impl Import<'_> {
@@ -237,7 +251,7 @@ impl Import<'_> {
         for (number, keys) in &changes {
             let (database, keys) = (self.database(*number).await?, Vec::from_iter(keys.clone()));
             for batch in keys.chunks(BATCH_KEYS) {
-                database.copy(batch).await?;
+                database.copy_changed(batch).await?;
             }
         }
         Ok(!changes.is_empty())
@@ -270,19 +284,23 @@ impl Import<'_> {
         while let Some(key) = scan.next().await {
             batch.push(key.map_err(|error| Error::Other(format!("SCAN failed: {error}")))?);
             if batch.len() == BATCH_KEYS {
-                self.process_batch(&database, pass, &batch).await?;
+                self.process_batch(number, pass, &batch).await?;
                 bar.inc(std::mem::take(&mut batch).len() as u64);
             }
         }
-        self.process_batch(&database, pass, &batch).await?;
+        self.process_batch(number, pass, &batch).await?;
         bar.inc(batch.len() as u64);
         Ok(())
     }
 
-    async fn process_batch(&mut self, database: &Database, pass: Pass, keys: &[Key]) -> Result<()> {
+    async fn process_batch(&mut self, number: u32, pass: Pass, keys: &[Key]) -> Result<()> {
+        let database = self.database(number).await?;
         match pass {
             Pass::Copy | Pass::CopyStreams => database.copy(keys).await?,
-            Pass::Verify => database.verify(keys).await?,
+            Pass::Verify => {
+                let linked = database.verify(keys).await?;
+                self.linked_series.entry(number).or_default().extend(linked);
+            }
             Pass::Prune => database.prune(keys).await?,
         }
         // Changes wait until many have accumulated, so that the scan keeps its pace.
@@ -299,10 +317,28 @@ impl Import<'_> {
             self.feed.start().await?;
         }
         self.baseline = self.activity().await?;
+        self.linked_series.clear();
         self.verified = self.scan(Pass::Verify).await?;
         self.scan(Pass::Prune).await?;
         self.copy_changes().await?;
         self.session.report.say(&format!("Verified {} key(s).", self.verified));
+        Ok(())
+    }
+
+    /// Warns about each time series whose compaction rules have not reached the target.
+    async fn report_lost_rules(&mut self) -> Result<()> {
+        for (number, keys) in std::mem::take(&mut self.linked_series) {
+            let database = self.database(number).await?;
+            for batch in keys.chunks(BATCH_KEYS) {
+                for key in database.find_lost_rules(batch).await? {
+                    self.session.report.warn(format!(
+                        "the time series \"{}\" in database {number} lacks a compaction rule on the \
+                         target. Create it with TS.CREATERULE; both keys must be in one slot",
+                        key.escape_ascii()
+                    ));
+                }
+            }
+        }
         Ok(())
     }
 
@@ -328,7 +364,7 @@ impl Import<'_> {
         Ok(Activity {
             events: self.feed.event_count(),
             silent_calls: self.source.calls(&SILENT_COMMANDS).await?,
-            group_calls: self.source.calls(GROUP_COMMANDS).await?,
+            stream_calls: self.source.calls(STREAM_COMMANDS).await?,
             replication_ids: self.source.replication_ids().await?,
         })
     }
@@ -343,7 +379,7 @@ impl Import<'_> {
             && before.replication_ids == self.baseline.replication_ids;
         if !args.quick_finish || !is_feed_complete {
             self.verify().await?;
-        } else if before.group_calls != self.baseline.group_calls {
+        } else if before.stream_calls != self.baseline.stream_calls {
             self.scan(Pass::CopyStreams).await?;
         }
         self.copy_changes().await?;
