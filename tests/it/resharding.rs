@@ -317,15 +317,35 @@ fn target_can_start_and_cancel_a_migration() {
     assert!(second.contains("overlapping import"), "{second}");
     wait_for_task(source, &id, "waiting-to-pause");
     assert_eq!(call_node(target, &format!("CLUSTER MIGRATION CANCEL ID {id}")), ":1");
-    nodes.iter().for_each(|node| _ = wait_for_task(node, &id, "canceled"));
+    wait_for_task(target, &id, "canceled");
+    wait_for_task(source, &id, "failed");
     wait_for_cluster("the target deletes the key", &[target], || keys_in_slot(target) == ":0");
     assert_eq!(call_node(source, "GET {b}1"), "\"1\"");
+
+    // The target can also cancel a migration that the source has started.
+    start_paused_migration(source, target);
+    assert_eq!(call_node(target, "CLUSTER MIGRATION CANCEL ALL"), ":1");
+    wait_for_cluster("the migration ends", &nodes.each_ref(), || {
+        !has_migration_state(source, "waiting-to-pause")
+            && keys_in_slot(target) == ":0"
+            && call_node(target, "CLUSTER MIGRATION CANCEL ALL") == ":0"
+    });
 
     // The permission to receive slots does not include that to send them.
     assert_eq!(call_node(source, "DEBUG SLOTMIGRATION PREVENT-PAUSE 0"), "+OK");
     assert_eq!(call_node(source, "ACL SETUSER default -cluster|migrateslots"), "+OK");
-    assert!(wait_for_task(target, &import_slot(target), "failed").contains("no permissions"));
+    let id = import_slot(target);
+    assert!(wait_for_task(target, &id, "failed").contains("no permissions"));
     assert_eq!(call_node(source, "ACL SETUSER default +cluster|migrateslots"), "+OK");
+
+    // A request that reaches the source after the target has reported its failure moves nothing.
+    let node = node_text(target, "CLUSTER MYID");
+    call_node(
+        source,
+        &format!("CLUSTER SYNCSLOTS EXPORT {id} SLOTSRANGE {SLOT} {SLOT} NODE {node}"),
+    );
+    wait_for_task(source, &id, "failed");
+    assert!(wait_for_task(target, &id, "failed").contains("no longer expects"));
 
     let id = import_slot(target);
     assert!(wait_for_task(target, &id, "completed").contains("\"operation\", \"import\""));

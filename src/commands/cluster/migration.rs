@@ -262,16 +262,14 @@ fn check_may_export(cx: &Cx<'_>) -> CommandResult {
     if is_allowed { Ok(()) } else { Err(CommandError::NoPerm(message.into())) }
 }
 
-/// Handles `EXPORT name group` and `CANCEL name`, which a target sends for `CLUSTER MIGRATION`.
-fn serve_target(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+/// Handles `EXPORT name SLOTSRANGE ... NODE id`, which a target sends for `CLUSTER MIGRATION`.
+fn export_on_request(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     check_may_export(cx)?;
     let name = args.get(3).and_then(NodeId::parse).ok_or(CommandError::Syntax)?;
     let migrations = cx.server.slot_migrations.list(cx.server.slot_migration_log_len_max());
-    match (args.is(2, "export"), migrations.iter().find(|migration| migration.name == name)) {
-        (true, None) => start_exports(cx, &args.from(4), Some(name))?,
-        (false, Some(migration)) => _ = migration.cancel_export(),
-        // The target repeats a request after a connection error.
-        (true, Some(_)) | (false, None) => {}
+    // The target repeats a request after a connection error.
+    if migrations.iter().all(|migration| migration.name != name) {
+        start_exports(cx, &args.from(4), Some(name))?;
     }
     cx.reply.bulk_str(name.as_str());
     Ok(())
@@ -382,8 +380,8 @@ fn sync_slots(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Ok(());
     }
     let cluster = cluster(cx.server)?;
-    if args.is(2, "export") || args.is(2, "cancel") {
-        return serve_target(cx, args);
+    if args.is(2, "export") {
+        return export_on_request(cx, args);
     }
     if !args.is(2, "establish") {
         let token = String::from_utf8_lossy(args.at(2)).to_uppercase();

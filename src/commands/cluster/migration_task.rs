@@ -1,7 +1,9 @@
 //! CLUSTER MIGRATION of Redis 8.4, another interface to the migrations of `CLUSTER MIGRATESLOTS`.
 //! The target receives the command, and a migration is called a *task*.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use tsubame_base::protocol::{Args, Reply};
 use tsubame_cluster::{NodeId, SlotSet};
@@ -11,7 +13,7 @@ use super::{cluster, slot_arg};
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Flags, Group, ManualCx, Run,
 };
-use crate::migration::slots::{cancel_export, request_export};
+use crate::migration::slots::request_export;
 use crate::server::Server;
 use crate::server::slot_migrations::{MigrationState, SlotMigration, SlotRanges};
 
@@ -122,7 +124,7 @@ fn register_request(
     })
 }
 
-/// Returns the requests that have not become imports, and then the migrations, newest first.
+/// Returns the requests that have not become imports and the migrations, newest first.
 fn all_tasks(server: &Server) -> Vec<Arc<SlotMigration>> {
     let mut requests = server.slot_migrations.requests();
     let migrations = server.slot_migrations.list(server.slot_migration_log_len_max());
@@ -130,7 +132,9 @@ fn all_tasks(server: &Server) -> Vec<Arc<SlotMigration>> {
         request.progress().state != MigrationState::Success
             && migrations.iter().all(|migration| migration.name != request.name)
     });
-    [requests, migrations].concat()
+    let mut tasks = [migrations, requests].concat();
+    tasks.sort_by_key(|task| Reverse(task.started_s));
+    tasks
 }
 
 /// Applies the arguments `ALL` or `ID task-id`.
@@ -145,31 +149,30 @@ fn select_tasks(server: &Server, args: &Args<'_>) -> Result<Vec<Arc<SlotMigratio
     Ok(tasks)
 }
 
-/// Returns `true` if the task was running. Only the source can stop an import, so that takes effect
-/// later, and not at all if the source has granted the slots by then.
-fn cancel(server: &Arc<Server>, task: &Arc<SlotMigration>) -> bool {
+/// Returns `true` if the task was running. An import that is already claiming its slots completes.
+fn cancel(server: &Server, task: &SlotMigration) -> bool {
     if !task.is_import {
         return task.cancel_export();
     }
     if task.is_on_primary || task.progress().state.is_finished() {
         return false;
     }
-    if let Some(request) = find_request(server, task) {
+    // In this order, an import that begins meanwhile either sees the request or is found.
+    if let Some(request) = server.slot_migrations.find_request(&task.name) {
         request.set_state(MigrationState::Cancelled);
     }
-    cancel_export(server, task.clone());
+    if let Some(import) = server.slot_migrations.find_import(&task.name) {
+        import.is_cancelled.store(true, Relaxed);
+    }
     true
-}
-
-fn find_request(server: &Server, task: &SlotMigration) -> Option<Arc<SlotMigration>> {
-    server.slot_migrations.requests().into_iter().find(|request| request.name == task.name)
 }
 
 fn write_task(reply: &mut Reply<'_>, server: &Server, task: &SlotMigration) {
     let progress = task.progress();
     let was_cancelled = || {
-        find_request(server, task)
-            .is_some_and(|it| it.progress().state == MigrationState::Cancelled)
+        let request = server.slot_migrations.find_request(&task.name);
+        task.is_cancelled.load(Relaxed)
+            || request.is_some_and(|it| it.progress().state == MigrationState::Cancelled)
     };
     let state = match progress.state {
         MigrationState::Success => "completed",

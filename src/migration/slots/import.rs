@@ -76,6 +76,10 @@ enum ImportError {
     Demoted,
     #[error("Data was flushed")]
     Flushed,
+    #[error("The import was cancelled on the target")]
+    Cancelled,
+    #[error("The target no longer expects this import")]
+    Unexpected,
     #[error("Ran out of memory (OOM) during slot import")]
     OutOfMemory,
     #[error("{NO_ROOM_FOR_IMPORT}")]
@@ -319,12 +323,7 @@ impl Import {
         if self.info.killed.load(Ordering::Relaxed) || user.is_some_and(|user| user.is_deleted()) {
             return Err(io::Error::from(io::ErrorKind::ConnectionAborted).into());
         }
-        if self.job.is_flushed.load(Ordering::Relaxed) {
-            return Err(ImportError::Flushed);
-        }
-        if self.job.lacks_memory.load(Ordering::Relaxed) {
-            return Err(ImportError::NoRoom);
-        }
+        check_job(&self.job)?;
         if self.server.status.is_rejecting(RejectReason::AofWriteFailed) {
             return Err(ImportError::AofNotWritten);
         }
@@ -360,6 +359,12 @@ impl Import {
     async fn prepare(&mut self) -> Result<(), ImportError> {
         self.check()?;
         let job = self.job.clone();
+        // The operator may have been told that the request for this import has ended.
+        let request = self.server.slot_migrations.find_request(&job.name);
+        let state = request.map(|request| request.progress().state);
+        if matches!(state, Some(MigrationState::Failed | MigrationState::Cancelled)) {
+            return Err(ImportError::Unexpected);
+        }
         mark_for_deletion(&self.server, &job);
         delete_pending_slots(&self.server, &job).await;
         let prepared = run_on_worker(&self.server, 0, move |executor| {
@@ -577,16 +582,21 @@ impl Import {
     }
 }
 
+/// Fails if another thread has ended the import.
+fn check_job(job: &SlotMigration) -> Result<(), ImportError> {
+    match () {
+        () if job.is_flushed.load(Ordering::Relaxed) => Err(ImportError::Flushed),
+        () if job.lacks_memory.load(Ordering::Relaxed) => Err(ImportError::NoRoom),
+        () if job.is_cancelled.load(Ordering::Relaxed) => Err(ImportError::Cancelled),
+        () => Ok(()),
+    }
+}
+
 /// Claims the slots. The caller holds the global barrier, so the end of the import is logged before
 /// any new write to them.
 fn claim_slots(executor: &mut Executor, job: &SlotMigration) -> Result<(), ImportError> {
     let server = executor.server.clone();
-    if job.is_flushed.load(Ordering::Relaxed) {
-        return Err(ImportError::Flushed);
-    }
-    if job.lacks_memory.load(Ordering::Relaxed) {
-        return Err(ImportError::NoRoom);
-    }
+    check_job(job)?;
     let cluster = server.cluster.as_ref().ok_or(ImportError::SourceNotOwner)?;
     let is_claimed = cluster.with_deferred_save(|cluster, now| {
         let source = cluster.find(&job.source);

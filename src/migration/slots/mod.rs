@@ -19,7 +19,7 @@ use std::sync::Arc;
 use tsubame_acl::Account;
 use tsubame_transport::socket::Socket;
 
-pub use self::request::{cancel_export, request_export};
+pub use self::request::request_export;
 use crate::dispatch::Task;
 use crate::migration::Migration;
 use crate::server::Server;

@@ -16,56 +16,39 @@ use crate::server::slot_migrations::{MigrationState, SlotMigration};
 /// How often the target checks whether the export has connected.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Asks the source to export the slots of `request`. A failure ends the request.
+/// Asks the source to export the slots of `request`. A failure ends the request, and the target
+/// then refuses an export that connects late.
 pub fn request_export(server: &Arc<Server>, request: Arc<SlotMigration>) {
     let server = server.clone();
     Migration::of(&server.clone()).spawn(async move {
-        let slots = request.ranges.iter().flat_map(|(first, last)| [first, last]);
-        let mut words =
-            vec!["EXPORT".to_owned(), request.name.to_string(), "SLOTSRANGE".to_owned()];
-        words.extend(slots.map(u16::to_string).chain(["NODE".into(), request.target.to_string()]));
-        let result = ask_source(&server, &request, &words).await;
+        let result = ask_source(&server, &request).await;
         let time_limit = Duration::from_millis(server.config.cluster_node_timeout.get() as u64);
-        let (started, migrations) = (Instant::now(), &server.slot_migrations);
-        while result.is_ok() && started.elapsed() < time_limit {
-            if request.progress().state == MigrationState::Cancelled {
-                break;
-            }
-            if migrations.has_import(&request.name) {
+        let started = Instant::now();
+        while request.progress().state != MigrationState::Cancelled {
+            if server.slot_migrations.find_import(&request.name).is_some() {
                 return request.set_state(MigrationState::Success);
+            }
+            if result.is_err() || started.elapsed() >= time_limit {
+                let cause = result.err().unwrap_or("The source node has not connected".to_owned());
+                return request.finish(MigrationState::Failed, cause);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        if request.progress().state != MigrationState::Cancelled {
-            let cause = result.err().unwrap_or("The source node has not connected".to_owned());
-            request.finish(MigrationState::Failed, cause);
-        }
-        // The source may have started even if its reply was lost.
-        cancel_export(&server, request);
     });
 }
 
-/// Asks the source to cancel the export that feeds an import. That fails silently if the source is
-/// unreachable or has already granted the slots.
-pub fn cancel_export(server: &Arc<Server>, import: Arc<SlotMigration>) {
-    let server = server.clone();
-    Migration::of(&server.clone()).spawn(async move {
-        _ = ask_source(&server, &import, &["CANCEL".to_owned(), import.name.to_string()]).await;
-    });
-}
-
-/// Sends a subcommand of `CLUSTER SYNCSLOTS`. The error is a description for the operator.
-async fn ask_source(
-    server: &Server,
-    import: &SlotMigration,
-    words: &[String],
-) -> Result<(), String> {
-    let is_tls = server.config.tls_replication.get();
-    let address =
-        server.cluster.as_ref().and_then(|it| it.map().address_of(&import.source, is_tls));
+/// Sends `CLUSTER SYNCSLOTS EXPORT`. The error is a description for the operator.
+async fn ask_source(server: &Server, request: &SlotMigration) -> Result<(), String> {
+    let (map, is_tls) =
+        (server.cluster.as_ref().map(|it| it.map()), server.config.tls_replication.get());
+    let address = map.and_then(|map| map.address_of(&request.source, is_tls));
     let (host, port) = address.ok_or("The source node is unknown")?;
-    let words = ["CLUSTER", "SYNCSLOTS"].into_iter().chain(words.iter().map(String::as_str));
-    let command = OwnedArgs::from_slices(words.map(str::as_bytes));
+    let ends = request.ranges.iter().flat_map(|(first, last)| [first, last]);
+    let ends: Vec<String> = ends.map(u16::to_string).collect();
+    let words = ["CLUSTER", "SYNCSLOTS", "EXPORT", request.name.as_str(), "SLOTSRANGE"];
+    let words = words.into_iter().chain(ends.iter().map(String::as_str));
+    let command =
+        OwnedArgs::from_slices(words.chain(["NODE", request.target.as_str()]).map(str::as_bytes));
     let reply = ask_primary(server, &MigrateTarget { host, port }, &command).await;
     reply.map(drop).map_err(|error| error.to_string())
 }

@@ -152,6 +152,8 @@ pub struct SlotMigration {
     pub(crate) is_flushed: AtomicBool,
     /// The target would have evicted keys if this import had allowed it.
     pub(crate) lacks_memory: AtomicBool,
+    /// An operator has cancelled this import on the target.
+    pub(crate) is_cancelled: AtomicBool,
 }
 
 impl SlotMigration {
@@ -187,6 +189,7 @@ impl SlotMigration {
             cancelled,
             is_flushed: AtomicBool::new(false),
             lacks_memory: AtomicBool::new(false),
+            is_cancelled: AtomicBool::new(false),
         }
     }
 
@@ -223,14 +226,17 @@ impl SlotMigration {
     /// Cancels an export whose slots have not been granted to the target yet. Returns `false` for
     /// any other migration.
     pub fn cancel_export(&self) -> bool {
-        let state = self.progress().state;
-        let is_cancellable =
-            !self.is_import && !state.is_finished() && state != MigrationState::FailoverGranted;
-        if is_cancellable {
-            self.cancelled.notify_one();
-            self.finish(MigrationState::Cancelled, String::new());
+        let mut progress = self.progress.lock();
+        if self.is_import
+            || progress.state.is_finished()
+            || progress.state == MigrationState::FailoverGranted
+        {
+            return false;
         }
-        is_cancellable
+        tracing::info!("Slot migration {}: cancelled", self.name);
+        (progress.state, progress.last_update_s) = (MigrationState::Cancelled, unix_ms() / 1000);
+        self.cancelled.notify_one();
+        true
     }
 
     pub(crate) fn record_ack(&self) {
@@ -269,8 +275,12 @@ impl SlotMigrations {
         trim_finished(&mut requests, len_max);
     }
 
-    pub fn has_import(&self, name: &NodeId) -> bool {
-        self.migrations.lock().iter().any(|it| it.is_import && it.name == *name)
+    pub fn find_request(&self, name: &NodeId) -> Option<Arc<SlotMigration>> {
+        self.requests.lock().iter().find(|request| request.name == *name).cloned()
+    }
+
+    pub fn find_import(&self, name: &NodeId) -> Option<Arc<SlotMigration>> {
+        self.migrations.lock().iter().find(|it| it.is_import && it.name == *name).cloned()
     }
 
     /// Returns `true` if any import is running, or any export if `is_import` is false.
