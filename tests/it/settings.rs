@@ -214,6 +214,9 @@ fn streams_follow_redis_with_extended_compatibility() {
     call(client, "XGROUP CREATE s moved 0");
     call(client, "XGROUP SETID s moved $ ENTRIESREAD 7");
     assert!(call(client, "XINFO STREAM s").contains("\"idmp-duration\", :100"));
+    call(client, "XADD unread 1-1 f v");
+    call(client, "XGROUP CREATE unread group 0 ENTRIESREAD 7");
+    assert!(call(client, "XINFO GROUPS unread").ends_with("\"entries-read\", :1, \"lag\", :1]]"));
     let groups = call(client, "XINFO GROUPS s");
     assert!(
         groups.contains("\"entries-read\", :0") && groups.contains("\"entries-read\", :1"),

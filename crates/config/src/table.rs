@@ -367,7 +367,7 @@ directives! {
     /// local connections.
     enable_protected_configs: Enum<ProtectedAction> =
         choice("enable-protected-configs", ProtectedAction::No).immutable(),
-    /// Makes the server identify itself to clients as Redis, and follow Redis 8.8 in `XINFO STREAM`
+    /// Makes the server identify itself to clients as Redis, and follow Redis 8.8 in `XINFO`
     /// and `XGROUP ... ENTRIESREAD`.
     extended_redis_compatibility: Bool = yes_no("extended-redis-compatibility", false),
     /// Maximum number of fields in a hash with the compact listpack encoding.

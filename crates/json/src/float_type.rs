@@ -34,9 +34,12 @@ impl FloatType {
 
     /// Uses no CPU-specific instructions, so that a replica has the same result.
     fn round(self, number: f64) -> f64 {
+        // `half` ignores the low 32 bits, and so would treat a number just above a tie as the tie.
+        let bits = number.to_bits();
+        let sticky = f64::from_bits(bits | u64::from(bits as u32 != 0) << 32);
         match self {
-            Self::F16 => f16::from_f64_const(number).to_f64_const(),
-            Self::BF16 => bf16::from_f64_const(number).to_f64_const(),
+            Self::F16 => f16::from_f64_const(sticky).to_f64_const(),
+            Self::BF16 => bf16::from_f64_const(sticky).to_f64_const(),
             Self::F32 => f64::from(number as f32),
             Self::F64 => number,
         }
@@ -46,6 +49,13 @@ impl FloatType {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn number_just_above_a_tie_is_rounded_up() {
+        assert_eq!(FloatType::F16.shorten(1.000_488_281_25), Some(1.0));
+        assert_eq!(FloatType::F16.shorten(1.000_488_3), Some(1.001));
+        assert_eq!(FloatType::BF16.shorten(1.003_906_3), Some(1.01));
+    }
 
     #[test]
     fn shortening_keeps_every_16_bit_value() {

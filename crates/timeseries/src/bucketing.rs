@@ -24,6 +24,8 @@ pub(crate) enum Run {
 pub(crate) struct Neighbors {
     before: Option<Sample>,
     after: Option<Sample>,
+    /// `before` precedes the range of the query, so only `twa` uses it.
+    is_before_outside: bool,
 }
 
 impl Neighbors {
@@ -31,7 +33,7 @@ impl Neighbors {
     fn value(self, aggregator: Aggregator, start: u64, end: u64, nan_count: u64) -> f64 {
         match (aggregator, self.before, self.after) {
             (Aggregator::Sum, ..) => 0.0,
-            (Aggregator::Last, Some(before), _) => before.value,
+            (Aggregator::Last, Some(before), _) if !self.is_before_outside => before.value,
             (Aggregator::Twa, Some(before), Some(after)) => {
                 twa::average_between(before, after, start, end)
             }
@@ -94,6 +96,8 @@ pub(crate) struct Aggregating {
     needs_deviations: bool,
     from: u64,
     to: u64,
+    /// The start of the query's range. `from` is later if the query needs only the last buckets.
+    query_from: u64,
     /// The last number before the open bucket.
     before: Option<Sample>,
     /// The bucket of the last number.
@@ -125,6 +129,7 @@ impl Aggregating {
     pub(crate) fn new(
         aggregation: Aggregation,
         range: &RangeInclusive<u64>,
+        query_from: u64,
         before: Option<Sample>,
         count: usize,
     ) -> Self {
@@ -134,6 +139,7 @@ impl Aggregating {
             needs_deviations: aggregation.aggregators.iter().any(|it| it.is_dispersion()),
             from: *range.start(),
             to: *range.end(),
+            query_from,
             before,
             open: None,
             nan_buckets: Vec::new(),
@@ -223,7 +229,8 @@ impl Aggregating {
         if !reports_empty && self.nan_buckets.is_empty() {
             return;
         }
-        let neighbors = Neighbors { before: self.before, after };
+        let is_before_outside = self.before.is_some_and(|it| it.timestamp < self.query_from);
+        let neighbors = Neighbors { before: self.before, after, is_before_outside };
         let gap = |previous: Option<u64>, next: Option<u64>| {
             let ends = [previous.filter(|_| *reports_empty)?, next?];
             Some(Run::Gap(Box::new((ends, neighbors))))

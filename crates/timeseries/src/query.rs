@@ -205,15 +205,15 @@ impl<'a> View<'a> {
         loader: &mut NodeLoader,
     ) -> Result<Vec<Run>, NodeError> {
         let (from, to, mut after) = (*range.start(), *range.end(), None);
+        let start = *self.range(query).start();
         if aggregation.aggregators.contains(&Aggregator::Twa) && from <= to {
-            let start = *self.range(query).start();
             self.samples.load_across(start, loader)?;
             self.samples.load_across(to + 1, loader)?;
             before = before.or_else(|| self.samples.last_number_before(self.visible_from, start));
             after = self.samples.first_number_from(to + 1);
         }
         let count = if query.is_reverse { usize::MAX } else { query.count };
-        let mut state = Aggregating::new(aggregation, range, before, count);
+        let mut state = Aggregating::new(aggregation, range, start, before, count);
         let is_filtered = query.timestamps.is_some() || query.values.is_some();
         let uses_summaries =
             !is_filtered && aggregation.aggregators.iter().all(|it| it.follows_from_summary());

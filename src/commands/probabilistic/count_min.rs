@@ -11,8 +11,8 @@ use tsubame_types::double::parse_double;
 use super::memory::{TOO_LARGE, check_allocation};
 use super::work::{WorkLimit, probe_steps, table_probes};
 use super::{
-    ITEM, KEY, MERGE_KEYS, READ_COMMAND, WRITE_COMMAND, changed, create, peek, positive, raw, read,
-    write, write_fields, wrong_arity,
+    ITEM, KEY, MERGE_KEYS, READ_COMMAND, WRITE_COMMAND, changed, create, find_keyword, peek,
+    positive, raw, read, write, write_fields, wrong_arity,
 };
 use crate::commands::cost::offload_if_expensive;
 use crate::commands::{Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Run};
@@ -190,13 +190,13 @@ fn parse_weights(args: &Args<'_>) -> Result<Vec<i64>, CommandError> {
     if rest.len() == count {
         return Ok(vec![1; count]);
     }
-    if rest.len() < count || !rest.is(count, "WEIGHTS") {
+    if find_keyword(&rest, 0, "WEIGHTS").is_none() {
         return Err(raw("CMS: wrong number of keys"));
     }
-    let weights = rest.from(count + 1);
-    if weights.len() != count {
+    if rest.len() != count.saturating_mul(2).saturating_add(1) || !rest.is(count, "WEIGHTS") {
         return Err(raw("CMS: wrong number of keys/weights"));
     }
+    let weights = rest.from(count + 1);
     let weights: Option<_> = weights.iter().map(parse_i64).collect();
     weights.ok_or_else(|| raw("CMS: invalid weight value"))
 }

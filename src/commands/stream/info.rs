@@ -120,6 +120,19 @@ fn write_optional_field(reply: &mut Reply<'_>, name: &str, value: Option<i64>) {
     }
 }
 
+/// Redis reports the length of the stream for a group that has read none of its entries, whatever
+/// `ENTRIESREAD` was.
+fn lag(group: &stream::Group, stream: &Stream, is_redis_compatible: bool) -> Option<i64> {
+    let summary = stream.entries.metadata();
+    let is_unread =
+        summary.len == 0 || group.last_id.max(summary.max_deleted_id) < summary.first_id;
+    if is_redis_compatible && is_unread {
+        Some(summary.len as i64)
+    } else {
+        group.lag(&stream.entries)
+    }
+}
+
 fn stream(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let loader = &mut cx.node_loader();
     let (key, now_ms) = (cx.ks.key(args.at(2)), cx.ks.now_ms);
@@ -169,7 +182,7 @@ fn stream(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         write_int_field(reply, "iids-duplicates", producers.duplicates as i64);
     }
     match full {
-        Some(count) => write_full(reply, stream, count),
+        Some(count) => write_full(reply, stream, count, is_redis_compatible),
         None => {
             write_int_field(reply, "groups", stream.groups.len() as i64);
             let mut write_edge = |name: &str, entry: Option<Entry<'_>>| {
@@ -187,7 +200,7 @@ fn stream(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 /// Writes the FULL part of the reply. `count` limits the entries and each pending entries list.
-fn write_full(reply: &mut Reply<'_>, stream: &Stream, count: usize) {
+fn write_full(reply: &mut Reply<'_>, stream: &Stream, count: usize, is_redis_compatible: bool) {
     reply.bulk_str("entries");
     write_entries(reply, stream.entries.iter().take(count));
     reply.bulk_str("groups");
@@ -199,7 +212,7 @@ fn write_full(reply: &mut Reply<'_>, stream: &Stream, count: usize) {
         reply.bulk(name);
         write_id_field(reply, "last-delivered-id", group.last_id);
         write_optional_field(reply, "entries-read", group.entries_read);
-        write_optional_field(reply, "lag", group.lag(&stream.entries));
+        write_optional_field(reply, "lag", lag(group, stream, is_redis_compatible));
         write_int_field(reply, "pel-count", group.pending().len() as i64);
         if nacked > 0 {
             write_int_field(reply, "nacked-count", nacked as i64);
@@ -242,6 +255,7 @@ fn write_consumer(reply: &mut Reply<'_>, group: &stream::Group, consumer: &Consu
 }
 
 fn groups(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let is_redis_compatible = cx.server.config.extended_redis_compatibility.get();
     let key = cx.ks.key(args.at(2));
     let stream = cx.ks.read::<Stream>(&key)?.ok_or(CommandError::NoSuchKey)?;
     let reply = &mut cx.reply;
@@ -254,7 +268,7 @@ fn groups(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         write_int_field(reply, "pending", group.pending().len() as i64);
         write_id_field(reply, "last-delivered-id", group.last_id);
         write_optional_field(reply, "entries-read", group.entries_read);
-        write_optional_field(reply, "lag", group.lag(&stream.entries));
+        write_optional_field(reply, "lag", lag(group, stream, is_redis_compatible));
     }
     Ok(())
 }

@@ -73,3 +73,19 @@ fn moving_a_value_is_not_a_write() {
     let pushed = [read(observer), read(observer)].join(" ");
     assert!(pushed.contains("invalidate") && pushed.contains("del"), "{pushed}");
 }
+
+#[test]
+fn overwriting_a_cold_value_reports_a_change_of_type() {
+    let server = start_demoting_all(&["--notify-keyspace-events", "Kc"]);
+    let (mut client, mut subscriber) = (server.client(), server.client());
+    for channel in ["__keyspace@0__:k", "end"] {
+        subscriber.call(&["SUBSCRIBE", channel]);
+    }
+    for value in ["x".to_owned(), "x".repeat(100_000)] {
+        run_all(&mut client, &["DEL k", "RPUSH k a b c"]);
+        assert_eq!(info(&server, "tiered_cold_keys"), 1);
+        run_all(&mut client, &[&format!("SET k {value}"), "SET k y", "PUBLISH end now"]);
+        assert!(read(&mut subscriber).contains("type_changed"));
+        assert!(read(&mut subscriber).contains("now"));
+    }
+}
