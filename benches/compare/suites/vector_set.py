@@ -86,6 +86,7 @@ def run(session: Session) -> None:
 SUITE = Suite(
     "Vector sets",
     f"One set of {ELEMENTS:,} vectors with {DIMENSIONS} dimensions, over one pipelined connection. "
+    "The published run used real sentence embeddings (`TSUBAME_BENCH_VECTORS`). "
     "Searches use `NOTHREAD`, which is the cheapest form in Redis. Recall is relative to an exact "
     "search with the same quantization. Memory is the growth of resident memory.",
     run)
