@@ -38,6 +38,19 @@ class EditingTests:
             expect(elements).to_contain_text('{"n":1101}')
             expect(elements).not_to_contain_text("1099")
 
+    def test_array_is_listed_in_pages_with_exact_indexes(self):
+        with server(self.binary) as (port, address), self.page(address, "keys") as page:
+            redis = Redis(port)
+            redis("ARSET", "a", 7, *(f"item{n}" for n in range(100)))
+            redis("ARMSET", "a", 2**53 + 1, "odd", 2**64 - 2, "last")
+            page.goto(f"{address}/#keys/0/=a")
+            elements = page.get_by_role("region", name="Elements")
+            expect(elements).to_contain_text("item99")
+            page.get_by_role("button", name="Next").click()
+            expect(elements).to_contain_text(str(2**53 + 1))
+            expect(elements).to_contain_text(str(2**64 - 2))
+            expect(elements).not_to_contain_text("item99")
+
     def test_edits_keep_bytes_and_expiry(self):
         with server(self.binary) as (port, address), self.page(address, "keys") as page:
             redis = Redis(port)
