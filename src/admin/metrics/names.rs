@@ -143,6 +143,7 @@ pub(super) static COUNTERS: &[(&str, &str)] = &[
     ("rejected_connections", "redis_rejected_connections_total"),
     ("expired_keys", "redis_expired_keys_total"),
     ("expired_fields", "redis_expired_fields_total"),
+    ("expired_subkeys", "redis_expired_subkeys_total"),
     ("expired_time_cap_reached_count", "redis_expired_time_cap_reached_total"),
     ("expire_cycle_cpu_milliseconds", "redis_expire_cycle_cpu_time_ms_total"),
     ("evicted_keys", "redis_evicted_keys_total"),
