@@ -572,8 +572,9 @@ fn import_follows_changes_that_have_no_notification_or_span_slots() {
     assert!(target.iter().any(|node| call_node(node, "XINFO STREAM stream").contains(":77")));
 
     // A rule between two slots has no effect in a cluster.
+    let tool = follow(" --replace --quick-finish");
     write(&["TS.CREATE other", "TS.CREATERULE {t}raw other AGGREGATION sum 10"]);
-    let report = finish(spawn(&format!("{line} --replace"))).to_string();
+    let report = terminate(tool).to_string();
     assert!(report.contains(r#"\"other\" in database 0 lacks a compaction rule"#), "{report}");
     write(&["TS.DELETERULE {t}raw other"]);
 

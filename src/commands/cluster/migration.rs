@@ -372,7 +372,8 @@ fn end_import(
 }
 
 /// CLUSTER SYNCSLOTS. Handles ESTABLISH, the first command from the source node. The connection
-/// then leaves the event loop, and the migration code handles the remaining commands.
+/// then leaves the event loop, and the migration code handles the remaining commands. Also handles
+/// EXPORT, with which a target asks this node to be the source.
 fn sync_slots(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if cx.client.flags.intersects(ClientFlags::REPLAY) {
         // Only the start and the end of an import matter here. Other records are ignored.

@@ -19,22 +19,25 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Asks the source to export the slots of `request`. A failure ends the request, and the target
 /// then refuses an export that connects late.
 pub fn request_export(server: &Arc<Server>, request: Arc<SlotMigration>) {
-    let server = server.clone();
-    Migration::of(&server.clone()).spawn(async move {
-        let result = ask_source(&server, &request).await;
-        let time_limit = Duration::from_millis(server.config.cluster_node_timeout.get() as u64);
-        let started = Instant::now();
-        while request.progress().state != MigrationState::Cancelled {
-            if server.slot_migrations.find_import(&request.name).is_some() {
-                return request.set_state(MigrationState::Success);
-            }
-            if result.is_err() || started.elapsed() >= time_limit {
-                let cause = result.err().unwrap_or("The source node has not connected".to_owned());
-                return request.finish(MigrationState::Failed, cause);
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
+    if !Migration::of(server).spawn(run(server.clone(), request.clone())) {
+        request.finish(MigrationState::Failed, super::NO_THREAD.to_owned());
+    }
+}
+
+async fn run(server: Arc<Server>, request: Arc<SlotMigration>) {
+    let result = ask_source(&server, &request).await;
+    let time_limit = Duration::from_millis(server.config.cluster_node_timeout.get() as u64);
+    let started = Instant::now();
+    while request.progress().state != MigrationState::Cancelled {
+        if server.slot_migrations.find_import(&request.name).is_some() {
+            return request.set_state(MigrationState::Success);
         }
-    });
+        if result.is_err() || started.elapsed() >= time_limit {
+            let cause = result.err().unwrap_or("The source node has not connected".to_owned());
+            return request.finish(MigrationState::Failed, cause);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Sends `CLUSTER SYNCSLOTS EXPORT`. The error is a description for the operator.

@@ -46,4 +46,4 @@ pub use functions::{FunctionsError, dump_functions, restore_functions};
 pub use module::ModulePayload;
 pub use parser::{Item, Parser, Record};
 pub use parts::PartEncoder;
-pub use payload::{PayloadError, dump, restore, with_checksum};
+pub use payload::{PayloadError, dump, module_type, restore, with_checksum};

@@ -12,6 +12,7 @@ use super::decode::{self, Decoded};
 use super::encoder::{Encoder, Unsupported};
 use super::error::RdbError;
 use super::reader::Reader;
+use crate::keyspace::value::{TypeDescriptor, find_module_type};
 use crate::keyspace::{Obj, ValueRef};
 
 const FOOTER_BYTES: usize = 10;
@@ -40,6 +41,12 @@ pub(super) fn append_footer(out: &mut Vec<u8>, format: Format) {
     out.extend_from_slice(&format.version().to_le_bytes());
     let checksum = Checksum::compute(out);
     out.extend_from_slice(&checksum.to_le_bytes());
+}
+
+/// Returns the registered type of a module value, without decoding or verifying the payload.
+pub fn module_type(payload: &[u8]) -> Option<&'static TypeDescriptor> {
+    let content = payload.strip_prefix(&[RdbType::Module as u8])?;
+    find_module_type(Reader::new(content).length().ok()?).map(|(descriptor, ..)| descriptor)
 }
 
 /// Returns a copy of `payload` with a recomputed checksum.

@@ -175,19 +175,12 @@ async fn read_links(client: &Client, keys: &[Key]) -> Result<Vec<BTreeSet<Key>>>
     links.collect()
 }
 
+/// Returns those of `keys` whose value is a time series.
 fn time_series(keys: &[Key], dumps: &[Option<Dump>]) -> Vec<Key> {
-    let is_series =
-        |dump: &Option<Dump>| dump.as_ref().is_some_and(|it| is_time_series(&it.payload));
-    keys.iter().zip(dumps).filter(|(_, dump)| is_series(dump)).map(|it| it.0.clone()).collect()
-}
-
-/// A module value starts with its RDB type, the marker of a 64-bit length, and the ID of its type.
-fn is_time_series(payload: &[u8]) -> bool {
-    /// The low bits of an ID are the version of the encoding.
-    const VERSION_BITS: u32 = 10;
-    let id = payload.strip_prefix(&[7, 0x81]).and_then(<[u8]>::first_chunk);
-    id.map(|id| u64::from_be_bytes(*id) >> VERSION_BITS)
-        == tsubame_timeseries::TYPE.module_id().map(|id| id >> VERSION_BITS)
+    let kinds = dumps.iter().map(|dump| rdb::module_type(&dump.as_ref()?.payload));
+    let series =
+        keys.iter().zip(kinds).filter(|(_, kind)| *kind == Some(&tsubame_timeseries::TYPE));
+    series.map(|(key, _)| key.clone()).collect()
 }
 
 /// Returns the source and the destinations in a reply to `TS.INFO`.

@@ -30,14 +30,16 @@ Redis 6 or later, Valkey or Tsubame. The tool enables keyspace notifications on 
 
 /// The source must receive no write for this long before the import is complete.
 const QUIET_TIME: Duration = Duration::from_secs(1);
-/// Commands that change keys without a keyspace notification: those on whole databases, the
-/// writes of the types that have no events, such as Bloom filters and vector sets, and `BITFIELD`,
-/// which pads a string even if it then writes nothing.
-static SILENT_COMMANDS: LazyLock<Vec<&str>> = LazyLock::new(|| {
+/// Commands after which keyspace events are not enough, so that all keys must be verified again:
+///
+/// * those on whole databases, and the writes of types without events, such as Bloom filters;
+/// * `BITFIELD`, which pads a string even if it then writes nothing;
+/// * `TS.CREATERULE`, because only a verification finds the rules that the target cannot keep.
+static VERIFY_AFTER_COMMANDS: LazyLock<Vec<&str>> = LazyLock::new(|| {
     let types = value_types::all().filter(|kind| kind.descriptor.event_class == NotifyClass::NONE);
     let commands = types.flat_map(|kind| kind.commands.iter().copied().flatten());
     let writes = commands.filter(|spec| spec.flags.contains(Flags::WRITE)).map(|spec| spec.name);
-    writes.chain(["flushall", "flushdb", "swapdb", "bitfield"]).collect()
+    writes.chain(["flushall", "flushdb", "swapdb", "bitfield", "ts.createrule"]).collect()
 });
 /// Commands that change consumer groups or producers without a keyspace notification.
 const STREAM_COMMANDS: &[&str] = &[
@@ -186,8 +188,8 @@ enum Pass {
 #[derive(Default, PartialEq, Eq)]
 struct Activity {
     events: u64,
-    /// The calls of [`SILENT_COMMANDS`] and [`STREAM_COMMANDS`].
-    silent_calls: u64,
+    /// The calls of [`VERIFY_AFTER_COMMANDS`] and [`STREAM_COMMANDS`].
+    verify_after_calls: u64,
     stream_calls: u64,
     /// These change if a primary has been a replica meanwhile.
     replication_ids: BTreeSet<String>,
@@ -363,7 +365,7 @@ impl Import<'_> {
         self.feed.flush(self.session.timeout).await?;
         Ok(Activity {
             events: self.feed.event_count(),
-            silent_calls: self.source.calls(&SILENT_COMMANDS).await?,
+            verify_after_calls: self.source.calls(&VERIFY_AFTER_COMMANDS).await?,
             stream_calls: self.source.calls(STREAM_COMMANDS).await?,
             replication_ids: self.source.replication_ids().await?,
         })
@@ -375,7 +377,7 @@ impl Import<'_> {
         let before = self.activity().await?;
         let quiet_time = tokio::time::sleep(QUIET_TIME);
         let is_feed_complete = !self.feed.has_gap()
-            && before.silent_calls == self.baseline.silent_calls
+            && before.verify_after_calls == self.baseline.verify_after_calls
             && before.replication_ids == self.baseline.replication_ids;
         if !args.quick_finish || !is_feed_complete {
             self.verify().await?;
