@@ -93,7 +93,7 @@ fn restore_sets_expiry_idle_time_and_frequency() {
     assert_eq!(restore(client, "k", &one, "1 ABSTTL REPLACE"), "+OK");
     assert_replies(
         client,
-        &[("EXISTS k", ":0"), ("CONFIG SET maxmemory-policy allkeys-lfu", "+OK")],
+        &[("EXISTS k", ":0"), ("CONFIG SET maxmemory-policy allkeys-lfu lfu-decay-time 0", "+OK")],
     );
     assert_eq!(restore(client, "k", &one, "0 FREQ 100"), "+OK");
     assert_replies(client, &[("OBJECT FREQ k", ":100"), ("PTTL k", ":-1")]);

@@ -377,8 +377,14 @@ fn no_write_commits_after_client_pause_replies() {
 /// also respects CLIENT NO-TOUCH.
 #[test]
 fn detached_value_is_not_reported_as_empty() {
-    let (server, mut client) =
-        start(&["--maxmemory-policy", "allkeys-lfu", "--lfu-log-factor", "0"]);
+    let (server, mut client) = start(&[
+        "--maxmemory-policy",
+        "allkeys-lfu",
+        "--lfu-log-factor",
+        "0",
+        "--lfu-decay-time",
+        "0",
+    ]);
     let mut other = server.client();
     start_command(&mut client, &mut other, "HGETALL hash");
     let object = call(&mut other, "DEBUG OBJECT hash");
