@@ -57,8 +57,10 @@ struct LogLayer {
 }
 
 impl LogLayer {
-    fn is_enabled(&self, level: &Level) -> bool {
-        loglevel(level) >= self.config.loglevel.get()
+    fn is_wanted(&self, metadata: &Metadata<'_>) -> bool {
+        // The Raft library reports every failed request. The consensus service logs the outcomes.
+        loglevel(metadata.level()) >= self.config.loglevel.get()
+            && !metadata.target().starts_with("openraft")
     }
 }
 
@@ -73,11 +75,11 @@ fn loglevel(level: &Level) -> LogLevel {
 
 impl<S: Subscriber> Layer<S> for LogLayer {
     fn register_callsite(&self, metadata: &'static Metadata<'static>) -> Interest {
-        if self.is_enabled(metadata.level()) { Interest::always() } else { Interest::never() }
+        if self.is_wanted(metadata) { Interest::always() } else { Interest::never() }
     }
 
     fn enabled(&self, metadata: &Metadata<'_>, _: Context<'_, S>) -> bool {
-        self.is_enabled(metadata.level())
+        self.is_wanted(metadata)
     }
 
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {

@@ -11,6 +11,7 @@ type Row = BTreeMap<&'static str, &'static str>;
 const NOT_IN_VALKEY: &[(&str, &str)] = &[
     ("blmovem", "Redis 8.10"),
     ("client|trace", "Tsubame"),
+    ("cluster|consistency", "Tsubame"),
     ("cluster|migration", "Redis 8.4"),
     ("delex", "Redis 8.4"),
     ("digest", "Redis 8.4"),

@@ -30,8 +30,8 @@ use crate::logging;
 use crate::migration::Migration;
 use crate::net::EventLoop;
 use crate::node::cluster::{self, ClusterStartError, apply_cluster_role};
-use crate::node::rebind;
 use crate::node::shutdown::{self, Shutdown};
+use crate::node::{consensus, rebind};
 use crate::persistence::checkpoint::{Checkpoint, close_files};
 use crate::persistence::{self, Persistence, StartError, reconcile_slots};
 use crate::process;
@@ -153,6 +153,7 @@ pub fn run(
         pause: PauseState::default(),
         is_cluster,
         cluster: prepared.as_ref().map(|prepared| prepared.handle.clone()),
+        consensus: OnceLock::new(),
         debug: DebugSwitches::default(),
         network: Network { listeners: Listeners::default(), tls },
         memory: Memory {
@@ -218,7 +219,10 @@ pub fn run(
     persistence::start(&server, checkpoint, move |server, loaded| match loaded {
         Ok(()) => {
             // The cluster must know which keys were loaded before it announces their offset.
-            reconcile_slots(server, |server| server.replication.enable());
+            reconcile_slots(server, |server| {
+                consensus::record_loaded_data(server);
+                server.replication.enable();
+            });
             announce_ready(&server.config);
         }
         Err(error) => {
@@ -264,6 +268,7 @@ pub fn run(
         }
     }
     close_files(&server);
+    consensus::record_shutdown(&server);
     persistence::save::remove_unfinished_save(&server);
     backup::stop(&server);
     match Arc::into_inner(failure).and_then(OnceLock::into_inner) {

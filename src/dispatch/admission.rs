@@ -2,6 +2,7 @@
 
 use tsubame_acl::DenialContext;
 use tsubame_base::protocol::{Args, escape_arg};
+use tsubame_consensus::Admission;
 
 use super::access;
 use super::executor::Executor;
@@ -121,6 +122,25 @@ pub(super) fn check_request(
     let context =
         if client.multi.is_some() { DenialContext::Multi } else { DenialContext::Toplevel };
     access::check(executor, client, command, args, context).map_err(|denied| denied.error())
+}
+
+/// Returns whether strong consistency allows the command now.
+#[inline]
+pub(super) fn check_lease(
+    executor: &Executor,
+    client: &Client,
+    command: &Command,
+    args: &Args<'_>,
+) -> Admission {
+    let accesses_data = || {
+        let has_data_flag = |flags: Flags| flags.intersects(Flags::READONLY.union(Flags::WRITE));
+        matches!(command.spec.run, Run::Exec | Run::Script { .. })
+            || any_command_flags(&executor.server, client, command, args, has_data_flag)
+    };
+    match executor.server.data_admission() {
+        admission @ (Admission::Wait | Admission::Refuse) if accesses_data() => admission,
+        _ => Admission::Run,
+    }
 }
 
 /// Checks that the state of the client and the server allows the command now. Called after slot

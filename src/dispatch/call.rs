@@ -138,7 +138,11 @@ fn hold_reply_until_durable(executor: &mut Executor, command: &Command, args: &A
         }
         // These commands can reveal any key.
         Run::Exclusive(_) | Run::Manual(_) | Run::Extending(_) if accesses_data => {
-            server.engine.oplog.end()
+            server.offset_of_all_writes()
+        }
+        // A failed `WATCH` reveals a write, and so does the code of a function.
+        Run::Exec | Run::Script { .. } if server.engine.durable_offset.waits_for_commit() => {
+            server.offset_of_all_writes()
         }
         _ => 0,
     };

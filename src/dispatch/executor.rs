@@ -622,6 +622,8 @@ impl Executor {
                     self.server.engine.durable_offset.record_change(changed, self.log.write_offset)
                 });
                 self.log.reply_hold_offset = self.log.reply_hold_offset.max(self.log.write_offset);
+                self.server.engine.durable_offset.record_write(self.log.write_offset);
+                self.log.needs_aof_write |= !self.server.engine.durable_offset.waits_for_fsync();
             } else {
                 self.log.needs_aof_write = true;
             }
@@ -633,7 +635,7 @@ impl Executor {
     pub fn append_replicated_log(&mut self, bytes: &[u8]) {
         self.log.write_offset = self.server.engine.oplog.append_raw(bytes);
         self.log.has_unpublished_writes = true;
-        self.log.needs_aof_write = !self.server.engine.durable_offset.holds_replies();
+        self.log.needs_aof_write = !self.server.engine.durable_offset.waits_for_fsync();
     }
 
     /// Enables or disables the log. All shards must be held.

@@ -239,7 +239,9 @@ impl Executor {
             self.eviction.is_stalled = used_bytes > max + max / SLACK_DIVISOR;
             return server.memory.over_limit_timer.update(used_bytes > max, self.now_ms);
         }
-        if server.replication.is_replica() && server.config.replica_ignore_maxmemory.get() {
+        if server.replication.is_replica()
+            && (server.config.replica_ignore_maxmemory.get() || server.strong().is_some())
+        {
             // The primary decides which keys are evicted.
             return self.eviction.reset();
         }

@@ -3,6 +3,7 @@
 
 use tsubame_base::protocol::{Args, OwnedArgs, Reply};
 use tsubame_base::shard::KeyspaceAccess;
+use tsubame_consensus::Admission;
 
 use super::call::{Origin, call, write_error};
 use super::command_locks::{self, StopReason};
@@ -160,6 +161,19 @@ fn admit_and_run(
             return Ok(());
         }
     };
+    match admission::check_lease(executor, client, command, args) {
+        Admission::Wait if !has_started => return Err(WaitReason::Pause),
+        Admission::Refuse if !has_started => {
+            if matches!(command.spec.run, Run::Exec) {
+                client.discard_transaction();
+            }
+            let error =
+                CommandError::ClusterDown("The shard has no primary that can serve consistently");
+            reject(executor, client, Some(command), &error, out);
+            return Ok(());
+        }
+        _ => {}
+    }
     if let Err(error) = admission::check_state(executor, client, command, args)
         && !has_started
     {

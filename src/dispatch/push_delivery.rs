@@ -14,7 +14,7 @@ use crate::session::{ClientFlags, Message, PushMode};
 /// Appends the client's pending push messages to `out`, encoded for `push_mode`.
 #[inline]
 pub(super) fn deliver_before_command(
-    executor: &Executor,
+    executor: &mut Executor,
     client: &Client,
     push_mode: PushMode,
     out: &mut Vec<u8>,
@@ -58,7 +58,7 @@ pub(super) fn insert_pushes_before_reply(
 /// The command's reply is at the end of `out`. `push_mode` is the client's mode before the command.
 #[inline]
 pub(super) fn deliver_after_command(
-    executor: &Executor,
+    executor: &mut Executor,
     client: &Client,
     args: &Args<'_>,
     push_mode: PushMode,
@@ -94,7 +94,7 @@ fn stops_push_messages(args: &Args<'_>) -> bool {
     admission::lookup(args).is_ok_and(|command| ends(command.spec.name))
 }
 
-fn drain_pushes(executor: &Executor, client: &Client, push_mode: PushMode, out: &mut Vec<u8>) {
+fn drain_pushes(executor: &mut Executor, client: &Client, push_mode: PushMode, out: &mut Vec<u8>) {
     let mut taken_bytes = 0;
     let conn = client.conn;
     let mut delivered = Vec::new();
@@ -115,4 +115,5 @@ fn drain_pushes(executor: &Executor, client: &Client, push_mode: PushMode, out: 
         },
     );
     client.info.release_push(taken_bytes);
+    executor.hold_replies_until(executor.server.offset_of_all_writes());
 }

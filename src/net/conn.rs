@@ -12,6 +12,7 @@ use tsubame_transport::tls::{RECEIVED_BYTES_MAX, SESSION_BYTES};
 
 use super::output_queue::{OutputQueue, SEND_BYTES_MAX, write_some};
 use crate::dispatch::{Executor, WaitReason};
+use crate::persistence::reply_release_offset;
 use crate::server::{Affinity, Client, Server};
 use crate::session::{ClientFlags, ClientInfo, ClientRegistry, REPLY_BUFFER_BYTES_MAX};
 
@@ -65,6 +66,11 @@ pub(super) struct Conn {
     pub(super) can_send_more: bool,
     /// The output is held until the log is durable up to this offset. 0 if it is not held.
     hold_offset: u64,
+    /// A lower offset that suffices for the first bytes of the held output, and their number.
+    /// Without it, a steady flow of push messages would keep all output held.
+    held_prefix: Option<(u64, usize)>,
+    /// Held output has been sent since the connection was last read.
+    pub(super) has_released_prefix: bool,
     /// When the soft limit of the output buffer was first exceeded.
     pub(super) soft_limit_since_ms: Option<u64>,
     /// When the peak reply size was last reset.
@@ -143,6 +149,8 @@ impl Conn {
             output: OutputQueue::default(),
             can_send_more: false,
             hold_offset: 0,
+            held_prefix: None,
+            has_released_prefix: false,
             soft_limit_since_ms: None,
             reply_peak_since_ms: 0,
             // Differs from any real activity, so the first check starts the idle time.
@@ -209,9 +217,21 @@ impl Conn {
         self.send_pending()
     }
 
-    /// Holds all output until the log is durable up to `offset`.
-    pub(super) fn hold_until(&mut self, offset: u64) {
-        self.hold_offset = self.hold_offset.max(offset);
+    /// Holds the following output until the log is durable up to `offset`, unless it is already.
+    pub(super) fn hold_until(&mut self, offset: u64, server: &Server) {
+        if offset <= self.hold_offset || self.may_release(offset, reply_release_offset(server)) {
+            return;
+        }
+        if !self.output.is_empty() {
+            self.held_prefix.get_or_insert((self.hold_offset, self.output.len()));
+        }
+        self.hold_offset = offset;
+    }
+
+    /// Returns `true` if `durable_offset` allows output that depends on `offset`. For a killed
+    /// client it does not, because the offset may be that of a later term (`Server::end_term`).
+    fn may_release(&self, offset: u64, durable_offset: u64) -> bool {
+        offset <= durable_offset && !self.client.info.killed.load(Ordering::Acquire)
     }
 
     #[inline]
@@ -229,9 +249,16 @@ impl Conn {
     /// Stops holding the output if the durable offset `offset` is far enough. Returns `true` if the
     /// output is not held any more.
     pub(super) fn release_if_durable(&mut self, offset: u64) -> bool {
-        let is_durable = self.hold_offset <= offset;
+        let is_durable = self.may_release(self.hold_offset, offset);
         if is_durable {
-            self.hold_offset = 0;
+            (self.hold_offset, self.held_prefix, self.has_released_prefix) = (0, None, false);
+        } else if let Some((_, bytes)) =
+            self.held_prefix.filter(|it| self.may_release(it.0, offset))
+        {
+            // The next prefix includes what the socket does not accept. An error recurs later.
+            _ = self.output.send(&mut self.socket, bytes);
+            (self.held_prefix, self.has_released_prefix) = (None, true);
+            self.publish_output_bytes();
         }
         is_durable
     }

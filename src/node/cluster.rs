@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 
 use tsubame_base::shard::WakeSet;
 use tsubame_base::sys::{monotonic_ms, unix_ms};
-use tsubame_cluster::bus::{BusHost, PolicyWatch};
+use tsubame_cluster::bus::{BusHost, PolicyWatch, RpcStream};
 use tsubame_cluster::nodes_conf::{NodesConfError, NodesFile};
 use tsubame_cluster::settings::{AnnounceSettings, ClientAnnounce, ClusterSettings, EndpointType};
 use tsubame_cluster::state::{Cluster, ReplState, Role};
@@ -21,7 +21,7 @@ use tsubame_transport::tls::TlsContext;
 
 use crate::dispatch::{Executor, Task, WouldBlock, drop_slots};
 use crate::replication::{become_primary, become_replica};
-use crate::server::replication::LinkState;
+use crate::server::replication::{LinkState, NO_PRIMARY_HOST};
 use crate::server::{PauseKind, PausePurpose, Server, Watchdog};
 use crate::session::Message;
 
@@ -80,14 +80,15 @@ fn apply_save_behavior(handle: &ClusterHandle, config: &Config) {
     handle.set_exit_on_save_error(behavior == ConfigSaveBehavior::Sync);
 }
 
-/// Starts the cluster bus thread.
+/// Starts the consensus service and the cluster bus thread.
 pub fn start(server: Arc<Server>, prepared: PreparedNode) -> io::Result<JoinHandle<()>> {
     let source = server.config.bind_source_addr.string().parse::<IpAddr>().ok();
     let PreparedNode { handle, listeners } = prepared;
     super::join::start(&server.config, &handle)?;
     let auth_policy = super::bus_auth::watch_policy(&server);
-    let host = Host { server, watchdog: Watchdog::default(), auth_policy };
-    bus::start(handle, Arc::new(host), listeners, source)
+    let host = Arc::new(Host { server, watchdog: Watchdog::default(), auth_policy });
+    super::consensus::start(&host, &handle, source)?;
+    bus::start(handle, host, listeners, source)
 }
 
 /// Applies changed settings to the cluster state immediately, instead of at the next tick of
@@ -120,12 +121,14 @@ pub fn apply_cluster_role(server: &Server, log: &mut PendingWrites) {
             drop_slots(server, &cluster.inherited_pending_deletions());
             server.hide_importing_slots();
         }
-        Some(Role::Replica { ip, port }) => {
-            let now = server.replication.primary();
-            if now.is_none_or(|now| now.host != ip || now.port != port) {
-                become_replica(server, log, ip, port);
-            }
-        }
+        Some(Role::Replica { ip, port }) => replicate(server, log, ip, port),
+        Some(Role::Standby) => replicate(server, log, NO_PRIMARY_HOST.to_owned(), 0),
+    }
+}
+
+fn replicate(server: &Server, log: &mut PendingWrites, host: String, port: u16) {
+    if server.replication.primary().is_none_or(|now| now.host != host || now.port != port) {
+        become_replica(server, log, host, port);
     }
 }
 
@@ -176,9 +179,9 @@ fn settings(config: &Config) -> ClusterSettings {
     }
 }
 
-/// The server interface that the cluster bus calls.
-struct Host {
-    server: Arc<Server>,
+/// The server interface that the cluster bus and the consensus service call.
+pub(super) struct Host {
+    pub(super) server: Arc<Server>,
     watchdog: Watchdog,
     auth_policy: PolicyWatch,
 }
@@ -277,6 +280,12 @@ impl BusHost for Host {
         };
         let task = Task::new(move |executor| executor.with_barrier(hold).flatten());
         self.server.post(0, Message::from(task));
+    }
+
+    fn accept_rpc(&self, stream: RpcStream) {
+        if let Some(consensus) = self.server.consensus.get() {
+            consensus.accept(stream);
+        }
     }
 
     fn resume_writes(&self) {

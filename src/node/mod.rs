@@ -3,6 +3,7 @@
 
 mod bus_auth;
 pub mod cluster;
+pub mod consensus;
 mod join;
 pub mod rebind;
 pub mod shutdown;

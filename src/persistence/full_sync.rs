@@ -77,6 +77,9 @@ impl<'a> FullSync<'a> {
         if !replication.is_current(self.generation) {
             return Err(LoadError::Cancelled);
         }
+        if let Some(consensus) = self.server.consensus.get() {
+            consensus.renew_incarnation()?;
+        }
         let bytes_total = received.as_ref().map_or(self.bytes_total, |file| file.len);
         let load = || {
             if mode == DisklessLoad::Swapdb {

@@ -34,7 +34,7 @@ use aof::Aof;
 use load::LoadStatus;
 use save::SaveTracker;
 
-pub use reconcile::reconcile_slots;
+pub use reconcile::{reconcile_slots, reconcile_slots_with_keys};
 pub use save::rdb_path;
 pub use spill::{snapshot_size_estimate, spill_area, sync_file_area};
 pub use start::{ReloadError, StartError, reload, start};
@@ -107,17 +107,19 @@ pub fn is_aof_behind(server: &Server) -> bool {
 
 /// Returns the log offset up to which replies may be sent.
 ///
-/// This is the fsynced offset with `appendfsync always`, and the written offset otherwise. It
-/// is `u64::MAX` if the AOF is off or failing.
+/// For the AOF this is the fsynced offset with `appendfsync always`, and the written offset
+/// otherwise. With strong consistency it is at most the commit offset. It is `u64::MAX` if nothing
+/// limits it.
 pub fn reply_release_offset(server: &Server) -> u64 {
     let Persistence { aof, .. } = Persistence::of(server);
-    if server.engine.durable_offset.holds_replies() {
+    let persisted = if server.engine.durable_offset.waits_for_fsync() {
         server.engine.durable_offset.synced()
     } else if aof.is_on() && !server.status.is_rejecting(RejectReason::AofWriteFailed) {
         aof.written_offset()
     } else {
         u64::MAX
-    }
+    };
+    persisted.min(server.engine.durable_offset.committed())
 }
 
 impl Persistence {

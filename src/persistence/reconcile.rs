@@ -26,7 +26,7 @@ pub fn reconcile_slots(server: &Server, on_done: impl FnOnce(&Arc<Server>) + Sen
 
 /// Reconciles slot ownership with the existing keys, and drops the keys of foreign slots. All
 /// shards must be held.
-fn reconcile_slots_with_keys(executor: &mut Executor) {
+pub fn reconcile_slots_with_keys(executor: &mut Executor) {
     let server = executor.server.clone();
     let Some(cluster) = &server.cluster else { return };
     if !server.replication.is_replica() {

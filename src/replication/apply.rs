@@ -345,6 +345,10 @@ impl ApplyQueue {
             state.batches.clear();
             self.stopped.notify_one();
         }
+        // With `appendfsync always`, the syncer requests the acknowledgement.
+        if self.server.strong().is_some() && !self.server.engine.durable_offset.waits_for_fsync() {
+            self.server.replication.ack_request.notify_one();
+        }
         let done = state.applied_bytes;
         if state
             .wake_at_bytes
@@ -455,6 +459,7 @@ impl Applier {
                     last_received_at = Instant::now();
                 }
                 () = tokio::time::sleep_until(next_poll) => {}
+                () = self.server.replication.ack_request.notified() => next_ack = Instant::now(),
                 () = self.queue.stopped.notified() => self.queue.wait_until_applied(0).await?,
                 done = self.queue.wait_until_applied(pending_getack.map_or(0, |(first, _)| first)), if pending_getack.is_some() => {
                     done?;
@@ -476,13 +481,24 @@ impl Applier {
             // The stream is not applied, so `min-replicas-to-write` must not count this replica.
             return Ok(());
         }
-        let offset = self.server.engine.oplog.end().to_string();
-        // Without a base, nothing in the AOF would be loaded after a crash.
-        if !Persistence::of(&self.server).aof.has_base() {
-            return connection.send(&["REPLCONF", "ACK", &offset]).await;
+        let server = &self.server;
+        let offset = server.engine.oplog.end().to_string();
+        let synced = server.engine.durable_offset.synced().to_string();
+        let ack = server.strong().and_then(|consensus| consensus.ack());
+        let ack = ack.map(|it| [it.offset, it.term, it.incarnation].map(|it| it.to_string()));
+        // Checked last: after a change of the primary, the offsets describe another log.
+        if !server.replication.is_current(self.generation) {
+            return Err(LinkError::Replaced);
         }
-        let synced = self.server.engine.durable_offset.synced().to_string();
-        connection.send(&["REPLCONF", "ACK", &offset, "FACK", &synced]).await
+        let mut args = vec!["REPLCONF", "ACK", &offset];
+        // Without a base, nothing in the AOF would be loaded after a crash.
+        if Persistence::of(server).aof.has_base() {
+            args.extend(["FACK", &synced]);
+        }
+        if let Some([offset, term, incarnation]) = &ack {
+            args.extend(["COMMIT", offset, term, incarnation]);
+        }
+        connection.send(&args).await
     }
 }
 

@@ -185,4 +185,5 @@ impl Drop for FeedRegistration {
 pub fn publish_log(server: &Server) {
     server.service::<DirectFeeds>().0.read().iter().for_each(|feed| feed.push(server));
     server.engine.oplog.wake_readers();
+    server.try_commit();
 }

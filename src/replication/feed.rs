@@ -13,6 +13,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tsubame_base::protocol::{Args, ParseStatus, RequestLimits, parse_request, parse_u64};
 use tsubame_base::sys::{monotonic_ms, unix_ms};
+use tsubame_consensus::Ack;
 use tsubame_storage::oplog::Reader;
 use tsubame_storage::rdb::Format;
 use tsubame_transport::stream::Stream;
@@ -198,6 +199,7 @@ impl ReplicaFeed {
     }
 
     /// Handles REPLCONF ACK with the applied offset, and its FACK option with the fsynced offset.
+    /// With strong consistency, `COMMIT offset term incarnation` follows.
     fn handle_ack(&self, args: &Args<'_>, acked: &Notify) {
         if args.len() < 3 || !args.is(0, "replconf") {
             return;
@@ -213,6 +215,13 @@ impl ReplicaFeed {
         self.mark_synced();
         acked.notify_one();
         self.server.replication.ack_notify.notify_waiters();
+        if let Some((consensus, node)) = self.server.strong().zip(replica.node)
+            && let Some(at) = args.len().checked_sub(4).filter(|at| args.is(*at, "commit"))
+            && let [Some(offset), Some(term), Some(incarnation)] =
+                [1, 2, 3].map(|it| number(at + it))
+        {
+            consensus.record_ack(node, Ack { offset, term, incarnation });
+        }
         self.server
             .post_to(self.server.engine.durable_offset.take_waiters(), || Message::LogAdvanced);
     }

@@ -156,7 +156,9 @@ pub(super) async fn run(server: Arc<Server>, generation: u64, host: String, port
             tracing::warn!("Retrying the failed sync in {} s", delay.as_secs());
             tokio::time::sleep(delay).await;
         } else {
-            tokio::time::sleep(RECONNECT_DELAY).await;
+            // With strong consistency, commits may be waiting for this replica.
+            let divisor = if server.strong().is_some() { 4 } else { 1 };
+            tokio::time::sleep(RECONNECT_DELAY / divisor).await;
         }
     }
 }
@@ -301,6 +303,29 @@ impl PrimaryLink {
         if let Some(cluster) = &self.server.cluster {
             let id = cluster.with(|cluster, _| cluster.myself().id.to_string());
             self.send_replconf(connection, &["set-cluster-node-id", &id]).await?;
+        }
+        self.wait_for_term(connection).await
+    }
+
+    /// With strong consistency, waits until the other node acts as the primary of the latest term.
+    /// The data of any other node must not replace this copy.
+    async fn wait_for_term(&self, connection: &mut PrimaryConnection) -> Result<(), LinkError> {
+        while let Some(consensus) = self.server.strong() {
+            match consensus.required_term() {
+                Ok(None) => break,
+                Ok(Some(term)) => {
+                    let answer =
+                        connection.request(&["REPLCONF", "term", &term.to_string()]).await?;
+                    if answer.starts_with('+') {
+                        break;
+                    }
+                    if !answer.starts_with("-TRYAGAIN") {
+                        return Err(LinkError::Rejected { command: "REPLCONF", answer });
+                    }
+                }
+                Err(_) => {}
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

@@ -15,6 +15,7 @@ use crate::session::Message;
 
 /// Makes this server a replica of `host:port`.
 pub fn become_replica(server: &Server, log: &mut PendingWrites, host: String, port: u16) {
+    server.end_term(false);
     server.config.replicaof.store(Some((host.clone(), port)));
     set_role(server, Role::Replica);
     server.replication.set_primary(host, port);
@@ -56,7 +57,7 @@ fn set_role(server: &Server, role: Role) {
 
 /// Starts logging writes for replicas. Returns the replication ID, the log offset and the
 /// database that is selected at that offset.
-pub(super) fn start_backlog(server: &Server, log: &mut PendingWrites) -> (ReplId, u64, u16) {
+pub fn start_backlog(server: &Server, log: &mut PendingWrites) -> (ReplId, u64, u16) {
     let id = server.replication.history().id;
     let was_known = server.known_repl_id().is_some();
     if server.replication.is_replica() {

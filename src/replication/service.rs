@@ -327,7 +327,7 @@ impl ReplicationService {
             let is_over_limit = limit > 0 && behind.min(in_memory) > limit;
             is_recent && !reader.is_cut_off() && behind <= bytes_max && !is_over_limit
         });
-        if !self.feeds.is_empty() || replication.is_replica() {
+        if !self.feeds.is_empty() || replication.is_replica() || server.strong().is_some() {
             self.no_replicas_since_ms = now_ms;
         }
         let ttl_ms = server.config.repl_backlog_ttl.get() as u64 * 1000;

@@ -124,7 +124,8 @@ impl SnapshotScheduler {
         loop {
             let delay = self.server.config.repl_diskless_sync_delay.get().max(0) as u64;
             let left = Duration::from_secs(delay).saturating_sub(started.elapsed());
-            if left.is_zero() {
+            // With too few copies, the shard refuses writes until the synchronization is complete.
+            if left.is_zero() || self.server.strong().is_some_and(|it| it.lacks_copies()) {
                 return;
             }
             if !std::mem::replace(&mut has_logged, true) {

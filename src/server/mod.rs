@@ -5,6 +5,7 @@
 
 mod client;
 pub mod command;
+mod consistency;
 mod debug_switches;
 mod defrag;
 mod describe_client;
@@ -20,8 +21,8 @@ mod status;
 pub mod tiering;
 mod watchdog;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use crate::pubsub::{Monitors, PubSub, PushBatch, Trackers};
 use crate::session::{
@@ -97,6 +98,8 @@ pub struct Server {
     pub is_cluster: bool,
     /// The cluster state of this node. `None` in standalone mode.
     pub cluster: Option<Arc<tsubame_cluster::ClusterHandle>>,
+    /// Set at startup in cluster mode.
+    pub consensus: OnceLock<Arc<tsubame_consensus::Consensus>>,
     pub debug: DebugSwitches,
     pub network: Network,
     pub memory: Memory,
@@ -420,13 +423,16 @@ impl Server {
             {
                 ExpiryPolicy::Ignore
             }
+            // A successor with a slower clock would return a key whose deletion was not logged.
+            true if self.engine.durable_offset.waits_for_commit() => ExpiryPolicy::Ignore,
             true => ExpiryPolicy::Hide,
         }
     }
 
     /// Returns `true` if this server is a read-only replica.
     pub fn refuses_writes(&self) -> bool {
-        self.replication.is_replica() && self.config.replica_read_only.get()
+        self.replication.is_replica()
+            && (self.config.replica_read_only.get() || self.strong().is_some())
     }
 
     /// Returns `true` if this replica must not serve data: its link is down or its AOF is failing,
@@ -438,7 +444,8 @@ impl Server {
             && (!self.config.replica_serve_stale_data.get() || self.has_partial_transaction())
     }
 
-    /// Returns `true` if there are fewer good replicas than `min-replicas-to-write`.
+    /// Returns `true` if there are fewer good replicas than `min-replicas-to-write`, or too few
+    /// in-sync nodes for strong consistency.
     #[inline]
     pub fn lacks_replicas(&self) -> bool {
         let required = self.config.min_replicas_to_write.get();
@@ -446,6 +453,7 @@ impl Server {
             && self.config.min_replicas_max_lag.get() > 0
             && !self.replication.is_replica()
             && (self.replication.good_replicas() as i64) < required
+            || self.consensus.get().is_some_and(|consensus| consensus.lacks_copies())
     }
 
     /// Returns `true` if the workers have been told to stop.

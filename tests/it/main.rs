@@ -72,6 +72,7 @@ mod slot_import;
 mod slot_migration;
 mod sorting;
 mod streams;
+mod strong;
 mod support;
 mod swarm;
 mod temp_files;

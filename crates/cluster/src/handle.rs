@@ -175,6 +175,11 @@ impl ClusterHandle {
         self.writable_until.store(until, Ordering::Relaxed);
     }
 
+    /// Calls `f` with the state machine, without changing it.
+    pub fn read<R>(&self, f: impl FnOnce(&Cluster) -> R) -> R {
+        f(&self.shared.lock().cluster)
+    }
+
     /// Calls `f` with the state machine and the current time.
     ///
     /// Changes are published in the slot map and saved to `nodes.conf` before this returns. The bus

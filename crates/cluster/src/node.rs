@@ -90,6 +90,8 @@ pub struct Node {
     /// reconnection. After a node timeout, published messages for the node are dropped.
     pub backpressure_since: Option<Millis>,
     pub is_dropping_publishes: bool,
+    /// The last message of the node showed that it is not a Tsubame server with RPC support.
+    pub is_foreign: bool,
     pub reports: Vec<FailureReport>,
     /// The serial number of the last heartbeat that gossiped about the node. Prevents duplicates.
     pub last_gossip_serial: u64,
@@ -123,6 +125,7 @@ impl Node {
             inbound: None,
             backpressure_since: None,
             is_dropping_publishes: false,
+            is_foreign: false,
             reports: Vec::new(),
             last_gossip_serial: 0,
         }
@@ -138,6 +141,11 @@ impl Node {
 
     pub fn is_replica(&self) -> bool {
         self.has_flag(NodeFlags::REPLICA)
+    }
+
+    /// Returns `true` if this node or a majority considers the node unreachable.
+    pub fn is_failing(&self) -> bool {
+        self.has_flag(NodeFlags::FAIL.union(NodeFlags::PFAIL))
     }
 
     /// Returns `true` for a primary that owns slots. Only these vote on failures and in elections.

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use rand::Rng;
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 /// A node ID or shard ID: always 40 lowercase letters or digits.
 ///
@@ -43,6 +44,19 @@ impl fmt::Display for NodeId {
 impl fmt::Debug for NodeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
+    }
+}
+
+impl Serialize for NodeId {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.as_str())
+    }
+}
+
+impl<'de> Deserialize<'de> for NodeId {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        NodeId::parse(text.as_bytes()).ok_or_else(|| de::Error::custom("invalid node ID"))
     }
 }
 

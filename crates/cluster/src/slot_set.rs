@@ -142,6 +142,25 @@ impl fmt::Debug for SlotSet {
     }
 }
 
+/// The serialized form is a list of inclusive ranges in ascending order.
+impl serde::Serialize for SlotSet {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.ranges().serialize(serializer)
+    }
+}
+
+impl<'de> serde::Deserialize<'de> for SlotSet {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let ranges = Vec::<(u16, u16)>::deserialize(deserializer)?;
+        let is_valid = ranges.iter().all(|(first, last)| first <= last && *last < SLOTS)
+            && ranges.is_sorted_by(|(_, last), (next, _)| last < next);
+        if !is_valid {
+            return Err(serde::de::Error::custom("invalid slot ranges"));
+        }
+        Ok(ranges.into_iter().flat_map(|(first, last)| first..=last).collect())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;

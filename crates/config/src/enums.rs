@@ -98,6 +98,8 @@ choices! {
     }
     /// The encoding of the chunks of a time series.
     TsEncoding { Compressed = "compressed", Uncompressed = "uncompressed" }
+    /// The consistency mode of a new cluster.
+    ClusterConsistency { Async = "async", Strong = "strong" }
     /// What happens when nodes.conf cannot be saved.
     ConfigSaveBehavior { Sync = "sync", BestEffort = "best-effort" }
 }

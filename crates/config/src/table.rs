@@ -250,6 +250,15 @@ directives! {
     /// with `best-effort` it continues.
     cluster_config_save_behavior: Enum<ConfigSaveBehavior> =
         choice("cluster-config-save-behavior", ConfigSaveBehavior::Sync),
+    // Specific to Tsubame.
+    /// The mode of a new cluster. With `strong`, a write is acknowledged only after all in-sync
+    /// replicas have it. Use `CLUSTER CONSISTENCY` to change the mode of an existing cluster.
+    cluster_consistency: Enum<ClusterConsistency> =
+        choice("cluster-consistency", ClusterConsistency::Async).immutable(),
+    // Specific to Tsubame.
+    /// With strong consistency, the initial number of in-sync nodes, including the primary, that a
+    /// shard needs to accept writes. Use `CLUSTER CONSISTENCY COPIES` to change it later.
+    cluster_copies_min: Int = int("cluster-copies-min", 2, 1, 16).immutable(),
     /// Number of databases in cluster mode. At most 65,535 are available.
     cluster_databases: Int = int("cluster-databases", 1, 1, INT_MAX).immutable(),
     /// Enables cluster mode.

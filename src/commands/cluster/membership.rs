@@ -4,6 +4,7 @@
 use std::net::IpAddr;
 
 use tsubame_base::protocol::{Args, parse_i64};
+use tsubame_cluster::NodeId;
 use tsubame_cluster::settings::BUS_PORT_OFFSET;
 use tsubame_cluster::state::{AdminError, FailoverMode};
 
@@ -187,6 +188,9 @@ fn meet(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn forget(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    if let Some((consensus, node)) = cx.server.strong().zip(NodeId::parse(args.at(2))) {
+        consensus.check_removable(&node)?;
+    }
     cluster(cx.server)?.with(|cluster, now| cluster.forget(now, args.at(2)))?;
     cx.reply.ok();
     Ok(())
@@ -204,17 +208,44 @@ fn reset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if cx.client.flags.intersects(ClientFlags::REPLAY) {
         return discard_replica_data(cx);
     }
+    if let Some(consensus) = cx.server.strong() {
+        consensus.check_removable(cluster.map().my_id())?;
+    }
+    prepare_to_leave_shard(cx)?;
     let has_keys = has_keys(cx);
     let was_replica = cluster.with(|cluster, now| {
         let was_replica = cluster.myself().is_replica();
         cluster.reset(now, hard, has_keys).map(|()| was_replica)
     })?;
+    cx.server.end_term(true);
+    if let Some(Err(error)) = cx.server.consensus.get().map(|consensus| consensus.leave_cluster()) {
+        tracing::warn!("CLUSTER RESET: {error}");
+    }
     apply_cluster_role(cx.server, &mut cx.ks.effects.log);
     if was_replica {
         return discard_replica_data(cx);
     }
     cx.reply.ok();
     Ok(())
+}
+
+/// With strong consistency, makes sure that this node cannot be elected in the shard that it leaves.
+fn prepare_to_leave_shard(cx: &Cx<'_>) -> CommandResult {
+    check_no_import(cx)?;
+    match cx.server.strong() {
+        Some(consensus) if !cluster(cx.server)?.map().is_primary() => {
+            Ok(consensus.renew_incarnation()?)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// With strong consistency, an import can complete without a further step by this node.
+fn check_no_import(cx: &Cx<'_>) -> CommandResult {
+    match cx.server.slot_migrations.is_any_running(true) {
+        true => cx.server.check_not_strong("Leaving a shard during a slot import"),
+        false => Ok(()),
+    }
 }
 
 /// Deletes the keys of a replica that leaves its cluster shard, and replies `OK`.
@@ -239,6 +270,7 @@ fn replicate(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         if cx.client.flags.intersects(ClientFlags::REPLAY) {
             return discard_replica_data(cx);
         }
+        prepare_to_leave_shard(cx)?;
         if cluster.with(|cluster, _| cluster.replicate_no_one()) {
             apply_cluster_role(cx.server, &mut cx.ks.effects.log);
             return discard_replica_data(cx);
@@ -246,6 +278,7 @@ fn replicate(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         cx.reply.ok();
         return Ok(());
     }
+    check_no_import(cx)?;
     let has_keys = has_keys(cx);
     cluster.with(|cluster, _| cluster.replicate(args.at(2), has_keys))?;
     apply_cluster_role(cx.server, &mut cx.ks.effects.log);

@@ -1,6 +1,7 @@
 //! Cluster commands: CLUSTER and its subcommands, CLUSTERSCAN, TRIMSLOTS, ASKING, READONLY and
 //! READWRITE.
 
+mod consistency;
 mod keys;
 mod membership;
 mod migration;
@@ -18,12 +19,14 @@ use crate::commands::{Arity, CommandError, CommandSpec, Cx, Group, Run};
 use crate::server::Server;
 use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_cluster::state::AdminError;
-use tsubame_cluster::{ClusterHandle, SLOTS};
+use tsubame_cluster::{ClusterHandle, SLOTS, describe};
 use tsubame_storage::keyspace::Keyspace;
 
 /// Returns the text of CLUSTER INFO.
-pub(in crate::commands) fn info_text(cluster: &ClusterHandle) -> String {
-    topology::info_text(cluster)
+pub(in crate::commands) fn info_text(server: &Server, cluster: &ClusterHandle) -> String {
+    let report = server.consensus.get().and_then(|consensus| consensus.report());
+    cluster.with(|cluster, _| describe::info(cluster))
+        + &report.map_or(String::new(), |it| it.to_string())
 }
 
 static CLUSTER: CommandSpec = CommandSpec {
@@ -38,6 +41,7 @@ static CLUSTER: CommandSpec = CommandSpec {
         &slots::CLUSTER_ADDSLOTSRANGE,
         &membership::CLUSTER_BUMPEPOCH,
         &migration::CLUSTER_CANCELSLOTMIGRATIONS,
+        &consistency::CLUSTER_CONSISTENCY,
         &membership::CLUSTER_COUNT_FAILURE_REPORTS,
         &keys::CLUSTER_COUNTKEYSINSLOT,
         &slots::CLUSTER_DELSLOTS,

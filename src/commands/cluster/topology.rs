@@ -147,12 +147,8 @@ pub(super) static CLUSTER_HELP: CommandSpec = CommandSpec {
     ..CommandSpec::DEFAULT
 };
 
-pub(super) fn info_text(cluster: &tsubame_cluster::ClusterHandle) -> String {
-    cluster.with(|cluster, _| describe::info(cluster))
-}
-
 fn info(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    let text = info_text(cluster(cx.server)?);
+    let text = super::info_text(cx.server, cluster(cx.server)?);
     cx.reply.verbatim("txt", text.as_bytes());
     Ok(())
 }
@@ -289,6 +285,8 @@ fn help(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
         "    Assign unassigned slot ranges to this node.",
         "BUMPEPOCH",
         "    Give this node the highest config epoch in the cluster.",
+        "CONSISTENCY (STRONG|ASYNC|COPIES <count>|VOTERS <node-id> ...|ACCEPT-LOSS|RESET-VOTERS)",
+        "    Change the consistency mode of the cluster, or repair a strongly consistent one.",
         "COUNT-FAILURE-REPORTS <node-id>",
         "    Count the failure reports for <node-id>.",
         "COUNTKEYSINSLOT <slot>",

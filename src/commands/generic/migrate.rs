@@ -156,6 +156,9 @@ fn migrate(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
         // The transaction or script would have to keep all its locks until the target replies.
         return Err(CommandError::err("MIGRATE is not possible in a transaction or a script"));
     };
+    if pending_reply.is_none() && !options.is_copy {
+        cx.server.check_not_strong("MIGRATE without COPY")?;
+    }
     let mut batch = None;
     if pending_reply.is_none() {
         let port = std::str::from_utf8(args.at(2)).ok().and_then(|port| port.parse().ok());

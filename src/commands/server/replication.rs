@@ -284,6 +284,13 @@ fn replconf(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
                     NodeId::parse(value).ok_or(CommandError::err("Invalid cluster node id"))?;
                 handshake.node = Some(id);
             }
+            // Specific to Tsubame: succeeds if this node is the primary of that term.
+            b"term" if cx.server.is_cluster => {
+                let term = cx.server.strong().and_then(|consensus| consensus.active_term());
+                if term.is_none_or(|term| term.to_string().as_bytes() != value) {
+                    return Err(CommandError::Raw("TRYAGAIN Not the primary of this term".into()));
+                }
+            }
             b"rdb-only" => handshake.rdb_only = parse_i64(value) == Some(1),
             b"rdb-filter-only" => {
                 let parts = split_quoted(value)

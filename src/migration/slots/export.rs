@@ -19,10 +19,12 @@ use tsubame_base::protocol::{Args, ParseStatus, RequestLimits, parse_request};
 use tsubame_base::shard::WakeSet;
 use tsubame_base::sys::{TemporaryMemory, unix_ms};
 use tsubame_config::ClientClass;
+use tsubame_consensus::ConsensusError;
 use tsubame_storage::oplog::{Reader, write_command};
 use tsubame_transport::stream::Stream;
 
 use super::filter::{FilterError, SlotFilter};
+use super::handover::{self, Handover};
 use super::syncslots_command;
 use crate::migration::run_on_worker;
 use crate::persistence::snapshot::slots::{BatchEvent, QUEUE_BYTES, SlotBatch, SnapshotPoints};
@@ -64,6 +66,10 @@ const RETRYABLE_ERRORS: [&str; 3] =
 /// The reason that an export failed.
 #[derive(Debug, thiserror::Error)]
 enum ExportError {
+    #[error(transparent)]
+    Consensus(#[from] ConsensusError),
+    #[error("A failover or a timeout has cancelled the change of owner")]
+    NotMoved,
     #[error("Unable to connect to target node: {0}")]
     Connecting(io::Error),
     #[error("Failed to AUTH to target node: {0}")]
@@ -104,6 +110,7 @@ pub(super) async fn run(server: Arc<Server>, job: Arc<SlotMigration>) {
         behind_since: None,
         buffered_bytes: 0,
         is_granted: false,
+        term: None,
         has_sent_idmp: Arc::default(),
     };
     let mut result = tokio::select! {
@@ -162,6 +169,8 @@ struct Export {
     buffered_bytes: u64,
     /// FAILOVER-GRANTED may have been sent to the target.
     is_granted: bool,
+    /// With strong consistency, the term in which the export began.
+    term: Option<u64>,
     /// The snapshot contains a stream that a Valkey target may reject.
     has_sent_idmp: Arc<AtomicBool>,
 }
@@ -250,6 +259,7 @@ enum TargetRequest {
 
 impl Export {
     async fn run(&mut self) -> Result<(), ExportError> {
+        self.term = handover::current_term(&self.server).await?;
         let mut socket = self.connect_with_retry().await?;
         let registration = ClientRegistration::new(&self.server, &socket);
         self.info = Some(registration.info.clone());
@@ -505,7 +515,12 @@ impl Export {
                             self.job.set_state(MigrationState::WaitingToPause);
                         }
                         Some(TargetRequest::Failover) if has_sent_paused => {
+                            let handover = Handover::begin(&self.server, &self.job, self.term).await?;
                             self.grant().await?;
+                            if let Some(handover) = handover {
+                                handover.fence.move_slots(self.job.slots().collect()).await;
+                                return self.have_slots_moved().then_some(()).ok_or(ExportError::NotMoved);
+                            }
                             self.is_granted = true;
                             outbox.push(&mut syncslots_command("FAILOVER-GRANTED")).await?;
                             return self.wait_for_new_owner().await;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, interval, timeout};
 use tsubame_acl::Account;
 use tsubame_base::protocol::{
@@ -14,9 +14,11 @@ use tsubame_base::protocol::{
 use tsubame_base::sys::lazy_free::LARGE_BYTES;
 use tsubame_base::sys::unix_ms;
 use tsubame_cluster::SlotSet;
+use tsubame_consensus::ConsensusError;
 use tsubame_transport::socket::Socket;
 use tsubame_transport::stream::Stream;
 
+use super::handover::{self, Handover};
 use super::replicas::{ReplicaAckTimeout, ReplicaWait};
 use super::syncslots_command;
 use crate::dispatch::{Executor, ReplayBatch, ReplayCommand, WouldBlock, drop_slots};
@@ -62,6 +64,8 @@ const CORRECTION_AGE_MS: u64 = 10;
 /// The reason that an import failed.
 #[derive(Debug, thiserror::Error)]
 enum ImportError {
+    #[error(transparent)]
+    Consensus(#[from] ConsensusError),
     #[error(
         "Connection lost to source. Check CLUSTER GETSLOTMIGRATIONS on the source node for more information."
     )]
@@ -116,6 +120,8 @@ pub(super) async fn run(
         granted_at: None,
         map_version: 0,
         catch_up: None,
+        term: None,
+        handover: None,
         replicas: ReplicaWait::new(&server),
     };
     let result = match Stream::from_socket(socket) {
@@ -243,6 +249,10 @@ struct Import {
     /// Set after the snapshot, while this node and its replicas catch up with the changes.
     catch_up: Option<CatchUp>,
     replicas: ReplicaWait,
+    /// With strong consistency, the term in which the import began.
+    term: Option<u64>,
+    /// Set once the consensus group knows that this shard has the keys.
+    handover: Option<Handover>,
 }
 
 /// The progress of the replicas while they catch up.
@@ -256,6 +266,13 @@ struct CatchUp {
 impl Import {
     async fn run(mut self, socket: Stream) -> Result<(), ImportError> {
         let (mut read_half, mut write_half) = tokio::io::split(socket);
+        match handover::current_term(&self.server).await {
+            Ok(term) => self.term = term,
+            Err(error) => {
+                write_half.write_all(format!("-ERR {error}\r\n").as_bytes()).await?;
+                return Err(error.into());
+            }
+        }
         self.prepare().await?;
         write_half.write_all(b"+OK\r\n").await?;
         let idle_timeout = Duration::from_secs(self.server.config.repl_timeout.get() as u64);
@@ -303,7 +320,11 @@ impl Import {
             while let Some((subcommand, len)) = self.apply(&mut bytes).await? {
                 bytes.drain(..len);
                 if let Some(reply) = self.handle_control(&subcommand).await? {
-                    write_half.write_all(&syncslots_command(reply)).await?;
+                    let sent = write_half.write_all(&syncslots_command(reply)).await;
+                    if let Some(handover) = self.handover.take() {
+                        return self.finish_handover(&handover, read_half).await;
+                    }
+                    sent?;
                 }
             }
             if self.catch_up.is_some() && self.has_caught_up(received_len)? {
@@ -519,6 +540,11 @@ impl Import {
             ("paused", MigrationState::WaitingForPaused) => {
                 self.wait_for_durability().await?;
                 self.check_final_size().await?;
+                self.handover = Handover::begin(&self.server, &job, self.term).await?;
+                if let Some(handover) = &self.handover {
+                    check_job(&job)?;
+                    handover.fence.prepare_import(handover::time_limit(&self.server)).await?;
+                }
                 job.set_state(MigrationState::FailoverRequested);
                 return Ok(Some("REQUEST-FAILOVER"));
             }
@@ -563,6 +589,35 @@ impl Import {
         checked.await.ok_or(ImportError::ShuttingDown)?
     }
 
+    /// Waits until the consensus group has moved the slots or cancelled the import. The keys must
+    /// stay until then, whatever else fails.
+    async fn finish_handover(
+        &self,
+        handover: &Handover,
+        mut source: impl AsyncRead + Unpin,
+    ) -> Result<(), ImportError> {
+        let mut sink = tokio::io::sink();
+        let closed =
+            timeout(handover::time_limit(&self.server), tokio::io::copy(&mut source, &mut sink));
+        tokio::select! {
+            () = handover.fence.wait_for_import() => {}
+            _ = closed => handover.fence.cancel_import(),
+        }
+        handover.fence.wait_for_import().await;
+        let job = self.job.clone();
+        let finished = run_on_worker(&self.server, 0, move |executor| {
+            executor.with_barrier(|executor| {
+                let map = executor.server.cluster.as_ref().map(|cluster| cluster.map());
+                if !map.is_some_and(|map| job.slots().all(|slot| map.is_owned_by_my_shard(slot))) {
+                    return Err(ImportError::GrantExpired);
+                }
+                record_success(executor, &job);
+                Ok(())
+            })
+        });
+        finished.await.ok_or(ImportError::ShuttingDown)?
+    }
+
     /// Takes ownership of the slots and announces it to the cluster.
     async fn claim_slots(&self) -> Result<(), ImportError> {
         let job = self.job.clone();
@@ -604,6 +659,7 @@ fn claim_slots(executor: &mut Executor, job: &SlotMigration) -> Result<(), Impor
         let may_claim = source.is_some()
             && is_owned_by_source
             && !cluster.myself().is_replica()
+            && !cluster.is_managed()
             && cluster.is_view_current(now);
         if may_claim {
             cluster.claim_slots(job.slots());
@@ -613,8 +669,13 @@ fn claim_slots(executor: &mut Executor, job: &SlotMigration) -> Result<(), Impor
     if !is_claimed {
         return Err(ImportError::SourceNotOwner);
     }
+    record_success(executor, job);
+    Ok(())
+}
+
+/// Makes the imported keys visible, here and on the replicas. The caller holds the global barrier.
+fn record_success(executor: &mut Executor, job: &SlotMigration) {
     propagate_finish(&mut executor.effects.log, &job.name, MigrationState::Success, "");
     job.set_state(MigrationState::Success);
-    server.hide_importing_slots();
-    Ok(())
+    executor.server.hide_importing_slots();
 }

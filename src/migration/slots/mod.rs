@@ -10,6 +10,7 @@
 
 mod export;
 mod filter;
+mod handover;
 mod import;
 mod replicas;
 mod request;

@@ -43,6 +43,11 @@ impl ReplicaWait {
         server: &Server,
         offset: u64,
     ) -> Result<bool, ReplicaAckTimeout> {
+        if server.engine.durable_offset.committed() >= offset && server.strong().is_some() {
+            // Only the in-sync replicas can be elected.
+            self.lag = None;
+            return Ok(true);
+        }
         let mut required = cluster_replicas(server);
         required.retain(|(id, has_failed)| !has_failed || !self.failed_before.contains(id));
         for id in &self.connected_before {

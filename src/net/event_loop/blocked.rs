@@ -13,7 +13,7 @@ use crate::dispatch::{
     TaskProgress, WaitReason, blocked_client_redirect, record_unserved_call, serve_deferred_keys,
     unregister_blocked, unregister_watches,
 };
-use crate::persistence::{Persistence, reply_release_offset};
+use crate::persistence::Persistence;
 use crate::server::command::{CommandError, Flags, write_timeout};
 use crate::server::{Client, UnblockReason};
 use crate::session::{ClientFlags, ConnId};
@@ -43,13 +43,10 @@ impl EventLoop {
             (Some((reply, write_offset)), _) => {
                 client.write_offset = write_offset;
                 let server = &self.executor.server;
-                if !server.engine.durable_offset.holds_replies() {
+                if !server.engine.durable_offset.waits_for_fsync() {
                     Persistence::of(server).aof.write_through(server, write_offset);
                 }
-                if write_offset > reply_release_offset(server) {
-                    self.conns[slot].hold_until(write_offset);
-                    self.log_waiters.push(slot);
-                }
+                self.hold_until(slot, write_offset);
                 self.unblock(slot, &reply, true);
             }
             (None, Some(reason)) => self.reply_to_unserved(slot, &reason),
@@ -112,6 +109,12 @@ impl EventLoop {
 
     /// Sends the reply to a blocked client and resumes its connection.
     fn unblock(&mut self, slot: usize, reply: &[u8], served: bool) {
+        // Even a timeout reveals that a key is empty.
+        let has_keys =
+            self.conns[slot].client.blocked.as_ref().is_some_and(|it| !it.keys.is_empty());
+        if has_keys && self.executor.server.strong().is_some() && !self.hold_for_all_writes(slot) {
+            return self.close(slot);
+        }
         let conn = &mut self.conns[slot];
         let Some(blocked) = conn.client.blocked.take() else { return };
         let blocked_flags = ClientFlags::BLOCKED | ClientFlags::HAS_DEADLINE;

@@ -1,5 +1,7 @@
 //! Clients that wait for the log to reach an offset: those in `WAIT` or `WAITAOF`, and those whose
-//! replies are held for `appendfsync always` or for a busy AOF.
+//! replies are held for `appendfsync always`, for a busy AOF or for strong consistency.
+
+use std::sync::atomic::Ordering;
 
 use super::EventLoop;
 use crate::dispatch::WaitReason;
@@ -7,6 +9,24 @@ use crate::persistence::reply_release_offset;
 use crate::server::UnblockReason;
 
 impl EventLoop {
+    /// Holds the following output of a connection until the log is durable up to `offset`.
+    pub(super) fn hold_until(&mut self, slot: usize, offset: u64) {
+        let conn = &mut self.conns[slot];
+        let was_held = conn.is_held();
+        conn.hold_until(offset, &self.executor.server);
+        if conn.is_held() && !was_held {
+            self.log_waiters.push(slot);
+        }
+    }
+
+    /// Holds output that may reveal any write. Returns `false` if it must never be sent, because
+    /// the end of a term has killed the client.
+    pub(super) fn hold_for_all_writes(&mut self, slot: usize) -> bool {
+        self.hold_until(slot, self.executor.server.offset_of_all_writes());
+        self.executor.server.strong().is_none()
+            || !self.conns[slot].client.info.killed.load(Ordering::Acquire)
+    }
+
     /// Resumes the clients whose log offset has been reached.
     pub(super) fn check_log_waiters(&mut self) {
         let server = self.executor.server.clone();
@@ -14,6 +34,9 @@ impl EventLoop {
         let durable_offset = reply_release_offset(&server);
         let mut waiters = std::mem::take(&mut self.log_waiters);
         let previous_count = std::mem::take(&mut self.reported_log_waiters);
+        // A connection that is read while it is held is added again.
+        waiters.sort_unstable();
+        waiters.dedup();
         waiters.retain(|&slot| self.check_log_waiter(slot, durable_offset));
         // Resuming a client may have added new waiters, so append instead of assigning.
         self.log_waiters.append(&mut waiters);
@@ -30,6 +53,9 @@ impl EventLoop {
         let Some(conn) = self.conns.get_mut(slot) else { return false };
         if conn.is_held() {
             if !conn.release_if_durable(durable_offset) {
+                if conn.has_released_prefix {
+                    self.resume(slot, WaitReason::Durability);
+                }
                 return true;
             }
             if !self.send_more(slot) {

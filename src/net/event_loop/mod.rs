@@ -243,6 +243,9 @@ impl EventLoop {
                 self.resume_transactions(start);
                 self.poll_reads();
             }
+            if self.log_waiters.len() != self.reported_log_waiters {
+                self.check_log_waiters();
+            }
             self.executor.stats.busy_since.set(0);
             elapsed = self.record_iteration(start, commands);
         }
@@ -286,9 +289,6 @@ impl EventLoop {
 
     /// Runs the timers, the cron and the deferred work that are due.
     fn run_maintenance(&mut self) {
-        if self.log_waiters.len() != self.reported_log_waiters {
-            self.check_log_waiters();
-        }
         self.run_timers();
         if cron::is_due(self.next_tick_ms, self.executor.now_ms) {
             let start = self.executor.ticks();
@@ -486,17 +486,10 @@ impl EventLoop {
         if conn.client.flags.intersects(ClientFlags::CLOSE_AFTER_REPLY) {
             return conn.client.info.release_push(push.accounted_bytes());
         }
-        let durable = &self.executor.server.engine.durable_offset;
-        if durable.holds_replies() {
-            // The message may reveal a change that is not durable yet.
-            let log_end = self.executor.server.engine.oplog.end();
-            if log_end > durable.synced() {
-                if !conn.waits_for_log() {
-                    self.log_waiters.push(slot);
-                }
-                conn.hold_until(log_end);
-            }
+        if !self.hold_for_all_writes(slot) {
+            return self.close(slot);
         }
+        let conn = &mut self.conns[slot];
         let bytes = push.encoded_for(conn.client.push_mode());
         self.executor.stats.net_output_bytes.add(bytes.len() as u64);
         // Count the bytes as output before subtracting them from the pending pushes, so that a
@@ -568,7 +561,7 @@ impl EventLoop {
             count += 1;
             match self.conns.get_mut(slot) {
                 Some(conn) if conn.state == ConnState::Queued => {
-                    if conn.is_held() {
+                    if conn.is_held() && !std::mem::take(&mut conn.has_released_prefix) {
                         // The wait can be long, so it must not hold up the queue of a key.
                         conn.client.take_retry_state();
                         conn.client.cold_reads = None;

@@ -10,7 +10,6 @@ use super::{ConnOutcome, OUT_BYTES_SOFT_MAX, Round};
 use crate::dispatch::Executor;
 use crate::net::conn::Conn;
 use crate::net::conns::ConnTable;
-use crate::persistence::reply_release_offset;
 use crate::session::{ClientFlags, REPLY_BUFFER_BYTES_MAX};
 
 impl Round {
@@ -174,8 +173,8 @@ impl ConnReplies<'_> {
         if all > REPLY_BUFFER_BYTES_MAX as usize && conn.is_over_hard_limit(executor, all) {
             return false;
         }
-        if hold_offset > 0 && hold_offset > reply_release_offset(&executor.server) {
-            conn.hold_until(hold_offset);
+        if hold_offset > 0 {
+            conn.hold_until(hold_offset, &executor.server);
         }
         executor.stats.writes.add(1);
         executor.stats.net_output_bytes.add(len as u64);

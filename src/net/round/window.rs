@@ -8,6 +8,7 @@
 use std::sync::atomic::Ordering;
 
 use tsubame_base::protocol::Args;
+use tsubame_consensus::Admission;
 
 use super::{RequestKind, Round, VALUE_PREFETCH_DEPTH};
 use crate::dispatch::{Deferral, Executor, FastCommand, FastPath, check_fast_path, run_fast};
@@ -119,6 +120,9 @@ impl Round {
             let map = cluster.map();
             let first_unstable = self.window.iter().position(|c| !map.is_stable(c.key.slot));
             self.window.truncate(first_unstable.unwrap_or(self.window.len()));
+            if server.data_admission() != Admission::Run {
+                self.window.clear();
+            }
             if !cluster.is_writable(server.clock.raw()) {
                 let write = self.window.iter().position(|c| c.command.is_write());
                 self.window.truncate(write.unwrap_or(self.window.len()));

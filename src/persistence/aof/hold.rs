@@ -15,12 +15,12 @@ use crate::session::Message;
 /// Applies a change of `appendonly` or `appendfsync`, from any thread.
 pub(super) fn update(server: &Server) {
     let must_hold = must_hold(server);
-    if must_hold == server.engine.durable_offset.holds_replies() {
+    if must_hold == server.engine.durable_offset.waits_for_fsync() {
         return;
     }
     let has_base = Persistence::of(server).aof.has_base();
     if has_base || !must_hold {
-        server.engine.durable_offset.set_holds_replies(must_hold);
+        server.engine.durable_offset.set_waits_for_fsync(must_hold);
         wake_clients(server);
     }
     if has_base {
@@ -48,14 +48,14 @@ pub(super) fn apply(executor: &mut Executor) {
     let server = executor.server.clone();
     let must_hold = must_hold(&server);
     if must_hold
-        && !server.engine.durable_offset.holds_replies()
+        && !server.engine.durable_offset.waits_for_fsync()
         && !Persistence::of(&server).aof.has_base()
     {
         // Earlier writes were acknowledged without the guarantee; reads do not wait for them.
         server.engine.durable_offset.start(server.engine.oplog.end());
     }
-    server.engine.durable_offset.set_holds_replies(must_hold);
-    executor.effects.log.set_tracks_keys(must_hold);
+    server.engine.durable_offset.set_waits_for_fsync(must_hold);
+    executor.effects.log.set_tracks_keys(server.engine.durable_offset.holds_replies());
     server.update_log_state(&mut executor.effects.log);
     wake_clients(&server);
 }

@@ -427,7 +427,7 @@ pub(super) fn start_appending(
     let writer = AofWriter::new(log, file, len, db, repl_id);
     let aof: &Aof = &Persistence::of(server).aof;
     // Replies that are already held for the first base stay held.
-    if temp_incr_name.is_none() || !server.engine.durable_offset.holds_replies() {
+    if temp_incr_name.is_none() || !server.engine.durable_offset.waits_for_fsync() {
         server.engine.durable_offset.start(offset);
     }
     aof.start(location.clone(), writer, |requests| AofSyncer {
@@ -442,7 +442,7 @@ pub(super) fn start_appending(
     server
         .engine
         .durable_offset
-        .set_holds_replies(server.config.appendfsync.get() == AppendFsync::Always);
+        .set_waits_for_fsync(server.config.appendfsync.get() == AppendFsync::Always);
     hold::wake_clients(server);
     Ok(())
 }

@@ -94,6 +94,10 @@ fn reopen(server: &Arc<Server>, files: AofFiles) -> io::Result<()> {
         Some(file) => {
             let name = manifest.incr_files.last().map(|part| part.name.display().to_string());
             tracing::info!("Opening AOF incr file {} on server start", name.unwrap_or_default());
+            if server.config.appendfsync.get() == tsubame_config::AppendFsync::Always {
+                // The loaded data counts as synced, but a process that crashed may not have done so.
+                file.sync_data()?;
+            }
             file
         }
         None => {

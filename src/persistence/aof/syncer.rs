@@ -269,6 +269,10 @@ impl AofSyncer {
             return;
         }
         let workers = self.server.engine.durable_offset.advance(offset);
+        self.server.try_commit();
+        if self.server.strong().is_some() {
+            self.server.replication.ack_request.notify_one();
+        }
         self.server.post_to(workers, || Message::LogAdvanced);
     }
 

@@ -99,6 +99,8 @@ pub struct RdbInfo {
 /// [`LoadMode::Merge`].
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
+    #[error(transparent)]
+    Consensus(#[from] tsubame_consensus::ConsensusError),
     // External tools match on "CRC error".
     #[error("RDB CRC error: {0}")]
     Checksum(RdbError),

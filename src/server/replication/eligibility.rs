@@ -144,6 +144,7 @@ impl Server {
 
     pub(crate) fn skips_unsupported_commands(&self) -> bool {
         self.config.replica_on_unsupported_command.get() == UnsupportedCommand::Skip
+            && self.strong().is_none()
     }
 
     /// Returns true if replication must stop because a command of the primary failed with `reply`.
@@ -151,6 +152,10 @@ impl Server {
         // Scripts may fail on the primary too, and other commands carry no data.
         if !command.is_write() {
             return false;
+        }
+        if self.strong().is_some() {
+            // The replica must not acknowledge a write that it lacks.
+            return true;
         }
         let is_read_only = self.config.replica_read_only.get();
         let error = reply.strip_prefix('-').unwrap_or(reply);

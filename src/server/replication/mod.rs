@@ -29,6 +29,9 @@ use tsubame_storage::oplog::Reader;
 use tsubame_storage::rdb::Format;
 use tsubame_transport::socket::Socket;
 
+/// The host of the primary while a cluster node is a replica without one.
+pub const NO_PRIMARY_HOST: &str = "?";
+
 /// The options that a replica announced with REPLCONF before it requested a sync.
 #[derive(Debug, Clone, Default)]
 pub struct ReplicaHandshake {
@@ -346,6 +349,8 @@ pub struct Replication {
     keepalive_range: Mutex<Range<u64>>,
     /// Notified on every acknowledgement from a replica.
     pub(crate) ack_notify: Notify,
+    /// Makes this replica send an acknowledgement.
+    pub(crate) ack_request: Notify,
     pub stats: ReplicationStats,
 }
 
@@ -392,6 +397,7 @@ impl Default for Replication {
             keeps_backlog: AtomicBool::new(false),
             keepalive_range: Mutex::default(),
             ack_notify: Notify::new(),
+            ack_request: Notify::new(),
             stats: ReplicationStats::default(),
         }
     }
@@ -679,7 +685,8 @@ impl Replication {
     /// Returns the current generation and the address of the primary to connect to, if any.
     pub(crate) fn primary_address(&self) -> (u64, Option<(String, u16)>) {
         let role = self.role.lock();
-        let primary = role.primary.as_ref().filter(|_| self.is_enabled());
+        let primary =
+            role.primary.as_ref().filter(|it| self.is_enabled() && it.host != NO_PRIMARY_HOST);
         let target = primary.map(|primary| (primary.host.clone(), primary.port));
         (role.generation, target)
     }

@@ -101,6 +101,17 @@ pub(super) struct Reader {
 }
 
 impl Reader {
+    /// Consumes `prefix` if the input starts with it. Returns `true` if it does.
+    pub(super) async fn strip_prefix(&mut self, prefix: &[u8]) -> Result<bool, AuthError> {
+        let mut start = Vec::new();
+        self.fill(&mut start, prefix.len()).await?;
+        let has_prefix = start == prefix;
+        if !has_prefix {
+            self.buffer.splice(..std::mem::take(&mut self.consumed), start);
+        }
+        Ok(has_prefix)
+    }
+
     /// Appends to `bytes` until it is `len` long. It grows with the data that arrives, not with the
     /// length that the peer announced.
     pub(super) async fn fill(&mut self, bytes: &mut Vec<u8>, len: usize) -> Result<(), AuthError> {

@@ -15,6 +15,7 @@ use tsubame_transport::tls::TlsContext;
 use super::Event;
 use super::auth::AuthError;
 use super::channel::{Channel, PolicyWatch, Reader, log_failure};
+use super::rpc::{self, RpcStream};
 use crate::handle::ClusterHandle;
 use crate::message::{DecodeError, FrameError, LIGHT_HEADER_LEN, Message, frame_len, peek_type};
 use crate::node::LinkId;
@@ -126,7 +127,7 @@ pub(super) async fn connect(
     }
 }
 
-async fn open_stream(target: &Target) -> io::Result<Stream> {
+pub(super) async fn open_stream(target: &Target) -> io::Result<Stream> {
     let tls = target.tls.as_ref().map_err(|error| io::Error::other(error.to_string()))?.clone();
     let name = (target.ip.as_str(), target.port);
     let address = match target.ip.parse::<IpAddr>() {
@@ -147,7 +148,8 @@ async fn open_stream(target: &Target) -> io::Result<Stream> {
     Stream::connect(socket, &target.ip, tls).await
 }
 
-/// Reads and writes until the connection ends or the task is aborted.
+/// Reads and writes until the connection ends or the task is aborted. An RPC connection is passed
+/// on instead.
 pub(super) async fn serve(
     link: LinkId,
     channel: Channel,
@@ -155,7 +157,7 @@ pub(super) async fn serve(
     handle: Arc<ClusterHandle>,
     mut send_queue: SendQueue,
 ) {
-    let (peer, forbidden) = (channel.peer(), channel.wait_until_forbidden());
+    let (peer, mut forbidden) = (channel.peer(), Box::pin(channel.wait_until_forbidden()));
     let queued = handle.with(|cluster, _| cluster.queued_bytes(link)).unwrap_or_default();
     let (mut reader, mut writer) = channel.split();
     let write = async {
@@ -168,6 +170,9 @@ pub(super) async fn serve(
         Err::<(), LinkError>(LinkError::Closed)
     };
     let read = async {
+        if reader.strip_prefix(&rpc::MAGIC).await? {
+            return Ok(());
+        }
         loop {
             let (len, message) = read_message(link, &mut reader, &handle).await?;
             let Some(message) = message else { continue };
@@ -184,7 +189,7 @@ pub(super) async fn serve(
     };
     let result = tokio::select! {
         biased;
-        () = forbidden => Err(LinkError::Unauthenticated),
+        () = &mut forbidden => Err(LinkError::Unauthenticated),
         result = transfer => result,
     };
     if let Err(error) = result {
@@ -196,6 +201,8 @@ pub(super) async fn serve(
             (_, Some(peer)) => tracing::warn!("{error} (from {peer}); closing the link"),
             (_, None) => tracing::warn!("{error}; closing the link"),
         }
+    } else {
+        let _ = events.send(Event::Rpc(Box::new(RpcStream { reader, writer, forbidden }))).await;
     }
     // Sending fails only after the bus loop has ended.
     let _ = events.send(Event::Closed(link)).await;

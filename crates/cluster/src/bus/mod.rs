@@ -11,6 +11,7 @@ mod auth;
 mod channel;
 mod link;
 mod listen;
+mod rpc;
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -26,6 +27,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 pub use auth::AuthPolicy;
 pub use channel::PolicyWatch;
 pub use listen::bind;
+pub use rpc::RpcStream;
 
 use self::auth::AuthError;
 use self::channel::Channel;
@@ -88,6 +90,9 @@ pub trait BusHost: Send + Sync + 'static {
     fn pause_writes(&self, timeout_ms: Millis);
 
     fn resume_writes(&self);
+
+    /// Takes an inbound RPC connection. Must not access the cluster state before it returns.
+    fn accept_rpc(&self, stream: RpcStream);
 }
 
 enum Event {
@@ -95,6 +100,7 @@ enum Event {
     Connected(LinkId),
     Message { link: LinkId, len: usize, message: Message },
     Closed(LinkId),
+    Rpc(Box<RpcStream>),
 }
 
 /// Starts the bus thread. `listeners` come from [`bind`], and `source` is `bind-source-addr`.
@@ -216,6 +222,7 @@ impl Bus {
                         cluster.on_message(now, link, len, &message);
                     }
                     Event::Closed(link) => cluster.on_closed(now, link),
+                    Event::Rpc(stream) => host.accept_rpc(*stream),
                 }
             }
             if ticked {

@@ -177,6 +177,8 @@ bitflags! {
         const RECOVERING = 1 << 6;
         /// With `RECOVERING`: the sender restarted without any data.
         const EMPTY = 1 << 5;
+        /// The sender accepts RPC connections on its bus port. A Tsubame extension.
+        const RPC = 1 << 4;
     }
 }
 

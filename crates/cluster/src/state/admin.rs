@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use super::{Cluster, SlotHandoff};
+use super::{Authority, Cluster, SlotHandoff};
 use crate::message::NodeFlags;
 use crate::node::{Address, NodeKey};
 use crate::settings::{EndpointType, Millis};
@@ -86,6 +86,19 @@ pub enum AdminError {
     PrimaryUnknown,
     #[error("ERR Master is down or failed, please use CLUSTER FAILOVER FORCE")]
     PrimaryDown,
+    /// Not in Valkey, like the following errors.
+    #[error(
+        "ERR This command could lose acknowledged writes, so it is not allowed with strong \
+         consistency. Move slots with CLUSTER MIGRATESLOTS."
+    )]
+    NeedsConsensus,
+    #[error(
+        "ERR TAKEOVER could lose acknowledged writes, so it is not allowed with strong \
+         consistency. Use CLUSTER FAILOVER FORCE or CLUSTER CONSISTENCY ACCEPT-LOSS."
+    )]
+    TakeoverNeedsConsensus,
+    #[error("ERR The cluster is switching to strong consistency. Try again soon.")]
+    Frozen,
 }
 
 /// The action of a CLUSTER SETSLOT command.
@@ -153,6 +166,7 @@ impl Cluster {
         if self.myself().is_replica() {
             return Err(AdminError::AddSlotsToReplica);
         }
+        self.check_gossip_decides()?;
         let mut taken = SlotSet::new();
         for slot in slots {
             if self.owner(slot).is_some() {
@@ -170,6 +184,7 @@ impl Cluster {
         &self,
         slots: impl IntoIterator<Item = u16>,
     ) -> Result<SlotSet, AdminError> {
+        self.check_gossip_decides()?;
         let mut dropped = SlotSet::new();
         for slot in slots {
             if self.owner(slot).is_none() {
@@ -207,6 +222,7 @@ impl Cluster {
 
     /// CLUSTER FLUSHSLOTS: unassigns all slots of this node.
     pub fn flush_slots(&mut self, has_keys: bool) -> Result<(), AdminError> {
+        self.check_gossip_decides()?;
         if has_keys {
             return Err(AdminError::FlushSlotsWithKeys);
         }
@@ -255,12 +271,14 @@ impl Cluster {
         let populated: Vec<u16> = populated.into_iter().collect();
         let primary = Some(self.primary_of(me));
         self.has_shard_data = populated.iter().any(|slot| self.owner(*slot) == primary);
-        if self.node(me).is_replica() {
+        if self.node(me).is_replica() || self.is_standby() {
             return foreign;
         }
         for slot in populated {
             match self.owner(slot) {
                 Some(owner) if owner == me || self.importing.contains_key(&slot) => {}
+                // With consensus, every slot has an owner, even if this node does not know it.
+                None if self.is_managed() => _ = foreign.insert(slot),
                 Some(_) => {
                     tracing::info!(
                         "I have keys for slot {slot}, but the slot is assigned to another node. \
@@ -388,7 +406,7 @@ impl Cluster {
 
     /// CLUSTER BUMPEPOCH: returns the config epoch and whether it was incremented.
     pub fn bump_epoch_command(&mut self) -> (u64, bool) {
-        let bumped = self.bump_epoch();
+        let bumped = !self.is_managed() && self.bump_epoch();
         (self.myself().config_epoch, bumped)
     }
 
@@ -419,6 +437,10 @@ impl Cluster {
         if self.node(me).is_primary() && has_keys {
             return Err(AdminError::ResetWithKeys);
         }
+        if self.is_managed() && self.node(me).is_voting() {
+            return Err(AdminError::NeedsConsensus);
+        }
+        self.authority = Authority::Gossip;
         self.set_primary_role(me);
         self.migrating.clear();
         self.importing.clear();
@@ -456,6 +478,7 @@ impl Cluster {
     /// Checks that this node may give slots away: it still owns them and has their keys.
     pub fn check_can_export(&self) -> Result<(), AdminError> {
         match () {
+            () if self.authority == Authority::Frozen => Err(AdminError::Frozen),
             () if self.is_recovering() => Err(AdminError::Recovering),
             () => self.check_not_replaced(),
         }
@@ -480,6 +503,7 @@ impl Cluster {
         if self.myself().is_replica() {
             return Err(AdminError::SetSlotOnReplica);
         }
+        self.check_gossip_decides()?;
         let is_mine = self.owner(slot) == Some(self.myself);
         if is_mine && matches!(action, SetSlot::Migrating(_) | SetSlot::Node(_)) {
             self.check_can_export()?;

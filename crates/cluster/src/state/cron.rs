@@ -37,7 +37,10 @@ impl Cluster {
         self.ping_shard_peers();
         self.check_vote_holdoff();
         self.resend_paused_offset();
-        self.handle_replica_migration();
+        match self.is_managed() {
+            true => self.apply_assignments(),
+            false => self.handle_replica_migration(),
+        }
         self.check_repl_role();
         if !self.health.ok {
             self.request_state_update();
@@ -47,7 +50,8 @@ impl Cluster {
     /// Requests a role change if the server's role differs from the cluster's. The server always
     /// starts as a primary, and an earlier request may have failed.
     fn check_repl_role(&mut self) {
-        let should_be_primary = self.myself().is_primary() || self.promotion_epoch.is_some();
+        let should_be_primary =
+            self.myself().is_primary() && !self.is_standby() || self.promotion_epoch.is_some();
         if self.repl.is_primary != should_be_primary {
             self.outputs.push(Output::RoleChanged);
         }

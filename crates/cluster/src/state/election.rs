@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use rand::Rng;
 
-use super::{Cluster, Output};
+use super::{Authority, Cluster, Output};
 use crate::NodeId;
 use crate::message::{Body, Header, MessageFlags, NodeFlags};
 use crate::node::NodeKey;
@@ -55,7 +55,12 @@ pub struct ReplState {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Role {
     Primary,
-    Replica { ip: String, port: u16 },
+    Replica {
+        ip: String,
+        port: u16,
+    },
+    /// A replica without a link, which leaves its data unchanged until it is elected.
+    Standby,
 }
 
 /// The number of candidates that go before this one, which determines the election delay.
@@ -131,6 +136,9 @@ impl Cluster {
     /// Returns the role that the server should have, or `None` to keep the current one because the
     /// primary's address is unknown.
     pub fn role(&self) -> Option<Role> {
+        if self.is_standby() && self.myself().replica_of.is_none() {
+            return Some(Role::Standby);
+        }
         let primary = self.myself().replica_of.filter(|_| self.promotion_epoch.is_none());
         let Some(primary) = primary else {
             let is_primary = self.myself().is_primary() || self.promotion_epoch.is_some();
@@ -139,7 +147,8 @@ impl Cluster {
         let address = &self.node(primary).address;
         let port = address.data_port(self.settings.tls_replication);
         let is_known = !address.ip.is_empty() && port != 0;
-        is_known.then(|| Role::Replica { ip: address.ip.clone(), port })
+        let replica = is_known.then(|| Role::Replica { ip: address.ip.clone(), port });
+        replica.or(self.is_standby().then_some(Role::Standby))
     }
 
     /// Records that the server has discarded its data for a full sync.
@@ -268,7 +277,7 @@ impl Cluster {
 
     /// Returns the primary that this node should replace, if any.
     fn primary_to_replace(&self) -> Option<NodeKey> {
-        let primary = self.myself().replica_of?;
+        let primary = self.myself().replica_of.filter(|_| self.authority == Authority::Gossip)?;
         let has_failed = (self.node(primary).has_flag(NodeFlags::FAIL) || self.primary_lost_data)
             && !self.settings.replica_no_failover;
         (has_failed || self.is_manual_failover_ready()).then_some(primary)

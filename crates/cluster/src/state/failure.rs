@@ -112,7 +112,8 @@ impl Cluster {
     /// For a primary with slots, it happens only once a failover can no longer be in progress.
     pub(super) fn clear_failure_if_possible(&mut self, key: NodeKey) {
         let node = self.node(key);
-        let undo_time = self.settings.node_timeout * FAIL_UNDO_FACTOR;
+        let undo_time =
+            if self.is_managed() { 0 } else { self.settings.node_timeout * FAIL_UNDO_FACTOR };
         if node.is_voting() && self.now.saturating_sub(node.fail_time) <= undo_time {
             return;
         }

@@ -33,7 +33,7 @@ impl Cluster {
             ports: me.address.ports(self.settings.tls_cluster),
             flags: me.flags,
             cluster_ok: self.is_ok(),
-            message_flags: self.message_flags(),
+            message_flags: self.message_flags() | MessageFlags::RPC,
         };
         Message { header: Some(Box::new(header)), body }
     }

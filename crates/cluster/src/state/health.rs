@@ -25,7 +25,9 @@ pub(super) struct Health {
     reason: Option<DownReason>,
     /// The time of the first update, which happens after the data is loaded.
     first_update: Option<Millis>,
-    last_in_minority: Option<Millis>,
+    /// The node waits for strong consistency to take effect.
+    pub(super) is_unavailable: bool,
+    pub(super) last_in_minority: Option<Millis>,
     /// When this node last owned slots without contact with a majority. It may have been replaced
     /// without knowing it.
     pub(super) last_isolated: Option<Millis>,
@@ -54,13 +56,13 @@ impl Cluster {
     ///
     /// This is one node timeout after it last heard from enough primaries to form a majority with
     /// them. No majority can flag it as failed before then. Returns `None` if there is no limit,
-    /// because this node owns no slots or is a majority by itself.
+    /// because this node owns no slots, is a majority by itself, or relies on leases instead.
     pub fn writable_until(&self) -> Option<Millis> {
         let is_other = |node: &&super::Node| node.is_voting() && !node.has_flag(NodeFlags::MYSELF);
         let others = self.nodes.values().filter(is_other);
         let mut last_contact: Vec<Millis> = others.map(|node| node.data_received).collect();
         let needed = self.quorum().saturating_sub(1);
-        if needed == 0 || !self.myself().is_voting() {
+        if needed == 0 || !self.myself().is_voting() || self.is_managed() {
             return None;
         }
         let (_, last_contact, _) = last_contact.select_nth_unstable_by(needed - 1, |a, b| b.cmp(a));
@@ -135,7 +137,7 @@ impl Cluster {
         let now = self.now;
         let first_update = *self.health.first_update.get_or_insert(now);
         let primary = self.myself().is_primary();
-        let just_started = now.saturating_sub(first_update) < WRITABLE_DELAY;
+        let just_started = now.saturating_sub(first_update) < WRITABLE_DELAY && !self.is_managed();
         self.health.safe_to_join = !(primary && !self.health.ok && just_started);
         if !self.health.safe_to_join {
             return;
@@ -155,7 +157,7 @@ impl Cluster {
         if self.settings.require_full_coverage && self.owners.iter().any(is_uncovered) {
             reason = Some(DownReason::NotFullCoverage);
         }
-        if reachable < size / 2 + 1 {
+        if reachable < size / 2 + 1 && !self.is_managed() {
             reason = Some(DownReason::MinorityPartition);
             // A new node that knows of no slots has not missed a failover, and needs no rejoin
             // delay.
@@ -164,7 +166,7 @@ impl Cluster {
             }
         }
 
-        let ok = reason.is_none();
+        let ok = reason.is_none() && !self.health.is_unavailable;
         let must_wait =
             self.is_recovering() || self.is_within_rejoin_delay(self.health.last_in_minority);
         if ok && !self.health.ok && primary && must_wait {

@@ -60,6 +60,9 @@ impl Cluster {
         if self.myself().is_primary() {
             return Err(AdminError::FailoverOnPrimary);
         }
+        if mode == FailoverMode::Takeover {
+            self.check_gossip_decides().map_err(|_| AdminError::TakeoverNeedsConsensus)?;
+        }
         let primary = self.myself().replica_of.ok_or(AdminError::PrimaryUnknown)?;
         let node = self.node(primary);
         let is_up = !node.has_flag(NodeFlags::FAIL) && node.link.is_some();
@@ -103,7 +106,7 @@ impl Cluster {
     }
 
     /// Returns `true` if a manual failover allows an election although the primary has not failed.
-    pub(super) fn is_manual_failover_ready(&self) -> bool {
+    pub fn is_manual_failover_ready(&self) -> bool {
         self.manual_failover
             .as_ref()
             .is_some_and(|failover| failover.state == ManualFailoverState::Ready)

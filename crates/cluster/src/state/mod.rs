@@ -18,6 +18,7 @@
 //! - A node that owns slots is flagged as a primary.
 
 mod admin;
+mod authority;
 mod cron;
 mod election;
 mod failure;
@@ -44,6 +45,7 @@ use std::sync::Arc;
 use rand::{SeedableRng, rngs::StdRng};
 
 pub use admin::{AdminError, SetSlot};
+pub use authority::{Assignment, Authority};
 pub use cron::TICK;
 pub use election::{ReplState, Role};
 pub use health::DownReason;
@@ -132,6 +134,7 @@ pub struct Cluster {
     by_id: HashMap<NodeId, NodeKey>,
     next_key: u32,
     myself: NodeKey,
+    authority: Authority,
     /// The owner of each slot.
     owners: Vec<Option<NodeKey>>,
     /// Slots that their owner no longer claims. A new owner is about to announce itself, so the old
@@ -221,6 +224,7 @@ impl Cluster {
             by_id: HashMap::new(),
             next_key: 0,
             myself: NodeKey(0),
+            authority: Authority::Gossip,
             owners: vec![None; SLOTS as usize],
             unclaimed: SlotSet::new(),
             moved: SlotSet::new(),

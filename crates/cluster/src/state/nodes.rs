@@ -115,12 +115,7 @@ impl Cluster {
         assert!(!self.is_myself(primary) && self.myself().slots.is_empty());
         let me = self.myself;
         let old = self.node(me).replica_of;
-        if let Some(old) = old {
-            self.remove_replica(old, me);
-        }
-        let node = self.node_mut(me);
-        node.flags.set(NodeFlags::PRIMARY.union(NodeFlags::MIGRATE_TO), false);
-        node.flags.set(NodeFlags::REPLICA, true);
+        self.set_replica_role(me, primary);
         if close_slots {
             self.migrating.clear();
             self.importing.clear();
@@ -129,7 +124,6 @@ impl Cluster {
             self.incomplete = self.importing.keys().chain(self.migrating.keys()).copied().collect();
         }
         self.handoffs.clear();
-        self.add_replica(primary, me);
         let shard = self.node(primary).shard;
         // Within the same shard, the existing data stays valid even before the new primary is
         // connected.

@@ -2,7 +2,7 @@
 
 use super::{Cluster, Output};
 use crate::message::{
-    Body, Extension, Gossip, Header, HeartbeatKind, Message, MessageType, NodeFlags,
+    Body, Extension, Gossip, Header, HeartbeatKind, Message, MessageFlags, MessageType, NodeFlags,
 };
 use crate::node::{Address, LinkId, NodeKey};
 use crate::{NodeId, SlotSet};
@@ -68,6 +68,14 @@ impl Cluster {
     }
 
     fn handle_full_message(&mut self, link: LinkId, header: &Header, body: &Body) {
+        if self.is_managed() && !header.message_flags.intersects(MessageFlags::RPC) {
+            tracing::warn!(
+                "Refusing node {}: with strong consistency, every node must be a Tsubame server \
+                 that supports it",
+                header.sender
+            );
+            return self.close_link(link);
+        }
         let Ok(sender) = self.identify_sender(link, header) else {
             return;
         };
@@ -128,7 +136,7 @@ impl Cluster {
     /// Returns the known node that sent a message, and associates an inbound link with it on the
     /// first one. Returns `Err` if the link is closed.
     fn identify_sender(&mut self, link: LinkId, header: &Header) -> Result<Option<NodeKey>, ()> {
-        if header.message_flags.intersects(crate::message::MessageFlags::EXTENSIONS)
+        if header.message_flags.intersects(MessageFlags::EXTENSIONS)
             && let Some(state) = self.links.get_mut(&link)
         {
             state.supports_extensions = true;
@@ -165,6 +173,7 @@ impl Cluster {
         let supports_extensions =
             self.links.get(&link).is_some_and(|link| link.supports_extensions);
         let node = self.node_mut(sender);
+        node.is_foreign = !header.message_flags.intersects(MessageFlags::RPC);
         if supports_extensions {
             node.flags.set(NodeFlags::EXTENSIONS, true);
         }
@@ -396,6 +405,9 @@ impl Cluster {
     /// Applies the role, slots and config epoch that the sender announces. Returns `false` if the
     /// message is stale.
     fn update_role_and_slots(&mut self, sender: NodeKey, header: &Header) -> bool {
+        if self.is_managed() {
+            return self.update_managed_role(sender, header);
+        }
         let was_replica = self.node(sender).is_replica();
         match &header.replica_of {
             None => self.set_primary_role(sender),
@@ -437,7 +449,12 @@ impl Cluster {
 
     /// Handles a sender that announces itself as a replica of `primary`. Returns `false` if the
     /// message is stale.
-    fn process_replica_role(&mut self, sender: NodeKey, primary: &NodeId, header: &Header) -> bool {
+    pub(super) fn process_replica_role(
+        &mut self,
+        sender: NodeKey,
+        primary: &NodeId,
+        header: &Header,
+    ) -> bool {
         let primary = self.find(primary).filter(|primary| *primary != sender);
         if self.node(sender).is_primary() {
             match primary.filter(|primary| self.same_shard(*primary, sender)) {
@@ -564,7 +581,7 @@ impl Cluster {
         epoch: u64,
         slots: &SlotSet,
     ) {
-        let Some(key) = self.find(about).filter(|_| sender.is_some()) else {
+        let Some(key) = self.find(about).filter(|_| sender.is_some() && !self.is_managed()) else {
             return;
         };
         let node = self.node(key);

@@ -285,7 +285,11 @@ impl Cluster {
     }
 
     fn mark_primary_behind(&mut self) {
-        if self.primary_lost_data || self.myself().is_primary() || self.is_data_obsolete() {
+        if self.primary_lost_data
+            || self.is_managed()
+            || self.myself().is_primary()
+            || self.is_data_obsolete()
+        {
             return;
         }
         self.primary_lost_data = true;

@@ -43,7 +43,7 @@ impl Cluster {
     /// Handles a FAILOVER_AUTH_REQUEST. A node grants one vote per epoch, and only to a replica of
     /// a failed primary whose slots no other node owns with a higher epoch.
     pub(super) fn handle_vote_request(&mut self, replica: NodeKey, request: &Header) {
-        if !self.myself().is_voting() {
+        if !self.myself().is_voting() || self.is_managed() {
             return;
         }
         if self.votes.epoch == request.current_epoch && self.votes.candidate == Some(replica) {

@@ -4,9 +4,11 @@
 //! has read are synced. For this, the end offset of the last write to each key is stored in a table
 //! indexed by key hash. A collision can delay a reply unnecessarily, but never releases one too
 //! early.
+//!
+//! With strong consistency, replies wait in the same way for the commit offset.
 
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
+use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering, fence};
 
 use tsubame_base::shard::WakeSet;
 
@@ -15,10 +17,18 @@ use super::ChangeScope;
 /// Number of hash bits that index the table of key offsets.
 const KEY_BITS: u32 = 16;
 
+/// The reasons for holding replies.
+const FSYNC: u8 = 1;
+const COMMIT: u8 = 2;
+
 /// The fsynced log offset, and the offsets that held replies wait for.
 #[derive(Debug, Default)]
 pub struct DurableOffset {
-    holds_replies: AtomicBool,
+    hold_reasons: AtomicU8,
+    /// All in-sync replicas have the data before this offset.
+    committed: AtomicU64,
+    /// The end offset of the last write, while replies are held.
+    last_write: AtomicU64,
     /// All data before this offset has been fsynced.
     synced: AtomicU64,
     /// Workers with waiting clients, as a bit mask of worker indexes modulo 64.
@@ -33,20 +43,71 @@ pub struct DurableOffset {
 }
 
 impl DurableOffset {
-    /// Returns `true` if replies wait for `fsync`.
+    /// Returns `true` if replies wait for `fsync` or for a commit.
     #[inline]
     pub fn holds_replies(&self) -> bool {
-        self.holds_replies.load(Ordering::Relaxed)
+        self.hold_reasons.load(Ordering::Relaxed) != 0
     }
 
-    /// Sets whether replies wait for `fsync`.
-    pub fn set_holds_replies(&self, holds: bool) {
-        if holds && !self.holds_replies() {
+    #[inline]
+    pub fn waits_for_fsync(&self) -> bool {
+        self.hold_reasons.load(Ordering::Relaxed) & FSYNC != 0
+    }
+
+    #[inline]
+    pub fn waits_for_commit(&self) -> bool {
+        self.hold_reasons.load(Ordering::Acquire) & COMMIT != 0
+    }
+
+    pub fn set_waits_for_fsync(&self, waits: bool) {
+        self.set_reason(FSYNC, waits);
+    }
+
+    /// Sets whether replies wait for a commit. The caller holds the global barrier.
+    pub fn set_waits_for_commit(&self, waits: bool) {
+        if waits {
+            self.committed.store(0, Ordering::SeqCst);
+        }
+        self.set_reason(COMMIT, waits);
+    }
+
+    fn set_reason(&self, reason: u8, is_set: bool) {
+        if is_set && !self.holds_replies() {
             let new_table = || (0..1 << KEY_BITS).map(|_| AtomicU64::new(0)).collect();
             self.key_offsets.get_or_init(new_table);
             self.clear_offsets();
         }
-        self.holds_replies.store(holds, Ordering::SeqCst);
+        match is_set {
+            true => self.hold_reasons.fetch_or(reason, Ordering::SeqCst),
+            false => self.hold_reasons.fetch_and(!reason, Ordering::SeqCst),
+        };
+    }
+
+    /// Returns the commit offset, or `u64::MAX` if replies do not wait for it.
+    pub fn committed(&self) -> u64 {
+        if self.waits_for_commit() { self.committed.load(Ordering::Acquire) } else { u64::MAX }
+    }
+
+    /// Records that the log is committed up to `offset`. Returns the workers to wake.
+    pub fn commit(&self, offset: u64) -> WakeSet {
+        self.committed.store(offset, Ordering::SeqCst);
+        self.take_waiters()
+    }
+
+    /// Records that writes have been logged up to `end`. Their shards must still be latched.
+    pub fn record_write(&self, end: u64) {
+        self.last_write.fetch_max(end, Ordering::Relaxed);
+    }
+
+    /// Returns the offset that a reply must wait for if it can reveal any write, in a log that ends
+    /// at `log_end`.
+    pub fn required_for_all(&self, log_end: u64) -> u64 {
+        match self.hold_reasons.load(Ordering::Acquire) {
+            0 => 0,
+            FSYNC => log_end,
+            // Keepalives extend the log even while nothing can commit.
+            _ => self.last_write.load(Ordering::Relaxed),
+        }
     }
 
     /// Starts tracking a file that is synced up to `offset`.
@@ -63,7 +124,9 @@ impl DurableOffset {
 
     fn clear_offsets(&self) {
         let offsets = self.key_offsets.get().into_iter().flatten();
-        offsets.chain([&self.flush_offset]).for_each(|offset| offset.store(0, Ordering::Relaxed));
+        offsets
+            .chain([&self.flush_offset, &self.last_write])
+            .for_each(|offset| offset.store(0, Ordering::Relaxed));
     }
 
     /// Records a write whose log data ends at `end`. The modified shards must still be latched.
@@ -138,7 +201,7 @@ mod tests {
     fn reply_waits_for_the_last_key_write_and_the_last_flush() {
         let durable = DurableOffset::default();
         durable.record_change(ChangeScope::Key(7 << 48), 5);
-        durable.set_holds_replies(true);
+        durable.set_waits_for_fsync(true);
         assert_eq!(durable.required_for_key(7 << 48), 0, "replies do not wait for earlier writes");
         durable.record_change(ChangeScope::Key(7 << 48), 20);
         durable.record_change(ChangeScope::Key(7 << 48), 10);

@@ -22,6 +22,7 @@ pub(super) fn reload(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
             }
         }
     }
+    cx.server.check_not_strong("DEBUG RELOAD")?;
     let target =
         if should_flush { LoadMode::Replace } else { LoadMode::Merge { overwrite: replaces } };
     let Some(pending_reply) = &mut cx.pending_reply else {
@@ -46,6 +47,7 @@ pub(super) fn reload(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
 
 /// Handles `DEBUG LOADAOF`, which reloads the dataset from the append-only file.
 pub(super) fn load_aof(cx: &mut ManualCx<'_>) -> CommandResult {
+    cx.server.check_not_strong("DEBUG LOADAOF")?;
     let Some(pending_reply) = &mut cx.pending_reply else {
         return Err(CommandError::err(
             "DEBUG LOADAOF is not possible in a transaction or a script",

@@ -372,7 +372,7 @@ pub(super) fn cluster(out: &mut InfoWriter<'_>) {
 pub(super) fn cluster_info(out: &mut InfoWriter<'_>) {
     out.section("Cluster Info");
     if let Some(cluster) = &out.server.cluster {
-        out.text.push_str(&crate::commands::cluster::info_text(cluster));
+        out.text.push_str(&crate::commands::cluster::info_text(out.server, cluster));
     }
 }
 

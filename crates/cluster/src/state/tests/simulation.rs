@@ -332,6 +332,7 @@ impl Simulation {
                 sim_node.primary_port = None;
                 sim_node.cluster.on_promoted(now);
             }
+            Some(Role::Standby) => unreachable!("gossip decides in the simulation"),
             Some(Role::Replica { port, .. }) if sim_node.primary_port == Some(port) => {}
             Some(Role::Replica { port, .. }) => {
                 (sim_node.primary_port, sim_node.last_primary_contact) = (Some(port), None)

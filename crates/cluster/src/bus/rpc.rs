@@ -1,0 +1,70 @@
+//! Request-response connections between Tsubame nodes. They share the port, the TLS settings and
+//! the authentication of the bus.
+//!
+//! ```text
+//! connection: "TSrp" frame...
+//! frame:      length (u32, big-endian), payload
+//! ```
+//!
+//! This module does not know the contents of a payload.
+
+use std::io;
+use std::net::IpAddr;
+use std::pin::Pin;
+
+use super::channel::{Channel, Reader, Writer};
+use super::link::{Target, open_stream};
+use super::{BusHost, connect_timeout};
+
+/// Takes the place of the signature of a bus message.
+pub(super) const MAGIC: [u8; 4] = *b"TSrp";
+
+/// A connection that carries frames. After an error or a cancelled call, it must be dropped.
+pub struct RpcStream {
+    pub(super) reader: Reader,
+    pub(super) writer: Writer,
+    /// Completes when the authentication policy no longer allows this connection.
+    pub(super) forbidden: Pin<Box<dyn Future<Output = ()> + Send>>,
+}
+
+impl RpcStream {
+    /// Connects to the bus port of a node, from the address `source`. The caller sets the timeout.
+    pub async fn connect(
+        host: &dyn BusHost,
+        source: Option<IpAddr>,
+        (ip, port): (String, u16),
+    ) -> io::Result<Self> {
+        let (timeout, tls, policy) = (connect_timeout(host), host.tls(), host.auth_policy());
+        let target = Target { ip, port, source, timeout, tls, policy };
+        let channel = Channel::open(|| open_stream(&target), target.policy.clone());
+        let channel = channel.await.map_err(io::Error::other)?;
+        let forbidden = Box::pin(channel.wait_until_forbidden());
+        let (reader, mut writer) = channel.split();
+        writer.write_all(&MAGIC).await?;
+        Ok(Self { reader, writer, forbidden })
+    }
+
+    pub async fn send(&mut self, payload: &[u8]) -> io::Result<()> {
+        let len = u32::try_from(payload.len()).map_err(io::Error::other)?;
+        self.writer.write_all(&[&len.to_be_bytes(), payload].concat()).await
+    }
+
+    /// Returns the next payload. Fails if it is longer than `bytes_max`.
+    pub async fn receive(&mut self, bytes_max: usize) -> io::Result<Vec<u8>> {
+        let read = async {
+            let mut bytes = Vec::new();
+            self.reader.fill(&mut bytes, 4).await.map_err(io::Error::other)?;
+            let len = bytes.drain(..).fold(0, |len, byte| len << 8 | usize::from(byte));
+            if len > bytes_max {
+                return Err(io::Error::other(format!("a frame of {len} bytes is too long")));
+            }
+            self.reader.fill(&mut bytes, len).await.map_err(io::Error::other)?;
+            Ok(bytes)
+        };
+        tokio::select! {
+            biased;
+            () = &mut self.forbidden => Err(io::Error::other("authentication is now required")),
+            result = read => result,
+        }
+    }
+}

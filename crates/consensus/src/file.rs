@@ -1,0 +1,52 @@
+//! Small state files that are replaced atomically: a line with a checksum, and a JSON document.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tsubame_base::sys::sync_parent_dir;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// Returns `None` if the file does not exist. Fails if it is damaged.
+pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
+    let name =
+        |error: &dyn std::fmt::Display| io::Error::other(format!("{}: {error}", path.display()));
+    let text = match fs::read_to_string(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        result => result.map_err(|error| name(&error))?,
+    };
+    let parts = text.split_once('\n').filter(|(first, json)| *first == header(json));
+    let (_, json) = parts.ok_or_else(|| name(&"wrong checksum or version"))?;
+    serde_json::from_str(json).map(Some).map_err(|error| name(&error))
+}
+
+/// Replaces the file durably. Calls for the same path must not overlap.
+pub(crate) fn write(path: &Path, value: &impl Serialize) -> io::Result<()> {
+    let (json, temp_path) = (serde_json::to_string(value)?, with_suffix(path, ".new"));
+    let mut file =
+        File::options().write(true).create(true).truncate(true).mode(0o600).open(&temp_path)?;
+    file.write_all(format!("{}\n{json}", header(&json)).as_bytes())?;
+    file.sync_all()?;
+    fs::rename(&temp_path, path)?;
+    sync_parent_dir(path)
+}
+
+pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
+}
+
+/// Runs file I/O on another thread, so that heartbeats continue meanwhile.
+pub(crate) async fn in_background<T: Send + 'static>(
+    operation: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    tokio::task::spawn_blocking(operation).await?
+}
+
+fn header(json: &str) -> String {
+    format!("tsubame-consensus 1 {:016x}", xxh3_64(json.as_bytes()))
+}

@@ -1,0 +1,26 @@
+//! Strong consistency for a cluster. See `docs/internals/strong-consistency.md`.
+//!
+//! In this crate a *shard* is a primary with its replicas. The modules form three layers:
+//!
+//! - `metadata`, `term` and `election` contain the rules. They perform no I/O.
+//! - `raft`, `rpc` and `file` replicate, transfer and store the metadata.
+//! - `node` connects them to the server, through [`Consensus`] and [`Host`].
+//!
+//! This crate does not know about keys, commands or clients. It sees data only as log offsets.
+
+mod election;
+mod error;
+mod file;
+mod message;
+mod metadata;
+mod node;
+mod raft;
+mod rpc;
+mod term;
+
+pub use error::ConsensusError;
+pub use metadata::{Change, Member, Metadata, Mode};
+pub use node::{
+    Ack, Admission, Consensus, Fence, Fsync, Host, LoadedData, Operation, Options, Report,
+    ServerRole, ShardState,
+};

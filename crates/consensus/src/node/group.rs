@@ -1,0 +1,256 @@
+//! Creates the Raft group, runs this node's voter, and sends proposals to the leader.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, select_ok};
+use serde::de::DeserializeOwned;
+use tokio::time::{Instant, sleep, timeout};
+use tsubame_cluster::NodeId;
+
+use super::Consensus;
+use super::leader::Topology;
+use super::service::TICK;
+use crate::ConsensusError::{self, NoQuorum};
+use crate::file;
+use crate::message::Request;
+use crate::metadata::{Change, Member, Metadata};
+use crate::raft::{Store, Voter};
+use crate::rpc::decode;
+
+/// The time limit for a request that needs several commits.
+pub(super) const OPERATION_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The delay before a voter that has failed is started again.
+const RESTART_DELAY: Duration = Duration::from_secs(1);
+
+/// The shortest interval between reports of why the group cannot be created.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The Raft log of this node, and the instance that uses it. Most nodes have neither.
+#[derive(Default)]
+pub(super) struct RaftNode {
+    store: Option<Store>,
+    voter: Option<Voter>,
+}
+
+impl RaftNode {
+    pub(super) fn open(nodes_path: &Path, me: NodeId) -> io::Result<Self> {
+        let store = Store::open(file::with_suffix(nodes_path, ".raft"))?;
+        Ok(Self { store: store.filter(|store| store.id().node == me), voter: None })
+    }
+
+    pub(super) fn incarnation(&self) -> Option<u64> {
+        self.store.as_ref().map(|store| store.id().incarnation)
+    }
+}
+
+impl Consensus {
+    pub(super) fn voter(&self) -> Result<Voter, ConsensusError> {
+        self.raft.lock().voter.clone().ok_or(NoQuorum)
+    }
+
+    pub(super) fn request_timeout(&self) -> Duration {
+        Duration::from_millis((self.state.lock().view.timeout_ms / 2).clamp(500, 3000))
+    }
+
+    /// Commits a change and adopts the result. Returns whether this copy of the proposal had an
+    /// effect. After an error, the change may still commit.
+    pub(super) async fn propose(self: &Arc<Self>, change: Change) -> Result<bool, ConsensusError> {
+        let (leader, time_limit) = (self.find_leader().await?, 2 * self.request_timeout());
+        let (has_effect, metadata) =
+            self.call(leader, Request::Propose(change), time_limit).await?;
+        self.adopt(metadata).await.map(|()| has_effect)
+    }
+
+    /// Returns the leader, and adopts every change that committed before the call.
+    pub(super) async fn find_leader(self: &Arc<Self>) -> Result<NodeId, ConsensusError> {
+        let metadata = self.metadata().filter(|it| !it.voters.is_empty()).ok_or(NoQuorum)?;
+        let time_limit = self.request_timeout();
+        // A request that is in progress is not cancelled, so that its connection can be reused.
+        let (_searching, is_over) = tokio::sync::watch::channel(());
+        let reads = metadata.voters.iter().map(|&Member { node, .. }| {
+            let (this, is_over) = (self.clone(), is_over.clone());
+            let read = self.runtime.spawn(async move {
+                while is_over.has_changed().is_ok() {
+                    match this.call::<Metadata>(node, Request::Read, time_limit).await {
+                        Ok(metadata) => return Some((node, metadata)),
+                        Err(_) => sleep(TICK).await,
+                    }
+                }
+                None
+            });
+            read.map(|result| result.ok().flatten().ok_or(NoQuorum))
+        });
+        let ((leader, metadata), _) =
+            timeout(time_limit, select_ok(reads)).await.map_err(|_| NoQuorum)??;
+        self.adopt(metadata).await.map(|()| leader)
+    }
+
+    /// Sends a request to a node, which may be this one.
+    pub(super) fn call<'a, T: DeserializeOwned>(
+        self: &'a Arc<Self>,
+        node: NodeId,
+        request: Request,
+        time_limit: Duration,
+    ) -> BoxFuture<'a, Result<T, ConsensusError>> {
+        Box::pin(async move {
+            if node != self.state.lock().view.me {
+                return self.transport.call(node, &request, time_limit).await;
+            }
+            decode(&timeout(time_limit, self.handle(request)).await.map_err(|_| NoQuorum)?)
+        })
+    }
+
+    /// Handles a proposal on the leader.
+    pub(super) async fn commit_change(
+        self: &Arc<Self>,
+        change: Change,
+    ) -> Result<(bool, Metadata), ConsensusError> {
+        let committed = self.voter()?.propose(change).await;
+        self.notify();
+        committed
+    }
+
+    /// Makes sure that this node has the metadata. If no node has any, the owner of slot 0 creates it.
+    pub(super) async fn join_group(
+        self: &Arc<Self>,
+        is_initial: bool,
+    ) -> Result<(), ConsensusError> {
+        if self.metadata().is_some() {
+            return Ok(());
+        }
+        self.refresh_view();
+        let founder = self.cluster.read(Topology::new)?.founder();
+        let request = Request::CreateGroup { copies_min: self.options.copies_min, is_initial };
+        self.adopt(self.call(founder, request, OPERATION_TIMEOUT).await?).await
+    }
+
+    pub(super) async fn create_group(
+        self: &Arc<Self>,
+        copies_min: usize,
+        is_initial: bool,
+    ) -> Result<Metadata, ConsensusError> {
+        let _lifecycle = self.raft_lifecycle.lock().await;
+        if self.metadata().is_none() {
+            // If any node has metadata, this node adopts it with the answer.
+            self.survey().await?;
+        }
+        if let Some(metadata) = self.metadata() {
+            return Ok(Metadata::clone(&metadata));
+        }
+        if self.cluster.read(Topology::new)?.founder() != *self.cluster.map().my_id() {
+            return Err(ConsensusError::Conflict);
+        }
+        self.start_log(Metadata::new(rand::random(), copies_min.max(1), is_initial)).await
+    }
+
+    /// Starts a Raft log with this node as the only voter. The caller holds `raft_lifecycle`.
+    pub(super) async fn start_log(
+        self: &Arc<Self>,
+        first: Metadata,
+    ) -> Result<Metadata, ConsensusError> {
+        let metadata = self.create_voter(&first).await?.initialize(first).await?;
+        self.adopt(metadata.clone()).await.map(|()| metadata)
+    }
+
+    pub(super) async fn prepare_voter(
+        self: &Arc<Self>,
+        metadata: Metadata,
+    ) -> Result<Member, ConsensusError> {
+        let generation = metadata.generation;
+        self.adopt(metadata).await?;
+        let _lifecycle = self.raft_lifecycle.lock().await;
+        let current = self.metadata().filter(|it| it.generation == generation);
+        let metadata = current.ok_or(ConsensusError::Conflict)?;
+        match self.store_for(&metadata) {
+            Some(_) => Ok(self.voter()?.id()),
+            None => Ok(self.create_voter(&metadata).await?.id()),
+        }
+    }
+
+    /// Keeps the voter running, and obtains the metadata after a start.
+    pub(super) async fn run_group(self: Arc<Self>) {
+        let (mut changes, mut logged_at) = (self.subscribe(), Instant::now());
+        loop {
+            self.next_tick(&mut changes, 2 * TICK).await;
+            self.transport.close_idle_connections();
+            if let Err(error) = self.supervise_voter().await {
+                tracing::warn!("The consensus voter has stopped, will retry: {error}");
+                sleep(RESTART_DELAY).await;
+            }
+            if let Err(error) = self.obtain_metadata().await
+                && logged_at.elapsed() > LOG_INTERVAL
+            {
+                tracing::warn!("Waiting for the metadata of strong consistency: {error}");
+                logged_at = Instant::now();
+            }
+        }
+    }
+
+    async fn obtain_metadata(self: &Arc<Self>) -> Result<(), ConsensusError> {
+        if self.options.starts_strong {
+            self.join_group(true).await?;
+        }
+        if !self.state.lock().is_current {
+            self.find_leader().await?;
+            let mut state = self.state.lock();
+            // In another mode, the node first leaves the strong mode without its last records.
+            state.is_current |= state.mode() == crate::Mode::Strong;
+            self.notify();
+        }
+        Ok(())
+    }
+
+    async fn supervise_voter(self: &Arc<Self>) -> Result<(), ConsensusError> {
+        let _lifecycle = self.raft_lifecycle.lock().await;
+        let known = self.metadata();
+        let Some((store, known)) = known.and_then(|it| Some((self.store_for(&it)?, it))) else {
+            self.stop_voter().await;
+            return Ok(());
+        };
+        let voter = match self.voter() {
+            Ok(voter) => voter,
+            Err(_) => self.start_voter(store.clone()).await?,
+        };
+        if let Some(failure) = voter.failure() {
+            self.stop_voter().await;
+            return Err(ConsensusError::Storage(failure));
+        }
+        match store.metadata_after(known.revision) {
+            Some(metadata) => self.adopt(metadata).await,
+            None => Ok(()),
+        }
+    }
+
+    fn store_for(&self, metadata: &Metadata) -> Option<Store> {
+        let me = self.state.lock().view.me;
+        self.raft.lock().store.clone().filter(|it| it.belongs_to(metadata) && it.id().node == me)
+    }
+
+    async fn create_voter(&self, metadata: &Metadata) -> Result<Voter, ConsensusError> {
+        self.stop_voter().await;
+        let old = self.raft.lock().store.take();
+        old.iter().for_each(Store::close);
+        let id = Member { node: self.state.lock().view.me, incarnation: rand::random() };
+        let path = file::with_suffix(&self.options.path, ".raft");
+        self.start_voter(Store::create(path, id, metadata).await?).await
+    }
+
+    async fn start_voter(&self, store: Store) -> Result<Voter, ConsensusError> {
+        let timeout_ms = self.state.lock().view.timeout_ms;
+        let voter = Voter::start(store.clone(), self.transport.clone(), timeout_ms).await?;
+        *self.raft.lock() = RaftNode { store: Some(store), voter: Some(voter.clone()) };
+        Ok(voter)
+    }
+
+    async fn stop_voter(&self) {
+        let voter = self.raft.lock().voter.take();
+        if let Some(voter) = voter {
+            voter.stop().await;
+        }
+    }
+}

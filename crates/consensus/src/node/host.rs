@@ -1,0 +1,69 @@
+//! The interface from the consensus service to the server.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use futures_util::future::BoxFuture;
+use tsubame_cluster::NodeId;
+use tsubame_cluster::bus::BusHost;
+
+/// The settings that the service reads at startup.
+#[derive(Debug, Clone)]
+pub struct Options {
+    /// The path of `nodes.conf`. The service adds `.consensus` and `.raft` for its own files.
+    pub path: PathBuf,
+    /// `cluster-consistency strong`.
+    pub starts_strong: bool,
+    /// `cluster-copies-min`.
+    pub copies_min: usize,
+    /// `bind-source-addr`.
+    pub source: Option<IpAddr>,
+}
+
+/// How much of the log would survive a power loss.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fsync {
+    /// The server does not fsync every write.
+    Off,
+    /// The server should fsync every write, but has no usable AOF.
+    Unavailable,
+    UpTo(u64),
+}
+
+/// The service may hold its own lock during a call, so a method must not call the service.
+pub trait Host: BusHost {
+    fn log_end(&self) -> u64;
+
+    fn fsync(&self) -> Fsync;
+
+    /// Returns the nodes that receive the replication stream of this server.
+    fn online_replicas(&self) -> Vec<NodeId>;
+
+    /// Returns `true` while slots are being imported or exported.
+    fn is_migrating(&self) -> bool;
+
+    /// Releases the replies that wait for the log to commit up to `offset`.
+    fn committed(&self, offset: u64);
+
+    /// Retries the commands that got [`super::Admission::Wait`].
+    fn wake_clients(&self);
+
+    /// Makes a replica acknowledge its offset now.
+    fn send_ack(&self);
+
+    /// Calls [`super::Consensus::apply`] while no command is running.
+    fn apply_exclusively(&self) -> BoxFuture<'_, ()>;
+}
+
+/// Changes the role of a server in which no command is running.
+pub trait ServerRole {
+    /// Stops holding replies for commits, and calls [`super::Consensus::end_term`]. Unless the
+    /// server `stays_primary`, the replies that are still held must never be sent.
+    fn end_term(&mut self, stays_primary: bool);
+
+    /// Takes the replication role that the cluster state requires.
+    fn apply_cluster_role(&mut self);
+
+    /// Starts holding replies for commits. Returns the end of the log, which is not 0.
+    fn start_term(&mut self) -> u64;
+}

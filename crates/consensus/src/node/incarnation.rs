@@ -1,0 +1,225 @@
+//! The state file of a node: its copy of the metadata, and whether its incarnation survives a
+//! restart.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tsubame_cluster::NodeId;
+
+use super::service::TICK;
+use super::state::State;
+use super::{Consensus, Fsync};
+use crate::metadata::{Metadata, Mode};
+use crate::{ConsensusError, file};
+
+/// The delay before a failed write is repeated.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The data that the server has loaded at startup.
+#[derive(Debug, Clone)]
+pub struct LoadedData {
+    /// The replication ID and offset. The offset is 0 if no file recorded them.
+    pub position: (String, u64),
+    pub is_from_aof: bool,
+}
+
+/// What the file says about the current incarnation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mark {
+    /// It ends with the process.
+    Volatile,
+    /// It survives a crash, so only synced data may be acknowledged.
+    Synced,
+    /// The file must be rewritten before anything is acknowledged.
+    Outdated,
+}
+
+pub(super) struct NodeFile {
+    path: PathBuf,
+    saved: Saved,
+    /// The process is exiting, and the file must not change any more.
+    is_closed: bool,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Saved {
+    node: Option<NodeId>,
+    metadata: Option<Metadata>,
+    /// An incarnation, and the condition under which the next run continues it.
+    incarnation: Option<(u64, Condition)>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+enum Condition {
+    LoadsAof,
+    /// The files have the replication ID and offset at which the server shut down.
+    LoadsPosition(String, u64),
+}
+
+impl NodeFile {
+    pub(super) fn open(nodes_path: &Path, me: NodeId) -> io::Result<Self> {
+        let path = file::with_suffix(nodes_path, ".consensus");
+        let saved = file::read::<Saved>(&path)?.filter(|saved| saved.node == Some(me));
+        Ok(Self { path, saved: saved.unwrap_or_default(), is_closed: false })
+    }
+
+    pub(super) fn metadata(&self) -> Option<&Metadata> {
+        self.saved.metadata.as_ref()
+    }
+
+    pub(super) fn mark(&self) -> Mark {
+        if self.saved.incarnation.is_some() { Mark::Outdated } else { Mark::Volatile }
+    }
+
+    /// Saves the metadata, unless the file has a newer revision.
+    pub(super) fn save_metadata(&mut self, me: NodeId, metadata: &Metadata) -> io::Result<()> {
+        if self.metadata().is_some_and(|saved| saved.revision >= metadata.revision) {
+            return Ok(());
+        }
+        self.save(Saved { node: Some(me), metadata: Some(metadata.clone()), ..self.saved.clone() })
+    }
+
+    fn save_incarnation(&mut self, incarnation: Option<(u64, Condition)>) -> io::Result<()> {
+        self.save(Saved { incarnation, ..self.saved.clone() })
+    }
+
+    fn save(&mut self, saved: Saved) -> io::Result<()> {
+        if self.is_closed {
+            return Err(io::Error::other("the server is shutting down"));
+        }
+        file::write(&self.path, &saved)?;
+        self.saved = saved;
+        Ok(())
+    }
+}
+
+impl Consensus {
+    /// Chooses the incarnation, after the server has loaded its data.
+    pub fn data_loaded(&self, loaded: &LoadedData) {
+        let (id, offset) = &loaded.position;
+        let kept = self.file.lock().saved.incarnation.clone().filter(|(_, it)| match it {
+            Condition::LoadsAof => loaded.is_from_aof && *offset > 0,
+            Condition::LoadsPosition(last_id, last_offset) => {
+                last_id == id && offset >= last_offset
+            }
+        });
+        if self.is_strong() && kept.is_none() {
+            tracing::info!(
+                "The loaded data may lack acknowledged writes. This node cannot be elected before \
+                 it has synchronized with its primary."
+            );
+        }
+        self.state.lock().incarnation = Some(kept.map_or_else(rand::random, |(kept, _)| kept));
+        self.notify();
+    }
+
+    /// Starts a new incarnation. Must succeed before a replica discards its data. May block.
+    pub fn renew_incarnation(&self) -> Result<(), ConsensusError> {
+        let mut file = self.file.lock();
+        self.write_mark(&mut file, |_| Some(Mark::Volatile))?;
+        let mut state = self.state.lock();
+        if state.term.is_some() {
+            return Err(ConsensusError::refused("This node has been elected as the primary"));
+        }
+        (state.incarnation, state.acked) = (Some(rand::random()), 0);
+        Ok(())
+    }
+
+    /// Records the final replication ID and offset, after the last acknowledgement. Blocks.
+    pub fn record_shutdown(&self, (id, offset): (String, u64)) {
+        let mut file = self.file.lock();
+        let mut state = self.state.lock();
+        let incarnation = state.incarnation.filter(|_| state.mode() != Mode::Async);
+        let mark = std::mem::replace(&mut state.mark, Mark::Outdated);
+        drop(state);
+        if let Some(incarnation) = incarnation.filter(|_| mark != Mark::Synced)
+            && let Err(error) =
+                file.save_incarnation(Some((incarnation, Condition::LoadsPosition(id, offset))))
+        {
+            tracing::warn!("Could not record the clean shutdown for strong consistency: {error}");
+        }
+        file.is_closed = true;
+    }
+
+    /// Forgets the metadata after `CLUSTER RESET`. The server must have ended its term. Blocks.
+    pub fn leave_cluster(&self) -> Result<(), ConsensusError> {
+        let mut file = self.file.lock();
+        if file.metadata().is_none() {
+            return Ok(());
+        }
+        let saved = file.save(Saved::default());
+        let mut state = self.state.lock();
+        (state.metadata, state.is_current, state.started_term) = (None, true, 0);
+        state.mark = Mark::Outdated;
+        state.answers.clear();
+        self.notify();
+        Ok(saved?)
+    }
+
+    /// Keeps the file up to date with the metadata and with `appendfsync`.
+    pub(super) async fn run_saves(self: Arc<Self>) {
+        let (mut changes, mut saved_revision, mut has_failed) = (self.subscribe(), 0, false);
+        loop {
+            self.next_tick(&mut changes, TICK).await;
+            let (revision, is_mark_due) = {
+                let state = self.state.lock();
+                (state.revision(), self.wanted_mark(&state).is_some_and(|mark| mark != state.mark))
+            };
+            if revision == saved_revision && !is_mark_due {
+                continue;
+            }
+            let this = self.clone();
+            match file::in_background(move || this.save()).await {
+                Ok(()) => (saved_revision, has_failed) = (revision, false),
+                Err(error) => {
+                    if !std::mem::replace(&mut has_failed, true) {
+                        tracing::warn!("Could not save the consensus state, will retry: {error}");
+                    }
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                }
+            }
+        }
+    }
+
+    fn save(&self) -> io::Result<()> {
+        let mut file = self.file.lock();
+        if file.is_closed {
+            return Ok(());
+        }
+        self.write_mark(&mut file, |state| self.wanted_mark(state))?;
+        let state = self.state.lock();
+        let (me, metadata) = (state.view.me, state.metadata.clone());
+        drop(state);
+        metadata.map_or(Ok(()), |metadata| file.save_metadata(me, &metadata))
+    }
+
+    /// Returns `None` if the mark has to stay as it is for now.
+    fn wanted_mark(&self, state: &State) -> Option<Mark> {
+        state.incarnation?;
+        match self.host.fsync() {
+            _ if state.mode() == Mode::Async => Some(Mark::Volatile),
+            Fsync::Off => Some(Mark::Volatile),
+            Fsync::UpTo(offset) => (offset >= state.acked).then_some(Mark::Synced),
+            Fsync::Unavailable => None,
+        }
+    }
+
+    fn write_mark(
+        &self,
+        file: &mut NodeFile,
+        choose: impl FnOnce(&State) -> Option<Mark>,
+    ) -> io::Result<()> {
+        let mut state = self.state.lock();
+        let Some(mark) = choose(&state).filter(|mark| *mark != state.mark) else { return Ok(()) };
+        state.mark = Mark::Outdated;
+        let kept = state.incarnation.filter(|_| mark == Mark::Synced);
+        drop(state);
+        file.save_incarnation(kept.map(|incarnation| (incarnation, Condition::LoadsAof)))?;
+        self.state.lock().mark = mark;
+        self.host.send_ack();
+        Ok(())
+    }
+}

@@ -1,0 +1,203 @@
+//! The duties of the Raft leader: it replaces lost voters, completes the switch to the strong mode,
+//! and removes the records of shards that no longer exist.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use tokio::time::{Instant, sleep, timeout};
+use tsubame_base::sys::monotonic_ms;
+use tsubame_cluster::state::Cluster;
+use tsubame_cluster::{NodeId, SLOTS, SlotSet};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::Consensus;
+use super::group::OPERATION_TIMEOUT;
+use super::service::TICK;
+use super::state::{NodeView, State};
+use crate::ConsensusError;
+use crate::message::Request;
+use crate::metadata::{Change, Member, Metadata, Mode, Update};
+use crate::raft::Voter;
+use crate::rpc::encode;
+
+pub(super) const VOTERS_MIN: usize = 3;
+
+/// A switch to the strong mode suspends failovers, so it is abandoned after this time.
+pub(super) const ENABLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A shorter lease would expire between two ticks.
+const LEASE_MS_MIN: u64 = 200;
+
+/// A node can become a voter if it has answered a heartbeat within this time.
+const ANSWER_AGE_MS_MAX: u64 = 1000;
+
+/// The slots of each primary, according to gossip.
+pub(super) struct Topology(BTreeMap<NodeId, SlotSet>);
+
+impl Topology {
+    /// Fails unless the cluster is complete and this node is not changing it.
+    pub(super) fn new(cluster: &Cluster) -> Result<Self, ConsensusError> {
+        let primaries = cluster.nodes().filter(|(_, node)| node.is_voting());
+        let this = Self(primaries.map(|(_, node)| (node.id, node.slots.clone())).collect());
+        Err(ConsensusError::refused(match () {
+            () if cluster.nodes().count() < VOTERS_MIN => "The cluster needs at least three nodes",
+            () if this.0.values().map(SlotSet::len).sum::<u16>() < SLOTS => {
+                "Not all slots are assigned"
+            }
+            () if !cluster.is_settled() => "A slot migration or a failover is in progress",
+            () => return Ok(this),
+        }))
+    }
+
+    /// Returns the node that creates the consensus group.
+    pub(super) fn founder(&self) -> NodeId {
+        *self.0.iter().find(|(_, slots)| slots.contains(0)).expect("all slots are assigned").0
+    }
+
+    pub(super) fn hash(&self) -> u64 {
+        xxh3_64(&encode(&self.0))
+    }
+}
+
+impl Consensus {
+    pub(super) async fn run_leader(self: Arc<Self>) {
+        let (mut changes, mut mode_since) = (self.subscribe(), (0, Instant::now()));
+        loop {
+            self.next_tick(&mut changes, 2 * TICK).await;
+            let leader = self.voter().ok().filter(Voter::is_leader);
+            let Some((leader, metadata)) = leader.zip(self.metadata()) else { continue };
+            if mode_since.0 != metadata.mode_version {
+                mode_since = (metadata.mode_version, Instant::now());
+            }
+            _ = timeout(OPERATION_TIMEOUT, self.repair_voters(&leader)).await;
+            let change = match metadata.mode {
+                Mode::Async => None,
+                Mode::Strong => abandoned_shard(&self.state.lock(), &metadata),
+                Mode::Enabling => match self.record_topology(&metadata).await {
+                    Err(error) if mode_since.1.elapsed() > ENABLE_TIMEOUT => {
+                        tracing::warn!("Could not enable strong consistency: {error}");
+                        mode_since.1 = Instant::now();
+                        (!metadata.is_initial).then(|| metadata.change_mode(Mode::Async))
+                    }
+                    result => result.ok(),
+                },
+            };
+            if let Some(change) = change
+                && self.propose(change).await != Ok(true)
+            {
+                sleep(TICK).await;
+            }
+        }
+    }
+
+    /// Handles the operator's choice of voters on the leader.
+    pub(super) async fn set_voters(
+        self: &Arc<Self>,
+        nodes: BTreeSet<NodeId>,
+    ) -> Result<(), ConsensusError> {
+        let _changing = self.voter_change.lock().await;
+        let voters = try_join_all(nodes.into_iter().map(|node| self.request_voter(node))).await?;
+        let result = self.voter()?.set_voters(voters.into_iter().collect()).await;
+        self.notify();
+        result
+    }
+
+    async fn request_voter(self: &Arc<Self>, node: NodeId) -> Result<Member, ConsensusError> {
+        let metadata = self.metadata().ok_or(ConsensusError::NoQuorum)?;
+        let request = Request::PrepareVoter(Box::new(Metadata::clone(&metadata)));
+        self.call(node, request, OPERATION_TIMEOUT / 4).await
+    }
+
+    /// Adds the first voters, replaces those that were forgotten or have lost their log, and
+    /// completes a change that an earlier leader began.
+    async fn repair_voters(self: &Arc<Self>, leader: &Voter) -> Result<(), ConsensusError> {
+        let _changing = self.voter_change.lock().await;
+        let (mut voters, is_complete) = leader.voters();
+        if is_complete {
+            let count = voters.len().max(VOTERS_MIN);
+            let added = {
+                let state = self.state.lock();
+                voters.retain(|voter| !is_lost(&state, voter));
+                choose_voters(&state, &voters, count)
+            };
+            let Some(added) = added.filter(|added| !added.is_empty()) else { return Ok(()) };
+            voters.extend(try_join_all(added.into_iter().map(|it| self.request_voter(it))).await?);
+        }
+        leader.set_voters(voters).await
+    }
+
+    /// Returns the change that enables the strong mode, once all nodes have frozen the same topology.
+    async fn record_topology(
+        self: &Arc<Self>,
+        metadata: &Metadata,
+    ) -> Result<Change, ConsensusError> {
+        let (statuses, mode_version) = (self.survey().await?, metadata.mode_version);
+        let (topology, epoch) = self.cluster.read(|it| (Topology::new(it), it.current_epoch()));
+        let topology = topology?;
+        let expected = Some((mode_version, topology.hash()));
+        if let Some(status) = statuses.iter().find(|status| status.frozen_topology != expected) {
+            let problem = "is moving slots, or disagrees about their owners";
+            return Err(ConsensusError::Refused(format!("Node {} {problem}", status.node)));
+        }
+        let shards = statuses.iter().filter_map(|status| {
+            Some((status.shard, status.candidate()?, topology.0.get(&status.node)?.clone()))
+        });
+        let shards: Vec<_> = shards.collect();
+        if shards.iter().map(|(id, ..)| id).collect::<BTreeSet<_>>().len() < topology.0.len() {
+            return Err(ConsensusError::refused(
+                "A primary is loading, or two primaries have the same shard ID",
+            ));
+        }
+        if metadata.voters.len() < VOTERS_MIN {
+            return Err(ConsensusError::refused("Fewer than three nodes could become voters"));
+        }
+        let lease_ms = LEASE_MS_MIN.max(self.state.lock().view.timeout_ms / 2);
+        Ok(Change::Enable { mode_version, lease_ms, epoch, shards })
+    }
+}
+
+fn is_lost(state: &State, voter: &Member) -> bool {
+    let answer = state.answers.get(&voter.node);
+    !state.view.nodes.contains_key(&voter.node)
+        || answer.is_some_and(|(status, _)| {
+            // An earlier answer may be older than the log.
+            let metadata = state.metadata.as_ref().filter(|it| it.voters.contains(voter));
+            metadata.is_some_and(|it| status.revision >= it.revision)
+                && status.voter != Some(voter.incarnation)
+        })
+}
+
+/// Chooses the nodes that extend `voters` to `count`, from different zones, hosts and shards if
+/// possible. Returns `None` if too few nodes are reachable.
+fn choose_voters(state: &State, voters: &BTreeSet<Member>, count: usize) -> Option<Vec<NodeId>> {
+    let (nodes, now_ms) = (&state.view.nodes, monotonic_ms());
+    let mut chosen: Vec<NodeId> = voters.iter().map(|voter| voter.node).collect();
+    while chosen.len() < count {
+        let overlap = |node: &NodeView| {
+            let others = || chosen.iter().filter_map(|id| nodes.get(id));
+            let zones = others().filter(|other| other.zone == node.zone).count();
+            let hosts = others().filter(|other| other.ip == node.ip).count();
+            (zones, hosts, others().filter(|other| other.shard == node.shard).count())
+        };
+        let is_available = |id: &NodeId| {
+            let answer = state.answers.get(id).filter(|_| !chosen.contains(id));
+            answer.is_some_and(|(_, sent_ms)| now_ms - sent_ms <= ANSWER_AGE_MS_MAX)
+        };
+        let available = nodes.iter().filter(|(id, _)| is_available(id));
+        chosen.push(*available.min_by_key(|(_, node)| overlap(node))?.0);
+    }
+    Some(chosen.split_off(voters.len()))
+}
+
+/// Returns the removal of a shard that has neither slots nor nodes.
+fn abandoned_shard(state: &State, metadata: &Metadata) -> Option<Change> {
+    let is_used = |id: &NodeId| {
+        state.view.nodes.values().any(|node| node.shard == *id)
+            || state.answers.values().any(|(status, _)| status.shard == *id)
+    };
+    let (id, record) =
+        metadata.shards.iter().find(|(id, it)| it.slots.is_empty() && !is_used(id))?;
+    Some(record.change(*id, Update::Remove))
+}

@@ -1,0 +1,23 @@
+//! The consensus service of one node. It runs on the `consensus` thread, and is idle until the
+//! cluster has metadata or the node is configured for strong consistency.
+
+mod apply;
+mod commit;
+mod group;
+mod heartbeat;
+mod host;
+mod incarnation;
+mod leader;
+mod migration;
+mod operation;
+mod report;
+mod service;
+mod state;
+
+pub use commit::{Ack, Admission};
+pub use host::{Fsync, Host, Options, ServerRole};
+pub use incarnation::LoadedData;
+pub use migration::Fence;
+pub use operation::Operation;
+pub use report::{Report, ShardState};
+pub use service::Consensus;

@@ -1,0 +1,110 @@
+//! The state of the service, for `CLUSTER INFO` and metrics.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use super::state::State;
+use super::{Admission, Consensus};
+use crate::metadata::{Member, Mode};
+
+/// This node's view. The fields of the shard are empty outside the strong mode.
+#[derive(Debug, Clone)]
+pub struct Report {
+    pub mode: Mode,
+    pub revision: u64,
+    pub copies_min: usize,
+    pub voters: BTreeSet<Member>,
+    pub is_leader: bool,
+    pub state: ShardState,
+    pub term: u64,
+    pub members: BTreeSet<Member>,
+    /// The commit offset of a primary, and 0 on other nodes.
+    pub commit_offset: u64,
+}
+
+/// The part that a node has in its shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ShardState {
+    /// The node has no current record of its shard.
+    None,
+    /// A primary that accepts reads and writes.
+    Serving,
+    /// A primary that refuses writes.
+    TooFewCopies,
+    /// A primary that waits for a lease, or for the outcome of a slot migration.
+    Waiting,
+    /// The recorded primary has restarted, and no node has been elected since.
+    Down,
+    InSync,
+    OutOfSync,
+}
+
+impl Consensus {
+    /// Returns `None` if the cluster does not use the consensus service.
+    pub fn report(&self) -> Option<Report> {
+        let state = self.state.lock();
+        let (metadata, record) = (state.metadata.as_ref(), state.record());
+        let is_initial = self.is_initial(&state);
+        (metadata.is_some() || is_initial).then(|| Report {
+            mode: if is_initial { Mode::Enabling } else { state.applied_mode() },
+            revision: state.revision(),
+            copies_min: metadata.map_or(self.options.copies_min, |it| it.copies_min),
+            voters: metadata.map(|it| it.voters.clone()).unwrap_or_default(),
+            is_leader: self.voter().is_ok_and(|voter| voter.is_leader()),
+            state: self.shard_state(&state),
+            term: record.map_or(0, |record| record.term),
+            members: record.map(|record| record.members.clone()).unwrap_or_default(),
+            commit_offset: state.active_term().map_or(0, |term| term.committed()),
+        })
+    }
+
+    fn shard_state(&self, state: &State) -> ShardState {
+        let Some(record) = state.record() else { return ShardState::None };
+        match state.active_term() {
+            Some(term) if !term.has_enough_copies() => ShardState::TooFewCopies,
+            Some(_) if self.admission() == Admission::Run => ShardState::Serving,
+            Some(_) => ShardState::Waiting,
+            None if state.won_term().is_some() => ShardState::Waiting,
+            None if record.primary.member.node == state.view.me => ShardState::Down,
+            None if state.is_member() => ShardState::InSync,
+            None => ShardState::OutOfSync,
+        }
+    }
+}
+
+impl ShardState {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::None => "none",
+            Self::Serving => "serving",
+            Self::TooFewCopies => "too-few-copies",
+            Self::Waiting => "waiting",
+            Self::Down => "down",
+            Self::InSync => "in-sync",
+            Self::OutOfSync => "out-of-sync",
+        }
+    }
+}
+
+/// Formats the lines of `CLUSTER INFO`.
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let fields: [(&str, &dyn fmt::Display); 10] = [
+            ("consistency", &self.mode.name()),
+            ("copies_min", &self.copies_min),
+            ("voters", &node_list(&self.voters)),
+            ("metadata_leader", &u8::from(self.is_leader)),
+            ("metadata_revision", &self.revision),
+            ("shard_state", &self.state.name()),
+            ("shard_term", &self.term),
+            ("shard_copies", &self.members.len()),
+            ("shard_members", &node_list(&self.members)),
+            ("commit_offset", &self.commit_offset),
+        ];
+        fields.iter().try_for_each(|(name, value)| write!(f, "cluster_{name}:{value}\r\n"))
+    }
+}
+
+pub(super) fn node_list(members: &BTreeSet<Member>) -> String {
+    members.iter().map(|member| member.node.as_str()).collect::<Vec<_>>().join(",")
+}

@@ -1,0 +1,239 @@
+//! Starts the service, runs its periodic work, and dispatches the requests of other nodes.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, watch};
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
+use tsubame_base::sys::monotonic_ms;
+use tsubame_cluster::ClusterHandle;
+use tsubame_cluster::bus::RpcStream;
+
+use super::commit::Gate;
+use super::group::RaftNode;
+use super::heartbeat::Contacts;
+use super::incarnation::NodeFile;
+use super::state::{State, View};
+use super::{Host, Options};
+use crate::ConsensusError;
+use crate::election::{Context, Election};
+use crate::message::{Request, Status};
+use crate::metadata::{Change, Member, Mode, Update};
+use crate::rpc::{Transport, encode};
+use crate::term::Link;
+
+pub(super) const TICK: Duration = Duration::from_millis(50);
+
+/// The number of inbound RPC connections above which new ones are closed.
+const CONNECTIONS_MAX: usize = 4096;
+
+/// The consensus service of a cluster node.
+///
+/// Lock order: `file`, the cluster state, `state`, `raft`.
+pub struct Consensus {
+    pub(super) gate: Gate,
+    pub(super) options: Options,
+    pub(super) host: Arc<dyn Host>,
+    pub(super) cluster: Arc<ClusterHandle>,
+    pub(super) transport: Arc<Transport>,
+    pub(super) runtime: Handle,
+    pub(super) file: Mutex<NodeFile>,
+    pub(super) state: Mutex<State>,
+    pub(super) raft: Mutex<RaftNode>,
+    /// Held while the Raft instance is started or replaced.
+    pub(super) raft_lifecycle: tokio::sync::Mutex<()>,
+    /// Held while the leader changes the set of voters.
+    pub(super) voter_change: tokio::sync::Mutex<()>,
+    /// Wakes the tasks that would otherwise see a change of `state` only at their next tick.
+    changes: watch::Sender<()>,
+    connections: Semaphore,
+}
+
+impl Consensus {
+    /// Loads the state files and starts the thread. Must be called before the cluster bus starts
+    /// and the server takes its role. Fails if a file is damaged.
+    pub fn start(
+        options: Options,
+        cluster: Arc<ClusterHandle>,
+        host: Arc<dyn Host>,
+    ) -> io::Result<Arc<Self>> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let repl = host.repl_state();
+        let view = cluster.read(|cluster| View::new(cluster, repl));
+        let file = NodeFile::open(&options.path, view.me)?;
+        let this = Arc::new(Self {
+            gate: Gate::default(),
+            transport: Arc::new(Transport::new(cluster.clone(), host.clone(), options.source)),
+            runtime: runtime.handle().clone(),
+            raft: Mutex::new(RaftNode::open(&options.path, view.me)?),
+            raft_lifecycle: tokio::sync::Mutex::default(),
+            voter_change: tokio::sync::Mutex::default(),
+            state: Mutex::new(State::new(
+                view,
+                file.metadata().cloned(),
+                file.mark(),
+                monotonic_ms(),
+            )),
+            file: Mutex::new(file),
+            changes: watch::Sender::new(()),
+            connections: Semaphore::new(CONNECTIONS_MAX),
+            options,
+            host,
+            cluster,
+        });
+        this.apply_at_startup();
+        let service = this.clone();
+        std::thread::Builder::new().name("consensus".into()).spawn(move || {
+            runtime.spawn(service.clone().run_apply());
+            runtime.spawn(service.clone().run_saves());
+            runtime.spawn(service.clone().run_group());
+            runtime.spawn(service.clone().run_leader());
+            runtime.block_on(service.run_shard());
+        })?;
+        Ok(this)
+    }
+
+    /// Serves an inbound RPC connection.
+    pub fn accept(self: &Arc<Self>, stream: RpcStream) {
+        let this = self.clone();
+        self.runtime.spawn(async move {
+            let Ok(_permit) = this.connections.try_acquire() else { return };
+            if let Err(error) = this.transport.serve(stream, |request| this.handle(request)).await {
+                tracing::debug!("Consensus connection closed: {error}");
+            }
+        });
+    }
+
+    /// Returns the encoded response to a request.
+    pub(super) async fn handle(self: &Arc<Self>, request: Request) -> Vec<u8> {
+        match request {
+            Request::Heartbeat(heartbeat) => encode(&self.answer_heartbeat(*heartbeat).await),
+            Request::Raft(incarnation, request) => match self.voter() {
+                Ok(voter) if voter.id().incarnation == incarnation => voter.handle(*request).await,
+                _ => encode(&Err::<(), _>(ConsensusError::NoQuorum)),
+            },
+            Request::Read => encode(&async { self.voter()?.read().await }.await),
+            Request::Propose(change) => encode(&self.commit_change(change).await),
+            Request::SetVoters(nodes) => encode(&self.set_voters(nodes).await),
+            Request::PrepareVoter(metadata) => encode(&self.prepare_voter(*metadata).await),
+            Request::CreateGroup { copies_min, is_initial } => {
+                encode(&self.create_group(copies_min, is_initial).await)
+            }
+        }
+    }
+
+    pub(super) fn notify(&self) {
+        self.changes.send_replace(());
+    }
+
+    pub(super) fn subscribe(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
+    }
+
+    /// Waits for the next change or, unless the service is idle, for at most `interval`.
+    pub(super) async fn next_tick(&self, changes: &mut watch::Receiver<()>, interval: Duration) {
+        let is_idle = !self.options.starts_strong && self.state.lock().metadata.is_none();
+        _ = timeout(if is_idle { Duration::MAX } else { interval }, changes.changed()).await;
+    }
+
+    /// Waits until `check` returns a value.
+    pub(super) async fn wait_for<T>(&self, check: impl Fn(&State) -> Option<T>) -> T {
+        let mut changes = self.subscribe();
+        loop {
+            if let Some(value) = check(&self.state.lock()) {
+                return value;
+            }
+            self.next_tick(&mut changes, TICK).await;
+        }
+    }
+
+    pub(super) fn refresh_view(&self) {
+        let (repl, is_migrating) = (self.host.repl_state(), self.host.is_migrating());
+        // Stored under the cluster lock, so that an older view cannot replace a newer one.
+        self.cluster.read(|cluster| {
+            let mut view = View::new(cluster, repl);
+            view.is_settled &= !is_migrating;
+            self.state.lock().view = view;
+        });
+    }
+
+    pub(super) fn status(&self, state: &State) -> Status {
+        state.status(self.host.log_end(), self.raft.lock().incarnation())
+    }
+
+    /// Sends heartbeats, and proposes the changes that this node's shard needs.
+    async fn run_shard(self: Arc<Self>) {
+        let (mut changes, mut contacts) = (self.subscribe(), Contacts::new());
+        let mut proposal: Option<JoinHandle<()>> = None;
+        let mut last_ms = monotonic_ms();
+        loop {
+            self.next_tick(&mut changes, TICK).await;
+            if self.host.is_stalled() {
+                continue;
+            }
+            self.refresh_view();
+            let (mut state, now_ms) = (self.state.lock(), monotonic_ms());
+            // If this process was suspended, the silence of other nodes means nothing.
+            if now_ms - std::mem::replace(&mut last_ms, now_ms) > state.view.timeout_ms.max(400) / 2
+            {
+                state.election = Election::default();
+                state.term.iter_mut().for_each(|term| term.restart_timeouts(now_ms));
+            }
+            let change = self.next_change(&mut state, now_ms);
+            self.publish(&mut state);
+            self.send_heartbeats(&mut state, &mut contacts, now_ms);
+            if let Some(change) =
+                change.filter(|_| proposal.as_ref().is_none_or(|it| it.is_finished()))
+            {
+                let this = self.clone();
+                proposal = Some(tokio::spawn(async move {
+                    if this.propose(change).await != Ok(true) {
+                        sleep(TICK).await;
+                    }
+                }));
+            }
+        }
+    }
+
+    fn next_change(&self, state: &mut State, now_ms: u64) -> Option<Change> {
+        let metadata =
+            state.metadata.clone().filter(|it| it.mode == Mode::Strong && state.is_current)?;
+        let (shard, timeout_ms, own) =
+            (state.view.shard, state.view.timeout_ms, self.status(state));
+        let Some(record) = metadata.shard(&shard) else {
+            let primary = state.candidate().filter(|_| state.view.is_primary)?;
+            return Some(Change::AddShard { shard, primary });
+        };
+        let State { term, election, answers, view, fences, .. } = state;
+        let update = if own.claimed_term.is_some() {
+            *election = Election::default();
+            let (term, online) =
+                (term.as_mut().filter(|_| own.active_term.is_some())?, self.host.online_replicas());
+            let link_of = |member: &Member| match answers.get(&member.node) {
+                Some((status, _)) if status.has_replaced(member) => Link::Gone,
+                _ if online.contains(&member.node) => Link::Online,
+                _ => Link::Offline,
+            };
+            let members = term.review_members((now_ms, timeout_ms), own.offset, link_of);
+            let abandoned = record.imports.iter().find(|name| fences.get(name) != Some(&true));
+            members.map(Update::SetMembers).or(abandoned.copied().map(Update::CancelImport))
+        } else {
+            let primary = view.nodes.get(&record.primary.member.node);
+            election.poll(&Context {
+                record,
+                copies_min: metadata.copies_min,
+                own: &own,
+                answers,
+                is_primary_flagged: primary.is_some_and(|primary| primary.has_failed),
+                is_manual: view.is_failover_requested,
+                now_ms,
+                timeout_ms,
+            })
+        };
+        Some(record.change(shard, update?))
+    }
+}

@@ -1,0 +1,215 @@
+//! The mutable state of the service, and the decisions that depend only on it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use tsubame_cluster::NodeId;
+use tsubame_cluster::message::NodeFlags;
+use tsubame_cluster::state::{Cluster, ReplState};
+
+use super::Admission;
+use super::incarnation::Mark;
+use crate::election::{Answers, Election};
+use crate::message::Status;
+use crate::metadata::{Candidate, Member, Metadata, Mode, Shard};
+use crate::term::Term;
+
+pub(super) struct State {
+    pub(super) view: View,
+    pub(super) run: u64,
+    /// `None` while the data is being loaded at startup.
+    pub(super) incarnation: Option<u64>,
+    pub(super) mark: Mark,
+    /// The highest offset that this incarnation has acknowledged since the process started.
+    pub(super) acked: u64,
+    /// The newest metadata that this node knows.
+    pub(super) metadata: Option<Arc<Metadata>>,
+    /// The metadata that the slot map and the role of the server reflect.
+    pub(super) applied: Option<Arc<Metadata>>,
+    /// `false` if an earlier run of this node may have acted on newer metadata.
+    pub(super) is_current: bool,
+    pub(super) frozen_topology: Option<(u64, u64)>,
+    /// Set from the start of a term until the server has left it.
+    pub(super) term: Option<Term>,
+    /// The last term that this process has started. It never starts a term twice.
+    pub(super) started_term: u64,
+    pub(super) promise: Option<Promise>,
+    pub(super) election: Election,
+    pub(super) answers: Answers,
+    /// The slot migrations for which commands are suspended, and whether each is still wanted.
+    pub(super) fences: BTreeMap<NodeId, bool>,
+    /// The last result that was published for clients, and when they last needed no wait.
+    pub(super) admission: Admission,
+    pub(super) admitted_ms: u64,
+}
+
+/// This node does not act as a primary for one lease period after `at_ms`.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Promise {
+    pub(super) at_ms: u64,
+    /// The only node that can rely on the promise, if that is known.
+    pub(super) to: Option<NodeId>,
+}
+
+/// A copy of the state of gossip and replication, which is refreshed at each tick.
+pub(super) struct View {
+    pub(super) me: NodeId,
+    pub(super) shard: NodeId,
+    pub(super) is_primary: bool,
+    pub(super) timeout_ms: u64,
+    pub(super) allows_failover: bool,
+    pub(super) is_failover_requested: bool,
+    pub(super) is_settled: bool,
+    pub(super) repl: ReplState,
+    /// All nodes with a known address, including this one.
+    pub(super) nodes: BTreeMap<NodeId, NodeView>,
+}
+
+pub(super) struct NodeView {
+    pub(super) shard: NodeId,
+    pub(super) ip: String,
+    pub(super) zone: String,
+    pub(super) has_failed: bool,
+    pub(super) is_foreign: bool,
+}
+
+impl View {
+    pub(super) fn new(cluster: &Cluster, repl: ReplState) -> Self {
+        let unknown = NodeFlags::HANDSHAKE.union(NodeFlags::NOADDR);
+        let nodes = cluster.nodes().filter(|(_, node)| !node.has_flag(unknown)).map(|(_, node)| {
+            let view = NodeView {
+                shard: node.shard,
+                ip: node.address.ip.clone(),
+                zone: node.announce.availability_zone.clone(),
+                has_failed: node.has_flag(NodeFlags::FAIL),
+                is_foreign: node.is_foreign,
+            };
+            (node.id, view)
+        });
+        let (me, settings) = (cluster.myself(), cluster.settings());
+        Self {
+            me: me.id,
+            shard: me.shard,
+            is_primary: me.is_primary(),
+            timeout_ms: settings.node_timeout,
+            allows_failover: !settings.replica_no_failover,
+            is_failover_requested: cluster.is_manual_failover_ready(),
+            is_settled: cluster.is_settled(),
+            repl,
+            nodes: nodes.collect(),
+        }
+    }
+}
+
+impl State {
+    pub(super) fn new(view: View, metadata: Option<Metadata>, mark: Mark, now_ms: u64) -> Self {
+        Self {
+            view,
+            run: rand::random(),
+            incarnation: None,
+            mark,
+            acked: 0,
+            is_current: metadata.as_ref().is_none_or(|it| it.mode != Mode::Strong),
+            metadata: metadata.map(Arc::new),
+            applied: None,
+            frozen_topology: None,
+            term: None,
+            started_term: 0,
+            // An earlier run may have made a promise just before it ended.
+            promise: Some(Promise { at_ms: now_ms, to: None }),
+            election: Election::default(),
+            answers: Answers::new(),
+            fences: BTreeMap::new(),
+            admission: Admission::Run,
+            admitted_ms: now_ms,
+        }
+    }
+
+    pub(super) fn revision(&self) -> u64 {
+        self.metadata.as_ref().map_or(0, |metadata| metadata.revision)
+    }
+
+    pub(super) fn mode(&self) -> Mode {
+        self.metadata.as_ref().map_or(Mode::Async, |metadata| metadata.mode)
+    }
+
+    pub(super) fn applied_mode(&self) -> Mode {
+        self.applied.as_ref().map_or(Mode::Async, |metadata| metadata.mode)
+    }
+
+    pub(super) fn lease_ms(&self) -> u64 {
+        self.metadata.as_ref().map_or(0, |metadata| metadata.lease_ms)
+    }
+
+    /// Returns the record of this node's shard, if this node may act on it.
+    pub(super) fn record(&self) -> Option<&Shard> {
+        self.metadata.as_ref().filter(|_| self.is_current)?.shard(&self.view.shard)
+    }
+
+    pub(super) fn member(&self) -> Option<Member> {
+        Some(Member { node: self.view.me, incarnation: self.incarnation? })
+    }
+
+    pub(super) fn candidate(&self) -> Option<Candidate> {
+        Some(Candidate { member: self.member()?, run: self.run })
+    }
+
+    pub(super) fn is_member(&self) -> bool {
+        self.record().zip(self.member()).is_some_and(|(record, me)| record.members.contains(&me))
+    }
+
+    /// Returns the term of this primary, unless it has learned of a later one.
+    pub(super) fn active_term(&self) -> Option<&Term> {
+        let number = self.record()?.term;
+        self.term.as_ref().filter(|term| term.record().term == number)
+    }
+
+    /// Returns the record if this process has won its term and has not started it yet.
+    pub(super) fn won_term(&self) -> Option<&Shard> {
+        self.record().filter(|record| {
+            Some(record.primary) == self.candidate()
+                && record.term > self.started_term
+                && self.view.repl.is_promotable
+        })
+    }
+
+    /// Returns `true` if this process has won a term, and no earlier primary can have a lease.
+    pub(super) fn may_start_term(&self, now_ms: u64) -> bool {
+        let has_ended = |promise: Promise| now_ms.saturating_sub(promise.at_ms) > self.lease_ms();
+        self.won_term().is_some_and(|record| {
+            // The server is a primary already only in the first term of its shard.
+            self.view.repl.is_primary
+                || record.slots.is_empty()
+                || self.promise.is_none_or(has_ended)
+        })
+    }
+
+    /// Returns the other nodes of this shard, according to gossip or the record.
+    pub(super) fn shard_peers(&self) -> BTreeSet<NodeId> {
+        let by_gossip = self.view.nodes.iter().filter(|(_, node)| node.shard == self.view.shard);
+        let recorded = self.record().into_iter().flat_map(|it| it.members.union(&it.eligible));
+        let all = by_gossip.map(|(id, _)| *id).chain(recorded.map(|member| member.node));
+        all.filter(|id| *id != self.view.me).collect()
+    }
+
+    pub(super) fn status(&self, offset: u64, voter: Option<u64>) -> Status {
+        let active_term = self.active_term().map(|term| term.record().term);
+        let repl = &self.view.repl;
+        Status {
+            node: self.view.me,
+            shard: self.view.shard,
+            run: self.run,
+            incarnation: self.incarnation,
+            voter,
+            revision: self.revision(),
+            offset,
+            is_electable: repl.is_promotable && self.incarnation.is_some(),
+            allows_failover: self.view.allows_failover || self.view.is_primary,
+            claimed_term: active_term.or(self.won_term().map(|record| record.term)),
+            active_term,
+            suspected_term: self.election.suspected_term(),
+            is_settled: self.view.is_settled,
+            frozen_topology: self.frozen_topology,
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Sends the messages of `openraft` as RPC requests.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{Backoff, RPCOption};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+};
+use openraft::type_config::alias::{SnapshotOf, VoteOf};
+use openraft::{EmptyNode, RaftNetworkFactory, RaftNetworkV2};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::Types;
+use super::store::Machine;
+use crate::message::Request;
+use crate::metadata::{Member, Metadata};
+use crate::rpc::Transport;
+
+/// Includes an fsync on the receiver.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum RaftRequest {
+    Append(AppendEntriesRequest<Types>),
+    PreVote(VoteRequest<Types>),
+    Vote(VoteRequest<Types>),
+    Snapshot(VoteOf<Types>, Box<Machine>),
+}
+
+pub(super) struct Network(pub(super) Arc<Transport>);
+
+pub(super) struct Client {
+    transport: Arc<Transport>,
+    target: Member,
+}
+
+impl RaftNetworkFactory<Types> for Network {
+    type Network = Client;
+
+    async fn new_client(&mut self, target: Member, _: &EmptyNode) -> Client {
+        Client { transport: self.0.clone(), target }
+    }
+}
+
+impl Client {
+    async fn call<T: DeserializeOwned>(
+        &self,
+        request: RaftRequest,
+    ) -> Result<T, Unreachable<Types>> {
+        let request = Request::Raft(self.target.incarnation, Box::new(request));
+        let response = self.transport.call(self.target.node, &request, REQUEST_TIMEOUT).await;
+        response.map_err(|error| Unreachable::new(&error))
+    }
+}
+
+impl RaftNetworkV2<Types> for Client {
+    type SnapshotData = Option<Metadata>;
+
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<Types>,
+        _: RPCOption,
+    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+        Ok(self.call(RaftRequest::Append(request)).await?)
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<Types>,
+        _: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        Ok(self.call(RaftRequest::PreVote(request)).await?)
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<Types>,
+        _: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        Ok(self.call(RaftRequest::Vote(request)).await?)
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: VoteOf<Types>,
+        snapshot: SnapshotOf<Types, Option<Metadata>>,
+        _: impl Future<Output = ReplicationClosed> + Send + 'static,
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        let machine = Machine { meta: snapshot.meta, metadata: snapshot.snapshot };
+        Ok(self.call(RaftRequest::Snapshot(vote, Box::new(machine))).await?)
+    }
+
+    fn backoff(&self) -> Option<Backoff> {
+        Some(Backoff::new(std::iter::repeat(RETRY_INTERVAL)))
+    }
+}

@@ -1,0 +1,131 @@
+//! The Raft instance of a voter.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::rt::WatchReceiver;
+use openraft::{ChangeMembers, Config, EmptyNode, Raft, ReadPolicy, ServerState, SnapshotPolicy};
+
+use super::network::Network;
+use super::{RaftRequest, Store, Types};
+use crate::ConsensusError::{self, NoQuorum};
+use crate::metadata::{Change, Member, Metadata};
+use crate::rpc::{Transport, encode};
+
+/// The log is compacted when it has this many entries.
+const LOG_ENTRIES_MAX: u64 = 16;
+
+/// The time limit for the election of the only voter, which needs a few fsyncs.
+const INITIALIZE_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Clone)]
+pub(crate) struct Voter {
+    raft: Raft<Types, Store>,
+    store: Store,
+}
+
+impl Voter {
+    pub(crate) async fn start(
+        store: Store,
+        transport: Arc<Transport>,
+        node_timeout_ms: u64,
+    ) -> Result<Self, ConsensusError> {
+        // Replacing a leader takes up to four times this. If the leader was also a primary, that
+        // should end before its replicas start an election.
+        let election_ms = (node_timeout_ms / 6).clamp(150, 1000);
+        let config = Config {
+            heartbeat_interval: election_ms / 2,
+            election_timeout_min: election_ms,
+            election_timeout_max: 2 * election_ms,
+            enable_pre_vote: Some(true),
+            snapshot_policy: SnapshotPolicy::LogsSinceLast(LOG_ENTRIES_MAX),
+            max_in_snapshot_log_to_keep: 2,
+            max_payload_entries: 4,
+            ..Config::default()
+        };
+        let raft =
+            Raft::new(store.id(), config.into(), Network(transport), store.clone(), store.clone());
+        Ok(Self { raft: raft.await.map_err(ConsensusError::refused)?, store })
+    }
+
+    /// Starts a log in which this node is the only voter.
+    pub(crate) async fn initialize(
+        &self,
+        mut metadata: Metadata,
+    ) -> Result<Metadata, ConsensusError> {
+        metadata.voters = [self.id()].into();
+        let members = BTreeMap::from([(self.id(), EmptyNode {})]);
+        self.raft.initialize(members).await.map_err(ConsensusError::refused)?;
+        let wait = self.raft.wait(Some(INITIALIZE_TIMEOUT));
+        wait.state(ServerState::Leader, "initialize").await.map_err(|_| NoQuorum)?;
+        Ok(self.propose(Change::Create(Box::new(metadata))).await?.1)
+    }
+
+    pub(crate) async fn stop(self) {
+        // An error means that the instance has already stopped.
+        _ = self.raft.shutdown().await;
+    }
+
+    pub(crate) fn id(&self) -> Member {
+        self.store.id()
+    }
+
+    /// Returns `true` if this node considers itself the leader. It may have been replaced.
+    pub(crate) fn is_leader(&self) -> bool {
+        self.raft.metrics().borrow_watched().state == ServerState::Leader
+    }
+
+    /// Returns the error that has stopped the instance, such as a full disk.
+    pub(crate) fn failure(&self) -> Option<String> {
+        self.raft.metrics().borrow_watched().running_state.as_ref().err().map(ToString::to_string)
+    }
+
+    /// Returns metadata with every change that committed before the call. Fails on a follower.
+    pub(crate) async fn read(&self) -> Result<Metadata, ConsensusError> {
+        self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await.map_err(|_| NoQuorum)?;
+        self.store.metadata_after(0).ok_or(NoQuorum)
+    }
+
+    /// Commits a change. Returns whether it had an effect, and the metadata after it.
+    pub(crate) async fn propose(&self, change: Change) -> Result<(bool, Metadata), ConsensusError> {
+        let response = self.raft.client_write(change).await.map_err(|_| NoQuorum)?;
+        Ok((response.data, self.store.metadata_after(0).ok_or(NoQuorum)?))
+    }
+
+    /// Returns the newest set of voters, and whether the change to that set is complete.
+    pub(crate) fn voters(&self) -> (BTreeSet<Member>, bool) {
+        let stored = self.raft.metrics().borrow_watched().membership_config.clone();
+        let (membership, sets) = (stored.membership(), stored.membership().get_joint_config());
+        let is_complete = sets.len() == 1 && membership.learner_ids().next().is_none();
+        (sets.last().cloned().unwrap_or_default(), is_complete)
+    }
+
+    pub(crate) async fn set_voters(&self, voters: BTreeSet<Member>) -> Result<(), ConsensusError> {
+        for added in voters.difference(&self.voters().0) {
+            self.raft.add_learner(*added, EmptyNode {}, true).await.map_err(|_| NoQuorum)?;
+        }
+        self.raft.change_membership(voters, false).await.map_err(|_| NoQuorum)?;
+        // An interrupted change leaves learners behind.
+        let stored = self.raft.metrics().borrow_watched().membership_config.clone();
+        let learners: BTreeSet<Member> = stored.membership().learner_ids().collect();
+        if !learners.is_empty() {
+            _ = self.raft.change_membership(ChangeMembers::RemoveNodes(learners), false).await;
+        }
+        Ok(())
+    }
+
+    /// Handles a message from another voter, and returns the encoded response.
+    pub(crate) async fn handle(&self, request: RaftRequest) -> Vec<u8> {
+        let raft = &self.raft;
+        match request {
+            RaftRequest::Append(it) => encode(&raft.append_entries(it).await.map_err(|_| NoQuorum)),
+            RaftRequest::PreVote(it) => encode(&raft.pre_vote(it).await.map_err(|_| NoQuorum)),
+            RaftRequest::Vote(it) => encode(&raft.vote(it).await.map_err(|_| NoQuorum)),
+            RaftRequest::Snapshot(vote, machine) => {
+                let installed = raft.install_full_snapshot(vote, machine.into_snapshot()).await;
+                encode(&installed.map_err(|_| NoQuorum))
+            }
+        }
+    }
+}

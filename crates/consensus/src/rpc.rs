@@ -1,0 +1,134 @@
+//! Sends requests to other nodes, and reads theirs.
+//!
+//! The first frame of a connection holds the node IDs of the caller and the callee. Requests and
+//! responses then alternate.
+
+use std::collections::HashMap;
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::time::{Instant, timeout};
+use tsubame_cluster::bus::{BusHost, RpcStream};
+use tsubame_cluster::{ClusterHandle, NodeId};
+
+use crate::ConsensusError;
+use crate::message::Request;
+
+const FRAME_BYTES_MAX: usize = 64 << 20;
+
+/// The callee closes an unused connection after this time, and the caller after half of it.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The number of unused connections that are kept for each node.
+const IDLE_CONNECTIONS_MAX: usize = 4;
+
+pub(crate) struct Transport {
+    cluster: Arc<ClusterHandle>,
+    bus: Arc<dyn BusHost>,
+    source: Option<IpAddr>,
+    idle: Mutex<HashMap<NodeId, Vec<(RpcStream, Instant)>>>,
+}
+
+impl Transport {
+    pub(crate) fn new(
+        cluster: Arc<ClusterHandle>,
+        bus: Arc<dyn BusHost>,
+        source: Option<IpAddr>,
+    ) -> Self {
+        Self { cluster, bus, source, idle: Mutex::default() }
+    }
+
+    /// Sends a request and waits for its response. The node may receive the request twice.
+    pub(crate) async fn call<T: DeserializeOwned>(
+        &self,
+        node: NodeId,
+        request: &Request,
+        time_limit: Duration,
+    ) -> Result<T, ConsensusError> {
+        let response = timeout(time_limit, self.round_trip(node, &encode(request))).await;
+        let response = response.unwrap_or_else(|elapsed| Err(elapsed.into()));
+        decode(&response.map_err(|error| ConsensusError::Unreachable(node, error.to_string()))?)
+    }
+
+    /// Answers the requests of an inbound connection until it fails.
+    pub(crate) async fn serve<F: Future<Output = Vec<u8>>>(
+        &self,
+        mut stream: RpcStream,
+        handle: impl Fn(Request) -> F,
+    ) -> io::Result<()> {
+        let ids = timeout(IDLE_TIMEOUT, stream.receive(2 * NodeId::LEN)).await??;
+        let (caller, callee) = ids.split_at(ids.len() / 2);
+        // Checked for each request, because either node may be removed from the cluster.
+        let is_allowed = || {
+            self.cluster.read(|cluster| {
+                cluster.myself().id.as_bytes() == callee && cluster.lookup_node(caller).is_ok()
+            })
+        };
+        while is_allowed() {
+            let request = timeout(IDLE_TIMEOUT, stream.receive(FRAME_BYTES_MAX)).await??;
+            // A node whose workers hang must appear as failed.
+            if !is_allowed() || self.bus.is_stalled() {
+                break;
+            }
+            let response = timeout(IDLE_TIMEOUT, handle(serde_json::from_slice(&request)?)).await?;
+            timeout(IDLE_TIMEOUT, stream.send(&response)).await??;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn close_idle_connections(&self) {
+        self.idle.lock().retain(|_, streams| {
+            streams.retain(|(_, since)| since.elapsed() < IDLE_TIMEOUT / 2);
+            !streams.is_empty()
+        });
+    }
+
+    async fn round_trip(&self, node: NodeId, request: &[u8]) -> io::Result<Vec<u8>> {
+        let reused = self.idle.lock().get_mut(&node).and_then(Vec::pop);
+        // An old connection fails if the node has restarted.
+        if let Some((stream, _)) = reused
+            && let Ok(response) = self.exchange(node, stream, request).await
+        {
+            return Ok(response);
+        }
+        let ends = self.cluster.read(|cluster| {
+            let address = &cluster.node(cluster.find(&node)?).address;
+            let is_known = !address.ip.is_empty();
+            is_known.then(|| (cluster.myself().id, (address.ip.clone(), address.bus_port)))
+        });
+        let (me, address) = ends.ok_or_else(|| io::Error::other("its address is unknown"))?;
+        let mut stream = RpcStream::connect(&*self.bus, self.source, address).await?;
+        stream.send(&[*me.as_bytes(), *node.as_bytes()].concat()).await?;
+        self.exchange(node, stream, request).await
+    }
+
+    async fn exchange(
+        &self,
+        node: NodeId,
+        mut stream: RpcStream,
+        request: &[u8],
+    ) -> io::Result<Vec<u8>> {
+        stream.send(request).await?;
+        let response = stream.receive(FRAME_BYTES_MAX).await?;
+        let mut idle = self.idle.lock();
+        let streams = idle.entry(node).or_default();
+        if streams.len() < IDLE_CONNECTIONS_MAX {
+            streams.push((stream, Instant::now()));
+        }
+        Ok(response)
+    }
+}
+
+pub(crate) fn encode(message: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(message).expect("the keys of all maps are strings")
+}
+
+pub(crate) fn decode<T: DeserializeOwned>(response: &[u8]) -> Result<T, ConsensusError> {
+    let invalid = |error| ConsensusError::Refused(format!("Invalid response from a node: {error}"));
+    serde_json::from_slice(response).map_err(invalid)?
+}

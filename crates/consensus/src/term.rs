@@ -1,0 +1,201 @@
+//! The state of a primary during one term: the commit offset, the leases and the in-sync set.
+//!
+//! # Invariant
+//! `awaited` contains every member of every set that can be in the shard's record: the known one,
+//! and those that were proposed for its version.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::metadata::{Member, Shard};
+
+/// A member whose replication link has closed is removed after this time.
+const RECONNECT_MS: u64 = 300;
+
+/// For this long, a new primary with too few members delays commands instead of refusing them.
+const START_GRACE_MS: u64 = 1000;
+
+#[derive(Debug)]
+pub(crate) struct Term {
+    record: Shard,
+    copies_min: usize,
+    /// The replicas that commits and leases wait for.
+    awaited: BTreeSet<Member>,
+    replicas: BTreeMap<Member, Progress>,
+    /// The end of the log at the election. Any part of that log may have been committed.
+    start_offset: u64,
+    started_ms: u64,
+    /// `None` until the log up to `start_offset` has committed.
+    committed: Option<u64>,
+}
+
+/// What the primary knows about one replica. Times are monotonic.
+#[derive(Debug, Default)]
+struct Progress {
+    acked: Option<u64>,
+    lease_until_ms: u64,
+    promised_ms: u64,
+    connected_ms: u64,
+    /// The end of the log at `goal_ms`. It is replaced when the replica has reached it.
+    goal: Option<u64>,
+    goal_ms: u64,
+    /// How long the replica took to reach the previous goal.
+    lag_ms: Option<u64>,
+}
+
+/// The state of the connection to a replica.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Link {
+    Online,
+    Offline,
+    /// The node has reported another incarnation.
+    Gone,
+}
+
+impl Term {
+    /// Creates a term in which nothing commits before [`Term::start`].
+    pub(crate) fn new(record: &Shard, copies_min: usize, now_ms: u64) -> Self {
+        Self {
+            record: record.clone(),
+            copies_min,
+            awaited: replicas_of(record),
+            replicas: BTreeMap::new(),
+            start_offset: u64::MAX,
+            started_ms: now_ms,
+            committed: None,
+        }
+    }
+
+    /// Records the end of the log, once the server has become the primary.
+    pub(crate) fn start(&mut self, offset: u64) {
+        // No other node can be elected before it has received this log.
+        let is_only_copy = self.record.members.len() == 1 && self.record.eligible.is_empty();
+        (self.start_offset, self.committed) = (offset, is_only_copy.then_some(offset));
+    }
+
+    pub(crate) fn record(&self) -> &Shard {
+        &self.record
+    }
+
+    pub(crate) fn committed(&self) -> u64 {
+        self.committed.unwrap_or(0)
+    }
+
+    /// Adopts a newer record of the same term, which decides all earlier proposals.
+    pub(crate) fn update(&mut self, record: &Shard, copies_min: usize) {
+        if record.term == self.record.term && record.version > self.record.version {
+            (self.record, self.copies_min) = (record.clone(), copies_min);
+            self.awaited = replicas_of(record);
+        }
+    }
+
+    pub(crate) fn has_enough_copies(&self) -> bool {
+        self.record.members.len() >= self.record.copies_needed(self.copies_min)
+    }
+
+    pub(crate) fn record_ack(&mut self, member: Member, offset: u64, now_ms: u64) {
+        let progress = self.progress(member, now_ms);
+        progress.acked = progress.acked.max(Some(offset));
+    }
+
+    /// Records the promise with which a replica has answered a heartbeat sent at `sent_ms`.
+    pub(crate) fn record_promise(&mut self, member: Member, sent_ms: u64, lease_ms: u64) {
+        let progress = self.progress(member, sent_ms);
+        progress.promised_ms = progress.promised_ms.max(sent_ms);
+        // The replica's clock may be 10% faster.
+        progress.lease_until_ms = sent_ms.saturating_add(lease_ms / 10 * 9);
+    }
+
+    /// Advances the commit offset, given the offset that the primary itself can acknowledge.
+    pub(crate) fn commit(&mut self, own_offset: Option<u64>) {
+        let acked = self.awaited.iter().map(|member| self.replicas.get(member)?.acked);
+        let lowest = acked.fold(own_offset, Option::min);
+        if self.has_enough_copies() && lowest >= Some(self.start_offset) {
+            self.committed = self.committed.max(lowest);
+        }
+    }
+
+    /// Returns the time until which the primary may run commands, or 0 if it may not yet.
+    pub(crate) fn lease_until_ms(&self, now_ms: u64) -> u64 {
+        if self.committed.is_none() || self.is_new(now_ms) && !self.has_enough_copies() {
+            return 0;
+        }
+        let lease = |member| self.replicas.get(member).map_or(0, |it| it.lease_until_ms);
+        self.awaited.iter().map(lease).min().unwrap_or(u64::MAX)
+    }
+
+    /// Returns `true` if no command can run before a replica has been synchronized.
+    pub(crate) fn needs_replica(&self, now_ms: u64) -> bool {
+        self.committed.is_none() && !self.has_enough_copies() && !self.is_new(now_ms)
+    }
+
+    /// Restarts the timeouts after this process was suspended. Leases are not extended.
+    pub(crate) fn restart_timeouts(&mut self, now_ms: u64) {
+        for it in self.replicas.values_mut() {
+            (it.promised_ms, it.connected_ms, it.goal_ms) = (now_ms, now_ms, now_ms);
+        }
+    }
+
+    /// Returns the in-sync set to propose, if any. Commits wait for its members from now on.
+    pub(crate) fn review_members(
+        &mut self,
+        (now_ms, timeout_ms): (u64, u64),
+        log_end: u64,
+        link_of: impl Fn(&Member) -> Link,
+    ) -> Option<BTreeSet<Member>> {
+        self.awaited.clone().into_iter().for_each(|member| _ = self.progress(member, now_ms));
+        self.replicas.retain(|it, _| self.awaited.contains(it) || link_of(it) == Link::Online);
+        let required = Some(self.committed().max(self.start_offset));
+        let lag_ms_max = if self.has_enough_copies() { timeout_ms / 2 } else { u64::MAX };
+        let (mut members, mut has_failure) = (BTreeSet::from([self.record.primary.member]), false);
+        for (member, progress) in &mut self.replicas {
+            if !progress.check(now_ms, timeout_ms, log_end, link_of(member)) {
+                has_failure |= self.awaited.contains(member);
+                continue;
+            }
+            // Commits wait for a joining replica first. Under load it would never catch up otherwise.
+            if progress.lag_ms.is_some_and(|lag_ms| lag_ms <= lag_ms_max)
+                && progress.lease_until_ms > now_ms
+            {
+                self.awaited.insert(*member);
+            }
+            if self.record.members.contains(member)
+                || self.awaited.contains(member) && progress.acked >= required
+            {
+                members.insert(*member);
+            }
+        }
+        // Proposing an unchanged set cancels the addition of a replica that has failed since.
+        (has_failure || members != self.record.members).then_some(members)
+    }
+
+    fn is_new(&self, now_ms: u64) -> bool {
+        now_ms < self.started_ms + START_GRACE_MS
+    }
+
+    fn progress(&mut self, member: Member, now_ms: u64) -> &mut Progress {
+        let (promised_ms, connected_ms, goal_ms) = (now_ms, now_ms, now_ms);
+        let new = || Progress { promised_ms, connected_ms, goal_ms, ..Progress::default() };
+        self.replicas.entry(member).or_insert_with(new)
+    }
+}
+
+impl Progress {
+    /// Updates the timers. Returns `false` if the replica has failed or is too slow.
+    fn check(&mut self, now_ms: u64, timeout_ms: u64, log_end: u64, link: Link) -> bool {
+        let age = |time_ms| now_ms.saturating_sub(time_ms);
+        if self.acked >= Some(*self.goal.get_or_insert(log_end)) {
+            (self.lag_ms, self.goal, self.goal_ms) =
+                (Some(age(self.goal_ms)), Some(log_end), now_ms);
+        }
+        if link == Link::Online || self.acked.is_none() {
+            self.connected_ms = now_ms;
+        }
+        link != Link::Gone
+            && age(self.connected_ms) <= RECONNECT_MS
+            && age(self.promised_ms.min(self.goal_ms)) <= timeout_ms
+    }
+}
+
+fn replicas_of(record: &Shard) -> BTreeSet<Member> {
+    record.members.iter().copied().filter(|member| *member != record.primary.member).collect()
+}

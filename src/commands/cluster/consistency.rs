@@ -1,0 +1,73 @@
+//! CLUSTER CONSISTENCY, which manages strong consistency. It is specific to Tsubame.
+
+use std::sync::Arc;
+
+use tsubame_base::protocol::Args;
+use tsubame_consensus::Operation;
+
+use super::cluster;
+use crate::commands::{
+    Arg, Arity, CommandError, CommandResult, CommandSpec, Flags, Group, ManualCx, PendingReply,
+    Run, int_arg,
+};
+use crate::server::Server;
+
+pub(super) static CLUSTER_CONSISTENCY: CommandSpec = CommandSpec {
+    name: "consistency",
+    summary: "Changes the consistency mode of the cluster, or repairs a strongly consistent one.",
+    since: "9.1.0",
+    complexity: "O(N) where N is the number of nodes",
+    group: Group::Cluster,
+    arity: Arity::AtLeast(3),
+    flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::STALE).union(Flags::NO_MULTI),
+    args: &[Arg::one_of(
+        "action",
+        &[
+            Arg::pure_token("strong", "STRONG"),
+            Arg::pure_token("async", "ASYNC"),
+            Arg::integer("count").token("COPIES"),
+            Arg::string("node-id").token("VOTERS").multiple(),
+            Arg::pure_token("accept-loss", "ACCEPT-LOSS"),
+            Arg::pure_token("reset-voters", "RESET-VOTERS"),
+        ],
+    )],
+    run: Run::Manual(consistency),
+    ..CommandSpec::DEFAULT
+};
+
+fn consistency(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
+    let server = cx.server;
+    cluster(server)?;
+    let (Some(pending_reply), Some(consensus)) = (&mut cx.pending_reply, server.consensus.get())
+    else {
+        return Err(CommandError::err(
+            "CLUSTER CONSISTENCY is not possible in a transaction or a script",
+        ));
+    };
+    PendingReply::start_or_poll(pending_reply, cx.worker, |completion| {
+        let (operation, server) = (parse(server, args)?, Arc::clone(server));
+        consensus
+            .run(operation, move |result| completion.complete(&server, result.map_err(Into::into)));
+        Ok(())
+    })?;
+    cx.reply.ok();
+    Ok(())
+}
+
+fn parse(server: &Server, args: &Args<'_>) -> Result<Operation, CommandError> {
+    Ok(match (args.at(2).to_ascii_lowercase().as_slice(), args.len()) {
+        (b"strong", 3) => Operation::Enable,
+        (b"async", 3) => Operation::Disable,
+        (b"accept-loss", 3) => Operation::AcceptLoss,
+        (b"reset-voters", 3) => Operation::ResetVoters,
+        (b"copies", 4) => match int_arg(args, 3)? {
+            count @ 1..=16 => Operation::SetCopies(count as usize),
+            _ => return Err(CommandError::err("The number of copies must be between 1 and 16")),
+        },
+        (b"voters", _) => Operation::SetVoters(cluster(server)?.read(|cluster| {
+            let id_at = |index| cluster.lookup_node(args.at(index)).map(|key| cluster.node(key).id);
+            (3..args.len()).map(id_at).collect::<Result<_, _>>()
+        })?),
+        _ => return Err(CommandError::Syntax),
+    })
+}

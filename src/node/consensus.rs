@@ -1,0 +1,134 @@
+//! Connects the consensus service to the server: its startup and shutdown, and the start of a term.
+
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use tsubame_base::shard::WakeSet;
+use tsubame_cluster::{ClusterHandle, NodeId};
+use tsubame_config::{AppendFsync, ClusterConsistency};
+use tsubame_consensus::{Consensus, Fsync, LoadedData, Options, ServerRole};
+
+use super::cluster::{Host, apply_cluster_role};
+use crate::dispatch::Executor;
+use crate::persistence::{Persistence, reconcile_slots_with_keys};
+use crate::replication::{run_exclusive_async, start_backlog};
+use crate::server::Server;
+use crate::server::replication::ReplicaState;
+use crate::session::Message;
+
+pub(super) fn start(
+    host: &Arc<Host>,
+    cluster: &Arc<ClusterHandle>,
+    source: Option<IpAddr>,
+) -> io::Result<()> {
+    let config = &host.server.config;
+    let options = Options {
+        path: std::path::absolute(config.cluster_config_file.path())?,
+        starts_strong: config.cluster_consistency.get() == ClusterConsistency::Strong,
+        copies_min: config.cluster_copies_min.get() as usize,
+        source,
+    };
+    let consensus = Consensus::start(options, cluster.clone(), host.clone())?;
+    host.server.consensus.get_or_init(|| consensus);
+    Ok(())
+}
+
+/// Reports the data that was loaded at startup, before any replication link starts.
+pub fn record_loaded_data(server: &Server) {
+    if let Some(consensus) = server.consensus.get() {
+        let is_from_aof = server.config.appendonly.get();
+        consensus.data_loaded(&LoadedData { position: position(server), is_from_aof });
+    }
+}
+
+/// Reports a clean shutdown, after replication has stopped and the files are closed.
+pub fn record_shutdown(server: &Server) {
+    if let Some(consensus) = server.consensus.get() {
+        consensus.record_shutdown(position(server));
+    }
+}
+
+fn position(server: &Server) -> (String, u64) {
+    (server.replication.history().id.to_string(), server.engine.oplog.end())
+}
+
+impl tsubame_consensus::Host for Host {
+    fn log_end(&self) -> u64 {
+        self.server.engine.oplog.end()
+    }
+
+    fn fsync(&self) -> Fsync {
+        let (server, config) = (&self.server, &self.server.config);
+        // Read first, because it can advance without an fsync after the settings have changed.
+        let synced = server.engine.durable_offset.synced();
+        let is_always = config.appendonly.get()
+            && config.appendfsync.get() == AppendFsync::Always
+            && !config.no_appendfsync_on_rewrite.get();
+        match () {
+            () if !is_always => Fsync::Off,
+            () if Persistence::of(server).aof.has_base() => Fsync::UpTo(synced),
+            () => Fsync::Unavailable,
+        }
+    }
+
+    fn online_replicas(&self) -> Vec<NodeId> {
+        let replicas = self.server.replication.replicas().into_iter();
+        replicas.filter(|it| it.state() == ReplicaState::Online).filter_map(|it| it.node).collect()
+    }
+
+    fn is_migrating(&self) -> bool {
+        let migrations = &self.server.slot_migrations;
+        migrations.is_any_running(true) || migrations.is_any_running(false)
+    }
+
+    fn committed(&self, offset: u64) {
+        let workers = self.server.engine.durable_offset.commit(offset);
+        self.server.post_to(workers, || Message::LogAdvanced);
+    }
+
+    fn wake_clients(&self) {
+        self.server.wake(WakeSet::ALL);
+    }
+
+    fn send_ack(&self) {
+        self.server.replication.ack_request.notify_one();
+    }
+
+    fn apply_exclusively(&self) -> BoxFuture<'_, ()> {
+        let apply = |executor: &mut Executor| {
+            if let Some(consensus) = executor.server.consensus.get().cloned() {
+                consensus.apply(&mut UnderBarrier(executor));
+            }
+        };
+        Box::pin(async move { _ = run_exclusive_async(&self.server, apply).await })
+    }
+}
+
+/// An executor that holds the global barrier.
+struct UnderBarrier<'a>(&'a mut Executor);
+
+impl ServerRole for UnderBarrier<'_> {
+    fn end_term(&mut self, stays_primary: bool) {
+        self.0.server.end_term(stays_primary);
+    }
+
+    fn apply_cluster_role(&mut self) {
+        apply_cluster_role(&self.0.server, &mut self.0.effects.log);
+    }
+
+    fn start_term(&mut self) -> u64 {
+        let server = self.0.server.clone();
+        // The shard may have lost slots while this node was down.
+        reconcile_slots_with_keys(self.0);
+        let log = &mut self.0.effects.log;
+        start_backlog(&server, log);
+        server.engine.durable_offset.set_waits_for_commit(true);
+        log.set_tracks_keys(true);
+        // After a restart, an offset of 0 then always means that the files are missing.
+        log.push(0, [&b"PING"[..]].into_iter());
+        server.update_log_state(log);
+        server.engine.oplog.end()
+    }
+}

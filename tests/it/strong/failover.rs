@@ -1,0 +1,70 @@
+//! Elections, restarts, and the loss of copies.
+
+use rustix::process::Signal;
+
+use super::Cluster;
+use crate::support::wait_until;
+
+#[test]
+fn restarted_primary_without_data_does_not_replace_the_replicas() {
+    let mut cluster = Cluster::start(1, 3, "");
+    assert_eq!(cluster.call(0, "SET key value"), "+OK");
+    cluster.nodes[0].kill();
+    cluster.start_again(0);
+    assert_eq!(cluster.call(cluster.wait_for_primary(&[1, 2]), "GET key"), "\"value\"");
+    cluster.wait_until_in_sync();
+    assert_eq!(cluster.call(0, "CLUSTER FAILOVER"), "+OK");
+    assert_eq!(cluster.call(cluster.wait_for_primary(&[0]), "GET key"), "\"value\"");
+}
+
+/// Writes a key, stops all nodes with `signal`, and starts them again.
+fn restart_all(options: &str, signal: Signal) -> Cluster {
+    let mut cluster = Cluster::start(1, 3, options);
+    assert_eq!(cluster.call(0, "SET key value"), "+OK");
+    cluster.nodes.iter().for_each(|node| node.signal(signal));
+    wait_until("all nodes exit", || cluster.nodes.iter_mut().all(|node| node.has_exited()));
+    (0..3).for_each(|node| cluster.start_again(node));
+    cluster
+}
+
+#[test]
+fn shard_survives_a_crash_of_all_nodes_with_fsync() {
+    let cluster = restart_all("--appendonly yes --appendfsync always", Signal::KILL);
+    assert_eq!(cluster.call(cluster.wait_for_primary(&[0, 1, 2]), "GET key"), "\"value\"");
+}
+
+#[test]
+fn shard_survives_a_clean_shutdown_of_all_nodes() {
+    let cluster = restart_all("--shutdown-on-sigterm save", Signal::TERM);
+    assert_eq!(cluster.call(cluster.wait_for_primary(&[0, 1, 2]), "GET key"), "\"value\"");
+}
+
+#[test]
+fn shard_without_a_complete_copy_stays_down_until_the_loss_is_accepted() {
+    let cluster = restart_all("--appendonly yes", Signal::KILL);
+    cluster.wait_for_info(0, "shard_state", "down");
+    cluster.wait_for_info(0, "state", "ok");
+    // The command waits for longer than an election would take.
+    cluster.assert_refused(0, "GET key", "CLUSTERDOWN The shard has no primary");
+    cluster.assert_refused(0, "CLUSTER CONSISTENCY ASYNC", "is down");
+    assert_eq!(cluster.call(0, "CLUSTER CONSISTENCY ACCEPT-LOSS"), "+OK");
+    cluster.wait_until_in_sync();
+    assert_eq!(cluster.call(0, "GET key"), "\"value\"");
+}
+
+#[test]
+fn too_few_copies_refuse_writes_and_keep_the_last_replica_eligible() {
+    let mut cluster = Cluster::start(1, 3, "--cluster-copies-min 3 --appendonly yes");
+    assert_eq!(cluster.call(0, "SET key old"), "+OK");
+    cluster.nodes[2].signal(Signal::TERM);
+    cluster.wait_for_info(0, "shard_state", "too-few-copies");
+    cluster.assert_refused(0, "SET key new", "NOREPLICAS");
+    assert_eq!([cluster.call(0, "GET key"), cluster.call(0, "DBSIZE")], ["\"old\"", ":1"]);
+    for node in &mut cluster.nodes[..2] {
+        node.kill();
+        std::fs::remove_dir_all(node.dir().join("appendonlydir")).expect("the AOF exists");
+    }
+    wait_until("the replica exits", || cluster.nodes[2].has_exited());
+    (0..3).for_each(|node| cluster.start_again(node));
+    assert_eq!(cluster.call(cluster.wait_for_primary(&[2]), "GET key"), "\"old\"");
+}

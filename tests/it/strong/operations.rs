@@ -1,0 +1,79 @@
+//! Switching the mode, moving slots and managing voters.
+
+use super::Cluster;
+use crate::support::wait_until;
+
+#[test]
+fn running_cluster_switches_its_mode_in_both_directions() {
+    let cluster = Cluster::form(2, 4, "");
+    cluster.wait_for_reply(0, "SET b 1", "+OK");
+    assert_eq!(cluster.info(0, "consistency"), "");
+    cluster.wait_for_reply(3, "CLUSTER CONSISTENCY STRONG", "+OK");
+    cluster.wait_until_in_sync();
+    assert_eq!(cluster.call(2, "CLUSTER FAILOVER"), "+OK");
+    assert_eq!(cluster.call(cluster.wait_for_primary(&[2]), "INCR b"), ":2");
+    assert_eq!(cluster.call(1, "CLUSTER CONSISTENCY ASYNC"), "+OK");
+    (0..4).for_each(|node| cluster.wait_for_info(node, "consistency", "async"));
+    cluster.nodes[0].while_stopped(|| assert_eq!(cluster.call(2, "INCR b"), ":3"));
+    assert_eq!(cluster.call(0, "CLUSTER FAILOVER"), "+OK");
+    cluster.wait_for_reply(0, "GET b", "\"3\"");
+}
+
+#[test]
+fn unsafe_commands_are_refused_with_a_reason() {
+    let cluster = Cluster::start(1, 3, "--replica-read-only no");
+    let unsafe_reason = "could lose acknowledged writes";
+    for (node, line, reason) in [
+        (1, "CLUSTER FAILOVER TAKEOVER", unsafe_reason),
+        (0, "CLUSTER SETSLOT 0 STABLE", unsafe_reason),
+        (0, "CLUSTER DELSLOTS 0", unsafe_reason),
+        (0, "CLUSTER FLUSHSLOTS", unsafe_reason),
+        (0, "MIGRATE 127.0.0.1 1 key 0 100", unsafe_reason),
+        (1, "DEBUG RELOAD NOSAVE", unsafe_reason),
+        (1, "FLUSHALL", "READONLY"),
+        (1, "CLUSTER RESET", "is a voter"),
+        (0, &format!("CLUSTER FORGET {}", cluster.id(1)), "is a voter"),
+        (1, "CLUSTER CONSISTENCY ACCEPT-LOSS", "is running"),
+        (1, "CLUSTER CONSISTENCY RESET-VOTERS", "is available"),
+        (1, &format!("CLUSTER CONSISTENCY VOTERS {}", cluster.id(1)), "three or five"),
+        (1, "CLUSTER CONSISTENCY VOTERS a b c", "Unknown node"),
+        (1, "CLUSTER CONSISTENCY COPIES 0", "between 1 and 16"),
+    ] {
+        cluster.assert_refused(node, line, reason);
+    }
+}
+
+#[test]
+fn slots_move_to_a_new_shard_and_survive_its_failover() {
+    let mut cluster = Cluster::start(1, 3, "");
+    assert_eq!(cluster.call(0, "SET b value"), "+OK");
+    let (target, replica) = (cluster.add_node(), cluster.add_node());
+    cluster.replicate(replica, target);
+    cluster.wait_for_info(target, "shard_copies", "2");
+    let line = format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3310 NODE {}", cluster.id(target));
+    cluster.wait_for_reply(0, &line, "+OK");
+    cluster.wait_for_reply(0, "GET b", "-MOVED");
+    cluster.nodes[target].kill();
+    cluster.start_again(target);
+    assert_eq!(cluster.call(cluster.wait_for_primary(&[replica]), "GET b"), "\"value\"");
+    cluster.wait_for_reply(1, "DBSIZE", ":0");
+}
+
+#[test]
+fn shard_serves_without_the_voters_and_they_can_be_replaced() {
+    let mut cluster = Cluster::start(1, 3, "");
+    let lost = [cluster.add_node(), cluster.add_node()].map(|node| cluster.id(node));
+    cluster.wait_until_in_sync();
+    let line = format!("CLUSTER CONSISTENCY VOTERS {} {}", cluster.id(1), lost.join(" "));
+    cluster.wait_for_reply(0, &line, "+OK");
+    cluster.nodes.truncate(3);
+    assert_eq!(cluster.call(0, "SET key value"), "+OK");
+    cluster.assert_refused(2, "CLUSTER CONSISTENCY RESET-VOTERS", "CLUSTER FORGET");
+    lost.iter().for_each(|id| cluster.wait_for_reply(2, &format!("CLUSTER FORGET {id}"), "+OK"));
+    assert_eq!(cluster.call(2, "CLUSTER CONSISTENCY RESET-VOTERS"), "+OK");
+    wait_until("the remaining nodes are the voters", || {
+        (0..3).all(|node| cluster.info(1, "voters").contains(&cluster.id(node)))
+    });
+    assert_eq!(cluster.call(1, "CLUSTER FAILOVER"), "+OK");
+    assert_eq!(cluster.call(cluster.wait_for_primary(&[1]), "GET key"), "\"value\"");
+}
