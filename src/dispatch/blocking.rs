@@ -39,19 +39,19 @@ const TRACKING_FLAGS: ClientFlags = ClientFlags::TRACKING.union(ClientFlags::CAC
 #[derive(Debug)]
 pub(super) struct BlockedCall {
     pub command: &'static Command,
-    args: Arc<OwnedArgs>,
+    pub args: Arc<OwnedArgs>,
     /// Execution time before the command blocked.
     spent_ticks: u64,
     info: Arc<ClientInfo>,
     user: Option<Arc<Account>>,
-    db: u16,
+    pub db: u16,
     resp: RespVersion,
     /// Set if tracking is on. The keys that the command reads when it is served are then tracked.
     tracking: Option<Arc<Tracker>>,
     flags: ClientFlags,
     handle: Arc<BlockHandle>,
     /// All keys of the command, including those that it is not blocked on.
-    keys: Vec<KeyId>,
+    pub keys: Vec<KeyId>,
     retry_at_ms: Option<Arc<AtomicU64>>,
 }
 

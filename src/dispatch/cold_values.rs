@@ -4,7 +4,8 @@
 //! | --- | --- |
 //! | A client's command, `EXEC` or script | [`check`] parks the client while the event loop reads. |
 //! | A command within a transaction | [`fetch_nested`] makes the transaction long, and suspends it. |
-//! | A replayed or unblocked command | [`load`] blocks the worker. |
+//! | The command of a blocked client | The writer that serves it loads it: [`blocked_values`]. |
+//! | A replayed command | [`load`] blocks the worker. |
 //!
 //! See `docs/internals/tiered-storage.md`.
 
@@ -19,9 +20,9 @@ use tsubame_storage::tier::{ColdReadError, Tier};
 use super::call::Origin;
 use super::command_locks::StopReason;
 use super::executor::Executor;
-use super::offload;
 use super::transaction::LockConflict;
 use super::wait::RetryCause;
+use super::{blocked_values, offload};
 use crate::server::Client;
 use crate::server::command::{Command, CommandError, CommandResult, CommandTable, Run};
 use crate::session::ClientFlags;
@@ -65,6 +66,7 @@ pub(super) fn check(
         executor.stop_for(RetryCause::Read);
         return Err(StopReason::WouldBlock);
     }
+    blocked_values::check(executor, client, (command, args)).map_err(|_| StopReason::WouldBlock)?;
     let may_be_cold = is_exec || tier.demotes_all() || has_cold_key(executor, client.db);
     if !may_be_cold || client.flags.intersects(ClientFlags::REPLAY) {
         return Ok(());
@@ -170,8 +172,8 @@ fn load_cold(
     cold.iter().try_for_each(|cold| Ok(ks.load_value(&cold.key, fetches.as_deref_mut())?))
 }
 
-/// Reads the records that a command within a transaction needs. The shards of its keys are latched
-/// before and afterwards.
+/// Reads the records that a command within a transaction needs, including those that its handler
+/// has requested. The shards of its keys are latched before and afterwards.
 ///
 /// After a failed read, the transaction is rolled back if it can be, and [`check`] rejects its next
 /// attempt. Otherwise only the command fails.
@@ -233,12 +235,19 @@ pub(super) fn fail_transaction(
 #[cold]
 pub(super) fn finish_nested(
     executor: &mut Executor,
-    client: &Client,
+    client: &mut Client,
     command: &Command,
     args: &Args<'_>,
 ) {
-    let total_bytes = client.cold_reads.as_ref().map_or(0, |reads| reads.fetches.total_bytes());
-    if total_bytes > TRANSACTION_BYTES {
+    let Some(reads) = &mut client.cold_reads else { return };
+    let discovered = std::mem::take(&mut reads.loaded_keys);
+    if reads.fetches.total_bytes() > TRANSACTION_BYTES {
+        let mut ks = executor.keyspace(client.db);
+        for key in discovered.iter().map(|name| Key::new(name)) {
+            if ks.is_latched(&key) {
+                ks.unload_value(&key);
+            }
+        }
         for_each_latched_key(executor, client, (command, args), Keyspace::unload_value);
     }
 }

@@ -9,7 +9,9 @@ use super::executor::Executor;
 use super::process::drop_reply;
 use super::transaction::LockConflict;
 use super::wait::WouldBlock;
-use super::{cold_values, exec, key_locks, push_delivery, redirect, script};
+use super::{
+    blocked_values, cold_values, exec, key_locks, offload, push_delivery, redirect, script,
+};
 use crate::server::Client;
 use crate::server::command::{
     Command, CommandError, CommandResult, Flags, LockProvider, LockScope, ManualCx, Run, RunFn,
@@ -101,34 +103,91 @@ fn run_with_extensible_locks(
 ) -> CommandResult {
     let (command, args) = (locks.command, locks.args);
     let mut attempt = |executor: &mut Executor, client: &mut Client| {
-        let (reply_start, lookups) = (out.len(), executor.keyspace(0).lookup_mark());
-        let (result, _) = execute(executor, client, command, handler, args, out, origin);
-        if !std::mem::take(&mut executor.effects.locks.has_conflict) {
-            return Ok(result);
-        }
-        drop_reply(executor, out, reply_start);
-        executor.keyspace(0).discard_lookups(lookups);
-        if origin == Origin::Client {
+        let result = run_extending(executor, client, (command, args), handler, out, origin);
+        client.cold_reads.iter_mut().for_each(|reads| reads.linked_keys.clear());
+        if origin == Origin::Client && result.is_err() {
             executor.effects.cold_values.keep_loaded();
         }
-        Err(LockConflict::Keys)
+        result
     };
     // The handler extends its lock set before its first write, and most calls have no conflict. The
     // first attempt of a top-level command therefore needs no undo log. A tracking client needs the
-    // invalidations of the added keys, which only a transaction collects.
-    let is_simple = locks.is_top_level && !locks.client.flags.intersects(ClientFlags::TRACKING);
+    // invalidations of the added keys, which only a transaction collects. A command on a fiber may
+    // become long.
+    let is_simple = locks.is_top_level
+        && !locks.executor.transaction.is_active
+        && !locks.client.flags.intersects(ClientFlags::TRACKING);
     let executor = &mut *locks.executor;
     if is_simple && !executor.is_nested() && !executor.effects.locks.is_used() {
         let set = executor.shards_of(executor.all_keys());
-        if let Ok(result) = locks.with_shards(&set, &mut attempt)? {
-            locks.executor.effects.locks.reset();
-            return result;
+        match locks.with_shards(&set, &mut attempt)? {
+            Ok(result) => {
+                locks.executor.effects.locks.reset();
+                return result;
+            }
+            Err(conflict @ LockConflict::NoFiber) => {
+                let would_block = locks.executor.stop_for_conflict(conflict);
+                return locks.record_stop(Err(would_block));
+            }
+            Err(_) => {}
         }
         let is_conflict = !locks.executor.effects.cold_values.awaits_reads;
         locks.executor.stats.transaction_retries.add(is_conflict.into());
         locks.executor.read_clock();
     }
     locks.run_restartable(attempt)?
+}
+
+/// Makes one attempt of a [`Run::Extending`] command. After a conflict, it has left no reply.
+///
+/// If nodes can be cold, an expensive command is offloaded from here, because only this attempt
+/// knows the keys that it has added.
+#[inline]
+fn run_extending(
+    executor: &mut Executor,
+    client: &mut Client,
+    (command, args): (&'static Command, &Args<'_>),
+    handler: RunFn,
+    out: &mut Vec<u8>,
+    mut origin: Origin,
+) -> Result<CommandResult, LockConflict> {
+    let (reply_start, tier) = (out.len(), executor.server.engine.store.tier);
+    let result = loop {
+        let (lookups, hits) =
+            (executor.keyspace(0).lookup_mark(), executor.stats.keyspace_hits.get());
+        let (result, _) = execute(executor, client, command, handler, args, out, origin);
+        let has_conflict = std::mem::take(&mut executor.effects.locks.has_conflict);
+        let is_cold = matches!(result, Err(CommandError::Cold));
+        let needs_pool = matches!(result, Err(CommandError::Offload))
+            && tier.is_some_and(|tier| tier.nodes.has_been_used());
+        if !has_conflict && !is_cold && !needs_pool {
+            break result;
+        }
+        drop_reply(executor, out, reply_start);
+        if needs_pool && executor.can_become_long() {
+            // Other clients add to this counter during the offload.
+            let hits = executor.stats.keyspace_hits.get().saturating_sub(hits);
+            match offload::execute(executor, client, (command, args), out, origin)?.0 {
+                Err(CommandError::Cold) => executor.stats.keyspace_hits.rollback(hits),
+                result => break result,
+            }
+            continue;
+        }
+        executor.keyspace(0).discard_lookups(lookups);
+        if has_conflict {
+            return Err(LockConflict::Keys);
+        } else if is_cold {
+            return Ok(result);
+        } else if !executor.transaction.is_active && !executor.effects.locks.covers_keyspace {
+            return Err(LockConflict::NoFiber);
+        }
+        // The command holds the barrier, or has no stack. A nested call is then not offloaded.
+        (origin, executor.transaction.attempt.can_offload) = (Origin::Exec, false);
+    };
+    if origin == Origin::Client {
+        blocked_values::load(executor).inspect_err(|_| out.truncate(reply_start))?;
+    }
+    Ok(result)
 }
 
 impl CommandLocks<'_> {

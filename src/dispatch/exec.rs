@@ -11,7 +11,7 @@ use super::call::{Origin, write_error};
 use super::command_locks::CommandLocks;
 use super::executor::Executor;
 use super::transaction::LockConflict;
-use super::{access, admission, key_locks, monitor, offload, routing};
+use super::{access, admission, blocked_values, key_locks, monitor, offload, routing};
 use crate::server::command::{Command, CommandError, CommandResult, Flags, Run};
 use crate::server::{Client, QueuedCommand, WatchedKey};
 use crate::session::ClientFlags;
@@ -167,7 +167,7 @@ fn run_commands(
             executor.yield_if_due(executor.time.last_end)?;
         }
     }
-    Ok(())
+    blocked_values::load(executor)
 }
 
 /// Returns `true` if a watched key was modified or has expired since `WATCH`.

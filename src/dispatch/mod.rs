@@ -14,6 +14,7 @@
 
 mod access;
 mod admission;
+mod blocked_values;
 mod blocking;
 mod call;
 mod cold_values;

@@ -21,7 +21,7 @@ use super::executor::Executor;
 use super::fiber::ResumePolicy;
 use super::transaction::LockConflict;
 use super::{cold_values, tracking};
-use crate::server::command::{Command, Cx, Flags, Run};
+use crate::server::command::{Command, CommandResult, Cx, Flags, Run};
 use crate::server::{Client, Server};
 use crate::session::{ClientFlags, Message};
 
@@ -101,19 +101,36 @@ pub(super) fn run(
     out: &mut Vec<u8>,
     origin: Origin,
 ) -> Result<(), LockConflict> {
+    let reply_start = out.len();
+    let (result, ticks) = execute(executor, client, (command, args), out, origin)?;
+    let start = executor.ticks().wrapping_sub(ticks);
+    call::finish(executor, client, (command, args), out, result, origin, (start, reply_start));
+    Ok(())
+}
+
+/// Like [`run`], but returns the result of the handler and its duration instead of recording them.
+#[cold]
+pub(super) fn execute(
+    executor: &mut Executor,
+    client: &mut Client,
+    (command, args): (&'static Command, &Args<'_>),
+    out: &mut Vec<u8>,
+    origin: Origin,
+) -> Result<(CommandResult, u64), LockConflict> {
     let (Run::OnShard(handler) | Run::Extending(handler)) = command.spec.run else {
         unreachable!("only OnShard and Extending commands are offloaded")
     };
     executor.transaction.attempt.will_write |= command.is_write();
     executor.lock_keys()?;
     let keys = command.keys(args).unwrap_or_default();
-    let names: Vec<Box<[u8]>> = keys.iter().map(|key| args.at(key.index).into()).collect();
+    let mut names: Vec<Box<[u8]>> = keys.iter().map(|key| args.at(key.index).into()).collect();
+    names.extend(client.cold_reads.iter().flat_map(|reads| &reads.linked_keys).cloned());
     let ids: Vec<_> = names.iter().map(|name| Key::new(name).id()).collect();
     let entries = executor.keyspace(0).detach_entries(names);
     executor.release_latches().expect("all keys are locked");
 
     let (server, worker_id) = (Arc::clone(&executor.server), executor.worker_id);
-    let (now_ms, reply_start) = (executor.now_ms, out.len());
+    let now_ms = executor.now_ms;
     // Keyspace hits and misses were already counted during the cost estimate.
     let (stats, mut effects) = (WorkerStats::default(), std::mem::take(&mut executor.effects));
     let (result, entries, ticks) = run_on_pool(executor, || {
@@ -145,9 +162,7 @@ pub(super) fn run(
     ks.writer_id = client.id;
     ks.reattach_entries(entries);
     executor.transaction.attempt.has_written |= command.is_write();
-    let start = executor.ticks().wrapping_sub(ticks);
-    call::finish(executor, client, (command, args), out, result, origin, (start, reply_start));
-    Ok(())
+    Ok((result, ticks))
 }
 
 /// Runs `work` on the pool, and suspends the transaction until it has finished. Runs it on the

@@ -10,8 +10,8 @@ use super::executor::Executor;
 use super::transaction::Attempt;
 use super::wait::{RetryCause, WaitReason, WouldBlock};
 use super::{
-    admission, key_listing, memory, monitor, offload, push_delivery, redirect, routing, script,
-    slot_stats,
+    admission, blocked_values, key_listing, memory, monitor, offload, push_delivery, redirect,
+    routing, script, slot_stats,
 };
 use crate::server::command::{Command, CommandError, Flags, Run};
 use crate::server::{Client, PauseKind, PausePurpose, QueuedCommand, RetryState};
@@ -350,7 +350,7 @@ fn run_or_offload(
     if !executor.is_expensive || command.flags.intersects(Flags::BLOCKING) {
         match run_inline(executor, client, command, args, out) {
             Err(StopReason::Expensive) => {}
-            result => return result,
+            result => return result.map(|()| blocked_values::finish_command(executor, client)),
         }
     }
     if matches!(command.spec.run, Run::Exclusive(_)) {
@@ -369,7 +369,7 @@ fn run_or_offload(
         executor.stop_for_conflict(conflict);
         return Err(StopReason::WouldBlock);
     }
-    executor.unlock_keys(client);
+    blocked_values::finish_command(executor, client);
     monitor::feed(executor, client, command, args);
     Ok(())
 }

@@ -22,7 +22,7 @@ use super::command_locks::CommandLocks;
 use super::executor::Executor;
 use super::fiber::BUSY_SLICE_US_MAX;
 use super::transaction::LockConflict;
-use super::{access, admission, monitor, offload, redirect, routing};
+use super::{access, admission, blocked_values, monitor, offload, redirect, routing};
 use crate::server::command::{
     Command, CommandError, CommandResult, CommandTable, FindScriptFn, Flags, Group, Run,
 };
@@ -163,7 +163,10 @@ pub(super) fn eval(
     }
     let outcome = locks.run_restartable(|executor, client| {
         let reply_start = out.len();
-        let result = run_locked(executor, client, out, invocation, &keys);
+        let mut result = run_locked(executor, client, out, invocation, &keys);
+        if is_top_level && result.is_ok() {
+            result = blocked_values::load(executor).and(result);
+        }
         if result.is_err() {
             out.truncate(reply_start);
         }

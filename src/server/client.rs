@@ -243,6 +243,10 @@ pub struct RetryState {
 #[derive(Debug, Default)]
 pub struct ColdReads {
     pub fetches: Fetches,
+    /// The keys beyond its arguments that the running command can access if it is offloaded.
+    pub linked_keys: Vec<Box<[u8]>>,
+    /// The keys beyond its arguments that the running command of a transaction has loaded.
+    pub loaded_keys: Vec<Box<[u8]>>,
     /// The client's command count when it was last parked for reads, and how often it has been
     /// parked at that count.
     commands: u64,
@@ -254,11 +258,25 @@ impl ColdReads {
     /// replacing its values.
     const PARKS_MAX: u8 = 4;
 
+    /// [`ColdReads::begin_discovery`] keeps unused records up to this size.
+    const KEPT_BYTES_MAX: usize = 2 << 20;
+
     /// Must be called before records are requested. `commands` is the client's command count.
     pub fn begin_command(&mut self, commands: u64) {
         if self.commands != commands {
             // What is left of the previous reads belongs to commands that have run.
             *self = Self { commands, ..Self::default() };
+        }
+    }
+
+    /// Like [`ColdReads::begin_command`], for the keys that a command discovers. Reading ahead
+    /// cannot predict these, so the unused records may belong to later commands of the pipeline.
+    pub fn begin_discovery(&mut self, commands: u64) {
+        if self.commands != commands {
+            (self.commands, self.parks) = (commands, 0);
+            if self.fetches.bytes() > Self::KEPT_BYTES_MAX {
+                self.fetches = Fetches::default();
+            }
         }
     }
 

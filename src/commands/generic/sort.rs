@@ -404,7 +404,7 @@ fn elements_of<'a>(
 fn sort(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let mut options = SortOptions::parse(cx, args)?;
     let (key, limit, is_script) = (cx.ks.key(args.at(1)), node_limit(cx), cx.ks.is_script);
-    let loaders = (cx.node_loader(), cx.blocking_node_loader());
+    let loader = &mut cx.node_loader();
     let found = match cx.ks.read_entry(&key).map(|found| found.obj()) {
         None => None,
         Some(Some(obj @ (Obj::List(_) | Obj::Set(_) | Obj::Zset(_)))) => Some(obj),
@@ -436,7 +436,6 @@ fn sort(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         if options.is_unsorted { (range.clone(), options.is_descending) } else { (0..len, false) };
     if let Some(Obj::List(list)) = found {
         let start = if is_reversed { len.saturating_sub(wanted.end) } else { wanted.start };
-        let loader = &mut if reads_other_keys { loaders.1 } else { loaders.0 };
         list.load_range(start, wanted.len(), loader)?;
     }
     let mut copies = NodeCopies::default();
@@ -444,6 +443,7 @@ fn sort(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         found.map_or_else(Vec::new, |obj| elements_of(obj, wanted, is_reversed, &mut copies));
     if reads_other_keys {
         let elements = StringBuffer::from_values(&elements);
+        cx.continue_on_worker()?;
         return sort_with_lookups(cx, &options, &elements, range);
     }
     let items = if options.is_unsorted { None } else { Some(options.sort(&elements, range)?) };

@@ -134,13 +134,13 @@ fn move_elements(
     let (limit, MoveOptions { from, to, .. }) = (node_limit(cx), options);
     let (source, destination) = (cx.ks.key(source_name), cx.ks.key(destination_name));
     let Some(len) = cx.ks.write::<List>(&source)?.map(|list| list.len()) else { return Ok(false) };
-    let has_too_few = options.is_exact && len < options.count;
-    // An offloaded command cannot block.
-    let loader = &mut if has_too_few { cx.blocking_node_loader() } else { cx.node_loader() };
-    check_destination(cx, &destination, to, loader)?;
-    if has_too_few {
+    if options.is_exact && len < options.count {
+        // An offloaded command cannot block, so this must not load a node.
+        cx.ks.touch(&destination).map(|found| found.typed::<List>()).transpose()?;
         return Ok(false);
     }
+    let loader = &mut cx.node_loader();
+    check_destination(cx, &destination, to, loader)?;
     let count = options.count.min(len);
     let Some(list) = cx.ks.write_no_touch::<List>(&source)? else { return Ok(false) };
     list.load_end(from, count, loader)?;

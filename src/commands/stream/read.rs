@@ -293,7 +293,7 @@ impl<'a> ReadRequest<'a> {
     #[cold]
     fn load_entries(&self, cx: &mut Cx<'_>, positions: &[Position]) -> CommandResult {
         let claim = self.reader.and_then(|it| it.claim_idle_ms).map(|ms| (ms, cx.ks.now_ms));
-        let loader = &mut match claim.is_some() && self.block.is_some() {
+        let loader = &mut match claim.is_some() && self.block.is_some() && cx.can_block {
             true => cx.blocking_node_loader(),
             false => cx.node_loader(),
         };

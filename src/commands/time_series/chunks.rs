@@ -15,7 +15,7 @@ use crate::commands::{CommandResult, Cx};
 #[inline]
 pub(super) fn load_for_add<'k>(
     cx: &Cx<'_>,
-    samples: impl Iterator<Item = (&'k Key<'k>, Sample)> + Clone,
+    samples: impl Iterator<Item = (&'k Key<'k>, Sample)>,
 ) -> CommandResult {
     if !may_be_cold(cx) {
         return Ok(());
@@ -24,7 +24,7 @@ pub(super) fn load_for_add<'k>(
     let found =
         samples.filter_map(|(key, sample)| Some((key, as_series(ks.peek_shared(key))?, sample)));
     let has_rules = |series: &Series| !series.links().rules.is_empty();
-    let loader = &mut loader(cx, found.clone().any(|(_, series, _)| has_rules(series)));
+    let loader = &mut cx.node_loader();
     let mut latest = HashMap::<&[u8], u64>::new();
     for (key, series, sample @ Sample { timestamp, .. }) in found {
         // Only a rule treats a sample differently if a later one or a NaN sample precedes it.
@@ -49,18 +49,8 @@ pub(super) fn load_for_delete(
     if !may_be_cold(cx) {
         return Ok(());
     }
-    let loader = &mut loader(cx, has_links(series));
+    let loader = &mut cx.node_loader();
     load_destinations(&cx.ks, key, &series.load_for_delete(range, loader)?, loader)
-}
-
-/// Returns the loader of a command. An offloaded command can access only the keys that it names, so
-/// one that `follows_links` is not offloaded.
-pub(super) fn loader(cx: &Cx<'_>, follows_links: bool) -> NodeLoader {
-    if follows_links { cx.blocking_node_loader() } else { cx.node_loader() }
-}
-
-pub(super) fn has_links(series: &Series) -> bool {
-    series.links().source.is_some() || !series.links().rules.is_empty()
 }
 
 /// The store of an offloaded command has no tier, so this asks the server.

@@ -5,7 +5,7 @@ use tsubame_storage::keyspace::value::Value;
 use tsubame_timeseries::{ChunkInfo, Links, Sample, TIMESTAMP_MAX};
 
 use super::reply::{write_double, write_entries_header, write_entry_header, write_labels};
-use super::{READ_COMMAND, chunks, existing, links, wrong_arity};
+use super::{READ_COMMAND, existing, links, wrong_arity};
 use crate::commands::{Arg, Arity, CommandResult, CommandSpec, Cx, Run};
 
 static TS_INFO: CommandSpec = CommandSpec {
@@ -27,7 +27,7 @@ fn info(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     existing(cx.ks.read_entry(&key))?;
     let links = links::lock_all(cx, &key)?;
     let series = existing(cx.ks.peek_shared(&key))?;
-    series.load_for_retention(&mut chunks::loader(cx, chunks::has_links(series)))?;
+    series.load_for_retention(&mut cx.node_loader())?;
     let (settings, reply) = (series.settings(), &mut cx.reply);
     let timestamp = |sample: Option<Sample>| sample.map_or(0, |sample| sample.timestamp);
     reply.map(if is_debug { 16 } else { 14 });

@@ -22,6 +22,10 @@ pub(super) fn lock(cx: &mut Cx<'_>, names: &[Name]) -> CommandResult {
         return Ok(());
     }
     if cx.ks.store.is_scratch() {
+        if cx.has_linked_keys() {
+            // The worker has locked and loaded the same keys, and none has changed since.
+            return Ok(());
+        }
         // The series had no rule when the command was offloaded.
         let text = "TRYAGAIN a compaction rule was created while the command was waiting";
         return Err(CommandError::Raw(text.to_owned()));
@@ -31,7 +35,9 @@ pub(super) fn lock(cx: &mut Cx<'_>, names: &[Name]) -> CommandResult {
     if names.iter().any(|name| may_be_on_other_node(cx, &Key::new(name))) {
         return Err(CommandError::TryAgain);
     }
-    cx.load_values(visit_keys)
+    cx.load_values(visit_keys)?;
+    cx.add_linked_keys(names.iter().map(|name| &**name));
+    Ok(())
 }
 
 /// Returns `true` if a key is missing while its slot moves key by key. Treating it as deleted would
@@ -65,10 +71,11 @@ pub(super) fn load_for_change<'n>(
     cx: &Cx<'_>,
     names: impl IntoIterator<Item = &'n [u8]>,
 ) -> CommandResult {
-    let loader = &mut cx.blocking_node_loader();
+    let loader = &mut cx.node_loader();
     let mut found =
         names.into_iter().filter_map(|name| as_series(cx.ks.peek_shared(&Key::new(name))));
-    Ok(found.try_for_each(|series| series.load_for_retention(loader))?)
+    found.try_for_each(|series| series.load_for_retention(loader))?;
+    cx.continue_on_worker()
 }
 
 /// Returns the open bucket of the rule that writes to the series `key`, for `LATEST`. Its source

@@ -10,7 +10,7 @@ use super::query_args::{
     AGGREGATION, COUNT, FILTER_BY_TS, FILTER_BY_VALUE, FROM, LATEST, TO, parse_query,
 };
 use super::reply::{write_sample, write_samples};
-use super::{READ_COMMAND, chunks, error, existing, links, wrong_arity};
+use super::{READ_COMMAND, error, existing, links, wrong_arity};
 use crate::commands::cost::offload_if_expensive;
 use crate::commands::{Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Run};
 
@@ -66,9 +66,9 @@ fn range(cx: &mut Cx<'_>, args: &Args<'_>, is_reverse: bool) -> CommandResult {
     let has_latest = has_source && after(&args.from(4), "latest").is_some();
     let latest = if has_latest { lock_latest(cx, &key)? } else { None };
     let view = existing(cx.ks.peek_shared(&key))?.view(latest);
-    // An offloaded command can access only the keys that it names.
+    // The source is accessible only to a command that is offloaded for a cold chunk.
     offload_if_expensive(view.cost(&query), cx.can_offload && !has_latest)?;
-    let samples = ResultBudget::new().run(&view, &query, &mut chunks::loader(cx, has_latest))?;
+    let samples = ResultBudget::new().run(&view, &query, &mut cx.node_loader())?;
     let len_max = cx.reply_len_max();
     write_samples(&mut cx.reply, &samples, query.width(), len_max);
     Ok(())
@@ -78,7 +78,7 @@ fn range(cx: &mut Cx<'_>, args: &Args<'_>, is_reverse: bool) -> CommandResult {
 fn lock_latest(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<Option<Sample>, CommandError> {
     let source = links::source_name(&cx.ks, key);
     links::lock(cx, source.as_slice())?;
-    Ok(links::latest(&cx.ks, key, &mut cx.blocking_node_loader())?)
+    Ok(links::latest(&cx.ks, key, &mut cx.node_loader())?)
 }
 
 pub(super) static COMMANDS: &[&CommandSpec] = &[&TS_GET, &TS_RANGE, &TS_REVRANGE];

@@ -2,6 +2,7 @@
 
 use tsubame_base::protocol::{Args, OwnedArgs, Reply, parse_i64};
 use tsubame_storage::keyspace::{BlockedKind, Key, Keyspace, StrRef};
+use tsubame_storage::tier::ColdReadError;
 use tsubame_types::node_tiering::{NodeLoader, ReadMode};
 
 use super::error::CommandError;
@@ -127,47 +128,84 @@ impl<'a> Cx<'a> {
     /// Loads the cold values of keys that [`Cx::extend_lock_set`] has added. After an error, the
     /// handler must return without having changed anything, and its transaction fails if it can be
     /// rolled back.
+    ///
+    /// The handler is run again after the reads. Meanwhile, the client of a top-level command is
+    /// parked, and a transaction is suspended.
     pub fn load_values(&mut self, visit_keys: impl FnOnce(&mut dyn FnMut(&[u8]))) -> CommandResult {
-        let is_replay = self.client.flags.intersects(ClientFlags::REPLAY);
-        if self.ks.store.tier.is_some() && self.can_block && self.is_load_limited() {
-            return self.load_values_or_park(visit_keys);
-        }
-        let Err(error) = self.ks.load_values(self.is_load_limited(), visit_keys) else {
+        if self.ks.store.tier.is_none() {
             return Ok(());
-        };
-        if !is_replay && self.ks.effects.undo.is_active() {
-            self.ks.effects.locks.has_conflict = true;
-            self.ks.effects.cold_values.failure = Some(error.clone());
         }
-        Err(error.into())
+        let result = match self.can_offload && self.is_load_limited() {
+            true => self.load_or_request_values(visit_keys),
+            false => self.ks.load_values(self.is_load_limited(), visit_keys).map(|()| true),
+        };
+        let effects = &mut *self.ks.effects;
+        match result {
+            Ok(true) => Ok(()),
+            Ok(false) if self.can_block => {
+                (effects.locks.has_conflict, effects.cold_values.awaits_reads) = (true, true);
+                Err(CommandError::Replied)
+            }
+            Ok(false) => Err(CommandError::Cold),
+            Err(error) => {
+                let is_replay = self.client.flags.intersects(ClientFlags::REPLAY);
+                if !self.can_block && !is_replay && effects.undo.is_active() {
+                    effects.locks.has_conflict = true;
+                    effects.cold_values.failure = Some(error.clone());
+                }
+                Err(error.into())
+            }
+        }
     }
 
-    /// Implements [`Cx::load_values`] for a top-level command. It is restarted as after a lock
-    /// conflict, and the client is parked for the reads in between.
-    fn load_values_or_park(
+    /// Loads all values, or requests the missing records and returns `false`.
+    fn load_or_request_values(
         &mut self,
         visit_keys: impl FnOnce(&mut dyn FnMut(&[u8])),
-    ) -> CommandResult {
+    ) -> Result<bool, ColdReadError> {
         let mut names = Vec::<Box<[u8]>>::new();
         let is_cold = |name: &[u8]| self.ks.cold_location(&Key::new(name)).is_some();
         visit_keys(&mut |name| names.extend(is_cold(name).then(|| name.into())));
         if names.is_empty() {
-            return Ok(());
+            return Ok(true);
         }
+        // The requests are dropped after an error.
         let mut reads = self.client.cold_reads.take().unwrap_or_default();
-        reads.begin_command(self.client.commands);
+        let is_nested = !self.can_block;
+        if !is_nested {
+            reads.begin_discovery(self.client.commands);
+        }
         self.ks.request_values(&mut reads.fetches, true, |visit| {
             names.iter().for_each(|name| visit(name))
         })?;
-        let result = if !reads.fetches.is_complete() && reads.try_park() {
-            (self.ks.effects.locks.has_conflict, self.ks.effects.cold_values.awaits_reads) =
-                (true, true);
-            Err(CommandError::Replied)
-        } else {
-            self.ks.load_requested_values(&mut reads.fetches, &names).map_err(CommandError::from)
-        };
+        let must_wait = !reads.fetches.is_complete() && (is_nested || reads.try_park());
+        if !must_wait {
+            self.ks.load_requested_values(&mut reads.fetches, &names)?;
+            if is_nested {
+                reads.loaded_keys.append(&mut names);
+            }
+        }
         self.client.cold_reads = Some(reads);
-        result
+        Ok(!must_wait)
+    }
+
+    /// Keeps keys that [`Cx::extend_lock_set`] has added accessible if the command is offloaded for
+    /// a cold node.
+    pub fn add_linked_keys<'k>(&mut self, names: impl Iterator<Item = &'k [u8]>) {
+        if self.can_offload && self.ks.store.tier.is_some_and(|tier| tier.nodes.has_been_used()) {
+            self.client.cold_reads.get_or_insert_default().linked_keys.extend(names.map(Box::from));
+        }
+    }
+
+    /// Returns `true` if an offloaded command has the keys of [`Cx::add_linked_keys`].
+    pub fn has_linked_keys(&self) -> bool {
+        self.client.cold_reads.as_ref().is_some_and(|reads| !reads.linked_keys.is_empty())
+    }
+
+    /// Ends a [`Run::Extending`] command that was offloaded only to load nodes. The handler must
+    /// return the error without having changed anything, and then runs again on its worker.
+    pub fn continue_on_worker(&self) -> CommandResult {
+        if self.ks.store.is_scratch() { Err(CommandError::Cold) } else { Ok(()) }
     }
 
     /// Returns the loader for the cold nodes of lists and streams. The handler loads them before it

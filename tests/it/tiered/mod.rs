@@ -3,9 +3,11 @@
 //! Most tests use one of two servers. [`start_demoting_all`] makes every value cold after every
 //! command, so the number of reads is exact. [`start_limited`] demotes values as in production.
 
+mod blocked_clients;
 mod capacity;
 mod commands;
 mod demotion;
+mod discovered_keys;
 mod nodes;
 mod persistence;
 mod read_faults;

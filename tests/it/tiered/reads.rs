@@ -5,7 +5,7 @@ use super::{
 };
 use crate::support::{Client, Server, wait_until};
 
-const READS: [&str; 2] = ["tiered_reads", "tiered_blocking_reads"];
+pub(super) const READS: [&str; 2] = ["tiered_reads", "tiered_blocking_reads"];
 
 /// Starts a server with the cold keys `a`, `b` and `c`.
 fn start() -> (Server, Client) {
@@ -17,7 +17,7 @@ fn start() -> (Server, Client) {
 }
 
 /// Sends commands on a new connection, and waits until the server has requested `reads` records.
-fn send_and_stall(server: &Server, lines: &[&str], reads: u64) -> Client {
+pub(super) fn send_and_stall(server: &Server, lines: &[&str], reads: u64) -> Client {
     let (mut client, before) = (server.client(), info(server, "tiered_reads"));
     set_faults(server, "read-stall 100");
     send_all(&mut client, lines);
