@@ -345,7 +345,8 @@ fn volatile_policy_spares_keys_without_a_ttl() {
     client.call(&["SET", "late", &"x".repeat(2_000_000), "EX", "1000"]);
     client.call(&["SET", "soon", &"x".repeat(2_000_000), "EX", "100"]);
     client.call(&["SET", "stays", &"x".repeat(2_000_000)]);
-    // Evicting one key is enough to meet this limit. The margin covers buffers that come and go.
+    // Evicting one key is enough to meet this limit. The margin must exceed the spare capacity of
+    // the query buffer, up to 128 KiB, which the cron can free after this measurement.
     let limit = info(&mut client, "used_memory") - 1_000_000;
     assert_eq!(call(&mut client, &format!("CONFIG SET maxmemory {limit}")), "+OK");
     wait_until("a key is evicted", || call(&mut client, "DBSIZE") == ":2");
