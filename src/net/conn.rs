@@ -50,6 +50,8 @@ pub(super) struct Conn {
     pub(super) awaits_auth: bool,
     /// It has waited for a fiber and is next in line.
     pub(super) has_fiber_turn: bool,
+    /// Its next round retries a command after backpressure, and reads no further input.
+    pub(super) has_backpressure: bool,
     pub(super) usage: Usage,
     /// The recent peak size of buffered input.
     pub(super) query_peak: usize,
@@ -136,6 +138,7 @@ impl Conn {
             resume: None,
             awaits_auth: false,
             has_fiber_turn: false,
+            has_backpressure: false,
             usage: Usage::default(),
             query_peak: 0,
             has_unsent_pushes: false,

@@ -625,7 +625,9 @@ impl EventLoop {
         let has_buffered_input = !conn.query_buffer.is_empty();
         let mut received = Received { slot, bytes: 0..0, is_eof: false };
         // Each attempt of a waiting command parses the whole buffer again, so it must not grow.
-        let is_retrying = conn.client.flags.intersects(ClientFlags::RETRYING)
+        // The input of a writer that waits for memory would also fill that memory.
+        let is_retrying = std::mem::take(&mut conn.has_backpressure)
+            || conn.client.flags.intersects(ClientFlags::RETRYING)
             || has_buffered_input && conn.client.cold_reads.is_some();
         if conn.readable && !is_retrying {
             let result = if has_buffered_input {
@@ -729,6 +731,7 @@ impl EventLoop {
             return;
         };
         conn.state = ConnState::Waiting(reason);
+        conn.has_backpressure = reason == WaitReason::Backpressure;
         if matches!(reason, WaitReason::Pause | WaitReason::Completion) {
             // Other clients see it as blocked.
             conn.client.set_flag(ClientFlags::POSTPONED, true);

@@ -3,8 +3,9 @@
 
 use super::{
     KEYS, MAXMEMORY, VALUE_BYTES, assert_bounded, assert_values, call, fill, for_each_key, info,
-    key, run_all, set_faults, start_limited, try_fill, wait_for_info,
+    key, pipeline, run_all, set_faults, start_limited, try_fill, wait_for_info,
 };
+use crate::cluster::node_text;
 use crate::support::{Client, Reply, Server, wait_until};
 
 const ALLKEYS_LRU: &[&str] = &["--maxmemory-policy", "allkeys-lru"];
@@ -193,4 +194,25 @@ fn a_stalled_device_delays_writers_and_evicts_nothing() {
     });
     assert_values(client, "key", 0..KEYS / 2, 0);
     assert_bounded(server);
+}
+
+/// Each retry of the writer used to read more of its input, until that filled the memory.
+#[test]
+fn a_stalled_device_leaves_a_long_pipeline_in_its_socket() {
+    let server = &start_limited("64mb", &["--hz", "500"]);
+    let parks = || -> u64 {
+        let page = node_text(server, "INFO everything");
+        let count = page.split_once(",parked=").and_then(|(_, rest)| rest.split(',').next());
+        count.and_then(|count| count.parse().ok()).expect("INFO counts parked connections")
+    };
+    let lines: Vec<_> = (0..KEYS / 2).map(|n| format!("SET {n} {n:0VALUE_BYTES$}")).collect();
+    set_faults(server, "write-stall 100");
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| pipeline(&mut server.client(), &lines));
+        wait_until("the writer has been retried often", || parks() > 100);
+        let client_bytes = info(server, "mem_clients_normal");
+        set_faults(server, "");
+        assert!(client_bytes < 512 << 10, "{client_bytes}");
+        assert!(writer.join().expect("the writer succeeds").iter().all(|reply| reply == "+OK"));
+    });
 }
