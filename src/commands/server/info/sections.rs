@@ -283,7 +283,8 @@ pub(super) fn replication(out: &mut InfoWriter<'_>) {
     out.field("master_replid2", previous_id);
     out.field("master_repl_offset", end);
     out.field("second_repl_offset", previous_end);
-    let start = server.engine.oplog.start();
+    // Other threads may have extended and trimmed the log since `end` was read.
+    let start = server.engine.oplog.start().min(end);
     let has_backlog = server.engine.oplog.is_enabled() || end > start;
     out.field("repl_backlog_active", u8::from(has_backlog));
     out.field("repl_backlog_size", config.repl_backlog_size.get());
