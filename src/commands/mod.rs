@@ -15,6 +15,7 @@ pub mod hash;
 pub mod hyperloglog;
 pub mod json;
 pub mod list;
+mod module_args;
 pub mod probabilistic;
 pub mod pubsub;
 pub mod random_args;

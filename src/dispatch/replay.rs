@@ -19,7 +19,7 @@ use super::call::{Origin, call, execute, record_call};
 use super::executor::Executor;
 use super::wait::WouldBlock;
 use super::{admission, command_locks, routing};
-use crate::server::command::{Command, CommandError, CommandResult, Run};
+use crate::server::command::{Command, CommandError, CommandResult, Flags, Run};
 use crate::server::{Client, Server};
 use crate::session::{ClientFlags, ClientInfo, Message};
 
@@ -49,8 +49,8 @@ enum ReplaySource {
 pub struct ReplayFailure {
     pub index: usize,
     pub command: &'static Command,
-    /// Other workers were running later commands in parallel.
-    pub has_run_later_commands: bool,
+    /// The command was partly applied, or other workers were running later commands in parallel.
+    pub has_changed_data: bool,
 }
 
 impl ReplayCommand {
@@ -277,6 +277,7 @@ impl Executor {
             let has_key = |(entry, _): &&(ReplayCommand, Range<usize>)| entry.key.is_some();
             let count = batch.commands[next..range.end].iter().take_while(has_key).count();
             let helpers = self.server.worker_count().min(count / COMMANDS_PER_HELPER_MIN);
+            let changes = self.stats.dirty.get();
             let failed = if count == 0 {
                 let (entry, source) = (batch.commands[next].0, ReplaySource::Primary);
                 let result = self.replay_general(client, entry, &batch.args_of(next), source);
@@ -300,10 +301,11 @@ impl Executor {
             };
             if let Some(position) = failed {
                 let command = batch.commands[position].0.command;
+                let is_partly_applied = count == 0 && self.stats.dirty.get() != changes;
                 return Some(ReplayFailure {
                     index: position,
                     command,
-                    has_run_later_commands: helpers > 1,
+                    has_changed_data: is_partly_applied || helpers > 1,
                 });
             }
             next += count.max(1);
@@ -513,6 +515,20 @@ impl Executor {
              command '{}'",
             command.full_name
         );
+        if source == ReplaySource::File && is_lost_write(command, error) {
+            let mut first = self.server.status.lost_aof_write.lock();
+            first.get_or_insert_with(|| (command.full_name.clone(), error.to_owned()));
+        }
         source != ReplaySource::Primary || !self.server.halts_on_error(command, error)
     }
+}
+
+/// Returns `true` if a command of a file has failed although the server that logged it has applied
+/// it: any write of a module, and a write whose number or payload this server cannot parse.
+fn is_lost_write(command: &Command, error: &str) -> bool {
+    const UNPARSABLE: &[&str] =
+        &["-ERR value is not a valid float", "-ERR Bad data format", "-ERR DUMP payload version"];
+    command.is_write()
+        && (command.flags.intersects(Flags::MODULE)
+            || UNPARSABLE.iter().any(|prefix| error.starts_with(prefix)))
 }

@@ -152,7 +152,7 @@ impl BatchPlan {
                 is_skippable,
                 command: failure.command.full_name.clone(),
                 offset,
-                has_diverged: failure.has_run_later_commands || failure.index != end.command_index,
+                has_diverged: failure.has_changed_data || failure.index != end.command_index,
             }),
             None => self.unsupported.map(|command| Halt {
                 command,

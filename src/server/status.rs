@@ -26,6 +26,8 @@ pub struct NodeStatus {
     has_abandoned_transactions: AtomicBool,
     /// The message of the current AOF write or fsync error. Empty if there is none.
     aof_failure: Mutex<String>,
+    /// The name and the error of the first write whose data the current AOF replay has lost.
+    pub(crate) lost_aof_write: Mutex<Option<(String, String)>>,
 }
 
 /// A persistence condition that causes commands to be rejected. Each variant is a bit of
@@ -51,6 +53,7 @@ impl Default for NodeStatus {
             has_abandoned_transactions: AtomicBool::new(false),
             shutdown_signal: AtomicI32::new(NO_SIGNAL),
             reject_reasons: AtomicU8::new(0),
+            lost_aof_write: Mutex::default(),
             aof_failure: Mutex::default(),
         }
     }

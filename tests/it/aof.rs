@@ -699,3 +699,20 @@ fn rewrite_waits_for_a_background_save() {
     assert_replies(client, &[("CONFIG SET rdb-key-save-delay 0", "+OK")]);
     wait_until("the AOF is rewritten", || info(client, "persistence", "aof_rewrites") == "1");
 }
+
+#[test]
+fn aof_of_another_server_with_a_rejected_write_loads_only_on_request() {
+    for (line, name) in [
+        ("JSON.SET b $ {}}", "json.set"),
+        ("TS.MADD b 1 1", "ts.madd"),
+        ("ZADD b 0x10 member", "zadd"),
+        ("RESTORE b 0 payload-of-a-newer-version", "restore"),
+    ] {
+        let aof_dir = AofDir::new();
+        aof_dir.write_increments(&[&[line, "SET a 1"].map(encode_command).concat()]);
+        let error = Server::startup_error(&aof_dir.options(&[]));
+        assert!(error.contains(&format!("'{name}' failed with")), "{error}");
+        let server = aof_dir.start(&["--replica-on-unsupported-command", "skip"]);
+        assert_replies(&mut server.client(), &[("KEYS *", "[\"a\"]")]);
+    }
+}

@@ -44,6 +44,10 @@ fn replica_halts_before_a_command_that_it_cannot_apply() {
         ("INCR key extra", "incr"),
         ("SET key 1 NEWOPTION", "set"),
         ("RESTORE key 0 payload-of-a-newer-version", "restore"),
+        ("ZADD key 0x10 member", "zadd"),
+        ("JSON.SET key $ {}}", "json.set"),
+        ("JSON.MSET key $ [{}] key $[-9].a 1", "json.mset"),
+        ("TS.MADD key 1 1", "ts.madd"),
         ("SWAPDB 0 99", "swapdb"),
         ("SELECT 99", "select"),
     ] {
@@ -188,4 +192,76 @@ fn halted_cluster_replica_refuses_every_kind_of_failover() {
     expect_ok(&replica, "CONFIG SET replica-on-unsupported-command skip");
     expect_ok(&replica, "CLUSTER FAILOVER TAKEOVER");
     assert_eq!(info_field(&replica, "role"), "master");
+}
+
+/// Each case has a command as Redis Stack 7.4 or Redis 8.8 propagates it, and the regular command
+/// with the effect that was observed there.
+#[test]
+fn replica_applies_the_irregular_forms_that_redis_modules_propagate() {
+    let (primary, mut replica, expected) = (start(""), start(AOF), start(""));
+    link(&replica, &primary);
+    let (mut sender, mut client) = (primary.client(), expected.client());
+    let same = |line| (line, line);
+    for (propagated, regular) in [
+        (
+            "BF.INSERT b CAP 9 er 0x.4 E 3 I a",
+            "BF.INSERT b CAPACITY 9 ERROR 0.25 EXPANSION 3 ITEMS a",
+        ),
+        ("BF.INSERT b NOC ITEM b", "BF.ADD b b"),
+        ("BF.INSERT full C 1 NON I a b", "BF.INSERT full CAPACITY 1 NONSCALING ITEMS a"),
+        ("BF.ADD full c", "PING"),
+        ("CF.INSERT c CAP 10 I a", "CF.INSERT c CAPACITY 10 ITEMS a"),
+        ("CF.INSERTNX c n i b", "CF.ADDNX c b"),
+        ("CMS.INITBYPROB m 0x1p-2 0x.8", "CMS.INITBYPROB m 0.25 0.5"),
+        same("CMS.INCRBY m a 4294967290 a 10"),
+        ("TOPK.RESERVE k 3 8 7 0x.8", "TOPK.RESERVE k 3 8 7 0.5"),
+        ("TOPK.INCRBY k a 2 b -1", "TOPK.INCRBY k a 2"),
+        same("TDIGEST.CREATE d"),
+        ("TDIGEST.ADD d 0x10 -0X2", "TDIGEST.ADD d 16 -2"),
+        ("TDIGEST.MERGE e 1 d OVERRIDE x", "TDIGEST.MERGE e 1 d OVERRIDE"),
+        ("TS.ADD t 1 2abc", "TS.ADD t 1 2"),
+        ("TS.MADD t 2 1,5 t 3 0x10", "TS.MADD t 2 1 t 3 0"),
+        ("TS.INCRBY t 0x10 TIMESTAMP 4", "TS.ADD t 4 16"),
+        same(r#"JSON.SET j $ {"a":[1,2,3]}"#),
+        ("JSON.ARRPOP j $.a 0.0", "JSON.ARRPOP j $.a"),
+        ("JSON.MSET j $.x.y 1 j $.b 2", "JSON.SET j $.b 2"),
+        ("VADD v VALUES 2 0x10 1 a", "VADD v VALUES 2 16 1 a"),
+    ] {
+        assert_replies(&mut sender, &[(&format!("DEBUG REPLICATE {propagated}"), "+OK")]);
+        assert!(!call(&mut client, regular).starts_with('-'), "{regular}");
+    }
+    wait_for(&replica, &primary);
+    assert_eq!(info_field(&replica, "unexpected_error_replies"), "0");
+    assert_eq!(digest(&replica), digest(&expected));
+    crash_and_restart(&mut replica, AOF);
+    assert_eq!(digest(&replica), digest(&expected));
+}
+
+#[test]
+fn partly_applied_module_command_is_not_applied_again() {
+    let (primary, mut replica) = (start(""), start(AOF));
+    link(&replica, &primary);
+    let partial = "DEBUG REPLICATE TS.MADD sum 1 1 missing 1 1";
+    send_together(&primary, &replica, &["TS.CREATE sum DUPLICATE_POLICY SUM", partial]);
+    await_halt(&replica, "ts.madd");
+    expect_ok(&replica, "CONFIG SET replica-on-unsupported-command skip");
+    wait_for(&replica, &primary);
+    assert_eq!(digest(&replica), digest(&primary));
+    // The replica loads its own AOF without the setting.
+    expect_ok(&primary, partial);
+    let lines = [("SET after 1", "+OK"), ("WAIT 1 0", ":1")];
+    assert_replies(&mut primary.client(), &lines);
+    expect_ok(&replica, "CONFIG SET appendonly no");
+    crash_and_restart(&mut replica, AOF);
+    assert_replies(&mut replica.client(), &[("TS.GET sum", "[:1, +1]"), ("EXISTS after", ":1")]);
+}
+
+#[test]
+fn writable_replica_ignores_only_the_module_errors_that_concern_a_key() {
+    let (primary, replica) = (start(""), start("--replica-read-only no"));
+    link(&replica, &primary);
+    expect_ok(&replica, "MSET a local b local c local");
+    let rejected = "DEBUG REPLICATE BF.INSERT d UNKNOWN ITEMS a";
+    send_together(&primary, &replica, &["JSON.SET a $ 1", "TS.ADD b 1 1", "CF.ADD c 1", rejected]);
+    await_halt(&replica, "bf.insert");
 }

@@ -11,7 +11,6 @@ use tsubame_storage::keyspace::{Key, KeyRef, Keyspace, Typed};
 use super::value::{Json, TYPE};
 use crate::commands::cost::{OFFLOAD_THRESHOLD, offload_if_expensive};
 use crate::commands::{CommandError, CommandResult, Cx, int_arg};
-use crate::session::ClientFlags;
 
 pub(super) const NO_SUCH_KEY: CommandError =
     CommandError::err("could not perform this operation on a key that doesn't exist");
@@ -38,7 +37,7 @@ pub(super) fn run(
     handler: impl FnOnce(&mut Cx<'_>, &Args<'_>, &mut Budget) -> CommandResult,
 ) -> CommandResult {
     offload_if_expensive(0, cx.can_offload)?;
-    let mut budget = if cx.client.flags.intersects(ClientFlags::REPLAY) {
+    let mut budget = if cx.is_replay() {
         // The cost depends on the layout in memory, and a logged command must not fail.
         Budget::unlimited()
     } else if cx.can_offload {

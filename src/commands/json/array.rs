@@ -60,7 +60,12 @@ fn arrinsert(cx: &mut Cx<'_>, args: &Args<'_>, budget: &mut Budget) -> CommandRe
 }
 
 fn arrpop(cx: &mut Cx<'_>, args: &Args<'_>, budget: &mut Budget) -> CommandResult {
-    let (path, index) = (PathArg::at(args, 2), index_arg(args, 3, -1)?);
+    let path = PathArg::at(args, 2);
+    let index = match index_arg(args, 3, -1) {
+        // Redis Stack 7.4 ignores an index that is not an integer, and propagates it.
+        Err(_) if cx.is_replay() => -1,
+        index => index?,
+    };
     let popped = update_each(cx, args, (path, Kind::Array), budget, |editor, location| {
         let array = editor.get(location)?;
         let position = nearest(index, array.root().count());

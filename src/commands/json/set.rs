@@ -85,6 +85,10 @@ fn mset(cx: &mut Cx<'_>, args: &Args<'_>, budget: &mut Budget) -> CommandResult 
         };
         let value = parse_json(args.at(at + 2), budget)?;
         let new = assign(old.as_ref(), path, value, Mode::Set, budget)?;
+        // Redis Stack 7.4 skips a triple whose parent is missing, and propagates the command. For a
+        // negative index it may have found a parent, because it clamps the index.
+        let may_skip = cx.is_replay() && !path.0.windows(2).any(|pair| pair == b"[-");
+        let new = if may_skip { new.or(old) } else { new };
         staged.insert(args.at(at), new.ok_or_else(|| path.missing(""))?);
     }
     for name in triples.map(|at| args.at(at)) {

@@ -6,7 +6,7 @@ pub use tsubame_probabilistic::bloom::TYPE;
 use tsubame_probabilistic::bloom::{Bloom, Params, SubFilter};
 use tsubame_probabilistic::{AddError, ChunkError, Filter, Stored};
 use tsubame_storage::keyspace::Key;
-use tsubame_types::double::{format_double, parse_double};
+use tsubame_types::double::format_double;
 
 use super::filter::{
     self, CAPACITY, EXPANSION, HEADER_ITERATOR, ITEMS, LOADCHUNK_ARGS, NOCREATE, NOT_FOUND,
@@ -19,6 +19,7 @@ use super::{
     write_count, wrong_arity,
 };
 use crate::commands::cost::{BYTES_PER_STEP, offload_if_expensive};
+use crate::commands::module_args::parse_module_double;
 use crate::commands::{Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Run};
 
 pub const ACL: Acl = Acl::extension(2);
@@ -154,7 +155,7 @@ fn reserve(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if args.len() > 7 {
         return Err(wrong_arity(cx.spec));
     }
-    let error_rate = parse_double(args.at(2)).ok_or(CommandError::err("bad error rate"))?;
+    let error_rate = parse_module_double(args.at(2)).ok_or(CommandError::err("bad error rate"))?;
     if !is_error_rate(error_rate) {
         return Err(CommandError::err("(0 < error rate range < 1) "));
     }
@@ -202,6 +203,7 @@ fn insert(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (mut may_create, mut is_scaling, mut at) = (true, true, 2);
     loop {
         let option = args.get(at).ok_or_else(|| wrong_arity(cx.spec))?;
+        let option = if cx.is_replay() { expand_option(option) } else { option };
         let is = |keyword: &str| option.eq_ignore_ascii_case(keyword.as_bytes());
         at += 1;
         let mut value = || {
@@ -217,7 +219,7 @@ fn insert(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         } else if is("CAPACITY") {
             capacity = parse_i64(value()?).ok_or_else(|| raw("Bad capacity"))?;
         } else if is("ERROR") {
-            error_rate = parse_double(value()?).ok_or_else(|| raw("Bad error rate"))?;
+            error_rate = parse_module_double(value()?).ok_or_else(|| raw("Bad error rate"))?;
         } else if is("EXPANSION") {
             expansion = parse_i64(value()?).ok_or_else(|| raw("Bad expansion"))?;
         } else {
@@ -233,6 +235,20 @@ fn insert(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let expansion = if is_scaling { expansion } else { 0 };
     let params = Params { error_rate, capacity: capacity as u64, expansion };
     add_items(cx, args.at(1), &args.from(at), may_create.then_some(params), Replies::Array)
+}
+
+/// Returns the option of BF.INSERT that Redis Stack 7.4 takes `text` for. It compares only the
+/// letters that distinguish the options, and propagates the command verbatim.
+fn expand_option(text: &[u8]) -> &[u8] {
+    match [0, 1, 2].map(|at| text.get(at).map_or(0, u8::to_ascii_uppercase)) {
+        [b'C', ..] => b"CAPACITY",
+        [b'E', b'R', _] => b"ERROR",
+        [b'E', ..] => b"EXPANSION",
+        [b'I', ..] => b"ITEMS",
+        [b'N', _, b'C'] => b"NOCREATE",
+        [b'N', ..] => b"NONSCALING",
+        _ => text,
+    }
 }
 
 /// Adds items up to the first that does not fit. `params` describes the filter to create if the key
@@ -284,7 +300,14 @@ fn add_items(
         Err(AddError::Full) => "ERR non scaling filter is full",
         Err(AddError::CannotGrow) => "ERR filter is full and has reached its maximum size",
     };
-    if replies == Replies::Single {
+    // Redis Stack 7.4 also propagates the items that a full filter has refused, so that is not a
+    // failure of the replay.
+    let is_failure = match cx.is_replay() {
+        true => !matches!(result, Err(AddError::Full)),
+        false => replies == Replies::Single,
+    };
+    if is_failure {
+        cx.reply.truncate(start);
         return Err(raw(error));
     }
     // The array ends with the error.

@@ -6,7 +6,6 @@ use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_probabilistic::Sketch;
 pub use tsubame_probabilistic::count_min::TYPE;
 use tsubame_probabilistic::count_min::{CountMin, Dimensions};
-use tsubame_types::double::parse_double;
 
 use super::memory::{TOO_LARGE, check_allocation};
 use super::work::{WorkLimit, probe_steps, table_probes};
@@ -15,6 +14,7 @@ use super::{
     positive, raw, read, write, write_fields, wrong_arity,
 };
 use crate::commands::cost::offload_if_expensive;
+use crate::commands::module_args::parse_module_double;
 use crate::commands::{Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Run};
 
 pub const ACL: Acl = Acl::extension(4);
@@ -111,7 +111,7 @@ fn parse_dimensions(args: &Args<'_>) -> Result<Dimensions, CommandError> {
 }
 
 fn parse_error_bounds(args: &Args<'_>) -> Result<Dimensions, CommandError> {
-    let fraction = |at| parse_double(args.at(at)).filter(|it| *it > 0.0 && *it < 1.0);
+    let fraction = |at| parse_module_double(args.at(at)).filter(|it| *it > 0.0 && *it < 1.0);
     Ok(Dimensions::for_error(
         fraction(2).ok_or_else(|| raw("CMS: invalid overestimation value"))?,
         fraction(3).ok_or_else(|| raw("CMS: invalid prob value"))?,

@@ -270,10 +270,15 @@ fn add(cx: &mut Cx<'_>, args: &Args<'_>, duplicates: Duplicates) -> CommandResul
 
 fn insert(cx: &mut Cx<'_>, args: &Args<'_>, duplicates: Duplicates) -> CommandResult {
     let (mut options, mut may_create, mut at) = (Options::defaults(&cx.server.config), true, 2);
-    while at + 1 < args.len() && !args.is(at, "ITEMS") {
-        if args.is(at, "NOCREATE") {
+    // Redis Stack 7.4 compares only the first letter, and propagates the command verbatim.
+    let is = |at, keyword: &str| match args.at(at) {
+        [first, ..] if cx.is_replay() => first.eq_ignore_ascii_case(&keyword.as_bytes()[0]),
+        _ => args.is(at, keyword),
+    };
+    while at + 1 < args.len() && !is(at, "ITEMS") {
+        if is(at, "NOCREATE") {
             may_create = false;
-        } else if args.is(at, "CAPACITY") {
+        } else if is(at, "CAPACITY") {
             at += 1;
             options.capacity = parse_i64(args.at(at)).ok_or_else(|| raw("Bad capacity"))?;
         } else {

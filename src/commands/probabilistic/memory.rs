@@ -7,7 +7,6 @@ use tsubame_probabilistic::GrowthLimit;
 use crate::commands::cost::offload_if_expensive;
 use crate::commands::{CommandError, CommandResult, Cx};
 use crate::server::Server;
-use crate::session::ClientFlags;
 
 pub(super) const TOO_LARGE: CommandError =
     CommandError::err("the requested size exceeds the limit for this type");
@@ -28,7 +27,7 @@ pub(super) struct MemoryLimit<'a> {
 
 impl<'a> MemoryLimit<'a> {
     pub(super) fn of(cx: &Cx<'a>) -> Self {
-        Self { server: cx.server, is_replay: cx.client.flags.intersects(ClientFlags::REPLAY) }
+        Self { server: cx.server, is_replay: cx.is_replay() }
     }
 }
 

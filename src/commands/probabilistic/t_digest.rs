@@ -4,7 +4,7 @@ use tsubame_base::protocol::{Args, Reply, parse_i64};
 use tsubame_probabilistic::Sketch;
 pub use tsubame_probabilistic::t_digest::TYPE;
 use tsubame_probabilistic::t_digest::{Overflow, TDigest};
-use tsubame_types::double::{format_double, parse_double};
+use tsubame_types::double::format_double;
 
 use super::memory::{TOO_LARGE, check_allocation};
 use super::work::WorkLimit;
@@ -13,6 +13,7 @@ use super::{
     wrong_arity,
 };
 use crate::commands::cost::offload_if_expensive;
+use crate::commands::module_args::parse_module_double;
 use crate::commands::{Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Run};
 
 pub const ACL: Acl = Acl::extension(6);
@@ -239,7 +240,8 @@ fn merge(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             at += 1;
             compression =
                 Some(parse_compression(args.get(at).ok_or_else(|| wrong_arity(cx.spec))?)?);
-        } else {
+        } else if !cx.is_replay() {
+            // Redis Stack 7.4 ignores unknown arguments beside a known one.
             return Err(error("wrong keyword"));
         }
         at += 1;
@@ -372,7 +374,7 @@ fn info(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn parse_number(text: &[u8], name: &str) -> Result<f64, CommandError> {
-    parse_double(text).ok_or_else(|| error(&format!("error parsing {name}")))
+    parse_module_double(text).ok_or_else(|| error(&format!("error parsing {name}")))
 }
 
 fn write_double(reply: &mut Reply<'_>, value: f64) {

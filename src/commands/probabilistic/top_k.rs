@@ -4,7 +4,7 @@ use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_probabilistic::count_min::Dimensions;
 pub use tsubame_probabilistic::top_k::TYPE;
 use tsubame_probabilistic::top_k::{Params, TopK};
-use tsubame_types::double::{format_double, parse_double};
+use tsubame_types::double::format_double;
 
 use super::memory::{TOO_LARGE, check_allocation};
 use super::work::{WorkLimit, table_probes};
@@ -13,6 +13,7 @@ use super::{
     write_fields, wrong_arity,
 };
 use crate::commands::cost::offload_if_expensive;
+use crate::commands::module_args::parse_module_double;
 use crate::commands::{Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Run};
 
 pub const ACL: Acl = Acl::extension(5);
@@ -117,7 +118,7 @@ fn reserve(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             width: positive(args.at(3)).ok_or_else(|| raw("TopK: invalid width"))?,
             depth: positive(args.at(4)).ok_or_else(|| raw("TopK: invalid depth"))?,
         };
-        params.decay = parse_double(args.at(5))
+        params.decay = parse_module_double(args.at(5))
             .filter(|decay| *decay > 0.0 && *decay <= 1.0)
             .ok_or_else(|| raw("TopK: invalid decay value. must be '<= 1' & '> 0'"))?;
     }
@@ -137,8 +138,11 @@ fn incrby(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Err(wrong_arity(cx.spec));
     }
     let parse = |text| Some(parse_i64(text).filter(|it| (0..=INCREMENT_MAX).contains(it))? as u32);
-    let increments: Option<Vec<_>> = args.iter().skip(3).step_by(2).map(parse).collect();
-    let increments = increments.ok_or_else(|| raw(BAD_INCREMENT))?;
+    let increments: Vec<_> = args.iter().skip(3).step_by(2).map_while(parse).collect();
+    // Redis Stack 7.4 adds the items before an invalid increment, and propagates the command.
+    if increments.len() < args.len() / 2 - 1 && !cx.is_replay() {
+        return Err(raw(BAD_INCREMENT));
+    }
     let largest = increments.iter().max().map_or(1, |increment| *increment as usize);
     let items = args.iter().skip(2).step_by(2).zip(increments);
     add_items(cx, args, items, largest.min(DECAY_STEPS_MAX))

@@ -4,7 +4,6 @@ use tsubame_base::protocol::Args;
 
 use crate::commands::cost::offload_if_expensive;
 use crate::commands::{CommandError, CommandResult, Cx};
-use crate::session::ClientFlags;
 
 /// About 20 seconds. The estimates assume the worst case, so the limit is generous.
 const STEPS_MAX: usize = 400_000_000;
@@ -25,7 +24,7 @@ pub(super) struct WorkLimit {
 
 impl WorkLimit {
     pub(super) fn of(cx: &Cx<'_>) -> Self {
-        let is_replay = cx.client.flags.intersects(ClientFlags::REPLAY);
+        let is_replay = cx.is_replay();
         Self { can_offload: cx.can_offload, is_replay }
     }
 

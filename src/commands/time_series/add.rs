@@ -5,7 +5,6 @@
 use tsubame_base::protocol::Args;
 use tsubame_storage::keyspace::{Key, Keyspace, NotifyClass, Typed};
 use tsubame_timeseries::{Added, DuplicatePolicy, Sample, Series, Settings, TYPE};
-use tsubame_types::double::parse_double;
 
 use super::defaults::{default_settings, with_settings};
 use super::links::{self, Name};
@@ -17,8 +16,8 @@ use super::query_args::{FROM, TO, parse_range};
 use super::{
     DELETES, UPDATED, WRITE_COMMAND, WRONG_TYPE, chunks, error, existing, existing_mut, wrong_arity,
 };
+use crate::commands::module_args::parse_module_double;
 use crate::commands::{Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, KeySpec, Run};
-use crate::session::ClientFlags;
 
 const ADD_COMPLEXITY: &str =
     "O(R) where R is the number of compaction rules. A late sample recomputes a bucket of each.";
@@ -109,7 +108,7 @@ const NOT_A_SERIES: CommandError = CommandError::err("TSDB: the key is not a TSD
 
 fn add(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (key, options) = (cx.ks.key(args.at(1)), args.from(4));
-    let sample = parse_sample(&args.from(2), cx.ks.now_ms)?;
+    let sample = parse_sample(cx, &args.from(2))?;
     let (mut policy, mut created) = (None, None);
     if let Some(found) = cx.ks.peek(&key) {
         let series = found.typed().map_err(|_| NOT_A_SERIES)?;
@@ -138,7 +137,7 @@ fn madd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (mut samples, mut names) = (Vec::with_capacity(args.len() / 3), Vec::new());
     for at in (1..args.len()).step_by(3) {
         let key = cx.ks.key(args.at(at));
-        samples.push(parse_sample(&args.from(at + 1), cx.ks.now_ms).and_then(|sample| {
+        samples.push(parse_sample(cx, &args.from(at + 1)).and_then(|sample| {
             let series = links::as_series(cx.ks.peek(&key)).ok_or(NOT_A_SERIES)?;
             names.extend(destinations(series, sample.timestamp));
             Ok((key, sample))
@@ -148,6 +147,7 @@ fn madd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     names.dedup();
     links::lock(cx, &names)?;
     chunks::load_for_add(cx, samples.iter().flatten().map(|(key, sample)| (key, *sample)))?;
+    let (reply_start, mut first_error) = (cx.reply.len(), None);
     cx.reply.array(samples.len());
     let (mut stored, mut is_verbatim) = (Vec::with_capacity(samples.len()), true);
     for (at, parsed) in (1..).step_by(3).zip(samples) {
@@ -159,8 +159,10 @@ fn madd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             Err(error) => cx.reply.error(&error.to_string()),
         }
         is_verbatim &= matches!(result, Ok((Added::Stored, _))) && args.at(at + 1) != b"*";
-        if let Ok((Added::Stored, sample)) = result {
-            stored.push((at, sample.timestamp));
+        match result {
+            Ok((Added::Stored, sample)) => stored.push((at, sample.timestamp)),
+            Ok(_) => {}
+            Err(error) => _ = first_error.get_or_insert(error),
         }
     }
     if !is_verbatim && !stored.is_empty() {
@@ -170,15 +172,21 @@ fn madd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             })
         });
     }
+    // A primary omits the samples that it refused, so an error during replay is a lost sample.
+    if let Some(error) = first_error.filter(|_| cx.is_replay()) {
+        cx.reply.truncate(reply_start);
+        return Err(error);
+    }
     Ok(())
 }
 
 fn increment(cx: &mut Cx<'_>, args: &Args<'_>, sign: f64) -> CommandResult {
     let (key, options, now_ms) = (cx.ks.key(args.at(1)), args.from(3), cx.ks.now_ms);
+    let is_replay = cx.is_replay();
     let series = cx.ks.peek(&key).map(|found| found.typed::<Series>().map_err(|_| WRONG_TYPE));
     let series = series.transpose()?;
     let amount =
-        parse_double(args.at(2)).ok_or_else(|| error("invalid increase/decrease value"))?;
+        parse_module_double(args.at(2)).ok_or_else(|| error("invalid increase/decrease value"))?;
     let last = series.and_then(Series::last).unwrap_or_default();
     let timestamp = match after(&options, "timestamp") {
         Some(args) if !args.is(0, "*") => parse_timestamp(args.get(0).unwrap_or_default(), now_ms)?,
@@ -190,7 +198,7 @@ fn increment(cx: &mut Cx<'_>, args: &Args<'_>, sign: f64) -> CommandResult {
         return Err(CommandError::Raw(text.to_owned()));
     }
     // Redis Stack 7.4 accepts this, and may be the primary.
-    if !last.is_number() && !cx.client.flags.intersects(ClientFlags::REPLAY) {
+    if !last.is_number() && !is_replay {
         return Err(error("cannot increment or decrement a NaN value"));
     }
     let created = match series.map(|series| destinations(series, timestamp).collect::<Vec<_>>()) {
@@ -237,9 +245,16 @@ fn del(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 /// Parses a timestamp and a value.
-fn parse_sample(args: &Args<'_>, now_ms: u64) -> Result<Sample, CommandError> {
-    let value = parse_value(args.at(1))?;
-    Ok(Sample { timestamp: parse_timestamp(args.at(0), now_ms)?, value })
+fn parse_sample(cx: &Cx<'_>, args: &Args<'_>) -> Result<Sample, CommandError> {
+    let value = match parse_value(args.at(1)) {
+        // Redis Stack 7.4 ignores text after the number, and propagates it.
+        Err(_) if cx.is_replay() => {
+            let mut parts = args.at(1).split(|byte| !b"0123456789+-.eE".contains(byte));
+            parse_value(parts.next().unwrap_or_default())?
+        }
+        value => value?,
+    };
+    Ok(Sample { timestamp: parse_timestamp(args.at(0), cx.ks.now_ms)?, value })
 }
 
 /// Creates a series and returns its settings. Its first sample cannot fail, and reports the change.

@@ -6,9 +6,9 @@
 use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_storage::keyspace::Labels;
 use tsubame_timeseries::{DuplicatePolicy, Settings};
-use tsubame_types::double::parse_double;
 
 use super::{error, wrong_arity};
+use crate::commands::module_args::parse_module_double;
 use crate::commands::{Arg, CommandError, CommandSpec};
 
 pub(super) const RETENTION: Arg = Arg::integer("retention").token("RETENTION").optional();
@@ -90,7 +90,7 @@ pub(super) fn parse_settings(
     let policy = parse_policy(options, "duplicate_policy")?;
     settings.duplicate_policy = policy.or(settings.duplicate_policy);
     if let Some(args) = after(options, "ignore") {
-        let limits = integer(&args, 0).zip(args.get(1).and_then(parse_double));
+        let limits = integer(&args, 0).zip(args.get(1).and_then(parse_module_double));
         let (ms, value) = limits.ok_or_else(|| unparsable("IGNORE"))?;
         if ms < 0 || value < 0.0 {
             return Err(error("IGNORE arguments cannot be negative"));

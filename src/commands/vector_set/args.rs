@@ -3,9 +3,9 @@
 use std::ops::RangeInclusive;
 
 use tsubame_base::protocol::{Args, parse_i64};
-use tsubame_types::double::parse_double;
 use tsubame_vectorset::{DIMENSIONS_MAX, Projection};
 
+use crate::commands::module_args::parse_module_double;
 use crate::commands::{Arg, CommandError};
 
 pub(super) const INVALID_VECTOR: CommandError = CommandError::err("invalid vector specification");
@@ -32,7 +32,7 @@ pub(super) fn parse_vector(args: &Args<'_>, at: usize) -> Result<(Vec<f32>, usiz
     }
     let count = parse_within(operand, 1..=DIMENSIONS_MAX).filter(|_| args.is(at, "values"));
     let end = at + 2 + count.ok_or(INVALID_VECTOR)?;
-    let component = |at| args.get(at).and_then(parse_double).map(|value| value as f32);
+    let component = |at| args.get(at).and_then(parse_module_double).map(|value| value as f32);
     let components: Option<_> = (at + 2..end).map(component).collect();
     Ok((components.ok_or(INVALID_VECTOR)?, end))
 }

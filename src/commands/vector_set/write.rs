@@ -13,7 +13,6 @@ use crate::commands::cost::offload_if_expensive;
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, KeyFlags, KeySpec, Run,
 };
-use crate::session::ClientFlags;
 
 const DEFAULT_M: usize = 16;
 const DEFAULT_EF: usize = 200;
@@ -84,7 +83,7 @@ struct Addition<'a> {
 
 fn vadd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (addition, key) = (Addition::parse(args)?, cx.ks.key(args.at(1)));
-    let is_replay = cx.client.flags.intersects(ClientFlags::REPLAY);
+    let is_replay = cx.is_replay();
     let is_new = if let Some(StoredSet { set, .. }) = cx.ks.write::<StoredSet>(&key)? {
         addition.check_against(set)?;
         let steps = addition.projection_steps() + set.insert_steps(addition.ef);

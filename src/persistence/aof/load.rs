@@ -79,6 +79,12 @@ pub enum AofError {
     TruncatedNotLast { file: String },
     #[error("Error replaying the append only file {file}: tiered storage failed to read a value")]
     ColdRead { file: String },
+    #[error(
+        "Error replaying the append only file {file}: '{command}' failed with '{error}'. To load \
+         the file without the data of such commands, set 'replica-on-unsupported-command' to skip, \
+         and then run BGREWRITEAOF"
+    )]
+    LostWrite { file: String, command: String, error: String },
     #[error("Failed to start the AOF: {}", error_text(.error))]
     Start { error: io::Error },
     #[error(transparent)]
@@ -246,11 +252,19 @@ impl FileLoader<'_> {
         result.map_err(|error| AofError::Read { file: file(), error })?;
         let mut replayer = Replayer::new(self.server, self.name);
         let read_errors = self.server.cold_read_errors();
-        match replayer.replay(CommandReader::new(source, offset, Vec::new())) {
-            // A command that could not read its value has been skipped.
-            _ if self.server.cold_read_errors() != read_errors => {
-                Err(AofError::ColdRead { file: file() })
-            }
+        let result = replayer.replay(CommandReader::new(source, offset, Vec::new()));
+        let lost_write = self.server.status.lost_aof_write.lock().take();
+        // A command that could not read its value has been skipped.
+        if self.server.cold_read_errors() != read_errors {
+            return Err(AofError::ColdRead { file: file() });
+        }
+        // A replica also logs the commands that it was allowed to skip, and must be able to load
+        // its own files. They have a replication ID, unlike those of Redis.
+        let may_skip = replayer.log.id.is_some() || self.server.skips_unsupported_commands();
+        if let Some((command, error)) = lost_write.filter(|_| !may_skip) {
+            return Err(AofError::LostWrite { file: file(), command, error });
+        }
+        match result {
             Ok(()) => Ok(Some(replayer.log)),
             Err(ReplayError::Command(error)) => Err(AofError::Command { file: file(), error }),
             Err(ReplayError::UnknownCommand(name)) => {

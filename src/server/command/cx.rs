@@ -57,6 +57,11 @@ pub struct Cx<'a> {
 const ELEMENT_BYTES_MIN: u64 = 6;
 
 impl<'a> Cx<'a> {
+    /// Returns `true` if the command comes from the AOF, a primary or a slot migration.
+    pub fn is_replay(&self) -> bool {
+        self.client.flags.intersects(ClientFlags::REPLAY)
+    }
+
     /// Runs `f` without updating the LRU/LFU data of the keys that it accesses. Like
     /// [`Keyspace::without_touch`], for code that needs the whole context.
     pub fn without_touch<R>(&mut self, f: impl FnOnce(&mut Self) -> R) -> R {
@@ -128,7 +133,7 @@ impl<'a> Cx<'a> {
     /// handler must return without having changed anything, and its transaction fails if it can be
     /// rolled back.
     pub fn load_values(&mut self, visit_keys: impl FnOnce(&mut dyn FnMut(&[u8]))) -> CommandResult {
-        let is_replay = self.client.flags.intersects(ClientFlags::REPLAY);
+        let is_replay = self.is_replay();
         if self.ks.store.tier.is_some() && self.can_block && self.is_load_limited() {
             return self.load_values_or_park(visit_keys);
         }

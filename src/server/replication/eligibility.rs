@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use tsubame_config::{PropagationErrorBehavior, UnsupportedCommand};
 
 use super::{ReplHistory, Replication};
-use crate::server::command::{Command, CommandError};
+use crate::server::command::{Command, CommandError, Flags};
 use crate::server::{RejectReason, Server};
 
 /// Why a replica must not be promoted.
@@ -154,7 +154,13 @@ impl Server {
         }
         let is_read_only = self.config.replica_read_only.get();
         let error = reply.strip_prefix('-').unwrap_or(reply);
-        if is_unsupported(error, is_read_only) {
+        let is_lost = match command.flags.intersects(Flags::MODULE) {
+            // The errors of modules have no regular codes. The primary has applied the write, so
+            // only a local write to the key can justify a failure.
+            true => is_read_only || !is_module_key_conflict(error),
+            false => is_unsupported(error, is_read_only),
+        };
+        if is_lost {
             return !self.skips_unsupported_commands();
         }
         // As in Valkey, a writable replica is allowed to differ from its primary.
@@ -163,17 +169,26 @@ impl Server {
     }
 }
 
+/// Returns `true` if the `error` of a module command means that a key or path is missing, already
+/// exists or has another type.
+fn is_module_key_conflict(error: &str) -> bool {
+    const PHRASES: &[&str] =
+        &["wrongtype", "exist", "not found", "not a tsdb key", "must be created at the root"];
+    let error = error.to_ascii_lowercase();
+    PHRASES.iter().any(|phrase| error.contains(phrase))
+}
+
 /// Returns `true` if `error` means that this server rejects an option or payload, as opposed to a
 /// conflict with the stored data.
 fn is_unsupported(error: &str, is_read_only: bool) -> bool {
-    use CommandError::{IndexOutOfRange, NoSuchKey, NotFloat, NotInteger, Syntax};
+    use CommandError::{IndexOutOfRange, NoSuchKey, NotInteger, Syntax};
     let is = |known: &CommandError| known.to_string() == error;
     if is(&Syntax) || error.starts_with("ERR wrong number of arguments") {
         return true;
     }
     // Errors with a code of their own, such as WRONGTYPE and NOGROUP, are about the data. On a
     // writable replica a local write may be the cause of any other error.
-    let is_about_data = [NotInteger, NotFloat, NoSuchKey, IndexOutOfRange].iter().any(is);
+    let is_about_data = [NotInteger, NoSuchKey, IndexOutOfRange].iter().any(is);
     is_read_only && error.starts_with("ERR ") && !is_about_data
 }
 

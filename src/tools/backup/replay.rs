@@ -25,6 +25,8 @@ const SETTINGS: &[(&str, &str)] = &[
     ("appendonly", "yes"),
     ("appenddirname", "aof"),
     ("aof-load-truncated", "no"),
+    // The tool reports the commands that fail.
+    ("replica-on-unsupported-command", "skip"),
     ("auto-aof-rewrite-percentage", "0"),
     ("proto-max-bulk-len", "1024gb"),
     ("loglevel", "warning"),
