@@ -10,7 +10,6 @@ use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use tsubame_acl::{Account, DEFAULT_USER, DenialContext, DenialEvent, DenialKind};
-use tsubame_base::protocol::OwnedArgs;
 use tsubame_base::sys::unix_ms;
 use tsubame_config::TlsAuthClients;
 
@@ -134,14 +133,7 @@ impl FromRequestParts<Arc<AdminServer>> for Login {
 impl Login {
     /// Returns `true` if the user has permission to run a command.
     pub(super) fn can_run(&self, server: &Server, argv: &[&str]) -> bool {
-        let args = OwnedArgs::from_slices(argv.iter().map(|arg| arg.as_bytes()));
-        let args = args.view();
-        let Some(command) = server.commands.resolve(&args) else { return false };
-        self.client
-            .account
-            .user()
-            .check(&command.access_request(&args, 0, server.engine.store.databases()))
-            .is_ok()
+        server.may_run(&self.client.account.user(), 0, argv)
     }
 }
 

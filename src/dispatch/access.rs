@@ -59,7 +59,7 @@ fn check_restricted_user(
     let user = client.user.as_ref().map_or_else(User::deny_all, |account| account.user().clone());
     let databases = executor.server.engine.store.databases();
     let db = db_selected_in_multi(client, databases).unwrap_or(client.db);
-    let Err(denial) = user.check(&command.access_request(args, db, databases)) else {
+    let Err(denial) = executor.server.check_permission(&user, db, command, args, []) else {
         return Ok(());
     };
     let object = match (denial.reason, denial.arg_index) {

@@ -324,9 +324,9 @@ impl ScriptHost for Host<'_> {
         let args = OwnedArgs::from_slices(argv.iter().copied());
         let command = lookup(&args.view()).map_err(|_| UnknownCommand)?;
         let Some(account) = &self.client.user else { return Ok(false) };
-        let databases = self.executor.server.engine.store.databases();
-        let request = command.access_request(&args.view(), self.client.db, databases);
-        Ok(account.is_unrestricted() || account.user().check(&request).is_ok())
+        let (server, db) = (&self.executor.server, self.client.db);
+        Ok(account.is_unrestricted()
+            || server.check_permission(&account.user(), db, command, &args.view(), []).is_ok())
     }
 
     fn log(&mut self, level: LogLevel, message: &[u8]) {

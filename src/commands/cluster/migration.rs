@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use tsubame_base::protocol::{Args, OwnedArgs, escape_arg, parse_i64};
+use tsubame_base::protocol::{Args, escape_arg, parse_i64};
 use tsubame_cluster::state::Cluster;
 use tsubame_cluster::{ClusterHandle, NodeId, SlotSet};
 
@@ -252,11 +252,8 @@ fn start_exports(cx: &Cx<'_>, args: &Args<'_>, mut first_name: Option<NodeId>) -
 /// Fails unless the client may run `CLUSTER MIGRATESLOTS`. The permission for `SYNCSLOTS` alone must
 /// not allow a client to send keys to another node.
 fn check_may_export(cx: &Cx<'_>) -> CommandResult {
-    let args = OwnedArgs::from_slices([&b"CLUSTER"[..], b"MIGRATESLOTS"]);
-    let (args, databases) = (args.view(), cx.server.engine.store.databases());
-    let command = cx.server.commands.resolve(&args);
-    let is_allowed = command.zip(cx.client.user.as_ref()).is_some_and(|(command, account)| {
-        account.user().check(&command.access_request(&args, cx.client.db, databases)).is_ok()
+    let is_allowed = cx.client.user.as_ref().is_some_and(|account| {
+        cx.server.may_run(&account.user(), cx.client.db, &["CLUSTER", "MIGRATESLOTS"])
     });
     let message = "This user has no permissions to run the 'cluster|migrateslots' command";
     if is_allowed { Ok(()) } else { Err(CommandError::NoPerm(message.into())) }

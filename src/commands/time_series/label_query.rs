@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use tsubame_acl::{Account, DenialReason, KeyAccess, User};
+use tsubame_acl::{Account, DenialReason, User};
 use tsubame_base::protocol::{Args, OwnedArgs, Reply};
 use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_cluster::{SLOTS, SlotSet};
@@ -261,10 +261,8 @@ impl Search {
         let command = command.ok_or_else(|| error(format_args!("{} is disabled", spec.name)))?;
         let user = self.user.as_ref().map_or_else(User::deny_all, |account| account.user().clone());
         let args = args.from(usize::from(is_for_node));
-        let mut request = command.access_request(&args, self.db, server.engine.store.databases());
-        let read = |name| KeyAccess { arg_index: 0, name, reads: true, writes: false };
-        request.keys.extend(rows.iter().map(|row| read(&row.key)));
-        user.check(&request).map_err(|denial| {
+        let keys = rows.iter().map(|row| &row.key[..]);
+        server.check_permission(&user, self.db, command, &args, keys).map_err(|denial| {
             CommandError::NoPerm(match denial.reason {
                 DenialReason::Key => "No permissions to read a key that matches the filter".into(),
                 _ => denial.message(&user, spec.name),

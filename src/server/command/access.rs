@@ -4,12 +4,15 @@
 use std::sync::LazyLock;
 
 use smallvec::SmallVec;
-use tsubame_acl::{AccessRequest, Catalog, CatalogEntry, ChannelAccess, DatabaseAccess, KeyAccess};
-use tsubame_base::protocol::{Args, parse_i64};
+use tsubame_acl::{
+    AccessRequest, Catalog, CatalogEntry, ChannelAccess, DatabaseAccess, Denial, KeyAccess, User,
+};
+use tsubame_base::protocol::{Args, OwnedArgs, parse_i64};
 
 use super::cx::Cx;
 use super::spec::{Acl, Channels, Flags, KeyFlags};
 use super::table::{Command, CommandTable};
+use crate::server::Server;
 
 /// Returns the catalog of all commands under their declared names. ACL rules are not affected by
 /// `rename-command`.
@@ -41,15 +44,36 @@ pub fn may_read_all_keys(cx: &Cx<'_>, args: &Args<'_>) -> bool {
     account.user().allows_with_all_keys_readable(&request)
 }
 
+impl Server {
+    /// Checks that `user` may run a command in database `db`, and may read `other_keys`, which its
+    /// arguments do not name. Does not record a denial in `ACL LOG`.
+    pub fn check_permission<'a>(
+        &self,
+        user: &User,
+        db: u16,
+        command: &Command,
+        args: &Args<'a>,
+        other_keys: impl IntoIterator<Item = &'a [u8]>,
+    ) -> Result<(), Denial> {
+        let mut request = command.access_request(args, db, self.engine.store.databases());
+        let read = |name| KeyAccess { arg_index: 0, name, reads: true, writes: false };
+        request.keys.extend(other_keys.into_iter().map(read));
+        user.check(&request)
+    }
+
+    /// Returns `true` if the command `argv` exists and `user` may run it in database `db`.
+    pub fn may_run(&self, user: &User, db: u16, argv: &[&str]) -> bool {
+        let args = OwnedArgs::from_slices(argv.iter().map(|arg| arg.as_bytes()));
+        let args = args.view();
+        let command = self.commands.resolve(&args);
+        command.is_some_and(|command| self.check_permission(user, db, command, &args, []).is_ok())
+    }
+}
+
 impl Command {
     /// Returns the keys, channels and databases that a call accesses. `db` is the selected database
     /// and `databases` is the number of databases.
-    pub fn access_request<'a>(
-        &self,
-        args: &Args<'a>,
-        db: u16,
-        databases: u16,
-    ) -> AccessRequest<'a> {
+    fn access_request<'a>(&self, args: &Args<'a>, db: u16, databases: u16) -> AccessRequest<'a> {
         let keys = self.keys(args).unwrap_or_default().into_iter().map(|key| KeyAccess {
             arg_index: key.index,
             name: args.at(key.index),

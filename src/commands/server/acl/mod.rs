@@ -289,8 +289,7 @@ fn dryrun(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if !command.spec.arity.accepts(call.len()) {
         return Err(CommandError::WrongArity(command.full_name.clone()));
     }
-    let request = command.access_request(&call, cx.client.db, cx.server.engine.store.databases());
-    match user.check(&request) {
+    match cx.server.check_permission(&user, cx.client.db, command, &call, []) {
         Ok(()) => cx.reply.ok(),
         Err(denial) => {
             cx.reply.bulk(&denial.verbose_message(
