@@ -6,16 +6,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use tsubame_base::protocol::{Args, Reply};
-use tsubame_cluster::{NodeId, SlotSet};
+use tsubame_cluster::NodeId;
 
 use super::migration::{check_role, format_ranges};
-use super::{cluster, slot_arg};
+use super::{cluster, disjoint_ranges};
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Flags, Group, ManualCx, Run,
 };
 use crate::migration::slots::request_export;
 use crate::server::Server;
-use crate::server::slot_migrations::{MigrationState, SlotMigration, SlotRanges};
+use crate::server::slot_migrations::{MigrationState, SlotMigration};
 
 const SELECTOR: &[Arg] = &[Arg::string("task-id").token("ID"), Arg::pure_token("all", "ALL")];
 
@@ -47,7 +47,7 @@ fn migration(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     let server = cx.server;
     cluster(server)?;
     if args.is(2, "import") {
-        let request = register_request(server, parse_ranges(args)?)?;
+        let request = register_request(server, args)?;
         cx.reply.bulk_str(request.name.as_str());
         request_export(server, request);
     } else if args.is(2, "status") {
@@ -67,37 +67,15 @@ fn wrong_arity() -> CommandError {
     CommandError::WrongArity("cluster|migration".to_owned())
 }
 
-fn parse_ranges(args: &Args<'_>) -> Result<SlotRanges, CommandError> {
+fn register_request(server: &Server, args: &Args<'_>) -> Result<Arc<SlotMigration>, CommandError> {
     if args.len().is_multiple_of(2) {
         return Err(wrong_arity());
     }
-    let (mut ranges, mut seen) = (SlotRanges::new(), SlotSet::default());
-    for at in (3..args.len()).step_by(2) {
-        let (first, last) = (slot_arg(args, at)?, slot_arg(args, at + 1)?);
-        if first > last {
-            let text = format!("start slot number {first} is greater than end slot number {last}");
-            return Err(CommandError::text(text));
-        }
-        for slot in first..=last {
-            if seen.contains(slot) {
-                return Err(CommandError::text(format!("Slot {slot} specified multiple times")));
-            }
-            seen.insert(slot);
-        }
-        ranges.push((first, last));
-    }
-    Ok(ranges)
-}
-
-fn register_request(
-    server: &Server,
-    ranges: SlotRanges,
-) -> Result<Arc<SlotMigration>, CommandError> {
+    let (ranges, slots) = disjoint_ranges(&args.from(3))?;
     // The cluster lock keeps a concurrent command from requesting the same slots.
     cluster(server)?.with(|cluster, _| {
         check_role(cluster)?;
         let (me, mut source) = (cluster.myself().id, None);
-        let slots: SlotSet = ranges.iter().flat_map(|(first, last)| *first..=*last).collect();
         for slot in ranges.iter().flat_map(|(first, last)| *first..=*last) {
             let no_owner = || CommandError::text(format!("slot has no owner: {slot}"));
             let owner = cluster.node(cluster.owner(slot).ok_or_else(no_owner)?).id;

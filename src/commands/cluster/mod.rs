@@ -14,11 +14,14 @@ mod trim;
 
 pub use slots_cache::SlotsReplyCache;
 
+use std::ops::RangeInclusive;
+
 use crate::commands::{Arity, CommandError, CommandSpec, Cx, Group, Run};
 use crate::server::Server;
+use crate::server::slot_migrations::SlotRanges;
 use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_cluster::state::AdminError;
-use tsubame_cluster::{ClusterHandle, SLOTS};
+use tsubame_cluster::{ClusterHandle, SLOTS, SlotSet};
 use tsubame_storage::keyspace::Keyspace;
 
 /// Returns the text of CLUSTER INFO.
@@ -113,4 +116,28 @@ fn slot_arg(args: &Args<'_>, index: usize) -> Result<u16, CommandError> {
     let slot = parse_i64(args.at(index)).and_then(|slot| u16::try_from(slot).ok());
     let invalid = CommandError::err("Invalid or out of range slot");
     slot.filter(|slot| *slot < SLOTS).ok_or(invalid)
+}
+
+/// Parses the first and the last slot of a range.
+fn range_arg(args: &Args<'_>, index: usize) -> Result<RangeInclusive<u16>, CommandError> {
+    let (first, last) = (slot_arg(args, index)?, slot_arg(args, index + 1)?);
+    if first > last {
+        return Err(CommandError::text(format!(
+            "start slot number {first} is greater than end slot number {last}"
+        )));
+    }
+    Ok(first..=last)
+}
+
+/// Parses an even number of arguments as ranges that do not overlap. Also returns their slots.
+fn disjoint_ranges(args: &Args<'_>) -> Result<(SlotRanges, SlotSet), CommandError> {
+    let (mut ranges, mut slots) = (SlotRanges::new(), SlotSet::new());
+    for index in (0..args.len()).step_by(2) {
+        let range = range_arg(args, index)?;
+        if let Some(slot) = range.clone().find(|slot| !slots.insert(*slot)) {
+            return Err(CommandError::text(format!("Slot {slot} specified multiple times")));
+        }
+        ranges.push(range.into_inner());
+    }
+    Ok((ranges, slots))
 }

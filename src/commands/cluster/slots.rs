@@ -1,13 +1,12 @@
 //! CLUSTER subcommands that change slot ownership.
 
-use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_cluster::state::{AdminError, SetSlot};
 use tsubame_storage::keyspace::Keyspace;
 
-use super::{cluster, has_keys, keys_in_slot, slot_arg};
+use super::{cluster, has_keys, keys_in_slot, range_arg, slot_arg};
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, ManualCx, PendingReply,
     Run, WaitTarget,
@@ -179,16 +178,6 @@ fn parse_ranges(
         }
     }
     Ok((slots, None))
-}
-
-fn range_arg(args: &Args<'_>, index: usize) -> Result<RangeInclusive<u16>, CommandError> {
-    let (first, last) = (slot_arg(args, index)?, slot_arg(args, index + 1)?);
-    if first > last {
-        return Err(CommandError::text(format!(
-            "start slot number {first} is greater than end slot number {last}"
-        )));
-    }
-    Ok(first..=last)
 }
 
 fn flush_slots(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {

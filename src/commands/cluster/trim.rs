@@ -3,7 +3,7 @@
 use tsubame_base::protocol::Args;
 use tsubame_cluster::SlotSet;
 
-use super::{cluster, slot_arg};
+use super::{cluster, disjoint_ranges};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run, int_arg,
 };
@@ -59,17 +59,5 @@ fn parse_ranges(args: &Args<'_>) -> Result<SlotSet, CommandError> {
     if int_arg(args, 2)?.checked_mul(2) != Some(args.len() as i64 - 3) {
         return Err(CommandError::err("invalid number of ranges"));
     }
-    let mut slots = SlotSet::new();
-    for index in (3..args.len()).step_by(2) {
-        let (first, last) = (slot_arg(args, index)?, slot_arg(args, index + 1)?);
-        if first > last {
-            return Err(CommandError::text(format!(
-                "start slot number {first} is greater than end slot number {last}"
-            )));
-        }
-        if let Some(slot) = (first..=last).find(|slot| !slots.insert(*slot)) {
-            return Err(CommandError::text(format!("Slot {slot} specified multiple times")));
-        }
-    }
-    Ok(slots)
+    disjoint_ranges(&args.from(3)).map(|(_, slots)| slots)
 }
