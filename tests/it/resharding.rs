@@ -354,6 +354,39 @@ fn target_can_start_and_cancel_a_migration() {
     assert_eq!(call_node(target, "CLUSTER MIGRATION CANCEL ALL"), ":0");
 }
 
+#[test]
+fn restart_of_either_node_ends_a_requested_migration() {
+    let options = [AOF_OPTIONS, &["--enable-debug-command", "yes"]].concat();
+    for restarted in 0..2 {
+        let mut nodes = [Server::start(&options), Server::start(&options)];
+        form_cluster(&nodes.each_ref());
+        assert_eq!(call_node(&nodes[0], "SET {b}1 1"), "+OK");
+        assert_eq!(call_node(&nodes[0], "DEBUG SLOTMIGRATION PREVENT-PAUSE 1"), "+OK");
+        let id = import_slot(&nodes[1]);
+        wait_for_task(&nodes[0], &id, "waiting-to-pause");
+        nodes[restarted].kill();
+        wait_for_task(&nodes[1 - restarted], &id, "failed");
+        nodes[restarted].start_again(&options);
+        let [source, target] = &nodes;
+        wait_for_cluster("only the source has the key", &nodes.each_ref(), || {
+            nodes.iter().all(|node| node_text(node, "CLUSTER INFO").contains("cluster_state:ok"))
+                && keys_in_slot(target) == ":0"
+        });
+        assert_eq!(call_node(source, "DEBUG SLOTMIGRATION PREVENT-PAUSE 0"), "+OK");
+
+        // Regression test: a request that the target had forgotten still moved the slots.
+        let (id, node) = ("f".repeat(40), node_text(target, "CLUSTER MYID"));
+        let late = format!("CLUSTER SYNCSLOTS EXPORT {id} SLOTSRANGE {SLOT} {SLOT} NODE {node}");
+        assert_eq!(node_text(source, &late), id);
+        wait_for_task(source, &id, "failed");
+        assert!(wait_for_task(target, &id, "failed").contains("no longer expects"));
+
+        assert_eq!(call_node(source, "INCR {b}1"), ":2");
+        wait_for_task(target, &import_slot(target), "completed");
+        assert_eq!(call_node(target, "GET {b}1"), "\"2\"");
+    }
+}
+
 /// Regression test: FLUSHALL deleted the imported keys, and the slot moved without them. The target
 /// also imported keys while it was out of memory.
 #[test]

@@ -239,9 +239,10 @@ fn start_exports(cx: &Cx<'_>, args: &Args<'_>, mut first_name: Option<NodeId>) -
             index += 2;
             let forbids_eviction = index < args.len() && args.is(index, "noevict");
             index += usize::from(forbids_eviction);
+            let is_requested = first_name.is_some();
             let name = first_name.take().unwrap_or_else(|| NodeId::random(&mut rand::rng()));
             let job = SlotMigration::new(name, false, ranges, (me, target));
-            requested.push(SlotMigration { forbids_eviction, ..job });
+            requested.push(SlotMigration { forbids_eviction, is_requested, ..job });
         }
         // Registered under the cluster lock, so that a concurrent command sees these jobs.
         requested.into_iter().for_each(|one| start_slot_export(cx.server, one));
@@ -402,7 +403,7 @@ fn sync_slots(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let job = cluster.with(|cluster, now| {
         check_role(cluster)?;
         let (mut source, mut name, mut slot_ranges) = (None, None, None);
-        let (mut index, mut forbids_eviction) = (3, false);
+        let (mut index, mut forbids_eviction, mut is_requested) = (3, false, false);
         while index < args.len() {
             if args.is(index, "slotsrange") && slot_ranges.is_none() {
                 index += 1;
@@ -411,6 +412,10 @@ fn sync_slots(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             }
             if args.is(index, "noevict") {
                 (index, forbids_eviction) = (index + 1, true);
+                continue;
+            }
+            if args.is(index, "requested") {
+                (index, is_requested) = (index + 1, true);
                 continue;
             }
             let id = args.get(index + 1).and_then(NodeId::parse).ok_or(CommandError::Syntax)?;
@@ -438,7 +443,7 @@ fn sync_slots(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             }
             () => {
                 let job = SlotMigration::new(name, true, ranges, (source, me));
-                return Ok(SlotMigration { forbids_eviction, ..job });
+                return Ok(SlotMigration { forbids_eviction, is_requested, ..job });
             }
         };
         Err(CommandError::err(message))

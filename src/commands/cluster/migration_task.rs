@@ -137,7 +137,7 @@ fn cancel(server: &Server, task: &SlotMigration) -> bool {
     }
     // In this order, an import that begins meanwhile either sees the request or is found.
     if let Some(request) = server.slot_migrations.find_request(&task.name) {
-        request.set_state(MigrationState::Cancelled);
+        request.end_request(MigrationState::Cancelled, "");
     }
     if let Some(import) = server.slot_migrations.find_import(&task.name) {
         import.is_cancelled.store(true, Relaxed);

@@ -333,6 +333,7 @@ impl Export {
             ranges.iter().flat_map(|(first, last)| [first.to_string(), last.to_string()]).collect();
         args.extend(numbers.iter().map(String::as_str));
         args.extend(self.job.forbids_eviction.then_some("NOEVICT"));
+        args.extend(self.job.is_requested.then_some("REQUESTED"));
         let reply = send_command(&mut socket, &args, time_limit).await?;
         if !reply.starts_with('+') {
             return Err(ExportError::Rejected(reply));

@@ -361,8 +361,8 @@ impl Import {
         let job = self.job.clone();
         // The operator may have been told that the request for this import has ended.
         let request = self.server.slot_migrations.find_request(&job.name);
-        let state = request.map(|request| request.progress().state);
-        if matches!(state, Some(MigrationState::Failed | MigrationState::Cancelled)) {
+        let is_expected = request.is_some_and(|it| it.end_request(MigrationState::Success, ""));
+        if job.is_requested && !is_expected {
             return Err(ImportError::Unexpected);
         }
         mark_for_deletion(&self.server, &job);

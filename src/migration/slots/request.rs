@@ -4,7 +4,7 @@
 //! Until that export connects, only the *request* represents it on the target.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tsubame_base::protocol::OwnedArgs;
 
@@ -12,9 +12,6 @@ use crate::migration::primaries::ask_primary;
 use crate::migration::{MigrateTarget, Migration};
 use crate::server::Server;
 use crate::server::slot_migrations::{MigrationState, SlotMigration};
-
-/// How often the target checks whether the export has connected.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Asks the source to export the slots of `request`. A failure ends the request, and the target
 /// then refuses an export that connects late.
@@ -25,19 +22,14 @@ pub fn request_export(server: &Arc<Server>, request: Arc<SlotMigration>) {
 }
 
 async fn run(server: Arc<Server>, request: Arc<SlotMigration>) {
-    let result = ask_source(&server, &request).await;
-    let time_limit = Duration::from_millis(server.config.cluster_node_timeout.get() as u64);
-    let started = Instant::now();
-    while request.progress().state != MigrationState::Cancelled {
-        if server.slot_migrations.find_import(&request.name).is_some() {
-            return request.set_state(MigrationState::Success);
-        }
-        if result.is_err() || started.elapsed() >= time_limit {
-            let cause = result.err().unwrap_or("The source node has not connected".to_owned());
-            return request.finish(MigrationState::Failed, cause);
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+    if let Err(cause) = ask_source(&server, &request).await {
+        request.end_request(MigrationState::Failed, &cause);
+        return;
     }
+    // The import ends the request when it begins, and the timeout then has no effect.
+    let time_limit = Duration::from_millis(server.config.cluster_node_timeout.get() as u64);
+    tokio::time::sleep(time_limit).await;
+    request.end_request(MigrationState::Failed, "The source node has not connected");
 }
 
 /// Sends `CLUSTER SYNCSLOTS EXPORT`. The error is a description for the operator.

@@ -142,6 +142,8 @@ pub struct SlotMigration {
     pub is_on_primary: bool,
     /// The option `NOEVICT`: the migration fails instead of making the target evict keys.
     pub forbids_eviction: bool,
+    /// The target has asked for this migration, and accepts it only while its request is pending.
+    pub is_requested: bool,
     pub ranges: SlotRanges,
     pub source: NodeId,
     pub target: NodeId,
@@ -181,6 +183,7 @@ impl SlotMigration {
             is_import,
             is_on_primary,
             forbids_eviction: false,
+            is_requested: false,
             ranges,
             source,
             target,
@@ -221,6 +224,18 @@ impl SlotMigration {
     pub(crate) fn finish(&self, state: MigrationState, message: String) {
         self.progress.lock().message = message;
         self.set_state(state);
+    }
+
+    /// Ends a request for an import. Returns `false` if it has already ended.
+    pub(crate) fn end_request(&self, state: MigrationState, message: &str) -> bool {
+        let mut progress = self.progress.lock();
+        if progress.state.is_finished() {
+            return false;
+        }
+        tracing::info!("Request for slot migration {}: {}", self.name, state.name());
+        (progress.state, progress.last_update_s) = (state, unix_ms() / 1000);
+        message.clone_into(&mut progress.message);
+        true
     }
 
     /// Cancels an export whose slots have not been granted to the target yet. Returns `false` for
