@@ -578,6 +578,22 @@ fn import_follows_changes_that_have_no_notification_or_span_slots() {
     assert!(report.contains(r#"\"other\" in database 0 lacks a compaction rule"#), "{report}");
     write(&["TS.DELETERULE {t}raw other"]);
 
+    // A deleted series no longer names the destination that it has changed. Renaming both ends of a
+    // rule can move them to different slots.
+    write(&["TS.CREATE {u}a", "TS.CREATE {u}b", "TS.CREATERULE {u}a {u}b AGGREGATION sum 10"]);
+    let tool = follow(" --replace --quick-finish");
+    write(&[
+        "MULTI",
+        "TS.DEL {t}raw 10 19",
+        "DEL {t}raw",
+        "EXEC",
+        "RENAME {u}a a",
+        "RENAME {u}b b",
+    ]);
+    let report = terminate(tool);
+    assert!(report.to_string().contains(r#"\"b\" in database 0 lacks"#), "{report:#}");
+    assert_equal(report);
+
     // Only the second verification finds changes that were made without notifications.
     write(&["HEXPIRE hash 1000 FIELDS 1 a"]);
     let tool = follow(" --replace");

@@ -43,15 +43,17 @@ impl Database {
 
     /// Like [`Database::copy`], and also copies the other ends of compaction rules. A write to a
     /// time series can change them without a keyspace event.
-    pub(super) async fn copy_changed(&self, keys: &[Key]) -> Result<()> {
+    ///
+    /// Returns both ends of those rules.
+    pub(super) async fn copy_changed(&self, keys: &[Key]) -> Result<BTreeSet<Key>> {
         let dumps = read(&self.source, keys, "source").await?;
         self.write(keys, &dumps).await?;
-        let links = read_links(&self.source, &time_series(keys, &dumps)).await?;
-        let linked: BTreeSet<Key> = links.into_iter().flatten().collect();
-        for batch in Vec::from_iter(linked).chunks(BATCH_KEYS) {
+        let linked = self.rule_ends(&time_series(keys, &dumps)).await?;
+        let others: Vec<Key> = linked.iter().filter(|key| !keys.contains(key)).cloned().collect();
+        for batch in others.chunks(BATCH_KEYS) {
             self.copy(batch).await?;
         }
-        Ok(())
+        Ok(linked)
     }
 
     /// Deletes those of `keys` from the target that the source does not have.
@@ -67,8 +69,8 @@ impl Database {
     /// Compares the keys and copies those that differ, which is normal after a write to the source.
     /// Fails if the target then returns another value than the one that was written.
     ///
-    /// Returns the time series that have compaction rules on the source.
-    pub(super) async fn verify(&self, keys: &[Key]) -> Result<Vec<Key>> {
+    /// Returns both ends of the compaction rules that the keys have on the source.
+    pub(super) async fn verify(&self, keys: &[Key]) -> Result<BTreeSet<Key>> {
         let (source, target) = tokio::try_join!(
             read(&self.source, keys, "source"),
             read(&self.target, keys, "target")
@@ -95,8 +97,14 @@ impl Database {
                 return Err(Error::Other(format!("the key \"{key}\" differs after it was copied")));
             }
         }
-        let links = read_links(&self.source, &series).await?.into_iter().zip(series);
-        Ok(links.filter_map(|(links, key)| (!links.is_empty()).then_some(key)).collect())
+        self.rule_ends(&series).await
+    }
+
+    /// Returns both ends of the rules that `series` have on the source.
+    async fn rule_ends(&self, series: &[Key]) -> Result<BTreeSet<Key>> {
+        let links = read_links(&self.source, series).await?.into_iter().zip(series);
+        let linked = links.filter(|(links, _)| !links.is_empty());
+        Ok(linked.flat_map(|(links, key)| links.into_iter().chain([key.clone()])).collect())
     }
 
     /// Returns those of the time series `keys` whose compaction rules differ on the target. The

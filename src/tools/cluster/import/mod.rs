@@ -6,6 +6,7 @@
 
 mod feed;
 mod keys;
+mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
@@ -18,6 +19,7 @@ use tsubame_storage::keyspace::NotifyClass;
 
 use self::feed::Feed;
 use self::keys::{BATCH_KEYS, Database, Key};
+use self::rules::LinkedSeries;
 use super::apply::restore_functions;
 use crate::commands::{Flags, value_types};
 use crate::tools::common::{
@@ -30,11 +32,13 @@ Redis 6 or later, Valkey or Tsubame. The tool enables keyspace notifications on 
 
 /// The source must receive no write for this long before the import is complete.
 const QUIET_TIME: Duration = Duration::from_secs(1);
+/// The report keeps its warnings in memory, so further series that lack a rule are only counted.
+const RULE_WARNINGS_MAX: usize = 10_000;
 /// Commands after which keyspace events are not enough, so that all keys must be verified again:
 ///
 /// * those on whole databases, and the writes of types without events, such as Bloom filters;
 /// * `BITFIELD`, which pads a string even if it then writes nothing;
-/// * `TS.CREATERULE`, because only a verification finds the rules that the target cannot keep.
+/// * `TS.CREATERULE`, because a rule can write and be deleted before the tool has seen it.
 static VERIFY_AFTER_COMMANDS: LazyLock<Vec<&str>> = LazyLock::new(|| {
     let types = value_types::all().filter(|kind| kind.descriptor.event_class == NotifyClass::NONE);
     let commands = types.flat_map(|kind| kind.commands.iter().copied().flatten());
@@ -114,7 +118,8 @@ pub(super) async fn run(session: &Session, args: &Args, interrupt: &Interrupt) -
         databases: BTreeMap::new(),
         baseline: Activity::default(),
         verified: 0,
-        linked_series: BTreeMap::new(),
+        linked_series: LinkedSeries::default(),
+        series_lacking_rules: 0,
     };
     let result = import.run(args, interrupt).await;
     if let Err(error) = import.feed.restore_settings().await {
@@ -182,6 +187,8 @@ enum Pass {
     Verify,
     /// Deletes each key of the target that the source lacks.
     Prune,
+    /// Warns about each time series that lacks a compaction rule on the target.
+    CheckRules,
 }
 
 /// Figures of the source that change with every write.
@@ -207,8 +214,9 @@ struct Import<'a> {
     baseline: Activity,
     /// The number of keys that the last verification compared.
     verified: u64,
-    /// The time series with compaction rules that the last verification found, by database.
-    linked_series: BTreeMap<u32, Vec<Key>>,
+    linked_series: LinkedSeries,
+    /// The number of time series whose compaction rules have not reached the target.
+    series_lacking_rules: usize,
 }
 
 impl Import<'_> {
@@ -253,7 +261,7 @@ impl Import<'_> {
         for (number, keys) in &changes {
             let (database, keys) = (self.database(*number).await?, Vec::from_iter(keys.clone()));
             for batch in keys.chunks(BATCH_KEYS) {
-                database.copy_changed(batch).await?;
+                self.linked_series.update(*number, batch, &database.copy_changed(batch).await?);
             }
         }
         Ok(!changes.is_empty())
@@ -267,7 +275,7 @@ impl Import<'_> {
             Pass::Copy => self.session.report.progress("Copying keys", total),
             Pass::Verify => self.session.report.progress("Verifying keys", total),
             Pass::Prune => self.session.report.progress("Checking for extra keys", total),
-            Pass::CopyStreams => ProgressBar::hidden(),
+            Pass::CopyStreams | Pass::CheckRules => ProgressBar::hidden(),
         };
         for number in numbers {
             self.scan_database(number, pass, &progress).await?;
@@ -281,7 +289,11 @@ impl Import<'_> {
         let database = self.database(number).await?;
         let client = if pass == Pass::Prune { &database.target } else { &database.source };
         let options = ScanOptions::new().count(1000);
-        let options = if pass == Pass::CopyStreams { options.of_type("stream") } else { options };
+        let options = match pass {
+            Pass::CopyStreams => options.of_type("stream"),
+            Pass::CheckRules => options.of_type(tsubame_timeseries::TYPE.name),
+            _ => options,
+        };
         let (mut scan, mut batch) = (client.scan_with(options), Vec::<Key>::new());
         while let Some(key) = scan.next().await {
             batch.push(key.map_err(|error| Error::Other(format!("SCAN failed: {error}")))?);
@@ -299,10 +311,9 @@ impl Import<'_> {
         let database = self.database(number).await?;
         match pass {
             Pass::Copy | Pass::CopyStreams => database.copy(keys).await?,
-            Pass::Verify => {
-                let linked = database.verify(keys).await?;
-                self.linked_series.entry(number).or_default().extend(linked);
-            }
+            Pass::Verify => self.linked_series.update(number, keys, &database.verify(keys).await?),
+            // The import is complete, so no changes are copied.
+            Pass::CheckRules => return self.check_rules(number, keys).await,
             Pass::Prune => database.prune(keys).await?,
         }
         // Changes wait until many have accumulated, so that the scan keeps its pace.
@@ -319,7 +330,7 @@ impl Import<'_> {
             self.feed.start().await?;
         }
         self.baseline = self.activity().await?;
-        self.linked_series.clear();
+        self.linked_series = LinkedSeries::default();
         self.verified = self.scan(Pass::Verify).await?;
         self.scan(Pass::Prune).await?;
         self.copy_changes().await?;
@@ -329,16 +340,31 @@ impl Import<'_> {
 
     /// Warns about each time series whose compaction rules have not reached the target.
     async fn report_lost_rules(&mut self) -> Result<()> {
-        for (number, keys) in std::mem::take(&mut self.linked_series) {
-            let database = self.database(number).await?;
-            for batch in keys.chunks(BATCH_KEYS) {
-                for key in database.find_lost_rules(batch).await? {
-                    self.session.report.warn(format!(
-                        "the time series \"{}\" in database {number} lacks a compaction rule on the \
-                         target. Create it with TS.CREATERULE; both keys must be in one slot",
-                        key.escape_ascii()
-                    ));
+        if let Some(names) = std::mem::take(&mut self.linked_series).into_names() {
+            for (number, keys) in names {
+                for batch in Vec::from_iter(keys).chunks(BATCH_KEYS) {
+                    self.check_rules(number, batch).await?;
                 }
+            }
+        } else {
+            self.scan(Pass::CheckRules).await?;
+        }
+        if self.series_lacking_rules > RULE_WARNINGS_MAX {
+            let count = self.series_lacking_rules - RULE_WARNINGS_MAX;
+            self.session.report.warn(format!("{count} more time series lack a compaction rule"));
+        }
+        Ok(())
+    }
+
+    async fn check_rules(&mut self, number: u32, keys: &[Key]) -> Result<()> {
+        for key in self.database(number).await?.find_lost_rules(keys).await? {
+            self.series_lacking_rules += 1;
+            if self.series_lacking_rules <= RULE_WARNINGS_MAX {
+                self.session.report.warn(format!(
+                    "the time series \"{}\" in database {number} lacks a compaction rule on the \
+                     target. Create it with TS.CREATERULE; both keys must be in one slot",
+                    key.escape_ascii()
+                ));
             }
         }
         Ok(())
@@ -376,7 +402,9 @@ impl Import<'_> {
         self.source.check_unchanged().await?;
         let before = self.activity().await?;
         let quiet_time = tokio::time::sleep(QUIET_TIME);
+        self.copy_changes().await?;
         let is_feed_complete = !self.feed.has_gap()
+            && !self.linked_series.needs_verification()
             && before.verify_after_calls == self.baseline.verify_after_calls
             && before.replication_ids == self.baseline.replication_ids;
         if !args.quick_finish || !is_feed_complete {
