@@ -58,6 +58,11 @@ pub struct Cx<'a> {
 const ELEMENT_BYTES_MIN: u64 = 6;
 
 impl<'a> Cx<'a> {
+    /// Returns `true` if the command comes from the AOF, a primary or a slot migration.
+    pub fn is_replay(&self) -> bool {
+        self.client.flags.intersects(ClientFlags::REPLAY)
+    }
+
     /// Runs `f` without updating the LRU/LFU data of the keys that it accesses. Like
     /// [`Keyspace::without_touch`], for code that needs the whole context.
     pub fn without_touch<R>(&mut self, f: impl FnOnce(&mut Self) -> R) -> R {
