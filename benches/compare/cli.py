@@ -8,6 +8,7 @@ The peers are installed from conda-forge into TSUBAME_TEST_CACHE (default ~/.cac
 Without micromamba, they are taken from PATH. Missing peers and tools are reported as skipped.
 
 The suite `json` needs TSUBAME_REDIS_STACK: a program that starts Redis with the JSON module.
+The suite `strong` needs Go, and `h2load` from nghttp2 for the comparison with etcd.
 The suite `tiered` needs 15 GB in TMPDIR (default /tmp), which must be on the disk to measure.
 """
 

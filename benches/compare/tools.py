@@ -16,6 +16,8 @@ TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 PEERS = {"Valkey": ("valkey-server", "9.1.0"), "Redis": ("redis-server", "8.8.0")}
 # Only the suite `tiered` uses these.
 KVROCKS, FIO = ("kvrocks", "2.14.0"), ("fio", "3.41")
+# Only the suite `strong` uses this.
+ETCD = ("etcd", "3.4.16")
 
 
 def run(*command, cwd: Path | None = None, timeout: int = 900) -> str:

@@ -1,7 +1,7 @@
 """The suites, in the order of the report."""
 
-from . import (bullmq, cache, closed_loop, cluster, json, latency, memory, probabilistic, tiered,
-               time_series, vector_set)
+from . import (bullmq, cache, closed_loop, cluster, json, latency, memory, probabilistic, strong,
+               tiered, time_series, vector_set)
 
 SUITES = {
     "commands": closed_loop.COMMANDS,
@@ -12,6 +12,7 @@ SUITES = {
     "cache": cache.SUITE,
     "bullmq": bullmq.SUITE,
     "cluster": cluster.SUITE,
+    "strong": strong.SUITE,
     "memory": memory.PER_ITEM,
     "memory-cases": memory.CASES,
     "json": json.SUITE,
