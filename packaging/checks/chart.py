@@ -58,6 +58,8 @@ def check_chart(_: Path, __: Path) -> None:
     require("helm")
     run("helm", "lint", "--strict", CHART)
     run("helm", "lint", "--strict", CHART, ALL_FEATURES, TIERED)
+    assert "cluster-consistency" not in render()
+    assert "cluster-consistency strong\n" in render("--set=consistency.mode=strong,replicasPerShard=2")
     rendered = render(ALL_FEATURES, "--set=maxmemory=2gb,config.maxclients=2000000,config.lazyfree-lazy-expire=false,config.save=")
     for text in ["maxmemory 2gb", '"limits":{"memory":"3200Mi"}', '"memory":"3200Mi"}}', "maxclients 2000000", 'save ""',
                  "lazyfree-lazy-expire no", 'backup-url "s3://bucket/prefix"', "backup-retention 6048000"]:

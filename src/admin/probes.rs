@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use axum::http::StatusCode;
+use tsubame_consensus::{Mode, ShardState};
 
 use super::AdminServer;
 use crate::node::shutdown::Shutdown;
@@ -56,6 +57,14 @@ pub(super) async fn ready(State(admin): State<Arc<AdminServer>>) -> ProbeRespons
             return unavailable("the append-only file cannot be written\n");
         }
         None => {}
+    }
+    // A rolling restart must not stop the next node before this one counts as a copy again.
+    let report = server.consensus.get().and_then(|consensus| consensus.report());
+    if report.is_some_and(|it| {
+        it.mode == Mode::Strong
+            && matches!(it.state, ShardState::None | ShardState::OutOfSync | ShardState::Down)
+    }) {
+        return unavailable("not in the in-sync set\n");
     }
     match server.replication.primary() {
         Some(primary) if matches!(primary.link, LinkState::Sync { .. }) => {

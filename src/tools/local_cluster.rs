@@ -57,6 +57,9 @@ pub(super) struct Args {
     /// The number of replicas per primary: by default 1, or 0 below three primaries.
     #[arg(long, value_name = "N")]
     replicas: Option<u16>,
+    /// Uses strong consistency, by default with two replicas per primary.
+    #[arg(long, conflicts_with = "kill_one")]
+    strong: bool,
     /// Kills a primary once the cluster is up, to demonstrate a failover.
     #[arg(long)]
     kill_one: bool,
@@ -145,7 +148,8 @@ impl Options {
             tls: args.tls.then(|| tls_settings(&tls_directives)).transpose()?,
         };
         // With fewer than three primaries, the survivors have no majority and cannot fail over.
-        let replicas = args.replicas.unwrap_or(u16::from(args.nodes >= 3));
+        let replicas =
+            args.replicas.unwrap_or(if args.strong { 2 } else { u16::from(args.nodes >= 3) });
         let node_count = u32::from(args.nodes) * (1 + u32::from(replicas));
         let last_bus = u32::from(args.port) + node_count + u32::from(BUS_PORT_OFFSET);
         let last_other = u32::from(args.admin_port.unwrap_or(0).max(args.tls_port)) + node_count;
@@ -315,6 +319,9 @@ fn start_node(
     command.args(["--bind", "127.0.0.1"]);
     command.args(["--cluster-enabled", "yes", "--cluster-node-timeout", "2000"]);
     command.args(["--save", "", "--appendonly", "no"]);
+    if options.args.strong {
+        command.args(["--cluster-consistency", "strong"]);
+    }
     if let Some(port) = admin_port {
         command.args(["--admin-port", &port.to_string()]);
     }

@@ -5,6 +5,14 @@ shards: 3
 # The cluster has shards * (1 + replicasPerShard) pods.
 replicasPerShard: 1
 
+# The consistency of a new cluster; see docs/strong-consistency.md. To change that of a running
+# cluster, use `tsubame cluster consistency`.
+consistency:
+  # async or strong.
+  mode: async
+  # In the strong mode, the number of in-sync nodes that a shard needs to accept writes.
+  copiesMin: 2
+
 image:
   repository: tsubame
   # Defaults to the chart's appVersion.

@@ -7,7 +7,7 @@ use tsubame_client::Value;
 use tsubame_cluster::SlotSet;
 
 use super::plan::{Failover, Plan};
-use super::{migrate, users};
+use super::{consistency, migrate, users};
 use crate::tools::common::topology::{Cluster, Member, View};
 use crate::tools::common::{Error, Node, POLL_INTERVAL, Result, Session, wait_for};
 
@@ -22,6 +22,7 @@ const DRAIN_TIME_MAX: Duration = Duration::from_secs(10);
 pub(super) async fn run(session: &Session, cluster: &Cluster, plan: &Plan) -> Result<()> {
     let members = &cluster.members;
     join(session, cluster, plan).await?;
+    consistency::move_voters(session, cluster).await?;
     for &replica in &plan.detached {
         check_is_redundant(cluster, &members[replica]).await?;
         members[replica].node()?.run("CLUSTER REPLICATE", &["NO", "ONE"]).await?;
@@ -51,6 +52,7 @@ pub(super) async fn run(session: &Session, cluster: &Cluster, plan: &Plan) -> Re
     }
     if plan.failovers.iter().all(|failover| failover.option.is_none()) {
         wait_for_replicas(session, cluster).await?;
+        consistency::wait_until_in_sync(session, cluster).await?;
     }
     move_slots(session, cluster, plan).await?;
     remove_live(session, cluster).await?;

@@ -101,6 +101,23 @@ pub(super) enum Action {
         #[arg(long, conflicts_with = "force")]
         takeover: bool,
     },
+    /// Shows or changes the consistency mode.
+    Consistency {
+        cluster: String,
+        /// The new mode.
+        #[arg(value_parser = ["strong", "async"])]
+        mode: Option<String>,
+        /// The number of in-sync nodes that a shard needs to accept writes.
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=16))]
+        copies: Option<u8>,
+    },
+    /// Shows or replaces the voters of a strongly consistent cluster.
+    Voters {
+        cluster: String,
+        /// The three or five new voters.
+        #[arg(value_name = "NODE")]
+        nodes: Vec<String>,
+    },
     /// Copies and verifies the data of a running Redis, Valkey or Tsubame server or cluster.
     Import(import::Args),
 }

@@ -8,6 +8,7 @@ mod apply;
 mod args;
 mod balance;
 mod capacity;
+mod consistency;
 mod describe;
 mod import;
 mod migrate;
@@ -47,6 +48,12 @@ async fn run_action(session: &Session, action: Action) -> Result<()> {
         Action::Import(_) => unreachable!("the caller runs imports"),
         Action::Status { cluster } => return status::run(session, &cluster).await,
         Action::Create { replicas, nodes } => return create_with(session, &nodes, replicas).await,
+        Action::Consistency { cluster, mode, copies } => {
+            return consistency::configure(session, &cluster, mode.as_deref(), copies).await;
+        }
+        Action::Voters { cluster, nodes } => {
+            return consistency::set_voters(session, &cluster, &nodes).await;
+        }
         Action::Resize(args) => return resize::run(session, &args).await,
         Action::AddNode { cluster, nodes, shards, no_rebalance, allow_eviction } => {
             let mut cluster = migrate::load_stable(session, &cluster).await?;
@@ -110,7 +117,11 @@ async fn create_with(session: &Session, nodes: &[String], replicas: usize) -> Re
     let mut cluster = migrate::load_stable(session, &seed).await?;
     let listed = cluster.add_candidates(nodes).await?;
     let plan = plan::create(&mut cluster.members, &listed, shards)?;
-    if shards < 3 && replicas > 0 && !plan.assignments.is_empty() {
+    if shards < 3
+        && replicas > 0
+        && !plan.assignments.is_empty()
+        && consistency::strong_info(&cluster).await?.is_none()
+    {
         session.report.warn("automatic failover needs at least three shards".to_owned());
     }
     execute(session, &cluster, &plan).await
@@ -127,6 +138,7 @@ async fn perform(session: &Session, cluster: &Cluster, plan: &Plan) -> Result<()
     let report = &session.report;
     describe::describe(report, &cluster.members, plan);
     placement::shared_locations(&cluster.members).for_each(|warning| report.warn(warning));
+    consistency::check(cluster, plan).await?;
     capacity::check(&cluster.members, plan).await?;
     if plan.copies.as_ref().is_some_and(|(_, targets)| !targets.is_empty()) {
         // A conflict between ACL users must be found before the first change.

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use tsubame_storage::stats::human_bytes;
 
-use super::{migrate, placement};
+use super::{consistency, migrate, placement};
 use crate::tools::common::topology::{Cluster, Member, unassigned_slots};
 use crate::tools::common::{Error, Result, Session};
 
@@ -27,6 +27,9 @@ pub(super) async fn run(session: &Session, address: &str) -> Result<()> {
     report.set("nodes", members.iter().map(|member| to_json(member, lag(member))).collect());
     report.say(&table(members.iter().map(|member| to_row(member, lag(member)))));
 
+    if consistency::strong_info(&cluster).await?.is_some() {
+        consistency::show(report, &cluster).await?;
+    }
     placement::shared_locations(&cluster.members).for_each(|warning| report.warn(warning));
     for (member, node) in cluster.reachable() {
         if migrate::is_running(node).await? {
@@ -68,6 +71,7 @@ async fn find_problems(cluster: &Cluster) -> Result<Vec<String>> {
     if let Some(member) = cluster.find_disagreeing().await? {
         problems.push(format!("{} reports other owners for some slots", member.address));
     }
+    problems.extend(consistency::find_problems(cluster).await?);
     Ok(problems)
 }
 

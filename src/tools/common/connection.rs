@@ -174,9 +174,12 @@ impl Node {
         Ok(Info::parse(&self.call::<String>("INFO", &[section]).await?))
     }
 
+    pub(crate) async fn cluster_info(&self) -> Result<Info> {
+        Ok(Info::parse(&self.call::<String>("CLUSTER INFO", &[]).await?))
+    }
+
     pub(crate) async fn is_cluster_ok(&self) -> Result<bool> {
-        let info = Info::parse(&self.call::<String>("CLUSTER INFO", &[]).await?);
-        Ok(info.text("cluster_state") == "ok")
+        Ok(self.cluster_info().await?.text("cluster_state") == "ok")
     }
 
     pub(crate) async fn config(&self, name: &str) -> Result<String> {

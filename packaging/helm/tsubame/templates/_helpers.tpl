@@ -96,6 +96,13 @@ dir /data
 aclfile /data/users.acl
 maxmemory {{ .Values.maxmemory }}
 cluster-enabled yes
+{{- if eq .Values.consistency.mode "strong" }}
+{{- if lt (int .Values.replicasPerShard) (int .Values.consistency.copiesMin) }}
+{{- fail "replicasPerShard must be at least consistency.copiesMin, or each pod restart stops writes" }}
+{{- end }}
+cluster-consistency strong
+cluster-copies-min {{ .Values.consistency.copiesMin }}
+{{- end }}
 # This name resolves to the nodes that have already joined.
 cluster-join {{ include "tsubame.name" . }}-members.{{ include "tsubame.domain" . }}:6379
 # All endpoints except the probes require authentication.
