@@ -3,7 +3,7 @@
 
 #![allow(dead_code, unreachable_pub, reason = "the targets use only part of the included code")]
 
-// The backup format imports `SlotSet` by this name.
+// The backup format and the metadata import `SlotSet` by this name.
 extern crate self as tsubame_cluster;
 
 pub mod aof;
@@ -11,6 +11,8 @@ pub mod aof;
 pub mod backup_format;
 #[path = "../crates/cluster/src/message/mod.rs"]
 pub mod message;
+#[path = "../crates/consensus/src/metadata.rs"]
+pub mod metadata;
 #[path = "../crates/cluster/src/node.rs"]
 pub mod node;
 #[path = "../crates/cluster/src/node_id.rs"]

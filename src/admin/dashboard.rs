@@ -56,6 +56,7 @@ static FILES: &[File] = files! {
     "/charts.js" "text/javascript" "charts.js",
     "/clients.js" "text/javascript" "clients.js",
     "/cluster.js" "text/javascript" "cluster.js",
+    "/consistency.js" "text/javascript" "consistency.js",
     "/console.js" "text/javascript" "console.js",
     "/dom.js" "text/javascript" "dom.js",
     "/edit.js" "text/javascript" "edit.js",

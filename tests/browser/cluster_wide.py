@@ -35,6 +35,12 @@ def search(page, pattern):
 
 
 class ClusterTests:
+    def test_strong_cluster_shows_its_in_sync_nodes_and_voters(self):
+        with cluster(self.binary, "--strong") as (port, admin):
+            with self.page(f"http://127.0.0.1:{admin}", "cluster") as page:
+                expected = rf"Modestrong.*serving.*this shard3.*127\.0\.0\.1:{port}.*Voters3"
+                expect(page.get_by_role("region", name="Consistency")).to_contain_text(re.compile(expected))
+
     def test_one_node_shows_and_edits_the_whole_cluster(self):
         options = ["--enable-protected-configs", "yes"]
         with filled_cluster(self.binary, *options) as (nodes, address), self.page(address) as page:

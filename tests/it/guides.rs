@@ -239,6 +239,7 @@ guides! {
     backup: "backup.md",
     sentinel: "sentinel.md",
     cluster: "cluster.md",
+    strong_consistency: "strong-consistency.md",
     importing: "importing.md",
     arrays: "arrays.md",
     tuning: "tuning.md",

@@ -17,6 +17,8 @@ mod node;
 mod raft;
 mod rpc;
 mod term;
+#[cfg(test)]
+mod tests;
 
 pub use error::ConsensusError;
 pub use metadata::{Change, Member, Metadata, Mode};

@@ -1,5 +1,6 @@
 // The Cluster section: totals, nodes, slot ownership, replication, slot migrations and the event log.
 
+import { Consistency } from './consistency.js'
 import {
   Loading,
   Card,
@@ -379,6 +380,7 @@ export function Cluster({ server, error: historyError, events }) {
         />
         ${others.length > 0 && html`<p class="end">Nodes without slots: ${others.map(node => html`<${Node} key=${node.id} node=${node} />`)}</p>`}
       <//>
+      <${Consistency} info=${cluster.info} nodeAddress=${nodeAddress} />
       <${Migrations} migrations=${cluster.migrations} />`
     }
     ${stats && html`<${Nodes} stats=${stats} shards=${shards} />`}

@@ -271,6 +271,13 @@ impl<'a> Deployment<'a> {
         }
     }
 
+    /// With strong consistency, waits until each shard can lose any one of its copies.
+    pub(super) fn wait_for_copies(&mut self) {
+        if self.plan.has(Feature::Strong) {
+            self.wait_until_stable();
+        }
+    }
+
     fn inject_faults(&self, node: usize) {
         expect_ok(self.port(node), &format!("DEBUG FAULT-INJECTION {}", self.plan.fault_percent));
         if self.plan.has(Feature::Defrag) {
@@ -355,6 +362,10 @@ fn cluster_is_stable(port: u16) -> Result<(), String> {
     let state = reply("CLUSTER INFO");
     if !state.contains("cluster_state:ok") {
         return Err(format!("the cluster is down on port {port}: {state}"));
+    }
+    let has_state = |name| state.contains(&format!("cluster_shard_state:{name}"));
+    if has_state("") && !has_state("serving") && !has_state("in-sync") {
+        return Err(format!("the node on port {port} is not in sync: {state}"));
     }
     let jobs = reply("CLUSTER GETSLOTMIGRATIONS");
     let count = |state: &str| jobs.matches(&format!("\"state\", \"{state}")).count();

@@ -128,6 +128,7 @@ impl<'a> Operator<'a> {
             }
             75..77 if has(Feature::Replicas) => _ = call_once(port, "CLIENT KILL TYPE replica"),
             77..80 if has(Feature::Replicas) => {
+                deployment.wait_for_copies();
                 let (replica, _) = *deployment.replicas().choose(&mut self.rng).expect("some");
                 restart_replica(deployment, replica, self.rng.random());
             }
@@ -154,6 +155,7 @@ impl<'a> Operator<'a> {
     fn fill_disk(&mut self, deployment: &mut Deployment<'_>, node: usize) {
         let port = deployment.port(node);
         println!("  full disk (port {port})");
+        deployment.wait_for_copies();
         full_disk::fill(self.plan, &deployment.servers[node], &mut self.rng);
         self.operate_during_outage(port);
         full_disk::free(self.plan, deployment, node);
@@ -214,6 +216,7 @@ impl<'a> Operator<'a> {
     }
 
     fn end_phase(&mut self, deployment: &mut Deployment<'_>, ending: PhaseEnd) {
+        deployment.wait_for_copies();
         let mut node = *deployment.primaries().choose(&mut self.rng).expect("some");
         println!("  {ending:?} (port {})", deployment.port(node));
         match ending {

@@ -79,6 +79,8 @@ features! {
     Sketches,
     /// A vector set that is large enough for an incremental snapshot, with removals.
     VectorSets,
+    /// Strong consistency, in a cluster with replicas.
+    Strong,
 }
 
 use Feature::*;
@@ -105,9 +107,14 @@ pub(super) struct Plan {
 
 impl Plan {
     pub(super) fn random(rng: &mut StdRng) -> Self {
-        let is_on = |feature: &Feature| rng.random_bool(feature.probability());
+        let is_on =
+            |feature: &Feature| *feature != Strong && rng.random_bool(feature.probability());
         let mut features: BTreeSet<Feature> = Feature::ALL.iter().copied().filter(is_on).collect();
         features.extend(required_features());
+        if features.contains(&Strong) {
+            features.extend([Replicas, SlotMigration]);
+            features.remove(&KeyMigration);
+        }
         if !features.contains(&DemoteAll) && !features.contains(&Demotion) {
             features.remove(&TierFaults);
         }
@@ -129,14 +136,19 @@ impl Plan {
             ("connection-migration", &["yes", "yes", "yes", "no"]),
         ];
         let settings = choices.map(|(name, values)| (name, *values.choose(rng).expect("some")));
-        Self {
+        let mut plan = Self {
             features,
             persistence: *kinds.choose(rng).expect("some"),
             fault_percent: *[0, 5, 30, 70, 95].choose(rng).expect("some"),
             groups: *[1, 2, 5].choose(rng).expect("some"),
             has_tags: rng.random_bool(0.3) || is_cluster,
             settings: settings.into(),
+        };
+        // Strong consistency refuses key-by-key migration.
+        if is_cluster && plan.has(Replicas) && !plan.has(KeyMigration) && rng.random() {
+            plan.features.insert(Strong);
         }
+        plan
     }
 
     pub(super) fn has(&self, feature: Feature) -> bool {
@@ -201,6 +213,9 @@ impl Plan {
         if self.is_cluster() {
             // One of two primaries is no majority, so no failover by timeout can lose writes.
             settings.extend([("cluster-enabled", "yes"), ("cluster-node-timeout", "15000")]);
+        }
+        if self.has(Strong) {
+            settings.push(("cluster-consistency", "strong"));
         }
         settings.iter().flat_map(|(name, value)| [format!("--{name}"), value.to_string()]).collect()
     }

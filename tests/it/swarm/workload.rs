@@ -52,7 +52,7 @@ const FIXED_KEYS: i64 = 6;
 const FIELD_EXPIRY_MS: u64 = 9_000_000_000_000;
 
 /// Errors with which a server may refuse a command. The command must then have no effect.
-const REFUSALS: [&str; 12] = [
+const REFUSALS: [&str; 13] = [
     "ASK",
     "BUSY",
     "CLUSTERDOWN",
@@ -61,6 +61,7 @@ const REFUSALS: [&str; 12] = [
     "LOADING",
     "MASTERDOWN",
     "MOVED",
+    "NOREPLICAS",
     "OOM",
     "READONLY",
     "TRYAGAIN",

@@ -19,6 +19,8 @@ use super::{BusHost, connect_timeout};
 /// Takes the place of the signature of a bus message.
 pub(super) const MAGIC: [u8; 4] = *b"TSrp";
 
+const FORBIDDEN: &str = "authentication is now required";
+
 /// A connection that carries frames. After an error or a cancelled call, it must be dropped.
 pub struct RpcStream {
     pub(super) reader: Reader,
@@ -46,7 +48,12 @@ impl RpcStream {
 
     pub async fn send(&mut self, payload: &[u8]) -> io::Result<()> {
         let len = u32::try_from(payload.len()).map_err(io::Error::other)?;
-        self.writer.write_all(&[&len.to_be_bytes(), payload].concat()).await
+        let frame = [&len.to_be_bytes(), payload].concat();
+        tokio::select! {
+            biased;
+            () = &mut self.forbidden => Err(io::Error::other(FORBIDDEN)),
+            result = self.writer.write_all(&frame) => result,
+        }
     }
 
     /// Returns the next payload. Fails if it is longer than `bytes_max`.
@@ -63,7 +70,7 @@ impl RpcStream {
         };
         tokio::select! {
             biased;
-            () = &mut self.forbidden => Err(io::Error::other("authentication is now required")),
+            () = &mut self.forbidden => Err(io::Error::other(FORBIDDEN)),
             result = read => result,
         }
     }
