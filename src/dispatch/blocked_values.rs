@@ -115,6 +115,7 @@ fn load_for_ready_keys(executor: &mut Executor, tier: &Tier) -> Result<(), LockC
     // A ready key can also be left over from an earlier command.
     let owned: HashSet<u64> = executor.effects.locks.owned().iter().map(|key| key.hash).collect();
     cold.retain(|(_, name)| owned.contains(&Key::new(name).hash));
+    executor.transaction.attempt.prefetched_at_ms.get_or_insert(executor.now_ms);
     load_owned_keys(executor, tier, cold);
     Ok(())
 }
@@ -151,7 +152,7 @@ fn load_owned_keys(executor: &mut Executor, tier: &Tier, keys: Vec<DbKey>) {
         ks.take_from_scratch(names)
     });
     relatch(executor);
-    executor.keyspace(0).reattach_entries(entries);
+    executor.keyspace(0).reattach_unused_entries(entries);
     for (db, name, location) in stubs {
         if !fetches.has_failed(location) {
             _ = executor.keyspace(db).load_value(&Key::new(&name), Some(&mut fetches));

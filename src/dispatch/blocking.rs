@@ -144,6 +144,9 @@ pub fn unregister_blocked(executor: &mut Executor, blocked: &mut BlockedState) -
 /// expiry as of now.
 pub(super) fn serve_ready_keys(executor: &mut Executor) {
     executor.read_clock();
+    // An element must not expire while the values of its recipient are being read.
+    executor.now_ms =
+        executor.transaction.attempt.prefetched_at_ms.take().unwrap_or(executor.now_ms);
     let mut deferred = Vec::new();
     while !executor.effects.ready.is_empty() {
         for ready in std::mem::take(&mut executor.effects.ready) {

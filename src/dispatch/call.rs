@@ -2,6 +2,7 @@
 
 use tsubame_base::protocol::{Args, Reply};
 use tsubame_storage::keyspace::{ExpiryPolicy, Key, KeyHint, Keyspace};
+use tsubame_storage::oplog::ChangeScope;
 
 use super::command_locks::{self, StopReason};
 use super::command_log::{CommandCost, record_command};
@@ -128,6 +129,12 @@ pub(super) fn finish(
 fn hold_reply_until_durable(executor: &mut Executor, command: &Command, args: &Args<'_>) {
     let server = executor.server.clone();
     let accesses_data = command.flags.intersects(Flags::READONLY) || command.is_write();
+    if command.is_write() && !executor.effects.log.is_empty() {
+        // Some writes, such as `XACK`, do not signal a modification of their key.
+        for key in command.keys(args).unwrap_or_default() {
+            executor.effects.log.record_key(ChangeScope::Key(Key::new(args.at(key.index)).hash));
+        }
+    }
     let offset = match command.spec.run {
         Run::OnShard(_) => {
             let keys = command.keys(args).unwrap_or_default();
@@ -231,6 +238,10 @@ pub(super) fn execute(
     }
     let blocked = cx.blocked.take();
     if cx.ks.effects.log.needs_end_command() {
+        if let Origin::Window(key) = origin {
+            // See `hold_reply_until_durable`.
+            cx.ks.effects.log.record_key(ChangeScope::Key(key.hash));
+        }
         propagate(&mut cx.ks, args, is_nested);
     }
     (result, blocked)

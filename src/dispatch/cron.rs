@@ -64,7 +64,9 @@ impl Executor {
         let server = self.server.clone();
         server.engine.store.trim_recent_expiries();
         let is_disabled = !server.debug.active_expire.load(Ordering::Relaxed)
-            || server.keeps_expired(self.now_ms);
+            || server.keeps_expired(self.now_ms)
+            // A deletion that cannot commit would delay the replies that wait for all writes.
+            || server.strong().is_some_and(|consensus| consensus.lacks_copies());
         if is_disabled || !self.enter_batch() {
             return;
         }

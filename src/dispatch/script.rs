@@ -338,7 +338,9 @@ impl ScriptHost for Host<'_> {
 
     fn set_replication(&mut self, targets: ReplicationTargets) {
         // Replicas and the AOF read the same log, so selecting either one selects both.
-        self.executor.effects.log.is_muted = !targets.aof && !targets.replicas;
+        // With strong consistency, every write is replicated.
+        self.executor.effects.log.is_muted =
+            !targets.aof && !targets.replicas && self.executor.server.strong().is_none();
     }
 
     fn maybe_yield(&mut self) {

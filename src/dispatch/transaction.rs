@@ -64,6 +64,8 @@ pub struct Transaction {
 /// The part of a [`Transaction`] that a restart resets.
 #[derive(Debug, Default)]
 pub(super) struct Attempt {
+    /// The Unix time at which it began to read the cold values of blocked clients.
+    pub(super) prefetched_at_ms: Option<u64>,
     /// It owns its keys, and holds latches only while it runs a command.
     is_long: bool,
     /// It could not become long after its first time slice, and was given another one.

@@ -73,6 +73,8 @@ pub(super) struct Conn {
     held_prefix: Option<(u64, usize)>,
     /// Held output has been sent since the connection was last read.
     pub(super) has_released_prefix: bool,
+    /// For how many seconds the output has waited for a commit without progress.
+    pub(super) held_seconds: u32,
     /// When the soft limit of the output buffer was first exceeded.
     pub(super) soft_limit_since_ms: Option<u64>,
     /// When the peak reply size was last reset.
@@ -154,6 +156,7 @@ impl Conn {
             hold_offset: 0,
             held_prefix: None,
             has_released_prefix: false,
+            held_seconds: 0,
             soft_limit_since_ms: None,
             reply_peak_since_ms: 0,
             // Differs from any real activity, so the first check starts the idle time.
@@ -255,12 +258,14 @@ impl Conn {
         let is_durable = self.may_release(self.hold_offset, offset);
         if is_durable {
             (self.hold_offset, self.held_prefix, self.has_released_prefix) = (0, None, false);
+            self.held_seconds = 0;
         } else if let Some((_, bytes)) =
             self.held_prefix.filter(|it| self.may_release(it.0, offset))
         {
             // The next prefix includes what the socket does not accept. An error recurs later.
             _ = self.output.send(&mut self.socket, bytes);
             (self.held_prefix, self.has_released_prefix) = (None, true);
+            self.held_seconds = 0;
             self.publish_output_bytes();
         }
         is_durable

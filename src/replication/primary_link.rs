@@ -213,6 +213,12 @@ impl PrimaryLink {
                 Halt { command, offset, has_diverged: false, is_skippable: false },
             );
         }
+        if self.server.strong().is_some() {
+            // The shard may refuse writes until this replica is in sync again.
+            tracing::warn!("Requesting a full synchronization: {error}");
+            self.needs_full_sync = true;
+            return;
+        }
         tracing::error!(
             "Replication from the primary stopped at offset {}: {error}. See \
              'replica-on-unsupported-command' for ways to continue.",

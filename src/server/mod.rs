@@ -423,8 +423,6 @@ impl Server {
             {
                 ExpiryPolicy::Ignore
             }
-            // A successor with a slower clock would return a key whose deletion was not logged.
-            true if self.engine.durable_offset.waits_for_commit() => ExpiryPolicy::Ignore,
             true => ExpiryPolicy::Hide,
         }
     }

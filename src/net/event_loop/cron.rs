@@ -37,6 +37,7 @@ impl EventLoop {
         if is_new_second {
             self.next_second_ms = now + 1000;
             self.close_idle();
+            self.close_uncommitted();
             self.conns.shrink_if_sparse();
         }
         self.clients_cron(hz as usize);

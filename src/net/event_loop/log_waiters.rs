@@ -8,6 +8,9 @@ use crate::dispatch::WaitReason;
 use crate::persistence::reply_release_offset;
 use crate::server::UnblockReason;
 
+/// A reply waits for a commit for the node timeout plus this.
+const COMMIT_MARGIN_SECONDS: u64 = 10;
+
 impl EventLoop {
     /// Holds the following output of a connection until the log is durable up to `offset`.
     pub(super) fn hold_until(&mut self, slot: usize, offset: u64) {
@@ -25,6 +28,25 @@ impl EventLoop {
         self.hold_until(slot, self.executor.server.offset_of_all_writes());
         self.executor.server.strong().is_none()
             || !self.conns[slot].client.info.killed.load(Ordering::Acquire)
+    }
+
+    /// Closes the connections that have waited too long for a commit, or whose client has left.
+    /// Otherwise they could use up `maxclients` and lock out the replica that the commit needs.
+    /// Called once a second.
+    pub(super) fn close_uncommitted(&mut self) {
+        let server = &self.executor.server;
+        if !server.engine.durable_offset.waits_for_commit() {
+            return;
+        }
+        let limit = server.config.cluster_node_timeout.get() as u64 / 1000 + COMMIT_MARGIN_SECONDS;
+        let held = self.conns.iter().filter(|(_, conn)| conn.is_held());
+        for slot in held.map(|(slot, _)| slot).collect::<Vec<_>>() {
+            let conn = &mut self.conns[slot];
+            conn.held_seconds += 1;
+            if u64::from(conn.held_seconds) > if conn.read_closed { 1 } else { limit } {
+                self.close(slot);
+            }
+        }
     }
 
     /// Resumes the clients whose log offset has been reached.

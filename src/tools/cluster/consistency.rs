@@ -24,7 +24,7 @@ pub(super) async fn configure(
     }
     if let Some(mode) = mode {
         change(session, address, &[mode]).await?;
-        if !session.report.is_dry_run {
+        if mode == "strong" && !session.report.is_dry_run {
             wait_until_in_sync(session, &cluster).await?;
         }
     }

@@ -17,6 +17,16 @@ fn restarted_primary_without_data_does_not_replace_the_replicas() {
     assert_eq!(cluster.call(cluster.wait_for_primary(&[0]), "GET key"), "\"value\"");
 }
 
+#[test]
+fn replicas_get_every_write_and_recover_from_a_command_that_fails() {
+    let cluster = Cluster::start(1, 3, "");
+    let script = "redis.set_repl(redis.REPL_NONE);redis.call('SET',KEYS[1],1)";
+    assert_eq!(cluster.call(0, &format!("EVAL {script} 1 key")), "$-1");
+    assert_eq!(cluster.call(1, "DBSIZE"), ":1");
+    assert_eq!(cluster.call(0, "DEBUG REPLICATE LPUSH key a"), "+OK");
+    cluster.wait_for_reply(0, "SET other 1", "+OK");
+}
+
 /// Writes a key, stops all nodes with `signal`, and starts them again.
 fn restart_all(options: &str, signal: Signal) -> Cluster {
     let mut cluster = Cluster::start(1, 3, options);

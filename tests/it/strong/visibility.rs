@@ -28,6 +28,9 @@ fn replies_wait_for_the_writes_that_they_reveal() {
     for key in ["other", "deleted"] {
         assert_eq!(call(&mut other, &format!("SET {key} old")), "+OK");
     }
+    for line in ["XADD s 1 a b", "XADD t 1 a b", "XGROUP CREATE t g 0"] {
+        call(&mut other, line);
+    }
     call(&mut subscriber, "SUBSCRIBE __keyspace@0__:key");
     call(&mut watcher, "WATCH key");
     call(&mut watcher, "MULTI");
@@ -50,13 +53,20 @@ fn replies_wait_for_the_writes_that_they_reveal() {
             ("SETNX key newer", ":0"),
             ("LLEN key", "-WRONGTYPE"),
             ("BLPOP list 0.01", "*-1"),
-            ("DBSIZE", ":2"),
+            ("DBSIZE", ":4"),
+            ("XGROUP CREATE s g 0", "+OK"),
+            ("XREADGROUP GROUP g c STREAMS t >", r#"[["t""#),
+            ("XPENDING t g", "[:1"),
             ("KEYS k*", r#"["key"]"#),
             ("SCAN 0 MATCH k* COUNT 100000", r#"["0", ["key"]]"#),
             ("EVAL \"return redis.call('GET', 'key')\" 0", "\"new\""),
         ] {
             held.push((send(&cluster, line), reply));
         }
+        drop(send(&cluster, "APPEND abandoned x"));
+        wait_until("the abandoned connection is closed", || {
+            !call(&mut other, "CLIENT LIST").contains("cmd=append")
+        });
         assert_eq!(call(&mut other, "GET other"), "\"old\"");
         for (client, reply) in &held {
             assert!(!client.has_reply(), "{reply} was sent before the commit");

@@ -71,7 +71,11 @@ impl Consensus {
             if mode_since.0 != metadata.mode_version {
                 mode_since = (metadata.mode_version, Instant::now());
             }
-            _ = timeout(OPERATION_TIMEOUT, self.repair_voters(&leader)).await;
+            let repaired = timeout(OPERATION_TIMEOUT, self.repair_voters(&leader)).await;
+            if let Err(error) = repaired.unwrap_or(Err(ConsensusError::NoQuorum)) {
+                tracing::warn!("Could not change the consensus voters, will retry: {error}");
+                sleep(10 * TICK).await;
+            }
             let change = match metadata.mode {
                 Mode::Async => None,
                 Mode::Strong => abandoned_shard(&self.state.lock(), &metadata),
@@ -98,15 +102,21 @@ impl Consensus {
         nodes: BTreeSet<NodeId>,
     ) -> Result<(), ConsensusError> {
         let _changing = self.voter_change.lock().await;
-        let voters = try_join_all(nodes.into_iter().map(|node| self.request_voter(node))).await?;
-        let result = self.voter()?.set_voters(voters.into_iter().collect()).await;
+        let leader = self.voter()?;
+        let voters =
+            try_join_all(nodes.into_iter().map(|node| self.request_voter(&leader, node))).await?;
+        let result = leader.set_voters(voters.into_iter().collect()).await;
         self.notify();
         result
     }
 
-    async fn request_voter(self: &Arc<Self>, node: NodeId) -> Result<Member, ConsensusError> {
-        let metadata = self.metadata().ok_or(ConsensusError::NoQuorum)?;
-        let request = Request::PrepareVoter(Box::new(Metadata::clone(&metadata)));
+    async fn request_voter(
+        self: &Arc<Self>,
+        leader: &Voter,
+        node: NodeId,
+    ) -> Result<Member, ConsensusError> {
+        // This node may already know a newer generation, whose logs this leader must not write to.
+        let request = Request::PrepareVoter(Box::new(leader.metadata()?));
         self.call(node, request, OPERATION_TIMEOUT / 4).await
     }
 
@@ -123,7 +133,9 @@ impl Consensus {
                 choose_voters(&state, &voters, count)
             };
             let Some(added) = added.filter(|added| !added.is_empty()) else { return Ok(()) };
-            voters.extend(try_join_all(added.into_iter().map(|it| self.request_voter(it))).await?);
+            voters.extend(
+                try_join_all(added.into_iter().map(|it| self.request_voter(leader, it))).await?,
+            );
         }
         leader.set_voters(voters).await
     }

@@ -71,6 +71,11 @@ impl Voter {
         self.store.id()
     }
 
+    /// Returns the state that this instance has applied.
+    pub(crate) fn metadata(&self) -> Result<Metadata, ConsensusError> {
+        self.store.metadata_after(0).ok_or(NoQuorum)
+    }
+
     /// Returns `true` if this node considers itself the leader. It may have been replaced.
     pub(crate) fn is_leader(&self) -> bool {
         self.raft.metrics().borrow_watched().state == ServerState::Leader
@@ -84,13 +89,13 @@ impl Voter {
     /// Returns metadata with every change that committed before the call. Fails on a follower.
     pub(crate) async fn read(&self) -> Result<Metadata, ConsensusError> {
         self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await.map_err(|_| NoQuorum)?;
-        self.store.metadata_after(0).ok_or(NoQuorum)
+        self.metadata()
     }
 
     /// Commits a change. Returns whether it had an effect, and the metadata after it.
     pub(crate) async fn propose(&self, change: Change) -> Result<(bool, Metadata), ConsensusError> {
         let response = self.raft.client_write(change).await.map_err(|_| NoQuorum)?;
-        Ok((response.data, self.store.metadata_after(0).ok_or(NoQuorum)?))
+        Ok((response.data, self.metadata()?))
     }
 
     /// Returns the newest set of voters, and whether the change to that set is complete.

@@ -90,6 +90,12 @@ impl Keyspace<'_> {
         }
     }
 
+    /// Like [`Keyspace::reattach_entries`], for entries that no command has used. Signals no client.
+    pub fn reattach_unused_entries(&mut self, detached: DetachedEntries) {
+        let names = self.take_entries(detached.names, |_| None).names;
+        self.insert_all(&names, detached.entries);
+    }
+
     fn insert_all(&mut self, names: &[Box<[u8]>], entries: Vec<DetachedEntry>) {
         for DetachedEntry { db, name_index: name, entry } in entries {
             let key = Key::new(&names[name]);
