@@ -79,6 +79,10 @@ pub(super) fn restore_backup(deployment: &Deployment<'_>, (before, time_ms): (Da
 
 /// Stops every server and checks that the primaries load the same data from their own files.
 pub(super) fn restart_from_files(plan: &Plan, deployment: &mut Deployment<'_>, rng: &mut StdRng) {
+    if plan.has(Feature::Strong) {
+        // A primary of a strong cluster serves no keys without its replicas.
+        leave_strong_mode(deployment);
+    }
     for (replica, _) in deployment.replicas() {
         deployment.servers[replica].kill();
     }
@@ -94,6 +98,16 @@ pub(super) fn restart_from_files(plan: &Plan, deployment: &mut Deployment<'_>, r
         let keys = before.keys().chain(after.keys());
         let changed: BTreeSet<_> = keys.filter(|key| before.get(*key) != after.get(*key)).collect();
         assert!(changed.is_empty(), "a restart changed these keys: {changed:?}");
+    }
+}
+
+fn leave_strong_mode(deployment: &Deployment<'_>) {
+    expect_ok(deployment.port(0), "CLUSTER CONSISTENCY ASYNC");
+    for server in &deployment.servers {
+        eventually(|| match call_once(server.port, "CLUSTER INFO").map(|reply| text(&reply)) {
+            Some(info) if info.contains("cluster_consistency:async") => Ok(()),
+            info => Err(format!("node {} is still in strong mode: {info:?}", server.port)),
+        });
     }
 }
 

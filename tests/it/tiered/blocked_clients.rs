@@ -5,7 +5,7 @@ use super::{
     TWO_WORKERS, call, growth, info, pipeline, read, run_all, send_all, set_faults,
     start_demoting_all, wait_for_info,
 };
-use crate::support::{Client, Server};
+use crate::support::{Client, Server, wait_until};
 
 fn block(server: &Server, line: &str) -> Client {
     let (mut client, before) = (server.client(), info(server, "blocked_clients"));
@@ -75,6 +75,21 @@ fn a_stalled_read_of_a_destination_delays_only_clients_of_the_same_keys() {
     assert!(!writer.has_reply() && !same_key.has_reply());
     set_faults(server, "");
     assert_eq!([writer, blocked, same_key].map(read), [":1", r#""a""#, "$-1"]);
+}
+
+#[test]
+fn an_element_does_not_expire_while_its_destination_is_read() {
+    let server = &start_demoting_all(&[]);
+    let other = &mut server.client();
+    run_all(other, &["RPUSH done 1"]);
+    let blocked = &mut block(server, "BLMOVE queue done LEFT LEFT 0");
+    let script =
+        "EVAL 1 queue | redis.call('RPUSH', KEYS[1], 'a') redis.call('PEXPIRE', KEYS[1], 300)";
+    let writer = &mut send_and_stall(server, &[script], 1);
+    run_all(other, &["SET timer 1 PX 300"]);
+    wait_until("the expiry time has passed", || call(other, "EXISTS timer") == ":0");
+    set_faults(server, "");
+    assert_eq!([writer, blocked].map(read), ["$-1", r#""a""#]);
 }
 
 #[test]
