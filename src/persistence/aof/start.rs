@@ -94,8 +94,9 @@ fn reopen(server: &Arc<Server>, files: AofFiles) -> io::Result<()> {
         Some(file) => {
             let name = manifest.incr_files.last().map(|part| part.name.display().to_string());
             tracing::info!("Opening AOF incr file {} on server start", name.unwrap_or_default());
-            if server.config.appendfsync.get() == tsubame_config::AppendFsync::Always {
-                // The loaded data counts as synced, but a process that crashed may not have done so.
+            let is_always = server.config.appendfsync.get() == tsubame_config::AppendFsync::Always;
+            if is_always && file.metadata()?.len() > 0 {
+                // The loaded data counts as synced, but the last run may have crashed before fsync.
                 file.sync_data()?;
             }
             file
