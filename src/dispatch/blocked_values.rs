@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use tsubame_base::protocol::Args;
 use tsubame_base::shard::LockTarget;
+use tsubame_base::sys::unix_us;
 use tsubame_storage::keyspace::{BlockedKind, Effects, Key, KeyId, Keyspace, Obj};
 use tsubame_storage::stats::WorkerStats;
 use tsubame_storage::tier::{Fetches, Tier};
@@ -115,7 +116,8 @@ fn load_for_ready_keys(executor: &mut Executor, tier: &Tier) -> Result<(), LockC
     // A ready key can also be left over from an earlier command.
     let owned: HashSet<u64> = executor.effects.locks.owned().iter().map(|key| key.hash).collect();
     cold.retain(|(_, name)| owned.contains(&Key::new(name).hash));
-    executor.transaction.attempt.prefetched_at_ms.get_or_insert(executor.now_ms);
+    // `now_ms` is still the start time of the transaction.
+    executor.transaction.attempt.prefetched_at_ms.get_or_insert(unix_us() / 1000);
     load_owned_keys(executor, tier, cold);
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, lookup_host};
@@ -28,6 +28,9 @@ use crate::server::replication::{Halt, LinkState, ReplId};
 
 /// The delay before reconnecting after a failure.
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
+
+/// A link that was up after this long resets the backoff, however it ends.
+const STABLE_AFTER: Duration = Duration::from_secs(60);
 
 /// The length of the marker that ends a snapshot of unknown length.
 const EOF_MARKER_BYTES: usize = 40;
@@ -102,17 +105,17 @@ pub(super) async fn run(server: Arc<Server>, generation: u64, host: String, port
         PrimaryLink { server: server.clone(), generation, needs_full_sync, has_sent_failover };
     let mut failed_syncs = 0;
     loop {
+        let started = Instant::now();
         let Err(error) = link.replicate(&host, port).await else { return };
         if matches!(error, LinkError::Replaced) || !server.replication.is_current(generation) {
             return;
         }
         let was_up = server.replication.is_link_up();
         let is_failed_sync = is_failed_sync(&server, &error);
-        if is_failed_sync {
-            failed_syncs += 1;
-        } else if was_up {
+        if was_up && (!is_failed_sync || started.elapsed() >= STABLE_AFTER) {
             failed_syncs = 0;
         }
+        failed_syncs += u32::from(is_failed_sync);
         link.set_state(LinkState::Connect);
         let retries_failover = match &error {
             // The target may have been promoted even though its reply was lost.
@@ -171,6 +174,7 @@ fn is_failed_sync(server: &Server, error: &LinkError) -> bool {
     match error {
         LinkError::Rejected { command: "PSYNC", answer: reply } => reply.starts_with("-ERR"),
         LinkError::InvalidStream(_) => true,
+        LinkError::UnknownDatabase(_) | LinkError::Halted if server.strong().is_some() => true,
         _ => matches!(link, Some(LinkState::Sync { .. })),
     }
 }
@@ -213,22 +217,20 @@ impl PrimaryLink {
                 Halt { command, offset, has_diverged: false, is_skippable: false },
             );
         }
-        if self.server.strong().is_some() {
-            // The shard may refuse writes until this replica is in sync again.
-            tracing::warn!("Requesting a full synchronization: {error}");
-            self.needs_full_sync = true;
-            return;
-        }
         tracing::error!(
             "Replication from the primary stopped at offset {}: {error}. See \
              'replica-on-unsupported-command' for ways to continue.",
             oplog.end()
         );
-        while config.replica_on_unsupported_command.get() == UnsupportedCommand::Stop {
+        // With strong consistency, the shard may refuse writes until this replica is in sync again.
+        let action = || match self.server.strong() {
+            Some(_) => UnsupportedCommand::Resync,
+            None => config.replica_on_unsupported_command.get(),
+        };
+        while action() == UnsupportedCommand::Stop {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        self.needs_full_sync =
-            config.replica_on_unsupported_command.get() == UnsupportedCommand::Resync;
+        self.needs_full_sync = action() == UnsupportedCommand::Resync;
     }
 
     async fn replicate(&mut self, host: &str, port: u16) -> Result<(), LinkError> {

@@ -94,10 +94,11 @@ pub(super) enum Action {
         /// The replica to promote. By default, the one with the most data.
         #[arg(long, value_name = "NODE")]
         to: Option<String>,
-        /// Does not contact the primary. Writes that the replica has not received are lost.
+        /// Does not contact the primary. Without strong consistency, this can lose writes.
         #[arg(long)]
         force: bool,
-        /// Like --force, but also works without a majority of the primaries.
+        /// Like --force, but also works without a majority of the primaries. Not available with
+        /// strong consistency.
         #[arg(long, conflicts_with = "force")]
         takeover: bool,
     },

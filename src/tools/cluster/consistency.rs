@@ -24,8 +24,10 @@ pub(super) async fn configure(
     }
     if let Some(mode) = mode {
         change(session, address, &[mode]).await?;
-        if mode == "strong" && !session.report.is_dry_run {
-            wait_until_in_sync(session, &cluster).await?;
+        match mode {
+            _ if session.report.is_dry_run => {}
+            "strong" => wait_until_in_sync(session, &cluster).await?,
+            _ => wait_until_async(session, &cluster).await?,
         }
     }
     show(&session.report, &cluster).await
@@ -75,7 +77,10 @@ pub(super) async fn find_problems(cluster: &Cluster) -> Result<Vec<String>> {
         has_leader |= own.number("cluster_metadata_leader") == 1;
         let problem = match own.text("cluster_shard_state") {
             "too-few-copies" if has_slots(member) => "has too few in-sync copies to accept writes",
-            "down" => "has restarted, and its shard has no primary yet",
+            "down" => {
+                "has restarted, and its shard has no primary. If no in-sync node has kept its \
+                 data, see CLUSTER CONSISTENCY ACCEPT-LOSS"
+            }
             "out-of-sync" => "is not in the in-sync set",
             _ => continue,
         };
@@ -95,6 +100,12 @@ pub(super) async fn find_problems(cluster: &Cluster) -> Result<Vec<String>> {
 /// Refuses a plan that a strongly consistent cluster cannot complete.
 pub(super) async fn check(cluster: &Cluster, plan: &Plan) -> Result<()> {
     let Some(info) = strong_info(cluster).await? else { return Ok(()) };
+    let is_foreign = |it: &&Member| it.is_up() && it.info.text("tsubame_version").is_empty();
+    if let Some(Member { address, .. }) = cluster.members.iter().find(is_foreign) {
+        return refuse(format!(
+            "{address} is not a Tsubame server, which strong consistency needs"
+        ));
+    }
     if plan.failovers.iter().any(|failover| failover.option == Some("TAKEOVER")) {
         return refuse("--takeover is not possible with strong consistency".to_owned());
     }
@@ -155,6 +166,19 @@ pub(super) async fn wait_until_in_sync(session: &Session, cluster: &Cluster) -> 
     Ok(())
 }
 
+async fn wait_until_async(session: &Session, cluster: &Cluster) -> Result<()> {
+    for (member, node) in cluster.reachable() {
+        let goal = format!("{} to switch to the asynchronous mode", member.address);
+        wait_for(&goal, session.timeout, async || Ok(is_async(&node.cluster_info().await?)))
+            .await?;
+    }
+    Ok(())
+}
+
+fn is_async(info: &Info) -> bool {
+    matches!(info.text("cluster_consistency"), "" | "async")
+}
+
 /// Returns the `CLUSTER INFO` with the newest metadata, or `None` in the asynchronous mode.
 pub(super) async fn strong_info(cluster: &Cluster) -> Result<Option<Info>> {
     let mut infos = Vec::new();
@@ -162,7 +186,7 @@ pub(super) async fn strong_info(cluster: &Cluster) -> Result<Option<Info>> {
         infos.push(node.cluster_info().await?);
     }
     let newest = infos.into_iter().max_by_key(|info| info.number("cluster_metadata_revision"));
-    Ok(newest.filter(|info| !matches!(info.text("cluster_consistency"), "" | "async")))
+    Ok(newest.filter(|info| !is_async(info)))
 }
 
 fn check_copies(cluster: &Cluster, copies_min: usize) -> Result<()> {

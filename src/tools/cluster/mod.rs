@@ -136,9 +136,9 @@ async fn execute(session: &Session, cluster: &Cluster, plan: &Plan) -> Result<()
 /// Prints the steps of a plan, and performs them unless this is a dry run.
 async fn perform(session: &Session, cluster: &Cluster, plan: &Plan) -> Result<()> {
     let report = &session.report;
+    consistency::check(cluster, plan).await?;
     describe::describe(report, &cluster.members, plan);
     placement::shared_locations(&cluster.members).for_each(|warning| report.warn(warning));
-    consistency::check(cluster, plan).await?;
     capacity::check(&cluster.members, plan).await?;
     if plan.copies.as_ref().is_some_and(|(_, targets)| !targets.is_empty()) {
         // A conflict between ACL users must be found before the first change.

@@ -20,6 +20,23 @@ fn running_cluster_switches_its_mode_in_both_directions() {
 }
 
 #[test]
+fn halted_replicas_synchronize_after_the_switch() {
+    let cluster = Cluster::form(1, 3, "");
+    cluster.wait_for_reply(0, "SET key 1", "+OK");
+    let wait_for_replicas = |text: &str| {
+        wait_until(text, || {
+            (1..3).all(|node| cluster.call(node, "INFO replication").contains(text))
+        });
+    };
+    wait_for_replicas("master_link_status:up");
+    assert_eq!(cluster.call(0, "DEBUG REPLICATE NOSUCH key"), "+OK");
+    wait_for_replicas("replica_promotion_blocker:halted");
+    cluster.wait_for_reply(0, "CLUSTER CONSISTENCY STRONG", "+OK");
+    cluster.wait_until_in_sync();
+    assert_eq!(cluster.call(0, "INCR key"), ":2");
+}
+
+#[test]
 fn unsafe_commands_are_refused_with_a_reason() {
     let cluster = Cluster::start(1, 3, "--replica-read-only no");
     let unsafe_reason = "could lose acknowledged writes";

@@ -93,6 +93,19 @@ fn an_element_does_not_expire_while_its_destination_is_read() {
 }
 
 #[test]
+fn an_element_does_not_move_into_a_list_that_expired_during_the_script() {
+    let server = &start_demoting_all(&[]);
+    let writer = &mut server.client();
+    run_all(writer, &["RPUSH done 1", "PEXPIRE done 300"]);
+    let blocked = &mut block(server, "BLMOVE queue done LEFT LEFT 0");
+    let script = "EVAL 1 queue | redis.call('RPUSH', KEYS[1], 'a') \
+                  local started = os.clock() while os.clock() - started < 0.8 do end";
+    run_all(writer, &[script]);
+    assert_eq!(read(blocked), r#""a""#);
+    assert_eq!(call(writer, "LRANGE done 0 -1"), r#"["a"]"#);
+}
+
+#[test]
 fn a_move_with_too_few_elements_reads_no_node() {
     let server = &start_demoting_all(&["--list-max-listpack-size", "2"]);
     let client = &mut server.client();

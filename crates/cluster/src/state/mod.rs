@@ -130,6 +130,8 @@ pub struct Cluster {
     now: Millis,
     /// Wall-clock time minus monotonic time.
     wall_clock_offset: i64,
+    /// The earliest time for the next warning about a node without consensus support.
+    next_refusal_warning: Millis,
     nodes: BTreeMap<NodeKey, Node>,
     by_id: HashMap<NodeId, NodeKey>,
     next_key: u32,
@@ -220,6 +222,7 @@ impl Cluster {
             rng: StdRng::seed_from_u64(seed),
             now,
             wall_clock_offset: 0,
+            next_refusal_warning: 0,
             nodes: BTreeMap::new(),
             by_id: HashMap::new(),
             next_key: 0,

@@ -67,14 +67,24 @@ impl Cluster {
         self.node_mut(sender).data_received = now;
     }
 
+    /// Closes the link of a node that does not support consensus. Such a node keeps reconnecting.
+    fn refuse_foreign_node(&mut self, link: LinkId, header: &Header) {
+        const WARNING_INTERVAL_MS: u64 = 10_000;
+        if self.now >= self.next_refusal_warning {
+            self.next_refusal_warning = self.now + WARNING_INTERVAL_MS;
+            tracing::warn!(
+                "Refusing node {} at {}: with strong consistency, every node must be a Tsubame \
+                 server that supports it. Stop that node, or send it CLUSTER RESET.",
+                header.sender,
+                self.links.get(&link).map_or("?", |link| link.peer_ip.as_str())
+            );
+        }
+        self.close_link(link);
+    }
+
     fn handle_full_message(&mut self, link: LinkId, header: &Header, body: &Body) {
         if self.is_managed() && !header.message_flags.intersects(MessageFlags::RPC) {
-            tracing::warn!(
-                "Refusing node {}: with strong consistency, every node must be a Tsubame server \
-                 that supports it",
-                header.sender
-            );
-            return self.close_link(link);
+            return self.refuse_foreign_node(link, header);
         }
         let Ok(sender) = self.identify_sender(link, header) else {
             return;
