@@ -251,6 +251,15 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_MIGRATION cluster_migration<M>(what: args<M>) -> Value;
+    /// `CLUSTER CONSISTENCY`: Configures strong consistency: `STRONG`, `ASYNC`, `COPIES count` or `VOTERS id ...` (Tsubame).
+    ///
+    /// ```
+    /// # tsubame_client_testing::with_cluster(async |client| {
+    /// // Fails in a cluster with fewer than three nodes.
+    /// assert!(client.cluster_consistency("STRONG").await.is_err());
+    /// # Ok(()) });
+    /// ```
+    CLUSTER_CONSISTENCY cluster_consistency<M>(what: args<M>) -> ();
     /// `CLUSTER GETSLOTMIGRATIONS`: Returns the slot migrations that a node takes part in (Valkey).
     ///
     /// ```

@@ -119,6 +119,7 @@ pub(crate) mod commands {
     pub(crate) static CLUSTER_ADDSLOTSRANGE: CommandInfo = CommandInfo { name: "CLUSTER ADDSLOTSRANGE", encoded: b"$7\r\nCLUSTER\r\n$13\r\nADDSLOTSRANGE\r\n", words: 2, arity: -4, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static CLUSTER_BUMPEPOCH: CommandInfo = CommandInfo { name: "CLUSTER BUMPEPOCH", encoded: b"$7\r\nCLUSTER\r\n$9\r\nBUMPEPOCH\r\n", words: 2, arity: 2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static CLUSTER_CANCELSLOTMIGRATIONS: CommandInfo = CommandInfo { name: "CLUSTER CANCELSLOTMIGRATIONS", encoded: b"$7\r\nCLUSTER\r\n$20\r\nCANCELSLOTMIGRATIONS\r\n", words: 2, arity: 2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static CLUSTER_CONSISTENCY: CommandInfo = CommandInfo { name: "CLUSTER CONSISTENCY", encoded: b"$7\r\nCLUSTER\r\n$11\r\nCONSISTENCY\r\n", words: 2, arity: -3, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static CLUSTER_COUNT_FAILURE_REPORTS: CommandInfo = CommandInfo { name: "CLUSTER COUNT-FAILURE-REPORTS", encoded: b"$7\r\nCLUSTER\r\n$21\r\nCOUNT-FAILURE-REPORTS\r\n", words: 2, arity: 3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static CLUSTER_COUNTKEYSINSLOT: CommandInfo = CommandInfo { name: "CLUSTER COUNTKEYSINSLOT", encoded: b"$7\r\nCLUSTER\r\n$15\r\nCOUNTKEYSINSLOT\r\n", words: 2, arity: 3, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static CLUSTER_DELSLOTS: CommandInfo = CommandInfo { name: "CLUSTER DELSLOTS", encoded: b"$7\r\nCLUSTER\r\n$8\r\nDELSLOTS\r\n", words: 2, arity: -3, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
@@ -672,6 +673,7 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::CLUSTER_ADDSLOTSRANGE,
     &commands::CLUSTER_BUMPEPOCH,
     &commands::CLUSTER_CANCELSLOTMIGRATIONS,
+    &commands::CLUSTER_CONSISTENCY,
     &commands::CLUSTER_COUNT_FAILURE_REPORTS,
     &commands::CLUSTER_COUNTKEYSINSLOT,
     &commands::CLUSTER_DELSLOTS,
