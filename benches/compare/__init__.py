@@ -13,7 +13,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 TSUBAME = "Tsubame"
 # These columns are upper bounds and not peers, so a ratio below 1 is not listed as a loss.
-FIO, UNTIERED = BOUNDS = "fio", "Without a tier"
+FIO, UNTIERED, ASYNC = BOUNDS = "fio", "Without a tier", "Tsubame, asynchronous"
 
 
 class BenchError(Exception):

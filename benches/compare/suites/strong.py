@@ -4,7 +4,7 @@ import time
 from contextlib import ExitStack
 from pathlib import Path
 
-from .. import BenchError, etcd, generators, resp, tools
+from .. import ASYNC, BenchError, etcd, generators, resp, tools
 from ..server import Product, Server, free_port, running, wait_until
 from ..session import Session, Skipped
 from .cluster import SLOTS, Cluster
@@ -19,7 +19,7 @@ ETCD_REQUESTS = 20_000
 NODE_TIMEOUT_MS = 3000
 GENERATOR = tools.TARGET / "bench/strong-load"
 
-ASYNC, WAIT = "Tsubame, asynchronous", "Valkey with WAIT 2"
+WAIT = "Valkey with WAIT 2"
 # The cells of each baseline, with the options of the load generator.
 CELLS = {
     ASYNC: {
