@@ -66,15 +66,7 @@ pub(super) struct Conn {
     output: OutputQueue,
     /// The last send stopped at its size limit, so the socket may accept more.
     pub(super) can_send_more: bool,
-    /// The output is held until the log is durable up to this offset. 0 if it is not held.
-    hold_offset: u64,
-    /// A lower offset that suffices for the first bytes of the held output, and their number.
-    /// Without it, a steady flow of push messages would keep all output held.
-    held_prefix: Option<(u64, usize)>,
-    /// Held output has been sent since the connection was last read.
-    pub(super) has_released_prefix: bool,
-    /// For how many seconds the output has waited for a commit without progress.
-    pub(super) held_seconds: u32,
+    pub(super) hold: Hold,
     /// When the soft limit of the output buffer was first exceeded.
     pub(super) soft_limit_since_ms: Option<u64>,
     /// When the peak reply size was last reset.
@@ -132,6 +124,20 @@ const PUSH_BATCH_BYTES_MAX: usize = 64 * 1024;
 /// Minimum reported size of a client's reply buffer.
 const REPLY_BUFFER_BYTES_MIN: u32 = 1024;
 
+/// The state of output that waits for the log to become durable.
+#[derive(Debug, Default)]
+pub(super) struct Hold {
+    /// The output is held until the log is durable up to this offset. 0 if it is not held.
+    offset: u64,
+    /// A lower offset that suffices for the first bytes of the held output, and their number.
+    /// Without it, a steady flow of push messages would keep all output held.
+    prefix: Option<(u64, usize)>,
+    /// Held output has been sent since the connection was last read.
+    pub(super) has_released_prefix: bool,
+    /// For how many seconds the output has waited for a commit without progress.
+    pub(super) seconds: u32,
+}
+
 impl Conn {
     pub(super) fn new(socket: Socket, client: Client) -> Self {
         let session = if matches!(socket, Socket::Tls(_)) { SESSION_BYTES } else { 0 };
@@ -153,10 +159,7 @@ impl Conn {
             reported_memory: 0,
             output: OutputQueue::default(),
             can_send_more: false,
-            hold_offset: 0,
-            held_prefix: None,
-            has_released_prefix: false,
-            held_seconds: 0,
+            hold: Hold::default(),
             soft_limit_since_ms: None,
             reply_peak_since_ms: 0,
             // Differs from any real activity, so the first check starts the idle time.
@@ -225,13 +228,13 @@ impl Conn {
 
     /// Holds the following output until the log is durable up to `offset`, unless it is already.
     pub(super) fn hold_until(&mut self, offset: u64, server: &Server) {
-        if offset <= self.hold_offset || self.may_release(offset, reply_release_offset(server)) {
+        if offset <= self.hold.offset || self.may_release(offset, reply_release_offset(server)) {
             return;
         }
         if !self.output.is_empty() {
-            self.held_prefix.get_or_insert((self.hold_offset, self.output.len()));
+            self.hold.prefix.get_or_insert((self.hold.offset, self.output.len()));
         }
-        self.hold_offset = offset;
+        self.hold.offset = offset;
     }
 
     /// Returns `true` if `durable_offset` allows output that depends on `offset`. For a killed
@@ -242,7 +245,7 @@ impl Conn {
 
     #[inline]
     pub(super) fn is_held(&self) -> bool {
-        self.hold_offset > 0
+        self.hold.offset > 0
     }
 
     /// Returns `true` if the connection must be checked when the durable or replicated log offset
@@ -255,17 +258,15 @@ impl Conn {
     /// Stops holding the output if the durable offset `offset` is far enough. Returns `true` if the
     /// output is not held any more.
     pub(super) fn release_if_durable(&mut self, offset: u64) -> bool {
-        let is_durable = self.may_release(self.hold_offset, offset);
+        let is_durable = self.may_release(self.hold.offset, offset);
         if is_durable {
-            (self.hold_offset, self.held_prefix, self.has_released_prefix) = (0, None, false);
-            self.held_seconds = 0;
+            self.hold = Hold::default();
         } else if let Some((_, bytes)) =
-            self.held_prefix.filter(|it| self.may_release(it.0, offset))
+            self.hold.prefix.filter(|it| self.may_release(it.0, offset))
         {
             // The next prefix includes what the socket does not accept. An error recurs later.
             _ = self.output.send(&mut self.socket, bytes);
-            (self.held_prefix, self.has_released_prefix) = (None, true);
-            self.held_seconds = 0;
+            self.hold = Hold { prefix: None, has_released_prefix: true, seconds: 0, ..self.hold };
             self.publish_output_bytes();
         }
         is_durable

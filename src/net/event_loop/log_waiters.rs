@@ -42,8 +42,8 @@ impl EventLoop {
         let held = self.conns.iter().filter(|(_, conn)| conn.is_held());
         for slot in held.map(|(slot, _)| slot).collect::<Vec<_>>() {
             let conn = &mut self.conns[slot];
-            conn.held_seconds += 1;
-            if u64::from(conn.held_seconds) > if conn.read_closed { 1 } else { limit } {
+            conn.hold.seconds += 1;
+            if u64::from(conn.hold.seconds) > if conn.read_closed { 1 } else { limit } {
                 self.close(slot);
             }
         }
@@ -75,7 +75,7 @@ impl EventLoop {
         let Some(conn) = self.conns.get_mut(slot) else { return false };
         if conn.is_held() {
             if !conn.release_if_durable(durable_offset) {
-                if conn.has_released_prefix {
+                if conn.hold.has_released_prefix {
                     self.resume(slot, WaitReason::Durability);
                 }
                 return true;

@@ -561,7 +561,7 @@ impl EventLoop {
             count += 1;
             match self.conns.get_mut(slot) {
                 Some(conn) if conn.state == ConnState::Queued => {
-                    if conn.is_held() && !std::mem::take(&mut conn.has_released_prefix) {
+                    if conn.is_held() && !std::mem::take(&mut conn.hold.has_released_prefix) {
                         // The wait can be long, so it must not hold up the queue of a key.
                         conn.client.take_retry_state();
                         conn.client.cold_reads = None;
