@@ -13,6 +13,8 @@ const NOT_IN_VALKEY: &[(&str, &str)] = &[
     ("client|trace", "Tsubame"),
     ("cluster|consistency", "Tsubame"),
     ("cluster|migration", "Redis 8.4"),
+    ("cluster|share", "Tsubame"),
+    ("cluster|unshare", "Tsubame"),
     ("delex", "Redis 8.4"),
     ("digest", "Redis 8.4"),
     ("hotkeys", "Redis 8.6"),

@@ -7,6 +7,7 @@ use tsubame_consensus::Admission;
 use super::access;
 use super::executor::Executor;
 use super::script;
+use super::shared_edit::{IN_TRANSACTION, SharedCall};
 use crate::server::command::{Command, CommandError, CommandResult, CommandTable, Flags, Run};
 use crate::server::{Client, RejectReason, Server};
 use crate::session::ClientFlags;
@@ -118,6 +119,10 @@ pub(super) fn check_request(
             "Command '{}' not allowed inside a transaction",
             command.full_name
         )));
+    }
+    if client.multi.is_some() && SharedCall::find(&executor.server, client, command, args).is_some()
+    {
+        return Err(IN_TRANSACTION);
     }
     let context =
         if client.multi.is_some() { DenialContext::Multi } else { DenialContext::Toplevel };

@@ -1,18 +1,21 @@
 //! Runs a command handler under the locks that it needs, and records its statistics.
 
-use tsubame_base::protocol::{Args, Reply};
+use tsubame_base::protocol::{Args, Reply, SharedPart};
 use tsubame_storage::keyspace::{ExpiryPolicy, Key, KeyHint, Keyspace};
 use tsubame_storage::oplog::ChangeScope;
 
 use super::command_locks::{self, StopReason};
 use super::command_log::{CommandCost, record_command};
 use super::executor::{Buffers, Executor, Timing};
+use super::shared_edit::SharedCall;
+use super::wait::WouldBlock;
 use super::{blocking, cold_values, hot_keys, tracking};
 use crate::server::command::{
-    BlockRequest, Command, CommandError, CommandResult, Cx, Flags, Run, RunFn,
+    BlockRequest, Command, CommandError, CommandResult, Cx, Flags, Outcome, PendingReply, Run,
+    RunFn,
 };
 use crate::server::{BlockedState, Client};
-use crate::session::{ClientFlags, ClientInfo};
+use crate::session::{ClientFlags, ClientInfo, Message};
 
 /// The context in which a command is called.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,8 +54,10 @@ pub(super) fn call(
         executor.refresh_clock(start);
     }
     let reply_start = out.len();
-    let result = match command.spec.run {
-        Run::Extending(_) | Run::Manual(_) | Run::Exec | Run::Script { .. } => {
+    let shared_call = SharedCall::find(&executor.server, client, command, args);
+    let result = match (shared_call, command.spec.run) {
+        (Some(shared_call), _) => shared_call.start(executor, client, args, origin),
+        (None, Run::Extending(_) | Run::Manual(_) | Run::Exec | Run::Script { .. }) => {
             match command_locks::run(executor, client, command, args, out, origin) {
                 Ok(result) => result,
                 Err(stopped) => {
@@ -61,14 +66,16 @@ pub(super) fn call(
                 }
             }
         }
-        Run::OnShard(handler) | Run::Local(handler) | Run::Exclusive(handler) => {
+        (None, Run::OnShard(handler) | Run::Local(handler) | Run::Exclusive(handler)) => {
             let (result, blocked) = execute(executor, client, command, handler, args, out, origin);
             if let Some(request) = blocked {
                 blocking::block_client(executor, client, command, args, request, (origin, start));
             }
             result
         }
-        Run::Container => unreachable!("lookup resolves a container command to a subcommand"),
+        (None, Run::Container) => {
+            unreachable!("lookup resolves a container command to a subcommand")
+        }
     };
     if let Err(error @ (CommandError::Pending | CommandError::Offload | CommandError::Cold)) =
         &result
@@ -121,6 +128,29 @@ pub(super) fn finish(
     {
         hot_keys::sample(executor, (command, args), None, out, reply_start);
     }
+}
+
+/// Writes the pending reply of a command and records the call. Returns [`WouldBlock`] if the work
+/// has not finished.
+pub(super) fn finish_pending(
+    executor: &mut Executor,
+    client: &mut Client,
+    command: &'static Command,
+    args: &Args<'_>,
+    out: &mut Vec<u8>,
+) -> Result<(), WouldBlock> {
+    let outcome = client.pending_reply.as_ref().and_then(PendingReply::outcome).cloned();
+    let Some(Outcome { result, reply, ticks }) = outcome else { return Err(WouldBlock) };
+    client.pending_reply = None;
+    if result == Err(CommandError::Offload) {
+        // The work was aborted without effect. Run the command again from the start.
+        executor.server.post(executor.worker_id, Message::Retry);
+        return Err(WouldBlock);
+    }
+    let (start, reply_start) = (executor.ticks().wrapping_sub(ticks), out.len());
+    SharedPart::append(reply, out, &mut executor.buffers.shared_reply_parts);
+    finish(executor, client, (command, args), out, result, Origin::Client, (start, reply_start));
+    Ok(())
 }
 
 /// Holds the reply until the data that it reveals is durable. A command with keys waits only for

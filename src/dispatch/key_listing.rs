@@ -6,18 +6,17 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use tsubame_base::glob;
-use tsubame_base::protocol::{Args, Reply, RespVersion, SharedPart};
+use tsubame_base::protocol::{Args, Reply, RespVersion};
 use tsubame_base::shard::AtomicSlotSet;
 use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_base::sys::TemporaryMemory;
 use tsubame_storage::keyspace::{KeyCollector, KeyNames, key_slot};
 
-use super::call::{self, Origin};
 use super::executor::Executor;
 use super::task::{TASK_SLICE_US, Task, TaskProgress};
 use super::wait::WouldBlock;
 use crate::server::Client;
-use crate::server::command::{Command, CommandError, Completion, Outcome, PendingReply};
+use crate::server::command::{CommandError, Completion, Outcome, PendingReply};
 use crate::session::Message;
 
 /// Number of buckets scanned between two readings of the clock.
@@ -137,37 +136,6 @@ pub(super) fn start(
     }
     client.pending_reply = Some(pending_reply);
     Err(WouldBlock)
-}
-
-/// Writes the reply of a listing and records the call. Returns [`WouldBlock`] if it has not
-/// finished.
-pub(super) fn finish(
-    executor: &mut Executor,
-    client: &mut Client,
-    command: &'static Command,
-    args: &Args<'_>,
-    out: &mut Vec<u8>,
-) -> Result<(), WouldBlock> {
-    let outcome = client.pending_reply.as_ref().and_then(PendingReply::outcome).cloned();
-    let Some(Outcome { result, reply, ticks }) = outcome else { return Err(WouldBlock) };
-    client.pending_reply = None;
-    if result == Err(CommandError::Offload) {
-        // The listing was aborted. Run the command again from the start.
-        executor.server.post(executor.worker_id, Message::Retry);
-        return Err(WouldBlock);
-    }
-    let (start, reply_start) = (executor.ticks().wrapping_sub(ticks), out.len());
-    SharedPart::append(reply, out, &mut executor.buffers.shared_reply_parts);
-    call::finish(
-        executor,
-        client,
-        (command, args),
-        out,
-        result,
-        Origin::Client,
-        (start, reply_start),
-    );
-    Ok(())
 }
 
 impl ShardScanner {

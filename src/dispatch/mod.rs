@@ -39,6 +39,7 @@ mod redirect;
 mod replay;
 mod routing;
 mod script;
+mod shared_edit;
 mod slot_stats;
 mod task;
 mod tracking;

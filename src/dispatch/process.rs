@@ -5,7 +5,7 @@ use tsubame_base::protocol::{Args, OwnedArgs, Reply};
 use tsubame_base::shard::KeyspaceAccess;
 use tsubame_consensus::Admission;
 
-use super::call::{Origin, call, write_error};
+use super::call::{Origin, call, finish_pending, write_error};
 use super::command_locks::{self, StopReason};
 use super::executor::Executor;
 use super::transaction::Attempt;
@@ -300,17 +300,20 @@ fn run_with_locks(
         run_or_offload(executor, client, command, args, out)
     };
     let result = match command.spec.run {
+        // Other commands poll their pending reply in their handler.
+        run if client.pending_reply.is_some()
+            && (matches!(run, Run::Exclusive(_)) || command.spec.shared.is_some()) =>
+        {
+            finish_pending(executor, client, command, args, out)?;
+            monitor::feed(executor, client, command, args);
+            Ok(())
+        }
         _ if is_unlocked => {
             let result = run_inline(executor, client, command, args, out);
             if !executor.effects.is_empty() {
                 executor.commit();
             }
             result
-        }
-        Run::Exclusive(_) if client.pending_reply.is_some() => {
-            key_listing::finish(executor, client, command, args, out)?;
-            monitor::feed(executor, client, command, args);
-            Ok(())
         }
         Run::Exclusive(_) => {
             let access = match command.flags {

@@ -26,10 +26,16 @@ pub(super) fn watch_policy(server: &Arc<Server>) -> PolicyWatch {
     // A hook runs after all values of one CONFIG SET are stored, so the bus never sees half of a
     // rotation step.
     server.config.on_change(&names, move |config| {
-        sender.send_replace(Arc::new(policy(config)));
-        if let Some(server) = weak_server.upgrade() {
-            warn_if_weak(&server);
+        let Some(server) = weak_server.upgrade() else { return Ok(()) };
+        let has_shared =
+            server.consensus.get().is_some_and(|it| it.shared_config().has_been_used());
+        if has_shared && !policy(config).is_required() {
+            return Err(
+                "a cluster that has shared its configuration needs an authenticated bus".into()
+            );
         }
+        sender.send_replace(Arc::new(policy(config)));
+        warn_if_weak(&server);
         Ok(())
     });
     receiver

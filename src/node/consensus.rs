@@ -8,10 +8,10 @@ use futures_util::future::BoxFuture;
 use tsubame_base::shard::WakeSet;
 use tsubame_cluster::{ClusterHandle, NodeId};
 use tsubame_config::{AppendFsync, ClusterConsistency};
-use tsubame_consensus::{Consensus, Fsync, LoadedData, Options, ServerRole};
+use tsubame_consensus::{Blob, Consensus, Fsync, LoadedData, Options, Section, ServerRole};
 
 use super::cluster::{Host, apply_cluster_role};
-use crate::dispatch::Executor;
+use crate::dispatch::{Executor, STACK_BYTES};
 use crate::persistence::{Persistence, reconcile_slots_with_keys};
 use crate::replication::{run_exclusive_async, start_backlog};
 use crate::server::Server;
@@ -29,9 +29,10 @@ pub(super) fn start(
         starts_strong: config.cluster_consistency.get() == ClusterConsistency::Strong,
         copies_min: config.cluster_copies_min.get() as usize,
         source,
+        stack_bytes: STACK_BYTES,
     };
     let consensus = Consensus::start(options, cluster.clone(), host.clone())?;
-    host.server.consensus.get_or_init(|| consensus);
+    super::shared_config::start(&host.server, host.server.consensus.get_or_init(|| consensus));
     Ok(())
 }
 
@@ -81,6 +82,17 @@ impl tsubame_consensus::Host for Host {
     fn is_migrating(&self) -> bool {
         let migrations = &self.server.slot_migrations;
         migrations.is_any_running(true) || migrations.is_any_running(false)
+    }
+
+    fn entry_names(&self, section: Section) -> Vec<Blob> {
+        let Server { users, scripting, .. } = &*self.server;
+        match section {
+            Section::Users => users.all().iter().map(|user| Blob::new(&user.name)).collect(),
+            Section::Functions => {
+                scripting.functions.get().libraries().map(|it| Blob::new(&*it.name)).collect()
+            }
+            Section::Settings => Vec::new(),
+        }
     }
 
     fn committed(&self, offset: u64) {

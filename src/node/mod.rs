@@ -6,4 +6,5 @@ pub mod cluster;
 pub mod consensus;
 mod join;
 pub mod rebind;
+pub mod shared_config;
 pub mod shutdown;

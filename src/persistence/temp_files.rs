@@ -30,9 +30,12 @@ pub fn remove_stale(config: &Config) {
     let aof_owner = |name: &str| aof_owner(name, &aof_name).filter(|_| config.appendonly.get());
     sweep(&aof_dir, |name| owner(name).or_else(|| aof_owner(name)));
 
+    let nodes_file = |suffix| Some(dir.join(config.cluster_config_file.string() + suffix));
     let replaced_files = [
         Some(aof_dir.join(format!("{aof_name}.manifest"))),
         Some(dir.join(config.cluster_config_file.path())),
+        nodes_file(".consensus"),
+        nodes_file(".raft"),
         (!config.aclfile.is_empty()).then(|| dir.join(config.aclfile.path())),
         config.file(),
     ];

@@ -19,6 +19,7 @@ mod services;
 pub mod slot_migrations;
 mod status;
 pub mod tiering;
+mod users;
 mod watchdog;
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};

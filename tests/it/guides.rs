@@ -239,6 +239,7 @@ guides! {
     backup: "backup.md",
     sentinel: "sentinel.md",
     cluster: "cluster.md",
+    shared_configuration: "shared-configuration.md",
     strong_consistency: "strong-consistency.md",
     importing: "importing.md",
     arrays: "arrays.md",

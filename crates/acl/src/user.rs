@@ -32,7 +32,8 @@ impl User {
         Self { name, is_enabled: true, is_nopass: true, hashes: Vec::new(), selectors }
     }
 
-    pub(super) fn new(name: &[u8], context: RuleContext<'_>) -> Self {
+    /// Creates a disabled user that may run no command.
+    pub fn new(name: &[u8], context: RuleContext<'_>) -> Self {
         Self {
             name: name.to_vec(),
             is_enabled: false,
@@ -215,6 +216,31 @@ impl User {
     /// Returns the root selector, followed by the additional selectors.
     pub fn selectors(&self) -> &[Permissions] {
         &self.selectors
+    }
+
+    /// Returns the rules that recreate this user, one per line. Omits repeated selectors.
+    pub fn to_lines(&self) -> Vec<u8> {
+        let mut lines: Vec<Vec<u8>> = self.flags().map(Vec::from).collect();
+        lines.extend(self.passwords().map(|hash| format!("#{hash}").into_bytes()));
+        lines.extend(self.selectors[0].describe().split(|byte| *byte == b' ').map(Vec::from));
+        for selector in &self.selectors[1..] {
+            let line = [b"(".as_slice(), &selector.describe(), b")"].concat();
+            if !lines.contains(&line) {
+                lines.push(line);
+            }
+        }
+        lines.join(&b'\n')
+    }
+
+    /// Reverses [`User::to_lines`].
+    pub fn from_lines(
+        name: &[u8],
+        lines: &[u8],
+        context: RuleContext<'_>,
+    ) -> Result<Self, RuleError> {
+        let mut user = Self::new(name, context);
+        lines.split(|byte| *byte == b'\n').try_for_each(|rule| user.apply(rule, context))?;
+        Ok(user)
     }
 
     /// Formats the name and rules as Valkey 9.1 does.

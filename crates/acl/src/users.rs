@@ -1,6 +1,6 @@
 //! The user registry and authentication.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -194,10 +194,11 @@ impl Users {
             user.set_password(requirepass);
             users.push(user);
         }
+        let names: BTreeSet<_> = users.iter().map(|user| &user.name).collect();
         let mut outcome = ReloadOutcome::default();
         let mut accounts = self.accounts.write();
         accounts.retain(|name, account| {
-            let is_kept = users.iter().any(|user| user.name == *name);
+            let is_kept = names.contains(name);
             if !is_kept {
                 account.mark_deleted();
                 outcome.deleted_users.push(name.clone());

@@ -18,6 +18,7 @@ mod manual;
 mod memory;
 mod rewrite;
 mod set;
+mod shareable;
 mod special;
 mod table;
 mod words;
@@ -31,6 +32,7 @@ pub use manual::{Description, Syntax, describe};
 pub use memory::parse_memory;
 pub use rewrite::RewriteError;
 pub use set::{SetContext, SetError};
+pub use shareable::shareable_name;
 pub use special::{
     Bind, BufferLimit, ClientClass, Dir, Distance, ErrorRate, KeyspaceEventClasses,
     OomScoreAdjValues, OutputBufferLimits, Percentiles, RdmaBind, ReplicaOf, SavePoint, SavePoints,

@@ -20,6 +20,17 @@ pub enum ConsensusError {
     NotPrimary,
     #[error("The shard has fewer in-sync nodes than cluster-copies-min")]
     TooFewCopies,
+    #[error(
+        "Shared configuration requires cluster-bus-secret and cluster-bus-auth-required yes on \
+         node {0}"
+    )]
+    Unauthenticated(NodeId),
+    #[error("The shared configuration would exceed its limit of 1 MiB")]
+    SharedTooLarge,
+    #[error("Other changes of the shared configuration are in progress. Nothing was changed.")]
+    SharedBusy,
+    #[error("The change is committed, but this node has not applied it yet")]
+    SharedNotApplied,
     #[error("Could not save the consensus state: {0}")]
     Storage(String),
     #[error("{0}")]

@@ -1,13 +1,12 @@
 //! Small state files that are replaced atomically: a line with a checksum, and a JSON document.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tsubame_base::sys::sync_parent_dir;
+use tsubame_base::sys::replace_file_with_mode;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Returns `None` if the file does not exist. Fails if it is damaged.
@@ -25,13 +24,8 @@ pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
 
 /// Replaces the file durably. Calls for the same path must not overlap.
 pub(crate) fn write(path: &Path, value: &impl Serialize) -> io::Result<()> {
-    let (json, temp_path) = (serde_json::to_string(value)?, with_suffix(path, ".new"));
-    let mut file =
-        File::options().write(true).create(true).truncate(true).mode(0o600).open(&temp_path)?;
-    file.write_all(format!("{}\n{json}", header(&json)).as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&temp_path, path)?;
-    sync_parent_dir(path)
+    let json = serde_json::to_string(value)?;
+    replace_file_with_mode(path, format!("{}\n{json}", header(&json)).as_bytes(), 0o600)
 }
 
 pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {

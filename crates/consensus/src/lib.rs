@@ -2,7 +2,7 @@
 //!
 //! In this crate a *shard* is a primary with its replicas. The modules form three layers:
 //!
-//! - `metadata`, `term` and `election` contain the rules. They perform no I/O.
+//! - `metadata`, `shared`, `term` and `election` contain the rules. They perform no I/O.
 //! - `raft`, `rpc` and `file` replicate, transfer and store the metadata.
 //! - `node` connects them to the server, through [`Consensus`] and [`Host`].
 //!
@@ -16,6 +16,7 @@ mod metadata;
 mod node;
 mod raft;
 mod rpc;
+mod shared;
 mod term;
 #[cfg(test)]
 mod tests;
@@ -26,3 +27,4 @@ pub use node::{
     Ack, Admission, Consensus, Fence, Fsync, Host, LoadedData, Operation, Options, Report,
     ServerRole, ShardState,
 };
+pub use shared::{Blob, Entries, SHARED_BYTES_MAX, Section, SharedConfig};

@@ -2,11 +2,22 @@
 
 use std::collections::BTreeSet;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tsubame_cluster::NodeId;
 
 use crate::metadata::{Candidate, Change, Member, Metadata};
 use crate::raft::RaftRequest;
+use crate::shared::{Blob, Section};
+
+/// A request, a response or a part of one.
+pub(crate) trait Payload: DeserializeOwned {
+    /// Returns `true` if it carries or requests shared configuration. A node accepts that only from
+    /// an authenticated peer.
+    fn needs_authentication(&self) -> bool {
+        false
+    }
+}
 
 /// A request. The response is a `Result` with the type that the variant names.
 #[derive(Debug, Serialize, Deserialize)]
@@ -25,6 +36,8 @@ pub(crate) enum Request {
     PrepareVoter(Box<Metadata>),
     /// For the owner of slot 0. Returns the [`Metadata`] of the new or the existing group.
     CreateGroup { copies_min: usize, is_initial: bool },
+    /// Returns the names of the entries that sharing the section would replace on the node.
+    EntryNames(Section),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -61,6 +74,9 @@ pub(crate) struct Status {
     pub(crate) is_settled: bool,
     /// While the strong mode is being enabled: the mode version, and a hash of the slot owners.
     pub(crate) frozen_topology: Option<(u64, u64)>,
+    /// For each [`Section`], the version of the shared configuration that the node uses.
+    #[serde(default)]
+    pub(crate) shared_applied: [u64; 3],
 }
 
 impl Status {
@@ -77,3 +93,47 @@ impl Status {
         self.incarnation.is_some_and(|incarnation| incarnation != member.incarnation)
     }
 }
+
+impl Payload for Request {
+    fn needs_authentication(&self) -> bool {
+        match self {
+            Self::Heartbeat(heartbeat) => heartbeat.needs_authentication(),
+            Self::Raft(_, request) => request.needs_authentication(),
+            Self::Propose(change) => change.needs_authentication(),
+            Self::PrepareVoter(metadata) => metadata.needs_authentication(),
+            Self::EntryNames(_) => true,
+            Self::Read | Self::SetVoters(_) | Self::CreateGroup { .. } => false,
+        }
+    }
+}
+
+impl Payload for Heartbeat {
+    fn needs_authentication(&self) -> bool {
+        self.metadata.iter().any(Metadata::needs_authentication)
+    }
+}
+
+impl Payload for Change {
+    fn needs_authentication(&self) -> bool {
+        match self {
+            Self::Create(metadata) => metadata.needs_authentication(),
+            _ => matches!(self, Self::Share(_)),
+        }
+    }
+}
+
+impl Payload for Metadata {
+    fn needs_authentication(&self) -> bool {
+        self.shared != Default::default()
+    }
+}
+
+impl Payload for (bool, Metadata) {
+    fn needs_authentication(&self) -> bool {
+        self.1.needs_authentication()
+    }
+}
+
+impl Payload for () {}
+impl Payload for Member {}
+impl Payload for Vec<Blob> {}

@@ -1,13 +1,17 @@
-//! The replicated state machine: the mode of the cluster, and one record for each shard.
+//! The replicated state machine: the mode of the cluster, one record for each shard, and the
+//! shared configuration.
 //!
 //! A proposal can be delayed or repeated. Every [`Change`] therefore names the state that it
 //! replaces, and has no effect on any other state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use tsubame_cluster::{NodeId, SlotSet};
+
+use crate::shared::{SharedChange, SharedConfig};
 
 /// The committed state of the consensus group. Of two copies, the higher revision is the newer one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +32,8 @@ pub struct Metadata {
     pub(crate) voters: BTreeSet<Member>,
     /// By shard ID. Outside the strong mode, these are the last records that were in effect.
     pub(crate) shards: BTreeMap<NodeId, Shard>,
+    #[serde(default)]
+    pub(crate) shared: Arc<SharedConfig>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -106,6 +112,7 @@ pub enum Change {
         source_term: u64,
         slots: Box<SlotSet>,
     },
+    Share(SharedChange),
 }
 
 /// A change to the record of one shard.
@@ -137,6 +144,7 @@ impl Metadata {
             copies_min,
             voters: BTreeSet::new(),
             shards: BTreeMap::new(),
+            shared: Arc::default(),
         }
     }
 
@@ -167,6 +175,7 @@ impl Metadata {
     fn try_apply(&mut self, change: Change, revision: u64) -> Option<()> {
         match change {
             Change::Create(_) => return None,
+            Change::Share(change) => Arc::make_mut(&mut self.shared).apply(change)?,
             Change::Configure { mode_version, mode, copies_min } => {
                 let is_valid = mode == self.mode
                     || matches!(

@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -17,7 +18,7 @@ use tsubame_cluster::bus::{BusHost, RpcStream};
 use tsubame_cluster::{ClusterHandle, NodeId};
 
 use crate::ConsensusError;
-use crate::message::Request;
+use crate::message::{Payload, Request};
 
 const FRAME_BYTES_MAX: usize = 64 << 20;
 
@@ -32,6 +33,12 @@ pub(crate) struct Transport {
     bus: Arc<dyn BusHost>,
     source: Option<IpAddr>,
     idle: Mutex<HashMap<NodeId, Vec<(RpcStream, Instant)>>>,
+    has_logged_refusal: AtomicBool,
+}
+
+struct Response {
+    bytes: Vec<u8>,
+    is_authenticated: bool,
 }
 
 impl Transport {
@@ -40,11 +47,11 @@ impl Transport {
         bus: Arc<dyn BusHost>,
         source: Option<IpAddr>,
     ) -> Self {
-        Self { cluster, bus, source, idle: Mutex::default() }
+        Self { cluster, bus, source, idle: Mutex::default(), has_logged_refusal: false.into() }
     }
 
     /// Sends a request and waits for its response. The node may receive the request twice.
-    pub(crate) async fn call<T: DeserializeOwned>(
+    pub(crate) async fn call<T: Payload>(
         &self,
         node: NodeId,
         request: &Request,
@@ -52,7 +59,9 @@ impl Transport {
     ) -> Result<T, ConsensusError> {
         let response = timeout(time_limit, self.round_trip(node, &encode(request))).await;
         let response = response.unwrap_or_else(|elapsed| Err(elapsed.into()));
-        decode(&response.map_err(|error| ConsensusError::Unreachable(node, error.to_string()))?)
+        let Response { bytes, is_authenticated } =
+            response.map_err(|error| ConsensusError::Unreachable(node, error.to_string()))?;
+        self.admit(decode(&bytes)?, is_authenticated)
     }
 
     /// Answers the requests of an inbound connection until it fails.
@@ -75,7 +84,11 @@ impl Transport {
             if !is_allowed() || self.bus.is_stalled() {
                 break;
             }
-            let response = timeout(IDLE_TIMEOUT, handle(serde_json::from_slice(&request)?)).await?;
+            let response =
+                match self.admit(serde_json::from_slice(&request)?, stream.is_authenticated()) {
+                    Ok(request) => timeout(IDLE_TIMEOUT, handle(request)).await?,
+                    Err(error) => encode(&Err::<(), _>(error)),
+                };
             timeout(IDLE_TIMEOUT, stream.send(&response)).await??;
         }
         Ok(())
@@ -88,7 +101,32 @@ impl Transport {
         });
     }
 
-    async fn round_trip(&self, node: NodeId, request: &[u8]) -> io::Result<Vec<u8>> {
+    /// Fails unless this node accepts only authenticated connections on the cluster bus.
+    pub(crate) fn check_authentication_is_required(&self) -> Result<(), ConsensusError> {
+        let is_required = self.bus.auth_policy().borrow().is_required();
+        if is_required { Ok(()) } else { Err(self.unauthenticated()) }
+    }
+
+    /// Refuses shared configuration from an unauthenticated peer. Also refuses it if this node could
+    /// pass it on to such a peer.
+    fn admit<T: Payload>(&self, payload: T, is_authenticated: bool) -> Result<T, ConsensusError> {
+        if !payload.needs_authentication()
+            || is_authenticated && self.check_authentication_is_required().is_ok()
+        {
+            return Ok(payload);
+        }
+        let error = self.unauthenticated();
+        if !self.has_logged_refusal.swap(true, Ordering::Relaxed) {
+            tracing::warn!("Refused a message from another node: {error}");
+        }
+        Err(error)
+    }
+
+    fn unauthenticated(&self) -> ConsensusError {
+        ConsensusError::Unauthenticated(*self.cluster.map().my_id())
+    }
+
+    async fn round_trip(&self, node: NodeId, request: &[u8]) -> io::Result<Response> {
         let reused = self.idle.lock().get_mut(&node).and_then(Vec::pop);
         // An old connection fails if the node has restarted.
         if let Some((stream, _)) = reused
@@ -112,9 +150,10 @@ impl Transport {
         node: NodeId,
         mut stream: RpcStream,
         request: &[u8],
-    ) -> io::Result<Vec<u8>> {
+    ) -> io::Result<Response> {
         stream.send(request).await?;
-        let response = stream.receive(FRAME_BYTES_MAX).await?;
+        let bytes = stream.receive(FRAME_BYTES_MAX).await?;
+        let response = Response { bytes, is_authenticated: stream.is_authenticated() };
         let mut idle = self.idle.lock();
         let streams = idle.entry(node).or_default();
         if streams.len() < IDLE_CONNECTIONS_MAX {

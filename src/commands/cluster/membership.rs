@@ -188,7 +188,7 @@ fn meet(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn forget(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    if let Some((consensus, node)) = cx.server.strong().zip(NodeId::parse(args.at(2))) {
+    if let Some((consensus, node)) = cx.server.consensus.get().zip(NodeId::parse(args.at(2))) {
         consensus.check_removable(&node)?;
     }
     cluster(cx.server)?.with(|cluster, now| cluster.forget(now, args.at(2)))?;
@@ -208,7 +208,7 @@ fn reset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if cx.client.flags.intersects(ClientFlags::REPLAY) {
         return discard_replica_data(cx);
     }
-    if let Some(consensus) = cx.server.strong() {
+    if let Some(consensus) = cx.server.consensus.get() {
         consensus.check_removable(cluster.map().my_id())?;
     }
     prepare_to_leave_shard(cx)?;

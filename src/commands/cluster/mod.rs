@@ -8,6 +8,7 @@ mod migration;
 mod migration_task;
 mod scan;
 mod session;
+mod share;
 mod slots;
 mod slots_cache;
 mod topology;
@@ -72,10 +73,12 @@ static CLUSTER: CommandSpec = CommandSpec {
         &membership::CLUSTER_SET_CONFIG_EPOCH,
         &slots::CLUSTER_SETSLOT,
         &topology::CLUSTER_SHARDS,
+        &share::CLUSTER_SHARE,
         &topology::CLUSTER_SLAVES,
         &keys::CLUSTER_SLOT_STATS,
         &topology::CLUSTER_SLOTS,
         &migration::CLUSTER_SYNCSLOTS,
+        &share::CLUSTER_UNSHARE,
     ],
     run: Run::Container,
     ..CommandSpec::DEFAULT

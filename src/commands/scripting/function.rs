@@ -6,9 +6,10 @@ use tsubame_base::glob;
 use tsubame_base::protocol::{Args, Reply, escape_arg};
 use tsubame_scripting::functions::Function;
 
-use super::{kill, library, parse_flush_mode};
+use super::{FlushMode, kill, library, parse_flush_mode};
 use crate::commands::{
-    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
+    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run, SharedCx,
+    SharedEdit,
 };
 
 static FUNCTION: CommandSpec = CommandSpec {
@@ -43,6 +44,7 @@ static DELETE: CommandSpec = CommandSpec {
     acl: Acl::SCRIPTING,
     args: &[Arg::string("library-name")],
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
+    shared: Some(SharedEdit::functions(delete_shared)),
     run: Run::Exclusive(delete),
     ..CommandSpec::DEFAULT
 };
@@ -62,6 +64,7 @@ static FLUSH: CommandSpec = CommandSpec {
     )
     .optional()],
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
+    shared: Some(SharedEdit::functions(flush_shared)),
     run: Run::Exclusive(flush),
     ..CommandSpec::DEFAULT
 };
@@ -136,12 +139,15 @@ fn delete(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
+/// Accepts a missing library, because cluster clients send the command to every primary.
+fn delete_shared(cx: &mut SharedCx<'_>, args: &Args<'_>) -> CommandResult {
+    cx.entries.remove(args.at(2));
+    cx.reply.ok();
+    Ok(())
+}
+
 fn flush(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    if args.len() > 3 {
-        return Err(CommandError::subcommand_syntax(args));
-    }
-    let mode = parse_flush_mode(args)
-        .ok_or(CommandError::err("FUNCTION FLUSH only supports SYNC|ASYNC option"))?;
+    let mode = parse_flush(args)?;
     let flushed = cx.server.scripting.functions.flush();
     if mode.is_async(cx) {
         let count = flushed.function_count();
@@ -151,6 +157,21 @@ fn flush(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     cx.ks.non_key_changed();
     cx.reply.ok();
     Ok(())
+}
+
+fn flush_shared(cx: &mut SharedCx<'_>, args: &Args<'_>) -> CommandResult {
+    parse_flush(args)?;
+    cx.entries.clear();
+    cx.reply.ok();
+    Ok(())
+}
+
+fn parse_flush(args: &Args<'_>) -> Result<FlushMode, CommandError> {
+    if args.len() > 3 {
+        return Err(CommandError::subcommand_syntax(args));
+    }
+    parse_flush_mode(args)
+        .ok_or(CommandError::err("FUNCTION FLUSH only supports SYNC|ASYNC option"))
 }
 
 fn list(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {

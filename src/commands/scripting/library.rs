@@ -7,14 +7,19 @@
 use std::time::Duration;
 
 use tsubame_base::protocol::{Args, escape_arg};
-use tsubame_scripting::functions::{LibraryError, LibrarySource, Registry};
+use tsubame_scripting::functions::{
+    FunctionEngine, Library, LibraryError, LibrarySource, Registry,
+};
 use tsubame_storage::rdb;
 use tsubame_storage::rdb::{Encoder, Format};
 
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, ManualCx, Run,
+    SharedCx, SharedEdit,
 };
+use crate::node::shared_config::functions as shared;
 use crate::persistence::save::accepts_newer_rdb;
+use crate::server::Server;
 
 /// Time limit for the top-level code of a library, as in Valkey.
 const LOAD_TIMEOUT: Duration = Duration::from_millis(500);
@@ -34,6 +39,7 @@ pub(super) static LOAD: CommandSpec = CommandSpec {
     acl: Acl::SCRIPTING,
     args: &[Arg::pure_token("replace", "REPLACE").optional(), Arg::string("function-code")],
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
+    shared: Some(SharedEdit::functions(load_shared)),
     run: Run::Manual(load),
     ..CommandSpec::DEFAULT
 };
@@ -73,6 +79,7 @@ pub(super) static RESTORE: CommandSpec = CommandSpec {
         .optional(),
     ],
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
+    shared: Some(SharedEdit::functions(restore_shared)),
     run: Run::Manual(restore),
     ..CommandSpec::DEFAULT
 };
@@ -82,15 +89,9 @@ fn to_command_error(error: LibraryError) -> CommandError {
 }
 
 fn load(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
-    let code_index = args.len() - 1;
-    if let Some(index) = (2..code_index).find(|&index| !args.is(index, "replace")) {
-        let option = escape_arg(args.at(index));
-        return Err(CommandError::text(format!("Unknown option given: {option}")));
-    }
-    let replace = code_index > 2;
+    let (source, replace) = parse_load(args)?;
     let scripting = &cx.server.scripting;
     let functions = &scripting.functions;
-    let source = LibrarySource::parse(args.at(code_index)).map_err(to_command_error)?;
     if !replace && functions.get().library(&source.name).is_some() {
         return Err(to_command_error(LibraryError::LibraryExists(source.name)));
     }
@@ -103,6 +104,41 @@ fn load(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     update_registry(cx, |registry| registry.with_library(library.clone(), replace))?;
     scripting.on_libraries_changed(cx.worker);
     cx.reply.bulk_str(&library.name);
+    Ok(())
+}
+
+fn load_shared(cx: &mut SharedCx<'_>, args: &Args<'_>) -> CommandResult {
+    let (source, replace) = parse_load(args)?;
+    let library = cx.server.scripting.new_engine().create_library(&source, LOAD_TIMEOUT);
+    let library = library.map_err(to_command_error)?;
+    let replace = replace || !conflicts(cx, &library);
+    update_shared(cx, |registry| registry.with_library(library, replace))?;
+    cx.reply.bulk_str(&source.name);
+    Ok(())
+}
+
+/// Returns the source, and whether it may replace a library.
+fn parse_load<'a>(args: &Args<'a>) -> Result<(LibrarySource<'a>, bool), CommandError> {
+    let code_index = args.len() - 1;
+    if let Some(index) = (2..code_index).find(|&index| !args.is(index, "replace")) {
+        let option = escape_arg(args.at(index));
+        return Err(CommandError::text(format!("Unknown option given: {option}")));
+    }
+    Ok((LibrarySource::parse(args.at(code_index)).map_err(to_command_error)?, code_index > 2))
+}
+
+/// Returns `true` if a shared library has the same name and other code. Identical code is no
+/// conflict, because cluster clients send their command to every primary.
+fn conflicts(cx: &SharedCx<'_>, library: &Library) -> bool {
+    cx.entries.get(library.name.as_bytes()).is_some_and(|code| **code != *library.code)
+}
+
+fn update_shared(
+    cx: &mut SharedCx<'_>,
+    update: impl FnOnce(&Registry) -> Result<Registry, LibraryError>,
+) -> CommandResult {
+    let updated = shared::decode(cx.server, cx.entries).and_then(|registry| update(&registry));
+    *cx.entries = shared::encode(&updated.map_err(to_command_error)?);
     Ok(())
 }
 
@@ -139,39 +175,70 @@ enum RestorePolicy {
     Replace,
 }
 
-fn restore(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
-    let policy = match args.len() {
-        3 => RestorePolicy::Append,
-        4 if args.is(3, "append") => RestorePolicy::Append,
-        4 if args.is(3, "replace") => RestorePolicy::Replace,
-        4 if args.is(3, "flush") => RestorePolicy::Flush,
-        4 => {
-            return Err(CommandError::err(
-                "Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
-            ));
+impl RestorePolicy {
+    fn parse(args: &Args<'_>) -> Result<Self, CommandError> {
+        Ok(match args.len() {
+            3 => Self::Append,
+            4 if args.is(3, "append") => Self::Append,
+            4 if args.is(3, "replace") => Self::Replace,
+            4 if args.is(3, "flush") => Self::Flush,
+            4 => {
+                return Err(CommandError::err(
+                    "Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
+                ));
+            }
+            _ => return Err(CommandError::subcommand_syntax(args)),
+        })
+    }
+
+    fn apply(self, registry: &Registry, restored: Registry) -> Result<Registry, LibraryError> {
+        match self {
+            Self::Flush => Ok(restored),
+            Self::Append => registry.merged(&restored, false),
+            Self::Replace => registry.merged(&restored, true),
         }
-        _ => return Err(CommandError::subcommand_syntax(args)),
-    };
-    let payload_error = |error: rdb::FunctionsError| CommandError::text(error.to_string());
+    }
+}
+
+fn restore(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
+    let policy = RestorePolicy::parse(args)?;
     let scripting = &cx.server.scripting;
     let timeout = if cx.is_replay { REPLAY_LOAD_TIMEOUT } else { LOAD_TIMEOUT };
-    let mut restored = Registry::default();
-    let payload = cx.server.debug.prepare_payload(args.at(2));
-    let accepts_newer_rdb = accepts_newer_rdb(cx.server);
-    scripting.with_engine(|engine| {
+    let restored = scripting.with_engine(|engine| {
         engine.refresh(&scripting.functions);
-        for code in rdb::restore_functions(&payload, accepts_newer_rdb).map_err(payload_error)? {
-            let code = code.map_err(payload_error)?;
-            restored =
-                restored.with_source(engine, &code, timeout, false).map_err(to_command_error)?;
-        }
-        Ok::<_, CommandError>(())
+        load_payload(cx.server, engine, args.at(2), timeout)
     })?;
-    update_registry(cx, |registry| match policy {
-        RestorePolicy::Flush => Ok(restored),
-        RestorePolicy::Append => registry.merged(&restored, false),
-        RestorePolicy::Replace => registry.merged(&restored, true),
-    })?;
+    update_registry(cx, |registry| policy.apply(registry, restored))?;
     cx.reply.ok();
     Ok(())
+}
+
+fn restore_shared(cx: &mut SharedCx<'_>, args: &Args<'_>) -> CommandResult {
+    let mut policy = RestorePolicy::parse(args)?;
+    let engine = &mut cx.server.scripting.new_engine();
+    let restored = load_payload(cx.server, engine, args.at(2), LOAD_TIMEOUT)?;
+    if policy == RestorePolicy::Append && !restored.libraries().any(|it| conflicts(cx, it)) {
+        policy = RestorePolicy::Replace;
+    }
+    update_shared(cx, |registry| policy.apply(registry, restored))?;
+    cx.reply.ok();
+    Ok(())
+}
+
+/// Loads the libraries of a `FUNCTION DUMP` payload into a new registry.
+fn load_payload(
+    server: &Server,
+    engine: &mut FunctionEngine,
+    payload: &[u8],
+    timeout: Duration,
+) -> Result<Registry, CommandError> {
+    let payload_error = |error: rdb::FunctionsError| CommandError::text(error.to_string());
+    let (payload, mut restored) = (server.debug.prepare_payload(payload), Registry::default());
+    for code in
+        rdb::restore_functions(&payload, accepts_newer_rdb(server)).map_err(payload_error)?
+    {
+        let code = code.map_err(payload_error)?;
+        restored = restored.with_source(engine, &code, timeout, false).map_err(to_command_error)?;
+    }
+    Ok(restored)
 }

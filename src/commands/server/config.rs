@@ -1,12 +1,17 @@
 //! CONFIG: reads and changes the configuration at runtime.
 
+use std::sync::Arc;
+
 use tsubame_base::protocol::Args;
-use tsubame_config::{ProtectedAction, SetContext, SetError};
+use tsubame_config::{ProtectedAction, SetContext, SetError, shareable_name};
+use tsubame_consensus::{Consensus, Section, SharedConfig};
 
 use crate::commands::{
-    Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run, pubsub,
+    Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run, SharedCx,
+    SharedEdit, pubsub,
 };
 use crate::node::cluster::apply_cluster_settings;
+use crate::node::shared_config::settings;
 use crate::server::RejectReason;
 
 static CONFIG: CommandSpec = CommandSpec {
@@ -83,6 +88,7 @@ static CONFIG_SET: CommandSpec = CommandSpec {
     args: &[Arg::block("data", &[Arg::string("parameter"), Arg::string("value")]).multiple()],
     tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
     history: &[("7.0.0", "Accepts multiple directives.")],
+    shared: Some(SharedEdit { section: shared_section, run: config_set_shared }),
     run: Run::Local(config_set),
     ..CommandSpec::DEFAULT
 };
@@ -101,11 +107,15 @@ fn config_get(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn config_set(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    if !args.len().is_multiple_of(2) {
-        return Err(CommandError::Syntax);
+    let pairs = pairs(args).ok_or(CommandError::Syntax)?;
+    let shares_users = |it: &Arc<Consensus>| it.shared_config().get(Section::Users).is_some();
+    if pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(b"requirepass"))
+        && cx.server.consensus.get().is_some_and(shares_users)
+    {
+        return Err(CommandError::err(
+            "The cluster shares its users. Change the password with ACL SETUSER default.",
+        ));
     }
-    let items: Vec<&[u8]> = args.from(2).iter().collect();
-    let pairs: Vec<(&[u8], &[u8])> = items.chunks(2).map(|pair| (pair[0], pair[1])).collect();
     pubsub::flush_pending_events(cx);
     let config = &cx.server.config;
     let protected: ProtectedAction = config.enable_protected_configs.get();
@@ -120,6 +130,37 @@ fn config_set(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     apply_cluster_settings(cx.server);
     cx.reply.ok();
     Ok(())
+}
+
+fn shared_section(shared: &SharedConfig, args: &Args<'_>) -> Option<Section> {
+    let mut names = pairs(args)?.into_iter().filter_map(|(name, _)| shareable_name(name));
+    names.any(|name| shared.has_setting(name)).then_some(Section::Settings)
+}
+
+fn config_set_shared(cx: &mut SharedCx<'_>, args: &Args<'_>) -> CommandResult {
+    let pairs = pairs(args).ok_or(CommandError::Syntax)?;
+    let names = pairs.iter().filter_map(|(name, _)| shareable_name(name));
+    let names: Vec<_> = names.filter(|name| cx.entries.contains_key(name.as_bytes())).collect();
+    if names.is_empty() {
+        // The sharing has just ended, so the command starts again as a local one.
+        return Err(CommandError::Offload);
+    } else if names.len() < pairs.len() {
+        return Err(CommandError::err(
+            "One CONFIG SET cannot change both shared and other settings",
+        ));
+    }
+    // Start from the old values, because `client-output-buffer-limit` can be set in part.
+    let (config, _) = settings::decode(cx.entries);
+    let result = config.set(&pairs, SetContext::default());
+    result.map_err(|error| CommandError::text(error.to_string()))?;
+    cx.entries.extend(names.iter().map(|name| settings::encode(&config, name)));
+    cx.reply.ok();
+    Ok(())
+}
+
+/// Returns the names and values of `CONFIG SET`, or `None` if a value is missing.
+fn pairs<'a>(args: &Args<'a>) -> Option<Vec<(&'a [u8], &'a [u8])>> {
+    (2..args.len()).step_by(2).map(|at| Some((args.at(at), args.get(at + 1)?))).collect()
 }
 
 fn config_rewrite(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {

@@ -6,6 +6,7 @@ mod cx;
 mod error;
 mod manual_cx;
 mod pending;
+mod shared;
 mod spec;
 mod table;
 mod wait_target;
@@ -17,6 +18,7 @@ pub use cx::{
 pub use error::CommandError;
 pub use manual_cx::{LockProvider, LockScope, ManualCx};
 pub use pending::{Completion, Outcome, PendingReply};
+pub use shared::{SharedCx, SharedEdit, SharedFn};
 pub use spec::{
     Acl, Arg, ArgKind, Arity, BeginSearch, Channels, CommandSpec, FindDatabasesFn, FindKeys,
     FindKeysFn, FindScriptFn, Flags, Group, KeyFlags, KeySpec, ReadsValues, Run, RunFn,

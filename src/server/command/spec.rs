@@ -10,6 +10,7 @@ use tsubame_scripting::{Callee, ScriptFlags, Scripting};
 use super::cx::{CommandResult, Cx};
 use super::error::CommandError;
 use super::manual_cx::ManualCx;
+use super::shared::SharedEdit;
 use super::table::KeyPositions;
 
 /// The group of a command in COMMAND DOCS.
@@ -557,6 +558,8 @@ pub struct CommandSpec {
     pub allowed_when_subscribed: bool,
     /// The command replies with push messages, which CLIENT REPLY does not suppress.
     pub replies_with_push: bool,
+    /// Replaces `run` if the cluster shares the users, functions or settings that a call changes.
+    pub shared: Option<SharedEdit>,
     pub run: Run,
 }
 
@@ -589,6 +592,7 @@ impl CommandSpec {
         runs_in_multi: false,
         allowed_when_subscribed: false,
         replies_with_push: false,
+        shared: None,
         run: Run::Container,
     };
 

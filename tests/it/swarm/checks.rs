@@ -37,6 +37,9 @@ pub(super) fn after_phase(
         tier::end_faults(plan, server.port);
     }
     deployment.wait_until_stable();
+    if plan.shares_config() {
+        super::shared_config::check(deployment);
+    }
     deployment.servers.iter().for_each(check_memory);
     let mut router = Router::new(&deployment.addresses());
     let mut found = HashMap::new();

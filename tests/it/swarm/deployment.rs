@@ -334,6 +334,9 @@ impl<'a> Deployment<'a> {
             let id = self.cluster_id(primary);
             expect_ok(self.port(replica), &format!("CLUSTER REPLICATE {id}"));
         }
+        if self.plan.shares_config() {
+            super::shared_config::start(self.port(0));
+        }
     }
 }
 

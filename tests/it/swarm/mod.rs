@@ -16,6 +16,7 @@ mod full_disk;
 mod key_migration;
 mod operator;
 mod plan;
+mod shared_config;
 mod sketches;
 mod tier;
 mod time_series;

@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use super::deployment::{Deployment, Router, call_once, eventually, info, limit_memory, text};
 use super::plan::{Feature, Persistence, Plan, slot_of};
 use super::workload::{TRANSFER_LOOP, transfer_script};
-use super::{full_disk, key_migration, tier};
+use super::{full_disk, key_migration, shared_config, tier};
 use crate::support::Server;
 
 /// Ends a phase whose features slow the clients down.
@@ -119,6 +119,9 @@ impl<'a> Operator<'a> {
         let node = self.rng.random_range(0..deployment.servers.len());
         let port = deployment.port(node);
         let has = |feature| self.plan.has(feature);
+        if self.plan.shares_config() && self.rng.random_bool(0.2) {
+            shared_config::change(port, self.rng.random());
+        }
         match self.rng.random_range(0..127) {
             0..45 if has(Feature::Bgsave) => self.bgsave(port, deployment.primaries() == [node]),
             45..65 if has(Feature::AofRewrite) => _ = call_once(port, "BGREWRITEAOF"),

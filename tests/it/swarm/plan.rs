@@ -159,6 +159,11 @@ impl Plan {
         self.features.iter().any(|feature| feature.needs_cluster())
     }
 
+    /// Whether the nodes share users, functions and a setting. That needs three voters.
+    pub(super) fn shares_config(&self) -> bool {
+        self.is_cluster() && self.has(Replicas) && self.has(Scripts)
+    }
+
     pub(super) fn is_tiered(&self) -> bool {
         self.has(DemoteAll) || self.has(Demotion)
     }
@@ -213,6 +218,9 @@ impl Plan {
         if self.is_cluster() {
             // One of two primaries is no majority, so no failover by timeout can lose writes.
             settings.extend([("cluster-enabled", "yes"), ("cluster-node-timeout", "15000")]);
+        }
+        if self.shares_config() {
+            settings.push(("cluster-bus-secret", "0123456789abcdef"));
         }
         if self.has(Strong) {
             settings.push(("cluster-consistency", "strong"));

@@ -31,12 +31,17 @@ fn lock(file: &File) -> io::Result<()> {
 /// Replaces `path` atomically: writes `content` to a temporary file in the same directory, fsyncs
 /// it and renames it.
 pub fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
+    replace_file_with_mode(path, content, 0o644)
+}
+
+/// Like [`replace_file`], with the permission bits of the new file.
+pub fn replace_file_with_mode(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let mut name = path.as_os_str().to_owned();
     name.push(format!(".tmp-{}-{:04x}", std::process::id(), rand::random::<u16>()));
     let temporary = PathBuf::from(name);
     let result = (|| {
         let mut file =
-            OpenOptions::new().write(true).create_new(true).mode(0o644).open(&temporary)?;
+            OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
         lock(&file)?;
         file.write_all(content)?;
         file.sync_all()?;

@@ -30,7 +30,7 @@ mod time;
 #[cfg(not(feature = "jemalloc"))]
 pub use allocator::Allocator;
 pub use capacity::{Buffer, CapacityCheck};
-pub use files::{create_temp_file, replace_file, sync_parent_dir};
+pub use files::{create_temp_file, replace_file, replace_file_with_mode, sync_parent_dir};
 #[cfg(feature = "jemalloc")]
 pub use heap::Allocator;
 pub use lazy_free::LazyFree;

@@ -101,6 +101,10 @@ pub(super) struct Reader {
 }
 
 impl Reader {
+    pub(super) fn is_authenticated(&self) -> bool {
+        self.incoming.is_some()
+    }
+
     /// Consumes `prefix` if the input starts with it. Returns `true` if it does.
     pub(super) async fn strip_prefix(&mut self, prefix: &[u8]) -> Result<bool, AuthError> {
         let mut start = Vec::new();

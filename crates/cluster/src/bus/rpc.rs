@@ -46,6 +46,11 @@ impl RpcStream {
         Ok(Self { reader, writer, forbidden })
     }
 
+    /// Returns `true` if the peer has proved that it knows `cluster-bus-secret`.
+    pub fn is_authenticated(&self) -> bool {
+        self.reader.is_authenticated()
+    }
+
     pub async fn send(&mut self, payload: &[u8]) -> io::Result<()> {
         let len = u32::try_from(payload.len()).map_err(io::Error::other)?;
         let frame = [&len.to_be_bytes(), payload].concat();

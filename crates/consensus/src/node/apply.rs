@@ -87,12 +87,14 @@ impl Consensus {
             return Ok(());
         }
         // After a restart, the node must not act in an earlier mode.
-        if known
+        let must_save = known
             .as_ref()
-            .is_none_or(|it| (it.mode, it.generation) != (metadata.mode, metadata.generation))
-        {
+            .is_none_or(|it| (it.mode, it.generation) != (metadata.mode, metadata.generation));
+        if must_save || self.shared_config().version != metadata.shared.version {
             let (this, saved) = (self.clone(), metadata.clone());
-            file::in_background(move || this.file.lock().save_metadata(me, &saved)).await?;
+            let saved = file::in_background(move || this.file.lock().save_metadata(me, &saved));
+            // A full disk must not prevent the revocation of a user. `run_saves` tries again.
+            saved.await.or_else(|error| if must_save { Err(error) } else { Ok(()) })?;
         }
         self.refresh_view();
         let state = &mut *self.state.lock();

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, select_ok};
-use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout};
 use tsubame_cluster::NodeId;
 
@@ -16,7 +15,7 @@ use super::leader::Topology;
 use super::service::TICK;
 use crate::ConsensusError::{self, NoQuorum};
 use crate::file;
-use crate::message::Request;
+use crate::message::{Payload, Request};
 use crate::metadata::{Change, Member, Metadata};
 use crate::raft::{Store, Voter};
 use crate::rpc::decode;
@@ -91,7 +90,7 @@ impl Consensus {
     }
 
     /// Sends a request to a node, which may be this one.
-    pub(super) fn call<'a, T: DeserializeOwned>(
+    pub(super) fn call<'a, T: Payload>(
         self: &'a Arc<Self>,
         node: NodeId,
         request: Request,

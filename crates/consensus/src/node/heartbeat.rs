@@ -44,6 +44,8 @@ impl Consensus {
         if state.mode() == Mode::Strong {
             let interval_ms = INTERVAL_MS_MAX.min(state.lease_ms().min(state.view.timeout_ms) / 4);
             intervals.extend(state.shard_peers().into_iter().map(|node| (node, interval_ms)));
+        } else if !state.shared().is_empty() {
+            intervals.extend(state.shard_peers().into_iter().map(|node| (node, INTERVAL_MS_MAX)));
         }
         let view = &state.view;
         intervals

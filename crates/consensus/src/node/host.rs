@@ -7,6 +7,8 @@ use futures_util::future::BoxFuture;
 use tsubame_cluster::NodeId;
 use tsubame_cluster::bus::BusHost;
 
+use crate::shared::{Blob, Section};
+
 /// The settings that the service reads at startup.
 #[derive(Debug, Clone)]
 pub struct Options {
@@ -18,6 +20,8 @@ pub struct Options {
     pub copies_min: usize,
     /// `bind-source-addr`.
     pub source: Option<IpAddr>,
+    /// The stack size for blocking work, which includes loading Lua libraries.
+    pub stack_bytes: usize,
 }
 
 /// How much of the log would survive a power loss.
@@ -41,6 +45,9 @@ pub trait Host: BusHost {
 
     /// Returns `true` while slots are being imported or exported.
     fn is_migrating(&self) -> bool;
+
+    /// Returns the sorted names of the entries that sharing the section would replace.
+    fn entry_names(&self, section: Section) -> Vec<Blob>;
 
     /// Releases the replies that wait for the log to commit up to `offset`.
     fn committed(&self, offset: u64);

@@ -12,6 +12,7 @@ mod migration;
 mod operation;
 mod report;
 mod service;
+mod shared;
 mod state;
 
 pub use commit::{Ack, Admission};

@@ -48,7 +48,8 @@ impl Consensus {
 
     /// Fails if the removal of `node` from the cluster would take away a working voter.
     pub fn check_removable(&self, node: &NodeId) -> Result<(), ConsensusError> {
-        let metadata = self.metadata().filter(|metadata| metadata.mode == Mode::Strong);
+        let metadata =
+            self.metadata().filter(|it| it.mode == Mode::Strong || !it.shared.is_empty());
         let is_voter = metadata.is_some_and(|it| it.voters.iter().any(|voter| voter.node == *node));
         if is_voter
             && self.cluster.read(|it| it.find(node).is_some_and(|key| !it.node(key).is_failing()))
@@ -83,7 +84,7 @@ impl Consensus {
     }
 
     /// Like `find_leader`, but allows time for an election.
-    async fn await_leader(self: &Arc<Self>) -> Result<NodeId, ConsensusError> {
+    pub(super) async fn await_leader(self: &Arc<Self>) -> Result<NodeId, ConsensusError> {
         let deadline_ms = monotonic_ms() + 5000;
         loop {
             match self.find_leader().await {

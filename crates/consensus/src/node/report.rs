@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::sync::Arc;
 
 use super::state::State;
 use super::{Admission, Consensus};
 use crate::metadata::{Member, Mode};
+use crate::shared::{Section, SharedConfig};
 
 /// This node's view. The fields of the shard are empty outside the strong mode.
 #[derive(Debug, Clone)]
@@ -20,6 +22,9 @@ pub struct Report {
     pub members: BTreeSet<Member>,
     /// The commit offset of a primary, and 0 on other nodes.
     pub commit_offset: u64,
+    pub shared: Arc<SharedConfig>,
+    /// The last version of `shared` that this node has applied completely.
+    pub shared_applied: u64,
 }
 
 /// The part that a node has in its shard.
@@ -55,6 +60,8 @@ impl Consensus {
             term: record.map_or(0, |record| record.term),
             members: record.map(|record| record.members.clone()).unwrap_or_default(),
             commit_offset: state.active_term().map_or(0, |term| term.committed()),
+            shared: state.shared(),
+            shared_applied: state.shared_applied.into_iter().min().unwrap_or(0),
         })
     }
 
@@ -89,7 +96,10 @@ impl ShardState {
 /// Formats the lines of `CLUSTER INFO`.
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let fields: [(&str, &dyn fmt::Display); 10] = [
+        let is_shared = |section| u8::from(self.shared.get(section).is_some());
+        let settings = self.shared.get(Section::Settings).into_iter().flatten();
+        let settings: Vec<_> = settings.map(|(name, _)| String::from_utf8_lossy(name)).collect();
+        let fields: [(&str, &dyn fmt::Display); 15] = [
             ("consistency", &self.mode.name()),
             ("copies_min", &self.copies_min),
             ("voters", &node_list(&self.voters)),
@@ -100,6 +110,11 @@ impl fmt::Display for Report {
             ("shard_copies", &self.members.len()),
             ("shard_members", &node_list(&self.members)),
             ("commit_offset", &self.commit_offset),
+            ("shared_users", &is_shared(Section::Users)),
+            ("shared_functions", &is_shared(Section::Functions)),
+            ("shared_settings", &settings.join(",")),
+            ("shared_version", &self.shared.version),
+            ("shared_applied_version", &self.shared_applied),
         ];
         fields.iter().try_for_each(|(name, value)| write!(f, "cluster_{name}:{value}\r\n"))
     }

@@ -31,6 +31,9 @@ pub(super) const TICK: Duration = Duration::from_millis(50);
 /// The number of inbound RPC connections above which new ones are closed.
 const CONNECTIONS_MAX: usize = 4096;
 
+/// The number of unfinished edits of the shared configuration above which new ones are refused.
+const SHARED_EDITS_MAX: usize = 128;
+
 /// The consensus service of a cluster node.
 ///
 /// Lock order: `file`, the cluster state, `state`, `raft`.
@@ -48,6 +51,9 @@ pub struct Consensus {
     pub(super) raft_lifecycle: tokio::sync::Mutex<()>,
     /// Held while the leader changes the set of voters.
     pub(super) voter_change: tokio::sync::Mutex<()>,
+    /// Held during an edit of the shared configuration, so that local edits do not conflict.
+    pub(super) shared_edit: tokio::sync::Mutex<()>,
+    pub(super) shared_queue: Semaphore,
     /// Wakes the tasks that would otherwise see a change of `state` only at their next tick.
     changes: watch::Sender<()>,
     connections: Semaphore,
@@ -61,7 +67,10 @@ impl Consensus {
         cluster: Arc<ClusterHandle>,
         host: Arc<dyn Host>,
     ) -> io::Result<Arc<Self>> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .thread_stack_size(options.stack_bytes)
+            .enable_all()
+            .build()?;
         let repl = host.repl_state();
         let view = cluster.read(|cluster| View::new(cluster, repl));
         let file = NodeFile::open(&options.path, view.me)?;
@@ -72,6 +81,8 @@ impl Consensus {
             raft: Mutex::new(RaftNode::open(&options.path, view.me)?),
             raft_lifecycle: tokio::sync::Mutex::default(),
             voter_change: tokio::sync::Mutex::default(),
+            shared_edit: tokio::sync::Mutex::default(),
+            shared_queue: Semaphore::new(SHARED_EDITS_MAX),
             state: Mutex::new(State::new(
                 view,
                 file.metadata().cloned(),
@@ -85,6 +96,9 @@ impl Consensus {
             host,
             cluster,
         });
+        if this.shared_config().has_been_used() {
+            this.transport.check_authentication_is_required().map_err(io::Error::other)?;
+        }
         this.apply_at_startup();
         let service = this.clone();
         std::thread::Builder::new().name("consensus".into()).spawn(move || {
@@ -95,6 +109,11 @@ impl Consensus {
             runtime.block_on(service.run_shard());
         })?;
         Ok(this)
+    }
+
+    /// Runs a task on the service thread. The async methods must be called from such a task.
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.runtime.spawn(task);
     }
 
     /// Serves an inbound RPC connection.
@@ -120,6 +139,7 @@ impl Consensus {
             Request::Propose(change) => encode(&self.commit_change(change).await),
             Request::SetVoters(nodes) => encode(&self.set_voters(nodes).await),
             Request::PrepareVoter(metadata) => encode(&self.prepare_voter(*metadata).await),
+            Request::EntryNames(section) => encode(&Ok::<_, ()>(self.host.entry_names(section))),
             Request::CreateGroup { copies_min, is_initial } => {
                 encode(&self.create_group(copies_min, is_initial).await)
             }

@@ -12,6 +12,7 @@ use super::incarnation::Mark;
 use crate::election::{Answers, Election};
 use crate::message::Status;
 use crate::metadata::{Candidate, Member, Metadata, Mode, Shard};
+use crate::shared::SharedConfig;
 use crate::term::Term;
 
 pub(super) struct State {
@@ -41,6 +42,8 @@ pub(super) struct State {
     /// The last result that was published for clients, and when they last needed no wait.
     pub(super) admission: Admission,
     pub(super) admitted_ms: u64,
+    /// For each section, the version of the shared configuration that the server uses.
+    pub(super) shared_applied: [u64; 3],
 }
 
 /// This node does not act as a primary for one lease period after `at_ms`.
@@ -122,11 +125,16 @@ impl State {
             fences: BTreeMap::new(),
             admission: Admission::Run,
             admitted_ms: now_ms,
+            shared_applied: [0; 3],
         }
     }
 
     pub(super) fn revision(&self) -> u64 {
         self.metadata.as_ref().map_or(0, |metadata| metadata.revision)
+    }
+
+    pub(super) fn shared(&self) -> Arc<SharedConfig> {
+        self.metadata.as_ref().map(|metadata| metadata.shared.clone()).unwrap_or_default()
     }
 
     pub(super) fn mode(&self) -> Mode {
@@ -210,6 +218,7 @@ impl State {
             suspected_term: self.election.suspected_term(),
             is_settled: self.view.is_settled,
             frozen_topology: self.frozen_topology,
+            shared_applied: self.shared_applied,
         }
     }
 }

@@ -9,13 +9,12 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
-use openraft::{EmptyNode, RaftNetworkFactory, RaftNetworkV2};
-use serde::de::DeserializeOwned;
+use openraft::{EmptyNode, EntryPayload, RaftNetworkFactory, RaftNetworkV2};
 use serde::{Deserialize, Serialize};
 
 use super::Types;
 use super::store::Machine;
-use crate::message::Request;
+use crate::message::{Payload, Request};
 use crate::metadata::{Member, Metadata};
 use crate::rpc::Transport;
 
@@ -30,6 +29,22 @@ pub(crate) enum RaftRequest {
     Vote(VoteRequest<Types>),
     Snapshot(VoteOf<Types>, Box<Machine>),
 }
+
+impl Payload for RaftRequest {
+    fn needs_authentication(&self) -> bool {
+        match self {
+Self::Append(request) => request.entries.iter().any(|entry| {
+matches!(&entry.payload, EntryPayload::Normal(it) if it.needs_authentication())
+}),
+Self::Snapshot(_, machine) => machine.metadata.iter().any(Metadata::needs_authentication),
+Self::PreVote(_) | Self::Vote(_) => false,
+}
+    }
+}
+
+impl Payload for AppendEntriesResponse<Types> {}
+impl Payload for SnapshotResponse<Types> {}
+impl Payload for VoteResponse<Types> {}
 
 pub(super) struct Network(pub(super) Arc<Transport>);
 
@@ -47,10 +62,7 @@ impl RaftNetworkFactory<Types> for Network {
 }
 
 impl Client {
-    async fn call<T: DeserializeOwned>(
-        &self,
-        request: RaftRequest,
-    ) -> Result<T, Unreachable<Types>> {
+    async fn call<T: Payload>(&self, request: RaftRequest) -> Result<T, Unreachable<Types>> {
         let request = Request::Raft(self.target.incarnation, Box::new(request));
         let response = self.transport.call(self.target.node, &request, REQUEST_TIMEOUT).await;
         response.map_err(|error| Unreachable::new(&error))

@@ -2,11 +2,16 @@
 
 use std::sync::Arc;
 
-use tsubame_acl::{ChannelRevocation, DEFAULT_USER, User, read_file, write_file};
+use tsubame_acl::{
+    ChannelRevocation, DEFAULT_USER, ReloadOutcome, User, Users, read_file, write_file,
+};
 use tsubame_base::protocol::Args;
+use tsubame_consensus::Blob;
 
-use crate::commands::{CommandError, CommandResult, Cx};
-use crate::session::{ClientFlags, ClientInfo};
+use crate::commands::{CommandError, CommandResult, Cx, SharedCx};
+use crate::node::shared_config::users as shared;
+use crate::server::Server;
+use crate::session::ClientFlags;
 
 const NO_ACL_FILE: CommandError = CommandError::err(
     "This instance is not configured to use an ACL file. You may want to specify users via the ACL SETUSER \
@@ -15,41 +20,47 @@ const NO_ACL_FILE: CommandError = CommandError::err(
 );
 
 pub(super) fn setuser(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let revocations = set_user(cx.server, &cx.server.users, args)?.into_iter().collect();
+    disconnect_clients(cx, &ReloadOutcome { revocations, deleted_users: Vec::new() });
+    cx.reply.ok();
+    Ok(())
+}
+
+pub(super) fn setuser_shared(cx: &mut SharedCx<'_>, args: &Args<'_>) -> CommandResult {
     let name = args.at(2);
-    if !User::is_valid_name(name) {
-        return Err(CommandError::err("Usernames can't contain spaces or null characters"));
-    }
-    let rules: Vec<&[u8]> = args.from(3).iter().collect();
-    let changed = cx.server.users.set_user(name, &rules, cx.server.acl_context());
-    let revocations = changed.map_err(|error| CommandError::text(error.to_string()))?;
-    disconnect_denied_subscribers(cx, revocations.as_slice());
+    let old = cx.entries.get(name).map(|lines| shared::decode(cx.server, name, lines));
+    let users = Users::new(old.transpose()?.into_iter().collect(), b"");
+    set_user(cx.server, &users, args)?;
+    let user = users.get(name).expect("the user has just been set");
+    cx.entries.insert(Blob::new(name), shared::encode(cx.server, &user)?);
     cx.reply.ok();
     Ok(())
 }
 
 pub(super) fn deluser(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let names: Vec<&[u8]> = args.from(2).iter().collect();
-    if names.contains(&DEFAULT_USER.as_bytes()) {
-        return Err(CommandError::err("The 'default' user cannot be removed"));
-    }
-    let deleted: Vec<Vec<u8>> =
-        names.into_iter().filter(|name| cx.server.users.delete(name)).map(<[u8]>::to_vec).collect();
-    disconnect_deleted_users(cx, &deleted);
-    cx.reply.len_int(deleted.len());
+    let deleted_users = delete_users(args, |name| cx.server.users.delete(name))?;
+    cx.reply.len_int(deleted_users.len());
+    disconnect_clients(cx, &ReloadOutcome { revocations: Vec::new(), deleted_users });
+    Ok(())
+}
+
+pub(super) fn deluser_shared(cx: &mut SharedCx<'_>, args: &Args<'_>) -> CommandResult {
+    let deleted_users = delete_users(args, |name| cx.entries.remove(name).is_some())?;
+    cx.reply.len_int(deleted_users.len());
     Ok(())
 }
 
 pub(super) fn load(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    let config = &cx.server.config;
-    if config.aclfile.is_empty() {
-        return Err(NO_ACL_FILE);
-    }
-    let (path, name) = (config.aclfile.path(), config.aclfile.string());
-    let users = read_file(&path, &name, cx.server.acl_context())
-        .map_err(|error| CommandError::text(error.to_string()))?;
-    let replaced = cx.server.users.replace_all(users, &config.requirepass.get());
-    disconnect_deleted_users(cx, &replaced.deleted_users);
-    disconnect_denied_subscribers(cx, &replaced.revocations);
+    let Server { users, config, .. } = cx.server;
+    let outcome = users.replace_all(read_users(cx.server)?, &config.requirepass.get());
+    disconnect_clients(cx, &outcome);
+    cx.reply.ok();
+    Ok(())
+}
+
+pub(super) fn load_shared(cx: &mut SharedCx<'_>, _args: &Args<'_>) -> CommandResult {
+    let users = Users::new(read_users(cx.server)?, &cx.server.config.requirepass.get());
+    *cx.entries = shared::encode_all(cx.server, &users)?;
     cx.reply.ok();
     Ok(())
 }
@@ -71,34 +82,48 @@ pub(super) fn save(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Closes the connections that are authenticated as one of the deleted users.
-fn disconnect_deleted_users(cx: &mut Cx<'_>, deleted: &[Vec<u8>]) {
-    if deleted.is_empty() {
-        return;
+fn set_user(
+    server: &Server,
+    users: &Users,
+    args: &Args<'_>,
+) -> Result<Option<ChannelRevocation>, CommandError> {
+    let name = args.at(2);
+    if !User::is_valid_name(name) {
+        return Err(CommandError::err("Usernames can't contain spaces or null characters"));
     }
-    for info in cx.server.clients.list() {
-        if deleted.contains(&info.names.lock().user) {
-            close_client(cx, &info);
+    let rules: Vec<&[u8]> = args.from(3).iter().collect();
+    let changed = users.set_user(name, &rules, server.acl_context());
+    changed.map_err(|error| CommandError::text(error.to_string()))
+}
+
+/// Returns the names for which `delete` returned `true`.
+fn delete_users(
+    args: &Args<'_>,
+    mut delete: impl FnMut(&[u8]) -> bool,
+) -> Result<Vec<Vec<u8>>, CommandError> {
+    let names = args.from(2);
+    if names.iter().any(|name| name == DEFAULT_USER.as_bytes()) {
+        return Err(CommandError::err("The 'default' user cannot be removed"));
+    }
+    Ok(names.iter().filter(|name| delete(name)).map(<[u8]>::to_vec).collect())
+}
+
+fn read_users(server: &Server) -> Result<Vec<User>, CommandError> {
+    let file = &server.config.aclfile;
+    if file.is_empty() {
+        return Err(NO_ACL_FILE);
+    }
+    read_file(&file.path(), &file.string(), server.acl_context())
+        .map_err(|error| CommandError::text(error.to_string()))
+}
+
+/// Closes the affected connections. The calling client receives its reply first.
+fn disconnect_clients(cx: &mut Cx<'_>, outcome: &ReloadOutcome) {
+    for info in cx.server.clients_to_disconnect(outcome) {
+        if info.id == cx.client.id {
+            cx.client.set_flag(ClientFlags::CLOSE_AFTER_REPLY, true);
+        } else {
+            cx.server.kill_client(&info);
         }
-    }
-}
-
-/// Closes the connections that are subscribed to a channel that their user may no longer access.
-fn disconnect_denied_subscribers(cx: &mut Cx<'_>, revocations: &[ChannelRevocation]) {
-    for ChannelRevocation { user } in revocations {
-        let denied = cx.server.messaging.pubsub.unauthorized_subscribers(
-            |info| info.names.lock().user == user.name,
-            |name, is_pattern| user.allows_channel(name, is_pattern),
-        );
-        denied.iter().for_each(|info| close_client(cx, info));
-    }
-}
-
-/// Closes a connection. If it is the calling client's, the reply is sent first.
-fn close_client(cx: &mut Cx<'_>, info: &ClientInfo) {
-    if info.id == cx.client.id {
-        cx.client.set_flag(ClientFlags::CLOSE_AFTER_REPLY, true);
-    } else {
-        cx.server.kill_client(info);
     }
 }

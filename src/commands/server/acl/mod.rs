@@ -9,7 +9,7 @@ use tsubame_base::protocol::{Args, escape_arg};
 
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, CommandTable, Cx, Flags, Group, Run,
-    int_arg,
+    SharedEdit, int_arg,
 };
 
 const GENPASS_BITS_MAX: i64 = 4096;
@@ -69,6 +69,7 @@ static ACL_DELUSER: CommandSpec = CommandSpec {
     flags: ADMIN_FLAGS,
     args: &[USERNAME.multiple()],
     tips: ALL_NODES_TIPS,
+    shared: Some(SharedEdit::users(change::deluser_shared)),
     run: Run::Exclusive(change::deluser),
     ..CommandSpec::DEFAULT
 };
@@ -149,6 +150,7 @@ static ACL_LOAD: CommandSpec = CommandSpec {
     group: Group::Server,
     arity: Arity::Exactly(2),
     flags: ADMIN_FLAGS,
+    shared: Some(SharedEdit::users(change::load_shared)),
     run: Run::Exclusive(change::load),
     ..CommandSpec::DEFAULT
 };
@@ -196,6 +198,7 @@ static ACL_SETUSER: CommandSpec = CommandSpec {
         ("7.0.0", "Supports selectors, and separate read and write rules for keys."),
         ("9.1.0", "Supports database rules."),
     ],
+    shared: Some(SharedEdit::users(change::setuser_shared)),
     run: Run::Exclusive(change::setuser),
     ..CommandSpec::DEFAULT
 };

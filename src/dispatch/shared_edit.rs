@@ -1,0 +1,80 @@
+//! Sends changes of shared users, functions and settings to the consensus service.
+
+use std::sync::Arc;
+
+use tsubame_base::protocol::{Args, OwnedArgs, Reply};
+use tsubame_consensus::{Consensus, ConsensusError, SHARED_BYTES_MAX, Section};
+
+use super::call::Origin;
+use super::executor::Executor;
+use crate::server::command::{
+    Command, CommandError, CommandResult, Outcome, PendingReply, SharedCx, SharedFn,
+};
+use crate::server::{Client, Server};
+use crate::session::ClientFlags;
+
+/// A transaction cannot wait for other nodes.
+pub(super) const IN_TRANSACTION: CommandError =
+    CommandError::err("Shared configuration cannot be changed inside a transaction");
+
+/// A call that changes the shared configuration.
+pub(super) struct SharedCall {
+    consensus: Arc<Consensus>,
+    section: Section,
+    run: SharedFn,
+}
+
+impl SharedCall {
+    /// Returns `None` if the call has its normal, local effect.
+    #[inline]
+    pub(super) fn find(
+        server: &Server,
+        client: &Client,
+        command: &Command,
+        args: &Args<'_>,
+    ) -> Option<Self> {
+        let edit = command.spec.shared.filter(|_| !client.flags.intersects(ClientFlags::REPLAY))?;
+        let consensus = server.consensus.get()?.clone();
+        let section = (edit.section)(&consensus.shared_config(), args)?;
+        Some(Self { consensus, section, run: edit.run })
+    }
+
+    /// Gives the client a pending reply, and returns [`CommandError::Pending`].
+    #[cold]
+    pub(super) fn start(
+        self,
+        executor: &Executor,
+        client: &mut Client,
+        args: &Args<'_>,
+        origin: Origin,
+    ) -> CommandResult {
+        if origin != Origin::Client {
+            return Err(IN_TRANSACTION);
+        }
+        // Bounds the copies in the queue. The exact size is known only after the edit.
+        if args.iter().map(|arg| arg.len() + 1).sum::<usize>() > 2 * SHARED_BYTES_MAX {
+            return Err(ConsensusError::SharedTooLarge.into());
+        }
+        let Self { consensus, section, run } = self;
+        let (args, resp) = (OwnedArgs::copy(args), client.resp);
+        let server: Arc<Server> = Arc::clone(&executor.server);
+        let edit = move |entries: &mut Option<_>| {
+            // If the section is no longer shared, the command starts again as a local one.
+            let entries = entries.as_mut().ok_or(CommandError::Offload)?;
+            let mut out = Vec::new();
+            let reply = Reply::new(&mut out, resp);
+            run(&mut SharedCx { server: &server, entries, reply }, &args.view()).map(|()| out)
+        };
+        let server: Arc<Server> = Arc::clone(&executor.server);
+        PendingReply::start_or_poll(&mut client.pending_reply, executor.worker_id, |completion| {
+            consensus.clone().spawn(async move {
+                let (result, reply) = match consensus.edit_shared(section, edit).await {
+                    Ok(reply) => (Ok(()), vec![reply.into()]),
+                    Err(error) => (Err(error), Vec::new()),
+                };
+                completion.complete_with(&server, Outcome { result, reply, ticks: 0 });
+            });
+            Ok(())
+        })
+    }
+}

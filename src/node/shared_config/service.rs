@@ -1,0 +1,130 @@
+//! The task that compares the server with the shared configuration, and corrects differences.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::timeout;
+use tsubame_consensus::{Consensus, Section, SharedConfig};
+
+use super::functions::SharedFunctions;
+use super::settings::SharedSettings;
+use super::users::SharedUsers;
+use crate::replication::run_exclusive_async;
+use crate::server::Server;
+
+/// The bounds of the interval between comparisons, which doubles after each. They repeat because a
+/// load, a full synchronization or a promotion can leave the node with other libraries.
+const INTERVAL_MIN: Duration = Duration::from_millis(2);
+const INTERVAL_MAX: Duration = Duration::from_millis(250);
+
+/// Applies the saved users and settings, and starts the tasks. No worker may be running yet.
+pub(in crate::node) fn start(server: &Arc<Server>, consensus: &Arc<Consensus>) {
+    let shared = consensus.shared_config();
+    if let Some(entries) = shared.get(Section::Settings) {
+        SharedSettings::decode(entries).apply(server, &shared);
+    }
+    if let Some(entries) = shared.get(Section::Users) {
+        SharedUsers::decode(server, entries).apply(server);
+    }
+    // Each section has a task, so that libraries that wait for a quorum do not delay a revocation.
+    for section in Section::ALL {
+        let (server, consensus) = (server.clone(), consensus.clone());
+        consensus.clone().spawn(Reconciler { server, consensus, section }.run());
+    }
+}
+
+#[derive(Clone)]
+struct Reconciler {
+    server: Arc<Server>,
+    consensus: Arc<Consensus>,
+    section: Section,
+}
+
+/// The decoded entries of a section.
+enum Desired {
+    Users(SharedUsers),
+    Functions(SharedFunctions),
+    Settings(SharedSettings),
+}
+
+impl Reconciler {
+    async fn run(self) {
+        let (mut shared, mut desired) = (Arc::<SharedConfig>::default(), None);
+        let mut interval = INTERVAL_MIN;
+        loop {
+            let previous = std::mem::replace(&mut shared, self.consensus.shared_config());
+            if previous.get(self.section) != shared.get(self.section) {
+                let (this, shared) = (self.clone(), shared.clone());
+                let decoded = tokio::task::spawn_blocking(move || this.decode(&shared));
+                desired = decoded.await.expect("decoding does not panic").map(Arc::new);
+                interval = INTERVAL_MIN;
+            }
+            let (is_applied, delay) = match &desired {
+                Some(desired) => (self.reconcile(desired, &shared).await, interval),
+                None => (true, Duration::MAX),
+            };
+            if is_applied {
+                self.consensus.record_applied(self.section, shared.version);
+            }
+            _ = timeout(delay, self.consensus.shared_config_changed(&shared)).await;
+            interval = INTERVAL_MAX.min(2 * interval);
+        }
+    }
+
+    fn decode(&self, shared: &SharedConfig) -> Option<Desired> {
+        let (server, entries) = (&self.server, shared.get(self.section)?);
+        Some(match self.section {
+            Section::Users => Desired::Users(SharedUsers::decode(server, entries)),
+            Section::Functions => Desired::Functions(SharedFunctions::decode(server, entries)),
+            Section::Settings => Desired::Settings(SharedSettings::decode(entries)),
+        })
+    }
+
+    /// Returns `true` if the server uses all entries afterwards.
+    async fn reconcile(&self, desired: &Arc<Desired>, shared: &SharedConfig) -> bool {
+        if !desired.is_in_effect(&self.server) && self.may_apply(shared).await {
+            let (Self { server, consensus, section }, desired) = (self.clone(), desired.clone());
+            let applied = run_exclusive_async(&self.server, move |executor| {
+                let latest = consensus.shared_config();
+                match &*desired {
+                    // A client may already have made a local change.
+                    _ if latest.get(section).is_none() => {}
+                    Desired::Users(users) => users.apply(&server),
+                    Desired::Functions(functions) => functions.apply(executor),
+                    Desired::Settings(settings) => settings.apply(&server, &latest),
+                }
+            });
+            applied.await;
+        }
+        desired.is_in_effect(&self.server) && desired.is_complete()
+    }
+
+    /// The libraries from the log can be newer than this node's metadata, so a primary replaces
+    /// them only with entries that the leader has confirmed.
+    async fn may_apply(&self, shared: &SharedConfig) -> bool {
+        let is_current =
+            |latest: Arc<SharedConfig>| latest.get(self.section) == shared.get(self.section);
+        self.section != Section::Functions
+            || super::functions::is_writable(&self.server)
+                && self.consensus.read_shared_config().await.is_ok_and(is_current)
+    }
+}
+
+impl Desired {
+    fn is_in_effect(&self, server: &Server) -> bool {
+        match self {
+            Self::Users(users) => users.is_in_effect(server),
+            Self::Functions(functions) => functions.is_in_effect(server),
+            Self::Settings(settings) => settings.is_in_effect(server),
+        }
+    }
+
+    /// Returns `false` if an entry is invalid on this node, for example in an older version.
+    fn is_complete(&self) -> bool {
+        match self {
+            Self::Users(users) => users.is_complete,
+            Self::Functions(functions) => functions.is_complete(),
+            Self::Settings(settings) => settings.is_complete,
+        }
+    }
+}

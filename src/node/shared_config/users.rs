@@ -1,0 +1,61 @@
+//! Shared users. An entry has the name of a user, and its rules with password hashes.
+
+use tsubame_acl::{User, Users};
+use tsubame_base::protocol::escape_arg;
+use tsubame_consensus::{Blob, Entries};
+
+use crate::server::Server;
+use crate::server::command::CommandError;
+
+/// Returns the entries for all users of a registry.
+pub fn encode_all(server: &Server, users: &Users) -> Result<Entries, CommandError> {
+    users.all().iter().map(|user| Ok((Blob::new(&user.name), encode(server, user)?))).collect()
+}
+
+/// Fails if other nodes could not recreate the user from the result.
+pub fn encode(server: &Server, user: &User) -> Result<Blob, CommandError> {
+    let lines = user.to_lines();
+    decode(server, &user.name, &lines).map(|_| Blob::new(lines))
+}
+
+pub fn decode(server: &Server, name: &[u8], lines: &[u8]) -> Result<User, CommandError> {
+    User::from_lines(name, lines, server.acl_context()).map_err(|error| {
+        CommandError::text(format!(
+            "Invalid rules for the shared user '{}': {error}",
+            escape_arg(name)
+        ))
+    })
+}
+
+pub(super) struct SharedUsers {
+    /// Sorted by name.
+    users: Vec<User>,
+    pub(super) is_complete: bool,
+}
+
+impl SharedUsers {
+    /// Disables a user whose rules are invalid on this node, because they may revoke a permission.
+    pub(super) fn decode(server: &Server, entries: &Entries) -> Self {
+        let mut is_complete = true;
+        let users = entries.iter().map(|(name, lines)| {
+            decode(server, name, lines).unwrap_or_else(|error| {
+                tracing::warn!("Disabling a user on this node: {error}");
+                is_complete = false;
+                User::new(name, server.acl_context())
+            })
+        });
+        Self { users: users.collect(), is_complete }
+    }
+
+    pub(super) fn is_in_effect(&self, server: &Server) -> bool {
+        server.users.all().iter().map(|user| &**user).eq(&self.users)
+    }
+
+    /// No command may be running.
+    pub(super) fn apply(&self, server: &Server) {
+        let outcome =
+            server.users.replace_all(self.users.clone(), &server.config.requirepass.get());
+        server.clients_to_disconnect(&outcome).iter().for_each(|client| server.kill_client(client));
+        tracing::info!("Applied the shared users of the cluster");
+    }
+}

@@ -1,0 +1,223 @@
+//! Users, functions and settings that all nodes share.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use super::Cluster;
+use crate::compat_regressions::call;
+use crate::support::{Reply, Server, wait_until};
+
+const SECRET: &str = "--cluster-bus-secret 0123456789abcdef";
+
+/// Starts an asynchronous cluster that shares its users, its functions and two settings.
+fn start_sharing(shards: usize, nodes: usize, options: &str) -> Cluster {
+    let cluster = Cluster::form(shards, nodes, &format!("{SECRET} {options}"));
+    for node in 0..nodes {
+        cluster.wait_for_info(node, "state", "ok");
+        wait_until("all handshakes end", || {
+            let known = cluster.call(node, "CLUSTER NODES");
+            (0..nodes).all(|other| known.contains(&cluster.id(other)))
+        });
+    }
+    for what in ["USERS", "FUNCTIONS", "CONFIG slowlog-max-len client-output-buffer-limit"] {
+        assert_eq!(cluster.call(0, &format!("CLUSTER SHARE {what}")), "+OK");
+    }
+    cluster
+}
+
+fn library(name: &str, result: &str) -> String {
+    format!(
+        "#!lua name={name}\nredis.register_function{{function_name='f', flags={{'no-writes'}}, \
+         callback=function() return {result} end}}"
+    )
+}
+
+fn load(node: &Server, options: &[&str], code: &str) -> String {
+    node.client().call(&[&["FUNCTION", "LOAD"], options, &[code]].concat()).to_string()
+}
+
+fn wait_on_all(cluster: &Cluster, line: &str, reply: &str) {
+    (0..cluster.nodes.len()).for_each(|node| cluster.wait_for_reply(node, line, reply));
+}
+
+#[test]
+fn commands_reply_as_on_a_single_server_and_reach_every_node() {
+    let (cluster, single) = (start_sharing(3, 3, ""), Server::start(&[]));
+    let (first, second, clash) = (library("a", "1"), library("a", "2"), library("b", "3"));
+    let commands: &[&[&str]] = &[
+        &["ACL", "SETUSER", "app", "on", ">old", "~a)", "&news", "+@read", "-keys", "+select|0"],
+        &["ACL", "SETUSER", "app", "<old", ">new", "(%W~b) db=1 +set)"],
+        &["ACL", "SETUSER", "app", "off", "+nosuchcommand"],
+        &["ACL", "SETUSER", "a b"],
+        &["ACL", "SETUSER", "temporary"],
+        &["ACL", "DELUSER", "temporary", "default"],
+        &["ACL", "DELUSER", "temporary", "missing"],
+        &["ACL", "LOAD"],
+        &["FUNCTION", "LOAD", &clash],
+        &["FUNCTION", "FLUSH", "NOW"],
+        &["FUNCTION", "FLUSH"],
+        &["FUNCTION", "LOAD", &first],
+        &["FUNCTION", "LOAD", &second],
+        &["FUNCTION", "LOAD", "REPLACE", &second],
+        &["FUNCTION", "LOAD", &clash],
+        &["FUNCTION", "LOAD", "#!lua name=c\nsyntax error"],
+        &["FUNCTION", "RESTORE", "not a payload"],
+        &["CONFIG", "SET", "SLOWLOG-MAX-LEN", "7"],
+        &["CONFIG", "SET", "client-output-buffer-limit", "normal 5mb 0 0"],
+        &["CONFIG", "SET", "client-output-buffer-limit", "pubsub 6mb 0 0"],
+        &["CONFIG", "SET", "slowlog-max-len", "8", "client-output-buffer-limit", "wrong"],
+    ];
+    for (command, node) in commands.iter().zip(cluster.nodes.iter().cycle()) {
+        assert_eq!(node.client().call(command), single.client().call(command), "{command:?}");
+    }
+    for query in ["ACL LIST", "FUNCTION LIST WITHCODE", "CONFIG GET slowlog-max-len client-out*"] {
+        wait_on_all(&cluster, query, &call(&mut single.client(), query));
+    }
+
+    // A cluster client sends these commands to every primary.
+    let Reply::Bulk(dump) = single.client().call(&["FUNCTION", "DUMP"]) else { panic!("no dump") };
+    (0..3).for_each(|node| assert_eq!(cluster.call(node, "FUNCTION DELETE a"), "+OK"));
+    for node in &cluster.nodes {
+        assert_eq!(node.client().call(&[b"FUNCTION", &b"RESTORE"[..], &dump]).to_string(), "+OK");
+        assert_eq!(load(node, &[], &second), "\"a\"");
+        assert_eq!(call(&mut node.client(), "ACL SETUSER twice (+ping)"), "+OK");
+    }
+    assert_eq!(cluster.call(2, "ACL LIST").matches("+ping").count(), 1);
+
+    cluster.assert_refused(0, "CONFIG SET slowlog-max-len 1 hz 20", "both shared and other");
+    cluster.assert_refused(0, "CONFIG SET requirepass secret", "ACL SETUSER default");
+    cluster.assert_refused(0, "CONFIG SET cluster-bus-auth-required no", "authenticated bus");
+    cluster.assert_refused(0, "CLUSTER SHARE CONFIG hz port", "'port' is not a setting");
+    cluster.assert_refused(0, &format!("CLUSTER FORGET {}", cluster.id(1)), "is a voter");
+    cluster.assert_refused(0, &format!("ACL SETUSER big ~{}", "x".repeat(1 << 20)), "1 MiB");
+}
+
+#[test]
+fn concurrent_changes_are_not_lost_and_revocations_close_connections() {
+    let cluster = start_sharing(3, 3, "");
+    assert_eq!(cluster.call(0, "ACL SETUSER app on nopass &news +@all"), "+OK");
+    std::thread::scope(|scope| {
+        for writer in 0..9 {
+            let (cluster, line) = (&cluster, format!("ACL SETUSER app ~key{writer}"));
+            scope.spawn(move || assert_eq!(cluster.call(writer % 3, &line), "+OK"));
+        }
+    });
+    (0..9).for_each(|key| wait_on_all(&cluster, &format!("ACL DRYRUN app GET key{key}"), "+OK"));
+    let [mut subscriber, mut idle] = [1, 2].map(|node| cluster.nodes[node].client());
+    for client in [&mut subscriber, &mut idle] {
+        assert_eq!(call(client, "AUTH app any"), "+OK");
+    }
+    call(&mut subscriber, "SUBSCRIBE news");
+    assert_eq!(cluster.call(0, "ACL SETUSER app resetchannels"), "+OK");
+    cluster.wait_for_reply(1, "PUBSUB NUMSUB news", r#"["news", :0]"#);
+    assert_eq!(call(&mut idle, "PING"), "+PONG");
+    assert_eq!(cluster.call(0, "ACL DELUSER app"), ":1");
+    wait_until("the client is closed", || !cluster.call(2, "CLIENT LIST").contains("user=app"));
+}
+
+#[test]
+fn sharing_can_end_and_does_not_start_if_it_would_remove_entries() {
+    let cluster = start_sharing(3, 3, "");
+    assert_eq!(cluster.call(0, "ACL SETUSER app on nopass"), "+OK");
+    for what in ["USERS", "FUNCTIONS", "CONFIG slowlog-max-len"] {
+        assert_eq!(cluster.call(1, &format!("CLUSTER UNSHARE {what}")), "+OK");
+    }
+    cluster.wait_for_info(0, "shared_settings", "client-output-buffer-limit");
+    assert_eq!(cluster.call(0, "ACL DELUSER app"), ":1");
+    assert_eq!(load(&cluster.nodes[1], &[], &library("local", "1")), "\"local\"");
+    cluster.assert_refused(0, "CLUSTER SHARE USERS", "would remove 'app'");
+    cluster.assert_refused(0, "CLUSTER SHARE FUNCTIONS", "would remove 'local'");
+
+    let mut client = cluster.nodes[1].client();
+    call(&mut client, "MULTI");
+    assert_eq!(call(&mut client, "ACL DELUSER app"), "+QUEUED");
+    assert_eq!(cluster.call(1, "CLUSTER SHARE USERS"), "+OK");
+    assert!(call(&mut client, "EXEC").contains("inside a transaction"));
+    call(&mut client, "MULTI");
+    assert!(call(&mut client, "ACL DELUSER app").contains("inside a transaction"));
+    wait_on_all(&cluster, "AUTH app any", "+OK");
+}
+
+#[test]
+fn new_and_returning_nodes_receive_the_configuration() {
+    let mut cluster = start_sharing(2, 3, "--appendonly yes");
+    assert_eq!(cluster.call(0, "ACL SETUSER old on nopass"), "+OK");
+    assert_eq!(load(&cluster.nodes[0], &[], &library("a", "1")), "\"a\"");
+    cluster.wait_for_reply(1, "FCALL_RO f 0", ":1");
+    cluster.nodes[1].kill();
+    cluster.wait_for_reply(2, "ACL SETUSER new on nopass", "+OK");
+    assert_eq!(cluster.call(2, "ACL DELUSER old"), ":1");
+    assert_eq!(cluster.call(2, "CONFIG SET slowlog-max-len 7"), "+OK");
+    assert_eq!(cluster.call(0, "FUNCTION DELETE a"), "+OK");
+    assert_eq!(load(&cluster.nodes[0], &[], &library("b", "2")), "\"b\"");
+    cluster.start_again(1);
+    cluster.add_node();
+    let expected = [
+        ("ACL USERS", r#"["default", "new"]"#),
+        ("CONFIG GET slowlog-max-len", r#"["slowlog-max-len", "7"]"#),
+    ];
+    expected.iter().for_each(|(line, reply)| wait_on_all(&cluster, line, reply));
+    wait_on_all(&cluster, "FCALL_RO f 0", ":2");
+
+    // Without any other node, the values come from the files.
+    let libraries = cluster.call(1, "FUNCTION LIST WITHCODE");
+    cluster.nodes[1].signal(Signal::TERM);
+    wait_until("the node exits", || cluster.nodes[1].has_exited());
+    [0, 2, 3].into_iter().for_each(|node| cluster.nodes[node].kill());
+    let dir = cluster.nodes[1].dir().to_string_lossy().into_owned();
+    let error = Server::startup_error(&["--cluster-enabled", "yes", "--dir", &dir]);
+    assert!(error.contains("requires cluster-bus-secret"), "{error}");
+    cluster.start_again(1);
+    expected.iter().for_each(|(line, reply)| assert_eq!(cluster.call(1, line), *reply));
+    assert_eq!(cluster.call(1, "FUNCTION LIST WITHCODE"), libraries);
+    cluster.assert_refused(1, "ACL DELUSER new", "No majority");
+    assert_eq!(cluster.call(1, "AUTH new any"), "+OK");
+}
+
+#[test]
+fn restarted_primary_without_data_does_not_replace_the_replicas_with_its_functions() {
+    for mode in ["async", "strong"] {
+        let mut cluster = start_sharing(1, 3, &format!("--cluster-consistency {mode}"));
+        cluster.wait_for_reply(0, "SET key value", "+OK");
+        assert_eq!(load(&cluster.nodes[0], &[], &library("a", "1")), "\"a\"");
+        wait_on_all(&cluster, "FCALL_RO f 0", ":1");
+        cluster.nodes[0].kill();
+        cluster.start_again(0);
+        wait_on_all(&cluster, "FCALL_RO f 0", ":1");
+        wait_on_all(&cluster, "DBSIZE", ":1");
+    }
+}
+
+#[test]
+fn unauthenticated_peer_cannot_supply_shared_configuration() {
+    let cluster = Cluster::start(1, 3, &format!("{SECRET} --cluster-bus-auth-required no"));
+    cluster.assert_refused(0, "CLUSTER SHARE USERS", "requires cluster-bus-secret");
+    assert_eq!(cluster.call(1, "CONFIG SET cluster-bus-auth-required yes"), "+OK");
+    cluster.assert_refused(1, "CLUSTER SHARE USERS", "requires cluster-bus-secret");
+
+    let frame = |text: String| [&(text.len() as u32).to_be_bytes(), text.as_bytes()].concat();
+    let mut peer = TcpStream::connect(("127.0.0.1", cluster.nodes[0].port + 10000)).expect("a bus");
+    let ids = frame(cluster.id(1) + &cluster.id(0));
+    peer.write_all(&[b"TSrp".to_vec(), ids].concat()).expect("sent");
+    let file = std::fs::read_to_string(cluster.nodes[0].dir().join("nodes.conf.consensus"));
+    let mut saved: Value =
+        file.expect("a file").lines().nth(1).expect("JSON").parse().expect("JSON");
+    saved["metadata"]["shared"]["sections"] = json!({ "Users": {} });
+    let (metadata, change) =
+        (&saved["metadata"], json!({ "version": 0, "request": 1, "section": "Users" }));
+    for request in [
+        json!({ "EntryNames": "Users" }),
+        json!({ "Propose": { "Share": change } }),
+        json!({ "Propose": { "Create": metadata } }),
+        json!({ "PrepareVoter": metadata }),
+    ] {
+        peer.write_all(&frame(request.to_string())).expect("sent");
+        let expected = frame(json!({ "Err": { "Unauthenticated": cluster.id(0) } }).to_string());
+        let mut response = vec![0; expected.len()];
+        peer.read_exact(&mut response).expect("a response");
+        assert_eq!(response, expected, "{request}");
+    }
+}
