@@ -9,7 +9,9 @@ use stateright::{Model, Property};
 use crate::{refute, verify};
 
 const WRITES_MAX: u8 = 2;
-const VERSION_MAX: u8 = 2;
+const ATTEMPTS_MAX: u8 = 2;
+const SOURCE_TERM_MAX: u8 = 2;
+const TARGET_VERSION_MAX: u8 = 5;
 
 const NO_STALE_OWNER: &str = "a shard that serves the slot has all committed writes";
 
@@ -19,18 +21,17 @@ struct Migration(Option<Defect>);
 enum Defect {
     SourceServesReadsAfterProposing,
     SourceResumesAfterATimeout,
-    TargetConfirmsBeforeCommit,
-    TargetDeletesWithoutANewVersion,
-    MoveIgnoresTheSourceVersion,
-    MoveIgnoresTheTargetVersion,
-    SourceUsesTheLatestVersion,
-    TargetUsesTheLatestVersion,
+    TargetPreparesBeforeCommit,
+    TargetDeletesWithoutCancelling,
+    ElectionKeepsImports,
+    RegistrationIgnoresTheVersion,
+    MoveIgnoresTheSourceTerm,
+    MoveIgnoresTheName,
+    SourceUsesTheLatestTerm,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 struct Shard {
-    /// The version of the shard's record in Raft.
-    version: u8,
     applied: u8,
     committed: u8,
 }
@@ -47,19 +48,41 @@ enum SourceState {
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+enum TargetState {
+    #[default]
+    Importing,
+    Preparing,
+    Confirmed,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+struct Records {
+    source_term: u8,
+    target_version: u8,
+    /// One bit for each registered name.
+    imports: u8,
+    has_moved: bool,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 struct State {
     source: Shard,
     target: Shard,
     source_state: SourceState,
-    /// A message from the target: the number of writes that it has, and its version.
-    confirmation: Option<(u8, u8)>,
-    /// The versions of the source and the target in a proposed move.
+    /// The name of the latest attempt to migrate the slot.
+    name: u8,
+    target_state: TargetState,
+    /// The last attempt that the target has prepared.
+    prepared_name: u8,
+    raft: Records,
+    /// A proposed import, with the version of the target's record. Proposals can be repeated.
+    registration: Option<(u8, u8)>,
+    /// The name in the target's request to move the slot.
+    confirmation: Option<u8>,
+    /// A proposed move, with the term of the source.
     proposal: Option<(u8, u8)>,
-    has_moved: bool,
-    /// The last primary of each shard that was replaced, and may not know it. The source is kept
-    /// only if it was ready to propose.
-    deposed_source: Option<Shard>,
-    deposed_target: Option<Shard>,
+    /// The attempt and the term of a source that was replaced just before it could propose.
+    deposed_source: Option<(u8, u8)>,
     /// The number of writes that clients may have seen.
     acknowledged: u8,
 }
@@ -70,28 +93,29 @@ enum Action {
     SourceCommits,
     SourcePauses,
     SourceProposes,
-    /// Raises the version of the source, learns the outcome, and resumes if the slot has not moved.
     SourceAborts,
     SourceFailsOver {
         keeps_uncommitted: bool,
     },
     TargetImports,
     TargetCommits,
+    TargetPrepares,
     TargetConfirms,
-    /// Raises the version of the target, and deletes the imported keys if the slot has not moved.
+    /// Cancels a confirmed import, and deletes the keys if the slot has not moved.
     TargetAborts,
     TargetFailsOver {
         keeps_uncommitted: bool,
     },
     TargetWrites,
     DeposedSourceProposes,
-    DeposedTargetConfirms,
-    RaftAccepts,
+    RaftRegisters,
+    RaftMoves {
+        source_learns: bool,
+    },
 }
 
 impl Shard {
     fn fail_over(&mut self, keeps_uncommitted: bool) {
-        self.version += 1;
         if !keeps_uncommitted {
             self.applied = self.committed;
         }
@@ -126,99 +150,119 @@ impl Model for Migration {
         actions.extend([
             TargetImports,
             TargetCommits,
+            TargetPrepares,
             TargetConfirms,
             TargetAborts,
-            TargetWrites,
-            RaftAccepts,
         ]);
-        actions.extend([DeposedSourceProposes, DeposedTargetConfirms]);
-        for keeps_uncommitted in [false, true] {
+        actions.extend([TargetWrites, DeposedSourceProposes, RaftRegisters]);
+        for choice in [false, true] {
             actions.extend([
-                SourceFailsOver { keeps_uncommitted },
-                TargetFailsOver { keeps_uncommitted },
+                SourceFailsOver { keeps_uncommitted: choice },
+                TargetFailsOver { keeps_uncommitted: choice },
+                RaftMoves { source_learns: choice },
             ]);
         }
     }
 
     fn next_state(&self, last: &State, action: Action) -> Option<State> {
         use SourceState::*;
+        use TargetState::*;
         let mut state = *last;
-        let State {
-            source,
-            target,
-            source_state,
-            confirmation,
-            proposal,
-            has_moved,
-            deposed_source,
-            deposed_target,
-            acknowledged,
-        } = &mut state;
-        let outcome = if *has_moved { Moved } else { Serving };
+        let (source, target, raft) = (&mut state.source, &mut state.target, &mut state.raft);
+        let (source_state, target_state) = (&mut state.source_state, &mut state.target_state);
+        let outcome = |raft: &Records| if raft.has_moved { Moved } else { Serving };
+        let is_ready = *source_state == Paused && source.committed == source.applied;
         match action {
             Action::SourceWrites if *source_state == Serving => source.applied += 1,
             Action::SourceCommits => {
                 source.committed = source.applied;
-                *acknowledged = (*acknowledged).max(source.committed);
+                state.acknowledged = state.acknowledged.max(source.committed);
             }
-            Action::SourcePauses if *source_state == Serving => *source_state = Paused,
-            Action::SourceProposes
-                if *source_state == Paused && source.committed == source.applied =>
+            Action::SourcePauses if *source_state == Serving => {
+                (*source_state, state.name) = (Paused, state.name + 1)
+            }
+            Action::SourceProposes if is_ready && state.confirmation == Some(state.name) => {
+                (state.proposal, *source_state) = (Some((state.name, raft.source_term)), Proposed);
+            }
+            Action::SourceAborts
+                if *source_state == Paused || self.has(Defect::SourceResumesAfterATimeout) =>
             {
-                let (_, version) = confirmation.filter(|(writes, _)| *writes == source.applied)?;
-                (*proposal, *source_state) = (Some((source.version, version)), Proposed);
-            }
-            Action::SourceAborts => {
-                source.version += u8::from(!self.has(Defect::SourceResumesAfterATimeout));
-                *source_state = outcome;
+                *source_state = outcome(raft)
             }
             Action::SourceFailsOver { keeps_uncommitted } => {
-                let is_ready = *source_state == Paused && source.committed == source.applied;
-                *deposed_source = is_ready.then_some(*source);
+                state.deposed_source = is_ready.then_some((state.name, raft.source_term));
                 source.fail_over(keeps_uncommitted);
-                *source_state = outcome;
+                raft.source_term += 1;
+                *source_state = outcome(raft);
             }
-            Action::TargetImports if !*has_moved => {
-                target.applied = target.applied.max(source.committed)
+            Action::DeposedSourceProposes => {
+                let (name, term) =
+                    state.deposed_source.filter(|it| state.confirmation == Some(it.0))?;
+                let is_latest = self.has(Defect::SourceUsesTheLatestTerm);
+                state.proposal = Some((name, if is_latest { raft.source_term } else { term }));
+            }
+            Action::TargetImports if !raft.has_moved && *target_state == Importing => {
+                target.applied = target.applied.max(source.committed);
             }
             Action::TargetCommits => {
                 target.committed = target.applied;
-                if *has_moved {
-                    *acknowledged = (*acknowledged).max(target.committed);
+                if raft.has_moved {
+                    state.acknowledged = state.acknowledged.max(target.committed);
                 }
             }
-            Action::TargetConfirms if !*has_moved => {
-                let is_early = self.has(Defect::TargetConfirmsBeforeCommit);
-                let writes = if is_early { target.applied } else { target.committed };
-                *confirmation = Some((writes, target.version));
+            Action::TargetPrepares
+                if *source_state == Paused
+                    && *target_state == Importing
+                    && state.prepared_name < state.name =>
+            {
+                let is_early = self.has(Defect::TargetPreparesBeforeCommit);
+                if source.applied != if is_early { target.applied } else { target.committed } {
+                    return None;
+                }
+                (*target_state, state.prepared_name) = (Preparing, state.name);
+                state.registration = Some((state.name, raft.target_version));
             }
-            Action::TargetAborts if !*has_moved => {
-                let version =
-                    target.version + u8::from(!self.has(Defect::TargetDeletesWithoutANewVersion));
-                *target = Shard { version, ..Shard::default() };
+            Action::TargetConfirms
+                if *target_state == Preparing && raft.imports & 1 << state.prepared_name != 0 =>
+            {
+                (*target_state, state.confirmation) = (Confirmed, Some(state.prepared_name));
+            }
+            Action::TargetAborts if !raft.has_moved => {
+                if *target_state == Confirmed && !self.has(Defect::TargetDeletesWithoutCancelling) {
+                    raft.imports &= !(1 << state.prepared_name);
+                    raft.target_version += 1;
+                }
+                (*target, *target_state) = Default::default();
             }
             Action::TargetFailsOver { keeps_uncommitted } => {
-                *deposed_target = Some(*target);
                 target.fail_over(keeps_uncommitted);
+                raft.target_version += 1;
+                if !self.has(Defect::ElectionKeepsImports) {
+                    raft.imports = 0;
+                }
+                *target_state = Importing;
             }
-            Action::DeposedSourceProposes => {
-                let old = deposed_source.take()?;
-                let (_, version) = confirmation.filter(|(writes, _)| *writes == old.applied)?;
-                let own = if self.has(Defect::SourceUsesTheLatestVersion) { *source } else { old };
-                *proposal = Some((own.version, version));
+            Action::TargetWrites if raft.has_moved => target.applied += 1,
+            Action::RaftRegisters => {
+                let (name, version) = state.registration?;
+                if version == raft.target_version || self.has(Defect::RegistrationIgnoresTheVersion)
+                {
+                    raft.imports |= 1 << name;
+                    raft.target_version += 1;
+                }
             }
-            Action::DeposedTargetConfirms => {
-                let old = deposed_target.take()?;
-                let own = if self.has(Defect::TargetUsesTheLatestVersion) { *target } else { old };
-                *confirmation = Some((old.committed, own.version));
-            }
-            Action::TargetWrites if *has_moved => target.applied += 1,
-            Action::RaftAccepts => {
-                let (source_version, target_version) = proposal.take()?;
-                *has_moved |= (source_version == source.version
-                    || self.has(Defect::MoveIgnoresTheSourceVersion))
-                    && (target_version == target.version
-                        || self.has(Defect::MoveIgnoresTheTargetVersion));
+            Action::RaftMoves { source_learns } => {
+                let (name, term) = state.proposal?;
+                let names = if self.has(Defect::MoveIgnoresTheName) { u8::MAX } else { 1 << name };
+                if raft.imports & names != 0 {
+                    raft.imports &= !names;
+                    raft.target_version += 1;
+                    raft.has_moved |=
+                        term == raft.source_term || self.has(Defect::MoveIgnoresTheSourceTerm);
+                }
+                if source_learns && *source_state == Proposed && name == state.name {
+                    *source_state = outcome(raft);
+                }
             }
             _ => return None,
         }
@@ -226,9 +270,10 @@ impl Model for Migration {
     }
 
     fn within_boundary(&self, state: &State) -> bool {
-        [state.source, state.target]
-            .iter()
-            .all(|it| it.applied <= WRITES_MAX && it.version <= VERSION_MAX)
+        state.source.applied.max(state.target.applied) <= WRITES_MAX
+            && state.name <= ATTEMPTS_MAX
+            && state.raft.source_term <= SOURCE_TERM_MAX
+            && state.raft.target_version <= TARGET_VERSION_MAX
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
@@ -236,7 +281,7 @@ impl Model for Migration {
             Property::<Self>::always(NO_STALE_OWNER, |model, state| {
                 let is_current = |shard: Shard| shard.applied >= state.acknowledged;
                 (!model.source_serves_reads(state) || is_current(state.source))
-                    && (!state.has_moved || is_current(state.target))
+                    && (!state.raft.has_moved || is_current(state.target))
             }),
             Property::<Self>::sometimes("both shards commit a write", |_, state| {
                 state.source.committed > 0 && state.acknowledged > state.source.committed
@@ -256,12 +301,13 @@ fn each_rule_is_needed() {
     for defect in [
         SourceServesReadsAfterProposing,
         SourceResumesAfterATimeout,
-        TargetConfirmsBeforeCommit,
-        TargetDeletesWithoutANewVersion,
-        MoveIgnoresTheSourceVersion,
-        MoveIgnoresTheTargetVersion,
-        SourceUsesTheLatestVersion,
-        TargetUsesTheLatestVersion,
+        TargetPreparesBeforeCommit,
+        TargetDeletesWithoutCancelling,
+        ElectionKeepsImports,
+        RegistrationIgnoresTheVersion,
+        MoveIgnoresTheSourceTerm,
+        MoveIgnoresTheName,
+        SourceUsesTheLatestTerm,
     ] {
         print!("{defect:?}: ");
         refute(Migration(Some(defect)), NO_STALE_OWNER);
