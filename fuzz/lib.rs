@@ -21,6 +21,8 @@ mod node_id;
 pub mod nodes_conf;
 #[path = "../crates/cluster/src/settings.rs"]
 pub mod settings;
+#[path = "../crates/consensus/src/shared.rs"]
+mod shared;
 #[path = "../crates/cluster/src/slot_set.rs"]
 mod slot_set;
 

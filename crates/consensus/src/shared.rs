@@ -8,8 +8,6 @@ use std::sync::Arc;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::{Deserialize, Serialize};
 
-use crate::ConsensusError;
-
 /// The limit for all names and values together. The metadata is sent and saved as a whole.
 pub const SHARED_BYTES_MAX: usize = 1 << 20;
 
@@ -84,16 +82,12 @@ impl SharedConfig {
         self.version > 0
     }
 
-    /// Returns the change that gives a section new entries. Fails if they are too large.
-    pub(crate) fn change(
-        &self,
-        section: Section,
-        new: Option<&Entries>,
-    ) -> Result<SharedChange, ConsensusError> {
+    /// Returns the change that gives a section new entries, or `None` if they are too large.
+    pub(crate) fn change(&self, section: Section, new: Option<&Entries>) -> Option<SharedChange> {
         let others = self.sections.iter().filter(|(it, _)| **it != section).map(|(_, it)| it);
         let sizes = others.chain(new).flatten().map(|(name, value)| name.len() + value.len());
         if sizes.sum::<usize>() > SHARED_BYTES_MAX {
-            return Err(ConsensusError::SharedTooLarge);
+            return None;
         }
         let empty = Entries::new();
         let old = self.get(section).unwrap_or(&empty);
@@ -102,7 +96,7 @@ impl SharedConfig {
             let changed = names.filter(|name| old.get(*name) != new.get(*name));
             changed.map(|name| (name.clone(), new.get(name).cloned())).collect()
         });
-        Ok(SharedChange { version: self.version, request: rand::random(), section, differences })
+        Some(SharedChange { version: self.version, request: rand::random(), section, differences })
     }
 
     /// Returns `None` if the change has no effect.

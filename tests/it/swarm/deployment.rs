@@ -367,7 +367,8 @@ fn cluster_is_stable(port: u16) -> Result<(), String> {
         return Err(format!("the cluster is down on port {port}: {state}"));
     }
     let has_state = |name| state.contains(&format!("cluster_shard_state:{name}"));
-    if has_state("") && !has_state("serving") && !has_state("in-sync") {
+    let is_async = !has_state("") || state.contains("cluster_consistency:async");
+    if !is_async && !has_state("serving") && !has_state("in-sync") {
         return Err(format!("the node on port {port} is not in sync: {state}"));
     }
     let jobs = reply("CLUSTER GETSLOTMIGRATIONS");

@@ -116,7 +116,8 @@ impl Consensus {
         entries: Option<Entries>,
         deadline: Instant,
     ) -> Result<bool, ConsensusError> {
-        let change = base.change(section, entries.as_ref())?;
+        let change =
+            base.change(section, entries.as_ref()).ok_or(ConsensusError::SharedTooLarge)?;
         loop {
             let result = self.propose(Change::Share(change.clone())).await;
             if let Some(has_effect) = self.shared_config().includes(&change) {
