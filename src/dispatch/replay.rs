@@ -56,7 +56,8 @@ pub struct ReplayFailure {
 impl ReplayCommand {
     /// Looks up a command and checks its arity. The bytes of `args` must not move until it has run.
     pub fn parse(server: &Server, db: u16, args: &Args<'_>) -> Result<Self, CommandError> {
-        let command = admission::lookup(args)?;
+        let command = admission::lookup(args)
+            .or_else(|error| server.commands.resolve_logged(args).ok_or(error))?;
         if !command.spec.arity.accepts(args.len()) || matches!(command.spec.run, Run::Container) {
             return Err(CommandError::WrongArity(command.full_name.clone()));
         }

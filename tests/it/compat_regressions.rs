@@ -340,6 +340,17 @@ fn process_title_follows_its_template() {
 }
 
 #[test]
+fn aof_loads_if_commands_that_the_server_logs_are_disabled() {
+    let renames = ["set", "multi", "exec", "select"].map(|name| ["--rename-command", name, ""]);
+    let options = [renames.as_flattened(), &["--appendonly", "yes"]].concat();
+    let mut server = start(&options);
+    let script = "for _ = 1, 2 do redis.call('INCRBYFLOAT', 'key', 0.25) end";
+    server.client().call(&["EVAL", script, "0"]);
+    server.restart(&options);
+    assert_eq!(call(&mut server.client(), "GET key"), "\"0.5\"");
+}
+
+#[test]
 fn rename_command_affects_introspection_and_errors() {
     let renames = ["--rename-command", "get", "", "--rename-command", "client", "klient"];
     let server = start(&renames);

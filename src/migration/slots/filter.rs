@@ -102,13 +102,7 @@ impl SlotFilter {
 
 /// Returns the slot of a command's first key.
 fn slot_of(args: &Args<'_>) -> Option<u16> {
-    let table = CommandTable::get();
-    let command = table.find(args.at(0))?;
-    let command = match args.get(1) {
-        Some(name) if command.has_subcommands() => table.find_subcommand(command, name)?,
-        _ => command,
-    };
-    let keys = command.keys(args)?;
+    let keys = CommandTable::get().resolve_logged(args)?.keys(args)?;
     Some(Key::new(args.at(keys.first()?.index)).slot)
 }
 

@@ -344,7 +344,27 @@ impl CommandTable {
     /// Returns the command or subcommand that `args` calls.
     #[inline]
     pub fn resolve(&self, args: &Args<'_>) -> Option<&Command> {
-        let command = self.find(args.at(0))?;
+        self.with_subcommand(self.find(args.at(0))?, args)
+    }
+
+    /// Like [`CommandTable::resolve`], for a command from the log. The server logs its own writes,
+    /// such as the `DEL` of an expired key, by their declared names, regardless of `rename-command`.
+    #[inline]
+    pub fn resolve_logged(&self, args: &Args<'_>) -> Option<&Command> {
+        self.resolve(args).or_else(|| {
+            let declared =
+                self.all.iter().find(|it| it.parent.is_none() && args.is(0, it.spec.name));
+            self.with_subcommand(declared?, args).filter(|command| {
+                // Commands such as `FLUSHALL` and `CONFIG` stay disabled.
+                let has_target = !command.spec.keys.is_empty() || args.is(0, "function");
+                command.is_write() && has_target
+                    || ["multi", "exec", "select", "ping"].contains(&&*command.full_name)
+            })
+        })
+    }
+
+    #[inline]
+    fn with_subcommand<'t>(&'t self, command: &'t Command, args: &Args<'_>) -> Option<&'t Command> {
         if !command.has_subcommands() || args.len() == 1 {
             return Some(command);
         }
