@@ -147,6 +147,9 @@ pub(super) fn finish_pending(
         executor.server.post(executor.worker_id, Message::Retry);
         return Err(WouldBlock);
     }
+    if command.is_write() {
+        executor.claim_logged_writes();
+    }
     let (start, reply_start) = (executor.ticks().wrapping_sub(ticks), out.len());
     SharedPart::append(reply, out, &mut executor.buffers.shared_reply_parts);
     finish(executor, client, (command, args), out, result, Origin::Client, (start, reply_start));

@@ -233,9 +233,13 @@ impl Executor {
         if other.log.needs_aof_write {
             // The log may have been restarted since `other` wrote to it, so its offset cannot be
             // used.
-            (self.log.write_offset, self.log.needs_aof_write) =
-                (self.server.engine.oplog.end(), true);
+            self.claim_logged_writes();
         }
+    }
+
+    /// Treats all writes in the log as this executor's, so that its replies and `WAIT` cover them.
+    pub(super) fn claim_logged_writes(&mut self) {
+        (self.log.write_offset, self.log.needs_aof_write) = (self.server.engine.oplog.end(), true);
     }
 
     /// Accounts for, and possibly shrinks, the unused capacity of all buffers. Call only between

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use tsubame_base::protocol::{Args, OwnedArgs, Reply};
-use tsubame_consensus::{Consensus, ConsensusError, SHARED_BYTES_MAX, Section};
+use tsubame_consensus::{Consensus, ConsensusError, SHARED_BYTES_MAX, Section, SharedConfig};
 
 use super::call::Origin;
 use super::executor::Executor;
 use crate::server::command::{
-    Command, CommandError, CommandResult, Outcome, PendingReply, SharedCx, SharedFn,
+    Command, CommandError, CommandResult, Outcome, PendingReply, SharedCx, SharedFn, SharedRequest,
 };
 use crate::server::{Client, Server};
 use crate::session::ClientFlags;
@@ -56,16 +56,18 @@ impl SharedCall {
             return Err(ConsensusError::SharedTooLarge.into());
         }
         let Self { consensus, section, run } = self;
-        let (args, resp) = (OwnedArgs::copy(args), client.resp);
-        let server: Arc<Server> = Arc::clone(&executor.server);
-        let edit = move |entries: &mut Option<_>| {
+        let (server, resp): (Arc<Server>, _) = (Arc::clone(&executor.server), client.resp);
+        let (account, args) = (client.user.clone(), OwnedArgs::copy(args));
+        let request = SharedRequest { server: server.clone(), account, db: client.db, args };
+        let edit = move |base: &SharedConfig, entries: &mut Option<_>| {
+            request.authorize(base)?;
             // If the section is no longer shared, the command starts again as a local one.
             let entries = entries.as_mut().ok_or(CommandError::Offload)?;
             let mut out = Vec::new();
             let reply = Reply::new(&mut out, resp);
-            run(&mut SharedCx { server: &server, entries, reply }, &args.view()).map(|()| out)
+            run(&mut SharedCx { server: &request.server, entries, reply }, &request.args.view())?;
+            Ok(out)
         };
-        let server: Arc<Server> = Arc::clone(&executor.server);
         PendingReply::start_or_poll(&mut client.pending_reply, executor.worker_id, |completion| {
             consensus.clone().spawn(async move {
                 let (result, reply) = match consensus.edit_shared(section, edit).await {

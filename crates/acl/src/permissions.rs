@@ -259,7 +259,12 @@ impl Permissions {
 
     /// Returns the rules that reproduce these permissions, omitting defaults.
     pub(super) fn describe(&self) -> Vec<u8> {
-        let mut rules = vec![self.describe_keys()];
+        let keys = self.describe_keys();
+        let mut rules: Vec<_> = keys.split(|byte| *byte == b' ').map(Vec::from).collect();
+        // No pattern may follow `~*`, so Valkey's text for these permissions cannot be loaded.
+        for rule in rules.iter_mut().rev().skip(1).filter(|rule| *rule == b"~*") {
+            *rule = b"%RW~*".to_vec();
+        }
         if !self.channels.allows_all {
             rules.push(b"resetchannels".to_vec());
         }

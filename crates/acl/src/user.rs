@@ -16,6 +16,8 @@ type PasswordHash = [u8; 32];
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct User {
     pub name: Vec<u8>,
+    /// Distinguishes a shared user from a deleted one of the same name. 0 if created locally.
+    pub creation_id: u64,
     is_enabled: bool,
     is_nopass: bool,
     hashes: Vec<PasswordHash>,
@@ -29,13 +31,21 @@ impl User {
     pub(super) fn default_user(name: &str) -> Self {
         let name = name.as_bytes().to_vec();
         let selectors = vec![Permissions::all()];
-        Self { name, is_enabled: true, is_nopass: true, hashes: Vec::new(), selectors }
+        Self {
+            name,
+            creation_id: 0,
+            is_enabled: true,
+            is_nopass: true,
+            hashes: Vec::new(),
+            selectors,
+        }
     }
 
     /// Creates a disabled user that may run no command.
     pub fn new(name: &[u8], context: RuleContext<'_>) -> Self {
         Self {
             name: name.to_vec(),
+            creation_id: 0,
             is_enabled: false,
             is_nopass: false,
             hashes: Vec::new(),
@@ -58,10 +68,28 @@ impl User {
     pub(super) fn without_permissions(&self) -> Self {
         Self {
             name: self.name.clone(),
+            creation_id: self.creation_id,
             is_enabled: false,
             is_nopass: false,
             hashes: Vec::new(),
             selectors: vec![Permissions::new(false)],
+        }
+    }
+
+    /// Returns `true` if `old` has been deleted, and this user has then been created in its place.
+    pub fn replaces(&self, old: &User) -> bool {
+        self.creation_id != 0 && self.creation_id != old.creation_id
+    }
+
+    /// Removes the credentials that `new` does not accept. `None` stands for a deleted user.
+    pub(super) fn restrict_login(&mut self, new: Option<&User>) {
+        self.is_enabled &= new.is_some_and(User::is_enabled);
+        match new.filter(|new| !new.is_nopass) {
+            Some(new) if self.is_nopass => {
+                (self.is_nopass, self.hashes) = (false, new.hashes.clone())
+            }
+            Some(new) => self.hashes.retain(|hash| new.hashes.contains(hash)),
+            None => {}
         }
     }
 
@@ -87,7 +115,9 @@ impl User {
                 self.is_nopass = false;
                 self.hashes.clear();
             }
-            b"reset" => *self = Self::new(&self.name, context),
+            b"reset" => {
+                *self = Self { creation_id: self.creation_id, ..Self::new(&self.name, context) }
+            }
             b"clearselectors" => self.selectors.truncate(1),
             // Accepted for compatibility with older files. Payloads are always validated.
             b"sanitize-payload" | b"skip-sanitize-payload" => {}
@@ -218,9 +248,10 @@ impl User {
         &self.selectors
     }
 
-    /// Returns the rules that recreate this user, one per line. Omits repeated selectors.
+    /// Returns the creation ID and the rules of this user, one per line. Omits repeated selectors.
     pub fn to_lines(&self) -> Vec<u8> {
-        let mut lines: Vec<Vec<u8>> = self.flags().map(Vec::from).collect();
+        let mut lines = vec![self.creation_id.to_string().into_bytes()];
+        lines.extend(self.flags().map(Vec::from));
         lines.extend(self.passwords().map(|hash| format!("#{hash}").into_bytes()));
         lines.extend(self.selectors[0].describe().split(|byte| *byte == b' ').map(Vec::from));
         for selector in &self.selectors[1..] {
@@ -238,8 +269,11 @@ impl User {
         lines: &[u8],
         context: RuleContext<'_>,
     ) -> Result<Self, RuleError> {
-        let mut user = Self::new(name, context);
-        lines.split(|byte| *byte == b'\n').try_for_each(|rule| user.apply(rule, context))?;
+        let mut lines = lines.split(|byte| *byte == b'\n');
+        let id = lines.next().and_then(|line| str::from_utf8(line).ok()?.parse().ok());
+        let mut user =
+            Self { creation_id: id.ok_or(RuleError::Syntax)?, ..Self::new(name, context) };
+        lines.try_for_each(|rule| user.apply(rule, context))?;
         Ok(user)
     }
 

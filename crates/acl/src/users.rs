@@ -1,6 +1,6 @@
 //! The user registry and authentication.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -194,11 +194,11 @@ impl Users {
             user.set_password(requirepass);
             users.push(user);
         }
-        let names: BTreeSet<_> = users.iter().map(|user| &user.name).collect();
+        users.sort_by(|a, b| a.name.cmp(&b.name));
         let mut outcome = ReloadOutcome::default();
         let mut accounts = self.accounts.write();
         accounts.retain(|name, account| {
-            let is_kept = names.contains(name);
+            let is_kept = next_version(&users, &account.user()).is_some();
             if !is_kept {
                 account.mark_deleted();
                 outcome.deleted_users.push(name.clone());
@@ -217,12 +217,33 @@ impl Users {
         outcome
     }
 
+    /// Rejects the logins that `users` would reject, but changes no permission, so that running
+    /// scripts are not affected. `users` is sorted by name. Reports the users that it lacks.
+    pub fn restrict_logins(&self, users: &[User]) -> ReloadOutcome {
+        let (accounts, mut outcome) = (self.accounts.write(), ReloadOutcome::default());
+        for (name, account) in accounts.iter() {
+            let mut user = User::clone(&account.user());
+            let new = next_version(users, &user);
+            outcome.deleted_users.extend(new.is_none().then(|| name.clone()));
+            user.restrict_login(new);
+            account.replace_user(user);
+        }
+        self.update_allows_anonymous();
+        outcome
+    }
+
     /// Recomputes `allows_anonymous`. The caller holds the `accounts` lock, so the stored flag
     /// reflects the latest change.
     fn update_allows_anonymous(&self) {
         let user = self.default_account.user();
         self.allows_anonymous.store(user.is_enabled() && user.is_nopass(), Ordering::Release);
     }
+}
+
+/// Finds `old` in a list that is sorted by name. Returns `None` if it has been deleted.
+fn next_version<'a>(users: &'a [User], old: &User) -> Option<&'a User> {
+    let new = &users[users.binary_search_by(|user| user.name.cmp(&old.name)).ok()?];
+    (old.name == DEFAULT_USER.as_bytes() || !new.replaces(old)).then_some(new)
 }
 
 fn update_account(account: &Account, user: User) -> Option<ChannelRevocation> {

@@ -264,6 +264,10 @@ directives! {
     /// Enables cluster mode.
     cluster_enabled: Bool = yes_no("cluster-enabled", false).immutable(),
     // Specific to Tsubame.
+    /// Makes this node use its own users although the cluster shares others. This allows the
+    /// recovery from a lost password.
+    cluster_ignore_shared_users: Bool = yes_no("cluster-ignore-shared-users", false).immutable(),
+    // Specific to Tsubame.
     /// A node of the cluster to join at startup, as `HOST:PORT` or `HOST:PORT@BUSPORT`. Ignored if
     /// this node has slots or knows other nodes.
     cluster_join: Text = text("cluster-join").check(check::join_address).immutable(),

@@ -25,7 +25,7 @@ pub enum ConsensusError {
          node {0}"
     )]
     Unauthenticated(NodeId),
-    #[error("The shared configuration would exceed its limit of 1 MiB")]
+    #[error("The shared users, functions and settings are limited to 1 MiB each")]
     SharedTooLarge,
     #[error("Other changes of the shared configuration are in progress. Nothing was changed.")]
     SharedBusy,

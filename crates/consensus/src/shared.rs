@@ -8,7 +8,7 @@ use std::sync::Arc;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::{Deserialize, Serialize};
 
-/// The limit for all names and values together. The metadata is sent and saved as a whole.
+/// The limit for the names and values of one section. The metadata is sent and saved as a whole.
 pub const SHARED_BYTES_MAX: usize = 1 << 20;
 
 /// The number of recent changes whose request IDs are kept.
@@ -82,10 +82,14 @@ impl SharedConfig {
         self.version > 0
     }
 
+    /// Identifies the contents. The version alone can repeat after `RESET-VOTERS`.
+    pub(crate) fn id(&self) -> (u64, Option<u64>) {
+        (self.version, self.requests.front().copied())
+    }
+
     /// Returns the change that gives a section new entries, or `None` if they are too large.
     pub(crate) fn change(&self, section: Section, new: Option<&Entries>) -> Option<SharedChange> {
-        let others = self.sections.iter().filter(|(it, _)| **it != section).map(|(_, it)| it);
-        let sizes = others.chain(new).flatten().map(|(name, value)| name.len() + value.len());
+        let sizes = new.into_iter().flatten().map(|(name, value)| name.len() + value.len());
         if sizes.sum::<usize>() > SHARED_BYTES_MAX {
             return None;
         }

@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use tsubame_base::protocol::{Args, escape_arg};
+use tsubame_base::protocol::{Args, OwnedArgs, escape_arg};
 use tsubame_config::shareable_name;
-use tsubame_consensus::{Consensus, Entries, Section};
+use tsubame_consensus::{Consensus, Entries, Section, SharedConfig};
 
 use super::cluster;
 use crate::commands::{
-    Arg, Arity, CommandError, CommandResult, CommandSpec, Flags, Group, ManualCx, PendingReply, Run,
+    Arg, Arity, CommandError, CommandResult, CommandSpec, Flags, Group, ManualCx, PendingReply,
+    Run, SharedRequest,
 };
 use crate::node::shared_config::{functions, settings, users};
-use crate::server::Server;
 
 pub(super) static CLUSTER_SHARE: CommandSpec = CommandSpec {
     name: "share",
@@ -44,8 +44,8 @@ const COMMON: CommandSpec = CommandSpec {
     ..CommandSpec::DEFAULT
 };
 
-struct Request {
-    server: Arc<Server>,
+struct Operation {
+    request: SharedRequest,
     consensus: Arc<Consensus>,
     section: Section,
     directives: Vec<&'static str>,
@@ -54,7 +54,7 @@ struct Request {
 fn run<F: Future<Output = CommandResult> + Send + 'static>(
     cx: &mut ManualCx<'_>,
     args: &Args<'_>,
-    operation: fn(Request) -> F,
+    perform: fn(Operation) -> F,
 ) -> CommandResult {
     let server = cx.server.clone();
     cluster(&server)?;
@@ -64,9 +64,10 @@ fn run<F: Future<Output = CommandResult> + Send + 'static>(
     };
     PendingReply::start_or_poll(pending_reply, cx.worker, |completion| {
         let (section, directives) = parse(args)?;
-        let request =
-            Request { server: server.clone(), consensus: consensus.clone(), section, directives };
-        consensus.spawn(async move { completion.complete(&server, operation(request).await) });
+        let (account, args) = (cx.user.clone(), OwnedArgs::copy(args));
+        let request = SharedRequest { server: server.clone(), account, db: cx.db, args };
+        let operation = Operation { request, consensus: consensus.clone(), section, directives };
+        consensus.spawn(async move { completion.complete(&server, perform(operation).await) });
         Ok(())
     })?;
     cx.reply.ok();
@@ -88,9 +89,11 @@ fn parse(args: &Args<'_>) -> Result<(Section, Vec<&'static str>), CommandError> 
 }
 
 /// Leaves values that are already shared as they are, because those of this node may be older.
-async fn share(Request { server, consensus, section, directives }: Request) -> CommandResult {
+async fn share(Operation { request, consensus, section, directives }: Operation) -> CommandResult {
     consensus.prepare_to_share(section).await?;
-    let edit = move |entries: &mut Option<Entries>| {
+    let edit = move |base: &SharedConfig, entries: &mut Option<Entries>| {
+        request.authorize(base)?;
+        let server = &request.server;
         match section {
             Section::Settings => {
                 for (name, value) in
@@ -100,7 +103,7 @@ async fn share(Request { server, consensus, section, directives }: Request) -> C
                 }
             }
             _ if entries.is_some() => {}
-            Section::Users => *entries = Some(users::encode_all(&server, &server.users)?),
+            Section::Users => *entries = Some(users::encode_all(server)?),
             Section::Functions => {
                 *entries = Some(functions::encode(&server.scripting.functions.get()))
             }
@@ -110,11 +113,14 @@ async fn share(Request { server, consensus, section, directives }: Request) -> C
     consensus.edit_shared(section, edit).await
 }
 
-async fn unshare(Request { consensus, section, directives, .. }: Request) -> CommandResult {
+async fn unshare(
+    Operation { request, consensus, section, directives }: Operation,
+) -> CommandResult {
     if consensus.metadata().is_none() {
         return Ok(());
     }
-    let edit = move |entries: &mut Option<Entries>| {
+    let edit = move |base: &SharedConfig, entries: &mut Option<Entries>| {
+        request.authorize(base)?;
         entries.take_if(|entries| {
             entries.retain(|name, _| directives.iter().all(|it| it.as_bytes() != &**name));
             section != Section::Settings || entries.is_empty()

@@ -3,12 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::timeout;
 use tsubame_consensus::{Consensus, Section, SharedConfig};
 
 use super::functions::SharedFunctions;
 use super::settings::SharedSettings;
 use super::users::SharedUsers;
+use crate::dispatch::Executor;
 use crate::replication::run_exclusive_async;
 use crate::server::Server;
 
@@ -17,19 +19,24 @@ use crate::server::Server;
 const INTERVAL_MIN: Duration = Duration::from_millis(2);
 const INTERVAL_MAX: Duration = Duration::from_millis(250);
 
+/// After this wait for the barrier, a script is probably running for a long time.
+const BARRIER_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// Applies the saved users and settings, and starts the tasks. No worker may be running yet.
 pub(in crate::node) fn start(server: &Arc<Server>, consensus: &Arc<Consensus>) {
     let shared = consensus.shared_config();
     if let Some(entries) = shared.get(Section::Settings) {
         SharedSettings::decode(entries).apply(server, &shared);
     }
-    if let Some(entries) = shared.get(Section::Users) {
+    if server.config.cluster_ignore_shared_users.get() {
+        tracing::warn!("This node uses its own users, because cluster-ignore-shared-users is set");
+    } else if let Some(entries) = shared.get(Section::Users) {
         SharedUsers::decode(server, entries).apply(server);
     }
     // Each section has a task, so that libraries that wait for a quorum do not delay a revocation.
     for section in Section::ALL {
-        let (server, consensus) = (server.clone(), consensus.clone());
-        consensus.clone().spawn(Reconciler { server, consensus, section }.run());
+        let (server, queued) = (server.clone(), Arc::default());
+        consensus.spawn(Reconciler { server, consensus: consensus.clone(), section, queued }.run());
     }
 }
 
@@ -38,6 +45,8 @@ struct Reconciler {
     server: Arc<Server>,
     consensus: Arc<Consensus>,
     section: Section,
+    /// The newest entries, while a task waits for the barrier in order to apply them.
+    queued: Arc<Mutex<Option<Arc<Desired>>>>,
 }
 
 /// The decoded entries of a section.
@@ -74,6 +83,7 @@ impl Reconciler {
     fn decode(&self, shared: &SharedConfig) -> Option<Desired> {
         let (server, entries) = (&self.server, shared.get(self.section)?);
         Some(match self.section {
+            Section::Users if server.config.cluster_ignore_shared_users.get() => return None,
             Section::Users => Desired::Users(SharedUsers::decode(server, entries)),
             Section::Functions => Desired::Functions(SharedFunctions::decode(server, entries)),
             Section::Settings => Desired::Settings(SharedSettings::decode(entries)),
@@ -82,21 +92,30 @@ impl Reconciler {
 
     /// Returns `true` if the server uses all entries afterwards.
     async fn reconcile(&self, desired: &Arc<Desired>, shared: &SharedConfig) -> bool {
-        if !desired.is_in_effect(&self.server) && self.may_apply(shared).await {
-            let (Self { server, consensus, section }, desired) = (self.clone(), desired.clone());
-            let applied = run_exclusive_async(&self.server, move |executor| {
-                let latest = consensus.shared_config();
-                match &*desired {
-                    // A client may already have made a local change.
-                    _ if latest.get(section).is_none() => {}
-                    Desired::Users(users) => users.apply(&server),
-                    Desired::Functions(functions) => functions.apply(executor),
-                    Desired::Settings(settings) => settings.apply(&server, &latest),
-                }
-            });
-            applied.await;
+        let is_waiting = self.queued.lock().as_mut().map(|it| *it = desired.clone()).is_some();
+        if is_waiting {
+            if let Desired::Users(users) = &**desired {
+                users.restrict_logins(&self.server);
+            }
+        } else if !desired.is_in_effect(&self.server) && self.may_apply(shared).await {
+            *self.queued.lock() = Some(desired.clone());
+            let this = self.clone();
+            let applied = run_exclusive_async(&self.server, move |executor| this.apply(executor));
+            _ = timeout(BARRIER_TIMEOUT, applied).await;
         }
         desired.is_in_effect(&self.server) && desired.is_complete()
+    }
+
+    /// Applies the queued entries under the barrier.
+    fn apply(&self, executor: &mut Executor) {
+        let (mut queued, latest) = (self.queued.lock(), self.consensus.shared_config());
+        // After the end of the sharing, a client may already have made a local change.
+        match queued.take().as_deref().filter(|_| latest.get(self.section).is_some()) {
+            Some(Desired::Users(users)) => users.apply(&self.server),
+            Some(Desired::Functions(functions)) => functions.apply(executor),
+            Some(Desired::Settings(settings)) => settings.apply(&self.server, &latest),
+            None => {}
+        }
     }
 
     /// The libraries from the log can be newer than this node's metadata, so a primary replaces

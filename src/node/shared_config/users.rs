@@ -1,15 +1,20 @@
 //! Shared users. An entry has the name of a user, and its rules with password hashes.
 
-use tsubame_acl::{User, Users};
+use tsubame_acl::{ReloadOutcome, User};
 use tsubame_base::protocol::escape_arg;
 use tsubame_consensus::{Blob, Entries};
 
 use crate::server::Server;
 use crate::server::command::CommandError;
 
-/// Returns the entries for all users of a registry.
-pub fn encode_all(server: &Server, users: &Users) -> Result<Entries, CommandError> {
-    users.all().iter().map(|user| Ok((Blob::new(&user.name), encode(server, user)?))).collect()
+/// Returns the entries for all users of this node.
+pub fn encode_all(server: &Server) -> Result<Entries, CommandError> {
+    server
+        .users
+        .all()
+        .iter()
+        .map(|user| Ok((Blob::new(&user.name), encode(server, user)?)))
+        .collect()
 }
 
 /// Fails if other nodes could not recreate the user from the result.
@@ -18,7 +23,21 @@ pub fn encode(server: &Server, user: &User) -> Result<Blob, CommandError> {
     decode(server, &user.name, &lines).map(|_| Blob::new(lines))
 }
 
-pub fn decode(server: &Server, name: &[u8], lines: &[u8]) -> Result<User, CommandError> {
+/// Returns the shared user of that name, or a new user with a new creation ID.
+pub fn find_or_create(
+    server: &Server,
+    entries: &Entries,
+    name: &[u8],
+) -> Result<User, CommandError> {
+    if let Some(lines) = entries.get(name) {
+        return decode(server, name, lines);
+    }
+    let mut user = User::new(name, server.acl_context());
+    user.creation_id = rand::random_range(1..=u64::MAX);
+    Ok(user)
+}
+
+fn decode(server: &Server, name: &[u8], lines: &[u8]) -> Result<User, CommandError> {
     User::from_lines(name, lines, server.acl_context()).map_err(|error| {
         CommandError::text(format!(
             "Invalid rules for the shared user '{}': {error}",
@@ -53,9 +72,17 @@ impl SharedUsers {
 
     /// No command may be running.
     pub(super) fn apply(&self, server: &Server) {
-        let outcome =
-            server.users.replace_all(self.users.clone(), &server.config.requirepass.get());
-        server.clients_to_disconnect(&outcome).iter().for_each(|client| server.kill_client(client));
+        let requirepass = server.config.requirepass.get();
+        disconnect(server, &server.users.replace_all(self.users.clone(), &requirepass));
         tracing::info!("Applied the shared users of the cluster");
     }
+
+    /// Applies the revocations that need not wait for running scripts.
+    pub(super) fn restrict_logins(&self, server: &Server) {
+        disconnect(server, &server.users.restrict_logins(&self.users));
+    }
+}
+
+fn disconnect(server: &Server, outcome: &ReloadOutcome) {
+    server.clients_to_disconnect(outcome).iter().for_each(|client| server.kill_client(client));
 }

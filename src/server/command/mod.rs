@@ -18,7 +18,7 @@ pub use cx::{
 pub use error::CommandError;
 pub use manual_cx::{LockProvider, LockScope, ManualCx};
 pub use pending::{Completion, Outcome, PendingReply};
-pub use shared::{SharedCx, SharedEdit, SharedFn};
+pub use shared::{SharedCx, SharedEdit, SharedFn, SharedRequest};
 pub use spec::{
     Acl, Arg, ArgKind, Arity, BeginSearch, Channels, CommandSpec, FindDatabasesFn, FindKeys,
     FindKeysFn, FindScriptFn, Flags, Group, KeyFlags, KeySpec, ReadsValues, Run, RunFn,

@@ -1,9 +1,12 @@
 //! The interface of commands that edit the shared configuration of a cluster.
 
-use tsubame_base::protocol::{Args, Reply};
+use std::sync::Arc;
+
+use tsubame_acl::{Account, User};
+use tsubame_base::protocol::{Args, OwnedArgs, Reply};
 use tsubame_consensus::{Entries, Section, SharedConfig};
 
-use super::CommandResult;
+use super::{CommandError, CommandResult};
 use crate::server::Server;
 
 /// How a command runs if the values that it changes are shared.
@@ -24,6 +27,37 @@ pub struct SharedCx<'a> {
     /// A copy of the section, which is committed if the handler succeeds.
     pub entries: &'a mut Entries,
     pub reply: Reply<'a>,
+}
+
+/// A client's command that waits to change the shared configuration.
+pub struct SharedRequest {
+    pub server: Arc<Server>,
+    pub account: Option<Arc<Account>>,
+    pub db: u16,
+    pub args: OwnedArgs,
+}
+
+impl SharedRequest {
+    /// Checks the permission again, also in the version that the command would replace. Otherwise a
+    /// deleted user could recreate itself on a node that has not applied the deletion yet.
+    pub fn authorize(&self, base: &SharedConfig) -> CommandResult {
+        let (server, args) = (&self.server, self.args.view());
+        let command = server.commands.resolve(&args).expect("the command has been admitted");
+        let allows =
+            |user: &User| server.check_permission(user, self.db, command, &args, []).is_ok();
+        let local = self.account.as_ref().map_or_else(User::deny_all, |it| it.user().clone());
+        let is_allowed_in = |entries: &Entries| {
+            let decode =
+                |lines: &[u8]| User::from_lines(&local.name, lines, server.acl_context()).ok();
+            let user = entries.get(&*local.name).and_then(|lines| decode(lines));
+            user.is_some_and(|user| !user.replaces(&local) && allows(&user))
+        };
+        let ignores_users = server.config.cluster_ignore_shared_users.get();
+        if allows(&local) && (ignores_users || base.get(Section::Users).is_none_or(is_allowed_in)) {
+            return Ok(());
+        }
+        Err(CommandError::NoPerm("The user has lost the permission for this command".to_owned()))
+    }
 }
 
 impl SharedEdit {

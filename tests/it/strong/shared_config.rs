@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use rustix::process::Signal;
+use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 use serde_json::{Value, json};
 
 use super::Cluster;
@@ -14,7 +14,8 @@ const SECRET: &str = "--cluster-bus-secret 0123456789abcdef";
 
 /// Starts an asynchronous cluster that shares its users, its functions and two settings.
 fn start_sharing(shards: usize, nodes: usize, options: &str) -> Cluster {
-    let cluster = Cluster::form(shards, nodes, &format!("{SECRET} {options}"));
+    let cluster =
+        Cluster::form(shards, nodes, &format!("{SECRET} --cluster-node-timeout 15000 {options}"));
     for node in 0..nodes {
         cluster.wait_for_info(node, "state", "ok");
         wait_until("all handshakes end", || {
@@ -52,6 +53,7 @@ fn commands_reply_as_on_a_single_server_and_reach_every_node() {
         &["ACL", "SETUSER", "app", "<old", ">new", "(%W~b) db=1 +set)"],
         &["ACL", "SETUSER", "app", "off", "+nosuchcommand"],
         &["ACL", "SETUSER", "a b"],
+        &["ACL", "SETUSER", "wide", "%RW~*", "~narrow"],
         &["ACL", "SETUSER", "temporary"],
         &["ACL", "DELUSER", "temporary", "default"],
         &["ACL", "DELUSER", "temporary", "missing"],
@@ -119,6 +121,77 @@ fn concurrent_changes_are_not_lost_and_revocations_close_connections() {
 }
 
 #[test]
+fn node_that_missed_a_deletion_does_not_let_the_user_continue() {
+    let cluster = start_sharing(3, 3, "");
+    let stale = (1..3).find(|node| cluster.info(*node, "metadata_leader") == "0").expect("one");
+    assert_eq!(cluster.call(0, "ACL SETUSER admin on >leaked +@all"), "+OK");
+    cluster.wait_for_reply(stale, "AUTH admin leaked", "+OK");
+    let mut client = cluster.nodes[stale].client();
+    assert_eq!(call(&mut client, "AUTH admin leaked"), "+OK");
+    cluster.nodes[stale].while_stopped(|| {
+        cluster.wait_for_reply(0, "ACL DELUSER admin", ":");
+        cluster.wait_for_reply(0, "ACL SETUSER admin on >new +@all", "+OK");
+        client.send(&["ACL", "SETUSER", "admin", ">leaked"]).expect("sent");
+    });
+    wait_until("the client is closed", || !cluster.call(stale, "CLIENT LIST").contains("=admin"));
+    // A node commits its edits in order.
+    cluster.wait_for_reply(stale, "ACL SETUSER later", "+OK");
+    cluster.assert_refused(stale, "AUTH admin leaked", "WRONGPASS");
+}
+
+#[test]
+fn endless_script_does_not_postpone_the_revocation_of_a_login() {
+    let cluster = start_sharing(3, 3, "--busy-reply-threshold 10");
+    assert_eq!(cluster.call(0, "ACL SETUSER app on nopass"), "+OK");
+    let mut script = cluster.nodes[0].client();
+    script.send(&["EVAL", "while true do end", "1", "b"]).expect("sent");
+    cluster.wait_for_reply(0, "PING", "-BUSY");
+    cluster.wait_for_reply(1, "ACL DELUSER app", ":");
+    cluster.wait_for_reply(0, "AUTH app any", "-WRONGPASS");
+}
+
+#[test]
+fn libraries_are_replicated_if_the_command_is_renamed() {
+    let cluster = start_sharing(1, 3, "--rename-command FUNCTION FN");
+    wait_until("both replicas are online", || cluster.call(0, "WAIT 2 100") == ":2");
+    cluster.nodes[2].while_stopped(|| {
+        // The workers receive connections in turn, and only one of them logs the library.
+        for mut client in [(); 2].map(|()| cluster.nodes[0].client()) {
+            assert_eq!(client.call(&["FN", "LOAD", &library("a", "1")]).to_string(), "\"a\"");
+            assert_ne!(call(&mut client, "WAIT 2 10"), ":2");
+        }
+    });
+    wait_on_all(&cluster, "FCALL_RO f 0", ":1");
+}
+
+#[test]
+fn acl_file_restores_access_after_a_lost_password() {
+    let mut cluster = start_sharing(3, 3, "");
+    assert_eq!(cluster.call(2, "ACL SETUSER default >lost"), "+OK");
+    cluster.nodes[2].kill();
+    std::fs::write(cluster.nodes[2].dir().join("users.acl"), "user admin on >new").expect("a file");
+    cluster
+        .options
+        .extend(["--cluster-ignore-shared-users", "yes", "--aclfile", "users.acl"].map(Into::into));
+    cluster.start_again(2);
+    cluster.wait_for_reply(2, "ACL LOAD", "+OK");
+    cluster.wait_for_reply(0, "AUTH admin new", "+OK");
+    cluster.assert_refused(0, "PING", "NOAUTH");
+}
+
+#[test]
+fn leader_with_a_full_disk_is_replaced_and_still_applies_changes() {
+    let cluster = start_sharing(3, 3, "");
+    assert_eq!(cluster.call(0, &format!("ACL SETUSER big ~{}", "x".repeat(20_000))), "+OK");
+    let leader = (0..3).find(|node| cluster.info(*node, "metadata_leader") == "1").unwrap_or(0);
+    let limit = Rlimit { current: Some(16_384), maximum: None };
+    let pid = Pid::from_raw(cluster.nodes[leader].pid() as i32);
+    prlimit(pid, Resource::Fsize, limit).expect("the server runs");
+    cluster.wait_for_reply(leader, "ACL SETUSER app on nopass", "+OK");
+    wait_on_all(&cluster, "AUTH app any", "+OK");
+}
+
+#[test]
 fn sharing_can_end_and_does_not_start_if_it_would_remove_entries() {
     let cluster = start_sharing(3, 3, "");
     assert_eq!(cluster.call(0, "ACL SETUSER app on nopass"), "+OK");
@@ -180,7 +253,11 @@ fn new_and_returning_nodes_receive_the_configuration() {
 #[test]
 fn restarted_primary_without_data_does_not_replace_the_replicas_with_its_functions() {
     for mode in ["async", "strong"] {
-        let mut cluster = start_sharing(1, 3, &format!("--cluster-consistency {mode}"));
+        let mut cluster = start_sharing(
+            1,
+            3,
+            &format!("--cluster-consistency {mode} --cluster-node-timeout 3000"),
+        );
         cluster.wait_for_reply(0, "SET key value", "+OK");
         assert_eq!(load(&cluster.nodes[0], &[], &library("a", "1")), "\"a\"");
         wait_on_all(&cluster, "FCALL_RO f 0", ":1");

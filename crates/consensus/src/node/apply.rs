@@ -90,7 +90,7 @@ impl Consensus {
         let must_save = known
             .as_ref()
             .is_none_or(|it| (it.mode, it.generation) != (metadata.mode, metadata.generation));
-        if must_save || self.shared_config().version != metadata.shared.version {
+        if must_save || self.shared_config().id() != metadata.shared.id() {
             let (this, saved) = (self.clone(), metadata.clone());
             let saved = file::in_background(move || this.file.lock().save_metadata(me, &saved));
             // A full disk must not prevent the revocation of a user. `run_saves` tries again.

@@ -17,6 +17,7 @@ use super::commit::Gate;
 use super::group::RaftNode;
 use super::heartbeat::Contacts;
 use super::incarnation::NodeFile;
+use super::shared::EditQueue;
 use super::state::{State, View};
 use super::{Host, Options};
 use crate::ConsensusError;
@@ -30,9 +31,6 @@ pub(super) const TICK: Duration = Duration::from_millis(50);
 
 /// The number of inbound RPC connections above which new ones are closed.
 const CONNECTIONS_MAX: usize = 4096;
-
-/// The number of unfinished edits of the shared configuration above which new ones are refused.
-const SHARED_EDITS_MAX: usize = 128;
 
 /// The consensus service of a cluster node.
 ///
@@ -51,9 +49,7 @@ pub struct Consensus {
     pub(super) raft_lifecycle: tokio::sync::Mutex<()>,
     /// Held while the leader changes the set of voters.
     pub(super) voter_change: tokio::sync::Mutex<()>,
-    /// Held during an edit of the shared configuration, so that local edits do not conflict.
-    pub(super) shared_edit: tokio::sync::Mutex<()>,
-    pub(super) shared_queue: Semaphore,
+    pub(super) shared_edits: [EditQueue; 3],
     /// Wakes the tasks that would otherwise see a change of `state` only at their next tick.
     changes: watch::Sender<()>,
     connections: Semaphore,
@@ -81,8 +77,7 @@ impl Consensus {
             raft: Mutex::new(RaftNode::open(&options.path, view.me)?),
             raft_lifecycle: tokio::sync::Mutex::default(),
             voter_change: tokio::sync::Mutex::default(),
-            shared_edit: tokio::sync::Mutex::default(),
-            shared_queue: Semaphore::new(SHARED_EDITS_MAX),
+            shared_edits: Default::default(),
             state: Mutex::new(State::new(
                 view,
                 file.metadata().cloned(),

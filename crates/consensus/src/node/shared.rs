@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tokio::sync::{Mutex, Semaphore};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tsubame_base::protocol::escape_arg;
 use tsubame_cluster::NodeId;
@@ -24,6 +25,22 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 const PROPAGATION_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
+/// The number of unfinished edits of a section above which new ones are refused.
+const EDITS_MAX: usize = 128;
+
+/// The edits of one section. With a common queue, slow libraries could prevent a revocation.
+pub(super) struct EditQueue {
+    permits: Semaphore,
+    /// Held until the edit has committed, so that local edits do not conflict.
+    turn: Mutex<()>,
+}
+
+impl Default for EditQueue {
+    fn default() -> Self {
+        Self { permits: Semaphore::new(EDITS_MAX), turn: Mutex::default() }
+    }
+}
+
 impl Consensus {
     /// Returns the newest shared configuration that this node knows.
     pub fn shared_config(&self) -> Arc<SharedConfig> {
@@ -37,7 +54,7 @@ impl Consensus {
 
     /// Waits until the shared configuration has another version than `known`.
     pub async fn shared_config_changed(&self, known: &SharedConfig) {
-        self.wait_for(|state| (state.shared().version != known.version).then_some(())).await;
+        self.wait_for(|state| (state.shared().id() != known.id()).then_some(())).await;
     }
 
     /// Records that the server uses `version` of a section.
@@ -78,22 +95,25 @@ impl Consensus {
     /// Commits the changes that `edit` makes to a section, and waits until they have been applied.
     /// `None` stands for a section that is not shared.
     ///
-    /// `edit` may block. It is called again if another node has made a change meanwhile.
+    /// `edit` also receives the version that it replaces, and may block. It is called again if another
+    /// change has committed meanwhile.
     pub async fn edit_shared<T: Send + 'static, E: From<ConsensusError> + Send + 'static>(
         self: &Arc<Self>,
         section: Section,
-        edit: impl Fn(&mut Option<Entries>) -> Result<T, E> + Send + Sync + 'static,
+        edit: impl Fn(&SharedConfig, &mut Option<Entries>) -> Result<T, E> + Send + Sync + 'static,
     ) -> Result<T, E> {
         let (edit, deadline) = (Arc::new(edit), Instant::now() + COMMIT_TIMEOUT);
-        let _permit = self.shared_queue.try_acquire().map_err(|_| ConsensusError::SharedBusy)?;
-        let turn = timeout_at(deadline, self.shared_edit.lock()).await;
+        let queue = &self.shared_edits[section as usize];
+        let _permit = queue.permits.try_acquire().map_err(|_| ConsensusError::SharedBusy)?;
+        let turn = timeout_at(deadline, queue.turn.lock()).await;
         let turn = turn.map_err(|_| ConsensusError::SharedBusy)?;
         let (result, version) = loop {
             self.await_leader().await?;
             let (base, edit) = (self.shared_config(), edit.clone());
             let mut entries = base.get(section).cloned();
-            let edited = tokio::task::spawn_blocking(move || (edit(&mut entries), entries));
-            let (result, entries) = edited.await.map_err(ConsensusError::refused)?;
+            let edited =
+                tokio::task::spawn_blocking(move || (edit(&base, &mut entries), base, entries));
+            let (result, base, entries) = edited.await.map_err(ConsensusError::refused)?;
             let result = result?;
             if entries.as_ref() == base.get(section) {
                 break (result, base.version);

@@ -28,8 +28,7 @@ pub(super) fn setuser(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 pub(super) fn setuser_shared(cx: &mut SharedCx<'_>, args: &Args<'_>) -> CommandResult {
     let name = args.at(2);
-    let old = cx.entries.get(name).map(|lines| shared::decode(cx.server, name, lines));
-    let users = Users::new(old.transpose()?.into_iter().collect(), b"");
+    let users = Users::new(vec![shared::find_or_create(cx.server, cx.entries, name)?], b"");
     set_user(cx.server, &users, args)?;
     let user = users.get(name).expect("the user has just been set");
     cx.entries.insert(Blob::new(name), shared::encode(cx.server, &user)?);
@@ -59,8 +58,13 @@ pub(super) fn load(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 }
 
 pub(super) fn load_shared(cx: &mut SharedCx<'_>, _args: &Args<'_>) -> CommandResult {
-    let users = Users::new(read_users(cx.server)?, &cx.server.config.requirepass.get());
-    *cx.entries = shared::encode_all(cx.server, &users)?;
+    let old = cx.entries.clone();
+    // A file without the default user must not reset it to this node's outdated `requirepass`.
+    cx.entries.retain(|name, _| **name == *DEFAULT_USER.as_bytes());
+    for mut user in read_users(cx.server)? {
+        user.creation_id = shared::find_or_create(cx.server, &old, &user.name)?.creation_id;
+        cx.entries.insert(Blob::new(&user.name), shared::encode(cx.server, &user)?);
+    }
     cx.reply.ok();
     Ok(())
 }
