@@ -584,7 +584,7 @@ impl Cluster {
         }
     }
 
-    fn handle_update(
+    pub(super) fn handle_update(
         &mut self,
         sender: Option<NodeKey>,
         about: &NodeId,

@@ -339,7 +339,8 @@ impl Cluster {
         }
     }
 
-    /// Makes this node a replica of `sender` if our primary has lost its last slot to it.
+    /// Makes this node a replica of `sender` if our primary has lost its last slot to it. If our
+    /// shard has a new primary with the other slots, this node replicates that one instead.
     fn adjust_role(
         &mut self,
         sender: NodeKey,
@@ -361,13 +362,21 @@ impl Cluster {
         if !replaced || !empty {
             return;
         }
-        let node = self.node(sender);
+        // A node that has missed a migration and a failover can learn of them in either order.
+        let successor = self.nodes().find(|(key, node)| {
+            node.is_voting() && self.same_shard(*key, me) && node.config_epoch > self.epoch_of(me)
+        });
+        let (primary, same_shard) = match successor {
+            Some((successor, _)) if !same_shard => (successor, true),
+            _ => (sender, same_shard),
+        };
+        let node = self.node(primary);
         let settings = &self.settings;
         if settings.allow_replica_migration || same_shard {
             tracing::info!(
                 "Configuration change detected. Reconfiguring myself as a replica of node {node}"
             );
-            self.become_replica_of(sender, !same_shard);
+            self.become_replica_of(primary, !same_shard);
         } else if self.node(me).is_primary() && !same_shard {
             tracing::info!(
                 "My last slot was migrated to node {node} in shard {}. I am now an empty primary.",

@@ -208,3 +208,33 @@ fn no_failover_replica_keeps_its_data_for_the_operator() {
         expect_handover(&mut sim, &[0], &offsets, NODE_TIMEOUT);
     });
 }
+
+/// The source of a migration crashes before it learns that the target has taken the slot. After
+/// its restart, it loses the other slots to its successor first, and then that slot to the target.
+#[test]
+fn migration_source_that_was_replaced_stays_in_its_shard() {
+    for allows_migration in [true, false] {
+        with_seeds(3, |sim| {
+            let mut sim = with_replicas(sim, 1);
+            sim.kill(0);
+            sim.nodes[1].cluster.claim_slots([0]);
+            sim.flush(1);
+            sim.run_until(5 * NODE_TIMEOUT, |sim| is_primary(sim, 3));
+            sim.restart(0);
+            let mut settings = (**sim.nodes[0].cluster.settings()).clone();
+            settings.allow_replica_migration = allows_migration;
+            sim.nodes[0].cluster.set_settings(settings.into());
+            let [successor, _] = [3, 1].map(|node| {
+                let owner = sim.nodes[node].cluster.myself();
+                let (id, epoch, slots) = (owner.id, owner.config_epoch, owner.slots.clone());
+                let source = &mut sim.nodes[0].cluster;
+                let sender = source.find(&id);
+                source.handle_update(sender, &id, epoch, &slots);
+                sender
+            });
+            assert_eq!(sim.nodes[0].cluster.myself().replica_of, successor);
+            sim.run(NODE_TIMEOUT);
+            sim.assert_converged();
+        });
+    }
+}
