@@ -95,13 +95,16 @@ fn an_element_does_not_expire_while_its_destination_is_read() {
 #[test]
 fn an_element_does_not_move_into_a_list_that_expired_during_the_script() {
     let server = &start_demoting_all(&[]);
-    let writer = &mut server.client();
-    run_all(writer, &["RPUSH done 1", "PEXPIRE done 300"]);
+    let other = &mut server.client();
+    run_all(other, &["DEBUG SET-ACTIVE-EXPIRE 0", "RPUSH done 1", "SET cold value"]);
     let blocked = &mut block(server, "BLMOVE queue done LEFT LEFT 0");
-    let script = "EVAL 1 queue | redis.call('RPUSH', KEYS[1], 'a') \
-                  local started = os.clock() while os.clock() - started < 0.8 do end";
-    run_all(writer, &[script]);
-    assert_eq!(read(blocked), r#""a""#);
+    // The read of the undeclared key suspends the script.
+    let script = "EVAL 1 queue | redis.call('GET', 'cold') redis.call('RPUSH', KEYS[1], 'a')";
+    let writer = &mut send_and_stall(server, &[script], 1);
+    run_all(other, &["PEXPIRE done 10", "SET timer 1 PX 10"]);
+    wait_until("the expiry time has passed", || call(other, "EXISTS timer") == ":0");
+    set_faults(server, "");
+    assert_eq!([read(writer), read(blocked)], ["$-1", r#""a""#]);
     assert_eq!(call(writer, "LRANGE done 0 -1"), r#"["a"]"#);
 }
 
