@@ -245,6 +245,10 @@ impl Executor {
             // The primary decides which keys are evicted.
             return self.eviction.reset();
         }
+        if server.strong().is_some_and(|consensus| consensus.lacks_copies()) {
+            // Writes are refused, and a deletion that cannot commit would delay reads.
+            return self.eviction.reset();
+        }
         // Do not evict during a pause or while loading: later commands in the file may change any
         // key.
         if server.pause.until(self.now_ms).is_some()
