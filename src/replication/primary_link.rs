@@ -217,9 +217,12 @@ impl PrimaryLink {
                 Halt { command, offset, has_diverged: false, is_skippable: false },
             );
         }
+        let remedy = match self.server.strong() {
+            Some(_) => "Requesting a full synchronization",
+            None => "See 'replica-on-unsupported-command' for ways to continue",
+        };
         tracing::error!(
-            "Replication from the primary stopped at offset {}: {error}. See \
-             'replica-on-unsupported-command' for ways to continue.",
+            "Replication from the primary stopped at offset {}: {error}. {remedy}.",
             oplog.end()
         );
         // With strong consistency, the shard may refuse writes until this replica is in sync again.

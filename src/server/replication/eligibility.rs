@@ -131,10 +131,12 @@ impl Server {
     /// Returns the error reply for a failover command if this replica must not be promoted.
     pub fn check_promotable(&self) -> Result<(), CommandError> {
         match self.promotion_blocker() {
-            Some(reason @ PromotionBlocker::Halted) => Err(CommandError::text(format!(
-                "This replica can't be promoted: {reason}. To accept the loss of that command, set \
-                 replica-on-unsupported-command to skip."
-            ))),
+            Some(reason @ PromotionBlocker::Halted) if self.strong().is_none() => {
+                Err(CommandError::text(format!(
+                    "This replica can't be promoted: {reason}. To accept the loss of that command, \
+                     set replica-on-unsupported-command to skip."
+                )))
+            }
             Some(reason) => {
                 Err(CommandError::text(format!("This replica can't be promoted: {reason}")))
             }
