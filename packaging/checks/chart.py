@@ -14,11 +14,19 @@ CHART = HERE / "helm/tsubame"
 ALL_FEATURES = ("--set=tls.enabled=true,tls.existingSecret=tls,backup.url=s3://bucket/prefix,backup.retentionSeconds=6048000,"
                 "serviceMonitor.enabled=true,prometheusRule.enabled=true,networkPolicy.monitors[0].podSelector.matchLabels.a=b")
 # For each alert, series that raise it and series that must not. `1x20` is the value 1 for 20 minutes.
+# Labels can follow the name of a metric, separated by commas.
 ALERTS = {
     "TsubameNodesMissing": ({"up": "5x20"}, {"up": "6x20"}),
     "TsubameClusterDown": ({"redis_cluster_state": "0x20"}, {"redis_cluster_state": "1x20"}),
     "TsubameReplicationDown": ({"redis_master_link_up": "0x20"}, {"redis_master_link_up": "1x20"}),
     "TsubamePrimaryWithoutReplica": ({"redis_connected_slaves": "0x20"}, {"redis_connected_slaves": "0x20", "redis_master_link_up": "1x20"}),
+    "TsubameShardUnavailable": ({'tsubame_cluster_shard_state,state="too-few-copies"': "1x20"},
+                                {'tsubame_cluster_shard_state,state="serving"': "1x20"}),
+    "TsubameReplicaOutOfSync": ({'tsubame_cluster_shard_state,state="out-of-sync"': "1x20"},
+                                {'tsubame_cluster_shard_state,state="in-sync"': "1x20"}),
+    "TsubameVotersWithoutLeader": (
+        {"redis_cluster_metadata_leader": "0x20", 'tsubame_cluster_consistency,mode="strong"': "1x20"},
+        {"redis_cluster_metadata_leader": "1x20", 'tsubame_cluster_consistency,mode="strong"': "1x20"}),
     "TsubameMemoryHigh": ({"redis_memory_used_bytes": "95x20", "redis_memory_max_bytes": "100x20"},
                           {"redis_memory_used_bytes": "85x20", "redis_memory_max_bytes": "100x20"}),
     "TsubamePersistenceFailing": ({"redis_aof_last_write_status": "0x20", "redis_rdb_last_bgsave_status": "1x20"},
@@ -50,8 +58,8 @@ def rules(*options: str) -> str:
 
 
 def server_metrics() -> set[str]:
-    """Returns the metrics in the alerts that a server without backups has."""
-    return set(re.findall(r"\bredis_\w+", rules()))
+    """Returns the metrics in the alerts that a server without backups has in the default mode."""
+    return set(re.findall(r"\bredis_\w+", rules())) - {"redis_cluster_metadata_leader"}
 
 
 def check_chart(_: Path, __: Path) -> None:
@@ -84,18 +92,22 @@ def check_alerts(_: Path, work: Path) -> None:
     check_rules(rules(TIERED), with_tier | TIERED_ALERTS, work)
 
 
+def with_pod_labels(series: str) -> str:
+    name, comma, labels = series.partition(",")
+    return f'{name}{{namespace="default",service="tsubame-nodes",pod="tsubame-0"{comma}{labels}}}'
+
+
 def check_rules(text: str, alerts: dict, work: Path) -> None:
     assert set(re.findall(r"alert: (\w+)", text)) == set(alerts)
     (work / "rules.yaml").write_text(text)
     run("promtool", "check", "rules", work / "rules.yaml")
-    labels = '{namespace="default", service="tsubame-nodes", pod="tsubame-0"}'
     tests = []
     for alert, cases in alerts.items():
         for series, count in zip(cases, (1, 0)):
             firing = f'count(ALERTS{{alertname="{alert}", alertstate="firing"}}) or vector(0)'
             tests.append({
                 "interval": "1m",
-                "input_series": [{"series": name + labels, "values": values} for name, values in series.items()],
+                "input_series": [{"series": with_pod_labels(name), "values": values} for name, values in series.items()],
                 "promql_expr_test": [{"expr": firing, "eval_time": "15m", "exp_samples": [{"labels": "{}", "value": count}]}],
             })
     (work / "tests.yaml").write_text(json.dumps({"rule_files": ["rules.yaml"], "tests": tests}))

@@ -50,7 +50,7 @@ impl Consensus {
             revision: state.revision(),
             copies_min: metadata.map_or(self.options.copies_min, |it| it.copies_min),
             voters: metadata.map(|it| it.voters.clone()).unwrap_or_default(),
-            is_leader: self.voter().is_ok_and(|voter| voter.is_leader()),
+            is_leader: self.voter().is_ok_and(|voter| voter.leads_majority()),
             state: self.shard_state(&state),
             term: record.map_or(0, |record| record.term),
             members: record.map(|record| record.members.clone()).unwrap_or_default(),

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::rt::WatchReceiver;
-use openraft::{ChangeMembers, Config, EmptyNode, Raft, ReadPolicy, ServerState, SnapshotPolicy};
+use openraft::{
+    ChangeMembers, Config, EmptyNode, Instant, Raft, ReadPolicy, ServerState, SnapshotPolicy,
+};
 
 use super::network::Network;
 use super::{RaftRequest, Store, Types};
@@ -18,6 +20,10 @@ const LOG_ENTRIES_MAX: u64 = 16;
 
 /// The time limit for the election of the only voter, which needs a few fsyncs.
 const INITIALIZE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A leader keeps its role without a majority. It is no longer reported as one after this time,
+/// which is the longest election timeout.
+const MAJORITY_AGE_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
 pub(crate) struct Voter {
@@ -79,6 +85,12 @@ impl Voter {
     /// Returns `true` if this node considers itself the leader. It may have been replaced.
     pub(crate) fn is_leader(&self) -> bool {
         self.raft.metrics().borrow_watched().state == ServerState::Leader
+    }
+
+    /// Returns `true` if this node is the leader, and a majority has recently confirmed that.
+    pub(crate) fn leads_majority(&self) -> bool {
+        let acked_at = self.raft.metrics().borrow_watched().last_quorum_acked;
+        self.is_leader() && acked_at.is_some_and(|at| at.elapsed() < MAJORITY_AGE_MAX)
     }
 
     /// Returns the error that has stopped the instance, such as a full disk.

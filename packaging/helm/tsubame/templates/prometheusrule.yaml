@@ -1,6 +1,7 @@
 {{- if .Values.prometheusRule.enabled }}
 {{- $name := include "tsubame.name" . }}
-{{- $nodes := printf "{namespace=%q, service=\"%s-nodes\"}" .Release.Namespace $name }}
+{{- $matchers := printf "namespace=%q, service=\"%s-nodes\"" .Release.Namespace $name }}
+{{- $nodes := printf "{%s}" $matchers }}
 {{- $pod := "{{ $labels.pod }}" }}
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
@@ -39,6 +40,27 @@ spec:
           annotations:
             summary: The primary {{ $pod }} has no replica.
         {{- end }}
+        {{- /* These do not depend on consistency.mode, because a running cluster can switch. */}}
+        - alert: TsubameShardUnavailable
+          expr: max without (state) (tsubame_cluster_shard_state{ {{- $matchers }}, state=~"too-few-copies|waiting|down"}) == 1
+          for: 1m
+          labels: { severity: critical }
+          annotations:
+            summary: The shard of {{ $pod }} accepts no writes. See cluster_shard_state in CLUSTER INFO.
+        - alert: TsubameReplicaOutOfSync
+          expr: tsubame_cluster_shard_state{ {{- $matchers }}, state="out-of-sync"} == 1
+          for: 10m
+          labels: { severity: warning }
+          annotations:
+            summary: The replica {{ $pod }} is not in the in-sync set.
+        - alert: TsubameVotersWithoutLeader
+          expr: >-
+            max by (namespace, service) (redis_cluster_metadata_leader{{ $nodes }}) == 0
+            and on (namespace, service) tsubame_cluster_consistency{ {{- $matchers }}, mode="strong"}
+          for: 1m
+          labels: { severity: critical }
+          annotations:
+            summary: The voters of {{ $name }} have no leader, so no shard can fail over.
         {{- /* A cache that evicts keys is expected to be full. */}}
         {{- $isCache := hasPrefix "allkeys" (get .Values.config "maxmemory-policy") }}
         {{- if .Values.tieredStorage.enabled }}
