@@ -10,6 +10,9 @@ use crate::tools::common::{Info, Report, Result, Session, wait_for};
 const COMMAND: &str = "CLUSTER CONSISTENCY";
 const VOTERS_MIN: usize = 3;
 
+/// A reachable node and its `CLUSTER INFO`.
+type NodeState<'a> = (&'a Member, Info);
+
 /// Changes the settings that are given, and shows the state.
 pub(super) async fn configure(
     session: &Session,
@@ -19,7 +22,7 @@ pub(super) async fn configure(
 ) -> Result<()> {
     let cluster = Cluster::load(&session.connector, address).await?;
     if let Some(copies) = copies {
-        check_copies(&cluster, copies.into())?;
+        check_copies(&cluster, copies.into(), has_slots)?;
         change(session, address, &["copies", &copies.to_string()]).await?;
     }
     if let Some(mode) = mode {
@@ -30,7 +33,8 @@ pub(super) async fn configure(
             _ => wait_until_async(session, &cluster).await?,
         }
     }
-    show(&session.report, &cluster).await
+    show(&session.report, &cluster, &read_states(&cluster).await?);
+    Ok(())
 }
 
 /// Replaces the voters unless `names` is empty, and shows the state.
@@ -43,37 +47,45 @@ pub(super) async fn set_voters(session: &Session, address: &str, names: &[String
         }
         change(session, address, &args).await?;
     }
-    show(&session.report, &cluster).await
+    show(&session.report, &cluster, &read_states(&cluster).await?);
+    Ok(())
 }
 
 /// Shows the mode, the voters and the in-sync sets.
-pub(super) async fn show(report: &Report, cluster: &Cluster) -> Result<()> {
-    let Some(info) = strong_info(cluster).await? else {
+pub(super) fn show(report: &Report, cluster: &Cluster, states: &[NodeState<'_>]) {
+    let Some(info) = newest_if_strong(states) else {
         report.set("consistency", json!({ "mode": "async" }));
         report.say("Consistency: async");
-        return Ok(());
+        return;
     };
     let (mode, copies) = (info.text("cluster_consistency"), info.number("cluster_copies_min"));
     let voters = addresses(cluster, info.text("cluster_voters"));
     report.say(&format!("Consistency: {mode} (minimum copies: {copies})"));
     report.say(&format!("Voters: {}", voters.join(", ")));
     let mut shards = Vec::new();
-    for (member, node) in cluster.reachable().filter(|(member, _)| has_slots(member)) {
-        let in_sync = addresses(cluster, node.cluster_info().await?.text("cluster_shard_members"));
-        report.say(&format!("In-sync set of {}: {}", member.address, in_sync.join(", ")));
+    // A node that has restarted without all of its data stays in the record until it is replaced.
+    let is_outdated = |address: &String| {
+        states.iter().any(|(member, own)| {
+            member.address == *address
+                && matches!(own.text("cluster_shard_state"), "out-of-sync" | "down")
+        })
+    };
+    for (member, own) in states.iter().filter(|(member, _)| has_slots(member)) {
+        let mut in_sync = addresses(cluster, own.text("cluster_shard_members"));
+        in_sync.retain(|address| !is_outdated(address));
+        let list = if in_sync.is_empty() { "none".to_owned() } else { in_sync.join(", ") };
+        report.say(&format!("In-sync set of {}: {list}", member.address));
         shards.push(json!({ "primary": member.address, "in_sync": in_sync }));
     }
     let state = json!({ "mode": mode, "copies_min": copies, "voters": voters, "shards": shards });
     report.set("consistency", state);
-    Ok(())
 }
 
-pub(super) async fn find_problems(cluster: &Cluster) -> Result<Vec<String>> {
+pub(super) fn find_problems(states: &[NodeState<'_>]) -> Vec<String> {
     let mut problems = Vec::new();
-    let Some(info) = strong_info(cluster).await? else { return Ok(problems) };
+    let Some(info) = newest_if_strong(states) else { return problems };
     let mut has_leader = false;
-    for (member, node) in cluster.reachable() {
-        let own = node.cluster_info().await?;
+    for (member, own) in states {
         has_leader |= own.number("cluster_metadata_leader") == 1;
         let problem = match own.text("cluster_shard_state") {
             "too-few-copies" if has_slots(member) => "has too few in-sync copies to accept writes",
@@ -90,11 +102,11 @@ pub(super) async fn find_problems(cluster: &Cluster) -> Result<Vec<String>> {
         problems.push("the voters have no leader, so failover is not possible".to_owned());
     }
     for id in info.text("cluster_voters").split_terminator(',') {
-        if !cluster.reachable().any(|(member, _)| member.id.as_str() == id) {
+        if !states.iter().any(|(member, _)| member.id.as_str() == id) {
             problems.push(format!("the voter {id} is unavailable"));
         }
     }
-    Ok(problems)
+    problems
 }
 
 /// Refuses a plan that a strongly consistent cluster cannot complete.
@@ -112,10 +124,31 @@ pub(super) async fn check(cluster: &Cluster, plan: &Plan) -> Result<()> {
     if info.text("cluster_consistency") == "strong" && !plan.assignments.is_empty() {
         return refuse("slots cannot be assigned or discarded with strong consistency".to_owned());
     }
-    if cluster.members.iter().filter(|member| !member.is_leaving).count() < VOTERS_MIN {
-        return refuse(format!("strong consistency needs at least {VOTERS_MIN} nodes"));
+    let remaining = cluster.members.iter().filter(|member| !member.is_leaving).count();
+    let changes_shards = remaining < cluster.members.len()
+        || plan.detached.len() + plan.assignments.len() + plan.moves.len() > 0;
+    let copies_min = info.number("cluster_copies_min") as usize;
+    if changes_shards {
+        check_node_count(remaining)?;
+        return check_copies(cluster, copies_min, has_slots);
     }
-    check_copies(cluster, info.number("cluster_copies_min") as usize)
+    // With too few copies, the current primary still serves reads, but a new one would not.
+    check_copies(cluster, copies_min, |primary| {
+        let mut unforced = plan.failovers.iter().filter(|failover| failover.option.is_none());
+        unforced.any(|failover| cluster.members[failover.replica].id == primary.id)
+    })
+}
+
+/// Refuses to resize a strongly consistent cluster to too few nodes or replicas per primary.
+pub(super) async fn check_size(cluster: &Cluster, nodes: usize, replicas: usize) -> Result<()> {
+    let Some(info) = strong_info(cluster).await? else { return Ok(()) };
+    let copies_min = info.number("cluster_copies_min") as usize;
+    if replicas + 1 < copies_min {
+        return refuse(format!(
+            "each shard needs {copies_min} nodes to accept writes; raise --replicas"
+        ));
+    }
+    check_node_count(nodes)
 }
 
 /// Replaces the voters that are leaving. Prefers the zones and hosts with the fewest voters.
@@ -179,19 +212,40 @@ fn is_async(info: &Info) -> bool {
     matches!(info.text("cluster_consistency"), "" | "async")
 }
 
-/// Returns the `CLUSTER INFO` with the newest metadata, or `None` in the asynchronous mode.
-pub(super) async fn strong_info(cluster: &Cluster) -> Result<Option<Info>> {
-    let mut infos = Vec::new();
-    for (_, node) in cluster.reachable() {
-        infos.push(node.cluster_info().await?);
+pub(super) async fn read_states(cluster: &Cluster) -> Result<Vec<NodeState<'_>>> {
+    let mut states = Vec::new();
+    for (member, node) in cluster.reachable() {
+        states.push((member, node.cluster_info().await?));
     }
-    let newest = infos.into_iter().max_by_key(|info| info.number("cluster_metadata_revision"));
-    Ok(newest.filter(|info| !is_async(info)))
+    Ok(states)
 }
 
-fn check_copies(cluster: &Cluster, copies_min: usize) -> Result<()> {
+/// Returns the `CLUSTER INFO` with the newest metadata, or `None` in the asynchronous mode.
+pub(super) fn newest_if_strong<'a>(states: &'a [NodeState<'_>]) -> Option<&'a Info> {
+    let infos = states.iter().map(|(_, info)| info);
+    infos.max_by_key(|info| info.number("cluster_metadata_revision")).filter(|info| !is_async(info))
+}
+
+/// Asks all reachable nodes, and returns the result of [`newest_if_strong`].
+pub(super) async fn strong_info(cluster: &Cluster) -> Result<Option<Info>> {
+    Ok(newest_if_strong(&read_states(cluster).await?).cloned())
+}
+
+fn check_node_count(nodes: usize) -> Result<()> {
+    if nodes < VOTERS_MIN {
+        return refuse(format!("strong consistency needs at least {VOTERS_MIN} nodes"));
+    }
+    Ok(())
+}
+
+/// Checks the number of nodes in the shard of each primary that `is_affected` selects.
+fn check_copies(
+    cluster: &Cluster,
+    copies_min: usize,
+    is_affected: impl Fn(&Member) -> bool,
+) -> Result<()> {
     let members = cluster.members.iter().filter(|member| !member.is_leaving);
-    for primary in members.clone().filter(|member| has_slots(member)) {
+    for primary in members.clone().filter(|member| is_affected(member)) {
         if members.clone().filter(|member| member.shard() == primary.id).count() < copies_min {
             return refuse(format!(
                 "the shard of {} needs {copies_min} nodes to accept writes; add replicas",

@@ -27,8 +27,9 @@ pub(super) async fn run(session: &Session, address: &str) -> Result<()> {
     report.set("nodes", members.iter().map(|member| to_json(member, lag(member))).collect());
     report.say(&table(members.iter().map(|member| to_row(member, lag(member)))));
 
-    if consistency::strong_info(&cluster).await?.is_some() {
-        consistency::show(report, &cluster).await?;
+    let states = consistency::read_states(&cluster).await?;
+    if consistency::newest_if_strong(&states).is_some() {
+        consistency::show(report, &cluster, &states);
     }
     placement::shared_locations(&cluster.members).for_each(|warning| report.warn(warning));
     for (member, node) in cluster.reachable() {
@@ -36,7 +37,8 @@ pub(super) async fn run(session: &Session, address: &str) -> Result<()> {
             report.warn(format!("{} is migrating slots", member.address));
         }
     }
-    let problems = find_problems(&cluster).await?;
+    let mut problems = find_problems(&cluster).await?;
+    problems.extend(consistency::find_problems(&states));
     problems.iter().for_each(|problem| report.say(&format!("Problem: {problem}.")));
     report.set("problems", problems.clone().into());
     if !problems.is_empty() {
@@ -62,7 +64,12 @@ async fn find_problems(cluster: &Cluster) -> Result<Vec<String>> {
             Err(cause) => &format!("is unreachable ({cause})"),
             Ok(_) if member.is_failed => "is reachable, but the cluster considers it failed",
             Ok(node) if !node.is_cluster_ok().await? => "does not serve requests (CLUSTERDOWN)",
-            Ok(_) if member.info.text("master_link_status") == "down" => "is not replicating",
+            // With strong consistency, a restarted primary also reports a link that is down.
+            Ok(_)
+                if member.primary.is_some() && member.info.text("master_link_status") == "down" =>
+            {
+                "is not replicating"
+            }
             Ok(_) if member.has_open_slots => "has importing or migrating slots",
             Ok(_) => continue,
         };
@@ -71,7 +78,6 @@ async fn find_problems(cluster: &Cluster) -> Result<Vec<String>> {
     if let Some(member) = cluster.find_disagreeing().await? {
         problems.push(format!("{} reports other owners for some slots", member.address));
     }
-    problems.extend(consistency::find_problems(cluster).await?);
     Ok(problems)
 }
 

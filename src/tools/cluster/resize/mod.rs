@@ -5,8 +5,8 @@
 
 mod stages;
 
-use self::stages::{STAGES, Target};
-use super::{migrate, perform, plan, summarize};
+use self::stages::{STAGES, Stage, Target};
+use super::{consistency, migrate, perform, plan, summarize};
 use crate::tools::common::topology::{self, Cluster, Member, unassigned_slots};
 use crate::tools::common::{Error, Result, Session};
 
@@ -38,7 +38,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<()> {
     }
     let (mut cluster, mut target) = load(session, args).await?;
     let mut is_changed = false;
-    for stage in STAGES {
+    for (index, stage) in STAGES.iter().enumerate() {
         let health = check_health(&cluster, &target).await;
         let mut plan = match stage(&mut cluster.members, &target) {
             Ok(plan) => plan,
@@ -49,6 +49,9 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<()> {
         }
         // A node may be restarting. That is an error only if there is something to change.
         health?;
+        if !is_changed {
+            check_later_stages(&cluster, &target, &STAGES[index + 1..]).await?;
+        }
         plan.allows_eviction = args.allow_eviction;
         perform(session, &cluster, &plan).await?;
         is_changed = true;
@@ -75,6 +78,19 @@ async fn load(session: &Session, args: &Args) -> Result<(Cluster, Target)> {
     let mut cluster = migrate::load_stable(session, &topology::find_seed(&nodes).await?).await?;
     let nodes = cluster.add_candidates(nodes).await?;
     Ok((cluster, Target { nodes, replicas: args.replicas }))
+}
+
+/// Refuses a layout that `later` stages cannot reach, before the first change is made.
+async fn check_later_stages(cluster: &Cluster, target: &Target, later: &[Stage]) -> Result<()> {
+    consistency::check_size(cluster, target.nodes.len(), target.replicas).await?;
+    let mut planned = Cluster { members: cluster.members.clone() };
+    // The last stage depends on the state of replication after the others. Its result has the size
+    // that was checked above.
+    for stage in &later[..later.len().saturating_sub(1)] {
+        let plan = stage(&mut planned.members, target)?;
+        consistency::check(&planned, &plan).await?;
+    }
+    Ok(())
 }
 
 /// Checks that the data of every shard is available from its primary. A replica can then give up

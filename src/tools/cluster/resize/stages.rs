@@ -11,7 +11,7 @@ use crate::tools::cluster::plan::{self, EQUAL_WEIGHTS, Move, Plan, has_slots, re
 use crate::tools::common::Result;
 use crate::tools::common::topology::{Member, unassigned_slots};
 
-type Stage = fn(&mut [Member], &Target) -> Result<Plan>;
+pub(super) type Stage = fn(&mut [Member], &Target) -> Result<Plan>;
 
 /// A node that is not listed keeps its data until the last stage.
 pub(super) const STAGES: [Stage; 4] = [create, fail_over, move_slots, replace_replicas];
