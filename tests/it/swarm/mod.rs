@@ -52,7 +52,7 @@ fn features_in_random_combination_lose_no_data() {
 
 fn run_seed(seed: u64) {
     let rng = &mut StdRng::seed_from_u64(seed);
-    let plan = Plan::random(rng);
+    let plan = Plan::random(seed, rng);
     println!("seed {seed}: {plan:?}");
     let started = Instant::now();
     let mut deployment = Deployment::start(&plan);

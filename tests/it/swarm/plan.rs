@@ -8,6 +8,9 @@ use rand::seq::IndexedRandom;
 
 use crate::resharding::crc16;
 
+/// This seed always enables [`Feature::Strong`], which is too rare for the few seeds that CI runs.
+const STRONG_SEED: u64 = 3;
+
 /// Declares [`Feature`] together with the list of its variants.
 macro_rules! features {
     ($($(#[$doc:meta])* $name:ident,)+) => {
@@ -106,11 +109,12 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    pub(super) fn random(rng: &mut StdRng) -> Self {
+    pub(super) fn random(seed: u64, rng: &mut StdRng) -> Self {
         let is_on =
             |feature: &Feature| *feature != Strong && rng.random_bool(feature.probability());
         let mut features: BTreeSet<Feature> = Feature::ALL.iter().copied().filter(is_on).collect();
         features.extend(required_features());
+        features.extend((seed == STRONG_SEED).then_some(Strong));
         if features.contains(&Strong) {
             features.extend([Replicas, SlotMigration]);
             features.remove(&KeyMigration);
