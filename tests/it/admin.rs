@@ -76,7 +76,7 @@ impl AdminServer {
     }
 }
 
-fn http_request(
+pub(crate) fn http_request(
     port: u16,
     method: &str,
     path: &str,

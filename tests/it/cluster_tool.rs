@@ -33,22 +33,22 @@ fn start_nodes<const N: usize>() -> [Server; N] {
     [(); N].map(|()| Server::start(OPTIONS))
 }
 
-fn addresses(nodes: &[Server]) -> String {
+pub(crate) fn addresses(nodes: &[Server]) -> String {
     let addresses: Vec<String> = nodes.iter().map(address).collect();
     addresses.join(" ")
 }
 
-fn address(node: &Server) -> String {
+pub(crate) fn address(node: &Server) -> String {
     format!("127.0.0.1:{}", node.port)
 }
 
-fn spawn(line: &str) -> Child {
+pub(crate) fn spawn(line: &str) -> Child {
     let mut command = Command::new(Server::binary());
     command.args(["cluster", "--json", "--timeout", "60"]).args(line.split(' '));
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the tool starts")
 }
 
-fn finish(tool: Child) -> Value {
+pub(crate) fn finish(tool: Child) -> Value {
     let output = tool.wait_with_output().expect("the tool exits");
     let report: Value = serde_json::from_slice(&output.stdout)
         .unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&output.stderr)));
@@ -63,14 +63,14 @@ fn terminate(tool: Child) -> Value {
 }
 
 #[track_caller]
-fn succeed(line: &str) -> Value {
+pub(crate) fn succeed(line: &str) -> Value {
     let report = finish(spawn(line));
     assert!(report["error"].is_null(), "{line}: {report:#}");
     report
 }
 
 #[track_caller]
-fn fail(line: &str, cause: &str) {
+pub(crate) fn fail(line: &str, cause: &str) {
     let report = finish(spawn(line));
     assert!(report["error"].as_str().is_some_and(|it| it.contains(cause)), "{line}: {report:#}");
 }

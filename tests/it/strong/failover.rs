@@ -3,6 +3,7 @@
 use rustix::process::Signal;
 
 use super::Cluster;
+use crate::cluster_tool::{address, finish, spawn};
 use crate::support::wait_until;
 
 #[test]
@@ -25,6 +26,8 @@ fn replicas_get_every_write_and_recover_from_a_command_that_fails() {
     assert_eq!(cluster.call(1, "DBSIZE"), ":1");
     assert_eq!(cluster.call(0, "DEBUG REPLICATE LPUSH key a"), "+OK");
     cluster.wait_for_reply(0, "SET other 1", "+OK");
+    wait_until("the replica logs the failure", || cluster.nodes[1].log().contains("stopped at"));
+    assert!(!cluster.nodes[1].log().contains("replica-on-unsupported-command"));
 }
 
 /// Writes a key, stops all nodes with `signal`, and starts them again.
@@ -57,6 +60,13 @@ fn shard_without_a_complete_copy_stays_down_until_the_loss_is_accepted() {
     // The command waits for longer than an election would take.
     cluster.assert_refused(0, "GET key", "CLUSTERDOWN The shard has no primary");
     cluster.assert_refused(0, "CLUSTER CONSISTENCY ASYNC", "is down");
+    (1..3).for_each(|node| cluster.wait_for_info(node, "shard_state", "out-of-sync"));
+    let primary = address(&cluster.nodes[0]);
+    let status = finish(spawn(&format!("status {primary}")));
+    assert_eq!(status["consistency"]["shards"][0]["in_sync"].to_string(), "[]");
+    let problems = status["problems"].to_string();
+    assert!(problems.contains(&format!("{primary} has restarted")), "{problems}");
+    assert!(!problems.contains(&format!("{primary} is not replicating")), "{problems}");
     assert_eq!(cluster.call(0, "CLUSTER CONSISTENCY ACCEPT-LOSS"), "+OK");
     cluster.wait_until_in_sync();
     assert_eq!(cluster.call(0, "GET key"), "\"value\"");
@@ -68,6 +78,8 @@ fn too_few_copies_refuse_writes_and_keep_the_last_replica_eligible() {
     assert_eq!(cluster.call(0, "SET key old"), "+OK");
     cluster.nodes[2].signal(Signal::TERM);
     cluster.wait_for_info(0, "shard_state", "too-few-copies");
+    // An eviction could not commit, so the reads below would wait for it.
+    assert_eq!(cluster.call(0, "CONFIG SET maxmemory-policy allkeys-lru maxmemory 1"), "+OK");
     cluster.assert_refused(0, "SET key new", "NOREPLICAS");
     assert_eq!([cluster.call(0, "GET key"), cluster.call(0, "DBSIZE")], ["\"old\"", ":1"]);
     for node in &mut cluster.nodes[..2] {
@@ -77,4 +89,17 @@ fn too_few_copies_refuse_writes_and_keep_the_last_replica_eligible() {
     wait_until("the replica exits", || cluster.nodes[2].has_exited());
     (0..3).for_each(|node| cluster.start_again(node));
     assert_eq!(cluster.call(cluster.wait_for_primary(&[2]), "GET key"), "\"old\"");
+}
+
+#[test]
+fn leader_without_a_majority_is_not_reported() {
+    let mut cluster = Cluster::start(1, 3, "");
+    let mut leader = None;
+    wait_until("a node is the leader", || {
+        leader = (0..3).find(|node| cluster.info(*node, "metadata_leader") == "1");
+        leader.is_some()
+    });
+    cluster.nodes.swap(0, leader.expect("a leader"));
+    cluster.nodes.truncate(1);
+    cluster.wait_for_info(0, "metadata_leader", "0");
 }

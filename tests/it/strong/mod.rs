@@ -2,6 +2,7 @@
 
 mod failover;
 mod operations;
+mod tools;
 mod visibility;
 
 use crate::cluster::{call_node, node_text, wait_for_cluster};

@@ -1,7 +1,11 @@
 //! Switching the mode, moving slots and managing voters.
 
+use std::path::Path;
+
 use super::Cluster;
-use crate::support::wait_until;
+use crate::admin::http_request;
+use crate::cluster::{call_node, node_text};
+use crate::support::{Server, free_port, wait_until};
 
 #[test]
 fn running_cluster_switches_its_mode_in_both_directions() {
@@ -93,4 +97,48 @@ fn shard_serves_without_the_voters_and_they_can_be_replaced() {
     });
     assert_eq!(cluster.call(1, "CLUSTER FAILOVER"), "+OK");
     assert_eq!(cluster.call(cluster.wait_for_primary(&[1]), "GET key"), "\"value\"");
+}
+
+#[test]
+fn valkey_node_cannot_join() {
+    let Some(binary) = std::env::var_os("TSUBAME_REFERENCE") else {
+        println!("skipped: TSUBAME_REFERENCE is not set to a valkey-server");
+        return;
+    };
+    let cluster = Cluster::start(1, 3, "");
+    let valkey = Server::start_binary(Path::new(&binary), &["--cluster-enabled", "yes"]);
+    let id = node_text(&valkey, "CLUSTER MYID");
+    // In the default mode, this claim would win the slot of the key `b`.
+    for line in ["CLUSTER SET-CONFIG-EPOCH 1000", "CLUSTER ADDSLOTS 3300"] {
+        assert_eq!(call_node(&valkey, line), "+OK");
+    }
+    let meet = |from: &Server, to: &Server| {
+        assert_eq!(call_node(from, &format!("CLUSTER MEET 127.0.0.1 {}", to.port)), "+OK");
+    };
+    meet(&valkey, &cluster.nodes[0]);
+    meet(&cluster.nodes[1], &valkey);
+    for node in &cluster.nodes[..2] {
+        wait_until("the node is refused", || node.log().contains(&format!("Refusing node {id}")));
+        assert!(!node_text(node, "CLUSTER NODES").contains(&id));
+    }
+    assert_eq!(cluster.call(0, "SET b 1"), "+OK");
+}
+
+/// The nodes have no persistence, so each restart loses one copy.
+#[test]
+fn rolling_restart_that_waits_for_readiness_keeps_the_data() {
+    let mut cluster = Cluster::start(1, 3, "--shutdown-on-sigterm failover");
+    assert_eq!(cluster.call(0, "SET key value"), "+OK");
+    for node in (0..3).rev() {
+        let port = free_port();
+        let admin = ["--admin-port".to_owned(), port.to_string()];
+        let options: Vec<&str> = cluster.options.iter().chain(&admin).map(|it| &**it).collect();
+        cluster.nodes[node].restart(&options);
+        wait_until("the node is ready", || {
+            let response = http_request(port, "GET", "/ready", &[("Host", "localhost")], "");
+            response.is_ok_and(|response| response.status == 200)
+        });
+        assert_eq!(cluster.info(node, "shard_state"), "in-sync");
+    }
+    assert_eq!(cluster.call(cluster.wait_for_primary(&[1, 2]), "GET key"), "\"value\"");
 }

@@ -1,0 +1,37 @@
+//! `tsubame cluster` and `tsubame backup` with a strongly consistent cluster.
+
+use super::Cluster;
+use crate::backup::{Storage, data};
+use crate::cluster::call_node;
+use crate::cluster_tool::{address, addresses, fail, succeed};
+use crate::support::Server;
+
+#[test]
+fn cluster_tool_checks_the_affected_shards_before_any_change() {
+    // The first shard has the nodes 0, 2 and 4, and the second one has 1 and 3.
+    let cluster = Cluster::start(2, 5, "");
+    let nodes = &cluster.nodes;
+    fail(&format!("resize --replicas 1 {}", addresses(&nodes[2..4])), "at least 3 nodes");
+    fail(&format!("resize --replicas 0 {}", addresses(&nodes[2..])), "needs 2 nodes");
+    assert_eq!([0, 1].map(|node| cluster.info(node, "shard_state")), ["serving"; 2]);
+
+    assert_eq!(cluster.call(0, "CLUSTER CONSISTENCY COPIES 3"), "+OK");
+    fail(&format!("failover {0} {0}", address(&nodes[1])), "needs 3 nodes");
+    succeed(&format!("failover {0} {0}", address(&nodes[0])));
+    cluster.wait_for_primary(&[2, 4]);
+}
+
+#[test]
+fn restored_backup_is_on_every_copy() {
+    let (source, storage) =
+        (Server::start(&["--enable-debug-command", "yes"]), Storage::directory());
+    for line in ["DEBUG POPULATE 100", "HSET hash field value", "EXPIRE hash 10000"] {
+        call_node(&source, line);
+    }
+    storage.succeed(&format!("create URL --from {}", address(&source)));
+    let cluster = Cluster::start(1, 3, "");
+    storage.succeed(&format!("restore URL --to {}", address(&cluster.nodes[1])));
+    let digest = call_node(&source, "DEBUG DIGEST");
+    (0..3).for_each(|node| assert_eq!(cluster.call(node, "DEBUG DIGEST"), digest));
+    assert_eq!(data(&[&cluster.nodes[0]]), data(&[&source]));
+}
