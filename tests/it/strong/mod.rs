@@ -3,6 +3,7 @@
 mod failover;
 mod operations;
 mod shared_config;
+mod tools;
 mod visibility;
 
 use crate::cluster::{call_node, node_text, wait_for_cluster};
