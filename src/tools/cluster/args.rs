@@ -112,7 +112,7 @@ pub(super) enum Action {
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=16))]
         copies: Option<u8>,
     },
-    /// Shows or replaces the voters of a strongly consistent cluster.
+    /// Shows or replaces the voters of strong consistency and shared configuration.
     Voters {
         cluster: String,
         /// The three or five new voters.

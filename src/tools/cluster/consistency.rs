@@ -4,6 +4,7 @@
 use serde_json::json;
 
 use super::plan::{Plan, has_slots, refuse};
+use super::shared_config;
 use crate::tools::common::topology::{Cluster, Member};
 use crate::tools::common::{Info, Report, Result, Session, wait_for};
 
@@ -53,15 +54,18 @@ pub(super) async fn set_voters(session: &Session, address: &str, names: &[String
 
 /// Shows the mode, the voters and the in-sync sets.
 pub(super) fn show(report: &Report, cluster: &Cluster, states: &[NodeState<'_>]) {
-    let Some(info) = newest_if_strong(states) else {
+    let Some(info) = newest_if_voting(states) else {
         report.set("consistency", json!({ "mode": "async" }));
         report.say("Consistency: async");
         return;
     };
     let (mode, copies) = (info.text("cluster_consistency"), info.number("cluster_copies_min"));
     let voters = addresses(cluster, info.text("cluster_voters"));
-    report.say(&format!("Consistency: {mode} (minimum copies: {copies})"));
+    let minimum =
+        if is_async(info) { String::new() } else { format!(" (minimum copies: {copies})") };
+    report.say(&format!("Consistency: {mode}{minimum}"));
     report.say(&format!("Voters: {}", voters.join(", ")));
+    shared_config::show(report, info);
     let mut shards = Vec::new();
     // A node that has restarted without all of its data stays in the record until it is replaced.
     let is_outdated = |address: &String| {
@@ -70,7 +74,7 @@ pub(super) fn show(report: &Report, cluster: &Cluster, states: &[NodeState<'_>])
                 && matches!(own.text("cluster_shard_state"), "out-of-sync" | "down")
         })
     };
-    for (member, own) in states.iter().filter(|(member, _)| has_slots(member)) {
+    for (member, own) in states.iter().filter(|(member, _)| has_slots(member) && !is_async(info)) {
         let mut in_sync = addresses(cluster, own.text("cluster_shard_members"));
         in_sync.retain(|address| !is_outdated(address));
         let list = if in_sync.is_empty() { "none".to_owned() } else { in_sync.join(", ") };
@@ -82,8 +86,8 @@ pub(super) fn show(report: &Report, cluster: &Cluster, states: &[NodeState<'_>])
 }
 
 pub(super) fn find_problems(states: &[NodeState<'_>]) -> Vec<String> {
-    let mut problems = Vec::new();
-    let Some(info) = newest_if_strong(states) else { return problems };
+    let Some(info) = newest_if_voting(states) else { return Vec::new() };
+    let mut problems = shared_config::find_problems(info, states);
     let mut has_leader = false;
     for (member, own) in states {
         has_leader |= own.number("cluster_metadata_leader") == 1;
@@ -99,7 +103,8 @@ pub(super) fn find_problems(states: &[NodeState<'_>]) -> Vec<String> {
         problems.push(format!("{} {problem}", member.address));
     }
     if !has_leader {
-        problems.push("the voters have no leader, so failover is not possible".to_owned());
+        let blocked = if is_async(info) { "a change of shared values" } else { "failover" };
+        problems.push(format!("the voters have no leader, so {blocked} is not possible"));
     }
     for id in info.text("cluster_voters").split_terminator(',') {
         if !states.iter().any(|(member, _)| member.id.as_str() == id) {
@@ -109,9 +114,17 @@ pub(super) fn find_problems(states: &[NodeState<'_>]) -> Vec<String> {
     problems
 }
 
-/// Refuses a plan that a strongly consistent cluster cannot complete.
+/// Refuses a plan that strong consistency or the shared configuration does not allow.
 pub(super) async fn check(cluster: &Cluster, plan: &Plan) -> Result<()> {
-    let Some(info) = strong_info(cluster).await? else { return Ok(()) };
+    let Some(info) = voting_info(cluster).await? else { return Ok(()) };
+    let remaining = cluster.members.iter().filter(|member| !member.is_leaving).count();
+    if is_async(&info) {
+        return if remaining < cluster.members.len() {
+            check_node_count(remaining)
+        } else {
+            Ok(())
+        };
+    }
     let is_foreign = |it: &&Member| it.is_up() && it.info.text("tsubame_version").is_empty();
     if let Some(Member { address, .. }) = cluster.members.iter().find(is_foreign) {
         return refuse(format!(
@@ -124,7 +137,6 @@ pub(super) async fn check(cluster: &Cluster, plan: &Plan) -> Result<()> {
     if info.text("cluster_consistency") == "strong" && !plan.assignments.is_empty() {
         return refuse("slots cannot be assigned or discarded with strong consistency".to_owned());
     }
-    let remaining = cluster.members.iter().filter(|member| !member.is_leaving).count();
     let changes_shards = remaining < cluster.members.len()
         || plan.detached.len() + plan.assignments.len() + plan.moves.len() > 0;
     let copies_min = info.number("cluster_copies_min") as usize;
@@ -139,11 +151,11 @@ pub(super) async fn check(cluster: &Cluster, plan: &Plan) -> Result<()> {
     })
 }
 
-/// Refuses to resize a strongly consistent cluster to too few nodes or replicas per primary.
+/// Refuses to resize a cluster with voters to too few nodes or replicas per primary.
 pub(super) async fn check_size(cluster: &Cluster, nodes: usize, replicas: usize) -> Result<()> {
-    let Some(info) = strong_info(cluster).await? else { return Ok(()) };
+    let Some(info) = voting_info(cluster).await? else { return Ok(()) };
     let copies_min = info.number("cluster_copies_min") as usize;
-    if replicas + 1 < copies_min {
+    if !is_async(&info) && replicas + 1 < copies_min {
         return refuse(format!(
             "each shard needs {copies_min} nodes to accept writes; raise --replicas"
         ));
@@ -156,7 +168,7 @@ pub(super) async fn move_voters(session: &Session, cluster: &Cluster) -> Result<
     if !cluster.members.iter().any(|member| member.is_leaving) {
         return Ok(());
     }
-    let Some(info) = strong_info(cluster).await? else { return Ok(()) };
+    let Some(info) = voting_info(cluster).await? else { return Ok(()) };
     let ids: Vec<_> = info.text("cluster_voters").split_terminator(',').collect();
     let is_voter = |member: &&Member| ids.contains(&member.id.as_str());
     if !cluster.members.iter().filter(is_voter).any(|member| member.is_leaving) {
@@ -220,20 +232,26 @@ pub(super) async fn read_states(cluster: &Cluster) -> Result<Vec<NodeState<'_>>>
     Ok(states)
 }
 
-/// Returns the `CLUSTER INFO` with the newest metadata, or `None` in the asynchronous mode.
-pub(super) fn newest_if_strong<'a>(states: &'a [NodeState<'_>]) -> Option<&'a Info> {
+/// Returns the `CLUSTER INFO` with the newest metadata, if the cluster depends on its voters.
+pub(super) fn newest_if_voting<'a>(states: &'a [NodeState<'_>]) -> Option<&'a Info> {
     let infos = states.iter().map(|(_, info)| info);
-    infos.max_by_key(|info| info.number("cluster_metadata_revision")).filter(|info| !is_async(info))
+    let newest = infos.max_by_key(|info| info.number("cluster_metadata_revision"));
+    newest.filter(|info| !is_async(info) || !shared_config::names(info).is_empty())
 }
 
-/// Asks all reachable nodes, and returns the result of [`newest_if_strong`].
+/// Asks all reachable nodes, and returns the result of [`newest_if_voting`].
+async fn voting_info(cluster: &Cluster) -> Result<Option<Info>> {
+    Ok(newest_if_voting(&read_states(cluster).await?).cloned())
+}
+
+/// Like [`voting_info`], but returns `None` in the asynchronous mode.
 pub(super) async fn strong_info(cluster: &Cluster) -> Result<Option<Info>> {
-    Ok(newest_if_strong(&read_states(cluster).await?).cloned())
+    Ok(voting_info(cluster).await?.filter(|info| !is_async(info)))
 }
 
 fn check_node_count(nodes: usize) -> Result<()> {
     if nodes < VOTERS_MIN {
-        return refuse(format!("strong consistency needs at least {VOTERS_MIN} nodes"));
+        return refuse(format!("the cluster needs at least {VOTERS_MIN} nodes as voters"));
     }
     Ok(())
 }

@@ -15,6 +15,7 @@ mod migrate;
 mod placement;
 mod plan;
 mod resize;
+mod shared_config;
 mod status;
 mod users;
 mod weights;

@@ -28,7 +28,7 @@ pub(super) async fn run(session: &Session, address: &str) -> Result<()> {
     report.say(&table(members.iter().map(|member| to_row(member, lag(member)))));
 
     let states = consistency::read_states(&cluster).await?;
-    if consistency::newest_if_strong(&states).is_some() {
+    if consistency::newest_if_voting(&states).is_some() {
         consistency::show(report, &cluster, &states);
     }
     placement::shared_locations(&cluster.members).for_each(|warning| report.warn(warning));
