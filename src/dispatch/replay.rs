@@ -515,15 +515,24 @@ impl Executor {
              command '{}'",
             command.full_name
         );
-        if source == ReplaySource::File && is_lost_write(command, error) {
-            let mut first = self.server.status.lost_aof_write.lock();
-            first.get_or_insert_with(|| (command.full_name.clone(), error.to_owned()));
+        let status = &self.server.status;
+        match source {
+            ReplaySource::Primary if self.server.halts_on_error(command, error) => return false,
+            ReplaySource::Primary if is_lost_write(command, error) => {
+                status.accepted_failures.fetch_add(1, Ordering::Relaxed);
+            }
+            ReplaySource::File if is_lost_write(command, error) => {
+                let mut lost = status.lost_aof_writes.lock();
+                lost.count += 1;
+                lost.first.get_or_insert_with(|| (command.full_name.clone(), error.to_owned()));
+            }
+            _ => {}
         }
-        source != ReplaySource::Primary || !self.server.halts_on_error(command, error)
+        true
     }
 }
 
-/// Returns `true` if a command of a file has failed although the server that logged it has applied
+/// Returns `true` if a replayed command has failed although the server that logged it has applied
 /// it: any write of a module, and a write whose number or payload this server cannot parse.
 fn is_lost_write(command: &Command, error: &str) -> bool {
     const UNPARSABLE: &[&str] =

@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_base::shard::SLOTS;
@@ -198,6 +199,10 @@ impl BatchPlan {
     fn append_to_log(&self, executor: &mut Executor, range: Range<usize>) {
         let start = executor.server.engine.oplog.end();
         let offset = |byte: usize| start + (byte - range.start) as u64;
+        let failures = executor.server.status.accepted_failures.swap(0, Ordering::Relaxed);
+        if failures > 0 {
+            Persistence::of(&executor.server).aof.record_failures(start, failures);
+        }
         for skipped in self.skipped.iter().filter(|skipped| range.contains(&skipped.start)) {
             Persistence::of(&executor.server).aof.omit(offset(skipped.start)..offset(skipped.end));
         }

@@ -1,7 +1,7 @@
 //! The conditions of the process that decide whether commands may run. Services publish them here,
 //! so that the dispatcher does not depend on those services.
 
-use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU8, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use tsubame_base::sys::unix_ms;
@@ -26,8 +26,18 @@ pub struct NodeStatus {
     has_abandoned_transactions: AtomicBool,
     /// The message of the current AOF write or fsync error. Empty if there is none.
     aof_failure: Mutex<String>,
-    /// The name and the error of the first write whose data the current AOF replay has lost.
-    pub(crate) lost_aof_write: Mutex<Option<(String, String)>>,
+    /// The writes that have failed in the AOF file that is being loaded.
+    pub(crate) lost_aof_writes: Mutex<LostWrites>,
+    /// The number of such failures that a replica has accepted, and not yet recorded in its AOF.
+    pub(crate) accepted_failures: AtomicU64,
+}
+
+/// Writes that failed during replay, although the server that logged them had applied them.
+#[derive(Debug, Default)]
+pub(crate) struct LostWrites {
+    pub(crate) count: u64,
+    /// The name and the error of the first one.
+    pub(crate) first: Option<(String, String)>,
 }
 
 /// A persistence condition that causes commands to be rejected. Each variant is a bit of
@@ -53,7 +63,8 @@ impl Default for NodeStatus {
             has_abandoned_transactions: AtomicBool::new(false),
             shutdown_signal: AtomicI32::new(NO_SIGNAL),
             reject_reasons: AtomicU8::new(0),
-            lost_aof_write: Mutex::default(),
+            lost_aof_writes: Mutex::default(),
+            accepted_failures: AtomicU64::new(0),
             aof_failure: Mutex::default(),
         }
     }

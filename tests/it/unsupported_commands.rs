@@ -265,3 +265,20 @@ fn writable_replica_ignores_only_the_module_errors_that_concern_a_key() {
     send_together(&primary, &replica, &["JSON.SET a $ 1", "TS.ADD b 1 1", "CF.ADD c 1", rejected]);
     await_halt(&replica, "bf.insert");
 }
+
+#[test]
+fn promoted_replica_keeps_the_time_of_an_increment_without_a_timestamp() {
+    let (primary, mut replica) = (start(""), start(AOF));
+    link(&replica, &primary);
+    expect_ok(&primary, "DEBUG REPLICATE TS.INCRBY counter 1");
+    wait_for(&replica, &primary);
+    let before = digest(&replica);
+    expect_ok(&replica, "REPLICAOF NO ONE");
+    wait_until("the AOF is rewritten", || {
+        ["aof_rewrite_scheduled", "aof_rewrite_in_progress"]
+            .iter()
+            .all(|field| info_field(&replica, field) == "0")
+    });
+    crash_and_restart(&mut replica, AOF);
+    assert_eq!(digest(&replica), before);
+}

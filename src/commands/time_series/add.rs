@@ -18,6 +18,7 @@ use super::{
 };
 use crate::commands::module_args::parse_module_double;
 use crate::commands::{Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, KeySpec, Run};
+use crate::persistence::{aof, record_unrepeatable_write};
 
 const ADD_COMPLEXITY: &str =
     "O(R) where R is the number of compaction rules. A late sample recomputes a bucket of each.";
@@ -188,8 +189,9 @@ fn increment(cx: &mut Cx<'_>, args: &Args<'_>, sign: f64) -> CommandResult {
     let amount =
         parse_module_double(args.at(2)).ok_or_else(|| error("invalid increase/decrease value"))?;
     let last = series.and_then(Series::last).unwrap_or_default();
-    let timestamp = match after(&options, "timestamp") {
-        Some(args) if !args.is(0, "*") => parse_timestamp(args.get(0).unwrap_or_default(), now_ms)?,
+    let explicit = after(&options, "timestamp").filter(|args| !args.is(0, "*"));
+    let timestamp = match &explicit {
+        Some(args) => parse_timestamp(args.get(0).unwrap_or_default(), now_ms)?,
         _ if last.timestamp <= now_ms + CLOCK_SKEW_MAX_MS => now_ms.max(last.timestamp),
         _ => now_ms,
     };
@@ -215,6 +217,13 @@ fn increment(cx: &mut Cx<'_>, args: &Args<'_>, sign: f64) -> CommandResult {
             let command = command.args(args.first(3).iter()).arg("TIMESTAMP").number(timestamp);
             with_settings(command, created.as_ref()).args(options.iter())
         });
+    }
+    // Redis Stack 7.4 logs no timestamp. The current time is close to it only on a replica.
+    if is_replay && explicit.is_none() {
+        if cx.client.id == aof::LOADER_CLIENT_ID {
+            return Err(error("the increment was logged without its timestamp"));
+        }
+        record_unrepeatable_write(cx.server);
     }
     cx.reply.int(reported_timestamp(added, sample));
     Ok(())

@@ -253,15 +253,16 @@ impl FileLoader<'_> {
         let mut replayer = Replayer::new(self.server, self.name);
         let read_errors = self.server.cold_read_errors();
         let result = replayer.replay(CommandReader::new(source, offset, Vec::new()));
-        let lost_write = self.server.status.lost_aof_write.lock().take();
+        let lost = std::mem::take(&mut *self.server.status.lost_aof_writes.lock());
         // A command that could not read its value has been skipped.
         if self.server.cold_read_errors() != read_errors {
             return Err(AofError::ColdRead { file: file() });
         }
         // A replica also logs the commands that it was allowed to skip, and must be able to load
-        // its own files. They have a replication ID, unlike those of Redis.
-        let may_skip = replayer.log.id.is_some() || self.server.skips_unsupported_commands();
-        if let Some((command, error)) = lost_write.filter(|_| !may_skip) {
+        // its own files.
+        let may_skip =
+            lost.count <= replayer.accepted_failures || self.server.skips_unsupported_commands();
+        if let Some((command, error)) = lost.first.filter(|_| !may_skip) {
             return Err(AofError::LostWrite { file: file(), command, error });
         }
         match result {
@@ -342,6 +343,8 @@ struct Replayer<'a> {
     multi: Option<(u64, usize, LogPosition)>,
     /// The current replication position, if the file has `#LOG` annotations.
     log: LogPosition,
+    /// The sum of the `#FAILED` annotations so far.
+    accepted_failures: u64,
     done: Sender<()>,
     completions: Receiver<()>,
     /// The number of partitions that workers are replaying.
@@ -365,6 +368,7 @@ impl<'a> Replayer<'a> {
             since_multi_key,
             multi,
             log,
+            accepted_failures: 0,
             done,
             completions,
             running,
@@ -424,6 +428,8 @@ impl<'a> Replayer<'a> {
                 {
                     self.log = LogPosition { id: Some(id), offset: Some(offset), db: self.db };
                 }
+                let failures = block.failure_count(*item).unwrap_or(0);
+                self.accepted_failures = self.accepted_failures.saturating_add(failures);
                 continue;
             }
             let log = self.log;
@@ -580,7 +586,7 @@ impl Partition {
 
 /// Creates the fake client that executes the commands of the AOF.
 fn aof_client() -> Client {
-    let conn = ConnId { worker: 0, client: 0 };
+    let conn = ConnId { worker: 0, client: super::LOADER_CLIENT_ID };
     let info = Arc::new(ClientInfo::new(conn, String::new(), String::new(), -1, 0));
     let account = Arc::new(Account::superuser());
     let mut client = Client::proxy(info, Some(account), 0, RespVersion::Resp2);

@@ -38,6 +38,9 @@ use syncer::{AofSyncer, SyncerRequest};
 use tsubame_storage::oplog::DurableOffset;
 use writer::AofWriter;
 
+/// The ID of the client that replays the AOF. No connection has this ID.
+pub const LOADER_CLIENT_ID: u64 = 0;
+
 /// How often a worker yields the CPU while the writer is locked before it leaves the write to the
 /// syncer thread. Each attempt takes a few microseconds.
 const LOCK_ATTEMPTS_MAX: u32 = 200;
@@ -165,6 +168,14 @@ impl Aof {
     pub fn omit(&self, range: Range<u64>) {
         if let Some(writer) = &mut *self.writer.lock() {
             writer.omit(range);
+        }
+    }
+
+    /// Records that a replica has accepted the failure of `count` writes after `offset`, so that
+    /// they do not keep the file from loading. Called before they are appended to the log.
+    pub fn record_failures(&self, offset: u64, count: u64) {
+        if let Some(writer) = &mut *self.writer.lock() {
+            writer.record_failures_at(offset, count);
         }
     }
 

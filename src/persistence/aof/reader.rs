@@ -2,6 +2,7 @@
 //!
 //! Annotation lines, which start with `#`, may appear between commands. `#TS:` gives the Unix time
 //! at which the following commands were written, and `#LOG:` gives their replication ID and offset.
+//! `#FAILED:` gives the number of following writes that failed on the replica that logged them.
 
 use std::io::{self, Read};
 use std::mem;
@@ -70,17 +71,24 @@ impl Block {
 
     /// Returns the Unix time in seconds if `item` is a `#TS:` annotation.
     pub(super) fn timestamp(&self, item: BlockItem) -> Option<i64> {
-        let line = &self.bytes()[item.start as usize..];
-        let line = &line[..memchr::memchr(b'\n', line)?];
-        std::str::from_utf8(line.strip_prefix(b"#TS:")?.trim_ascii()).ok()?.parse().ok()
+        std::str::from_utf8(self.annotation(item, b"#TS:")?).ok()?.parse().ok()
     }
 
     /// Returns the replication ID and offset if `item` is a `#LOG:` annotation.
     pub(super) fn log_position(&self, item: BlockItem) -> Option<(&[u8], u64)> {
-        let line = &self.bytes()[item.start as usize..];
-        let line = &line[..memchr::memchr(b'\n', line)?];
-        let (id, offset) = line.strip_prefix(b"#LOG:")?.trim_ascii().split_at_checked(40)?;
+        let (id, offset) = self.annotation(item, b"#LOG:")?.split_at_checked(40)?;
         Some((id, parse_u64(offset.trim_ascii())?))
+    }
+
+    /// Returns the number of failed writes if `item` is a `#FAILED:` annotation.
+    pub(super) fn failure_count(&self, item: BlockItem) -> Option<u64> {
+        parse_u64(self.annotation(item, b"#FAILED:")?)
+    }
+
+    /// Returns the rest of the line of `item` if it starts with `prefix`.
+    fn annotation(&self, item: BlockItem, prefix: &[u8]) -> Option<&[u8]> {
+        let line = self.bytes()[item.start as usize..].strip_prefix(prefix)?;
+        Some(line[..memchr::memchr(b'\n', line)?].trim_ascii())
     }
 
     /// Returns the length in bytes of the item at `index`.

@@ -88,6 +88,8 @@ enum Event {
     ReplId(ReplId),
     /// Skips the log up to this offset.
     Omit(u64),
+    /// Writes a `#FAILED` annotation with this count.
+    Failures(u64),
 }
 
 impl AofWriter {
@@ -165,6 +167,11 @@ impl AofWriter {
         self.events.push_back((range.start, Event::Omit(range.end)));
     }
 
+    /// Records that `count` writes after `offset` have failed.
+    pub(super) fn record_failures_at(&mut self, offset: u64, count: u64) {
+        self.events.push_back((offset, Event::Failures(count)));
+    }
+
     /// Writes everything logged so far. Returns `false` on a write error.
     pub(super) fn write_pending(&mut self, server: &Server) -> bool {
         // Read all of it, so that the data ends at a transaction boundary.
@@ -198,6 +205,9 @@ impl AofWriter {
                         break;
                     }
                     // The `#LOG` line below keeps the replication offset correct after a restart.
+                }
+                Some((_, Event::Failures(count))) => {
+                    self.file.push(format!("#FAILED:{count}\r\n").into_bytes().into());
                 }
                 None => break,
             }
