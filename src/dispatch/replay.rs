@@ -229,14 +229,15 @@ impl Executor {
     }
 
     /// Replays single-key commands whose shards are latched and whose tables are being prefetched.
-    /// Stops at a command whose failure stops replication, and returns its index.
+    /// Stops at a command whose failure stops replication, and returns its index and whether it has
+    /// changed data.
     fn replay_window<'a>(
         &mut self,
         client: &mut Client,
         window: &[ReplayCommand],
         args: &impl Fn(usize) -> Args<'a>,
         source: ReplaySource,
-    ) -> Option<usize> {
+    ) -> Option<(usize, bool)> {
         let shards = &self.server.engine.store.shards;
         let parts = || {
             let keys = window.iter().filter_map(|entry| Some((entry.db, entry.key?)));
@@ -249,11 +250,14 @@ impl Executor {
             self.fetch_for_replay(tier, client, commands);
         }
         let mut out = Vec::new();
-        let failed = window.iter().enumerate().position(|(index, entry)| {
+        let failed = window.iter().enumerate().find_map(|(index, entry)| {
             client.db = entry.db;
             self.keys.clear();
             self.keys.extend(entry.key.map(|(_, key)| key));
-            !self.replay_locked(client, entry.command, &args(index), &mut out, source)
+            let changes = self.stats.dirty.get();
+            let continues =
+                self.replay_locked(client, entry.command, &args(index), &mut out, source);
+            (!continues).then(|| (index, self.stats.dirty.get() != changes))
         });
         client.cold_reads = None;
         failed
@@ -284,9 +288,10 @@ impl Executor {
                 let continues = result.unwrap_or_else(|WouldBlock| {
                     self.report_failure(entry.command, "-ERR its keys are locked", source)
                 });
-                (!continues).then_some(next)
+                (!continues).then(|| (next, self.stats.dirty.get() != changes))
             } else if helpers > 1 {
                 self.replay_in_parallel(client, batch, next..next + count, helpers)
+                    .map(|at| (at, true))
             } else {
                 let mut window = Vec::with_capacity(Self::REPLAY_WINDOW_MAX);
                 (next..next + count).step_by(Self::REPLAY_WINDOW_MAX).find_map(|start| {
@@ -296,17 +301,12 @@ impl Executor {
                     self.prefetch_tables(&window);
                     let args = |index| batch.args_of(start + index);
                     self.replay_window(client, &window, &args, ReplaySource::Primary)
-                        .map(|at| start + at)
+                        .map(|(at, has_changed_data)| (start + at, has_changed_data))
                 })
             };
-            if let Some(position) = failed {
+            if let Some((position, has_changed_data)) = failed {
                 let command = batch.commands[position].0.command;
-                let is_partly_applied = count == 0 && self.stats.dirty.get() != changes;
-                return Some(ReplayFailure {
-                    index: position,
-                    command,
-                    has_changed_data: is_partly_applied || helpers > 1,
-                });
+                return Some(ReplayFailure { index: position, command, has_changed_data });
             }
             next += count.max(1);
         }
@@ -395,7 +395,8 @@ impl Executor {
             }
             self.prefetch_tables(&window);
             let args = |at: usize| batch.args_of(chunk[at]);
-            if let Some(at) = self.replay_window(client, &window, &args, ReplaySource::Primary) {
+            if let Some((at, _)) = self.replay_window(client, &window, &args, ReplaySource::Primary)
+            {
                 replay.first_failure.fetch_min(chunk[at], Ordering::Relaxed);
             }
             if !self.effects.ready.is_empty() {

@@ -282,3 +282,68 @@ fn promoted_replica_keeps_the_time_of_an_increment_without_a_timestamp() {
     crash_and_restart(&mut replica, AOF);
     assert_eq!(digest(&replica), before);
 }
+
+const DOCUMENT: &str =
+    r#"JSON.SET j $ {"a":[[1],[2,3],0,0,0,0,0,0,0,0,0],"ab":2,"b":[false,true],"o":{"o":{"x":1}}}"#;
+
+/// Writes to [`DOCUMENT`] that have another result in Redis Stack 7.4.
+const DIVERGING_WRITES: &[&str] = &[
+    "JSON.DEL j $.a[-99]",
+    "JSON.SET j $.a[*][-2] 7",
+    "JSON.NUMPOWBY j $.ab -1",
+    "JSON.NUMINCRBY j $.ab 9223372036854775807",
+    "JSON.DEL j $.*",
+    "JSON.DEL j $.a[1,10]",
+    "JSON.DEL j $.a[0,0,1]",
+    "JSON.DEL j $.a[?(@.*)]",
+    "JSON.SET j $.a[?(@>=@)] 7",
+    "JSON.CLEAR j $.ab..[?(@==2)]",
+    "JSON.DEL j $.b[?(@<true)]",
+    "JSON.DEL j $.a[?(@.x!=@.y)]",
+    "JSON.DEL j $.*[?(@.x==1||@==true)]",
+    "JSON.NUMINCRBY j $.a..[?(@==3)] 1",
+    "JSON.ARRINSERT j $..* 0 []",
+    r#"JSON.SET j $..o {"o":1}"#,
+    r"JSON.SET j $['x\\'] 1",
+    "JSON.MSET j $.c {} j $.c.d 1",
+];
+
+#[test]
+fn json_write_with_another_result_in_redis_is_reported_unless_tsubame_logged_it() {
+    let primary = start("");
+    let mut replica = start(&format!("{AOF} --replica-on-unsupported-command skip"));
+    link(&replica, &primary);
+    let mut client = primary.client();
+    let mut replay = |line: &str| {
+        for line in [DOCUMENT, line, "SET last 1", "WAIT 1 0"] {
+            let reply = client.call(&line.split(' ').collect::<Vec<_>>()).to_string();
+            assert!(!reply.starts_with('-'), "{line}: {reply}");
+        }
+        (info_field(&replica, "unexpected_error_replies"), digest(&replica))
+    };
+    for line in ["JSON.DEL j $.a[*][-1]", "JSON.DEL j $..o", "JSON.MSET j $.c 1 j $.ab 1"] {
+        assert_eq!(replay(&format!("DEBUG REPLICATE {line}")).0, "0", "{line}");
+    }
+    for (errors, line) in DIVERGING_WRITES.iter().enumerate() {
+        let (own, expected) = (replay(line), digest(&primary));
+        assert_eq!(own, (errors.to_string(), expected.clone()), "{line}");
+        let foreign = replay(&format!("DEBUG REPLICATE {line}"));
+        assert_eq!(foreign, ((errors + 1).to_string(), expected), "{line}");
+    }
+    let before = digest(&replica);
+    expect_ok(&replica, "CONFIG SET appendonly no");
+    crash_and_restart(&mut replica, AOF);
+    assert_eq!(digest(&replica), before);
+}
+
+#[test]
+fn replica_halts_at_a_diverging_json_write_and_discards_its_result() {
+    let (primary, replica) = (start(""), start(""));
+    link(&replica, &primary);
+    send_together(&primary, &replica, &["JSON.SET j $ 2", "DEBUG REPLICATE JSON.NUMPOWBY j $ -1"]);
+    await_halt(&replica, "json.numpowby");
+    assert!(call(&mut replica.client(), "JSON.GET j").starts_with("-MASTERDOWN"));
+    expect_ok(&replica, "CONFIG SET replica-on-unsupported-command resync");
+    wait_for(&replica, &primary);
+    assert_eq!(digest(&replica), digest(&primary));
+}

@@ -25,6 +25,9 @@ pub struct Budget {
     /// The bytes by which all documents may still grow.
     growth_bytes: usize,
     is_proportional: bool,
+    /// The operation has met a case for which Redis Stack 7.4 has another result. This depends only
+    /// on the values and the arguments, not on the layout in memory.
+    pub differs_from_redis: bool,
 }
 
 impl Budget {
@@ -34,7 +37,13 @@ impl Budget {
 
     /// Returns a budget of exactly `steps` steps.
     pub fn with_steps(steps: usize) -> Self {
-        Self { steps, matches_max: steps, growth_bytes: usize::MAX, is_proportional: false }
+        Self {
+            steps,
+            matches_max: steps,
+            growth_bytes: usize::MAX,
+            is_proportional: false,
+            differs_from_redis: false,
+        }
     }
 
     /// Returns a budget that grows with the JSON that is passed to [`Budget::extend_for`].
@@ -44,6 +53,7 @@ impl Budget {
             matches_max: MATCHES_BASE,
             growth_bytes: BYTES_MAX,
             is_proportional: true,
+            differs_from_redis: false,
         }
     }
 

@@ -8,9 +8,10 @@ use tsubame_json::{
 };
 use tsubame_storage::keyspace::{Key, KeyRef, Keyspace, Typed};
 
+use super::divergence;
 use super::value::{Json, TYPE};
 use crate::commands::cost::{OFFLOAD_THRESHOLD, offload_if_expensive};
-use crate::commands::{CommandError, CommandResult, Cx, int_arg};
+use crate::commands::{CommandError, CommandResult, Cx, Flags, int_arg};
 
 pub(super) const NO_SUCH_KEY: CommandError =
     CommandError::err("could not perform this operation on a key that doesn't exist");
@@ -45,8 +46,12 @@ pub(super) fn run(
     } else {
         Budget::proportional()
     };
-    let reply_start = cx.reply.len();
-    handler(cx, args, &mut budget).map_err(|error| {
+    let (reply_start, changes) = (cx.reply.len(), cx.ks.stats.dirty.get());
+    let mut result = handler(cx, args, &mut budget);
+    if budget.differs_from_redis && result.is_ok() && cx.spec.flags.intersects(Flags::WRITE) {
+        result = divergence::finish_write(cx, args, cx.ks.stats.dirty.get() != changes);
+    }
+    result.map_err(|error| {
         cx.reply.truncate(reply_start);
         match error {
             CommandError::Offload if !cx.can_offload => {
@@ -111,6 +116,11 @@ pub(super) fn update_each<T>(
     let mut order: SmallVec<[usize; 2]> = kinds.filter(|it| it.1 == kind).map(|it| it.0).collect();
     // A change can move the values inside its own, so those are changed first.
     order.sort_by(|a, b| locations[*b].cmp(&locations[*a]));
+    // Redis changes the outer array first, which moves its elements unless it only appends.
+    budget.differs_from_redis |= order.windows(2).any(|pair| {
+        let (inner, outer) = (&locations[pair[0]], &locations[pair[1]]);
+        inner.len() > outer.len() && inner.starts_with(outer) && cx.spec.name != "json.arrappend"
+    });
     let mut results: Results<T> = locations.iter().map(|_| None).collect();
     let mut editor = Editor::new(&document, budget);
     for at in order {

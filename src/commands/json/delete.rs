@@ -4,6 +4,7 @@ use tsubame_base::protocol::Args;
 use tsubame_json::{Budget, Editor, Location, Number, Value, outermost};
 
 use super::access::{NO_SUCH_KEY, PathArg, budgeted, read_for_write, store};
+use super::divergence::deletion_skips_a_match;
 use super::{TYPE, WRITE};
 use crate::commands::{CommandResult, CommandSpec, Cx};
 
@@ -49,7 +50,11 @@ fn del(cx: &mut Cx<'_>, args: &Args<'_>, budget: &mut Budget) -> CommandResult {
     let mut locations = path.locate(document.root(), budget)?.locations(budget)?;
     // A filter can select a root that is a scalar. As in Redis, that does not delete the key.
     locations.retain(|location| !location.is_empty());
+    locations.sort_unstable();
+    // Redis keeps a value that is selected twice.
+    budget.differs_from_redis |= locations.windows(2).any(|pair| pair[0] == pair[1]);
     outermost(&mut locations);
+    budget.differs_from_redis |= deletion_skips_a_match(document.root(), &locations, budget)?;
     let mut editor = Editor::new(&document, budget);
     for adjacent in locations.chunk_by(is_followed_by).rev() {
         let (first, parent) = adjacent[0].split_last().expect("the location is not the root");

@@ -6,6 +6,7 @@
 mod access;
 mod array;
 mod delete;
+mod divergence;
 mod get;
 mod inspect;
 mod scalar;

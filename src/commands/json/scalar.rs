@@ -6,6 +6,7 @@ use tsubame_base::protocol::Args;
 use tsubame_json::{Budget, Document, Error, Kind, Operation};
 
 use super::access::{PathArg, budgeted, parse_operand, reply_each, update_each, wrong_value_type};
+use super::divergence::wraps_around;
 use super::inspect::write_number;
 use super::{GROW, KEY, PATH, WRITE};
 use crate::commands::{Arg, Arity, CommandError, CommandResult, CommandSpec, Cx};
@@ -69,6 +70,7 @@ fn calculate(
             operand.clone()?.ok_or_else(|| CommandError::Raw("bad input number".to_owned()))?;
         let old = editor.get(location)?.root().as_number().expect("the value is a number");
         let new = old.apply(operation, operand)?;
+        editor.budget.differs_from_redis |= wraps_around(old, operand, new);
         editor.set(location, &new.into())?;
         Ok(new)
     })?;

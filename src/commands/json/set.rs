@@ -80,7 +80,14 @@ fn mset(cx: &mut Cx<'_>, args: &Args<'_>, budget: &mut Budget) -> CommandResult 
     for at in triples.clone() {
         let (key, path) = (cx.ks.key(args.at(at)), PathArg::at(args, at + 1));
         let old = match staged.remove(args.at(at)) {
-            Some(document) => Some(document),
+            Some(document) => {
+                // Redis resolves every path in the original document.
+                if let Some(original) = read_for_write(&mut cx.ks, &key, budget)? {
+                    budget.differs_from_redis |=
+                        !has_same_targets(path, [&original, &document], budget)?;
+                }
+                Some(document)
+            }
             None => read_for_write(&mut cx.ks, &key, budget)?,
         };
         let value = parse_json(args.at(at + 2), budget)?;
@@ -97,6 +104,24 @@ fn mset(cx: &mut Cx<'_>, args: &Args<'_>, budget: &mut Budget) -> CommandResult 
     }
     cx.reply.ok();
     Ok(())
+}
+
+/// Returns `true` if `path` selects the same locations in both documents. If it selects none, the
+/// parents are compared.
+fn has_same_targets(
+    path: PathArg<'_>,
+    [first, second]: [&Document; 2],
+    budget: &mut Budget,
+) -> Result<bool, CommandError> {
+    let path = path.parse(budget)?;
+    let mut targets = |document: &Document| {
+        let mut matches = path.locate(document.root(), budget)?;
+        if matches.values().len() == 0 {
+            matches = path.locate_parents(document.root(), budget)?;
+        }
+        matches.locations(budget)
+    };
+    Ok(targets(first)? == targets(second)?)
 }
 
 fn set_one(cx: &mut Cx<'_>, args: &Args<'_>, mode: Mode, budget: &mut Budget) -> CommandResult {
@@ -161,7 +186,10 @@ fn assign(
     };
     let mut locations = path.locate(old.root(), budget)?.locations(budget)?;
     if !locations.is_empty() && mode != Mode::IfMissing {
+        let count = locations.len();
         outermost(&mut locations);
+        // Redis also changes the inner matches that exist in the new value.
+        budget.differs_from_redis |= locations.len() < count && value.root().entry(0).is_some();
         let mut editor = Editor::new(old, budget);
         locations.iter().try_for_each(|location| match mode {
             Mode::Merge => editor.merge(location, &value),

@@ -40,7 +40,12 @@ impl<'d> Evaluator<'d, '_> {
                 Ok(!decisive)
             }
             Test::Not(test) => Ok(!self.test(test, current)?),
-            Test::Exists(query) => Ok(self.query(query, current)?.0 > 0),
+            Test::Exists(query) => {
+                let (count, _) = self.query(query, current)?;
+                // Redis requires exactly one value.
+                self.budget.differs_from_redis |= count > 1;
+                Ok(count > 0)
+            }
             Test::Compare(left, comparison, right) => {
                 let (left, right) = (self.operand(left, current)?, self.operand(right, current)?);
                 self.compare(left, *comparison, right)
@@ -108,14 +113,25 @@ impl<'d> Evaluator<'d, '_> {
             (Some(left), Some(right)) => self.order(left, right)?,
             _ => None,
         };
-        Ok(match comparison {
+        // Redis orders booleans but not equal containers, and two missing values are not equal.
+        let is_ordering = !matches!(comparison, Comparison::Equal | Comparison::NotEqual);
+        let is_container = || left.and_then(Term::as_value).is_some_and(Value::is_container);
+        let as_bool = |term: Option<Term<'_>>| term?.as_value()?.as_bool();
+        let redis_order = match as_bool(left).zip(as_bool(right)) {
+            Some((left, right)) => Some(left.cmp(&right)),
+            None if is_ordering && is_container() => None,
+            None => left.and(order),
+        };
+        let holds = |order: Option<Ordering>| match comparison {
             Comparison::Equal => order == Some(Ordering::Equal),
             Comparison::NotEqual => order != Some(Ordering::Equal),
             Comparison::Less => order.is_some_and(Ordering::is_lt),
             Comparison::LessOrEqual => order.is_some_and(Ordering::is_le),
             Comparison::Greater => order.is_some_and(Ordering::is_gt),
             Comparison::GreaterOrEqual => order.is_some_and(Ordering::is_ge),
-        })
+        };
+        self.budget.differs_from_redis |= holds(order) != holds(redis_order);
+        Ok(holds(order))
     }
 
     /// Numbers and strings are ordered. Other values are either equal or unrelated.

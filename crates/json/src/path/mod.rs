@@ -18,12 +18,14 @@ use crate::{Budget, Document, Error, Name, Value};
 #[derive(Debug)]
 pub struct Path<'a> {
     segments: Vec<Segment<'a>>,
+    /// A string has a leading space, which Redis drops, or an escape, which Redis may not decode.
+    differs_from_redis: bool,
 }
 
 impl<'a> Path<'a> {
     /// Parses a JSONPath or a legacy path.
     pub fn parse(text: &'a [u8]) -> Result<Self, Error> {
-        Ok(Self { segments: parse::path(text)? })
+        parse::path(text)
     }
 
     /// Returns `true` if `text` is a legacy path, such as `.a`, `a[0]` or `$name`. Commands reply
@@ -49,6 +51,7 @@ impl<'a> Path<'a> {
 
     /// Like [`Path::select`], but also records the location of each value.
     pub fn locate<'d>(&self, root: Value<'d>, budget: &mut Budget) -> Result<Matches<'d>, Error> {
+        budget.differs_from_redis |= self.differs_from_redis;
         select::select(&self.segments, root, budget, true)
     }
 

@@ -13,11 +13,11 @@ const PATH_BYTES_MAX: usize = 256 << 10;
 /// The largest index that RFC 9535 allows.
 const INDEX_MAX: u64 = (1 << 53) - 1;
 
-pub(super) fn path(text: &[u8]) -> Result<Vec<Segment<'_>>, Error> {
+pub(super) fn path(text: &[u8]) -> Result<Path<'_>, Error> {
     if matches!(text, b"$" | b".") {
-        return Ok(Vec::new());
+        return Ok(Path { segments: Vec::new(), differs_from_redis: false });
     }
-    let mut parser = Parser { text, at: 0, nesting: 0 };
+    let mut parser = Parser { text, at: 0, nesting: 0, differs_from_redis: false };
     if text.len() > PATH_BYTES_MAX {
         return Err(Error::Path { offset: PATH_BYTES_MAX, reason: "the path is too long" });
     }
@@ -32,7 +32,10 @@ pub(super) fn path(text: &[u8]) -> Result<Vec<Segment<'_>>, Error> {
     }
     parser.segments(&mut segments)?;
     parser.skip_spaces();
-    if parser.at < text.len() { parser.fail("expected '.' or '['") } else { Ok(segments) }
+    if parser.at < text.len() {
+        return parser.fail("expected '.' or '['");
+    }
+    Ok(Path { segments, differs_from_redis: parser.differs_from_redis })
 }
 
 pub(super) struct Parser<'a> {
@@ -40,6 +43,7 @@ pub(super) struct Parser<'a> {
     pub(super) at: usize,
     /// The number of open filters, parentheses and function calls.
     pub(super) nesting: usize,
+    differs_from_redis: bool,
 }
 
 impl<'a> Parser<'a> {
@@ -90,6 +94,7 @@ impl<'a> Parser<'a> {
         let quote = self.text[self.at];
         self.at += 1;
         let plain = self.take_while(|byte| byte != quote && !text::needs_escape(byte));
+        self.differs_from_redis |= plain.starts_with(b" ");
         let mut escaped = Cow::Borrowed(plain);
         loop {
             let Some(byte) = self.peek() else { return self.fail("unterminated string") };
@@ -98,6 +103,7 @@ impl<'a> Parser<'a> {
                 _ if byte == quote => return Ok(escaped),
                 b'\\' => {
                     let character = self.escape(quote)?;
+                    self.differs_from_redis = true;
                     text::escape(escaped.to_mut(), character.encode_utf8(&mut [0; 4]).as_bytes());
                 }
                 _ => text::escape(escaped.to_mut(), &[byte]),

@@ -102,6 +102,10 @@ impl<'d> Evaluator<'d, '_> {
                     self.children(&segment.selectors, *found, &mut output)?;
                 }
             }
+            // A filter of Redis selects a scalar descendant twice.
+            self.budget.differs_from_redis |= segment.is_descendant
+                && matches!(segment.selectors[..], [Selector::Filter(_)])
+                && output.iter().any(|found| !found.value.is_container());
             self.held -= input.len();
             input = output;
             if input.is_empty() {
@@ -120,6 +124,8 @@ impl<'d> Evaluator<'d, '_> {
     ) -> Result<(), Error> {
         self.budget.charge(1)?;
         if !top.value.is_container() {
+            // Redis applies a filter to this scalar.
+            self.budget.differs_from_redis |= matches!(selectors, [Selector::Filter(_)]);
             return Ok(());
         }
         self.children(selectors, top, out)?;
@@ -169,12 +175,18 @@ impl<'d> Evaluator<'d, '_> {
                         {
                             continue;
                         }
+                        // A write of Redis ignores the members that a filter selects.
+                        self.budget.differs_from_redis |= matches!(selector, Selector::Filter(_))
+                            && entry.name.is_some()
+                            && self.links.is_some();
                         self.push(parent, position, entry.value, out)?;
                     }
                 }
                 _ if value.kind() != Kind::Array => {}
                 Selector::Index(index) => {
                     let position = if *index < 0 { index + value.count() as i64 } else { *index };
+                    // Redis selects the first element for an index before the start.
+                    self.budget.differs_from_redis |= position < 0 && value.entry(0).is_some();
                     if let Ok(position) = usize::try_from(position)
                         && let Some(entry) = value.entry(position)
                     {
