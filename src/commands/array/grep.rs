@@ -1,27 +1,16 @@
 //! ARGREP, which searches the elements in a range of an array.
 
-use std::fmt::{Display, Write};
 use std::ops::ControlFlow;
 
-use memchr::memmem::Finder;
-use regex_automata::meta::Regex;
-use regex_syntax::ast::parse::ParserBuilder;
-use regex_syntax::ast::{self, Ast, ErrorKind, Flag};
-use regex_syntax::hir::translate::TranslatorBuilder;
-use tsubame_base::glob;
 use tsubame_base::protocol::Args;
 
+use super::predicate::{self, Kind, PATTERN_BYTES_MAX, Predicate};
 use super::value::Array;
 use super::{Bounds, INDEX_MAX, KEY, LIMIT, READ, parse_index, parse_limit, write_index};
 use crate::commands::cost::{OFFLOAD_THRESHOLD, offload_if_expensive};
 use crate::commands::{Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Run};
 
 const PREDICATES_MAX: usize = 250;
-const PATTERN_BYTES_MAX: usize = 2048;
-
-/// Limits the memory of one compiled expression, and the time to match a byte.
-const AUTOMATON_BYTES_MAX: usize = 256 << 10;
-const NESTING_MAX: u32 = 64;
 
 /// The cost of compiling an expression without counted repetitions, per byte.
 const STEPS_PER_PATTERN_BYTE: usize = 100;
@@ -64,14 +53,6 @@ static ARGREP: CommandSpec = CommandSpec {
 
 pub(super) static COMMANDS: &[&CommandSpec] = &[&ARGREP];
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
-    Exact,
-    Substring,
-    Glob,
-    Regex,
-}
-
 #[derive(Default)]
 struct Request<'a> {
     predicates: Vec<(Kind, &'a [u8])>,
@@ -80,8 +61,6 @@ struct Request<'a> {
     with_values: bool,
     ignores_case: bool,
 }
-
-type Predicate<'a> = Box<dyn Fn(&[u8]) -> bool + 'a>;
 
 fn argrep(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let Bounds { range, is_reverse } =
@@ -177,95 +156,10 @@ impl<'a> Request<'a> {
     }
 
     fn compile(&self) -> Result<Vec<Predicate<'a>>, CommandError> {
-        let compile = |&(kind, operand): &(Kind, &'a [u8])| -> Result<Predicate<'a>, _> {
-            Ok(match (kind, self.ignores_case) {
-                (Kind::Exact, false) => Box::new(move |value| value == operand),
-                (Kind::Exact, true) => Box::new(|value| value.eq_ignore_ascii_case(operand)),
-                (Kind::Substring, false) => {
-                    let finder = Finder::new(operand);
-                    Box::new(move |value| finder.find(value).is_some())
-                }
-                (Kind::Substring, true) => {
-                    let finder = Finder::new(&operand.to_ascii_lowercase()).into_owned();
-                    Box::new(move |value| finder.find(&value.to_ascii_lowercase()).is_some())
-                }
-                (Kind::Glob, false) => Box::new(|value| glob::matches(operand, value)),
-                (Kind::Glob, true) => Box::new(|value| glob::matches_ignore_case(operand, value)),
-                (Kind::Regex, ignores_case) => {
-                    let regex = compile_regex(operand, ignores_case)?;
-                    Box::new(move |value| regex.is_match(value))
-                }
-            })
+        let compile = |&(kind, operand): &(Kind, &'a [u8])| {
+            predicate::compile(kind, operand, self.ignores_case).map_err(CommandError::text)
         };
         self.predicates.iter().map(compile).collect()
-    }
-}
-
-/// Compiles an expression that matches bytes. As in Redis, `.` also matches a line feed.
-fn compile_regex(pattern: &[u8], ignores_case: bool) -> Result<Regex, CommandError> {
-    if pattern.is_empty() {
-        return Err(CommandError::err("regular expression is empty"));
-    }
-    let text = escape_non_ascii(pattern);
-    let parsed = ParserBuilder::new().nest_limit(NESTING_MAX).build().parse(&text);
-    let parsed = parsed.map_err(|error| match error.kind() {
-        ErrorKind::UnsupportedBackreference => {
-            CommandError::err("regular expression backreferences are not supported")
-        }
-        cause => invalid_regex(cause),
-    })?;
-    ast::visit(&parsed, RefuseUnicode)?;
-    let mut translator = TranslatorBuilder::new();
-    translator.unicode(false).utf8(false).dot_matches_new_line(true).case_insensitive(ignores_case);
-    let parsed = translator.build().translate(&text, &parsed);
-    let parsed = parsed.map_err(|error| invalid_regex(error.kind()))?;
-    let config = Regex::config().nfa_size_limit(Some(AUTOMATON_BYTES_MAX)).utf8_empty(false);
-    let built = Regex::builder()
-        .configure(config.hybrid_cache_capacity(AUTOMATON_BYTES_MAX))
-        .build_from_hir(&parsed);
-    built.map_err(|_| invalid_regex("it is too large"))
-}
-
-/// Replaces each byte that is not ASCII with its `\x` escape, because the parser takes text.
-fn escape_non_ascii(pattern: &[u8]) -> String {
-    let (mut text, mut is_escaped) = (String::new(), false);
-    for &byte in pattern {
-        if byte.is_ascii() {
-            text.push(char::from(byte));
-        } else {
-            _ = write!(text, "{}x{byte:02X}", if is_escaped { "" } else { "\\" });
-        }
-        is_escaped = byte == b'\\' && !is_escaped;
-    }
-    text
-}
-
-fn invalid_regex(cause: impl Display) -> CommandError {
-    CommandError::text(format!("invalid regular expression: {cause}"))
-}
-
-/// Refuses the flag `u`. With it, ignoring case visits each character of a class, which can have a
-/// million, and no size limit bounds that work.
-struct RefuseUnicode;
-
-impl ast::Visitor for RefuseUnicode {
-    type Output = ();
-    type Err = CommandError;
-
-    fn finish(self) -> CommandResult {
-        Ok(())
-    }
-
-    fn visit_pre(&mut self, node: &Ast) -> CommandResult {
-        let flags = match node {
-            Ast::Flags(set) => Some(&set.flags),
-            Ast::Group(group) => group.flags(),
-            _ => None,
-        };
-        match flags.and_then(|flags| flags.flag_state(Flag::Unicode)) {
-            Some(true) => Err(invalid_regex("Unicode mode is not supported")),
-            _ => Ok(()),
-        }
     }
 }
 

@@ -6,6 +6,7 @@
 mod aggregate;
 mod grep;
 mod insert;
+mod predicate;
 mod read;
 mod value;
 mod write;

@@ -8,7 +8,7 @@
 //!
 //! Redis chooses the tag by its own encoding of the element. This module writes only strings.
 //!
-//! The RDB fuzz target compiles this file by its path, so it imports nothing from the server.
+//! The fuzz targets compile this file by its path, so it imports nothing from the server.
 
 use std::fmt;
 use std::ops::ControlFlow;
