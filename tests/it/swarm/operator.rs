@@ -208,6 +208,12 @@ impl<'a> Operator<'a> {
         let [source, target] = primaries.choose_multiple_array(&mut self.rng).expect("two");
         if self.rng.random_bool(0.3) {
             call_once(deployment.port(target), &format!("CLUSTER MIGRATION IMPORT {slot} {slot}"));
+            if self.rng.random() {
+                self.let_clients_run(10);
+                let port = deployment.port(if self.rng.random() { source } else { target });
+                let reply = call_once(port, "CLUSTER MIGRATION CANCEL ALL").map(|it| text(&it));
+                println!("  CLUSTER MIGRATION CANCEL (port {port}): {reply:?}");
+            }
             return;
         }
         let target = deployment.cluster_id(target);
