@@ -2,6 +2,7 @@
 //! replies, and `crates/timeseries` the data structure.
 
 mod cluster;
+mod differential;
 mod labels;
 mod rules;
 mod settings;
