@@ -82,3 +82,12 @@ fn keysizes_counts_the_lengths_of_values_on_request() {
     // Monitoring tools request this regularly, so it must not visit every key.
     assert!(!info("everything").contains("Keysizes"));
 }
+
+#[test]
+fn hotkeys_section_is_empty_without_tracking() {
+    let server = Server::start(&[]);
+    let Reply::Bulk(info) = server.client().call(&["INFO", "everything"]) else {
+        panic!("INFO returns a string")
+    };
+    assert!(String::from_utf8_lossy(&info).contains("# Hotkeys\r\n\r\n"));
+}

@@ -377,10 +377,10 @@ pub(super) fn cluster_info(out: &mut InfoWriter<'_>) {
     }
 }
 
-/// From Redis 8.6. The section exists only between HOTKEYS START and HOTKEYS RESET.
+/// From Redis 8.6. The section has a field only between HOTKEYS START and HOTKEYS RESET.
 pub(super) fn hot_keys(out: &mut InfoWriter<'_>) {
+    out.section("Hotkeys");
     if let Some(is_running) = out.server.is_hot_keys_running() {
-        out.section("Hotkeys");
         out.field("hotkeys-tracking-active", u8::from(is_running));
     }
 }
