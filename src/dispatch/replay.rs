@@ -230,14 +230,15 @@ impl Executor {
     }
 
     /// Replays single-key commands whose shards are latched and whose tables are being prefetched.
-    /// Stops at a command whose failure stops replication, and returns its index.
+    /// Stops at a command whose failure stops replication, and returns its index and whether it has
+    /// changed data.
     fn replay_window<'a>(
         &mut self,
         client: &mut Client,
         window: &[ReplayCommand],
         args: &impl Fn(usize) -> Args<'a>,
         source: ReplaySource,
-    ) -> Option<usize> {
+    ) -> Option<(usize, bool)> {
         let shards = &self.server.engine.store.shards;
         let parts = || {
             let keys = window.iter().filter_map(|entry| Some((entry.db, entry.key?)));
@@ -250,11 +251,14 @@ impl Executor {
             self.fetch_for_replay(tier, client, commands);
         }
         let mut out = Vec::new();
-        let failed = window.iter().enumerate().position(|(index, entry)| {
+        let failed = window.iter().enumerate().find_map(|(index, entry)| {
             client.db = entry.db;
             self.keys.clear();
             self.keys.extend(entry.key.map(|(_, key)| key));
-            !self.replay_locked(client, entry.command, &args(index), &mut out, source)
+            let changes = self.stats.dirty.get();
+            let continues =
+                self.replay_locked(client, entry.command, &args(index), &mut out, source);
+            (!continues).then(|| (index, self.stats.dirty.get() != changes))
         });
         client.cold_reads = None;
         failed
@@ -285,9 +289,10 @@ impl Executor {
                 let continues = result.unwrap_or_else(|WouldBlock| {
                     self.report_failure(entry.command, "-ERR its keys are locked", source)
                 });
-                (!continues).then_some(next)
+                (!continues).then(|| (next, self.stats.dirty.get() != changes))
             } else if helpers > 1 {
                 self.replay_in_parallel(client, batch, next..next + count, helpers)
+                    .map(|at| (at, true))
             } else {
                 let mut window = Vec::with_capacity(Self::REPLAY_WINDOW_MAX);
                 (next..next + count).step_by(Self::REPLAY_WINDOW_MAX).find_map(|start| {
@@ -297,17 +302,12 @@ impl Executor {
                     self.prefetch_tables(&window);
                     let args = |index| batch.args_of(start + index);
                     self.replay_window(client, &window, &args, ReplaySource::Primary)
-                        .map(|at| start + at)
+                        .map(|(at, has_changed_data)| (start + at, has_changed_data))
                 })
             };
-            if let Some(position) = failed {
+            if let Some((position, has_changed_data)) = failed {
                 let command = batch.commands[position].0.command;
-                let is_partly_applied = count == 0 && self.stats.dirty.get() != changes;
-                return Some(ReplayFailure {
-                    index: position,
-                    command,
-                    has_changed_data: is_partly_applied || helpers > 1,
-                });
+                return Some(ReplayFailure { index: position, command, has_changed_data });
             }
             next += count.max(1);
         }
@@ -396,7 +396,8 @@ impl Executor {
             }
             self.prefetch_tables(&window);
             let args = |at: usize| batch.args_of(chunk[at]);
-            if let Some(at) = self.replay_window(client, &window, &args, ReplaySource::Primary) {
+            if let Some((at, _)) = self.replay_window(client, &window, &args, ReplaySource::Primary)
+            {
                 replay.first_failure.fetch_min(chunk[at], Ordering::Relaxed);
             }
             if !self.effects.ready.is_empty() {
@@ -516,15 +517,24 @@ impl Executor {
              command '{}'",
             command.full_name
         );
-        if source == ReplaySource::File && is_lost_write(command, error) {
-            let mut first = self.server.status.lost_aof_write.lock();
-            first.get_or_insert_with(|| (command.full_name.clone(), error.to_owned()));
+        let status = &self.server.status;
+        match source {
+            ReplaySource::Primary if self.server.halts_on_error(command, error) => return false,
+            ReplaySource::Primary if is_lost_write(command, error) => {
+                status.accepted_failures.fetch_add(1, Ordering::Relaxed);
+            }
+            ReplaySource::File if is_lost_write(command, error) => {
+                let mut lost = status.lost_aof_writes.lock();
+                lost.count += 1;
+                lost.first.get_or_insert_with(|| (command.full_name.clone(), error.to_owned()));
+            }
+            _ => {}
         }
-        source != ReplaySource::Primary || !self.server.halts_on_error(command, error)
+        true
     }
 }
 
-/// Returns `true` if a command of a file has failed although the server that logged it has applied
+/// Returns `true` if a replayed command has failed although the server that logged it has applied
 /// it: any write of a module, and a write whose number or payload this server cannot parse.
 fn is_lost_write(command: &Command, error: &str) -> bool {
     const UNPARSABLE: &[&str] =
