@@ -66,7 +66,6 @@ pub struct Persistence {
     /// The RDB file that the shutdown has saved. Writes stay paused afterwards.
     final_save: Mutex<Option<PathBuf>>,
     /// `replica-read-only` has been off. The writes of a replica's clients are not in the AOF.
-    /// Also set by [`record_unrepeatable_write`].
     may_have_unlogged_writes: AtomicBool,
 }
 
@@ -92,12 +91,6 @@ impl Default for Persistence {
 
 /// A replica or a slot import stops reading its stream while the AOF lags by more than this.
 const AOF_LAG_BYTES_MAX: u64 = 32 << 20;
-
-/// Records that a replica has logged a write whose replay would give another result. A promotion
-/// then rewrites the AOF.
-pub fn record_unrepeatable_write(server: &Server) {
-    Persistence::of(server).may_have_unlogged_writes.store(true, Ordering::Relaxed);
-}
 
 /// Returns the number of log bytes that have not been written to the AOF.
 pub fn aof_lag_bytes(server: &Server) -> u64 {

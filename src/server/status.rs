@@ -30,6 +30,8 @@ pub struct NodeStatus {
     pub(crate) lost_aof_writes: Mutex<LostWrites>,
     /// The number of such failures that a replica has accepted, and not yet recorded in its AOF.
     pub(crate) accepted_failures: AtomicU64,
+    /// The Unix time for the commands of the replayed batch that were logged without their time.
+    pub(crate) replay_time_ms: Mutex<Option<u64>>,
 }
 
 /// Writes that failed during replay, although the server that logged them had applied them.
@@ -65,6 +67,7 @@ impl Default for NodeStatus {
             reject_reasons: AtomicU8::new(0),
             lost_aof_writes: Mutex::default(),
             accepted_failures: AtomicU64::new(0),
+            replay_time_ms: Mutex::default(),
             aof_failure: Mutex::default(),
         }
     }

@@ -267,18 +267,16 @@ fn writable_replica_ignores_only_the_module_errors_that_concern_a_key() {
 }
 
 #[test]
-fn promoted_replica_keeps_the_time_of_an_increment_without_a_timestamp() {
+fn replica_loads_increments_without_a_timestamp_at_their_original_time() {
     let (primary, mut replica) = (start(""), start(AOF));
     link(&replica, &primary);
-    expect_ok(&primary, "DEBUG REPLICATE TS.INCRBY counter 1");
-    wait_for(&replica, &primary);
-    let before = digest(&replica);
-    expect_ok(&replica, "REPLICAOF NO ONE");
-    wait_until("the AOF is rewritten", || {
-        ["aof_rewrite_scheduled", "aof_rewrite_in_progress"]
-            .iter()
-            .all(|field| info_field(&replica, field) == "0")
+    wait_until("the series has three samples", || {
+        expect_ok(&primary, "DEBUG REPLICATE TS.INCRBY counter 1");
+        wait_for(&replica, &primary);
+        call(&mut replica.client(), "TS.RANGE counter - +").matches(':').count() >= 3
     });
+    let before = digest(&replica);
+    expect_ok(&replica, "CONFIG SET appendonly no");
     crash_and_restart(&mut replica, AOF);
     assert_eq!(digest(&replica), before);
 }

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::commands::module_args::parse_module_double;
 use crate::commands::{Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, KeySpec, Run};
-use crate::persistence::{aof, record_unrepeatable_write};
+use crate::persistence::aof;
 
 const ADD_COMPLEXITY: &str =
     "O(R) where R is the number of compaction rules. A late sample recomputes a bucket of each.";
@@ -182,14 +182,17 @@ fn madd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn increment(cx: &mut Cx<'_>, args: &Args<'_>, sign: f64) -> CommandResult {
-    let (key, options, now_ms) = (cx.ks.key(args.at(1)), args.from(3), cx.ks.now_ms);
+    let (key, options) = (cx.ks.key(args.at(1)), args.from(3));
     let is_replay = cx.is_replay();
+    let explicit = after(&options, "timestamp").filter(|args| !args.is(0, "*"));
+    let time_ms =
+        if is_replay && explicit.is_none() { replay_time(cx) } else { Some(cx.ks.now_ms) };
+    let now_ms = time_ms.unwrap_or(cx.ks.now_ms);
     let series = cx.ks.peek(&key).map(|found| found.typed::<Series>().map_err(|_| WRONG_TYPE));
     let series = series.transpose()?;
     let amount =
         parse_module_double(args.at(2)).ok_or_else(|| error("invalid increase/decrease value"))?;
     let last = series.and_then(Series::last).unwrap_or_default();
-    let explicit = after(&options, "timestamp").filter(|args| !args.is(0, "*"));
     let timestamp = match &explicit {
         Some(args) => parse_timestamp(args.get(0).unwrap_or_default(), now_ms)?,
         _ if last.timestamp <= now_ms + CLOCK_SKEW_MAX_MS => now_ms.max(last.timestamp),
@@ -218,15 +221,22 @@ fn increment(cx: &mut Cx<'_>, args: &Args<'_>, sign: f64) -> CommandResult {
             with_settings(command, created.as_ref()).args(options.iter())
         });
     }
-    // Redis Stack 7.4 logs no timestamp. The current time is close to it only on a replica.
-    if is_replay && explicit.is_none() {
-        if cx.client.id == aof::LOADER_CLIENT_ID {
-            return Err(error("the increment was logged without its timestamp"));
-        }
-        record_unrepeatable_write(cx.server);
+    if time_ms.is_none() {
+        return Err(error("the increment was logged without its timestamp"));
     }
     cx.reply.int(reported_timestamp(added, sample));
     Ok(())
+}
+
+/// Returns the time for an increment that Redis Stack 7.4 has logged without one. A replica uses its
+/// own clock, and records the reading in its AOF. Returns `None` for a file without that record.
+fn replay_time(cx: &Cx<'_>) -> Option<u64> {
+    let mut time_ms = cx.server.status.replay_time_ms.lock();
+    match cx.client.id {
+        aof::LOADER_CLIENT_ID => *time_ms,
+        _ if cx.server.replication.is_replica() => Some(*time_ms.get_or_insert(cx.ks.now_ms)),
+        _ => Some(cx.ks.now_ms),
+    }
 }
 
 fn del(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {

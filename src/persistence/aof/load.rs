@@ -21,6 +21,7 @@ use tsubame_base::sys::error_text;
 use tsubame_config::Config;
 use tsubame_scripting::functions::Registry;
 
+use super::Annotation;
 use super::check::has_rdb_magic;
 use super::files::{AofLocation, open_locked};
 use super::manifest::{Manifest, ManifestEntry, ManifestError};
@@ -253,6 +254,7 @@ impl FileLoader<'_> {
         let mut replayer = Replayer::new(self.server, self.name);
         let read_errors = self.server.cold_read_errors();
         let result = replayer.replay(CommandReader::new(source, offset, Vec::new()));
+        *self.server.status.replay_time_ms.lock() = None;
         let lost = std::mem::take(&mut *self.server.status.lost_aof_writes.lock());
         // A command that could not read its value has been skipped.
         if self.server.cold_read_errors() != read_errors {
@@ -428,8 +430,16 @@ impl<'a> Replayer<'a> {
                 {
                     self.log = LogPosition { id: Some(id), offset: Some(offset), db: self.db };
                 }
-                let failures = block.failure_count(*item).unwrap_or(0);
+                let failures = block.number(*item, Annotation::Failed).unwrap_or(0);
                 self.accepted_failures = self.accepted_failures.saturating_add(failures);
+                if let Some(time_ms) = block.number(*item, Annotation::Time)
+                    && self.multi.is_none()
+                {
+                    // The earlier commands need the earlier time.
+                    self.dispatch_batch()?;
+                    self.wait_for_partitions()?;
+                    *self.server.status.replay_time_ms.lock() = Some(time_ms);
+                }
                 continue;
             }
             let log = self.log;

@@ -31,6 +31,7 @@ use parking_lot::Mutex;
 use crate::server::Server;
 use crate::server::replication::ReplId;
 use files::AofLocation;
+pub use reader::Annotation;
 use rewrite::RewriteTracker;
 pub(super) use rewrite::watch_config;
 pub use start::{ReloadAofError, reload_aof};
@@ -171,11 +172,10 @@ impl Aof {
         }
     }
 
-    /// Records that a replica has accepted the failure of `count` writes after `offset`, so that
-    /// they do not keep the file from loading. Called before they are appended to the log.
-    pub fn record_failures(&self, offset: u64, count: u64) {
+    /// Writes an annotation at `offset`. Called before the commands after it are appended to the log.
+    pub fn annotate(&self, offset: u64, kind: Annotation, value: u64) {
         if let Some(writer) = &mut *self.writer.lock() {
-            writer.record_failures_at(offset, count);
+            writer.annotate_at(offset, kind, value);
         }
     }
 

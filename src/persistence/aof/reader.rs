@@ -2,7 +2,7 @@
 //!
 //! Annotation lines, which start with `#`, may appear between commands. `#TS:` gives the Unix time
 //! at which the following commands were written, and `#LOG:` gives their replication ID and offset.
-//! `#FAILED:` gives the number of following writes that failed on the replica that logged them.
+//! A replica also writes the lines of [`Annotation`].
 
 use std::io::{self, Read};
 use std::mem;
@@ -40,6 +40,24 @@ pub(super) struct Block {
     /// Used instead of `bytes` if the block consists of one large command.
     large_command: Option<SharedBytes>,
     spans: Vec<Span>,
+}
+
+/// A line with a number, which a replica writes before a batch so that a load has the same result.
+#[derive(Debug, Clone, Copy)]
+pub enum Annotation {
+    /// The number of writes that have failed.
+    Failed,
+    /// The Unix time in milliseconds for commands that the primary has sent without their time.
+    Time,
+}
+
+impl Annotation {
+    pub(super) fn prefix(self) -> &'static str {
+        match self {
+            Self::Failed => "#FAILED:",
+            Self::Time => "#TIME:",
+        }
+    }
 }
 
 impl Block {
@@ -80,9 +98,9 @@ impl Block {
         Some((id, parse_u64(offset.trim_ascii())?))
     }
 
-    /// Returns the number of failed writes if `item` is a `#FAILED:` annotation.
-    pub(super) fn failure_count(&self, item: BlockItem) -> Option<u64> {
-        parse_u64(self.annotation(item, b"#FAILED:")?)
+    /// Returns the value of `item` if it is an annotation of this kind.
+    pub(super) fn number(&self, item: BlockItem, kind: Annotation) -> Option<u64> {
+        parse_u64(self.annotation(item, kind.prefix().as_bytes())?)
     }
 
     /// Returns the rest of the line of `item` if it starts with `prefix`.

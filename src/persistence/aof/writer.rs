@@ -18,6 +18,7 @@ use tsubame_base::sys::{error_text, unix_ms};
 use tsubame_config::AppendFsync;
 use tsubame_storage::oplog::{Reader, write_command};
 
+use super::Annotation;
 use super::append::{Appender, WriteFailure};
 use crate::persistence::Persistence;
 use crate::server::Server;
@@ -88,8 +89,7 @@ enum Event {
     ReplId(ReplId),
     /// Skips the log up to this offset.
     Omit(u64),
-    /// Writes a `#FAILED` annotation with this count.
-    Failures(u64),
+    Annotate(Annotation, u64),
 }
 
 impl AofWriter {
@@ -167,9 +167,8 @@ impl AofWriter {
         self.events.push_back((range.start, Event::Omit(range.end)));
     }
 
-    /// Records that `count` writes after `offset` have failed.
-    pub(super) fn record_failures_at(&mut self, offset: u64, count: u64) {
-        self.events.push_back((offset, Event::Failures(count)));
+    pub(super) fn annotate_at(&mut self, offset: u64, kind: Annotation, value: u64) {
+        self.events.push_back((offset, Event::Annotate(kind, value)));
     }
 
     /// Writes everything logged so far. Returns `false` on a write error.
@@ -206,8 +205,8 @@ impl AofWriter {
                     }
                     // The `#LOG` line below keeps the replication offset correct after a restart.
                 }
-                Some((_, Event::Failures(count))) => {
-                    self.file.push(format!("#FAILED:{count}\r\n").into_bytes().into());
+                Some((_, Event::Annotate(kind, value))) => {
+                    self.file.push(format!("{}{value}\r\n", kind.prefix()).into_bytes().into());
                 }
                 None => break,
             }
