@@ -49,6 +49,8 @@ pub fn process(
         drop_reply(executor, out, reply_start);
         return result;
     }
+    // A pending reply that outlived its command would exempt the next ones from admission.
+    client.pending_reply = None;
     // Check the flags only after the command: `CLIENT REPLY ON` clears them, so its own reply is
     // sent.
     let is_silent = client.flags.intersects(ClientFlags::REPLY_OFF.union(ClientFlags::REPLY_SKIP));
