@@ -4,6 +4,8 @@
 use std::time::Duration;
 
 use crate::cluster::{call_node, form_cluster, node_text, start_cluster_node, wait_for_cluster};
+use crate::lock_holder::{Form, Holder, read};
+use crate::slot_migration::{OPTIONS, info, ok, replica_of, start_two_nodes};
 use crate::support::{Client, Reply, Server, wait_until};
 
 /// The slot of `foo`.
@@ -457,4 +459,53 @@ fn cached_cluster_slots_reply_is_never_stale() {
     });
     expected.iter_mut().for_each(|range| range.2 = shown.clone());
     check(&expected);
+}
+
+/// Sends CLUSTER SETSLOT, and returns when it waits for the replicas.
+fn start_set_slot(primary: &Server, client: &mut Client) {
+    let offset = || info(primary, "master_repl_offset");
+    let before = offset();
+    client.send(&["CLUSTER", "SETSLOT", "1", "STABLE", "TIMEOUT", "0"]).expect("sent");
+    // A PING in the replication stream has only 14 bytes.
+    wait_until("the command is propagated", || offset() > before + 60);
+}
+
+/// Regression test: the command started again after each wait for a lock, so it could starve.
+#[test]
+fn setslot_waits_for_the_replicas_only_once() {
+    let primary = single_node_cluster(&[OPTIONS, &["--busy-reply-threshold", "60000"]].concat());
+    let replica = replica_of(&primary, OPTIONS);
+    let (client, observer) = (&mut primary.client(), &mut primary.client());
+    let mut holder = None;
+    replica.while_stopped(|| {
+        start_set_slot(&primary, client);
+        holder =
+            Some(Holder::start(&primary, Form::Eval, &["foo"], "redis.call('incr', KEYS[1])", ""));
+    });
+    // The replica acknowledges this write after the command, which then waits for the script.
+    observer.call(&["SET", "bar", "1"]);
+    assert_eq!(observer.call(&["WAIT", "1", "0"]), Reply::Int(1));
+    replica.while_stopped(|| {
+        holder.expect("the script runs").release();
+        assert_eq!(read(client), "+OK");
+    });
+}
+
+/// Regression test: the connection kept its pending reply, and skipped all admission checks.
+#[test]
+fn permissions_apply_after_setslot_has_failed_during_its_wait() {
+    let [primary, target] = &start_two_nodes();
+    let (replica, id) = (replica_of(primary, OPTIONS), node_text(target, "CLUSTER MYID"));
+    ok(primary, "ACL SETUSER mover on nopass +cluster|setslot");
+    let client = &mut primary.client();
+    client.call(&["AUTH", "mover", "any"]);
+    target.while_stopped(|| {
+        replica.while_stopped(|| {
+            start_set_slot(primary, client);
+            ok(primary, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 2 2 NODE {id}"));
+        });
+        assert_eq!(read(client), "-ERR Slot export in progress.");
+    });
+    let reply = client.call(&["MSET", "b", "1"]).to_string();
+    assert!(reply.starts_with("-NOPERM"), "{reply}");
 }

@@ -259,24 +259,24 @@ fn replicate_first(
     timeout_ms: u64,
 ) -> Result<bool, CommandError> {
     let (server, worker) = (cx.server, cx.worker);
-    let has_started = match &cx.pending_reply {
-        None => return Ok(false),
-        Some(pending_reply) => pending_reply.is_some(),
-    };
+    let Some(pending_reply) = &cx.pending_reply else { return Ok(false) };
+    if let Some(pending) = &pending_reply {
+        // Keep the outcome. The command runs again if it has to wait for the barrier, and would
+        // never finish on a busy server if it waited for the replicas each time.
+        return pending.outcome().ok_or(CommandError::Pending)?.result.clone().map(|()| true);
+    }
     let replicas = server.replication.count_acked(0, false);
-    if !has_started && replicas == 0 {
+    if replicas == 0 {
         return Ok(false);
     }
-    if !has_started {
-        let cluster = cluster(server)?;
-        cx.with_barrier(|ks| {
-            let keys = keys_in_slot(ks, slot);
-            cluster.with(|cluster, _| cluster.check_set_slot(slot, action, keys))?;
-            ks.effects.log.push(ks.db, args.iter());
-            ks.effects.log.end_transaction();
-            Ok::<(), CommandError>(())
-        })??;
-    }
+    let cluster = cluster(server)?;
+    cx.with_barrier(|ks| {
+        let keys = keys_in_slot(ks, slot);
+        cluster.with(|cluster, _| cluster.check_set_slot(slot, action, keys))?;
+        ks.effects.log.push(ks.db, args.iter());
+        ks.effects.log.end_transaction();
+        Ok::<(), CommandError>(())
+    })??;
     let pending_reply = cx.pending_reply.as_deref_mut().expect("checked above");
     PendingReply::start_or_poll(pending_reply, worker, |completion| {
         let target = WaitTarget {

@@ -24,8 +24,8 @@ pub(super) fn move_group(
     let [source_id, target_id] = nodes.map(|node| deployment.cluster_id(node));
     let [source, target] = nodes.map(|node| deployment.port(node));
     drop(deployment.addresses().redirections.write());
-    expect_ok(target, &format!("CLUSTER SETSLOT {slot} IMPORTING {source_id}"));
-    expect_ok(source, &format!("CLUSTER SETSLOT {slot} MIGRATING {target_id}"));
+    set_slot(target, slot, &format!("IMPORTING {source_id}"));
+    set_slot(source, slot, &format!("MIGRATING {target_id}"));
     if crashes {
         eventually(|| move_batch(source, target, slot, rng.random_range(1..20)));
         nodes = crash_during_batch(deployment, nodes, slot, rng);
@@ -34,9 +34,15 @@ pub(super) fn move_group(
     let (target_id, batch) = (deployment.cluster_id(nodes[1]), rng.random_range(5..60));
     while !eventually(|| move_batch(source, target, slot, batch)) {}
     for port in [target, source] {
-        expect_ok(port, &format!("CLUSTER SETSLOT {slot} NODE {target_id}"));
+        set_slot(port, slot, &format!("NODE {target_id}"));
     }
     eventually(|| source_and_target(deployment, group));
+}
+
+/// With injected faults, a replica can stay behind by more than the default timeout of 2 s.
+fn set_slot(port: u16, slot: u16, action: &str) {
+    let timeout_ms = TEST_TIMEOUT.as_millis() / 3;
+    expect_ok(port, &format!("CLUSTER SETSLOT {slot} {action} TIMEOUT {timeout_ms}"));
 }
 
 /// Kills the source or the target at about the time of a MIGRATE, and repeats that MIGRATE after
