@@ -23,8 +23,9 @@ fn cluster_tool_checks_the_affected_shards_before_any_change() {
 
 #[test]
 fn restored_backup_is_on_every_copy() {
-    let (source, storage) =
-        (Server::start(&["--enable-debug-command", "yes"]), Storage::directory());
+    let source =
+        Server::start(&["--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0"]);
+    let storage = Storage::directory();
     for line in ["DEBUG POPULATE 100", "HSET hash field value", "EXPIRE hash 10000"] {
         call_node(&source, line);
     }
