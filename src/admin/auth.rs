@@ -9,7 +9,7 @@ use axum::http::{StatusCode, header, uri::Authority};
 use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use tsubame_acl::{Account, DEFAULT_USER, DenialContext, DenialEvent, DenialKind};
+use tsubame_acl::{Account, Credential, DEFAULT_USER, DenialContext, DenialEvent, DenialKind};
 use tsubame_base::sys::unix_ms;
 use tsubame_config::TlsAuthClients;
 
@@ -86,9 +86,11 @@ impl FromRequestParts<Arc<AdminServer>> for Login {
         let server = &admin.server;
         let peer = parts.extensions.get::<Arc<Peer>>();
         let peer = peer.expect("every request has its peer attached");
-        let login = |account, credentials| Self {
-            client: RelayedClient { addr: peer.addr, laddr: peer.laddr, account },
-            credentials,
+        let login = |account, credentials: Option<Credentials>| {
+            let password = credentials.as_ref().map(|it| Credential::password(&it.password));
+            let credential = password.unwrap_or(Credential::Certificate);
+            let client = RelayedClient { addr: peer.addr, laddr: peer.laddr, account, credential };
+            Self { client, credentials }
         };
         let needs_certificate = server.config.admin_tls.get()
             && server.config.tls_auth_clients.get() == TlsAuthClients::Yes;

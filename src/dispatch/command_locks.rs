@@ -70,6 +70,7 @@ pub(super) fn run(
             let pending_reply = is_top_level.then_some(&mut pending_reply);
             let (user, reply_bytes_max) =
                 (locks.client.user.clone(), reply_bytes_max(server, locks.client));
+            let credential = locks.client.info.names.lock().credential;
             let locks = &mut locks;
             handler(
                 &mut ManualCx {
@@ -77,6 +78,7 @@ pub(super) fn run(
                     reply,
                     reply_bytes_max,
                     user,
+                    credential,
                     db,
                     now_ms,
                     locks,

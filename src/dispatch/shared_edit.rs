@@ -58,7 +58,13 @@ impl SharedCall {
         let Self { consensus, section, run } = self;
         let (server, resp): (Arc<Server>, _) = (Arc::clone(&executor.server), client.resp);
         let (account, args) = (client.user.clone(), OwnedArgs::copy(args));
-        let request = SharedRequest { server: server.clone(), account, db: client.db, args };
+        let credential = {
+            let mut names = client.info.names.lock();
+            names.closes_after_edit = Some(false);
+            names.credential
+        };
+        let request =
+            SharedRequest { server: server.clone(), account, credential, db: client.db, args };
         let edit = move |base: &SharedConfig, entries: &mut Option<_>| {
             request.authorize(base)?;
             // If the section is no longer shared, the command starts again as a local one.

@@ -8,7 +8,9 @@ use futures_util::future::BoxFuture;
 use tsubame_base::shard::WakeSet;
 use tsubame_cluster::{ClusterHandle, NodeId};
 use tsubame_config::{AppendFsync, ClusterConsistency};
-use tsubame_consensus::{Blob, Consensus, Fsync, LoadedData, Options, Section, ServerRole};
+use tsubame_consensus::{
+    Blob, Consensus, ConsensusError, Fsync, LoadedData, Options, Section, ServerRole,
+};
 
 use super::cluster::{Host, apply_cluster_role};
 use crate::dispatch::{Executor, STACK_BYTES};
@@ -28,6 +30,7 @@ pub(super) fn start(
         path: std::path::absolute(config.cluster_config_file.path())?,
         starts_strong: config.cluster_consistency.get() == ClusterConsistency::Strong,
         copies_min: config.cluster_copies_min.get() as usize,
+        ignores_users: config.cluster_ignore_shared_users.get(),
         source,
         stack_bytes: STACK_BYTES,
     };
@@ -84,15 +87,18 @@ impl tsubame_consensus::Host for Host {
         migrations.is_any_running(true) || migrations.is_any_running(false)
     }
 
-    fn entry_names(&self, section: Section) -> Vec<Blob> {
-        let Server { users, scripting, .. } = &*self.server;
-        match section {
+    fn entry_names(&self, section: Section) -> Result<Vec<Blob>, ConsensusError> {
+        let Server { users, scripting, status, .. } = &*self.server;
+        Ok(match section {
+            Section::Functions if status.is_replaying() => {
+                return Err(ConsensusError::Refused("A node is loading its data".to_owned()));
+            }
             Section::Users => users.all().iter().map(|user| Blob::new(&user.name)).collect(),
             Section::Functions => {
                 scripting.functions.get().libraries().map(|it| Blob::new(&*it.name)).collect()
             }
             Section::Settings => Vec::new(),
-        }
+        })
     }
 
     fn committed(&self, offset: u64) {

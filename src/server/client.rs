@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use tsubame_acl::Account;
+use tsubame_acl::{Account, Credential};
 use tsubame_base::protocol::{OwnedArgs, RespVersion};
 use tsubame_base::shard::BlockHandle;
 use tsubame_base::sys::Buffer;
@@ -479,10 +479,25 @@ impl Client {
         self.user.as_ref().is_some_and(|account| account.is_unrestricted())
     }
 
-    /// Switches the client to another user.
+    /// Sets the user of an internal client, which has no credential that could be revoked.
     pub fn set_user(&mut self, account: Arc<Account>) {
         self.info.names.lock().user.clone_from(&account.user().name);
         self.user = Some(account);
+    }
+
+    /// Switches the client to another user. An anonymous client may still have to authenticate.
+    pub fn log_in(&mut self, account: Arc<Account>, credential: Credential) {
+        // Checked under this lock, so that a concurrent revocation cannot miss the client.
+        let (mut names, user) = (self.info.names.lock(), account.user());
+        let is_accepted = user.accepts(credential);
+        names.user.clone_from(&user.name);
+        names.credential = is_accepted.then_some(credential);
+        drop(names);
+        self.user = Some(account);
+        self.set_flag(ClientFlags::UNAUTHENTICATED, !is_accepted);
+        if !is_accepted && credential != Credential::Anonymous {
+            self.set_flag(ClientFlags::CLOSE_ASAP, true);
+        }
     }
 
     /// Sets or clears a flag and, unless this is a proxy, publishes the flags to other threads.

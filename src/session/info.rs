@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, AtomicU32, AtomicU64, 
 
 use bitflags::bitflags;
 use parking_lot::{Mutex, MutexGuard};
-use tsubame_acl::DEFAULT_USER;
+use tsubame_acl::{Credential, DEFAULT_USER};
 
 use super::Relay;
 use super::message::ConnId;
@@ -101,6 +101,10 @@ pub struct ClientNames {
     pub lib_name: Vec<u8>,
     pub lib_version: Vec<u8>,
     pub user: Vec<u8>,
+    /// `None` for an internal client, and for one that has not logged in.
+    pub credential: Option<Credential>,
+    /// Set during an edit of the shared configuration: whether to disconnect after its reply.
+    pub closes_after_edit: Option<bool>,
     pub trace: Option<Trace>,
 }
 

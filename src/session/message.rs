@@ -4,7 +4,7 @@ use std::any::Any;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use tsubame_acl::Account;
+use tsubame_acl::{Account, Credential};
 use tsubame_base::protocol::RespVersion;
 use tsubame_base::shard::{BlockHandle, Mailbox};
 
@@ -77,6 +77,7 @@ pub struct RelayedClient {
     /// The local address of its original connection.
     pub laddr: SocketAddr,
     pub account: Arc<Account>,
+    pub credential: Credential,
 }
 
 /// A message for a worker.

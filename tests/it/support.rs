@@ -124,8 +124,13 @@ impl Server {
 
     /// Restarts a server that has exited, with the same files and port.
     pub(crate) fn start_again(&mut self, options: &[&str]) {
-        self.child = spawn(&self.binary, &self.dir, self.port, options, &self.env);
+        self.spawn_again(options);
         assert!(self.wait_until_ready(), "the server did not restart");
+    }
+
+    /// Like [`Server::start_again`], but does not wait until the server is ready.
+    pub(crate) fn spawn_again(&mut self, options: &[&str]) {
+        self.child = spawn(&self.binary, &self.dir, self.port, options, &self.env);
     }
 
     fn wait_until_ready(&mut self) -> bool {

@@ -26,7 +26,7 @@ pub use file::{AclFileError, read_file, write_file};
 pub use log::{AclLog, AclLogEntry, DenialContext, DenialEvent, DenialKind};
 pub use permissions::Permissions;
 pub use rule::{RuleContext, RuleError, UserDeclaration};
-pub use user::User;
+pub use user::{Credential, User};
 pub use users::{
     ChannelRevocation, DEFAULT_USER, ReloadOutcome, SetUserError, Users, declared_users,
 };

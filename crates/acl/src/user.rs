@@ -12,6 +12,21 @@ use super::rule::{RuleContext, RuleError};
 /// The SHA-256 hash of a password. The password itself is not stored.
 type PasswordHash = [u8; 32];
 
+/// What a client has presented to log in.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Credential {
+    Anonymous,
+    Password(PasswordHash),
+    /// A verified client certificate with the name of the user.
+    Certificate,
+}
+
+impl Credential {
+    pub fn password(password: &[u8]) -> Self {
+        Self::Password(Sha256::digest(password).into())
+    }
+}
+
 /// A user with its compiled rules.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct User {
@@ -175,11 +190,20 @@ impl User {
 
     /// Returns `true` if the user is enabled and accepts `password`.
     pub(super) fn accepts_password(&self, password: &[u8]) -> bool {
-        let hash: PasswordHash = Sha256::digest(password).into();
-        // Compare all hashes in constant time, so that timing reveals nothing about a password.
-        let is_known =
-            self.hashes.iter().fold(Choice::from(0), |known, stored| known | stored.ct_eq(&hash));
-        self.is_enabled && (self.is_nopass || is_known.into())
+        self.accepts(Credential::password(password))
+    }
+
+    /// Returns `true` if a client can log in as this user with `credential`.
+    pub fn accepts(&self, credential: Credential) -> bool {
+        let is_known = match credential {
+            Credential::Anonymous => false,
+            // Compare all hashes in constant time, so that timing reveals nothing about a password.
+            Credential::Password(hash) => {
+                self.hashes.iter().fold(Choice::from(0), |known, it| known | it.ct_eq(&hash)).into()
+            }
+            Credential::Certificate => true,
+        };
+        self.is_enabled && (self.is_nopass || is_known)
     }
 
     /// Returns `true` if the user has all permissions.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tsubame_base::protocol::{Args, OwnedArgs, escape_arg};
 use tsubame_config::shareable_name;
-use tsubame_consensus::{Consensus, Entries, Section, SharedConfig};
+use tsubame_consensus::{Consensus, ConsensusError, Entries, Section, SharedConfig};
 
 use super::cluster;
 use crate::commands::{
@@ -65,7 +65,13 @@ fn run<F: Future<Output = CommandResult> + Send + 'static>(
     PendingReply::start_or_poll(pending_reply, cx.worker, |completion| {
         let (section, directives) = parse(args)?;
         let (account, args) = (cx.user.clone(), OwnedArgs::copy(args));
-        let request = SharedRequest { server: server.clone(), account, db: cx.db, args };
+        let request = SharedRequest {
+            server: server.clone(),
+            account,
+            credential: cx.credential,
+            db: cx.db,
+            args,
+        };
         let operation = Operation { request, consensus: consensus.clone(), section, directives };
         consensus.spawn(async move { completion.complete(&server, perform(operation).await) });
         Ok(())
@@ -119,8 +125,12 @@ async fn unshare(
     if consensus.metadata().is_none() {
         return Ok(());
     }
+    let applied = consensus.prepare_to_unshare(section).await?;
     let edit = move |base: &SharedConfig, entries: &mut Option<Entries>| {
         request.authorize(base)?;
+        if entries.is_some() && entries.as_ref() != applied.get(section) {
+            return Err(ConsensusError::SharedBusy.into());
+        }
         entries.take_if(|entries| {
             entries.retain(|name, _| directives.iter().all(|it| it.as_bytes() != &**name));
             section != Section::Settings || entries.is_empty()

@@ -1,6 +1,7 @@
 //! ECHO, PING, QUIT, RESET, SELECT.
 
 use smallvec::smallvec;
+use tsubame_acl::Credential;
 use tsubame_base::protocol::{Args, RespVersion};
 
 use crate::commands::{
@@ -144,8 +145,7 @@ fn reset(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     cx.client.set_resp(RespVersion::Resp2);
     cx.reply.set_version(RespVersion::Resp2);
     cx.client.info.names.lock().name.clear();
-    cx.client.set_user(cx.server.users.default_account());
-    cx.client.set_flag(ClientFlags::UNAUTHENTICATED, !cx.server.users.allows_anonymous());
+    cx.client.log_in(cx.server.users.default_account(), Credential::Anonymous);
     cx.reply.simple("RESET");
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! HELLO and AUTH.
 
-use tsubame_acl::{DEFAULT_USER, DenialContext, DenialEvent, DenialKind};
+use tsubame_acl::{Credential, DEFAULT_USER, DenialContext, DenialEvent, DenialKind};
 use tsubame_base::protocol::{Args, Reply, RespVersion, escape_arg, parse_i64};
 use tsubame_config::{TSUBAME_VERSION, VALKEY_VERSION};
 
@@ -99,8 +99,7 @@ fn authenticate(
         log_auth_failure(cx, user, command_name);
         return Err(CommandError::WrongPass);
     };
-    cx.client.set_user(account);
-    cx.client.set_flag(ClientFlags::UNAUTHENTICATED, false);
+    cx.client.log_in(account, Credential::password(password));
     Ok(())
 }
 

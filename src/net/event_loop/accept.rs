@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use mio::Token;
 use rand::Rng;
+use tsubame_acl::Credential;
 use tsubame_base::sys::{lazy_free, unix_ms};
 use tsubame_transport::socket::{Listener, Socket};
 
@@ -129,14 +130,14 @@ impl EventLoop {
         let info = Arc::new(info);
         server.clients.add(info.clone());
         executor.stats.connections_received.add(1);
-        let mut client = Client::new(info, Some(server.users.default_account()));
+        let mut client = Client::new(info, None);
         let is_tls = matches!(socket, Socket::Tls(_));
         client.set_flag(ClientFlags::TLS, is_tls);
         if let Some(origin) = origin {
-            client.set_user(origin.account);
+            client.log_in(origin.account, origin.credential);
         } else {
             client.set_flag(ClientFlags::UNIX_SOCKET, matches!(socket, Socket::Unix(_)));
-            client.set_flag(ClientFlags::UNAUTHENTICATED, !server.users.allows_anonymous());
+            client.log_in(server.users.default_account(), Credential::Anonymous);
         }
         conns.insert(Box::new(Conn::new(socket, client)));
         if is_tls {

@@ -1,7 +1,7 @@
 //! TLS handshakes. Each takes up to a millisecond, so a loop iteration runs only a few. Existing
 //! clients then stay responsive when thousands of new ones connect at once.
 
-use tsubame_acl::{DenialContext, DenialEvent, DenialKind};
+use tsubame_acl::{Credential, DenialContext, DenialEvent, DenialKind};
 use tsubame_base::sys::os::Ready;
 use tsubame_transport::socket::Socket;
 use tsubame_transport::tls::user_names;
@@ -9,7 +9,6 @@ use tsubame_transport::tls::user_names;
 use super::accept::protected_mode_reply;
 use super::{ConnState, EventLoop};
 use crate::server::describe_client;
-use crate::session::ClientFlags;
 
 /// Time for handshakes per loop iteration.
 const HANDSHAKE_BUDGET_US: u64 = 500;
@@ -79,8 +78,7 @@ impl EventLoop {
         let names = user_names(&socket.session, server.config.tls_auth_clients_user.get());
         if let Some(account) = names.iter().find_map(|name| server.users.authenticate_trusted(name))
         {
-            conn.client.set_user(account);
-            conn.client.set_flag(ClientFlags::UNAUTHENTICATED, false);
+            conn.client.log_in(account, Credential::Certificate);
         } else if let Some(name) = names.into_iter().next() {
             let denial = DenialEvent {
                 kind: DenialKind::Certificate,

@@ -28,13 +28,14 @@ pub(in crate::node) fn start(server: &Arc<Server>, consensus: &Arc<Consensus>) {
     if let Some(entries) = shared.get(Section::Settings) {
         SharedSettings::decode(entries).apply(server, &shared);
     }
-    if server.config.cluster_ignore_shared_users.get() {
+    let ignores_users = server.config.cluster_ignore_shared_users.get();
+    if ignores_users {
         tracing::warn!("This node uses its own users, because cluster-ignore-shared-users is set");
     } else if let Some(entries) = shared.get(Section::Users) {
         SharedUsers::decode(server, entries).apply(server);
     }
     // Each section has a task, so that libraries that wait for a quorum do not delay a revocation.
-    for section in Section::ALL {
+    for section in Section::ALL.into_iter().filter(|it| *it != Section::Users || !ignores_users) {
         let (server, queued) = (server.clone(), Arc::default());
         consensus.spawn(Reconciler { server, consensus: consensus.clone(), section, queued }.run());
     }
@@ -83,7 +84,6 @@ impl Reconciler {
     fn decode(&self, shared: &SharedConfig) -> Option<Desired> {
         let (server, entries) = (&self.server, shared.get(self.section)?);
         Some(match self.section {
-            Section::Users if server.config.cluster_ignore_shared_users.get() => return None,
             Section::Users => Desired::Users(SharedUsers::decode(server, entries)),
             Section::Functions => Desired::Functions(SharedFunctions::decode(server, entries)),
             Section::Settings => Desired::Settings(SharedSettings::decode(entries)),

@@ -83,6 +83,21 @@ impl SharedUsers {
     }
 }
 
+/// Unlike a local change, this also ends the sessions of a revoked credential. Their login may have
+/// followed the revocation, on a node that did not know of it yet.
 fn disconnect(server: &Server, outcome: &ReloadOutcome) {
     server.clients_to_disconnect(outcome).iter().for_each(|client| server.kill_client(client));
+    for client in server.clients.list() {
+        let mut names = client.names.lock();
+        let Some(credential) = names.credential else { continue };
+        if server.users.get(&names.user).is_some_and(|user| user.accepts(credential)) {
+            continue;
+        }
+        if let Some(closes) = &mut names.closes_after_edit {
+            *closes = true;
+        } else {
+            drop(names);
+            server.kill_client(&client);
+        }
+    }
 }

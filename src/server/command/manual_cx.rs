@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tsubame_acl::Account;
+use tsubame_acl::{Account, Credential};
 use tsubame_base::protocol::Reply;
 use tsubame_base::shard::ShardSet;
 use tsubame_storage::keyspace::Keyspace;
@@ -40,6 +40,7 @@ pub struct ManualCx<'a> {
     pub reply_bytes_max: usize,
     /// The client's user.
     pub user: Option<Arc<Account>>,
+    pub credential: Option<Credential>,
     /// The client's selected database.
     pub db: u16,
     /// The start time of the command, in Unix milliseconds.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tsubame_acl::{Account, User};
+use tsubame_acl::{Account, Credential, User};
 use tsubame_base::protocol::{Args, OwnedArgs, Reply};
 use tsubame_consensus::{Entries, Section, SharedConfig};
 
@@ -33,6 +33,7 @@ pub struct SharedCx<'a> {
 pub struct SharedRequest {
     pub server: Arc<Server>,
     pub account: Option<Arc<Account>>,
+    pub credential: Option<Credential>,
     pub db: u16,
     pub args: OwnedArgs,
 }
@@ -50,13 +51,15 @@ impl SharedRequest {
             let decode =
                 |lines: &[u8]| User::from_lines(&local.name, lines, server.acl_context()).ok();
             let user = entries.get(&*local.name).and_then(|lines| decode(lines));
+            let user =
+                user.filter(|it| it.accepts(self.credential.unwrap_or(Credential::Anonymous)));
             user.is_some_and(|user| !user.replaces(&local) && allows(&user))
         };
         let ignores_users = server.config.cluster_ignore_shared_users.get();
         if allows(&local) && (ignores_users || base.get(Section::Users).is_none_or(is_allowed_in)) {
             return Ok(());
         }
-        Err(CommandError::NoPerm("The user has lost the permission for this command".to_owned()))
+        Err(CommandError::NoPerm("The login or its permission has been revoked".to_owned()))
     }
 }
 

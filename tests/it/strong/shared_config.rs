@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::Cluster;
 use crate::compat_regressions::call;
-use crate::support::{Reply, Server, wait_until};
+use crate::support::{Client, Reply, Server, wait_until};
 
 const SECRET: &str = "--cluster-bus-secret 0123456789abcdef";
 
@@ -140,6 +140,22 @@ fn node_that_missed_a_deletion_does_not_let_the_user_continue() {
 }
 
 #[test]
+fn revoked_credentials_end_their_sessions() {
+    let cluster = start_sharing(3, 3, "");
+    assert_eq!(cluster.call(0, "ACL SETUSER app on >old >new +@all"), "+OK");
+    cluster.wait_for_reply(1, "AUTH app old", "+OK");
+    let [mut old, mut new, mut anonymous] = [(); 3].map(|()| cluster.nodes[1].client());
+    assert_eq!(call(&mut old, "AUTH app old"), "+OK");
+    assert_eq!(call(&mut new, "AUTH app new"), "+OK");
+    assert_eq!(call(&mut anonymous, "PING"), "+PONG");
+    assert_eq!(call(&mut old, "ACL SETUSER app <old"), "+OK");
+    assert_eq!(call(&mut new, "ACL SETUSER default >password"), "+OK");
+    wait_until("one client is left", || {
+        call(&mut new, "CLIENT LIST").matches(" user=").count() == 1
+    });
+}
+
+#[test]
 fn endless_script_does_not_postpone_the_revocation_of_a_login() {
     let cluster = start_sharing(3, 3, "--busy-reply-threshold 10");
     assert_eq!(cluster.call(0, "ACL SETUSER app on nopass"), "+OK");
@@ -148,6 +164,7 @@ fn endless_script_does_not_postpone_the_revocation_of_a_login() {
     cluster.wait_for_reply(0, "PING", "-BUSY");
     cluster.wait_for_reply(1, "ACL DELUSER app", ":");
     cluster.wait_for_reply(0, "AUTH app any", "-WRONGPASS");
+    cluster.assert_refused(1, "CLUSTER UNSHARE USERS", "has not applied the shared users");
 }
 
 #[test]
@@ -193,10 +210,10 @@ fn leader_with_a_full_disk_is_replaced_and_still_applies_changes() {
 
 #[test]
 fn sharing_can_end_and_does_not_start_if_it_would_remove_entries() {
-    let cluster = start_sharing(3, 3, "");
+    let mut cluster = start_sharing(3, 3, "");
     assert_eq!(cluster.call(0, "ACL SETUSER app on nopass"), "+OK");
     for what in ["USERS", "FUNCTIONS", "CONFIG slowlog-max-len"] {
-        assert_eq!(cluster.call(1, &format!("CLUSTER UNSHARE {what}")), "+OK");
+        cluster.wait_for_reply(1, &format!("CLUSTER UNSHARE {what}"), "+OK");
     }
     cluster.wait_for_info(0, "shared_settings", "client-output-buffer-limit");
     assert_eq!(cluster.call(0, "ACL DELUSER app"), ":1");
@@ -212,6 +229,16 @@ fn sharing_can_end_and_does_not_start_if_it_would_remove_entries() {
     call(&mut client, "MULTI");
     assert!(call(&mut client, "ACL DELUSER app").contains("inside a transaction"));
     wait_on_all(&cluster, "AUTH app any", "+OK");
+
+    for line in ["DEBUG POPULATE 10000", "SAVE"] {
+        assert_eq!(cluster.call(1, line), "+OK");
+    }
+    cluster.nodes[1].kill();
+    let options = cluster.options.iter().map(|it| &**it).chain(["--key-load-delay", "100000"]);
+    cluster.nodes[1].spawn_again(&options.collect::<Vec<_>>());
+    wait_until("the node listens", || Client::connect(cluster.nodes[1].port).is_ok());
+    cluster.wait_for_reply(1, "DBSIZE", "-LOADING");
+    cluster.assert_refused(0, "CLUSTER SHARE FUNCTIONS", "is loading");
 }
 
 #[test]

@@ -7,6 +7,7 @@ use futures_util::future::BoxFuture;
 use tsubame_cluster::NodeId;
 use tsubame_cluster::bus::BusHost;
 
+use crate::ConsensusError;
 use crate::shared::{Blob, Section};
 
 /// The settings that the service reads at startup.
@@ -18,6 +19,8 @@ pub struct Options {
     pub starts_strong: bool,
     /// `cluster-copies-min`.
     pub copies_min: usize,
+    /// `cluster-ignore-shared-users`.
+    pub ignores_users: bool,
     /// `bind-source-addr`.
     pub source: Option<IpAddr>,
     /// The stack size for blocking work, which includes loading Lua libraries.
@@ -46,8 +49,9 @@ pub trait Host: BusHost {
     /// Returns `true` while slots are being imported or exported.
     fn is_migrating(&self) -> bool;
 
-    /// Returns the sorted names of the entries that sharing the section would replace.
-    fn entry_names(&self, section: Section) -> Vec<Blob>;
+    /// Returns the sorted names of the entries that sharing the section would replace. Fails if they
+    /// are not known yet.
+    fn entry_names(&self, section: Section) -> Result<Vec<Blob>, ConsensusError>;
 
     /// Releases the replies that wait for the log to commit up to `offset`.
     fn committed(&self, offset: u64);

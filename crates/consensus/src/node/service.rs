@@ -134,7 +134,7 @@ impl Consensus {
             Request::Propose(change) => encode(&self.commit_change(change).await),
             Request::SetVoters(nodes) => encode(&self.set_voters(nodes).await),
             Request::PrepareVoter(metadata) => encode(&self.prepare_voter(*metadata).await),
-            Request::EntryNames(section) => encode(&Ok::<_, ()>(self.host.entry_names(section))),
+            Request::EntryNames(section) => encode(&self.host.entry_names(section)),
             Request::CreateGroup { copies_min, is_initial } => {
                 encode(&self.create_group(copies_min, is_initial).await)
             }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tsubame_base::protocol::escape_arg;
@@ -12,7 +12,7 @@ use tsubame_cluster::NodeId;
 use super::Consensus;
 use super::leader::VOTERS_MIN;
 use super::service::TICK;
-use super::state::State;
+use super::state::{NodeView, State};
 use crate::ConsensusError::{self, NoQuorum, Refused};
 use crate::message::Request;
 use crate::metadata::Change;
@@ -71,7 +71,7 @@ impl Consensus {
         section: Section,
     ) -> Result<(), ConsensusError> {
         self.transport.check_authentication_is_required()?;
-        let own = self.host.entry_names(section);
+        let own = self.host.entry_names(section)?;
         for status in self.survey().await? {
             let (node, request) = (status.node, Request::EntryNames(section));
             let names: Vec<Blob> = self.call(node, request, self.request_timeout()).await?;
@@ -90,6 +90,22 @@ impl Consensus {
             state.metadata.as_ref().filter(|it| it.voters.len() >= VOTERS_MIN).map(drop)
         };
         timeout(COMMIT_TIMEOUT, self.wait_for(has_voters)).await.map_err(|_| NoQuorum)
+    }
+
+    /// Returns the current version if every node has applied its section. A node that missed the last
+    /// change would never receive it after the end of the sharing.
+    pub async fn prepare_to_unshare(
+        self: &Arc<Self>,
+        section: Section,
+    ) -> Result<Arc<SharedConfig>, ConsensusError> {
+        self.await_leader().await?;
+        let shared = self.shared_config();
+        if shared.get(section).is_some() {
+            let nodes = self.nodes(|_| true).into_iter();
+            try_join_all(nodes.map(|node| self.wait_for_node(node, section, shared.version)))
+                .await?;
+        }
+        Ok(shared)
     }
 
     /// Commits the changes that `edit` makes to a section, and waits until they have been applied.
@@ -155,20 +171,36 @@ impl Consensus {
         section: Section,
         version: u64,
     ) -> Result<(), ConsensusError> {
-        let is_applied = |versions: [u64; 3]| versions[section as usize] >= version;
-        let locally = self.wait_for(|state| is_applied(state.shared_applied).then_some(()));
-        timeout(COMMIT_TIMEOUT, locally).await.map_err(|_| ConsensusError::SharedNotApplied)?;
-        let nodes: Vec<NodeId> = {
-            let nodes = &self.state.lock().view.nodes;
-            let running = nodes.iter().filter(|(_, node)| !node.has_failed && !node.is_foreign);
-            running.map(|(id, _)| *id).collect()
-        };
-        let waits = nodes.into_iter().map(|node| async move {
-            while self.send_heartbeat(node).await.is_ok_and(|it| !is_applied(it.shared_applied)) {
+        if section != Section::Users || !self.options.ignores_users {
+            let applied =
+                self.wait_for(|it| (it.shared_applied[section as usize] >= version).then_some(()));
+            timeout(COMMIT_TIMEOUT, applied).await.map_err(|_| ConsensusError::SharedNotApplied)?;
+        }
+        let running = self.nodes(|node| !node.has_failed).into_iter();
+        join_all(running.map(|node| self.wait_for_node(node, section, version))).await;
+        Ok(())
+    }
+
+    async fn wait_for_node(
+        self: &Arc<Self>,
+        node: NodeId,
+        section: Section,
+        version: u64,
+    ) -> Result<(), ConsensusError> {
+        let applied = timeout(PROPAGATION_TIMEOUT, async {
+            while self.send_heartbeat(node).await?.shared_applied[section as usize] < version {
                 sleep(PROPAGATION_POLL_INTERVAL).await;
             }
+            Ok(())
         });
-        _ = timeout(PROPAGATION_TIMEOUT, join_all(waits)).await;
-        Ok(())
+        let behind =
+            |_| Refused(format!("Node {node} has not applied the shared {}", section.name()));
+        applied.await.map_err(behind)?
+    }
+
+    /// Returns the Tsubame nodes that `filter` accepts, which may include this one.
+    fn nodes(&self, filter: impl Fn(&NodeView) -> bool) -> Vec<NodeId> {
+        let nodes = &self.state.lock().view.nodes;
+        nodes.iter().filter(|(_, it)| !it.is_foreign && filter(it)).map(|(id, _)| *id).collect()
     }
 }
