@@ -517,20 +517,12 @@ impl Executor {
              command '{}'",
             command.full_name
         );
-        let status = &self.server.status;
-        match source {
-            ReplaySource::Primary if self.server.halts_on_error(command, error) => return false,
-            ReplaySource::Primary if is_lost_write(command, error) => {
-                status.accepted_failures.fetch_add(1, Ordering::Relaxed);
-            }
-            ReplaySource::File if is_lost_write(command, error) => {
-                let mut lost = status.lost_aof_writes.lock();
-                lost.count += 1;
-                lost.first.get_or_insert_with(|| (command.full_name.clone(), error.to_owned()));
-            }
-            _ => {}
+        if source == ReplaySource::File && is_lost_write(command, error) {
+            let mut lost = self.server.status.lost_aof_writes.lock();
+            lost.count += 1;
+            lost.first.get_or_insert_with(|| (command.full_name.clone(), error.to_owned()));
         }
-        true
+        source != ReplaySource::Primary || !self.server.halts_on_error(command, error)
     }
 }
 

@@ -341,6 +341,13 @@ impl ScriptHost for Host<'_> {
         // With strong consistency, every write is replicated.
         self.executor.effects.log.is_muted =
             !targets.aof && !targets.replicas && self.executor.server.strong().is_none();
+        if self.executor.effects.log.is_muted {
+            self.executor
+                .server
+                .status
+                .has_muted_log
+                .store(true, std::sync::atomic::Ordering::Relaxed);
+        }
     }
 
     fn maybe_yield(&mut self) {

@@ -30,6 +30,7 @@ use super::primary_link::{LinkError, PrimaryConnection, record_received, repl_ti
 use crate::dispatch::{Executor, Task, TaskProgress};
 use crate::persistence::{Persistence, is_aof_behind};
 use crate::replication::role::record_repl_id_in_aof;
+use crate::server::command::CommandTable;
 use crate::server::replication::{Halt, LinkState};
 use crate::server::{Client, PausePurpose, RejectReason, Server};
 use crate::session::{ClientFlags, ClientInfo, ConnId, Message};
@@ -153,7 +154,7 @@ impl BatchSplitter {
             }
             self.in_transaction =
                 (self.in_transaction || args.is(0, "multi")) && !args.is(0, "exec");
-            self.must_end_batch |= args.is(0, "cluster");
+            self.must_end_batch |= CommandTable::get().is_cluster(args.at(0));
             self.wants_ack |= args.is(0, "replconf") && args.len() > 1 && args.is(1, "getack");
         }
         self.end += at;

@@ -7,7 +7,6 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_base::shard::SLOTS;
@@ -18,7 +17,6 @@ use crate::dispatch::{
     Executor, ReplayBatch, ReplayCommand, ReplayFailure, feed_monitors_from_primary,
 };
 use crate::persistence::Persistence;
-use crate::persistence::aof::Annotation;
 use crate::server::Client;
 use crate::server::command::CommandError;
 use crate::server::replication::Halt;
@@ -200,13 +198,9 @@ impl BatchPlan {
     fn append_to_log(&self, executor: &mut Executor, range: Range<usize>) {
         let start = executor.server.engine.oplog.end();
         let offset = |byte: usize| start + (byte - range.start) as u64;
-        let failures = executor.server.status.accepted_failures.swap(0, Ordering::Relaxed);
-        if failures > 0 {
-            Persistence::of(&executor.server).aof.annotate(start, Annotation::Failed, failures);
-        }
         let time_ms = executor.server.status.replay_time_ms.lock().take();
         if let Some(time_ms) = time_ms {
-            Persistence::of(&executor.server).aof.annotate(start, Annotation::Time, time_ms);
+            Persistence::of(&executor.server).aof.record_replay_time(start, time_ms);
         }
         for skipped in self.skipped.iter().filter(|skipped| range.contains(&skipped.start)) {
             Persistence::of(&executor.server).aof.omit(offset(skipped.start)..offset(skipped.end));

@@ -40,6 +40,10 @@ pub fn become_primary(server: &Server, log: &mut PendingWrites) -> bool {
         if let Some(reason) = blocker {
             tracing::warn!("Becoming a primary by request although {reason}");
         }
+        if server.status.has_used_replay_time.swap(false, std::sync::atomic::Ordering::Relaxed) {
+            // The other replicas have used their own clocks, so they need a full synchronization.
+            server.replication.reset_history();
+        }
         rewrite_after_promotion(server, halt.is_some_and(|halt| halt.has_diverged));
         record_repl_id_in_aof(server);
         server.config.replicaof.store(None);

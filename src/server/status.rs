@@ -1,7 +1,7 @@
 //! The conditions of the process that decide whether commands may run. Services publish them here,
 //! so that the dispatcher does not depend on those services.
 
-use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU8, Ordering};
 
 use parking_lot::Mutex;
 use tsubame_base::sys::unix_ms;
@@ -28,8 +28,10 @@ pub struct NodeStatus {
     aof_failure: Mutex<String>,
     /// The writes that have failed in the AOF file that is being loaded.
     pub(crate) lost_aof_writes: Mutex<LostWrites>,
-    /// The number of such failures that a replica has accepted, and not yet recorded in its AOF.
-    pub(crate) accepted_failures: AtomicU64,
+    /// A script has turned off the logging of its writes with `redis.set_repl`.
+    pub(crate) has_muted_log: AtomicBool,
+    /// This replica has used `replay_time_ms`, so other replicas can have other timestamps.
+    pub(crate) has_used_replay_time: AtomicBool,
     /// The Unix time for the commands of the replayed batch that were logged without their time.
     pub(crate) replay_time_ms: Mutex<Option<u64>>,
 }
@@ -66,7 +68,8 @@ impl Default for NodeStatus {
             shutdown_signal: AtomicI32::new(NO_SIGNAL),
             reject_reasons: AtomicU8::new(0),
             lost_aof_writes: Mutex::default(),
-            accepted_failures: AtomicU64::new(0),
+            has_muted_log: AtomicBool::new(false),
+            has_used_replay_time: AtomicBool::new(false),
             replay_time_ms: Mutex::default(),
             aof_failure: Mutex::default(),
         }

@@ -718,17 +718,9 @@ fn aof_of_another_server_with_a_rejected_write_loads_only_on_request() {
 }
 
 #[test]
-fn aof_with_a_replication_id_excuses_only_the_recorded_failures() {
-    for (annotation, lines) in [
-        ("", &["TS.MADD missing 1 1"][..]),
-        ("#FAILED:1\r\n", &["TS.MADD missing 1 1", "TS.MADD missing 2 1"]),
-        ("", &["TS.INCRBY counter 1"]),
-    ] {
-        let mut file = format!("#LOG:{} 0\r\n{annotation}", "a".repeat(40));
-        file.extend(lines.iter().copied().map(encode_command));
-        let aof_dir = AofDir::new();
-        aof_dir.write_increments(&[&file]);
-        let error = Server::startup_error(&aof_dir.options(&[]));
-        assert!(error.contains("failed with '-ERR TSDB"), "{error}");
-    }
+fn increment_without_a_timestamp_stops_the_load() {
+    let aof_dir = AofDir::new();
+    aof_dir.write_increments(&[&encode_command("TS.INCRBY counter 1")]);
+    let error = Server::startup_error(&aof_dir.options(&[]));
+    assert!(error.contains("logged without its timestamp"), "{error}");
 }

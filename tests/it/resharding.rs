@@ -411,6 +411,17 @@ fn migration_fails_if_the_target_flushes_or_runs_out_of_memory() {
     }
 }
 
+#[test]
+fn migration_fails_if_the_source_flushes_with_a_renamed_command() {
+    let options = ["--enable-debug-command", "yes", "--rename-command", "flushall", "wipe"];
+    let (source, target) = (&Server::start(&[OPTIONS, &options].concat()), &debug_node());
+    form_cluster(&[source, target]);
+    assert_eq!(call_node(source, "SET {b}1 1"), "+OK");
+    start_paused_migration(source, target);
+    assert_eq!(call_node(source, "WIPE"), "+OK");
+    wait_for_cluster("the migration fails", &[source], || has_migration_state(source, "failed"));
+}
+
 /// Regression test: a replica that did a full sync during an import exposed the imported keys, and
 /// kept them after its promotion.
 #[test]

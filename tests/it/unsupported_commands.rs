@@ -281,6 +281,27 @@ fn replica_loads_increments_without_a_timestamp_at_their_original_time() {
     assert_eq!(digest(&replica), before);
 }
 
+#[test]
+fn promotion_resynchronizes_the_replicas_that_have_used_their_own_clocks() {
+    let [primary, promoted, other] = [(); 3].map(|()| start(""));
+    [&promoted, &other].into_iter().for_each(|replica| link(replica, &primary));
+    expect_ok(&primary, "DEBUG REPLICATE TS.INCRBY counter 1");
+    [&other, &promoted].into_iter().for_each(|replica| wait_for(replica, &primary));
+    expect_ok(&promoted, "REPLICAOF NO ONE");
+    link(&other, &promoted);
+    assert_eq!(info_field(&promoted, "sync_full"), "1");
+}
+
+#[test]
+fn server_loads_its_aof_if_a_module_write_depends_on_an_unlogged_write() {
+    let mut server = start(AOF);
+    let script = "redis.set_repl(redis.REPL_NONE) redis.call('JSON.SET', 'j', '$', '[]')";
+    server.client().call(&["EVAL", script, "0"]);
+    assert_eq!(call(&mut server.client(), "JSON.ARRAPPEND j . 1"), ":1");
+    crash_and_restart(&mut server, AOF);
+    assert!(server.log().contains("without the data of 1 failed write"), "{}", server.log());
+}
+
 const DOCUMENT: &str =
     r#"JSON.SET j $ {"a":[[1],[2,3],0,0,0,0,0,0,0,0,0],"ab":2,"b":[false,true],"o":{"o":{"x":1}}}"#;
 
@@ -304,6 +325,7 @@ const DIVERGING_WRITES: &[&str] = &[
     r#"JSON.SET j $..o {"o":1}"#,
     r"JSON.SET j $['x\\'] 1",
     "JSON.MSET j $.c {} j $.c.d 1",
+    r#"JSON.MSET j $.o {"p":1} j $.o.* 2"#,
 ];
 
 #[test]
@@ -319,7 +341,7 @@ fn json_write_with_another_result_in_redis_is_reported_unless_tsubame_logged_it(
         }
         (info_field(&replica, "unexpected_error_replies"), digest(&replica))
     };
-    for line in ["JSON.DEL j $.a[*][-1]", "JSON.DEL j $..o", "JSON.MSET j $.c 1 j $.ab 1"] {
+    for line in ["JSON.DEL j $.a[*][-1]", "JSON.DEL j $..o", r#"JSON.MSET j $ {"ab":0} j $.ab 1"#] {
         assert_eq!(replay(&format!("DEBUG REPLICATE {line}")).0, "0", "{line}");
     }
     for (errors, line) in DIVERGING_WRITES.iter().enumerate() {

@@ -9,6 +9,7 @@ use std::iter::successors;
 
 use tsubame_base::protocol::Args;
 use tsubame_json::{Budget, Error, Kind, Location, Name, Number, Value};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::commands::{CommandError, CommandResult, Cx};
 
@@ -31,6 +32,26 @@ pub(super) fn wraps_around(left: Number, right: Number, result: Number) -> bool 
     let is_i64 = |number| matches!(number, Number::Integer(it) if i64::try_from(it).is_ok());
     matches!((left, right), (Number::Integer(_), Number::Integer(_)))
         && ![left, right, result].into_iter().all(is_i64)
+}
+
+/// Returns a hash of the member names and array indexes that lead to `location`.
+pub(super) fn hash_steps(
+    root: Value<'_>,
+    location: &Location,
+    budget: &mut Budget,
+) -> Result<u64, Error> {
+    let (mut value, mut hash) = (root, 0);
+    for position in location.iter() {
+        let entry = value.entry(*position as usize).expect("the location exists");
+        let name = entry.name.map(Name::unescaped);
+        budget.charge_scan(value.scan_len() + name.as_ref().map_or(0, |name| name.len()))?;
+        hash = match name {
+            Some(name) => xxh3_64_with_seed(&name, hash),
+            None => xxh3_64_with_seed(&position.to_le_bytes(), !hash),
+        };
+        value = entry.value;
+    }
+    Ok(hash)
 }
 
 /// Returns `true` if `JSON.DEL` of Redis keeps one of the sorted `locations`. It does so if the

@@ -6,7 +6,7 @@ use tsubame_base::protocol::Args;
 use tsubame_json::{Budget, Document, Editor, FloatType, Kind, outermost};
 
 use super::access::{PathArg, budgeted, parse_json, parse_json_rounding, read_for_write, store};
-use super::{GROW, KEY, PATH};
+use super::{GROW, KEY, PATH, divergence};
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, KeyFlags, KeySpec,
 };
@@ -106,7 +106,7 @@ fn mset(cx: &mut Cx<'_>, args: &Args<'_>, budget: &mut Budget) -> CommandResult 
     Ok(())
 }
 
-/// Returns `true` if `path` selects the same locations in both documents. If it selects none, the
+/// Returns `true` if `path` selects the same paths in both documents. If it selects none, the
 /// parents are compared.
 fn has_same_targets(
     path: PathArg<'_>,
@@ -119,7 +119,11 @@ fn has_same_targets(
         if matches.values().len() == 0 {
             matches = path.locate_parents(document.root(), budget)?;
         }
-        matches.locations(budget)
+        let locations = matches.locations(budget)?;
+        locations
+            .iter()
+            .map(|it| divergence::hash_steps(document.root(), it, budget))
+            .collect::<Result<Vec<_>, _>>()
     };
     Ok(targets(first)? == targets(second)?)
 }

@@ -231,12 +231,13 @@ fn increment(cx: &mut Cx<'_>, args: &Args<'_>, sign: f64) -> CommandResult {
 /// Returns the time for an increment that Redis Stack 7.4 has logged without one. A replica uses its
 /// own clock, and records the reading in its AOF. Returns `None` for a file without that record.
 fn replay_time(cx: &Cx<'_>) -> Option<u64> {
-    let mut time_ms = cx.server.status.replay_time_ms.lock();
-    match cx.client.id {
-        aof::LOADER_CLIENT_ID => *time_ms,
-        _ if cx.server.replication.is_replica() => Some(*time_ms.get_or_insert(cx.ks.now_ms)),
-        _ => Some(cx.ks.now_ms),
+    let (status, is_loader) = (&cx.server.status, cx.client.id == aof::LOADER_CLIENT_ID);
+    if !is_loader && !cx.server.replication.is_replica() {
+        return Some(cx.ks.now_ms);
     }
+    status.has_used_replay_time.store(true, std::sync::atomic::Ordering::Relaxed);
+    let mut time_ms = status.replay_time_ms.lock();
+    if is_loader { *time_ms } else { Some(*time_ms.get_or_insert(cx.ks.now_ms)) }
 }
 
 fn del(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {

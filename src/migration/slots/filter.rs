@@ -7,7 +7,7 @@ use tsubame_storage::keyspace::Key;
 use tsubame_storage::oplog::write_command;
 
 use crate::persistence::snapshot::slots::SnapshotPoints;
-use crate::server::command::CommandTable;
+use crate::server::command::{Command, CommandTable};
 
 /// A condition in the log that aborts the migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -86,23 +86,27 @@ impl SlotFilter {
             self.db = args.get(1).and_then(parse_i64).unwrap_or(0);
             return Ok(false);
         }
-        if args.is(0, "flushall") || args.is(0, "flushdb") {
+        // The log has the name that the client used, which `rename-command` may have changed.
+        let command = CommandTable::get().resolve_logged(args);
+        let name = command.map_or("", |command| &command.full_name);
+        if matches!(name, "flushall" | "flushdb") {
             return Err(FilterError::Flushed);
         }
-        if args.len() > 2 && args.is(0, "cluster") && args.is(1, "flushslot") {
+        if args.len() > 2 && name == "cluster|flushslot" {
             let slot = parse_i64(args.at(2)).and_then(|slot| u16::try_from(slot).ok());
             let is_copied = slot.is_some_and(|slot| self.points.precedes(slot, offset));
             return if is_copied { Err(FilterError::Flushed) } else { Ok(false) };
         }
         // MULTI and EXEC can be dropped, because the slots stay hidden until the import is
         // complete.
-        Ok(slot_of(args).is_some_and(|slot| self.points.precedes(slot, offset)))
+        let slot = command.and_then(|command| slot_of(command, args));
+        Ok(slot.is_some_and(|slot| self.points.precedes(slot, offset)))
     }
 }
 
 /// Returns the slot of a command's first key.
-fn slot_of(args: &Args<'_>) -> Option<u16> {
-    let keys = CommandTable::get().resolve_logged(args)?.keys(args)?;
+fn slot_of(command: &Command, args: &Args<'_>) -> Option<u16> {
+    let keys = command.keys(args)?;
     Some(Key::new(args.at(keys.first()?.index)).slot)
 }
 

@@ -21,7 +21,6 @@ use tsubame_base::sys::error_text;
 use tsubame_config::Config;
 use tsubame_scripting::functions::Registry;
 
-use super::Annotation;
 use super::check::has_rdb_magic;
 use super::files::{AofLocation, open_locked};
 use super::manifest::{Manifest, ManifestEntry, ManifestError};
@@ -260,12 +259,21 @@ impl FileLoader<'_> {
         if self.server.cold_read_errors() != read_errors {
             return Err(AofError::ColdRead { file: file() });
         }
-        // A replica also logs the commands that it was allowed to skip, and must be able to load
-        // its own files.
-        let may_skip =
-            lost.count <= replayer.accepted_failures || self.server.skips_unsupported_commands();
-        if let Some((command, error)) = lost.first.filter(|_| !may_skip) {
-            return Err(AofError::LostWrite { file: file(), command, error });
+        // The server must be able to load its own files. A replica logs commands that it has skipped,
+        // or that depend on its local writes. Its files have a replication ID, unlike those of Redis.
+        let may_skip = replayer.log.id.is_some()
+            || replayer.has_unlogged_writes
+            || self.server.skips_unsupported_commands();
+        match lost.first {
+            Some(_) if may_skip => tracing::warn!(
+                "Loaded the append only file {} without the data of {} failed write(s)",
+                self.name,
+                lost.count
+            ),
+            Some((command, error)) => {
+                return Err(AofError::LostWrite { file: file(), command, error });
+            }
+            None => {}
         }
         match result {
             Ok(()) => Ok(Some(replayer.log)),
@@ -345,8 +353,8 @@ struct Replayer<'a> {
     multi: Option<(u64, usize, LogPosition)>,
     /// The current replication position, if the file has `#LOG` annotations.
     log: LogPosition,
-    /// The sum of the `#FAILED` annotations so far.
-    accepted_failures: u64,
+    /// The file has an `#UNLOGGED` annotation.
+    has_unlogged_writes: bool,
     done: Sender<()>,
     completions: Receiver<()>,
     /// The number of partitions that workers are replaying.
@@ -370,7 +378,7 @@ impl<'a> Replayer<'a> {
             since_multi_key,
             multi,
             log,
-            accepted_failures: 0,
+            has_unlogged_writes: false,
             done,
             completions,
             running,
@@ -430,9 +438,8 @@ impl<'a> Replayer<'a> {
                 {
                     self.log = LogPosition { id: Some(id), offset: Some(offset), db: self.db };
                 }
-                let failures = block.number(*item, Annotation::Failed).unwrap_or(0);
-                self.accepted_failures = self.accepted_failures.saturating_add(failures);
-                if let Some(time_ms) = block.number(*item, Annotation::Time)
+                self.has_unlogged_writes |= block.marks_unlogged_writes(*item);
+                if let Some(time_ms) = block.replay_time(*item)
                     && self.multi.is_none()
                 {
                     // The earlier commands need the earlier time.

@@ -31,7 +31,6 @@ use parking_lot::Mutex;
 use crate::server::Server;
 use crate::server::replication::ReplId;
 use files::AofLocation;
-pub use reader::Annotation;
 use rewrite::RewriteTracker;
 pub(super) use rewrite::watch_config;
 pub use start::{ReloadAofError, reload_aof};
@@ -172,10 +171,10 @@ impl Aof {
         }
     }
 
-    /// Writes an annotation at `offset`. Called before the commands after it are appended to the log.
-    pub fn annotate(&self, offset: u64, kind: Annotation, value: u64) {
+    /// Writes a `#TIME` line at `offset`. Called before the following commands are logged.
+    pub fn record_replay_time(&self, offset: u64, time_ms: u64) {
         if let Some(writer) = &mut *self.writer.lock() {
-            writer.annotate_at(offset, kind, value);
+            writer.set_replay_time_at(offset, time_ms);
         }
     }
 

@@ -2,7 +2,8 @@
 //!
 //! Annotation lines, which start with `#`, may appear between commands. `#TS:` gives the Unix time
 //! at which the following commands were written, and `#LOG:` gives their replication ID and offset.
-//! A replica also writes the lines of [`Annotation`].
+//! `#TIME:` gives the time that a replica has used for commands that its primary sent without one.
+//! `#UNLOGGED` means that later commands can depend on writes that are not in the file.
 
 use std::io::{self, Read};
 use std::mem;
@@ -40,24 +41,6 @@ pub(super) struct Block {
     /// Used instead of `bytes` if the block consists of one large command.
     large_command: Option<SharedBytes>,
     spans: Vec<Span>,
-}
-
-/// A line with a number, which a replica writes before a batch so that a load has the same result.
-#[derive(Debug, Clone, Copy)]
-pub enum Annotation {
-    /// The number of writes that have failed.
-    Failed,
-    /// The Unix time in milliseconds for commands that the primary has sent without their time.
-    Time,
-}
-
-impl Annotation {
-    pub(super) fn prefix(self) -> &'static str {
-        match self {
-            Self::Failed => "#FAILED:",
-            Self::Time => "#TIME:",
-        }
-    }
 }
 
 impl Block {
@@ -98,9 +81,13 @@ impl Block {
         Some((id, parse_u64(offset.trim_ascii())?))
     }
 
-    /// Returns the value of `item` if it is an annotation of this kind.
-    pub(super) fn number(&self, item: BlockItem, kind: Annotation) -> Option<u64> {
-        parse_u64(self.annotation(item, kind.prefix().as_bytes())?)
+    /// Returns the Unix time in milliseconds if `item` is a `#TIME:` annotation.
+    pub(super) fn replay_time(&self, item: BlockItem) -> Option<u64> {
+        parse_u64(self.annotation(item, b"#TIME:")?)
+    }
+
+    pub(super) fn marks_unlogged_writes(&self, item: BlockItem) -> bool {
+        self.annotation(item, b"#UNLOGGED").is_some()
     }
 
     /// Returns the rest of the line of `item` if it starts with `prefix`.

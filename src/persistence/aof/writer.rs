@@ -18,7 +18,6 @@ use tsubame_base::sys::{error_text, unix_ms};
 use tsubame_config::AppendFsync;
 use tsubame_storage::oplog::{Reader, write_command};
 
-use super::Annotation;
 use super::append::{Appender, WriteFailure};
 use crate::persistence::Persistence;
 use crate::server::Server;
@@ -52,6 +51,8 @@ pub(super) struct AofWriter {
     closed_files: Vec<Arc<File>>,
     /// The time of the last `#TS` annotation, in Unix seconds.
     last_timestamp: u64,
+    /// The current file has an `#UNLOGGED` annotation.
+    has_marked_unlogged: bool,
     write_failed: bool,
     pub(super) sync_failed: bool,
     error_logged_at: Option<Instant>,
@@ -89,7 +90,8 @@ enum Event {
     ReplId(ReplId),
     /// Skips the log up to this offset.
     Omit(u64),
-    Annotate(Annotation, u64),
+    /// Writes a `#TIME` annotation.
+    ReplayTime(u64),
 }
 
 impl AofWriter {
@@ -118,6 +120,7 @@ impl AofWriter {
             next_file: None,
             closed_files: Vec::new(),
             last_timestamp: 0,
+            has_marked_unlogged: false,
             write_failed: false,
             sync_failed: false,
             error_logged_at: None,
@@ -167,8 +170,8 @@ impl AofWriter {
         self.events.push_back((range.start, Event::Omit(range.end)));
     }
 
-    pub(super) fn annotate_at(&mut self, offset: u64, kind: Annotation, value: u64) {
-        self.events.push_back((offset, Event::Annotate(kind, value)));
+    pub(super) fn set_replay_time_at(&mut self, offset: u64, time_ms: u64) {
+        self.events.push_back((offset, Event::ReplayTime(time_ms)));
     }
 
     /// Writes everything logged so far. Returns `false` on a write error.
@@ -193,6 +196,7 @@ impl AofWriter {
                     aof.closed_files_bytes.fetch_add(self.file.len(), Ordering::Relaxed);
                     self.closed_files.push(self.file.file().clone());
                     self.file = Appender::new(Arc::new(next), 0);
+                    self.has_marked_unlogged = false;
                     db.into_iter().for_each(|db| self.file.push(select_command(db)));
                 }
                 Some((_, Event::ReplId(repl_id))) => self.repl_id = Some(repl_id),
@@ -205,8 +209,8 @@ impl AofWriter {
                     }
                     // The `#LOG` line below keeps the replication offset correct after a restart.
                 }
-                Some((_, Event::Annotate(kind, value))) => {
-                    self.file.push(format!("{}{value}\r\n", kind.prefix()).into_bytes().into());
+                Some((_, Event::ReplayTime(time_ms))) => {
+                    self.file.push(format!("#TIME:{time_ms}\r\n").into_bytes().into());
                 }
                 None => break,
             }
@@ -225,6 +229,13 @@ impl AofWriter {
 
     /// Queues the log up to offset `limit` for writing.
     fn enqueue_until(&mut self, limit: u64, server: &Server) {
+        if !self.has_marked_unlogged
+            && !self.pending.is_empty()
+            && server.status.has_muted_log.load(Ordering::Relaxed)
+        {
+            self.has_marked_unlogged = true;
+            self.file.push(b"#UNLOGGED\r\n".to_vec().into());
+        }
         let mut is_first = true;
         while let Some(part) = self.take_part(limit) {
             if std::mem::take(&mut is_first) && server.config.aof_timestamp_enabled.get() {

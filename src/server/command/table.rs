@@ -356,9 +356,10 @@ impl CommandTable {
                 self.all.iter().find(|it| it.parent.is_none() && args.is(0, it.spec.name));
             self.with_subcommand(declared?, args).filter(|command| {
                 // Commands such as `FLUSHALL` and `CONFIG` stay disabled.
-                let has_target = !command.spec.keys.is_empty() || args.is(0, "function");
+                let has_target = !command.spec.keys.is_empty() || command.parent.is_some();
                 command.is_write() && has_target
-                    || ["multi", "exec", "select", "ping"].contains(&&*command.full_name)
+                    || ["multi", "exec", "select", "ping", "cluster|syncslots"]
+                        .contains(&&*command.full_name)
             })
         })
     }
@@ -369,6 +370,13 @@ impl CommandTable {
             return Some(command);
         }
         self.find_subcommand(command, args.at(1))
+    }
+
+    /// Returns `true` for the declared and the current name of `CLUSTER`.
+    #[inline]
+    pub fn is_cluster(&self, name: &[u8]) -> bool {
+        name.eq_ignore_ascii_case(b"cluster")
+            || self.find(name).is_some_and(|it| it.spec.name == "cluster")
     }
 
     /// Looks up a subcommand of `command` by name, ignoring case.

@@ -177,10 +177,16 @@ impl Server {
 }
 
 /// Returns `true` if the `error` of a module command means that a key or path is missing, already
-/// exists or has another type.
+/// exists or has another type, or that the result depends on the local value.
 fn is_module_key_conflict(error: &str) -> bool {
-    const PHRASES: &[&str] =
-        &["wrongtype", "exist", "not found", "not a tsdb key", "must be created at the root"];
+    const PHRASES: &[&str] = &[
+        "wrongtype",
+        "exist",
+        "not found",
+        "not a tsdb key",
+        "must be created at the root",
+        "another result",
+    ];
     let error = error.to_ascii_lowercase();
     PHRASES.iter().any(|phrase| error.contains(phrase))
 }
