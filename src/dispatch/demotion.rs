@@ -16,7 +16,10 @@ use crate::server::tiering::{
     Demoter, DeviceStatus, Pressure, Revolution, Tiering, WriteJob, WriteOrigin,
 };
 
-/// Demotion starts when less than 1/N of `maxmemory` is free. The same fraction limits the values
+/// Demotion leaves 1/N of `maxmemory` for its write buffers and the fragmentation that it causes.
+const RESERVE_DIVISOR: u64 = 8;
+
+/// Demotion starts at 1/N of `maxmemory` below its limit. The same fraction limits the values
 /// that wait for their writes, within [`PENDING_BYTES`].
 const HEADROOM_DIVISOR: u64 = 16;
 const PENDING_BYTES: (u64, u64) = (512 << 10, 16 << 20);
@@ -30,7 +33,7 @@ const IDLE_DIVISOR: u64 = 8;
 /// The buckets that are visited under one acquisition of a latch.
 const STEP_BUCKETS: usize = 16;
 
-/// The time limit of a scan above `maxmemory`, and of one by the cron.
+/// The time limit of an urgent scan, and of one by the cron.
 const URGENT_BUDGET_US: u64 = 500;
 const CRON_BUDGET_US: u64 = 1000;
 
@@ -43,6 +46,8 @@ pub(super) enum DemotionOutlook {
     /// It keeps up, or will catch up. `has_more` means that the scan can continue at once.
     Sufficient {
         used_bytes: u64,
+        /// Writers wait if the memory in use is well above this.
+        limit_bytes: u64,
         has_more: bool,
     },
     Exhausted,
@@ -62,33 +67,36 @@ impl Executor {
     /// Demotes values if the memory in use is close to `max`. No latch may be held.
     pub(super) fn demote_if_needed(&mut self, tiering: &Tiering, max: u64) -> DemotionOutlook {
         self.publish_memory();
+        let limit = demotion_limit_bytes(max);
         let (mut used_bytes, mut has_more) = (self.server.memory_above(0), false);
         if used_bytes <= demotion_target_bytes(max) {
             if tiering.pressure() != Pressure::None {
                 tiering.set_pressure(Pressure::None);
             }
         } else if !tiering.is_exhausted(used_bytes)
-            && (used_bytes > max
+            && (used_bytes > limit
                 || used_bytes > demotion_target_bytes(max) + tiering.pending_bytes.get())
         {
             // Going further than the target keeps the writes large.
             let goal_bytes = demotion_target_bytes(max) - (WriteBatch::BYTES as u64).min(max / 64);
-            let budget_us = if used_bytes > max { URGENT_BUDGET_US } else { TASK_SLICE_US };
+            let budget_us = if used_bytes > limit { URGENT_BUDGET_US } else { TASK_SLICE_US };
             let request = ScanRequest { max, used_bytes, goal_bytes, budget_us };
             has_more = self.scan_for_demotion(tiering, request);
             used_bytes = self.server.memory_above(0);
         }
         let is_exhausted = tiering.is_exhausted(used_bytes);
         self.effects.cold_values.promotion = match used_bytes {
-            _ if is_exhausted || used_bytes > max => Promotion::Never,
-            _ if used_bytes > max - 2 * (max / HEADROOM_DIVISOR) => Promotion::OnSecondRead,
+            _ if is_exhausted || used_bytes > limit => Promotion::Never,
+            _ if used_bytes > limit - 2 * (max / HEADROOM_DIVISOR) => Promotion::OnSecondRead,
             _ => Promotion::Always,
         };
         let is_covered = used_bytes <= max + tiering.pending_bytes.get();
         if is_exhausted && !is_covered {
             DemotionOutlook::Exhausted
         } else {
-            DemotionOutlook::Sufficient { used_bytes, has_more }
+            // Data that cannot be demoted may use the reserve.
+            let limit_bytes = if is_exhausted { max } else { limit };
+            DemotionOutlook::Sufficient { used_bytes, limit_bytes, has_more }
         }
     }
 
@@ -280,7 +288,12 @@ impl Executor {
 
 /// Returns the memory in use above which values are demoted.
 pub fn demotion_target_bytes(max: u64) -> u64 {
-    max - max / HEADROOM_DIVISOR
+    demotion_limit_bytes(max) - max / HEADROOM_DIVISOR
+}
+
+/// Returns the memory in use above which demotion is urgent.
+fn demotion_limit_bytes(max: u64) -> u64 {
+    max - max / RESERVE_DIVISOR
 }
 
 /// Starts the next revolution. Returns `true` if the finished one has exhausted the scan.
@@ -300,7 +313,8 @@ fn finish_revolution(
         true => Pressure::Exhausted { until_bytes },
         false => Pressure::Scanning,
     });
-    let is_forced = demoted_bytes < eligible_bytes / IDLE_DIVISOR && used_bytes > max;
+    let is_forced =
+        demoted_bytes < eligible_bytes / IDLE_DIVISOR && used_bytes > demotion_limit_bytes(max);
     *revolution = Revolution { start_bytes: used_bytes, is_forced, ..Revolution::default() };
     is_exhausted
 }

@@ -230,13 +230,13 @@ impl Executor {
         if let Some(tiering) = &server.tiering
             && self.is_in_batch()
             && !self.is_nested()
-            && let DemotionOutlook::Sufficient { used_bytes, has_more } =
+            && let DemotionOutlook::Sufficient { used_bytes, limit_bytes, has_more } =
                 self.demote_if_needed(tiering, max)
         {
             self.eviction.reset();
             (self.eviction.is_demoting, self.eviction.is_behind) = (true, has_more);
-            self.eviction.is_blocked = used_bytes > max;
-            self.eviction.is_stalled = used_bytes > max + max / SLACK_DIVISOR;
+            self.eviction.is_blocked = used_bytes > limit_bytes;
+            self.eviction.is_stalled = used_bytes > limit_bytes + max / SLACK_DIVISOR;
             return server.memory.over_limit_timer.update(used_bytes > max, self.now_ms);
         }
         if server.replication.is_replica()
