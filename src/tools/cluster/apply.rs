@@ -7,7 +7,7 @@ use tsubame_client::Value;
 use tsubame_cluster::SlotSet;
 
 use super::plan::{Failover, Plan};
-use super::{consistency, migrate, users};
+use super::{consistency, migrate, shared_config, users};
 use crate::tools::common::topology::{Cluster, Member, View};
 use crate::tools::common::{Error, Node, POLL_INTERVAL, Result, Session, wait_for};
 
@@ -28,10 +28,17 @@ pub(super) async fn run(session: &Session, cluster: &Cluster, plan: &Plan) -> Re
         members[replica].node()?.run("CLUSTER REPLICATE", &["NO", "ONE"]).await?;
     }
     if let Some((source, targets)) = plan.copies.as_ref().filter(|it| !it.1.is_empty()) {
-        let wanted = users::of_cluster(cluster).await?;
         for &target in targets {
-            users::copy(session, &wanted, members[target].node()?).await?;
-            copy_functions(members[*source].node()?, members[target].node()?, "REPLACE").await?;
+            // A copy would overwrite newer shared values on all nodes.
+            let shared =
+                shared_config::wait_until_applied(session, cluster, &members[target]).await?;
+            let target = members[target].node()?;
+            if shared.number("cluster_shared_users") == 0 {
+                users::copy(session, &users::of_cluster(cluster).await?, target).await?;
+            }
+            if shared.number("cluster_shared_functions") == 0 {
+                copy_functions(members[*source].node()?, target, "REPLACE").await?;
+            }
         }
     }
     for failover in &plan.failovers {

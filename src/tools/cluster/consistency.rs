@@ -240,7 +240,7 @@ pub(super) fn newest_if_voting<'a>(states: &'a [NodeState<'_>]) -> Option<&'a In
 }
 
 /// Asks all reachable nodes, and returns the result of [`newest_if_voting`].
-async fn voting_info(cluster: &Cluster) -> Result<Option<Info>> {
+pub(super) async fn voting_info(cluster: &Cluster) -> Result<Option<Info>> {
     Ok(newest_if_voting(&read_states(cluster).await?).cloned())
 }
 

@@ -1,9 +1,10 @@
-//! Reports the state of the shared configuration.
+//! Reports the state of the shared configuration, and waits until a new node has it.
 
 use serde_json::json;
 
-use crate::tools::common::topology::Member;
-use crate::tools::common::{Info, Report};
+use super::consistency::voting_info;
+use crate::tools::common::topology::{Cluster, Member};
+use crate::tools::common::{Info, Report, Result, Session, wait_for};
 
 /// Returns `users`, `functions` and the names of the settings, as far as they are shared.
 pub(super) fn names(info: &Info) -> Vec<&str> {
@@ -28,4 +29,21 @@ pub(super) fn find_problems(newest: &Info, states: &[(&Member, Info)]) -> Vec<St
     behind
         .map(|(it, _)| format!("{} has not applied the shared configuration", it.address))
         .collect()
+}
+
+/// Returns the `CLUSTER INFO` of a new node, once it uses the shared values if it supports them.
+pub(super) async fn wait_until_applied(
+    session: &Session,
+    cluster: &Cluster,
+    member: &Member,
+) -> Result<Info> {
+    let version = voting_info(cluster).await?.map_or(0, |it| it.number("cluster_shared_version"));
+    let (node, is_foreign) = (member.node()?, member.info.text("tsubame_version").is_empty());
+    let goal = format!("{} to apply the shared configuration", member.address);
+    wait_for(&goal, session.timeout, async || {
+        Ok(is_foreign
+            || node.cluster_info().await?.number("cluster_shared_applied_version") >= version)
+    })
+    .await?;
+    node.cluster_info().await
 }
