@@ -107,8 +107,8 @@ impl Transport {
         if is_required { Ok(()) } else { Err(self.unauthenticated()) }
     }
 
-    /// Refuses shared configuration from an unauthenticated peer. Also refuses it if this node could
-    /// pass it on to such a peer.
+    /// Refuses shared configuration from an unauthenticated peer. Also refuses it if this node
+    /// could pass it on to such a peer.
     fn admit<T: Payload>(&self, payload: T, is_authenticated: bool) -> Result<T, ConsensusError> {
         if !payload.needs_authentication()
             || is_authenticated && self.check_authentication_is_required().is_ok()

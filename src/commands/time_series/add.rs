@@ -228,8 +228,9 @@ fn increment(cx: &mut Cx<'_>, args: &Args<'_>, sign: f64) -> CommandResult {
     Ok(())
 }
 
-/// Returns the time for an increment that Redis Stack 7.4 has logged without one. A replica uses its
-/// own clock, and records the reading in its AOF. Returns `None` for a file without that record.
+/// Returns the time for an increment that Redis Stack 7.4 has logged without one. A replica uses
+/// its own clock, and records the reading in its AOF. Returns `None` for a file without that
+/// record.
 fn replay_time(cx: &Cx<'_>) -> Option<u64> {
     let (status, is_loader) = (&cx.server.status, cx.client.id == aof::LOADER_CLIENT_ID);
     if !is_loader && !cx.server.replication.is_replica() {

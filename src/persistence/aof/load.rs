@@ -259,8 +259,9 @@ impl FileLoader<'_> {
         if self.server.cold_read_errors() != read_errors {
             return Err(AofError::ColdRead { file: file() });
         }
-        // The server must be able to load its own files. A replica logs commands that it has skipped,
-        // or that depend on its local writes. Its files have a replication ID, unlike those of Redis.
+        // The server must be able to load its own files. A replica logs commands that it has
+        // skipped, or that depend on its local writes. Its files have a replication ID, unlike
+        // those of Redis.
         let may_skip = replayer.log.id.is_some()
             || replayer.has_unlogged_writes
             || self.server.skips_unsupported_commands();

@@ -348,7 +348,8 @@ impl CommandTable {
     }
 
     /// Like [`CommandTable::resolve`], for a command from the log. The server logs its own writes,
-    /// such as the `DEL` of an expired key, by their declared names, regardless of `rename-command`.
+    /// such as the `DEL` of an expired key, by their declared names, regardless of
+    /// `rename-command`.
     #[inline]
     pub fn resolve_logged(&self, args: &Args<'_>) -> Option<&Command> {
         self.resolve(args).or_else(|| {

@@ -49,8 +49,8 @@ pub trait Host: BusHost {
     /// Returns `true` while slots are being imported or exported.
     fn is_migrating(&self) -> bool;
 
-    /// Returns the sorted names of the entries that sharing the section would replace. Fails if they
-    /// are not known yet.
+    /// Returns the sorted names of the entries that sharing the section would replace. Fails if
+    /// they are not known yet.
     fn entry_names(&self, section: Section) -> Result<Vec<Blob>, ConsensusError>;
 
     /// Releases the replies that wait for the log to commit up to `offset`.

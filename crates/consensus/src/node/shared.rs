@@ -92,8 +92,8 @@ impl Consensus {
         timeout(COMMIT_TIMEOUT, self.wait_for(has_voters)).await.map_err(|_| NoQuorum)
     }
 
-    /// Returns the current version if every node has applied its section. A node that missed the last
-    /// change would never receive it after the end of the sharing.
+    /// Returns the current version if every node has applied its section. A node that missed the
+    /// last change would never receive it after the end of the sharing.
     pub async fn prepare_to_unshare(
         self: &Arc<Self>,
         section: Section,
@@ -111,8 +111,8 @@ impl Consensus {
     /// Commits the changes that `edit` makes to a section, and waits until they have been applied.
     /// `None` stands for a section that is not shared.
     ///
-    /// `edit` also receives the version that it replaces, and may block. It is called again if another
-    /// change has committed meanwhile.
+    /// `edit` also receives the version that it replaces, and may block. It is called again if
+    /// another change has committed meanwhile.
     pub async fn edit_shared<T: Send + 'static, E: From<ConsensusError> + Send + 'static>(
         self: &Arc<Self>,
         section: Section,

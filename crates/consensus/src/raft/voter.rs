@@ -45,8 +45,9 @@ impl Voter {
             election_timeout_min: election_ms,
             election_timeout_max: 2 * election_ms,
             enable_pre_vote: Some(true),
-            // A restarted leader needs a new election. It has not saved its commit index, so its reads
-            // could be stale. With a full disk, it would also prevent the election of another voter.
+            // A restarted leader needs a new election. It has not saved its commit index, so its
+            // reads could be stale. With a full disk, it would also prevent the election of another
+            // voter.
             enable_leader_restore: Some(false),
             snapshot_policy: SnapshotPolicy::LogsSinceLast(LOG_ENTRIES_MAX),
             max_in_snapshot_log_to_keep: 2,
