@@ -488,11 +488,11 @@ impl Client {
     /// Switches the client to another user. An anonymous client may still have to authenticate.
     pub fn log_in(&mut self, account: Arc<Account>, credential: Credential) {
         // Checked under this lock, so that a concurrent revocation cannot miss the client.
-        let (mut names, user) = (self.info.names.lock(), account.user());
+        let info = self.info.clone();
+        let (mut names, user) = (info.names.lock(), account.user());
         let is_accepted = user.accepts(credential);
         names.user.clone_from(&user.name);
-        names.credential = is_accepted.then_some(credential);
-        drop(names);
+        names.credential = Some(credential);
         self.user = Some(account);
         self.set_flag(ClientFlags::UNAUTHENTICATED, !is_accepted);
         if !is_accepted && credential != Credential::Anonymous {

@@ -101,7 +101,7 @@ pub struct ClientNames {
     pub lib_name: Vec<u8>,
     pub lib_version: Vec<u8>,
     pub user: Vec<u8>,
-    /// `None` for an internal client, and for one that has not logged in.
+    /// `None` for an internal client.
     pub credential: Option<Credential>,
     /// Set during an edit of the shared configuration: whether to disconnect after its reply.
     pub closes_after_edit: Option<bool>,

@@ -6,6 +6,7 @@ use tsubame_consensus::{Blob, Entries};
 
 use crate::server::Server;
 use crate::server::command::CommandError;
+use crate::session::ClientFlags;
 
 /// Returns the entries for all users of this node.
 pub fn encode_all(server: &Server) -> Result<Entries, CommandError> {
@@ -73,24 +74,28 @@ impl SharedUsers {
     /// No command may be running.
     pub(super) fn apply(&self, server: &Server) {
         let requirepass = server.config.requirepass.get();
-        disconnect(server, &server.users.replace_all(self.users.clone(), &requirepass));
+        change_users(server, || server.users.replace_all(self.users.clone(), &requirepass));
         tracing::info!("Applied the shared users of the cluster");
     }
 
     /// Applies the revocations that need not wait for running scripts.
     pub(super) fn restrict_logins(&self, server: &Server) {
-        disconnect(server, &server.users.restrict_logins(&self.users));
+        change_users(server, || server.users.restrict_logins(&self.users));
     }
 }
 
 /// Unlike a local change, this also ends the sessions of a revoked credential. Their login may have
 /// followed the revocation, on a node that did not know of it yet.
-fn disconnect(server: &Server, outcome: &ReloadOutcome) {
-    server.clients_to_disconnect(outcome).iter().for_each(|client| server.kill_client(client));
+fn change_users(server: &Server, change: impl FnOnce() -> ReloadOutcome) {
+    let (was_open, outcome) = (server.users.allows_anonymous(), change());
+    server.clients_to_disconnect(&outcome).iter().for_each(|client| server.kill_client(client));
     for client in server.clients.list() {
         let mut names = client.names.lock();
         let Some(credential) = names.credential else { continue };
-        if server.users.get(&names.user).is_some_and(|user| user.accepts(credential)) {
+        let awaits_login = !was_open && client.flags().intersects(ClientFlags::UNAUTHENTICATED);
+        if awaits_login
+            || server.users.get(&names.user).is_some_and(|user| user.accepts(credential))
+        {
             continue;
         }
         if let Some(closes) = &mut names.closes_after_edit {

@@ -150,6 +150,14 @@ fn revoked_credentials_end_their_sessions() {
     assert_eq!(call(&mut anonymous, "PING"), "+PONG");
     assert_eq!(call(&mut old, "ACL SETUSER app <old"), "+OK");
     assert_eq!(call(&mut new, "ACL SETUSER default >password"), "+OK");
+    // This client gets access later, without a login.
+    let mut monitor = cluster.nodes[1].client();
+    assert!(call(&mut monitor, "PING").starts_with("-NOAUTH"));
+    for rule in [">other", "nopass"] {
+        assert_eq!(call(&mut new, &format!("ACL SETUSER default {rule}")), "+OK");
+    }
+    assert_eq!(call(&mut monitor, "MONITOR"), "+OK");
+    assert_eq!(call(&mut new, "ACL SETUSER default >password"), "+OK");
     wait_until("one client is left", || {
         call(&mut new, "CLIENT LIST").matches(" user=").count() == 1
     });
