@@ -260,6 +260,23 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_CONSISTENCY cluster_consistency<M>(what: args<M>) -> ();
+    /// `CLUSTER SHARE`: Gives all nodes the `USERS`, `FUNCTIONS` or `CONFIG name ...` of one node (Tsubame).
+    ///
+    /// ```
+    /// # tsubame_client_testing::with_cluster(async |client| {
+    /// // Fails in a cluster without `cluster-bus-secret`.
+    /// assert!(client.cluster_share("USERS").await.is_err());
+    /// # Ok(()) });
+    /// ```
+    CLUSTER_SHARE cluster_share<M>(what: args<M>) -> ();
+    /// `CLUSTER UNSHARE`: Lets each node have its own `USERS`, `FUNCTIONS` or `CONFIG name ...` again (Tsubame).
+    ///
+    /// ```
+    /// # tsubame_client_testing::with_cluster(async |client| {
+    /// client.cluster_unshare(["CONFIG", "maxmemory"]).await?;
+    /// # Ok(()) });
+    /// ```
+    CLUSTER_UNSHARE cluster_unshare<M>(what: args<M>) -> ();
     /// `CLUSTER GETSLOTMIGRATIONS`: Returns the slot migrations that a node takes part in (Valkey).
     ///
     /// ```

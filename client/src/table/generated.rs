@@ -147,10 +147,12 @@ pub(crate) mod commands {
     pub(crate) static CLUSTER_SET_CONFIG_EPOCH: CommandInfo = CommandInfo { name: "CLUSTER SET-CONFIG-EPOCH", encoded: b"$7\r\nCLUSTER\r\n$16\r\nSET-CONFIG-EPOCH\r\n", words: 2, arity: 3, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static CLUSTER_SETSLOT: CommandInfo = CommandInfo { name: "CLUSTER SETSLOT", encoded: b"$7\r\nCLUSTER\r\n$7\r\nSETSLOT\r\n", words: 2, arity: -4, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static CLUSTER_SHARDS: CommandInfo = CommandInfo { name: "CLUSTER SHARDS", encoded: b"$7\r\nCLUSTER\r\n$6\r\nSHARDS\r\n", words: 2, arity: 2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static CLUSTER_SHARE: CommandInfo = CommandInfo { name: "CLUSTER SHARE", encoded: b"$7\r\nCLUSTER\r\n$5\r\nSHARE\r\n", words: 2, arity: -3, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static CLUSTER_SLAVES: CommandInfo = CommandInfo { name: "CLUSTER SLAVES", encoded: b"$7\r\nCLUSTER\r\n$6\r\nSLAVES\r\n", words: 2, arity: 3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static CLUSTER_SLOT_STATS: CommandInfo = CommandInfo { name: "CLUSTER SLOT-STATS", encoded: b"$7\r\nCLUSTER\r\n$10\r\nSLOT-STATS\r\n", words: 2, arity: -4, keys: KeySpec::None, flags: Flags::NONE.or(Flags::CHANGING), request: RequestPolicy::AllShards, response: ResponsePolicy::Default };
     pub(crate) static CLUSTER_SLOTS: CommandInfo = CommandInfo { name: "CLUSTER SLOTS", encoded: b"$7\r\nCLUSTER\r\n$5\r\nSLOTS\r\n", words: 2, arity: 2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static CLUSTER_SYNCSLOTS: CommandInfo = CommandInfo { name: "CLUSTER SYNCSLOTS", encoded: b"$7\r\nCLUSTER\r\n$9\r\nSYNCSLOTS\r\n", words: 2, arity: -3, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static CLUSTER_UNSHARE: CommandInfo = CommandInfo { name: "CLUSTER UNSHARE", encoded: b"$7\r\nCLUSTER\r\n$7\r\nUNSHARE\r\n", words: 2, arity: -3, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static CLUSTERSCAN: CommandInfo = CommandInfo { name: "CLUSTERSCAN", encoded: b"$11\r\nCLUSTERSCAN\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::Special, response: ResponsePolicy::Special };
     pub(crate) static CMS_INCRBY: CommandInfo = CommandInfo { name: "CMS.INCRBY", encoded: b"$10\r\nCMS.INCRBY\r\n", words: 1, arity: -4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static CMS_INFO: CommandInfo = CommandInfo { name: "CMS.INFO", encoded: b"$8\r\nCMS.INFO\r\n", words: 1, arity: 2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
@@ -701,10 +703,12 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::CLUSTER_SET_CONFIG_EPOCH,
     &commands::CLUSTER_SETSLOT,
     &commands::CLUSTER_SHARDS,
+    &commands::CLUSTER_SHARE,
     &commands::CLUSTER_SLAVES,
     &commands::CLUSTER_SLOT_STATS,
     &commands::CLUSTER_SLOTS,
     &commands::CLUSTER_SYNCSLOTS,
+    &commands::CLUSTER_UNSHARE,
     &commands::CLUSTERSCAN,
     &commands::CMS_INCRBY,
     &commands::CMS_INFO,
