@@ -349,7 +349,7 @@ fn register_users_rewrite_hook(server: &Arc<Server>) {
     server.config.on_rewrite_users(move || {
         let server = weak_server.upgrade()?;
         let users =
-            || server.users.all().iter().map(|user| quote_config_line(&user.describe())).collect();
+            || server.users.all().iter().map(|user| quote_config_line(&user.serialize())).collect();
         server.config.aclfile.is_empty().then(users)
     });
 }

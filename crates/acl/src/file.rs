@@ -35,7 +35,7 @@ pub fn write_file<'a>(path: &Path, users: impl Iterator<Item = &'a User>) -> io:
     let mut content = Vec::new();
     for user in users {
         content.extend_from_slice(b"user ");
-        content.extend_from_slice(&user.describe());
+        content.extend_from_slice(&user.serialize());
         content.push(b'\n');
     }
     replace_file(path, &content)

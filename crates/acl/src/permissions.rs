@@ -259,12 +259,7 @@ impl Permissions {
 
     /// Returns the rules that reproduce these permissions, omitting defaults.
     pub(super) fn describe(&self) -> Vec<u8> {
-        let keys = self.describe_keys();
-        let mut rules: Vec<_> = keys.split(|byte| *byte == b' ').map(Vec::from).collect();
-        // No pattern may follow `~*`, so Valkey's text for these permissions cannot be loaded.
-        for rule in rules.iter_mut().rev().skip(1).filter(|rule| *rule == b"~*") {
-            *rule = b"%RW~*".to_vec();
-        }
+        let mut rules = vec![self.describe_keys()];
         if !self.channels.allows_all {
             rules.push(b"resetchannels".to_vec());
         }
@@ -276,6 +271,15 @@ impl Permissions {
         });
         rules.push(self.describe_commands());
         rules.retain(|rule| !rule.is_empty());
+        rules.join(&b' ')
+    }
+
+    /// Like `describe`, but the text can always be loaded. No key pattern may follow `~*`.
+    pub(super) fn serialize(&self) -> Vec<u8> {
+        let text = self.describe();
+        let mut rules: Vec<&[u8]> = text.split(|byte| *byte == b' ').collect();
+        let followed = rules.iter_mut().take(self.keys.list.len().saturating_sub(1));
+        followed.filter(|rule| **rule == b"~*").for_each(|rule| *rule = b"%RW~*");
         rules.join(&b' ')
     }
 }

@@ -277,9 +277,9 @@ impl User {
         let mut lines = vec![self.creation_id.to_string().into_bytes()];
         lines.extend(self.flags().map(Vec::from));
         lines.extend(self.passwords().map(|hash| format!("#{hash}").into_bytes()));
-        lines.extend(self.selectors[0].describe().split(|byte| *byte == b' ').map(Vec::from));
+        lines.extend(self.selectors[0].serialize().split(|byte| *byte == b' ').map(Vec::from));
         for selector in &self.selectors[1..] {
-            let line = [b"(".as_slice(), &selector.describe(), b")"].concat();
+            let line = [b"(".as_slice(), &selector.serialize(), b")"].concat();
             if !lines.contains(&line) {
                 lines.push(line);
             }
@@ -303,11 +303,20 @@ impl User {
 
     /// Formats the name and rules as Valkey 9.1 does.
     pub fn describe(&self) -> Vec<u8> {
+        self.format_with(Permissions::describe)
+    }
+
+    /// Formats the name and rules for a file.
+    pub fn serialize(&self) -> Vec<u8> {
+        self.format_with(Permissions::serialize)
+    }
+
+    fn format_with(&self, format: fn(&Permissions) -> Vec<u8>) -> Vec<u8> {
         let mut tokens = vec![self.name.clone()];
         tokens.extend(self.flags().map(|flag| flag.as_bytes().to_vec()));
         tokens.extend(self.passwords().map(|hash| format!("#{hash}").into_bytes()));
         for (index, selector) in self.selectors.iter().enumerate() {
-            let rules = selector.describe();
+            let rules = format(selector);
             tokens.push(if index == 0 { rules } else { [b"(".as_slice(), &rules, b")"].concat() });
         }
         tokens.join(&b' ')
