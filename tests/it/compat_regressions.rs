@@ -341,9 +341,13 @@ fn process_title_follows_its_template() {
 
 #[test]
 fn aof_loads_if_commands_that_the_server_logs_are_disabled() {
-    let renames = ["set", "multi", "exec", "select"].map(|name| ["--rename-command", name, ""]);
-    let options = [renames.as_flattened(), &["--appendonly", "yes"]].concat();
+    let renames =
+        ["set", "multi", "exec", "select", "flushall"].map(|name| ["--rename-command", name, ""]);
+    let options =
+        [renames.as_flattened(), &["--appendonly", "yes", "--enable-debug-command", "yes"]]
+            .concat();
     let mut server = start(&options);
+    assert_eq!(call(&mut server.client(), "DEBUG REPLICATE FLUSHALL"), "+OK");
     let script = "for _ = 1, 2 do redis.call('INCRBYFLOAT', 'key', 0.25) end";
     server.client().call(&["EVAL", script, "0"]);
     server.restart(&options);

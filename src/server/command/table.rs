@@ -356,10 +356,10 @@ impl CommandTable {
             let declared =
                 self.all.iter().find(|it| it.parent.is_none() && args.is(0, it.spec.name));
             self.with_subcommand(declared?, args).filter(|command| {
-                // Commands such as `FLUSHALL` and `CONFIG` stay disabled.
+                // `CLUSTER RESET` logs `FLUSHALL`. Commands such as `CONFIG` stay disabled.
                 let has_target = !command.spec.keys.is_empty() || command.parent.is_some();
                 command.is_write() && has_target
-                    || ["multi", "exec", "select", "ping", "cluster|syncslots"]
+                    || ["multi", "exec", "select", "ping", "flushall", "cluster|syncslots"]
                         .contains(&&*command.full_name)
             })
         })
