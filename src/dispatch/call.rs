@@ -141,10 +141,7 @@ pub(super) fn finish_pending(
 ) -> Result<(), WouldBlock> {
     let outcome = client.pending_reply.as_ref().and_then(PendingReply::outcome).cloned();
     let Some(Outcome { result, reply, ticks }) = outcome else { return Err(WouldBlock) };
-    client.pending_reply = None;
-    if client.info.names.lock().closes_after_edit.take() == Some(true) {
-        client.set_flag(ClientFlags::CLOSE_AFTER_REPLY, true);
-    }
+    client.end_pending_reply();
     if result == Err(CommandError::Offload) {
         // The work was aborted without effect. Run the command again from the start.
         executor.server.post(executor.worker_id, Message::Retry);

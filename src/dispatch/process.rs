@@ -50,7 +50,7 @@ pub fn process(
         return result;
     }
     // A pending reply that outlived its command would exempt the next ones from admission.
-    client.pending_reply = None;
+    client.end_pending_reply();
     // Check the flags only after the command: `CLIENT REPLY ON` clears them, so its own reply is
     // sent.
     let is_silent = client.flags.intersects(ClientFlags::REPLY_OFF.union(ClientFlags::REPLY_SKIP));

@@ -479,6 +479,16 @@ impl Client {
         self.user.as_ref().is_some_and(|account| account.is_unrestricted())
     }
 
+    /// Drops the pending reply, and applies a revocation that has waited for it.
+    #[inline]
+    pub fn end_pending_reply(&mut self) {
+        if self.pending_reply.take().is_some()
+            && self.info.names.lock().closes_after_edit.take() == Some(true)
+        {
+            self.set_flag(ClientFlags::CLOSE_AFTER_REPLY, true);
+        }
+    }
+
     /// Sets the user of an internal client, which has no credential that could be revoked.
     pub fn set_user(&mut self, account: Arc<Account>) {
         self.info.names.lock().user.clone_from(&account.user().name);

@@ -222,6 +222,7 @@ fn increment(cx: &mut Cx<'_>, args: &Args<'_>, sign: f64) -> CommandResult {
         });
     }
     if time_ms.is_none() {
+        // Reported after the write, so that a load that accepts failures keeps the increment.
         return Err(error("the increment was logged without its timestamp"));
     }
     cx.reply.int(reported_timestamp(added, sample));

@@ -87,12 +87,13 @@ impl SharedUsers {
 /// Unlike a local change, this also ends the sessions of a revoked credential. Their login may have
 /// followed the revocation, on a node that did not know of it yet.
 fn change_users(server: &Server, change: impl FnOnce() -> ReloadOutcome) {
-    let (was_open, outcome) = (server.users.allows_anonymous(), change());
+    let (allowed_anonymous, outcome) = (server.users.allows_anonymous(), change());
     server.clients_to_disconnect(&outcome).iter().for_each(|client| server.kill_client(client));
     for client in server.clients.list() {
         let mut names = client.names.lock();
         let Some(credential) = names.credential else { continue };
-        let awaits_login = !was_open && client.flags().intersects(ClientFlags::UNAUTHENTICATED);
+        let awaits_login =
+            !allowed_anonymous && client.flags().intersects(ClientFlags::UNAUTHENTICATED);
         if awaits_login
             || server.users.get(&names.user).is_some_and(|user| user.accepts(credential))
         {
