@@ -1,40 +1,31 @@
-//! Loads the cold values that blocked clients need, such as the destination of a `BLMOVE`.
+//! Serves blocked clients whose commands need cold data, such as the destination of a `BLMOVE`.
 //!
-//! A blocked command runs under the latches of the write that serves it, and cannot wait there. The
-//! writer therefore becomes long before it commits, and is suspended while the offload pool reads.
+//! A blocked command runs under the latches of the write that serves it, and cannot wait there. If
+//! it needs a read, [`continue_serving`] locks the keys of the remaining clients before these
+//! latches are released, and a long transaction serves them.
 //!
-//! This is only a prefetch. The blocked command itself reads what is still cold, and reports a
-//! failed read to its own client.
+//! That transaction normally runs on the fiber of the writer, whose reply then follows the served
+//! commands. A [long task](super::long_task) covers all other cases, such as a timer.
 
 use std::collections::HashSet;
 use std::sync::Arc;
 
 use tsubame_base::protocol::Args;
-use tsubame_base::shard::LockTarget;
-use tsubame_base::sys::unix_us;
-use tsubame_storage::keyspace::{BlockedKind, Effects, Key, KeyId, Keyspace, Obj};
-use tsubame_storage::stats::WorkerStats;
-use tsubame_storage::tier::{Fetches, Tier};
+use tsubame_base::shard::{LockTarget, OwnerKind};
+use tsubame_storage::keyspace::{BlockedKind, Key, KeyId, Keyspace, Obj, ReadyKey};
 use tsubame_types::list::End;
 use tsubame_types::node_tiering::{NodeLoader, ReadMode};
 
-use super::blocking::BlockedCall;
+use super::blocking::{self, BlockedCall, ColdPolicy};
 use super::executor::Executor;
-use super::offload;
 use super::transaction::LockConflict;
-use super::wait::{RetryCause, WouldBlock};
+use super::wait::WouldBlock;
 use crate::server::Client;
 use crate::server::command::{Command, Run};
 use crate::session::ClientFlags;
 
-/// The number of clients that a cold value is assumed to serve.
-const COLD_VALUE_ELEMENTS: usize = 16;
-
-/// The database and the name of a key.
-type DbKey = (u16, Box<[u8]>);
-
-/// Stops a top-level write that may need [`load`] until it can become long. The shards of its keys
-/// must be latched.
+/// Stops a top-level write until it can become long, if it is likely to serve a client that needs a
+/// read. The shards of its keys must be latched.
 pub(super) fn check(
     executor: &mut Executor,
     client: &Client,
@@ -55,124 +46,118 @@ pub(super) fn check(
     // `MOVE` serves clients without loading its key. A push has an argument for each element.
     let may_be_cold = !keys.is_empty()
         && (keys.iter().any(|key| executor.keyspace(client.db).is_cold(*key))
-            || !find_cold_keys(executor, keys, args.len()).is_empty());
+            || has_cold_keys(executor, keys, args.len()));
     if !may_be_cold {
         return Ok(());
     }
-    if !executor.transaction.is_active || !executor.transaction.may_suspend {
-        return Err(executor.stop_for(RetryCause::Fiber));
-    }
-    let hashes = executor.all_keys().map(|key| key.hash).collect();
-    let is_next = !executor.server.engine.store.lock_table.has_waiters()
-        || executor.lock_request().is_next_for(&LockTarget::Keys { hashes, is_long: true });
-    if is_next { Ok(()) } else { Err(executor.stop_for_keys(true)) }
+    executor.check_turn_to_become_long().map_err(|conflict| executor.stop_for_conflict(conflict))
 }
 
-/// Calls [`load`] for a top-level command that has run without an undo log, and unlocks its keys.
+/// Calls [`prepare_commit`] for a top-level command that has run without an undo log, and unlocks
+/// its keys.
 #[inline]
 pub(super) fn finish_command(executor: &mut Executor, client: &Client) {
-    if executor.transaction.is_active && client.blocked.is_none() {
-        load(executor).expect("only a transaction with an undo log fails");
+    if executor.transaction.is_active {
+        if client.blocked.is_none() {
+            prepare_commit(executor).expect("only a transaction with an undo log fails");
+        }
         executor.unlock_keys(client);
     }
 }
 
-/// Loads the values of the clients that the commit of the running transaction is going to serve.
-/// Fails if the transaction cannot become long now and can be rolled back.
+/// Lets the running transaction wait for the reads of the clients that its commit serves. Fails if
+/// it is likely to need that, cannot become long now, and can be rolled back.
 #[inline]
-pub(super) fn load(executor: &mut Executor) -> Result<(), LockConflict> {
-    match executor.server.engine.store.tier {
-        Some(tier) if !executor.effects.ready.is_empty() && executor.can_become_long() => {
-            let result = load_for_ready_keys(executor, tier);
-            if executor.effects.undo.is_active() { result } else { Ok(()) }
-        }
-        _ => Ok(()),
-    }
+pub(super) fn prepare_commit(executor: &mut Executor) -> Result<(), LockConflict> {
+    let may_read = executor.server.engine.store.tier.is_some()
+        && !executor.effects.ready.is_empty()
+        && executor.transaction.time_slice.is_some()
+        && !executor.effects.locks.covers_keyspace;
+    if may_read { reserve_fiber(executor) } else { Ok(()) }
 }
 
 #[cold]
-fn load_for_ready_keys(executor: &mut Executor, tier: &Tier) -> Result<(), LockConflict> {
-    if executor.transaction.is_long() {
-        executor.release_latches()?;
-        relatch(executor);
+fn reserve_fiber(executor: &mut Executor) -> Result<(), LockConflict> {
+    if !executor.effects.locks.is_owner()
+        && let Err(conflict) = executor.check_turn_to_become_long()
+    {
+        let keys = available_keys(executor, &executor.effects.ready);
+        let must_wait =
+            executor.effects.undo.is_active() && has_cold_keys(executor, keys, usize::MAX);
+        return if must_wait { Err(conflict) } else { Ok(()) };
     }
-    let (mut keys, mut elements) = (Vec::new(), 1);
-    let ready_keys = std::mem::take(&mut executor.effects.ready);
-    for ready in &ready_keys {
-        let (ks, key) = (executor.keyspace(ready.db), Key::new(&ready.key));
-        if let Some(found) = ks.is_latched(&key).then(|| ks.peek_shared(&key)) {
-            let obj = found.filter(|found| !found.is_stub()).and_then(|found| found.obj());
-            elements = elements.max(obj.map_or(COLD_VALUE_ELEMENTS, Obj::element_count));
-            keys.push(key.id());
-        }
-    }
-    executor.effects.ready = ready_keys;
-    let mut cold = find_cold_keys(executor, keys, elements);
-    if cold.is_empty() {
-        return Ok(());
-    }
-    executor.transaction.attempt.has_written = true;
-    executor.lock_keys()?;
-    // A ready key can also be left over from an earlier command.
-    let owned: HashSet<u64> = executor.effects.locks.owned().iter().map(|key| key.hash).collect();
-    cold.retain(|(_, name)| owned.contains(&Key::new(name).hash));
-    // `now_ms` is still the start time of the transaction.
-    executor.transaction.attempt.prefetched_at_ms.get_or_insert(unix_us() / 1000);
-    load_owned_keys(executor, tier, cold);
+    executor.transaction.attempt.waits_for_blocked_clients = true;
     Ok(())
 }
 
-/// Suspends the transaction while the pool reads whole values, and the ends of long lists.
-fn load_owned_keys(executor: &mut Executor, tier: &Tier, keys: Vec<DbKey>) {
-    let (mut fetches, mut stubs, mut lists) = (Fetches::default(), Vec::new(), Vec::new());
-    for (db, name) in keys {
-        match executor.keyspace(db).cold_location(&Key::new(&name)) {
-            Some(_) if tier.check_load_size(fetches.bytes()).is_err() => {}
-            Some(location) => {
-                fetches.request(tier, location);
-                stubs.push((db, name, location));
-            }
-            None => lists.push((db, name)),
-        }
+/// Serves the ready keys after one of their clients has turned out to need a read, or passes them
+/// to a long task. Keys that cannot be served stay ready.
+#[cold]
+pub(super) fn continue_serving(executor: &mut Executor) {
+    let is_on_fiber = executor.transaction.attempt.waits_for_blocked_clients;
+    if !is_on_fiber && has_keyspace_waiter(executor) {
+        // A task does not wait for its turn, so overlapping tasks could starve that operation.
+        return blocking::serve_all(executor, ColdPolicy::Block);
     }
-    let names = lists.iter().map(|(_, name)| name.clone()).collect();
-    let entries = executor.keyspace(0).detach_entries(names);
-    executor.release_latches().expect("all keys are locked");
-    let (server, now_ms) = (Arc::clone(&executor.server), executor.now_ms);
-    let entries = offload::run_on_pool(executor, || {
-        fetches.read(tier);
-        if lists.is_empty() {
-            return entries;
-        }
-        let (store, stats) = (server.engine.store.new_scratch(), WorkerStats::default());
-        let (mut held, mut effects) = (store.shards.held_without_barrier(), Effects::default());
-        let mut ks = Keyspace::new(&store, &mut held, &mut effects, &stats, 0, now_ms);
-        let names = ks.move_into_scratch(entries);
-        for (db, name) in &lists {
-            load_list_ends(&ks.with_db(*db), &Key::new(name), ReadMode::OffWorker);
-        }
-        ks.take_from_scratch(names)
-    });
-    relatch(executor);
-    executor.keyspace(0).reattach_unused_entries(entries);
-    for (db, name, location) in stubs {
-        if !fetches.has_failed(location) {
-            _ = executor.keyspace(db).load_value(&Key::new(&name), Some(&mut fetches));
-        }
+    let keys = keys_to_lock(executor);
+    let writer_locks = std::mem::take(&mut executor.effects.locks);
+    executor.keyspace(0).lock_keys(&keys, OwnerKind::Writer, true);
+    let ready = std::mem::take(&mut executor.effects.ready);
+    let (ready, mut deferred): (Vec<_>, Vec<_>) =
+        ready.into_iter().partition(|it| blocking::is_available(executor, Key::new(&it.key).id()));
+    let serve = move |executor: &mut Executor| {
+        executor.effects.ready = ready;
+        blocking::serve_all(executor, ColdPolicy::Suspend);
+    };
+    if is_on_fiber {
+        executor.continue_as_long();
+        serve(executor);
+        executor.unlock_owned_keys(false);
+    } else {
+        executor.spawn_long_task(serve);
     }
+    executor.effects.ready.append(&mut deferred);
+    executor.effects.locks = writer_locks;
 }
 
-fn relatch(executor: &mut Executor) {
-    executor.relatch(&executor.shards_of(executor.effects.locks.owned()), false);
+/// Returns `true` if a keyspace-wide operation is waiting for the owners of key locks.
+fn has_keyspace_waiter(executor: &Executor) -> bool {
+    let table = &executor.server.engine.store.lock_table;
+    let no_keys = LockTarget::Keys { hashes: Vec::new(), is_long: true };
+    table.has_waiters() && !table.request().is_next_for(&no_keys)
 }
 
-/// Returns the cold keys of the clients that a write to the latched keys in `pending` may serve,
-/// directly or through other blocked clients. A list or a sorted set serves at most `elements`.
-fn find_cold_keys(executor: &mut Executor, mut pending: Vec<KeyId>, elements: usize) -> Vec<DbKey> {
+fn available_keys(executor: &Executor, ready: &[ReadyKey]) -> Vec<KeyId> {
+    let keys = ready.iter().map(|ready| Key::new(&ready.key).id());
+    keys.filter(|key| blocking::is_available(executor, *key)).collect()
+}
+
+/// Returns the ready keys, and the keys of all clients that they may serve directly or through
+/// other blocked clients. Omits keys that are unavailable.
+fn keys_to_lock(executor: &Executor) -> Vec<KeyId> {
+    let shards = &executor.server.engine.store.shards;
+    let (mut pending, mut seen) =
+        (available_keys(executor, &executor.effects.ready), HashSet::new());
+    let mut keys = Vec::new();
+    while let Some(key) = pending.pop() {
+        if seen.insert(key.hash) && blocking::is_available(executor, key) {
+            let waiters = &shards.data(&executor.held, shards.of_slot(key.slot)).waiters;
+            let calls =
+                waiters.for_hash(key.hash).filter_map(|it| it.call.downcast_ref::<BlockedCall>());
+            pending.extend(calls.flat_map(|call| &call.keys).filter(|it| !seen.contains(&it.hash)));
+            keys.push(key);
+        }
+    }
+    keys
+}
+
+/// Returns `true` if a write to the latched keys in `pending` may serve a client with a cold value,
+/// or with a list whose ends are cold. A list or a sorted set serves at most `elements` clients.
+fn has_cold_keys(executor: &mut Executor, mut pending: Vec<KeyId>, elements: usize) -> bool {
     let server = Arc::clone(&executor.server);
     let shards = &server.engine.store.shards;
     let mut visited: HashSet<u64> = pending.iter().map(|key| key.hash).collect();
-    let (mut checked, mut cold) = (HashSet::new(), Vec::new());
+    let mut checked = HashSet::new();
     while let Some(KeyId { hash, slot }) = pending.pop() {
         let mut calls = Vec::new();
         let waiters = shards.data(&executor.held, shards.of_slot(slot)).waiters.for_hash(hash);
@@ -192,8 +177,8 @@ fn find_cold_keys(executor: &mut Executor, mut pending: Vec<KeyId>, elements: us
                 if !checked.insert((call.db, key.hash)) || !ks.is_latched(&key) {
                     continue;
                 }
-                if ks.is_cold(key.id()) || !load_list_ends(&ks, &key, ReadMode::NonBlocking) {
-                    cold.push((call.db, key.bytes.into()));
+                if ks.is_cold(key.id()) || has_cold_end(&ks, &key) {
+                    return true;
                 }
                 if call.command.is_write() && visited.insert(key.hash) {
                     pending.push(key.id());
@@ -201,14 +186,14 @@ fn find_cold_keys(executor: &mut Executor, mut pending: Vec<KeyId>, elements: us
             }
         }
     }
-    cold
+    false
 }
 
-/// Returns `false` if the key is a list whose first or last node is still cold.
-fn load_list_ends(ks: &Keyspace<'_>, key: &Key<'_>, mode: ReadMode) -> bool {
+/// Returns `true` if the key is a list whose first or last node is cold.
+fn has_cold_end(ks: &Keyspace<'_>, key: &Key<'_>) -> bool {
     let Some(Obj::List(list)) = ks.peek_shared(key).and_then(|found| found.obj()) else {
-        return true;
+        return false;
     };
-    let loader = &mut NodeLoader::unlimited(mode);
-    [End::Head, End::Tail].map(|end| list.load_end(end, 0, loader).is_ok()) == [true; 2]
+    let loader = &mut NodeLoader::unlimited(ReadMode::NonBlocking);
+    [End::Head, End::Tail].into_iter().any(|end| list.load_end(end, 0, loader).is_err())
 }

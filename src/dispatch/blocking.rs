@@ -25,11 +25,12 @@ use tsubame_base::shard::BlockHandle;
 use tsubame_storage::keyspace::{Key, KeyHint, KeyId, ReadyKey, Waiter};
 
 use super::call::{Origin, call, write_error};
+use super::command_locks::StopReason;
 use super::executor::Executor;
-use super::{access, redirect};
+use super::{access, blocked_values, cold_values, offload, redirect};
 use crate::pubsub::Tracker;
 use crate::server::command::{BlockRequest, Command};
-use crate::server::{BlockedState, Client};
+use crate::server::{BlockedState, Client, RejectReason};
 use crate::session::{ClientFlags, ClientInfo, Message};
 
 /// The flags that the proxy client inherits from the blocked client.
@@ -53,6 +54,26 @@ pub(super) struct BlockedCall {
     /// All keys of the command, including those that it is not blocked on.
     pub keys: Vec<KeyId>,
     retry_at_ms: Option<Arc<AtomicU64>>,
+}
+
+/// What happens if the command of a blocked client needs a read from tiered storage.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ColdPolicy {
+    /// The worker reads with blocking calls.
+    Block,
+    /// [`blocked_values::continue_serving`] takes over.
+    Stop,
+    /// The running transaction, which is long, is suspended during the read.
+    Suspend,
+}
+
+/// Why the clients of a key cannot be served now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ServeError {
+    /// A client needs a shard that is not latched, or a key that is locked.
+    Unavailable,
+    /// A client needs a read, and the policy is [`ColdPolicy::Stop`].
+    Cold,
 }
 
 /// Blocks the client and registers it in the shards of its keys, which must be latched. `start` is
@@ -144,14 +165,28 @@ pub fn unregister_blocked(executor: &mut Executor, blocked: &mut BlockedState) -
 /// expiry as of now.
 pub(super) fn serve_ready_keys(executor: &mut Executor) {
     executor.read_clock();
-    // An element must not expire while the values of its recipient are being read.
-    executor.now_ms =
-        executor.transaction.attempt.prefetched_at_ms.take().unwrap_or(executor.now_ms);
+    // Replayed commands ignore key locks while the server is loading.
+    let can_lock_keys = executor.server.engine.store.tier.is_some()
+        && !executor.effects.locks.covers_keyspace
+        && !executor.server.status.is_rejecting(RejectReason::Loading);
+    serve_all(executor, if can_lock_keys { ColdPolicy::Stop } else { ColdPolicy::Block });
+}
+
+/// Like [`serve_ready_keys`], at the current time of the executor.
+pub(super) fn serve_all(executor: &mut Executor, policy: ColdPolicy) {
     let mut deferred = Vec::new();
-    while !executor.effects.ready.is_empty() {
-        for ready in std::mem::take(&mut executor.effects.ready) {
-            if !serve_key(executor, &ready) {
-                deferred.push(ready);
+    'serving: while !executor.effects.ready.is_empty() {
+        let mut keys = std::mem::take(&mut executor.effects.ready).into_iter();
+        while let Some(ready) = keys.next() {
+            match serve_key(executor, &ready, policy) {
+                Ok(()) => {}
+                Err(ServeError::Unavailable) => deferred.push(ready),
+                Err(ServeError::Cold) => {
+                    executor.effects.ready.splice(0..0, std::iter::once(ready).chain(keys));
+                    blocked_values::continue_serving(executor);
+                    deferred.append(&mut executor.effects.ready);
+                    break 'serving;
+                }
             }
         }
     }
@@ -203,21 +238,27 @@ pub(super) fn add_blocked_client_keys(executor: &mut Executor, keys: &[KeyId]) -
     true
 }
 
-/// Returns `true` if the key can be accessed now: its shard is latched and it is not locked.
-fn is_available(executor: &Executor, key: KeyId) -> bool {
+/// Returns `true` if the key can be accessed now: its shard is latched and it is not locked. A
+/// long transaction can access only the keys that it owns.
+pub(super) fn is_available(executor: &Executor, key: KeyId) -> bool {
     let shards = &executor.server.engine.store.shards;
     let shard = shards.of_slot(key.slot);
-    executor.held.contains(shard) && !shards.data(&executor.held, shard).locked.contains(key.hash)
+    executor.held.contains(shard)
+        && shards.data(&executor.held, shard).locked.owner(key.hash)
+            == executor.effects.locks.owner_id()
 }
 
-/// Serves the clients blocked on one key. Returns `false` if a waiter needs a shard that is not
-/// latched or a key that is locked.
-fn serve_key(executor: &mut Executor, ready: &ReadyKey) -> bool {
+/// Serves the clients blocked on one key.
+fn serve_key(
+    executor: &mut Executor,
+    ready: &ReadyKey,
+    policy: ColdPolicy,
+) -> Result<(), ServeError> {
     let server = executor.server.clone();
     let key = Key::new(&ready.key);
     let shard = server.engine.store.shards.of_slot(key.slot);
     if !is_available(executor, key.id()) {
-        return false;
+        return Err(ServeError::Unavailable);
     }
     server
         .engine
@@ -237,53 +278,51 @@ fn serve_key(executor: &mut Executor, ready: &ReadyKey) -> bool {
         let Ok(blocked_call) = waiter.call.downcast::<BlockedCall>() else { break };
         if !blocked_call.keys.iter().all(|key| is_available(executor, *key)) {
             // Stop here to keep FIFO order: later waiters must not overtake this one.
-            return false;
+            return Err(ServeError::Unavailable);
         }
-        if serve_blocked_client(executor, &blocked_call) {
+        if serve_blocked_client(executor, &blocked_call, policy)? {
             let data = server.engine.store.shards.data_mut(&mut executor.held, shard);
             data.waiters.remove(ready.db, &key, &blocked_call.handle);
         }
     }
-    true
+    Ok(())
 }
 
 /// Runs the command of a blocked client. Returns `false` if it would block again or if the client's
 /// worker has cancelled the wait.
-fn serve_blocked_client(executor: &mut Executor, blocked_call: &Arc<BlockedCall>) -> bool {
+fn serve_blocked_client(
+    executor: &mut Executor,
+    blocked_call: &Arc<BlockedCall>,
+    policy: ColdPolicy,
+) -> Result<bool, ServeError> {
     // A client blocked in a write on a read-only replica blocked before the role change. It is
     // about to be unblocked with an error.
-    let may_serve = !executor.server.refuses_writes() || !blocked_call.command.is_write();
-    if !may_serve || blocked_call.info.is_killed_or_unblocked() || !blocked_call.handle.try_claim()
+    if executor.server.refuses_writes() && blocked_call.command.is_write()
+        || blocked_call.handle.has_ended()
     {
-        return false;
+        return Ok(false);
     }
     let (info, user) = (blocked_call.info.clone(), blocked_call.user.clone());
     let mut client = Client::proxy(info, user, blocked_call.db, blocked_call.resp);
     client.flags.set(blocked_call.flags, true);
     client.tracking = blocked_call.tracking.clone();
-    let mut reply = Vec::new();
-    let args = blocked_call.args.view();
-    let writer_ticks = executor.time.last_ticks;
-    // The user may have lost permissions while the client was blocked.
-    match access::check(executor, &client, blocked_call.command, &args, DenialContext::Toplevel) {
-        Ok(()) => {
-            let origin = Origin::BlockedClient { spent_ticks: blocked_call.spent_ticks };
-            let _ = call(executor, &mut client, blocked_call.command, &args, &mut reply, origin);
-        }
-        Err(denied) => {
-            executor.stats.commands[blocked_call.command.id].rejected.add(1);
-            write_error(executor, &mut reply, &client, &denied.error());
-        }
+    let (mut reply, args) = (Vec::new(), blocked_call.args.view());
+    // Read before the claim, so that a client that disconnects meanwhile consumes no element.
+    read_values(executor, &mut client, (blocked_call.command, &args), policy)?;
+    if blocked_call.info.is_killed_or_unblocked() || !blocked_call.handle.try_claim() {
+        return Ok(false);
     }
+    let writer_ticks = executor.time.last_ticks;
+    let result = run_command(executor, &mut client, blocked_call, &mut reply, policy);
     let ticks = std::mem::replace(&mut executor.time.last_ticks, writer_ticks);
-    let is_served = !client.flags.intersects(ClientFlags::BLOCKED);
+    let is_served = result.is_ok() && !client.flags.intersects(ClientFlags::BLOCKED);
     if let (Some(retry_ms), Some(next_ms)) =
         (&blocked_call.retry_at_ms, executor.retry_at_ms.take())
     {
         retry_ms.store(next_ms, Ordering::Relaxed);
     }
     if !is_served && blocked_call.handle.unclaim() {
-        return false;
+        return result.map(|()| false);
     }
     if is_served {
         blocked_call.handle.complete();
@@ -301,5 +340,59 @@ fn serve_blocked_client(executor: &mut Executor, blocked_call: &Arc<BlockedCall>
     let served = is_served.then_some((reply, executor.log.write_offset));
     let message = Message::ServeResult { conn, handle, served };
     executor.server.post(usize::from(conn.worker), message);
-    is_served
+    Ok(is_served)
+}
+
+/// Reads the records of the cold values of a blocked command, unless the command itself may.
+fn read_values(
+    executor: &mut Executor,
+    client: &mut Client,
+    call: (&Command, &Args<'_>),
+    policy: ColdPolicy,
+) -> Result<(), ServeError> {
+    let tier = executor.server.engine.store.tier;
+    let Some(tier) = tier.filter(|_| policy != ColdPolicy::Block) else { return Ok(()) };
+    // Defragmentation can move a record during the read.
+    while cold_values::request(&mut executor.keyspace(client.db), tier, client, call) {
+        prepare_to_suspend(executor, policy)?;
+        let fetches = &mut client.cold_reads.get_or_insert_default().fetches;
+        offload::run_unlatched(executor, || fetches.read(tier));
+    }
+    Ok(())
+}
+
+/// Runs the command of a blocked client on its proxy. It is offloaded if it needs cold nodes.
+fn run_command(
+    executor: &mut Executor,
+    client: &mut Client,
+    blocked_call: &BlockedCall,
+    reply: &mut Vec<u8>,
+    policy: ColdPolicy,
+) -> Result<(), ServeError> {
+    let (command, args) = (blocked_call.command, &blocked_call.args.view());
+    // The user may have lost permissions while the client was blocked.
+    if let Err(denied) = access::check(executor, client, command, args, DenialContext::Toplevel) {
+        executor.stats.commands[command.id].rejected.add(1);
+        write_error(executor, reply, client, &denied.error());
+        return Ok(());
+    }
+    let can_offload = policy != ColdPolicy::Block;
+    let origin = Origin::BlockedClient { spent_ticks: blocked_call.spent_ticks, can_offload };
+    if call(executor, client, command, args, reply, origin) == Err(StopReason::Expensive) {
+        prepare_to_suspend(executor, policy)?;
+        offload::run(executor, client, command, args, reply, origin).expect("all keys are locked");
+        executor.relatch_owned_keys();
+    }
+    Ok(())
+}
+
+/// Fails unless the policy allows a suspension. The commands that have been served must not wait
+/// for it, and their replies may need the log to be published.
+fn prepare_to_suspend(executor: &mut Executor, policy: ColdPolicy) -> Result<(), ServeError> {
+    if policy != ColdPolicy::Suspend {
+        return Err(ServeError::Cold);
+    }
+    executor.publish_effects();
+    executor.publish_writes();
+    Ok(())
 }

@@ -30,9 +30,11 @@ pub(super) enum Origin {
     Exec,
     Script,
     /// The command of a blocked client, run by the writer that serves it. `spent_ticks` is its
-    /// execution time before it blocked.
+    /// execution time before it blocked. With `can_offload`, it reports cold nodes instead of
+    /// reading them.
     BlockedClient {
         spent_ticks: u64,
+        can_offload: bool,
     },
 }
 
@@ -116,7 +118,7 @@ pub(super) fn finish(
     }
     // Count the execution time before blocking, but not the wait itself.
     let start = match origin {
-        Origin::BlockedClient { spent_ticks } => start.wrapping_sub(spent_ticks),
+        Origin::BlockedClient { spent_ticks, .. } => start.wrapping_sub(spent_ticks),
         _ => start,
     };
     executor.record_for_rollback(command, |executor| {
@@ -257,8 +259,10 @@ pub(super) fn execute(
         spec: command.spec,
         worker: *id,
         can_block,
-        can_offload: matches!(origin, Origin::Client | Origin::Window(_))
-            || is_nested && transaction.attempt.can_offload,
+        can_offload: matches!(
+            origin,
+            Origin::Client | Origin::Window(_) | Origin::BlockedClient { can_offload: true, .. }
+        ) || is_nested && transaction.attempt.can_offload,
         blocked: None,
     };
     let result = handler(&mut cx, args);

@@ -5,7 +5,8 @@
 //! | A client's command, `EXEC` or script | [`check`] parks the client while the event loop reads. |
 //! | A command within a transaction | [`fetch_nested`] makes the transaction long, and suspends it. |
 //! | The command of a blocked client | The writer that serves it loads it: [`blocked_values`]. |
-//! | A replayed command | [`load`] blocks the worker. |
+//! | A command of a slot import | It runs within a transaction: [`super::import`]. |
+//! | A command from a file or a primary | [`load`] blocks the worker. |
 //!
 //! See `docs/internals/tiered-storage.md`.
 
@@ -16,12 +17,13 @@ use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_blocklog::Location;
 use tsubame_storage::keyspace::{Key, Keyspace};
 use tsubame_storage::tier::{ColdReadError, Tier};
+use tsubame_types::node_tiering::{NodeLoader, ReadMode};
 
 use super::call::Origin;
 use super::command_locks::StopReason;
 use super::executor::Executor;
 use super::transaction::LockConflict;
-use super::wait::RetryCause;
+use super::wait::{RetryCause, WouldBlock};
 use super::{blocked_values, offload};
 use crate::server::Client;
 use crate::server::command::{Command, CommandError, CommandResult, CommandTable, Run};
@@ -63,14 +65,97 @@ pub(super) fn check(
         return Err(reject(error));
     }
     if std::mem::take(&mut executor.effects.cold_values.awaits_reads) {
-        executor.stop_for(RetryCause::Read);
-        return Err(StopReason::WouldBlock);
+        wait_for_reads(executor, tier, client)?;
     }
-    blocked_values::check(executor, client, (command, args)).map_err(|_| StopReason::WouldBlock)?;
+    blocked_values::check(executor, client, (command, args))?;
+    if matches!(command.spec.run, Run::Manual(_)) && tier.nodes.has_been_used() {
+        load_all_nodes(executor, client, (command, args))?;
+    }
     let may_be_cold = is_exec || tier.demotes_all() || has_cold_key(executor, client.db);
     if !may_be_cold || client.flags.intersects(ClientFlags::REPLAY) {
         return Ok(());
     }
+    while !request_or_load_all(executor, tier, client, (command, args)).map_err(reject)? {
+        wait_for_reads(executor, tier, client)?;
+    }
+    Ok(())
+}
+
+/// Parks the client until its requested records have been read. If that has happened too often,
+/// reads them with its keys locked instead.
+fn wait_for_reads(
+    executor: &mut Executor,
+    tier: &Tier,
+    client: &mut Client,
+) -> Result<(), WouldBlock> {
+    let reads = client.cold_reads.get_or_insert_default();
+    if reads.try_park() {
+        return Err(executor.stop_for(RetryCause::Read));
+    }
+    if !lock_for_reads(executor)? {
+        reads.fetches.read_on_worker(tier);
+        return Ok(());
+    }
+    offload::run_unlatched(executor, || reads.fetches.read(tier));
+    unlock_after_reads(executor, client)
+}
+
+/// Loads all nodes of the values of a command that cannot be offloaded, which is `MIGRATE`.
+fn load_all_nodes(
+    executor: &mut Executor,
+    client: &Client,
+    (command, args): (&Command, &Args<'_>),
+) -> Result<(), StopReason> {
+    let (db, ks) = (client.db, executor.keyspace(client.db));
+    let has_cold_nodes = |key: &Key<'_>| {
+        let found = ks.is_latched(key).then(|| ks.peek_shared(key)).flatten();
+        let loader = &mut NodeLoader::unlimited(ReadMode::NonBlocking);
+        let obj = found.filter(|found| !found.is_stub()).and_then(|found| found.obj());
+        obj.is_some_and(|obj| obj.load_nodes(loader).is_err())
+    };
+    let keys = command.value_keys(args).map(|index| Key::new(args.at(index)));
+    let names: Vec<Box<[u8]>> = keys.filter(has_cold_nodes).map(|key| key.bytes.into()).collect();
+    if names.is_empty() || !lock_for_reads(executor)? {
+        return Ok(());
+    }
+    let entries = executor.keyspace(db).detach_entries(names);
+    let (result, entries) = offload::run_unlatched(executor, || (entries.load_nodes(db), entries));
+    executor.keyspace(db).reattach_unused_entries(entries);
+    unlock_after_reads(executor, client)?;
+    result.map_err(|error| StopReason::Rejected(error.into()))
+}
+
+/// Locks the keys of a top-level command that has not started. Returns `false` if it cannot be
+/// suspended, because it holds the barrier or has no stack.
+fn lock_for_reads(executor: &mut Executor) -> Result<bool, WouldBlock> {
+    if !executor.transaction.is_active && !executor.effects.locks.covers_keyspace {
+        return Err(executor.stop_for(RetryCause::Fiber));
+    } else if !executor.can_become_long() {
+        return Ok(false);
+    }
+    // Include the keys of blocked clients, so that their shards are latched again afterwards.
+    executor.transaction.attempt.will_write = true;
+    let locked = executor.lock_keys();
+    executor.transaction.attempt.will_write = false;
+    locked.map(|()| true).map_err(|conflict| executor.stop_for_conflict(conflict))
+}
+
+/// Reverses [`lock_for_reads`], so that the command starts as short work.
+fn unlock_after_reads(executor: &mut Executor, client: &Client) -> Result<(), WouldBlock> {
+    executor.unlock_keys(client);
+    executor.time.transaction_time_us = 0;
+    executor.read_clock();
+    if client.is_killed() { Err(executor.stop_for(RetryCause::Latch)) } else { Ok(()) }
+}
+
+/// Calls [`request_or_load`] for the cold keys of a command, or of the commands of an `EXEC`.
+fn request_or_load_all(
+    executor: &mut Executor,
+    tier: &Tier,
+    client: &mut Client,
+    (command, args): (&Command, &Args<'_>),
+) -> Result<bool, ColdReadError> {
+    let is_exec = matches!(command.spec.run, Run::Exec);
     let (multi, mut db) = (client.multi.take(), client.db);
     let mut cold = ColdKeys::new();
     add_cold_keys(&mut executor.keyspace(db), tier, command, args, &mut cold);
@@ -88,11 +173,7 @@ pub(super) fn check(
     };
     drop(cold);
     client.multi = multi;
-    if result.map_err(reject)? {
-        return Ok(());
-    }
-    executor.stop_for(RetryCause::Read);
-    Err(StopReason::WouldBlock)
+    result
 }
 
 /// Returns `true` if one of the current keys has a cold value. This needs no hashing.
@@ -120,10 +201,7 @@ fn request_or_load(
             client.cold_reads = None;
             return Err(error);
         }
-        if reads.try_park() {
-            return Ok(false);
-        }
-        reads.fetches.read_on_worker(tier);
+        return Ok(false);
     }
     for ColdKey { db, key, .. } in cold {
         executor.keyspace(*db).load_value(key, Some(&mut reads.fetches))?;
@@ -162,8 +240,9 @@ fn load_cold(
     if matches!(origin, Origin::Window(_) | Origin::Exec | Origin::Script)
         && !cold.iter().all(is_fetched)
     {
-        // A replayed script runs under the barrier, and must not be refused.
-        if cold.len() > 1 && !ks.effects.locks.covers_keyspace {
+        // A replayed command must not be refused. A replayed script runs under the barrier.
+        let is_replay = client.flags.intersects(ClientFlags::REPLAY);
+        if cold.len() > 1 && !is_replay && !ks.effects.locks.covers_keyspace {
             let locations: HashSet<Location> = cold.iter().map(|cold| cold.location).collect();
             tier.check_load_size(locations.into_iter().map(Location::size).sum())?;
         }
@@ -309,24 +388,23 @@ impl Executor {
         }
         command.full_name != "select"
     }
+}
 
-    /// Reads the cold values of several replayed commands concurrently, with their shards latched.
-    pub(super) fn fetch_for_replay<'a>(
-        &mut self,
-        tier: &Tier,
-        client: &mut Client,
-        commands: impl Iterator<Item = (u16, &'static Command, Args<'a>)>,
-    ) {
-        let mut cold = ColdKeys::new();
-        for (db, command, args) in commands {
-            add_cold_keys(&mut self.keyspace(db), tier, command, &args, &mut cold);
-        }
-        if !cold.is_empty() {
-            let fetches = &mut client.cold_reads.insert(Box::default()).fetches;
-            cold.iter().for_each(|cold| fetches.request(tier, cold.location));
-            fetches.read_on_worker(tier);
-        }
-    }
+/// Requests the records of the cold values of a command whose shards are latched. Returns `true` if
+/// one of them has not been read yet.
+pub(super) fn request(
+    ks: &mut Keyspace<'_>,
+    tier: &Tier,
+    client: &mut Client,
+    (command, args): (&Command, &Args<'_>),
+) -> bool {
+    let mut cold = ColdKeys::new();
+    add_cold_keys(ks, tier, command, args, &mut cold);
+    cold.iter().fold(false, |is_missing, cold| {
+        let fetches = &mut client.cold_reads.get_or_insert_default().fetches;
+        fetches.request(tier, cold.location);
+        is_missing || !fetches.has(cold.location)
+    })
 }
 
 /// Appends the latched keys whose values the command needs and that are cold.

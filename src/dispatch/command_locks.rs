@@ -32,6 +32,12 @@ pub(super) enum StopReason {
     Rejected(CommandError),
 }
 
+impl From<WouldBlock> for StopReason {
+    fn from(_: WouldBlock) -> Self {
+        Self::WouldBlock
+    }
+}
+
 /// The handle through which a command acquires its locks.
 pub(super) struct CommandLocks<'a> {
     pub executor: &'a mut Executor,
@@ -187,7 +193,7 @@ fn run_extending(
         (origin, executor.transaction.attempt.can_offload) = (Origin::Exec, false);
     };
     if origin == Origin::Client {
-        blocked_values::load(executor).inspect_err(|_| out.truncate(reply_start))?;
+        blocked_values::prepare_commit(executor).inspect_err(|_| out.truncate(reply_start))?;
     }
     Ok(result)
 }
@@ -311,7 +317,7 @@ pub(super) fn recheck_under_locks(
     if is_top_level {
         // Check key locks first. The redirect check depends on whether keys exist, which is not
         // decided for locked keys.
-        key_locks::check(executor, client, command).map_err(|WouldBlock| StopReason::WouldBlock)?;
+        key_locks::check(executor, client, command)?;
         // Read this first, so that an outage that starts after the check does not count.
         let was_writable = is_cluster_writable(executor);
         // A replica, an importing node and a node that loads its AOF do not serve the slot.

@@ -5,14 +5,14 @@ use std::sync::atomic::Ordering;
 use tsubame_acl::DenialContext;
 use tsubame_base::protocol::Reply;
 use tsubame_base::shard::KeyspaceAccess;
-use tsubame_storage::keyspace::{Key, KeyHint, WatchFlag};
+use tsubame_storage::keyspace::{Key, KeyHint, KeyId, WatchFlag};
 
 use super::call::{Origin, write_error};
 use super::command_locks::CommandLocks;
 use super::executor::Executor;
 use super::transaction::LockConflict;
 use super::{access, admission, blocked_values, key_locks, monitor, offload, routing};
-use crate::server::command::{Command, CommandError, CommandResult, Flags, Run};
+use crate::server::command::{Command, CommandError, CommandResult, Flags, Group, Run};
 use crate::server::{Client, QueuedCommand, WatchedKey};
 use crate::session::ClientFlags;
 
@@ -69,12 +69,35 @@ pub(super) fn exec(locks: &mut CommandLocks<'_>, out: &mut Vec<u8>) -> CommandRe
     if may_conflict || is_restartable && (may_have_to_wait || may_fail) {
         return locks.run_restartable(|executor, client| run_queue(executor, client, command, out));
     }
-    locks.with_shards(&locks.executor.shards_of(locks.executor.all_keys()), |executor, client| {
+    let set = locks.executor.shards_of(locks.executor.all_keys());
+    let result = locks.with_shards(&set, |executor, client| {
+        let may_read_nodes = may_fail && may_need_reads(executor);
+        if may_read_nodes && let Err(conflict) = executor.check_turn_to_become_long() {
+            return Err(executor.stop_for_conflict(conflict));
+        }
         executor.transaction.attempt.is_irrevocable = true;
-        executor.transaction.attempt.must_stay_short = !is_restartable;
+        executor.transaction.attempt.must_stay_short = !is_restartable && !may_read_nodes;
         run_queue(executor, client, command, out)
             .expect("all keys of the transaction are available");
-    })
+        Ok(())
+    })?;
+    locks.record_stop(result.map(Ok))
+}
+
+/// Returns `true` if a part of one of the transaction's values may be on tiered storage.
+fn may_need_reads(executor: &mut Executor) -> bool {
+    let keys: Vec<KeyId> = executor.all_keys().collect();
+    let ks = executor.keyspace(0);
+    keys.into_iter().any(|key| ks.may_need_reads(key))
+}
+
+/// Returns `true` for a command such as `CONFIG SET`, whose effect other clients see immediately.
+fn affects_server(command: &Command) -> bool {
+    let is_connection_only = matches!(command.spec.group, Group::Connection | Group::Transactions)
+        && !command.flags.intersects(Flags::ADMIN);
+    matches!(command.spec.run, Run::Local(_))
+        && command.flags.intersects(Flags::NOSCRIPT)
+        && !is_connection_only
 }
 
 /// Runs the queued commands with their locks held, unless a watched key has changed. On a lock
@@ -149,6 +172,11 @@ fn run_commands(
             }
             continue;
         }
+        if may_share_keyspace && affects_server(command) {
+            // From now on, a suspension would expose a partial transaction.
+            executor.unlock_keys(client);
+            executor.transaction.attempt.must_stay_short = true;
+        }
         if executor.transaction.is_long()
             && matches!(command.spec.run, Run::OnShard(_) | Run::Extending(_))
         {
@@ -167,7 +195,7 @@ fn run_commands(
             executor.yield_if_due(executor.time.last_end)?;
         }
     }
-    blocked_values::load(executor)
+    blocked_values::prepare_commit(executor)
 }
 
 /// Returns `true` if a watched key was modified or has expired since `WATCH`.

@@ -611,7 +611,7 @@ impl Executor {
     }
 
     /// Appends the changes to the log, and then delivers the pending events.
-    fn publish_effects(&mut self) {
+    pub(super) fn publish_effects(&mut self) {
         self.log_changes();
         self.server.publish_events(&mut self.effects.events);
     }

@@ -72,6 +72,15 @@ pub struct Fiber<T> {
 pub struct StackPool(Vec<DefaultStack>);
 
 impl StackPool {
+    /// Makes sure that the next [`StackPool::spawn`] has a stack. Returns `false` if none can be
+    /// allocated.
+    pub fn reserve(&mut self) -> bool {
+        if self.0.is_empty() {
+            self.0.extend(new_stack());
+        }
+        !self.0.is_empty()
+    }
+
     /// Starts `body` on a fiber and runs its first time slice. If no stack can be allocated, runs
     /// it to completion on the current stack.
     #[inline]

@@ -28,8 +28,10 @@ mod executor;
 mod fast;
 mod fiber;
 mod hot_keys;
+mod import;
 mod key_listing;
 mod key_locks;
+mod long_task;
 mod memory;
 mod monitor;
 mod offload;
@@ -57,7 +59,9 @@ pub use fiber::{
     BUSY_SLICE_US_MAX, Fiber, ResumePolicy, STACK_BYTES, SliceOutcome, StackPool, Suspension,
     TimeSlice,
 };
+pub use import::ImportTaskResult;
 pub use key_locks::{MigrateResult, finish_migrate};
+pub use long_task::LongTask;
 pub use monitor::feed_monitors_from_primary;
 pub use offload::spawn_on_pool;
 pub use process::process;

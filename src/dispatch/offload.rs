@@ -20,7 +20,7 @@ use super::command_locks::StopReason;
 use super::executor::Executor;
 use super::fiber::ResumePolicy;
 use super::transaction::LockConflict;
-use super::{cold_values, tracking};
+use super::{blocking, cold_values, tracking};
 use crate::server::command::{Command, CommandResult, Cx, Flags, Run};
 use crate::server::{Client, Server};
 use crate::session::{ClientFlags, Message};
@@ -45,7 +45,7 @@ pub(super) fn call_nested(
 
 /// Repeats the call after its cold values have been read, or if it cannot be offloaded after all.
 #[inline]
-fn call_or_offload(
+pub(super) fn call_or_offload(
     executor: &mut Executor,
     client: &mut Client,
     command: &'static Command,
@@ -130,10 +130,10 @@ pub(super) fn execute(
     executor.release_latches().expect("all keys are locked");
 
     let (server, worker_id) = (Arc::clone(&executor.server), executor.worker_id);
-    let now_ms = executor.now_ms;
+    let (now_ms, is_nested) = (executor.now_ms, matches!(origin, Origin::Exec | Origin::Script));
     // Keyspace hits and misses were already counted during the cost estimate.
     let (stats, mut effects) = (WorkerStats::default(), std::mem::take(&mut executor.effects));
-    let (result, entries, ticks) = run_on_pool(executor, || {
+    let (result, blocked, entries, ticks) = run_on_pool(executor, || {
         let start = server.clock.raw();
         let store = server.engine.store.new_scratch();
         let mut held = store.shards.held_without_barrier();
@@ -144,14 +144,16 @@ pub(super) fn execute(
         let names = ks.move_into_scratch(entries);
         let reply = Reply::new(out, client.resp);
         let mut cx = Cx::for_offload(ks, reply, client, &server, command.spec, worker_id);
+        cx.can_block = !is_nested && command.flags.intersects(Flags::BLOCKING);
         let result = handler(&mut cx, args);
         if command.flags.intersects(Flags::READONLY) {
             tracking::track_reads(&mut cx, command, args);
         }
         if cx.ks.effects.log.needs_end_command() {
-            call::propagate(&mut cx.ks, args, origin != Origin::Client);
+            call::propagate(&mut cx.ks, args, is_nested);
         }
-        (result, cx.ks.take_from_scratch(names), server.clock.raw().wrapping_sub(start))
+        let entries = cx.ks.take_from_scratch(names);
+        (result, cx.blocked, entries, server.clock.raw().wrapping_sub(start))
     });
     executor.effects = effects;
     executor.stats.dirty.add(stats.dirty.get());
@@ -162,7 +164,23 @@ pub(super) fn execute(
     ks.writer_id = client.id;
     ks.reattach_entries(entries);
     executor.transaction.attempt.has_written |= command.is_write();
+    if let Some(request) = blocked {
+        let start = executor.ticks().wrapping_sub(ticks);
+        blocking::block_client(executor, client, command, args, request, (origin, start));
+    }
     Ok((result, ticks))
+}
+
+/// Like [`run_on_pool`], for a transaction that has locked all its keys and still holds latches.
+/// The shards of all its keys are latched afterwards.
+pub(super) fn run_unlatched<R: Send>(
+    executor: &mut Executor,
+    work: impl FnOnce() -> R + Send,
+) -> R {
+    executor.release_latches().expect("all keys are locked");
+    let result = run_on_pool(executor, work);
+    executor.relatch_owned_keys();
+    result
 }
 
 /// Runs `work` on the pool, and suspends the transaction until it has finished. Runs it on the

@@ -365,7 +365,7 @@ fn run_or_offload(
     args: &Args<'_>,
     out: &mut Vec<u8>,
 ) -> Result<(), StopReason> {
-    // An offloaded command cannot block, so a blocking one must check again that it need not.
+    // Another client has often taken the data of a blocking command in the meantime.
     if !executor.is_expensive || command.flags.intersects(Flags::BLOCKING) {
         match run_inline(executor, client, command, args, out) {
             Err(StopReason::Expensive) => {}

@@ -18,7 +18,7 @@ use tsubame_storage::keyspace::{Key, KeyHint, ReadyKey};
 use super::call::{Origin, call, execute, record_call};
 use super::executor::Executor;
 use super::wait::WouldBlock;
-use super::{admission, command_locks, routing};
+use super::{admission, cold_values, command_locks, routing};
 use crate::server::command::{Command, CommandError, CommandResult, Flags, Run};
 use crate::server::{Client, Server};
 use crate::session::{ClientFlags, ClientInfo, Message};
@@ -35,7 +35,7 @@ pub struct ReplayCommand {
 
 /// Where replayed commands come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum ReplaySource {
+pub(super) enum ReplaySource {
     /// A file. Its commands were counted in the statistics when they first ran.
     File,
     /// Another node, during a slot import.
@@ -66,6 +66,11 @@ impl ReplayCommand {
             (server.engine.store.shards.of_slot(key.slot), KeyHint::new(&key))
         });
         Ok(Self { command, db, key })
+    }
+
+    /// Returns `true` if key locks are sufficient for the command.
+    pub(super) fn locks_only_keys(&self) -> bool {
+        matches!(self.command.spec.run, Run::OnShard(_) | Run::Extending(_))
     }
 }
 
@@ -113,6 +118,14 @@ impl ReplayBatch {
     /// Returns `true` if `predicate` holds for any command.
     pub fn any(&self, predicate: impl Fn(&Command) -> bool) -> bool {
         self.commands.iter().any(|(entry, _)| predicate(entry.command))
+    }
+
+    /// Returns the commands from index `first` on, with their arguments.
+    pub(super) fn iter_from(
+        &self,
+        first: usize,
+    ) -> impl Iterator<Item = (ReplayCommand, Args<'_>)> {
+        self.commands[first..].iter().map(|(entry, spans)| (*entry, self.args(spans.clone())))
     }
 
     fn args_of(&self, position: usize) -> Args<'_> {
@@ -168,6 +181,9 @@ impl Executor {
 
     /// Like [`Executor::replay`], for commands imported from another node, starting at index
     /// `first`. Their effects are logged.
+    ///
+    /// Returns 0 if the first command may need a read from tiered storage. The caller must then
+    /// use [`Executor::start_import_task`].
     pub fn replay_imported(
         &mut self,
         client: &mut Client,
@@ -178,6 +194,7 @@ impl Executor {
         let commands: Vec<ReplayCommand> = window.map(|(entry, _)| *entry).collect();
         let args = |index| batch.args_of(first + index);
         match self.replay_single_key_prefix(client, &commands, &args, ReplaySource::Node) {
+            0 if self.server.engine.store.tier.is_some() && commands[0].locks_only_keys() => Ok(0),
             0 => self.replay_general(client, commands[0], &args(0), ReplaySource::Node).map(|_| 1),
             count => Ok(count),
         }
@@ -210,6 +227,7 @@ impl Executor {
     ) -> usize {
         let server = self.server.clone();
         let shards = &server.engine.store.shards;
+        let avoids_reads = source == ReplaySource::Node && server.engine.store.tier.is_some();
         let mut count = 0;
         for entry in commands.iter().take(Self::REPLAY_WINDOW_MAX) {
             let Some((shard, key)) = entry.key else { break };
@@ -222,6 +240,9 @@ impl Executor {
                 break;
             }
             data.db(entry.db).prefetch_table(key.slot);
+            if avoids_reads && self.keyspace(0).may_need_reads(key.id()) {
+                break;
+            }
             count += 1;
         }
         self.replay_window(client, &commands[..count], args, source);
@@ -247,8 +268,11 @@ impl Executor {
         parts().for_each(|(db, key)| db.prefetch_bucket(key.slot, key.hash));
         parts().for_each(|(db, key)| db.prefetch_entry(key.slot, key.hash));
         if let Some(tier) = self.server.engine.store.tier {
-            let commands = window.iter().enumerate().map(|(at, it)| (it.db, it.command, args(at)));
-            self.fetch_for_replay(tier, client, commands);
+            for (index, entry) in window.iter().enumerate() {
+                let ks = &mut self.keyspace(entry.db);
+                cold_values::request(ks, tier, client, (entry.command, &args(index)));
+            }
+            client.cold_reads.iter_mut().for_each(|reads| reads.fetches.read_on_worker(tier));
         }
         let mut out = Vec::new();
         let failed = window.iter().enumerate().find_map(|(index, entry)| {
@@ -506,7 +530,12 @@ impl Executor {
 
     /// Counts and logs an error reply to a replayed command. Returns `false` if replication must
     /// stop.
-    fn report_failure(&self, command: &Command, error: &str, source: ReplaySource) -> bool {
+    pub(super) fn report_failure(
+        &self,
+        command: &Command,
+        error: &str,
+        source: ReplaySource,
+    ) -> bool {
         self.stats.unexpected_error_replies.add(1);
         let (me, other) = match self.server.replication.is_replica() {
             true => ("replica", "primary"),

@@ -165,7 +165,7 @@ pub(super) fn eval(
         let reply_start = out.len();
         let mut result = run_locked(executor, client, out, invocation, &keys);
         if is_top_level && result.is_ok() {
-            result = blocked_values::load(executor).and(result);
+            result = blocked_values::prepare_commit(executor).and(result);
         }
         if result.is_err() {
             out.truncate(reply_start);

@@ -64,8 +64,8 @@ pub struct Transaction {
 /// The part of a [`Transaction`] that a restart resets.
 #[derive(Debug, Default)]
 pub(super) struct Attempt {
-    /// The Unix time at which it began to read the cold values of blocked clients.
-    pub(super) prefetched_at_ms: Option<u64>,
+    /// Its commands have run, and it may be suspended for the reads of the clients that it serves.
+    pub(super) waits_for_blocked_clients: bool,
     /// It owns its keys, and holds latches only while it runs a command.
     is_long: bool,
     /// It could not become long after its first time slice, and was given another one.
@@ -233,6 +233,19 @@ impl Executor {
         Err(result.err().unwrap_or(LockConflict::Keys))
     }
 
+    /// Fails if the running request would have to wait in order to become long.
+    pub(super) fn check_turn_to_become_long(&mut self) -> Result<(), LockConflict> {
+        if !self.transaction.is_active || !self.transaction.may_suspend {
+            return Err(LockConflict::NoFiber);
+        }
+        if !self.server.engine.store.lock_table.has_waiters() {
+            return Ok(());
+        }
+        let hashes = self.all_keys().map(|key| key.hash).collect();
+        let is_next = self.lock_request().is_next_for(&LockTarget::Keys { hashes, is_long: true });
+        if is_next { Ok(()) } else { Err(LockConflict::OlderWaiter) }
+    }
+
     /// Returns `true` if an older long request is waiting for one of the transaction's keys.
     fn is_behind_long_waiter(&mut self) -> bool {
         if !self.server.engine.store.lock_table.has_waiters() || !self.can_become_long() {
@@ -376,6 +389,17 @@ impl Executor {
         Ok(())
     }
 
+    /// Starts a long transaction that writes, on the keys that this executor has already locked.
+    pub(super) fn continue_as_long(&mut self) {
+        self.transaction.attempt =
+            Attempt { is_long: true, has_written: true, ..Attempt::default() };
+    }
+
+    /// Latches the shards of all keys of a long transaction.
+    pub(super) fn relatch_owned_keys(&mut self) {
+        self.relatch(&self.shards_of(self.effects.locks.owned()), false);
+    }
+
     /// Latches `set` for a long transaction, which is suspended until that succeeds. With
     /// `serves_waiters`, also latches the shards that the blocked clients of these shards need.
     pub(super) fn relatch(&mut self, set: &ShardSet, serves_waiters: bool) {
@@ -400,15 +424,16 @@ impl Executor {
     #[inline]
     pub(super) fn unlock_keys(&mut self, client: &Client) {
         if self.effects.locks.is_owner() {
-            self.unlock_owned_keys(client);
+            self.unlock_owned_keys(client.info.has_pending_pushes());
         }
     }
 
+    /// Like [`Executor::unlock_keys`]. `has_pushes` means that the client has push messages.
     #[cold]
-    fn unlock_owned_keys(&mut self, client: &Client) {
+    pub(super) fn unlock_owned_keys(&mut self, has_pushes: bool) {
         let Attempt { is_long, has_written, .. } = self.transaction.attempt;
         let set = self.shards_of(self.effects.locks.owned());
-        let has_pushes = is_long && client.info.has_pending_pushes();
+        let has_pushes = is_long && has_pushes;
         if has_pushes || !self.is_in_batch() || set.iter().any(|shard| !self.held.contains(shard)) {
             if has_written {
                 // After a conflict, the last command may not have recorded its write yet.

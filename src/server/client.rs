@@ -254,8 +254,8 @@ pub struct ColdReads {
 }
 
 impl ColdReads {
-    /// A command that has been parked this often reads with blocking calls. Other clients may keep
-    /// replacing its values.
+    /// A command that has been parked this often locks its keys while it reads. Other clients may
+    /// keep replacing its values.
     const PARKS_MAX: u8 = 4;
 
     /// [`ColdReads::begin_discovery`] keeps unused records up to this size.

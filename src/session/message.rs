@@ -110,6 +110,8 @@ pub enum Message {
     LogAdvanced,
     /// A `dispatch::Task`, which needs access to the keyspace.
     Task(Box<dyn Any + Send>),
+    /// A `dispatch::LongTask`, which needs a fiber.
+    LongTask(Box<dyn Any + Send>),
     /// The slot of a shard channel has moved to another node. Unsubscribe the client and notify it.
     ShardChannelRemoved { conn: ConnId, channel: Arc<[u8]> },
     /// The server has become a replica. Unblock the clients whose commands it can no longer serve.

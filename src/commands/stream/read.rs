@@ -287,16 +287,10 @@ impl<'a> ReadRequest<'a> {
     }
 
     /// Loads the cold nodes that the command may read.
-    ///
-    /// An offloaded command cannot block. That is harmless, because a node is needed only if there
-    /// is an entry to return. The exception is `CLAIM`, whose entries may turn out to be deleted.
     #[cold]
     fn load_entries(&self, cx: &mut Cx<'_>, positions: &[Position]) -> CommandResult {
         let claim = self.reader.and_then(|it| it.claim_idle_ms).map(|ms| (ms, cx.ks.now_ms));
-        let loader = &mut match claim.is_some() && self.block.is_some() && cx.can_block {
-            true => cx.blocking_node_loader(),
-            false => cx.node_loader(),
-        };
+        let loader = &mut cx.node_loader();
         // The budget of the reply is checked after the next entry has been found.
         let budget = self.entries_max.min(self.bytes_max / ENTRY_REPLY_BYTES_MIN + 1);
         let count = self.count.min(budget.saturating_add(1));

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, interval, timeout};
 use tsubame_acl::Account;
 use tsubame_base::protocol::{
@@ -21,7 +22,9 @@ use tsubame_transport::stream::Stream;
 use super::handover::{self, Handover};
 use super::replicas::{ReplicaAckTimeout, ReplicaWait};
 use super::syncslots_command;
-use crate::dispatch::{Executor, ReplayBatch, ReplayCommand, WouldBlock, drop_slots};
+use crate::dispatch::{
+    Executor, ImportTaskResult, ReplayBatch, ReplayCommand, WouldBlock, drop_slots,
+};
 use crate::migration::run_on_worker;
 use crate::persistence::{is_aof_behind, reply_release_offset};
 use crate::server::command::Flags;
@@ -94,6 +97,10 @@ enum ImportError {
     AofNotWritten,
     #[error("Unable to apply a command from the source: {0}")]
     Command(String),
+    #[error(
+        "Unable to apply a command from the source: it returned an error, see the target's log"
+    )]
+    CommandFailed,
     #[error("The grant of the slots has expired")]
     GrantExpired,
     #[error("The server is shutting down")]
@@ -471,12 +478,30 @@ impl Import {
         Ok(commands)
     }
 
+    /// Applies a batch of commands.
     async fn replay(&mut self, commands: ReplayBatch) -> Result<(), ImportError> {
-        let (mut client, job) = (self.client.take(), self.job.clone());
-        let (mut next, bytes) = (0, commands.bytes().len() as u64);
-        if job.forbids_eviction && bytes >= LARGE_BYTES as u64 {
+        if self.job.forbids_eviction && commands.bytes().len() >= LARGE_BYTES {
             self.server.memory.accounting.correct();
         }
+        let (commands, mut next) = (Arc::new(commands), 0);
+        while next < commands.len() {
+            let (end, task) = self.replay_from(Arc::clone(&commands), next).await?;
+            let Some(task) = task else { break };
+            let applied = task.await.map_err(|_| ImportError::ShuttingDown)?;
+            next = end + applied.ok_or(ImportError::CommandFailed)?;
+        }
+        Ok(())
+    }
+
+    /// Applies the commands from index `first` on, until one may need tiered storage. Returns the
+    /// index of that command, and the task that continues there.
+    async fn replay_from(
+        &mut self,
+        commands: Arc<ReplayBatch>,
+        first: usize,
+    ) -> Result<(usize, Option<oneshot::Receiver<ImportTaskResult>>), ImportError> {
+        let (mut client, job) = (self.client.take(), self.job.clone());
+        let (mut next, bytes) = (first, commands.bytes().len() as u64);
         // Role changes require the barrier, so the role is stable while this runs.
         let done = run_on_worker(&self.server, 0, move |executor| {
             let server = executor.server.clone();
@@ -495,7 +520,9 @@ impl Import {
             {
                 return Ok(Err(ImportError::OutOfMemory));
             }
-            if next == 0 && (executor.eviction.is_stalled() || executor.must_wait_for_demotion()) {
+            if next == first
+                && (executor.eviction.is_stalled() || executor.must_wait_for_demotion())
+            {
                 return Err(WouldBlock);
             }
             if let Some(client) = &mut client
@@ -503,20 +530,25 @@ impl Import {
             {
                 return Ok(Err(ImportError::Command(denial.to_string())));
             }
+            let mut task = None;
             while next < commands.len()
+                && task.is_none()
                 && let Some(client) = &mut client
             {
                 let errors = executor.stats.unexpected_error_replies.get();
-                next += executor.replay_imported(client, &commands, next)?;
+                match executor.replay_imported(client, &commands, next)? {
+                    0 => task = Some(executor.start_import_task(client, &commands, next)?),
+                    count => next += count,
+                }
                 if executor.stats.unexpected_error_replies.get() != errors {
-                    let cause = "it returned an error, see the target's log".to_owned();
-                    return Ok(Err(ImportError::Command(cause)));
+                    return Ok(Err(ImportError::CommandFailed));
                 }
             }
-            Ok(Ok(client.take()))
+            Ok(Ok((client.take(), next, task)))
         });
-        self.client = done.await.ok_or(ImportError::ShuttingDown)??;
-        Ok(())
+        let (client, next, task) = done.await.ok_or(ImportError::ShuttingDown)??;
+        self.client = client;
+        Ok((next, task))
     }
 
     /// Handles a SYNCSLOTS message. Returns the subcommand to respond with, if any.

@@ -162,7 +162,7 @@ impl EventLoop {
     pub(super) fn redirect_blocked_clients(&mut self) {
         let Some(cluster) = &self.executor.server.cluster else { return };
         let version = cluster.map().version;
-        if std::mem::replace(&mut self.slot_map_version, version) == version {
+        if self.slot_map_version.replace(version) == Some(version) {
             return;
         }
         let waiting: Vec<usize> = (self.conns.iter())

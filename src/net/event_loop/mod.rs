@@ -112,7 +112,7 @@ pub struct EventLoop {
     /// When the once-per-second maintenance, such as closing idle clients, is next due.
     next_second_ms: u64,
     /// The version of the slot map that blocked clients were last checked against.
-    slot_map_version: u64,
+    slot_map_version: Option<u64>,
     is_stopping: bool,
     to_close: Vec<usize>,
     /// Input that was read in this round and has not been parsed. Like `outcomes`, it is a field
@@ -169,7 +169,7 @@ impl EventLoop {
             next_tick_ms: 0,
             client_cron_cursor: 0,
             next_second_ms: 0,
-            slot_map_version: 0,
+            slot_map_version: None,
             is_stopping: false,
             to_close: Vec::new(),
             received: Vec::new(),
@@ -224,6 +224,7 @@ impl EventLoop {
                 (self.executor.ticks(), self.executor.stats.commands_processed.get());
             self.executor.stats.busy_since.set(start);
             self.handle_input(&readiness, start);
+            self.start_long_tasks();
             self.wake_fiber_waiters();
             // Serve only the connections that are ready now. Those with more input are requeued and
             // continue in the next iteration.
@@ -427,6 +428,9 @@ impl EventLoop {
                     task if task.is_background => self.background_tasks.add(task),
                     task => self.tasks.push(task),
                 }
+            }
+            Message::LongTask(task) => {
+                self.scheduler.add_task(*task.downcast().expect("the message has a long task"));
             }
             Message::ShardChannelRemoved { conn, channel } => {
                 self.force_sunsubscribe(conn, &channel)

@@ -3,7 +3,7 @@
 //! A transaction that exceeds its time slice is suspended ([`Fiber`]). It keeps its connection, its
 //! executor and its round; the other connections leave that round. The event loop continues with a
 //! new executor. After each iteration, the suspended transactions get as much time as that
-//! iteration took.
+//! iteration took. A [`LongTask`] is scheduled in the same way, but has no connection.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,8 +16,8 @@ use tsubame_base::sys::os::Ready;
 
 use super::{ConnState, EventLoop};
 use crate::dispatch::{
-    BUSY_SLICE_US_MAX, Executor, Fiber, ResumePolicy, SliceOutcome, StackPool, Suspension,
-    TimeSlice, WaitReason,
+    BUSY_SLICE_US_MAX, Executor, Fiber, LongTask, ResumePolicy, SliceOutcome, StackPool,
+    Suspension, TimeSlice, WaitReason,
 };
 use crate::net::round::{REPLY_DELAY_US_MAX, Round, TransactionRequest};
 use crate::session::{ClientFlags, ConnId, Message};
@@ -37,6 +37,8 @@ pub(super) struct Scheduler {
     turn: usize,
     /// Connections whose command is long and needs a place in `suspended`, oldest first.
     waiters: VecDeque<usize>,
+    /// Tasks that need a place in `suspended`. They own keys, and therefore precede `waiters`.
+    tasks: VecDeque<LongTask>,
     /// A placeholder for the event loop's executor while a transaction is using it. It becomes the
     /// loop's executor if the transaction is suspended.
     spare_executor: Option<Box<Executor>>,
@@ -45,12 +47,16 @@ pub(super) struct Scheduler {
     spare_rounds: Vec<Round>,
 }
 
+/// The request that a fiber has run, and its result. `None` for a long task.
+type FiberResult = Option<(TransactionRequest, Result<(), WaitReason>)>;
+
 /// A transaction between two time slices.
 struct SuspendedTransaction {
-    fiber: Fiber<(TransactionRequest, Result<(), WaitReason>)>,
+    fiber: Fiber<FiberResult>,
     suspension: Suspension,
     executor_id: usize,
-    client: Box<SuspendedConn>,
+    /// `None` for a long task.
+    client: Option<Box<SuspendedConn>>,
 }
 
 /// The state kept for the connection of a suspended transaction.
@@ -88,12 +94,17 @@ impl Scheduler {
     /// Returns `true` if no transaction is runnable and none can start.
     pub(super) fn is_idle(&self) -> bool {
         self.suspended.iter().all(|it| it.suspension.resume == ResumePolicy::OnWake)
-            && (self.waiters.is_empty() || self.suspended.len() == SUSPENDED_MAX)
+            && (self.waiters.is_empty() && self.tasks.is_empty()
+                || self.suspended.len() == SUSPENDED_MAX)
     }
 
     /// Queues a connection that needs a fiber. One that has already had its turn stays in front.
     pub(super) fn add_waiter(&mut self, slot: usize, had_turn: bool) {
         if had_turn { self.waiters.push_front(slot) } else { self.waiters.push_back(slot) }
+    }
+
+    pub(super) fn add_task(&mut self, task: LongTask) {
+        self.tasks.push_back(task);
     }
 
     /// Makes all waiting transactions runnable.
@@ -109,7 +120,7 @@ impl Scheduler {
 
     /// Saves a socket event if its connection belongs to a suspended transaction.
     pub(super) fn record_missed_event(&mut self, slot: usize, ready: Ready) {
-        let mut conns = self.suspended.iter_mut().map(|it| &mut it.client);
+        let mut conns = self.suspended.iter_mut().flat_map(|it| &mut it.client);
         if let Some(suspended) = conns.find(|it| it.slot == slot) {
             let missed = suspended.missed_events.get_or_insert(ready);
             missed.readable |= ready.readable;
@@ -121,9 +132,8 @@ impl Scheduler {
     /// Defers a message for the client of a suspended transaction until the transaction ends.
     /// Returns the message if it must still be handled now, possibly with fewer recipients.
     pub(super) fn defer_message(&mut self, message: Message) -> Option<Message> {
-        self.suspended
-            .iter_mut()
-            .try_fold(message, |message, transaction| transaction.client.defer_message(message))
+        let mut conns = self.suspended.iter_mut().flat_map(|it| &mut it.client);
+        conns.try_fold(message, |message, conn| conn.defer_message(message))
     }
 }
 
@@ -154,6 +164,48 @@ impl SuspendedConn {
 }
 
 impl EventLoop {
+    /// Starts as many long tasks as there is room for.
+    #[inline]
+    pub(super) fn start_long_tasks(&mut self) {
+        while !self.scheduler.tasks.is_empty()
+            && self.scheduler.suspended.len() < SUSPENDED_MAX
+            && self.scheduler.stacks.reserve()
+        {
+            self.start_next_long_task();
+        }
+    }
+
+    #[cold]
+    fn start_next_long_task(&mut self) {
+        let Scheduler { tasks, suspended, stacks, .. } = &mut self.scheduler;
+        let Some(task) = tasks.pop_front() else { return };
+        let server = Arc::clone(&self.executor.server);
+        let mut executor = Box::new(Executor::new(self.executor.worker_id, server));
+        executor.assign_executor_id(|id| {
+            id != self.executor.executor_id() && suspended.iter().all(|it| it.executor_id != id)
+        });
+        let executor_id = executor.executor_id();
+        let time_slice = TimeSlice { started_at: executor.ticks(), duration_us: FIRST_SLICE_US };
+        let body = move |executor: &mut Executor| {
+            task.run(executor);
+            None
+        };
+        match stacks.spawn(executor, time_slice, body) {
+            SliceOutcome::Done(executor, _) => {
+                self.executor.absorb(*executor);
+                self.run_deferred_work();
+            }
+            SliceOutcome::Suspended(fiber, suspension) => {
+                suspended.push(SuspendedTransaction {
+                    fiber,
+                    suspension,
+                    executor_id,
+                    client: None,
+                });
+            }
+        }
+    }
+
     /// Retries as many of the connections that wait for a fiber as there is room for. While a
     /// script is busy, retries all of them, so that they get `BUSY`.
     #[inline]
@@ -172,6 +224,7 @@ impl EventLoop {
     /// Runs a request on a fiber until it finishes or is suspended for the first time.
     pub(super) fn start_transaction(&mut self, mut request: TransactionRequest) {
         self.executor.transaction.may_suspend = self.scheduler.suspended.len() < SUSPENDED_MAX
+            && self.scheduler.tasks.is_empty()
             && (request.conn.has_fiber_turn || self.scheduler.waiters.is_empty());
         let spare = self.scheduler.spare_executor.take().expect("transactions do not nest");
         let executor = std::mem::replace(&mut self.executor, spare);
@@ -180,10 +233,11 @@ impl EventLoop {
         let time_slice = TimeSlice { started_at, duration_us: FIRST_SLICE_US };
         let body = move |executor: &mut Executor| {
             let result = request.run(executor);
-            (request, result)
+            Some((request, result))
         };
         match self.scheduler.stacks.spawn(executor, time_slice, body) {
-            SliceOutcome::Done(executor, (request, result)) => {
+            SliceOutcome::Done(executor, finished) => {
+                let (request, result) = finished.expect("the fiber returns its request");
                 self.scheduler.spare_executor =
                     Some(std::mem::replace(&mut self.executor, executor));
                 self.round.finish_transaction(&mut self.executor, &mut self.conns, request, result);
@@ -198,7 +252,9 @@ impl EventLoop {
                     missed_events: None,
                     deferred: Vec::new(),
                 });
-                self.add_suspended(SuspendedTransaction { fiber, suspension, executor_id, client });
+                let transaction =
+                    SuspendedTransaction { fiber, suspension, executor_id, client: None };
+                self.add_suspended(transaction, client);
             }
         }
     }
@@ -206,7 +262,11 @@ impl EventLoop {
     /// Adds a newly suspended transaction to the run queue, and gives the event loop a new executor
     /// and round. From now on the transaction delays other clients only through its locks.
     #[cold]
-    fn add_suspended(&mut self, mut transaction: SuspendedTransaction) {
+    fn add_suspended(
+        &mut self,
+        mut transaction: SuspendedTransaction,
+        mut client: Box<SuspendedConn>,
+    ) {
         let Self { round, executor, conns, outcomes, scheduler, .. } = self;
         let all = || scheduler.suspended.iter().chain([&transaction]);
         executor.assign_executor_id(|id| all().all(|other| other.executor_id != id));
@@ -216,7 +276,8 @@ impl EventLoop {
             Some(Box::new(Executor::new(executor.worker_id, Arc::clone(&executor.server))));
         let mut requeued = Vec::new();
         round.release_other_conns(executor, conns, outcomes, |slot| requeued.push(slot));
-        std::mem::swap(round, &mut transaction.client.round);
+        std::mem::swap(round, &mut client.round);
+        transaction.client = Some(client);
         scheduler.suspended.push(transaction);
         self.apply_outcomes();
         // Requeue them at the front. Otherwise a client that keeps sending long transactions could
@@ -266,9 +327,11 @@ impl EventLoop {
         let at = suspended.iter().position(|it| it.executor_id == executor_id);
         let at = at.expect("a transaction ends only when it is resumed");
         let mut transaction = suspended.remove(at);
-        if transaction.suspension.is_committing {
+        if transaction.suspension.is_committing
+            && let Some(client) = &mut transaction.client
+        {
             self.executor.server.workers.mailboxes[self.executor.worker_id]
-                .requeue_front(std::mem::take(&mut transaction.client.deferred));
+                .requeue_front(std::mem::take(&mut client.deferred));
         }
         let outcome = self.scheduler.stacks.resume(transaction.fiber, time_slice);
         let now = self.executor.ticks();
@@ -278,11 +341,15 @@ impl EventLoop {
                 let transaction = SuspendedTransaction { fiber, suspension, ..transaction };
                 self.scheduler.suspended.insert(at, transaction);
             }
-            SliceOutcome::Done(executor, (mut request, result)) => {
+            SliceOutcome::Done(executor, finished) => {
                 self.executor.absorb(*executor);
                 self.executor.refresh_clock(now);
-                request.started_at = now;
-                self.finish_suspended(*transaction.client, request, result);
+                // Serve the clients blocked on its keys before any other command runs.
+                self.run_deferred_work();
+                if let Some((client, (mut request, result))) = transaction.client.zip(finished) {
+                    request.started_at = now;
+                    self.finish_suspended(*client, request, result);
+                }
             }
         }
     }
@@ -294,8 +361,10 @@ impl EventLoop {
         mut request: TransactionRequest,
         result: Result<(), WaitReason>,
     ) {
-        // Serve the clients blocked on its keys before any other command runs.
-        self.run_deferred_work();
+        if result == Err(WaitReason::Blocked) {
+            // Its slot may have moved while the connection was out of the table.
+            self.slot_map_version = None;
+        }
         self.scheduler.spare_rounds.push(std::mem::replace(&mut self.round, suspended.round));
         let conn = &mut request.conn;
         conn.has_fiber_turn = false;

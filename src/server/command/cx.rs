@@ -72,7 +72,7 @@ impl<'a> Cx<'a> {
         result
     }
 
-    /// Creates the context of an offloaded command, which can neither block nor be offloaded again.
+    /// Creates the context of an offloaded command, which cannot be offloaded again.
     pub fn for_offload(
         ks: Keyspace<'a>,
         reply: Reply<'a>,
@@ -140,7 +140,7 @@ impl<'a> Cx<'a> {
         if self.ks.store.tier.is_none() {
             return Ok(());
         }
-        let result = match self.can_offload && self.is_load_limited() {
+        let result = match self.can_offload && !self.ks.effects.locks.covers_keyspace {
             true => self.load_or_request_values(visit_keys),
             false => self.ks.load_values(self.is_load_limited(), visit_keys).map(|()| true),
         };
@@ -180,10 +180,10 @@ impl<'a> Cx<'a> {
         if !is_nested {
             reads.begin_discovery(self.client.commands);
         }
-        self.ks.request_values(&mut reads.fetches, true, |visit| {
+        self.ks.request_values(&mut reads.fetches, self.is_load_limited(), |visit| {
             names.iter().for_each(|name| visit(name))
         })?;
-        let must_wait = !reads.fetches.is_complete() && (is_nested || reads.try_park());
+        let must_wait = !reads.fetches.is_complete();
         if !must_wait {
             self.ks.load_requested_values(&mut reads.fetches, &names)?;
             if is_nested {
@@ -218,14 +218,9 @@ impl<'a> Cx<'a> {
     /// expensive, so that it is offloaded if possible.
     #[inline]
     pub fn node_loader(&self) -> NodeLoader {
-        match self.can_offload {
-            true => NodeLoader::unlimited(ReadMode::NonBlocking),
-            false => self.blocking_node_loader(),
+        if self.can_offload {
+            return NodeLoader::unlimited(ReadMode::NonBlocking);
         }
-    }
-
-    /// Like [`Cx::node_loader`], for a command that must not be offloaded.
-    pub fn blocking_node_loader(&self) -> NodeLoader {
         let mode =
             if self.ks.store.is_scratch() { ReadMode::OffWorker } else { ReadMode::OnWorker };
         NodeLoader::new(mode, self.is_load_limited())

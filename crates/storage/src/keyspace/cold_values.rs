@@ -11,6 +11,7 @@ use super::demotion::demotable_bytes;
 use super::entry::Residency;
 use super::key::{Key, KeyId};
 use super::node_demotion::{demote_nodes, movable_nodes, moves_by_nodes, unload_all_nodes};
+use super::obj::Obj;
 use super::view::Keyspace;
 use super::write_batch::WriteBatch;
 use crate::rdb::tier_value;
@@ -64,6 +65,14 @@ impl Keyspace<'_> {
     pub fn is_cold(&self, KeyId { hash, slot }: KeyId) -> bool {
         let db = self.shard(self.store.shards.of_slot(slot)).db(self.db);
         db.find_hash(slot, hash).is_some_and(|entry| entry.is_stub())
+    }
+
+    /// Returns `true` if the key with this hash has a cold value, or nodes that can be cold, in any
+    /// database.
+    pub fn may_need_reads(&self, KeyId { hash, slot }: KeyId) -> bool {
+        let dbs = self.shard(self.store.shards.of_slot(slot)).dbs();
+        let mut entries = dbs.values().filter_map(|db| db.find_hash(slot, hash));
+        entries.any(|entry| entry.is_stub() || entry.obj().is_some_and(Obj::has_stored_nodes))
     }
 
     /// Makes the value of a key accessible. Uses a record from `fetches` if there is one, and a

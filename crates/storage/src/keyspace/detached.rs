@@ -11,6 +11,7 @@
 //! reattached.
 
 use tsubame_base::sys::fault_injection;
+use tsubame_types::node_tiering::{NodeError, NodeLoader, ReadMode};
 
 use super::entry::Entry;
 use super::key::Key;
@@ -35,6 +36,15 @@ struct DetachedEntry {
     /// Index into `DetachedEntries::names`.
     name_index: usize,
     entry: Entry,
+}
+
+impl DetachedEntries {
+    /// Loads all nodes of the values in database `db`, with blocking reads. The size limit for one
+    /// command applies to each value.
+    pub fn load_nodes(&self, db: u16) -> Result<(), NodeError> {
+        let mut values = self.entries.iter().filter(|it| it.db == db).flat_map(|it| it.entry.obj());
+        values.try_for_each(|obj| obj.load_nodes(&mut NodeLoader::new(ReadMode::OffWorker, true)))
+    }
 }
 
 impl Keyspace<'_> {

@@ -85,6 +85,12 @@ impl LockSet {
         self.request.as_ref().is_some_and(|request| request.owner_kind().is_some())
     }
 
+    /// Returns the ID of the request if it owns keys.
+    #[inline]
+    pub fn owner_id(&self) -> Option<RequestId> {
+        self.is_owner().then(|| self.id())
+    }
+
     /// Returns `true` if the set has too many keys to lock them.
     pub fn is_too_large(&self) -> bool {
         self.keys.len() > UNDECLARED_KEYS_MAX
@@ -112,6 +118,11 @@ impl LockedKeys {
     #[inline]
     pub fn contains(&self, hash: u64) -> bool {
         self.get(hash).is_some()
+    }
+
+    #[inline]
+    pub fn owner(&self, hash: u64) -> Option<RequestId> {
+        self.get(hash).map(|lock| lock.owner)
     }
 
     /// Returns `true` if a transaction owns a key of the slot, which then must not be copied or
