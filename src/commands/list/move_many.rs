@@ -135,7 +135,7 @@ fn move_elements(
     let (source, destination) = (cx.ks.key(source_name), cx.ks.key(destination_name));
     let Some(len) = cx.ks.write::<List>(&source)?.map(|list| list.len()) else { return Ok(false) };
     if options.is_exact && len < options.count {
-        // An offloaded command cannot block, so this must not load a node.
+        // A command that moves nothing must not wait for a node.
         cx.ks.touch(&destination).map(|found| found.typed::<List>()).transpose()?;
         return Ok(false);
     }

@@ -1,6 +1,6 @@
 //! A write loads the cold values of the blocked clients that it serves, without blocking its worker.
 
-use super::reads::{READS, send_and_stall};
+use super::reads::{READS, send_and_stall, stall_next_read};
 use super::{
     TWO_WORKERS, call, growth, info, pipeline, read, run_all, send_all, set_faults,
     start_demoting_all, wait_for_info,
@@ -115,4 +115,93 @@ fn a_move_with_too_few_elements_reads_no_node() {
     run_all(client, &["RPUSH queue 1", "RPUSH done 1 2 3 4 5 6 7"]);
     let run = || run_all(client, &["LMOVEM queue done LEFT LEFT EXACTLY 2 BULK"]);
     assert_eq!(growth(server, READS, run), [1, 0]);
+}
+
+/// Starts a server on which the list `long` and the stream `stream` have cold nodes. The group of
+/// the stream has read everything.
+pub(super) fn start_with_nodes(options: &[&str]) -> (Server, Client) {
+    let small_nodes = ["--list-max-listpack-size", "2", "--stream-node-max-entries", "2"];
+    let server = start_demoting_all(&[&small_nodes, options].concat());
+    let mut client = server.client();
+    (1..=20).for_each(|id| {
+        run_all(&mut client, &[&format!("RPUSH long {id}"), &format!("XADD stream {id} f v")]);
+    });
+    run_all(&mut client, &["XGROUP CREATE stream group $"]);
+    (server, client)
+}
+
+#[test]
+fn a_served_command_that_needs_inner_nodes_delays_only_clients_of_the_same_keys() {
+    let cases = [
+        (
+            "BLMPOP 0 1 queue LEFT COUNT 5",
+            "RENAME long queue",
+            r#"["queue", ["1", "2", "3", "4", "5"]]"#,
+            ("LLEN queue", ":15"),
+        ),
+        (
+            "XREADGROUP GROUP group reader COUNT 1 BLOCK 0 STREAMS stream >",
+            "MULTI;XADD stream 21 f v;XGROUP SETID stream group 8;EXEC",
+            r#"[["stream", [["9-0", ["f", "v"]]]]]"#,
+            ("XACK stream group 9", ":1"),
+        ),
+    ];
+    for (line, writes, reply, (later_line, later_reply)) in cases {
+        let (server, other) = &mut start_with_nodes(&[]);
+        let (blocked, same_key) = (&mut block(server, line), &mut server.client());
+        let _writer = stall_next_read(server, &Vec::from_iter(writes.split(';')));
+        send_all(same_key, &[later_line]);
+        run_all(other, &["SET b 1", "DEL b"]);
+        assert!(!blocked.has_reply() && !same_key.has_reply());
+        set_faults(server, "");
+        assert_eq!([blocked, same_key].map(read), [reply, later_reply]);
+        assert_eq!(info(server, "tiered_blocking_reads"), 0, "{line}");
+    }
+}
+
+#[test]
+fn one_write_serves_many_clients_with_cold_destinations_in_order() {
+    for options in [&[], TWO_WORKERS, &["--appendonly", "yes", "--appendfsync", "always"]] {
+        let (server, client) = &mut start_with_nodes(options);
+        let block_move = |number| {
+            run_all(client, &[&format!("RPUSH done:{number} 0")]);
+            block(server, &format!("BLMOVE queue done:{number} LEFT LEFT 0"))
+        };
+        let blocked: Vec<Client> = (1..=19).map(block_move).collect();
+        assert_eq!(pipeline(client, &["COPY long queue", "LPOP queue"]), [":1", r#""20""#]);
+        for (mut blocked, number) in blocked.into_iter().zip(1..) {
+            assert_eq!(read(&mut blocked), format!(r#""{number}""#));
+        }
+        assert_eq!(info(server, "tiered_blocking_reads"), 0);
+    }
+}
+
+#[test]
+fn a_client_that_disconnects_while_its_destination_is_read_takes_no_element() {
+    let server = &start_demoting_all(&[]);
+    run_all(&mut server.client(), &["RPUSH done 1"]);
+    let blocked = block(server, "BLMOVE queue done LEFT LEFT 0");
+    let writer = &mut send_and_stall(server, &["RPUSH queue a", "LLEN queue"], 1);
+    drop(blocked);
+    wait_for_info(server, "blocked_clients", "0");
+    set_faults(server, "");
+    assert_eq!([read(writer), read(writer)], [":1", ":1"]);
+}
+
+#[test]
+fn a_blocking_claim_reads_its_entries_off_the_worker() {
+    let (server, client) = &mut start_with_nodes(&[]);
+    let deliver = "XREADGROUP GROUP group first COUNT 1 STREAMS stream >";
+    run_all(client, &["XGROUP SETID stream group 8", deliver, "XGROUP SETID stream group $"]);
+    let claim = |ms| format!("XREADGROUP GROUP group second CLAIM {ms} BLOCK 0 STREAMS stream >");
+    // The second command blocks until a timer finds the entry idle.
+    for idle_ms in [0, 200] {
+        assert!(call(client, &claim(idle_ms)).contains("9-0"));
+    }
+    // Only the node shows that the entry is deleted, and that the command has to block.
+    run_all(client, &["XDEL stream 9"]);
+    let blocked = &mut block(server, &claim(0));
+    run_all(client, &["XADD stream 21 f v"]);
+    assert!(read(blocked).contains("21-0"));
+    assert_eq!(info(server, "tiered_blocking_reads"), 0);
 }

@@ -4,7 +4,7 @@ use super::{
     KEYS, MAXMEMORY, VALUE_BYTES, assert_bounded, assert_peak_below, assert_values, call, fill,
     for_each_key, growth, info, key, start_limited,
 };
-use crate::support::Reply;
+use crate::support::{Reply, wait_until};
 
 #[test]
 fn ten_times_maxmemory_is_stored_without_eviction() {
@@ -28,6 +28,13 @@ fn nothing_is_demoted_while_memory_is_free() {
     let server = start_limited("64mb", &[]);
     fill(&server, "key", 0..100, 0);
     assert_eq!([info(&server, "tiered_writes"), info(&server, "tiered_cold_keys")], [0, 0]);
+}
+
+#[test]
+fn demotion_leaves_an_eighth_of_maxmemory_in_reserve() {
+    let server = start_limited("64mb", &["--maxmemory", "32mb"]);
+    fill(&server, "key", 0..KEYS, 0);
+    wait_until("the reserve is free", || info(&server, "used_memory") < 28 << 20);
 }
 
 #[test]

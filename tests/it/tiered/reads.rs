@@ -1,5 +1,6 @@
 //! Which commands read from the device, how often, and which clients wait for a read.
 
+use super::blocked_clients::start_with_nodes;
 use super::{
     call, growth, info, pipeline, read, run_all, send_all, set_faults, start_demoting_all,
 };
@@ -22,6 +23,15 @@ pub(super) fn send_and_stall(server: &Server, lines: &[&str], reads: u64) -> Cli
     set_faults(server, "read-stall 100");
     send_all(&mut client, lines);
     wait_until("the reads are requested", || info(server, "tiered_reads") == before + reads);
+    client
+}
+
+/// Like [`send_and_stall`], for any number of records.
+pub(super) fn stall_next_read(server: &Server, lines: &[&str]) -> Client {
+    let (mut client, before) = (server.client(), info(server, "tiered_reads"));
+    set_faults(server, "read-stall 100");
+    send_all(&mut client, lines);
+    wait_until("a read is requested", || info(server, "tiered_reads") > before);
     client
 }
 
@@ -143,4 +153,49 @@ fn sort_reads_the_keys_of_its_patterns() {
     run_all(&mut client, &["RPUSH list c a b", "HSET h:a f x", "HSET h:c f z"]);
     let sort = || assert_eq!(call(&mut client, "SORT list BY * GET h:*->f"), r#"["x", $-1, "z"]"#);
     assert!(growth(&server, READS, sort)[0] >= 5);
+}
+
+#[test]
+fn a_command_whose_value_keeps_being_replaced_locks_its_keys() {
+    let (server, mut other) = start();
+    run_all(&mut other, &["RPUSH list a"]);
+    // Each increment makes the records of all other clients outdated. `SORT` discovers the key.
+    let mut clients = ["INCR a"; 12].map(|line| send_and_stall(&server, &[line; 3], 1));
+    let mut sorter = send_and_stall(&server, &["SORT list BY nosort GET *"], 1);
+    set_faults(&server, "");
+    for client in &mut clients {
+        assert!([(); 3].iter().all(|()| read(client).starts_with(':')));
+    }
+    assert!(read(&mut sorter).starts_with('['));
+    assert_eq!(call(&mut other, "GET a"), r#""37""#);
+    assert_eq!(info(&server, "tiered_blocking_reads"), 0);
+}
+
+#[test]
+fn an_exec_is_suspended_for_nodes_until_it_has_changed_the_server() {
+    let (server, other) = &mut start_with_nodes(&[]);
+    let lines = ["MULTI", "CLIENT SETNAME a", "LINDEX long 9", "CONFIG SET timeout 999", "EXEC"];
+    let client = &mut stall_next_read(server, &lines);
+    assert_eq!(call(other, "CONFIG GET timeout"), r#"["timeout", "0"]"#);
+    set_faults(server, "");
+    assert_eq!(lines.map(|_| read(client))[4], r#"[+OK, "10", +OK]"#);
+    assert_eq!(info(server, "tiered_blocking_reads"), 0);
+
+    // Other clients must not see the temporary value.
+    let lines = ["MULTI", "CONFIG SET timeout 99", "LINDEX long 9", "CONFIG SET timeout 0", "EXEC"];
+    assert_eq!(growth(server, READS, || _ = pipeline(client, &lines)), [1, 1]);
+}
+
+#[test]
+fn migrate_reads_nodes_off_the_worker() {
+    let ((server, other), target) = (&mut start_with_nodes(&[]), Server::start(&[]));
+    let migrate = format!("MIGRATE 127.0.0.1 {} long 0 60000", target.port);
+    set_faults(server, "read-error 100");
+    assert!(call(other, &migrate).starts_with("-IOERR"));
+    let client = &mut stall_next_read(server, &[&migrate]);
+    run_all(other, &["SET b 1", "DEL b"]);
+    set_faults(server, "");
+    assert_eq!([read(client), call(other, "EXISTS long")], ["+OK", ":0"]);
+    assert_eq!(call(&mut target.client(), "LINDEX long 9"), r#""10""#);
+    assert_eq!(info(server, "tiered_blocking_reads"), 0);
 }

@@ -1,8 +1,8 @@
 //! Full syncs, the replication stream and slot migration work with several times `maxmemory`.
 
 use super::{
-    KEYS, assert_bounded, assert_peak_below, assert_values, call, fill, info, run_all,
-    start_limited,
+    KEYS, assert_bounded, assert_peak_below, assert_values, call, fill, info, run_all, set_faults,
+    start_demoting_all, start_limited,
 };
 use crate::cluster::{form_cluster, node_text};
 use crate::replication::{replicaof, wait_for};
@@ -66,4 +66,35 @@ fn a_slot_moves_between_tiered_nodes() {
 #[test]
 fn a_noevict_import_waits_for_demotion() {
     check_slot_migration(" NOEVICT");
+}
+
+#[test]
+fn an_import_that_changes_cold_values_does_not_delay_other_clients() {
+    let options =
+        [slot_migration::OPTIONS, &["--list-max-listpack-size", "2", "--threads", "1"]].concat();
+    let [source, target] = &[(); 2].map(|()| start_demoting_all(&options));
+    form_cluster(&[source, target]);
+    let client = &mut source.client();
+    run_all(client, &["SET {b}n 1", "RPUSH {b}list 1 2 3 4 5 6 7 8 9", "TS.CREATE {b}raw"]);
+    run_all(client, &["TS.CREATE {b}sum", "TS.CREATERULE {b}raw {b}sum AGGREGATION sum 10"]);
+    ok(source, "DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
+    let id = node_text(target, "CLUSTER MYID");
+    ok(source, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {SLOT} {SLOT} NODE {id}"));
+    await_state(target, "waiting-for-paused");
+
+    let reads = info(target, "tiered_reads");
+    set_faults(target, "read-stall 100");
+    run_all(client, &["INCR {b}n", "LREM {b}list 0 5", "RENAME {b}n {b}m"]);
+    run_all(client, &["TS.ADD {b}raw 1 7", "TS.ADD {b}raw 11 8"]);
+    wait_until("the target requests a read", || info(target, "tiered_reads") > reads);
+    run_all(&mut target.client(), &["SET {a} 1", "DEL {a}"]);
+    set_faults(target, "");
+    ok(source, "DEBUG SLOTMIGRATION PREVENT-PAUSE 0");
+    await_state(target, "success");
+    assert_eq!(info(target, "tiered_blocking_reads"), 0);
+    let lines = ["GET {b}m", "LINDEX {b}list 4", "TS.GET {b}sum"];
+    assert_eq!(
+        lines.map(|line| call(&mut target.client(), line)),
+        [r#""2""#, r#""6""#, "[:0, +7]"]
+    );
 }
