@@ -159,15 +159,16 @@ fn sort_reads_the_keys_of_its_patterns() {
 fn a_command_whose_value_keeps_being_replaced_locks_its_keys() {
     let (server, mut other) = start();
     run_all(&mut other, &["RPUSH list a"]);
-    // Each increment makes the records of all other clients outdated. `SORT` discovers the key.
-    let mut clients = ["INCR a"; 12].map(|line| send_and_stall(&server, &[line; 3], 1));
+    // Each write makes the records of all other clients outdated. `SORT` discovers the key.
+    let lines = ["BITOP OR a a", "EVAL 1 a | return redis.call('INCR', 'a')", "INCR a"];
+    let mut clients = [(); 12].map(|()| send_and_stall(&server, &lines, 1));
     let mut sorter = send_and_stall(&server, &["SORT list BY nosort GET *"], 1);
     set_faults(&server, "");
     for client in &mut clients {
         assert!([(); 3].iter().all(|()| read(client).starts_with(':')));
     }
     assert!(read(&mut sorter).starts_with('['));
-    assert_eq!(call(&mut other, "GET a"), r#""37""#);
+    assert_eq!(call(&mut other, "GET a"), r#""25""#);
     assert_eq!(info(&server, "tiered_blocking_reads"), 0);
 }
 
