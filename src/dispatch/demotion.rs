@@ -13,13 +13,13 @@ use tsubame_storage::keyspace::{DemotionScan, Key, Promotion, ShardData, WriteBa
 use super::executor::Executor;
 use super::task::{TASK_SLICE_US, TaskProgress};
 use crate::server::tiering::{
-    Demoter, DeviceStatus, Pressure, Revolution, Tiering, WriteJob, WriteOrigin,
+    Demoter, DeviceStatus, Pressure, Revolution, Tiering, WriteJob, WriteOrigin, memory_budget,
 };
 
-/// Demotion leaves 1/N of `maxmemory` for its write buffers and the fragmentation that it causes.
+/// Demotion leaves 1/N of the budget for its write buffers and the fragmentation that it causes.
 const RESERVE_DIVISOR: u64 = 8;
 
-/// Demotion starts at 1/N of `maxmemory` below its limit. The same fraction limits the values
+/// Demotion starts at 1/N of the budget below its limit. The same fraction limits the values
 /// that wait for their writes, within [`PENDING_BYTES`].
 const HEADROOM_DIVISOR: u64 = 16;
 const PENDING_BYTES: (u64, u64) = (512 << 10, 16 << 20);
@@ -87,7 +87,9 @@ impl Executor {
         let is_exhausted = tiering.is_exhausted(used_bytes);
         self.effects.cold_values.promotion = match used_bytes {
             _ if is_exhausted || used_bytes > limit => Promotion::Never,
-            _ if used_bytes > limit - 2 * (max / HEADROOM_DIVISOR) => Promotion::OnSecondRead,
+            _ if used_bytes > limit - 2 * (memory_budget(max) / HEADROOM_DIVISOR) => {
+                Promotion::OnSecondRead
+            }
             _ => Promotion::Always,
         };
         let is_covered = used_bytes <= max + tiering.pending_bytes.get();
@@ -167,7 +169,8 @@ impl Executor {
             demoter.revolution = Revolution { start_bytes: used_bytes, ..Revolution::default() };
             tiering.set_pressure(Pressure::Scanning);
         }
-        let pending_max = (max / HEADROOM_DIVISOR).clamp(PENDING_BYTES.0, PENDING_BYTES.1);
+        let pending_max =
+            (memory_budget(max) / HEADROOM_DIVISOR).clamp(PENDING_BYTES.0, PENDING_BYTES.1);
         let (start, shard_count) = (self.ticks(), self.server.engine.store.shards.count());
         let has_more = loop {
             let pending_bytes = tiering.pending_bytes.get();
@@ -288,12 +291,13 @@ impl Executor {
 
 /// Returns the memory in use above which values are demoted.
 pub fn demotion_target_bytes(max: u64) -> u64 {
-    demotion_limit_bytes(max) - max / HEADROOM_DIVISOR
+    demotion_limit_bytes(max) - memory_budget(max) / HEADROOM_DIVISOR
 }
 
 /// Returns the memory in use above which demotion is urgent.
 fn demotion_limit_bytes(max: u64) -> u64 {
-    max - max / RESERVE_DIVISOR
+    let budget = memory_budget(max);
+    budget - budget / RESERVE_DIVISOR
 }
 
 /// Starts the next revolution. Returns `true` if the finished one has exhausted the scan.

@@ -13,6 +13,7 @@ use tsubame_storage::keyspace::ShardDefrag;
 use tsubame_storage::stats::OverLimitTimer;
 
 use super::Server;
+use super::tiering::memory_budget;
 
 /// A pass is ineffective if it moves less than one in this many of the allocations it examines.
 const EFFECTIVE_DIVISOR: u64 = 100;
@@ -120,7 +121,10 @@ impl Controller {
             *self = Self::default();
             return 0;
         }
-        self.purge_if_needed(config.maxmemory.get());
+        let maxmemory = config.maxmemory.get();
+        self.purge_if_needed(
+            server.tiering.as_ref().map_or(maxmemory, |_| memory_budget(maxmemory)),
+        );
         let max = config.active_defrag_cycle_max.get() as u64;
         let effort = |it: Fragmentation| if is_forced { max } else { it.cpu_percent(config) };
         // A part is locked while its worker runs a slice.

@@ -19,6 +19,17 @@ const PRESSURE_SCANNING: u64 = 1;
 /// defragment it.
 const EVICTION_STEP_BLOCKS: u64 = 2;
 
+/// The resident memory that does not depend on the data: the program, stacks and allocator caches.
+const PROCESS_BYTES: u64 = 24 << 20;
+
+/// The memory of the process is not deducted below this budget, because values would have no room.
+const BUDGET_BYTES_MIN: u64 = 64 << 20;
+
+/// Returns the part of `maxmemory` that the heap should use while values can be demoted.
+pub fn memory_budget(maxmemory: u64) -> u64 {
+    maxmemory.saturating_sub(PROCESS_BYTES).max(BUDGET_BYTES_MIN).min(maxmemory)
+}
+
 /// Whether the device accepts writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DeviceStatus {

@@ -31,10 +31,10 @@ fn nothing_is_demoted_while_memory_is_free() {
 }
 
 #[test]
-fn demotion_leaves_an_eighth_of_maxmemory_in_reserve() {
-    let server = start_limited("64mb", &["--maxmemory", "32mb"]);
-    fill(&server, "key", 0..KEYS, 0);
-    wait_until("the reserve is free", || info(&server, "used_memory") < 28 << 20);
+fn demotion_leaves_room_for_the_process_and_for_buffers() {
+    let server = start_limited("64mb", &["--maxmemory", "88mb"]);
+    fill(&server, "key", 0..2 * KEYS, 0);
+    wait_until("the reserve is free", || info(&server, "used_memory") < 56 << 20);
 }
 
 #[test]
