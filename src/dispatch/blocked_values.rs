@@ -121,7 +121,7 @@ pub(super) fn continue_serving(executor: &mut Executor) {
 }
 
 /// Returns `true` if a keyspace-wide operation is waiting for the owners of key locks.
-fn has_keyspace_waiter(executor: &Executor) -> bool {
+pub(super) fn has_keyspace_waiter(executor: &Executor) -> bool {
     let table = &executor.server.engine.store.lock_table;
     let no_keys = LockTarget::Keys { hashes: Vec::new(), is_long: true };
     table.has_waiters() && !table.request().is_next_for(&no_keys)

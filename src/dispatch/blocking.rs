@@ -24,10 +24,11 @@ use tsubame_base::protocol::{Args, OwnedArgs, RespVersion};
 use tsubame_base::shard::BlockHandle;
 use tsubame_storage::keyspace::{Key, KeyHint, KeyId, ReadyKey, Waiter};
 
+use super::blocked_values::{self, has_keyspace_waiter};
 use super::call::{Origin, call, write_error};
 use super::command_locks::StopReason;
 use super::executor::Executor;
-use super::{access, blocked_values, cold_values, offload, redirect};
+use super::{access, cold_values, offload, redirect};
 use crate::pubsub::Tracker;
 use crate::server::command::{BlockRequest, Command};
 use crate::server::{BlockedState, Client, RejectReason};
@@ -54,6 +55,17 @@ pub(super) struct BlockedCall {
     /// All keys of the command, including those that it is not blocked on.
     pub keys: Vec<KeyId>,
     retry_at_ms: Option<Arc<AtomicU64>>,
+}
+
+impl BlockedCall {
+    /// Starts an attempt to serve the client. Returns `false` if it is no longer waiting.
+    fn try_claim(&self) -> bool {
+        !self.info.is_killed_or_unblocked() && self.handle.try_claim()
+    }
+
+    fn origin(&self, can_offload: bool) -> Origin {
+        Origin::BlockedClient { spent_ticks: self.spent_ticks, can_offload }
+    }
 }
 
 /// What happens if the command of a blocked client needs a read from tiered storage.
@@ -180,6 +192,8 @@ pub(super) fn serve_all(executor: &mut Executor, policy: ColdPolicy) {
         while let Some(ready) = keys.next() {
             match serve_key(executor, &ready, policy) {
                 Ok(()) => {}
+                // The timer fires again.
+                Err(ServeError::Cold) if ready.is_from_timer && has_keyspace_waiter(executor) => {}
                 Err(ServeError::Unavailable) => deferred.push(ready),
                 Err(ServeError::Cold) => {
                     executor.effects.ready.splice(0..0, std::iter::once(ready).chain(keys));
@@ -309,20 +323,28 @@ fn serve_blocked_client(
     let (mut reply, args) = (Vec::new(), blocked_call.args.view());
     // Read before the claim, so that a client that disconnects meanwhile consumes no element.
     read_values(executor, &mut client, (blocked_call.command, &args), policy)?;
-    if blocked_call.info.is_killed_or_unblocked() || !blocked_call.handle.try_claim() {
+    if !blocked_call.try_claim() {
         return Ok(false);
     }
     let writer_ticks = executor.time.last_ticks;
-    let result = run_command(executor, &mut client, blocked_call, &mut reply, policy);
+    let mut has_run = run_inline(executor, &mut client, blocked_call, &mut reply, policy);
+    if !has_run && blocked_call.handle.unclaim() {
+        prepare_to_suspend(executor, policy)?;
+        has_run = run_offloaded(executor, &mut client, blocked_call, &mut reply);
+        if !has_run {
+            (executor.time.last_ticks, executor.retry_at_ms) = (writer_ticks, None);
+            return Ok(false);
+        }
+    }
     let ticks = std::mem::replace(&mut executor.time.last_ticks, writer_ticks);
-    let is_served = result.is_ok() && !client.flags.intersects(ClientFlags::BLOCKED);
+    let is_served = has_run && !client.flags.intersects(ClientFlags::BLOCKED);
     if let (Some(retry_ms), Some(next_ms)) =
         (&blocked_call.retry_at_ms, executor.retry_at_ms.take())
     {
         retry_ms.store(next_ms, Ordering::Relaxed);
     }
-    if !is_served && blocked_call.handle.unclaim() {
-        return result.map(|()| false);
+    if has_run && !is_served && blocked_call.handle.unclaim() {
+        return Ok(false);
     }
     if is_served {
         blocked_call.handle.complete();
@@ -361,29 +383,41 @@ fn read_values(
     Ok(())
 }
 
-/// Runs the command of a blocked client on its proxy. It is offloaded if it needs cold nodes.
-fn run_command(
+/// Runs the command of a blocked client on its proxy. Returns `false` if it must be offloaded.
+fn run_inline(
     executor: &mut Executor,
     client: &mut Client,
     blocked_call: &BlockedCall,
     reply: &mut Vec<u8>,
     policy: ColdPolicy,
-) -> Result<(), ServeError> {
+) -> bool {
     let (command, args) = (blocked_call.command, &blocked_call.args.view());
     // The user may have lost permissions while the client was blocked.
     if let Err(denied) = access::check(executor, client, command, args, DenialContext::Toplevel) {
         executor.stats.commands[command.id].rejected.add(1);
         write_error(executor, reply, client, &denied.error());
-        return Ok(());
+        return true;
     }
-    let can_offload = policy != ColdPolicy::Block;
-    let origin = Origin::BlockedClient { spent_ticks: blocked_call.spent_ticks, can_offload };
-    if call(executor, client, command, args, reply, origin) == Err(StopReason::Expensive) {
-        prepare_to_suspend(executor, policy)?;
+    let origin = blocked_call.origin(policy != ColdPolicy::Block);
+    call(executor, client, command, args, reply, origin) != Err(StopReason::Expensive)
+}
+
+/// Runs the command of a blocked client on the pool, which reads its cold nodes, and then claims the
+/// wait. If the wait has ended in the meantime, rolls the command back and returns `false`.
+fn run_offloaded(
+    executor: &mut Executor,
+    client: &mut Client,
+    blocked_call: &BlockedCall,
+    reply: &mut Vec<u8>,
+) -> bool {
+    let (command, args) = (blocked_call.command, &blocked_call.args.view());
+    let result = executor.with_undo_log(|executor| {
+        let origin = blocked_call.origin(true);
         offload::run(executor, client, command, args, reply, origin).expect("all keys are locked");
         executor.relatch_owned_keys();
-    }
-    Ok(())
+        if blocked_call.try_claim() { Ok(()) } else { Err(()) }
+    });
+    result.is_ok()
 }
 
 /// Fails unless the policy allows a suspension. The commands that have been served must not wait

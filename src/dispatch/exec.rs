@@ -11,7 +11,9 @@ use super::call::{Origin, write_error};
 use super::command_locks::CommandLocks;
 use super::executor::Executor;
 use super::transaction::LockConflict;
-use super::{access, admission, blocked_values, key_locks, monitor, offload, routing};
+use super::{
+    access, admission, blocked_values, key_locks, monitor, offload, push_delivery, routing,
+};
 use crate::server::command::{Command, CommandError, CommandResult, Flags, Group, Run};
 use crate::server::{Client, QueuedCommand, WatchedKey};
 use crate::session::ClientFlags;
@@ -71,12 +73,12 @@ pub(super) fn exec(locks: &mut CommandLocks<'_>, out: &mut Vec<u8>) -> CommandRe
     }
     let set = locks.executor.shards_of(locks.executor.all_keys());
     let result = locks.with_shards(&set, |executor, client| {
-        let may_read_nodes = may_fail && may_need_reads(executor);
-        if may_read_nodes && let Err(conflict) = executor.check_turn_to_become_long() {
+        let may_read = !is_restartable && tier.is_some() && may_need_reads(executor);
+        if may_read && let Err(conflict) = executor.check_turn_to_become_long() {
             return Err(executor.stop_for_conflict(conflict));
         }
         executor.transaction.attempt.is_irrevocable = true;
-        executor.transaction.attempt.must_stay_short = !is_restartable && !may_read_nodes;
+        executor.transaction.attempt.must_stay_short = !is_restartable && !may_read;
         run_queue(executor, client, command, out)
             .expect("all keys of the transaction are available");
         Ok(())
@@ -91,10 +93,12 @@ fn may_need_reads(executor: &mut Executor) -> bool {
     keys.into_iter().any(|key| ks.may_need_reads(key))
 }
 
-/// Returns `true` for a command such as `CONFIG SET`, whose effect other clients see immediately.
-fn affects_server(command: &Command) -> bool {
+/// Returns `true` for a command such as `CONFIG SET`, which reads or changes shared state that key
+/// locks do not protect. That includes the delivery of push messages.
+fn uses_server_state(client: &Client, command: &Command) -> bool {
     let is_connection_only = matches!(command.spec.group, Group::Connection | Group::Transactions)
-        && !command.flags.intersects(Flags::ADMIN);
+        && !command.flags.intersects(Flags::ADMIN)
+        && !client.flags.intersects(ClientFlags::PUBSUB | ClientFlags::TRACKING);
     matches!(command.spec.run, Run::Local(_))
         && command.flags.intersects(Flags::NOSCRIPT)
         && !is_connection_only
@@ -172,9 +176,13 @@ fn run_commands(
             }
             continue;
         }
-        if may_share_keyspace && affects_server(command) {
+        if may_share_keyspace && uses_server_state(client, command) {
             // From now on, a suspension would expose a partial transaction.
-            executor.unlock_keys(client);
+            if executor.effects.locks.is_owner() {
+                executor.unlock_keys(client);
+                // Messages that arrived during a suspension must precede an `UNSUBSCRIBE`.
+                push_delivery::take_pushes_before_reply(executor, client);
+            }
             executor.transaction.attempt.must_stay_short = true;
         }
         if executor.transaction.is_long()

@@ -205,18 +205,36 @@ impl Executor {
             // Otherwise each new client of a contended key would waste its time slices.
             return Err(LockConflict::OlderLongWaiter);
         }
+        self.with_undo_log(|executor| {
+            let result = body(executor, client);
+            executor.unlock_keys(client);
+            let result = result?;
+            if client.is_killed() {
+                // Its next attempt is not admitted.
+                return Err(LockConflict::Keys);
+            }
+            // Undeclared keys may have been written after the transaction started.
+            if client.flags.intersects(ClientFlags::TRACKING) {
+                push_delivery::take_pushes_before_reply(executor, client);
+            }
+            Ok(result)
+        })
+    }
+
+    /// Runs `body`, and rolls back all its effects if it fails. The shards of the keys that it has
+    /// changed must be latched when it returns.
+    #[inline]
+    pub(super) fn with_undo_log<R, E>(
+        &mut self,
+        body: impl FnOnce(&mut Executor) -> Result<R, E>,
+    ) -> Result<R, E> {
         let (event_count, savepoint) = (self.effects.events.len(), self.effects.log.savepoint());
         let denial_count = self.acl_denials.len();
         self.transaction.rollback_stats.keyspace = self.stats.keyspace_counts();
         self.transaction.rollback_stats.commands.clear();
         self.keyspace(0).begin_undo();
-        let result = body(self, client);
-        self.unlock_keys(client);
-        if result.is_ok() && !client.is_killed() {
-            // Undeclared keys may have been written after the transaction started.
-            if client.flags.intersects(ClientFlags::TRACKING) {
-                push_delivery::take_pushes_before_reply(self, client);
-            }
+        let result = body(self);
+        if result.is_ok() {
             self.keyspace(0).commit_changes();
             return result;
         }
@@ -229,8 +247,7 @@ impl Executor {
             self.stats.commands[id].rollback(counts);
             self.stats.commands_processed.rollback(counts.calls());
         }
-        // The next attempt of a killed client is not admitted.
-        Err(result.err().unwrap_or(LockConflict::Keys))
+        result
     }
 
     /// Fails if the running request would have to wait in order to become long.

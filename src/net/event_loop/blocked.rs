@@ -1,6 +1,7 @@
 //! Unblocks clients when they are served, time out, are redirected or receive `CLIENT UNBLOCK`.
 
 use std::cmp::Reverse;
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -228,7 +229,7 @@ impl EventLoop {
         if self.timers.len() > 2 * self.conns.len() + STALE_TIMERS_MIN {
             self.rebuild_timers();
         }
-        let now = self.executor.now_ms;
+        let (now, ready_len) = (self.executor.now_ms, self.executor.effects.ready.len());
         while let Some(Reverse((at, slot, client))) = self.timers.peek().copied() {
             if at > now {
                 break;
@@ -242,16 +243,22 @@ impl EventLoop {
                 self.cancel_wait(slot, UnblockReason::TimedOut);
             } else if let (Some(_), Some(next)) = (&blocked.retry_at_ms, blocked.next_timer_ms()) {
                 if next <= now {
-                    let ready = blocked
-                        .keys
-                        .iter()
-                        .map(|key| ReadyKey { db: blocked.db, key: key.clone() });
+                    let ready = blocked.keys.iter().map(|key| ReadyKey {
+                        db: blocked.db,
+                        key: key.clone(),
+                        is_from_timer: true,
+                    });
                     self.executor.effects.ready.extend(ready);
                 }
                 // If the retry blocks again, it has set the next retry time before this timer
                 // fires.
                 self.timers.push(Reverse((next.max(now + RETRY_INTERVAL_MS_MIN), slot, client)));
             }
+        }
+        if self.executor.effects.ready.len() > ready_len {
+            // Each copy of a key would retry all its clients.
+            let mut seen = HashSet::new();
+            self.executor.effects.ready.retain(|ready| seen.insert(ready.clone()));
         }
     }
 }

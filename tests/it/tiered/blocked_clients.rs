@@ -177,15 +177,41 @@ fn one_write_serves_many_clients_with_cold_destinations_in_order() {
 }
 
 #[test]
-fn a_client_that_disconnects_while_its_destination_is_read_takes_no_element() {
-    let server = &start_demoting_all(&[]);
-    run_all(&mut server.client(), &["RPUSH done 1"]);
-    let blocked = block(server, "BLMOVE queue done LEFT LEFT 0");
-    let writer = &mut send_and_stall(server, &["RPUSH queue a", "LLEN queue"], 1);
-    drop(blocked);
-    wait_for_info(server, "blocked_clients", "0");
+fn a_client_that_disconnects_during_its_read_takes_no_element() {
+    for (line, write, len) in [
+        ("BLMOVE queue short LEFT LEFT 0", "RPUSH queue a", ":1"),
+        ("BLMOVE queue long LEFT LEFT 0", "RPUSH queue a", ":1"),
+        ("BLPOP queue 0", "RENAME long queue", ":20"),
+    ] {
+        let (server, client) = &mut start_with_nodes(&["--appendonly", "yes"]);
+        run_all(client, &["RPUSH short 1"]);
+        let blocked = block(server, line);
+        let _writer = stall_next_read(server, &[write]);
+        drop(blocked);
+        wait_for_info(server, "blocked_clients", "0");
+        set_faults(server, "");
+        assert_eq!(call(client, "LLEN queue"), len, "{line}");
+        let digests = pipeline(client, &["DEBUG DIGEST", "DEBUG LOADAOF", "DEBUG DIGEST"]);
+        assert_eq!([&digests[1], &digests[2]], ["+OK", &digests[0]], "{line}");
+    }
+}
+
+#[test]
+fn timers_do_not_accumulate_while_their_stream_is_locked() {
+    let (server, client) = &mut start_with_nodes(&[]);
+    let claim = "XREADGROUP GROUP group reader CLAIM 10 BLOCK 0 STREAMS stream >";
+    let _blocked = [claim; 10].map(|line| block(server, line));
+    let lines = ["XRANGE stream 9 9", "INFO stats"];
+    let owner = &mut stall_next_read(server, &lines);
+    run_all(client, &["SET timer 1 PX 500"]);
+    wait_until("many timers have fired", || call(client, "EXISTS timer") == ":0");
+    run_all(client, &["CONFIG RESETSTAT"]);
     set_faults(server, "");
-    assert_eq!([read(writer), read(writer)], [":1", ":1"]);
+    let stats = &lines.map(|_| read(owner))[1];
+    // Each retry of a client counts up to two hits.
+    let hits = stats.split("keyspace_hits:").nth(1).expect("INFO has the field");
+    let digits = hits.chars().take_while(char::is_ascii_digit).collect::<String>();
+    assert!(digits.parse::<u64>().expect("a number") <= 100, "{digits} hits");
 }
 
 #[test]

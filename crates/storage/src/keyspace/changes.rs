@@ -194,7 +194,7 @@ impl Keyspace<'_> {
         }
         let kind = shard.db(db).find(key).map(|entry| entry.kind());
         if shard.waiters.mark_ready(db, key, kind) {
-            self.effects.ready.push(ReadyKey { db, key: key.bytes.into() });
+            self.effects.ready.push(ReadyKey { db, key: key.bytes.into(), is_from_timer: false });
         }
     }
 

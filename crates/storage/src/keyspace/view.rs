@@ -28,10 +28,12 @@ use crate::oplog::PendingWrites;
 use crate::stats::WorkerStats;
 
 /// A key whose blocked clients may now be served.
-#[derive(Debug)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct ReadyKey {
     pub db: u16,
     pub key: Box<[u8]>,
+    /// The key has not changed, but the retry time of a blocked command has come.
+    pub is_from_timer: bool,
 }
 
 /// Tables and their entries, to be freed by the lazy-free thread.
