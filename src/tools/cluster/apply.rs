@@ -32,11 +32,12 @@ pub(super) async fn run(session: &Session, cluster: &Cluster, plan: &Plan) -> Re
             // A copy would overwrite newer shared values on all nodes.
             let shared =
                 shared_config::wait_until_applied(session, cluster, &members[target]).await?;
+            let needs_functions = plan.needs_functions(target);
             let target = members[target].node()?;
             if shared.number("cluster_shared_users") == 0 {
                 users::copy(session, &users::of_cluster(cluster).await?, target).await?;
             }
-            if shared.number("cluster_shared_functions") == 0 {
+            if needs_functions && shared.number("cluster_shared_functions") == 0 {
                 copy_functions(members[*source].node()?, target, "REPLACE").await?;
             }
         }

@@ -6,8 +6,8 @@ use super::plan::{Failover, Move, Plan};
 use crate::tools::common::topology::Member;
 use crate::tools::common::{Report, describe_slots};
 
-/// Lists the steps of a plan.
-pub(super) fn describe(report: &Report, members: &[Member], plan: &Plan) {
+/// Lists the steps of a plan. `shared` has the names of what the cluster shares.
+pub(super) fn describe(report: &Report, members: &[Member], plan: &Plan, shared: &[&str]) {
     let name = |at: usize| members[at].address.as_str();
     let step = |text: String, step: Value| {
         report.say(&text);
@@ -22,8 +22,17 @@ pub(super) fn describe(report: &Report, members: &[Member], plan: &Plan) {
         step(text, json!({ "action": "detach", "node": node }));
     }
     if let Some((source, targets)) = &plan.copies {
-        for (from, node) in targets.iter().map(|at| (name(*source), name(*at))) {
-            let text = format!("Copy the ACL users, and the functions of {from}, to {node}");
+        for &target in targets {
+            let (from, node) = (name(*source), name(target));
+            let copies_functions = plan.needs_functions(target) && !shared.contains(&"functions");
+            let text = match (!shared.contains(&"users"), copies_functions) {
+                (true, true) => {
+                    format!("Copy the ACL users, and the functions of {from}, to {node}")
+                }
+                (true, false) => format!("Copy the ACL users to {node}"),
+                (false, true) => format!("Copy the functions of {from} to {node}"),
+                (false, false) => continue,
+            };
             step(text, json!({ "action": "copy", "node": node, "from": from }));
         }
     }

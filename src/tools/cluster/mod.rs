@@ -138,7 +138,9 @@ async fn execute(session: &Session, cluster: &Cluster, plan: &Plan) -> Result<()
 async fn perform(session: &Session, cluster: &Cluster, plan: &Plan) -> Result<()> {
     let report = &session.report;
     consistency::check(cluster, plan).await?;
-    describe::describe(report, &cluster.members, plan);
+    let info = consistency::voting_info(cluster).await?;
+    let shared = info.as_ref().map(shared_config::names).unwrap_or_default();
+    describe::describe(report, &cluster.members, plan, &shared);
     placement::shared_locations(&cluster.members).for_each(|warning| report.warn(warning));
     capacity::check(&cluster.members, plan).await?;
     if plan.copies.as_ref().is_some_and(|(_, targets)| !targets.is_empty()) {

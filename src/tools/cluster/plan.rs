@@ -29,6 +29,14 @@ pub(super) struct Plan {
     pub(super) allows_eviction: bool,
 }
 
+impl Plan {
+    /// Returns `false` for a new replica, which gets the functions from its primary. With strong
+    /// consistency, that primary may be unable to list them until it has the replica.
+    pub(super) fn needs_functions(&self, target: usize) -> bool {
+        self.replicas.iter().all(|(replica, _)| *replica != target)
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Failover {
     pub(super) primary: usize,

@@ -4,7 +4,7 @@ use super::Cluster;
 use crate::backup::{Storage, data};
 use crate::cluster::call_node;
 use crate::cluster_tool::{address, addresses, fail, succeed};
-use crate::support::Server;
+use crate::support::{Server, wait_until};
 
 #[test]
 fn cluster_tool_checks_the_affected_shards_before_any_change() {
@@ -35,4 +35,31 @@ fn restored_backup_is_on_every_copy() {
     let digest = call_node(&source, "DEBUG DIGEST");
     (0..3).for_each(|node| assert_eq!(cluster.call(node, "DEBUG DIGEST"), digest));
     assert_eq!(data(&[&cluster.nodes[0]]), data(&[&source]));
+}
+
+/// The primary cannot list its functions before it has the new replica.
+#[test]
+fn replica_can_be_added_to_a_shard_that_cannot_commit() {
+    let secret = "0123456789abcdef0123456789abcdef";
+    let mut cluster = Cluster::start(1, 3, &format!("--cluster-bus-secret {secret}"));
+    assert_eq!(cluster.call(0, "CLUSTER SHARE USERS"), "+OK");
+    for line in ["DEBUG SET-ACTIVE-EXPIRE 0", "SET key value PX 1", "CLUSTER CONSISTENCY COPIES 4"]
+    {
+        assert_eq!(cluster.call(0, line), "+OK");
+    }
+    cluster.wait_for_info(0, "shard_state", "too-few-copies");
+    // The deletion of the expired key cannot commit.
+    let mut reader = cluster.nodes[0].client();
+    reader.send(&["GET", "key"]).expect("sent");
+    wait_until("the key is deleted", || cluster.call(0, "INFO stats").contains("expired_keys:1"));
+    cluster.nodes.push(Server::start(&[
+        "--cluster-enabled",
+        "yes",
+        "--cluster-bus-secret",
+        secret,
+    ]));
+    let [seed, new] = [0, 3].map(|node| address(&cluster.nodes[node]));
+    let plan = succeed(&format!("add-node {seed} {new} --shards 0"));
+    assert!(!plan.to_string().contains("\"copy\""), "{plan}");
+    assert_eq!(cluster.call(0, "GET key"), "$-1");
 }
