@@ -41,8 +41,8 @@ use crate::replication::{self, DirectFeeds, become_replica};
 use crate::server::replication::Replication;
 use crate::server::slot_migrations::SlotMigrations;
 use crate::server::{
-    DebugSwitches, Engine, HotKeyTracker, ListenError, Listeners, Memory, Messaging, Network,
-    NodeStatus, PauseState, Placement, Server, Services, Workers, bind_all,
+    DebugSwitches, Engine, HeldMessages, HotKeyTracker, ListenError, Listeners, Memory, Messaging,
+    Network, NodeStatus, PauseState, Placement, Server, Services, Workers, bind_all,
 };
 use crate::session::{ClientRegistry, WorkerMailbox};
 use crate::tiering::{self, OpenTierError, OpenedTier};
@@ -149,6 +149,7 @@ pub fn run(
             pubsub: PubSub::default(),
             monitors: Monitors::default(),
             trackers: Trackers::default(),
+            held: HeldMessages::default(),
         },
         pause: PauseState::default(),
         is_cluster,

@@ -140,6 +140,7 @@ pub(super) fn check_lease(
     let accesses_data = || {
         let has_data_flag = |flags: Flags| flags.intersects(Flags::READONLY.union(Flags::WRITE));
         matches!(command.spec.run, Run::Exec | Run::Script { .. })
+            || command.spec.reveals_data.applies_to(args)
             || any_command_flags(&executor.server, client, command, args, has_data_flag)
     };
     match executor.server.data_admission() {

@@ -184,9 +184,24 @@ fn hold_reply_until_durable(executor: &mut Executor, command: &Command, args: &A
         Run::Exec | Run::Script { .. } if server.engine.durable_offset.waits_for_commit() => {
             server.offset_of_all_writes()
         }
+        _ if waits_for_earlier_writes(executor, command, args) => server.offset_of_all_writes(),
         _ => 0,
     };
     executor.hold_replies_until(offset);
+}
+
+/// Returns `true` if strong consistency holds the reply of a command that is neither a read nor a
+/// write. A publisher waits together with its message, which limits the number of held messages.
+///
+/// Such a command must run inside a batch. Otherwise the holder of the barrier could be ending the
+/// term, or could have made a change that it has not logged yet.
+pub(super) fn waits_for_earlier_writes(
+    executor: &Executor,
+    command: &Command,
+    args: &Args<'_>,
+) -> bool {
+    executor.server.engine.durable_offset.waits_for_commit()
+        && (command.spec.publishes() || command.spec.reveals_data.applies_to(args))
 }
 
 /// Builds the command context and calls the handler. For a fast-path command it skips the checks

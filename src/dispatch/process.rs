@@ -5,7 +5,7 @@ use tsubame_base::protocol::{Args, OwnedArgs, Reply};
 use tsubame_base::shard::KeyspaceAccess;
 use tsubame_consensus::Admission;
 
-use super::call::{Origin, call, finish_pending, write_error};
+use super::call::{Origin, call, finish_pending, waits_for_earlier_writes, write_error};
 use super::command_locks::{self, StopReason};
 use super::executor::Executor;
 use super::transaction::Attempt;
@@ -289,6 +289,7 @@ fn run_with_locks(
     // A worker can be outside a batch here, for example while a busy script holds the barrier. It
     // can then run only commands that need no locks, or that can do without them.
     let is_unlocked = matches!(command.spec.run, Run::Local(_) | Run::Container)
+        && (executor.is_in_batch() || !waits_for_earlier_writes(executor, command, args))
         || !executor.is_in_batch()
             && command.flags.intersects(Flags::ALLOW_BUSY)
             && executor.server.scripting.running.is_busy();
@@ -475,9 +476,7 @@ fn reject_at_admission(
 fn has_publish_backpressure(executor: &Executor, command: &Command) -> bool {
     let has_backpressure =
         executor.server.cluster.as_ref().is_some_and(|cluster| cluster.has_backpressure());
-    has_backpressure
-        && command.flags.intersects(Flags::PUBSUB)
-        && command.flags.intersects(Flags::MAY_REPLICATE)
+    has_backpressure && command.spec.publishes()
 }
 
 fn is_paused(executor: &Executor, client: &Client, command: &Command, args: &Args<'_>) -> bool {

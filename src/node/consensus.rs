@@ -102,7 +102,9 @@ impl tsubame_consensus::Host for Host {
     }
 
     fn committed(&self, offset: u64) {
-        let workers = self.server.engine.durable_offset.commit(offset);
+        let mut workers = self.server.engine.durable_offset.commit(offset);
+        // Worker 0 sends the held messages, because their publishers may have disconnected.
+        workers.0 |= u64::from(!self.server.messaging.held.is_empty());
         self.server.post_to(workers, || Message::LogAdvanced);
     }
 

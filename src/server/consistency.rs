@@ -68,6 +68,10 @@ impl Server {
             // after they have read the release offset.
             self.clients.list().iter().for_each(|client| self.kill_client(client));
         }
+        if let Some(cluster) = &self.cluster {
+            let kept_offset = if stays_primary { u64::MAX } else { durable.committed() };
+            self.messaging.held.end_term(cluster, kept_offset);
+        }
         durable.set_waits_for_commit(false);
         self.post_to(WakeSet::ALL, || Message::LogAdvanced);
     }

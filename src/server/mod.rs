@@ -9,6 +9,7 @@ mod consistency;
 mod debug_switches;
 mod defrag;
 mod describe_client;
+mod held_messages;
 mod hot_keys;
 mod listen;
 mod notify;
@@ -55,6 +56,7 @@ pub use defrag::{DefragState, WorkerPass};
 pub use describe_client::{
     FLAG_LETTERS, capabilities, describe_client, flag_letters, redirect_id, truncate_at_nul,
 };
+pub use held_messages::HeldMessages;
 pub use hot_keys::{HotKeyReport, HotKeyTracker, ResourceUsage};
 pub use listen::{ListenError, Listeners, bind_admin, bind_all};
 pub use pause::{PauseKind, PausePurpose, PauseState};
@@ -146,6 +148,8 @@ pub struct Messaging {
     pub monitors: Monitors,
     /// Clients with tracking enabled.
     pub trackers: Trackers,
+    /// Published messages that other nodes get after a commit.
+    pub held: HeldMessages,
 }
 
 /// Memory accounting and reclamation.

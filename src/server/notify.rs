@@ -55,7 +55,20 @@ impl Server {
         let Some(cluster) = &self.cluster else {
             return self.publish(is_sharded, channel, payload);
         };
-        cluster.publish(is_sharded, channel, payload, || self.publish(is_sharded, channel, payload))
+        let deliver_locally = || self.publish(is_sharded, channel, payload);
+        let durable = &self.engine.durable_offset;
+        if !durable.waits_for_commit() {
+            return cluster.publish(is_sharded, channel, payload, deliver_locally);
+        }
+        let (offset, message) = (self.offset_of_all_writes(), (is_sharded, channel, payload));
+        self.messaging.held.publish(cluster, (durable, offset), message, deliver_locally)
+    }
+
+    /// Sends the held messages whose preceding writes have committed to the other cluster nodes.
+    pub fn send_committed_messages(&self) {
+        if let Some(cluster) = self.cluster.as_ref().filter(|_| !self.messaging.held.is_empty()) {
+            self.messaging.held.send_committed(cluster, &self.engine.durable_offset);
+        }
     }
 
     fn notify_keyspace_event(&self, name: &str, db: u16, key: &[u8]) {

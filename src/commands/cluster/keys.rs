@@ -9,8 +9,8 @@ use tsubame_types::table::Table;
 
 use super::{cluster, keys_in_slot, slot_arg, slot_len};
 use crate::commands::{
-    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, ManualCx, Run,
-    int_arg,
+    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, ManualCx,
+    RevealsData, Run, int_arg,
 };
 use crate::server::Server;
 
@@ -36,6 +36,7 @@ pub(super) static CLUSTER_COUNTKEYSINSLOT: CommandSpec = CommandSpec {
     arity: Arity::Exactly(3),
     flags: Flags::STALE,
     args: &[Arg::integer("slot")],
+    reveals_data: RevealsData::Always,
     run: Run::Manual(count_keys_in_slot),
     ..CommandSpec::DEFAULT
 };
@@ -50,6 +51,7 @@ pub(super) static CLUSTER_GETKEYSINSLOT: CommandSpec = CommandSpec {
     flags: Flags::STALE,
     args: &[Arg::integer("slot"), Arg::integer("count")],
     tips: &["nondeterministic_output"],
+    reveals_data: RevealsData::Always,
     run: Run::Manual(get_keys_in_slot),
     ..CommandSpec::DEFAULT
 };
@@ -104,6 +106,7 @@ pub(super) static CLUSTER_SLOT_STATS: CommandSpec = CommandSpec {
         ],
     )],
     tips: &["nondeterministic_output", "request_policy:all_shards"],
+    reveals_data: RevealsData::Always,
     run: Run::Manual(slot_stats),
     ..CommandSpec::DEFAULT
 };

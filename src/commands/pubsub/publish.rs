@@ -1,5 +1,7 @@
 //! PUBLISH, SPUBLISH and PUBSUB.
 
+use std::sync::atomic::Ordering;
+
 use tsubame_base::protocol::{Args, OwnedArgs};
 use tsubame_storage::keyspace::{Event, key_slot};
 
@@ -155,7 +157,10 @@ fn publish_message(cx: &mut Cx<'_>, args: &Args<'_>, is_sharded: bool) -> Comman
     if cx.ks.effects.log.logs_messages && !server.is_cluster {
         cx.ks.effects.log.mark_dirty();
     }
-    let receivers = if cx.can_block {
+    let receivers = if server.strong().is_some() && cx.client.info.killed.load(Ordering::Acquire) {
+        // A demotion may have discarded the writes that precede this message in its pipeline.
+        0
+    } else if cx.can_block {
         server.publish_cluster_wide(is_sharded, channel, payload)
     } else {
         // Inside a transaction or script, the message is delivered when that commits. A client

@@ -179,8 +179,13 @@ fn recheck_channel_permissions(client: &mut Client, args: &Args<'_>, kind: Chann
 
 /// Inside a transaction, delivers the events that it has produced so far. They must go to the
 /// current subscribers under the current settings, before either changes.
+///
+/// With strong consistency, events that follow a write stay pending. The write has no log offset
+/// yet that they could wait for.
 pub(crate) fn flush_pending_events(cx: &mut Cx<'_>) {
-    if !cx.can_block {
+    let must_wait =
+        cx.server.engine.durable_offset.waits_for_commit() && !cx.ks.effects.log.is_empty();
+    if !cx.can_block && !must_wait {
         cx.server.publish_events(&mut cx.ks.effects.events);
     }
 }

@@ -8,8 +8,8 @@ use tsubame_scripting::functions::Function;
 
 use super::{FlushMode, kill, library, parse_flush_mode};
 use crate::commands::{
-    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run, SharedCx,
-    SharedEdit,
+    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, RevealsData, Run,
+    SharedCx, SharedEdit,
 };
 
 static FUNCTION: CommandSpec = CommandSpec {
@@ -110,6 +110,7 @@ static LIST: CommandSpec = CommandSpec {
         Arg::pure_token("withcode", "WITHCODE").optional(),
     ],
     tips: &["nondeterministic_output_order"],
+    reveals_data: RevealsData::Always,
     run: Run::Local(list),
     ..CommandSpec::DEFAULT
 };
@@ -124,6 +125,7 @@ static STATS: CommandSpec = CommandSpec {
     flags: Flags::NOSCRIPT.union(Flags::ALLOW_BUSY),
     acl: Acl::SCRIPTING,
     tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
+    reveals_data: RevealsData::Always,
     run: Run::Local(stats),
     ..CommandSpec::DEFAULT
 };

@@ -54,6 +54,7 @@ impl EventLoop {
         let server = self.executor.server.clone();
         server.engine.durable_offset.register_waiter(self.executor.worker_id);
         let durable_offset = reply_release_offset(&server);
+        server.send_committed_messages();
         let mut waiters = std::mem::take(&mut self.log_waiters);
         let previous_count = std::mem::take(&mut self.reported_log_waiters);
         // A connection that is read while it is held is added again.

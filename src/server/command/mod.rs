@@ -21,8 +21,8 @@ pub use pending::{Completion, Outcome, PendingReply};
 pub use shared::{SharedCx, SharedEdit, SharedFn, SharedRequest};
 pub use spec::{
     Acl, Arg, ArgKind, Arity, BeginSearch, Channels, CommandSpec, FindDatabasesFn, FindKeys,
-    FindKeysFn, FindScriptFn, Flags, Group, KeyFlags, KeySpec, ReadsValues, Run, RunFn,
-    ScriptFlagsFn,
+    FindKeysFn, FindScriptFn, Flags, Group, KeyFlags, KeySpec, ReadsValues, RevealsData, Run,
+    RunFn, ScriptFlagsFn,
 };
 pub use table::{Command, CommandTable, KeyPosition, KeyPositions};
 pub use wait_target::WaitTarget;

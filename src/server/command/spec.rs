@@ -503,6 +503,26 @@ pub enum ReadsValues {
     If(fn(&Args<'_>) -> bool),
 }
 
+/// Whether a command without the flags `READONLY` and `WRITE` reports keys, values or functions.
+/// With strong consistency, such a call needs a lease and waits for all earlier writes.
+#[derive(Debug, Clone, Copy)]
+pub enum RevealsData {
+    /// Also for statistics and request logs, which must be available while nothing can commit.
+    Never,
+    Always,
+    If(fn(&Args<'_>) -> bool),
+}
+
+impl RevealsData {
+    pub fn applies_to(self, args: &Args<'_>) -> bool {
+        match self {
+            Self::Never => false,
+            Self::Always => true,
+            Self::If(predicate) => predicate(args),
+        }
+    }
+}
+
 /// Which arguments are channels that require ACL permission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Channels {
@@ -536,6 +556,7 @@ pub struct CommandSpec {
     pub key_flags: Option<fn(&Args<'_>) -> KeyFlags>,
     /// Whether a call reads the values of its keys, which tiered storage must then load.
     pub reads_values: ReadsValues,
+    pub reveals_data: RevealsData,
     pub channels: Channels,
     pub find_databases: Option<FindDatabasesFn>,
     pub args: &'static [Arg],
@@ -578,6 +599,7 @@ impl CommandSpec {
         find_keys: None,
         key_flags: None,
         reads_values: ReadsValues::UnlessOverwritten,
+        reveals_data: RevealsData::Never,
         channels: Channels::None,
         find_databases: None,
         args: &[],
@@ -656,6 +678,11 @@ impl CommandSpec {
             }
         }
         (first, last, step)
+    }
+
+    /// Returns `true` if the command publishes a Pub/Sub message.
+    pub fn publishes(&self) -> bool {
+        self.flags.contains(Flags::PUBSUB.union(Flags::MAY_REPLICATE))
     }
 
     /// Returns `true` if the command may modify data.

@@ -107,3 +107,129 @@ fn suspended_primary_serves_no_stale_read() {
     let reply = reader.read().expect("a reply").to_string();
     assert!(reply.starts_with("-CLUSTERDOWN") || reply.starts_with("-MOVED"), "{reply}");
 }
+
+const LIBRARY: &str = r##""#!lua name=lib\nredis.register_function('f', function() end)""##;
+
+#[test]
+fn administrative_reads_wait_but_monitoring_does_not() {
+    let cluster = Cluster::start(1, 3, "--cluster-node-timeout 120000");
+    let mut held = Vec::new();
+    cluster.nodes[2].while_stopped(|| {
+        for (line, reply) in [
+            ("SET key new", "+OK"),
+            (&format!("FUNCTION LOAD {LIBRARY}"), "lib"),
+            ("FUNCTION LIST", "\"lib\""),
+            ("FUNCTION DUMP", "lua"),
+            ("FUNCTION STATS", "\"libraries_count\", :1"),
+            ("CLUSTER GETKEYSINSLOT 12539 1", "key"),
+            ("CLUSTER COUNTKEYSINSLOT 12539", ":1"),
+            ("CLUSTER SLOT-STATS SLOTSRANGE 12539 12539", "\"key-count\", :1"),
+            ("DEBUG OBJECT key", "encoding"),
+            ("DEBUG DIGEST", "+"),
+            ("MEMORY USAGE key", ":"),
+            ("OBJECT ENCODING key", "embstr"),
+            ("TS.CREATE series LABELS a b", "+OK"),
+            ("TS.QUERYINDEX a=b", "series"),
+        ] {
+            held.push((send(&cluster, line), line.to_owned(), reply));
+        }
+        for line in [
+            "PING",
+            "INFO",
+            "INFO everything",
+            "CLUSTER INFO",
+            "CLUSTER NODES",
+            "MEMORY STATS",
+            "SLOWLOG GET",
+            "DEBUG SET-ACTIVE-EXPIRE 1",
+        ] {
+            assert!(!cluster.call(0, line).starts_with('-'), "{line}");
+        }
+        let early = held.iter().filter(|(client, ..)| client.has_reply());
+        let early: Vec<_> = early.map(|(_, line, _)| line).collect();
+        assert!(early.is_empty(), "replies before the commit: {early:?}");
+    });
+    for (mut client, line, expected) in held {
+        let reply = client.read().expect("a reply").to_string();
+        assert!(reply.contains(expected), "{line}: {reply}");
+    }
+}
+
+fn subscribe(cluster: &Cluster, node: usize) -> Client {
+    let mut client = cluster.nodes[node].client();
+    call(&mut client, "SUBSCRIBE channel");
+    call(&mut client, "SSUBSCRIBE channel");
+    client
+}
+
+#[track_caller]
+fn assert_next_message(subscriber: &mut Client, payload: &str) {
+    let message = subscriber.read().expect("a message").to_string();
+    assert!(message.ends_with(&format!("\"{payload}\"]")), "{message:.80} instead of {payload}");
+}
+
+#[test]
+fn messages_wait_for_earlier_writes_on_every_node() {
+    let cluster = Cluster::start(1, 3, "--cluster-node-timeout 120000");
+    let mut subscribers = [0, 1].map(|node| subscribe(&cluster, node));
+    cluster.nodes[2].while_stopped(|| {
+        for lines in [
+            // CONFIG SET normally delivers the messages before the transaction is logged.
+            "MULTI\r\nSET key 1\r\nPUBLISH channel 1\r\nCONFIG SET hz 10\r\nEXEC",
+            "MULTI\r\nSET key 3\r\nPUBLISH channel 2\r\nEXEC",
+            "EVAL \"redis.call('PUBLISH', 'channel', redis.call('GET', 'key'))\" 1 key",
+            "SET key 4\r\nPUBLISH channel 4\r\nSPUBLISH channel 5\r\nPUBLISH channel 6",
+        ] {
+            let _publisher = send(&cluster, &format!("{lines}\r\nCLIENT SETNAME publisher"));
+            let is_listed = || cluster.call(0, "CLIENT LIST").contains("name=publisher");
+            wait_until("the pipeline has run", is_listed);
+            // The messages must not depend on the connection of their publisher.
+            cluster.call(0, "CLIENT KILL NAME publisher");
+            for counter in ["stats_messages_publish_sent", "stats_messages_publishshard_sent"] {
+                assert_eq!(cluster.info(0, counter), "", "{lines}");
+            }
+        }
+        assert!(!subscribers.iter().any(Client::has_reply));
+    });
+    for subscriber in &mut subscribers {
+        (1..=6).for_each(|payload| assert_next_message(subscriber, &payload.to_string()));
+    }
+}
+
+#[test]
+fn subscriber_gets_messages_after_its_held_reply() {
+    let cluster = Cluster::start(1, 3, "--cluster-node-timeout 120000");
+    let mut clients = Vec::new();
+    cluster.nodes[2].while_stopped(|| {
+        clients.push(send(&cluster, "SET key new\r\nSUBSCRIBE channel"));
+        cluster.wait_for_reply(0, "PUBSUB CHANNELS", r#"["channel"]"#);
+        clients.extend(["PUBLISH channel 1", "PUBLISH channel 2"].map(|it| send(&cluster, it)));
+        assert!(!clients.iter().any(Client::has_reply));
+    });
+    for (client, reply) in [(0, "+OK"), (0, r#"["subscribe", "channel", :1]"#), (1, ":1")] {
+        assert_eq!(clients[client].read().expect("a reply").to_string(), reply);
+    }
+    assert_next_message(&mut clients[0], "1");
+    assert_next_message(&mut clients[0], "2");
+}
+
+#[test]
+fn held_messages_are_bounded_and_dropped_on_demotion() {
+    let cluster = Cluster::start(1, 4, "--cluster-node-timeout 120000");
+    let voters = [0, 1, 2].map(|node| cluster.id(node)).join(" ");
+    assert_eq!(cluster.call(0, &format!("CLUSTER CONSISTENCY VOTERS {voters}")), "+OK");
+    let mut subscriber = subscribe(&cluster, 2);
+    cluster.nodes[3].while_stopped(|| {
+        let _writer = send(&cluster, "SET key new");
+        let script = "local m = string.rep('x', 2^20) \
+                      for i = 1, 70 do redis.call('PUBLISH', 'channel', m) end";
+        let mut publisher = send(&cluster, &format!("EVAL \"{script}\" 0"));
+        assert_eq!(cluster.info(0, "stats_messages_publish_dropped"), "6");
+        cluster.wait_for_reply(1, "DBSIZE", ":1");
+        assert_eq!(cluster.call(1, "CLUSTER FAILOVER FORCE"), "+OK");
+        assert!(publisher.read().is_err());
+        cluster.wait_for_info(0, "stats_messages_publish_dropped", "70");
+        cluster.wait_for_reply(0, "PUBLISH channel later", ":0");
+        assert_next_message(&mut subscriber, "later");
+    });
+}

@@ -15,7 +15,7 @@ use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_types::list::set_packed_threshold;
 
 use crate::commands::{
-    Arity, CommandError, CommandResult, CommandSpec, Flags, Group, ManualCx, Run,
+    Arity, CommandError, CommandResult, CommandSpec, Flags, Group, ManualCx, RevealsData, Run,
 };
 
 static DEBUG: CommandSpec = CommandSpec {
@@ -28,11 +28,16 @@ static DEBUG: CommandSpec = CommandSpec {
     flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::LOADING).union(Flags::STALE),
     permission: Some(|config| config.enable_debug_command.get()),
     is_system: true,
+    reveals_data: RevealsData::If(|args| DATA_SUBCOMMANDS.iter().any(|name| args.is(1, name))),
     run: Run::Manual(debug),
     ..CommandSpec::DEFAULT
 };
 
 pub(super) static COMMANDS: &[&CommandSpec] = &[&DEBUG];
+
+/// Subcommands whose replies depend on keys or values.
+const DATA_SUBCOMMANDS: [&str; 8] =
+    ["digest", "digest-value", "htstats", "htstats-key", "listpack", "object", "oplog", "sdslen"];
 
 /// Subcommands for features that this server lacks or never enables. They are accepted and ignored,
 /// because test suites use them during setup.
