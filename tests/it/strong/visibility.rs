@@ -218,7 +218,8 @@ fn held_messages_are_bounded_and_dropped_on_demotion() {
     let cluster = Cluster::start(1, 4, "--cluster-node-timeout 120000");
     let voters = [0, 1, 2].map(|node| cluster.id(node)).join(" ");
     assert_eq!(cluster.call(0, &format!("CLUSTER CONSISTENCY VOTERS {voters}")), "+OK");
-    let mut subscriber = subscribe(&cluster, 2);
+    let mut subscriber = cluster.nodes[2].client();
+    call(&mut subscriber, "SUBSCRIBE channel");
     cluster.nodes[3].while_stopped(|| {
         let _writer = send(&cluster, "SET key new");
         let script = "local m = string.rep('x', 2^20) \
