@@ -169,13 +169,14 @@ impl Executor {
         args: impl Fn(usize) -> Args<'a>,
     ) -> usize {
         // Commands loaded from a file must not be logged again.
-        let is_logged = std::mem::take(&mut self.effects.log.is_enabled);
+        (self.effects.log.is_loading, self.effects.log.is_enabled) = (true, false);
         let mut count = self.replay_single_key_prefix(client, commands, &args, ReplaySource::File);
         if count == 0 && commands.first().is_some_and(|entry| entry.key.is_none()) {
             let replayed = self.replay_general(client, commands[0], &args(0), ReplaySource::File);
             count = usize::from(replayed.is_ok());
         }
-        self.effects.log.is_enabled = is_logged;
+        self.effects.log.is_loading = false;
+        self.effects.log.refresh(&self.server.engine.oplog);
         count
     }
 

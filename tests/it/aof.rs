@@ -724,3 +724,15 @@ fn increment_without_a_timestamp_stops_the_load() {
     let error = Server::startup_error(&aof_dir.options(&[]));
     assert!(error.contains("logged without its timestamp"), "{error}");
 }
+
+/// Regression test: taking the global barrier enabled the log, so the reload appended the command.
+#[test]
+fn reloading_does_not_log_keyspace_wide_commands_again() {
+    for line in ["FLUSHALL", "FLUSHDB", "SWAPDB 0 1"] {
+        let server = Server::start(&["--appendonly", "yes", "--enable-debug-command", "yes"]);
+        let client = &mut server.client();
+        let lines = [line, "SET a 1", "DEBUG LOADAOF", "DEBUG LOADAOF"];
+        assert_replies(client, &lines.map(|line| (line, "+OK")));
+        assert_eq!(call(client, "EXISTS a"), ":1", "{line}");
+    }
+}

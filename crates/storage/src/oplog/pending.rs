@@ -14,6 +14,8 @@ const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 pub struct PendingWrites {
     /// Whether the log is enabled. Refreshed at the start of each batch.
     pub is_enabled: bool,
+    /// Keeps the log disabled for this executor, because its commands come from a file.
+    pub is_loading: bool,
     /// Whether Pub/Sub messages are propagated too.
     pub logs_messages: bool,
     /// The running script has turned propagation off.
@@ -72,7 +74,7 @@ impl PendingWrites {
     /// held.
     #[inline]
     pub fn refresh(&mut self, oplog: &Oplog) {
-        self.is_enabled = oplog.is_enabled();
+        self.is_enabled = oplog.is_enabled() && !self.is_loading;
         self.logs_messages = oplog.logs_messages();
     }
 
