@@ -106,9 +106,18 @@ impl BatchSplitter {
             return Ok(None);
         }
         self.must_end_batch &= self.in_transaction;
-        let rest = bytes.split_off(len);
+        // The queue limits the length of its batches, so a short one must not take a large buffer.
+        let batch_bytes = if len < bytes.capacity() / 2 {
+            let copy = bytes[..len].to_vec();
+            bytes.drain(..len);
+            bytes.shrink_to(BATCH_BYTES_MAX);
+            copy
+        } else {
+            let rest = bytes.split_off(len);
+            std::mem::replace(bytes, rest)
+        };
         let batch = Batch {
-            bytes: std::mem::replace(bytes, rest),
+            bytes: batch_bytes,
             spans: self.spans.drain(..spans).collect(),
             lens: self.lens.drain(..commands).collect(),
         };
@@ -523,6 +532,16 @@ mod tests {
             write_command(&mut out, args.into_iter());
         }
         out
+    }
+
+    /// Regression test: each queued command of a lagging replica kept a whole receive buffer.
+    #[test]
+    fn short_batch_has_a_short_buffer() {
+        let mut splitter = BatchSplitter { batch_bytes: BATCH_BYTES, ..BatchSplitter::default() };
+        let mut bytes = commands(&["INCR a"]);
+        bytes.reserve(BATCH_BYTES);
+        let batch = splitter.next_batch(&mut bytes).expect("a valid stream").expect("a batch");
+        assert!(batch.bytes.capacity() <= 2 * batch.bytes.len());
     }
 
     /// Batches contain whole transactions and preserve the stream, however the input is split.
