@@ -77,7 +77,8 @@ impl<T: Clone> DequeSnapshot<T> {
     }
 
     /// Saves the unread nodes in `range`. Must be called before they are modified in place.
-    pub(super) fn save(&mut self, nodes: &VecDeque<T>, range: Range<usize>) {
+    /// Each copy passes through `keep`.
+    pub(super) fn save(&mut self, nodes: &VecDeque<T>, range: Range<usize>, keep: impl Fn(T) -> T) {
         let (index, start) = self.locate(range.start);
         let is_skipped =
             |run: &Run<T>| matches!(run, Run::Skipped(len) if range.end <= start + len);
@@ -88,7 +89,7 @@ impl<T: Clone> DequeSnapshot<T> {
         self.rewrite_runs(range, Run::Skipped(0), |run, changed| {
             let len = run.len();
             if let Run::Unread(len) = run {
-                let saved = nodes.range(at..at + len).cloned().collect();
+                let saved = nodes.range(at..at + len).cloned().map(&keep).collect();
                 changed.extend([Run::Saved(saved), Run::Skipped(len)]);
             } else {
                 changed.push(run);
@@ -107,14 +108,17 @@ impl<T: Clone> DequeSnapshot<T> {
         });
     }
 
-    /// Records that `nodes` were removed at index `at`, and keeps the unread ones.
+    /// Records that `nodes` were removed at index `at`, and passes the unread ones through `keep`.
     pub(super) fn record_removal(
         &mut self,
         at: usize,
         mut nodes: impl ExactSizeIterator<Item = T>,
+        keep: impl Fn(T) -> T,
     ) {
         self.rewrite_runs(at..at + nodes.len(), Run::Skipped(0), |run, changed| match run {
-            Run::Unread(len) => changed.push(Run::Saved(nodes.by_ref().take(len).collect())),
+            Run::Unread(len) => {
+                changed.push(Run::Saved(nodes.by_ref().take(len).map(&keep).collect()))
+            }
             Run::Skipped(len) => nodes.by_ref().take(len).for_each(drop),
             Run::Saved(_) => changed.push(run),
         });
@@ -254,15 +258,15 @@ mod tests {
                 let range = start..(start + count).min(nodes.len());
                 match op {
                     0 => {
-                        snapshot.save(&nodes, range.clone());
+                        snapshot.save(&nodes, range.clone(), |node| node);
                         nodes.range_mut(range).for_each(|node| *node += 1000);
                     }
                     1 => {
                         let removed: Vec<usize> = nodes.drain(range).collect();
-                        snapshot.record_removal(start, removed.into_iter());
+                        snapshot.record_removal(start, removed.into_iter(), |node| node);
                     }
                     2 => {
-                        snapshot.save(&nodes, range.clone());
+                        snapshot.save(&nodes, range.clone(), |node| node);
                         snapshot.record_replacement(start, range.len(), more);
                         nodes.drain(range);
                         (0..more).for_each(|_| nodes.insert(start, 2000));

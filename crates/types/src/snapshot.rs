@@ -12,6 +12,8 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use tsubame_base::sys::TemporaryMemory;
+
 use super::list::NodeRef;
 use super::node_tiering::ColdNode;
 use super::stream::{StreamId, StreamPart};
@@ -67,9 +69,28 @@ pub trait SnapshotSink: Send + Sync {
     /// Keeps `guard` until the copy has ended.
     fn hold(&self, _guard: Box<dyn Send>) {}
 
+    /// Returns the account for memory that only the snapshot needs, which causes no eviction.
+    fn temporary(&self) -> Option<&TemporaryMemory> {
+        None
+    }
+
     /// Takes ownership of a value that the keyspace has dropped. `bytes` is its approximate memory
     /// usage.
     fn take_ownership(&self, value: Box<dyn IncrementalSnapshot + Send>, bytes: usize);
+}
+
+impl dyn SnapshotSink {
+    /// Records that a value keeps the old version of a node, of `bytes`, for this snapshot.
+    pub(super) fn record_saved(&self, bytes: usize) {
+        self.temporary().inspect(|temporary| temporary.add(bytes as i64));
+    }
+
+    /// Frees a saved node that has been written.
+    pub(super) fn free_saved<T>(&self, node: T) {
+        if let Some(temporary) = self.temporary() {
+            temporary.measure(|| drop(node));
+        }
+    }
 }
 
 /// A value that can be copied in slices.

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::Sender;
 
 use parking_lot::{Mutex, MutexGuard};
+use tsubame_base::sys::TemporaryMemory;
 use tsubame_storage::keyspace::{Entry, Usage};
 use tsubame_storage::rdb::{PartEncoder, Unsupported};
 use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
@@ -163,6 +164,10 @@ impl SnapshotSink for LargeValue {
 
     fn hold(&self, guard: Box<dyn Send>) {
         *self.guard.lock() = Some(guard);
+    }
+
+    fn temporary(&self) -> Option<&TemporaryMemory> {
+        Some(&self.shared.temporary)
     }
 
     fn take_ownership(&self, value: Box<dyn IncrementalSnapshot + Send>, bytes: usize) {

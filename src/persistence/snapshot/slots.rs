@@ -316,7 +316,7 @@ struct LargeValue {
     /// The value, once it has been deleted from the keyspace.
     detached: Mutex<Option<Box<dyn IncrementalSnapshot + Send>>>,
     guard: Mutex<Option<Box<dyn Send>>>,
-    /// Keeps the deleted value and an unfinished `RESTORE` payload from causing eviction.
+    /// Keeps saved nodes, a deleted value and a partial `RESTORE` payload from causing eviction.
     temporary: TemporaryMemory,
 }
 
@@ -379,6 +379,10 @@ impl SnapshotSink for LargeValue {
 
     fn hold(&self, guard: Box<dyn Send>) {
         *self.guard.lock() = Some(guard);
+    }
+
+    fn temporary(&self) -> Option<&TemporaryMemory> {
+        Some(&self.temporary)
     }
 
     fn take_ownership(&self, value: Box<dyn IncrementalSnapshot + Send>, bytes: usize) {

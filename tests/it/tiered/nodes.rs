@@ -358,3 +358,20 @@ fn slot_with_values_larger_than_memory_moves_to_another_node() {
     assert_bounded(source);
     assert_bounded(target);
 }
+
+/// Regression test: a snapshot kept the popped nodes in memory, where they caused eviction.
+#[test]
+fn consuming_queues_during_a_snapshot_evicts_nothing() {
+    for (maxmemory, peak_bytes) in [("6mb", 16 << 20), ("32mb", 64 << 20)] {
+        let options = ["--maxmemory-policy", "allkeys-lru", "--maxmemory", maxmemory];
+        let server = start_limited("128mb", &options);
+        let client = &mut server.client();
+        let push = |queue| format!("RPUSH queue:{queue} {}", vec![element(0); 50].join(" "));
+        (0..300).for_each(|step| run_all(client, &[&push(step % 30)]));
+        run_all(client, &["CONFIG SET rdb-key-save-delay 10000000", "BGSAVE"]);
+        for queue in (0..270).map(|step| step % 30) {
+            run_all(client, &[&format!("LPOP queue:{queue} 50"), &push(queue)]);
+        }
+        super::assert_peak_below(&server, peak_bytes);
+    }
+}

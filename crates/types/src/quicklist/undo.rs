@@ -171,7 +171,10 @@ impl Quicklist {
         (0..count).any(|_| {
             match nodes_snapshot.next(&self.nodes) {
                 Some(SnapshotNode::Live(node)) => node.visit_part(0, &mut write),
-                Some(SnapshotNode::Saved(node)) => node.visit_part(0, &mut write),
+                Some(SnapshotNode::Saved(node)) => {
+                    node.visit_part(0, &mut write);
+                    sink.free_saved(node);
+                }
                 None => return true,
             }
             false
@@ -190,7 +193,7 @@ impl Quicklist {
     #[inline]
     pub(super) fn save_for_snapshot(&mut self, range: Range<usize>) {
         if let Some(snapshot) = self.undo_log.snapshot_mut() {
-            snapshot.nodes_snapshot.save(&self.nodes, range);
+            snapshot.nodes_snapshot.save(&self.nodes, range, |node| keep(&snapshot.sink, node));
         }
     }
 
@@ -206,11 +209,20 @@ impl Quicklist {
     pub(super) fn record_removal(&mut self, at: usize, removed_nodes: SmallVec<[Node; 1]>) {
         let is_recording = self.undo_log.is_recording();
         if let Some(snapshot) = self.undo_log.snapshot_mut() {
+            let keep = |node| keep(&snapshot.sink, node);
             if !is_recording {
-                return snapshot.nodes_snapshot.record_removal(at, removed_nodes.into_iter());
+                return snapshot.nodes_snapshot.record_removal(at, removed_nodes.into_iter(), keep);
             }
-            snapshot.nodes_snapshot.record_removal(at, removed_nodes.clone().into_iter());
+            snapshot.nodes_snapshot.record_removal(at, removed_nodes.clone().into_iter(), keep);
         }
         self.undo_log.record(|| UndoRecord::NodesReplaced { at: at..at, old: removed_nodes });
     }
+}
+
+/// Prepares a node that only a snapshot needs. Demotion cannot reach it, so a stored node is
+/// replaced by its clone, which is cold.
+fn keep(sink: &Arc<dyn SnapshotSink>, node: Node) -> Node {
+    let node = if node.stored().is_some() { node.clone() } else { node };
+    sink.record_saved(node.heap_bytes());
+    node
 }

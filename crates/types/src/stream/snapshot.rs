@@ -150,13 +150,16 @@ impl NodesSnapshot {
     /// Saves a copy of a node if it is still needed. Must be called before the node is modified.
     pub(super) fn save(&mut self, first: StreamId, node: &NodeSlot) {
         if self.is_uncopied(first) {
-            self.saved.insert(first, Some(node.clone()));
+            self.save_removed(first, node.clone());
         }
     }
 
     /// Keeps a removed node if it is still needed.
     pub(super) fn save_removed(&mut self, first: StreamId, node: NodeSlot) {
         if self.is_uncopied(first) {
+            // Demotion cannot reach a saved node, and the clone of a stored one is cold.
+            let node = if node.stored().is_some() { node.clone() } else { node };
+            self.sink.record_saved(node.heap_bytes());
             self.saved.insert(first, Some(node));
         }
     }
@@ -180,7 +183,10 @@ impl NodesSnapshot {
             let mut write = |part: SnapshotPart<'_>| self.sink.write_part(part);
             match self.saved.remove(&first) {
                 Some(None) => {}
-                Some(Some(slot)) => slot.visit_part(first, &mut write),
+                Some(Some(slot)) => {
+                    slot.visit_part(first, &mut write);
+                    self.sink.free_saved(slot);
+                }
                 None => nodes[&first].visit_part(first, &mut write),
             }
             let Some(next) = first.next() else { return true };
