@@ -106,7 +106,6 @@ pub(super) static CLUSTER_SLOT_STATS: CommandSpec = CommandSpec {
         ],
     )],
     tips: &["nondeterministic_output", "request_policy:all_shards"],
-    reveals_data: RevealsData::Always,
     run: Run::Manual(slot_stats),
     ..CommandSpec::DEFAULT
 };

@@ -157,7 +157,8 @@ fn publish_message(cx: &mut Cx<'_>, args: &Args<'_>, is_sharded: bool) -> Comman
     if cx.ks.effects.log.logs_messages && !server.is_cluster {
         cx.ks.effects.log.mark_dirty();
     }
-    let receivers = if server.strong().is_some() && cx.client.info.killed.load(Ordering::Acquire) {
+    let has_no_term = server.strong().is_some() && !server.engine.durable_offset.waits_for_commit();
+    let receivers = if has_no_term && cx.client.info.killed.load(Ordering::Acquire) {
         // A demotion may have discarded the writes that precede this message in its pipeline.
         0
     } else if cx.can_block {

@@ -125,7 +125,6 @@ static STATS: CommandSpec = CommandSpec {
     flags: Flags::NOSCRIPT.union(Flags::ALLOW_BUSY),
     acl: Acl::SCRIPTING,
     tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
-    reveals_data: RevealsData::Always,
     run: Run::Local(stats),
     ..CommandSpec::DEFAULT
 };
