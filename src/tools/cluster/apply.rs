@@ -27,6 +27,7 @@ pub(super) async fn run(session: &Session, cluster: &Cluster, plan: &Plan) -> Re
         check_is_redundant(cluster, &members[replica]).await?;
         members[replica].node()?.run("CLUSTER REPLICATE", &["NO", "ONE"]).await?;
     }
+    let mut function_copies = Vec::new();
     if let Some((source, targets)) = plan.copies.as_ref().filter(|it| !it.1.is_empty()) {
         for &target in targets {
             // A copy would overwrite newer shared values on all nodes.
@@ -38,7 +39,7 @@ pub(super) async fn run(session: &Session, cluster: &Cluster, plan: &Plan) -> Re
                 users::copy(session, &users::of_cluster(cluster).await?, target).await?;
             }
             if needs_functions && shared.number("cluster_shared_functions") == 0 {
-                copy_functions(members[*source].node()?, target, "REPLACE").await?;
+                function_copies.push((members[*source].node()?, target));
             }
         }
     }
@@ -61,6 +62,10 @@ pub(super) async fn run(session: &Session, cluster: &Cluster, plan: &Plan) -> Re
     if plan.failovers.iter().all(|failover| failover.option.is_none()) {
         wait_for_replicas(session, cluster).await?;
         consistency::wait_until_in_sync(session, cluster).await?;
+    }
+    // With strong consistency, the source may not answer before it has its replicas.
+    for (source, target) in function_copies {
+        copy_functions(source, target, "REPLACE").await?;
     }
     move_slots(session, cluster, plan).await?;
     remove_live(session, cluster).await?;
