@@ -87,12 +87,14 @@ impl SnapshotWriter<'_> {
     /// Finishes the copies of large values that the snapshot owns.
     fn copy_owned_values(&mut self, fragments: &Receiver<Fragment>) -> Result<(), SnapshotError> {
         while let Some((large, mut value)) = self.shared.large_values.take_first_owned() {
-            while !self.shared.is_aborted() && !value.snapshot_step(STEP_ELEMENTS) {
-                while let Ok(fragment) = fragments.try_recv() {
-                    self.add(fragment)?;
-                }
+            let mut result = Ok(());
+            while result.is_ok() && !self.shared.is_aborted() && !value.snapshot_step(STEP_ELEMENTS)
+            {
+                result = fragments.try_iter().try_for_each(|fragment| self.add(fragment));
             }
+            // The walkers wait for this value even after an error.
             large.finish(&mut *value);
+            result?;
         }
         Ok(())
     }

@@ -372,6 +372,21 @@ fn consuming_queues_during_a_snapshot_evicts_nothing() {
         for queue in (0..270).map(|step| step % 30) {
             run_all(client, &[&format!("LPOP queue:{queue} 50"), &push(queue)]);
         }
-        super::assert_peak_below(&server, peak_bytes);
+        assert_peak_below(&server, peak_bytes);
     }
+}
+
+/// Regression test: the snapshot never ended, and prevented all later ones.
+#[test]
+fn snapshot_ends_if_it_cannot_read_a_deleted_list() {
+    let server = &start_demoting_all(&[]);
+    let client = &mut server.client();
+    let push = format!("RPUSH list {}", vec![element(0); 500].join(" "));
+    run_all(client, &[&*push; 10]);
+    let _saver = super::reads::stall_next_read(server, &["BGSAVE"]);
+    run_all(client, &["DEL list"]);
+    // The first reads are likely to succeed, and a later one to fail in all its attempts.
+    set_faults(server, "read-error 25");
+    wait_for_info(server, "rdb_bgsave_in_progress", "0");
+    run_all(client, &["SAVE"]);
 }
