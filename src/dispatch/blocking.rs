@@ -402,8 +402,8 @@ fn run_inline(
     call(executor, client, command, args, reply, origin) != Err(StopReason::Expensive)
 }
 
-/// Runs the command of a blocked client on the pool, which reads its cold nodes, and then claims the
-/// wait. If the wait has ended in the meantime, rolls the command back and returns `false`.
+/// Runs the command of a blocked client on the pool, which reads its cold nodes, and then claims
+/// the wait. If the wait has ended in the meantime, rolls the command back and returns `false`.
 fn run_offloaded(
     executor: &mut Executor,
     client: &mut Client,
