@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tsubame_acl::Account;
 use tsubame_base::protocol::{Args, RespVersion, Span};
 use tsubame_base::shard::spin_wait;
-use tsubame_storage::keyspace::{Key, KeyHint, ReadyKey};
+use tsubame_storage::keyspace::{Key, KeyHint, ReadyKey, dropped_slot};
 
 use super::call::{Origin, call, execute, record_call};
 use super::executor::Executor;
@@ -454,6 +454,14 @@ impl Executor {
         client.db = db;
         let mut out = Vec::new();
         routing::load_keys(self, command, args);
+        if command.full_name == "ping"
+            && let Some(slot) =
+                dropped_slot(args).filter(|_| self.server.engine.store.is_per_slot())
+        {
+            return self
+                .with_barrier(|executor| executor.keyspace(0).drop_slot(slot))
+                .map(|()| true);
+        }
         let set = self.shards_of(self.all_keys());
         let run = |executor: &mut Executor| {
             executor.replay_locked(client, command, args, &mut out, source)

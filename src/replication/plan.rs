@@ -9,8 +9,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use tsubame_base::protocol::{Args, parse_i64};
-use tsubame_base::shard::SLOTS;
-use tsubame_storage::keyspace::DROP_SLOT_MESSAGE;
+use tsubame_storage::keyspace::dropped_slot;
 
 use super::apply::Batch;
 use crate::dispatch::{
@@ -207,12 +206,6 @@ impl BatchPlan {
         }
         executor.append_replicated_log(&self.commands.bytes()[range]);
     }
-}
-
-/// Returns the slot that a `PING` announces as dropped, if it does.
-fn dropped_slot(args: &Args<'_>) -> Option<u16> {
-    let slot = parse_i64(args.get(1)?.strip_prefix(DROP_SLOT_MESSAGE.as_bytes())?)?;
-    u16::try_from(slot).ok().filter(|slot| usize::from(*slot) < SLOTS)
 }
 
 /// Counts and logs a command that failed lookup, and returns its name.

@@ -245,3 +245,37 @@ fn replica_drops_a_lost_slot_before_the_first_deletion() {
     let mut lines = lines.filter(|line| line.contains("UNLINK") || line.contains("drop-slot"));
     assert!(lines.next().is_some_and(|line| line.contains("drop-slot")));
 }
+
+/// Regression test: a promoted replica had dropped the slot, but its AOF restored the keys.
+#[test]
+fn aof_drops_a_slot_whose_deletions_are_incomplete() {
+    let node = Server::start(&[OPTIONS, &["--appendonly", "yes"]].concat());
+    form_cluster(&[&node]);
+    ok(&node, "MSET {b}1 old {b}2 old");
+    ok(&node, &format!("DEBUG REPLICATE PING tsubame-drop-slot:{SLOT}"));
+    ok(&node, "SET {b}3 new");
+    ok(&node, "DEBUG LOADAOF");
+    assert_eq!(call_node(&node, "KEYS *"), r#"["{b}3"]"#);
+}
+
+/// Regression test: the imported elements were appended to a list that only a replica still had.
+#[test]
+fn import_removes_leftover_keys_from_replicas() {
+    for is_atomic in [true, false] {
+        let [source, target] = start_two_nodes();
+        let replica = replica_of(&target, OPTIONS);
+        ok(&target, "DEBUG REPLICATE RPUSH {b}list old");
+        wait_until("the replica has the key", || keys_in_slot(&replica) == ":1");
+        let [from, to] = [&source, &target].map(|node| node_text(node, "CLUSTER MYID"));
+        match is_atomic {
+            true => {
+                ok(&source, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {SLOT} {SLOT} NODE {to}"))
+            }
+            false => ok(&target, &format!("CLUSTER SETSLOT {SLOT} IMPORTING {from} TIMEOUT 60000")),
+        }
+        if is_atomic {
+            await_state(&replica, "success");
+        }
+        wait_until("the replica drops the key", || keys_in_slot(&replica) == ":0");
+    }
+}

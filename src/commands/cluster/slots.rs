@@ -234,11 +234,19 @@ fn set_slot(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
         () => {}
     }
     let is_replicated = replicate_first(cx, args, (slot, action), timeout_ms)?;
+    let is_top_level = cx.pending_reply.is_some();
     // Wait for offloaded commands: they would reattach entries to a slot that we no longer own.
     cx.with_barrier(|ks| {
         let keys = keys_in_slot(ks, slot);
         let result = cluster.with(|cluster, _| cluster.set_slot(slot, action, keys));
         delete_stale_keys(server, ks, slot);
+        let map = cluster.map();
+        if result.is_ok() && (map.is_open(slot) || map.is_owned_by_my_shard(slot)) {
+            ks.propagate_empty_slot(slot);
+            if is_top_level {
+                ks.effects.log.end_transaction();
+            }
+        }
         if result.is_ok() && !is_replicated {
             // Propagate the command, so that a promoted replica can continue the migration.
             ks.effects.log.mark_dirty();

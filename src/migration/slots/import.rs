@@ -201,6 +201,10 @@ async fn delete_pending_slots(server: &Server, job: &SlotMigration) {
 
 /// Propagates the start of the import to the replicas.
 fn propagate_establish(executor: &mut Executor, job: &SlotMigration) {
+    for slot in job.slots() {
+        executor.keyspace(0).propagate_empty_slot(slot);
+        executor.effects.log.end_transaction();
+    }
     let log = &mut executor.effects.log;
     if log.is_enabled {
         let ranges = job.ranges.iter().flat_map(|(first, last)| [*first, *last]);

@@ -4,6 +4,7 @@
 use std::ops::RangeInclusive;
 
 use smallvec::SmallVec;
+use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_base::shard::SLOTS;
 use tsubame_types::table::Table;
 
@@ -23,8 +24,15 @@ const DROP_STEP_BUCKETS: usize = 8;
 ///
 /// The keys are propagated one by one, and a replica may receive them before it learns that the
 /// slot has moved. A Tsubame replica drops the whole slot at this message, so that its readers
-/// never see a part of it. Redis and Valkey replicas ignore the message.
-pub const DROP_SLOT_MESSAGE: &str = "tsubame-drop-slot:";
+/// never see a part of it. Loading an AOF does the same, because the remaining deletions are never
+/// logged if that replica is promoted. Redis and Valkey ignore the message.
+const DROP_SLOT_MESSAGE: &str = "tsubame-drop-slot:";
+
+/// Returns the slot that a logged `PING` announces as dropped, if it does.
+pub fn dropped_slot(ping: &Args<'_>) -> Option<u16> {
+    let slot = parse_i64(ping.get(1)?.strip_prefix(DROP_SLOT_MESSAGE.as_bytes())?)?;
+    u16::try_from(slot).ok().filter(|slot| usize::from(*slot) < SLOTS)
+}
 
 impl Keyspace<'_> {
     /// Empties a database and adds its key count to the dirty counter. The tables are moved to
@@ -86,6 +94,7 @@ impl Keyspace<'_> {
                 self.effects.flushed.push(FlushedTables { tables, counts_in_stats: true });
             }
             self.propagate_slot_drop(db, slot);
+            self.effects.log.end_transaction();
             for name in names {
                 self.effects.log.push_with(db, |command| command.arg("UNLINK").arg(&name));
                 self.effects.log.end_transaction();
@@ -106,6 +115,7 @@ impl Keyspace<'_> {
         }
         // Repeated in every step, for a replica that starts from a snapshot between two steps.
         self.propagate_slot_drop(db, slot);
+        self.effects.log.end_transaction();
         for name in &names {
             self.with_db(db).unlink_without_event(&Key::new(name));
             self.effects.log.end_transaction();
@@ -113,11 +123,20 @@ impl Keyspace<'_> {
         true
     }
 
+    /// Logs the drop of a slot that is about to be imported, if it is empty. After a failover
+    /// during an earlier drop, a replica or an AOF can still have keys of it. Its shard must be
+    /// latched.
+    pub fn propagate_empty_slot(&mut self, slot: u16) {
+        let dbs = self.shard(self.store.shards.of_slot(slot)).dbs();
+        if dbs.values().all(|db| db.slot_len(slot) == 0) {
+            self.propagate_slot_drop(0, slot);
+        }
+    }
+
     fn propagate_slot_drop(&mut self, db: u16, slot: u16) {
         if self.is_logged() {
             let message = format!("{DROP_SLOT_MESSAGE}{slot}");
             self.effects.log.push_with(db, |command| command.arg("PING").arg(message.as_bytes()));
-            self.effects.log.end_transaction();
         }
     }
 

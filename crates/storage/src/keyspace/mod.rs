@@ -54,7 +54,7 @@ pub use entry::{EMBEDDED_BYTES_MAX, Entry, KeyRef, ValueRef};
 pub use events::{Event, Invalidation, NotifyClass, Subkeys};
 pub use evict::{CandidateState, EvictableCounts, EvictionCandidate, EvictionPool};
 pub use expire::{ExpiryPolicy, VolatileCounts};
-pub use flush::DROP_SLOT_MESSAGE;
+pub use flush::dropped_slot;
 pub use key::{Key, KeyHint, KeyId, key_slot};
 pub use labels::Labels;
 pub use limits::FromConfig;
