@@ -171,13 +171,7 @@ fn drop_slots_task(mut slots: SlotSet) -> Task {
     let mut cursor = 0;
     Task::background(move |executor| {
         let (server, start) = (executor.server.clone(), executor.ticks());
-        // The log is not enabled yet, so the AOF and the replicas would keep the keys.
-        if server.status.is_replaying() {
-            return TaskProgress::WouldBlock;
-        }
-        // Replicas are catching up for a failover or shutdown, so the log must not grow.
-        let handovers = [PausePurpose::Failover, PausePurpose::Shutdown];
-        if handovers.iter().any(|reason| server.pause.is_active_for(*reason, executor.now_ms)) {
+        if !can_log_slot_drops(executor) {
             return TaskProgress::WouldBlock;
         }
         let is_slice_over = |executor: &Executor| {
@@ -236,6 +230,37 @@ pub fn drop_slots(server: &Server, slots: &SlotSet) {
     for worker in 0..server.worker_count() {
         server.post(worker, Message::from(drop_slots_task(slots.clone())));
     }
+}
+
+/// Makes a new primary log again the drops of slots that it has replayed. Its predecessor may have
+/// stopped before it had deleted all their keys.
+pub fn repeat_slot_drops(server: &Server) {
+    if !server.engine.store.replayed_drops.has_any() {
+        return;
+    }
+    let task = Task::new(|executor| {
+        let server = executor.server.clone();
+        if !can_log_slot_drops(executor) {
+            return Err(WouldBlock);
+        }
+        executor.with_barrier(|executor| {
+            let slots = &server.engine.store.replayed_drops;
+            for slot in slots.iter().filter(|_| !server.replication.is_replica()) {
+                slots.remove(slot);
+                executor.keyspace(0).propagate_empty_slot(slot);
+                executor.effects.log.end_transaction();
+            }
+        })
+    });
+    server.post(0, Message::from(task));
+}
+
+/// Returns `false` while loading, when the log is not enabled yet, and while replicas are catching
+/// up for a failover or shutdown, when it must not grow.
+fn can_log_slot_drops(executor: &Executor) -> bool {
+    let (server, handovers) = (&executor.server, [PausePurpose::Failover, PausePurpose::Shutdown]);
+    !server.status.is_replaying()
+        && !handovers.iter().any(|reason| server.pause.is_active_for(*reason, executor.now_ms))
 }
 
 #[cfg(test)]

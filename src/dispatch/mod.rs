@@ -52,7 +52,7 @@ mod watch;
 pub use self::executor::Executor;
 pub use blocking::{serve_deferred_keys, unregister_blocked};
 pub use call::record_unserved_call;
-pub use cron::{drop_slots, ticks_per_second};
+pub use cron::{drop_slots, repeat_slot_drops, ticks_per_second};
 pub use demotion::demotion_target_bytes;
 pub use fast::{Deferral, FastCommand, FastPath, check_fast_path, run_fast};
 pub use fiber::{

@@ -459,7 +459,7 @@ impl Executor {
                 dropped_slot(args).filter(|_| self.server.engine.store.is_per_slot())
         {
             return self
-                .with_barrier(|executor| executor.keyspace(0).drop_slot(slot))
+                .with_barrier(|executor| executor.keyspace(0).replay_slot_drop(slot))
                 .map(|()| true);
         }
         let set = self.shards_of(self.all_keys());

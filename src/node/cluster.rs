@@ -19,7 +19,7 @@ use tsubame_storage::keyspace::key_slot;
 use tsubame_storage::oplog::PendingWrites;
 use tsubame_transport::tls::TlsContext;
 
-use crate::dispatch::{Executor, Task, WouldBlock, drop_slots};
+use crate::dispatch::{Executor, Task, WouldBlock, drop_slots, repeat_slot_drops};
 use crate::replication::{become_primary, become_replica};
 use crate::server::replication::{LinkState, NO_PRIMARY_HOST};
 use crate::server::{PauseKind, PausePurpose, Server, Watchdog};
@@ -119,6 +119,7 @@ pub fn apply_cluster_role(server: &Server, log: &mut PendingWrites) {
                 cluster.add_pending_deletions(&unfinished);
             }
             drop_slots(server, &cluster.inherited_pending_deletions());
+            repeat_slot_drops(server);
             server.hide_importing_slots();
         }
         Some(Role::Replica { ip, port }) => replicate(server, log, ip, port),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tsubame_cluster::SLOTS;
 
-use crate::dispatch::{Executor, Task, drop_slots};
+use crate::dispatch::{Executor, Task, drop_slots, repeat_slot_drops};
 use crate::server::Server;
 use crate::session::Message;
 
@@ -44,4 +44,5 @@ pub fn reconcile_slots_with_keys(executor: &mut Executor) {
         cluster.with_deferred_save(|cluster, _| cluster.verify_slots_with_data(populated));
     cluster.add_pending_deletions(&foreign);
     drop_slots(&server, &foreign);
+    repeat_slot_drops(&server);
 }

@@ -177,7 +177,7 @@ impl BatchPlan {
             if failure.is_some() {
                 return failure;
             }
-            executor.keyspace(0).drop_slot(slot);
+            executor.keyspace(0).replay_slot_drop(slot);
             self.dropped_slots.pop_front();
             start = end;
         }

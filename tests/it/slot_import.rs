@@ -279,3 +279,18 @@ fn import_removes_leftover_keys_from_replicas() {
         wait_until("the replica drops the key", || keys_in_slot(&replica) == ":0");
     }
 }
+
+#[test]
+fn promoted_replica_completes_the_drop_of_a_slot_on_the_former_primary() {
+    let [primary, other] = start_two_nodes();
+    let replica = replica_of(&primary, OPTIONS);
+    ok(&primary, "SET {b}1 old");
+    ok(&primary, &format!("DEBUG REPLICATE PING tsubame-drop-slot:{SLOT}"));
+    assert_eq!(keys_in_slot(&primary), ":1");
+    wait_until("all voters know the replica", || {
+        node_text(&other, "CLUSTER NODES").contains(" slave ")
+    });
+    ok(&replica, "CLUSTER FAILOVER");
+    wait_until("the former primary drops the key", || keys_in_slot(&primary) == ":0");
+    assert_eq!(info(&replica, "sync_full"), 0);
+}

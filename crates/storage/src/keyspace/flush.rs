@@ -123,14 +123,24 @@ impl Keyspace<'_> {
         true
     }
 
-    /// Logs the drop of a slot that is about to be imported, if it is empty. After a failover
-    /// during an earlier drop, a replica or an AOF can still have keys of it. Its shard must be
-    /// latched.
+    /// Like [`Self::drop_slot`], for a slot that the log announces as dropped.
+    pub fn replay_slot_drop(&mut self, slot: u16) {
+        if !self.is_slot_empty(slot) {
+            self.store.replayed_drops.insert(slot);
+        }
+        self.drop_slot(slot);
+    }
+
+    /// Logs the drop of a slot if it is empty. After a failover during an earlier drop, a replica
+    /// or an AOF can still have keys of it. Its shard must be latched.
     pub fn propagate_empty_slot(&mut self, slot: u16) {
-        let dbs = self.shard(self.store.shards.of_slot(slot)).dbs();
-        if dbs.values().all(|db| db.slot_len(slot) == 0) {
+        if self.is_slot_empty(slot) {
             self.propagate_slot_drop(0, slot);
         }
+    }
+
+    fn is_slot_empty(&self, slot: u16) -> bool {
+        self.shard(self.store.shards.of_slot(slot)).dbs().values().all(|db| db.slot_len(slot) == 0)
     }
 
     fn propagate_slot_drop(&mut self, db: u16, slot: u16) {

@@ -37,6 +37,9 @@ pub struct Store {
     /// Slots that this node no longer owns and whose keys have not been deleted yet. These keys are
     /// hidden from clients.
     pub pending_deletion: Arc<AtomicSlotSet>,
+    /// Slots whose keys were dropped at a message in the log. Their deletions may be incomplete
+    /// there.
+    pub replayed_drops: Box<AtomicSlotSet>,
     /// The key locks of long transactions and of `MIGRATE`.
     pub lock_table: Arc<LockTable>,
     pub(super) locked_counts: LockedCounts,
@@ -86,6 +89,7 @@ impl Store {
             counts,
             importing: AtomicSlotSet::default(),
             pending_deletion: Arc::default(),
+            replayed_drops: Box::default(),
             lock_table: Arc::default(),
             locked_counts: LockedCounts::default(),
             recent_expiries: RecentExpiries::default(),
