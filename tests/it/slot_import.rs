@@ -187,7 +187,8 @@ fn only_a_migration_without_noevict_makes_the_target_evict() {
     assert_eq!(keys_in_slot(source), ":150");
     migrate(source, target);
     await_state(source, "success");
-    assert!(info(target, "evicted_keys") > 0);
+    // The import can end before the next correction of the memory accounting.
+    wait_until("the target evicts", || info(target, "evicted_keys") > 0);
 }
 
 #[test]
