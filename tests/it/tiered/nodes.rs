@@ -362,7 +362,8 @@ fn slot_with_values_larger_than_memory_moves_to_another_node() {
 /// Regression test: a snapshot kept the popped nodes in memory, where they caused eviction.
 #[test]
 fn consuming_queues_during_a_snapshot_evicts_nothing() {
-    for (maxmemory, peak_bytes) in [("6mb", 16 << 20), ("32mb", 64 << 20)] {
+    // The snapshot can keep the nodes that were resident at its start, and 16 MiB of output.
+    for (maxmemory, peak_bytes) in [("6mb", 28 << 20), ("32mb", 96 << 20)] {
         let options = ["--maxmemory-policy", "allkeys-lru", "--maxmemory", maxmemory];
         let server = start_limited("128mb", &options);
         let client = &mut server.client();
