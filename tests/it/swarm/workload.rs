@@ -307,7 +307,11 @@ impl<'a> Workload<'a> {
         let (id, [from, to, transfers, count]) =
             (new_id(), transfer_keys(self.plan, group, &mut self.rng));
         let mut commands = vec![command!["DECRBY", from, id]];
-        if self.plan.has(Feature::KeyspaceWide) && self.rng.random() {
+        // Under the barrier there is no undo log, so an unreadable node fails only one command.
+        if self.plan.has(Feature::KeyspaceWide)
+            && self.rng.random()
+            && !self.plan.has(Feature::TierFaults)
+        {
             commands.push(command!["DBSIZE"]);
         }
         if self.plan.has(Feature::Offload) && self.rng.random() {
