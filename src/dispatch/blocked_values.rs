@@ -66,7 +66,7 @@ pub(super) fn finish_command(executor: &mut Executor, client: &Client) {
 }
 
 /// Lets the running transaction wait for the reads of the clients that its commit serves. Fails if
-/// it is likely to need that, cannot become long now, and can be rolled back.
+/// it is likely to need that, cannot become long now, and can be restarted.
 #[inline]
 pub(super) fn prepare_commit(executor: &mut Executor) -> Result<(), LockConflict> {
     let may_read = executor.server.engine.store.tier.is_some()
@@ -82,8 +82,7 @@ fn reserve_fiber(executor: &mut Executor) -> Result<(), LockConflict> {
         && let Err(conflict) = executor.check_turn_to_become_long()
     {
         let keys = available_keys(executor, &executor.effects.ready);
-        let must_wait =
-            executor.effects.undo.is_active() && has_cold_keys(executor, keys, usize::MAX);
+        let must_wait = executor.can_restart() && has_cold_keys(executor, keys, usize::MAX);
         return if must_wait { Err(conflict) } else { Ok(()) };
     }
     executor.transaction.attempt.waits_for_blocked_clients = true;

@@ -106,7 +106,7 @@ pub(super) fn finish(
     origin: Origin,
     (start, reply_start): (u64, usize),
 ) {
-    if let Err(CommandError::UnreadableNode(error)) = &result {
+    if let Err(CommandError::ColdRead(error)) = &result {
         cold_values::fail_transaction(executor, client, error, origin);
     }
     if executor.server.engine.durable_offset.holds_replies() {

@@ -54,21 +54,12 @@ pub(super) fn check(
     (command, args): (&Command, &Args<'_>),
 ) -> Result<(), StopReason> {
     let is_exec = matches!(command.spec.run, Run::Exec);
-    let reject = |error: ColdReadError| {
-        let error = CommandError::from(error);
-        StopReason::Rejected(match is_exec {
-            true => CommandError::ExecRejected(error.to_string()),
-            false => error,
-        })
-    };
-    if let Some(error) = executor.effects.cold_values.failure.take() {
-        return Err(reject(error));
-    }
+    let reject = |error| rejection(command, error);
     if std::mem::take(&mut executor.effects.cold_values.awaits_reads) {
         wait_for_reads(executor, tier, client)?;
     }
     blocked_values::check(executor, client, (command, args))?;
-    if matches!(command.spec.run, Run::Manual(_)) && tier.nodes.has_been_used() {
+    if command.spec.migrates_keys && tier.nodes.has_been_used() {
         load_all_nodes(executor, client, (command, args))?;
     }
     let may_be_cold = is_exec || tier.demotes_all() || has_cold_key(executor, client.db);
@@ -79,6 +70,15 @@ pub(super) fn check(
         wait_for_reads(executor, tier, client)?;
     }
     Ok(())
+}
+
+/// Returns the outcome of a top-level command or transaction that cannot load a value.
+pub(super) fn rejection(command: &Command, error: ColdReadError) -> StopReason {
+    let error = CommandError::from(error);
+    StopReason::Rejected(match command.spec.run {
+        Run::Exec => CommandError::ExecRejected(error.to_string()),
+        _ => error,
+    })
 }
 
 /// Parks the client until its requested records have been read. If that has happened too often,
@@ -253,9 +253,6 @@ fn load_cold(
 
 /// Reads the records that a command within a transaction needs, including those that its handler
 /// has requested. The shards of its keys are latched before and afterwards.
-///
-/// After a failed read, the transaction is rolled back if it can be, and [`check`] rejects its next
-/// attempt. Otherwise only the command fails.
 #[cold]
 pub(super) fn fetch_nested(
     executor: &mut Executor,
@@ -282,18 +279,11 @@ pub(super) fn fetch_nested(
     } else {
         fetches.read_on_worker(tier);
     }
-    if executor.effects.undo.is_active()
-        && let Some(failed) = cold.iter().find(|cold| fetches.has_failed(cold.location))
-        && let Err(error) = executor.keyspace(failed.db).load_value(&failed.key, Some(fetches))
-    {
-        executor.effects.cold_values.failure = Some(error);
-        return Err(LockConflict::Keys);
-    }
     Ok(())
 }
 
-/// Makes a transaction fail after one of its commands could not read a node, if it can be rolled
-/// back. [`check`] then rejects its next attempt.
+/// Makes a transaction fail after one of its commands could not load a value or a node, if it can be
+/// rolled back.
 #[cold]
 pub(super) fn fail_transaction(
     executor: &mut Executor,

@@ -248,7 +248,7 @@ impl CommandLocks<'_> {
             let admit = |executor: &mut Executor, client: &mut Client| {
                 recheck_under_locks(executor, client, command, args, *is_top_level)
             };
-            executor.run_restartable(client, admit, f)
+            executor.run_restartable(client, command, admit, f)
         };
         self.record_stop(result)
     }

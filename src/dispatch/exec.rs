@@ -8,7 +8,7 @@ use tsubame_base::shard::KeyspaceAccess;
 use tsubame_storage::keyspace::{Key, KeyHint, KeyId, WatchFlag};
 
 use super::call::{Origin, write_error};
-use super::command_locks::CommandLocks;
+use super::command_locks::{CommandLocks, StopReason};
 use super::executor::Executor;
 use super::transaction::LockConflict;
 use super::{
@@ -45,45 +45,71 @@ pub(super) fn exec(locks: &mut CommandLocks<'_>, out: &mut Vec<u8>) -> CommandRe
     // Latch the watched keys too, to check whether they have expired.
     let watched = locks.client.watched.iter().map(|watched| Key::new(&watched.key));
     locks.executor.keys.extend(watched.map(|key| KeyHint::new(&key)));
-    let command = locks.command;
+    let (command, tier) = (locks.command, locks.executor.server.engine.store.tier);
     if needs_barrier || may_conflict && !is_restartable {
         if let Err(would_block) = locks.executor.check_turn_for_barrier(locks.client) {
             return locks.record_stop(Err(would_block));
         }
         let cluster = locks.executor.server.cluster.clone();
-        return locks.with_keyspace(KeyspaceAccess::Exclusive, |executor, client| {
-            let mut run_exclusive = || {
-                run_queue(executor, client, command, out)
-                    .expect("no lock conflict is possible under the barrier")
-            };
+        let result = locks.with_keyspace(KeyspaceAccess::Exclusive, |executor, client| {
+            let mut run = || run_queue_once(executor, client, command, tier.is_some(), out);
             match &cluster {
-                Some(cluster) => cluster.with_batched_save(run_exclusive),
-                None => run_exclusive(),
-            };
-        });
+                Some(cluster) => cluster.with_batched_save(run),
+                None => run(),
+            }
+        })?;
+        return locks.record_stop(Ok(result));
     }
-    // Without an undo log, the transaction must be sure that it can become long.
+    // A transaction that is not restarted must be sure that it can become long.
     let may_have_to_wait = locks.executor.server.engine.store.lock_table.has_waiters()
         || !locks.executor.transaction.may_suspend;
-    // The nodes of lists and streams are read by each command, so a read can fail after a write.
-    let tier = locks.executor.server.engine.store.tier;
-    let may_fail = tier.is_some_and(|tier| tier.nodes.has_been_used());
-    if may_conflict || is_restartable && (may_have_to_wait || may_fail) {
+    // Each command reads its own nodes, which would block the worker in a short transaction.
+    let may_read_nodes = tier.is_some_and(|tier| tier.nodes.has_been_used());
+    if may_conflict || is_restartable && (may_have_to_wait || may_read_nodes) {
         return locks.run_restartable(|executor, client| run_queue(executor, client, command, out));
     }
     let set = locks.executor.shards_of(locks.executor.all_keys());
     let result = locks.with_shards(&set, |executor, client| {
-        let may_read = !is_restartable && tier.is_some() && may_need_reads(executor);
-        if may_read && let Err(conflict) = executor.check_turn_to_become_long() {
-            return Err(executor.stop_for_conflict(conflict));
+        let may_read = tier.is_some() && may_need_reads(executor);
+        if may_read
+            && !is_restartable
+            && let Err(conflict) = executor.check_turn_to_become_long()
+        {
+            return Err(executor.stop_for_conflict(conflict).into());
         }
         executor.transaction.attempt.is_irrevocable = true;
         executor.transaction.attempt.must_stay_short = !is_restartable && !may_read;
-        run_queue(executor, client, command, out)
-            .expect("all keys of the transaction are available");
-        Ok(())
+        run_queue_once(executor, client, command, may_read, out)
     })?;
-    locks.record_stop(result.map(Ok))
+    locks.record_stop(Ok(result))
+}
+
+/// Calls [`run_queue`] for a transaction that has all its keys. If it `may_read` from tiered storage
+/// and a read fails, it is rolled back and rejected.
+fn run_queue_once(
+    executor: &mut Executor,
+    client: &mut Client,
+    exec: &'static Command,
+    may_read: bool,
+    out: &mut Vec<u8>,
+) -> Result<(), StopReason> {
+    let run = |executor: &mut Executor, client: &mut Client| run_queue(executor, client, exec, out);
+    if executor.run_irrevocable(client, may_read, run).is_ok() {
+        return Ok(());
+    }
+    let mut queue = client.multi.iter().flat_map(|multi| &multi.queue);
+    if queue.any(|queued| may_change_connection(queued.command)) {
+        // The client cannot tell whether that command has run.
+        client.set_flag(ClientFlags::CLOSE_AFTER_REPLY, true);
+    }
+    Err(executor.take_read_failure(exec))
+}
+
+/// Returns `true` for a command such as `AUTH` or `SUBSCRIBE`, whose effect on the connection a
+/// rollback does not reverse.
+fn may_change_connection(command: &Command) -> bool {
+    command.flags.intersects(Flags::NOSCRIPT)
+        && matches!(command.spec.group, Group::Connection | Group::Pubsub)
 }
 
 /// Returns `true` if a part of one of the transaction's values may be on tiered storage.

@@ -55,6 +55,9 @@ pub(super) fn call_or_offload(
 ) -> Result<(), LockConflict> {
     let (mut was_cold, tier) = (false, executor.server.engine.store.tier);
     let node_bytes_before = tier.map(|tier| tier.stats.read_node_bytes.get());
+    if command.spec.is_irreversible {
+        executor.keyspace(0).commit_changes();
+    }
     loop {
         executor.transaction.attempt.can_offload = executor.can_become_long();
         match call::call(executor, client, command, args, out, origin) {
@@ -77,7 +80,7 @@ pub(super) fn call_or_offload(
     }
     if let Some((tier, before)) = tier.zip(node_bytes_before) {
         if executor.effects.cold_values.failure.is_some() {
-            return Err(LockConflict::Keys);
+            return Err(LockConflict::FailedRead);
         }
         let read_bytes = tier.stats.read_node_bytes.get() - before;
         if read_bytes > 0 {

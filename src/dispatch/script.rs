@@ -358,7 +358,7 @@ impl ScriptHost for Host<'_> {
 
     fn tick(&mut self) -> Interrupt {
         let elapsed_us = if self.conflict.is_none() { self.yield_if_due() } else { 0 };
-        if self.client.is_killed() && self.executor.effects.undo.is_active() {
+        if self.client.is_killed() && self.executor.can_restart() {
             self.conflict = Some(LockConflict::Keys);
         }
         if self.conflict.is_some() {
@@ -549,7 +549,7 @@ impl Host<'_> {
         if let Err(error) = self.check_slot_owner(command, args)
             && !self.may_continue_despite(&error, command)
         {
-            if self.has_lost_slot(&error) && self.executor.effects.undo.is_active() {
+            if self.has_lost_slot(&error) && self.executor.can_restart() {
                 // Roll back. The retry is then redirected as a whole.
                 return Err(LockConflict::Keys);
             }
@@ -624,9 +624,7 @@ impl Host<'_> {
                     && self.keys.first().is_some_and(|key| self.was_admitted_for(key.slot))
             }
             CommandError::Moved { slot, .. } => {
-                self.must_finish()
-                    && !self.executor.effects.undo.is_active()
-                    && self.was_admitted_for(*slot)
+                self.must_finish() && !self.executor.can_restart() && self.was_admitted_for(*slot)
             }
             _ => false,
         }

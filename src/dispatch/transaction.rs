@@ -16,10 +16,11 @@ use tsubame_scripting::Callee;
 use tsubame_storage::keyspace::{Key, KeyHint, KeyId};
 use tsubame_storage::stats::{CommandCounts, KeyspaceCounts};
 
+use super::command_locks::StopReason;
 use super::executor::Executor;
 use super::fiber::{ResumePolicy, TimeSlice};
 use super::wait::{RetryCause, WouldBlock};
-use super::{blocking, push_delivery};
+use super::{blocking, cold_values, push_delivery};
 use crate::server::Client;
 use crate::server::command::{Command, CommandError, CommandResult};
 use crate::session::ClientFlags;
@@ -42,6 +43,8 @@ pub(super) enum LockConflict {
     /// It cannot become long, because its worker cannot suspend another transaction.
     NoFiber,
     NeedsBarrier,
+    /// It cannot load a value from tiered storage. It fails instead of restarting.
+    FailedRead,
 }
 
 /// The state of the running transaction.
@@ -80,8 +83,7 @@ pub(super) struct Attempt {
     /// cut it short.
     pub was_cluster_readable: bool,
     pub was_cluster_writable: bool,
-    /// It has started without an undo log, at a time when no other request was waiting. If it
-    /// cannot become long all the same, it stays short.
+    /// It is never restarted. If it cannot become long, it stays short.
     pub is_irrevocable: bool,
     /// It changes state that key locks do not protect, and so must not become long.
     pub must_stay_short: bool,
@@ -128,13 +130,14 @@ impl Transaction {
 
 impl Executor {
     /// Runs `body` atomically, with the current keys latched, and restarts it after lock conflicts.
-    /// `admit` repeats the admission checks under the latches; its error is returned as it is.
-    pub(super) fn run_restartable<R, E>(
+    /// `admit` repeats the admission checks of `command` under the latches.
+    pub(super) fn run_restartable<R>(
         &mut self,
         client: &mut Client,
-        admit: impl Fn(&mut Executor, &mut Client) -> Result<(), E>,
+        command: &Command,
+        admit: impl Fn(&mut Executor, &mut Client) -> Result<(), StopReason>,
         mut body: impl FnMut(&mut Executor, &mut Client) -> Result<R, LockConflict>,
-    ) -> Result<Result<R, E>, WouldBlock> {
+    ) -> Result<Result<R, StopReason>, WouldBlock> {
         loop {
             let locks = &self.effects.locks;
             let needs_barrier = locks.needs_barrier || locks.restarts >= RESTARTS_MAX;
@@ -158,7 +161,8 @@ impl Executor {
                 Err(error) => return Ok(Err(error)),
             };
             // A wait for cold values is not a conflict, and has its own limit.
-            let is_conflict = !self.effects.cold_values.awaits_reads;
+            let is_conflict =
+                !self.effects.cold_values.awaits_reads && conflict != LockConflict::FailedRead;
             self.stats.transaction_retries.add(is_conflict.into());
             self.transaction.attempt = Attempt::default();
             self.read_clock();
@@ -172,6 +176,7 @@ impl Executor {
                 LockConflict::Keys | LockConflict::NeedsBarrier => {
                     (locks.needs_barrier, locks.keys) = (true, Vec::new())
                 }
+                LockConflict::FailedRead => return Ok(Err(self.take_read_failure(command))),
                 LockConflict::OlderLongWaiter => return Err(self.stop_for_keys(false)),
                 LockConflict::OlderWaiter | LockConflict::NoFiber => {
                     client.was_long = Some(true);
@@ -196,7 +201,7 @@ impl Executor {
         body: &mut impl FnMut(&mut Executor, &mut Client) -> Result<R, LockConflict>,
     ) -> Result<R, LockConflict> {
         if self.effects.locks.covers_keyspace {
-            return body(self, client);
+            return self.run_irrevocable(client, self.server.engine.store.tier.is_some(), body);
         }
         if client.was_long == Some(true) && self.can_become_long() {
             // Find out now whether the transaction has to wait, instead of after a time slice.
@@ -219,6 +224,44 @@ impl Executor {
             }
             Ok(result)
         })
+    }
+
+    /// Runs a transaction that has all its keys and is never restarted. It has an undo log only if
+    /// it `may_read` from tiered storage, and can fail only with [`LockConflict::FailedRead`].
+    pub(super) fn run_irrevocable<R>(
+        &mut self,
+        client: &mut Client,
+        may_read: bool,
+        body: impl FnOnce(&mut Executor, &mut Client) -> Result<R, LockConflict>,
+    ) -> Result<R, LockConflict> {
+        if !may_read || client.flags.intersects(ClientFlags::REPLAY) {
+            return body(self, client);
+        }
+        let functions =
+            self.effects.locks.covers_keyspace.then(|| self.server.scripting.functions.get());
+        self.with_undo_log(|executor| {
+            body(executor, client).inspect_err(|_| {
+                executor.unlock_keys(client);
+                functions.iter().for_each(|it| executor.server.scripting.functions.rollback_to(it));
+                // A save that `FLUSHALL` has started has read the number of changes. If that number
+                // decreased, the save points would miss later writes.
+                executor.transaction.rollback_stats.keyspace = executor.stats.keyspace_counts();
+            })
+        })
+    }
+
+    /// Returns the outcome of the top-level `command` after [`LockConflict::FailedRead`].
+    pub(super) fn take_read_failure(&mut self, command: &Command) -> StopReason {
+        let failure = self.effects.cold_values.failure.take();
+        cold_values::rejection(command, failure.expect("the transaction has failed to read"))
+    }
+
+    /// Returns `true` if the running transaction can be rolled back and run again.
+    #[inline]
+    pub(super) fn can_restart(&self) -> bool {
+        self.effects.undo.is_active()
+            && !self.transaction.attempt.is_irrevocable
+            && !self.effects.locks.covers_keyspace
     }
 
     /// Runs `body`, and rolls back all its effects if it fails. The shards of the keys that it has
@@ -368,7 +411,7 @@ impl Executor {
     pub(super) fn lock_keys(&mut self) -> Result<(), LockConflict> {
         let Attempt { is_long, has_written, will_write, is_irrevocable, .. } =
             self.transaction.attempt;
-        if self.effects.locks.is_too_large() && self.effects.undo.is_active() {
+        if self.effects.locks.is_too_large() && self.can_restart() {
             return Err(LockConflict::NeedsBarrier);
         }
         let mut declared = Vec::new();

@@ -60,6 +60,7 @@ pub(super) static CLUSTER_RESET: CommandSpec = CommandSpec {
         &[Arg::pure_token("hard", "HARD"), Arg::pure_token("soft", "SOFT")],
     )
     .optional()],
+    is_irreversible: true,
     run: Run::Exclusive(reset),
     ..CommandSpec::DEFAULT
 };
@@ -81,6 +82,7 @@ pub(super) static CLUSTER_REPLICATE: CommandSpec = CommandSpec {
         ],
     )],
     history: &[("9.0.0", "`NO ONE` detaches a replica from its primary.")],
+    is_irreversible: true,
     run: Run::Exclusive(replicate),
     ..CommandSpec::DEFAULT
 };
@@ -98,6 +100,7 @@ pub(super) static CLUSTER_FAILOVER: CommandSpec = CommandSpec {
         &[Arg::pure_token("force", "FORCE"), Arg::pure_token("takeover", "TAKEOVER")],
     )
     .optional()],
+    is_irreversible: true,
     run: Run::Exclusive(failover),
     ..CommandSpec::DEFAULT
 };

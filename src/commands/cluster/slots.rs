@@ -25,6 +25,7 @@ pub(super) static CLUSTER_ADDSLOTS: CommandSpec = CommandSpec {
     arity: Arity::AtLeast(3),
     flags: Flags::ADMIN.union(Flags::STALE).union(Flags::NO_ASYNC_LOADING),
     args: &[Arg::integer("slot").multiple()],
+    is_irreversible: true,
     run: Run::Exclusive(add_slots),
     ..CommandSpec::DEFAULT
 };
@@ -38,6 +39,7 @@ pub(super) static CLUSTER_ADDSLOTSRANGE: CommandSpec = CommandSpec {
     arity: Arity::AtLeast(4),
     flags: Flags::ADMIN.union(Flags::STALE).union(Flags::NO_ASYNC_LOADING),
     args: &[Arg::block("range", &[Arg::integer("start-slot"), Arg::integer("end-slot")]).multiple()],
+    is_irreversible: true,
     run: Run::Exclusive(add_slots_range),
     ..CommandSpec::DEFAULT
 };
@@ -76,6 +78,7 @@ pub(super) static CLUSTER_FLUSHSLOTS: CommandSpec = CommandSpec {
     group: Group::Cluster,
     arity: Arity::Exactly(2),
     flags: Flags::ADMIN.union(Flags::STALE).union(Flags::NO_ASYNC_LOADING),
+    is_irreversible: true,
     run: Run::Exclusive(flush_slots),
     ..CommandSpec::DEFAULT
 };
@@ -102,6 +105,7 @@ pub(super) static CLUSTER_SETSLOT: CommandSpec = CommandSpec {
         Arg::integer("timeout").token("TIMEOUT").optional().since("8.0.0"),
     ],
     history: &[("8.0.0", "New option `TIMEOUT`.")],
+    is_irreversible: true,
     run: Run::Manual(set_slot),
     ..CommandSpec::DEFAULT
 };

@@ -26,6 +26,7 @@ static TRIMSLOTS: CommandSpec = CommandSpec {
         ],
     )
     .token("RANGES")],
+    is_irreversible: true,
     run: Run::Exclusive(trim_slots),
     ..CommandSpec::DEFAULT
 };

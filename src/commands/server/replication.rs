@@ -34,6 +34,7 @@ const REPLICAOF_SPEC: CommandSpec = CommandSpec {
     arity: Arity::Exactly(3),
     flags: REPLICAOF_FLAGS,
     args: PRIMARY_ARGS,
+    is_irreversible: true,
     run: Run::Exclusive(replicaof),
     ..CommandSpec::DEFAULT
 };
@@ -128,6 +129,7 @@ static FAILOVER: CommandSpec = CommandSpec {
         Arg::pure_token("abort", "ABORT").optional(),
         Arg::integer("milliseconds").token("TIMEOUT").optional(),
     ],
+    is_irreversible: true,
     run: Run::Exclusive(failover),
     ..CommandSpec::DEFAULT
 };

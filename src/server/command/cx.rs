@@ -152,14 +152,7 @@ impl<'a> Cx<'a> {
                 Err(CommandError::Replied)
             }
             Ok(false) => Err(CommandError::Cold),
-            Err(error) => {
-                let is_replay = self.client.flags.intersects(ClientFlags::REPLAY);
-                if !self.can_block && !is_replay && effects.undo.is_active() {
-                    effects.locks.has_conflict = true;
-                    effects.cold_values.failure = Some(error.clone());
-                }
-                Err(error.into())
-            }
+            Err(error) => Err(error.into()),
         }
     }
 

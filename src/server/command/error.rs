@@ -103,9 +103,9 @@ pub enum CommandError {
     /// A complete error line including its code, such as an error raised by a script.
     #[error("{0}")]
     Raw(String),
-    /// A node of a list or a stream cannot be read from tiered storage.
-    #[error("IOERR {0}")]
-    UnreadableNode(Box<ColdReadError>),
+    /// A value or a node cannot be loaded from tiered storage. This fails the whole transaction.
+    #[error("{code} {0}", code = cold_read_code(.0))]
+    ColdRead(Box<ColdReadError>),
     /// Not a reply: the command has done nothing and must be offloaded. See [`super::cost`].
     #[error("")]
     Offload,
@@ -157,9 +157,12 @@ impl CommandError {
 
 impl From<ColdReadError> for CommandError {
     fn from(error: ColdReadError) -> Self {
-        let code = if error == ColdReadError::TooLarge { "OOM" } else { "IOERR" };
-        Self::Raw(format!("{code} {error}"))
+        Self::ColdRead(Box::new(error))
     }
+}
+
+fn cold_read_code(error: &ColdReadError) -> &'static str {
+    if *error == ColdReadError::TooLarge { "OOM" } else { "IOERR" }
 }
 
 impl From<NodeError> for CommandError {
@@ -167,8 +170,7 @@ impl From<NodeError> for CommandError {
     fn from(error: NodeError) -> Self {
         match error {
             NodeError::WouldBlock => Self::Offload,
-            NodeError::TooLarge => ColdReadError::TooLarge.into(),
-            NodeError::Unreadable(_) => Self::UnreadableNode(Box::new(error.into())),
+            NodeError::TooLarge | NodeError::Unreadable(_) => ColdReadError::from(error).into(),
         }
     }
 }

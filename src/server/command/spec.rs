@@ -572,6 +572,9 @@ pub struct CommandSpec {
     /// The command sends its keys to another server, and may run while their slot is being
     /// migrated.
     pub migrates_keys: bool,
+    /// The command can replace data, or change the node's role or slots, in a way that the undo log
+    /// does not record. A transaction cannot be rolled back after it.
+    pub is_irreversible: bool,
     pub subcommands: &'static [&'static CommandSpec],
     /// The command runs immediately between MULTI and EXEC instead of being queued.
     pub runs_in_multi: bool,
@@ -610,6 +613,7 @@ impl CommandSpec {
         permission: None,
         is_system: false,
         migrates_keys: false,
+        is_irreversible: false,
         subcommands: &[],
         runs_in_multi: false,
         allowed_when_subscribed: false,

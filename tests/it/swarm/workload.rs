@@ -307,12 +307,12 @@ impl<'a> Workload<'a> {
         let (id, [from, to, transfers, count]) =
             (new_id(), transfer_keys(self.plan, group, &mut self.rng));
         let mut commands = vec![command!["DECRBY", from, id]];
-        // Under the barrier there is no undo log, so an unreadable node fails only one command.
-        if self.plan.has(Feature::KeyspaceWide)
-            && self.rng.random()
-            && !self.plan.has(Feature::TierFaults)
-        {
+        if self.plan.has(Feature::KeyspaceWide) && self.rng.random() {
             commands.push(command!["DBSIZE"]);
+        }
+        if self.plan.has(Feature::TierFaults) && self.rng.random_bool(0.2) {
+            // With this command, the transaction cannot be restarted.
+            commands.push(command!["CONFIG", "GET", "hz"]);
         }
         if self.plan.has(Feature::Offload) && self.rng.random() {
             commands.push(command!["SUNION", self.any_key(group, "set", SETS)]);
@@ -541,7 +541,9 @@ pub(super) fn transfer_script(
         true => keys.len(),
         false => declared.max(usize::from(plan.is_cluster())),
     };
-    let head = command!["EVAL", TRANSFER_SCRIPT, declared];
+    let needs_barrier = plan.has(Feature::KeyspaceWide) && iterations == 0 && rng.random_bool(0.3);
+    let prefix = if needs_barrier { "redis.call('DBSIZE') " } else { "" };
+    let head = command!["EVAL", format!("{prefix}{TRANSFER_SCRIPT}"), declared];
     (id, [&head[..], &keys[..declared], &keys, &[id.to_string(), iterations.to_string()]].concat())
 }
 

@@ -14,6 +14,7 @@ mod read_faults;
 mod reads;
 mod replication;
 mod restart;
+mod rollback;
 mod sorting;
 mod space;
 mod startup;

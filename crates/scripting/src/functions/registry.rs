@@ -166,6 +166,14 @@ impl SharedRegistry {
         previous
     }
 
+    /// Returns to an earlier result of [`SharedRegistry::get`].
+    pub fn rollback_to(&self, earlier: &Arc<Registry>) {
+        if !Arc::ptr_eq(earlier, &self.registry.load()) {
+            // Libraries may be removed, so the lineage ends.
+            self.replace(Registry { lineage: Lineage::default(), ..Registry::clone(earlier) });
+        }
+    }
+
     /// FUNCTION FLUSH: removes all libraries and discards all state in the engines.
     pub fn flush(&self) -> Arc<Registry> {
         self.generation.fetch_add(1, Ordering::Release);

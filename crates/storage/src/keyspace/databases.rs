@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use super::counts::ShardCount;
 use super::db::{Db, Layout};
+use super::snapshot::RemovedTables;
 
 /// A sparse map from database numbers to the parts of the databases in one shard.
 pub struct Databases {
@@ -106,6 +107,20 @@ impl Databases {
             change(*number, db);
             !db.is_unused()
         });
+    }
+
+    /// Replaces a database with an empty one, and returns it with its indexes and its snapshot.
+    pub(super) fn detach(&mut self, number: u16) -> Db {
+        let empty = Db::new(self.layout, self.count.clone());
+        let mut detached = mem::replace(self.get_mut(number), empty);
+        detached.counts.move_to(Arc::default());
+        detached
+    }
+
+    /// Reverses [`Databases::detach`]. Returns the keys that were added in the meantime.
+    pub(super) fn reattach(&mut self, number: u16, mut detached: Db) -> RemovedTables {
+        detached.counts.move_to(self.count.clone());
+        mem::replace(self.get_mut(number), detached).take()
     }
 
     pub(super) fn swap(&mut self, a: u16, b: u16) {

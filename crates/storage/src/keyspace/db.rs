@@ -1,5 +1,6 @@
 //! The part of one database that lives in one shard.
 
+use std::fmt;
 use std::sync::Arc;
 
 use tsubame_types::table::{Pointer, Ref, RefMut, Table, prefetch_line};
@@ -74,6 +75,12 @@ pub struct Db {
     pub(super) snapshot: Option<Box<SnapshotIter>>,
     /// The `KEYS` commands in progress.
     pub(super) listings: Vec<Listing>,
+}
+
+impl fmt::Debug for Db {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Db({} keys)", self.len())
+    }
 }
 
 impl Db {

@@ -35,8 +35,8 @@ pub fn dropped_slot(ping: &Args<'_>) -> Option<u16> {
 }
 
 impl Keyspace<'_> {
-    /// Empties a database and adds its key count to the dirty counter. The tables are moved to
-    /// `effects.flushed`. They appear in the lazy-free statistics only if `is_async` is set.
+    /// Empties a database and adds its key count to the dirty counter. The tables are freed after
+    /// the commit. They appear in the lazy-free statistics only if `is_async` is set.
     pub fn flush(&mut self, db: u16, is_async: bool) {
         self.flush_range(db..=db, is_async);
     }
@@ -58,10 +58,14 @@ impl Keyspace<'_> {
             let populated: SmallVec<[u16; 4]> =
                 in_range.filter(|(_, shard_db)| !shard_db.is_empty()).map(|(db, _)| db).collect();
             for db in populated {
-                let shard_db = self.shard_mut(shard).db_mut(db);
-                removed += shard_db.len();
-                let tables = shard_db.take();
-                self.effects.flushed.push(FlushedTables { tables, counts_in_stats: is_async });
+                removed += self.shard(shard).db(db).len();
+                if self.effects.undo.is_active() {
+                    let contents = self.shard_mut(shard).dbs.detach(db);
+                    self.effects.undo.save_flushed(db, shard, contents, is_async);
+                } else {
+                    let tables = self.shard_mut(shard).db_mut(db).take();
+                    self.effects.flushed.push(FlushedTables { tables, counts_in_stats: is_async });
+                }
             }
             self.wake_all(shard, |db| range.contains(&db));
         }
@@ -74,6 +78,7 @@ impl Keyspace<'_> {
 
     /// Drops the keys of a slot that another node now serves. Its shard must be latched.
     pub fn drop_slot(&mut self, slot: u16) {
+        debug_assert!(!self.effects.undo.is_active(), "a slot drop cannot be rolled back");
         let shard = self.store.shards.of_slot(slot);
         self.invalidate_slot(slot);
         for db in self.shard(shard).dbs().numbers_where(|db| db.slot_len(slot) > 0) {
@@ -191,6 +196,9 @@ impl Keyspace<'_> {
             return;
         }
         self.effects.log.record_key(ChangeScope::Everything);
+        if self.effects.undo.is_active() {
+            self.effects.undo.save_swap(a, b);
+        }
         let now_ms = self.now_ms;
         for shard in 0..self.store.shards.count() {
             let data = self.shard_mut(shard);

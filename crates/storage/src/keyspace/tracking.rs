@@ -306,10 +306,17 @@ impl Keyspace<'_> {
     /// Discards the queued events from index `from` on, after a rollback. Readers of invalidated
     /// keys are tracked again, because their cached values are still valid.
     pub fn rollback_events(&mut self, from: usize) {
+        // A command such as `SUBSCRIBE` may have published the earlier events.
+        let from = from.min(self.effects.events.len());
         for event in self.effects.events.split_off(from) {
-            if let Event::Invalidate(Invalidation { key, readers, .. }) = event {
-                let key = Key::new(&key);
-                readers.iter().for_each(|reader| self.track_read(&key, *reader, |_| true));
+            match event {
+                Event::Invalidate(Invalidation { key, readers, .. }) => {
+                    let key = Key::new(&key);
+                    readers.iter().for_each(|reader| self.track_read(&key, *reader, |_| true));
+                }
+                // The tracking tables are gone, so clients would miss later changes.
+                Event::InvalidateAll => self.effects.events.push(event),
+                _ => {}
             }
         }
     }

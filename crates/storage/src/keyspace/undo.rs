@@ -1,4 +1,4 @@
-//! The undo log, which rolls back a restartable transaction so that no partial result is visible.
+//! The undo log, which rolls back a transaction so that no partial result is visible.
 //!
 //! A script adds keys to its lock set as it accesses them. It never waits for a key: it is rolled
 //! back, releases its locks and runs again with the larger set. Until it ends, each key is saved
@@ -8,8 +8,9 @@
 //! * A small value is copied.
 //! * A large collection records the inverse of each change in its own undo log.
 //! * For a long string, the overwritten bytes are saved.
+//! * A flushed database is kept as it is.
 //!
-//! The undo log is not used under the global barrier.
+//! A transaction is also rolled back if it cannot read a value from tiered storage.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::BuildHasherDefault;
@@ -19,10 +20,11 @@ use ahash::AHasher;
 use smallvec::SmallVec;
 use tsubame_base::sys::CapacityCheck;
 
+use super::db::Db;
 use super::entry::{Entry, ValueRef};
 use super::key::Key;
 use super::obj::Obj;
-use super::view::Keyspace;
+use super::view::{FlushedTables, Keyspace};
 
 /// Strings up to this length are copied in full, which costs no more than saving the changed
 /// ranges.
@@ -49,6 +51,21 @@ enum UndoRecord {
     },
     /// A collection with an active undo log was renamed or moved to another database.
     Moved { from: (u16, Box<[u8]>), to: (u16, Box<[u8]>) },
+    /// One shard's part of a flushed database. `is_async` is the option of the command.
+    Flushed { db: u16, shard: usize, contents: Box<Db>, is_async: bool },
+}
+
+impl UndoRecord {
+    fn renumber(&mut self, new_number: impl Fn(u16) -> u16) {
+        match self {
+            Self::Absent { db, .. }
+            | Self::Saved { db, .. }
+            | Self::Logged { db, .. }
+            | Self::Overwritten { db, .. }
+            | Self::Flushed { db, .. } => *db = new_number(*db),
+            Self::Moved { from, to } => (from.0, to.0) = (new_number(from.0), new_number(to.0)),
+        }
+    }
 }
 
 /// The undo log of the running transaction.
@@ -60,6 +77,8 @@ pub struct UndoState {
     saved: HashSet<(u16, u64), BuildHasherDefault<AHasher>>,
     /// Strings of which only ranges are saved, with the undo log bytes used for each so far.
     patched: HashMap<(u16, u64), usize>,
+    /// The swapped databases. The fields above use the database numbers after all these swaps.
+    swaps: Vec<(u16, u16)>,
     /// Length of `Effects::ready` when the transaction began.
     ready_before: usize,
     /// Changes to keys that may be watched, and whether the key existed afterwards. Applied on
@@ -89,10 +108,30 @@ impl UndoState {
         self.touched.push((db, key.into(), exists));
     }
 
+    /// Keeps one shard's part of a database that is being flushed.
+    pub(super) fn save_flushed(&mut self, db: u16, shard: usize, contents: Db, is_async: bool) {
+        self.records.push(UndoRecord::Flushed { db, shard, contents: contents.into(), is_async });
+    }
+
+    /// Records that two databases are being swapped.
+    pub(super) fn save_swap(&mut self, a: u16, b: u16) {
+        let swapped = |db| match db {
+            _ if db == a => b,
+            _ if db == b => a,
+            _ => db,
+        };
+        self.records.iter_mut().for_each(|record| record.renumber(swapped));
+        self.saved = self.saved.drain().map(|(db, hash)| (swapped(db), hash)).collect();
+        self.patched =
+            self.patched.drain().map(|((db, hash), bytes)| ((swapped(db), hash), bytes)).collect();
+        self.swaps.push((a, b));
+    }
+
     /// Checks the buffers for excess capacity left by a large transaction.
     pub(super) fn check_capacity(&mut self, check: &mut CapacityCheck) {
         check.visit(&mut self.records);
         check.visit(&mut self.saved);
+        check.visit(&mut self.swaps);
         check.visit(&mut self.touched);
     }
 
@@ -102,6 +141,7 @@ impl UndoState {
         if !self.patched.is_empty() {
             self.patched = HashMap::new();
         }
+        self.swaps.clear();
         self.touched.clear();
     }
 }
@@ -212,6 +252,10 @@ impl Keyspace<'_> {
             match record {
                 UndoRecord::Absent { .. } | UndoRecord::Overwritten { .. } => {}
                 UndoRecord::Saved { entry, .. } => self.effects.garbage.push(entry),
+                UndoRecord::Flushed { mut contents, is_async, .. } => {
+                    let tables = contents.take();
+                    self.effects.flushed.push(FlushedTables { tables, counts_in_stats: is_async });
+                }
                 UndoRecord::Logged { db, key, .. } | UndoRecord::Moved { to: (db, key), .. } => {
                     let key = Key::new(&key);
                     if let Some(mut entry) = self.db_for_key_mut(db, &key).find_mut(&key)
@@ -235,6 +279,10 @@ impl Keyspace<'_> {
             match record {
                 UndoRecord::Absent { db, key } => self.discard_key(db, &Key::new(&key)),
                 UndoRecord::Saved { db, entry } => self.restore_entry(db, entry),
+                UndoRecord::Flushed { db, shard, contents, .. } => {
+                    let tables = self.shard_mut(shard).dbs.reattach(db, *contents);
+                    self.effects.flushed.push(FlushedTables { tables, counts_in_stats: false });
+                }
                 UndoRecord::Logged { db, key, expiry } => {
                     let key = Key::new(&key);
                     let entry = self.db_for_key_mut(db, &key).remove(&key);
@@ -264,6 +312,9 @@ impl Keyspace<'_> {
                     }
                 }
             }
+        }
+        while let Some((a, b)) = self.effects.undo.swaps.pop() {
+            (0..self.store.shards.count()).for_each(|shard| self.shard_mut(shard).swap(a, b));
         }
         for ready in self.effects.ready.split_off(self.effects.undo.ready_before) {
             let key = Key::new(&ready.key);
@@ -322,6 +373,8 @@ mod tests {
         Delete,
         Rename { to: u8 },
         Move,
+        Flush,
+        Swap,
     }
 
     fn write() -> impl Strategy<Value = Op> {
@@ -343,7 +396,11 @@ mod tests {
             (0..5u8).prop_map(|to| Op::Rename { to }),
             Just(Op::Move),
         ];
-        prop_oneof![2 => (0..2u16, 0..5u8, op), 1 => (Just(0), 0..2u8, write())]
+        prop_oneof![
+            8 => (0..2u16, 0..5u8, op),
+            4 => (Just(0), 0..2u8, write()),
+            1 => (0..2u16, Just(0), prop_oneof![Just(Op::Flush), Just(Op::Swap)]),
+        ]
     }
 
     fn name(key: u8) -> Vec<u8> {
@@ -406,6 +463,8 @@ mod tests {
                     ks.move_entry(&key, ks.db, &to);
                 }
             }
+            Op::Flush => ks.flush(ks.db, false),
+            Op::Swap => ks.swap_dbs(0, 1),
             Op::Move => {
                 let other = 1 - ks.db;
                 if ks.exists(&key) && !ks.with_db(other).exists(&key) {

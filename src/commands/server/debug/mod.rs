@@ -29,6 +29,7 @@ static DEBUG: CommandSpec = CommandSpec {
     permission: Some(|config| config.enable_debug_command.get()),
     is_system: true,
     reveals_data: RevealsData::If(|args| DATA_SUBCOMMANDS.iter().any(|name| args.is(1, name))),
+    is_irreversible: true,
     run: Run::Manual(debug),
     ..CommandSpec::DEFAULT
 };
