@@ -240,9 +240,9 @@ fn load_cold(
     if matches!(origin, Origin::Window(_) | Origin::Exec | Origin::Script)
         && !cold.iter().all(is_fetched)
     {
-        // A replayed command must not be refused. A replayed script runs under the barrier.
+        // A replayed command must not be refused.
         let is_replay = client.flags.intersects(ClientFlags::REPLAY);
-        if cold.len() > 1 && !is_replay && !ks.effects.locks.covers_keyspace {
+        if cold.len() > 1 && !is_replay && ks.may_refuse_load() {
             let locations: HashSet<Location> = cold.iter().map(|cold| cold.location).collect();
             tier.check_load_size(locations.into_iter().map(Location::size).sum())?;
         }
@@ -267,7 +267,7 @@ pub(super) fn fetch_nested(
     let is_long = executor.can_become_long() && {
         executor.transaction.attempt.will_write |= command.is_write();
         match executor.lock_keys() {
-            Err(_) if executor.transaction.attempt.is_irrevocable => false,
+            Err(_) if executor.transaction.attempt.is_non_restartable => false,
             result => result.map(|()| true)?,
         }
     };

@@ -77,7 +77,7 @@ pub(super) fn exec(locks: &mut CommandLocks<'_>, out: &mut Vec<u8>) -> CommandRe
         {
             return Err(executor.stop_for_conflict(conflict).into());
         }
-        executor.transaction.attempt.is_irrevocable = true;
+        executor.transaction.attempt.is_non_restartable = true;
         executor.transaction.attempt.must_stay_short = !is_restartable && !may_read;
         run_queue_once(executor, client, command, may_read, out)
     })?;
@@ -94,7 +94,7 @@ fn run_queue_once(
     out: &mut Vec<u8>,
 ) -> Result<(), StopReason> {
     let run = |executor: &mut Executor, client: &mut Client| run_queue(executor, client, exec, out);
-    if executor.run_irrevocable(client, may_read, run).is_ok() {
+    if executor.run_non_restartable(client, may_read, run).is_ok() {
         return Ok(());
     }
     let mut queue = client.multi.iter().flat_map(|multi| &multi.queue);

@@ -56,6 +56,7 @@ pub(super) fn call_or_offload(
     let (mut was_cold, tier) = (false, executor.server.engine.store.tier);
     let node_bytes_before = tier.map(|tier| tier.stats.read_node_bytes.get());
     if command.spec.is_irreversible {
+        debug_assert!(!executor.can_restart(), "an irreversible command needs the barrier");
         executor.keyspace(0).commit_changes();
     }
     loop {
@@ -64,7 +65,7 @@ pub(super) fn call_or_offload(
             Ok(()) => break,
             Err(StopReason::Expensive) => match run(executor, client, command, args, out, origin) {
                 Ok(()) => break,
-                Err(_) if executor.transaction.attempt.is_irrevocable => {
+                Err(_) if executor.transaction.attempt.is_non_restartable => {
                     executor.transaction.attempt.must_stay_short = true;
                 }
                 Err(conflict) => return Err(conflict),

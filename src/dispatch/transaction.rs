@@ -83,8 +83,8 @@ pub(super) struct Attempt {
     /// cut it short.
     pub was_cluster_readable: bool,
     pub was_cluster_writable: bool,
-    /// It is never restarted. If it cannot become long, it stays short.
-    pub is_irrevocable: bool,
+    /// It is an `EXEC` that is never restarted. If it cannot become long, it stays short.
+    pub is_non_restartable: bool,
     /// It changes state that key locks do not protect, and so must not become long.
     pub must_stay_short: bool,
     /// It is waiting for its latches in order to commit.
@@ -201,7 +201,7 @@ impl Executor {
         body: &mut impl FnMut(&mut Executor, &mut Client) -> Result<R, LockConflict>,
     ) -> Result<R, LockConflict> {
         if self.effects.locks.covers_keyspace {
-            return self.run_irrevocable(client, self.server.engine.store.tier.is_some(), body);
+            return self.run_non_restartable(client, self.server.engine.store.tier.is_some(), body);
         }
         if client.was_long == Some(true) && self.can_become_long() {
             // Find out now whether the transaction has to wait, instead of after a time slice.
@@ -228,7 +228,7 @@ impl Executor {
 
     /// Runs a transaction that has all its keys and is never restarted. It has an undo log only if
     /// it `may_read` from tiered storage, and can fail only with [`LockConflict::FailedRead`].
-    pub(super) fn run_irrevocable<R>(
+    pub(super) fn run_non_restartable<R>(
         &mut self,
         client: &mut Client,
         may_read: bool,
@@ -260,7 +260,7 @@ impl Executor {
     #[inline]
     pub(super) fn can_restart(&self) -> bool {
         self.effects.undo.is_active()
-            && !self.transaction.attempt.is_irrevocable
+            && !self.transaction.attempt.is_non_restartable
             && !self.effects.locks.covers_keyspace
     }
 
@@ -395,7 +395,7 @@ impl Executor {
                     self.transaction.time_slice.iter_mut().for_each(|slice| slice.started_at = now);
                     return Ok(());
                 }
-                Err(_) if self.transaction.attempt.is_irrevocable => {
+                Err(_) if self.transaction.attempt.is_non_restartable => {
                     self.transaction.attempt.must_stay_short = true;
                     return Ok(());
                 }
@@ -409,7 +409,7 @@ impl Executor {
     /// Locks all keys that the transaction has used. Those that are new must be latched.
     #[cold]
     pub(super) fn lock_keys(&mut self) -> Result<(), LockConflict> {
-        let Attempt { is_long, has_written, will_write, is_irrevocable, .. } =
+        let Attempt { is_long, has_written, will_write, is_non_restartable, .. } =
             self.transaction.attempt;
         if self.effects.locks.is_too_large() && self.can_restart() {
             return Err(LockConflict::NeedsBarrier);
@@ -427,7 +427,7 @@ impl Executor {
             declared.extend(self.keys.iter().map(|key| key.id()));
         }
         let kind = if has_written { OwnerKind::Writer } else { OwnerKind::Reader };
-        match self.keyspace(0).lock_keys(&declared, kind, is_irrevocable) {
+        match self.keyspace(0).lock_keys(&declared, kind, is_non_restartable) {
             true => Ok(()),
             false if is_long => Err(LockConflict::Keys),
             false => Err(LockConflict::OlderWaiter),

@@ -219,10 +219,9 @@ impl<'a> Cx<'a> {
         NodeLoader::new(mode, self.is_load_limited())
     }
 
-    /// Returns `true` if the command may be refused because it needs too many cold values. A
-    /// replayed script runs under the barrier, and must not be refused either.
+    /// Returns `true` if the command may be refused because it needs too many cold values.
     fn is_load_limited(&self) -> bool {
-        !self.client.flags.intersects(ClientFlags::REPLAY) && !self.ks.effects.locks.covers_keyspace
+        !self.client.flags.intersects(ClientFlags::REPLAY) && self.ks.may_refuse_load()
     }
 
     /// Returns the output length at which the client is disconnected for exceeding its output

@@ -572,8 +572,8 @@ pub struct CommandSpec {
     /// The command sends its keys to another server, and may run while their slot is being
     /// migrated.
     pub migrates_keys: bool,
-    /// The command can replace data, or change the node's role or slots, in a way that the undo log
-    /// does not record. A transaction cannot be rolled back after it.
+    /// A transaction cannot be rolled back after this command. It can bypass the undo log, change
+    /// the node's role, or rely on keys having been deleted. It must run under the barrier.
     pub is_irreversible: bool,
     pub subcommands: &'static [&'static CommandSpec],
     /// The command runs immediately between MULTI and EXEC instead of being queued.

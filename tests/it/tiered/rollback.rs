@@ -1,8 +1,8 @@
 //! A transaction that cannot read a value changes no data, whichever locks it runs under.
 
 use super::{
-    TWO_WORKERS, call, info, pipeline, read, run_all, send_all, set_faults, start_demoting_all,
-    wait_for_info,
+    KEYS, TWO_WORKERS, assert_bounded, call, fill, info, pipeline, read, run_all, send_all,
+    set_faults, start_demoting_all, start_limited, wait_for_info,
 };
 use crate::support::{Client, Server};
 
@@ -97,6 +97,22 @@ fn exec_is_rolled_back_if_a_value_that_it_has_moved_is_unreadable() {
 }
 
 #[test]
+fn a_script_that_exceeds_the_load_limit_is_rolled_back() {
+    let server = start_limited("64mb", &[]);
+    let client = &mut server.client();
+    fill(&server, "key", 0..KEYS, 0);
+    for first in ["PING", "DBSIZE"] {
+        let line = format!(
+            "EVAL 0 | redis.call('{first}') redis.call('SET', 'new', 1) local keys = {{}} \
+            for i = 1, {KEYS} do keys[i] = 'key:' .. i end redis.call('MGET', unpack(keys))"
+        );
+        assert!(call(client, &line).starts_with("-OOM the values"), "{first}");
+        assert_eq!(call(client, "EXISTS new"), ":0", "{first}");
+    }
+    assert_bounded(&server);
+}
+
+#[test]
 fn a_rollback_restores_the_function_libraries() {
     let (server, client) = &mut start_with_corrupt_values(&[]);
     let load = |client: &mut Client, name: &str| {
@@ -153,12 +169,21 @@ fn a_snapshot_is_complete_after_a_flush_was_rolled_back_or_committed() {
     for is_committed in [false, true] {
         let (server, client) = &mut start_with_corrupt_values(&[]);
         run_all(client, &["FLUSHALL", "SELECT 1", "DEBUG POPULATE 2000"]);
+        // A large set has its own undo log, and is copied incrementally.
+        run_all(client, &["EVAL 1 set | for i = 1, 2000 do redis.call('SADD', 'set', i) end"]);
         let digest = call(client, "DEBUG DIGEST");
         run_all(client, &["CONFIG SET rdb-key-save-delay 100000", "BGSAVE", "SELECT 0"]);
         set_faults(server, "lost-write 100");
         run_all(client, &["SET bad 1"]);
         set_faults(server, "");
-        let flush = &["SELECT 1", "SET key:1 changed", "FLUSHDB", "SET key:2 new", "SELECT 0"];
+        let flush = &[
+            "SELECT 1",
+            "SET key:1 changed",
+            "SPOP set 9",
+            "FLUSHDB",
+            "SET key:2 new",
+            "SELECT 0",
+        ];
         let reply = exec(client, &[flush, if is_committed { &[] } else { FAILING_READS[1] }]);
         assert_eq!(reply.starts_with('['), is_committed, "{reply}");
         assert_eq!(info(server, "rdb_bgsave_in_progress"), 1);

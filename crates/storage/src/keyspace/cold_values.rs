@@ -75,6 +75,12 @@ impl Keyspace<'_> {
         entries.any(|entry| entry.is_stub() || entry.obj().is_some_and(Obj::has_stored_nodes))
     }
 
+    /// Returns `false` if the size limit for loaded values must not apply, because the running
+    /// transaction holds the barrier and cannot be rolled back. That includes a replayed script.
+    pub fn may_refuse_load(&self) -> bool {
+        !self.effects.locks.covers_keyspace || self.effects.undo.is_active()
+    }
+
     /// Makes the value of a key accessible. Uses a record from `fetches` if there is one, and a
     /// blocking read otherwise.
     pub fn load_value(
