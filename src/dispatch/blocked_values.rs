@@ -59,7 +59,7 @@ pub(super) fn check(
 pub(super) fn finish_command(executor: &mut Executor, client: &Client) {
     if executor.transaction.is_active {
         if client.blocked.is_none() {
-            prepare_commit(executor).expect("only a transaction with an undo log fails");
+            prepare_commit(executor).expect("only a restartable transaction fails");
         }
         executor.unlock_keys(client);
     }

@@ -282,8 +282,8 @@ pub(super) fn fetch_nested(
     Ok(())
 }
 
-/// Makes a transaction fail after one of its commands could not load a value or a node, if it can be
-/// rolled back.
+/// Makes a transaction fail after one of its commands could not load a value or a node, if it can
+/// be rolled back.
 #[cold]
 pub(super) fn fail_transaction(
     executor: &mut Executor,

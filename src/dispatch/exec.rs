@@ -84,8 +84,8 @@ pub(super) fn exec(locks: &mut CommandLocks<'_>, out: &mut Vec<u8>) -> CommandRe
     locks.record_stop(Ok(result))
 }
 
-/// Calls [`run_queue`] for a transaction that has all its keys. If it `may_read` from tiered storage
-/// and a read fails, it is rolled back and rejected.
+/// Calls [`run_queue`] for a transaction that has all its keys. If it `may_read` from tiered
+/// storage and a read fails, it is rolled back and rejected.
 fn run_queue_once(
     executor: &mut Executor,
     client: &mut Client,

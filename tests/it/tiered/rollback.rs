@@ -97,19 +97,25 @@ fn exec_is_rolled_back_if_a_value_that_it_has_moved_is_unreadable() {
 }
 
 #[test]
-fn a_script_that_exceeds_the_load_limit_is_rolled_back() {
-    let server = start_limited("64mb", &[]);
+fn a_script_that_exceeds_the_load_limit_is_rolled_back_unless_it_is_replayed() {
+    let server =
+        start_limited("64mb", &["--appendonly", "yes", "--auto-aof-rewrite-percentage", "0"]);
     let client = &mut server.client();
     fill(&server, "key", 0..KEYS, 0);
+    let script = format!(
+        "redis.call(ARGV[1]) redis.call('INCR', 'new') local keys = {{}} \
+        for i = 1, {KEYS} do keys[i] = 'key:' .. i end \
+        redis.call('MGET', unpack(keys)) redis.call('INCR', 'new')"
+    );
     for first in ["PING", "DBSIZE"] {
-        let line = format!(
-            "EVAL 0 | redis.call('{first}') redis.call('SET', 'new', 1) local keys = {{}} \
-            for i = 1, {KEYS} do keys[i] = 'key:' .. i end redis.call('MGET', unpack(keys))"
-        );
-        assert!(call(client, &line).starts_with("-OOM the values"), "{first}");
+        let reply = call(client, &format!("EVAL 0 {first} | {script}"));
+        assert!(reply.starts_with("-OOM the values"), "{first}: {reply}");
         assert_eq!(call(client, "EXISTS new"), ":0", "{first}");
     }
     assert_bounded(&server);
+    client.call(&["DEBUG", "REPLICATE", "EVAL", &script, "0", "PING"]);
+    run_all(client, &["DEBUG LOADAOF"]);
+    assert_eq!(call(client, "GET new"), r#""2""#);
 }
 
 #[test]

@@ -84,10 +84,6 @@ impl Fetches {
         matches!(self.records.get(&location), Some(Some(_)))
     }
 
-    pub fn has_failed(&self, location: Location) -> bool {
-        matches!(self.records.get(&location), Some(Some(Fetched { record: Err(_), .. })))
-    }
-
     /// Returns the size of the records that have been requested and not used yet.
     pub fn bytes(&self) -> usize {
         self.bytes
