@@ -243,9 +243,6 @@ impl Executor {
             body(executor, client).inspect_err(|_| {
                 executor.unlock_keys(client);
                 functions.iter().for_each(|it| executor.server.scripting.functions.rollback_to(it));
-                // A save that `FLUSHALL` has started has read the number of changes. If that number
-                // decreased, the save points would miss later writes.
-                executor.transaction.rollback_stats.keyspace = executor.stats.keyspace_counts();
             })
         })
     }

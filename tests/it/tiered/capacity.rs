@@ -184,7 +184,7 @@ fn a_stalled_device_delays_writers_and_evicts_nothing() {
     set_faults(server, "write-stall 100");
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| fill(server, "key", 0..KEYS / 2, 0));
-        wait_until("memory is above the limit", || info(server, "used_memory") > MAXMEMORY / 8 * 7);
+        wait_until("memory is near the limit", || info(server, "used_memory") > MAXMEMORY / 8 * 7);
         // The writer would need less time than these reads.
         (0..2).for_each(|_| assert_values(client, "old", 0..KEYS / 4, 0));
         assert_eq!(call(client, "DEL old:0"), ":1");

@@ -1,7 +1,7 @@
 //! A transaction that cannot read a value changes no data, whichever locks it runs under.
 
 use super::{
-    KEYS, TWO_WORKERS, assert_bounded, call, fill, info, pipeline, read, run_all, send_all,
+    KEYS, TWO_WORKERS, assert_bounded, call, fill, growth, info, pipeline, read, run_all, send_all,
     set_faults, start_demoting_all, start_limited, wait_for_info,
 };
 use crate::support::{Client, Server};
@@ -58,13 +58,14 @@ fn exec_is_rolled_back_under_the_barrier_and_with_server_commands() {
     for middle in [
         &["DBSIZE"][..],
         &["KEYS *", "SCAN 0", "INFO"],
-        &["CONFIG SET hz 100"],
+        &["CONFIG SET hz 100", "CONFIG RESETSTAT"],
         &["UNWATCH"],
         &["SELECT 1", "INCR other", "FLUSHDB", "SET other 5", "SELECT 0"],
         &["SWAPDB 0 1", "INCR other", "SET new 2", "FLUSHDB ASYNC", "SELECT 1"],
     ] {
         for failing in FAILING_READS {
-            assert_aborted(client, &[WRITES, middle, WRITES, failing, WRITES]);
+            let abort = || assert_aborted(client, &[WRITES, middle, WRITES, failing, WRITES]);
+            assert_eq!(growth(server, ["rdb_changes_since_last_save"], abort), [0], "{middle:?}");
             assert_eq!(contents(server), before, "{middle:?} {failing:?}");
         }
     }
