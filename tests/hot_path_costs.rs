@@ -24,7 +24,7 @@ use tsubame_types::stream::StreamNodeLimits;
 use tsubame_types::zset::{Limits, Zset};
 
 #[allow(dead_code, reason = "this binary uses only some of the helpers")]
-#[path = "it/support.rs"]
+#[path = "it/support/mod.rs"]
 mod support;
 
 struct CountingAllocator;

@@ -15,7 +15,7 @@ use std::net::TcpStream;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 #[allow(dead_code, reason = "this binary uses only some of the helpers")]
-#[path = "it/support.rs"]
+#[path = "it/support/mod.rs"]
 mod support;
 
 use support::{Server, TEST_TIMEOUT};

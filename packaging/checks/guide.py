@@ -1,4 +1,4 @@
-"""Runs a guide one section at a time. The format is that of tests/it/guides.rs, without `# soon:`."""
+"""Runs a guide one section at a time. The format is that of tests/it/docs/guides.rs, without `# soon:`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# Functions for the hidden `<!-- test: … -->` lines of the guides. See tests/it/guides.rs.
+# Functions for the hidden `<!-- test: … -->` lines of the guides. See tests/it/docs/guides.rs.
 # `cli=NAME` before load_cluster or dump_data names a function to use instead of redis-cli.
 
 crash() { # PORT...: kills these servers, then starts them with the commands that the guide used

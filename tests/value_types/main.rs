@@ -5,7 +5,7 @@
 
 mod conformance;
 mod sample;
-#[path = "../it/support.rs"]
+#[path = "../it/support/mod.rs"]
 #[expect(dead_code, reason = "this binary uses only some of the helpers")]
 mod support;
 mod test_types;

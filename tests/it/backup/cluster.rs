@@ -7,10 +7,10 @@ use serde_json::Value;
 use tsubame_base::sys::unix_ms;
 
 use super::{Storage, address, data, info, mark_time, start_target, wait_for_upload};
-use crate::cluster::node_text;
-use crate::cluster_tool::{OPTIONS, with_client};
-use crate::slot_migration::{ok, run};
+use crate::cluster::nodes::node_text;
+use crate::migration::slots::{ok, run};
 use crate::support::{Server, wait_until};
+use crate::tools::cluster::{OPTIONS, with_client};
 
 const KEYS: u64 = 200;
 

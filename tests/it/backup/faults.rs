@@ -2,8 +2,8 @@
 
 use super::standalone::fill;
 use super::{Storage, address, checkpoint, data, info, start_target, wait_for_upload};
-use crate::admin::AdminServer;
-use crate::slot_migration::run;
+use crate::admin::http::AdminServer;
+use crate::migration::slots::run;
 use crate::support::{Server, wait_until};
 
 /// Starts or ends an outage of a directory storage. Call it once before the storage is used.

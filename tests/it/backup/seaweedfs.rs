@@ -8,7 +8,7 @@ use rand::RngCore;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{Storage, address, cluster, data, info, wait_for_upload};
-use crate::slot_migration::ok;
+use crate::migration::slots::ok;
 use crate::support::{free_ports, wait_until};
 
 const IDENTITIES: &str = r#"{"identities": [{

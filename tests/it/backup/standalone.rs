@@ -3,9 +3,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::{Storage, address, checkpoint, data, info, mark_time, start_target, wait_for_upload};
-use crate::guides::find_valkey;
-use crate::replication::replicaof;
-use crate::slot_migration::run;
+use crate::docs::guides::find_valkey;
+use crate::migration::slots::run;
+use crate::replication::links::replicaof;
 use crate::support::{Server, wait_until};
 
 const LIBRARY: &str = "#!lua name=lib\nredis.register_function('seven', function() return 7 end)";

@@ -15,7 +15,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::first_seed;
-use crate::eviction::{call, info, pipeline};
+use crate::memory::eviction::{call, info, pipeline};
 use crate::support::{Client, Reply, Server};
 
 /// The number of keys in a full cache, and the number of distinct keys that are requested.

@@ -30,8 +30,8 @@ use self::checker::{Counts, FailedNodes, FaultContext, check_list};
 use self::network::{CLIENTS, LinkState, NODES};
 use self::nodes::{ClusterClient, Nodes, OpenSlot, Pair};
 use self::writers::{History, Workload, WriteKind, list_key};
-use crate::cluster::wait_for_cluster;
-use crate::resharding::crc16;
+use crate::cluster::nodes::wait_for_cluster;
+use crate::migration::resharding::crc16;
 use crate::support::Reply;
 
 const WRITERS: usize = 5;

@@ -3,8 +3,8 @@
 use rustix::process::Signal;
 
 use super::Cluster;
-use crate::cluster_tool::{address, finish, spawn};
 use crate::support::wait_until;
+use crate::tools::cluster::{address, finish, spawn};
 
 #[test]
 fn restarted_primary_without_data_does_not_replace_the_replicas() {

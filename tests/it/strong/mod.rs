@@ -6,7 +6,7 @@ mod shared_config;
 mod tools;
 mod visibility;
 
-use crate::cluster::{call_node, node_text, wait_for_cluster};
+use crate::cluster::nodes::{call_node, node_text, wait_for_cluster};
 use crate::support::Server;
 
 /// A cluster in which node `n` starts in shard `n % shards`. The first nodes are the primaries.

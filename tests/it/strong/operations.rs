@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use super::Cluster;
-use crate::admin::http_request;
-use crate::cluster::{call_node, node_text};
+use crate::admin::http::http_request;
+use crate::cluster::nodes::{call_node, node_text};
 use crate::support::{Server, free_port, wait_until};
 
 #[test]

@@ -7,7 +7,7 @@ use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 use serde_json::{Value, json};
 
 use super::Cluster;
-use crate::compat_regressions::call;
+use crate::support::commands::call;
 use crate::support::{Client, Reply, Server, wait_until};
 
 const SECRET: &str = "--cluster-bus-secret 0123456789abcdef";

@@ -2,9 +2,9 @@
 
 use super::Cluster;
 use crate::backup::{Storage, data};
-use crate::cluster::call_node;
-use crate::cluster_tool::{address, addresses, fail, succeed};
+use crate::cluster::nodes::call_node;
 use crate::support::{Server, wait_until};
+use crate::tools::cluster::{address, addresses, fail, succeed};
 
 #[test]
 fn cluster_tool_checks_the_affected_shards_before_any_change() {

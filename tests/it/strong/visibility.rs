@@ -3,7 +3,7 @@
 use rustix::process::Signal;
 
 use super::Cluster;
-use crate::compat_regressions::{call, wait_for_blocked};
+use crate::support::commands::{call, wait_for_blocked};
 use crate::support::{Client, wait_until};
 
 /// Sends a command on a new connection to node 0, and waits until it has run.

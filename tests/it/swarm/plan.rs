@@ -6,7 +6,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-use crate::resharding::crc16;
+use crate::migration::resharding::crc16;
 
 /// This seed always enables [`Feature::Strong`], which is too rare for the few seeds that CI runs.
 const STRONG_SEED: u64 = 3;

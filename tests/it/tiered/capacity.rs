@@ -5,7 +5,7 @@ use super::{
     KEYS, MAXMEMORY, VALUE_BYTES, assert_bounded, assert_values, call, fill, for_each_key, info,
     key, pipeline, run_all, set_faults, start_limited, try_fill, wait_for_info,
 };
-use crate::cluster::node_text;
+use crate::cluster::nodes::node_text;
 use crate::support::{Client, Reply, Server, wait_until};
 
 const ALLKEYS_LRU: &[&str] = &["--maxmemory-policy", "allkeys-lru"];

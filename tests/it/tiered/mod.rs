@@ -23,8 +23,8 @@ mod values;
 
 use std::ops::Range;
 
-use crate::cluster::node_text;
-use crate::slot_migration::ok;
+use crate::cluster::nodes::node_text;
+use crate::migration::slots::ok;
 use crate::support::{Client, DEMOTE_ALL, Reply, Server, encode, wait_until};
 
 const OPTIONS: &[&str] = &[

@@ -9,9 +9,9 @@ use super::{
     for_each_key, growth, info, limited_options, read, run_all, send_all, set_faults,
     start_demoting_all, start_limited, wait_for_info,
 };
-use crate::cluster::{form_cluster, node_text};
-use crate::replication::{replicaof, wait_for};
-use crate::slot_migration::{self, SLOT, await_state, ok};
+use crate::cluster::nodes::{form_cluster, node_text};
+use crate::migration::slots::{self, SLOT, await_state, ok};
+use crate::replication::links::{replicaof, wait_for};
 use crate::support::{Reply, Server, wait_until};
 
 const LIST: &str = "{b}list";
@@ -347,7 +347,7 @@ fn replica_receives_and_changes_values_larger_than_memory() {
 
 #[test]
 fn slot_with_values_larger_than_memory_moves_to_another_node() {
-    let [source, target] = &[(); 2].map(|()| start_limited("64mb", slot_migration::OPTIONS));
+    let [source, target] = &[(); 2].map(|()| start_limited("64mb", slots::OPTIONS));
     form_cluster(&[source, target]);
     append(source, 0..ELEMENTS);
     let (id, expected) = (node_text(target, "CLUSTER MYID"), digest(source));

@@ -5,7 +5,7 @@ use super::{
     fill, for_each_key, info, key, limited_options, run_all, start_limited, value, wait_for_info,
 };
 use crate::backup::{Storage, checkpoint};
-use crate::slot_migration::rewrite_aof;
+use crate::migration::slots::rewrite_aof;
 use crate::support::{Reply, Server};
 
 #[test]

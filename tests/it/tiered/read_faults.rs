@@ -4,9 +4,9 @@ use super::{
     OPTIONS, call, info, pipeline, read, run_all, send_all, set_faults, start_demoting_all,
     wait_for_info,
 };
-use crate::cluster::form_cluster;
-use crate::replication::{assert_same_data, replicaof, wait_for};
-use crate::slot_migration::{self, await_state, keys_in_slot, migrate};
+use crate::cluster::nodes::form_cluster;
+use crate::migration::slots::{self, await_state, keys_in_slot, migrate};
+use crate::replication::links::{assert_same_data, replicaof, wait_for};
 use crate::support::{Server, wait_until};
 
 /// Runs a write whose record does not reach the device, so that every read has a wrong checksum.
@@ -149,7 +149,7 @@ fn a_full_sync_fails_rather_than_omit_a_key() {
 
 #[test]
 fn migrations_fail_rather_than_omit_a_key() {
-    let [source, target] = &[(); 2].map(|()| start_demoting_all(slot_migration::OPTIONS));
+    let [source, target] = &[(); 2].map(|()| start_demoting_all(slots::OPTIONS));
     form_cluster(&[source, target]);
     let client = &mut source.client();
     run_all(client, &["SET {b}good 1"]);
@@ -167,7 +167,7 @@ fn migrations_fail_rather_than_omit_a_key() {
 
 #[test]
 fn an_import_fails_rather_than_skip_a_write_to_a_corrupt_value() {
-    let [source, target] = &[(); 2].map(|()| start_demoting_all(slot_migration::OPTIONS));
+    let [source, target] = &[(); 2].map(|()| start_demoting_all(slots::OPTIONS));
     form_cluster(&[source, target]);
     let client = &mut source.client();
     run_all(client, &["SET {b}k 1", "DEBUG SLOTMIGRATION PREVENT-PAUSE 1"]);

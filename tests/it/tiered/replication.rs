@@ -4,9 +4,9 @@ use super::{
     KEYS, assert_bounded, assert_peak_below, assert_values, call, fill, info, run_all, set_faults,
     start_demoting_all, start_limited,
 };
-use crate::cluster::{form_cluster, node_text};
-use crate::replication::{replicaof, wait_for};
-use crate::slot_migration::{self, SLOT, await_state, keys_in_slot, ok};
+use crate::cluster::nodes::{form_cluster, node_text};
+use crate::migration::slots::{self, SLOT, await_state, keys_in_slot, ok};
+use crate::replication::links::{replicaof, wait_for};
 use crate::support::wait_until;
 
 fn check_full_sync(diskless_sync: &str, diskless_load: &str, peak_bytes: u64) {
@@ -42,7 +42,7 @@ fn a_diskless_full_sync_that_keeps_the_old_data_until_it_ends() {
 }
 
 fn check_slot_migration(option: &str) {
-    let options = [slot_migration::OPTIONS, &["--maxmemory-policy", "allkeys-lru"]].concat();
+    let options = [slots::OPTIONS, &["--maxmemory-policy", "allkeys-lru"]].concat();
     let [source, target] = &[(); 2].map(|()| start_limited("64mb", &options));
     form_cluster(&[source, target]);
     fill(source, "{b}", 0..KEYS / 2, 0);
@@ -70,8 +70,7 @@ fn a_noevict_import_waits_for_demotion() {
 
 #[test]
 fn an_import_that_changes_cold_values_does_not_delay_other_clients() {
-    let options =
-        [slot_migration::OPTIONS, &["--list-max-listpack-size", "2", "--threads", "1"]].concat();
+    let options = [slots::OPTIONS, &["--list-max-listpack-size", "2", "--threads", "1"]].concat();
     let [source, target] = &[(); 2].map(|()| start_demoting_all(&options));
     form_cluster(&[source, target]);
     let client = &mut source.client();

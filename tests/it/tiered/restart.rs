@@ -7,8 +7,8 @@ use super::{
     assert_values, call, fill, for_each_key, info, key, limited_options, run_all, send_all,
     set_faults, wait_for_info,
 };
-use crate::cluster::node_text;
-use crate::slot_migration::ok;
+use crate::cluster::nodes::node_text;
+use crate::migration::slots::ok;
 use crate::support::{Server, wait_until};
 
 const KEYS: usize = 1500;

@@ -17,9 +17,9 @@ use super::{
 };
 use crate::backup::Storage;
 use crate::backup::seaweedfs::SeaweedFs;
-use crate::cluster::{form_cluster, node_text};
-use crate::replication::{replicaof, wait_for};
-use crate::slot_migration::{self, SLOT, await_state, ok};
+use crate::cluster::nodes::{form_cluster, node_text};
+use crate::migration::slots::{self, SLOT, await_state, ok};
+use crate::replication::links::{replicaof, wait_for};
 use crate::support::{Server, wait_until};
 
 const HOUR_MS: u64 = 3_600_000;
@@ -383,7 +383,7 @@ fn late_sample_in_a_cold_chunk_delays_only_the_clients_of_its_key() {
 #[test]
 fn archived_chunks_reach_replicas_rewritten_files_and_other_nodes() {
     let (storage, plain) = (Storage::directory(), &start_plain());
-    let [source, target] = &[(); 2].map(|()| start(&storage, slot_migration::OPTIONS));
+    let [source, target] = &[(); 2].map(|()| start(&storage, slots::OPTIONS));
     form_cluster(&[source, target]);
     append_archived(&[source, plain], "{b}s", 8);
     // The series then ends with an archived chunk.

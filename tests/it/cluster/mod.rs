@@ -1,0 +1,7 @@
+//! Clusters of real processes: membership, slots and failover.
+
+pub(crate) mod failover;
+pub(crate) mod nodes;
+mod redis_cli;
+mod scan;
+pub(crate) mod slots;

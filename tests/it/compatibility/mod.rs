@@ -1,0 +1,10 @@
+//! Replies, settings and side effects that must match Valkey's.
+
+mod client_libraries;
+mod client_transcripts;
+mod config_info;
+mod introspection;
+mod lookups;
+mod regressions;
+mod settings;
+mod write_side_effects;

@@ -1,0 +1,10 @@
+//! Atomicity, isolation and ordering of commands on several workers.
+
+pub(crate) mod blocked_clients;
+mod connection_migration;
+mod fairness;
+mod isolation;
+mod offloading;
+mod pubsub_order;
+mod safety;
+mod transactions;

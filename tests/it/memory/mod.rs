@@ -1,0 +1,11 @@
+//! Memory use and its limits: buffers, eviction, expiry and defragmentation.
+
+mod buffers;
+mod defrag;
+pub(crate) mod eviction;
+mod expiry;
+mod idle_connections;
+pub(crate) mod limits;
+mod long_strings;
+pub(crate) mod many_databases;
+pub(crate) mod release;

@@ -1,0 +1,9 @@
+//! RDB files, the AOF, serialized values and the operation log.
+
+mod aof;
+mod dump_restore;
+mod large_values;
+mod module_data;
+mod oplog;
+mod rdb;
+mod temp_files;

@@ -1,0 +1,7 @@
+//! Primaries and replicas outside a cluster.
+
+mod faults;
+pub(crate) mod full_sync;
+pub(crate) mod links;
+mod sentinel;
+mod unsupported_commands;

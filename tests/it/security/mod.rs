@@ -1,0 +1,7 @@
+//! ACLs, TLS, authentication of the cluster bus, and malformed input.
+
+mod acl;
+mod acl_config_rewrite;
+mod bad_input;
+mod bus_auth;
+mod tls;

@@ -1,0 +1,689 @@
+//! Tests of `tsubame cluster` and `cluster-join`. The guides `cluster.md` and `importing.md` cover
+//! their basic use.
+
+use std::io::{BufRead, BufReader};
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+
+use crate::cluster::nodes::{call_node, node_text};
+use crate::migration::slots::{await_state, info, ok, run};
+use crate::support::{Server, wait_until};
+
+pub(crate) const OPTIONS: &[&str] = &[
+    "--cluster-enabled",
+    "yes",
+    "--cluster-node-timeout",
+    "60000",
+    "--cluster-manual-failover-timeout",
+    "60000",
+    "--cluster-databases",
+    "2",
+    "--cluster-slot-stats-enabled",
+    "yes",
+    "--repl-diskless-sync-delay",
+    "0",
+    "--enable-debug-command",
+    "yes",
+];
+
+fn start_nodes<const N: usize>() -> [Server; N] {
+    [(); N].map(|()| Server::start(OPTIONS))
+}
+
+pub(crate) fn addresses(nodes: &[Server]) -> String {
+    let addresses: Vec<String> = nodes.iter().map(address).collect();
+    addresses.join(" ")
+}
+
+pub(crate) fn address(node: &Server) -> String {
+    format!("127.0.0.1:{}", node.port)
+}
+
+pub(crate) fn spawn(line: &str) -> Child {
+    let mut command = Command::new(Server::binary());
+    command.args(["cluster", "--json", "--timeout", "60"]).args(line.split(' '));
+    command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the tool starts")
+}
+
+pub(crate) fn finish(tool: Child) -> Value {
+    let output = tool.wait_with_output().expect("the tool exits");
+    let report: Value = serde_json::from_slice(&output.stdout)
+        .unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&output.stderr)));
+    assert_eq!(output.status.success(), report["error"].is_null(), "{report:#}");
+    report
+}
+
+fn terminate(tool: Child) -> Value {
+    let pid = Pid::from_raw(tool.id() as i32).expect("a process ID");
+    kill_process(pid, Signal::TERM).expect("the signal is sent");
+    finish(tool)
+}
+
+#[track_caller]
+pub(crate) fn succeed(line: &str) -> Value {
+    let report = finish(spawn(line));
+    assert!(report["error"].is_null(), "{line}: {report:#}");
+    report
+}
+
+#[track_caller]
+pub(crate) fn fail(line: &str, cause: &str) {
+    let report = finish(spawn(line));
+    assert!(report["error"].as_str().is_some_and(|it| it.contains(cause)), "{line}: {report:#}");
+}
+
+fn actions(report: &Value) -> Vec<&str> {
+    let steps = report["steps"].as_array().expect("a list of steps");
+    steps.iter().filter_map(|step| step["action"].as_str()).collect()
+}
+
+/// Returns the number of slots that each of `nodes` serves. The cluster must be healthy.
+fn slot_counts(nodes: &[Server]) -> Vec<u64> {
+    let status = succeed(&format!("status {}", address(&nodes[0])));
+    let count = |node: &Server| {
+        let all = status["nodes"].as_array().expect("a list of nodes");
+        let found = all.iter().find(|it| it["address"] == address(node)).expect("a member");
+        let ranges: Vec<(u64, u64)> =
+            serde_json::from_value(found["slots"].clone()).expect("slot ranges");
+        ranges.iter().map(|(first, last)| last - first + 1).sum()
+    };
+    nodes.iter().map(count).collect()
+}
+
+/// Runs `work` with a cluster client.
+pub(crate) fn with_client<T>(
+    seed: &Server,
+    work: impl AsyncFnOnce(tsubame_client::Client) -> T,
+) -> T {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.expect("a runtime").block_on(async {
+        let builder = tsubame_client::Client::builder().seed(&address(seed)).expect("an address");
+        let builder = builder.timeout(crate::support::TEST_TIMEOUT);
+        work(builder.connect().await.expect("a connection")).await
+    })
+}
+
+#[test]
+fn scaling_out_and_in_fails_no_request() {
+    const KEYS: u64 = 500;
+    let nodes: [Server; 6] = start_nodes();
+    let (seed, new) = (address(&nodes[0]), addresses(&nodes[4..]));
+    succeed(&format!("create {}", addresses(&nodes[..4])));
+    let library = "#!lua name=lib\nredis.register_function('seven', function() return 7 end)";
+    for node in &nodes[..2] {
+        node.client().call(&["FUNCTION", "LOAD", library]);
+        ok(node, "ACL SETUSER app on >secret ~app:* +get (~other:* +set)");
+    }
+    let (is_done, sent) = (&AtomicBool::new(false), &AtomicU64::new(0));
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            with_client(&nodes[0], async |client| {
+                // The limit ends the thread if the test fails.
+                for n in (0..500_000).take_while(|_| !is_done.load(Ordering::Relaxed)) {
+                    let count = client.incr(format!("key:{}", n % KEYS)).await.expect("no error");
+                    assert_eq!(count as u64, n / KEYS + 1);
+                    sent.store(n, Ordering::Relaxed);
+                }
+            });
+        });
+        let await_round = || {
+            let goal = sent.load(Ordering::Relaxed) + KEYS;
+            wait_until("the client has used every key", || sent.load(Ordering::Relaxed) > goal);
+        };
+        await_round();
+        let planned = succeed(&format!("add-node {seed} {new} --dry-run"));
+        assert_eq!(node_text(&nodes[0], "CLUSTER NODES").lines().count(), 4);
+        assert_eq!(succeed(&format!("add-node {seed} {new}"))["steps"], planned["steps"]);
+        assert!(actions(&succeed(&format!("add-node {seed} {new}"))).is_empty());
+        let counts = slot_counts(&nodes);
+        assert!([0, 1, 4].iter().all(|at| (5461..=5462).contains(&counts[*at])), "{counts:?}");
+        for node in &nodes[4..] {
+            assert_eq!(call_node(node, "ACL GETUSER app"), call_node(&nodes[0], "ACL GETUSER app"));
+            assert!(call_node(node, "FUNCTION LIST").contains("seven"));
+        }
+        await_round();
+        with_client(&nodes[0], async |idle| {
+            succeed(&format!("remove-node {seed} {} --shard", address(&nodes[4])));
+            // This client still has the removed shard in its slot map.
+            for n in 0..20 {
+                idle.get(format!("key:{n}")).await.expect("no error");
+            }
+        });
+        assert_eq!(slot_counts(&nodes[..4]), [8192, 8192, 0, 0]);
+        await_round();
+        is_done.store(true, Ordering::Relaxed);
+    });
+    for node in &nodes[4..] {
+        assert_eq!(node_text(node, "CLUSTER NODES").lines().count(), 1);
+        assert_eq!(call_node(node, "DBSIZE"), ":0");
+    }
+    assert!(actions(&succeed(&format!("remove-node {seed} {new}"))).is_empty());
+}
+
+#[test]
+fn resize_keeps_the_data_whichever_roles_the_removed_nodes_have() {
+    let nodes: [Server; 6] = start_nodes();
+    let resize = |options: &str, count| format!("resize {options} {}", addresses(&nodes[..count]));
+    fail(&resize("--only-shrink", 4), "cannot determine the members");
+    succeed(&resize("--replicas 1", 6));
+    let keys = || (0..200).map(|n| format!("key:{n}"));
+    with_client(&nodes[0], async |client| {
+        for key in keys() {
+            client.incr(key).await.expect("no error");
+        }
+    });
+    let library = "#!lua name=lib\nredis.register_function('seven', function() return 7 end)";
+    nodes[..3].iter().for_each(|node| _ = node.client().call(&["FUNCTION", "LOAD", library]));
+    // Both nodes that the next step removes become primaries.
+    for primary in &nodes[1..3] {
+        succeed(&format!("failover {0} {0}", address(primary)));
+    }
+    assert!(actions(&succeed(&resize("--replicas 1", 6))).is_empty());
+    // A listed node that does not exist yet is no obstacle if no node is removed.
+    succeed(&format!("{} 127.0.0.1:1 127.0.0.1:2", resize("--only-shrink", 6)));
+
+    ok(&nodes[0], "CONFIG SET maxmemory 1");
+    fail(&resize("--only-shrink", 4), "maxmemory");
+    assert_eq!(node_text(&nodes[0], "CLUSTER NODES").lines().count(), 6);
+    ok(&nodes[0], "CONFIG SET maxmemory 0");
+    let planned = succeed(&resize("--dry-run", 4));
+    let shrunk = succeed(&resize("--only-shrink", 4));
+    assert_eq!(actions(&shrunk), ["move", "move", "replicate", "remove", "remove"]);
+    assert_eq!(actions(&planned), actions(&shrunk));
+    assert_eq!(slot_counts(&nodes[..4]).iter().filter(|count| **count == 8192).count(), 2);
+    assert_eq!(node_text(&nodes[5], "CLUSTER NODES").lines().count(), 1);
+
+    assert!(actions(&succeed(&resize("--replicas 0", 4))).contains(&"detach"));
+    assert_eq!(slot_counts(&nodes[..4]), [4096; 4]);
+    assert!(nodes[..4].iter().all(|node| call_node(node, "FUNCTION LIST").contains("seven")));
+    with_client(&nodes[0], async |client| {
+        for key in keys() {
+            assert_eq!(client.incr(key).await.expect("no error"), 2);
+        }
+    });
+}
+
+#[test]
+fn resize_removes_no_node_while_a_primary_is_down() {
+    let mut nodes: [Server; 3] = start_nodes();
+    succeed(&format!("resize --replicas 0 {}", addresses(&nodes)));
+    nodes[2].kill();
+    fail(&format!("resize --replicas 0 --only-shrink {}", addresses(&nodes[..2])), "refused");
+    assert_eq!(node_text(&nodes[0], "CLUSTER NODES").lines().count(), 3);
+}
+
+#[test]
+fn resize_keeps_a_stopped_replica_whose_primary_has_lost_its_data() {
+    let mut nodes: [Server; 2] = start_nodes();
+    succeed(&format!("resize {}", addresses(&nodes)));
+    ok(&nodes[0], "SET key value");
+    nodes.iter_mut().rev().for_each(Server::kill);
+    nodes[0].start_again(OPTIONS);
+    fail(&format!("resize --replicas 0 {}", address(&nodes[0])), "does not serve requests");
+    assert_eq!(node_text(&nodes[0], "CLUSTER NODES").lines().count(), 2);
+}
+
+#[test]
+fn interrupted_command_continues_when_it_is_run_again() {
+    let nodes: [Server; 2] = start_nodes();
+    succeed(&format!("create --replicas 0 {}", address(&nodes[0])));
+    ok(&nodes[0], "DEBUG POPULATE 2000");
+    ok(&nodes[0], "DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
+    let line = format!("add-node {}", addresses(&nodes));
+    let tool = spawn(&line);
+    await_state(&nodes[0], "waiting-to-pause");
+    assert_eq!(terminate(tool)["error"], "interrupted");
+    let tool = spawn(&line);
+    ok(&nodes[0], "DEBUG SLOTMIGRATION PREVENT-PAUSE 0");
+    assert_eq!(actions(&finish(tool)), ["move"]);
+    assert_eq!(slot_counts(&nodes), [8192, 8192]);
+    let status = || finish(spawn(&format!("status {}", address(&nodes[0]))));
+    wait_until("each key is on one node", || {
+        let nodes = &status()["nodes"];
+        [0, 1].iter().filter_map(|at| nodes[at]["keys"].as_u64()).sum::<u64>() == 2000
+    });
+}
+
+#[test]
+fn repeated_removal_restores_the_setting_that_an_interrupted_one_changed() {
+    let nodes: [Server; 2] = start_nodes();
+    let [a, b] = nodes.each_ref().map(address);
+    succeed(&format!("create --replicas 0 {a} {b}"));
+    let setting = || call_node(&nodes[1], "CONFIG GET cluster-allow-replica-migration");
+    ok(&nodes[1], "DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
+    let tool = spawn(&format!("remove-node {a} {b}"));
+    await_state(&nodes[1], "waiting-to-pause");
+    terminate(tool);
+    assert!(setting().contains("\"no\""));
+    ok(&nodes[1], "DEBUG SLOTMIGRATION PREVENT-PAUSE 0");
+    succeed(&format!("remove-node {a} {b}"));
+    assert!(setting().contains("\"yes\""));
+}
+
+#[test]
+fn nodes_that_would_lose_keys_are_refused() {
+    let nodes: [Server; 3] = start_nodes();
+    let [a, b, c] = nodes.each_ref().map(address);
+    for node in &nodes[..2] {
+        succeed(&format!("create --replicas 0 {}", address(node)));
+    }
+    fail(&format!("add-node {a} {b}"), "another cluster");
+    fail(&format!("create {a} {b}"), "another cluster");
+    fail(&format!("add-node {a} {c} {c}"), "listed twice");
+    fail(&format!("remove-node {a} {a}"), "the last shard");
+    ok(&nodes[0], "DEBUG POPULATE 200 key 100000");
+    ok(&nodes[2], "CONFIG SET maxmemory 8mb");
+    fail(&format!("add-node {a} {c}"), "--allow-eviction");
+    assert!(nodes.iter().all(|node| node_text(node, "CLUSTER NODES").lines().count() == 1));
+}
+
+#[test]
+fn large_keys_that_a_sample_misses_count_towards_the_capacity() {
+    let nodes: [Server; 2] = start_nodes();
+    let [a, b] = nodes.each_ref().map(address);
+    succeed(&format!("create --replicas 0 {a} {b}"));
+    // The hash tag `a` is in a slot of the second node.
+    ok(&nodes[1], "DEBUG POPULATE 5000 {a}");
+    assert_eq!(call_node(&nodes[1], "SETRANGE {a}large 30000000 x"), ":30000001");
+    ok(&nodes[0], "CONFIG SET maxmemory 25mb maxmemory-policy allkeys-lru");
+    fail(&format!("remove-node {a} {b}"), "would need about");
+}
+
+#[test]
+fn keys_that_the_estimate_misses_stay_with_their_source() {
+    let nodes: [Server; 2] = start_nodes();
+    let [a, b] = nodes.each_ref().map(address);
+    succeed(&format!("create --replicas 0 {a}"));
+    // The slot of `{a}` moves, and that of `{b}` stays. Only database 0 is sampled.
+    ok(&nodes[0], "DEBUG POPULATE 100 {b} 100000");
+    ok(&nodes[0], "DEBUG POPULATE 100 {a}");
+    ok(&nodes[0], "DEBUG POPULATE 200 key");
+    let client = &mut nodes[0].client();
+    run(client, "SELECT 1");
+    run(client, "DEBUG POPULATE 200 {a} 100000");
+    let limit = info(&nodes[1], "used_memory") + 10_000_000;
+    ok(&nodes[1], &format!("CONFIG SET maxmemory {limit} maxmemory-policy allkeys-lru"));
+    fail(&format!("add-node {a} {b}"), "do not fit into the target's maxmemory. Raise");
+    assert_eq!(info(&nodes[1], "evicted_keys"), 0);
+    assert_eq!(run(client, "DBSIZE"), ":200");
+    assert_ne!(call_node(&nodes[1], "DBSIZE"), ":0");
+
+    // Imported keys are evicted only after the handover, so they must fit in any case.
+    ok(&nodes[1], "DEBUG POPULATE 200 {d} 100000");
+    ok(&nodes[1], &format!("CONFIG SET maxmemory {}", limit + 20_000_000));
+    fail(&format!("add-node {a} {b}"), "--allow-eviction");
+    succeed(&format!("add-node {a} {b} --allow-eviction"));
+    assert!(info(&nodes[1], "evicted_keys") > 0);
+}
+
+#[test]
+fn data_in_tiered_storage_fits_only_into_another_tiered_node() {
+    let tier = "--maxmemory 10mb --tiered-storage-path tier --tiered-storage-size 64mb";
+    let options: Vec<&str> = OPTIONS.iter().copied().chain(tier.split(' ')).collect();
+    let nodes = [Server::start(&options), Server::start(&options), Server::start(OPTIONS)];
+    let [a, b, c] = nodes.each_ref().map(address);
+    succeed(&format!("create --replicas 0 {a} {b}"));
+    // The hash tag `a` is in a slot of the second node.
+    let (client, value) = (&mut nodes[1].client(), "x".repeat(20_000));
+    for n in 0..1200 {
+        client.call(&["SET", &format!("{{a}}{n}"), &value]);
+    }
+    assert_eq!(call_node(&nodes[1], "DBSIZE"), ":1200");
+    succeed(&format!("remove-node {a} {b}"));
+    assert_eq!(call_node(&nodes[0], "DBSIZE"), ":1200");
+    let status = succeed(&format!("status {a}"));
+    assert!(status["nodes"][0]["tiered_bytes"].as_u64() > Some(12_000_000), "{status:#}");
+
+    // The memory of the first node alone would fit into this limit.
+    ok(&nodes[2], "CONFIG SET maxmemory 20mb");
+    fail(&format!("add-node {a} {c}"), "would need about");
+}
+
+#[test]
+fn slots_do_not_move_to_a_shard_whose_replica_has_less_memory() {
+    let nodes: [Server; 3] = start_nodes();
+    let [a, b, c] = nodes.each_ref().map(address);
+    succeed(&format!("create --replicas 0 {a}"));
+    ok(&nodes[2], "CONFIG SET maxmemory 100mb");
+    fail(&format!("add-node {a} {b} {c}"), "a lower maxmemory than its primary");
+}
+
+#[test]
+fn primary_is_not_replaced_by_a_replica_that_would_evict_its_keys() {
+    let nodes: [Server; 2] = start_nodes();
+    let [a, b] = nodes.each_ref().map(address);
+    succeed(&format!("create --replicas 1 {a} {b}"));
+    let limit = info(&nodes[1], "used_memory") + 10_000_000;
+    ok(&nodes[1], &format!("CONFIG SET maxmemory {limit} maxmemory-policy allkeys-lru"));
+    // This command is not replicated, so the replica is as small as before a synchronization.
+    ok(&nodes[0], "DEBUG POPULATE 200 key 100000");
+    fail(&format!("remove-node {a} {a}"), "would exceed its maxmemory");
+
+    // With equal limits, a replica can still need much more memory than its primary.
+    ok(&nodes[0], "FLUSHALL");
+    ok(&nodes[0], &format!("CONFIG SET maxmemory {limit}"));
+    ok(&nodes[0], "SET flushed yes");
+    wait_until("the replica has flushed", || call_node(&nodes[1], "DBSIZE") == ":1");
+    ok(&nodes[1], "DEBUG POPULATE 200 key 100000");
+    fail(&format!("remove-node {a} {a}"), "would exceed its maxmemory");
+}
+
+#[test]
+fn replica_is_not_reset_after_its_primary_has_restarted() {
+    let mut nodes: [Server; 2] = start_nodes();
+    let [a, b] = nodes.each_ref().map(address);
+    succeed(&format!("create --replicas 1 {a} {b}"));
+    ok(&nodes[0], "SET key value");
+    wait_until("the key is replicated", || call_node(&nodes[1], "DBSIZE") == ":1");
+    let (mut monitor, mut redirected) = (nodes[1].client(), nodes[1].client());
+    monitor.call(&["MONITOR"]);
+    let tool = spawn(&format!("remove-node {a} {b}"));
+    let pid = Pid::from_raw(tool.id() as i32).expect("a process ID");
+    // The tool waits for as long as the replica redirects clients.
+    let is_stopped = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            wait_until("the tool is stopped", || {
+                redirected.call(&["GET", "key"]);
+                is_stopped.load(Ordering::Relaxed)
+            });
+        });
+        while !monitor.read().expect("a command").to_string().contains("errorstats") {}
+        kill_process(pid, Signal::STOP).expect("the signal is sent");
+        is_stopped.store(true, Ordering::Relaxed);
+    });
+    nodes[0].kill();
+    nodes[0].start_again(OPTIONS);
+    kill_process(pid, Signal::CONT).expect("the signal is sent");
+    let report = finish(tool);
+    assert!(!report["error"].is_null(), "{report:#}");
+    wait_until("the replica takes over", || call_node(&nodes[1], "GET key") == "\"value\"");
+}
+
+#[test]
+fn new_node_gets_exactly_the_users_of_all_primaries() {
+    let nodes: [Server; 3] = start_nodes();
+    let [a, b, c] = nodes.each_ref().map(address);
+    succeed(&format!("create --replicas 0 {a} {b}"));
+    ok(&nodes[0], "ACL SETUSER first off");
+    ok(&nodes[1], "ACL SETUSER second on >new");
+    for user in ["first", "second", "revoked"] {
+        ok(&nodes[2], &format!("ACL SETUSER {user} on >old +@all"));
+    }
+    for rules in ["on -@dangerous +@keyspace", "off +@keyspace -@dangerous"] {
+        ok(&nodes[0], "ACL SETUSER first off +@all -@dangerous +@keyspace");
+        ok(&nodes[1], &format!("ACL SETUSER first +@all {rules}"));
+        fail(&format!("add-node {a} {c} --no-rebalance"), "define the ACL user first differently");
+        assert_eq!(node_text(&nodes[2], "CLUSTER NODES").lines().count(), 1);
+    }
+    ok(&nodes[1], "ACL SETUSER first +@all -@dangerous +@keyspace");
+    succeed(&format!("add-node {a} {c} --no-rebalance"));
+    assert_eq!(call_node(&nodes[2], "ACL LIST"), call_node(&nodes[1], "ACL LIST"));
+}
+
+#[test]
+fn failed_nodes_are_replaced_and_removed() {
+    let mut nodes: [Server; 4] = start_nodes();
+    let [a, b, c, d] = nodes.each_ref().map(address);
+    succeed(&format!("create --replicas 0 {a} {b} {c}"));
+    succeed(&format!("add-node {a} {d} --shards 0"));
+    ok(&nodes[0], "SET {b}key value");
+    ok(&nodes[3], "CONFIG SET cluster-replica-no-failover yes");
+    wait_until("the key is replicated", || call_node(&nodes[3], "DBSIZE") == ":1");
+    let kill = |nodes: &mut [Server], dead: usize, observer: usize| {
+        nodes[dead].kill();
+        ok(&nodes[observer], "CONFIG SET cluster-node-timeout 500");
+        let flags = format!("@{} master,fail", nodes[dead].port + 10_000);
+        wait_until("the failure is detected", || {
+            node_text(&nodes[observer], "CLUSTER NODES").contains(&flags)
+        });
+        ok(&nodes[observer], "CONFIG SET cluster-node-timeout 60000");
+    };
+    kill(&mut nodes, 0, 1);
+    fail(&format!("status {b}"), "problem");
+    fail(&format!("remove-node {b} {a} --discard-slots"), "a replica has its data");
+    fail(&format!("failover {b} {a}"), "--force");
+    succeed(&format!("failover {b} {a} --force"));
+    succeed(&format!("remove-node {b} {a}"));
+    assert_eq!(call_node(&nodes[3], "GET {b}key"), "\"value\"");
+
+    kill(&mut nodes, 2, 1);
+    fail(&format!("remove-node {b} {c}"), "--discard-slots");
+    succeed(&format!("remove-node {b} {c} --discard-slots"));
+    nodes.swap(2, 3);
+    assert_eq!(slot_counts(&nodes[1..3]), [8192, 8192]);
+}
+
+#[test]
+fn node_joins_by_itself_and_receives_heavy_slots() {
+    let first = Server::start(OPTIONS);
+    let seed = address(&first);
+    succeed(&format!("create --replicas 0 {seed}"));
+    // Both slots are in the lower half, which a rebalancing by slots would not move.
+    for tag in ["b", "f"] {
+        ok(&first, &format!("DEBUG POPULATE 100 {{{tag}}} 10000"));
+    }
+    let second = Server::start(&[OPTIONS, &["--cluster-join", &seed]].concat());
+    let id = node_text(&second, "CLUSTER MYID");
+    wait_until("the node has joined", || node_text(&first, "CLUSTER NODES").contains(&id));
+    succeed(&format!("rebalance {seed} --by memory"));
+    assert_eq!(call_node(&second, "DBSIZE"), ":100");
+
+    // Two slots of the first node receive all the load.
+    let owner = |tag: &str| {
+        let is_served = |node: &&Server| call_node(node, &format!("EXISTS {{{tag}}}")) == ":0";
+        [&first, &second].into_iter().find(is_served).expect("an owner")
+    };
+    let tags = (0..).map(|n: u32| n.to_string()).filter(|tag| owner(tag).port == first.port);
+    let hot: Vec<String> = tags.take(2).collect();
+    let mut tool = spawn(&format!("rebalance {seed} --by load --sample 1"));
+    while tool.try_wait().expect("a status").is_none() {
+        for tag in &hot {
+            call_node(&first, &format!("EVAL for\ti=1,1e5\tdo\tend 1 {{{tag}}}"));
+        }
+    }
+    let report = finish(tool);
+    assert_ne!(owner(&hot[0]).port, owner(&hot[1]).port, "{report}");
+}
+
+/// Returns the digest of each key of one database of a standalone server or a cluster.
+fn digests(nodes: &[Server], database: &str) -> Vec<String> {
+    let mut all = Vec::new();
+    for node in nodes {
+        let mut client = node.client();
+        run(&mut client, &format!("SELECT {database}"));
+        let keys = run(&mut client, "KEYS *");
+        for key in keys.split('"').skip(1).step_by(2) {
+            all.push(format!("{key} {}", run(&mut client, &format!("DEBUG DIGEST-VALUE {key}"))));
+        }
+    }
+    all.sort();
+    all
+}
+
+fn spawn_until_in_sync(line: &str) -> Child {
+    let mut tool = spawn(line);
+    let mut prompt = String::new();
+    _ = BufReader::new(tool.stderr.as_mut().expect("a pipe")).read_line(&mut prompt);
+    assert!(prompt.contains("in sync"), "{prompt}");
+    tool
+}
+
+#[test]
+fn import_follows_changes_that_have_no_notification_or_span_slots() {
+    let mut source = [Server::start(&["--enable-debug-command", "yes"])];
+    let target: [Server; 2] = start_nodes();
+    succeed(&format!("create --replicas 0 {}", addresses(&target)));
+    let mut writer = source[0].client();
+    let mut write = |lines: &[&str]| lines.iter().for_each(|line| _ = run(&mut writer, line));
+    write(&[
+        "DEBUG POPULATE 600",
+        "SADD set a b",
+        "HSET hash a 1",
+        "ZADD zset 1 a",
+        "RPUSH list a",
+    ]);
+    write(&["SET ttl 1 EX 1000", "XADD stream 1-1 a 1", "XGROUP CREATE stream group 0"]);
+    write(&["XGROUP CREATECONSUMER stream group reader", "SELECT 1", "SET old 1", "SELECT 0"]);
+    let line = format!("import {} --from {}", address(&target[0]), address(&source[0]));
+    let follow = |options: &str| spawn_until_in_sync(&format!("{line} --follow{options}"));
+    let assert_equal = |report: Value| {
+        assert!(report["error"].is_null(), "{report:#}");
+        ["0", "1"].iter().for_each(|db| assert_eq!(digests(&target, db), digests(&source, db)));
+    };
+
+    let tool = follow(" --quick-finish");
+    write(&["RENAME key:1 renamed", "SUNIONSTORE union set", "DEL key:2 key:3", "PERSIST ttl"]);
+    write(&["XREADGROUP GROUP group reader STREAMS stream >", "MOVE key:4 1"]);
+    assert_equal(terminate(tool));
+    let pending = |node: &Server| call_node(node, "XPENDING stream group");
+    assert!(target.iter().any(|node| pending(node) == pending(&source[0])));
+    assert!(call_node(&source[0], "CONFIG GET notify-keyspace-events").ends_with("\"\"]"));
+
+    fail(&line, "--replace");
+    write(&["DEL key:5", "SET key:6 changed"]);
+    let tool = follow(" --replace --quick-finish");
+    write(&["SELECT 1", "FLUSHDB", "SELECT 0"]);
+    assert_equal(terminate(tool));
+
+    // These types have no keyspace events.
+    write(&["VADD vectors VALUES 2 1 0 a", "BF.ADD filter a"]);
+    for silent_write in ["VADD vectors VALUES 2 0 1 b", "BF.ADD filter b"] {
+        let tool = follow(" --replace --quick-finish");
+        write(&[silent_write]);
+        assert_equal(terminate(tool));
+    }
+
+    // These commands change a key for which they emit no event.
+    write(&[
+        "TS.CREATE {t}sums",
+        "TS.ADD {t}raw 1 1",
+        "TS.CREATERULE {t}raw {t}sums AGGREGATION sum 10",
+    ]);
+    write(&["TS.MADD {t}raw 2 1 {t}raw 15 1 {t}raw 25 1"]);
+    let tool = follow(" --replace --quick-finish");
+    write(&["TS.DEL {t}raw 0 5", "XCFGSET stream IDMP-DURATION 77"]);
+    let report = terminate(tool);
+    assert!(!report.to_string().contains("compaction rule"), "{report:#}");
+    assert_equal(report);
+    assert!(target.iter().any(|node| call_node(node, "XINFO STREAM stream").contains(":77")));
+
+    // A rule between two slots has no effect in a cluster.
+    let tool = follow(" --replace --quick-finish");
+    write(&["TS.CREATE other", "TS.CREATERULE {t}raw other AGGREGATION sum 10"]);
+    let report = terminate(tool).to_string();
+    assert!(report.contains(r#"\"other\" in database 0 lacks a compaction rule"#), "{report}");
+    write(&["TS.DELETERULE {t}raw other"]);
+
+    // A deleted series no longer names the destination that it has changed. Renaming both ends of a
+    // rule can move them to different slots.
+    write(&["TS.CREATE {u}a", "TS.CREATE {u}b", "TS.CREATERULE {u}a {u}b AGGREGATION sum 10"]);
+    let tool = follow(" --replace --quick-finish");
+    write(&[
+        "MULTI",
+        "TS.DEL {t}raw 10 19",
+        "DEL {t}raw",
+        "EXEC",
+        "RENAME {u}a a",
+        "RENAME {u}b b",
+    ]);
+    let report = terminate(tool);
+    assert!(report.to_string().contains(r#"\"b\" in database 0 lacks"#), "{report:#}");
+    assert_equal(report);
+
+    // Only the second verification finds changes that were made without notifications.
+    write(&["HEXPIRE hash 1000 FIELDS 1 a"]);
+    let tool = follow(" --replace");
+    write(&["CONFIG SET notify-keyspace-events K", "HPERSIST hash FIELDS 1 a", "DEL key:7"]);
+    write(&["CONFIG SET notify-keyspace-events EA"]);
+    assert_equal(terminate(tool));
+    assert!(target.iter().any(|node| call_node(node, "HTTL hash FIELDS 1 a") == "[:-1]"));
+
+    let mut tool = spawn(&format!("{line} --replace"));
+    while tool.try_wait().expect("a status").is_none() {
+        write(&["INCR counter"]);
+    }
+    assert!(finish(tool)["error"].as_str().is_some_and(|it| it.contains("still receiving")));
+    write(&["SELECT 2", "SET beyond 1"]);
+    fail(&format!("{line} --replace"), "cannot use database 2");
+    write(&["DEL beyond"]);
+
+    // The target has the only copy after the source has restarted empty.
+    let tool = follow(" --replace");
+    let copy = digests(&target, "0");
+    source[0].kill();
+    source[0].start_again(&[]);
+    assert!(finish(tool)["error"].is_string());
+    fail(&format!("{line} --replace"), "the source is empty");
+    let swapped = format!("import {} --from {}", address(&source[0]), address(&target[0]));
+    fail(&swapped, "not a Tsubame cluster");
+    assert_eq!(digests(&target, "0"), copy);
+}
+
+/// Restarts the source while the tool waits for the paused target to accept a batch, so that the
+/// next batch is read from the new process. The import must fail without changing the target.
+#[track_caller]
+fn check_restart_between_batches(tool: Child, source: &mut Server, target: &[Server; 1]) {
+    wait_until("a write of the tool is paused", || {
+        !node_text(&target[0], "INFO clients").contains("blocked_clients:0")
+    });
+    let digest = call_node(&target[0], "DEBUG DIGEST");
+    source.kill();
+    source.start_again(&[]);
+    ok(&target[0], "CLIENT UNPAUSE");
+    let report = finish(tool);
+    assert_eq!(call_node(&target[0], "DEBUG DIGEST"), digest, "the target has changed");
+    assert!(report["error"].as_str().is_some_and(|it| it.contains("has restarted")), "{report:#}");
+}
+
+#[test]
+fn import_does_not_copy_from_a_source_that_restarted_with_an_old_snapshot() {
+    let (mut source, target) = (Server::start(&[]), start_nodes());
+    succeed(&format!("create --replicas 0 {}", addresses(&target)));
+    // These are two batches of keys. The snapshot has all of them, with older values.
+    let set_all = |value| (0..300).fold("MSET".to_owned(), |line, n| format!("{line} {n} {value}"));
+    for line in [&set_all("old"), "SAVE", &set_all("new")] {
+        ok(&source, line);
+    }
+    let line = format!("import {} --from {} --replace", address(&target[0]), address(&source));
+    succeed(&line);
+    ok(&target[0], "CLIENT PAUSE 600000 WRITE");
+    check_restart_between_batches(spawn(&line), &mut source, &target);
+}
+
+#[test]
+fn import_does_not_delete_changed_keys_after_the_source_restarted_empty() {
+    let (mut source, target) = (Server::start(&[]), start_nodes());
+    succeed(&format!("create --replicas 0 {}", addresses(&target)));
+    // The tool receives both changes together, and copies one batch for each database.
+    let mut writer = source.client();
+    let lines = ["MULTI", "SELECT 0", "SET key value", "SELECT 1", "SET key value", "EXEC"];
+    let mut write = || lines.iter().for_each(|line| _ = run(&mut writer, line));
+    write();
+    let line = format!("import {} --from {} --follow", address(&target[0]), address(&source));
+    let tool = spawn_until_in_sync(&line);
+    ok(&target[0], "CLIENT PAUSE 600000 WRITE");
+    write();
+    check_restart_between_batches(tool, &mut source, &target);
+}
+
+#[test]
+fn import_reads_all_shards_of_a_cluster() {
+    let nodes: [Server; 3] = start_nodes();
+    let (target, source) = nodes.split_at(1);
+    for cluster in [target, source] {
+        succeed(&format!("create --replicas 0 {}", addresses(cluster)));
+    }
+    with_client(&source[0], async |client| {
+        for n in 0..300 {
+            client.set(format!("key:{n}"), n).await.expect("no error");
+        }
+    });
+    let [to, from, other] = nodes.each_ref().map(address);
+    fail(&format!("import {other} --from {from} --replace"), "the source is the target");
+    assert_eq!(succeed(&format!("import {to} --from {from}"))["import"]["verified_keys"], 300);
+    assert_eq!(digests(target, "0"), digests(source, "0"));
+}

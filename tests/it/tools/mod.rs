@@ -1,0 +1,5 @@
+//! The subcommands of the `tsubame` program. `backup/` tests `tsubame backup`.
+
+pub(crate) mod cluster;
+mod command_line;
+mod local_cluster;

@@ -1,0 +1,10 @@
+//! Behavior of the data types that a transcript cannot express.
+
+mod arrays;
+mod json;
+mod list_compression;
+mod probabilistic;
+mod sorting;
+mod streams;
+mod time_series;
+mod vector_set;
