@@ -3,6 +3,7 @@
 //! [`start`] loads the configuration, initializes logging, daemonizes if requested and adjusts the
 //! process limits.
 
+use std::fmt::Display;
 use std::io::{Read, Write};
 use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
@@ -47,28 +48,54 @@ pub fn arguments() -> Vec<Vec<u8>> {
 }
 
 fn help() -> String {
-    let tools = tools::synopses().into_iter().map(|synopsis| format!("       {synopsis}\n"));
+    let commands = tools::summaries().into_iter();
+    let commands = commands.map(|(name, summary)| format!("  {name:15}{summary}\n"));
     format!(
         "\
-Usage: tsubame [/path/to/tsubame.conf] [options] [-]
-       tsubame - (read config from stdin)
-{}       tsubame -v or --version
-       tsubame -h or --help
-       tsubame help [COMMAND...]
+Tsubame is a Redis-compatible, clustered, in-memory key-value server.
+
+Usage: tsubame [CONFIG_FILE] [--DIRECTIVE VALUE...]... [-]
+       tsubame COMMAND [ARGUMENTS]
+
+Without a command, tsubame runs the server. Every directive of the configuration file can be passed
+as an option, and `-` reads directives from standard input. `tsubame man` explains them all.
+
+Commands:
+{}  help           Describes a command: `tsubame help cluster create`
+
+Options:
+  -h, --help     Prints this help
+  -v, --version  Prints the version
 
 Examples:
-       tsubame (run the server with default conf)
-       echo 'maxmemory 128mb' | tsubame -
-       tsubame /etc/tsubame/6379.conf
-       tsubame --port 7777
-       tsubame --port=7777 --threads=4
-       tsubame --port 7000 --cluster-enabled yes --cluster-config-file nodes-7000.conf
-       tsubame /etc/tsubame/6379.conf --loglevel verbose -
-
-The directives of the configuration file can be passed as options; `tsubame man` explains them.
+  tsubame                                         # port 6379, one thread per CPU
+  tsubame --port 7777 --threads 4
+  tsubame --admin-port 9121                       # with the dashboard
+  tsubame /etc/tsubame.conf --loglevel verbose    # options override the file
+  echo 'maxmemory 128mb' | tsubame -
+  tsubame local-cluster                           # six nodes on this machine
 ",
-        tools.collect::<String>()
+        commands.collect::<String>()
     )
+}
+
+/// Returns the error for an option with a single dash. Users know such options from `redis-cli`.
+fn short_option_error(letter: char) -> String {
+    let hint = match letter {
+        'p' => "Did you mean '--port'?",
+        'a' => "Did you mean '--requirepass'?",
+        's' => "Did you mean '--unixsocket'?",
+        'c' | 'f' => "Pass the configuration file as the first argument, without an option.",
+        _ => "Options are directives with two dashes, such as '--port 6380'.",
+    };
+    format!("Unknown option '-{letter}'. {hint}\nSee 'tsubame --help'.")
+}
+
+/// Writes a message to standard error and returns the exit code for a failure.
+fn fail(message: impl Display) -> ExitCode {
+    // If standard error is closed, only the exit code reports the failure.
+    let _ = writeln!(std::io::stderr(), "{message}");
+    ExitCode::FAILURE
 }
 
 /// The result of process setup, from which the server is started.
@@ -88,11 +115,11 @@ pub struct Startup {
 pub fn start(args: &[Vec<u8>], is_command: &dyn Fn(&[u8]) -> bool) -> Result<Startup, ExitCode> {
     match Invocation::parse(args) {
         Invocation::Version => {
-            // Tools parse the version between `v=` and `sha=` to detect features, so it is the
-            // Valkey version. The other fields match `INFO`.
+            // Tools detect features from the version in the third word, between `v=` and `sha=`,
+            // so that is the Valkey version. The other fields match `INFO`.
             print(&format!(
-                "Tsubame server v={VALKEY_VERSION} sha=00000000:0 malloc={} bits={} build=0 \
-                 tsubame={TSUBAME_VERSION}\n",
+                "Tsubame {TSUBAME_VERSION} v={VALKEY_VERSION} sha=00000000:0 malloc={} bits={} \
+                 build=0\n",
                 tsubame_base::sys::allocator::NAME,
                 usize::BITS
             ));
@@ -102,11 +129,8 @@ pub fn start(args: &[Vec<u8>], is_command: &dyn Fn(&[u8]) -> bool) -> Result<Sta
             print(&help());
             Err(ExitCode::SUCCESS)
         }
-        Invocation::Sentinel => {
-            // If standard error is closed, only the exit code reports the failure.
-            let _ = writeln!(std::io::stderr(), "{NO_SENTINEL_MODE}");
-            Err(ExitCode::FAILURE)
-        }
+        Invocation::Sentinel => Err(fail(NO_SENTINEL_MODE)),
+        Invocation::ShortOption(letter) => Err(fail(short_option_error(letter))),
         Invocation::Serve(source) => configure(source, args.is_empty(), is_command),
     }
 }
@@ -130,15 +154,12 @@ fn configure(
     if let Some(file) = &source.file {
         config.set_file(file.clone());
     }
-    let declarations = config.load(&source, is_command).map_err(|error| {
-        match &error {
-            LoadError::Logged(text) => tracing::warn!("{text}"),
-            LoadError::Fatal { .. } => {
-                // If standard error is closed, only the exit code reports the failure.
-                let _ = writeln!(std::io::stderr(), "{error}");
-            }
+    let declarations = config.load(&source, is_command).map_err(|error| match error {
+        LoadError::Logged(text) => {
+            tracing::warn!("{text}");
+            ExitCode::FAILURE
         }
-        ExitCode::FAILURE
+        error => fail(error),
     })?;
     // The configuration may have changed the log level.
     tracing::callsite::rebuild_interest_cache();

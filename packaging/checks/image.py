@@ -37,11 +37,11 @@ def check_image(server: Path, work: Path) -> None:
     assert size < 8 << 20, f"{size} bytes in addition to the server"
     if not IN_NAMESPACES:
         raise Skipped("the image was built but not run: namespaces are unavailable")
-    assert "Tsubame server" in run("chroot", files, "/usr/bin/tsubame", "--version")
+    assert run("chroot", files, "/usr/bin/tsubame", "--version").startswith("Tsubame ")
 
 
 def image_name(server: Path) -> str:
-    return "tsubame:" + re.search(r"tsubame=(\S+)", run(server, "--version"))[1]
+    return "tsubame:" + run(server, "--version").split()[1]
 
 
 def container(files: Path, mounts: dict[str, Path], environment: dict[str, str]) -> list[str]:

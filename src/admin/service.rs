@@ -100,7 +100,9 @@ pub fn start(server: Arc<Server>) -> Result<Option<AdminThreads>, StartError> {
     });
     handle.spawn(dashboard::run_recorder(admin.clone()));
     let routes = routes(admin.clone());
+    let scheme = if server.config.admin_tls.get() { "https" } else { "http" };
     for listener in listeners {
+        tracing::info!("Dashboard and metrics at {scheme}://{}/", listener.local_addr()?);
         handle.spawn(accept(TcpListener::from_std(listener)?, admin.clone(), routes.clone()));
     }
     tracing::info!("Ready to accept connections admin on port {}", server.config.admin_port.get());

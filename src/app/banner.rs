@@ -8,7 +8,7 @@ use crate::logging;
 
 /// Logs the logo if the log goes to a terminal or `always-show-logo` is set, and a single line
 /// otherwise.
-pub(super) fn show(config: &Config, is_cluster: bool) {
+pub(super) fn show(config: &Config, is_cluster: bool, threads: usize) {
     let mode = if is_cluster { "cluster" } else { "standalone" };
     let port = config.client_port();
     let is_terminal = config.logfile.is_empty()
@@ -18,6 +18,10 @@ pub(super) fn show(config: &Config, is_cluster: bool) {
         logging::write_raw(config, &logo(mode, port, std::process::id()));
     } else {
         tracing::info!("Running mode={mode}, port={port}.");
+    }
+    tracing::info!("Worker threads: {threads}");
+    if config.admin_port.get() == 0 {
+        tracing::info!("The dashboard and metrics are off. Enable them with --admin-port 9121");
     }
 }
 

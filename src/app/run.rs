@@ -99,7 +99,7 @@ pub fn run(
     let is_cluster = config.cluster_enabled.get();
     persistence::temp_files::remove_stale(&config);
     let prepared = if is_cluster { Some(cluster::prepare(&config)?) } else { None };
-    banner::show(&config, is_cluster);
+    banner::show(&config, is_cluster, threads);
     let tls = Tls::default();
     tls.configure(&config)?;
     let users = load_users(&config, declared)?;

@@ -33,13 +33,13 @@ enum Tool {
     Cluster(cluster::Args),
     /// Creates, verifies and restores backups, in a directory or in S3-compatible storage.
     Backup(backup::Args),
-    /// Checks that a server answers PING. Exits with status 0 if it does, and otherwise with 1.
+    /// Exits with status 0 if a server answers PING, and otherwise with 1.
     Ping(ping::Args),
     /// Merges declared users into the ACL file of a stopped server.
     MergeAcl(merge_acl::Args),
     /// Validates an RDB file and summarizes its contents.
     CheckRdb(check_rdb::Args),
-    /// Validates an append-only file, and can truncate it at the first error or at a timestamp.
+    /// Validates an append-only file, and can truncate it at an error or a timestamp.
     CheckAof(check_aof::Args),
     /// Prints the manual page: `tsubame man | man -l -`.
     Man,
@@ -57,8 +57,12 @@ pub fn run(program: &str, args: &[Vec<u8>]) -> Option<ExitCode> {
     let mut args = args.collect::<Vec<_>>();
     let asks_for_help = replace_help_word(&mut args);
     let mut args = args.into_iter();
-    let name = args.next()?.into_string().ok();
-    let name = name.filter(|name| asks_for_help || Tool::has_subcommand(name))?;
+    let name = args.next()?.into_string().ok()?;
+    if !asks_for_help && !Tool::has_subcommand(&name) {
+        let error = unknown_command_error(&name)?;
+        let _ = writeln!(io::stderr(), "{error}");
+        return Some(ExitCode::FAILURE);
+    }
     let args = match name.as_str() {
         "local-cluster" => local_cluster::move_directives_last(args),
         _ => args.collect(),
@@ -116,9 +120,34 @@ fn replace_help_word(args: &mut Vec<OsString>) -> bool {
     true
 }
 
-/// Returns the synopsis of each tool, such as `tsubame check-rdb <FILE>`.
-pub fn synopses() -> Vec<String> {
-    declarations().iter().map(manual::synopsis).collect()
+/// Returns the error for a first argument that is not a tool. Returns `None` if it can be an option
+/// or a configuration file.
+fn unknown_command_error(word: &str) -> Option<String> {
+    let is_word = word.starts_with(|c: char| c.is_ascii_alphabetic())
+        && word.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
+    if !is_word || Path::new(word).exists() {
+        return None;
+    }
+    let suggestions = declarations().into_iter().filter_map(|tool| {
+        let name = tool.get_name();
+        match tool.find_subcommand(word) {
+            Some(_) => Some(format!("\nDid you mean 'tsubame {name} {word}'?")),
+            None if strsim::osa_distance(word, name) <= name.len() / 4 => {
+                Some(format!("\nDid you mean 'tsubame {name}'?"))
+            }
+            None => None,
+        }
+    });
+    let suggestions = suggestions.collect::<String>();
+    Some(format!(
+        "'{word}' is neither a command nor a configuration file.{suggestions}\n\
+         See 'tsubame --help'."
+    ))
+}
+
+/// Returns the name and the one-line summary of each tool.
+pub fn summaries() -> Vec<(String, String)> {
+    declarations().iter().map(|tool| (tool.get_name().to_owned(), manual::summary(tool))).collect()
 }
 
 /// Returns the declarations of all tools, including the options that `clap` adds.

@@ -15,6 +15,9 @@ pub enum Invocation {
     Help,
     /// `--sentinel`, in any position.
     Sentinel,
+    /// An option with a single dash, such as the `-p` of `redis-cli`, in place of the first
+    /// directive. Its value is omitted, because it may be a password.
+    ShortOption(char),
 }
 
 /// The sources of the configuration: a file, standard input and command-line options. They are
@@ -38,7 +41,12 @@ impl Invocation {
             [first, ..] if matches!(first.as_slice(), b"-v" | b"--version") => Self::Version,
             [first, ..] if matches!(first.as_slice(), b"-h" | b"--help") => Self::Help,
             _ if args.iter().any(|arg| arg == b"--sentinel") => Self::Sentinel,
-            _ => Self::Serve(parse_serve(args)),
+            _ => match args.iter().find(|arg| arg.starts_with(b"-")).map(Vec::as_slice) {
+                Some([b'-', letter, ..]) if letter.is_ascii_alphabetic() => {
+                    Self::ShortOption(char::from(*letter))
+                }
+                _ => Self::Serve(parse_serve(args)),
+            },
         }
     }
 }
@@ -129,7 +137,7 @@ mod tests {
         check(&["--port 7000", "--hz", "-1"], "port 7000 \nhz \"-1\" ");
         check(&["--save", "--port", "1"], "save \"\"\nport \"1\" ");
         check(&["--foo", "--bar"], "foo \"--bar\" ");
-        check(&["-x"], "\"-x\" ");
+        check(&["--requirepass", "-x"], "requirepass \"-x\" ");
     }
 
     #[test]

@@ -11,7 +11,7 @@ use super::directive::{Source, lookup};
 use super::enums::AclPubsubDefault;
 use super::table::{Config, DIRECTIVES};
 use super::words::split_args;
-use super::{ConfigSource, VALKEY_VERSION, describe};
+use super::{ConfigSource, describe};
 
 /// Obsolete directives. They are accepted with one argument and ignored.
 const DEPRECATED: [&str; 5] = [
@@ -26,38 +26,24 @@ const DEPRECATED: [&str; 5] = [
 const INCLUDE_DEPTH_MAX: usize = 64;
 
 /// A configuration error that prevents startup.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LoadError {
-    /// An invalid line or combination of settings. [`std::fmt::Display`] formats the report for
-    /// standard error.
-    Fatal {
-        /// The 1-based number and the text of the line, or `None` if the error concerns the whole
-        /// configuration.
-        line: Option<(usize, String)>,
-        /// The error message.
-        reason: String,
-    },
+    /// An invalid line of a file or of standard input. `number` starts at 1. Tools search for the
+    /// heading.
+    #[error(
+        "\n*** FATAL CONFIG FILE ERROR ***\nReading {file}, at line {number}\n>>> '{text}'\n{reason}"
+    )]
+    Line { file: String, number: usize, text: String, reason: String },
+    /// An invalid command-line option. `text` is its configuration line, which test suites expect.
+    #[error("Invalid command-line option '{text}': {reason}\nSee 'tsubame --help'.")]
+    Option { text: String, reason: String },
+    /// An error that concerns the whole configuration.
+    #[error("Invalid configuration: {0}")]
+    Settings(String),
     /// An error that is written to the log instead of standard error.
+    #[error("{0}")]
     Logged(String),
 }
-
-impl std::fmt::Display for LoadError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Logged(text) => f.write_str(text),
-            Self::Fatal { line, reason } => {
-                writeln!(f, "\n*** FATAL CONFIG FILE ERROR (Version {VALKEY_VERSION}) ***")?;
-                if let Some((number, text)) = line {
-                    writeln!(f, "Reading the configuration file, at line {number}")?;
-                    writeln!(f, ">>> '{text}'")?;
-                }
-                f.write_str(reason)
-            }
-        }
-    }
-}
-
-impl std::error::Error for LoadError {}
 
 /// The parts of a configuration that are not directive values.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -85,8 +71,6 @@ pub(super) struct Loader<'a> {
     pub(super) declarations: Declarations,
     /// Returns `true` if a command with this name exists, for `rename-command`.
     pub(super) is_command: &'a dyn Fn(&[u8]) -> bool,
-    /// The index of the first line that comes from the command line.
-    pub(super) first_option_line: usize,
 }
 
 impl Loader<'_> {
@@ -115,27 +99,37 @@ impl Loader<'_> {
         Ok(content)
     }
 
-    /// Applies every line of `content`, then validates the resulting configuration.
-    pub(super) fn load(&mut self, content: &[u8], depth: usize) -> Result<(), LoadError> {
-        for (index, line) in content.split(|b| *b == b'\n').enumerate() {
+    /// Applies every line of `content`. `file` names its origin, and is `None` for the command line.
+    fn load(&mut self, content: &[u8], file: Option<&str>, depth: usize) -> Result<(), LoadError> {
+        for (line, number) in content.split(|b| *b == b'\n').zip(1..) {
             let line = trim(line);
             if matches!(line, [] | [b'#', ..]) {
                 continue;
             }
-            let fatal =
-                |reason| LoadError::Fatal { line: Some((index + 1, redacted_line(line))), reason };
-            let dashes = if depth == 0 && index >= self.first_option_line { "--" } else { "" };
-            self.load_line(line, depth).map_err(|error| match error {
-                LineError::Reason(reason) => fatal(reason),
-                LineError::Unknown { similar } => {
+            let reason = match self.load_line(line, depth) {
+                Ok(()) => continue,
+                Err(LineError::Included(error)) => return Err(error),
+                Err(LineError::Reason(reason)) => reason,
+                Err(LineError::Unknown { similar }) => {
+                    let dashes = if file.is_none() { "--" } else { "" };
                     let hint = similar.map(|name| format!("\nDid you mean '{dashes}{name}'?"));
-                    let hint = hint.unwrap_or_default();
-                    fatal(format!("Bad directive or wrong number of arguments{hint}"))
+                    format!(
+                        "Bad directive or wrong number of arguments{}",
+                        hint.unwrap_or_default()
+                    )
                 }
-                LineError::Included(error) => error,
-            })?;
+            };
+            let text = redacted_line(line);
+            return Err(match file {
+                Some(file) => LoadError::Line { file: file.to_owned(), number, text, reason },
+                None => LoadError::Option { text, reason },
+            });
         }
-        self.validate()
+        Ok(())
+    }
+
+    fn load_file(&mut self, path: &Path, depth: usize) -> Result<(), LoadError> {
+        self.load(&Self::read(path)?, Some(&path.to_string_lossy()), depth)
     }
 
     fn load_line(&mut self, line: &[u8], depth: usize) -> Result<(), LineError> {
@@ -178,8 +172,7 @@ impl Loader<'_> {
                     return Err(LineError::from("Too many levels of include"));
                 }
                 let path = Path::new(std::ffi::OsStr::from_bytes(path));
-                let content = Self::read(path).map_err(LineError::Included)?;
-                self.load(&content, depth + 1).map_err(LineError::Included)
+                self.load_file(path, depth + 1).map_err(LineError::Included)
             }
             (b"rename-command", [from, to]) => Ok(self.load_rename(from, to)?),
             (b"user", [name, rules @ ..]) => Ok(self.load_user(name, rules)?),
@@ -247,7 +240,7 @@ impl Loader<'_> {
     }
 
     fn validate(&self) -> Result<(), LoadError> {
-        let fatal = |reason: String| Err(LoadError::Fatal { line: None, reason });
+        let fatal = |reason: String| Err(LoadError::Settings(reason));
         if !self.config.logfile.is_empty() {
             let mut options = std::fs::OpenOptions::new();
             let path = self.config.logfile.path();
@@ -351,20 +344,13 @@ impl Config {
         source: &ConfigSource,
         is_command: &dyn Fn(&[u8]) -> bool,
     ) -> Result<Declarations, LoadError> {
-        let mut content = match &source.file {
-            Some(path) => Loader::read(path)?,
-            None => Vec::new(),
-        };
-        content.extend_from_slice(&source.stdin);
-        let first_option_line = content.split(|byte| *byte == b'\n').count();
-        if !source.options.is_empty() {
-            // Line numbers in error reports count this newline, even without a file.
-            content.push(b'\n');
-            content.extend_from_slice(&source.options);
+        let mut loader = Loader { config: self, declarations: Declarations::default(), is_command };
+        if let Some(path) = &source.file {
+            loader.load_file(path, 0)?;
         }
-        let declarations = Declarations::default();
-        let mut loader = Loader { config: self, declarations, is_command, first_option_line };
-        loader.load(&content, 0)?;
+        loader.load(&source.stdin, Some("standard input"), 0)?;
+        loader.load(&source.options, None, 0)?;
+        loader.validate()?;
         Ok(loader.declarations)
     }
 }
@@ -375,15 +361,14 @@ mod tests {
 
     fn load(text: &str) -> Result<(Config, Declarations), String> {
         let config = Config::default();
-        let source = ConfigSource { options: text.as_bytes().to_vec(), ..Default::default() };
+        let source = ConfigSource { stdin: text.as_bytes().to_vec(), ..Default::default() };
         let is_command = |name: &[u8]| name.eq_ignore_ascii_case(b"get");
         let declarations = config.load(&source, &is_command).map_err(|error| error.to_string())?;
         Ok((config, declarations))
     }
 
     fn check_fatal(text: &str, report: &str) {
-        let head = "\n*** FATAL CONFIG FILE ERROR (Version 9.1.2) ***\n";
-        assert_eq!(load(text).err(), Some(format!("{head}{report}")), "{text}");
+        assert_eq!(load(text).err().as_deref(), Some(report), "{text}");
     }
 
     #[test]
@@ -422,26 +407,29 @@ mod tests {
     }
 
     #[test]
-    fn invalid_line_report_matches_valkey() {
-        // Options start on line 2, because a newline separates them from the file.
+    fn invalid_line_is_reported_with_its_position() {
         let at = |line: &str, text: &str, reason: &str| {
-            format!("Reading the configuration file, at line {line}\n>>> '{text}'\n{reason}")
+            let heading = "\n*** FATAL CONFIG FILE ERROR ***";
+            format!("{heading}\nReading standard input, at line {line}\n>>> '{text}'\n{reason}")
         };
         let bad = "Bad directive or wrong number of arguments";
-        check_fatal("foo 1", &at("2", "foo 1", bad));
-        check_fatal("port 0\n  FOO  bar ", &at("3", "FOO  bar", bad));
-        check_fatal("port", &at("2", "port", "wrong number of arguments"));
-        check_fatal("port a b", &at("2", "port a b", "wrong number of arguments"));
-        check_fatal("hz \"1", &at("2", "hz \"1", "Unbalanced quotes in configuration line"));
+        check_fatal("foo 1", &at("1", "foo 1", bad));
+        check_fatal("port 0\n  FOO  bar ", &at("2", "FOO  bar", bad));
+        check_fatal("port", &at("1", "port", "wrong number of arguments"));
+        check_fatal("port a b", &at("1", "port a b", "wrong number of arguments"));
+        check_fatal("hz \"1", &at("1", "hz \"1", "Unbalanced quotes in configuration line"));
         check_fatal(
             "rename-command nope x",
-            &at("2", "rename-command nope x", "No such command in rename-command"),
+            &at("1", "rename-command nope x", "No such command in rename-command"),
         );
         check_fatal(
             "replicaof h 1\ncluster-enabled yes",
-            "replicaof directive not allowed in cluster mode",
+            "Invalid configuration: replicaof directive not allowed in cluster mode",
         );
-        check_fatal("logfile /nonexistent/x", "Can't open the log file: No such file or directory");
+        check_fatal(
+            "logfile /nonexistent/x",
+            "Invalid configuration: Can't open the log file: No such file or directory",
+        );
     }
 
     #[test]
@@ -450,7 +438,12 @@ mod tests {
             let (stdin, options) = (file.into(), options.into());
             let source = ConfigSource { stdin, options, ..Default::default() };
             let error = Config::default().load(&source, &|_| false).expect_err("a bad line");
-            error.to_string().lines().last().expect("a report").to_owned()
+            match error {
+                LoadError::Line { reason, .. } | LoadError::Option { reason, .. } => {
+                    reason.lines().last().expect("a reason").to_owned()
+                }
+                other => panic!("unexpected error: {other}"),
+            }
         };
         assert_eq!(last_line("hz 5", "prot 1"), "Did you mean '--port'?");
         assert_eq!(last_line("hz 5\nprot 1", "hz 5"), "Did you mean 'port'?");
@@ -469,7 +462,7 @@ mod tests {
             load(&format!("include {path}/a*.conf\ninclude {path}/none*.conf")).unwrap();
         assert_eq!(config.timeout.get(), 5);
         let report = load(&format!("port 1\ninclude {path}/b.conf")).err().unwrap();
-        assert!(report.contains("at line 2\n>>> 'bogus 1'"), "{report}");
+        assert!(report.contains("b.conf, at line 2\n>>> 'bogus 1'"), "{report}");
         let report = load(&format!("include {path}/none.conf")).err().unwrap();
         let expected = format!("Fatal error, can't open config file '{path}/none.conf': ");
         assert_eq!(report, expected + "No such file or directory");

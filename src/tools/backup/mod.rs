@@ -14,6 +14,8 @@ mod verify;
 use std::io;
 use std::path::Path;
 
+use tsubame_config::BackupUrl;
+
 use self::args::Action;
 pub(super) use self::args::Args;
 use crate::backup::catalog::Catalog;
@@ -29,8 +31,10 @@ pub(super) fn run(args: Args) -> io::Result<()> {
             Action::Create { url, from } => {
                 interrupt.or(create::run(session, &open(url)?, from)).await
             }
-            Action::List { url } => interrupt.or(list::run(session, &open(url)?)).await,
-            Action::Verify { url, id } => interrupt.or(verify::run(session, &open(url)?, id)).await,
+            Action::List { url } => interrupt.or(list::run(session, &open_existing(url)?)).await,
+            Action::Verify { url, id } => {
+                interrupt.or(verify::run(session, &open_existing(url)?, id)).await
+            }
             Action::Restore(args) => restore::run(session, args, &interrupt).await,
         }
     })?;
@@ -51,6 +55,16 @@ fn open(url: &str) -> Result<Store> {
     }
     let path = std::fs::canonicalize(url).or_else(|_| std::path::absolute(url));
     Ok(Store::open(&path.map_err(file_error(Path::new(url)))?.to_string_lossy())?)
+}
+
+/// Like [`open`], but fails if a directory is missing. Its listing would be empty, which hides a
+/// mistyped path or an unmounted volume.
+fn open_existing(url: &str) -> Result<Store> {
+    let store = open(url)?;
+    if let Ok(BackupUrl::Directory(path)) = BackupUrl::parse(store.url()) {
+        std::fs::read_dir(path).map_err(file_error(Path::new(path)))?;
+    }
+    Ok(store)
 }
 
 /// Reads the catalog, limited to `ids` unless that is empty. Fails if that leaves nothing.

@@ -14,7 +14,7 @@ use super::args::RestoreArgs;
 use super::load::{Contents, Target};
 use super::rdb_file::RdbFile;
 use super::stage::{WorkDir, stage_shard, stage_source};
-use super::{load_catalog, open};
+use super::{load_catalog, open_existing};
 use crate::backup::Store;
 use crate::backup::catalog::{Catalog, Goal, Selection};
 use crate::backup::format::{BackupManifest, TimelineManifest, format_time};
@@ -63,7 +63,7 @@ async fn prepare(
     Target::connect(session, &args.to).await?;
     let files = match &args.sources[..] {
         [url] if !Path::new(url).is_file() && !url.ends_with(".rdb") => {
-            stage_backup(&session.report, &open(url)?, args, dir).await?
+            stage_backup(&session.report, &open_existing(url)?, args, dir).await?
         }
         paths => plain_files(paths, args)?,
     };

@@ -12,11 +12,11 @@ pub(super) use completions::{Shell, completions};
 pub(super) use page::man_page;
 
 /// Returns the usage line of a tool, such as `tsubame check-rdb <FILE>`.
-pub(super) fn synopsis(tool: &Command) -> String {
+fn synopsis(tool: &Command) -> String {
     tool.clone().render_usage().to_string().trim_start_matches("Usage: ").to_owned()
 }
 
 /// Returns the summary of a tool, without a final period.
-fn summary(tool: &Command) -> String {
+pub(super) fn summary(tool: &Command) -> String {
     tool.get_about().map(ToString::to_string).unwrap_or_default()
 }

@@ -3,6 +3,7 @@
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
+use crate::admin::http::AdminServer;
 use crate::support::commands::{assert_replies, call};
 use crate::support::{Server, wait_until};
 
@@ -24,12 +25,14 @@ fn run(line: &str) -> (Option<i32>, String, String) {
 fn every_tool_has_help_and_is_listed() {
     let (overview, script) = (run("--help").1, run("completions bash").1);
     for tool in
-        "local-cluster cluster ping merge-acl check-rdb check-aof man completions".split(' ')
+        "local-cluster cluster backup ping merge-acl check-rdb check-aof man completions".split(' ')
     {
         let (code, help, _) = run(&format!("{tool} --help"));
         assert_eq!(code, Some(0), "{tool}");
         assert!(help.contains(&format!("Usage: tsubame {tool}")), "{help}");
-        assert!(overview.contains(&format!("       tsubame {tool}")), "{overview}");
+        let summary = help.lines().next().expect("the help begins with a summary");
+        let entry = format!("\n  {tool:15}{}\n", summary.trim_end_matches('.'));
+        assert!(overview.contains(&entry), "{overview}");
         for line in [format!("help {tool}"), format!("{tool} help")] {
             assert_eq!(run(&line), (Some(0), help.clone(), String::new()), "{line}");
         }
@@ -48,6 +51,13 @@ fn usage_errors_exit_with_status_1() {
     for (line, cause) in [
         ("check-rdb", "<FILE>"),
         ("--prot 7010", "Did you mean '--port'?"),
+        ("-p 6380", "Unknown option '-p'. Did you mean '--port'?"),
+        ("--port abc", "Invalid command-line option 'port \"abc\"': argument couldn't be parsed"),
+        ("status", "Did you mean 'tsubame cluster status'?"),
+        ("localcluster", "Did you mean 'tsubame local-cluster'?"),
+        ("nonsense", "'nonsense' is neither a command nor a configuration file"),
+        ("backup list /no/such/directory", "/no/such/directory: No such file or directory"),
+        ("backup list file:///no/such/directory", "No such file or directory"),
         ("sentinel.conf --sentinel", "Tsubame has no Sentinel mode"),
         ("help clutser", "'cluster'"),
         ("help cluster nothing", "'nothing'"),
@@ -64,8 +74,23 @@ fn usage_errors_exit_with_status_1() {
     ] {
         let (code, _, error) = run(line);
         assert_eq!(code, Some(1), "{line}");
-        assert!(error.contains(cause), "{line}: {error}");
+        assert!(error.contains(cause) && !error.contains("CONFIG FILE"), "{line}: {error}");
     }
+}
+
+#[test]
+fn version_begins_with_the_version_of_tsubame() {
+    let expected = concat!("Tsubame ", env!("CARGO_PKG_VERSION"), " v=");
+    assert!(run("--version").1.starts_with(expected));
+}
+
+#[test]
+fn startup_log_names_the_threads_and_the_dashboard() {
+    let log = Server::start(&["--threads", "3"]).log();
+    assert!(log.contains("Worker threads: 3") && log.contains("--admin-port"), "{log}");
+    let admin = AdminServer::start(&[]);
+    let log = admin.server.log();
+    assert!(log.contains(&format!("metrics at http://127.0.0.1:{}/", admin.port)), "{log}");
 }
 
 #[test]
@@ -75,7 +100,7 @@ fn server_accepts_the_names_of_redis_and_valkey() {
         for (program, line) in [(name, String::new()), ("tsubame", format!("{name} "))] {
             assert_eq!(run_as(program, &format!("{line}--version")), run("--version"));
             let (code, _, error) = run_as(program, &format!("{line}--port=0 --hz=x"));
-            assert!(code == Some(1) && error.contains(">>> 'hz \"x\"'"), "{error}");
+            assert!(code == Some(1) && error.contains("'hz \"x\"'"), "{error}");
         }
     }
 }
