@@ -10,7 +10,9 @@ use tokio::time::{Instant, timeout};
 use tsubame_client::{Error, Event, Result, Slot};
 
 use crate::on_both_servers;
-use crate::support::{Cluster, MAX_WAIT, valkey};
+use tsubame_client_testing::servers::valkey;
+
+use crate::support::{Cluster, MAX_WAIT};
 
 on_both_servers! {
     sharded_subscription_reports_gaps_when_its_slot_moves,

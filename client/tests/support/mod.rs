@@ -77,15 +77,6 @@ fn build() -> Option<PathBuf> {
     Some(binary)
 }
 
-/// Returns the path of a Valkey server, or prints a skip message and returns `None`.
-pub fn valkey() -> Option<PathBuf> {
-    let found = tsubame_client_testing::servers::valkey();
-    if found.is_none() {
-        eprintln!("skipped: no valkey-server (set TSUBAME_TEST_VALKEY)");
-    }
-    found
-}
-
 /// Generates one Tsubame test and one Valkey test for each async function, which takes the path of
 /// a server binary.
 #[macro_export]
@@ -104,10 +95,10 @@ macro_rules! on_both_servers {
         mod on_valkey {
             $(
                 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+                #[ignore = "needs valkey-server"]
                 async fn $name() {
-                    if let Some(binary) = $crate::support::valkey() {
-                        super::$name(&binary).await;
-                    }
+                    let binary = tsubame_client_testing::servers::valkey();
+                    super::$name(&binary.expect("valkey-server is installed")).await;
                 }
             )*
         }
@@ -146,7 +137,8 @@ impl Server {
                 .unwrap();
             let deadline = Instant::now() + MAX_WAIT;
             while Instant::now() < deadline {
-                if TcpStream::connect(("127.0.0.1", port)).is_ok() {
+                if let Ok(probe) = TcpStream::connect(("127.0.0.1", port)) {
+                    close(probe);
                     return Server { child, port, dir };
                 }
                 if child.try_wait().unwrap().is_some() {
@@ -204,6 +196,15 @@ impl Server {
             .filter(|line| prefixes.iter().any(|prefix| line.starts_with(prefix)))
             .filter_map(|line| line.split("calls=").nth(1)?.split(',').next()?.parse::<u64>().ok())
             .sum()
+    }
+}
+
+/// Closes a connection and waits until the server has closed it too. After a plain drop, the server
+/// may still count and list the client.
+fn close(mut stream: TcpStream) {
+    stream.set_read_timeout(Some(MAX_WAIT)).unwrap();
+    if stream.shutdown(std::net::Shutdown::Write).is_ok() {
+        let _ = stream.read_to_end(&mut Vec::new());
     }
 }
 

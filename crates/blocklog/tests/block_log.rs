@@ -199,6 +199,7 @@ fn each_record_takes_one_read_with_either_method() {
 
 /// `strace` makes the system call fail as the default seccomp profile of Docker does.
 #[test]
+#[ignore = "needs strace"]
 fn reads_fall_back_to_threads_if_io_uring_is_forbidden() {
     let strace = |call: &str| {
         let mut command = Command::new("strace");
@@ -206,10 +207,6 @@ fn reads_fall_back_to_threads_if_io_uring_is_forbidden() {
         command.args(["-e", &format!("inject={call}:error=EPERM")]);
         command
     };
-    if !strace("io_uring_setup").arg("true").status().is_ok_and(|status| status.success()) {
-        eprintln!("skipped: reads_fall_back_to_threads (strace cannot run)");
-        return;
-    }
     for call in ["io_uring_setup", "io_uring_enter"] {
         let mut command = strace(call);
         command.arg(std::env::current_exe().expect("the test binary"));

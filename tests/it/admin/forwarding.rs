@@ -136,7 +136,8 @@ fn an_unreachable_node_is_reported_and_runs_nothing() {
 }
 
 #[test]
-fn a_remote_caller_does_not_become_local() {
+#[ignore = "needs unshare, ip and network namespaces"]
+fn a_remote_caller_does_not_become_local_in_a_namespace() {
     if !in_network_namespace() {
         return;
     }

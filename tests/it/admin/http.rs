@@ -342,20 +342,13 @@ pub(crate) fn in_network_namespace() -> bool {
     if std::env::var_os(INSIDE).is_some() {
         return true;
     }
-    let namespace_command = || {
-        let script =
-            format!("ip link set lo up && ip address add {REMOTE_ADDRESS} dev lo && \"$@\"");
-        let mut command = Command::new("unshare");
-        command.args(["-rn", "sh", "-c", &script, "sh"]).env(INSIDE, "1");
-        command
-    };
-    if !namespace_command().arg("true").output().is_ok_and(|output| output.status.success()) {
-        println!("skipped: {test} needs unshare, ip and network namespaces");
-        return false;
-    }
+    let script = format!("ip link set lo up && ip address add {REMOTE_ADDRESS} dev lo && \"$@\"");
+    let mut command = Command::new("unshare");
+    command.args(["-rn", "sh", "-c", &script, "sh"]).env(INSIDE, "1");
     let program = std::env::current_exe().expect("the test executable should have a path");
-    let output = namespace_command().arg(program).args(["--exact", test]).output();
-    let stdout = String::from_utf8_lossy(&output.expect("unshare should run").stdout).into_owned();
+    let output = command.arg(program).args(["--ignored", "--exact", test]).output();
+    let output = output.expect("unshare should run");
+    let stdout = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(stdout.contains("ok. 1 passed"), "{stdout}");
     false
 }
@@ -370,7 +363,8 @@ fn nopass_credentials_do_not_bypass_the_host_check() {
 }
 
 #[test]
-fn nopass_credentials_do_not_bypass_protected_mode() {
+#[ignore = "needs unshare, ip and network namespaces"]
+fn nopass_credentials_do_not_bypass_protected_mode_in_a_namespace() {
     if !in_network_namespace() {
         return;
     }
@@ -423,7 +417,8 @@ fn commands_run_with_the_address_of_the_http_client() {
 }
 
 #[test]
-fn remote_http_clients_are_not_treated_as_local() {
+#[ignore = "needs unshare, ip and network namespaces"]
+fn remote_http_clients_are_not_treated_as_local_in_a_namespace() {
     if !in_network_namespace() {
         return;
     }

@@ -1,7 +1,6 @@
 //! Backups in a real S3-compatible server. `scripts/test` installs SeaweedFS from conda-forge.
 
 use std::fs::File;
-use std::path::Path;
 use std::process::{Child, Command};
 
 use rand::RngCore;
@@ -9,7 +8,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::{Storage, address, cluster, data, info, wait_for_upload};
 use crate::migration::slots::ok;
-use crate::support::{free_ports, wait_until};
+use crate::support::{free_ports, program, wait_until};
 
 const IDENTITIES: &str = r#"{"identities": [{
     "name": "test",
@@ -24,11 +23,8 @@ pub(crate) struct SeaweedFs {
 }
 
 impl SeaweedFs {
-    /// Returns `None` if SeaweedFS is not installed.
-    pub(crate) fn start(storage: &mut Storage) -> Option<Self> {
-        let cache = std::env::var_os("TSUBAME_TEST_CACHE").unwrap_or_default();
-        let installed = Path::new(&cache).join("seaweedfs/bin/weed");
-        let mut command = Command::new(if installed.is_file() { installed } else { "weed".into() });
+    pub(crate) fn start(storage: &mut Storage) -> Self {
+        let mut command = Command::new(program("weed"));
         let (dir, first_port) = (&storage.dir, free_ports(4));
         std::fs::write(dir.join("s3.json"), IDENTITIES).expect("a writable directory");
         command.args(["server", "-filer", "-s3", "-s3.config=s3.json", "-s3.port.iceberg=0"]);
@@ -39,7 +35,7 @@ impl SeaweedFs {
             command.arg(format!("-{service}.port={port}"));
         }
         let log = File::create(dir.join("seaweedfs.log")).expect("a writable directory");
-        let process = command.current_dir(dir).stderr(log).spawn().ok()?;
+        let process = command.current_dir(dir).stderr(log).spawn().expect("SeaweedFS starts");
         // The first write creates the bucket.
         storage.url = "s3://backups/production".to_owned();
         storage.env = vec![
@@ -47,7 +43,7 @@ impl SeaweedFs {
             ("AWS_ACCESS_KEY_ID", "access".to_owned()),
             ("AWS_SECRET_ACCESS_KEY", "secret".to_owned()),
         ];
-        Some(Self { process, first_port })
+        Self { process, first_port }
     }
 
     fn signal(&self, signal: Signal) {
@@ -73,12 +69,10 @@ impl Drop for SeaweedFs {
 }
 
 #[test]
+#[ignore = "needs SeaweedFS"]
 fn s3_backup_survives_an_outage_a_slot_migration_and_a_failover() {
     let mut storage = Storage::directory();
-    let Some(s3) = SeaweedFs::start(&mut storage) else {
-        println!("skipped: s3_backup (SeaweedFS is not installed)");
-        return;
-    };
+    let s3 = SeaweedFs::start(&mut storage);
     check_large_snapshot_and_outage(&mut storage, &s3);
     storage.url = "s3://backups/cluster".to_owned();
     cluster::check_migration_and_failover(&storage);

@@ -3,10 +3,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::{Storage, address, checkpoint, data, info, mark_time, start_target, wait_for_upload};
-use crate::docs::guides::find_valkey;
 use crate::migration::slots::run;
 use crate::replication::links::replicaof;
-use crate::support::{Server, wait_until};
+use crate::support::{Server, valkey, wait_until};
 
 const LIBRARY: &str = "#!lua name=lib\nredis.register_function('seven', function() return 7 end)";
 
@@ -189,11 +188,9 @@ fn two_primaries_at_one_url_need_an_explicit_choice() {
 }
 
 #[test]
+#[ignore = "needs valkey-server"]
 fn one_time_backup_of_valkey_with_a_password_restores_its_data() {
-    let Some(valkey) = find_valkey() else {
-        println!("skipped: one_time_backup_of_valkey (valkey-server not found)");
-        return;
-    };
+    let valkey = valkey();
     let mut storage = Storage::directory();
     let options = ["--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0"];
     let source = Server::start_binary(&valkey, &options);

@@ -1,7 +1,7 @@
 //! Tests of cluster failover: replicas take over, and slots keep their data when they move back.
 
 use std::collections::HashMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::cluster::nodes::{call_node, form_cluster, node_text, wait_for_cluster};
 use crate::support::commands::assert_replies;
-use crate::support::{Client, Reply, Server, TEST_TIMEOUT, wait_until};
+use crate::support::{Client, Reply, Server, TEST_TIMEOUT, valkey, wait_until};
 
 const TIMEOUT_MS: u64 = 4000;
 /// The manual failover timeout is long, because a replica may be slow to take over.
@@ -558,11 +558,9 @@ fn failover_during_slot_migration_neither_loses_nor_duplicates_keys() {
 
 /// Valkey replicas take over from Tsubame primaries, and vice versa.
 #[test]
+#[ignore = "needs valkey-server"]
 fn valkey_and_tsubame_nodes_fail_over_to_each_other() {
-    let Some(valkey) = std::env::var_os("TSUBAME_REFERENCE").map(PathBuf::from) else {
-        println!("skipped: TSUBAME_REFERENCE is not set to a valkey-server");
-        return;
-    };
+    let valkey = valkey();
     let ours = Server::binary();
     let binaries = [&ours, &valkey, &ours, &valkey, &ours, &valkey];
     let nodes =
@@ -725,9 +723,9 @@ fn setslot_reaches_replicas_before_the_primary_applies_it() {
 }
 
 #[test]
-#[ignore = "needs TSUBAME_REFERENCE=path/to/valkey-server"]
+#[ignore = "needs valkey-server"]
 fn shutdown_failover_in_a_mixed_cluster_against_reference() {
-    let valkey = std::env::var_os("TSUBAME_REFERENCE").map(PathBuf::from).expect("a valkey-server");
+    let valkey = valkey();
     let ours = Server::binary();
     let binaries = [&ours, &valkey, &ours, &valkey, &ours, &ours];
     let nodes =

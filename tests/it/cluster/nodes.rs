@@ -1,5 +1,5 @@
 //! Tests of cluster nodes as real processes: discovery, convergence, redirection and malformed bus
-//! input. If `TSUBAME_REFERENCE` is set, one test includes a Valkey node.
+//! input. One test includes a Valkey node.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::{Reply, Server, TEST_TIMEOUT};
+use crate::support::{Reply, Server, TEST_TIMEOUT, valkey};
 
 /// The node timeout is long, so that an overloaded machine causes no false failure detection.
 const OPTIONS: &[&str] = &["--cluster-enabled", "yes", "--cluster-node-timeout", "15000"];
@@ -290,11 +290,9 @@ fn cluster_state_is_saved_to_nodes_conf() {
 }
 
 #[test]
+#[ignore = "needs valkey-server"]
 fn valkey_and_tsubame_nodes_form_one_cluster() {
-    let Some(valkey) = std::env::var_os("TSUBAME_REFERENCE") else {
-        println!("skipped: TSUBAME_REFERENCE is not set to a valkey-server");
-        return;
-    };
+    let valkey = valkey();
     let ours = start_cluster_node();
     let theirs = Server::start_binary(Path::new(&valkey), OPTIONS);
     form_cluster(&[&ours, &theirs]);

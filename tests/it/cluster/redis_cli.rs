@@ -7,23 +7,14 @@ use std::io::Write as _;
 use std::process::{Command, Stdio};
 
 use crate::cluster::nodes::{call_node, node_text, start_cluster_node, wait_for_cluster};
-use crate::support::Server;
+use crate::support::{Server, program};
 
 /// Runs `redis-cli --cluster`.
 struct ClusterManager {
-    program: std::ffi::OsString,
+    program: std::path::PathBuf,
 }
 
 impl ClusterManager {
-    fn find() -> Option<ClusterManager> {
-        let program = std::env::var_os("TSUBAME_REDIS_CLI").unwrap_or_else(|| "redis-cli".into());
-        let found = Command::new(&program).arg("--version").stdout(Stdio::null()).status();
-        if found.is_err() {
-            println!("skipped: redis-cli is not installed");
-        }
-        found.ok().map(|_| ClusterManager { program })
-    }
-
     /// Runs `redis-cli --cluster` with the given arguments and returns its output. Panics if it
     /// fails.
     #[track_caller]
@@ -72,8 +63,9 @@ fn wait_for_convergence(nodes: &[&Server]) {
 }
 
 #[test]
+#[ignore = "needs redis-cli"]
 fn redis_cli_creates_fixes_grows_and_shrinks_a_cluster() {
-    let Some(manager) = ClusterManager::find() else { return };
+    let manager = ClusterManager { program: program("redis-cli") };
     let nodes = [start_cluster_node(), start_cluster_node(), start_cluster_node()];
     let [first, second, third] = &nodes;
     let created = manager.run(&["create", &address(first), &address(second), &address(third)]);

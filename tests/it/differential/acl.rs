@@ -159,7 +159,7 @@ impl Case {
 }
 
 #[test]
-#[ignore = "needs a reference server in TSUBAME_REFERENCE; scripts/test runs it"]
+#[ignore = "needs valkey-server"]
 fn acl_rules_agree_against_reference() {
     let pair = ServerPair::start(&[]);
     let clients = [&pair.candidate, &pair.reference].map(|server| server.client());

@@ -16,7 +16,7 @@ use rand::{Rng, SeedableRng};
 
 use super::first_seed;
 use crate::memory::eviction::{call, info, pipeline};
-use crate::support::{Client, Reply, Server};
+use crate::support::{Client, Reply, Server, valkey};
 
 /// The number of keys in a full cache, and the number of distinct keys that are requested.
 const CAPACITY: usize = 1000;
@@ -186,10 +186,9 @@ fn run(reference: &Path, workload: Workload, seed: u64) -> Option<String> {
 }
 
 #[test]
-#[ignore = "needs a reference server in TSUBAME_REFERENCE; scripts/test runs it"]
+#[ignore = "needs valkey-server"]
 fn hit_ratios_agree_against_reference() {
-    let reference = std::env::var_os("TSUBAME_REFERENCE")
-        .expect("TSUBAME_REFERENCE must name a valkey-server binary");
+    let reference = valkey();
     let (reference, seed) = (&PathBuf::from(reference), first_seed());
     println!("seed {seed}");
     let workload = |policy: usize, kind: usize, distribution: usize| {

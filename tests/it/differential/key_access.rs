@@ -41,13 +41,13 @@ const ACCESSED: &str = "
     return seen";
 
 #[test]
-#[ignore = "needs a reference server in TSUBAME_REFERENCE; scripts/test runs it"]
+#[ignore = "needs valkey-server"]
 fn access_frequencies_agree_against_reference() {
     check("allkeys-lfu", FREQUENCIES);
 }
 
 #[test]
-#[ignore = "needs a reference server in TSUBAME_REFERENCE; scripts/test runs it"]
+#[ignore = "needs valkey-server"]
 fn idle_times_agree_against_reference() {
     check("allkeys-lru", ACCESSED);
 }

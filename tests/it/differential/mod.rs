@@ -27,7 +27,7 @@ use std::time::{Duration, Instant};
 use self::generate::{Case, Command, Generator, KnownCommand};
 use self::observe::Observer;
 use self::templates::Rule;
-use crate::support::{Client, DEMOTE_ALL, Reply, Server, encode};
+use crate::support::{Client, DEMOTE_ALL, Reply, Server, encode, valkey};
 
 const CASE_COMMANDS: usize = 150;
 /// Number of requests in flight. They are far smaller than the socket buffers, so neither side
@@ -121,9 +121,7 @@ impl ServerPair {
         candidate_options: &'static [&'static str],
         reference_options: &'static [&'static str],
     ) -> Self {
-        let binary = std::env::var_os("TSUBAME_REFERENCE");
-        let reference_binary =
-            PathBuf::from(binary.expect("TSUBAME_REFERENCE must name a valkey-server binary"));
+        let reference_binary = valkey();
         let candidate = Server::start(&[OPTIONS, candidate_options].concat());
         let options = [OPTIONS, reference_options].concat();
         let reference = Server::start_binary(&reference_binary, &options);
@@ -341,13 +339,13 @@ fn first_seed() -> u64 {
 }
 
 #[test]
-#[ignore = "needs a reference server in TSUBAME_REFERENCE; scripts/test runs it"]
+#[ignore = "needs valkey-server"]
 fn replies_agree_against_reference() {
     run_cases(ServerPair::start(&[]), STEPS_DEFAULT, &mut run_case);
 }
 
 #[test]
-#[ignore = "needs a reference server in TSUBAME_REFERENCE; scripts/test runs it"]
+#[ignore = "needs valkey-server"]
 fn compressed_lists_agree_against_reference() {
     let pair = ServerPair::start(&[]);
     for server in [&pair.candidate, &pair.reference] {
@@ -358,13 +356,13 @@ fn compressed_lists_agree_against_reference() {
 }
 
 #[test]
-#[ignore = "needs a reference server in TSUBAME_REFERENCE; scripts/test runs it"]
+#[ignore = "needs valkey-server"]
 fn cold_values_agree_against_reference() {
     run_cases(ServerPair::start_with(DEMOTE_ALL, &[]), STEPS_DEFAULT / 10, &mut run_case);
 }
 
 #[test]
-#[ignore = "needs a reference server in TSUBAME_REFERENCE; scripts/test runs it"]
+#[ignore = "needs valkey-server"]
 fn cold_nodes_agree_against_reference() {
     let pair = ServerPair::start_with(DEMOTE_ALL, &[]);
     for server in [&pair.candidate, &pair.reference] {

@@ -29,7 +29,7 @@ const EXPIRY_TOLERANCE_MS: u64 = 3_000;
 const EXPIRY_MIN_MS: u64 = 1_000_000_000_000;
 
 #[test]
-#[ignore = "needs a reference server in TSUBAME_REFERENCE; scripts/test runs it"]
+#[ignore = "needs valkey-server"]
 fn propagated_commands_agree_against_reference() {
     let mut offset = 0;
     run_cases(ServerPair::start(AOF_OPTIONS), STEPS, &mut |pair, case| {

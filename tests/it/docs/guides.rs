@@ -14,7 +14,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::support::{free_port, free_ports};
+use crate::support::{free_port, free_ports, program, valkey};
 
 /// Shell functions that are defined before the first command of a guide.
 const PRELUDE: &str = r#"
@@ -134,52 +134,26 @@ fn replacement_numbers_are_not_replaced_again() {
     assert_eq!(replace_numbers("7000:7001@17000, 7001", &others), "17001:7000@17000, 7000");
 }
 
-fn find_program(name: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH")?;
-    std::env::split_paths(&path).map(|dir| dir.join(name)).find(|file| file.is_file())
-}
-
-/// Returns the path of the Valkey server that `scripts/test` installed, or else the one in `PATH`.
-pub(crate) fn find_valkey() -> Option<PathBuf> {
-    find_peer("valkey-server").or_else(|| find_program("valkey-server"))
-}
-
-fn find_peer(name: &str) -> Option<PathBuf> {
-    let cache = std::env::var_os("TSUBAME_TEST_CACHE").unwrap_or_default();
-    Some(Path::new(&cache).join("peers").join(name)).filter(|path| path.is_file())
-}
-
 /// Returns the program that a guide runs as `valkey-server`. `TSUBAME_GUIDE_PEER` names another
 /// one, such as Redis. The Valkey build of the other tests has no TLS.
-fn peer_for(guide: &str) -> Option<PathBuf> {
+fn peer_for(guide: &str) -> PathBuf {
     let needs_tls = guide.contains("valkey-server --tls-port");
     let chosen = std::env::var_os("TSUBAME_GUIDE_PEER").map(PathBuf::from);
-    chosen.or_else(|| if needs_tls { find_peer("valkey-tls") } else { find_valkey() })
+    chosen.unwrap_or_else(|| if needs_tls { program("valkey-tls") } else { valkey() })
 }
 
 #[track_caller]
 fn check_guide(name: &str) {
     let guide = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(name);
     let guide = std::fs::read_to_string(guide).expect("the file should exist");
-    let valkey = peer_for(&guide);
-    let is_installed = |name: &str| match name {
-        "valkey-server" => valkey.is_some(),
-        _ => find_program(name).is_some(),
-    };
-    let tools = ["redis-cli", "valkey-server", "curl", "openssl"];
-    let is_missing = |name: &&&str| guide.contains(&format!("\n{name} ")) && !is_installed(name);
-    if let Some(tool) = tools.iter().find(is_missing) {
-        println!("skipped: {name} needs {tool}");
-        return;
-    }
     let dir = std::env::temp_dir().join(format!("tsubame-guide-{name}-{}", std::process::id()));
     let programs = dir.join("programs");
     std::fs::create_dir_all(&programs).expect("the temporary directory should be writable");
     let link = |to: &Path, name: &str| std::os::unix::fs::symlink(to, programs.join(name));
     link(Path::new(env!("CARGO_BIN_EXE_tsubame")), "tsubame")
         .expect("the symlink should be created");
-    if let Some(valkey) = valkey {
-        link(&valkey, "valkey-server").expect("the symlink should be created");
+    if guide.contains("\nvalkey-server ") {
+        link(&peer_for(&guide), "valkey-server").expect("the symlink should be created");
     }
     let path = std::env::var("PATH").unwrap_or_default();
     let session = Command::new("bash")
@@ -205,7 +179,13 @@ fn check_guide(name: &str) {
 
 macro_rules! guides {
     ($($test:ident: $file:literal),+ $(,)?) => {
-        $(#[test] fn $test() { check_guide($file); })+
+        $(
+            #[test]
+            #[ignore = "needs redis-cli, valkey-server, curl and openssl"]
+            fn $test() {
+                check_guide($file);
+            }
+        )+
 
         #[test]
         fn every_guide_is_checked() {

@@ -2,9 +2,9 @@
 
 use std::process::{Child, Command, Stdio};
 
-use crate::docs::guides::{find_valkey, replace_numbers};
+use crate::docs::guides::replace_numbers;
 use crate::support::commands::{assert_replies, call};
-use crate::support::{Client, Server, free_port, wait_until};
+use crate::support::{Client, Server, free_port, valkey, wait_until};
 
 /// A server started by a README command. Dropping it kills the process.
 struct ChildGuard(Child);
@@ -17,17 +17,9 @@ impl Drop for ChildGuard {
 }
 
 #[test]
+#[ignore = "needs redis-cli and valkey-server"]
 fn readme_migration_steps_work() {
-    let Some(reference) =
-        std::env::var_os("TSUBAME_REFERENCE").map(Into::into).or_else(find_valkey)
-    else {
-        println!("skipped: readme_migration_steps_work needs valkey-server");
-        return;
-    };
-    if Command::new("redis-cli").arg("--version").output().is_err() {
-        println!("skipped: redis-cli is not installed");
-        return;
-    }
+    let reference = valkey();
     let old = Server::start_binary(&reference, &["--repl-diskless-sync-delay", "0"]);
     let dir = old.dir().join("new");
     std::fs::create_dir(&dir).expect("the directory is writable");

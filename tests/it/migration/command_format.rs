@@ -4,12 +4,11 @@
 use std::collections::BTreeMap;
 
 use crate::cluster::nodes::{call_node, form_cluster};
-use crate::migration::resharding::reference;
 use crate::migration::slots::{
     OPTIONS, add, await_state, keys_in_slot, last_migration, migrate, rewrite_aof, run,
     start_two_nodes,
 };
-use crate::support::{Client, Reply, Server};
+use crate::support::{Client, Reply, Server, valkey};
 
 /// Element counts of a value that is encoded at once and of one that is encoded in parts.
 const SIZES: [usize; 2] = [8, 1500];
@@ -222,8 +221,9 @@ fn a_delivery_after_xnack_fatal_survives_a_restart() {
 }
 
 #[test]
+#[ignore = "needs valkey-server"]
 fn a_slot_moves_to_valkey_only_without_idmp_state() {
-    let Some(valkey) = reference() else { return };
+    let valkey = valkey();
     let (source, target) = (&Server::start(OPTIONS), &Server::start_binary(&valkey, OPTIONS));
     form_cluster(&[source, target]);
     let client = &mut source.client();

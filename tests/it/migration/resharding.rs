@@ -1,7 +1,6 @@
 //! Tests for moving slots under load: atomically with CLUSTER MIGRATESLOTS, and key by key as
-//! `redis-cli` does. If `TSUBAME_REFERENCE` is set, slots also move to and from a Valkey node.
+//! `redis-cli` does. Slots also move to and from a Valkey node.
 
-use std::path::PathBuf;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -9,7 +8,7 @@ use std::time::{Duration, Instant};
 use crate::cluster::nodes::{
     call_node, form_cluster, node_text, start_cluster_node, wait_for_cluster,
 };
-use crate::support::{Client, Reply, Server, TEST_TIMEOUT};
+use crate::support::{Client, Reply, Server, TEST_TIMEOUT, program, valkey};
 
 const COUNTERS: usize = 60;
 
@@ -127,14 +126,6 @@ fn move_slots(from: &Server, to: &Server) {
     });
 }
 
-pub(crate) fn reference() -> Option<PathBuf> {
-    let found = std::env::var_os("TSUBAME_REFERENCE").map(PathBuf::from);
-    if found.is_none() {
-        println!("skipped: TSUBAME_REFERENCE is not set");
-    }
-    found
-}
-
 const OPTIONS: &[&str] = &["--cluster-enabled", "yes", "--cluster-node-timeout", "15000"];
 
 #[test]
@@ -161,8 +152,9 @@ fn slots_migrate_to_a_node_that_does_not_know_their_owner() {
 }
 
 #[test]
+#[ignore = "needs valkey-server"]
 fn slots_migrate_between_tsubame_and_valkey() {
-    let Some(valkey) = reference() else { return };
+    let valkey = valkey();
     let (ours, theirs) = (start_cluster_node(), Server::start_binary(&valkey, OPTIONS));
     form_cluster(&[&ours, &theirs]);
     check_counts([&ours, &theirs], || {
@@ -175,7 +167,7 @@ fn slots_migrate_between_tsubame_and_valkey() {
 
 /// Runs `redis-cli --cluster reshard`, which moves one slot at a time with MIGRATE.
 fn reshard(from: &Server, to: &Server) {
-    let program = std::env::var_os("TSUBAME_REDIS_CLI").unwrap_or_else(|| "redis-cli".into());
+    let program = program("redis-cli");
     let (source, target) = (node_text(from, "CLUSTER MYID"), node_text(to, "CLUSTER MYID"));
     let run = || {
         Command::new(&program)
@@ -199,17 +191,9 @@ fn reshard(from: &Server, to: &Server) {
 }
 
 #[test]
+#[ignore = "needs redis-cli and valkey-server"]
 fn no_increment_is_lost_during_redis_cli_reshard() {
-    let program = std::env::var_os("TSUBAME_REDIS_CLI").unwrap_or_else(|| "redis-cli".into());
-    if Command::new(&program).arg("--version").output().is_err() {
-        println!("skipped: redis-cli is not installed");
-        return;
-    }
-    let others = [
-        Some(start_cluster_node()),
-        reference().map(|valkey| Server::start_binary(&valkey, OPTIONS)),
-    ];
-    for other in others.into_iter().flatten() {
+    for other in [start_cluster_node(), Server::start_binary(&valkey(), OPTIONS)] {
         let ours = start_cluster_node();
         form_cluster(&[&ours, &other]);
         check_counts([&ours, &other], || {

@@ -12,7 +12,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use crate::support::commands::{assert_replies, call, info, start};
-use crate::support::{Client, Reply, Server, wait_until};
+use crate::support::{Client, Reply, Server, valkey, wait_until};
 
 /// A temporary data directory that outlives the servers that use it.
 struct AofDir(PathBuf);
@@ -38,8 +38,8 @@ impl AofDir {
         Server::start(&self.options(extra))
     }
 
-    fn start_valkey(&self, binary: &str, extra: &[&str]) -> Server {
-        Server::start_binary(Path::new(binary), &self.options(extra))
+    fn start_valkey(&self, binary: &Path, extra: &[&str]) -> Server {
+        Server::start_binary(binary, &self.options(extra))
     }
 
     fn file(&self, name: &str) -> PathBuf {
@@ -652,11 +652,9 @@ fn unrelated_reads_do_not_wait_for_fsync() {
 }
 
 #[test]
+#[ignore = "needs valkey-server"]
 fn aof_files_are_interchangeable_with_valkey() {
-    let Some(valkey) = std::env::var("TSUBAME_REFERENCE").ok() else {
-        println!("skipped: TSUBAME_REFERENCE is not set to a valkey-server");
-        return;
-    };
+    let valkey = valkey();
     for preamble in ["yes", "no"] {
         let options = ["--aof-use-rdb-preamble", preamble, "--aof-timestamp-enabled", "yes"];
         let aof_dir = AofDir::new();

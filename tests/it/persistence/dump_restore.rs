@@ -10,7 +10,7 @@ use tsubame_storage::rdb::{Checksum, Decoded, Encoder, Format, Item, Parser};
 use tsubame_types::Limits;
 
 use crate::support::commands::{assert_replies, call, start};
-use crate::support::{Client, Reply, Server};
+use crate::support::{Client, Reply, Server, valkey};
 
 const DEBUG: &[&str] = &["--enable-debug-command", "yes"];
 
@@ -291,9 +291,9 @@ fn entries(client: &mut Client) -> Vec<Entry> {
 /// which reads every format except [`Format::Redis12`]. `TSUBAME_REFERENCE_REDIS` may name a Redis
 /// 8.
 #[test]
-#[ignore = "needs TSUBAME_REFERENCE"]
+#[ignore = "needs valkey-server"]
 fn rdb_files_round_trip_against_reference() {
-    let valkey = std::env::var_os("TSUBAME_REFERENCE").expect("TSUBAME_REFERENCE names a server");
+    let valkey = valkey();
     let redis = std::env::var_os("TSUBAME_REFERENCE_REDIS").map(PathBuf::from);
     let ours = Server::start(DEBUG);
     let client = &mut ours.client();

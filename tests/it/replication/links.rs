@@ -1,5 +1,4 @@
-//! Replication tests. The ignored tests replicate to and from a real Valkey, named by
-//! `TSUBAME_REFERENCE`.
+//! Replication tests. The ignored tests replicate to and from a real Valkey.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::cluster::failover::kill;
 use crate::support::commands::assert_replies;
-use crate::support::{Client, Reply, Server, TEST_TIMEOUT, encode, wait_until};
+use crate::support::{Client, Reply, Server, TEST_TIMEOUT, encode, valkey, wait_until};
 
 pub(crate) const OPTIONS: &[&str] =
     &["--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0"];
@@ -597,12 +596,12 @@ fn wait_counts_replicas_that_have_the_write() {
 }
 
 fn reference() -> Server {
-    let path = std::env::var_os("TSUBAME_REFERENCE").expect("TSUBAME_REFERENCE names a Valkey");
+    let path = valkey();
     Server::start_binary(&PathBuf::from(path), OPTIONS)
 }
 
 #[test]
-#[ignore = "needs TSUBAME_REFERENCE"]
+#[ignore = "needs valkey-server"]
 fn replication_against_reference() {
     let (valkey, tsubame) = (reference(), start("2"));
     check_replication(&tsubame, &valkey);
@@ -611,7 +610,7 @@ fn replication_against_reference() {
 }
 
 #[test]
-#[ignore = "needs TSUBAME_REFERENCE"]
+#[ignore = "needs valkey-server"]
 fn broken_links_lose_no_writes_against_reference() {
     break_links(&reference(), &start("2"), 100);
     break_links(&start("2"), &reference(), 100);

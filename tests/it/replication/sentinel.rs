@@ -1,12 +1,11 @@
-//! Valkey Sentinel monitors Tsubame servers and fails them over. Runs only if `TSUBAME_REFERENCE`
-//! names a valkey-server.
+//! Valkey Sentinel monitors Tsubame servers and fails them over.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use crate::cluster::nodes::wait_for_cluster;
-use crate::support::{Client, Reply, Server, free_port};
+use crate::support::{Client, Reply, Server, free_port, valkey};
 
 /// A Sentinel process with its own temporary directory. Dropping it kills the process.
 struct Sentinel {
@@ -83,11 +82,9 @@ fn is_replica_of(server: &Server, port: &str) -> bool {
 }
 
 #[test]
+#[ignore = "needs valkey-server"]
 fn sentinel_performs_manual_and_automatic_failover() {
-    let Some(valkey) = std::env::var_os("TSUBAME_REFERENCE").map(PathBuf::from) else {
-        println!("skipped: TSUBAME_REFERENCE is not set");
-        return;
-    };
+    let valkey = valkey();
     // Sentinel saves each server's role with CONFIG REWRITE, so the servers need a file.
     let first = Server::start_with_file("");
     let line = format!("replicaof 127.0.0.1 {}", first.port);

@@ -12,7 +12,7 @@ use tsubame_storage::rdb::{Item, Parser};
 
 use crate::scripting::eval::start;
 use crate::support::commands::{assert_replies, call, info};
-use crate::support::{Client, Reply, Server, TEST_TIMEOUT, wait_until};
+use crate::support::{Client, Reply, Server, TEST_TIMEOUT, valkey, wait_until};
 
 /// Returns the code of a library with one function of the same name, which writes `value` to its
 /// key.
@@ -43,7 +43,7 @@ fn libraries(client: &mut Client) -> Vec<String> {
 }
 
 fn start_valkey() -> Server {
-    let path = std::env::var_os("TSUBAME_REFERENCE").expect("TSUBAME_REFERENCE names a Valkey");
+    let path = valkey();
     Server::start_binary(&PathBuf::from(path), &["--repl-diskless-sync-delay", "0"])
 }
 
@@ -254,7 +254,7 @@ fn replicas_have_the_libraries_of_their_primary() {
 }
 
 #[test]
-#[ignore = "needs TSUBAME_REFERENCE"]
+#[ignore = "needs valkey-server"]
 fn libraries_are_interchangeable_with_valkey() {
     let options = &["--repl-diskless-sync-delay", "0"];
     check_replica(&start_valkey(), &start("2", options));

@@ -3,7 +3,7 @@
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -19,7 +19,7 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use crate::admin::http;
 use crate::cluster::nodes::{node_text, wait_for_cluster};
 use crate::replication::links::{assert_same_data, fill, info, wait_for as wait_for_replica};
-use crate::support::{Client, Reply, Server, TEST_TIMEOUT, encode, free_port, wait_until};
+use crate::support::{Client, Reply, Server, TEST_TIMEOUT, encode, free_port, program, wait_until};
 
 /// A certificate authority, with a temporary directory for the certificates that it issues.
 struct TestCa {
@@ -648,30 +648,19 @@ fn cluster_works_over_tls() {
 
 /// The standard tools work without modification.
 #[test]
+#[ignore = "needs redis-cli and redis-benchmark"]
 fn redis_cli_and_redis_benchmark_work_over_tls() {
     let ca = TestCa::new();
     let TlsServer { server: _server, port } = ca.start(&["--tls-auth-clients", "no"]);
     let run = |tool: &str, extra: &[&str]| {
         let (port, authority) = (port.to_string(), ca.path("ca.crt"));
-        let found = std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default())
-            .any(|dir| Path::new(&dir).join(tool).is_file());
         let tls = ["-p", &port, "--tls", "--cacert", &authority, "--insecure"];
-        found.then(|| {
-            std::process::Command::new(tool)
-                .args(tls)
-                .args(extra)
-                .output()
-                .expect("failed to run the tool")
-        })
+        let output = std::process::Command::new(program(tool)).args(tls).args(extra).output();
+        output.expect("failed to run the tool")
     };
-    let Some(output) = run("redis-cli", &["SET", "a", "b"]) else {
-        return println!("skipped: redis-cli is not installed");
-    };
+    let output = run("redis-cli", &["SET", "a", "b"]);
     assert_eq!(String::from_utf8_lossy(&output.stdout), "OK\n", "{output:?}");
-    let Some(output) = run("redis-benchmark", &["-q", "-n", "2000", "-P", "16", "-t", "set,get"])
-    else {
-        return println!("skipped: redis-benchmark is not installed");
-    };
+    let output = run("redis-benchmark", &["-q", "-n", "2000", "-P", "16", "-t", "set,get"]);
     assert!(
         output.status.success() && String::from_utf8_lossy(&output.stdout).contains("GET: "),
         "{output:?}"
@@ -843,7 +832,8 @@ fn forwarding_uses_tls_but_not_the_identity_of_the_node_certificate() {
 }
 
 #[test]
-fn forwarding_does_not_weaken_tls() {
+#[ignore = "needs unshare, ip and network namespaces"]
+fn forwarding_does_not_weaken_tls_in_a_namespace() {
     if !http::in_network_namespace() {
         return;
     }
@@ -893,6 +883,7 @@ fn ciphers_must_match_the_key_type() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn unsupported_keys_and_signatures_are_reported() {
     let ca = TestCa::new();
     for (name, kind) in [("p521", "P-521"), ("sha512", "P-256 -sha512")] {
@@ -900,10 +891,9 @@ fn unsupported_keys_and_signatures_are_reported() {
             "req -x509 -nodes -subj /CN={name} -keyout {name}.key -out {name}.crt \
              -newkey ec -pkeyopt ec_paramgen_curve:{kind}"
         );
-        let mut openssl = std::process::Command::new("openssl");
-        let Ok(issued) = openssl.args(args.split(' ')).current_dir(&ca.dir).output() else {
-            return println!("skipped: openssl is not installed");
-        };
+        let mut openssl = std::process::Command::new(program("openssl"));
+        let issued = openssl.args(args.split(' ')).current_dir(&ca.dir).output();
+        let issued = issued.expect("openssl runs");
         assert!(issued.status.success(), "{issued:?}");
     }
     let [p521, p521_key, sha512, sha512_key] =

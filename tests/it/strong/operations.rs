@@ -5,7 +5,7 @@ use std::path::Path;
 use super::Cluster;
 use crate::admin::http::http_request;
 use crate::cluster::nodes::{call_node, node_text};
-use crate::support::{Server, free_port, wait_until};
+use crate::support::{Server, free_port, valkey, wait_until};
 
 #[test]
 fn running_cluster_switches_its_mode_in_both_directions() {
@@ -100,11 +100,9 @@ fn shard_serves_without_the_voters_and_they_can_be_replaced() {
 }
 
 #[test]
+#[ignore = "needs valkey-server"]
 fn valkey_node_cannot_join() {
-    let Some(binary) = std::env::var_os("TSUBAME_REFERENCE") else {
-        println!("skipped: TSUBAME_REFERENCE is not set to a valkey-server");
-        return;
-    };
+    let binary = valkey();
     let cluster = Cluster::start(1, 3, "");
     let valkey = Server::start_binary(Path::new(&binary), &["--cluster-enabled", "yes"]);
     let id = node_text(&valkey, "CLUSTER MYID");

@@ -143,11 +143,14 @@ impl Server {
                 // With `requirepass` the reply is an error, which is fine. Only `LOADING` means
                 // that the server is not ready.
                 let is_loaded = |reply: Reply| !reply.to_string().starts_with("-LOADING");
-                if client.send(&[b"PING"]).is_ok() && client.read().is_ok_and(is_loaded) {
+                let is_ready =
+                    client.send(&[b"PING"]).is_ok() && client.read().is_ok_and(is_loaded);
+                client.close();
+                if is_ready {
                     return true;
                 }
             }
-            std::thread::sleep(Duration::from_millis(20));
+            std::thread::sleep(Duration::from_millis(5));
         }
         eprintln!("server log:\n{}", self.log());
         false
@@ -238,6 +241,19 @@ fn spawn(binary: &Path, dir: &Path, port: u16, options: &[&str], env: &[(&str, S
         .stderr(log)
         .spawn()
         .unwrap_or_else(|error| panic!("failed to start {}: {error}", binary.display()))
+}
+
+/// Returns the Valkey server that tests compare with: `TSUBAME_REFERENCE`, or else `valkey-server`.
+pub(crate) fn valkey() -> PathBuf {
+    std::env::var_os("TSUBAME_REFERENCE").map_or_else(|| program("valkey-server"), PathBuf::from)
+}
+
+/// Finds a program in `PATH`, and panics if it is missing. A test that needs a program must be
+/// marked `#[ignore]`, so that it cannot pass without running.
+pub(crate) fn program(name: &str) -> PathBuf {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let found = std::env::split_paths(&path).map(|dir| dir.join(name)).find(|file| file.is_file());
+    found.unwrap_or_else(|| panic!("{name} is not in PATH; `scripts/test extended` installs it"))
 }
 
 /// Returns a free port whose cluster bus port is also free. Both are below the ephemeral range,
@@ -378,6 +394,14 @@ impl Client {
     /// Closes the write half of the connection.
     pub(crate) fn shutdown_write(&mut self) -> io::Result<()> {
         self.socket.shutdown(std::net::Shutdown::Write)
+    }
+
+    /// Closes the connection and waits until the server has closed it too. After a plain drop, the
+    /// server may still count and list the client.
+    pub(crate) fn close(mut self) {
+        if self.shutdown_write().is_ok() {
+            while self.fill_buffer().is_ok() {}
+        }
     }
 
     /// Returns `true` if unread input has arrived or the connection is closed. Does not block.

@@ -413,12 +413,10 @@ fn archived_chunks_reach_replicas_rewritten_files_and_other_nodes() {
 }
 
 #[test]
+#[ignore = "needs SeaweedFS"]
 fn s3_outage_fails_old_ranges_but_not_new_samples() {
     let mut storage = Storage::directory();
-    let Some(s3) = SeaweedFs::start(&mut storage) else {
-        println!("skipped: s3_outage (SeaweedFS is not installed)");
-        return;
-    };
+    let s3 = SeaweedFs::start(&mut storage);
     let (server, plain) = (&start(&storage, &[]), &start_plain());
     append_archived(&[server, plain], "s", 40);
     assert_same(server, plain, &["TS.RANGE s - +"]);

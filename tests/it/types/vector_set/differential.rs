@@ -135,7 +135,7 @@ fn exchange(mut clients: [&mut Client; 2]) {
 
 #[test]
 #[ignore = "needs Redis 8.8 in TSUBAME_REDIS_8"]
-fn random_commands_agree_with_redis() {
+fn random_commands_agree_with_redis_8() {
     let number =
         |name, default| std::env::var(name).map_or(default, |it| it.parse().expect("a number"));
     let peer = PathBuf::from(std::env::var_os("TSUBAME_REDIS_8").expect("the peer is named"));
