@@ -2,6 +2,7 @@
 
 mod aof;
 mod dump_restore;
+mod formats;
 mod large_values;
 mod module_data;
 mod oplog;

@@ -1,0 +1,249 @@
+//! Loads the files that earlier versions have written. See `tests/data/formats/README.md`.
+
+use std::fs::{self, File};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
+
+use crate::support::commands::{call, info};
+use crate::support::{Server, wait_until};
+
+#[test]
+fn rdb_files_are_loaded() {
+    for fixture in fixtures("rdb") {
+        run_tool(&fixture, "check-rdb dump.rdb");
+        assert_recorded_replies(&start_from(&fixture, &[]), &fixture);
+    }
+}
+
+#[test]
+fn append_only_files_are_loaded() {
+    for fixture in ["aof", "aof-commands", "aof-replica"].into_iter().flat_map(fixtures) {
+        let mut server = stopped_server_with(&fixture);
+        run_tool(server.dir(), "check-aof appendonlydir/appendonly.aof.manifest");
+        server.start_again(&["--appendonly", "yes", "--aof-load-truncated", "no"]);
+        assert_recorded_replies(&server, &fixture);
+    }
+}
+
+#[test]
+fn rewritten_configuration_files_are_loaded() {
+    for fixture in fixtures("config") {
+        let lines = read(&fixture.join("tsubame.conf"));
+        assert_recorded_replies(&Server::start_with_file(&lines), &fixture);
+    }
+}
+
+#[test]
+fn acl_files_are_loaded() {
+    for fixture in fixtures("acl") {
+        assert_recorded_replies(&start_from(&fixture, &["--aclfile", "users.acl"]), &fixture);
+    }
+}
+
+#[test]
+fn one_time_backups_are_restored() {
+    for fixture in fixtures("backup-once") {
+        assert_restores(&fixture, "");
+    }
+}
+
+#[test]
+fn continuous_backups_are_restored_to_a_point_in_time() {
+    for fixture in fixtures("backup-continuous") {
+        assert_restores(&fixture, &format!("--at {}", read(&fixture.join("time"))));
+    }
+}
+
+/// The options name neither the mode nor the shared values, so these come from the files.
+#[test]
+fn a_strongly_consistent_cluster_resumes_with_its_shared_configuration() {
+    let options = "--cluster-enabled yes --cluster-node-timeout 2000 --threads 2 \
+                   --cluster-bus-secret the-bus-secret-of-the-fixture --appendonly yes \
+                   --appendfsync always --repl-diskless-sync-delay 0";
+    let options: Vec<&str> = options.split(' ').collect();
+    for fixture in fixtures("cluster") {
+        let mut nodes = [0, 1, 2].map(|n| stopped_server_with(&fixture.join(format!("node-{n}"))));
+        let ids = replace_addresses(&nodes);
+        nodes.iter_mut().for_each(|node| node.start_again(&options));
+        for (node, id) in nodes.iter().zip(ids) {
+            assert_eq!(call(&mut node.client(), "CLUSTER MYID"), format!("\"{id}\""));
+        }
+        let mut primary = None;
+        wait_until("a primary serves with all three copies", || {
+            primary = nodes.iter().find(|node| {
+                call(&mut node.client(), "CLUSTER INFO").contains("cluster_shard_copies:3")
+                    && call(&mut node.client(), "SET new value") == "+OK"
+            });
+            primary.is_some()
+        });
+        let primary = primary.expect("the wait has ended");
+        assert_recorded_replies(primary, &fixture);
+        // A change of a shared value needs the Raft logs of a majority.
+        wait_until("the voters accept a change", || {
+            call(&mut primary.client(), "CONFIG SET maxmemory 78mb") == "+OK"
+        });
+    }
+}
+
+/// A version may ignore an old checkpoint. It must still accept the device as its own.
+#[test]
+fn tiered_storage_starts_with_an_old_device_and_an_unusable_checkpoint() {
+    for fixture in fixtures("tiered") {
+        let mut server = stopped_server_with(&fixture);
+        start_tiered(&mut server);
+        assert!(full_log(&server).contains("Ignoring the tiered storage checkpoint"));
+        assert_recorded_replies(&server, &fixture);
+        let id = "dump.rdb.archive-id";
+        assert_eq!(read(&server.dir().join(id)), read(&fixture.join(id)));
+    }
+}
+
+/// Fails if the format of records or archived chunks changes, but not the version of checkpoints.
+#[test]
+fn a_tiered_storage_checkpoint_is_loaded_unless_its_version_has_changed() {
+    for fixture in fixtures("tiered") {
+        let mut server = stopped_server_with(&fixture);
+        renew_fingerprint(server.dir());
+        start_tiered(&mut server);
+        let log = full_log(&server);
+        if log.contains("DB loaded from the tiered storage checkpoint") {
+            assert_ne!(info(&mut server.client(), "tiered", "tiered_archive_chunks"), "0");
+        } else {
+            assert!(log.contains("checkpoint: it is damaged or has another version"), "{log}");
+        }
+        assert_recorded_replies(&server, &fixture);
+    }
+}
+
+/// Returns the directories with this name, one for each version that has it.
+fn fixtures(name: &str) -> Vec<PathBuf> {
+    let versions = list(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/formats"));
+    let found: Vec<_> = versions.map(|it| it.join(name)).filter(|it| it.is_dir()).collect();
+    assert!(!found.is_empty(), "no version has the fixture {name}");
+    found
+}
+
+fn stopped_server_with(files: &Path) -> Server {
+    let mut server = Server::start(&[]);
+    server.kill();
+    copy_dir(files, server.dir());
+    server
+}
+
+fn start_from(files: &Path, options: &[&str]) -> Server {
+    let mut server = stopped_server_with(files);
+    server.start_again(options);
+    server
+}
+
+fn assert_recorded_replies(server: &Server, fixture: &Path) {
+    let mut client = server.client();
+    for line in read(&fixture.join("replies")).lines() {
+        let (command, reply) = line.split_once(" => ").expect("a command and its reply");
+        assert_eq!(call(&mut client, command), reply, "{}: {command}", fixture.display());
+    }
+}
+
+fn assert_restores(fixture: &Path, options: &str) {
+    let server = Server::start(&[]);
+    run_tool(fixture, "backup verify store");
+    run_tool(fixture, &format!("backup restore store --to 127.0.0.1:{} {options}", server.port));
+    assert_recorded_replies(&server, fixture);
+}
+
+fn run_tool(dir: &Path, line: &str) {
+    let mut command = Command::new(Server::binary());
+    let output = command.args(line.split_whitespace()).current_dir(dir).output();
+    let output = output.expect("the tool runs");
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(output.status.success(), "{}: {line}\n{text}", dir.display());
+}
+
+/// Replaces the recorded ports in each `nodes.conf` with those of `nodes`. Returns the node IDs.
+fn replace_addresses(nodes: &[Server]) -> Vec<String> {
+    let paths: Vec<_> = nodes.iter().map(|node| node.dir().join("nodes.conf")).collect();
+    let own_id = |path: &PathBuf| {
+        let text = read(path);
+        text.lines().find(|line| line.contains("myself")).expect("its own line")[..40].to_owned()
+    };
+    let ids: Vec<String> = paths.iter().map(own_id).collect();
+    let with_new_address = |line: &str| {
+        let Some(index) = ids.iter().position(|id| line.starts_with(id)) else {
+            return format!("{line}\n");
+        };
+        let (id, port) = (&ids[index], nodes[index].port);
+        let (_, rest) = line.split_once(',').expect("fields follow the address");
+        format!("{id} 127.0.0.1:{port}@{},{rest}\n", port + 10_000)
+    };
+    for path in paths {
+        let text: String = read(&path).lines().map(with_new_address).collect();
+        fs::write(path, text).expect("the directory exists");
+    }
+    ids
+}
+
+/// Assembles the device and starts the server. Each part has an offset, a length and its bytes.
+fn start_tiered(server: &mut Server) {
+    let device = File::create(server.dir().join("values.tier")).expect("the directory exists");
+    device.set_len(64 << 20).expect("the file is writable");
+    let parts = fs::read(server.dir().join("device-parts")).expect("the file exists");
+    let mut rest = &parts[..];
+    while !rest.is_empty() {
+        let word = |at: usize| u32::from_le_bytes(rest[at..at + 4].try_into().expect("4 bytes"));
+        let (bytes, next) = rest[8..].split_at(word(4) as usize);
+        device.write_all_at(bytes, word(0).into()).expect("the file is writable");
+        rest = next;
+    }
+    let url = format!("file://{}/archive", server.dir().display());
+    let tier = ["--tiered-storage-path", "values.tier", "--tiered-storage-size", "64mb"];
+    server.start_again(&[&tier[..], &["--ts-archive-url", &url]].concat());
+}
+
+/// Makes the checkpoint match the copy of the RDB file, which has another inode and time. This
+/// repeats `fingerprint` in `src/persistence/checkpoint.rs`, for a file of less than 64 KiB.
+fn renew_fingerprint(dir: &Path) {
+    let rdb = fs::read(dir.join("dump.rdb")).expect("the file exists");
+    let metadata = fs::metadata(dir.join("dump.rdb")).expect("the file exists");
+    let mut hasher = Xxh3Default::new();
+    hasher.update(&[0, 0]);
+    let (seconds, nanos) = (metadata.mtime() as u64, metadata.mtime_nsec() as u64);
+    for word in [metadata.len(), metadata.ino(), seconds, nanos] {
+        hasher.update(&word.to_le_bytes());
+    }
+    hasher.update(&rdb.repeat(2));
+
+    let path = dir.join("dump.rdb.tier-checkpoint");
+    let mut bytes = fs::read(&path).expect("the file exists");
+    let start = bytes.iter().position(|byte| *byte == b'\n').expect("the magic ends a line") + 1;
+    bytes[start..start + 8].copy_from_slice(&hasher.digest().to_le_bytes());
+    bytes.truncate(bytes.len() - 8);
+    bytes.extend(xxh3_64(&bytes).to_le_bytes());
+    fs::write(path, bytes).expect("the file is writable");
+}
+
+fn full_log(server: &Server) -> String {
+    read(&server.dir().join("server.log"))
+}
+
+fn copy_dir(from: &Path, to: &Path) {
+    fs::create_dir_all(to).expect("the temporary directory is writable");
+    for path in list(from) {
+        let target = to.join(path.file_name().expect("an entry has a name"));
+        if path.is_dir() {
+            copy_dir(&path, &target);
+        } else {
+            fs::write(target, fs::read(path).expect("the file exists")).expect("it is writable");
+        }
+    }
+}
+
+fn list(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(dir).expect("the directory exists").map(|it| it.expect("it is readable").path())
+}
+
+fn read(path: &Path) -> String {
+    fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
+}
