@@ -2,6 +2,8 @@
 FROM docker.io/library/rust:1-bookworm AS build
 WORKDIR /source
 COPY . .
+# Lets jemalloc run on ARM64 kernels with pages of up to 64 KiB.
+ENV AARCH64_UNKNOWN_LINUX_GNU_JEMALLOC_SYS_WITH_LG_PAGE=16
 RUN cargo build --locked --profile dist --bin tsubame \
     && strip --strip-debug -o /tsubame target/dist/tsubame
 
