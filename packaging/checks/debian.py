@@ -24,7 +24,7 @@ def check_deb(server: Path, work: Path) -> None:
     require("dh", "dpkg")
     if os.geteuid() != 0 or not IN_NAMESPACES:
         raise Skipped("only root can install a package")
-    environment = os.environ | {"TSUBAME_BINARY": str(server), "DPKG_DEB_COMPRESSOR_LEVEL": "0"}
+    environment = os.environ | {"TSUBAME_BINARY": str(server), "DPKG_DEB_COMPRESSOR_TYPE": "none"}
     deb = Path(run(HERE.parent / "scripts/package", "deb", work, env=environment).strip())
     # Install into an overlay of the host's root, so that all changes are discarded.
     root = work / "root"
@@ -43,8 +43,10 @@ def check_deb(server: Path, work: Path) -> None:
         return run("chroot", root, *argv, env={"PATH": os.environ["PATH"], "DEBIAN_FRONTEND": "noninteractive"})
 
     shutil.copy(deb, root / "tsubame.deb")
-    # Ignore dependencies, which apt would install on a real system.
-    install = ["dpkg", "--force-depends", "--force-confold", "--install", "/tsubame.deb"]
+    # Ignore dependencies, which apt would install on a real system. A trigger would index all man
+    # pages of the host after each step.
+    dpkg = ["dpkg", "--no-triggers"]
+    install = [*dpkg, "--force-depends", "--force-confold", "--install", "/tsubame.deb"]
     inside(*install)
     assert inside("stat", "-c", "%U %a", "/etc/tsubame/tsubame.conf").split() == ["tsubame", "640"]
     # Emulate how systemd starts the unit.
@@ -71,7 +73,7 @@ def check_deb(server: Path, work: Path) -> None:
 
     inside(*install)
     assert has_rewritten_config(), "an update has overwritten the configuration"
-    inside("dpkg", "--remove", "tsubame")
+    inside(*dpkg, "--remove", "tsubame")
     assert has_rewritten_config() and not (root / "usr/bin/tsubame").exists()
-    inside("dpkg", "--purge", "tsubame")
+    inside(*dpkg, "--purge", "tsubame")
     assert not (root / "etc/tsubame").exists() and not (root / "var/lib/tsubame").exists()
