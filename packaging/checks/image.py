@@ -5,6 +5,7 @@ No container engine is used. The commands run in the image that `scripts/package
 
 from __future__ import annotations
 
+import fcntl
 import json
 import os
 import re
@@ -17,18 +18,25 @@ from .support import AS_ROOT, HERE, IN_NAMESPACES, Client, Skipped, require, run
 
 
 def image(server: Path, work: Path) -> Path:
-    """Builds the container image once and returns its root file system."""
+    """Builds the container image once for all groups, and returns its root file system."""
     require("umoci")
-    directory = work.parent / "unpacked"
-    if not directory.exists():
-        packed = run(HERE.parent / "scripts/package", "oci", work, env=os.environ | {"TSUBAME_BINARY": str(server)})
-        (work / "layout").mkdir()
-        run("tar", "-C", work / "layout", "-xf", packed.strip())
-        if shutil.which("skopeo"):
-            run("skopeo", "inspect", f"oci:{work}/layout")
-        tag = re.search(r"_([^_]*)_oci", packed)[1]
-        run("umoci", "unpack", "--rootless", "--image", f"{work}/layout:{tag}", directory)
+    directory = work.parent.parent / "image"
+    with directory.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not directory.exists():
+            unpack_image(server, work, directory)
     return directory / "rootfs"
+
+
+def unpack_image(server: Path, work: Path, directory: Path) -> None:
+    environment = os.environ | {"TSUBAME_BINARY": str(server)}
+    packed = run(HERE.parent / "scripts/package", "oci", work, env=environment)
+    (work / "layout").mkdir()
+    run("tar", "-C", work / "layout", "-xf", packed.strip())
+    if shutil.which("skopeo"):
+        run("skopeo", "inspect", f"oci:{work}/layout")
+    tag = re.search(r"_([^_]*)_oci", packed)[1]
+    run("umoci", "unpack", "--rootless", "--image", f"{work}/layout:{tag}", directory)
 
 
 def check_image(server: Path, work: Path) -> None:
