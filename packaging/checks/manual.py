@@ -48,14 +48,13 @@ def check_zsh(server: Path, work: Path) -> None:
     shell_code = f"""
         zmodload zsh/zpty
         zpty shell 'TERM=dumb HOME={work} zsh -f -i'
+        zpty -w shell 'tsubame() {{ echo ar""gs: $*; }}'
         zpty -w shell 'PROMPT=; fpath=({work}/functions $fpath); autoload compinit; compinit -u -D; echo rea""dy'
         while zpty -r shell line; do [[ $line == *ready* ]] && break; done
-        zpty -w -n shell $'tsubame --appendfs\\t'
-        sleep 1
-        zpty -w -n shell $'ev\\t'
-        sleep 1
-        while zpty -r -t shell line; do print -r -- "$line"; done
+        zpty -w shell $'tsubame --appendfs\\tev\\t'
+        while zpty -r shell line; do [[ $line == *args:* ]] && break; done
+        print -r -- "$line"
         zpty -d shell
     """
     shown = run("zsh", "-f", "-c", shell_code)
-    assert re.search(r"--appendfsync\s+everysec", re.sub(r"\x1b\[[^a-zA-Z]*[a-zA-Z]|.\x08", "", shown)), repr(shown)
+    assert "args: --appendfsync everysec" in shown, repr(shown)
