@@ -22,7 +22,7 @@ import traceback
 from pathlib import Path
 
 from checks import chart, debian, image, kubernetes, manual, release
-from checks.support import AS_ROOT, IN_NAMESPACES, INSIDE, Skipped
+from checks.support import AS_ROOT, IN_NAMESPACES, INSIDE, Skipped, run
 
 # The groups run in parallel, each in its own namespaces.
 GROUPS = [
@@ -89,6 +89,12 @@ def main() -> int:
     wanted = [name for name in CHECKS if name in wanted or not wanted]
     with tempfile.TemporaryDirectory(prefix="tsubame-") as directory:
         os.chmod(directory, 0o755)
+        # The packages are compressed and unpacked several times, which is slow with symbols.
+        if shutil.which("strip"):
+            run("strip", "-o", f"{directory}/tsubame", server)
+            server = Path(directory, "tsubame")
+        # Helm and the control plane are written in Go. This trades memory for CPU time.
+        os.environ.setdefault("GOGC", "400")
         groups = {Path(directory, str(number)): [name for name in wanted if CHECKS[name] in group]
                   for number, group in enumerate(GROUPS)}
         run_groups(server, groups)
