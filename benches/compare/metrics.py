@@ -1,7 +1,8 @@
-"""Defines the metrics, and compares servers by the medians of their samples."""
+"""Defines the metrics, and compares servers by their samples."""
 
 from dataclasses import dataclass
-from statistics import median
+
+from .inference import Estimate, Verdict, average, estimate_ratio
 
 
 @dataclass(frozen=True)
@@ -14,7 +15,7 @@ class Metric:
 
     def with_unit(self, samples: list[float]) -> str:
         space = "" if self.unit[0] in "/%" else " "
-        return f"{number(median(samples))}{space}{self.unit}"
+        return f"{number(average(samples))}{space}{self.unit}"
 
 
 METRICS = {
@@ -44,30 +45,57 @@ class Comparison:
     ours: list[float]
     baseline: list[float]
     baseline_name: str
+    # The ratio is above 1 if the baseline is worse.
+    estimate: Estimate
 
-    @property
-    def ratio(self) -> float:
-        """Returns the ratio of the medians. It is above 1 if the baseline is worse."""
-        ours, baseline = (max(median(samples), 1e-9) for samples in (self.ours, self.baseline))
-        return round(ours / baseline if self.metric.higher_is_better else baseline / ours, 2)
+    def describe(self) -> str:
+        """Returns the verdict, the ratio and its confidence interval."""
+        def bound(value: float) -> str:
+            # The digits must show on which side of 1 the bound is.
+            return f"{value:.3f}" if round(value, 2) == 1 else f"{value:.2f}"
 
-    @property
-    def is_loss(self) -> bool:
-        return self.ratio < 1
-
-    @property
-    def ranges_overlap(self) -> bool:
-        return min(self.ours) <= max(self.baseline) and min(self.baseline) <= max(self.ours)
+        estimate = self.estimate
+        if len(self.ours) == 1:
+            interval = "one round"
+        elif estimate.high > 1000:
+            interval = "too noisy"
+        else:
+            interval = f"{bound(estimate.low)}–{bound(estimate.high)}"
+        return f"{estimate.verdict.value}: {estimate.ratio:.2f} ({interval})"
 
 
 def compare(servers: dict, key: str, name: str, baselines: list[str]) -> Comparison | None:
-    """Compares server `name` with the best of `baselines`."""
-    metric, present = METRICS[key], [other for other in baselines if other in servers]
-    if not metric.is_compared or not present or name not in servers:
+    """Compares server `name` with each of `baselines`, and returns the least favorable result.
+
+    The server therefore wins only if it beats every baseline, and loses if any baseline beats it.
+    """
+    def compare_with(other: str) -> Comparison:
+        ours, theirs = servers[name][key], servers[other][key]
+        pair = (ours, theirs) if metric.higher_is_better else (theirs, ours)
+        return Comparison(metric, ours, theirs, other, estimate_ratio(*pair))
+
+    def rank(comparison: Comparison) -> tuple:
+        verdict = comparison.estimate.verdict
+        return verdict is Verdict.WIN, verdict is Verdict.TIE, comparison.estimate.ratio
+
+    metric = METRICS[key]
+    if not metric.is_compared or not baselines:
         return None
-    choose = max if metric.higher_is_better else min
-    best = choose(present, key=lambda other: median(servers[other][key]))
-    return Comparison(metric, servers[name][key], servers[best][key], best)
+    return min(map(compare_with, baselines), key=rank)
+
+
+def comparisons(servers: dict, key: str, is_sweep: bool) -> dict[str, Comparison]:
+    """Returns the comparisons of one cell and metric, by the name of the compared server."""
+    first, *others = servers
+    if is_sweep:
+        found = {name: compare(servers, key, name, [first]) for name in others}
+    else:
+        found = {first: compare(servers, key, first, others)}
+    return {name: comparison for name, comparison in found.items() if comparison}
+
+
+def metric_keys(servers: dict) -> list[str]:
+    return list(next(iter(servers.values())))
 
 
 def number(value: float) -> str:
@@ -76,8 +104,3 @@ def number(value: float) -> str:
     if abs(value) >= 100:
         return f"{value:,.0f}"
     return f"{value:#.3g}"
-
-
-def spread(samples: list[float]) -> float:
-    """Returns half of the range of the samples, relative to their median."""
-    return (max(samples) - min(samples)) / 2 / (median(samples) or 1)

@@ -3,7 +3,8 @@
     {"runs":   {RUN: {"details": {LABEL: TEXT}, "skipped": [NAME], "failed": [NAME]}},
      "suites": {SUITE: {CELL: {"run": RUN, "servers": {SERVER: {METRIC: [SAMPLE]}}}}}}
 
-A run is named by its start time. It replaces only the cells that it measures.
+A run is named by its start time. It replaces only the cells that it measures. The samples with
+the same index in a cell are from the same round.
 """
 
 import json
@@ -31,10 +32,7 @@ class Results:
         self.run["failed"].append(what)
 
     def add_cell(self, suite: str, cell: str, samples: dict[str, list[dict[str, float]]]) -> dict:
-        servers = {
-            name: {key: [float(f"{sample[key]:.5g}") for sample in rounds] for key in rounds[0]}
-            for name, rounds in samples.items()
-        }
+        servers = by_metric(samples)
         self.suites.setdefault(suite, {})[cell] = {"run": self.run_name, "servers": servers}
         return servers
 
@@ -46,6 +44,11 @@ class Results:
         """Returns the samples of each cell, by server and metric."""
         return {name: cell["servers"] for name, cell in self.suites.get(suite, {}).items()}
 
+    def origin(self, suite: str, cell: str) -> str:
+        """Returns the date and the commit of the run that measured a cell."""
+        name = self.suites[suite][cell]["run"]
+        return f"{name.split()[0]} at {self.runs[name]['details']['Tsubame build'].split()[-1]}"
+
     def save(self) -> None:
         used = {cell["run"] for cells in self.suites.values() for cell in cells.values()}
         self.runs = {name: run for name, run in self.runs.items() if name in used | {self.run_name}}
@@ -53,4 +56,13 @@ class Results:
         # Put each list of samples on one line.
         text = re.sub(r"\[\n[-+\d\s.,e]+\]", lambda samples: str(json.loads(samples[0])), text)
         self.path.parent.mkdir(parents=True, exist_ok=True)
-        self.path.write_text(text + "\n", encoding="utf-8")
+        # An interruption must not leave a partial file.
+        temporary = self.path.with_suffix(".tmp")
+        temporary.write_text(text + "\n", encoding="utf-8")
+        temporary.replace(self.path)
+
+
+def by_metric(samples: dict[str, list[dict[str, float]]]) -> dict[str, dict[str, list[float]]]:
+    """Converts the rounds of each server to the stored form."""
+    return {name: {key: [float(f"{sample[key]:.5g}") for sample in rounds] for key in rounds[0]}
+            for name, rounds in samples.items()}

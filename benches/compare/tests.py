@@ -1,18 +1,57 @@
-"""Tests the report on fixed samples. `scripts/test bench` runs this module."""
+"""Tests the statistics, the rounds and the report. `scripts/test bench` runs this module."""
 
+import math
 import tempfile
 import unittest
 from pathlib import Path
 from xml.etree import ElementTree
 
-from . import ROOT, report
+from . import ROOT, headline, inference, metrics, report
+from .inference import Verdict
+from .report import chart
 from .results import Results
 
-DETAILS = {"Servers": "Tsubame 0.1.0", "Hardware": "a test machine"}
+DETAILS = {"Servers": "Tsubame 0.1.0", "Hardware": "a test machine", "Tsubame build": "at abc123"}
 
 
 def rounds(key: str, **servers) -> dict:
     return {name: [{key: value} for value in values] for name, values in servers.items()}
+
+
+def compare(key: str, ours: list[float], *peers: list[float]) -> metrics.Comparison:
+    servers = {f"server {n}": {key: samples} for n, samples in enumerate([ours, *peers])}
+    return metrics.comparisons(servers, key, is_sweep=False)["server 0"]
+
+
+class VerdictTest(unittest.TestCase):
+    def check(self, verdict: Verdict, *samples: list[float], key="throughput"):
+        self.assertEqual(compare(key, *samples).estimate.verdict, verdict)
+
+    def test_critical_values_match_the_published_table(self):
+        for degrees, value in (1, 63.657), (2, 9.925), (5, 4.032), (10, 3.169), (60, 2.660):
+            self.assertAlmostEqual(inference.t_critical(degrees), value, places=3)
+
+    def test_interval_matches_a_calculation_by_hand(self):
+        # The logarithms have a mean of 0.2 and a standard deviation of 0.1.
+        comparison = compare("throughput", [math.exp(n / 10) for n in (1, 2, 3)], [1, 1, 1])
+        self.assertEqual(comparison.describe(), "tie: 1.22 (0.69–2.17)")
+
+    def test_insufficient_evidence_is_a_tie(self):
+        self.check(Verdict.TIE, [600], [100])
+        self.check(Verdict.TIE, [43, 36, 65], [63, 64, 39])
+        self.check(Verdict.TIE, [0, 5], [5, 0])
+
+    def test_certain_but_small_difference_is_a_tie(self):
+        self.check(Verdict.TIE, [102] * 12, [100] * 12)
+        self.check(Verdict.WIN, [104] * 12, [100] * 12)
+
+    def test_pairing_cancels_changes_in_the_speed_of_the_machine(self):
+        self.check(Verdict.WIN, [110, 221, 54.9], [100, 200, 50])
+        self.check(Verdict.LOSS, [110, 221, 54.9], [100, 200, 50], key="cpu_us")
+
+    def test_win_needs_every_peer_and_loss_needs_one(self):
+        self.check(Verdict.TIE, [100] * 3, [90] * 3, [40, 80, 160])
+        self.check(Verdict.LOSS, [100] * 3, [110] * 3, [70, 140, 280])
 
 
 class ReportTest(unittest.TestCase):
@@ -24,29 +63,37 @@ class ReportTest(unittest.TestCase):
         results.run_name = "earlier"
         results.runs["earlier"] = {"details": DETAILS, "skipped": ["bullmq (no npm)"], "failed": []}
         results.add_cell("commands", "HSET", rounds(
-            "throughput", Tsubame=[190, 200, 230], Valkey=[100] * 3, Redis=[160] * 3))
+            "throughput", Tsubame=[198, 200, 202], Valkey=[100] * 3, Redis=[160] * 3))
+        results.add_cell("commands", "SET, depth 1", rounds(
+            "throughput", Tsubame=[25, 50, 100], Valkey=[100] * 3))
         results.add_cell("memory", "String of 32 bytes", rounds(
-            "item_bytes", Tsubame=[100], Valkey=[80], Redis=[120]))
+            "item_bytes", Tsubame=[100] * 5, Valkey=[80] * 5, Redis=[120] * 5))
         results.add_cell("threads", "Queue", rounds(
             "throughput", **{"threads 1": [100, 120], "threads 2": [90, 108]}))
         results.save()
         self.documents = report.documents(Results(self.path))
 
-    def test_ratio_uses_the_median_of_the_better_peer(self):
-        row = "| HSET | 200 ±10% | 100 ±0% | 160 ±0% | 1.25 |"
+    def test_row_has_the_result_against_the_stronger_peer_and_its_run(self):
+        row = "| 200 ±1% | 100 ±0% | 160 ±0% | ahead: 1.25 (1.18–1.32) | 3 | earlier at abc123 |"
         self.assertIn(row, self.documents[report.PAGE])
 
-    def test_losses_and_skipped_suites_are_listed(self):
+    def test_only_significant_losses_are_listed(self):
         page, readme = self.documents[report.PAGE], self.documents[report.README]
-        self.assertIn("behind the better peer in 1 of 2", page)
-        self.assertIn("| Tsubame: 100 bytes | Valkey: 80.0 bytes | 0.80 | one sample |", page)
-        self.assertIn("| threads 2: 99.0/s | threads 1: 110/s | 0.90 | yes |", page)
+        self.assertIn("ahead in 1, tied in 1 and behind in 1 of 3", page)
+        self.assertIn("| Tsubame: 100 bytes | Valkey: 80.0 bytes | behind: 0.80", page)
+        self.assertIn("| threads 2: 98.6/s | threads 1: 110/s | behind: 0.90", page)
         self.assertIn("Skipped: bullmq (no npm)", page)
-        self.assertIn("| 100 bytes | 80.0 bytes (Valkey) |", readme)
+        self.assertIn("String of 32 bytes (25% above Valkey).", readme)
+        self.assertNotIn("SET, depth 1", readme)
+
+    def test_default_run_renews_the_whole_chart(self):
+        for _, rows in chart.PANELS:
+            for suite, cell, _ in rows:
+                self.assertIn(cell, headline.CELLS[suite])
 
     def test_bars_are_proportional(self):
-        chart = ElementTree.fromstring(self.documents[report.CHART])
-        widths = [float(bar.get("width")) for bar in chart.findall("{*}rect[@fill]")]
+        svg = ElementTree.fromstring(self.documents[report.CHART])
+        widths = [float(bar.get("width")) for bar in svg.findall("{*}rect[@fill]")]
         self.assertEqual([round(width / widths[0], 2) for width in widths], [1, 0.8, 1.2])
 
     def test_partial_run_keeps_other_suites(self):

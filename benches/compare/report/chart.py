@@ -1,10 +1,10 @@
 """Draws the README's chart as SVG. The selection of cells does not depend on the results."""
 
 from html import escape
-from statistics import median
 
 from .. import TSUBAME
-from ..metrics import METRICS
+from ..inference import CONFIDENCE, EFFECT_MIN, average
+from ..metrics import METRICS, comparisons
 from ..results import Results
 
 SPEED = [("commands", "GET, depth 1"), ("commands", "SET, depth 16"),
@@ -15,32 +15,38 @@ PANELS = [
     ("Throughput (higher is better)", [(*cell, "throughput") for cell in SPEED]),
     ("CPU per request (lower is better)", [(*cell, "cpu_us") for cell in SPEED]),
     ("Open-loop p99 latency (lower is better)", [
-        ("latency", "GET and SET, uniform, 10,000/s", "p99_ms"),
         ("latency", "GET and SET, Zipf, 20,000/s", "p99_ms"),
         ("latency", "Job queue script, 5,000/s", "p99_ms")]),
     ("Memory (lower is better)", [
         ("memory", "String of 32 bytes", "item_bytes"),
-        ("memory", "Hash with 10 fields", "item_bytes"),
-        ("memory-cases", "After deleting 90%, with defragmentation", "resident_mb")]),
+        ("memory", "Hash with 10 fields", "item_bytes")]),
 ]
 
 COLORS = {TSUBAME: "#2f81f7", "Valkey": "#8b949e", "Redis": "#d18b47"}
-MARGIN, PANEL_WIDTH, NAME_WIDTH, BAR_WIDTH, BAR_PITCH = 20, 410, 62, 240, 16
-FOOTNOTE = "Bars show medians, and lines the range of the rounds. Each workload has its own scale."
+MARGIN, PANEL_WIDTH, GUTTER, NAME_WIDTH, BAR_WIDTH, BAR_PITCH = 20, 400, 30, 62, 250, 16
+FOOTNOTES = [
+    "Each workload has its own scale. Depth is the length of the pipeline. A ratio above 1 favors "
+    "Tsubame over the stronger peer.",
+    f"The result is a tie if the {CONFIDENCE:.0%} confidence interval in parentheses includes 1, "
+    f"or if the difference is below {EFFECT_MIN:.0%}.",
+]
 
 # The chart has its own background, so it is readable if the page's theme differs from the system's.
 STYLE = """<style>
 text { font: 12px system-ui, "Segoe UI", Helvetica, Arial, sans-serif; fill: #1f2328 }
 .title { font-size: 15px; font-weight: 600 }
 .label { font-weight: 600 }
-.note { fill: #59636e }
+.note, .tie { fill: #59636e }
+.ahead { fill: #1a7f37 }
+.behind { fill: #d1242f }
+.ahead, .tie, .behind { text-anchor: end }
 .background { fill: #ffffff; stroke: #d1d9e0 }
-line { stroke: #1f2328 }
 @media (prefers-color-scheme: dark) {
   text { fill: #f0f6fc }
-  .note { fill: #9198a1 }
+  .note, .tie { fill: #9198a1 }
+  .ahead { fill: #3fb950 }
+  .behind { fill: #f85149 }
   .background { fill: #0d1117; stroke: #3d444d }
-  line { stroke: #f0f6fc }
 }
 </style>"""
 
@@ -48,10 +54,14 @@ line { stroke: #1f2328 }
 def render(results: Results) -> str:
     shapes, top = [], MARGIN
     for pair in PANELS[:2], PANELS[2:]:
-        top = max(draw_panel(shapes, results, *panel, MARGIN + column * PANEL_WIDTH, top)
+        top = max(draw_panel(shapes, results, *panel, MARGIN + column * (PANEL_WIDTH + GUTTER), top)
                   for column, panel in enumerate(pair)) + MARGIN
-    shapes.append(text(MARGIN, top + 4, FOOTNOTE, "note"))
-    width, height = 2 * (MARGIN + PANEL_WIDTH), top + MARGIN
+    origins = sorted({results.origin(suite, cell) for _, rows in PANELS for suite, cell, _ in rows
+                      if cell in results.cells(suite)})
+    for line in *FOOTNOTES, f"Measured on {' and on '.join(origins)}." if origins else "":
+        shapes.append(text(MARGIN, top + 4, line, "note"))
+        top += BAR_PITCH
+    width, height = 2 * (MARGIN + PANEL_WIDTH) + GUTTER, top + 4
     return "\n".join([
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{width}" height="{height}" '
         f'viewBox="0 0 {width} {height}" role="img">',
@@ -70,22 +80,23 @@ def draw_panel(shapes: list[str], results: Results, title: str, rows: list, x: i
         if not (servers := results.cells(suite).get(cell)):
             continue
         shapes.append(text(x, y + 20, cell, "label"))
+        for comparison in comparisons(servers, key, is_sweep=False).values():
+            style = comparison.estimate.verdict.value
+            shapes.append(text(x + PANEL_WIDTH, y + 20, comparison.describe(), style))
         y += 26
-        largest = max(max(values[key]) for values in servers.values())
+        largest = max(average(values[key]) for values in servers.values())
         for name, values in servers.items():
-            shapes += bar(x, y, name, values[key], key, BAR_WIDTH / max(largest, 1e-9))
+            shapes += bar(x, y, name, values[key], key, BAR_WIDTH / largest)
             y += BAR_PITCH
     return y
 
 
 def bar(x: int, y: int, name: str, samples: list[float], key: str, scale: float) -> list[str]:
-    left = x + NAME_WIDTH
-    low, middle, high = (max(0, pick(samples) * scale) for pick in (min, median, max))
+    left, width = x + NAME_WIDTH, average(samples) * scale
     return [
         text(x, y + 11, name, "note"),
-        f'<rect x="{left}" y="{y + 1}" width="{middle:.1f}" height="12" fill="{COLORS[name]}"/>',
-        f'<line x1="{left + low:.1f}" x2="{left + high:.1f}" y1="{y + 7}" y2="{y + 7}"/>',
-        text(left + high + 6, y + 11, METRICS[key].with_unit(samples), "value"),
+        f'<rect x="{left}" y="{y + 1}" width="{width:.1f}" height="12" fill="{COLORS[name]}"/>',
+        text(left + width + 6, y + 11, METRICS[key].with_unit(samples), "value"),
     ]
 
 

@@ -2,8 +2,9 @@
 
 from dataclasses import dataclass
 
-from .. import BOUNDS, TSUBAME
-from ..metrics import Comparison, compare
+from .. import BOUNDS, headline
+from ..inference import Verdict
+from ..metrics import Comparison, comparisons, metric_keys
 from ..results import Results
 from ..suites import SUITES
 
@@ -15,19 +16,9 @@ class Finding:
     server: str
     comparison: Comparison
 
-
-def metric_keys(servers: dict) -> list[str]:
-    return list(next(iter(servers.values())))
-
-
-def comparisons(suite: str, servers: dict, key: str) -> dict[str, Comparison]:
-    """Returns the comparisons of one cell and metric, by the name of the compared server."""
-    first, *others = servers
-    if SUITES[suite].is_sweep:
-        found = {name: compare(servers, key, name, [first]) for name in others}
-    else:
-        found = {TSUBAME: compare(servers, key, TSUBAME, others)}
-    return {name: comparison for name, comparison in found.items() if comparison}
+    @property
+    def is_headline(self) -> bool:
+        return self.cell in headline.CELLS.get(self.suite, ())
 
 
 def against_peers(results: Results) -> list[Finding]:
@@ -42,8 +33,14 @@ def thread_throughput(results: Results) -> list[Finding]:
 
 def losses(findings: list[Finding]) -> list[Finding]:
     """Returns the losses, the largest first."""
-    found = [finding for finding in findings if finding.comparison.is_loss]
-    return sorted(found, key=lambda finding: finding.comparison.ratio)
+    found = [finding for finding in findings if finding.comparison.estimate.verdict is Verdict.LOSS]
+    return sorted(found, key=lambda finding: finding.comparison.estimate.ratio)
+
+
+def tally(findings: list[Finding]) -> str:
+    verdicts = [finding.comparison.estimate.verdict for finding in findings]
+    return (f"ahead in {verdicts.count(Verdict.WIN)}, tied in {verdicts.count(Verdict.TIE)} and "
+            f"behind in {verdicts.count(Verdict.LOSS)} of {len(verdicts)} comparisons")
 
 
 def collect(results: Results, suites: list[str]) -> list[Finding]:
@@ -51,4 +48,4 @@ def collect(results: Results, suites: list[str]) -> list[Finding]:
             for suite in suites
             for cell, servers in results.cells(suite).items()
             for key in metric_keys(servers)
-            for name, comparison in comparisons(suite, servers, key).items()]
+            for name, comparison in comparisons(servers, key, SUITES[suite].is_sweep).items()]
