@@ -3,7 +3,7 @@
 `cli` reads the options, and `tools` builds or installs the programs. Each module of `suites`
 starts servers (`server`), sends them a load (`generators`, `resp`) and records cells in a
 `session`. `results` stores the samples as JSON. `report` generates the documents from that JSON
-alone.
+alone. `inference` separates differences from noise, and `deadline` limits the duration of a run.
 
 A *cell* is one workload. It holds, for each server and metric, one sample per round.
 """

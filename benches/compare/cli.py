@@ -1,8 +1,11 @@
 """Runs Tsubame beside Valkey and Redis, and generates the benchmark documents.
 
-A full run takes about 18 minutes on two CPUs, after the build. It needs an otherwise idle machine.
-It writes docs/benchmarks.json, and generates docs/benchmarks.md, docs/images/benchmarks.svg and
-the README's figures from it. A partial run replaces only the cells that it measures.
+Without suites, it measures the headline cells, which the README shows, in at most 20 minutes after
+the build. With suites or --all, it measures all of their cells, with about 30 seconds for each.
+A cell gets more rounds while its result is undecided. The machine must be otherwise idle.
+
+Each cell is saved to docs/benchmarks.json when it is finished, and other cells are kept. At the
+end, docs/benchmarks.md, docs/images/benchmarks.svg and the README's figures are generated from it.
 
 The peers are installed from conda-forge into TSUBAME_TEST_CACHE (default ~/.cache/tsubame-tests).
 Without micromamba, they are taken from PATH. Missing peers and tools are reported as skipped.
@@ -19,11 +22,13 @@ import sys
 import time
 from pathlib import Path
 
-from . import ROOT, TSUBAME, BenchError, machine, report, tools
+from . import ROOT, TSUBAME, BenchError, deadline, headline, machine, report, tools
 from .results import Results
 from .server import Product
 from .session import SIZES, Session, Skipped
 from .suites import SUITES
+
+HEADLINE_MINUTES = 20
 
 
 def main() -> int:
@@ -35,7 +40,7 @@ def main() -> int:
     results = Results(output / report.RESULTS)
     try:
         if not options.report:
-            run_suites(start_session(options, results), options.suites or list(SUITES))
+            run_suites(start_session(options, results), options.suites, options.minutes)
         if not any(results.suites.values()):
             raise BenchError(f"there are no results in {results.path}")
         report.write(results, output)
@@ -58,9 +63,13 @@ def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="scripts/bench", description=__doc__,
                                      formatter_class=argparse.RawDescriptionHelpFormatter)
     add = parser.add_argument
-    add("suites", nargs="*", metavar="SUITE", help=f"{', '.join(SUITES)} (default: all)")
+    add("suites", nargs="*", metavar="SUITE", help=", ".join(SUITES))
+    add("--all", action="store_true", help="measure all cells of all suites")
+    add("--minutes", type=float, metavar="N",
+        help=f"stop after this time (default: {HEADLINE_MINUTES} for the headline cells)")
     add("--only", default="", metavar="REGEX", help="measure only the cells with a matching name")
-    add("--rounds", type=int, metavar="N", help="default: 3, or 1 with --quick and --smoke")
+    add("--rounds", type=int, metavar="N",
+        help="use a fixed number of rounds (default: as needed, or 1 with --quick and --smoke)")
     add("--quick", dest="size", action="store_const", const="quick", default="full",
         help="use shorter measurements and less data; writes to target/bench")
     add("--smoke", dest="size", action="store_const", const="smoke",
@@ -77,10 +86,16 @@ def parse_options() -> argparse.Namespace:
         parser.error(f"no such suite: {', '.join(unknown)}")
     if options.rounds is not None and options.rounds < 1:
         parser.error("--rounds must be at least 1")
+    if options.minutes is not None and options.minutes <= 0:
+        parser.error("--minutes must be positive")
     try:
         re.compile(options.only)
     except re.error as error:
         parser.error(f"--only: {error}")
+    options.plan = None if options.suites or options.all else headline.CELLS
+    options.suites = options.suites or list(options.plan or SUITES)
+    if options.plan:
+        options.minutes = options.minutes or HEADLINE_MINUTES
     return options
 
 
@@ -95,12 +110,12 @@ def start_session(options: argparse.Namespace, results: Results) -> Session:
         print(f"warning: other programs are using {busy:.1f} CPUs", file=sys.stderr)
     session = Session(tsubame, peers, tools.find_redis_benchmark(found["Redis"]),
                       options.tsubame_bench, size, options.rounds or size.rounds, options.only,
-                      results, options.no_peers)
+                      results, options.no_peers, options.plan)
     details = {
         "Servers": ", ".join(tools.version_of(product.program) for product in session.products),
         "Tsubame build": ("given with --server" if options.server else "release profile")
                          + f", working tree at {tools.commit()}",
-        "Size": f"{options.size}, rounds: {session.rounds}",
+        "Size": f"{options.size}, rounds: {session.rounds or 'as needed'}",
         **machine.describe(),
     }
     if session.redis_benchmark:
@@ -113,19 +128,33 @@ def start_session(options: argparse.Namespace, results: Results) -> Session:
     return session
 
 
-def run_suites(session: Session, names: list[str]) -> None:
-    results = session.results
+def run_suites(session: Session, names: list[str], minutes: float | None) -> None:
     if any(SUITES[name].uses_tsubame_bench for name in names):
         session.tsubame_bench = session.tsubame_bench or tools.build("tsubame-bench")
-    for name in names:
-        print(f"== {name}", flush=True)
-        started, session.suite = time.monotonic(), name
-        try:
-            with session.reporting_failure(name):
-                SUITES[name].run(session)
-                if not session.only:
-                    results.drop_older_cells(name)
-        except Skipped as reason:
-            results.add_skipped(f"{name} ({reason})")
-        results.save()
-        print(f"== {name}: {time.monotonic() - started:.0f} s", flush=True)
+    try:
+        with deadline.enforced(minutes and minutes * 60):
+            for name in names:
+                run_suite(session, name)
+    except deadline.OutOfTime:
+        session.results.add_skipped(
+            f"the rest, from within {session.suite} (time limit of {minutes:g} minutes)")
+    session.results.save()
+
+
+def run_suite(session: Session, name: str) -> None:
+    def omissions() -> int:
+        return len(results.run["skipped"]) + len(results.run["failed"])
+
+    print(f"== {name}", flush=True)
+    results, started = session.results, time.monotonic()
+    omitted_before = omissions()
+    session.start_suite(name, SUITES[name].is_sweep)
+    try:
+        with session.reporting_failure(name):
+            SUITES[name].run(session)
+    except Skipped as reason:
+        results.add_skipped(f"{name} ({reason})")
+    # After a complete suite, the older cells are those that no longer exist.
+    if not session.only and not session.plan and omissions() == omitted_before:
+        results.drop_older_cells(name)
+    print(f"== {name}: {time.monotonic() - started:.0f} s", flush=True)

@@ -6,11 +6,11 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from . import BenchError, machine
+from . import BenchError, deadline, machine
 from .resp import Connection
 
 WAIT_SECONDS = 60
@@ -71,8 +71,9 @@ class Server:
         # An instrumented build writes its profile only when it exits normally.
         self.process.terminate()
         try:
-            self.process.wait(WAIT_SECONDS)
-        except subprocess.TimeoutExpired:
+            with suppress(subprocess.TimeoutExpired):
+                self.process.wait(deadline.limit(WAIT_SECONDS))
+        finally:
             self.process.kill()
             self.process.wait()
         if self.connection:

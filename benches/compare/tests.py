@@ -1,15 +1,24 @@
 """Tests the statistics, the rounds and the report. `scripts/test bench` runs this module."""
 
+import io
 import math
+import random
+import sys
 import tempfile
+import time
 import unittest
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import redirect_stdout
 from pathlib import Path
+from unittest import mock
 from xml.etree import ElementTree
 
-from . import ROOT, headline, inference, metrics, report
-from .inference import Verdict
+from . import ROOT, deadline, headline, inference, metrics, report, session, tools
+from .inference import LOOKS, Verdict
 from .report import chart
 from .results import Results
+from .server import Product
 
 DETAILS = {"Servers": "Tsubame 0.1.0", "Hardware": "a test machine", "Tsubame build": "at abc123"}
 
@@ -52,6 +61,75 @@ class VerdictTest(unittest.TestCase):
     def test_win_needs_every_peer_and_loss_needs_one(self):
         self.check(Verdict.TIE, [100] * 3, [90] * 3, [40, 80, 160])
         self.check(Verdict.LOSS, [100] * 3, [110] * 3, [70, 140, 280])
+
+
+class RoundsTest(unittest.TestCase):
+    """Runs cells on simulated servers, with a simulated clock."""
+
+    def setUp(self):
+        self.random, self.now = random.Random(1), 0
+        self.enter(mock.patch.object(session.time, "monotonic", lambda: self.now))
+        self.enter(redirect_stdout(io.StringIO()))
+
+    def enter(self, context):
+        context.__enter__()
+        self.addCleanup(context.__exit__, None, None, None)
+
+    def new_session(self, plan=None) -> session.Session:
+        results = Results(Path("/nonexistent"))
+        results.save = lambda: None
+        results.start_run(DETAILS)
+        return session.Session(Product("Tsubame", Path()), [], None, None, session.SIZES["full"],
+                               None, "", results, True, plan, "suite")
+
+    def simulate(self, *speeds: float, seconds=0, run=None, cell="cell") -> metrics.Comparison:
+        """Has noise like that of a small virtual machine: jitter, a slow mode and a drift."""
+        def measure(server: Product) -> dict[str, float]:
+            nonlocal drift
+            self.now += seconds
+            drift += self.random.gauss(0, 0.02)
+            noise = drift + self.random.gauss(0, 0.05) - 0.3 * (self.random.random() < 0.2)
+            return {"throughput": speeds[int(server.name)] * math.exp(noise)}
+
+        drift, run = 0, run or self.new_session()
+        run.alternate(cell, [Product(str(n), Path()) for n in range(len(speeds))], measure)
+        return metrics.comparisons(run.results.cells("suite")[cell], "throughput", False)["0"]
+
+    def verdicts(self, cells: int, *speeds: float) -> Counter:
+        return Counter(self.simulate(*speeds).estimate.verdict for _ in range(cells))
+
+    def test_equal_servers_rarely_differ_despite_the_repeated_looks(self):
+        cells = 1000
+        verdicts = self.verdicts(cells, 1, 1)
+        self.assertLessEqual(verdicts[Verdict.WIN] / cells, inference.ERROR_RATE / 2, verdicts)
+        self.assertLessEqual(verdicts[Verdict.LOSS] / cells, inference.ERROR_RATE / 2, verdicts)
+
+    def test_difference_of_ten_percent_is_found(self):
+        self.assertGreaterEqual(self.verdicts(100, 1.1, 1)[Verdict.WIN], 90)
+
+    def test_only_undecided_cells_get_more_rounds(self):
+        self.assertEqual(len(self.simulate(2, 1, 1).ours), LOOKS[0])
+        self.assertEqual(len(self.simulate(1, 1, 0.5).ours), LOOKS[-1])
+
+    def test_unused_time_goes_to_later_cells(self):
+        run = self.new_session({"suite": ["decided", "second", "third"]})
+        end = 136 + session.RESERVE_SECONDS
+        self.enter(mock.patch.object(deadline, "_end", end))
+        counts = [len(self.simulate(speed, 1, seconds=1, run=run, cell=cell).ours)
+                  for cell, speed in (("decided", 2), ("second", 1), ("third", 1))]
+        self.assertEqual(counts, [12, 28, 28])
+
+    def test_three_servers_run_in_every_order(self):
+        self.assertEqual(len({tuple(session.round_order([1, 2, 3], n)) for n in range(6)}), 6)
+
+
+class DeadlineTest(unittest.TestCase):
+    def test_hanging_program_in_another_thread_does_not_outlast_the_limit(self):
+        started = time.monotonic()
+        with self.assertRaises(deadline.OutOfTime):
+            with deadline.enforced(0.2), ThreadPoolExecutor() as pool:
+                pool.submit(tools.run, sys.executable, "-c", "import time; time.sleep(60)").result()
+        self.assertLess(time.monotonic() - started, 30)
 
 
 class ReportTest(unittest.TestCase):

@@ -6,7 +6,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from . import ROOT, BenchError
+from . import ROOT, BenchError, deadline
 
 USER_CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
 CACHE = Path(os.environ.get("TSUBAME_TEST_CACHE") or USER_CACHE / "tsubame-tests") / "bench"
@@ -24,8 +24,9 @@ def run(*command, cwd: Path | None = None, timeout: int = 900) -> str:
     """Runs a program and returns its standard output."""
     name = Path(command[0]).name
     try:
-        done = subprocess.run([str(arg) for arg in command], cwd=cwd, timeout=timeout, text=True,
-                              stdin=subprocess.DEVNULL, capture_output=True)
+        done = subprocess.run([str(arg) for arg in command], cwd=cwd, text=True,
+                              timeout=deadline.limit(timeout), stdin=subprocess.DEVNULL,
+                              capture_output=True)
     except subprocess.TimeoutExpired:
         raise BenchError(f"{name} did not finish in {timeout} s") from None
     if done.returncode != 0:
@@ -88,7 +89,9 @@ def version_of(server: Path) -> str:
     """Returns the name, version and allocator of a server."""
     text = run(server, "--version")
     fields = dict(re.findall(r"(\w+)=(\S+)", text))
-    return f"{text.split()[0]} {fields.get('tsubame', fields.get('v'))} ({fields.get('malloc')})"
+    version = fields.get("tsubame") or re.search(r"\d+\.\d+\.\d+|$", text)[0]
+    allocator = f" ({fields['malloc']})" if "malloc" in fields else ""
+    return f"{text.split()[0].capitalize()} {version}{allocator}"
 
 
 def commit() -> str:

@@ -47,8 +47,9 @@ class Workload:
     # If this is not 0, every `key:RANDOM` exists with a value of this size.
     value_bytes: int = 0
     setup: tuple = ()
-    # Whether the keys expire. That would use CPU time while another server is measured.
-    expires: bool = False
+    # Whether the keys are deleted after each measurement. Keys that expire would use CPU time while
+    # another server is measured. Collections that grow would make every round a different workload.
+    flushes: bool = False
 
 
 KEY = f"key:{RANDOM}"
@@ -70,10 +71,10 @@ COMMANDS = [
     SET,
     Workload("MGET of 10 keys", (16,), ("MGET", *[KEY] * 10), MILLION, value_bytes=32),
     Workload("INCR", ALL_DEPTHS, ("INCR", KEY), MILLION),
-    Workload("HSET", ALL_DEPTHS, ("HSET", KEY, f"f:{RANDOM}", "x" * 16)),
+    Workload("HSET", ALL_DEPTHS, ("HSET", KEY, f"f:{RANDOM}", "x" * 16), flushes=True),
     Workload("ZADD", ALL_DEPTHS, ("ZADD", "ranking", RANDOM, f"m:{RANDOM}")),
-    Workload("LPUSH", ALL_DEPTHS, ("LPUSH", KEY, "x" * 16), 1_000),
-    Workload("SADD", ALL_DEPTHS, ("SADD", KEY, f"m:{RANDOM}")),
+    Workload("LPUSH", ALL_DEPTHS, ("LPUSH", KEY, "x" * 16), 1_000, flushes=True),
+    Workload("SADD", ALL_DEPTHS, ("SADD", KEY, f"m:{RANDOM}"), flushes=True),
     Workload("GET of 1 KiB", (1,), ("GET", KEY), 10_000, value_bytes=1024),
     Workload("SET of 1 KiB", (1,), ("SET", KEY, "x" * 1024), 10_000, value_bytes=1024),
     Workload("GET of 16 KiB", (1,), ("GET", KEY), 1_000, value_bytes=16384),
@@ -88,11 +89,11 @@ APPLICATIONS = [
     Workload("GET of one key", (16,), ("GET", "hot"), setup=("SET", "hot", "x" * 32)),
     Workload("INCR of one key", (1, 16), ("INCR", "counter")),
     Workload("SET with one hash tag", (16,), ("SET", "{app}:" + RANDOM, "x" * 32)),
-    Workload("SET with expiry", (16,), ("SET", KEY, "x" * 200, "EX", "2"), expires=True),
+    Workload("SET with expiry", (16,), ("SET", KEY, "x" * 200, "EX", "2"), flushes=True),
     Workload("One leaderboard", (16,), ("ZINCRBY", "board", "1", RANDOM)),
     Workload("MSET of 10 keys", (16,), ("MSET", *[KEY, "v"] * 10)),
     Workload("PUBLISH", (16,), ("PUBLISH", "channel", "x" * 64)),
     Workload("Lock release script", (16,), ("1", KEY, "token"), script=UNLOCK),
-    Workload("Rate limiter script", (1, 16), ("1", KEY, RANDOM), script=RATE_LIMITER, expires=True),
+    Workload("Rate limiter script", (1, 16), ("1", KEY, RANDOM), script=RATE_LIMITER, flushes=True),
     QUEUE,
 ]

@@ -40,6 +40,10 @@ VERDICTS = [
     "always a tie.",
     "A row shows the least favorable result among the peers. Tsubame is ahead only if it is ahead "
     "of every peer, and behind if it is behind any.",
+    f"A timed cell is tested after {', '.join(map(str, LOOKS[:-1]))} and {LOOKS[-1]} rounds. It "
+    "ends when all of its metrics are decided, or when its time is used up. With these repeated "
+    f"tests, two equal servers are reported as different in at most {ERROR_RATE:.0%} of the "
+    "comparisons, if the rounds are independent. There is no correction for the number of cells.",
     "The rounds of a timed cell use the same processes. The interval does not cover differences "
     "between restarts, days or machines.",
 ]

@@ -1,7 +1,7 @@
 """Measures a cache with Zipf-distributed keys that is smaller than its working set."""
 
 import random
-from itertools import accumulate
+from itertools import accumulate, count
 
 from .. import generators, resp
 from ..server import Server, running
@@ -54,11 +54,10 @@ def run_cache_aside(session: Session) -> None:
 
     # Every server gets the same traces in the same order.
     warmup = trace(0, WARMUP_LOOKUPS)
-    traces = [trace(seed + 1, LOOKUPS) for seed in range(session.rounds)]
-    remaining = {product.name: iter(traces) for product in session.products}
+    seeds = {product.name: count(1) for product in session.products}
 
     def measure(server: Server) -> dict[str, float]:
-        lookups, before = next(remaining[server.name]), server.cpu_seconds()
+        lookups, before = trace(next(seeds[server.name]), LOOKUPS), server.cpu_seconds()
         misses = replay(server.connection, lookups)
         return {"cpu_us": (server.cpu_seconds() - before) / len(lookups) * 1e6,
                 "hit_percent": 100 * (1 - misses / len(lookups)),

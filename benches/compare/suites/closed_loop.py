@@ -53,7 +53,7 @@ def run_cell(session: Session, cell: str, servers: list[Server], workload: Workl
     def measure(server: Server, requests: int) -> dict[str, float]:
         sample = generators.rates([server], lambda: (requests, generators.redis_benchmark(
             session.redis_benchmark, server, command, requests=requests, depth=depth, keys=keys)))
-        if workload.expires:
+        if workload.flushes:
             server.connection.call("FLUSHALL", "SYNC")
         return sample
 
@@ -85,7 +85,9 @@ def run_io_threads(session: Session) -> None:
 COMMANDS = Suite(
     "Commands",
     "Single commands on uniformly random keys. `GET`, `SET` and `MGET` use one million existing "
-    "keys with 32-byte values, unless the name gives a size. `ZADD` uses one sorted set.",
+    "keys with 32-byte values, unless the name gives a size. `ZADD` uses one sorted set. "
+    "`HSET`, `LPUSH` and `SADD` start each round without keys. In runs before 2026-12-28, they "
+    "kept the keys of earlier rounds.",
     lambda session: run_workloads(session, session.products, workloads.COMMANDS))
 
 APPLICATIONS = Suite(

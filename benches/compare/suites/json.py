@@ -2,7 +2,6 @@
 
 import json
 import os
-import time
 from pathlib import Path
 
 from .. import resp
@@ -10,7 +9,7 @@ from ..server import Product, connections, running
 from ..session import Session, Skipped
 from ..workloads import KEY, Workload, key_name
 from .closed_loop import run_cell
-from .memory import SETTLE_SECONDS
+from .memory import measure_growth
 from .suite import Suite
 
 KEYS = 100_000
@@ -47,15 +46,11 @@ def run(session: Session) -> None:
         if not (peer := os.environ.get("TSUBAME_REDIS_STACK")):
             raise Skipped("TSUBAME_REDIS_STACK is not set")
         products.append(Product("Redis Stack", Path(peer)))
+    command = ("JSON.SET", key_name, "$", order)
+    if session.wants(cell := "Memory per document"):
+        measure_growth(session, products, cell, keys, resp.encode_series(command, keys))
     with running(products) as servers:
-        time.sleep(session.seconds(SETTLE_SECONDS))
-        empty = {server.name: server.resident_bytes() for server in servers}
-        commands = resp.encode_series(("JSON.SET", key_name, "$", order), keys)
-        resp.load(connections(servers), commands)
-        time.sleep(session.seconds(SETTLE_SECONDS))
-        if session.wants(cell := "Memory per document"):
-            growth = {s.name: s.resident_bytes() - empty[s.name] for s in servers}
-            session.record(cell, {name: [{"item_bytes": growth[name] / keys}] for name in growth})
+        resp.load(connections(servers), resp.encode_series(command, keys))
         for workload in WORKLOADS:
             if session.wants(cell := f"{workload.name}, depth {DEPTH}"):
                 with session.reporting_failure(f"json: {cell}"):

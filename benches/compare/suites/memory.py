@@ -1,4 +1,4 @@
-"""Measures resident memory. Each data set is loaded once, into new servers."""
+"""Measures resident memory. Each round loads the data set into new servers."""
 
 import random
 import time
@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
 from .. import resp
-from ..server import connections, running
-from ..session import Session
+from ..server import Product, connections, running
+from ..session import MEMORY_ROUNDS, Session
 from ..workloads import MILLION, key_name
 from .suite import Suite
 
@@ -38,16 +38,25 @@ ITEMS = [
 
 def run_per_item(session: Session) -> None:
     for cell, full_count, command in ITEMS:
-        if not session.wants(cell):
-            continue
-        count = session.count(full_count)
-        with session.reporting_failure(f"memory: {cell}"), running(session.products) as servers:
-            time.sleep(session.seconds(SETTLE_SECONDS))
-            empty = {server.name: server.resident_bytes() for server in servers}
-            resp.load(connections(servers), resp.encode_series(command, count))
-            time.sleep(session.seconds(SETTLE_SECONDS))
-            growth = {s.name: s.resident_bytes() - empty[s.name] for s in servers}
-            session.record(cell, {name: [{"item_bytes": growth[name] / count}] for name in growth})
+        if session.wants(cell):
+            count = session.count(full_count)
+            with session.reporting_failure(f"memory: {cell}"):
+                measure_growth(session, session.products, cell, count,
+                               resp.encode_series(command, count))
+
+
+def measure_growth(session: Session, products: list[Product], cell: str, items: int,
+                   requests: Iterable[bytes], idle_seconds: float = SETTLE_SECONDS) -> None:
+    """Records the memory per item. The servers of all rounds run together, to share the waiting."""
+    samples = {product.name: [] for product in products}
+    with running(products * session.memory_rounds) as servers:
+        time.sleep(session.seconds(SETTLE_SECONDS))
+        empty = [server.resident_bytes() for server in servers]
+        resp.load(connections(servers), requests)
+        time.sleep(session.seconds(idle_seconds))
+        for server, before in zip(servers, empty):
+            samples[server.name].append({"item_bytes": (server.resident_bytes() - before) / items})
+    session.record(cell, samples)
 
 
 @dataclass(frozen=True)
@@ -101,26 +110,35 @@ MEMORY_CASES = [
 
 def run_cases(session: Session) -> None:
     for case in MEMORY_CASES:
-        if not session.wants(case.name):
-            continue
-        products = [product.with_options(*case.options.split()) for product in session.products]
-        with session.reporting_failure(f"memory-cases: {case.name}"), running(products) as servers:
+        if session.wants(case.name):
+            with session.reporting_failure(f"memory-cases: {case.name}"):
+                run_case(session, case)
+
+
+def run_case(session: Session, case: Case) -> None:
+    products = [product.with_options(*case.options.split()) for product in session.products]
+    samples = {product.name: [] for product in products}
+    # The rounds run one after another, because defragmentation needs CPU time.
+    for _ in range(session.memory_rounds):
+        with running(products) as servers:
             resp.load(connections(servers), map(resp.encode, case.commands(session)))
             time.sleep(session.seconds(case.idle_seconds))
-            session.record(case.name, {
-                server.name: [{"resident_mb": server.resident_bytes() / 1e6}]
-                for server in servers})
+            for server in servers:
+                samples[server.name].append({"resident_mb": server.resident_bytes() / 1e6})
+    session.record(case.name, samples)
 
 
 PER_ITEM = Suite(
     "Memory",
-    "The growth of resident memory, divided by the number of items (100,000 to one million). Keys "
-    "have 16 bytes. Each data set is measured once.",
+    "The growth of resident memory, divided by the number of items. Each of the "
+    f"{MEMORY_ROUNDS} rounds has its own servers. The synthetic data sets have 100,000 to one "
+    "million items of equal size, and keys of 16 bytes. The growth includes fixed costs, which "
+    "matter for a small data set: the list takes only 5 to 8 MB.",
     run_per_item)
 
 CASES = Suite(
     "Memory in special cases",
-    "The resident memory of the whole process, measured once. The deletion cases write 600,000 "
+    "The resident memory of the whole process. The deletion cases write 600,000 "
     "values of 400 bytes, delete nine of every ten, and wait for 15 s with default settings or "
     f"25 s with `{DEFRAG}`. The shifting cases write about 100 MB each of values of 400, 1,600 "
     "and 6,400 bytes, with a limit of 100 MB, `allkeys-random` and the same defragmentation "

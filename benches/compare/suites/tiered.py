@@ -147,13 +147,16 @@ class TieredBench:
         if not (fio := self.find(FIO, tools.FIO)):
             return
         engine = "io_uring" if info(server)["tiered_read_method"] == "io_uring" else "libaio"
-        file, samples = Path(server.directory.name, "fio"), {TSUBAME: [], FIO: []}
-        for _ in range(self.session.rounds):
-            samples[TSUBAME].append({"throughput": self.cold_gets(server)["throughput"]})
-            samples[FIO].append(disk.random_reads(
-                fio, file, self.keys * RECORD_BYTES, self.session.seconds(SECONDS), engine))
+        file = Path(server.directory.name, "fio")
+
+        def measure_reads(reader: Server | Product) -> dict[str, float]:
+            if reader is server:
+                return {"throughput": self.cold_gets(server)["throughput"]}
+            return disk.random_reads(
+                fio, file, self.keys * RECORD_BYTES, self.session.seconds(SECONDS), engine)
+
+        self.session.alternate(COLD_FIO, [server, Product(FIO, fio)], measure_reads)
         file.unlink()
-        self.session.record(COLD_FIO, samples)
 
     def overwrite(self, server: Server, times: int = 1) -> tuple[int, float]:
         """Writes as many values as there are keys. The time includes the background work."""

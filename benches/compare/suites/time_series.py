@@ -9,7 +9,7 @@ from .. import generators, resp
 from ..server import Product, Server, connections, running
 from ..session import Session, Skipped
 from ..workloads import MILLION, key_name
-from .memory import SETTLE_SECONDS
+from .memory import measure_growth
 from .suite import Suite
 
 SERIES, BATCH, QUERIES = 100, 100, 20
@@ -34,13 +34,7 @@ def gauge_commands(keys: list[str], count: int, start: int = 0):
 
 
 def measure_memory(session: Session, products: list[Product], cell: str, items: int, commands):
-    with running(products) as servers:
-        time.sleep(session.seconds(SETTLE_SECONDS))
-        empty = {server.name: server.resident_bytes() for server in servers}
-        resp.load(connections(servers), map(resp.encode, commands))
-        time.sleep(session.seconds(SETTLE_SECONDS))
-        growth = {s.name: s.resident_bytes() - empty[s.name] for s in servers}
-        session.record(cell, {name: [{"item_bytes": growth[name] / items}] for name in growth})
+    measure_growth(session, products, cell, items, map(resp.encode, commands))
 
 
 def measure_rate(server: Server, encoded: list, requests: int) -> dict[str, float]:
