@@ -8,7 +8,8 @@ Each cell is saved to docs/benchmarks.json when it is finished, and other cells 
 end, docs/benchmarks.md, docs/images/benchmarks.svg and the README's figures are generated from it.
 
 The peers are installed from conda-forge into TSUBAME_TEST_CACHE (default ~/.cache/tsubame-tests).
-Without micromamba, they are taken from PATH. Missing peers and tools are reported as skipped.
+Without micromamba, they are taken from PATH. The real records of the suite `memory` are downloaded
+with pip. Missing peers, tools and data are reported as skipped.
 
 The suite `json` needs TSUBAME_REDIS_STACK: a program that starts Redis with the JSON module.
 The suite `strong` needs Go, and `h2load` from nghttp2 for the comparison with etcd.

@@ -6,7 +6,8 @@ run in this order. Memory is first because it needs a fixed time, and the others
 
 CELLS = {
     "memory": ["String of 32 bytes", "Hash with 10 fields", "Sorted set with 10 members",
-               "Integer in one list"],
+               "Integer in one list", "Cities as hashes", "Cities as JSON strings",
+               "API objects as JSON strings"],
     "commands": ["GET, depth 1", "GET, depth 16", "SET, depth 1", "SET, depth 16",
                  "ZADD, depth 16", "EVAL of INCR, depth 16"],
     "applications": ["INCR of one key, depth 16", "Rate limiter script, depth 16",

@@ -14,11 +14,12 @@ from pathlib import Path
 from unittest import mock
 from xml.etree import ElementTree
 
-from . import ROOT, deadline, headline, inference, metrics, report, session, tools
+from . import ROOT, BenchError, deadline, headline, inference, metrics, report, session, tools
 from .inference import LOOKS, Verdict
 from .report import chart
 from .results import Results
 from .server import Product
+from .suites import memory
 
 DETAILS = {"Servers": "Tsubame 0.1.0", "Hardware": "a test machine", "Tsubame build": "at abc123"}
 
@@ -122,6 +123,13 @@ class RoundsTest(unittest.TestCase):
     def test_three_servers_run_in_every_order(self):
         self.assertEqual(len({tuple(session.round_order([1, 2, 3], n)) for n in range(6)}), 6)
 
+    def test_records_that_cannot_be_downloaded_are_skipped(self):
+        run = self.new_session({"suite": ["Cities as hashes"]})
+        with mock.patch.object(tools, "download_wheel", side_effect=BenchError("offline")):
+            memory.run_per_item(run)
+        self.assertEqual(run.results.run["skipped"], ["Cities as hashes (offline)"])
+        self.assertEqual(run.results.run["failed"], [])
+
 
 class DeadlineTest(unittest.TestCase):
     def test_hanging_program_in_another_thread_does_not_outlast_the_limit(self):
@@ -144,7 +152,7 @@ class ReportTest(unittest.TestCase):
             "throughput", Tsubame=[198, 200, 202], Valkey=[100] * 3, Redis=[160] * 3))
         results.add_cell("commands", "SET, depth 1", rounds(
             "throughput", Tsubame=[25, 50, 100], Valkey=[100] * 3))
-        results.add_cell("memory", "String of 32 bytes", rounds(
+        results.add_cell("memory", "Cities as hashes", rounds(
             "item_bytes", Tsubame=[100] * 5, Valkey=[80] * 5, Redis=[120] * 5))
         results.add_cell("threads", "Queue", rounds(
             "throughput", **{"threads 1": [100, 120], "threads 2": [90, 108]}))
@@ -161,7 +169,7 @@ class ReportTest(unittest.TestCase):
         self.assertIn("| Tsubame: 100 bytes | Valkey: 80.0 bytes | behind: 0.80", page)
         self.assertIn("| threads 2: 98.6/s | threads 1: 110/s | behind: 0.90", page)
         self.assertIn("Skipped: bullmq (no npm)", page)
-        self.assertIn("String of 32 bytes (25% above Valkey).", readme)
+        self.assertIn("Cities as hashes (25% above Valkey).", readme)
         self.assertNotIn("SET, depth 1", readme)
 
     def test_default_run_renews_the_whole_chart(self):
@@ -182,7 +190,7 @@ class ReportTest(unittest.TestCase):
         results.save()
         results = Results(self.path)
         self.assertEqual(list(results.cells("commands")), ["SADD"])
-        self.assertEqual(list(results.cells("memory")), ["String of 32 bytes"])
+        self.assertEqual(list(results.cells("memory")), ["Cities as hashes"])
         self.assertEqual(len(results.runs), 2)
 
     @unittest.skipUnless((ROOT / report.RESULTS).exists(), "no results are committed")

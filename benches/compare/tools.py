@@ -4,6 +4,7 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 from . import ROOT, BenchError, deadline
@@ -79,6 +80,20 @@ def install_bullmq() -> Path:
         run("npm", "ci", "--silent", cwd=directory)
         stamp.write_text(lock)
     return directory
+
+
+def download_wheel(package: str, version: str) -> Path:
+    """Returns the archive of a Python package, which is downloaded from PyPI once."""
+    directory, pattern = CACHE / "wheels", f"{package}-{version}-*.whl"
+    if not any(directory.glob(pattern)):
+        print(f"Downloading {package} {version} into {directory}", flush=True)
+        try:
+            run(sys.executable, "-m", "pip", "download", "--quiet", "--no-deps", "--only-binary",
+                ":all:", "--retries", 1, "--dest", directory, f"{package}=={version}")
+        except BenchError as error:
+            print(error)
+            raise BenchError(f"pip could not download {package} {version}") from None
+    return next(directory.glob(pattern))
 
 
 def on_path(name: str) -> Path | None:

@@ -17,9 +17,10 @@ PANELS = [
     ("Open-loop p99 latency (lower is better)", [
         ("latency", "GET and SET, Zipf, 20,000/s", "p99_ms"),
         ("latency", "Job queue script, 5,000/s", "p99_ms")]),
-    ("Memory (lower is better)", [
-        ("memory", "String of 32 bytes", "item_bytes"),
-        ("memory", "Hash with 10 fields", "item_bytes")]),
+    ("Memory per real record (lower is better)", [
+        ("memory", "Cities as hashes", "item_bytes"),
+        ("memory", "Cities as JSON strings", "item_bytes"),
+        ("memory", "API objects as JSON strings", "item_bytes")]),
 ]
 
 COLORS = {TSUBAME: "#2f81f7", "Valkey": "#8b949e", "Redis": "#d18b47"}

@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
-from .. import resp
+from .. import BenchError, records, resp
 from ..server import Product, connections, running
 from ..session import MEMORY_ROUNDS, Session
 from ..workloads import MILLION, key_name
@@ -14,6 +14,8 @@ from .suite import Suite
 # Tsubame releases the code pages of its startup after one second. A baseline from before that would
 # make its growth look smaller.
 SETTLE_SECONDS = 2
+# Real records vary in size, so the allocators need longer to return their unused pages.
+RECORDS_IDLE_SECONDS = 15
 FIELDS = [arg for n in range(10) for arg in (b"field%03d" % n, b"v" * 16)]
 MEMBERS = [arg for n in range(10) for arg in (b"%d" % (n * 3), b"member%02d" % n)]
 
@@ -35,6 +37,12 @@ ITEMS = [
      ("XADD", "stream", "*", "temp", lambda n: n % 50, "hum", lambda n: n % 90)),
 ]
 
+RECORDS = {
+    "Cities as hashes": records.cities_as_hashes,
+    "Cities as JSON strings": records.cities_as_json,
+    "API objects as JSON strings": records.api_objects_as_json,
+}
+
 
 def run_per_item(session: Session) -> None:
     for cell, full_count, command in ITEMS:
@@ -43,6 +51,16 @@ def run_per_item(session: Session) -> None:
             with session.reporting_failure(f"memory: {cell}"):
                 measure_growth(session, session.products, cell, count,
                                resp.encode_series(command, count))
+    for cell in filter(session.wants, RECORDS):
+        try:
+            requests = RECORDS[cell]()
+        except BenchError as error:
+            session.results.add_skipped(f"{cell} ({error})")
+            continue
+        count = session.count(len(requests))
+        with session.reporting_failure(f"memory: {cell}"):
+            measure_growth(session, session.products, cell, count, requests[:count],
+                           RECORDS_IDLE_SECONDS)
 
 
 def measure_growth(session: Session, products: list[Product], cell: str, items: int,
@@ -133,7 +151,10 @@ PER_ITEM = Suite(
     "The growth of resident memory, divided by the number of items. Each of the "
     f"{MEMORY_ROUNDS} rounds has its own servers. The synthetic data sets have 100,000 to one "
     "million items of equal size, and keys of 16 bytes. The growth includes fixed costs, which "
-    "matter for a small data set: the list takes only 5 to 8 MB.",
+    "matter for a small data set: the list takes only 5 to 8 MB. The real records vary in size, "
+    f"and are measured after {RECORDS_IDLE_SECONDS} idle seconds. They are the GeoNames cities in "
+    f"the Python package `{' '.join(records.GEONAMES)}`, and the types of the AWS API descriptions "
+    f"in `{' '.join(records.BOTOCORE)}`. The hashes omit the alternate names of a city.",
     run_per_item)
 
 CASES = Suite(
