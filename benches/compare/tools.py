@@ -4,9 +4,10 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
-from . import ROOT, BenchError
+from . import ROOT, BenchError, deadline
 
 USER_CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
 CACHE = Path(os.environ.get("TSUBAME_TEST_CACHE") or USER_CACHE / "tsubame-tests") / "bench"
@@ -24,8 +25,9 @@ def run(*command, cwd: Path | None = None, timeout: int = 900) -> str:
     """Runs a program and returns its standard output."""
     name = Path(command[0]).name
     try:
-        done = subprocess.run([str(arg) for arg in command], cwd=cwd, timeout=timeout, text=True,
-                              stdin=subprocess.DEVNULL, capture_output=True)
+        done = subprocess.run([str(arg) for arg in command], cwd=cwd, text=True,
+                              timeout=deadline.limit(timeout), stdin=subprocess.DEVNULL,
+                              capture_output=True)
     except subprocess.TimeoutExpired:
         raise BenchError(f"{name} did not finish in {timeout} s") from None
     if done.returncode != 0:
@@ -80,6 +82,20 @@ def install_bullmq() -> Path:
     return directory
 
 
+def download_wheel(package: str, version: str) -> Path:
+    """Returns the archive of a Python package, which is downloaded from PyPI once."""
+    directory, pattern = CACHE / "wheels", f"{package}-{version}-*.whl"
+    if not any(directory.glob(pattern)):
+        print(f"Downloading {package} {version} into {directory}", flush=True)
+        try:
+            run(sys.executable, "-m", "pip", "download", "--quiet", "--no-deps", "--only-binary",
+                ":all:", "--retries", 1, "--dest", directory, f"{package}=={version}")
+        except BenchError as error:
+            print(error)
+            raise BenchError(f"pip could not download {package} {version}") from None
+    return next(directory.glob(pattern))
+
+
 def on_path(name: str) -> Path | None:
     return Path(found).absolute() if (found := shutil.which(name)) else None
 
@@ -88,7 +104,9 @@ def version_of(server: Path) -> str:
     """Returns the name, version and allocator of a server."""
     text = run(server, "--version")
     fields = dict(re.findall(r"(\w+)=(\S+)", text))
-    return f"{text.split()[0]} {fields.get('tsubame', fields.get('v'))} ({fields.get('malloc')})"
+    version = fields.get("tsubame") or re.search(r"\d+\.\d+\.\d+|$", text)[0]
+    allocator = f" ({fields['malloc']})" if "malloc" in fields else ""
+    return f"{text.split()[0].capitalize()} {version}{allocator}"
 
 
 def commit() -> str:
