@@ -18,6 +18,7 @@ import traceback
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
+from browsing import BrowsingTests
 from cluster_wide import ClusterTests
 from editing import EditingTests
 from playwright.sync_api import expect, sync_playwright
@@ -30,7 +31,7 @@ TIMEOUT_MS = 60_000
 expect.set_options(timeout=TIMEOUT_MS)
 
 
-class Tests(ClusterTests, EditingTests):
+class Tests(BrowsingTests, ClusterTests, EditingTests):
     def __init__(self, binary, browser, directory):
         self.binary, self.browser, self.directory = binary, browser, directory
         self.stack = ExitStack()

@@ -137,6 +137,24 @@ def fill(port):
     return redis
 
 
+def fill_extension_types(redis, prefix="key:"):
+    """Creates a key of each type that `fill` omits. Returns the name of the type by key."""
+    commands = {
+        "array": ("ARSET", "ar", 0, "item"),
+        "vector set": ("VADD", "vs", "VALUES", 2, 1, 2, "item"),
+        "JSON": ("JSON.SET", "doc", "$", '{"list":[1]}'),
+        "time series": ("TS.ADD", "ts", 1000, 1),
+        "Bloom filter": ("BF.ADD", "bf", "item"),
+        "cuckoo filter": ("CF.ADD", "cf", "item"),
+        "count-min sketch": ("CMS.INITBYDIM", "cms", 10, 2),
+        "Top-K": ("TOPK.RESERVE", "top", 3),
+        "t-digest": ("TDIGEST.CREATE", "td"),
+    }
+    for command, key, *args in commands.values():
+        redis(command, prefix + key, *args)
+    return {prefix + key: name for name, (_, key, *_) in commands.items()}
+
+
 def serve_from(directory, context):
     """Serves the page's files from a directory instead of from the server."""
 

@@ -5,6 +5,7 @@ import { Dialog, formatBytes, html, useState } from './dom.js'
 import { escape, isPlainText, unescape } from './escapes.js'
 import { expecting, runIn } from './routing.js'
 import { hex, text, throwIfError, toBytes } from './server.js'
+import { typeName } from './values.js'
 
 // The old and the new value must both fit into a request of 2 MiB.
 const STRING_BYTES_MAX = 256 * 1024
@@ -182,7 +183,9 @@ export function NewKey({ target: keyspace, onCreate, onClose }) {
     <div class="field">
       <header>Type</header>
       <select aria-label="Type of the key" value=${type} onChange=${event => setType(event.target.value)}>
-        ${['string', ...Object.keys(COLLECTIONS)].map(type => html`<option key=${type} value=${type}>${type}</option>`)}
+        ${['string', ...Object.keys(COLLECTIONS)].map(
+          type => html`<option key=${type} value=${type}>${typeName(type)}</option>`,
+        )}
       </select>
     </div>
     ${inputs}

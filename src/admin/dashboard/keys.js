@@ -20,7 +20,7 @@ import { NewKey } from './edit.js'
 import { runIn, runOnNode } from './routing.js'
 import { Coverage, Scan } from './scan.js'
 import { throwIfError, extensionTypes, fields, parseInfo, isBinary, run, text } from './server.js'
-import { Value } from './values.js'
+import { TypeLabel, Value, typeName } from './values.js'
 
 const TYPES = ['string', 'hash', 'list', 'set', 'zset', 'stream']
 
@@ -94,7 +94,7 @@ const KeyList = ({ rows, db, selected, side }) => {
         return html`
           <li key=${fragment}>
             <a href=${fragment} aria-current=${fragment === selected ? 'true' : null}>
-              ${row.type && html`<span class=${`type ${row.type}`}>${row.type}</span>`}
+              ${row.type && html`<${TypeLabel} type=${row.type} />`}
               <span class="name">${text(row.key)}</span>
               <span class="side">${side(row)}</span>
             </a>
@@ -151,7 +151,9 @@ function Browse({ target, selected, revision }) {
       />
       <select aria-label="Type" value=${query.type} onChange=${event => setQuery({ ...query, type: event.target.value })}>
         <option value="">all types</option>
-        ${[...TYPES, ...extensionTypes].map(type => html`<option key=${type} value=${type}>${type}</option>`)}
+        ${[...TYPES, ...extensionTypes].map(
+          type => html`<option key=${type} value=${type}>${typeName(type)}</option>`,
+        )}
       </select>
     </form>
     ${!isBusy && html`<${Coverage} scan=${scan} />`}

@@ -333,24 +333,31 @@ function VectorSetValue({ target, keyName, revision }) {
     </nav>`
 }
 
-// For each type: the length command, the unit of the length, and the component that shows it.
+// For each reply of TYPE: the name to show, the component that shows the value, the length command
+// and the unit of the length.
 const TYPES = {
-  'TSDB-TYPE': [null, null, SeriesValue],
-  'MBbloom--': [null, null, sketchValue('BF')],
-  MBbloomCF: [null, null, sketchValue('CF')],
-  'CMSk-TYPE': [null, null, sketchValue('CMS')],
-  'TopK-TYPE': [null, null, sketchValue('TOPK')],
-  'TDIS-TYPE': [null, null, sketchValue('TDIGEST')],
-  string: ['STRLEN', 'byte', StringValue],
-  list: ['LLEN', 'element', ListValue],
-  array: ['ARCOUNT', 'element', ArrayValue],
-  hash: ['HLEN', 'field', HashValue],
-  set: ['SCARD', 'member', SetValue],
-  zset: ['ZCARD', 'member', SortedSetValue],
-  stream: ['XLEN', 'entry', StreamValue],
-  vectorset: ['VCARD', 'element', VectorSetValue],
-  'ReJSON-RL': [null, null, JsonValue],
+  string: ['string', StringValue, 'STRLEN', 'byte'],
+  hash: ['hash', HashValue, 'HLEN', 'field'],
+  list: ['list', ListValue, 'LLEN', 'element'],
+  set: ['set', SetValue, 'SCARD', 'member'],
+  zset: ['sorted set', SortedSetValue, 'ZCARD', 'member'],
+  stream: ['stream', StreamValue, 'XLEN', 'entry'],
+  array: ['array', ArrayValue, 'ARCOUNT', 'element'],
+  vectorset: ['vector set', VectorSetValue, 'VCARD', 'element'],
+  'ReJSON-RL': ['JSON', JsonValue],
+  'TSDB-TYPE': ['time series', SeriesValue],
+  'MBbloom--': ['Bloom filter', sketchValue('BF')],
+  MBbloomCF: ['cuckoo filter', sketchValue('CF')],
+  'CMSk-TYPE': ['count-min sketch', sketchValue('CMS')],
+  'TopK-TYPE': ['Top-K', sketchValue('TOPK')],
+  'TDIS-TYPE': ['t-digest', sketchValue('TDIGEST')],
 }
+
+export const typeName = type => TYPES[type]?.[0] ?? type
+
+// The tooltip has the name that commands use.
+export const TypeLabel = ({ type }) =>
+  html`<span class=${`type ${type}`} title=${type}>${typeName(type)}</span>`
 
 export function Value({ keyspace, keyName, back, onDelete }) {
   const target = { ...keyspace, route: useRef({}).current }
@@ -368,8 +375,8 @@ export function Value({ keyspace, keyName, back, onDelete }) {
         ['MEMORY', 'USAGE', keyName],
         ['OBJECT', target.isLfu ? 'FREQ' : 'IDLETIME', keyName],
       ])
-      const known = TYPES[throwIfError(type)]
-      const total = known?.[0] ? throwIfError((await runIn(target, [[known[0], keyName]]))[0]) : 0
+      const [, , command] = TYPES[throwIfError(type)] ?? []
+      const total = command ? throwIfError((await runIn(target, [[command, keyName]]))[0]) : 0
       return { type, ttl, encoding, memory, usage, total, node: target.route.last }
     }
     load()
@@ -378,7 +385,7 @@ export function Value({ keyspace, keyName, back, onDelete }) {
     return () => (isCancelled = true)
   }, [revision])
   const { meta, error } = state
-  const [, unit, View] = TYPES[meta?.type] ?? []
+  const [, View, , unit] = TYPES[meta?.type] ?? []
   const length = unit && plural(meta.total, unit, unit === 'entry' ? 'entries' : undefined)
   const stat = (name, value) =>
     value?.error === undefined &&
@@ -399,7 +406,7 @@ export function Value({ keyspace, keyName, back, onDelete }) {
         meta.type !== 'none' &&
         html`
         <dl class="stats small">
-          ${stat('Type', html`<span class=${`type ${meta.type}`}>${meta.type}</span>`)}
+          ${stat('Type', html`<${TypeLabel} type=${meta.type} />`)}
           ${unit && stat('Length', length)}
           ${stat('Expires', meta.ttl?.error ? meta.ttl : meta.ttl >= 0 ? `in ${ttlText(meta.ttl)}` : 'never')}
           ${stat('Memory', meta.memory?.error ? meta.memory : formatBytes(meta.memory))}
