@@ -5,6 +5,20 @@ import re
 from playwright.sync_api import expect
 from support import Redis, fill_extension_types, server
 
+# Records the text that is drawn on a canvas since the canvas was last cleared.
+RECORD_LABELS = """{
+  const context = CanvasRenderingContext2D.prototype
+  const { fillText, clearRect } = context
+  context.clearRect = function (...args) {
+    this.canvas.dataset.labels = ''
+    clearRect.apply(this, args)
+  }
+  context.fillText = function (text, ...args) {
+    this.canvas.dataset.labels += `${text}|`
+    fillText.call(this, text, ...args)
+  }
+}"""
+
 
 class BrowsingTests:
     def test_types_have_readable_names(self):
@@ -30,3 +44,36 @@ class BrowsingTests:
                 page.get_by_role("button", name="Big").click()
                 page.get_by_role("button", name="Scan keys").click()
                 check_list()
+
+    def test_long_time_axes_have_dates(self):
+        hour = 3_600_000
+        # 14 November 2023, 12:00 UTC.
+        noon = 1_699_963_200_000
+        with server(self.binary) as (port, address):
+            redis = Redis(port)
+            for key, hours in {"days": 48, "months": 2400}.items():
+                redis("TS.ADD", key, noon, 1)
+                redis("TS.ADD", key, noon + hours * hour, 2)
+            with self.page(address, "slow", timezone_id="UTC") as page:
+                page.evaluate(f"() => {RECORD_LABELS}")
+
+                def expect_labels(pattern):
+                    canvas = page.locator("canvas").first
+                    expect(canvas).to_have_attribute("data-labels", re.compile(pattern))
+
+                page.goto(f"{address}/#keys/0/=days")
+                expect_labels(r"00:00\|15 Nov 2023\|(\d\d:00\|)+00:00\|16 Nov 2023\|")
+                page.get_by_role("button", name="Last hour").click()
+                expect_labels(r"^11:00\|16 Nov 2023\|11:\d\d\|11:")
+                page.goto(f"{address}/#keys/0/=months")
+                expect_labels(r"\d+ (Nov|Dec)\|2023\|.*\d+ Jan\|2024\|")
+
+                def run_for_a_day(route):
+                    times = {"started": noon - 24 * hour, "now": noon}
+                    route.fulfill(json=route.fetch().json() | times)
+
+                page.route("**/api/past/120/*", run_for_a_day)
+                page.goto(f"{address}/#overview")
+                page.get_by_role("button", name="24 h").click()
+                expect_labels(r"\|13 Nov 2023\|.*00:00\|14 Nov 2023\|")
+                page.unroute_all(behavior="wait")

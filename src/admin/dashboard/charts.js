@@ -18,16 +18,33 @@ const withAlpha = (rgb, alpha) => rgb.replace(/^rgb\((.*)\)$/, `rgba($1, ${alpha
 
 const DAY_SECONDS = 86400
 
-// Formats the time axis labels. Shows dates if ticks are a day or more apart.
-// Includes seconds if they are less than a minute apart, and omits labels that the right edge would
-// clip.
-const timeLabels = range => (plot, all) => {
+const isSameDay = (a, b) => new Date(a).toDateString() === new Date(b).toDateString()
+
+// A chart needs no dates if all of it is today. The times are in Unix milliseconds.
+const needsDates = (from, to) => !isSameDay(from, to) || !isSameDay(to, Date.now())
+
+// Formats the time axis labels. A label has the time of day, or the day if ticks are a day or more
+// apart. A second line has the date or the year where that changes. Omits labels that the right
+// edge would clip.
+const timeLabels = range => (plot, all, _axis, _space, step) => {
   const [from, to] = range.current
-  const length = all[1] - all[0] < 60 ? 8 : 5
+  const day = date => date.toLocaleDateString('en-GB', { day: 'numeric', month: 'short' })
+  const lines = date => {
+    if (step >= DAY_SECONDS) return [day(date), String(date.getFullYear())]
+    const time = date.toLocaleTimeString('en-GB').slice(0, step < 60 ? 8 : 5)
+    const year = date.getFullYear() === new Date().getFullYear() ? '' : ` ${date.getFullYear()}`
+    return [time, needsDates(from * 1000, to * 1000) ? day(date) + year : '']
+  }
   const pixelsToEdge = seconds => ((to - seconds) / (to - from)) * plot.width
-  const label = date => (all[1] - all[0] < DAY_SECONDS ? date.toLocaleTimeString('en-GB').slice(0, length) : date.toLocaleDateString('en-GB', { dateStyle: 'short' }))
-  return all.map(seconds => (pixelsToEdge(seconds) > 3 * length - 10 ? label(new Date(seconds * 1000)) : ''))
+  const labels = all.map(seconds => lines(new Date(seconds * 1000)))
+  return labels.map(([first, second], at) => {
+    const shown = second && second !== labels[at - 1]?.[1] ? [first, second] : [first]
+    const length = Math.max(...shown.map(line => line.length))
+    return pixelsToEdge(all[at]) > 3 * length - 10 ? shown.join('\n') : ''
+  })
 }
+
+const timeAxisHeight = (_, labels) => (labels?.some(label => label.includes('\n')) ? 38 : 24)
 
 // Stacks each series on top of the following ones, so that the areas add up to the total.
 function stack(values) {
@@ -74,7 +91,7 @@ function plotOptions({ series, isStacked, isLog, isBytes, isFitted, minTop = 1, 
           : { range: (_, min, max) => [0, Math.max(max * 1.12, minTop)] },
     },
     axes: [
-      { ...axis, size: 24, space: 60, grid: { show: false }, values: timeLabels(range) },
+      { ...axis, size: timeAxisHeight, space: 60, grid: { show: false }, values: timeLabels(range) },
       {
         ...axis,
         size: 54,
@@ -155,12 +172,14 @@ export function Chart({ title, times, from, now, series, format, isStacked, isLo
   }
   const index = cursorIndex !== null && cursorIndex < times.length ? cursorIndex : times.length - 1
   const formatValue = item => (item.values[index] == null ? '–' : format(item.values[index]))
+  const date = new Date(times[index] * 1000)
+  const cursorTime = date[needsDates(from, now) ? 'toLocaleString' : 'toLocaleTimeString']('en-GB')
   const description = `${title}: ${series.map(item => `${item.name} ${formatValue(item)}`).join(', ')}`
   return html`
     <section class="card chart">
       <header>
         <h2>${title}</h2>
-        <time class=${cursorIndex === null ? 'hidden' : ''}>${index >= 0 && new Date(times[index] * 1000)[now - from > DAY_SECONDS * 1000 ? 'toLocaleString' : 'toLocaleTimeString']('en-GB')}</time>
+        <time class=${cursorIndex === null ? 'hidden' : ''}>${index >= 0 && cursorTime}</time>
       </header>
       <div
         ref=${container}
