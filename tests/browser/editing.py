@@ -172,3 +172,19 @@ class EditingTests:
             expect(run_line(page, "multi")).to_contain_text("MULTI is not available")
             run_line(page, "select 2")
             expect(run_line(page, "dbsize").locator("pre")).to_have_text("0")
+
+    def test_the_console_has_the_focus(self):
+        with self.page(section="slow") as page:
+            prompt = page.get_by_role("textbox", name="Command")
+            outputs = page.get_by_role("log").locator("pre")
+            page.get_by_role("link", name="Console").click()
+            expect(prompt).to_be_focused()
+            page.keyboard.type("echo 1\n")
+            expect(outputs).to_have_text(['"1"'])
+            page.keyboard.type("echo 2")
+            page.get_by_role("button", name="Run").click()
+            expect(outputs).to_have_text(['"1"', '"2"'])
+            expect(prompt).to_be_focused()
+            page.keyboard.press("Escape")
+            page.keyboard.press("2")
+            expect(page.get_by_role("heading", level=1)).to_have_text("Keys")

@@ -67,6 +67,7 @@ function Prompt({ history, isBusy, onSubmit }) {
   const [[docs, error], setDocs] = useState([[]])
   const input = useRef()
   useEffect(() => {
+    input.current.focus()
     fetchDocs().then(docs => setDocs([docs]), error => setDocs([[], error]))
   }, [])
   const choose = name => (setLine(`${name} `), input.current.focus())
@@ -74,6 +75,8 @@ function Prompt({ history, isBusy, onSubmit }) {
     const [first] = completions(docs, line)
     const step = { ArrowUp: 1, ArrowDown: -1 }[event.key]
     if (event.key === 'Tab' && !event.shiftKey && first) choose(first.name)
+    // The keyboard shortcuts of the page work only outside of inputs.
+    else if (event.key === 'Escape') input.current.blur()
     else if (step && back + step >= 0 && back + step <= history.length) {
       setBack(back + step)
       setLine(history[history.length - back - step] ?? '')
@@ -82,6 +85,8 @@ function Prompt({ history, isBusy, onSubmit }) {
   }
   const submit = event => {
     event.preventDefault()
+    // A click on the button has taken the focus.
+    input.current.focus()
     if (isBusy || !line.trim()) return
     onSubmit(line)
     setLine('')
