@@ -6,9 +6,19 @@ import signal
 import tempfile
 import time
 from contextlib import contextmanager
+from urllib.parse import quote
 
 from playwright.sync_api import expect
-from support import Redis, cluster, create_key, run_line, submit
+from support import (
+    Redis,
+    cluster,
+    create_key,
+    fill_extension_types,
+    open_section,
+    run_line,
+    submit,
+    wait_until,
+)
 
 # A hash tag for each of the three shards. Their slots are 5061, 7365 and 12182.
 TAGS = ["{bar}", "{c}", "{foo}"]
@@ -34,7 +44,63 @@ def search(page, pattern):
     return page.locator(".end")
 
 
+def fail_over(replica, nodes):
+    """Promotes a replica, and waits until all nodes know that."""
+    promoted = re.compile(replica("CLUSTER", "MYID") + rb" \S+ (myself,)?master")
+    assert replica("CLUSTER", "FAILOVER") == b"OK"
+    wait_until(lambda: all(promoted.search(redis("CLUSTER", "NODES")) for redis in nodes))
+
+
 class ClusterTests:
+    def test_browsing_causes_no_error_replies(self):
+        with filled_cluster(self.binary) as (nodes, address):
+            names = fill_extension_types(nodes[2], "{foo}")
+            # The slots of these keys are 15928, 15495 and 12182.
+            for key in ["{}燕", "x{a}{b}", b"\xff{foo}"]:
+                nodes[2]("HSET", key, "field", "found")
+            for redis in nodes:
+                redis("CONFIG", "RESETSTAT")
+
+            def check_errors():
+                for redis in nodes:
+                    stats = redis("INFO", "stats", "errorstats").decode()
+                    errors = re.findall(r"errorstat_\S+", stats)
+                    assert "total_error_replies:0\r" in stats, (redis.address, errors)
+
+            # This is the dashboard of the first shard's replica.
+            host, port = address.rsplit(":", 1)
+            address = f"{host}:{int(port) + 3}"
+            with self.page(address) as page:
+                value = page.get_by_role("region", name="Value", exact=True)
+                for section in ["Slow log", "Clients", "Cluster", "Keys"]:
+                    open_section(page, section)
+                shown = {"{bar}:7": "of {bar}", "{c}:7": "of {c}", "{foo}:7": "of {foo}"}
+                shown |= {"{}燕": "found", "x{a}{b}": "found", **names}
+                fragments = {f"={quote(key)}": text for key, text in shown.items()}
+                for fragment, text in {"~%2F3tmb299": "found", **fragments}.items():
+                    page.goto(f"{address}/#keys/0/{fragment}")
+                    expect(value).to_contain_text(text)
+                expect(search(page, "{c}:49")).to_have_text("1 key in 3 shards")
+                check_errors()
+
+                # The open value and the unfinished scan both refer to the former primary.
+                page.goto(f"{address}/#keys/0/={{foo}}:7")
+                expect(value).to_contain_text(nodes[2].address)
+                expect(search(page, "")).to_contain_text("so far")
+                fail_over(nodes[5], nodes)
+                page.get_by_role("button", name="Refresh").click()
+                expect(value).to_contain_text(nodes[5].address)
+                page.get_by_role("button", name="Load more").click()
+                expect(page.locator(".end")).to_contain_text("incomplete")
+                check_errors()
+
+                open_section(page, "Console")
+                page.get_by_role("textbox", name="Command").fill("get")
+                expect(page.get_by_role("note", name="Hints")).to_contain_text("GET key")
+                for line in ["get {bar}:7", "memory usage {bar}:7", "mset {bar}:7 new"]:
+                    expect(run_line(page, line)).to_contain_text(nodes[0].address)
+                check_errors()
+
     def test_strong_cluster_shows_its_in_sync_nodes_and_voters(self):
         with cluster(self.binary, "--strong") as (port, admin):
             with self.page(f"http://127.0.0.1:{admin}", "cluster") as page:
@@ -97,6 +163,8 @@ class ClusterTests:
             page.get_by_role("button", name="All", exact=True).click()
             expect(search(page, "*:7")).to_contain_text("incomplete")
             expect(page.get_by_role("alert")).to_contain_text("slots were being moved")
+            search(page, "{foo}ne*")
+            expect(page.locator(".keys .type")).to_have_text(["hash"])
 
             page.get_by_role("link", name="Console").click()
             expect(run_line(page, "get {foo}:7")).to_contain_text(f'{nodes[2].address}"edited"')

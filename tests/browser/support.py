@@ -169,6 +169,25 @@ def serve_from(directory, context):
         context.route("**/*", handle)
 
 
+# For each section, an element that appears once the data of the section has arrived.
+LOADED = {
+    "Overview": "canvas",
+    "Keys": ".keys li",
+    "Slow log": "tbody tr, .scroll .empty",
+    "Clients": "tbody tr",
+    "Cluster": "[aria-label=Nodes] tbody tr",
+    "Console": ".prompt",
+}
+
+
+def open_section(page, name):
+    """Opens a section and waits for its data."""
+    link = page.get_by_role("navigation", name="Sections").get_by_role("link", name=name)
+    link.click()
+    expect(link).to_have_attribute("aria-current", "page")
+    expect(page.locator(LOADED[name]).first).to_be_visible()
+
+
 def submit(page, button, error=None, **inputs):
     """Fills the open dialog and submits it. It must close, or show `error`."""
     dialog = page.get_by_role("dialog")

@@ -2,7 +2,7 @@
 
 import { Card, ErrorMessage, Loading, html, useEffect, useQuery, useRef, useState } from './dom.js'
 import { escape, isPlainText, splitLine } from './escapes.js'
-import { Hints, completions, fetchDocs } from './hints.js'
+import { Hints, completions, fetchDocs, leadingKey } from './hints.js'
 import { fetchNodes, runIn } from './routing.js'
 import { fields, isBinary, run } from './server.js'
 
@@ -42,13 +42,14 @@ function formatOutput(reply) {
 }
 
 // Runs a line. Returns its `output`, the `node` that replied, and the `db` for the next line.
-async function execute(line, db, node) {
+async function execute(line, docs, { db, node, isCluster }) {
   try {
     const args = splitLine(line)
     const refused = NEEDS_CONNECTION.exec(args.slice(0, 2).join(' '))
     if (refused) throw new Error(`${refused[1].toUpperCase()} is not available here, because each command runs on a new connection.`)
     const isSelect = /^select$/i.test(args[0])
-    const target = { db: isSelect ? 0 : db, touches: true, route: { node } }
+    const key = leadingKey(docs, args)
+    const target = { db: isSelect ? 0 : db, touches: true, isCluster, key, node, route: {} }
     const [reply] = await runIn(target, [args])
     const nextDb = isSelect && reply === 'OK' ? Number(args[1]) : db
     return { output: formatOutput(reply), isError: Boolean(reply?.error), node: target.route.last, db: nextDb }
@@ -88,7 +89,7 @@ function Prompt({ history, isBusy, onSubmit }) {
     // A click on the button has taken the focus.
     input.current.focus()
     if (isBusy || !line.trim()) return
-    onSubmit(line)
+    onSubmit(line, docs)
     setLine('')
     setBack(0)
   }
@@ -118,9 +119,9 @@ export function Console() {
   // A chosen node stays chosen if it leaves the cluster, so that no command runs on another one.
   const node = chosen ?? nodes.find(({ isMyself }) => isMyself)
   const options = [...nodes, ...(node && !nodes.some(({ id }) => id === node.id) ? [node] : [])].sort((a, b) => a.address.localeCompare(b.address))
-  const submit = async line => {
+  const submit = async (line, docs) => {
     setSession({ db, isBusy: true })
-    const result = await execute(line, db, node)
+    const result = await execute(line, docs, { db, node, isCluster })
     savedEntries = [...savedEntries, { ...result, line, id: (savedEntries.at(-1)?.id ?? 0) + 1 }].slice(-ENTRIES_MAX)
     setEntries(savedEntries)
     setSession({ db: result.db })

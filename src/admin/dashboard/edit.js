@@ -166,8 +166,8 @@ export function NewKey({ target: keyspace, onCreate, onClose }) {
   const [type, setType] = useState('string')
   const [inputs, read] = useInputs(type, ['name', ...inputsOf(type)])
   const create = async seconds => {
-    const target = { ...keyspace, route: {} }
     const { name, ...element } = read()
+    const target = { ...keyspace, key: name, route: {} }
     if (name === '') throw new Error('Enter a name.')
     if (type === 'string') {
       const expiry = seconds ? ['EX', wholeSeconds(seconds)] : []

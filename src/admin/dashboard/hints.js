@@ -17,14 +17,21 @@ function formatArgument(reply) {
   return isOptional ? `[${all}]` : all
 }
 
+// Returns `true` if the first of `args` is always a key.
+function startsWithKey(args) {
+  const { type, token, flags = [], arguments: parts } = fields(args[0])
+  if (token || flags.includes('optional')) return false
+  return type === 'key' || (type === 'block' && startsWithKey(parts))
+}
+
 const flatten = reply =>
   (reply?.map ?? []).flatMap(([name, entry]) => {
     const { summary, arguments: args = [], subcommands } = fields(entry)
     const command = { name: name.replace('|', ' ').toUpperCase(), summary, syntax: args.map(formatArgument).join(' ') }
-    return [command, ...flatten(subcommands)]
+    return [{ ...command, startsWithKey: startsWithKey(args) }, ...flatten(subcommands)]
   })
 
-// Returns all commands and subcommands as `{name, syntax, summary}`, sorted by name.
+// Returns all commands and subcommands as `{name, syntax, summary, startsWithKey}`, sorted by name.
 export const fetchDocs = async () => flatten(await run('COMMAND', 'DOCS')).sort((a, b) => (a.name < b.name ? -1 : 1))
 
 const normalize = line => line.trimStart().replace(/\s+/g, ' ').toUpperCase()
@@ -35,9 +42,19 @@ export function completions(docs, line) {
   return typed ? docs.filter(({ name }) => name.startsWith(typed) && !name.includes(' ', typed.length)) : []
 }
 
-export function Hints({ docs, line, onChoose }) {
+function findCommand(docs, line) {
   const typed = normalize(line)
-  const command = docs.findLast(({ name }) => `${typed} `.startsWith(`${name} `))
+  return docs.findLast(({ name }) => `${typed} `.startsWith(`${name} `))
+}
+
+// Returns the key of a command if it directly follows the name of the command.
+export function leadingKey(docs, args) {
+  const command = findCommand(docs, args.slice(0, 2).join(' '))
+  return command?.startsWithKey ? args[command.name.split(' ').length] : undefined
+}
+
+export function Hints({ docs, line, onChoose }) {
+  const command = findCommand(docs, line)
   const others = completions(docs, line).filter(other => other !== command)
   return html`
     ${command && html`<p><code><b>${command.name}</b> ${command.syntax}</code></p><p>${command.summary}</p>`}

@@ -17,7 +17,7 @@ import {
   useState,
 } from './dom.js'
 import { NewKey } from './edit.js'
-import { runIn, runOnNode } from './routing.js'
+import { runIn } from './routing.js'
 import { Coverage, Scan } from './scan.js'
 import { throwIfError, extensionTypes, fields, parseInfo, isBinary, run, text } from './server.js'
 import { TypeLabel, Value, typeName } from './values.js'
@@ -120,14 +120,15 @@ function Browse({ target, selected, revision }) {
     if (!isContinuation && pattern && !isPattern) {
       // Look up the exact name first, because a scan may take long to reach it. If this fails, the
       // scan finds the key or reports its shard.
-      const exact = await describe(commands => runIn({ ...target, route: {} }, commands), [pattern]).catch(() => [])
+      const runBatch = commands => runIn({ ...target, key: pattern, route: {} }, commands)
+      const exact = await describe(runBatch, [pattern]).catch(() => [])
       rows = exact.filter(row => row.type && (!type || row.type === type))
     }
     const count = pattern || type ? SCAN_COUNT : Math.ceil(RESULTS_MAX / (scan.shards.length || 1))
     const options = ['COUNT', count, ...(pattern ? ['MATCH', isPattern ? pattern : `*${pattern}*`] : []), ...(type ? ['TYPE', type] : [])]
     const [wanted, deadline] = [rows.length + RESULTS_MAX, Date.now() + SEARCH_MS]
     do {
-      const found = await scan.next(options, (node, keys) => describe(commands => runOnNode(target, node, commands), keys))
+      const found = await scan.next(options, describe)
       rows = distinct([...rows, ...found])
     } while (scan.hasMore && rows.length < wanted && Date.now() < deadline && isLatest())
     if (isLatest()) setState({ rows, scan })
@@ -168,12 +169,12 @@ function BigKeys({ target, selected }) {
   const [state, setState] = useState({ rows: [], scanned: 0 })
   const isUnmounted = useRef(false)
   useEffect(() => () => (isUnmounted.current = true), [])
-  const measure = async (node, keys) => {
+  const measure = async (runBatch, keys) => {
     const commands = keys.flatMap(key => [
       ['MEMORY', 'USAGE', key],
       ['TYPE', key],
     ])
-    const replies = await runOnNode(target, node, commands)
+    const replies = await runBatch(commands)
     return keys.map((key, i) => {
       const [memory, type] = replies.slice(2 * i, 2 * i + 2)
       return { key, memory: throwIfError(memory) ?? 0, type: type?.error ? undefined : type }

@@ -1,6 +1,6 @@
 // Finds the nodes of the cluster, and runs commands on the node that owns their keys.
 
-import { RequestError, runAll, throwIfError } from './server.js'
+import { RequestError, runAll, throwIfError, toBytes } from './server.js'
 
 export const SLOTS = 16384
 
@@ -51,6 +51,22 @@ export const slotCount = ranges => ranges.reduce((sum, [first, last]) => sum + l
 
 export const rangeText = ranges => ranges.map(([first, last]) => (first === last ? first : `${first}–${last}`)).join(', ')
 
+export const hasSlot = ({ ranges }, slot) =>
+  ranges.some(([first, last]) => first <= slot && slot <= last)
+
+// Returns the hash slot of a key: the CRC16 (XMODEM) of its hash tag, or else of the whole key.
+export function keySlot(key) {
+  const bytes = toBytes(key)
+  const open = bytes.indexOf('{'.charCodeAt(0))
+  const close = open < 0 ? -1 : bytes.indexOf('}'.charCodeAt(0), open)
+  let crc = 0
+  for (const byte of close > open + 1 ? bytes.subarray(open + 1, close) : bytes) {
+    crc ^= byte << 8
+    for (let bit = 0; bit < 8; bit++) crc = ((crc << 1) ^ (crc & 0x8000 ? 0x1021 : 0)) & 0xffff
+  }
+  return crc % SLOTS
+}
+
 // Returns the nodes of the cluster as `node` sees them. The default is the node of this page.
 export async function fetchNodes(node) {
   const [reply] = await runAll([['CLUSTER', 'NODES']], node)
@@ -61,32 +77,40 @@ export async function fetchNodes(node) {
 export const expecting = (reply, command) => ({ command, expect: reply })
 
 // Runs commands in a database of one node. The keys keep their idle time unless `touches` is set.
-export async function runOnNode({ db, touches }, node, commands) {
-  const setup = [!touches && ['CLIENT', 'NO-TOUCH', 'ON'], db !== 0 && expecting('OK', ['SELECT', db])].filter(Boolean)
+export async function runOnNode({ db, touches, isCluster }, node, commands) {
+  const setup = [
+    !touches && ['CLIENT', 'NO-TOUCH', 'ON'],
+    // The nodes are unknown, and the node of this page may be a replica.
+    isCluster && !node && ['READONLY'],
+    db !== 0 && expecting('OK', ['SELECT', db]),
+  ].filter(Boolean)
   const replies = await runAll([...setup, ...commands], node)
   if (db !== 0) throwIfError(replies[setup.length - 1])
   return replies.slice(setup.length)
 }
 
 // Runs commands whose keys share a slot, and follows MOVED and ASK. A redirect repeats all of the
-// commands, so they may write only with one command or one transaction. `target.route.node` is
-// the node to try first, and is updated on MOVED. `target.route.last` is the node that replied.
+// commands, so they may write only with one command or one transaction. The owner of `target.key`
+// is tried first, or else `target.node`. `target.route.last` is set to the node that replied.
 export async function runIn(target, commands) {
-  let [node, isAsking] = [target.route.node, false]
+  let [node, isAsking] = [(await findOwner(target)) ?? target.node, false]
   for (let redirects = 0; ; redirects++) {
-    const replies = await (isAsking ? runAsking : runOnNode)(target, node, commands).catch(error => {
-      // The node may have been replaced, so the next attempt starts at the node of this page.
-      target.route.node = undefined
-      throw error
-    })
+    const replies = await (isAsking ? runAsking : runOnNode)(target, node, commands)
     const redirect = replies.map(reply => /^(MOVED|ASK) (\d+) /.exec(reply?.error)).find(Boolean)
     if (!redirect || redirects === REDIRECTS_MAX) {
       target.route.last = node
       return replies
     }
     ;[node, isAsking] = await resolveRedirect(node, redirect)
-    if (!isAsking) target.route.node = node
   }
+}
+
+// Returns the primary that owns `key`, if that is known. A redirect counts as an error in the
+// statistics of a node, so the slot map is not cached: it would be stale after a failover.
+async function findOwner({ isCluster, key }) {
+  if (!isCluster || key === undefined) return undefined
+  const [nodes, slot] = [await fetchNodes().catch(() => []), keySlot(key)]
+  return nodes.find(node => hasSlot(node, slot))
 }
 
 // Returns `[node, isAsking]`. The server forwards only to node IDs, and the address in a redirect
@@ -95,15 +119,15 @@ async function resolveRedirect(from, { 1: kind, 2: slot, input }) {
   const nodes = await fetchNodes(from).catch(error => {
     throw new RequestError(error.status, `${error.message} (required to follow ${input})`)
   })
-  const hasSlot = ({ ranges }) => ranges.some(([first, last]) => first <= Number(slot) && Number(slot) <= last)
-  const migration = kind === 'ASK' && nodes.flatMap(node => node.openSlots).find(hasSlot)
-  const node = nodes.find(migration ? ({ id }) => id === migration.peer : hasSlot)
+  const isInvolved = item => hasSlot(item, Number(slot))
+  const migration = kind === 'ASK' && nodes.flatMap(node => node.openSlots).find(isInvolved)
+  const node = nodes.find(migration ? ({ id }) => id === migration.peer : isInvolved)
   if (!node) throw new RequestError(200, `No node serves slot ${slot}.`)
   return [node, Boolean(migration)]
 }
 
 // Sends ASKING before each command. Before MULTI, it applies to the whole transaction.
-async function runAsking(target, node, commands) {
+export async function runAsking(target, node, commands) {
   const asking = expecting('OK', ['ASKING'])
   const multi = commands.findIndex(step => (step.command ?? step)[0] === 'MULTI')
   const steps = commands.flatMap((step, at) => (multi >= 0 && at > multi ? [step] : [asking, step]))

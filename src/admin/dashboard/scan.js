@@ -1,7 +1,17 @@
 // Scans the keys of all shards, and keeps track of what the scan could not cover.
 
 import { ErrorMessage, html, plural } from './dom.js'
-import { SLOTS, fetchNodes, rangeText, runOnNode, slotCount } from './routing.js'
+import {
+  SLOTS,
+  fetchNodes,
+  hasSlot,
+  keySlot,
+  parseNodes,
+  rangeText,
+  runAsking,
+  runOnNode,
+  slotCount,
+} from './routing.js'
 import { throwIfError } from './server.js'
 
 export class Scan {
@@ -46,17 +56,23 @@ export class Scan {
     return `${this.hasMore ? ' so far' : ''}${shards}${this.problems.length ? ' (incomplete)' : ''}`
   }
 
-  // Sends one SCAN with `options` to each unfinished shard. `toRows(node, keys)` converts the keys
-  // of a shard. Returns the rows of all shards. A shard that fails is not scanned further.
+  // Sends one SCAN with `options` to each unfinished shard. `toRows(runBatch, keys)` converts keys
+  // to rows, where `runBatch` runs commands on their node. Returns the rows of all shards. A shard
+  // that fails is not scanned further.
   async next(options, toRows) {
     const step = async shard => {
-      let rows = []
+      const { node } = shard
+      const rows = []
       try {
-        const [reply] = await runOnNode(this.target, shard.node, [['SCAN', shard.cursor, ...options]])
-        const [cursor, keys] = throwIfError(reply)
-        if (keys.length) rows = await toRows(shard.node, keys)
+        const commands = [['SCAN', shard.cursor, ...options]]
+        if (node) commands.push(['CLUSTER', 'NODES'])
+        const replies = await runOnNode(this.target, node, commands)
+        const [[cursor, keys], nodes] = replies.map(throwIfError)
+        for (const [run, part] of node ? this.route(node, nodes, keys) : [[runOnNode, keys]]) {
+          const runBatch = commands => run(this.target, node, commands)
+          if (part.length) rows.push(...(await toRows(runBatch, part)))
+        }
         Object.assign(shard, { cursor, isDone: cursor === '0' })
-        if (shard.isDone && shard.node) await this.checkSlots(shard.node)
       } catch (error) {
         Object.assign(shard, { error, isDone: true })
       }
@@ -65,11 +81,20 @@ export class Scan {
     return (await Promise.all(this.shards.filter(({ isDone }) => !isDone).map(step))).flat()
   }
 
-  // A key that moves between two shards during the scan can be missed on both.
-  async checkSlots(node) {
-    const now = (await fetchNodes(node)).find(({ isMyself }) => isMyself)
-    if (now.openSlots.length || rangeText(now.ranges) !== rangeText(node.ranges))
-      this.gaps.push(`${node.address}: slots were being moved during the search.`)
+  // Groups the keys that `node` returned by the function that reaches them without MOVED. `nodes`
+  // is its current reply to CLUSTER NODES. Omits the keys that it no longer serves.
+  route(node, nodes, keys) {
+    const now = parseNodes(nodes).find(({ isMyself }) => isMyself)
+    if (!now.openSlots.length && rangeText(now.ranges) === rangeText(node.ranges))
+      return [[runOnNode, keys]]
+    // A key that moves between two shards during the scan can be missed on both.
+    const gap = `${node.address}: slots were being moved during the search.`
+    if (!this.gaps.includes(gap)) this.gaps.push(gap)
+    const keysIn = owners => keys.filter(key => owners.some(owner => hasSlot(owner, keySlot(key))))
+    return [
+      [runOnNode, keysIn([now])],
+      [runAsking, keysIn(now.openSlots.filter(({ isImport }) => isImport))],
+    ]
   }
 }
 

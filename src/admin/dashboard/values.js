@@ -360,7 +360,7 @@ export const TypeLabel = ({ type }) =>
   html`<span class=${`type ${type}`} title=${type}>${typeName(type)}</span>`
 
 export function Value({ keyspace, keyName, back, onDelete }) {
-  const target = { ...keyspace, route: useRef({}).current }
+  const target = { ...keyspace, key: keyName, route: useRef({}).current }
   // The open dialog, as `{action, element}`.
   const [edit, setEdit] = useState(null)
   const [revision, setRevision] = useState(0)
