@@ -44,6 +44,10 @@ def search(page, pattern):
     return page.locator(".end")
 
 
+def kill(redis):
+    os.kill(int(re.search(rb"process_id:(\d+)", redis("INFO", "server"))[1]), signal.SIGKILL)
+
+
 def fail_over(replica, nodes):
     """Promotes a replica, and waits until all nodes know that."""
     promoted = re.compile(replica("CLUSTER", "MYID") + rb" \S+ (myself,)?master")
@@ -172,6 +176,32 @@ class ClusterTests:
             page.get_by_role("combobox", name="Node").select_option(label=f"{nodes[4].address} · replica")
             expect(run_line(page, "cluster myid")).to_contain_text(nodes[4]("CLUSTER", "MYID").decode())
 
+    def test_a_shard_without_a_working_replica_is_reported(self):
+        options = ["--cluster-allow-replica-migration", "no"]
+        with (
+            filled_cluster(self.binary, *options) as (nodes, address),
+            self.page(address, "cluster", expected="502 (Bad Gateway)") as page,
+        ):
+            warning = page.get_by_role("status", name="Shards without a replica")
+            for redis in nodes[3:]:
+                expect(node_row(page, redis)).to_contain_text(re.compile(r"replicaup.*\d B"))
+            expect(warning).to_have_count(0)
+
+            nodes[4]("CLUSTER", "REPLICATE", nodes[0]("CLUSTER", "MYID"))
+            nodes[5]("CONFIG", "SET", "primaryuser", "unknown", "primaryauth", "wrong")
+            nodes[5]("CLIENT", "KILL", "TYPE", "primary")
+            problems = [
+                f"{nodes[1].address} (slots 5461–10922): no replica",
+                f"{nodes[2].address} (slots 10923–16383): replica {nodes[5].address} has no link",
+            ]
+            expect(warning).to_contain_text("2 shards have no working replica")
+            expect(warning.get_by_role("listitem")).to_contain_text(problems)
+
+            nodes[4]("CLUSTER", "REPLICATE", nodes[1]("CLUSTER", "MYID"))
+            kill(nodes[5])
+            open_section(page, "Overview")
+            expect(warning.get_by_role("listitem")).to_have_text([re.compile("is unreachable")])
+
     def check_backup_status(self, page, nodes):
         """Checks the Backup column of the open Cluster section."""
         for redis in nodes:
@@ -218,7 +248,7 @@ class ClusterTests:
                 expect(run_line(page, "get {foo}:8")).to_contain_text("NOPERM")
                 expect(run_line(page, "get {c}:7")).to_contain_text("rejected the user")
 
-                os.kill(int(re.search(rb"process_id:(\d+)", nodes[2]("INFO", "server"))[1]), signal.SIGKILL)
+                kill(nodes[2])
                 page.get_by_role("link", name="Cluster", exact=True).click()
                 expect(node_row(page, nodes[2])).to_contain_text("unreachable")
                 expect(node_row(page, nodes[5])).to_contain_text("link down")

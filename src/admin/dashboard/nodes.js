@@ -1,7 +1,7 @@
 // The load, memory, replication lag and backup status of every node, and their totals.
 
 import { Card, Table, formatBytes, formatCount, formatSeconds, html, plural, useQuery, useRef } from './dom.js'
-import { fetchNodes } from './routing.js'
+import { fetchNodes, rangeText } from './routing.js'
 import { parseInfo, runAll, throwIfError } from './server.js'
 
 const POLL_MS = 2000
@@ -50,6 +50,41 @@ function lagBytes({ info, primary }, stats) {
   return isComparable ? Math.max(source.master_repl_offset - info.slave_repl_offset, 0) : NaN
 }
 
+// A node that only rejects the user is not down.
+const isDown = ({ health, error }) => health !== 'up' || [502, 504].includes(error?.status)
+
+// Returns why a replica could not replace its primary, or null if no reason is known.
+function replicaProblem(node) {
+  const { info } = node
+  if (isDown(node)) return 'is unreachable'
+  // The role in INFO may be newer than the list of nodes.
+  if (info?.role !== 'slave') return null
+  if (info.master_sync_in_progress === '1') return 'is in a full sync'
+  const blocker = info.replica_promotion_blocker ?? 'none'
+  if (blocker !== 'none') return `cannot be promoted (${blocker})`
+  return info.master_link_status === 'up' ? null : 'has no link to the primary'
+}
+
+// Lists the shards that cannot fail over. Omits those whose primary is already down.
+function ReplicaWarning({ stats }) {
+  const shards = stats
+    .filter(node => node.ranges.length && !isDown(node))
+    .map(node => ({ ...node, replicas: stats.filter(({ primary }) => primary === node.id) }))
+    .filter(({ replicas }) => replicas.every(replicaProblem))
+    .sort((a, b) => a.ranges[0][0] - b.ranges[0][0])
+  if (!shards.length) return null
+  const describe = ({ address, ranges, replicas }) => {
+    const problems = replicas.map(node => `replica ${node.address} ${replicaProblem(node)}`)
+    return `${address} (slots ${rangeText(ranges)}): ${problems.join(', ') || 'no replica'}`
+  }
+  return html`
+    <div class="partial notice" role="status" aria-label="Shards without a replica">
+      <b>${plural(shards.length, 'shard has', 'shards have')} no working replica.</b>
+      ${' If such a primary fails, its slots become unavailable.'}
+      <ul>${shards.map(shard => html`<li key=${shard.id}>${describe(shard)}</li>`)}</ul>
+    </div>`
+}
+
 export function Totals({ stats }) {
   if (!stats) return null
   const known = stats.filter(({ info }) => info)
@@ -76,7 +111,8 @@ export function Totals({ stats }) {
     <dl class="stats" role="group" aria-label="Cluster totals">
       ${figures.map(([name, value, note]) => html`<div key=${name}><dt>${name}</dt><dd>${value}</dd><dd class="more">${note}</dd></div>`)}
     </dl>
-    ${missing.length > 0 && html`<p class="partial" role="status">The totals do not include ${missing.join(', ')}.</p>`}`
+    ${missing.length > 0 && html`<p class="partial" role="status">The totals do not include ${missing.join(', ')}.</p>`}
+    <${ReplicaWarning} stats=${stats} />`
 }
 
 function Status({ error }) {
