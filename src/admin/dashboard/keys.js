@@ -18,8 +18,8 @@ import {
 } from './dom.js'
 import { NewKey } from './edit.js'
 import { runIn } from './routing.js'
-import { Coverage, Scan } from './scan.js'
-import { throwIfError, extensionTypes, fields, parseInfo, isBinary, run, text } from './server.js'
+import { Coverage, MEASURED_KEYS_MAX, MeasurementCoverage, Scan, useMeasurement } from './scan.js'
+import { extensionTypes, fields, parseInfo, isBinary, run, text } from './server.js'
 import { TypeLabel, Value, typeName } from './values.js'
 
 const TYPES = ['string', 'hash', 'list', 'set', 'zset', 'stream']
@@ -29,8 +29,6 @@ const RESULTS_MAX = 100
 const SCAN_COUNT = 1000
 const SEARCH_MS = 2000
 
-// The number of keys that one big-key scan measures, and how many of the largest it keeps.
-const MEASURED_KEYS_MAX = 20_000
 const BIG_KEYS_MAX = 50
 
 const TRACKING_SECONDS = 10
@@ -165,42 +163,23 @@ function Browse({ target, selected, revision }) {
     </p>`
 }
 
+function keepLargest(result, rows) {
+  const all = [...result.rows, ...rows.filter(({ error }) => !error)]
+  result.rows = distinct(all.sort((a, b) => b.memory - a.memory)).slice(0, BIG_KEYS_MAX)
+}
+
 function BigKeys({ target, selected }) {
-  const [state, setState] = useState({ rows: [], scanned: 0 })
-  const isUnmounted = useRef(false)
-  useEffect(() => () => (isUnmounted.current = true), [])
-  const measure = async (runBatch, keys) => {
-    const commands = keys.flatMap(key => [
-      ['MEMORY', 'USAGE', key],
-      ['TYPE', key],
-    ])
-    const replies = await runBatch(commands)
-    return keys.map((key, i) => {
-      const [memory, type] = replies.slice(2 * i, 2 * i + 2)
-      return { key, memory: throwIfError(memory) ?? 0, type: type?.error ? undefined : type }
-    })
-  }
-  const start = async () => {
-    setState(old => ({ ...old, isBusy: true }))
-    let { rows, scan, scanned } = state.scan?.hasMore ? state : { rows: [], scan: await Scan.start(target), scanned: 0 }
-    const limit = scanned + MEASURED_KEYS_MAX
-    for (let isBusy = true; isBusy && !isUnmounted.current; ) {
-      const found = await scan.next(['COUNT', 500], measure)
-      rows = distinct([...rows, ...found].sort((a, b) => b.memory - a.memory)).slice(0, BIG_KEYS_MAX)
-      scanned += found.length
-      isBusy = scan.hasMore && scanned < limit
-      setState({ rows, scan, scanned, isBusy })
-    }
-  }
-  const { scan } = state
+  const [state, run] = useMeasurement(target, () => ({ rows: [] }), keepLargest)
+  const { scan, result } = state
   const action = !scan ? 'Scan keys' : scan.hasMore ? 'Continue' : 'Scan again'
+  const side = row => html`<b>${formatBytes(row.memory)}</b>`
   return html`
     <p class="hint">Measures the memory usage of ${formatCount(MEASURED_KEYS_MAX)} keys at a time and lists the largest.</p>
-    <${Coverage} scan=${scan} />
-    <${KeyList} rows=${state.rows} db=${target.db} selected=${selected} side=${row => html`<b>${formatBytes(row.memory)}</b>`} />
+    <${MeasurementCoverage} ...${state} />
+    <${KeyList} rows=${result?.rows ?? []} db=${target.db} selected=${selected} side=${side} />
     <p class="end" role="status">
       ${state.scanned > 0 && `Scanned ${plural(state.scanned, 'key')}${scan.extent}. `}
-      ${!state.isBusy && html`<button type="button" onClick=${start}>${action}</button>`}
+      ${!state.isBusy && html`<button type="button" onClick=${() => run()}>${action}</button>`}
     </p>`
 }
 
