@@ -73,6 +73,7 @@ static FILES: &[File] = files! {
     "/server.js" "text/javascript" "server.js",
     "/slow.js" "text/javascript" "slow.js",
     "/tiered.js" "text/javascript" "tiered.js",
+    "/tree.js" "text/javascript" "tree.js",
     "/values.js" "text/javascript" "values.js",
     "/vendor/preact.js" "text/javascript" "vendor/preact.js",
     "/vendor/uPlot.css" "text/css" "vendor/uPlot.css",

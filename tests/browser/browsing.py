@@ -3,7 +3,7 @@
 import re
 
 from playwright.sync_api import expect
-from support import Redis, fill_extension_types, server
+from support import Redis, fill_extension_types, server, tree_row
 
 # Records the text that is drawn on a canvas since the canvas was last cleared.
 RECORD_LABELS = """{
@@ -18,6 +18,13 @@ RECORD_LABELS = """{
     fillText.call(this, text, ...args)
   }
 }"""
+
+ANY = re.compile(".")
+
+
+def command_calls(redis, name):
+    stats = redis("INFO", "commandstats").decode()
+    return int(re.search(rf"cmdstat_{re.escape(name)}:calls=(\d+)", stats)[1])
 
 
 class BrowsingTests:
@@ -77,3 +84,56 @@ class BrowsingTests:
                 page.get_by_role("button", name="24 h").click()
                 expect_labels(r"\|13 Nov 2023\|.*00:00\|14 Nov 2023\|")
                 page.unroute_all(behavior="wait")
+
+    def test_the_key_tree_sums_keys_and_memory_by_prefix(self):
+        with server(self.binary) as (port, address), self.page(address, "keys") as page:
+            redis = Redis(port)
+            users = ["user:1:name", "user:1:mail", "user:2:name", b"user:\xff"]
+            for key in [*users, "plain", "a/b", *(f"[log]:{n}" for n in range(130))]:
+                redis("SET", key, "v")
+            memory = sum(int(redis("MEMORY", "USAGE", key)) for key in users)
+            page.get_by_role("button", name="Tree").click()
+            expect(page.locator(".end")).to_contain_text("Scanned 136 keys.")
+            expect(tree_row(page, "user:")).to_have_text(f"user:4 keys{memory} B")
+            expect(page.locator(".tree .name")).to_have_text(["[log]:", "user:", ANY, ANY])
+            tree_row(page, "user:").click()
+            tree_row(page, "1:").click()
+            page.get_by_role("link", name="user:1:mail").click()
+            expect(page.locator(".value h2")).to_have_text("user:1:mail")
+            expect(tree_row(page, "1:")).to_contain_text("1:2 keys")
+
+            redis("ACL", "SETUSER", "default", "resetkeys", "~user:*")
+            page.get_by_role("button", name="Scan again").click()
+            expect(page.get_by_role("alert")).to_contain_text("of 132 keys is unknown: NOPERM")
+            expect(tree_row(page, "[log]:")).to_have_text("[log]:130 keys≥ 0 B")
+            redis("ACL", "SETUSER", "default", "allkeys")
+
+            tree_row(page, "[log]:").click()
+            expect(tree_row(page, "other keys")).to_contain_text("keys30 keys")
+            tree_row(page, "other keys").click()
+            expect(page.get_by_role("searchbox")).to_have_value(r"\[log\]:*")
+            expect(page.locator(".end")).to_have_text("130 keys")
+            page.get_by_role("button", name="Tree").click()
+            page.get_by_label("Delimiter").fill("/")
+            page.keyboard.press("Enter")
+            expect(tree_row(page, "a/")).to_contain_text("1 key")
+
+    def test_the_key_tree_estimates_until_all_keys_are_scanned(self):
+        with server(self.binary, "--enable-debug-command", "yes") as (port, address):
+            redis = Redis(port)
+            redis("DEBUG", "POPULATE", 24_000, "item")
+            redis("MSET", *(arg for n in range(2000) for arg in (f"user:{n}:name", "v")))
+            with self.page(address, "keys") as page:
+                page.get_by_role("button", name="Tree").click()
+                status = page.locator(".end")
+                expect(status).to_contain_text("of 26,000 keys so far. Scan all keys")
+                assert command_calls(redis, "memory|usage") < 22_000
+                estimate = re.compile(r"≈ 2[34][.\d]*k keys")
+                expect(tree_row(page, "item:")).to_contain_text(estimate)
+                tree_row(page, "user:").click()
+                expect(page.locator(".tree ul .row").first).to_contain_text("≥ 1 key")
+                page.get_by_role("button", name="Scan all keys").click()
+                expect(status).to_contain_text("Scanned 26,000 keys.")
+                expect(tree_row(page, "item:")).to_contain_text("item:24,000 keys")
+                expect(tree_row(page, "user:")).to_contain_text("user:2,000 keys")
+                expect(tree_row(page, "other keys")).to_contain_text("keys1,000 keys")

@@ -17,6 +17,7 @@ from support import (
     open_section,
     run_line,
     submit,
+    tree_row,
     wait_until,
 )
 
@@ -85,6 +86,9 @@ class ClusterTests:
                     page.goto(f"{address}/#keys/0/{fragment}")
                     expect(value).to_contain_text(text)
                 expect(search(page, "{c}:49")).to_have_text("1 key in 3 shards")
+                page.get_by_role("button", name="Tree").click()
+                expect(page.locator(".end")).to_contain_text("Scanned 162 keys in 3 shards.")
+                page.get_by_role("button", name="All", exact=True).click()
                 check_errors()
 
                 # The open value and the unfinished scan both refer to the former primary.
@@ -140,6 +144,10 @@ class ClusterTests:
             page.get_by_role("button", name="Big").click()
             page.get_by_role("button", name="Scan keys").click()
             expect(page.locator(".keys .name").first).to_have_text("foo")
+            page.get_by_role("button", name="Tree").click()
+            expect(page.locator(".end")).to_contain_text("Scanned 151 keys in 3 shards.")
+            for tag in TAGS:
+                expect(tree_row(page, f"{tag}:")).to_contain_text(":50 keys")
 
             created = {
                 "string": ({"Value": "v"}, ["GET"], b"v"),
@@ -232,6 +240,10 @@ class ClusterTests:
                 expect(page.get_by_role("group", name="Cluster totals")).to_contain_text(re.compile("5 of 6.*Keys≥ 100"))
 
                 page.get_by_role("link", name="Keys", exact=True).click()
+                page.get_by_role("button", name="Tree").click()
+                expect(tree_row(page, "{foo}:")).to_contain_text("≥ 50 keys")
+                expect(page.locator(".end")).to_contain_text("in 2 of 3 shards (incomplete)")
+                page.get_by_role("button", name="All", exact=True).click()
                 expect(search(page, "*:7")).to_have_text("2 keys in 2 of 3 shards (incomplete)")
                 expect(page.get_by_role("alert")).to_contain_text(re.compile(f"{nodes[1].address} .*rejected the user"))
                 page.get_by_role("link", name="{foo}:7").click()

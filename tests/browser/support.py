@@ -206,6 +206,12 @@ def create_key(page, kind, name, **inputs):
     submit(page, "Create", Name=name, **inputs)
 
 
+def tree_row(page, name):
+    """Returns the row of a prefix in the key tree."""
+    label = page.get_by_text(name, exact=True)
+    return page.get_by_role("list", name="Key tree").get_by_role("button").filter(has=label)
+
+
 def run_line(page, line):
     """Runs a line in the console. Returns its entry in the transcript."""
     prompt = page.get_by_role("textbox", name="Command")

@@ -1,4 +1,4 @@
-// The Keys section: finds keys by name, load or size, and shows the selected key beside the list.
+// The Keys section: finds keys by name, prefix, load or size, and shows the selected key.
 
 import {
   Loading,
@@ -20,6 +20,7 @@ import { NewKey } from './edit.js'
 import { runIn } from './routing.js'
 import { Coverage, MEASURED_KEYS_MAX, MeasurementCoverage, Scan, useMeasurement } from './scan.js'
 import { extensionTypes, fields, parseInfo, isBinary, run, text } from './server.js'
+import { KeyTree } from './tree.js'
 import { TypeLabel, Value, typeName } from './values.js'
 
 const TYPES = ['string', 'hash', 'list', 'set', 'zset', 'stream']
@@ -76,6 +77,19 @@ function distinct(rows) {
   return rows.filter(({ key }) => !known.has(JSON.stringify(key)) && known.add(JSON.stringify(key)))
 }
 
+// A list item for a key. The children are shown after its name.
+export function KeyLink({ row, db, selected, children }) {
+  const fragment = keyFragment(db, row.key)
+  return html`
+    <li>
+      <a href=${fragment} aria-current=${fragment === selected ? 'true' : null}>
+        ${row.type && html`<${TypeLabel} type=${row.type} />`}
+        <span class="name">${text(row.key)}</span>
+        <span class="side">${children}</span>
+      </a>
+    </li>`
+}
+
 const KeyList = ({ rows, db, selected, side }) => {
   const onKeyDown = event => {
     const by = { ArrowDown: 'nextElementSibling', ArrowUp: 'previousElementSibling' }[event.key]
@@ -87,22 +101,17 @@ const KeyList = ({ rows, db, selected, side }) => {
   }
   return html`
     <ul class="keys" onKeyDown=${onKeyDown}>
-      ${rows.map(row => {
-        const fragment = keyFragment(db, row.key)
-        return html`
-          <li key=${fragment}>
-            <a href=${fragment} aria-current=${fragment === selected ? 'true' : null}>
-              ${row.type && html`<${TypeLabel} type=${row.type} />`}
-              <span class="name">${text(row.key)}</span>
-              <span class="side">${side(row)}</span>
-            </a>
-          </li>`
-      })}
+      ${rows.map(
+        row => html`
+          <${KeyLink} key=${keyFragment(db, row.key)} row=${row} db=${db} selected=${selected}>
+            ${side(row)}
+          <//>`,
+      )}
     </ul>`
 }
 
-function Browse({ target, selected, revision }) {
-  const [query, setQuery] = useState({ pattern: '', type: '' })
+function Browse({ target, selected, revision, firstPattern = '' }) {
+  const [query, setQuery] = useState({ pattern: firstPattern, type: '' })
   const [state, setState] = useState({ rows: [] })
   const latestSearchId = useRef(0)
 
@@ -230,12 +239,13 @@ function HotKeys({ target, selected }) {
 
 const LISTS = [
   ['browse', 'All', Browse],
+  ['tree', 'Tree', KeyTree],
   ['hot', 'Hot', HotKeys],
   ['big', 'Big', BigKeys],
 ]
 
 export function Keys({ server, rest }) {
-  const [list, setList] = useState('browse')
+  const [{ list, firstPattern }, setView] = useState({ list: 'browse' })
   const [isCreating, setIsCreating] = useState(false)
   // Counts the keys that were created or deleted here, so that the list is reloaded.
   const [revision, setRevision] = useState(0)
@@ -253,7 +263,8 @@ export function Keys({ server, rest }) {
   return html`
     <div class="bar">
       <h1>Keys</h1>
-      <${ToggleGroup} label="Key list" options=${LISTS} value=${list} onChange=${setList} />
+      <${ToggleGroup} label="Key list" options=${LISTS} value=${list}
+        onChange=${list => setView({ list })} />
       ${
         (dbs.length > 1 || db > 0) &&
         html`
@@ -266,7 +277,11 @@ export function Keys({ server, rest }) {
     ${isCreating &&
     html`<${NewKey} target=${target} onCreate=${key => ((location.hash = keyFragment(db, key)), reload())} onClose=${() => setIsCreating(false)} />`}
     <div class=${`browser ${key === null ? '' : 'has-value'}`}>
-      <${Card}><${View} key=${`${list} ${db}`} target=${target} revision=${revision} selected=${key === null ? '' : keyFragment(db, key)} /><//>
+      <${Card}>
+        <${View} key=${`${list} ${db}`} target=${target} revision=${revision}
+          selected=${key === null ? '' : keyFragment(db, key)} firstPattern=${firstPattern}
+          onSearch=${firstPattern => setView({ list: 'browse', firstPattern })} />
+      <//>
       ${
         key === null
           ? html`<section class="card placeholder"><p class="empty">Select a key to view its value.</p></section>`
