@@ -25,6 +25,55 @@ class EditingTests:
             tree.get_by_role("button", name="More").click()
             expect(tree).to_contain_text("1059")
 
+    def test_json_documents_are_edited_without_loss(self):
+        with server(self.binary) as (port, address), self.page(address, "keys") as page:
+            redis = Redis(port)
+            numbers = "[18446744073709551615,-9007199254740993,0.30000000000000004,1.0,5e-324]"
+            document = '{"n":%s,"a \\"b":"燕\\n  \u2028","7":[1,2]}' % numbers
+            create_key(page, "JSON", "doc", JSON=document, Seconds="1000")
+            tree = page.get_by_role("region", name="Document")
+
+            def open_dialog(name):
+                tree.get_by_role("button", name=name, exact=True).click()
+                expect(page.get_by_role("dialog")).to_be_visible()
+
+            open_dialog("Edit $")
+            edited = page.get_by_role("textbox", name="JSON").input_value().replace("0.3", "-0.3")
+            submit(page, "Save", error="Invalid JSON", JSON='{"n": 1,}')
+            submit(page, "Save", error="does not fit into 64 bits", JSON=f"[{2**64}]")
+            submit(page, "Save", JSON=edited)
+            assert redis("JSON.GET", "doc").decode() == document.replace("0.3", "-0.3")
+            assert int(redis("TTL", "doc")) > 900
+
+            # A change to another part of the document is neither a conflict nor overwritten.
+            open_dialog(r'Edit $["a \"b"]')
+            redis("JSON.SET", "doc", "$.n", 1)
+            submit(page, "Save", JSON=f'"{2**64}"')
+            expect(tree).to_contain_text(str(2**64))
+            open_dialog('Edit $["n"]')
+            redis("JSON.SET", "doc", "$.n", 2)
+            submit(page, "Save", error="changed by another client", JSON="3")
+            page.keyboard.press("Escape")
+
+            tree.get_by_text("2 elements").click()
+            open_dialog('Remove $["7"][0]')
+            redis("JSON.ARRINSERT", "doc", '$["7"]', 0, 0)
+            submit(page, "Remove", error="changed by another client")
+            page.keyboard.press("Escape")
+            open_dialog('Remove $["7"][2]')
+            submit(page, "Remove")
+            assert redis("JSON.GET", "doc") == b'{"n":2,"a \\"b":"%d","7":[0,1]}' % 2**64
+
+            open_dialog("Edit $")
+            redis("DEL", "doc")
+            submit(page, "Save", error="no longer exists", JSON="{}")
+            assert redis("EXISTS", "doc") == b"0"
+            redis("JSON.SET", "doc", "$", '["%s"]' % ("x" * 300_000))
+            page.keyboard.press("Escape")
+            expect(tree).to_contain_text("xxx")
+            tree.get_by_role("button", name="Edit $", exact=True).click()
+            expect(page.get_by_text("cannot be changed here")).to_be_visible()
+
     def test_vector_set_is_listed_in_pages(self):
         with server(self.binary) as (port, address), self.page(address, "keys") as page:
             redis = Redis(port)

@@ -13,6 +13,11 @@ const STRING_BYTES_MAX = 256 * 1024
 // 100 years. EXPIRE could fail for a much larger value after the key has been created.
 const TTL_SECONDS_MAX = 3_153_600_000
 
+// A JSON value that uses more memory is not even fetched to find the length of its text.
+const JSON_MEMORY_MAX = 4 * STRING_BYTES_MAX
+
+const JSON_TYPE = 'ReJSON-RL'
+
 const TRANSACTION_ATTEMPTS = 3
 
 const CHANGED = 'The value was changed by another client. Nothing was saved.'
@@ -35,6 +40,44 @@ async function transact(target, key, checks, writes) {
 }
 
 const isAbsent = (command, what) => [command, 0, `This ${what} already exists. Nothing was saved.`]
+
+// Writing to a key that has expired would create it again, without an expiry.
+const hasType = (key, type) => [
+  ['TYPE', key],
+  type,
+  'The key no longer exists or has another type. Nothing was saved.',
+]
+
+const getJson = (key, path) =>
+  ['JSON.GET', key, 'INDENT', '  ', 'NEWLINE', '\n', 'SPACE', ' ', path]
+
+// Returns `{path, json, reply}` for the dialogs that change a JSON value. The server formats the
+// text, because JSON.parse would round long numbers.
+export async function fetchJson(target, key, path) {
+  const limit = formatBytes(STRING_BYTES_MAX)
+  const tooLong = new Error(`A value over ${limit} cannot be changed here. Select a part of it.`)
+  const [memory] = await runOne(target, ['JSON.DEBUG', 'MEMORY', key, path])
+  if (memory > JSON_MEMORY_MAX) throw tooLong
+  const reply = await runOne(target, getJson(key, path))
+  if (reply === null || reply === '[]') throw new Error('The value no longer exists.')
+  if (toBytes(reply).length > STRING_BYTES_MAX) throw tooLong
+  // The reply is an array with the one match. A JSON string cannot contain a line feed.
+  return { path, reply, json: reply.slice(1, -1).replaceAll('\n  ', '\n').trim() }
+}
+
+// Returns `json` unchanged. Throws if it is invalid, or if the server would round an integer.
+function checkJson(json) {
+  try {
+    JSON.parse(json)
+  } catch (error) {
+    throw new Error(`Invalid JSON: ${error.message}`)
+  }
+  const numbers = json.replace(/"(?:[^"\\]|\\.)*"/g, '').match(/-?\d[\d.eE+-]*/g) ?? []
+  const isTooLarge = integer => integer < -(2n ** 63n) || integer >= 2n ** 64n
+  const rounded = numbers.find(number => /^-?\d+$/.test(number) && isTooLarge(BigInt(number)))
+  if (rounded) throw new Error(`${rounded} does not fit into 64 bits. Write it as a string.`)
+  return json
+}
 
 // For each collection type: the name of an element, the inputs that describe one, and functions
 // that return `[checks, writes]`. `changed` lists the inputs that `change` uses.
@@ -91,7 +134,7 @@ const COLLECTIONS = {
   },
 }
 
-const inputsOf = type => COLLECTIONS[type]?.inputs ?? ['value']
+const inputsOf = type => COLLECTIONS[type]?.inputs ?? [type === JSON_TYPE ? 'json' : 'value']
 
 const capitalize = name => name[0].toUpperCase() + name.slice(1)
 
@@ -140,6 +183,13 @@ function useInputs(type, names, initial) {
   const draftOf = name => drafts[name] ?? toDraft(initial?.[name])
   const input = name => {
     const onChange = draft => setDrafts(old => ({ ...old, [name]: draft }))
+    const onInput = event => onChange({ text: event.target.value, isEscaped: false })
+    if (name === 'json')
+      return html`<div class="field" key=${name}>
+        <header>JSON</header>
+        <textarea aria-label="JSON" class="tall" spellcheck=${false} autocapitalize="off"
+          value=${drafts.json?.text ?? initial?.json ?? ''} onInput=${onInput}></textarea>
+      </div>`
     if (name !== 'score') return html`<${BulkInput} key=${name} label=${capitalize(name)} draft=${draftOf(name)} onChange=${onChange} />`
     return html`<div class="field" key=${name}>
       <header>Score</header>
@@ -173,7 +223,10 @@ export function NewKey({ target: keyspace, onCreate, onClose }) {
       const expiry = seconds ? ['EX', wholeSeconds(seconds)] : []
       if ((await runOne(target, ['SET', name, element.value, 'NX', ...expiry])) === null) throw new Error(EXISTS)
     } else {
-      const [, writes] = COLLECTIONS[type].add(name, element)
+      const writes =
+        type === JSON_TYPE
+          ? [['JSON.SET', name, '$', checkJson(element.json)]]
+          : COLLECTIONS[type].add(name, element)[1]
       const expiry = seconds ? [['EXPIRE', name, wholeSeconds(seconds)]] : []
       await transact(target, name, [[['EXISTS', name], 0, EXISTS]], [...writes, ...expiry])
     }
@@ -183,7 +236,7 @@ export function NewKey({ target: keyspace, onCreate, onClose }) {
     <div class="field">
       <header>Type</header>
       <select aria-label="Type of the key" value=${type} onChange=${event => setType(event.target.value)}>
-        ${['string', ...Object.keys(COLLECTIONS)].map(
+        ${['string', ...Object.keys(COLLECTIONS), JSON_TYPE].map(
           type => html`<option key=${type} value=${type}>${typeName(type)}</option>`,
         )}
       </select>
@@ -225,8 +278,7 @@ function keyDialog({ action, element, target, keyName, meta, length, onDelete },
 // The properties of the dialog for an action on one element of a collection.
 function elementDialog({ action, element, target, keyName, meta }, read) {
   const { unit, add, change, remove } = COLLECTIONS[meta.type]
-  // Adding to a key that has expired would create it again, without an expiry.
-  const isPresent = [['TYPE', keyName], meta.type, 'The key no longer exists or has another type. Nothing was saved.']
+  const isPresent = hasType(keyName, meta.type)
   const apply = ([checks, writes]) => transact(target, keyName, [isPresent, ...checks], writes)
   const label = element && text(element.field ?? element.member ?? element.id ?? element.index).replace(/(?<=^.{60}).+/su, '…')
   const isUnchanged = values => Object.entries(values).every(([name, value]) => JSON.stringify(value) === JSON.stringify(element[name]))
@@ -253,12 +305,40 @@ function elementDialog({ action, element, target, keyName, meta }, read) {
   }[action]
 }
 
+// The properties of the dialog for an action on one value of a JSON document.
+function jsonDialog({ action, element: { path, json, reply }, target, keyName }, read) {
+  const checks = [hasType(keyName, JSON_TYPE), [getJson(keyName, path), reply]]
+  const apply = write => transact(target, keyName, checks, [write])
+  return {
+    json: {
+      title: `Edit ${path === '$' ? text(keyName) : path}`,
+      text: 'The value is saved only if it has not changed in the meantime. The expiry is kept.',
+      button: 'Save',
+      onConfirm: () => apply(['JSON.SET', keyName, path, checkJson(read().json)]),
+    },
+    remove: {
+      title: `Remove ${path}?`,
+      text: 'This value will be permanently removed.',
+      field: html`<pre tabindex="0">${json}</pre>`,
+      button: 'Remove',
+      isDanger: true,
+      onConfirm: () => apply(['JSON.DEL', keyName, path]),
+    },
+  }[action]
+}
+
 export function EditDialog(props) {
   // The key may be reloaded while the dialog is open. The dialog is about what the user saw.
   const [meta] = useState(props.meta)
-  const names = { string: ['value'], add: inputsOf(meta.type), change: COLLECTIONS[meta.type]?.changed }[props.action] ?? []
-  const [inputs, read] = useInputs(meta.type, names, props.element)
-  const dialog = keyDialog({ ...props, meta }, read) ?? elementDialog({ ...props, meta }, read)
+  const names = {
+    string: ['value'],
+    json: ['json'],
+    add: inputsOf(meta.type),
+    change: COLLECTIONS[meta.type]?.changed,
+  }[props.action]
+  const [inputs, read] = useInputs(meta.type, names ?? [], props.element)
+  const partDialog = meta.type === JSON_TYPE ? jsonDialog : elementDialog
+  const dialog = keyDialog({ ...props, meta }, read) ?? partDialog({ ...props, meta }, read)
   return html`<${Dialog} field=${inputs} ...${dialog} onClose=${props.onClose} />`
 }
 

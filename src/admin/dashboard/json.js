@@ -2,6 +2,7 @@
 // time. Scalars stay text, because JSON.parse would round long numbers.
 
 import { ErrorMessage, html, plural, useLoaded, useState } from './dom.js'
+import { fetchJson } from './edit.js'
 import { runIn } from './routing.js'
 import { throwIfError } from './server.js'
 
@@ -43,26 +44,43 @@ function Children({ node, from, ...shared }) {
       : children && html`<li><button type="button" onClick=${() => setHasMore(true)}>More (${left.toLocaleString('en')})</button></li>`)}`
 }
 
+function Actions({ path, onAction }) {
+  const button = (action, name) => html`
+    <button type="button" class="quiet" aria-label=${`${name} ${path}`}
+      onClick=${() => onAction(action, path)}>${name}</button>`
+  return html`<span class="buttons">
+    ${button('json', 'Edit')}${path !== '$' && button('remove', 'Remove')}
+  </span>`
+}
+
 function Node({ node, startsOpen = false, ...shared }) {
   const [isOpen, setIsOpen] = useState(startsOpen)
   const label = html`<b title=${node.path}>${node.label}</b>`
   if (node.summary?.error) return html`${label} <span class="chip bad">${node.summary.error}</span>`
   const unit = CONTAINERS[node.type]?.[1]
+  const actions = html`<${Actions} path=${node.path} onAction=${shared.onAction} />`
   if (!unit) {
     // The reply is an array with the one match.
     const text = (node.summary ?? '').slice(1, -1)
-    return html`${label} <span class="bulk">${text.length > PREVIEW_LENGTH_MAX ? `${text.slice(0, PREVIEW_LENGTH_MAX)}…` : text}</span>`
+    const preview =
+      text.length > PREVIEW_LENGTH_MAX ? `${text.slice(0, PREVIEW_LENGTH_MAX)}…` : text
+    return html`<p>${actions}${label} <span class="bulk">${preview}</span></p>`
   }
   return html`<details open=${isOpen} onToggle=${event => setIsOpen(event.target.open)}>
-    <summary>${label} <span class="chip">${plural(node.summary[0] ?? 0, unit)}</span></summary>
+    <summary>
+      ${actions}${label} <span class="chip">${plural(node.summary[0] ?? 0, unit)}</span>
+    </summary>
     ${isOpen && html`<ul><${Children} node=${node} from=${0} ...${shared} /></ul>`}
   </details>`
 }
 
-export function JsonValue({ target, keyName, revision }) {
+export function JsonValue({ target, keyName, revision, onEdit, onError }) {
   const [nodes, error] = useLoaded(() => describe(target, keyName, [{ label: '$', path: '$' }]), [revision])
   if (!nodes) return html`<${ErrorMessage} error=${error} />`
+  const onAction = (action, path) =>
+    fetchJson(target, keyName, path).then(element => onEdit({ action, element }), onError)
   return html`<div class="scroll json" tabindex="0" role="region" aria-label="Document">
-    <${Node} node=${nodes[0]} startsOpen target=${target} keyName=${keyName} />
+    <${Node} node=${nodes[0]} startsOpen target=${target} keyName=${keyName}
+      onAction=${onAction} />
   </div>`
 }

@@ -385,6 +385,7 @@ export function Value({ keyspace, keyName, back, onDelete }) {
     return () => (isCancelled = true)
   }, [revision])
   const { meta, error } = state
+  const onError = error => setState({ meta, error })
   const [, View, , unit] = TYPES[meta?.type] ?? []
   const length = unit && plural(meta.total, unit, unit === 'entry' ? 'entries' : undefined)
   const stat = (name, value) =>
@@ -414,9 +415,11 @@ export function Value({ keyspace, keyName, back, onDelete }) {
           ${target.isLfu ? stat('Frequency', meta.usage) : stat('Idle', meta.usage?.error ? meta.usage : formatSeconds(meta.usage))}
           ${target.isCluster && stat('Node', meta.node?.address ?? 'this node')}
         </dl>
-        ${View && html`<${View} target=${target} keyName=${keyName} total=${meta.total} revision=${revision} onEdit=${setEdit} />`}
+        ${View && html`<${View} target=${target} keyName=${keyName} total=${meta.total}
+          revision=${revision} onEdit=${setEdit} onError=${onError} />`}
         ${!View && html`<p class="empty">The dashboard cannot display values of type ${meta.type}.</p>`}
-        <${KeyActions} target=${target} keyName=${keyName} meta=${meta} onEdit=${setEdit} onError=${error => setState({ meta, error })} />`
+        <${KeyActions} target=${target} keyName=${keyName} meta=${meta} onEdit=${setEdit}
+          onError=${onError} />`
       }
       ${edit &&
       html`<${EditDialog} ...${edit} target=${target} keyName=${keyName} meta=${meta} length=${length} onDelete=${onDelete}
