@@ -61,6 +61,7 @@ static FILES: &[File] = files! {
     "/dom.js" "text/javascript" "dom.js",
     "/edit.js" "text/javascript" "edit.js",
     "/escapes.js" "text/javascript" "escapes.js",
+    "/groups.js" "text/javascript" "groups.js",
     "/hints.js" "text/javascript" "hints.js",
     "/json.js" "text/javascript" "json.js",
     "/keys.js" "text/javascript" "keys.js",

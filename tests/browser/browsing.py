@@ -137,3 +137,44 @@ class BrowsingTests:
                 expect(tree_row(page, "item:")).to_contain_text("item:24,000 keys")
                 expect(tree_row(page, "user:")).to_contain_text("user:2,000 keys")
                 expect(tree_row(page, "other keys")).to_contain_text("keys1,000 keys")
+
+    def test_a_stream_shows_its_groups_consumers_and_pending_entries(self):
+        with server(self.binary) as (port, address):
+            redis = Redis(port)
+            for number in range(1, 41):
+                redis("XADD", "jobs", f"{number}-0", "task", f"job{number}")
+            for group in ["audit", b"mail\xff"]:
+                redis("XGROUP", "CREATE", "jobs", group, 0)
+            for consumer, count in [("ada", 30), ("bob", 2)]:
+                read = ["GROUP", b"mail\xff", consumer, "COUNT", count, "STREAMS", "jobs", ">"]
+                redis("XREADGROUP", *read)
+            redis("XACK", "jobs", b"mail\xff", "1-0")
+            redis("XCLAIM", "jobs", b"mail\xff", "bob", 0, "2-0", "IDLE", 7_200_000)
+            redis("XDEL", "jobs", "31-0")
+            with self.page(address, "keys/0/=jobs") as page:
+
+                def rows(name):
+                    return page.get_by_role("region", name=name).locator("tbody tr")
+
+                def cells(name, index):
+                    return rows(name).nth(index).locator("td")
+
+                page.get_by_role("button", name="Consumer groups").click()
+                group = [r"mail\xff", "2", "31", "8", "32-0"]
+                expect(cells("Consumer groups", 0)).to_have_text(group)
+                expect(cells("Consumers", 0)).to_have_text(["ada", "28", ANY, ANY])
+                entry = ["2-0", "bob", "2 h 0 min", "2", "taskjob2"]
+                expect(cells("Pending", 0)).to_have_text(entry)
+                expect(rows("Pending")).to_have_count(25)
+                page.get_by_role("button", name="Newer").click()
+                ids = [f"{number}-0" for number in range(27, 33)]
+                expect(rows("Pending").locator("time")).to_have_text(ids)
+                page.get_by_role("button", name="bob").click()
+                expect(rows("Pending")).to_contain_text(["job2", "deleted", "job32"])
+                expect(rows("Pending")).to_have_count(3)
+                redis("XACK", "jobs", b"mail\xff", "2-0")
+                page.get_by_role("button", name="Refresh").click()
+                expect(rows("Pending")).to_have_count(2)
+                page.get_by_role("button", name="audit").click()
+                notes = ["No consumers.", "No pending entries."]
+                expect(page.locator(".groups .empty")).to_have_text(notes)

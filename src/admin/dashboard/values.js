@@ -2,6 +2,7 @@
 
 import { ToggleGroup, ErrorMessage, formatBytes, html, plural, formatSeconds, useEffect, useRef, useState } from './dom.js'
 import { EditDialog, KeyActions, RowActions } from './edit.js'
+import { ConsumerGroups } from './groups.js'
 import { JsonValue } from './json.js'
 import { runIn } from './routing.js'
 import { isBinary, toBytes, throwIfError, fields, text } from './server.js'
@@ -262,34 +263,32 @@ function SetValue(props) {
   return html`<${ScannedValue} ...${props} type="set" name="SSCAN" head=${['Member']} toRows=${toRows} />`
 }
 
-function StreamValue({ target, keyName, revision, onEdit }) {
+export const EntryId = ({ id }) =>
+  html`<time title=${new Date(Number(id.split('-')[0])).toLocaleString('en-GB')}>${id}</time>`
+
+// `items` alternates between the fields and the values of a stream entry.
+export const EntryFields = ({ items }) => html`
+  <dl class="entry">
+    ${items.map((item, at) =>
+      at % 2
+        ? html`<dd key=${at}><${BulkString} value=${item} /></dd>`
+        : html`<dt key=${at}>${text(item)}</dt>`,
+    )}
+  </dl>`
+
+function StreamEntries({ target, keyName, revision, onEdit }) {
   // The start IDs of the pages visited so far, from newest to oldest.
   const [starts, setStarts] = useState(['+'])
   const [size, shrink] = usePageSize()
-  const [replies, error] = useReplies(
-    target,
-    [
-      ['XREVRANGE', keyName, starts.at(-1), '-', 'COUNT', size],
-      ['XINFO', 'GROUPS', keyName],
-    ],
-    [starts, size, revision],
-    shrink,
-  )
+  const command = ['XREVRANGE', keyName, starts.at(-1), '-', 'COUNT', size]
+  const [replies, error] = useReplies(target, [command], [starts, size, revision], shrink)
   if (!replies) return html`<${ErrorMessage} error=${error} />`
-  const [entries, groups] = replies
+  const [entries] = replies
   const cells = ([id, items]) => [
-    html`<time title=${new Date(Number(id.split('-')[0])).toLocaleString('en-GB')}>${id}</time>`,
-    html`<dl class="entry">
-      ${items.map((item, at) => (at % 2 ? html`<dd key=${at}><${BulkString} value=${item} /></dd>` : html`<dt key=${at}>${text(item)}</dt>`))}
-    </dl>`,
+    html`<${EntryId} id=${id} />`,
+    html`<${EntryFields} items=${items} />`,
   ]
   return html`
-    ${groups.length > 0 &&
-    html`<${Rows}
-      label="Groups"
-      head=${['Group', 'Consumers', 'Pending', 'Last delivered', 'Lag']}
-      rows=${groups.map(fields).map(group => [text(group.name), group.consumers, group.pending, group['last-delivered-id'], group.lag ?? '?'])}
-    />`}
     <${Rows}
       head=${['ID', 'Fields']}
       rows=${entries.map(cells)}
@@ -299,6 +298,18 @@ function StreamValue({ target, keyName, revision, onEdit }) {
       <button type="button" disabled=${starts.length === 1} onClick=${() => setStarts(starts.slice(0, -1))}>Newer</button>
       <button type="button" disabled=${entries.length < size} onClick=${() => setStarts([...starts, `(${entries.at(-1)[0]}`])}>Older</button>
     </nav>`
+}
+
+const STREAM_VIEWS = [
+  ['entries', 'Entries'],
+  ['groups', 'Consumer groups'],
+]
+
+function StreamValue(props) {
+  const [view, setView] = useState('entries')
+  return html`
+    <${ToggleGroup} label="View" options=${STREAM_VIEWS} value=${view} onChange=${setView} />
+    <${view === 'groups' ? ConsumerGroups : StreamEntries} ...${props} />`
 }
 
 // Returns the bound that starts a lexicographic range after `name`.
