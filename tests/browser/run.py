@@ -22,13 +22,19 @@ from browsing import BrowsingTests
 from cluster_wide import ClusterTests
 from editing import EditingTests
 from playwright.sync_api import expect, sync_playwright
-from support import Redis, cluster, fill, load, serve_from, server, wait_until
+from support import LOADED, Redis, cluster, fill, load, open_section, serve_from, server, wait_until
 
 BROWSERS = ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"]
 SECTIONS = ["overview", "keys", "slow", "clients", "cluster", "console"]
 PHONE = {"width": 360, "height": 740}
 TIMEOUT_MS = 60_000
 expect.set_options(timeout=TIMEOUT_MS)
+
+# Tests often wait for the next poll of the nodes or of tiered storage, which takes two seconds.
+POLL_FASTER = """{
+  const original = setTimeout
+  window.setTimeout = (work, ms, ...args) => original(work, ms === 2000 ? 500 : ms, ...args)
+}"""
 
 
 class Tests(BrowsingTests, ClusterTests, EditingTests):
@@ -44,6 +50,7 @@ class Tests(BrowsingTests, ClusterTests, EditingTests):
         `expected`."""
         address = address or self.address
         context = self.browser.new_context(**options)
+        context.add_init_script(POLL_FASTER)
         serve_from(self.directory, context)
         page = context.new_page()
         page.set_default_timeout(TIMEOUT_MS)
@@ -60,9 +67,8 @@ class Tests(BrowsingTests, ClusterTests, EditingTests):
     def test_every_section_opens_without_errors(self):
         with self.page() as page:
             for name in ["Keys", "Slow log", "Clients", "Cluster", "Console", "Overview"]:
-                page.get_by_role("link", name=name, exact=True).click()
+                open_section(page, name)
                 expect(page.get_by_role("heading", level=1)).to_be_visible()
-                page.wait_for_timeout(200)
 
     def test_charts_show_the_load(self):
         with load(self.port, lambda n: [("SET", f"load:{n % 50}", n), ("GET", f"load:{n % 50}")]), self.page() as page:
@@ -248,8 +254,9 @@ class Tests(BrowsingTests, ClusterTests, EditingTests):
             redis("TOPK.ADD", "top", "tea", "tea")
             redis("TDIGEST.CREATE", "digest")
             redis("TDIGEST.ADD", "digest", 1, 2.5, 40)
-            for key, expected in {"bloom": "5,000", "top": "tea (2)", "digest": "2.5"}.items():
-                with self.page(address, f"keys/0/={key}") as page:
+            with self.page(address, "keys") as page:
+                for key, expected in {"bloom": "5,000", "top": "tea (2)", "digest": "2.5"}.items():
+                    page.goto(f"{address}/#keys/0/={key}")
                     value = page.get_by_role("region", name="Value", exact=True)
                     expect(value).to_contain_text(expected)
 
@@ -265,29 +272,28 @@ class Tests(BrowsingTests, ClusterTests, EditingTests):
                 expect(value.get_by_role("img", name=re.compile("^Averages over"))).to_be_visible()
                 value.get_by_text("Last hour").click()
                 expect(value.get_by_role("img", name="Samples: value -31.5")).to_be_visible()
-            redis("TS.ADD", "temp", 1_800_000_000_000, "NaN")
-            with self.page(address, "keys/0/=temp") as page:
-                value = page.get_by_role("region", name="Value", exact=True)
+                redis("TS.ADD", "temp", 1_800_000_000_000, "NaN")
+                value.get_by_role("button", name="All").click()
                 expect(value.get_by_role("img", name=re.compile("^Averages.*–$"))).to_be_visible()
                 value.get_by_text("Last hour").click()
                 expect(value.get_by_role("img", name="Samples: value –")).to_be_visible()
 
     def test_large_elements_reduce_the_page_size(self):
         add_commands = {"list": ["RPUSH"], "set": ["SADD"], "zset": ["ZADD", 1], "stream": ["XADD", "*", "field"]}
-        with server(self.binary) as (port, address):
+        with server(self.binary) as (port, address), self.page(address, "keys") as page:
             redis = Redis(port)
             for key, (command, *args) in add_commands.items():
                 for number in range(90):
-                    redis(command, key, *args, f"element {number} " + "x" * 400_000)
-                with self.page(address, f"keys/0/={key}") as page:
-                    expect(page.get_by_role("region", name="Elements")).to_contain_text(re.compile(r"element \d+ x"))
-                    expect(page.get_by_role("button", name=re.compile("Next|More|Older"))).to_be_enabled()
+                    redis(command, key, *args, f"<{key} {number} " + "x" * 400_000)
+                page.goto(f"{address}/#keys/0/={key}")
+                elements = page.get_by_role("region", name="Elements")
+                expect(elements).to_contain_text(re.compile(rf"<{key} \d+ x"))
+                expect(page.get_by_role("button", name=re.compile("Next|More|Older"))).to_be_enabled()
 
     def test_a_phone_shows_every_section(self):
         with self.page(viewport=PHONE, has_touch=True, is_mobile=True) as page:
-            for section in SECTIONS:
-                page.goto(f"{self.address}/#{section}")
-                page.wait_for_timeout(300)
+            for section in LOADED:
+                open_section(page, section)
                 width = page.evaluate("document.documentElement.scrollWidth")
                 assert width <= PHONE["width"], f"{section} is {width} wide"
             page.get_by_role("link", name="Keys", exact=True).tap()

@@ -166,7 +166,7 @@ def serve_from(directory, context):
             route.continue_()
 
     if directory:
-        context.route("**/*", handle)
+        context.route(re.compile(r"^(?!.*/api/)"), handle)
 
 
 # For each section, an element that appears once the data of the section has arrived.
