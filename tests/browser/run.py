@@ -103,6 +103,12 @@ class Tests(BrowsingTests, ClusterTests, EditingTests):
             expect(panel).to_contain_text(re.compile(r"Cold keys\s*[1-9]\d\d"))
             expect(panel.get_by_role("status")).to_have_count(0)
             assert page.evaluate("document.documentElement.scrollWidth") <= PHONE["width"]
+            open_section(page, "Keys")
+            page.get_by_role("button", name="Tree").click()
+            expect(page.get_by_text("reads its value from tiered storage")).to_be_visible()
+            page.get_by_role("button", name="Scan keys").click()
+            expect(page.locator(".end")).to_contain_text("Scanned 600 keys")
+            open_section(page, "Overview")
             redis("DEBUG", "TIERED-STORAGE-FAULTS", "WRITE-ERROR", 100)
             # The server refuses writes once the memory is full.
             try:

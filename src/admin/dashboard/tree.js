@@ -1,10 +1,10 @@
 // Shows the keys as a tree of prefixes, with the number of keys and the memory usage of each.
 // The tree has a bounded size, and extrapolates its figures until the scan is complete.
 
-import { formatBytes, formatCount, html, plural, useEffect, useState } from './dom.js'
+import { formatBytes, formatCount, html, plural, useEffect, useLoaded, useState } from './dom.js'
 import { KeyLink } from './keys.js'
 import { MeasurementCoverage, useMeasurement } from './scan.js'
-import { text } from './server.js'
+import { parseInfo, run, text } from './server.js'
 
 // Limits of the tree. The keys that do not fit still count for the prefixes above them.
 const PREFIXES_PER_NODE_MAX = 1000
@@ -143,12 +143,12 @@ function Entries({ node, view }) {
 }
 
 function Tree({ target, delimiter, selected, onSearch }) {
-  const [state, run, stop] = useMeasurement(
+  const [state, measure, stop] = useMeasurement(
     target,
     () => ({ root: createNode(''), entries: 0 }),
     (tree, rows) => rows.forEach(row => addKey(tree, delimiter, row)),
   )
-  useEffect(() => void run(), [])
+  useEffect(() => void measure(), [])
   const { scan, result, scanned, isBusy } = state
   if (!scan) return html`<p class="end" role="status">Scanning…</p>`
   const estimate = estimator(state)
@@ -161,8 +161,8 @@ function Tree({ target, delimiter, selected, onSearch }) {
   const button = (name, onClick) =>
     html`<button type="button" key=${name} onClick=${onClick}>${name}</button>`
   const scanButton = scan.hasMore
-    ? button('Scan all keys', () => run(Infinity))
-    : button('Scan again', () => run())
+    ? button('Scan all keys', () => measure(Infinity))
+    : button('Scan again', () => measure())
   const view = { estimate, memoryMax, db: target.db, selected, onSearch }
   return html`
     <${MeasurementCoverage} ...${state} />
@@ -180,6 +180,13 @@ function Tree({ target, delimiter, selected, onSearch }) {
 
 export function KeyTree(props) {
   const [delimiter, setDelimiter] = useState(':')
+  const [isConfirmed, setIsConfirmed] = useState(false)
+  const [info, error] = useLoaded(async () => parseInfo(await run('INFO', 'tiered')), [])
+  if (!info && !error) return null
+  if (info?.tiered_enabled === '1' && !isConfirmed)
+    return html`
+      <p class="hint">Measuring a key reads its value from tiered storage if it is cold.</p>
+      <button type="button" onClick=${() => setIsConfirmed(true)}>Scan keys</button>`
   const submit = event => {
     event.preventDefault()
     setDelimiter(event.currentTarget.elements.delimiter.value)
