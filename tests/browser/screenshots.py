@@ -1,4 +1,4 @@
-"""Takes the README screenshots of servers under load: light theme, dark theme and phone."""
+"""Takes the screenshots for the README and the guide: light theme, dark theme, phone and keys."""
 
 import random
 import subprocess
@@ -29,6 +29,25 @@ def shop(number):
         yield "LPUSH", "orders", f"order {number}"
 
 
+def add_orders(redis):
+    """Creates a stream of orders with two consumer groups, one of which lags behind."""
+    for number in range(1, 241):
+        redis("XADD", "orders:new", "*", "order", 7000 + number)
+        redis("JSON.SET", f"orders:open:{7000 + number}", "$", '{"paid":false,"items":[12,85]}')
+    redis("XGROUP", "CREATE", "orders:new", "billing", "$")
+    redis("XGROUP", "CREATE", "orders:new", "shipping", 0)
+    for consumer, count in [("packer-1", 3), ("packer-2", 1)]:
+        options = ["COUNT", count, "STREAMS", "orders:new", ">"]
+        redis("XREADGROUP", "GROUP", "shipping", consumer, *options)
+
+
+def open_tree_and_groups(page):
+    page.get_by_role("button", name="Tree").click()
+    page.get_by_role("button", name="Scan again").wait_for()
+    support.tree_row(page, "orders:").click()
+    page.get_by_role("button", name="Consumer groups").click()
+
+
 def take(browser, binary, files, directory):
     directory.mkdir(parents=True, exist_ok=True)
 
@@ -45,12 +64,14 @@ def take(browser, binary, files, directory):
 
     with ExitStack() as stack:
         port, address = stack.enter_context(support.server(binary, "--threads", "2"))
-        support.fill(port)
+        add_orders(support.fill(port))
         for _ in range(3):
             stack.enter_context(support.load(port, shop))
         time.sleep(100)
         screenshot("dashboard", address, "overview", viewport=WIDE, color_scheme="light")
         screenshot("dashboard-phone", address, "overview", viewport=PHONE, color_scheme="light", device_scale_factor=1.5)
+        keys = {"viewport": {"width": 1280, "height": 760}, "color_scheme": "light"}
+        screenshot("dashboard-keys", address, "keys/0/=orders:new", open_tree_and_groups, **keys)
     with ExitStack() as stack:
         port, admin = stack.enter_context(support.cluster(binary, "--cluster-slot-stats-enabled", "yes"))
         redis = support.Redis(port)
@@ -67,4 +88,4 @@ def take(browser, binary, files, directory):
         for index, tag in zip([3, 1, 2], tags):
             stack.enter_context(support.load(port + index, lambda n, tag=tag: [("INCR", tag), ("GET", f"{tag}:{n % 3000}")]))
         address = f"http://127.0.0.1:{admin + 3}"
-        screenshot("dashboard-cluster", address, "cluster", lambda page: page.wait_for_timeout(3000), viewport={"width": 1280, "height": 790}, color_scheme="dark")
+        screenshot("dashboard-cluster", address, "cluster", lambda page: page.wait_for_timeout(3000), viewport={"width": 1280, "height": 860}, color_scheme="dark")
