@@ -137,6 +137,24 @@ def fill(port):
     return redis
 
 
+def fill_extension_types(redis, prefix="key:"):
+    """Creates a key of each type that `fill` omits. Returns the name of the type by key."""
+    commands = {
+        "array": ("ARSET", "ar", 0, "item"),
+        "vector set": ("VADD", "vs", "VALUES", 2, 1, 2, "item"),
+        "JSON": ("JSON.SET", "doc", "$", '{"list":[1]}'),
+        "time series": ("TS.ADD", "ts", 1000, 1),
+        "Bloom filter": ("BF.ADD", "bf", "item"),
+        "cuckoo filter": ("CF.ADD", "cf", "item"),
+        "count-min sketch": ("CMS.INITBYDIM", "cms", 10, 2),
+        "Top-K": ("TOPK.RESERVE", "top", 3),
+        "t-digest": ("TDIGEST.CREATE", "td"),
+    }
+    for command, key, *args in commands.values():
+        redis(command, prefix + key, *args)
+    return {prefix + key: name for name, (_, key, *_) in commands.items()}
+
+
 def serve_from(directory, context):
     """Serves the page's files from a directory instead of from the server."""
 
@@ -148,7 +166,26 @@ def serve_from(directory, context):
             route.continue_()
 
     if directory:
-        context.route("**/*", handle)
+        context.route(re.compile(r"^(?!.*/api/)"), handle)
+
+
+# For each section, an element that appears once the data of the section has arrived.
+LOADED = {
+    "Overview": "canvas",
+    "Keys": ".keys li",
+    "Slow log": "tbody tr, .scroll .empty",
+    "Clients": "tbody tr",
+    "Cluster": "[aria-label=Nodes] tbody tr",
+    "Console": ".prompt",
+}
+
+
+def open_section(page, name):
+    """Opens a section and waits for its data."""
+    link = page.get_by_role("navigation", name="Sections").get_by_role("link", name=name)
+    link.click()
+    expect(link).to_have_attribute("aria-current", "page")
+    expect(page.locator(LOADED[name]).first).to_be_visible()
 
 
 def submit(page, button, error=None, **inputs):
@@ -167,6 +204,12 @@ def create_key(page, kind, name, **inputs):
     page.get_by_role("button", name="New key").click()
     page.get_by_role("combobox", name="Type of the key").select_option(kind)
     submit(page, "Create", Name=name, **inputs)
+
+
+def tree_row(page, name):
+    """Returns the row of a prefix in the key tree."""
+    label = page.get_by_text(name, exact=True)
+    return page.get_by_role("list", name="Key tree").get_by_role("button").filter(has=label)
 
 
 def run_line(page, line):

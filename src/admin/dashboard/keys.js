@@ -1,4 +1,4 @@
-// The Keys section: finds keys by name, load or size, and shows the selected key beside the list.
+// The Keys section: finds keys by name, prefix, load or size, and shows the selected key.
 
 import {
   Loading,
@@ -17,10 +17,11 @@ import {
   useState,
 } from './dom.js'
 import { NewKey } from './edit.js'
-import { runIn, runOnNode } from './routing.js'
-import { Coverage, Scan } from './scan.js'
-import { throwIfError, extensionTypes, fields, parseInfo, isBinary, run, text } from './server.js'
-import { Value } from './values.js'
+import { runIn } from './routing.js'
+import { Coverage, MEASURED_KEYS_MAX, MeasurementCoverage, Scan, useMeasurement } from './scan.js'
+import { extensionTypes, fields, parseInfo, isBinary, run, text } from './server.js'
+import { KeyTree } from './tree.js'
+import { TypeLabel, Value, typeName } from './values.js'
 
 const TYPES = ['string', 'hash', 'list', 'set', 'zset', 'stream']
 
@@ -29,8 +30,6 @@ const RESULTS_MAX = 100
 const SCAN_COUNT = 1000
 const SEARCH_MS = 2000
 
-// The number of keys that one big-key scan measures, and how many of the largest it keeps.
-const MEASURED_KEYS_MAX = 20_000
 const BIG_KEYS_MAX = 50
 
 const TRACKING_SECONDS = 10
@@ -78,6 +77,19 @@ function distinct(rows) {
   return rows.filter(({ key }) => !known.has(JSON.stringify(key)) && known.add(JSON.stringify(key)))
 }
 
+// A list item for a key. The children are shown after its name.
+export function KeyLink({ row, db, selected, children }) {
+  const fragment = keyFragment(db, row.key)
+  return html`
+    <li>
+      <a href=${fragment} aria-current=${fragment === selected ? 'true' : null}>
+        ${row.type && html`<${TypeLabel} type=${row.type} />`}
+        <span class="name">${text(row.key)}</span>
+        <span class="side">${children}</span>
+      </a>
+    </li>`
+}
+
 const KeyList = ({ rows, db, selected, side }) => {
   const onKeyDown = event => {
     const by = { ArrowDown: 'nextElementSibling', ArrowUp: 'previousElementSibling' }[event.key]
@@ -89,22 +101,17 @@ const KeyList = ({ rows, db, selected, side }) => {
   }
   return html`
     <ul class="keys" onKeyDown=${onKeyDown}>
-      ${rows.map(row => {
-        const fragment = keyFragment(db, row.key)
-        return html`
-          <li key=${fragment}>
-            <a href=${fragment} aria-current=${fragment === selected ? 'true' : null}>
-              ${row.type && html`<span class=${`type ${row.type}`}>${row.type}</span>`}
-              <span class="name">${text(row.key)}</span>
-              <span class="side">${side(row)}</span>
-            </a>
-          </li>`
-      })}
+      ${rows.map(
+        row => html`
+          <${KeyLink} key=${keyFragment(db, row.key)} row=${row} db=${db} selected=${selected}>
+            ${side(row)}
+          <//>`,
+      )}
     </ul>`
 }
 
-function Browse({ target, selected, revision }) {
-  const [query, setQuery] = useState({ pattern: '', type: '' })
+function Browse({ target, selected, revision, firstPattern = '' }) {
+  const [query, setQuery] = useState({ pattern: firstPattern, type: '' })
   const [state, setState] = useState({ rows: [] })
   const latestSearchId = useRef(0)
 
@@ -120,14 +127,15 @@ function Browse({ target, selected, revision }) {
     if (!isContinuation && pattern && !isPattern) {
       // Look up the exact name first, because a scan may take long to reach it. If this fails, the
       // scan finds the key or reports its shard.
-      const exact = await describe(commands => runIn({ ...target, route: {} }, commands), [pattern]).catch(() => [])
+      const runBatch = commands => runIn({ ...target, key: pattern, route: {} }, commands)
+      const exact = await describe(runBatch, [pattern]).catch(() => [])
       rows = exact.filter(row => row.type && (!type || row.type === type))
     }
     const count = pattern || type ? SCAN_COUNT : Math.ceil(RESULTS_MAX / (scan.shards.length || 1))
     const options = ['COUNT', count, ...(pattern ? ['MATCH', isPattern ? pattern : `*${pattern}*`] : []), ...(type ? ['TYPE', type] : [])]
     const [wanted, deadline] = [rows.length + RESULTS_MAX, Date.now() + SEARCH_MS]
     do {
-      const found = await scan.next(options, (node, keys) => describe(commands => runOnNode(target, node, commands), keys))
+      const found = await scan.next(options, describe)
       rows = distinct([...rows, ...found])
     } while (scan.hasMore && rows.length < wanted && Date.now() < deadline && isLatest())
     if (isLatest()) setState({ rows, scan })
@@ -151,7 +159,9 @@ function Browse({ target, selected, revision }) {
       />
       <select aria-label="Type" value=${query.type} onChange=${event => setQuery({ ...query, type: event.target.value })}>
         <option value="">all types</option>
-        ${[...TYPES, ...extensionTypes].map(type => html`<option key=${type} value=${type}>${type}</option>`)}
+        ${[...TYPES, ...extensionTypes].map(
+          type => html`<option key=${type} value=${type}>${typeName(type)}</option>`,
+        )}
       </select>
     </form>
     ${!isBusy && html`<${Coverage} scan=${scan} />`}
@@ -162,42 +172,23 @@ function Browse({ target, selected, revision }) {
     </p>`
 }
 
+function keepLargest(result, rows) {
+  const all = [...result.rows, ...rows.filter(({ error }) => !error)]
+  result.rows = distinct(all.sort((a, b) => b.memory - a.memory)).slice(0, BIG_KEYS_MAX)
+}
+
 function BigKeys({ target, selected }) {
-  const [state, setState] = useState({ rows: [], scanned: 0 })
-  const isUnmounted = useRef(false)
-  useEffect(() => () => (isUnmounted.current = true), [])
-  const measure = async (node, keys) => {
-    const commands = keys.flatMap(key => [
-      ['MEMORY', 'USAGE', key],
-      ['TYPE', key],
-    ])
-    const replies = await runOnNode(target, node, commands)
-    return keys.map((key, i) => {
-      const [memory, type] = replies.slice(2 * i, 2 * i + 2)
-      return { key, memory: throwIfError(memory) ?? 0, type: type?.error ? undefined : type }
-    })
-  }
-  const start = async () => {
-    setState(old => ({ ...old, isBusy: true }))
-    let { rows, scan, scanned } = state.scan?.hasMore ? state : { rows: [], scan: await Scan.start(target), scanned: 0 }
-    const limit = scanned + MEASURED_KEYS_MAX
-    for (let isBusy = true; isBusy && !isUnmounted.current; ) {
-      const found = await scan.next(['COUNT', 500], measure)
-      rows = distinct([...rows, ...found].sort((a, b) => b.memory - a.memory)).slice(0, BIG_KEYS_MAX)
-      scanned += found.length
-      isBusy = scan.hasMore && scanned < limit
-      setState({ rows, scan, scanned, isBusy })
-    }
-  }
-  const { scan } = state
+  const [state, run] = useMeasurement(target, () => ({ rows: [] }), keepLargest)
+  const { scan, result } = state
   const action = !scan ? 'Scan keys' : scan.hasMore ? 'Continue' : 'Scan again'
+  const side = row => html`<b>${formatBytes(row.memory)}</b>`
   return html`
     <p class="hint">Measures the memory usage of ${formatCount(MEASURED_KEYS_MAX)} keys at a time and lists the largest.</p>
-    <${Coverage} scan=${scan} />
-    <${KeyList} rows=${state.rows} db=${target.db} selected=${selected} side=${row => html`<b>${formatBytes(row.memory)}</b>`} />
+    <${MeasurementCoverage} ...${state} />
+    <${KeyList} rows=${result?.rows ?? []} db=${target.db} selected=${selected} side=${side} />
     <p class="end" role="status">
       ${state.scanned > 0 && `Scanned ${plural(state.scanned, 'key')}${scan.extent}. `}
-      ${!state.isBusy && html`<button type="button" onClick=${start}>${action}</button>`}
+      ${!state.isBusy && html`<button type="button" onClick=${() => run()}>${action}</button>`}
     </p>`
 }
 
@@ -248,12 +239,13 @@ function HotKeys({ target, selected }) {
 
 const LISTS = [
   ['browse', 'All', Browse],
+  ['tree', 'Tree', KeyTree],
   ['hot', 'Hot', HotKeys],
   ['big', 'Big', BigKeys],
 ]
 
 export function Keys({ server, rest }) {
-  const [list, setList] = useState('browse')
+  const [{ list, firstPattern }, setView] = useState({ list: 'browse' })
   const [isCreating, setIsCreating] = useState(false)
   // Counts the keys that were created or deleted here, so that the list is reloaded.
   const [revision, setRevision] = useState(0)
@@ -271,7 +263,8 @@ export function Keys({ server, rest }) {
   return html`
     <div class="bar">
       <h1>Keys</h1>
-      <${ToggleGroup} label="Key list" options=${LISTS} value=${list} onChange=${setList} />
+      <${ToggleGroup} label="Key list" options=${LISTS} value=${list}
+        onChange=${list => setView({ list })} />
       ${
         (dbs.length > 1 || db > 0) &&
         html`
@@ -284,7 +277,11 @@ export function Keys({ server, rest }) {
     ${isCreating &&
     html`<${NewKey} target=${target} onCreate=${key => ((location.hash = keyFragment(db, key)), reload())} onClose=${() => setIsCreating(false)} />`}
     <div class=${`browser ${key === null ? '' : 'has-value'}`}>
-      <${Card}><${View} key=${`${list} ${db}`} target=${target} revision=${revision} selected=${key === null ? '' : keyFragment(db, key)} /><//>
+      <${Card}>
+        <${View} key=${`${list} ${db}`} target=${target} revision=${revision}
+          selected=${key === null ? '' : keyFragment(db, key)} firstPattern=${firstPattern}
+          onSearch=${firstPattern => setView({ list: 'browse', firstPattern })} />
+      <//>
       ${
         key === null
           ? html`<section class="card placeholder"><p class="empty">Select a key to view its value.</p></section>`

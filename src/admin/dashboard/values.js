@@ -2,6 +2,7 @@
 
 import { ToggleGroup, ErrorMessage, formatBytes, html, plural, formatSeconds, useEffect, useRef, useState } from './dom.js'
 import { EditDialog, KeyActions, RowActions } from './edit.js'
+import { ConsumerGroups } from './groups.js'
 import { JsonValue } from './json.js'
 import { runIn } from './routing.js'
 import { isBinary, toBytes, throwIfError, fields, text } from './server.js'
@@ -262,34 +263,32 @@ function SetValue(props) {
   return html`<${ScannedValue} ...${props} type="set" name="SSCAN" head=${['Member']} toRows=${toRows} />`
 }
 
-function StreamValue({ target, keyName, revision, onEdit }) {
+export const EntryId = ({ id }) =>
+  html`<time title=${new Date(Number(id.split('-')[0])).toLocaleString('en-GB')}>${id}</time>`
+
+// `items` alternates between the fields and the values of a stream entry.
+export const EntryFields = ({ items }) => html`
+  <dl class="entry">
+    ${items.map((item, at) =>
+      at % 2
+        ? html`<dd key=${at}><${BulkString} value=${item} /></dd>`
+        : html`<dt key=${at}>${text(item)}</dt>`,
+    )}
+  </dl>`
+
+function StreamEntries({ target, keyName, revision, onEdit }) {
   // The start IDs of the pages visited so far, from newest to oldest.
   const [starts, setStarts] = useState(['+'])
   const [size, shrink] = usePageSize()
-  const [replies, error] = useReplies(
-    target,
-    [
-      ['XREVRANGE', keyName, starts.at(-1), '-', 'COUNT', size],
-      ['XINFO', 'GROUPS', keyName],
-    ],
-    [starts, size, revision],
-    shrink,
-  )
+  const command = ['XREVRANGE', keyName, starts.at(-1), '-', 'COUNT', size]
+  const [replies, error] = useReplies(target, [command], [starts, size, revision], shrink)
   if (!replies) return html`<${ErrorMessage} error=${error} />`
-  const [entries, groups] = replies
+  const [entries] = replies
   const cells = ([id, items]) => [
-    html`<time title=${new Date(Number(id.split('-')[0])).toLocaleString('en-GB')}>${id}</time>`,
-    html`<dl class="entry">
-      ${items.map((item, at) => (at % 2 ? html`<dd key=${at}><${BulkString} value=${item} /></dd>` : html`<dt key=${at}>${text(item)}</dt>`))}
-    </dl>`,
+    html`<${EntryId} id=${id} />`,
+    html`<${EntryFields} items=${items} />`,
   ]
   return html`
-    ${groups.length > 0 &&
-    html`<${Rows}
-      label="Groups"
-      head=${['Group', 'Consumers', 'Pending', 'Last delivered', 'Lag']}
-      rows=${groups.map(fields).map(group => [text(group.name), group.consumers, group.pending, group['last-delivered-id'], group.lag ?? '?'])}
-    />`}
     <${Rows}
       head=${['ID', 'Fields']}
       rows=${entries.map(cells)}
@@ -299,6 +298,18 @@ function StreamValue({ target, keyName, revision, onEdit }) {
       <button type="button" disabled=${starts.length === 1} onClick=${() => setStarts(starts.slice(0, -1))}>Newer</button>
       <button type="button" disabled=${entries.length < size} onClick=${() => setStarts([...starts, `(${entries.at(-1)[0]}`])}>Older</button>
     </nav>`
+}
+
+const STREAM_VIEWS = [
+  ['entries', 'Entries'],
+  ['groups', 'Consumer groups'],
+]
+
+function StreamValue(props) {
+  const [view, setView] = useState('entries')
+  return html`
+    <${ToggleGroup} label="View" options=${STREAM_VIEWS} value=${view} onChange=${setView} />
+    <${view === 'groups' ? ConsumerGroups : StreamEntries} ...${props} />`
 }
 
 // Returns the bound that starts a lexicographic range after `name`.
@@ -333,27 +344,34 @@ function VectorSetValue({ target, keyName, revision }) {
     </nav>`
 }
 
-// For each type: the length command, the unit of the length, and the component that shows it.
+// For each reply of TYPE: the name to show, the component that shows the value, the length command
+// and the unit of the length.
 const TYPES = {
-  'TSDB-TYPE': [null, null, SeriesValue],
-  'MBbloom--': [null, null, sketchValue('BF')],
-  MBbloomCF: [null, null, sketchValue('CF')],
-  'CMSk-TYPE': [null, null, sketchValue('CMS')],
-  'TopK-TYPE': [null, null, sketchValue('TOPK')],
-  'TDIS-TYPE': [null, null, sketchValue('TDIGEST')],
-  string: ['STRLEN', 'byte', StringValue],
-  list: ['LLEN', 'element', ListValue],
-  array: ['ARCOUNT', 'element', ArrayValue],
-  hash: ['HLEN', 'field', HashValue],
-  set: ['SCARD', 'member', SetValue],
-  zset: ['ZCARD', 'member', SortedSetValue],
-  stream: ['XLEN', 'entry', StreamValue],
-  vectorset: ['VCARD', 'element', VectorSetValue],
-  'ReJSON-RL': [null, null, JsonValue],
+  string: ['string', StringValue, 'STRLEN', 'byte'],
+  hash: ['hash', HashValue, 'HLEN', 'field'],
+  list: ['list', ListValue, 'LLEN', 'element'],
+  set: ['set', SetValue, 'SCARD', 'member'],
+  zset: ['sorted set', SortedSetValue, 'ZCARD', 'member'],
+  stream: ['stream', StreamValue, 'XLEN', 'entry'],
+  array: ['array', ArrayValue, 'ARCOUNT', 'element'],
+  vectorset: ['vector set', VectorSetValue, 'VCARD', 'element'],
+  'ReJSON-RL': ['JSON', JsonValue],
+  'TSDB-TYPE': ['time series', SeriesValue],
+  'MBbloom--': ['Bloom filter', sketchValue('BF')],
+  MBbloomCF: ['cuckoo filter', sketchValue('CF')],
+  'CMSk-TYPE': ['count-min sketch', sketchValue('CMS')],
+  'TopK-TYPE': ['Top-K', sketchValue('TOPK')],
+  'TDIS-TYPE': ['t-digest', sketchValue('TDIGEST')],
 }
 
+export const typeName = type => TYPES[type]?.[0] ?? type
+
+// The tooltip has the name that commands use.
+export const TypeLabel = ({ type }) =>
+  html`<span class=${`type ${type}`} title=${type}>${typeName(type)}</span>`
+
 export function Value({ keyspace, keyName, back, onDelete }) {
-  const target = { ...keyspace, route: useRef({}).current }
+  const target = { ...keyspace, key: keyName, route: useRef({}).current }
   // The open dialog, as `{action, element}`.
   const [edit, setEdit] = useState(null)
   const [revision, setRevision] = useState(0)
@@ -368,8 +386,8 @@ export function Value({ keyspace, keyName, back, onDelete }) {
         ['MEMORY', 'USAGE', keyName],
         ['OBJECT', target.isLfu ? 'FREQ' : 'IDLETIME', keyName],
       ])
-      const known = TYPES[throwIfError(type)]
-      const total = known?.[0] ? throwIfError((await runIn(target, [[known[0], keyName]]))[0]) : 0
+      const [, , command] = TYPES[throwIfError(type)] ?? []
+      const total = command ? throwIfError((await runIn(target, [[command, keyName]]))[0]) : 0
       return { type, ttl, encoding, memory, usage, total, node: target.route.last }
     }
     load()
@@ -378,7 +396,8 @@ export function Value({ keyspace, keyName, back, onDelete }) {
     return () => (isCancelled = true)
   }, [revision])
   const { meta, error } = state
-  const [, unit, View] = TYPES[meta?.type] ?? []
+  const onError = error => setState({ meta, error })
+  const [, View, , unit] = TYPES[meta?.type] ?? []
   const length = unit && plural(meta.total, unit, unit === 'entry' ? 'entries' : undefined)
   const stat = (name, value) =>
     value?.error === undefined &&
@@ -399,7 +418,7 @@ export function Value({ keyspace, keyName, back, onDelete }) {
         meta.type !== 'none' &&
         html`
         <dl class="stats small">
-          ${stat('Type', html`<span class=${`type ${meta.type}`}>${meta.type}</span>`)}
+          ${stat('Type', html`<${TypeLabel} type=${meta.type} />`)}
           ${unit && stat('Length', length)}
           ${stat('Expires', meta.ttl?.error ? meta.ttl : meta.ttl >= 0 ? `in ${ttlText(meta.ttl)}` : 'never')}
           ${stat('Memory', meta.memory?.error ? meta.memory : formatBytes(meta.memory))}
@@ -407,9 +426,11 @@ export function Value({ keyspace, keyName, back, onDelete }) {
           ${target.isLfu ? stat('Frequency', meta.usage) : stat('Idle', meta.usage?.error ? meta.usage : formatSeconds(meta.usage))}
           ${target.isCluster && stat('Node', meta.node?.address ?? 'this node')}
         </dl>
-        ${View && html`<${View} target=${target} keyName=${keyName} total=${meta.total} revision=${revision} onEdit=${setEdit} />`}
+        ${View && html`<${View} target=${target} keyName=${keyName} total=${meta.total}
+          revision=${revision} onEdit=${setEdit} onError=${onError} />`}
         ${!View && html`<p class="empty">The dashboard cannot display values of type ${meta.type}.</p>`}
-        <${KeyActions} target=${target} keyName=${keyName} meta=${meta} onEdit=${setEdit} onError=${error => setState({ meta, error })} />`
+        <${KeyActions} target=${target} keyName=${keyName} meta=${meta} onEdit=${setEdit}
+          onError=${onError} />`
       }
       ${edit &&
       html`<${EditDialog} ...${edit} target=${target} keyName=${keyName} meta=${meta} length=${length} onDelete=${onDelete}
