@@ -526,6 +526,8 @@ mod tests {
     use super::*;
 
     fn commands(lines: &[&str]) -> Vec<u8> {
+        // The splitter looks up each command.
+        crate::commands::table();
         let mut out = Vec::new();
         for line in lines {
             let args: Vec<_> = line.split(' ').map(str::as_bytes).collect();
