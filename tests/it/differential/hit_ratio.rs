@@ -8,7 +8,7 @@
 //! `TSUBAME_EVICTION_MATRIX=1` runs all combinations.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
@@ -188,8 +188,7 @@ fn run(reference: &Path, workload: Workload, seed: u64) -> Option<String> {
 #[test]
 #[ignore = "needs valkey-server"]
 fn hit_ratios_agree_against_reference() {
-    let reference = valkey();
-    let (reference, seed) = (&PathBuf::from(reference), first_seed());
+    let (reference, seed) = (&valkey(), first_seed());
     println!("seed {seed}");
     let workload = |policy: usize, kind: usize, distribution: usize| {
         let (read, write) = TYPES[kind % TYPES.len()];

@@ -1,6 +1,5 @@
 //! Replication tests. The ignored tests replicate to and from a real Valkey.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -596,8 +595,7 @@ fn wait_counts_replicas_that_have_the_write() {
 }
 
 fn reference() -> Server {
-    let path = valkey();
-    Server::start_binary(&PathBuf::from(path), OPTIONS)
+    Server::start_binary(&valkey(), OPTIONS)
 }
 
 #[test]

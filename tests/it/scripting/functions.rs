@@ -4,7 +4,6 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
@@ -43,8 +42,7 @@ fn libraries(client: &mut Client) -> Vec<String> {
 }
 
 fn start_valkey() -> Server {
-    let path = valkey();
-    Server::start_binary(&PathBuf::from(path), &["--repl-diskless-sync-delay", "0"])
+    Server::start_binary(&valkey(), &["--repl-diskless-sync-delay", "0"])
 }
 
 /// A library is replaced repeatedly while clients call its functions on all workers. Every call

@@ -132,7 +132,7 @@ impl<'a> Holder<'a> {
 /// Starts a server on which no script becomes busy, unless `options` lower the threshold. Its
 /// connections stay on their workers, so that clients of the same key can race.
 pub(crate) fn start_server(threads: &str, options: &[&str]) -> Server {
-    println!("starting a server with {threads} threads");
+    eprintln!("starting a server with {threads} threads");
     let defaults = ["--enable-debug-command", "yes", "--busy-reply-threshold", "600000"];
     Server::start(
         &[&["--threads", threads, "--connection-migration", "no"], &defaults[..], options].concat(),
