@@ -38,7 +38,10 @@ fn start_command(client: &mut Client, other: &mut Client, line: &str) {
     let args: Vec<&str> = line.split(' ').collect();
     client.send(&args).expect("sent");
     let marker = format!("cmd={} ", args[0].to_lowercase());
-    wait_until("the command starts", || call(other, "CLIENT LIST").contains(&marker));
+    wait_until("the command is admitted", || call(other, "CLIENT LIST").contains(&marker));
+    // An expensive command starts in the iteration of the event loop after its admission. The single
+    // worker reads the next request of `other` only when that iteration has ended.
+    call(other, "PING");
 }
 
 /// While one client waits for its reply, the same worker serves another client repeatedly.
