@@ -1,9 +1,6 @@
-//! The AOF command reader, compiled for fuzzing.
+//! Reads an AOF, for the fuzz target to compare the results.
 
-#[path = "../src/persistence/aof/reader.rs"]
-mod reader;
-
-use reader::{CommandReader, ReadError};
+use tsubame_storage::aof::reader::{CommandReader, ReadError};
 
 /// The result of reading a file: each item with its offset, arguments and timestamp, and how
 /// reading ended.

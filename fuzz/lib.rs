@@ -7,7 +7,7 @@
 extern crate self as tsubame_cluster;
 
 pub mod aof;
-#[path = "../src/backup/format.rs"]
+#[path = "../crates/backup/src/format.rs"]
 pub mod backup_format;
 #[path = "../crates/cluster/src/message/mod.rs"]
 pub mod message;

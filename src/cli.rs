@@ -14,13 +14,13 @@ use tsubame_config::{
     Config, ConfigSource, Declarations, Invocation, LoadError, ModuleDeclaration, TSUBAME_VERSION,
     VALKEY_VERSION,
 };
+use tsubame_tools::{ServerCommands, print};
 
-use crate::commands::value_types;
+use crate::commands::{self, value_types};
 use crate::crash;
 use crate::logging;
 use crate::process;
 use crate::process::limits;
-use crate::tools::{self, print};
 
 const NO_SENTINEL_MODE: &str = "\
 Tsubame has no Sentinel mode. For automatic failover, use one of the following:
@@ -30,6 +30,16 @@ Tsubame has no Sentinel mode. For automatic failover, use one of the following:
 
 /// The names under which the server is commonly started.
 const SERVER_NAMES: [&str; 3] = ["tsubame", "redis-server", "valkey-server"];
+
+/// Runs the tool that the program name or the first argument selects, and returns its exit code.
+/// Returns `None` if they select no tool.
+pub fn run_tool(program: &str, args: &[Vec<u8>]) -> Option<ExitCode> {
+    let commands = ServerCommands {
+        acl_catalog: commands::acl_catalog,
+        writes_without_events: value_types::writes_without_events,
+    };
+    tsubame_tools::run(program, args, commands)
+}
 
 /// Returns the arguments after the program name, in the form that the tools and [`start`] parse.
 ///
@@ -48,7 +58,7 @@ pub fn arguments() -> Vec<Vec<u8>> {
 }
 
 fn help() -> String {
-    let commands = tools::summaries().into_iter();
+    let commands = tsubame_tools::summaries().into_iter();
     let commands = commands.map(|(name, summary)| format!("  {name:15}{summary}\n"));
     format!(
         "\

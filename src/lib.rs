@@ -19,4 +19,3 @@ pub mod replication;
 pub mod server;
 pub mod session;
 pub mod tiering;
-pub mod tools;

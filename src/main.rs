@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use tsubame::{app, cli, commands, process, tools};
+use tsubame::{app, cli, commands, process};
 
 #[global_allocator]
 static ALLOCATOR: tsubame_base::sys::Allocator = tsubame_base::sys::Allocator;
@@ -22,7 +22,7 @@ fn main() -> ExitCode {
     commands::value_types::register(&[]);
     let args = cli::arguments();
     let program = std::env::args().next().unwrap_or_default();
-    if let Some(code) = tools::run(&program, &args) {
+    if let Some(code) = cli::run_tool(&program, &args) {
         return code;
     }
     let start_dir = std::env::current_dir().unwrap_or_default();

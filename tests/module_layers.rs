@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 /// The top-level modules from the lowest layer to the highest. A module may import only the
 /// modules that precede it.
-const LAYERS: [&str; 20] = [
+const LAYERS: [&str; 19] = [
     "logging",
     "crash",
     "process",
@@ -25,7 +25,6 @@ const LAYERS: [&str; 20] = [
     "net",
     "admin",
     "app",
-    "tools",
     "cli",
 ];
 

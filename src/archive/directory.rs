@@ -5,11 +5,10 @@ use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use futures_util::TryStreamExt;
+use tsubame_backup::{Store, StoreError};
 use tsubame_base::sys::create_temp_file;
 use tsubame_config::Config;
 use tsubame_storage::tier::SegmentId;
-
-use crate::backup::{Store, StoreError};
 
 /// Follows the name of the RDB file, which distinguishes the nodes that share one `dir`.
 const ID_FILE_SUFFIX: &str = ".archive-id";

@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::future::join3;
 use tokio::time::{sleep, timeout};
+use tsubame_backup::{DELETIONS_MAX, Store, StoreError};
 use tsubame_base::sys::error_text;
 use tsubame_storage::tier::Tier;
 
 use super::directory::{Directory, id_path, load_node_id};
 use super::reader::Reader;
-use crate::backup::{DELETIONS_MAX, Store, StoreError};
 use crate::server::Server;
 
 /// How often the thread looks for work.

@@ -4,10 +4,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tsubame_backup::format::SlotRanges;
 use tsubame_base::sys::{monotonic_ms, unix_ms};
 use tsubame_cluster::SLOTS;
 
-use super::format::SlotRanges;
 use crate::persistence::Persistence;
 use crate::server::Server;
 

@@ -10,14 +10,15 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
+use tsubame_backup::StoreError;
+use tsubame_backup::format::{Snapshot, snapshot_name};
 use tsubame_storage::rdb::{Encoder, Format};
 
-use super::format::{Snapshot, snapshot_name};
+use super::Backup;
 use super::marks::{Mark, Marks};
 use super::service::{Backoff, TICK};
 use super::status::{State, Upload};
 use super::timeline::Timeline;
-use super::{Backup, StoreError};
 use crate::dispatch::Executor;
 use crate::persistence::snapshot::{self, SnapshotOptions};
 use crate::persistence::snapshot_size_estimate;

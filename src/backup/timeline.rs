@@ -8,19 +8,19 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
+use tsubame_backup::format::{
+    Ownership, SegmentHeader, TIMELINES_DIR, TimelineManifest, VERSION, encode_manifest,
+    encode_segment, manifest_name, new_id, segment_name,
+};
+use tsubame_backup::{Store, StoreError, allocated_bytes_max};
 use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_base::sys::{TemporaryMemory, unix_ms};
 use tsubame_storage::oplog::Reader;
 
-use super::format::{
-    Ownership, SegmentHeader, TIMELINES_DIR, TimelineManifest, VERSION, encode_manifest,
-    encode_segment, manifest_name, new_id, segment_name,
-};
 use super::marks::{Generation, Mark, Marks};
 use super::service::{TICK, is_wanted};
 use super::status::Upload;
-use super::store::allocated_bytes_max;
-use super::{Backup, Store, StoreError, retention, snapshot};
+use super::{Backup, retention, snapshot};
 use crate::persistence::snapshot_size_estimate;
 use crate::replication::run_exclusive_async;
 use crate::server::Server;

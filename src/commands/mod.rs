@@ -67,6 +67,12 @@ pub fn table() -> &'static CommandTable {
     install(&[])
 }
 
+/// Returns the commands and categories that ACL rules can name. Installs the table if necessary.
+pub fn acl_catalog() -> &'static tsubame_acl::Catalog {
+    table();
+    catalog()
+}
+
 /// Returns `true` if a command with this name is declared, ignoring case.
 pub fn is_declared(name: &[u8]) -> bool {
     specs().any(|spec| spec.name.as_bytes().eq_ignore_ascii_case(name))

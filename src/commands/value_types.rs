@@ -3,11 +3,12 @@
 use std::path::Path;
 use std::sync::OnceLock;
 
+use tsubame_storage::keyspace::NotifyClass;
 use tsubame_storage::keyspace::value::{self, TypeDescriptor};
 
 use super::probabilistic::{self, bloom, count_min, cuckoo, t_digest, top_k};
 use super::{
-    Acl, CommandSpec, array, hash, json, list, set, sorted_set, stream, string, time_series,
+    Acl, CommandSpec, Flags, array, hash, json, list, set, sorted_set, stream, string, time_series,
     vector_set,
 };
 
@@ -105,6 +106,13 @@ pub fn all() -> impl Iterator<Item = &'static ValueType> {
 /// Returns the types that add commands and an ACL category to those that Valkey has.
 pub fn extensions() -> impl Iterator<Item = &'static ValueType> {
     all().filter(|kind| kind.descriptor.is_extension())
+}
+
+/// Returns the names of the write commands of the types that have no keyspace events.
+pub fn writes_without_events() -> Vec<&'static str> {
+    let types = all().filter(|kind| kind.descriptor.event_class == NotifyClass::NONE);
+    let commands = types.flat_map(|kind| kind.commands.iter().copied().flatten());
+    commands.filter(|spec| spec.flags.contains(Flags::WRITE)).map(|spec| spec.name).collect()
 }
 
 /// Returns the modules that the registered types replace, each one once.

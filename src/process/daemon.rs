@@ -9,14 +9,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use parking_lot::Mutex;
-use tsubame_base::sys::os;
+use tsubame_base::sys::{PARENT_PID_ENV, os};
 use tsubame_config::{Config, OomScoreAdj, Supervised};
 
 /// Set in the environment of the daemonized process.
 const DAEMONIZED_ENV: &str = "TSUBAME_IN_BACKGROUND";
-
-/// Set to the parent's PID in the environment of a process that must exit with its parent.
-pub const PARENT_PID_ENV: &str = "TSUBAME_PARENT";
 
 const DEFAULT_PID_FILE: &str = "/var/run/tsubame.pid";
 

@@ -6,6 +6,6 @@ pub mod limits;
 pub mod title;
 
 pub use daemon::{
-    PARENT_PID_ENV, PidFile, daemonize, exit_with_parent, notify_ready, notify_stopping, reexec,
+    PidFile, daemonize, exit_with_parent, notify_ready, notify_stopping, reexec,
     watch_oom_score_adj,
 };

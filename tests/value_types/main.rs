@@ -16,7 +16,7 @@ use std::sync::{LazyLock, Once};
 
 use tsubame::commands::{self, value_types};
 use tsubame::dispatch::STACK_BYTES;
-use tsubame::{app, cli, tools};
+use tsubame::{app, cli};
 
 #[global_allocator]
 static ALLOCATOR: tsubame_base::sys::Allocator = tsubame_base::sys::Allocator;
@@ -52,7 +52,7 @@ fn server_process() {
     let Ok(args) = std::env::var(ARGS_VARIABLE) else { return };
     let args: Vec<Vec<u8>> = args.split('\n').map(Vec::from).collect();
     register_types();
-    if tools::run("tsubame", &args).is_some() {
+    if cli::run_tool("tsubame", &args).is_some() {
         return;
     }
     let run = move || {

@@ -17,6 +17,7 @@
 pub mod bus;
 pub mod describe;
 pub mod handle;
+pub mod import_limit;
 pub mod message;
 pub mod node;
 pub mod node_id;

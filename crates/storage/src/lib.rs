@@ -1,8 +1,9 @@
-//! The keyspace, the operation log, the RDB format, the SSD tier and statistics.
+//! The keyspace, the operation log, the RDB and AOF formats, the SSD tier and statistics.
 //!
 //! This crate does not know about commands or client sessions. `ARCHITECTURE.md` describes the
 //! layers.
 
+pub mod aof;
 pub mod keyspace;
 pub mod oplog;
 pub mod rdb;

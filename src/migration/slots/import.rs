@@ -15,6 +15,7 @@ use tsubame_base::protocol::{
 use tsubame_base::sys::lazy_free::LARGE_BYTES;
 use tsubame_base::sys::unix_ms;
 use tsubame_cluster::SlotSet;
+use tsubame_cluster::import_limit::{NO_ROOM_FOR_IMPORT, import_memory_max};
 use tsubame_consensus::ConsensusError;
 use tsubame_transport::socket::Socket;
 use tsubame_transport::stream::Stream;
@@ -29,8 +30,7 @@ use crate::migration::run_on_worker;
 use crate::persistence::{is_aof_behind, reply_release_offset};
 use crate::server::command::Flags;
 use crate::server::slot_migrations::{
-    DUPLICATE_IMPORT, MigrationState, NO_ROOM_FOR_IMPORT, SlotMigration, import_memory_max,
-    propagate_finish,
+    DUPLICATE_IMPORT, MigrationState, SlotMigration, propagate_finish,
 };
 use crate::server::{Client, PausePurpose, RejectReason, Server};
 use crate::session::{ClientFlags, ClientInfo};

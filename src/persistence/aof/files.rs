@@ -10,8 +10,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use tsubame_base::sys::error_text;
 use tsubame_config::Config;
-
-use super::manifest::{Manifest, ManifestEntry, manifest_path};
+use tsubame_storage::aof::manifest::{Manifest, ManifestEntry, manifest_path};
 
 /// The directory and file name prefix of an AOF. After CONFIG SET dir, the old location stays in
 /// use until the next rewrite.

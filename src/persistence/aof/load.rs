@@ -20,11 +20,11 @@ use tsubame_base::protocol::{Args, RespVersion};
 use tsubame_base::sys::error_text;
 use tsubame_config::Config;
 use tsubame_scripting::functions::Registry;
+use tsubame_storage::aof::check::has_rdb_magic;
+use tsubame_storage::aof::manifest::{Manifest, ManifestEntry, ManifestError};
+use tsubame_storage::aof::reader::{Block, BlockItem, CommandReader, ReadError};
 
-use super::check::has_rdb_magic;
 use super::files::{AofLocation, open_locked};
-use super::manifest::{Manifest, ManifestEntry, ManifestError};
-use super::reader::{Block, BlockItem, CommandReader, ReadError};
 use crate::dispatch::{Executor, ReplayCommand, TASK_SLICE_US, Task, TaskProgress};
 use crate::persistence::Persistence;
 use crate::persistence::load::{

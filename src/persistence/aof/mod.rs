@@ -7,13 +7,10 @@
 //! and [`check`] validates them offline.
 
 mod append;
-pub(crate) mod check;
 pub(crate) mod commands;
 mod files;
 mod hold;
 pub(super) mod load;
-mod manifest;
-mod reader;
 pub mod rewrite;
 pub(super) mod start;
 mod syncer;

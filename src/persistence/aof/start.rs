@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::sync::mpsc::channel;
 
 use tsubame_base::shard::WakeSet;
+use tsubame_storage::aof::manifest::{Manifest, ManifestEntry};
 
 use super::files::{AofLocation, open_locked};
 use super::load::{AofError, AofFiles, find};
-use super::manifest::{Manifest, ManifestEntry};
 use super::rewrite;
 use crate::persistence::checkpoint::UsableCheckpoint;
 use crate::persistence::load::{

@@ -17,10 +17,10 @@ use std::time::{Duration, Instant};
 
 use tsubame_base::sys::{error_text, unix_ms};
 use tsubame_config::AppendFsync;
+use tsubame_storage::aof::manifest::Manifest;
 
 use super::Waker;
 use super::files::{AofLocation, open_locked};
-use super::manifest::Manifest;
 use super::writer::AofWriter;
 use crate::persistence::Persistence;
 use crate::server::Server;

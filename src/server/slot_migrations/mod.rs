@@ -21,15 +21,6 @@ use tsubame_storage::oplog::PendingWrites;
 pub const DUPLICATE_IMPORT: &str =
     "Slot is already being imported on the target by a different migration";
 
-/// The error for a `NOEVICT` import that does not fit.
-pub const NO_ROOM_FOR_IMPORT: &str = "The slots do not fit into the target's maxmemory";
-
-/// Returns the memory that the target of a `NOEVICT` migration may use. The remaining 5% are for
-/// the requests that follow the migration.
-pub fn import_memory_max(maxmemory: u64) -> u64 {
-    maxmemory - maxmemory / 20
-}
-
 /// Inclusive slot ranges.
 pub type SlotRanges = Vec<(u16, u16)>;
 

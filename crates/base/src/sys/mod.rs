@@ -41,6 +41,9 @@ pub use system_memory::system_memory_bytes;
 pub use temporary::TemporaryMemory;
 pub use time::{cpu_seconds, monotonic_ms, unix_ms, unix_us};
 
+/// Set to the parent's PID in the environment of a server that must exit with its parent.
+pub const PARENT_PID_ENV: &str = "TSUBAME_PARENT";
+
 /// Returns the `strerror` text of an error, without the "(os error N)" suffix.
 pub fn error_text(error: &std::io::Error) -> String {
     let text = error.to_string();

@@ -1,0 +1,5 @@
+//! The file formats of the append-only file (AOF), for the server and for `tsubame check-aof`.
+
+pub mod check;
+pub mod manifest;
+pub mod reader;

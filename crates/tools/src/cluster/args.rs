@@ -1,0 +1,124 @@
+//! The command line of `tsubame cluster`.
+
+use super::weights::Metric;
+use super::{import, resize};
+use crate::common::CommonArgs;
+
+const DETAILS: &str = "\
+CLUSTER is the HOST:PORT of any node. NODE is a HOST:PORT, a node ID, or at least eight characters
+of one.
+
+Set the password in the environment variable REDISCLI_AUTH. If the nodes require a password, also
+set primaryauth on every node.
+
+Every subcommand can be interrupted. Run the same command again to continue; for import, add
+--replace.";
+
+#[derive(clap::Args)]
+#[command(after_help = DETAILS)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    pub(super) common: CommonArgs,
+    #[command(subcommand)]
+    pub(super) action: Action,
+}
+
+#[derive(clap::Subcommand)]
+pub(super) enum Action {
+    /// Creates a cluster from running nodes. In an existing cluster, new nodes become replicas.
+    Create {
+        /// The number of replicas per primary.
+        #[arg(long, value_name = "N", default_value_t = 1)]
+        replicas: usize,
+        /// The nodes. Among nodes at the same location, the first ones become primaries.
+        #[arg(value_name = "HOST:PORT", required = true)]
+        nodes: Vec<String>,
+    },
+    /// Shows the shards and nodes. Exits with status 1 if the cluster has a problem.
+    Status { cluster: String },
+    /// Adds shards or replicas, and moves an equal share of the slots to each new shard.
+    AddNode {
+        cluster: String,
+        /// The new nodes. Those that do not become primaries become replicas.
+        #[arg(value_name = "HOST:PORT", required = true)]
+        nodes: Vec<String>,
+        /// The number of new shards. With 0, all new nodes become replicas.
+        #[arg(long, value_name = "N", default_value_t = 1)]
+        shards: usize,
+        /// Moves no slots to the new shards.
+        #[arg(long)]
+        no_rebalance: bool,
+        /// Moves slots even if the target would exceed its maxmemory.
+        #[arg(long)]
+        allow_eviction: bool,
+    },
+    /// Removes live or failed nodes. Their slots go to a replica, or else to the other shards.
+    RemoveNode {
+        cluster: String,
+        #[arg(value_name = "NODE", required = true)]
+        nodes: Vec<String>,
+        /// Also removes the replicas of each NODE, which must be a primary.
+        #[arg(long)]
+        shard: bool,
+        /// Assigns the slots of a failed shard to the other shards. Their keys are lost.
+        #[arg(long)]
+        discard_slots: bool,
+        /// Moves slots even if the target would exceed its maxmemory.
+        #[arg(long)]
+        allow_eviction: bool,
+    },
+    /// Creates or changes a cluster so that it consists of exactly these nodes, in equal shards.
+    Resize(resize::Args),
+    /// Moves slots so that all primaries, including those without slots, have an equal share.
+    Rebalance {
+        cluster: String,
+        /// The quantity to equalize.
+        #[arg(long, value_enum, default_value_t = Metric::Slots)]
+        by: Metric,
+        /// The tolerated deviation from the average memory or load.
+        #[arg(long, value_name = "PERCENT", default_value_t = 5)]
+        threshold: u8,
+        /// The time for which the load is measured.
+        #[arg(long, value_name = "SECONDS", default_value_t = 10)]
+        sample: u32,
+        /// Moves slots even if the target would exceed its maxmemory.
+        #[arg(long)]
+        allow_eviction: bool,
+    },
+    /// Replaces a primary with one of its replicas.
+    Failover {
+        cluster: String,
+        /// The primary to replace.
+        #[arg(value_name = "NODE")]
+        primary: String,
+        /// The replica to promote. By default, the one with the most data.
+        #[arg(long, value_name = "NODE")]
+        to: Option<String>,
+        /// Does not contact the primary. Without strong consistency, this can lose writes.
+        #[arg(long)]
+        force: bool,
+        /// Like --force, but also works without a majority of the primaries. Not available with
+        /// strong consistency.
+        #[arg(long, conflicts_with = "force")]
+        takeover: bool,
+    },
+    /// Shows or changes the consistency mode.
+    Consistency {
+        cluster: String,
+        /// The new mode.
+        #[arg(value_parser = ["strong", "async"])]
+        mode: Option<String>,
+        /// The number of in-sync nodes that a shard needs to accept writes.
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=16))]
+        copies: Option<u8>,
+    },
+    /// Shows or replaces the voters of strong consistency and shared configuration.
+    Voters {
+        cluster: String,
+        /// The three or five new voters.
+        #[arg(value_name = "NODE")]
+        nodes: Vec<String>,
+    },
+    /// Copies and verifies the data of a running Redis, Valkey or Tsubame server or cluster.
+    Import(import::Args),
+}

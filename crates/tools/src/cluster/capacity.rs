@@ -1,0 +1,118 @@
+//! Refuses a plan that would make a node evict keys or refuse writes.
+//!
+//! The target of a migration enforces its own limit, through the option `NOEVICT`. This module
+//! covers the nodes that cannot do so, and rejects an oversized plan before its first step.
+
+use tsubame_cluster::import_limit::import_memory_max;
+
+use super::plan::{Failover, Move, Plan, refuse};
+use super::weights;
+use crate::common::Result;
+use crate::common::topology::Member;
+
+pub(super) const REMEDY: &str = "Raise that limit, or use --allow-eviction";
+
+pub(super) async fn check(members: &[Member], plan: &Plan) -> Result<()> {
+    if plan.allows_eviction {
+        return Ok(());
+    }
+    for Failover { primary, replica, .. } in &plan.failovers {
+        check_promotion(&members[*primary], &members[*replica])?;
+    }
+    for Move { source, target, .. } in &plan.moves {
+        check_target(members, &members[*source], &members[*target])?;
+    }
+    check_estimate(members, plan).await
+}
+
+/// Returns `false` if either node is a Valkey server.
+pub(super) fn supports_noevict(source: &Member, target: &Member) -> bool {
+    [source, target].iter().all(|member| !member.info.text("tsubame_version").is_empty())
+}
+
+fn limit(member: &Member) -> Option<u64> {
+    Some(member.info.number("maxmemory")).filter(|limit| *limit > 0)
+}
+
+/// Returns the limit of `replica` if it is lower than that of `primary`. A replica ignores its
+/// limit until it is promoted. Any limit is lower if only the primary has tiered storage.
+fn lower_limit(primary: &Member, replica: &Member) -> Option<u64> {
+    let lacks_tier = primary.is_tiered() && !replica.is_tiered();
+    limit(replica).filter(|own| lacks_tier || limit(primary).is_none_or(|other| *own < other))
+}
+
+/// Returns the limit on all data of `member`. With tiered storage, the memory in use stays close to
+/// `maxmemory` for any amount of data, so only `NOEVICT` can tell whether more fits.
+fn data_limit(member: &Member) -> Option<u64> {
+    limit(member).filter(|_| !member.is_tiered())
+}
+
+fn check_promotion(primary: &Member, replica: &Member) -> Result<()> {
+    let (own, other) = (replica.info.number("used_memory"), primary.info.number("used_memory"));
+    // The replica may not have synchronized yet.
+    let cold_bytes = if replica.is_tiered() { 0 } else { primary.tiered_bytes() };
+    let needed = own.max(other + cold_bytes);
+    let is_too_small = lower_limit(primary, replica).is_some_and(|limit| needed > limit);
+    // The replica of a full cache is slightly above its limit. A Valkey replica may need much more
+    // memory than its primary.
+    let is_overfull = limit(replica).is_some_and(|limit| own > limit.max(other + other / 16));
+    if is_too_small || is_overfull {
+        let address = &replica.address;
+        return refuse(format!("the replica {address} would exceed its maxmemory. {REMEDY}"));
+    }
+    Ok(())
+}
+
+/// Checks that `NOEVICT` protects the shard of `target`.
+fn check_target(members: &[Member], source: &Member, target: &Member) -> Result<()> {
+    let evicts = limit(target).is_some() && target.info.text("maxmemory_policy") != "noeviction";
+    if evicts && !supports_noevict(source, target) {
+        return refuse(format!(
+            "{} may evict keys, which only a migration between Tsubame nodes can prevent. Set its \
+             maxmemory-policy to noeviction, or use --allow-eviction",
+            target.address
+        ));
+    }
+    let mut replicas = members.iter().filter(|it| it.primary == Some(target.id) && !it.is_leaving);
+    match replicas.find(|replica| lower_limit(target, replica).is_some()) {
+        Some(replica) => refuse(format!(
+            "the replica {} has a lower maxmemory than its primary {}{}. {REMEDY}",
+            replica.address,
+            target.address,
+            if target.is_tiered() { ", or no tiered storage" } else { "" }
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Estimates the final size of each target. A plan that fails halfway would leave it nearly full.
+async fn check_estimate(members: &[Member], plan: &Plan) -> Result<()> {
+    if plan.moves.iter().all(|it| data_limit(&members[it.target]).is_none()) {
+        return Ok(());
+    }
+    let mut growth = vec![0.0; members.len()];
+    for moves in plan.moves.chunk_by(|a, b| a.source == b.source) {
+        let sizes = weights::slot_sizes(&members[moves[0].source]).await?;
+        for Move { source, target, slots } in moves {
+            let bytes: f64 = slots.iter().filter_map(|slot| sizes.get(&slot)).sum();
+            growth[*target] += bytes;
+            growth[*source] -= bytes;
+        }
+    }
+    for (at, member) in members.iter().enumerate().filter(|(at, _)| growth[*at] > 0.0) {
+        let Some(limit) = data_limit(member) else { continue };
+        // A detached replica deletes its keys before it receives slots.
+        let used = if plan.detached.contains(&at) { "used_memory_startup" } else { "used_memory" };
+        let needed = member.info.number(used) as f64 + growth[at];
+        if needed > import_memory_max(limit) as f64 {
+            return refuse(format!(
+                "{} would need about {:.1} MB, but slots may fill only {:.1} MB of its maxmemory. \
+                 {REMEDY}",
+                member.address,
+                needed / 1e6,
+                import_memory_max(limit) as f64 / 1e6
+            ));
+        }
+    }
+    Ok(())
+}

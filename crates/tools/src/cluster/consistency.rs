@@ -1,0 +1,291 @@
+//! `tsubame cluster consistency` and `voters`, and the steps that strong consistency adds to the
+//! other subcommands.
+
+use serde_json::json;
+
+use super::plan::{Plan, has_slots, refuse};
+use super::shared_config;
+use crate::common::topology::{Cluster, Member};
+use crate::common::{Info, Report, Result, Session, wait_for};
+
+const COMMAND: &str = "CLUSTER CONSISTENCY";
+const VOTERS_MIN: usize = 3;
+
+/// A reachable node and its `CLUSTER INFO`.
+type NodeState<'a> = (&'a Member, Info);
+
+/// Changes the settings that are given, and shows the state.
+pub(super) async fn configure(
+    session: &Session,
+    address: &str,
+    mode: Option<&str>,
+    copies: Option<u8>,
+) -> Result<()> {
+    let cluster = Cluster::load(&session.connector, address).await?;
+    if let Some(copies) = copies {
+        check_copies(&cluster, copies.into(), has_slots)?;
+        change(session, address, &["copies", &copies.to_string()]).await?;
+    }
+    if let Some(mode) = mode {
+        change(session, address, &[mode]).await?;
+        match mode {
+            _ if session.report.is_dry_run => {}
+            "strong" => wait_until_in_sync(session, &cluster).await?,
+            _ => wait_until_async(session, &cluster).await?,
+        }
+    }
+    show(&session.report, &cluster, &read_states(&cluster).await?);
+    Ok(())
+}
+
+/// Replaces the voters unless `names` is empty, and shows the state.
+pub(super) async fn set_voters(session: &Session, address: &str, names: &[String]) -> Result<()> {
+    let cluster = Cluster::load(&session.connector, address).await?;
+    if !names.is_empty() {
+        let mut args = vec!["voters"];
+        for name in names {
+            args.push(cluster.members[cluster.find(name)?].id.as_str());
+        }
+        change(session, address, &args).await?;
+    }
+    show(&session.report, &cluster, &read_states(&cluster).await?);
+    Ok(())
+}
+
+/// Shows the mode, the voters and the in-sync sets.
+pub(super) fn show(report: &Report, cluster: &Cluster, states: &[NodeState<'_>]) {
+    let Some(info) = newest_if_voting(states) else {
+        report.set("consistency", json!({ "mode": "async" }));
+        report.say("Consistency: async");
+        return;
+    };
+    let (mode, copies) = (info.text("cluster_consistency"), info.number("cluster_copies_min"));
+    let voters = addresses(cluster, info.text("cluster_voters"));
+    let minimum =
+        if is_async(info) { String::new() } else { format!(" (minimum copies: {copies})") };
+    report.say(&format!("Consistency: {mode}{minimum}"));
+    report.say(&format!("Voters: {}", voters.join(", ")));
+    shared_config::show(report, info);
+    let mut shards = Vec::new();
+    // A node that has restarted without all of its data stays in the record until it is replaced.
+    let is_outdated = |address: &String| {
+        states.iter().any(|(member, own)| {
+            member.address == *address
+                && matches!(own.text("cluster_shard_state"), "out-of-sync" | "down")
+        })
+    };
+    for (member, own) in states.iter().filter(|(member, _)| has_slots(member) && !is_async(info)) {
+        let mut in_sync = addresses(cluster, own.text("cluster_shard_members"));
+        in_sync.retain(|address| !is_outdated(address));
+        let list = if in_sync.is_empty() { "none".to_owned() } else { in_sync.join(", ") };
+        report.say(&format!("In-sync set of {}: {list}", member.address));
+        shards.push(json!({ "primary": member.address, "in_sync": in_sync }));
+    }
+    let state = json!({ "mode": mode, "copies_min": copies, "voters": voters, "shards": shards });
+    report.set("consistency", state);
+}
+
+pub(super) fn find_problems(states: &[NodeState<'_>]) -> Vec<String> {
+    let Some(info) = newest_if_voting(states) else { return Vec::new() };
+    let mut problems = shared_config::find_problems(info, states);
+    let mut has_leader = false;
+    for (member, own) in states {
+        has_leader |= own.number("cluster_metadata_leader") == 1;
+        let problem = match own.text("cluster_shard_state") {
+            "too-few-copies" if has_slots(member) => "has too few in-sync copies to accept writes",
+            "down" => {
+                "has restarted, and its shard has no primary. If no in-sync node has kept its \
+                 data, see CLUSTER CONSISTENCY ACCEPT-LOSS"
+            }
+            "out-of-sync" => "is not in the in-sync set",
+            _ => continue,
+        };
+        problems.push(format!("{} {problem}", member.address));
+    }
+    if !has_leader {
+        let blocked = if is_async(info) { "a change of shared values" } else { "failover" };
+        problems.push(format!("the voters have no leader, so {blocked} is not possible"));
+    }
+    for id in info.text("cluster_voters").split_terminator(',') {
+        if !states.iter().any(|(member, _)| member.id.as_str() == id) {
+            problems.push(format!("the voter {id} is unavailable"));
+        }
+    }
+    problems
+}
+
+/// Refuses a plan that strong consistency or the shared configuration does not allow.
+pub(super) async fn check(cluster: &Cluster, plan: &Plan) -> Result<()> {
+    let Some(info) = voting_info(cluster).await? else { return Ok(()) };
+    let remaining = cluster.members.iter().filter(|member| !member.is_leaving).count();
+    if is_async(&info) {
+        return if remaining < cluster.members.len() {
+            check_node_count(remaining)
+        } else {
+            Ok(())
+        };
+    }
+    let is_foreign = |it: &&Member| it.is_up() && it.info.text("tsubame_version").is_empty();
+    if let Some(Member { address, .. }) = cluster.members.iter().find(is_foreign) {
+        return refuse(format!(
+            "{address} is not a Tsubame server, which strong consistency needs"
+        ));
+    }
+    if plan.failovers.iter().any(|failover| failover.option == Some("TAKEOVER")) {
+        return refuse("--takeover is not possible with strong consistency".to_owned());
+    }
+    if info.text("cluster_consistency") == "strong" && !plan.assignments.is_empty() {
+        return refuse("slots cannot be assigned or discarded with strong consistency".to_owned());
+    }
+    let changes_shards = remaining < cluster.members.len()
+        || plan.detached.len() + plan.assignments.len() + plan.moves.len() > 0;
+    let copies_min = info.number("cluster_copies_min") as usize;
+    if changes_shards {
+        check_node_count(remaining)?;
+        return check_copies(cluster, copies_min, has_slots);
+    }
+    // With too few copies, the current primary still serves reads, but a new one would not.
+    check_copies(cluster, copies_min, |primary| {
+        let mut unforced = plan.failovers.iter().filter(|failover| failover.option.is_none());
+        unforced.any(|failover| cluster.members[failover.replica].id == primary.id)
+    })
+}
+
+/// Refuses to resize a cluster with voters to too few nodes or replicas per primary.
+pub(super) async fn check_size(cluster: &Cluster, nodes: usize, replicas: usize) -> Result<()> {
+    let Some(info) = voting_info(cluster).await? else { return Ok(()) };
+    let copies_min = info.number("cluster_copies_min") as usize;
+    if !is_async(&info) && replicas + 1 < copies_min {
+        return refuse(format!(
+            "each shard needs {copies_min} nodes to accept writes; raise --replicas"
+        ));
+    }
+    check_node_count(nodes)
+}
+
+/// Replaces the voters that are leaving. Prefers the zones and hosts with the fewest voters.
+pub(super) async fn move_voters(session: &Session, cluster: &Cluster) -> Result<()> {
+    if !cluster.members.iter().any(|member| member.is_leaving) {
+        return Ok(());
+    }
+    let Some(info) = voting_info(cluster).await? else { return Ok(()) };
+    let ids: Vec<_> = info.text("cluster_voters").split_terminator(',').collect();
+    let is_voter = |member: &&Member| ids.contains(&member.id.as_str());
+    if !cluster.members.iter().filter(is_voter).any(|member| member.is_leaving) {
+        return Ok(());
+    }
+    let (mut voters, mut others): (Vec<_>, Vec<_>) =
+        cluster.reachable().map(|(member, _)| member).partition(is_voter);
+    let count = if ids.len() >= 5 && voters.len() + others.len() >= 5 { 5 } else { VOTERS_MIN };
+    while voters.len() < count {
+        others.sort_by_key(|other| {
+            let in_zone = voters.iter().filter(|voter| voter.zone == other.zone).count();
+            (in_zone, voters.iter().filter(|voter| voter.ip == other.ip).count())
+        });
+        if others.is_empty() {
+            return refuse(format!("{VOTERS_MIN} running nodes must remain as voters"));
+        }
+        voters.push(others.remove(0));
+    }
+    let mut args = vec!["voters"];
+    args.extend(voters[..count].iter().map(|voter| voter.id.as_str()));
+    change(session, &voters[0].address, &args).await
+}
+
+/// In a strongly consistent cluster, waits until each replica of a reachable primary is in sync.
+pub(super) async fn wait_until_in_sync(session: &Session, cluster: &Cluster) -> Result<()> {
+    if strong_info(cluster).await?.is_none() {
+        return Ok(());
+    }
+    for (replica, node) in cluster.reachable() {
+        let primary = cluster.reachable().find(|(it, _)| Some(it.id) == replica.primary);
+        let Some((_, primary)) = primary else { continue };
+        let goal = format!("{} to join the in-sync set", replica.address);
+        wait_for(&goal, session.timeout, async || {
+            let info = primary.cluster_info().await?;
+            Ok(info.text("cluster_shard_members").contains(replica.id.as_str())
+                && node.cluster_info().await?.text("cluster_shard_state") == "in-sync")
+        })
+        .await?;
+    }
+    Ok(())
+}
+
+async fn wait_until_async(session: &Session, cluster: &Cluster) -> Result<()> {
+    for (member, node) in cluster.reachable() {
+        let goal = format!("{} to switch to the asynchronous mode", member.address);
+        wait_for(&goal, session.timeout, async || Ok(is_async(&node.cluster_info().await?)))
+            .await?;
+    }
+    Ok(())
+}
+
+fn is_async(info: &Info) -> bool {
+    matches!(info.text("cluster_consistency"), "" | "async")
+}
+
+pub(super) async fn read_states(cluster: &Cluster) -> Result<Vec<NodeState<'_>>> {
+    let mut states = Vec::new();
+    for (member, node) in cluster.reachable() {
+        states.push((member, node.cluster_info().await?));
+    }
+    Ok(states)
+}
+
+/// Returns the `CLUSTER INFO` with the newest metadata, if the cluster depends on its voters.
+pub(super) fn newest_if_voting<'a>(states: &'a [NodeState<'_>]) -> Option<&'a Info> {
+    let infos = states.iter().map(|(_, info)| info);
+    let newest = infos.max_by_key(|info| info.number("cluster_metadata_revision"));
+    newest.filter(|info| !is_async(info) || !shared_config::names(info).is_empty())
+}
+
+/// Asks all reachable nodes, and returns the result of [`newest_if_voting`].
+pub(super) async fn voting_info(cluster: &Cluster) -> Result<Option<Info>> {
+    Ok(newest_if_voting(&read_states(cluster).await?).cloned())
+}
+
+/// Like [`voting_info`], but returns `None` in the asynchronous mode.
+pub(super) async fn strong_info(cluster: &Cluster) -> Result<Option<Info>> {
+    Ok(voting_info(cluster).await?.filter(|info| !is_async(info)))
+}
+
+fn check_node_count(nodes: usize) -> Result<()> {
+    if nodes < VOTERS_MIN {
+        return refuse(format!("the cluster needs at least {VOTERS_MIN} nodes as voters"));
+    }
+    Ok(())
+}
+
+/// Checks the number of nodes in the shard of each primary that `is_affected` selects.
+fn check_copies(
+    cluster: &Cluster,
+    copies_min: usize,
+    is_affected: impl Fn(&Member) -> bool,
+) -> Result<()> {
+    let members = cluster.members.iter().filter(|member| !member.is_leaving);
+    for primary in members.clone().filter(|member| is_affected(member)) {
+        if members.clone().filter(|member| member.shard() == primary.id).count() < copies_min {
+            return refuse(format!(
+                "the shard of {} needs {copies_min} nodes to accept writes; add replicas",
+                primary.address
+            ));
+        }
+    }
+    Ok(())
+}
+
+async fn change(session: &Session, address: &str, args: &[&str]) -> Result<()> {
+    if session.report.is_dry_run {
+        session.report.say(&format!("Dry run: not sending {COMMAND} {}", args.join(" ")));
+        return Ok(());
+    }
+    session.connector.connect(address).await?.run(COMMAND, args).await
+}
+
+/// Converts a comma-separated list of node IDs. An unknown node is shown by its ID.
+fn addresses(cluster: &Cluster, ids: &str) -> Vec<String> {
+    let address = |id: &str| {
+        cluster.find(id).map_or_else(|_| id.to_owned(), |at| cluster.members[at].address.clone())
+    };
+    ids.split_terminator(',').map(address).collect()
+}

@@ -1,0 +1,264 @@
+//! Copies and compares batches of keys with `DUMP` and `RESTORE`.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, LazyLock};
+
+use bytes::Bytes;
+use tsubame_base::sys::unix_ms;
+use tsubame_client::{Client, Value};
+use tsubame_config::Config;
+use tsubame_storage::keyspace::value::Digest;
+use tsubame_storage::keyspace::{FromConfig, Obj, ValueRef};
+use tsubame_storage::rdb::{self, Decoded, Encoder, Format};
+use tsubame_types::Limits;
+
+use crate::common::{Deployment, Error, Result};
+
+/// The number of keys in a batch. The tool holds the values of one batch from each side in memory.
+pub(super) const BATCH_KEYS: usize = 256;
+/// Two TTLs count as equal within this difference, because they are read at different times.
+const TTL_TOLERANCE_MS: i64 = 2000;
+
+pub(super) type Key = Bytes;
+
+/// The state of a key that exists.
+struct Dump {
+    payload: Bytes,
+    ttl_ms: Option<i64>,
+}
+
+/// The clients for one database of both sides.
+#[derive(Clone)]
+pub(super) struct Database {
+    pub(super) source: Client,
+    pub(super) target: Client,
+    pub(super) source_side: Arc<Deployment>,
+}
+
+impl Database {
+    /// Gives the keys on the target their current state on the source, which may be absence.
+    pub(super) async fn copy(&self, keys: &[Key]) -> Result<()> {
+        self.write(keys, &read(&self.source, keys, "source").await?).await
+    }
+
+    /// Like [`Database::copy`], and also copies the other ends of compaction rules. A write to a
+    /// time series can change them without a keyspace event.
+    ///
+    /// Returns both ends of those rules.
+    pub(super) async fn copy_changed(&self, keys: &[Key]) -> Result<BTreeSet<Key>> {
+        let dumps = read(&self.source, keys, "source").await?;
+        self.write(keys, &dumps).await?;
+        let linked = self.rule_ends(&time_series(keys, &dumps)).await?;
+        let others: Vec<Key> = linked.iter().filter(|key| !keys.contains(key)).cloned().collect();
+        for batch in others.chunks(BATCH_KEYS) {
+            self.copy(batch).await?;
+        }
+        Ok(linked)
+    }
+
+    /// Deletes those of `keys` from the target that the source does not have.
+    pub(super) async fn prune(&self, keys: &[Key]) -> Result<()> {
+        let mut batch = self.source.batch();
+        keys.iter().for_each(|key| _ = batch.push(self.source.cmd("EXISTS").arg(&key[..])));
+        let exists = batch.run().await.all::<bool>();
+        let exists = exists.map_err(|error| Error::Other(format!("EXISTS failed: {error}")))?;
+        let missing = keys.iter().zip(exists).filter(|(_, exists)| !exists);
+        self.copy(&missing.map(|(key, _)| key.clone()).collect::<Vec<_>>()).await
+    }
+
+    /// Compares the keys and copies those that differ, which is normal after a write to the source.
+    /// Fails if the target then returns another value than the one that was written.
+    ///
+    /// Returns both ends of the compaction rules that the keys have on the source.
+    pub(super) async fn verify(&self, keys: &[Key]) -> Result<BTreeSet<Key>> {
+        let (source, target) = tokio::try_join!(
+            read(&self.source, keys, "source"),
+            read(&self.target, keys, "target")
+        )?;
+        let series = time_series(keys, &source);
+        let pairs = keys.iter().zip(source).zip(target);
+        let different = pairs.filter(|((_, source), target)| !is_equal(source, target));
+        let (keys, written): (Vec<_>, Vec<_>) =
+            different.map(|((key, source), _)| (key.clone(), source)).unzip();
+        self.write(&keys, &written).await?;
+        let stored = read(&self.target, &keys, "target").await?;
+        for ((key, written), stored) in keys.iter().zip(written).zip(stored) {
+            let is_intact = match (written, stored) {
+                (Some(written), Some(stored)) => is_same_value(&written.payload, &stored.payload),
+                // The key or its last field may have expired meanwhile.
+                (Some(written), None) => {
+                    written.ttl_ms.is_some()
+                        || digest(&written.payload, unix_ms()) == Some(Digest::default())
+                }
+                (None, stored) => stored.is_none(),
+            };
+            if !is_intact {
+                let key = key.escape_ascii();
+                return Err(Error::Other(format!("the key \"{key}\" differs after it was copied")));
+            }
+        }
+        self.rule_ends(&series).await
+    }
+
+    /// Returns both ends of the rules that `series` have on the source.
+    async fn rule_ends(&self, series: &[Key]) -> Result<BTreeSet<Key>> {
+        let links = read_links(&self.source, series).await?.into_iter().zip(series);
+        let linked = links.filter(|(links, _)| !links.is_empty());
+        Ok(linked.flat_map(|(links, key)| links.into_iter().chain([key.clone()])).collect())
+    }
+
+    /// Returns those of the time series `keys` whose compaction rules differ on the target. The
+    /// `DUMP` of Redis Stack omits rules, and a rule between two slots has no effect in a cluster.
+    pub(super) async fn find_lost_rules(&self, keys: &[Key]) -> Result<Vec<Key>> {
+        let (source, target) =
+            tokio::try_join!(read_links(&self.source, keys), read_links(&self.target, keys))?;
+        let pairs = keys.iter().zip(source.into_iter().zip(target));
+        Ok(pairs.filter(|(_, (source, target))| source != target).map(|it| it.0.clone()).collect())
+    }
+
+    /// Overwrites or deletes keys of the target. `dumps` is their state on the source.
+    async fn write(&self, keys: &[Key], dumps: &[Option<Dump>]) -> Result<()> {
+        if keys.is_empty() {
+            return Ok(());
+        }
+        // The clients reconnect by themselves, so `dumps` may come from a source that has restarted
+        // with less data. The target then has the only copy. This check must follow the read.
+        self.source_side.check_primaries().await?;
+        let client = &self.target;
+        let mut batch = client.batch();
+        for (key, dump) in keys.iter().zip(dumps) {
+            let command = match dump {
+                // For RESTORE, a TTL of 0 means none.
+                Some(Dump { payload, ttl_ms }) => (client.cmd("RESTORE").arg(&key[..]))
+                    .arg(ttl_ms.map_or(0, |ttl_ms| ttl_ms.max(1)))
+                    .arg(&payload[..])
+                    .arg("REPLACE"),
+                None => client.cmd("UNLINK").arg(&key[..]),
+            };
+            _ = batch.push(command.idempotent());
+        }
+        for (key, result) in keys.iter().zip(batch.run().await.into_results()) {
+            result.map_err(|error| {
+                let is_unknown = error.to_string().contains("Bad data format");
+                let hint = if is_unknown { ". Tsubame may not support its type" } else { "" };
+                Error::Other(format!(
+                    "cannot write the key \"{}\": {error}{hint}",
+                    key.escape_ascii()
+                ))
+            })?;
+        }
+        Ok(())
+    }
+}
+
+async fn read(client: &Client, keys: &[Key], side: &str) -> Result<Vec<Option<Dump>>> {
+    let mut batch = client.batch();
+    for key in keys {
+        _ = batch.push(client.cmd("DUMP").arg(&key[..]));
+        _ = batch.push(client.cmd("PTTL").arg(&key[..]));
+    }
+    let replies = batch.run().await.all::<Value>();
+    let replies =
+        replies.map_err(|error| Error::Other(format!("cannot read the {side}: {error}")))?;
+    let dump = |pair: &[Value]| {
+        let (payload, ttl_ms) = (pair[0].as_bytes()?.clone(), pair[1].as_int()?);
+        // PTTL is -2 if the key is gone, and -1 if it has no TTL.
+        (ttl_ms != -2).then_some(Dump { payload, ttl_ms: (ttl_ms >= 0).then_some(ttl_ms) })
+    };
+    Ok(replies.chunks_exact(2).map(dump).collect())
+}
+
+/// Returns the keys at the other ends of the rules of each time series.
+async fn read_links(client: &Client, keys: &[Key]) -> Result<Vec<BTreeSet<Key>>> {
+    let mut batch = client.batch();
+    keys.iter().for_each(|key| _ = batch.push(client.cmd("TS.INFO").arg(&key[..])));
+    let links = batch.run().await.into_results().into_iter().map(|result| match result {
+        Ok(info) => Ok(linked_keys(&info)),
+        // The key has been deleted or replaced meanwhile.
+        Err(error) if ["TSDB", "WRONGTYPE"].iter().any(|it| error.to_string().contains(it)) => {
+            Ok(BTreeSet::new())
+        }
+        Err(error) => Err(Error::Other(format!("TS.INFO failed: {error}"))),
+    });
+    links.collect()
+}
+
+/// Returns those of `keys` whose value is a time series.
+fn time_series(keys: &[Key], dumps: &[Option<Dump>]) -> Vec<Key> {
+    let kinds = dumps.iter().map(|dump| rdb::module_type(&dump.as_ref()?.payload));
+    let series =
+        keys.iter().zip(kinds).filter(|(_, kind)| *kind == Some(&tsubame_timeseries::TYPE));
+    series.map(|(key, _)| key.clone()).collect()
+}
+
+/// Returns the source and the destinations in a reply to `TS.INFO`.
+fn linked_keys(info: &Value) -> BTreeSet<Key> {
+    let fields: Vec<(&Value, &Value)> = match info {
+        Value::Map(fields) => fields.iter().map(|(name, value)| (name, value)).collect(),
+        Value::Array(items) => items.chunks_exact(2).map(|pair| (&pair[0], &pair[1])).collect(),
+        _ => Vec::new(),
+    };
+    let mut names = Vec::new();
+    for (name, value) in fields {
+        match (name.as_bytes().map(|name| &name[..]), value) {
+            (Some(b"sourceKey"), source) => names.push(source),
+            (Some(b"rules"), Value::Map(rules)) => names.extend(rules.iter().map(|rule| &rule.0)),
+            (Some(b"rules"), Value::Array(rules)) => {
+                names.extend(rules.iter().filter_map(|rule| match rule {
+                    Value::Array(parts) => parts.first(),
+                    _ => None,
+                }));
+            }
+            _ => {}
+        }
+    }
+    names.into_iter().filter_map(Value::as_bytes).cloned().collect()
+}
+
+fn is_equal(a: &Option<Dump>, b: &Option<Dump>) -> bool {
+    let (Some(a), Some(b)) = (a, b) else { return a.is_none() && b.is_none() };
+    let has_equal_ttl = match (a.ttl_ms, b.ttl_ms) {
+        (Some(a), Some(b)) => (a - b).abs() <= TTL_TOLERANCE_MS,
+        (a, b) => a == b,
+    };
+    has_equal_ttl && is_same_value(&a.payload, &b.payload)
+}
+
+fn is_same_value(a: &[u8], b: &[u8]) -> bool {
+    let now_ms = unix_ms();
+    a == b || digest(a, now_ms).is_some_and(|it| Some(it) == digest(b, now_ms))
+}
+
+/// Returns a hash of a payload that does not depend on its encoding or the order of its elements.
+/// It is the default digest for an empty value, and `None` for an invalid payload.
+fn digest(payload: &[u8], now_ms: u64) -> Option<Digest> {
+    static LIMITS: LazyLock<Limits> = LazyLock::new(|| Limits::from_config(&Config::default()));
+    let mut digest = Digest::default();
+    let Decoded::Entry(entry) = rdb::restore(payload, b"", None, &LIMITS, now_ms, false).ok()?
+    else {
+        return Some(digest);
+    };
+    digest.mix_type(entry.kind().descriptor());
+    match entry.value() {
+        ValueRef::Int(int) => digest.mix(int.to_string().as_bytes()),
+        ValueRef::Bytes(bytes) => digest.mix(bytes),
+        // The digest of a stream omits its consumer groups.
+        value @ ValueRef::Obj(Obj::Stream(_)) => {
+            let encoder = Encoder { format: Format::Valkey80, compress: false };
+            digest.mix(&rdb::dump(&encoder, value).ok()?);
+        }
+        // The digest of a hash omits the expiry times of its fields.
+        ValueRef::Obj(obj @ Obj::Hash(hash)) if hash.volatile_len() > 0 => {
+            obj.digest(&mut digest, now_ms);
+            let mut buffer = itoa::Buffer::new();
+            for (name, _) in hash.iter(now_ms) {
+                let name = name.bytes(&mut buffer);
+                if let Some((_, Some(expires_at_ms))) = hash.get_with_expiry(name, now_ms) {
+                    digest.xor(&[&expires_at_ms.to_be_bytes(), name].concat());
+                }
+            }
+        }
+        ValueRef::Obj(obj) => obj.digest(&mut digest, now_ms),
+    }
+    Some(digest)
+}

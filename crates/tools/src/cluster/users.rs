@@ -1,0 +1,88 @@
+//! Gives a new node the ACL users of the cluster.
+//!
+//! Nodes do not replicate their users, and a primary may have lost its own in a restart. The users
+//! of the cluster are therefore those of all primaries together.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::plan::refuse;
+use crate::common::topology::{Cluster, View};
+use crate::common::{Node, Result, Session};
+
+/// Default rules that only some servers and versions list.
+const IMPLIED_RULES: [&str; 2] = ["sanitize-payload", "alldbs"];
+
+/// The lines of `ACL LIST` by user name.
+type Users = BTreeMap<String, String>;
+
+/// Returns the users of the primaries with slots. Fails if two of them define a user differently,
+/// because either definition may be the outdated one.
+pub(super) async fn of_cluster(cluster: &Cluster) -> Result<Users> {
+    let mut users = BTreeMap::new();
+    for (member, node) in cluster.reachable() {
+        // The plan has already assigned slots to the new nodes, so the node itself is asked.
+        if View::read(node).await?.members[0].slots.is_empty() {
+            continue;
+        }
+        for (name, line) in list(node).await? {
+            match users.entry(name) {
+                Entry::Vacant(vacant) => _ = vacant.insert((line, &member.address)),
+                Entry::Occupied(known) if rules(&known.get().0) == rules(&line) => {}
+                Entry::Occupied(known) => {
+                    return refuse(format!(
+                        "{} and {} define the ACL user {} differently. Give it the same rules and \
+                         passwords on all primaries",
+                        known.get().1,
+                        member.address,
+                        known.key()
+                    ));
+                }
+            }
+        }
+    }
+    Ok(users.into_iter().map(|(name, (line, _))| (name, line)).collect())
+}
+
+/// Makes `wanted` the users of `target`.
+pub(super) async fn copy(session: &Session, wanted: &Users, target: &Node) -> Result<()> {
+    let (present, address) = (list(target).await?, &target.address);
+    let missing: Vec<_> = wanted.iter().filter(|it| present.get(it.0) != Some(it.1)).collect();
+    for (name, line) in &missing {
+        // The server joins the words of a selector again.
+        let args: Vec<&str> = [name, "reset"].into_iter().chain(line.split(' ').skip(2)).collect();
+        target.run("ACL SETUSER", &args).await?;
+    }
+    // A node that returns with its old files may have users that were deleted meanwhile.
+    for extra in present.keys().filter(|name| !wanted.contains_key(*name)) {
+        target.run("ACL DELUSER", &[extra]).await?;
+        let warning = format!("deleted the ACL user {extra} on {address}: the cluster lacks it");
+        session.report.warn(warning);
+    }
+    if !target.config("aclfile").await?.is_empty() {
+        target.run("ACL SAVE", &[]).await?;
+    } else if !missing.is_empty() {
+        session.report.warn(format!(
+            "{address} has no aclfile and loses the copied ACL users when it restarts. Add them to \
+             its configuration file, or run CONFIG REWRITE"
+        ));
+    }
+    Ok(())
+}
+
+/// Each line of `ACL LIST` is `user NAME RULE...`.
+async fn list(node: &Node) -> Result<Users> {
+    let lines: Vec<String> = node.call("ACL LIST", &[]).await?;
+    let with_name = |line: String| (line.split(' ').nth(1).unwrap_or_default().to_owned(), line);
+    Ok(lines.into_iter().map(with_name).collect())
+}
+
+/// Returns the rules whose order has no effect, and the others: command rules and selectors.
+fn rules(line: &str) -> (BTreeSet<&str>, Vec<&str>) {
+    let words = line.split(' ').filter(|rule| !IMPLIED_RULES.contains(rule));
+    let mut unordered: Vec<&str> = words.collect();
+    // `ACL LIST` prints the flags, passwords and patterns first.
+    let first = unordered.iter().position(|rule| rule.starts_with(['+', '-', '(']));
+    let ordered = unordered.split_off(first.unwrap_or(unordered.len()));
+    (unordered.into_iter().collect(), ordered)
+}
