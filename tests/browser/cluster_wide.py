@@ -195,6 +195,10 @@ class ClusterTests:
                 expect(node_row(page, redis)).to_contain_text(re.compile(r"replicaup.*\d B"))
             expect(warning).to_have_count(0)
 
+            nodes[3]("CONFIG", "SET", "cluster-replica-no-failover", "yes")
+            expect(warning).to_contain_text(f"{nodes[3].address} has automatic failover disabled")
+            nodes[3]("CONFIG", "SET", "cluster-replica-no-failover", "no")
+
             nodes[4]("CLUSTER", "REPLICATE", nodes[0]("CLUSTER", "MYID"))
             nodes[5]("CONFIG", "SET", "primaryuser", "unknown", "primaryauth", "wrong")
             nodes[5]("CLIENT", "KILL", "TYPE", "primary")

@@ -57,6 +57,7 @@ const isDown = ({ health, error }) => health !== 'up' || [502, 504].includes(err
 function replicaProblem(node) {
   const { info } = node
   if (isDown(node)) return 'is unreachable'
+  if (node.isFailoverDisabled) return 'has automatic failover disabled'
   // The role in INFO may be newer than the list of nodes.
   if (info?.role !== 'slave') return null
   if (info.master_sync_in_progress === '1') return 'is in a full sync'

@@ -37,6 +37,7 @@ export function parseNodes(reply) {
         epoch: Number(epoch),
         isMyself: hasFlag('myself'),
         isPrimary: hasFlag('master'),
+        isFailoverDisabled: hasFlag('nofailover'),
         health: hasFlag('fail') ? 'failed' : hasFlag('fail?') ? 'unreachable' : link === 'connected' ? 'up' : 'disconnected',
         ranges: slots
           .filter(slot => !slot.startsWith('['))
