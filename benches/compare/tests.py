@@ -172,6 +172,11 @@ class ReportTest(unittest.TestCase):
         self.assertIn("Cities as hashes (25% above Valkey).", readme)
         self.assertNotIn("SET, depth 1", readme)
 
+    def test_ties_that_are_too_noisy_are_not_presented_as_equality(self):
+        for name in report.PAGE, report.README:
+            text = " ".join(self.documents[name].split())
+            self.assertIn("In 1 of the ties, the rounds were too few or too noisy", text)
+
     def test_default_run_renews_the_whole_chart(self):
         for _, rows in chart.PANELS:
             for suite, cell, _ in rows:

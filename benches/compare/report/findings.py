@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 from .. import BOUNDS, headline
-from ..inference import Verdict
+from ..inference import EFFECT_MIN, Verdict
 from ..metrics import Comparison, comparisons, metric_keys
 from ..results import Results
 from ..suites import SUITES
@@ -41,6 +41,13 @@ def tally(findings: list[Finding]) -> str:
     verdicts = [finding.comparison.estimate.verdict for finding in findings]
     return (f"ahead in {verdicts.count(Verdict.WIN)}, tied in {verdicts.count(Verdict.TIE)} and "
             f"behind in {verdicts.count(Verdict.LOSS)} of {len(verdicts)} comparisons")
+
+
+def undecided_note(findings: list[Finding]) -> str:
+    """Returns a sentence about the ties that do not show equality, or nothing if there are none."""
+    count = sum(not finding.comparison.estimate.is_decided for finding in findings)
+    return (f" In {count} of the ties, the rounds were too few or too noisy to rule out a "
+            f"difference of {EFFECT_MIN:.0%}.") if count else ""
 
 
 def collect(results: Results, suites: list[str]) -> list[Finding]:

@@ -87,7 +87,8 @@ def list_losses(results: Results) -> list[str]:
         (findings.thread_throughput(results), "Against one thread, the throughput of several is"),
     ):
         if found:
-            blocks.append(paragraph(f"{subject} {findings.tally(found)}."))
+            note = findings.undecided_note(found)
+            blocks.append(paragraph(f"{subject} {findings.tally(found)}.{note}"))
         if losses := findings.losses(found):
             header = ["Suite", "Workload", "Metric", "Figure", "Compared with", "Result", "Run"]
             blocks.append(table(header, [loss_row(results, loss) for loss in losses]))

@@ -31,9 +31,10 @@ def figures(results: Results) -> list[str]:
     if headline:
         blocks.append(paragraph(
             f"In the headline workloads of `scripts/bench`, Tsubame is {findings.tally(headline)} "
-            "with the stronger peer. A difference within the noise counts as a tie. The servers "
-            f"were {'; '.join(setups)}. [Benchmarks](docs/benchmarks.md) has the method, and all "
-            "results with their dates and builds."))
+            "with the stronger peer. A difference within the noise counts as a tie."
+            f"{findings.undecided_note(headline)} The servers were {'; '.join(setups)}. "
+            "[Benchmarks](docs/benchmarks.md) has the method, and all results with their dates and "
+            "builds."))
     blocks.append("## Where a peer is better")
     if losses := findings.losses(found):
         blocks += ["These measured differences exceed the noise:",
