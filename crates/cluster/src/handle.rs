@@ -253,9 +253,14 @@ impl ClusterHandle {
     fn apply<R>(&self, f: impl FnOnce(&mut Cluster, Millis) -> R) -> (R, Option<bool>) {
         let mut shared = self.shared.lock();
         let Clocks { steady: now, wall } = (self.clock)();
+        shared.cluster.set_wall_clock(now, wall);
+        let result = f(&mut shared.cluster, now);
+        (result, self.finish_change(shared, now))
+    }
+
+    /// The part of [`Self::apply`] after the change. It is not generic, so it is compiled once.
+    fn finish_change(&self, mut shared: MutexGuard<'_, Shared>, now: Millis) -> Option<bool> {
         let Shared { cluster, outputs, save_serial, owned_slots, unsynced_claim } = &mut *shared;
-        cluster.set_wall_clock(now, wall);
-        let result = f(cluster, now);
         let new_outputs = cluster.flush(now);
         let save = new_outputs.iter().find_map(|output| match output {
             Output::Save { fsync } => Some(*fsync),
@@ -284,7 +289,7 @@ impl ClusterHandle {
                 self.unmark_returned_slots();
             }
         }
-        (result, save)
+        save
     }
 
     /// Writes and fsyncs `nodes.conf` if this node has gained slots. This must precede their

@@ -26,6 +26,7 @@ struct Header;
 impl Format for Header {
     const HEADER: usize = HEADER;
 
+    #[inline]
     fn total_len(header: &[u8]) -> usize {
         HEADER + u32_at(header, 0) as usize * u32_at(header, 4) as usize
     }

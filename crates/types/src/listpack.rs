@@ -70,6 +70,7 @@ struct Header;
 impl Format for Header {
     const HEADER: usize = 4;
 
+    #[inline]
     fn total_len(header: &[u8]) -> usize {
         u32_at(header, 0) as usize
     }

@@ -46,8 +46,10 @@ fn consistency(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     };
     PendingReply::start_or_poll(pending_reply, cx.worker, |completion| {
         let (operation, server) = (parse(server, args)?, Arc::clone(server));
-        consensus
-            .run(operation, move |result| completion.complete(&server, result.map_err(Into::into)));
+        consensus.run(
+            operation,
+            Box::new(move |result| completion.complete(&server, result.map_err(Into::into))),
+        );
         Ok(())
     })?;
     cx.reply.ok();

@@ -48,6 +48,7 @@ impl<'a> Args<'a> {
     }
 
     /// Returns the argument at `index`, with the lifetime of the request rather than of this view.
+    #[inline]
     pub fn at(&self, index: usize) -> &'a [u8] {
         let span = self.spans[index];
         &self.base[span.start as usize..span.end as usize]
@@ -62,6 +63,7 @@ impl<'a> Args<'a> {
     }
 
     /// Returns the arguments starting at `index`.
+    #[inline]
     pub fn from(&self, index: usize) -> Args<'a> {
         Args { base: self.base, spans: &self.spans[index.min(self.spans.len())..] }
     }
@@ -123,6 +125,7 @@ impl<'a> Args<'a> {
     }
 
     /// Returns the total length of all arguments.
+    #[inline]
     pub fn total_bytes(&self) -> usize {
         self.spans.iter().map(|span| span.len()).sum()
     }

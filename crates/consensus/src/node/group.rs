@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, select_ok};
+use futures_util::future::select_ok;
 use tokio::time::{Instant, sleep, timeout};
 use tsubame_cluster::NodeId;
 
@@ -90,18 +90,16 @@ impl Consensus {
     }
 
     /// Sends a request to a node, which may be this one.
-    pub(super) fn call<'a, T: Payload>(
-        self: &'a Arc<Self>,
+    pub(super) async fn call<T: Payload>(
+        self: &Arc<Self>,
         node: NodeId,
         request: Request,
         time_limit: Duration,
-    ) -> BoxFuture<'a, Result<T, ConsensusError>> {
-        Box::pin(async move {
-            if node != self.state.lock().view.me {
-                return self.transport.call(node, &request, time_limit).await;
-            }
-            decode(&timeout(time_limit, self.handle(request)).await.map_err(|_| NoQuorum)?)
-        })
+    ) -> Result<T, ConsensusError> {
+        if node != self.state.lock().view.me {
+            return self.transport.call(node, &request, time_limit).await;
+        }
+        decode(&timeout(time_limit, self.handle(request)).await.map_err(|_| NoQuorum)?)
     }
 
     /// Handles a proposal on the leader.

@@ -37,7 +37,7 @@ impl Consensus {
     pub fn run(
         self: &Arc<Self>,
         operation: Operation,
-        done: impl FnOnce(Result<(), ConsensusError>) + Send + 'static,
+        done: Box<dyn FnOnce(Result<(), ConsensusError>) + Send>,
     ) {
         let this = self.clone();
         self.runtime.spawn(async move {

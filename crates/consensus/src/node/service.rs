@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
@@ -123,7 +124,14 @@ impl Consensus {
     }
 
     /// Returns the encoded response to a request.
-    pub(super) async fn handle(self: &Arc<Self>, request: Request) -> Vec<u8> {
+    ///
+    /// An `async fn` is compiled in each crate that polls it, together with everything that it
+    /// awaits. The box keeps Raft in this crate.
+    pub(super) fn handle(self: &Arc<Self>, request: Request) -> BoxFuture<'_, Vec<u8>> {
+        Box::pin(self.answer(request))
+    }
+
+    async fn answer(self: &Arc<Self>, request: Request) -> Vec<u8> {
         match request {
             Request::Heartbeat(heartbeat) => encode(&self.answer_heartbeat(*heartbeat).await),
             Request::Raft(incarnation, request) => match self.voter() {

@@ -241,12 +241,14 @@ impl<'a> Keyspace<'a> {
         self.store.shards.data_mut(self.held, index)
     }
 
+    #[inline]
     pub fn shard_for_key_mut(&mut self, key: &Key<'_>) -> &mut ShardData {
         let index = self.store.shards.of_slot(key.slot);
         self.shard_mut(index)
     }
 
     /// Returns the part of database `db` in the key's shard.
+    #[inline]
     pub fn db_for_key_mut(&mut self, db: u16, key: &Key<'_>) -> &mut Db {
         self.shard_for_key_mut(key).db_mut(db)
     }

@@ -163,6 +163,7 @@ impl Plain {
 impl Format for PlainHeader {
     const HEADER: usize = 8;
 
+    #[inline]
     fn total_len(header: &[u8]) -> usize {
         let len =
             u64::from_le_bytes(header[..8].try_into().expect("the header is eight bytes long"));

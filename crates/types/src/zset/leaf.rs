@@ -38,12 +38,13 @@ pub(super) enum Bound<'a> {
 impl Bound<'_> {
     /// Compares an entry with the bound. `Less` means that the entry is before it. Reads the member
     /// only if necessary.
+    #[inline]
     pub(super) fn compare_entry(self, key: impl FnOnce() -> u64, member: MemberRef) -> Ordering {
         match self {
             Bound::Key(bound) => key().cmp(&bound).then(Ordering::Greater),
             Bound::Entry(bound, bytes) => key().cmp(&bound).then_with(|| member.bytes().cmp(bytes)),
             Bound::Member(target) => {
-                Bound::Entry(target.key(), target.bytes()).compare_entry(key, member)
+                key().cmp(&target.key()).then_with(|| member.bytes().cmp(target.bytes()))
             }
         }
     }
