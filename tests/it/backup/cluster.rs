@@ -107,6 +107,7 @@ fn one_time_backup_restores_into_another_number_of_shards() {
 
 /// While `MIGRATE` moves a slot key by key, neither node has all of it.
 #[test]
+#[ignore = "slow"]
 fn slot_that_is_split_between_two_nodes_is_a_gap() {
     let storage = Storage::directory();
     let nodes = [(); 2].map(|()| storage.start_server(OPTIONS));

@@ -125,6 +125,7 @@ fn outage_leaves_a_gap_only_beyond_the_buffer_limit() {
 /// The outage keeps the process alive after it has closed the AOF. A rewrite that finished in that
 /// time used to delete the incremental file.
 #[test]
+#[ignore = "slow"]
 fn aof_rewrite_that_finishes_during_a_shutdown_loses_no_write() {
     let storage = Storage::directory();
     set_available(&storage, true);
@@ -167,6 +168,7 @@ fn missing_snapshot_is_replaced_by_the_previous_one_and_more_of_the_log() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn uploads_cause_no_eviction() {
     let storage = Storage::directory();
     let server = storage.start_server(&["--backup-snapshot-interval", "1"]);

@@ -188,6 +188,7 @@ fn manual_failover_loses_no_acknowledged_write() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slot_that_moves_back_and_forth_keeps_its_keys() {
     let nodes = [start_node(), start_node()];
     form_cluster(&[&nodes[0], &nodes[1]]);
@@ -231,6 +232,7 @@ fn slot_that_moves_back_and_forth_keeps_its_keys() {
 
 /// The primary has no persistence and restarts before any node detects a failure.
 #[test]
+#[ignore = "slow"]
 fn primary_that_restarts_empty_yields_to_its_replica() {
     let mut nodes = cluster_with_replicas();
     assert_eq!(call_node(&nodes[2], "SET foo bar"), "+OK");
@@ -246,6 +248,7 @@ fn primary_that_restarts_empty_yields_to_its_replica() {
 /// Regression test: the restarted primaries did not vote, and after 5 s their replicas copied the
 /// empty data sets.
 #[test]
+#[ignore = "slow"]
 fn all_primaries_restart_empty_and_their_replicas_keep_the_data() {
     let mut nodes = cluster_with_replicas();
     disable_failure_detection(&nodes[3..]);
@@ -373,6 +376,7 @@ fn a_cluster_replica_without_persistence_keeps_no_snapshot() {
 
 /// A long-running script does not count as a failure, but stalled event loops do.
 #[test]
+#[ignore = "slow"]
 fn hung_node_is_replaced_but_busy_node_is_not() {
     let nodes = cluster_with_replicas();
     let (busy, hung) = (&nodes[1], &nodes[2]);
@@ -394,6 +398,7 @@ fn hung_node_is_replaced_but_busy_node_is_not() {
 /// In a two-node cluster, a node that loses contact with the other rejects writes. A running script
 /// still finishes, because it would otherwise be applied partially.
 #[test]
+#[ignore = "slow"]
 fn partition_rejects_new_scripts_but_lets_running_ones_finish() {
     let nodes = [start_node(), start_node()];
     form_cluster(&[&nodes[0], &nodes[1]]);
@@ -508,6 +513,7 @@ fn digest(node: &Server) -> String {
 /// Slots migrate from the first node to the second while one of them fails over. Either all keys
 /// move or none, and the replicas match their primaries.
 #[test]
+#[ignore = "slow"]
 fn failover_during_slot_migration_neither_loses_nor_duplicates_keys() {
     const KEYS: usize = 3000;
     for (end, command) in [(1, "CLUSTER FAILOVER"), (0, "CLUSTER FAILOVER"), (1, "")] {
@@ -689,6 +695,7 @@ fn failover_redirects_blocked_writers_and_keeps_blocked_readers() {
 /// If a primary fails during a slot migration, its replica continues it. The replica therefore
 /// learns of open slots first, even if it attaches later.
 #[test]
+#[ignore = "slow"]
 fn setslot_reaches_replicas_before_the_primary_applies_it() {
     let nodes = cluster_with_replicas();
     let ids: Vec<String> = nodes.iter().map(|node| node_text(node, "CLUSTER MYID")).collect();

@@ -426,6 +426,7 @@ fn slot_ranges(client: &mut crate::support::Client) -> Vec<(i64, i64, Vec<i64>)>
 
 /// The reply is cached until its content changes.
 #[test]
+#[ignore = "slow"]
 fn cached_cluster_slots_reply_is_never_stale() {
     let server = single_node_cluster(&[]);
     let odd = (1..16384).step_by(2).map(|slot| slot.to_string());

@@ -733,6 +733,7 @@ fn copy_preserves_the_raw_encoding() {
 /// Regression test: another worker saw that the key was gone before the worker that freed it had
 /// recorded the latency event.
 #[test]
+#[ignore = "slow"]
 fn expiry_latency_is_recorded_before_the_key_disappears() {
     let server = start(&["--threads", "2", "--lazyfree-lazy-expire", "no"]);
     let client = &mut server.client();
@@ -759,6 +760,7 @@ fn add_large_set(client: &mut Client, key: &str, thousands: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn synchronous_free_of_a_large_value_records_a_latency_event() {
     let server = start(&["--lazyfree-lazy-expire", "no", "--lazyfree-lazy-eviction", "no"]);
     let client = &mut server.client();

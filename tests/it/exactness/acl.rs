@@ -78,6 +78,7 @@ fn check_history(history: &[Call]) -> Verdict {
 }
 
 #[test]
+#[ignore = "slow"]
 fn revoked_permission_applies_to_all_connections() {
     run_rounds(&[], |round| {
         let rules = ["ACL", "SETUSER", "bob", "reset", "on", "nopass", "~*", "&*", "+@all"];

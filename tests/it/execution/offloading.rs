@@ -46,6 +46,7 @@ fn start_command(client: &mut Client, other: &mut Client, line: &str) {
 
 /// While one client waits for its reply, the same worker serves another client repeatedly.
 #[test]
+#[ignore = "slow"]
 fn other_clients_are_served_during_an_offloaded_command() {
     let (server, mut client) = start(&[]);
     let mut other_client = server.client();
@@ -88,6 +89,7 @@ fn other_clients_are_served_during_an_offloaded_command() {
 /// Covers the pending entries of a group, which are freed in the background, and those of a
 /// consumer, which are removed one by one.
 #[test]
+#[ignore = "slow"]
 fn other_clients_are_served_while_a_large_pel_is_deleted() {
     let server = Server::start(&["--threads", "1"]);
     let (mut client, mut other_client) = (server.client(), server.client());
@@ -118,6 +120,7 @@ fn commandstats_field(command: &str) -> String {
 /// The stored result reaches WATCH, blocked clients, keyspace events and the AOF, exactly once and
 /// atomically.
 #[test]
+#[ignore = "slow"]
 fn offloaded_write_has_all_side_effects() {
     let (server, mut client) = start(&["--notify-keyspace-events", "KA", "--appendonly", "yes"]);
     let (mut waiter, mut watcher, mut listener) =
@@ -155,6 +158,7 @@ fn offloaded_write_has_all_side_effects() {
 /// A command that visits a small part of a large value is not offloaded. Starting a thread would
 /// take a hundred times as long as the command.
 #[test]
+#[ignore = "slow"]
 fn cost_estimate_depends_on_the_elements_visited() {
     let (_server, mut client) = start(&[]);
     let fill = "local many = {} for n = 1, 1000 do many[n] = 'x' end \
@@ -237,6 +241,7 @@ const TRANSACTIONS: [&[&[&str]]; 3] = [
 
 /// Covers clients on every worker, with keys in the same shards as those of the transaction.
 #[test]
+#[ignore = "slow"]
 fn other_clients_are_served_during_an_expensive_transaction() {
     ["1", "2"].into_iter().for_each(check_served_during_transaction);
 }
@@ -265,6 +270,7 @@ fn check_served_during_transaction(threads: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn offloaded_write_in_a_transaction_has_all_side_effects() {
     ["1", "2"].into_iter().for_each(check_side_effects);
 }

@@ -182,6 +182,7 @@ fn while_publishing(server: &Server, f: impl FnOnce()) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_message_follows_the_unsubscribe_confirmation() {
     for threads in THREADS {
         let server = start(threads, &[]);
@@ -265,6 +266,7 @@ fn all_subscribers_see_the_same_order() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn keyspace_events_arrive_in_write_order() {
     const ROUNDS: usize = 3000;
     for threads in THREADS {

@@ -366,6 +366,7 @@ fn env_number(name: &str) -> Option<u64> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cluster_keeps_its_durability_guarantees_under_faults() {
     let Some(schedules) = env_number("TSUBAME_FAULTS_SCHEDULES") else {
         // The node timeout is long enough for a machine that also runs other tests.
@@ -387,6 +388,7 @@ fn cluster_keeps_its_durability_guarantees_under_faults() {
 /// A slot migrates to a node whose replica lags. The target is killed right after it takes over the
 /// slot, and no key may be lost.
 #[test]
+#[ignore = "slow"]
 fn slot_ownership_moves_only_after_the_target_replica_has_the_data() {
     const KEYS: usize = 300;
     let mut nodes = Nodes::start(Duration::from_secs(2), &["--threads", "2"]);

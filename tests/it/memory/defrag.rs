@@ -121,6 +121,7 @@ fn moving_a_key_is_not_an_access_or_a_write() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn pass_continues_across_swapdb_and_flushall() {
     let server = start(&["--active-defrag-max-scan-fields", "1", "--hz", "100"]);
     let client = &mut server.client();

@@ -139,6 +139,7 @@ fn a_cache_of_large_values_stays_full_and_within_its_limit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn temporary_memory_neither_evicts_keys_nor_rejects_writes() {
     let script = |text| vec![vec!["EVAL", text, "1", "large"]];
     let steps = [

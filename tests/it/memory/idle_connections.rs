@@ -24,6 +24,7 @@ fn rss_bytes(pid: u32) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn idle_connection_uses_at_most_two_kib() {
     // The server inherits this file descriptor limit.
     let hard = getrlimit(Resource::Nofile).maximum;

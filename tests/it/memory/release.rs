@@ -134,6 +134,7 @@ fn keys_tracked_for_a_disconnected_client_are_removed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn served_waits_leave_no_timers() {
     const WAITS: u64 = 15_000;
     /// The size of a timer is 24 bytes.

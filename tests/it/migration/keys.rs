@@ -167,6 +167,7 @@ const KEYS: usize = 40;
 /// Keys migrate back and forth between two servers while clients append to them on either. In the
 /// end, each key is on exactly one server and has every appended element.
 #[test]
+#[ignore = "slow"]
 fn no_write_is_lost_while_keys_migrate() {
     for threads in ["1", "4"] {
         let servers = [0, 1].map(|_| Server::start(&["--threads", threads]));

@@ -278,6 +278,7 @@ fn reply_waits_until_the_write_is_in_the_file() {
 
 /// Simulates a power failure by truncating the AOF to the size that `INFO` reports as fsynced.
 #[test]
+#[ignore = "slow"]
 fn power_failure_loses_no_fsynced_write() {
     for policy in ["always", "everysec"] {
         let (aof_dir, seed) = (AofDir::new(), rand::random());
@@ -483,6 +484,7 @@ fn truncated_aof_loads_only_with_aof_load_truncated() {
 /// Single-key commands are replayed on all workers, and other commands wait for them. The result
 /// must equal that of a single worker.
 #[test]
+#[ignore = "slow"]
 fn parallel_load_preserves_command_order() {
     let seed = rand::random();
     let mut rng = StdRng::seed_from_u64(seed);

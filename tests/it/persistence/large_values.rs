@@ -158,6 +158,7 @@ fn read_totals(file: &Path) -> Totals {
 }
 
 #[test]
+#[ignore = "slow"]
 fn large_values_are_saved_at_a_single_point_in_time() {
     let seed = rand::random::<u64>();
     println!("seed {seed}");

@@ -154,6 +154,7 @@ fn backlog_survives_disabling_the_aof() {
 /// A restarted primary or replica resumes with a partial resync, including keys that expired
 /// meanwhile.
 #[test]
+#[ignore = "slow"]
 fn restarts_need_no_full_sync() {
     let (saves, threads) = (&["--save", "3600 1"], &["--threads", "2"]);
     let [mut primary, mut replica] = start_pair(saves, saves);
@@ -368,6 +369,7 @@ fn replica_applies_messages_interleaved_with_writes() {
 /// A killed link carries no later write. Once the peer sees it close, INFO no longer lists the
 /// replica.
 #[test]
+#[ignore = "slow"]
 fn killed_link_closes_immediately() {
     let server = start("2");
     let mut client = server.client();

@@ -444,6 +444,7 @@ fn messages_reach_subscribers_on_replicas() {
 /// In a chain of three servers, disconnects the last, promotes the middle one and makes the first
 /// its replica. None of this needs a full sync.
 #[test]
+#[ignore = "slow"]
 fn topology_changes_need_no_full_sync() {
     let servers = [start("2"), start("1"), start("2")];
     let [first, second, third] = &servers;

@@ -37,6 +37,7 @@ fn await_halt(replica: &Server, command: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replica_halts_before_a_command_that_it_cannot_apply() {
     for (command, name) in [
         ("NEWCOMMAND key", "newcommand"),

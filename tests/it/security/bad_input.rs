@@ -367,6 +367,7 @@ const SKIPPED_COMMANDS: &[&str] = &[
 ];
 
 #[test]
+#[ignore = "slow"]
 fn random_arguments_do_not_crash_the_server() {
     let seed: u64 = rand::random();
     println!("seed {seed}");

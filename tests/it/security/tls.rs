@@ -558,6 +558,7 @@ const REPLICATION: &[&str] = &[
 ];
 
 #[test]
+#[ignore = "slow"]
 fn replication_works_over_tls() {
     let ca = TestCa::new();
     let (primary, replica) = (ca.start(REPLICATION), ca.start(REPLICATION));

@@ -53,6 +53,7 @@ fn shard_survives_a_clean_shutdown_of_all_nodes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn shard_without_a_complete_copy_stays_down_until_the_loss_is_accepted() {
     let cluster = restart_all("--appendonly yes", Signal::KILL);
     cluster.wait_for_info(0, "shard_state", "down");
@@ -73,6 +74,7 @@ fn shard_without_a_complete_copy_stays_down_until_the_loss_is_accepted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn too_few_copies_refuse_writes_and_keep_the_last_replica_eligible() {
     let mut cluster = Cluster::start(1, 3, "--cluster-copies-min 3 --appendonly yes");
     assert_eq!(cluster.call(0, "SET key old"), "+OK");

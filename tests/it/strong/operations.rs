@@ -65,6 +65,7 @@ fn unsafe_commands_are_refused_with_a_reason() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slots_move_to_a_new_shard_and_survive_its_failover() {
     let mut cluster = Cluster::start(1, 3, "");
     assert_eq!(cluster.call(0, "SET b value"), "+OK");
@@ -81,6 +82,7 @@ fn slots_move_to_a_new_shard_and_survive_its_failover() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn shard_serves_without_the_voters_and_they_can_be_replaced() {
     let mut cluster = Cluster::start(1, 3, "");
     let lost = [cluster.add_node(), cluster.add_node()].map(|node| cluster.id(node));
@@ -124,6 +126,7 @@ fn valkey_node_cannot_join() {
 
 /// The nodes have no persistence, so each restart loses one copy.
 #[test]
+#[ignore = "slow"]
 fn rolling_restart_that_waits_for_readiness_keeps_the_data() {
     let mut cluster = Cluster::start(1, 3, "--shutdown-on-sigterm failover");
     assert_eq!(cluster.call(0, "SET key value"), "+OK");

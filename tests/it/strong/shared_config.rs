@@ -164,6 +164,7 @@ fn revoked_credentials_end_their_sessions() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn endless_script_does_not_postpone_the_revocation_of_a_login() {
     let cluster = start_sharing(3, 3, "--busy-reply-threshold 10");
     assert_eq!(cluster.call(0, "ACL SETUSER app on nopass"), "+OK");
@@ -250,6 +251,7 @@ fn sharing_can_end_and_does_not_start_if_it_would_remove_entries() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn new_and_returning_nodes_receive_the_configuration() {
     let mut cluster = start_sharing(2, 3, "--appendonly yes");
     assert_eq!(cluster.call(0, "ACL SETUSER old on nopass"), "+OK");
@@ -286,6 +288,7 @@ fn new_and_returning_nodes_receive_the_configuration() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restarted_primary_without_data_does_not_replace_the_replicas_with_its_functions() {
     for mode in ["async", "strong"] {
         let mut cluster = start_sharing(

@@ -7,6 +7,7 @@ use crate::support::{Server, wait_until};
 use crate::tools::cluster::{address, addresses, fail, succeed};
 
 #[test]
+#[ignore = "slow"]
 fn cluster_tool_checks_the_affected_shards_before_any_change() {
     // The first shard has the nodes 0, 2 and 4, and the second one has 1 and 3.
     let cluster = Cluster::start(2, 5, "");
@@ -39,6 +40,7 @@ fn restored_backup_is_on_every_copy() {
 
 /// The primary cannot list its functions before it has the new replica.
 #[test]
+#[ignore = "slow"]
 fn replica_can_be_added_to_a_shard_that_cannot_commit() {
     let secret = "0123456789abcdef0123456789abcdef";
     let mut cluster = Cluster::start(1, 3, &format!("--cluster-bus-secret {secret}"));

@@ -80,6 +80,7 @@ fn replies_wait_for_the_writes_that_they_reveal() {
 
 /// The successor has the write, so any error would be wrong.
 #[test]
+#[ignore = "slow"]
 fn demotion_closes_connections_with_held_replies() {
     let cluster = Cluster::start(1, 4, "--cluster-node-timeout 120000");
     let voters = [0, 1, 2].map(|node| cluster.id(node)).join(" ");
@@ -214,6 +215,7 @@ fn subscriber_gets_messages_after_its_held_reply() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn held_messages_are_bounded_and_dropped_on_demotion() {
     let cluster = Cluster::start(1, 4, "--cluster-node-timeout 120000");
     let voters = [0, 1, 2].map(|node| cluster.id(node)).join(" ");

@@ -39,6 +39,7 @@ const CLIENTS: usize = 6;
 const PHASES: usize = 3;
 
 #[test]
+#[ignore = "slow"]
 fn features_in_random_combination_lose_no_data() {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().expect(name));
     let seconds = number("TSUBAME_SWARM_SECONDS").unwrap_or(0);

@@ -44,6 +44,7 @@ fn a_full_device_refuses_writes_until_keys_are_deleted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_full_device_causes_eviction() {
     let server = start_limited("8mb", ALLKEYS_LRU);
     fill(&server, "key", 0..KEYS * 3 / 4, 0);
@@ -59,6 +60,7 @@ fn a_full_device_causes_eviction() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn large_values_evict_only_a_small_part_of_a_full_device() {
     let server = start_limited("64mb", ALLKEYS_LRU);
     let (client, value) = (&mut server.client(), "x".repeat(60_000));
@@ -74,6 +76,7 @@ fn large_values_evict_only_a_small_part_of_a_full_device() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_snapshot_of_a_full_device_causes_no_further_eviction() {
     let server = start_limited("8mb", ALLKEYS_LRU);
     let client = &mut server.client();

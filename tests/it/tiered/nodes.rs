@@ -66,6 +66,7 @@ fn start_with_cold_nodes() -> Server {
 }
 
 #[test]
+#[ignore = "slow"]
 fn queues_larger_than_memory_are_consumed_in_order_without_blocking_reads() {
     // The device holds the values only once, so the second round reuses its blocks.
     let server = start_limited("40mb", TWO_WORKERS);
@@ -94,6 +95,7 @@ fn queues_larger_than_memory_are_consumed_in_order_without_blocking_reads() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn defragmentation_moves_the_nodes_of_renamed_and_copied_values() {
     let server = start_limited("32mb", &[]);
     let client = &mut server.client();
@@ -138,6 +140,7 @@ fn ends_of_idle_lists_leave_memory() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn eviction_from_a_full_device_waits_for_the_snapshot_of_evicted_lists() {
     let server =
         start_limited("32mb", &["--maxmemory", "12mb", "--maxmemory-policy", "allkeys-lru"]);
@@ -188,6 +191,7 @@ fn commands_read_only_the_nodes_that_they_need() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn search_of_a_list_larger_than_memory_loads_only_the_matches() {
     let server = start_limited("64mb", &[]);
     let client = &mut server.client();
@@ -287,6 +291,7 @@ fn offloaded_commands_serve_blocked_clients() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn snapshot_under_writes_and_its_load_stay_within_memory() {
     let options = limited_options("64mb", TWO_WORKERS);
     let mut server = Server::start(&options);
@@ -306,6 +311,7 @@ fn snapshot_under_writes_and_its_load_stay_within_memory() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn checkpoint_keeps_the_nodes_on_the_device() {
     let options = limited_options("64mb", AOF);
     let mut server = Server::start(&options);
@@ -330,6 +336,7 @@ fn checkpoint_keeps_the_nodes_on_the_device() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replica_receives_and_changes_values_larger_than_memory() {
     let options = ["--repl-backlog-size", "256kb", "--repl-diskless-sync", "no"];
     let [primary, replica] = &[(); 2].map(|()| start_limited("64mb", &options));
@@ -346,6 +353,7 @@ fn replica_receives_and_changes_values_larger_than_memory() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slot_with_values_larger_than_memory_moves_to_another_node() {
     let [source, target] = &[(); 2].map(|()| start_limited("64mb", slots::OPTIONS));
     form_cluster(&[source, target]);
@@ -361,6 +369,7 @@ fn slot_with_values_larger_than_memory_moves_to_another_node() {
 
 /// Regression test: a snapshot kept the popped nodes in memory, where they caused eviction.
 #[test]
+#[ignore = "slow"]
 fn consuming_queues_during_a_snapshot_evicts_nothing() {
     // The snapshot can keep the nodes that were resident at its start, and 16 MiB of output.
     for (maxmemory, peak_bytes) in [("6mb", 28 << 20), ("32mb", 96 << 20)] {

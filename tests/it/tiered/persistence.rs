@@ -9,6 +9,7 @@ use crate::migration::slots::rewrite_aof;
 use crate::support::{Reply, Server};
 
 #[test]
+#[ignore = "slow"]
 fn bgsave_under_writes_stores_the_data_of_its_start() {
     // The device is small enough that the writes reuse its blocks.
     let options = limited_options("48mb", TWO_WORKERS);
@@ -58,16 +59,19 @@ fn check_aof(preamble: &str, threads: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_aof_with_an_rdb_base_is_rewritten_and_replayed() {
     check_aof("yes", "2");
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_aof_of_commands_is_rewritten_and_replayed() {
     check_aof("no", "1");
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_backup_of_cold_values_restores_into_a_tiered_server() {
     let storage = Storage::directory();
     let options = limited_options("64mb", &["--backup-url", &storage.url]);

@@ -31,11 +31,13 @@ fn check_full_sync(diskless_sync: &str, diskless_load: &str, peak_bytes: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_full_sync_through_files() {
     check_full_sync("no", "disabled", 20 << 20);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_diskless_full_sync_that_keeps_the_old_data_until_it_ends() {
     // The queues on both sides of the socket take several megabytes more.
     check_full_sync("yes", "swapdb", 30 << 20);

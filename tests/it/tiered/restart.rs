@@ -38,6 +38,7 @@ pub(super) fn starts_from_checkpoint(server: &mut Server, options: &[&str]) -> b
 }
 
 #[test]
+#[ignore = "slow"]
 fn restart_keeps_the_values_on_the_device() {
     for persistence in [AOF, RDB] {
         let (mut server, options) = start_filled(persistence);

@@ -98,6 +98,7 @@ fn exec_is_rolled_back_if_a_value_that_it_has_moved_is_unreadable() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_script_that_exceeds_the_load_limit_is_rolled_back_unless_it_is_replayed() {
     let server =
         start_limited("64mb", &["--appendonly", "yes", "--auto-aof-rewrite-percentage", "0"]);

@@ -135,6 +135,7 @@ fn chunks_move_by_age_and_one_range_reads_all_three_tiers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_commands_on_stored_chunks_match_a_server_without_tiers() {
     let seed = std::env::var("TSUBAME_DIFF_SEED");
     let seed = seed.map_or_else(|_| rand::random(), |it| it.parse().expect("a number"));

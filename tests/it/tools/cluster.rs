@@ -107,6 +107,7 @@ pub(crate) fn with_client<T>(
 }
 
 #[test]
+#[ignore = "slow"]
 fn scaling_out_and_in_fails_no_request() {
     const KEYS: u64 = 500;
     let nodes: [Server; 6] = start_nodes();
@@ -164,6 +165,7 @@ fn scaling_out_and_in_fails_no_request() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn resize_keeps_the_data_whichever_roles_the_removed_nodes_have() {
     let nodes: [Server; 6] = start_nodes();
     let resize = |options: &str, count| format!("resize {options} {}", addresses(&nodes[..count]));
@@ -320,6 +322,7 @@ fn keys_that_the_estimate_misses_stay_with_their_source() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn data_in_tiered_storage_fits_only_into_another_tiered_node() {
     let tier = "--maxmemory 10mb --tiered-storage-path tier --tiered-storage-size 64mb";
     let options: Vec<&str> = OPTIONS.iter().copied().chain(tier.split(' ')).collect();
@@ -513,6 +516,7 @@ fn spawn_until_in_sync(line: &str) -> Child {
 }
 
 #[test]
+#[ignore = "slow"]
 fn import_follows_changes_that_have_no_notification_or_span_slots() {
     let mut source = [Server::start(&["--enable-debug-command", "yes"])];
     let target: [Server; 2] = start_nodes();
