@@ -66,7 +66,7 @@ impl Op {
                 let expected: Vec<StreamId> = expected.take(surplus).collect();
                 let trim = TrimOptions { strategy, is_approximate: *is_approximate, limit: 0 };
                 let deleted = stream.trim(&trim, *ref_policy);
-                if *is_approximate {
+                if *is_approximate && *ref_policy == RefPolicy::KeepRef {
                     assert!(deleted as usize <= expected.len());
                     return expected[..deleted as usize].to_vec();
                 }

@@ -25,7 +25,8 @@ pub enum TrimStrategy {
 #[derive(Debug, Clone, Copy)]
 pub struct TrimOptions {
     pub strategy: TrimStrategy,
-    /// Only removes whole nodes (the `~` option).
+    /// Only removes whole nodes (the `~` option). As in Redis 8.8, this applies only with
+    /// [`RefPolicy::KeepRef`]: otherwise one referenced entry would keep all later nodes.
     pub is_approximate: bool,
     /// Maximum number of entries to delete. 0 means no limit.
     pub limit: u64,
@@ -110,7 +111,8 @@ impl Trimmer {
             TrimStrategy::MaxLen(max) => (self.len <= max, self.len.saturating_sub(live) >= max),
             TrimStrategy::MinId(id) => (first >= id, slot.last_id(first) < id),
         };
-        if is_done || limit > 0 && self.deleted + live > limit || is_approximate && !covers_node {
+        let keeps_node = is_approximate && !covers_node && self.ref_policy == RefPolicy::KeepRef;
+        if is_done || limit > 0 && self.deleted + live > limit || keeps_node {
             return Ok(None);
         }
         let references = match self.ref_policy {
@@ -121,7 +123,8 @@ impl Trimmer {
         let mut step = TrimStep { first, offsets: None, dereferenced: Vec::new() };
         match references {
             References::None if covers_node => {}
-            References::All => step.offsets = Some(SmallVec::new()),
+            // A group has read neither this node nor any later one.
+            References::All => return Ok(None),
             References::Some if self.is_all_pending(stream, first, slot) => {
                 step.offsets = Some(SmallVec::new());
             }
@@ -129,9 +132,6 @@ impl Trimmer {
                 load(first)?;
                 self.select_entries(stream, slot, covers_node, &mut step);
             }
-        }
-        if is_approximate && step.offsets.is_some() {
-            return Ok(None);
         }
         let deleted = step.offsets.as_ref().map_or(live, |offsets| offsets.len() as u64);
         (self.next, self.len) = (first.next(), self.len - deleted);
