@@ -11,6 +11,7 @@
 //!                     last value, leading zeros, trailing zeros, S data
 //! ```
 
+use std::collections::HashSet;
 use std::ops::{Range, RangeInclusive};
 
 use tsubame_storage::keyspace::Labels;
@@ -154,13 +155,19 @@ fn load_meta(input: &mut dyn ItemReader) -> Result<Meta, CorruptValue> {
     let [retention_ms, chunk_bytes, encoding, _] = integers(input)?;
     input.double()?;
     let [_, policy, has_source] = integers(input)?;
-    let source = if has_source != 0 { Some(input.bytes()?.into()) } else { None };
+    let mut source = if has_source != 0 { Some(input.bytes()?.into()) } else { None };
     let (ignore_ms, ignore_value) = (input.unsigned()?, input.double()?);
     let mut labels = Vec::new();
     for _ in 0..input.unsigned()? {
         labels.push((input.bytes()?.into_owned(), input.bytes()?.into_owned()));
     }
-    let rules = (0..input.unsigned()?).map(|_| load_rule(input)).collect::<Result<_, _>>()?;
+    let rules = (0..input.unsigned()?).map(|_| load_rule(input));
+    let mut rules: Vec<Rule> = rules.collect::<Result<_, _>>()?;
+    // A command locks and loads what its writes need before it applies any of them. That requires
+    // that rules form no chains, and that a destination has one rule.
+    let mut destinations = HashSet::new();
+    rules.retain(|rule| destinations.insert(rule.destination.clone()));
+    source.take_if(|_| !rules.is_empty());
     let duplicate_policy = DuplicatePolicy::ALL.into_iter().find(|it| *it as u64 == policy);
     if retention_ms.max(ignore_ms) > TIMESTAMP_MAX || duplicate_policy.is_none() && policy != 0 {
         return Err(INVALID_SETTING);

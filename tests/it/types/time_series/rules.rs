@@ -1,5 +1,7 @@
 //! Compaction rules, whose destinations no command names, and the propagation of writes.
 
+use tsubame_storage::rdb::Checksum;
+
 use super::{OPTIONS, call, check, dump, restore};
 use crate::cluster::nodes::node_text;
 use crate::migration::slots::{info, rewrite_aof};
@@ -178,4 +180,36 @@ fn deleting_the_last_sample_keeps_the_result_of_a_partly_expired_bucket() {
         TS.ADD src 170 1
         TS.RANGE dst - + => [[:50, +3]]",
     );
+}
+
+/// With such a chain, the first sample of `TS.MADD` made the second one write to an unlocked key.
+#[test]
+fn a_restored_series_with_rules_has_no_source() {
+    let server = Server::start(&[OPTIONS, &["--threads", "2"]].concat());
+    let client = &mut server.client();
+    for key in ["S", "A", "B"] {
+        call(client, &format!("TS.CREATE {key} DUPLICATE_POLICY LAST"));
+    }
+    call(client, "TS.CREATERULE S A AGGREGATION sum 10");
+    call(client, "TS.ADD S 100 1");
+    let source = dump(client, "S");
+    call(client, "DEL S");
+    call(client, "TS.CREATERULE A B AGGREGATION sum 10");
+    call(client, "TS.ADD A 1 1");
+    // The item "has source" follows the type, the module ID, the key and seven items.
+    let (mut payload, mut at) = (dump(client, "A"), 13);
+    for _ in 0..7 {
+        at += if payload[at] == 4 { 9 } else { 2 + usize::from(payload[at + 1] >> 6) };
+    }
+    assert_eq!(payload[at..at + 2], [2, 0]);
+    payload.splice(at..at + 2, *b"\x02\x01\x05\x01S");
+    payload.truncate(payload.len() - 8);
+    let mut checksum = Checksum::new();
+    checksum.update(&payload);
+    payload.extend(checksum.value().to_le_bytes());
+    call(client, "DEL A");
+    restore(client, "A", &payload);
+    restore(client, "S", &source);
+    assert_eq!(call(client, "TS.MADD S 200 1 A 2 1"), "[:200, :2]");
+    assert_eq!(call(client, "TS.RANGE A 100 +"), "[]");
 }
