@@ -345,7 +345,7 @@ impl ScriptHost for Host<'_> {
             self.executor
                 .server
                 .status
-                .has_muted_log
+                .has_unlogged_writes
                 .store(true, std::sync::atomic::Ordering::Relaxed);
         }
     }

@@ -7,9 +7,11 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_storage::keyspace::dropped_slot;
+use tsubame_storage::oplog::UNLOGGED_MESSAGE;
 
 use super::apply::Batch;
 use crate::dispatch::{
@@ -78,6 +80,8 @@ impl BatchPlan {
                             dropped_slot(&args).filter(|_| server.engine.store.is_per_slot())
                         {
                             dropped_slots.push_back((commands.len(), slot));
+                        } else if args.get(1) == Some(UNLOGGED_MESSAGE) {
+                            server.status.has_unlogged_writes.store(true, Ordering::Relaxed);
                         }
                     }
                     "select" => {

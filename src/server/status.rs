@@ -28,8 +28,9 @@ pub struct NodeStatus {
     aof_failure: Mutex<String>,
     /// The writes that have failed in the AOF file that is being loaded.
     pub(crate) lost_aof_writes: Mutex<LostWrites>,
-    /// A script has turned off the logging of its writes with `redis.set_repl`.
-    pub(crate) has_muted_log: AtomicBool,
+    /// A script, here or on the primary, has kept writes from the log with `redis.set_repl`. A
+    /// replayed write may then fail because it depends on them.
+    pub(crate) has_unlogged_writes: AtomicBool,
     /// This replica has used `replay_time_ms`, so other replicas can have other timestamps.
     pub(crate) has_used_replay_time: AtomicBool,
     /// The Unix time for the commands of the replayed batch that were logged without their time.
@@ -68,7 +69,7 @@ impl Default for NodeStatus {
             shutdown_signal: AtomicI32::new(NO_SIGNAL),
             reject_reasons: AtomicU8::new(0),
             lost_aof_writes: Mutex::default(),
-            has_muted_log: AtomicBool::new(false),
+            has_unlogged_writes: AtomicBool::new(false),
             has_used_replay_time: AtomicBool::new(false),
             replay_time_ms: Mutex::default(),
             aof_failure: Mutex::default(),

@@ -12,6 +12,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Instant;
 
@@ -258,6 +259,10 @@ impl FileLoader<'_> {
         // A command that could not read its value has been skipped.
         if self.server.cold_read_errors() != read_errors {
             return Err(AofError::ColdRead { file: file() });
+        }
+        if replayer.has_unlogged_writes && replayer.log.id.is_some() {
+            // The stream may continue with writes that depend on them.
+            self.server.status.has_unlogged_writes.store(true, Ordering::Relaxed);
         }
         // The server must be able to load its own files. A replica logs commands that it has
         // skipped, or that depend on its local writes. Its files have a replication ID, unlike

@@ -231,7 +231,7 @@ impl AofWriter {
     fn enqueue_until(&mut self, limit: u64, server: &Server) {
         if !self.has_marked_unlogged
             && !self.pending.is_empty()
-            && server.status.has_muted_log.load(Ordering::Relaxed)
+            && server.status.has_unlogged_writes.load(Ordering::Relaxed)
         {
             self.has_marked_unlogged = true;
             self.file.push(b"#UNLOGGED\r\n".to_vec().into());

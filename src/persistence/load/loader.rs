@@ -24,6 +24,7 @@ use super::{
 use crate::persistence::Persistence;
 use crate::persistence::checkpoint::STUBS_AUX_FIELD;
 use crate::server::Server;
+use crate::server::replication::UNLOGGED_AUX_FIELD;
 use crate::server::slot_migrations::{MigrationState, RedisImport, SlotRanges};
 use crate::tiering::LoadDemoter;
 
@@ -139,6 +140,7 @@ impl<'a> Loader<'a> {
                     {
                         self.importing.push((import.name, import.ranges));
                     }
+                    self.stats.lacks_unlogged_writes |= name == UNLOGGED_AUX_FIELD.as_bytes();
                     if name == STUBS_AUX_FIELD.as_bytes() {
                         self.dispatch_batch()?;
                         self.batch.blocks = self.blocks.take_if(|_| value == b"1");

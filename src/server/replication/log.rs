@@ -3,11 +3,16 @@
 //! A function that takes `log` must be called with all shards held. `log` is the pending log record
 //! of the calling executor.
 
+use std::sync::atomic::Ordering;
+
 use tsubame_config::RdbFormat;
 use tsubame_storage::oplog::PendingWrites;
 
 use super::ReplId;
 use crate::server::Server;
+
+/// The RDB auxiliary field of a replica whose data may lack writes that its primary has not logged.
+pub const UNLOGGED_AUX_FIELD: &str = "tsubame-unlogged";
 
 impl Server {
     /// Continues the replication history of the data loaded at startup, so that former replicas can
@@ -32,11 +37,18 @@ impl Server {
         let (offset, db) = self.engine.oplog.end_and_db();
         // If the next record selects its own database, any value will do.
         let db = if is_replica { self.replication.selected_db() } else { db.unwrap_or(0) };
-        vec![
+        let position = [
             ("repl-stream-db", db.to_string()),
             ("repl-id", repl_id.to_string()),
             ("repl-offset", offset.to_string()),
-        ]
+        ];
+        position.into_iter().chain(self.unlogged_writes_aux_field()).collect()
+    }
+
+    /// Returns [`UNLOGGED_AUX_FIELD`] if it applies to a snapshot of this server.
+    pub fn unlogged_writes_aux_field(&self) -> Option<(&'static str, String)> {
+        (self.replication.is_replica() && self.status.has_unlogged_writes.load(Ordering::Relaxed))
+            .then(|| (UNLOGGED_AUX_FIELD, "1".to_owned()))
     }
 
     /// Returns `true` if Redis 7 may read the log, as a replica or from the AOF. Commands that it

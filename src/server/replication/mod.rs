@@ -19,6 +19,7 @@ use tokio::task::AbortHandle;
 pub use eligibility::{Halt, PromotionBlocker};
 pub use failover::{Failover, FailoverState};
 pub use history::{ReplHistory, ReplId};
+pub use log::UNLOGGED_AUX_FIELD;
 
 use crate::server::command::{Completion, WaitTarget};
 use crate::session::ClientInfo;

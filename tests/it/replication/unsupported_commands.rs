@@ -303,6 +303,31 @@ fn server_loads_its_aof_if_a_module_write_depends_on_an_unlogged_write() {
     assert!(server.log().contains("without the data of 1 failed write"), "{}", server.log());
 }
 
+#[test]
+fn replica_continues_if_a_write_depends_on_an_unlogged_write() {
+    for options in [AOF, ""] {
+        let (primary, mut replica, chained) = (start(""), start(options), start(""));
+        link(&replica, &primary);
+        let script = "redis.set_repl(redis.REPL_NONE) redis.call('JSON.SET', 'j', '$', '{}') \
+            redis.call('HSET', 'h', 'f', 1) redis.set_repl(redis.REPL_ALL) \
+            return redis.call('JSON.SET', 'j', '$.a', 1)";
+        let client = &mut primary.client();
+        assert_eq!(call(client, "HSET h f text"), ":1");
+        assert_eq!(client.call(&["EVAL", script, "0"]).to_string(), "+OK");
+        let write = |client: &mut _| {
+            assert_replies(client, &[("JSON.SET j $.b 1", "+OK"), ("HINCRBY h f 0", ":1")]);
+        };
+        write(client);
+        wait_for(&replica, &primary);
+        expect_ok(&replica, "SAVE");
+        crash_and_restart(&mut replica, options);
+        link(&replica, &primary);
+        link(&chained, &replica);
+        write(client);
+        [&replica, &chained].into_iter().for_each(|replica| wait_for(replica, &primary));
+    }
+}
+
 const DOCUMENT: &str =
     r#"JSON.SET j $ {"a":[[1],[2,3],0,0,0,0,0,0,0,0,0],"ab":2,"b":[false,true],"o":{"o":{"x":1}}}"#;
 

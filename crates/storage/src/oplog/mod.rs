@@ -25,7 +25,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use parking_lot::Mutex;
 
 pub use durable::DurableOffset;
-pub use pending::{ChangeScope, CommandBuilder, PendingWrites, Savepoint, write_command};
+pub use pending::{
+    ChangeScope, CommandBuilder, PendingWrites, Savepoint, UNLOGGED_MESSAGE, write_command,
+};
 pub use reader::Reader;
 
 use reader::ReaderState;

@@ -8,6 +8,10 @@ use super::Oplog;
 const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
 const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 
+/// The message of a `PING` that stands for writes that a script has kept from the log. Later writes
+/// can depend on them, and so may fail on a replica. Redis and Valkey ignore the message.
+pub const UNLOGGED_MESSAGE: &[u8] = b"tsubame-unlogged";
+
 /// Commands to propagate, encoded as RESP. If one command, transaction or script produces several,
 /// they are wrapped in `MULTI` and `EXEC`.
 #[derive(Debug, Default)]
@@ -20,6 +24,8 @@ pub struct PendingWrites {
     pub logs_messages: bool,
     /// The running script has turned propagation off.
     pub is_muted: bool,
+    /// The current transaction contains [`UNLOGGED_MESSAGE`].
+    has_unlogged_message: bool,
     /// Suppresses the `MULTI` and `EXEC` around the commands that one client command produces, so
     /// that they are applied independently.
     pub skip_multi: bool,
@@ -133,10 +139,17 @@ impl PendingWrites {
     /// rewritten.
     pub fn end_command(&mut self, db: u16, args: &Args<'_>) {
         let flags = std::mem::take(&mut self.flags).0;
-        if flags & (PropagationFlags::DIRTY | PropagationFlags::REWRITTEN)
-            != PropagationFlags::DIRTY
-            || self.is_muted
-        {
+        let flags = flags & (PropagationFlags::DIRTY | PropagationFlags::REWRITTEN);
+        if self.is_muted {
+            if flags != 0
+                && self.is_enabled
+                && !std::mem::replace(&mut self.has_unlogged_message, true)
+            {
+                self.push(db, [b"PING", UNLOGGED_MESSAGE].into_iter());
+            }
+            return;
+        }
+        if flags != PropagationFlags::DIRTY {
             return;
         }
         match args.raw_request() {
@@ -203,6 +216,7 @@ impl PendingWrites {
         }
         self.transaction_commands = 0;
         self.transaction_start = self.bytes.len();
+        self.has_unlogged_message = false;
         self.flags = PropagationFlags::default();
     }
 
@@ -220,6 +234,7 @@ impl PendingWrites {
         self.bytes.truncate(savepoint.len);
         (self.first, self.db) = (savepoint.first, savepoint.db);
         (self.transaction_start, self.transaction_commands) = (savepoint.len, 0);
+        self.has_unlogged_message = false;
         self.flags = PropagationFlags::default();
     }
 
