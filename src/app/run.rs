@@ -160,6 +160,7 @@ pub fn run(
         memory: Memory {
             accounting,
             over_limit_timer: OverLimitTimer::default(),
+            snapshot_backpressure: Default::default(),
             lazy_free,
             defrag: Default::default(),
             huge_pages: Default::default(),

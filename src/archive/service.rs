@@ -15,6 +15,7 @@ use tsubame_storage::tier::Tier;
 use super::directory::{Directory, id_path, load_node_id};
 use super::reader::Reader;
 use crate::server::Server;
+use crate::server::tiering::Tiering;
 
 /// How often the thread looks for work.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -108,7 +109,7 @@ impl Service {
                 sleep(self.delay()).await;
             }
             self.upload_has_failed.store(false, Ordering::Relaxed);
-            upload.finish();
+            upload.finish(|| self.server.tiering.iter().for_each(Tiering::record_upload));
             idle_at = Instant::now();
         }
     }

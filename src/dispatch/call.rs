@@ -9,7 +9,7 @@ use super::command_log::{CommandCost, record_command};
 use super::executor::{Buffers, Executor, Timing};
 use super::shared_edit::SharedCall;
 use super::wait::WouldBlock;
-use super::{blocking, cold_values, hot_keys, tracking};
+use super::{blocking, cold_values, hot_keys, reply_check, tracking};
 use crate::server::command::{
     BlockRequest, Command, CommandError, CommandResult, Cx, Flags, Outcome, PendingReply, Run,
     RunFn,
@@ -280,7 +280,7 @@ pub(super) fn execute(
         ) || is_nested && transaction.attempt.can_offload,
         blocked: None,
     };
-    let result = handler(&mut cx, args);
+    let result = cx.run(handler, args);
     // The fast path tracks its reads separately.
     if !matches!(origin, Origin::Window(_))
         && cx.client.flags.intersects(ClientFlags::TRACKING)
@@ -371,6 +371,9 @@ pub(super) fn finish_call(
             let text = String::from_utf8_lossy(&out[reply_start + 1..]);
             executor.server.diagnostics.errors.add_custom(&text);
         }
+    }
+    if cfg!(debug_assertions) {
+        reply_check::assert_one_reply(executor, client, command, out, reply_start);
     }
     let reply_bytes = executor.reply_bytes(out, reply_start);
     record_call(executor, &client.info, command, args, (ticks, reply_bytes));

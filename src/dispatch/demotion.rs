@@ -8,7 +8,9 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use tsubame_base::shard::ShardSet;
-use tsubame_storage::keyspace::{DemotionScan, Key, Promotion, ShardData, WriteBatch};
+use tsubame_storage::keyspace::{
+    DemotionScan, EvictionOrder, Key, Promotion, ShardData, WriteBatch,
+};
 
 use super::executor::Executor;
 use super::task::{TASK_SLICE_US, TaskProgress};
@@ -231,6 +233,8 @@ impl Executor {
             last_ticket,
             eligible_bytes: 0,
             demoted_bytes: 0,
+            immovable: &mut revolution.immovable,
+            eviction_order: EvictionOrder::new(&self.server.config, self.now_ms),
             is_waiting: false,
             has_skipped: false,
         };
@@ -308,6 +312,8 @@ fn finish_revolution(
     used_bytes: u64,
 ) -> bool {
     let Revolution { start_bytes, eligible_bytes, demoted_bytes, has_skipped, .. } = *revolution;
+    revolution.immovable.sort();
+    *tiering.immovable.lock() = std::mem::take(&mut revolution.immovable);
     let is_exhausted = eligible_bytes <= max / EXHAUSTED_DIVISOR
         && !has_skipped
         && !(tiering.status() == DeviceStatus::Full && tiering.tier.archive.is_freeing_space());

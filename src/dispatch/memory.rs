@@ -5,9 +5,6 @@
 //! allows. OOM is reported only if no key is eligible and no memory is being freed. If eviction
 //! merely cannot proceed right now, writes wait. See `docs/internals/eviction.md`.
 
-use crate::server::command::{Command, Flags, Run};
-use crate::server::tiering::{DeviceStatus, Tiering};
-use crate::server::{Client, RejectReason};
 use std::sync::Arc;
 
 use smallvec::SmallVec;
@@ -17,15 +14,18 @@ use tsubame_base::sys::lazy_free::{FreeSequence, LARGE_BYTES};
 use tsubame_base::sys::{CapacityCheck, temporary};
 use tsubame_config::MaxmemoryPolicy;
 use tsubame_storage::keyspace::{
-    CandidateState, ColdBytes, Entry, EvictableCounts, EvictionCandidate, EvictionPool, Obj,
-    Promotion,
+    CandidateState, ColdBytes, Entry, EvictableCounts, EvictionCandidate, EvictionPool, KeyHint,
+    Obj, Promotion,
 };
 use tsubame_types::node_tiering::TieredNodes;
 use tsubame_types::snapshot::IncrementalSnapshot;
 
 use super::demotion::DemotionOutlook;
 use super::executor::Executor;
-use super::script;
+use super::{admission, routing, script};
+use crate::server::command::{Command, Flags, Run};
+use crate::server::tiering::{DeviceStatus, Tiering};
+use crate::server::{Client, RejectReason};
 
 /// Eviction attempts between two readings of the clock.
 const ATTEMPTS_PER_CLOCK_CHECK: usize = 16;
@@ -58,6 +58,12 @@ const CORRECTIONS_MAX: usize = 8;
 /// minus bytes freed) has changed by more than this.
 const GROWTH_BYTES: u64 = 64 << 10;
 
+/// About how much memory the eviction of a cold key frees.
+const COLD_KEY_BYTES: u64 = 48;
+
+/// The policy alone chooses the keys until 1/N of them have made room for something other than keys.
+const DISPLACED_DIVISOR: u64 = 256;
+
 /// A worker's view of the memory limit.
 #[derive(Debug, Default)]
 pub struct EvictionState {
@@ -72,6 +78,8 @@ pub struct EvictionState {
     /// The flags above describe demotion to tiered storage instead of eviction.
     is_demoting: bool,
     has_parked_clients: bool,
+    /// When a client was parked because the copies of a snapshot are at their limit.
+    snapshot_wait_ms: Option<u64>,
     /// Holds back new long work while clients wait for eviction and transactions own its keys.
     lock_request: Option<LockRequest>,
     /// The worker's balance when the spare capacity of its buffers was last measured.
@@ -119,10 +127,9 @@ impl EvictionState {
         self.is_stalled && self.is_demoting
     }
 
-    /// Returns `true`, once, when clients that were parked for memory can be retried.
-    #[inline]
-    pub fn take_resumable(&mut self) -> bool {
-        !self.is_stalled && std::mem::take(&mut self.has_parked_clients)
+    /// Returns `true` if the worker must check again soon, because nothing wakes it.
+    pub fn must_poll(&self) -> bool {
+        self.is_blocked || self.snapshot_wait_ms.is_some()
     }
 
     #[inline]
@@ -214,6 +221,61 @@ impl Executor {
         self.eviction.is_stalled
     }
 
+    /// Returns `true` if the command must be parked, because it may change a value that a snapshot
+    /// would have to copy beyond its limit. The current keys must be those of the command.
+    #[inline]
+    pub(super) fn must_wait_for_snapshot(
+        &mut self,
+        client: &Client,
+        command: &Command,
+        args: &Args<'_>,
+    ) -> bool {
+        self.server.has_snapshot_backpressure() && self.writes_uncopied_value(client, command, args)
+    }
+
+    #[cold]
+    fn writes_uncopied_value(
+        &mut self,
+        client: &Client,
+        command: &Command,
+        args: &Args<'_>,
+    ) -> bool {
+        let may_write = admission::any_command_flags(&self.server, client, command, args, |it| {
+            it.intersects(Flags::WRITE.union(Flags::MAY_REPLICATE))
+        });
+        let is_queued = client.multi.is_some() && !command.spec.runs_in_multi;
+        if !may_write || is_queued || !self.is_in_batch() {
+            return false;
+        }
+        let (server, key_count) = (self.server.clone(), self.keys.len());
+        for queued in client.multi.iter().flat_map(|multi| &multi.queue) {
+            routing::append_queued_keys(self, queued.command, &queued.args.view());
+        }
+        let keys: Vec<_> = self.keys.iter().map(KeyHint::id).collect();
+        self.keys.truncate(key_count);
+        let shards = &server.engine.store.shards;
+        let must_wait = keys.into_iter().any(|key| {
+            let shard = shards.of_slot(key.slot);
+            let is_uncopied = !shards.spin_lock(&mut self.held, shard)
+                || shards.data(&self.held, shard).db(client.db).is_uncopied(key);
+            self.release();
+            is_uncopied
+        });
+        if must_wait {
+            self.eviction.snapshot_wait_ms.get_or_insert(self.now_ms);
+        }
+        must_wait
+    }
+
+    /// Returns `true`, once, when clients that were parked for memory can be retried.
+    #[inline]
+    pub fn take_resumable(&mut self) -> bool {
+        let state = &mut self.eviction;
+        // The snapshot may have copied their values, even if it is still at its limit.
+        state.snapshot_wait_ms.take_if(|at| *at != self.now_ms).is_some()
+            | (!state.is_stalled && std::mem::take(&mut state.has_parked_clients))
+    }
+
     /// Publishes this worker's memory balance. Call only between commands.
     #[inline]
     pub fn publish_memory(&mut self) {
@@ -292,8 +354,7 @@ impl Executor {
         let config = &self.server.config;
         let policy = config.maxmemory_policy.get();
         // Making room for one value would take thousands of cold keys.
-        let is_tier_failing =
-            self.server.tiering.as_ref().is_some_and(|it| it.status() == DeviceStatus::Failing);
+        let is_tier_failing = self.server.tiering.as_ref().is_some_and(Tiering::has_outage);
         (policy != MaxmemoryPolicy::NoEviction && !config.import_mode.get() && !is_tier_failing)
             .then_some(policy)
     }
@@ -343,6 +404,9 @@ impl Executor {
                 return Err(EvictionStop::TimedOut);
             }
             self.refresh_census(sampler)?;
+            if self.evict_immovable(sampler, max, free_sequence)? {
+                continue;
+            }
             self.sample_keys(sampler)?;
             empty_attempts += 1;
             while let Some(candidate) = sampler.pool.pop() {
@@ -356,6 +420,37 @@ impl Executor {
             }
         }
         Ok(())
+    }
+
+    /// Evicts an idle value that cannot move to tiered storage, if that loses less data than to free
+    /// the memory by evicting cold keys. Returns `false` if there is none.
+    fn evict_immovable(
+        &mut self,
+        sampler: &mut Sampler,
+        max: u64,
+        free_sequence: FreeSequence,
+    ) -> Result<bool, EvictionStop> {
+        let server = self.server.clone();
+        let Some(tiering) = server.tiering.as_ref().filter(|it| it.status() == DeviceStatus::Ok)
+        else {
+            return Ok(false);
+        };
+        let keys = sampler.census.total();
+        let lost_keys =
+            tiering.displaced_keys(keys, self.now_ms) + server.memory_above(max) / COLD_KEY_BYTES;
+        if lost_keys <= keys / DISPLACED_DIVISOR {
+            return Ok(false);
+        }
+        let take = || tiering.immovable.lock().take(lost_keys);
+        while let Some(value) = take() {
+            if self
+                .evict(sampler, value.candidate, free_sequence)
+                .inspect_err(|_| tiering.immovable.lock().put_back(value))?
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns the current point in the sequence of frees if the limit is exceeded and eviction may

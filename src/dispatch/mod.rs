@@ -39,6 +39,7 @@ mod process;
 mod push_delivery;
 mod redirect;
 mod replay;
+mod reply_check;
 mod routing;
 mod script;
 mod shared_edit;

@@ -149,7 +149,7 @@ pub(super) fn execute(
         let reply = Reply::new(out, client.resp);
         let mut cx = Cx::for_offload(ks, reply, client, &server, command.spec, worker_id);
         cx.can_block = !is_nested && command.flags.intersects(Flags::BLOCKING);
-        let result = handler(&mut cx, args);
+        let result = cx.run(handler, args);
         if command.flags.intersects(Flags::READONLY) {
             tracking::track_reads(&mut cx, command, args);
         }

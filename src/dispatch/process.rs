@@ -204,7 +204,9 @@ fn admit_and_run(
         reject_at_admission(executor, client, (command, args), error, out);
         return Ok(());
     }
-    if client.multi.is_none() && has_publish_backpressure(executor, command) {
+    if client.multi.is_none() && has_publish_backpressure(executor, command)
+        || !has_started && executor.must_wait_for_snapshot(client, command, args)
+    {
         return Err(WaitReason::Backpressure);
     }
     if client.multi.is_some() && !command.spec.runs_in_multi {

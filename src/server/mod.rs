@@ -23,7 +23,7 @@ pub mod tiering;
 mod users;
 mod watchdog;
 
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use crate::pubsub::{Monitors, PubSub, PushBatch, Trackers};
@@ -158,6 +158,8 @@ pub struct Memory {
     pub accounting: Arc<MemoryAccounting>,
     /// Tracks for how long `maxmemory` has been exceeded.
     pub over_limit_timer: OverLimitTimer,
+    /// The copies of a snapshot have reached their limit, so writes that would add to them wait.
+    pub snapshot_backpressure: Arc<AtomicBool>,
     pub lazy_free: tsubame_base::sys::LazyFree,
     pub defrag: DefragState,
     pub huge_pages: parking_lot::Mutex<HugePagePolicy>,
@@ -257,6 +259,12 @@ impl Server {
         let limit = (buffered + self.admin_memory_available())
             .clamp(REPLY_BUFFER_BYTES_MAX.into(), ADMIN_REPLY_BYTES_MAX as u64);
         if configured == 0 { limit } else { limit.min(configured) }
+    }
+
+    /// See [`Memory::snapshot_backpressure`].
+    #[inline]
+    pub fn has_snapshot_backpressure(&self) -> bool {
+        self.memory.snapshot_backpressure.load(Ordering::Relaxed)
     }
 
     /// Returns the number of bytes by which the counted memory exceeds `max`. Client memory above

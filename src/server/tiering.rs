@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 use tsubame_blocklog::device::FaultyDevice;
-use tsubame_storage::keyspace::{ClockHand, WriteBatch};
+use tsubame_storage::keyspace::{ClockHand, ImmovableValues, WriteBatch};
 use tsubame_storage::tier::{SharedCounter, Tier};
 
 /// The encodings of [`Pressure`]. Any other number is the limit of `Exhausted`.
@@ -18,6 +18,10 @@ const PRESSURE_SCANNING: u64 = 1;
 /// On a full device, eviction releases the space of this many blocks between two attempts to
 /// defragment it.
 const EVICTION_STEP_BLOCKS: u64 = 2;
+
+/// Displaced keys are forgotten after this time, so that a lasting change of the workload shifts the
+/// memory gradually.
+const DISPLACEMENT_PERIOD_MS: u64 = 60_000;
 
 /// The resident memory that does not depend on the data: the program, stacks and allocator caches.
 const PROCESS_BYTES: u64 = 24 << 20;
@@ -100,6 +104,7 @@ pub struct Revolution {
     pub demoted_bytes: u64,
     /// A long value was in use and has not been visited.
     pub has_skipped: bool,
+    pub immovable: ImmovableValues,
 }
 
 /// Exists if `tiered-storage-path` is set.
@@ -114,6 +119,11 @@ pub struct Tiering {
     pub demoter: Mutex<Demoter>,
     /// The scan for the old chunks of time series, and when its last revolution has ended.
     pub age_demoter: Mutex<(Demoter, Option<Instant>)>,
+    /// What the last revolution of the scan has found.
+    pub immovable: Mutex<ImmovableValues>,
+    /// The highest number of evictable keys in the current [`DISPLACEMENT_PERIOD_MS`], and the start
+    /// of that period.
+    keys_max: Mutex<(u64, u64)>,
     jobs: Sender<WriteJob>,
     /// The memory that the unfinished writes are expected to free.
     pub pending_bytes: SharedCounter,
@@ -140,6 +150,8 @@ impl Tiering {
             faults,
             age_demoter: Mutex::default(),
             demoter: Mutex::default(),
+            immovable: Mutex::default(),
+            keys_max: Mutex::default(),
             jobs,
             pending_bytes: SharedCounter::default(),
             ended_ticket: AtomicU64::new(0),
@@ -204,15 +216,52 @@ impl Tiering {
         matches!(self.pressure(), Pressure::Exhausted { until_bytes } if used_bytes <= until_bytes)
     }
 
+    /// Returns `true` if values stay in memory because the device or the archive is failing. They
+    /// will move when it works again, so no key may be evicted.
+    pub fn has_outage(&self) -> bool {
+        match self.status() {
+            DeviceStatus::Ok => false,
+            DeviceStatus::Full => self.tier.archive.has_failed_uploads(),
+            DeviceStatus::Failing => true,
+        }
+    }
+
     /// Returns `true` if eviction must wait for the `tier` thread. A cold key frees almost no
     /// memory, but the space of its record lets other values leave memory.
     pub fn pauses_eviction(&self) -> bool {
-        let step_bytes = EVICTION_STEP_BLOCKS * self.tier.log.block_bytes() as u64;
         match self.status() {
-            DeviceStatus::Full => self.evicted_record_bytes.load(Ordering::Relaxed) >= step_bytes,
+            DeviceStatus::Full => {
+                self.evicted_record_bytes.load(Ordering::Relaxed) >= self.eviction_step_bytes()
+                    || self.tier.archive.is_freeing_space()
+                    || self.tier.log.has_room()
+            }
             // The device has recovered since the scan was exhausted.
             DeviceStatus::Ok | DeviceStatus::Failing => self.pressure() == Pressure::None,
         }
+    }
+
+    /// Returns how many keys have recently been removed without new keys taking their place. `keys`
+    /// is the current number of evictable keys.
+    pub fn displaced_keys(&self, keys: u64, now_ms: u64) -> u64 {
+        let (keys_max, start_ms) = &mut *self.keys_max.lock();
+        if now_ms.abs_diff(*start_ms) >= DISPLACEMENT_PERIOD_MS {
+            (*keys_max, *start_ms) = (0, now_ms);
+        }
+        *keys_max = keys.max(*keys_max);
+        *keys_max - keys
+    }
+
+    /// Records that the archive has taken records from the device. If that is full, eviction waits
+    /// for its defragmentation and for another scan, which may find more chunks to upload.
+    pub fn record_upload(&self) {
+        if self.status() == DeviceStatus::Full {
+            self.evicted_record_bytes.fetch_add(self.eviction_step_bytes(), Ordering::Relaxed);
+            self.restart_scan();
+        }
+    }
+
+    fn eviction_step_bytes(&self) -> u64 {
+        EVICTION_STEP_BLOCKS * self.tier.log.block_bytes() as u64
     }
 
     /// Records that eviction has freed memory and a record. New values take the place of that

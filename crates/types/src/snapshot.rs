@@ -12,7 +12,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use tsubame_base::sys::TemporaryMemory;
+use tsubame_base::sys::allocator::thread_balance;
 
 use super::list::NodeRef;
 use super::node_tiering::ColdNode;
@@ -69,10 +69,9 @@ pub trait SnapshotSink: Send + Sync {
     /// Keeps `guard` until the copy has ended.
     fn hold(&self, _guard: Box<dyn Send>) {}
 
-    /// Returns the account for memory that only the snapshot needs, which causes no eviction.
-    fn temporary(&self) -> Option<&TemporaryMemory> {
-        None
-    }
+    /// Records that the value *retains* `bytes` more, or fewer: it keeps them only for this
+    /// snapshot, so they must cause no eviction. The end of the copy releases all of them.
+    fn record_retained(&self, _bytes: i64) {}
 
     /// Takes ownership of a value that the keyspace has dropped. `bytes` is its approximate memory
     /// usage.
@@ -80,16 +79,14 @@ pub trait SnapshotSink: Send + Sync {
 }
 
 impl dyn SnapshotSink {
-    /// Records that a value keeps the old version of a node, of `bytes`, for this snapshot.
-    pub(super) fn record_saved(&self, bytes: usize) {
-        self.temporary().inspect(|temporary| temporary.add(bytes as i64));
-    }
-
-    /// Frees a saved node that has been written.
-    pub(super) fn free_saved<T>(&self, node: T) {
-        if let Some(temporary) = self.temporary() {
-            temporary.measure(|| drop(node));
+    /// Runs `work`, which allocates or frees only retained memory.
+    pub(super) fn measure_retained<R>(&self, work: impl FnOnce() -> R) -> R {
+        let before = thread_balance();
+        let result = work();
+        if thread_balance() != before {
+            self.record_retained(thread_balance() - before);
         }
+        result
     }
 }
 
@@ -140,7 +137,8 @@ impl TableSnapshot {
     /// Must be called before an entry is modified, added or removed. Returns `true` if the caller
     /// must first copy the entry, provided that it exists.
     pub(super) fn before_change(&mut self, hash: u64) -> bool {
-        cursor_for_hash(hash) >= self.cursor && self.touched.insert(hash)
+        cursor_for_hash(hash) >= self.cursor
+            && self.sink.measure_retained(|| self.touched.insert(hash))
     }
 
     /// Copies the entries of the next `buckets` buckets. Returns `true` if the snapshot is

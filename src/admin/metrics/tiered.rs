@@ -11,6 +11,7 @@ const FIELDS: &[(&str, MetricType)] = &[
     ("tiered_size_bytes", Gauge),
     ("tiered_used_bytes", Gauge),
     ("tiered_free_bytes", Gauge),
+    ("tiered_immovable_bytes", Gauge),
     ("tiered_pending_bytes", Gauge),
     ("tiered_cold_keys", Gauge),
     ("tiered_stored_nodes", Gauge),

@@ -148,7 +148,7 @@ fn madd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     names.dedup();
     links::lock(cx, &names)?;
     chunks::load_for_add(cx, samples.iter().flatten().map(|(key, sample)| (key, *sample)))?;
-    let (reply_start, mut first_error) = (cx.reply.len(), None);
+    let mut first_error = None;
     cx.reply.array(samples.len());
     let (mut stored, mut is_verbatim) = (Vec::with_capacity(samples.len()), true);
     for (at, parsed) in (1..).step_by(3).zip(samples) {
@@ -175,7 +175,6 @@ fn madd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     // A primary omits the samples that it refused, so an error during replay is a lost sample.
     if let Some(error) = first_error.filter(|_| cx.is_replay()) {
-        cx.reply.truncate(reply_start);
         return Err(error);
     }
     Ok(())

@@ -300,7 +300,7 @@ impl EventLoop {
         if self.executor.eviction.is_behind || self.executor.eviction.is_blocked {
             self.evict_if_needed();
         }
-        if self.executor.eviction.take_resumable() {
+        if self.executor.take_resumable() {
             self.retry_parked();
         }
     }
@@ -320,7 +320,7 @@ impl EventLoop {
     fn poll_timeout(&self, elapsed: Duration) -> Duration {
         let timer = self.timers.peek().map_or(u64::MAX, |Reverse((at, ..))| *at);
         let now = self.executor.now_ms + elapsed.as_millis() as u64;
-        let must_poll = !self.background_tasks.is_empty() || self.executor.eviction.is_blocked;
+        let must_poll = !self.background_tasks.is_empty() || self.executor.eviction.must_poll();
         let max_ms = if must_poll { TASK_RETRY_MS } else { 1000 };
         Duration::from_millis(self.next_tick_ms.min(timer).saturating_sub(now).min(max_ms))
     }

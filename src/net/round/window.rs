@@ -46,7 +46,13 @@ impl Round {
         }
         let Executor { server, held, stats, now_ms, eviction, .. } = executor;
         let now_ms = *now_ms;
-        let limits_writes = eviction.limits_writes();
+        let mut limited_flags = Flags::empty();
+        if eviction.limits_writes() {
+            limited_flags = Flags::DENYOOM;
+        }
+        if server.has_snapshot_backpressure() {
+            limited_flags = Flags::DENYOOM.union(Flags::WRITE);
+        }
         if !server.messaging.monitors.is_empty()
             || server.pause.until(now_ms).is_some()
             || server.scripting.running.is_busy()
@@ -76,7 +82,7 @@ impl Round {
             else {
                 break;
             };
-            if limits_writes && command.command.flags.intersects(Flags::DENYOOM) {
+            if command.command.flags.intersects(limited_flags) {
                 break;
             }
             if is_replica

@@ -7,17 +7,19 @@ use std::sync::{Arc, OnceLock};
 
 use tsubame_base::sys::TemporaryMemory;
 use tsubame_base::sys::allocator::thread_balance;
+use tsubame_cluster::SlotSet;
 use tsubame_config::Config;
-use tsubame_storage::keyspace::{Block, Entry, EntrySink, Obj, Usage, ValueRef};
+use tsubame_storage::keyspace::{Block, Entry, EntrySink, Obj, Usage, ValueRef, key_slot};
 use tsubame_storage::rdb::{Encoder, PartEncoder, Unsupported};
 use tsubame_types::snapshot::IncrementalSnapshot;
 
-use super::SnapshotHandle;
 use super::cold_nodes::ColdRun;
 use super::large::{LargeValue, LargeValueQueue};
+use super::limit::CopyLimit;
+use super::{MEMORY_BYTES_MAX, SnapshotHandle};
 
 /// Walkers pause while more than this many bytes are queued.
-const QUEUED_BYTES_MAX: usize = 16 << 20;
+pub(super) const QUEUED_BYTES_MAX: usize = 16 << 20;
 
 /// Walkers also pause while stubs for this many bytes are queued. Each stub keeps a block of tiered
 /// storage from being reused, so it must not wait for long.
@@ -34,6 +36,8 @@ pub(super) struct SharedState {
     /// written.
     pub(super) unsequenced_bytes: AtomicUsize,
     pub(super) unwritten_bytes: AtomicUsize,
+    /// The part of `unsequenced_bytes` that waits for the end of a large value.
+    pub(super) deferred_bytes: AtomicUsize,
     /// The size of the records in tiered storage that the queued stubs refer to.
     pub(super) unread_bytes: AtomicUsize,
     /// The same for cold nodes. It is separate because stubs wait for the end of a large value.
@@ -44,6 +48,7 @@ pub(super) struct SharedState {
     /// Set when the snapshot has failed, which stops the copying.
     pub(super) has_failed: AtomicBool,
     pub(super) large_values: LargeValueQueue,
+    pub(super) limit: CopyLimit,
     /// Accounts for the memory that only the snapshot uses.
     pub(super) temporary: TemporaryMemory,
 }
@@ -70,8 +75,17 @@ impl SharedState {
 
     /// Returns `true` if the destination is so far behind that large values must pause too.
     pub(super) fn has_backpressure(&self) -> bool {
-        self.unwritten_bytes.load(Ordering::Relaxed) > QUEUED_BYTES_MAX
-            || self.unread_node_bytes.load(Ordering::Relaxed) > UNREAD_BYTES_MAX
+        let is_behind = match self.is_urgent() {
+            true => {
+                let unsequenced = self.unsequenced_bytes.load(Ordering::Relaxed);
+                let deferred = self.deferred_bytes.load(Ordering::Relaxed);
+                // The spool stays below this while it can spill.
+                self.spooled_memory_bytes() > MEMORY_BYTES_MAX + (1 << 20)
+                    || unsequenced > deferred + QUEUED_BYTES_MAX
+            }
+            false => self.unwritten_bytes.load(Ordering::Relaxed) > QUEUED_BYTES_MAX,
+        };
+        is_behind || self.unread_node_bytes.load(Ordering::Relaxed) > UNREAD_BYTES_MAX
     }
 
     /// Returns the size of the sequenced output that waits in memory.
@@ -123,6 +137,9 @@ pub(super) struct Copier {
     pub(super) encoder: Encoder,
     pub(super) config: Arc<Config>,
     pub(super) now_ms: u64,
+    /// The slots whose keys this primary was deleting at the snapshot point. They are left out,
+    /// because the log may end before it has deleted them all.
+    pub(super) lost_slots: Option<SlotSet>,
     pub(super) shared: Arc<SharedState>,
     pub(super) sender: Sender<Fragment>,
 }
@@ -132,6 +149,7 @@ impl Copier {
         self.shared.unsequenced_bytes.fetch_add(fragment.len(), Ordering::Relaxed);
         // The receiver is gone if the snapshot has failed.
         let _ = self.sender.send(fragment);
+        self.shared.check_limit();
     }
 
     fn encode(&self, entry: &mut Entry, block: &mut Block) {
@@ -160,9 +178,16 @@ impl Copier {
     }
 }
 
+impl Drop for Copier {
+    fn drop(&mut self) {
+        self.shared.limit.release();
+    }
+}
+
 impl EntrySink for Copier {
     fn copy(&self, entry: &mut Entry, block: &mut Block) {
-        if self.shared.is_aborted() {
+        let is_lost = |slots: &SlotSet| slots.contains(key_slot(entry.key_bytes()));
+        if self.shared.is_aborted() || self.lost_slots.as_ref().is_some_and(is_lost) {
             return;
         }
         if let Some(Obj::Long(buffer)) = entry.obj() {

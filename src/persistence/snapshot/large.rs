@@ -10,13 +10,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::Sender;
 
 use parking_lot::{Mutex, MutexGuard};
-use tsubame_base::sys::TemporaryMemory;
+use tsubame_base::sys::temporary::{ThreadRole, role};
 use tsubame_storage::keyspace::{Entry, Usage};
 use tsubame_storage::rdb::{PartEncoder, Unsupported};
 use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
 
 use super::cold_nodes::ColdRun;
 use super::copier::{Copier, Fragment, SharedState};
+use super::retained::Retained;
 
 /// Encoded output is sent to the sequencer thread when it reaches this size.
 const PART_BYTES: usize = 32 * 1024;
@@ -31,6 +32,7 @@ pub(super) struct LargeValue {
     shared: Arc<SharedState>,
     sender: Sender<Fragment>,
     state: Mutex<CopyState>,
+    retained: Retained,
     /// Held by the worker that is advancing the copy.
     copy_lock: Mutex<()>,
     guard: Mutex<Option<Box<dyn Send>>>,
@@ -94,6 +96,7 @@ impl LargeValue {
             shared,
             sender,
             state,
+            retained: Retained::new(entry),
             copy_lock: Mutex::new(()),
             guard: Mutex::new(None),
         };
@@ -125,9 +128,18 @@ impl LargeValue {
         let _ = self.sender.send(Fragment::Part { seq, db, bytes, cold, is_last });
     }
 
+    fn add_retained(&self, bytes: i64) {
+        self.shared.limit.retained_bytes.fetch_add(bytes, Ordering::Relaxed);
+        // What a scratch thread frees stays counted until its job ends.
+        if bytes > 0 || role() != ThreadRole::Scratch {
+            self.shared.temporary.add(bytes);
+        }
+    }
+
     /// Finishes a copy that is complete or cancelled.
     pub(super) fn finish(&self, value: &mut dyn IncrementalSnapshot) {
         value.end_snapshot();
+        self.add_retained(self.retained.clear());
         let mut state = self.state.lock();
         if !state.cold.is_empty() {
             self.send_part(&mut state, false);
@@ -166,8 +178,11 @@ impl SnapshotSink for LargeValue {
         *self.guard.lock() = Some(guard);
     }
 
-    fn temporary(&self) -> Option<&TemporaryMemory> {
-        Some(&self.shared.temporary)
+    fn record_retained(&self, bytes: i64) {
+        self.add_retained(self.retained.add(bytes));
+        if bytes > 0 {
+            self.shared.check_limit();
+        }
     }
 
     fn take_ownership(&self, value: Box<dyn IncrementalSnapshot + Send>, bytes: usize) {

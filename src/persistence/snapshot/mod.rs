@@ -7,12 +7,15 @@
 //! and large values are copied incrementally ([`large`]). The *sequencer* thread orders the blocks
 //! and computes the checksum ([`stream`]). The calling thread writes the result to its destination.
 //!
-//! Writers never wait. Walkers pause while too much output is queued, so a slow destination
-//! accumulates only the entries that clients change in the meantime ([`spool`]).
+//! Walkers pause while too much output is queued, so a slow destination accumulates only the
+//! entries that clients change in the meantime ([`spool`]). Writers wait only if those copies reach
+//! their [`limit`].
 
 mod cold_nodes;
 mod copier;
 mod large;
+mod limit;
+mod retained;
 pub mod slots;
 mod spool;
 mod stream;
@@ -33,6 +36,7 @@ use tsubame_storage::stats::ScratchThread;
 use tsubame_storage::tier::ColdReadError;
 
 use self::copier::{Copier, Fragment, SharedState};
+use self::limit::{CopyLimit, STALL_TIMEOUT};
 use self::spool::Spool;
 use self::stream::{Sequencer, SnapshotWriter};
 use self::walker::Walker;
@@ -99,6 +103,8 @@ impl SnapshotHandle {
 pub enum SnapshotError {
     #[error("the snapshot was cancelled")]
     Cancelled,
+    #[error("writers have waited {STALL_TIMEOUT:?} for a destination that makes no progress")]
+    Stalled,
     #[error(transparent)]
     Unsupported(#[from] Unsupported),
     #[error(transparent)]
@@ -150,9 +156,17 @@ pub(crate) fn take_with_permit(
 ) -> Result<SnapshotPoint, SnapshotError> {
     let SnapshotOptions { encoder, has_checksum, at_snapshot_point, handle } = options;
     let (sender, fragments) = channel();
-    let shared = Arc::new(SharedState { handle, ..SharedState::default() });
+    let limit = CopyLimit::new(server.memory.snapshot_backpressure.clone());
+    let shared = Arc::new(SharedState { handle, limit, ..SharedState::default() });
     let config = server.config.clone();
-    let copier = Copier { encoder, config, now_ms: unix_ms(), shared: shared.clone(), sender };
+    let copier = Copier {
+        encoder,
+        config,
+        now_ms: unix_ms(),
+        lost_slots: None,
+        shared: shared.clone(),
+        sender,
+    };
     let point = request_snapshot_point(server, copier, at_snapshot_point)?;
     let scratch = server.memory.accounting.scratch_thread(&shared.temporary);
     let out = &mut UntrackedWriter { out, scratch: &scratch };
@@ -181,6 +195,10 @@ pub(crate) fn take_with_permit(
         wait_for_walkers(server, &shared, &fragments);
     }
     shared.handle.spilled_bytes.store(0, Ordering::Relaxed);
+    shared.limit.release();
+    if result.is_err() && shared.limit.has_stalled.load(Ordering::Relaxed) {
+        return Err(SnapshotError::Stalled);
+    }
     result.map(|()| point)
 }
 
@@ -240,7 +258,7 @@ fn request_snapshot_point(
 
 fn create_snapshot_point(
     executor: &mut Executor,
-    copier: Copier,
+    mut copier: Copier,
     at_snapshot_point: SnapshotPointHook,
 ) -> Result<SnapshotPoint, SnapshotError> {
     if executor.server.needs_full_sync() {
@@ -249,7 +267,12 @@ fn create_snapshot_point(
         copier.shared.handle.cancel();
         return Err(SnapshotError::Cancelled);
     }
-    let (server, copier) = (executor.server.clone(), Arc::new(copier));
+    let server = executor.server.clone();
+    let lost_slots = &server.engine.store.pending_deletion;
+    if lost_slots.has_any() && !server.replication.is_replica() {
+        copier.lost_slots = Some(lost_slots.iter().collect());
+    }
+    let copier = Arc::new(copier);
     let (shards, worker_count) = (&server.engine.store.shards, server.worker_count());
     let sink: Arc<dyn EntrySink> = copier.clone();
     let mut sizes = vec![(0, 0); server.engine.store.databases().into()];

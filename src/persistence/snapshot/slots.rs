@@ -21,6 +21,7 @@ use tsubame_types::node_tiering::ColdNode;
 use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
 
 use super::cold_nodes::ColdRun;
+use super::retained::Retained;
 use super::{POLL_INTERVAL, acquire_permit};
 use crate::dispatch::{Executor, TASK_SLICE_US, Task, TaskProgress, WouldBlock};
 use crate::persistence::aof::commands::{PartWriter, frame_string, write_entry};
@@ -283,6 +284,7 @@ impl EntrySink for Copier {
                     key: Mutex::new(entry.key_bytes().into()),
                     detached: Mutex::new(None),
                     guard: Mutex::new(None),
+                    retained: Retained::new(entry),
                     temporary: TemporaryMemory::default(),
                 });
                 self.large_values.lock().push_back(large.clone());
@@ -316,7 +318,8 @@ struct LargeValue {
     /// The value, once it has been deleted from the keyspace.
     detached: Mutex<Option<Box<dyn IncrementalSnapshot + Send>>>,
     guard: Mutex<Option<Box<dyn Send>>>,
-    /// Keeps saved nodes, a deleted value and a partial `RESTORE` payload from causing eviction.
+    retained: Retained,
+    /// Keeps retained memory, a deleted value and a partial `RESTORE` payload from causing eviction.
     temporary: TemporaryMemory,
 }
 
@@ -327,6 +330,7 @@ impl LargeValue {
             return false;
         }
         value.end_snapshot();
+        self.temporary.add(self.retained.clear());
         let mut writer = self.writer.lock();
         self.flush_cold_nodes(&mut writer);
         let mut chunk = Chunk { db: self.db, keys: 1, ..Chunk::default() };
@@ -381,8 +385,8 @@ impl SnapshotSink for LargeValue {
         *self.guard.lock() = Some(guard);
     }
 
-    fn temporary(&self) -> Option<&TemporaryMemory> {
-        Some(&self.temporary)
+    fn record_retained(&self, bytes: i64) {
+        self.temporary.add(self.retained.add(bytes));
     }
 
     fn take_ownership(&self, value: Box<dyn IncrementalSnapshot + Send>, bytes: usize) {

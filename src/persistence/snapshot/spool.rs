@@ -1,8 +1,9 @@
 //! The queue between the thread that orders a snapshot and the one that writes it to a slow target.
 //!
 //! Walkers pause before the queue is full, so only the values that clients overwrite can exceed its
-//! memory limit. The excess goes to spill files, or stays in memory if the disk is full. Each value
-//! is copied once, so the queue never holds more than one snapshot.
+//! memory limit. The excess goes to spill files. If the disk is full, it stays in memory until
+//! [writers wait](super::limit). Each value is copied once, so the queue never holds more than one
+//! snapshot.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -69,6 +70,7 @@ impl<'a> Spool<'a> {
         while let Some(bytes) = self.pop()? {
             out.write_all(&bytes)?;
             self.shared.unwritten_bytes.fetch_sub(bytes.len(), Ordering::Relaxed);
+            self.shared.limit.record_progress();
         }
         Ok(())
     }

@@ -120,8 +120,10 @@ impl SnapshotWriter<'_> {
 
     /// Writes a fragment, or defers it until its position in the stream is reached.
     fn add(&mut self, fragment: Fragment) -> Result<(), SnapshotError> {
+        let deferred_bytes = &self.shared.deferred_bytes;
         match fragment {
             Fragment::Part { seq, .. } if seq != self.sequencer.current_seq => {
+                deferred_bytes.fetch_add(fragment.len(), Ordering::Relaxed);
                 self.sequencer.early_parts.entry(seq).or_default().push(fragment);
             }
             Fragment::Part { is_last, .. } => {
@@ -130,6 +132,7 @@ impl SnapshotWriter<'_> {
                 if is_last {
                     self.sequencer.current_seq += 1;
                     while let Some(fragment) = self.sequencer.deferred.pop_front() {
+                        deferred_bytes.fetch_sub(fragment.len(), Ordering::Relaxed);
                         self.write_fragment(fragment)?;
                     }
                     for fragment in self
@@ -138,11 +141,15 @@ impl SnapshotWriter<'_> {
                         .remove(&self.sequencer.current_seq)
                         .unwrap_or_default()
                     {
+                        deferred_bytes.fetch_sub(fragment.len(), Ordering::Relaxed);
                         self.add(fragment)?;
                     }
                 }
             }
-            _ if self.sequencer.is_in_large_value => self.sequencer.deferred.push_back(fragment),
+            _ if self.sequencer.is_in_large_value => {
+                deferred_bytes.fetch_add(fragment.len(), Ordering::Relaxed);
+                self.sequencer.deferred.push_back(fragment);
+            }
             _ => self.write_fragment(fragment)?,
         }
         Ok(())
@@ -166,11 +173,15 @@ impl SnapshotWriter<'_> {
                 (db, usize::from(is_last), bytes)
             }
         };
-        if !self.sequencer.is_in_large_value {
+        let SharedState { unsequenced_bytes, handle, limit, .. } = self.shared;
+        if self.sequencer.is_in_large_value {
+            limit.copied_bytes.fetch_add(bytes.len() as i64, Ordering::Relaxed);
+        } else {
+            limit.copied_bytes.store(0, Ordering::Relaxed);
             self.select_db(db)?;
         }
         self.write(&bytes)?;
-        let SharedState { unsequenced_bytes, handle, .. } = self.shared;
+        limit.record_progress();
         unsequenced_bytes.fetch_sub(len, Ordering::Relaxed);
         handle.keys.fetch_add(keys, Ordering::Relaxed);
         apply_save_delay(&self.server.config, keys, handle);

@@ -37,6 +37,7 @@ enum StepResult {
 impl Walker {
     pub(super) fn run_slice(&mut self, executor: &mut Executor) -> TaskProgress {
         let started = executor.ticks();
+        self.copier.shared.check_limit();
         loop {
             let step = match self.copy_large_value(executor) {
                 StepResult::Progressed => StepResult::Progressed,

@@ -1,12 +1,13 @@
 //! The context that is passed to a command handler.
 
 use tsubame_base::protocol::{Args, OwnedArgs, Reply, parse_i64};
+use tsubame_base::sys::temporary::counted_balance;
 use tsubame_storage::keyspace::{BlockedKind, Key, Keyspace, StrRef};
 use tsubame_storage::tier::ColdReadError;
 use tsubame_types::node_tiering::{NodeLoader, ReadMode};
 
 use super::error::CommandError;
-use super::spec::{CommandSpec, Run};
+use super::spec::{CommandSpec, Run, RunFn};
 use super::wait_target::WaitTarget;
 use crate::server::{Client, Server};
 use crate::session::{ClientFlags, REPLY_BUFFER_BYTES_MAX};
@@ -58,6 +59,18 @@ pub struct Cx<'a> {
 const ELEMENT_BYTES_MIN: u64 = 6;
 
 impl<'a> Cx<'a> {
+    /// Calls a handler. An error takes the place of any reply that the handler has begun.
+    #[inline(always)]
+    pub fn run(&mut self, handler: RunFn, args: &Args<'_>) -> CommandResult {
+        let (reply_start, balance) = (self.reply.len(), counted_balance());
+        let result = handler(self, args);
+        self.ks.finish_measured_writes(balance);
+        if result.as_ref().is_err_and(|error| !matches!(error, CommandError::Replied)) {
+            self.reply.truncate(reply_start);
+        }
+        result
+    }
+
     /// Returns `true` if the command comes from the AOF, a primary or a slot migration.
     pub fn is_replay(&self) -> bool {
         self.client.flags.intersects(ClientFlags::REPLAY)

@@ -991,3 +991,32 @@ fn debug_protocol_push_has_a_reply() {
     }
     assert_eq!(call(client, "EXEC"), format!("[{reply}, +PONG]"));
 }
+
+#[test]
+fn set_with_get_that_fails_has_one_reply() {
+    let server = start(&[]);
+    let error = "-ERR must be exactly 16 hexadecimal characters";
+    let script = [("SET k v", "+OK"), ("SET k new IFDEQ 12 GET", error), ("PING", "+PONG")];
+    assert_replies(&mut server.client(), &script);
+}
+
+/// The counts are those of Redis 8.8.
+#[test]
+fn approximate_trim_continues_after_a_pending_entry() {
+    let server = start(&["--stream-node-max-entries", "10"]);
+    let client = &mut server.client();
+    for (options, deleted) in [
+        ("MAXLEN ~ 25 ACKED", ":75"),
+        ("MINID ~ 55 ACKED", ":53"),
+        ("MAXLEN ~ 25 LIMIT 25 ACKED", ":19"),
+        ("MAXLEN ~ 25 DELREF", ":75"),
+        ("MAXLEN ~ 25 KEEPREF", ":70"),
+    ] {
+        call(client, "DEL s");
+        (1..=100).for_each(|id| _ = call(client, &format!("XADD s {id} a 1")));
+        call(client, "XGROUP CREATE s g 0");
+        call(client, "XREADGROUP GROUP g c COUNT 1 STREAMS s >");
+        call(client, "XREADGROUP GROUP g c NOACK STREAMS s >");
+        assert_replies(client, &[(&format!("XTRIM s {options}"), deleted)]);
+    }
+}

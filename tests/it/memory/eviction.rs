@@ -6,7 +6,7 @@ use std::thread;
 use crate::support::lock_holder::{Form, Holder};
 use crate::support::{Client, Reply, Server, encode, wait_until};
 
-const MB: u64 = 1 << 20;
+pub(super) const MB: u64 = 1 << 20;
 const OOM: &str = "-OOM command not allowed when used memory > 'maxmemory'.";
 
 pub(crate) fn call(client: &mut Client, line: &str) -> String {
@@ -36,12 +36,12 @@ pub(crate) fn pipeline<A: AsRef<[u8]>>(
     replies
 }
 
-fn start(threads: &str, policy: &str, extra: &[&str]) -> Server {
+pub(super) fn start(threads: &str, policy: &str, extra: &[&str]) -> Server {
     let options = ["--threads", threads, "--maxmemory-policy", policy];
     Server::start(&[&options, &["--enable-debug-command", "yes"][..], extra].concat())
 }
 
-fn key_names(prefix: &str, count: usize) -> Vec<String> {
+pub(super) fn key_names(prefix: &str, count: usize) -> Vec<String> {
     (0..count).map(|n| format!("{prefix}{n}")).collect()
 }
 
@@ -54,7 +54,7 @@ fn set_all(client: &mut Client, keys: &[String], bytes: usize, options: &[&str])
 }
 
 /// Creates keys of 1,000 bytes with an expiry time that have been idle for an hour.
-fn add_idle(client: &mut Client, keys: &[String]) {
+pub(super) fn add_idle(client: &mut Client, keys: &[String]) {
     client.call(&["SET", &keys[0], &"v".repeat(1000)]);
     let Reply::Bulk(value) = client.call(&["DUMP", &keys[0]]) else { panic!("expected a payload") };
     let commands = keys.iter().map(|key| {
@@ -70,14 +70,14 @@ fn count_existing(client: &mut Client, keys: &[String]) -> usize {
 
 /// Sets `maxmemory` to the memory that currently counts towards it plus `free` bytes, and returns
 /// the limit.
-fn set_maxmemory(client: &mut Client, free: u64) -> u64 {
+pub(super) fn set_maxmemory(client: &mut Client, free: u64) -> u64 {
     wait_until("garbage is freed", || info(client, "lazyfree_pending_objects") == 0);
     let max = counted_memory(client) + free;
     assert_eq!(call(client, &format!("CONFIG SET maxmemory {max}")), "+OK");
     max
 }
 
-fn counted_memory(client: &mut Client) -> u64 {
+pub(super) fn counted_memory(client: &mut Client) -> u64 {
     let Reply::Bulk(page) = client.call(&["INFO", "memory"]) else {
         panic!("expected a bulk string")
     };

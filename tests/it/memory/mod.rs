@@ -9,3 +9,4 @@ pub(crate) mod limits;
 mod long_strings;
 pub(crate) mod many_databases;
 pub(crate) mod release;
+mod snapshot_copies;

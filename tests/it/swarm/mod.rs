@@ -12,6 +12,7 @@
 
 mod checks;
 mod deployment;
+mod eviction;
 mod full_disk;
 mod key_migration;
 mod operator;
@@ -80,6 +81,9 @@ fn run_seed(seed: u64) {
     }
     if let Some(checkpoint) = checkpoint {
         checks::restore_backup(&deployment, checkpoint);
+    }
+    if plan.has(Feature::Eviction) {
+        eviction::check_overwrites(&plan, &deployment, rng);
     }
     checks::restart_from_files(&plan, &mut deployment, rng);
     let (kept, sent) = (history.acknowledged(), history.outcomes.len());

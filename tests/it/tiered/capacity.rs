@@ -219,3 +219,52 @@ fn a_stalled_device_leaves_a_long_pipeline_in_its_socket() {
         assert!(writer.join().expect("the writer succeeds").iter().all(|reply| reply == "+OK"));
     });
 }
+
+/// Starts a server with 20,000 cold keys, which free less than 1 MB if they are all evicted.
+fn start_with_cold_keys() -> Server {
+    let server = start_limited("64mb", ALLKEYS_LRU);
+    let set = |number| vec!["SET".to_owned(), key("key", number), "v".repeat(1000)];
+    for_each_key(&mut server.client(), 0..20_000, set);
+    server
+}
+
+fn count_cold_keys(server: &Server) -> usize {
+    let Reply::Array(keys) = server.client().call(&["KEYS", "key:*"]) else {
+        panic!("KEYS failed")
+    };
+    keys.len()
+}
+
+#[test]
+fn values_that_cannot_move_make_room_for_each_other() {
+    let server = start_with_cold_keys();
+    let (client, piece) = (&mut server.client(), "x".repeat(4000));
+    for number in 0..20 {
+        assert_eq!(
+            client.call(&["SET", &key("page", number), &piece.repeat(100)]).to_string(),
+            "+OK"
+        );
+    }
+    assert!(info(&server, "tiered_immovable_bytes") > 2 << 20);
+    for number in 20..40 {
+        let append = |_| vec!["APPEND".to_owned(), key("page", number), piece.clone()];
+        assert_eq!(for_each_key(client, 0..100, append).pop(), Some(Reply::Int(400_000)));
+    }
+    let kept = count_cold_keys(&server);
+    assert!(kept > 18_000, "only {kept} keys are left");
+}
+
+#[test]
+#[ignore = "slow"]
+fn new_keys_do_not_displace_a_recent_value_that_cannot_move() {
+    let server = start_with_cold_keys();
+    let client = &mut server.client();
+    assert_eq!(client.call(&["SET", "page", &"x".repeat(3 << 20)]).to_string(), "+OK");
+    let set = |number| vec!["SET".to_owned(), key("new", number), "v".repeat(200)];
+    let mut first = 0;
+    while info(&server, "evicted_keys") < 5000 {
+        for_each_key(client, first..first + 500, set);
+        assert_eq!(call(client, "STRLEN page"), format!(":{}", 3 << 20));
+        first += 500;
+    }
+}

@@ -20,7 +20,7 @@ use crate::backup::seaweedfs::SeaweedFs;
 use crate::cluster::nodes::{form_cluster, node_text};
 use crate::migration::slots::{self, SLOT, await_state, ok};
 use crate::replication::links::{replicaof, wait_for};
-use crate::support::{Server, wait_until};
+use crate::support::{Reply, Server, wait_until};
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -363,6 +363,53 @@ fn failing_archive_leaves_the_chunks_on_the_device() {
     wait_for_info(server, "tiered_archive_chunks", "4");
     wait_for_info(server, "tiered_archive_failing", "0");
     assert_same(server, plain, &["TS.RANGE s - +"]);
+}
+
+/// Makes the archive unreachable while `work` runs.
+fn during_outage(storage: &Storage, work: impl FnOnce()) {
+    let (store, away) = (storage.dir.join("store"), storage.dir.join("away"));
+    std::fs::rename(&store, &away).expect("the archive exists");
+    std::fs::write(&store, "not a directory").expect("the directory is writable");
+    work();
+    std::fs::remove_file(&store).expect("the file exists");
+    std::fs::rename(away, store).expect("the directory is writable");
+}
+
+#[test]
+fn restart_during_an_outage_of_the_archive_keeps_the_checkpoint() {
+    let storage = Storage::directory();
+    let (options, mut server, plain) =
+        (options(&storage, AOF), start(&storage, AOF), &start_plain());
+    append_archived(&[&server, plain], "s", 8);
+    stop(&mut server, "SHUTDOWN");
+    during_outage(&storage, || {
+        assert!(starts_from_checkpoint(&mut server, &options));
+        assert!(call(&mut server.client(), "TS.RANGE s - +").starts_with("-IOERR"));
+    });
+    wait_for_info(&server, "tiered_archive_failing", "0");
+    assert_same(&server, plain, &["TS.RANGE s - +"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn outage_of_the_archive_evicts_no_series() {
+    let storage = Storage::directory();
+    let limits = ["--maxmemory", "6mb", "--maxmemory-policy", "allkeys-lru"];
+    let server = &start(&storage, &[&limits[..], &["--tiered-storage-size", "8mb"]].concat());
+    append_archived(&[server], "s", 200);
+    let (client, mut count) = (&mut server.client(), 1);
+    let payload = client.call(&["DUMP", "s"]);
+    let Reply::Bulk(payload) = payload else { panic!("{payload}") };
+    let mut add_series = || {
+        let reply = client.call(&[b"RESTORE", count.to_string().as_bytes(), b"0", &payload]);
+        count += u64::from(reply.to_string() == "+OK");
+        assert_eq!(info(server, "evicted_keys"), 0);
+        reply.to_string()
+    };
+    during_outage(&storage, || while !add_series().starts_with("-OOM") {});
+    wait_until("writes succeed again", || add_series() == "+OK");
+    wait_for_info(server, "tiered_archive_chunks", &(count * 200).to_string());
+    assert_eq!(info(server, "evicted_keys"), 0);
 }
 
 #[test]

@@ -11,6 +11,8 @@ use tsubame_types::table::Pointer;
 
 use super::db::TableId;
 use super::entry::{Entry, Residency};
+use super::evict::EvictionOrder;
+use super::immovable::ImmovableValues;
 use super::key::Key;
 use super::node_demotion::{LongValueQueue, may_be_offloaded, moves_by_age, moves_by_nodes};
 use super::obj::Obj;
@@ -59,6 +61,9 @@ pub struct DemotionScan<'a> {
     pub eligible_bytes: u64,
     /// The memory of the values that were freed or added to the batch.
     pub demoted_bytes: u64,
+    /// Receives the values that must stay in memory.
+    pub immovable: &'a mut ImmovableValues,
+    pub eviction_order: EvictionOrder,
     /// The hand waits for a long value that a command is using.
     pub is_waiting: bool,
     /// The hand has skipped such a value, so `eligible_bytes` is incomplete.
@@ -105,14 +110,15 @@ impl ClockHand {
                         }
                         return;
                     }
-                    if entry.is_stub() {
+                    if let Some(location) = entry.stub_location() {
+                        scan.immovable.add_cold_key(location.size());
                         return entry.set_was_read(false);
                     }
                     let is_locked = !locked.is_empty() && locked.contains(entry.hash());
                     if moves_by_nodes(entry, scan.tier) || is_locked && may_be_offloaded(entry) {
                         self.long_values.push(number, entry.key_bytes().into(), entry.mark_idle());
                     } else if !is_locked {
-                        scan.visit(entry);
+                        scan.visit((!self.is_in_staged).then_some(number), entry);
                     }
                 });
                 self.table += usize::from(self.cursor == 0);
@@ -133,13 +139,21 @@ impl DemotionScan<'_> {
         self.demoted_bytes >= WriteBatch::BYTES as u64
     }
 
-    fn visit(&mut self, entry: &mut Entry) {
+    /// `db` is `None` for a database that is being loaded.
+    fn visit(&mut self, db: Option<u16>, entry: &mut Entry) {
+        let saved_bytes = demotable_bytes(entry, self.tier)
+            .filter(|_| entry.residency() != Residency::Writing(TOO_LARGE_TICKET));
+        let Some(saved_bytes) = saved_bytes else {
+            if let Some(db) = db {
+                self.visit_immovable(db, entry);
+            }
+            return;
+        };
         let is_clean = match entry.residency() {
             Residency::Writing(ticket) if ticket > self.ended_ticket => return,
             Residency::Dirty | Residency::Writing(_) if self.batch.is_none() => return,
             residency => matches!(residency, Residency::Clean(_)),
         };
-        let Some(saved_bytes) = demotable_bytes(entry, self.tier) else { return };
         if (entry.mark_idle() || self.is_forced) && !self.has_reached_limit() {
             if is_clean {
                 entry.unload();
@@ -149,6 +163,14 @@ impl DemotionScan<'_> {
             self.demoted_bytes += saved_bytes as u64;
         }
         self.eligible_bytes += saved_bytes as u64;
+    }
+
+    fn visit_immovable(&mut self, db: u16, entry: &mut Entry) {
+        // Such a value can move again when the snapshot has copied it.
+        if entry.obj().is_none_or(|obj| obj.snapshot_sink().is_none()) {
+            let bytes = entry.size() + entry.obj().map_or(0, |obj| obj.heap_bytes(SIZE_SAMPLES));
+            self.immovable.add(db, entry, bytes, self.eviction_order);
+        }
     }
 
     /// Adds a value to the batch. Returns `false` if it is too large.

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use rand::Rng;
 use smallvec::SmallVec;
-use tsubame_config::MaxmemoryPolicy;
+use tsubame_config::{Config, MaxmemoryPolicy};
 use tsubame_types::table::{Ref, prefetch_line};
 
 use super::access::AccessClock;
@@ -146,6 +146,25 @@ fn score(policy: MaxmemoryPolicy, access: AccessClock, entry: &Entry) -> Option<
         _ if policy.is_random() => 0,
         _ => u64::MAX - access.last_used_s(entry.access()),
     })
+}
+
+/// The order in which `maxmemory-policy` evicts keys at one point in time.
+#[derive(Clone, Copy)]
+pub struct EvictionOrder {
+    policy: MaxmemoryPolicy,
+    access: AccessClock,
+}
+
+impl EvictionOrder {
+    pub fn new(config: &Config, now_ms: u64) -> Self {
+        Self { policy: config.maxmemory_policy.get(), access: AccessClock::new(now_ms, config) }
+    }
+
+    /// Returns `None` if the key is not eligible.
+    pub(super) fn candidate(self, db: u16, entry: &Entry) -> Option<EvictionCandidate> {
+        let Key { hash, slot, .. } = Key::new(entry.key_bytes());
+        Some(EvictionCandidate { score: score(self.policy, self.access, entry)?, db, slot, hash })
+    }
 }
 
 impl Keyspace<'_> {

@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tsubame_base::sys::temporary::counted_balance;
 use tsubame_types::node_tiering::{NodePosition, NodeRecord, NodeScan, TieredNodes};
 
 use super::databases::Databases;
@@ -13,6 +14,7 @@ use super::demotion::{DemotionScan, SIZE_SAMPLES, TOO_LARGE_TICKET};
 use super::entry::{Entry, Residency};
 use super::key::Key;
 use super::obj::Obj;
+use super::retained::Measurement;
 use super::shard_data::ShardData;
 use super::value::Placeholder;
 use super::write_batch::{NodeRun, WriteBatch};
@@ -181,6 +183,7 @@ impl LongValueQueue {
         };
         let is_long =
             if scan.is_by_age { moves_by_age(&entry) } else { moves_by_nodes(&entry, scan.tier) };
+        let (measurement, balance) = (Measurement::start(&entry), counted_balance());
         let nodes = movable_nodes(&mut entry).filter(|_| is_long);
         let next = if let Some(nodes) = nodes {
             scan.visit_nodes(&value, nodes)
@@ -194,6 +197,9 @@ impl LongValueQueue {
         } else {
             None
         };
+        if let Some(measurement) = measurement {
+            measurement.finish(&entry, counted_balance() - balance);
+        }
         self.values.extend(next.map(|next| LongValue { next, ..value }));
     }
 }

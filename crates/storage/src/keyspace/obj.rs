@@ -324,6 +324,8 @@ pub struct WrongType;
 
 /// Converts between a concrete [`Value`] type and an [`Obj`].
 pub trait Typed: Sized {
+    const IS_EXTENSION: bool = false;
+
     fn of(obj: &Obj) -> Option<&Self>;
     fn of_mut(obj: &mut Obj) -> Option<&mut Self>;
     fn into_obj(self) -> Obj;
@@ -376,6 +378,8 @@ impl Typed for Stream {
 }
 
 impl<T: Extension> Typed for T {
+    const IS_EXTENSION: bool = true;
+
     fn of(obj: &Obj) -> Option<&Self> {
         match obj {
             Obj::Extension(value) => (&**value as &dyn Any).downcast_ref(),

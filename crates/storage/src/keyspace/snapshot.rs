@@ -24,10 +24,12 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
+use tsubame_types::snapshot::IncrementalSnapshot;
 use tsubame_types::table::Table;
 
 use super::db::{Db, TableId};
 use super::entry::Entry;
+use super::key::KeyId;
 use crate::tier::Tier;
 
 /// A block is flushed to the sink when it reaches this size.
@@ -285,6 +287,14 @@ impl Db {
         self.copied_mark.inverted[table] ^= true;
         self.snapshot =
             Some(SnapshotIter::new(sink, self.copied_mark.clone(), table..table + 1, number));
+    }
+
+    /// Returns `true` if a snapshot has yet to copy the value of this key, or a part of it.
+    pub fn is_uncopied(&self, key: KeyId) -> bool {
+        self.find_hash(key.slot, key.hash).is_some_and(|entry| {
+            entry.snapshot_bit() != self.copied_mark.for_table(self.table_id(key.slot))
+                || entry.obj().is_some_and(|obj| obj.snapshot_sink().is_some())
+        })
     }
 
     /// Advances the snapshot by about `budget` buckets. Returns `true` when it is complete.

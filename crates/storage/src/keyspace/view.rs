@@ -19,6 +19,7 @@ use super::expire::ExpiryPolicy;
 use super::key::{Key, KeyHint};
 use super::locks::LockSet;
 use super::obj::{Obj, ObjType, Typed, WrongType};
+use super::retained::MeasuredWrite;
 use super::shard_data::ShardData;
 use super::snapshot::RemovedTables;
 use super::store::Store;
@@ -65,6 +66,7 @@ pub struct Effects {
     /// The keys and locks of the running command or transaction.
     pub locks: LockSet,
     pub cold_values: LoadedValues,
+    pub(super) measured_writes: Vec<MeasuredWrite>,
 }
 
 /// The hits, misses and events of an executor before a command.
@@ -98,6 +100,7 @@ impl Effects {
             log,
             locks,
             cold_values,
+            measured_writes: _,
         } = self;
         check.visit(&mut cold_values.to_unload);
         check.visit(ready);
@@ -493,6 +496,9 @@ impl<'a> Keyspace<'a> {
         access: AccessClock,
         key: &Key<'_>,
     ) -> Result<Option<&mut T>, WrongType> {
+        if T::IS_EXTENSION {
+            self.start_measured_write(key);
+        }
         let Some(mut entry) = self.find_live_mut(key) else { return Ok(None) };
         touch(access, &mut entry);
         into_typed_mut(entry).map(Some)
@@ -523,6 +529,9 @@ impl<'a> Keyspace<'a> {
         access: AccessClock,
         key: &Key<'_>,
     ) -> Result<&mut T, WrongType> {
+        if T::IS_EXTENSION {
+            self.start_measured_write(key);
+        }
         // SAFETY: the result is tied to the borrow of `self`, as in `find_live_mut`. The borrow
         // checker rejects this only because of the branch that creates the entry.
         let found = self.find_live_mut(key).map(|found| unsafe { found.unbind_lifetime() });

@@ -110,7 +110,7 @@ struct Segments {
 #[derive(Default)]
 struct Restore {
     /// The result of [`SegmentStore::list`], once it was needed.
-    listed: Option<HashSet<SegmentId>>,
+    listed: Option<Option<HashSet<SegmentId>>>,
     /// A later key may need a segment whose other keys have expired.
     adopted: HashMap<SegmentId, Arc<Segment>>,
 }
@@ -198,14 +198,16 @@ impl Upload {
         self.segment.id
     }
 
-    /// Releases the records on the device. The segment must have been stored.
-    pub fn finish(self) {
+    /// Releases the records on the device. The segment must have been stored. They count as
+    /// pending until `on_released` has returned.
+    pub fn finish(self, on_released: impl FnOnce()) {
         for (handle, range) in &self.records {
             if let Some(handle) = handle.upgrade() {
                 let (offset, len) = (range.start as u32, range.len() as u32);
                 handle.move_to_archive(Extent::new(self.segment.clone(), offset, len));
             }
         }
+        on_released();
         Tier::installed().archive.stats.pending_bytes.sub(self.pending_bytes);
     }
 }
@@ -225,6 +227,11 @@ impl Archive {
     /// Returns `true` if uploads are about to free space on the device.
     pub fn is_freeing_space(&self) -> bool {
         self.stats.pending_bytes.get() > 0 && !self.is_failing.load(Ordering::Relaxed)
+    }
+
+    /// Returns `true` if chunks wait for an archive that is failing.
+    pub fn has_failed_uploads(&self) -> bool {
+        self.stats.pending_bytes.get() > 0 && self.is_failing.load(Ordering::Relaxed)
     }
 
     /// Returns `true` if the queue fills a segment.
@@ -283,18 +290,23 @@ impl Archive {
     }
 
     /// Returns the extent for a result of [`Extent::to_words`] from before a restart, or `None` if
-    /// its segment does not exist.
+    /// its segment is known not to exist. An unreachable archive is assumed to be complete.
     pub(crate) fn adopt(&self, [id, segment_bytes, offset, len]: [u64; 4]) -> Option<Extent> {
         let store = self.store.get()?;
         // The listing needs the `archive` thread, which also takes this lock.
         let needs_listing = self.segments.lock().restore.as_ref()?.listed.is_none();
-        let listed = needs_listing.then(|| store.list().unwrap_or_default());
+        let listed = needs_listing.then(|| store.list());
+        if listed == Some(None) {
+            tracing::warn!(
+                "Cannot list the time series archive. Old samples are unavailable until it works"
+            );
+        }
         let segments = &mut *self.segments.lock();
         let restore = segments.restore.as_mut()?;
         restore.listed = restore.listed.take().or(listed);
         let segment = match restore.adopted.get(&id) {
             Some(segment) => segment.clone(),
-            None if restore.listed.as_ref()?.contains(&id) => {
+            None if restore.listed.as_ref()?.as_ref().is_none_or(|ids| ids.contains(&id)) => {
                 let segment = Segment { id, bytes: segment_bytes as u32, is_adopted: true };
                 let segment = self.add_segment(segments, segment);
                 segments.restore.as_mut()?.adopted.insert(id, segment.clone());

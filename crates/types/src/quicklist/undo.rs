@@ -173,7 +173,7 @@ impl Quicklist {
                 Some(SnapshotNode::Live(node)) => node.visit_part(0, &mut write),
                 Some(SnapshotNode::Saved(node)) => {
                     node.visit_part(0, &mut write);
-                    sink.free_saved(node);
+                    sink.measure_retained(|| drop(node));
                 }
                 None => return true,
             }
@@ -223,6 +223,6 @@ impl Quicklist {
 /// replaced by its clone, which is cold.
 fn keep(sink: &Arc<dyn SnapshotSink>, node: Node) -> Node {
     let node = if node.stored().is_some() { node.clone() } else { node };
-    sink.record_saved(node.heap_bytes());
+    sink.record_retained(node.heap_bytes() as i64);
     node
 }

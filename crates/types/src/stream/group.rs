@@ -1,6 +1,7 @@
 //! A consumer group: its read position, its consumers and its pending entries list (PEL).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use slab::Slab;
 use tsubame_base::sys::defrag::{Defrag, KeyRange};
@@ -305,8 +306,9 @@ impl Group {
 
     // --- incremental snapshot -------------------------------------------------------------------
 
-    pub(super) fn start_snapshot(&mut self) {
-        self.undo_log.start_snapshot(GroupSnapshot::new(self));
+    pub(super) fn start_snapshot(&mut self, sink: &Arc<dyn SnapshotSink>) {
+        self.undo_log
+            .start_snapshot(sink.measure_retained(|| GroupSnapshot::new(sink.clone(), self)));
     }
 
     pub(super) fn has_snapshot(&self) -> bool {

@@ -119,6 +119,7 @@ impl Stream {
 
     /// Returns the producers for modification, creating or unsharing them if necessary.
     pub fn producers_mut(&mut self) -> &mut Producers {
+        self.retain_producers();
         Arc::make_mut(self.producers.get_or_insert_default())
     }
 

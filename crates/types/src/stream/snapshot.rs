@@ -55,6 +55,16 @@ pub fn for_each_in_node(first: StreamId, listpack: &[u8], visit: impl FnMut(Entr
 }
 
 impl Stream {
+    /// Must be called before the producers change. A snapshot that shares them then keeps its own.
+    pub(super) fn retain_producers(&self) {
+        if let Some(NodesSnapshot { sink, producers: Some(snapshot), .. }) =
+            self.entries.undo_log.snapshot()
+            && self.producers.as_ref().is_some_and(|live| Arc::ptr_eq(live, &snapshot.producers))
+        {
+            sink.record_retained(snapshot.producers.heap_bytes() as i64);
+        }
+    }
+
     /// Visits everything that follows the entries, in the same order as an incremental snapshot.
     pub fn for_each_part(&self, mut visit: impl FnMut(StreamPart<'_>)) {
         visit(StreamPart::Metadata(self.entries.metadata(), self.groups.len()));
@@ -159,7 +169,7 @@ impl NodesSnapshot {
         if self.is_uncopied(first) {
             // Demotion cannot reach a saved node, and the clone of a stored one is cold.
             let node = if node.stored().is_some() { node.clone() } else { node };
-            self.sink.record_saved(node.heap_bytes());
+            self.sink.record_retained(node.heap_bytes() as i64);
             self.saved.insert(first, Some(node));
         }
     }
@@ -185,7 +195,7 @@ impl NodesSnapshot {
                 Some(None) => {}
                 Some(Some(slot)) => {
                     slot.visit_part(first, &mut write);
-                    self.sink.free_saved(slot);
+                    self.sink.measure_retained(|| drop(slot));
                 }
                 None => nodes[&first].visit_part(first, &mut write),
             }
@@ -208,9 +218,8 @@ impl IncrementalSnapshot for Stream {
 
     fn start_snapshot(&mut self, sink: Arc<dyn SnapshotSink>) {
         let last = self.entries.nodes.keys().next_back().copied().unwrap_or(StreamId::ZERO);
-        self.groups
-            .undo_log
-            .start_snapshot(GroupsSnapshot::new(self.entries.metadata(), self.groups.len()));
+        let groups = GroupsSnapshot::new(sink.clone(), self.entries.metadata(), self.groups.len());
+        self.groups.undo_log.start_snapshot(groups);
         let (next, saved) = (StreamId::ZERO, BTreeMap::new());
         let producers = self
             .producers

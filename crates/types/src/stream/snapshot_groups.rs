@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Bound;
+use std::sync::Arc;
 
 use super::StreamPart;
 use super::entries::StreamMetadata;
@@ -19,6 +20,7 @@ use crate::undo_log::ChangeObserver;
 
 /// The progress of a snapshot through the groups, which are copied in name order.
 pub(super) struct GroupsSnapshot {
+    sink: Arc<dyn SnapshotSink>,
     /// The stream metadata and the number of groups, until they are written.
     header: Option<(StreamMetadata, usize)>,
     /// The last group that was completely copied.
@@ -36,8 +38,12 @@ impl ChangeObserver<groups::UndoRecord> for GroupsSnapshot {
 }
 
 impl GroupsSnapshot {
-    pub(super) fn new(metadata: StreamMetadata, groups: usize) -> Self {
-        Self { header: Some((metadata, groups)), cursor: None, touched: BTreeMap::new() }
+    pub(super) fn new(
+        sink: Arc<dyn SnapshotSink>,
+        metadata: StreamMetadata,
+        groups: usize,
+    ) -> Self {
+        Self { sink, header: Some((metadata, groups)), cursor: None, touched: BTreeMap::new() }
     }
 
     fn is_uncopied(&self, name: &[u8]) -> bool {
@@ -49,7 +55,7 @@ impl GroupsSnapshot {
         if self.is_uncopied(name) && !self.touched.contains_key(name) {
             self.touched.insert(name.into(), None);
             if let Some(group) = group {
-                group.start_snapshot();
+                group.start_snapshot(&self.sink);
             }
         }
     }
@@ -59,6 +65,7 @@ impl GroupsSnapshot {
         if group.has_snapshot()
             && let Some(slot) = self.touched.get_mut(name)
         {
+            self.sink.record_retained(group.heap_bytes() as i64);
             *slot = Some(Box::new(group));
         }
     }
@@ -110,6 +117,7 @@ impl Groups {
 
 /// The part of a group, as of the snapshot point, that has yet to be copied.
 pub(super) struct GroupSnapshot {
+    sink: Arc<dyn SnapshotSink>,
     /// The last ID, the entries-read counter and the number of pending entries, until they are
     /// written.
     header: Option<(StreamId, Option<i64>, usize)>,
@@ -137,13 +145,13 @@ impl ChangeObserver<group::UndoRecord> for GroupSnapshot {
         if let group::UndoRecord::Pending { id, previous } = record
             && self.next.is_some_and(|next| next <= *id && *id <= self.last)
         {
-            self.changed.entry(*id).or_insert(*previous);
+            self.sink.measure_retained(|| _ = self.changed.entry(*id).or_insert(*previous));
         }
     }
 }
 
 impl GroupSnapshot {
-    pub(super) fn new(group: &Group) -> Self {
+    pub(super) fn new(sink: Arc<dyn SnapshotSink>, group: &Group) -> Self {
         let unowned_holder = group.find_consumer(b"").unwrap_or(UNOWNED);
         let needs_placeholder =
             unowned_holder == UNOWNED && !group.consumer(UNOWNED).pending().is_empty();
@@ -152,6 +160,7 @@ impl GroupSnapshot {
         let consumers: VecDeque<_> =
             consumers.map(|id| (id, group.consumer(id).without_pending())).collect();
         Self {
+            sink,
             header: Some((group.last_id, group.entries_read, group.pending().len())),
             next: Some(StreamId::ZERO),
             last: group.pending().keys().next_back().copied().unwrap_or(StreamId::ZERO),
@@ -209,7 +218,8 @@ impl GroupSnapshot {
                     pending_entry.delivery_count,
                     owner,
                 ));
-                self.pending_by_consumer.entry(pending_entry.consumer).or_default().push(id);
+                let ids = self.pending_by_consumer.entry(pending_entry.consumer).or_default();
+                self.sink.measure_retained(|| ids.push(id));
             }
             self.next = None;
             write(StreamPart::Consumers(self.consumers.len()));

@@ -34,7 +34,7 @@ impl ChangeObserver<UndoRecord> for ZsetSnapshot {
             UndoRecord::ScoreChanged(member, old) => (member.bytes(), Some(*old)),
             UndoRecord::Removed(member) => (member.bytes(), Some(member.score())),
         };
-        if self.touched.insert(hash_bytes(member))
+        if self.sink.measure_retained(|| self.touched.insert(hash_bytes(member)))
             && let Some(score) = score.filter(|score| !self.has_passed(*score, member))
         {
             self.sink.write_part(SnapshotPart::ScoredMember(member, score));

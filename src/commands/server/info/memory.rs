@@ -122,6 +122,7 @@ pub(super) fn tiered(out: &mut InfoWriter<'_>) {
     out.field("tiered_used_bytes", usage.live_bytes);
     out.field("tiered_free_bytes", u64::from(usage.free_blocks) * block_bytes);
     out.field("tiered_value_max_bytes", tier.value_bytes_max());
+    out.field("tiered_immovable_bytes", tiering.immovable.lock().bytes);
     out.field("tiered_pending_bytes", tiering.pending_bytes.get());
     out.field("tiered_cold_keys", stats.stubs.get());
     out.field("tiered_stored_nodes", tier.nodes.count());

@@ -1,0 +1,95 @@
+//! Measures the memory that a value of an extension type retains for a snapshot.
+//!
+//! The snapshot of such a value is a clone that shares memory with it. A change replaces the shared
+//! parts instead of freeing them. It therefore allocates more than the value grows, and the
+//! difference belongs to the snapshot. The built-in types report their retained memory themselves.
+
+use std::sync::Arc;
+
+use tsubame_base::sys::temporary::counted_balance;
+use tsubame_types::snapshot::SnapshotSink;
+
+use super::entry::Entry;
+use super::key::Key;
+use super::obj::Obj;
+use super::view::Keyspace;
+
+/// Elements that are measured to estimate the size of a value.
+const SIZE_SAMPLES: usize = 64;
+
+/// The state of a value before a change.
+pub(super) struct Measurement {
+    sink: Arc<dyn SnapshotSink>,
+    heap_bytes: i64,
+}
+
+impl Measurement {
+    /// Returns `None` unless a snapshot has a clone of the value.
+    pub(super) fn start(entry: &Entry) -> Option<Self> {
+        let Some(Obj::Extension(value)) = entry.obj() else { return None };
+        let sink = value.incremental()?.snapshot_sink()?.clone();
+        Some(Self { sink, heap_bytes: value.heap_bytes(SIZE_SAMPLES) as i64 })
+    }
+
+    /// Reports a change to the snapshot. `allocated_bytes` is what it has allocated and not freed.
+    pub(super) fn finish(self, entry: &Entry, allocated_bytes: i64) {
+        // A snapshot takes ownership of a value that has been replaced.
+        if let Some(after) = Self::start(entry).filter(|it| Arc::ptr_eq(&it.sink, &self.sink)) {
+            self.sink.record_retained(allocated_bytes - (after.heap_bytes - self.heap_bytes));
+        }
+    }
+}
+
+/// The measurement of a value that the running command is changing.
+pub(super) struct MeasuredWrite {
+    db: u16,
+    key: Box<[u8]>,
+    measurement: Measurement,
+}
+
+impl std::fmt::Debug for MeasuredWrite {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("MeasuredWrite")
+    }
+}
+
+impl Keyspace<'_> {
+    /// Must be called before a command changes a value of an extension type.
+    #[inline(never)]
+    pub(super) fn start_measured_write(&mut self, key: &Key<'_>) {
+        // This lookup starts the copy of a value that the snapshot has not reached.
+        let db = self.db;
+        let entry = self.db_for_key_mut(db, key).find_mut(key);
+        let Some(measurement) = entry.and_then(|entry| Measurement::start(&entry)) else { return };
+        let writes = &mut self.effects.measured_writes;
+        if !writes.iter().any(|write| Arc::ptr_eq(&write.measurement.sink, &measurement.sink)) {
+            writes.push(MeasuredWrite { db, key: key.bytes.into(), measurement });
+        }
+    }
+
+    /// Must be called after each command handler, under the same latches. `start_balance` is the
+    /// result of `counted_balance` before the handler, which may build a new version of a value
+    /// before it stores that.
+    #[inline]
+    pub fn finish_measured_writes(&mut self, start_balance: i64) {
+        if !self.effects.measured_writes.is_empty() {
+            self.report_measured_writes(start_balance);
+        }
+    }
+
+    #[cold]
+    fn report_measured_writes(&mut self, start_balance: i64) {
+        let writes = std::mem::take(&mut self.effects.measured_writes);
+        let own_bytes = writes.capacity() * size_of::<MeasuredWrite>()
+            + writes.iter().map(|write| write.key.len()).sum::<usize>();
+        let share = (counted_balance() - start_balance - own_bytes as i64) / writes.len() as i64;
+        for MeasuredWrite { db, key, measurement } in writes {
+            let key = Key::new(&key);
+            if self.is_latched(&key)
+                && let Some(entry) = self.db_for_key(db, &key).find(&key)
+            {
+                measurement.finish(&entry, share);
+            }
+        }
+    }
+}
