@@ -56,12 +56,13 @@ pub fn prepare(config: &Config) -> Result<PreparedNode, ClusterStartError> {
     let (file, conf) = NodesFile::open(&config.cluster_config_file.path())?;
     let port = settings.bus_listen_port().ok_or(ClusterStartError::PortTooHigh)?;
     let (seed, now) = (rand::random(), monotonic_ms());
-    let cluster = match conf {
-        Some(conf) => Cluster::load(&conf, settings.clone(), seed, now),
+    let cluster = match &conf {
+        Some(conf) => Cluster::load(conf, settings.clone(), seed, now),
         None => Cluster::new(settings.clone(), seed, now),
     };
     let clocks = || Clocks { steady: monotonic_ms(), wall: unix_ms() };
     let handle = ClusterHandle::new(cluster, file, clocks);
+    conf.inspect(|conf| handle.add_pending_deletions(&conf.lost_slots));
     handle.save(true).map_err(ClusterStartError::Save)?;
     apply_save_behavior(&handle, config);
     let addresses = config.bind.get();

@@ -339,7 +339,12 @@ impl ClusterHandle {
             if is_saved(&saved, shared.save_serial) {
                 return Ok(());
             }
-            (shared.cluster.nodes_conf().to_text(), shared.save_serial)
+            let mut conf = shared.cluster.nodes_conf();
+            // A primary that restarts deletes the keys of all foreign slots.
+            if shared.cluster.myself().is_replica() {
+                conf.lost_slots = self.pending_deletion.iter().collect();
+            }
+            (conf.to_text(), shared.save_serial)
         };
         saved.file.save(&text, fsync)?;
         saved.written = serial;
@@ -360,6 +365,17 @@ impl ClusterHandle {
     /// Marks the keys of `slots` for deletion.
     pub fn add_pending_deletions(&self, slots: &SlotSet) {
         slots.iter().for_each(|slot| self.pending_deletion.insert(slot));
+    }
+
+    /// Makes the bus thread write `nodes.conf`, in which a replica keeps these slots. Call it after
+    /// a change of them that no change of the cluster state accompanies.
+    pub fn save_pending_deletions(&self) {
+        let mut shared = self.shared.lock();
+        if shared.cluster.myself().is_replica() {
+            shared.save_serial += 1;
+            shared.outputs.push_back(Output::Save { fsync: true });
+            self.wake.notify_one();
+        }
     }
 
     /// Returns the shared set of slots that are pending deletion, whose keys must be hidden.

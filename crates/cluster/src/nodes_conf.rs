@@ -53,6 +53,8 @@ pub struct NodesConf {
     pub shutdown_offset: Option<u64>,
     /// The offset that a restarted primary loaded, until it has compared that with its replicas'.
     pub recovery_offset: Option<u64>,
+    /// The slots that a replica's shard has lost. The replica deletes their keys if it is promoted.
+    pub lost_slots: SlotSet,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -157,6 +159,11 @@ impl NodesConf {
         if let Some(offset) = self.recovery_offset {
             out.push_str(&format!(" recoveryOffset {offset}"));
         }
+        if !self.lost_slots.is_empty() {
+            let mut ranges = String::new();
+            push_slots(&mut ranges, &self.lost_slots);
+            out.push_str(&format!(" lostSlots {}", ranges.trim_start().replace(' ', ",")));
+        }
         out.push('\n');
         out
     }
@@ -204,6 +211,10 @@ impl NodesConf {
                 self.shutdown_offset = Some(pair[1].parse().ok()?);
             } else if pair[0].eq_ignore_ascii_case("recoveryOffset") {
                 self.recovery_offset = Some(pair[1].parse().ok()?);
+            } else if pair[0].eq_ignore_ascii_case("lostSlots") {
+                pair[1]
+                    .split(',')
+                    .try_for_each(|range| insert_range(&mut self.lost_slots, range))?;
             } else {
                 tracing::info!("Skipping unknown cluster config variable '{}'", pair[0]);
             }
@@ -253,16 +264,16 @@ fn parse_node(fields: &[&str]) -> Option<SavedNode> {
             node.open_slots.push(parse_open_slot(open)?);
             continue;
         }
-        let (first, last) = field.split_once('-').unwrap_or((field, field));
-        let (first, last): (u16, u16) = (first.parse().ok()?, last.parse().ok()?);
-        if first >= SLOTS || last >= SLOTS {
-            return None;
-        }
-        for slot in first..=last {
-            node.slots.insert(slot);
-        }
+        insert_range(&mut node.slots, field)?;
     }
     Some(node)
+}
+
+/// Parses `<slot>` or `<first>-<last>`.
+fn insert_range(slots: &mut SlotSet, text: &str) -> Option<()> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    let (first, last): (u16, u16) = (first.parse().ok()?, last.parse().ok()?);
+    (first < SLOTS && last < SLOTS).then(|| (first..=last).for_each(|slot| _ = slots.insert(slot)))
 }
 
 /// Parses `<slot>->-<id>]` or `<slot>-<-<id>]`.

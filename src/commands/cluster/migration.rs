@@ -340,6 +340,7 @@ fn start_import(
     }
     // The primary has already deleted any old keys of these slots.
     new.slots().for_each(|slot| _ = cluster.take_pending_deletion(slot));
+    cluster.save_pending_deletions();
     server.register_slot_migration(Arc::new(new));
 }
 
@@ -360,6 +361,7 @@ fn end_import(
         cluster.add_pending_deletions(
             &ended.slots().filter(|slot| !map.is_owned_by_my_shard(*slot)).collect(),
         );
+        cluster.save_pending_deletions();
     } else if stage == MigrationState::Success && !server.status.is_replaying() {
         let offset = server.engine.oplog.end();
         cluster.with_deferred_save(|cluster, _| {

@@ -522,3 +522,49 @@ fn restarted_replica_does_not_claim_a_slot_that_moved_away() {
     });
     assert_eq!(call_node(first, "GET {b}1"), "\"1\"");
 }
+
+/// The replica learns from the bus that the slot has moved, but never applies the deletions.
+#[test]
+fn replica_that_restarts_during_a_slot_drop_deletes_the_keys_when_it_is_promoted() {
+    let mut nodes = start_with_aof_replica();
+    let [first, second, replica] = &nodes;
+    let writer = &mut second.client();
+    for line in ["SET {a}1 1", "SET x 1", "WAIT 1 0"] {
+        writer.call(&Vec::from_iter(line.split(' ')));
+    }
+    assert_eq!(call_node(replica, "CLIENT PAUSE 600000 WRITE"), "+OK");
+    let id = node_text(first, "CLUSTER MYID");
+    let command = format!("CLUSTER MIGRATESLOTS SLOTSRANGE 15495 15495 NODE {id}");
+    assert_eq!(call_node(second, &command), "+OK");
+    wait_for_cluster("the replica has saved the new owner", &nodes.each_ref(), || {
+        let saved = std::fs::read_to_string(replica.dir().join("nodes.conf"));
+        saved.is_ok_and(|text| text.contains(" 15495\n"))
+    });
+    nodes[1].kill();
+    nodes[2].kill();
+    nodes[2].start_again(AOF_OPTIONS);
+    let replica = &nodes[2];
+    wait_for_cluster("the replica has loaded its AOF", &[replica], || {
+        call_node(replica, "CLUSTER FAILOVER TAKEOVER") == "+OK"
+    });
+    wait_for_cluster("the key is deleted", &[replica], || {
+        replica.log().contains("Deleting keys in dirty slot 15495")
+    });
+    assert_eq!(call_node(replica, "DBSIZE"), ":1");
+}
+
+/// A replica that starts from such a snapshot may receive no further deletion.
+#[test]
+fn snapshot_during_a_slot_drop_has_no_key_of_the_slot() {
+    let nodes = [debug_node(), debug_node()];
+    let [first, second] = &nodes;
+    form_cluster(&[first, second]);
+    assert_eq!(call_node(first, "DEBUG POPULATE 50000 {b}"), "+OK");
+    let (client, id) = (&mut first.client(), node_text(second, "CLUSTER MYID"));
+    call_node(second, "CLUSTER BUMPEPOCH");
+    assert_eq!(call_node(second, &format!("CLUSTER SETSLOT {SLOT} NODE {id}")), "+OK");
+    while !client.call(&["GET", "{b}"]).to_string().starts_with("-MOVED") {}
+    assert_eq!(client.call(&["SAVE"]).to_string(), "+OK");
+    let file = first.dir().join("dump.rdb").metadata().expect("the file exists");
+    assert!(file.len() < 1000, "{} bytes", file.len());
+}

@@ -109,7 +109,15 @@ impl Cluster {
         let (current_epoch, last_vote_epoch) = (self.current_epoch, self.votes.last_epoch());
         let shutdown_offset = self.shutdown_offset;
         let recovery_offset = self.recovery.as_ref().and_then(|recovery| recovery.recovery_offset);
-        NodesConf { nodes, current_epoch, last_vote_epoch, shutdown_offset, recovery_offset }
+        let lost_slots = Default::default();
+        NodesConf {
+            nodes,
+            current_epoch,
+            last_vote_epoch,
+            shutdown_offset,
+            recovery_offset,
+            lost_slots,
+        }
     }
 
     fn to_saved_node(&self, key: NodeKey, node: &Node) -> SavedNode {
