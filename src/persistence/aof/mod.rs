@@ -7,7 +7,6 @@
 //! and [`check`] validates them offline.
 
 mod append;
-pub(crate) mod commands;
 mod files;
 mod hold;
 pub(super) mod load;

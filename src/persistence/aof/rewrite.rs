@@ -15,13 +15,13 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tsubame_base::sys::{create_temp_file, error_text, unix_ms};
 use tsubame_config::{AppendFsync, Config};
+use tsubame_storage::aof::commands::{ConvertError, rdb_to_commands};
 use tsubame_storage::aof::manifest::{Manifest, ManifestError};
 use tsubame_storage::keyspace::FromConfig;
 use tsubame_storage::oplog::OutOfRange;
 use tsubame_storage::rdb::{Encoder, Format};
 use tsubame_types::Limits;
 
-use super::commands::{ConvertError, rdb_to_commands};
 use super::files::{AofLocation, open_locked};
 use super::hold;
 use super::syncer::{AofSyncer, NewBase, SyncState, SyncerRequest};

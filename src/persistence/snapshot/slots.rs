@@ -15,6 +15,7 @@ use tokio::task::JoinHandle;
 use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_base::sys::TemporaryMemory;
 use tsubame_cluster::SLOTS;
+use tsubame_storage::aof::commands::{PartWriter, frame_string, write_entry};
 use tsubame_storage::keyspace::{Block, ColdBytes, Entry, EntrySink, Key, Obj};
 use tsubame_storage::tier::{ColdReadError, Tier};
 use tsubame_types::node_tiering::ColdNode;
@@ -24,7 +25,6 @@ use super::cold_nodes::ColdRun;
 use super::retained::Retained;
 use super::{POLL_INTERVAL, acquire_permit};
 use crate::dispatch::{Executor, TASK_SLICE_US, Task, TaskProgress, WouldBlock};
-use crate::persistence::aof::commands::{PartWriter, frame_string, write_entry};
 use crate::server::Server;
 use crate::session::Message;
 

@@ -5,8 +5,6 @@ use std::io::{self, Read, Write};
 
 use tsubame_base::sys::TemporaryMemory;
 use tsubame_base::sys::unix_ms;
-use tsubame_storage::keyspace::{Entry, Obj, ValueRef};
-use tsubame_storage::rdb::{Decoded, Item, ModulePayload, Parser, RdbError};
 use tsubame_types::double::format_double;
 use tsubame_types::list::NodeRef;
 use tsubame_types::listpack::Value;
@@ -17,6 +15,9 @@ use tsubame_types::stream::{
 };
 use tsubame_types::{Limits, stream};
 
+use crate::keyspace::{Entry, Obj, ValueRef};
+use crate::rdb::{Decoded, Item, ModulePayload, Parser, RdbError};
+
 /// The maximum number of elements per command, as in Redis and Valkey.
 const ELEMENTS_MAX: usize = 64;
 
@@ -25,7 +26,7 @@ const BUFFER_BYTES: usize = 64 * 1024;
 
 /// The reason that a snapshot could not be converted to commands.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ConvertError {
+pub enum ConvertError {
     #[error(transparent)]
     Rdb(#[from] RdbError),
     #[error(transparent)]
@@ -34,7 +35,7 @@ pub(super) enum ConvertError {
 
 /// Converts an RDB stream to commands. If `timestamp` is set, the output starts with a `#TS`
 /// annotation.
-pub(super) fn rdb_to_commands(
+pub fn rdb_to_commands(
     snapshot: impl Read,
     timestamp: Option<u64>,
     limits: &Limits,
@@ -86,7 +87,7 @@ fn write_import(out: &mut Vec<u8>, job: &[u8], ranges: &[(u64, u64)]) {
 }
 
 /// Appends the commands that recreate a key with its value and expiry time.
-pub(crate) fn write_entry(out: &mut Vec<u8>, entry: &Entry) {
+pub fn write_entry(out: &mut Vec<u8>, entry: &Entry) {
     let key = entry.key_bytes();
     let mut digits = itoa::Buffer::new();
     match entry.value() {
@@ -142,7 +143,7 @@ pub(crate) fn write_entry(out: &mut Vec<u8>, entry: &Entry) {
 
 /// Like [`write_entry`] for a string of `len` bytes, but leaves the bytes out. Returns the position
 /// in `out` at which they belong.
-pub(crate) fn frame_string(out: &mut Vec<u8>, entry: &Entry, len: usize) -> usize {
+pub fn frame_string(out: &mut Vec<u8>, entry: &Entry, len: usize) -> usize {
     write_array_header(out, 3);
     write_bulk(out, b"SET");
     write_bulk(out, entry.key_bytes());
@@ -156,7 +157,7 @@ pub(crate) fn frame_string(out: &mut Vec<u8>, entry: &Entry, len: usize) -> usiz
 /// Like [`write_entry`] for a large collection whose elements arrive one [`SnapshotPart`] at a
 /// time.
 #[derive(Debug)]
-pub(crate) struct PartWriter {
+pub struct PartWriter {
     key: Box<[u8]>,
     expires_at_ms: Option<u64>,
     /// Complete commands.
@@ -171,7 +172,7 @@ pub(crate) struct PartWriter {
 }
 
 impl PartWriter {
-    pub(crate) fn new(entry: &Entry) -> Self {
+    pub fn new(entry: &Entry) -> Self {
         let payload = match entry.obj() {
             Some(Obj::Extension(value)) => Some(ModulePayload::start(&**value)),
             _ => None,
@@ -180,7 +181,7 @@ impl PartWriter {
     }
 
     /// Creates a writer for some nodes of a list or a stream.
-    pub(crate) fn for_key(key: &[u8]) -> Self {
+    pub fn for_key(key: &[u8]) -> Self {
         Self {
             key: key.into(),
             expires_at_ms: None,
@@ -193,7 +194,7 @@ impl PartWriter {
         }
     }
 
-    pub(crate) fn write(&mut self, part: SnapshotPart<'_>) {
+    pub fn write(&mut self, part: SnapshotPart<'_>) {
         let Self { key, out, stream, .. } = self;
         match part {
             SnapshotPart::Member(member) => self.add(b"SADD", &[member]),
@@ -228,41 +229,41 @@ impl PartWriter {
 
     /// Returns `true` if the value is restored by a single command. The writer then accepts cold
     /// nodes, and [`PartWriter::read_cold_nodes`] must precede [`PartWriter::finish`].
-    pub(crate) fn has_payload(&self) -> bool {
+    pub fn has_payload(&self) -> bool {
         self.payload.is_some()
     }
 
-    pub(crate) fn has_cold_nodes(&self) -> bool {
+    pub fn has_cold_nodes(&self) -> bool {
         self.payload.as_ref().is_some_and(ModulePayload::has_cold_nodes)
     }
 
     /// Completes the payload. It blocks.
-    pub(crate) fn read_cold_nodes(&mut self, temporary: &TemporaryMemory) -> Result<(), NodeError> {
+    pub fn read_cold_nodes(&mut self, temporary: &TemporaryMemory) -> Result<(), NodeError> {
         self.payload.as_mut().map_or(Ok(()), |payload| payload.read_cold_nodes(temporary))
     }
 
     /// Returns the memory that is held until [`PartWriter::finish`].
-    pub(crate) fn payload_bytes(&self) -> usize {
+    pub fn payload_bytes(&self) -> usize {
         self.payload.as_ref().map_or(0, ModulePayload::heap_bytes)
     }
 
     /// Returns the complete commands if they amount to at least `bytes_min`.
-    pub(crate) fn take(&mut self, bytes_min: usize) -> Option<Vec<u8>> {
+    pub fn take(&mut self, bytes_min: usize) -> Option<Vec<u8>> {
         (self.out.len() >= bytes_min).then(|| std::mem::take(&mut self.out))
     }
 
-    pub(crate) fn key(&self) -> &[u8] {
+    pub fn key(&self) -> &[u8] {
         &self.key
     }
 
     /// Ends the current command, and returns all commands so far.
-    pub(crate) fn flush(&mut self) -> Vec<u8> {
+    pub fn flush(&mut self) -> Vec<u8> {
         self.end_command();
         std::mem::take(&mut self.out)
     }
 
     /// Returns the remaining commands, after the last part.
-    pub(crate) fn finish(&mut self) -> Vec<u8> {
+    pub fn finish(&mut self) -> Vec<u8> {
         self.end_command();
         if let Some(payload) = self.payload.take() {
             write_restore(&mut self.out, &self.key, payload);
