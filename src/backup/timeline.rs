@@ -9,20 +9,21 @@ use futures_util::future::try_join_all;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
 use tsubame_backup::format::{
-    Ownership, SegmentHeader, TIMELINES_DIR, TimelineManifest, VERSION, encode_manifest,
-    encode_segment, manifest_name, new_id, segment_name,
+    Ancestry, Ownership, SegmentHeader, SlotRanges, TIMELINES_DIR, TierLimits, TimelineManifest,
+    VERSION, encode_manifest, encode_segment, keepalive_bytes, manifest_name, new_id, segment_name,
 };
 use tsubame_backup::{Store, StoreError, allocated_bytes_max};
 use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_base::sys::{TemporaryMemory, unix_ms};
+use tsubame_cluster::SLOTS;
 use tsubame_storage::oplog::Reader;
 
 use super::marks::{Generation, Mark, Marks};
 use super::service::{TICK, is_wanted};
 use super::status::Upload;
 use super::{Backup, retention, snapshot};
-use crate::persistence::snapshot_size_estimate;
-use crate::replication::run_exclusive_async;
+use crate::persistence::{Persistence, snapshot_size_estimate};
+use crate::replication::{run_exclusive_async, set_backed_up};
 use crate::server::Server;
 use crate::server::command::{Command, Flags};
 
@@ -112,7 +113,8 @@ pub(super) async fn run(
     }
     // The reader is gone, so the log may not be needed any more.
     let disable = run_exclusive_async(server, |executor| {
-        executor.server.clone().update_log_state(&mut executor.effects.log);
+        let server = executor.server.clone();
+        set_backed_up(&server, &mut executor.effects.log, !server.config.backup_url.is_empty());
     });
     let stopped = async {
         while !server.is_stopping() {
@@ -140,10 +142,23 @@ impl Timeline {
         let reader = run_exclusive_async(&self.server, |executor| {
             let server = executor.server.clone();
             let reader = server.engine.oplog.read_from(server.engine.oplog.end(), || {});
-            server.update_log_state(&mut executor.effects.log);
-            reader.expect("the end of the log is readable")
+            set_backed_up(&server, &mut executor.effects.log, true);
+            (reader.expect("the end of the log is readable"), server.replication.history())
         });
-        reader.await.inspect(|reader| self.uploaded_offset.set(reader.position()))
+        let (reader, history) = reader.await?;
+        let generation = Persistence::of(&self.server).loading.generation();
+        let map = self.server.cluster.as_ref().map(|cluster| cluster.map());
+        let is_owned = |slot: &u16| map.as_ref().is_none_or(|map| map.is_owned_by_my_shard(*slot));
+        self.uploaded_offset.set(reader.position());
+        self.manifest.borrow_mut().ancestry = Some(Ancestry {
+            data_set: format!("{}-{generation}", self.server.status.run_id),
+            repl_id: history.id.to_string(),
+            slots: SlotRanges::from(&(0..SLOTS).filter(is_owned).collect()),
+            previous: history.previous.map(|(id, offset)| (id.to_string(), offset)),
+            start_offset: reader.position(),
+            write_offset: reader.position(),
+        });
+        Some(reader)
     }
 
     /// Records marks and enforces the buffer limit. Returns only if the timeline must be abandoned.
@@ -218,7 +233,11 @@ impl Timeline {
             let number = batch.first_segment + batch.segments.len() as u64;
             let header = SegmentHeader { timeline: self.id(), number, offset, marks: times };
             batch.temporary.add(allocated_bytes_max(len as usize) as i64);
-            batch.segments.push(log.read_segment(&header, len as usize)?);
+            let segment = log.read_segment(&header, len as usize)?;
+            let write_bytes = len.saturating_sub(keepalive_bytes(&segment) as u64);
+            batch.write_offset =
+                (write_bytes > 0).then_some(offset + write_bytes).or(batch.write_offset);
+            batch.segments.push(segment);
             batch.marks.extend(marks);
         }
         batch.marks.extend(self.marks.take_until(batch.end));
@@ -237,6 +256,11 @@ impl Timeline {
             batch.is_stored.set(true);
             self.uploaded_offset.set(batch.end);
             self.manifest.borrow_mut().next_segment = next_segment;
+            if let (Some(ancestry), Some(offset)) =
+                (&mut self.manifest.borrow_mut().ancestry, batch.write_offset)
+            {
+                ancestry.write_offset = offset;
+            }
             batch.marks.iter().for_each(|mark| self.add_to_manifest(mark));
             let bytes: usize = batch.segments.iter().map(Bytes::len).sum();
             Backup::of(&self.server).status().uploaded_bytes += bytes as u64;
@@ -291,6 +315,8 @@ struct Batch {
     marks: Vec<Mark>,
     /// The log offset after the last segment.
     end: u64,
+    /// The log offset after the last write, if the segments have any.
+    write_offset: Option<u64>,
     /// The segments are in the storage, and only the manifest remains to be written.
     is_stored: Cell<bool>,
     /// Keeps the segments from causing eviction.
@@ -354,6 +380,10 @@ fn new_manifest(server: &Server) -> TimelineManifest {
         node_id: server.cluster.as_ref().map(|cluster| cluster.map().my_id().to_string()),
         databases: server.engine.store.databases(),
         renamed_commands: renamed_commands.collect(),
+        tier: server.tiering.as_ref().map(|_| TierLimits {
+            memory_bytes: server.config.maxmemory.get(),
+            device_bytes: server.config.tiered_storage_size.get(),
+        }),
         time_ms: unix_ms(),
         ..TimelineManifest::default()
     }

@@ -28,6 +28,8 @@ pub(crate) use apply::run_exclusive_async;
 pub use direct_feed::{DirectFeeds, publish_log};
 pub use failover::{FailoverError, abort_failover, start_failover};
 pub use primary_link::connect;
-pub use role::{become_primary, become_replica, record_repl_id_in_aof, start_backlog};
+pub use role::{
+    become_primary, become_replica, record_repl_id_in_aof, set_backed_up, start_backlog,
+};
 pub use service::start;
 pub(crate) use transfer::{Transfer, TransferError, TransferReader};

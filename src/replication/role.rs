@@ -63,7 +63,7 @@ fn set_role(server: &Server, role: Role) {
 /// database that is selected at that offset.
 pub fn start_backlog(server: &Server, log: &mut PendingWrites) -> (ReplId, u64, u16) {
     let id = server.replication.history().id;
-    let was_known = server.known_repl_id().is_some();
+    let was_known = server.replication.keeps_backlog();
     if server.replication.is_replica() {
         // A replica forwards its primary's stream, which continues in the database that the
         // primary has selected.
@@ -89,8 +89,28 @@ pub fn start_backlog(server: &Server, log: &mut PendingWrites) -> (ReplId, u64, 
 /// so this also starts a new replication history.
 pub(super) fn free_backlog(server: &Server, log: &mut PendingWrites) {
     server.replication.set_keeps_backlog(false);
-    server.replication.reset_history();
-    record_repl_id_in_aof(server);
+    forget_unused_history(server, log);
+}
+
+/// Starts or stops keeping the replication history for a continuous backup.
+pub fn set_backed_up(server: &Server, log: &mut PendingWrites, is_backed_up: bool) {
+    let was_known = server.known_repl_id().is_some();
+    server.replication.is_backed_up.store(is_backed_up, std::sync::atomic::Ordering::Relaxed);
+    if was_known {
+        return forget_unused_history(server, log);
+    }
+    server.update_log_state(log);
+    if is_backed_up {
+        record_repl_id_in_aof(server);
+    }
+}
+
+/// Starts a new history if later writes may not advance the offset.
+fn forget_unused_history(server: &Server, log: &mut PendingWrites) {
+    if server.known_repl_id().is_none() {
+        server.replication.reset_history();
+        record_repl_id_in_aof(server);
+    }
     server.update_log_state(log);
 }
 

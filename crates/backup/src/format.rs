@@ -104,6 +104,12 @@ pub struct TimelineManifest {
     pub renamed_commands: Vec<(String, String)>,
     /// The primary served slots but had no keys at the first snapshot.
     pub has_started_empty: bool,
+    /// `None` until the log is being read, and in the manifests of earlier versions.
+    #[serde(default)]
+    pub ancestry: Option<Ancestry>,
+    /// The limits of a primary that has tiered storage.
+    #[serde(default)]
+    pub tier: Option<TierLimits>,
     /// The log is complete up to this time.
     pub time_ms: u64,
     /// The number of the next segment.
@@ -112,6 +118,28 @@ pub struct TimelineManifest {
     pub snapshots: Vec<Snapshot>,
     /// Oldest first.
     pub ownership: Vec<Ownership>,
+}
+
+/// Where the data of a timeline comes from, in terms of replication IDs and offsets.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Ancestry {
+    /// Identifies the process, and the data set that it has loaded.
+    pub data_set: String,
+    pub repl_id: String,
+    /// The slots that the primary owned at the start. It has received any others by migration.
+    pub slots: SlotRanges,
+    /// The history from which the data was loaded or replicated, and up to which offset.
+    pub previous: Option<(String, u64)>,
+    /// The offsets at the start of the timeline, and after its last write.
+    pub start_offset: u64,
+    pub write_offset: u64,
+}
+
+/// `maxmemory` and `tiered-storage-size`, in bytes.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct TierLimits {
+    pub memory_bytes: u64,
+    pub device_bytes: u64,
 }
 
 /// A snapshot in a timeline.
@@ -194,6 +222,18 @@ pub fn decode_manifest<T: DeserializeOwned>(object: Bytes, id: &str) -> Result<T
         return Err(format!("it belongs in a directory with the name {}", found.id));
     }
     serde_json::from_slice(&json).map_err(|error| error.to_string())
+}
+
+/// Returns the number of bytes at the end of a segment's log that only keep replicas alive.
+pub fn keepalive_bytes(segment: &[u8]) -> usize {
+    const COMMANDS: [&[u8]; 2] =
+        [b"*1\r\n$4\r\nPING\r\n", b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n"];
+    let content = &segment[..segment.len().saturating_sub(TRAILER_BYTES)];
+    let mut rest = content;
+    while let Some(shorter) = COMMANDS.iter().find_map(|command| rest.strip_suffix(*command)) {
+        rest = shorter;
+    }
+    content.len() - rest.len()
 }
 
 pub fn encode_segment(header: &SegmentHeader, log: &[&[u8]]) -> Bytes {

@@ -3,6 +3,7 @@
 //! This crate describes what is in the storage. The server uploads backups, and `tsubame backup`
 //! verifies and restores them.
 
+pub mod ancestry;
 pub mod catalog;
 pub mod expiry;
 pub mod format;

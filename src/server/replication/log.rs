@@ -23,10 +23,14 @@ impl Server {
         self.update_log_state(log);
     }
 
-    /// Returns the replication ID if other servers may know it.
+    /// Returns the replication ID if other servers or a backup may know it.
     pub fn known_repl_id(&self) -> Option<ReplId> {
-        let is_known = self.replication.is_replica() || self.replication.keeps_backlog();
+        let is_known = self.replication.is_replica() || self.keeps_history();
         is_known.then(|| self.replication.history().id)
+    }
+
+    fn keeps_history(&self) -> bool {
+        self.replication.keeps_backlog() || self.replication.is_backed_up.load(Ordering::Relaxed)
     }
 
     /// Returns the RDB auxiliary fields with the replication position of the data. Empty if no
@@ -60,7 +64,7 @@ impl Server {
 
     /// Enables the log if anything needs it, and disables it otherwise.
     pub fn update_log_state(&self, log: &mut PendingWrites) {
-        let is_read = self.engine.oplog.has_readers() || self.replication.keeps_backlog();
+        let is_read = self.engine.oplog.has_readers() || self.keeps_history();
         // Replies that are held for the AOF's first base wait for log offsets.
         self.set_log_enabled(log, is_read || self.engine.durable_offset.holds_replies());
     }

@@ -346,6 +346,9 @@ pub struct Replication {
     /// The database that is selected at the current position in the primary's stream.
     selected_db: AtomicU16,
     keeps_backlog: AtomicBool,
+    /// A continuous backup records the replication ID. The log then stays enabled between its
+    /// timelines, so that an offset always identifies a state of the data.
+    pub is_backed_up: AtomicBool,
     /// The most recent range of the log that holds no writes, only keepalives from the primary.
     keepalive_range: Mutex<Range<u64>>,
     /// Notified on every acknowledgement from a replica.
@@ -396,6 +399,7 @@ impl Default for Replication {
             disconnected_readers: Mutex::default(),
             selected_db: AtomicU16::new(0),
             keeps_backlog: AtomicBool::new(false),
+            is_backed_up: AtomicBool::new(false),
             keepalive_range: Mutex::default(),
             ack_notify: Notify::new(),
             ack_request: Notify::new(),

@@ -1,9 +1,11 @@
 //! Tests of the continuous backup and of `tsubame backup`. The guide `backup.md` covers their basic
 //! use.
 
+mod branches;
 mod cluster;
 mod credentials;
 mod faults;
+mod restorable;
 pub(crate) mod seaweedfs;
 mod standalone;
 

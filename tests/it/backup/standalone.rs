@@ -109,15 +109,15 @@ fn shutdown_uploads_the_last_write_and_an_empty_restart_hides_nothing() {
     let before = data(&[&server]);
     server.restart(&storage.server_options(&[]));
     wait_for_upload(&[&server]);
-    storage.fail(&format!("restore URL --to {}", address(&server)), "has no keys");
+    storage.fail(&format!("restore URL --to {}", address(&server)), "started with no keys");
     let list = storage.succeed("list URL");
     let until = list["windows"][0]["until"].as_str().expect("a window");
     assert_eq!(storage.restore(&format!("--at {until}")), before);
     run(&mut server.client(), "SET new 1");
     wait_for_upload(&[&server]);
     let target = start_target();
-    let report = storage.succeed(&format!("restore URL --to {}", address(&target)));
-    assert!(report["warnings"].to_string().contains("had no keys"), "{report:#}");
+    storage.fail(&format!("restore URL --to {}", address(&target)), "started with no keys");
+    assert_eq!(storage.restore("--at newest"), data(&[&server]));
 }
 
 /// These changes are not in the log, so each needs a new snapshot.

@@ -4,7 +4,7 @@ mod aof;
 mod dump_restore;
 mod formats;
 mod large_values;
-mod module_data;
+pub(crate) mod module_data;
 mod oplog;
 mod rdb;
 mod temp_files;

@@ -10,16 +10,17 @@ const NO_INDEXES: &[u8] = b"\xF7\x81\xB1\xC7\x6D\xCA\x97\xB4\xD0\x01\x02\x01\x00
 const NO_DICTIONARIES: &[u8] = b"\xF7\x81\xB1\xC7\x6D\xCA\x97\xB4\xD0\x01\x02\x02\x02\x00\x00";
 
 /// The same record after `FT.DICTADD d w`.
-const DICTIONARY: &[u8] = b"\xF7\x81\xB1\xC7\x6D\xCA\x97\xB4\xD0\x01\x02\x02\x02\x01\x05\x02d\x00\
+pub(crate) const DICTIONARY: &[u8] =
+    b"\xF7\x81\xB1\xC7\x6D\xCA\x97\xB4\xD0\x01\x02\x02\x02\x01\x05\x02d\x00\
                             \x02\x01\x05\x02w\x00\x04\x00\x00\x00\x00\x00\x00\xF0\x3F\x00";
 
-const STRING_KEY: &[u8] = b"\xFE\x00\x00\x01a\xC0\x01";
+pub(crate) const STRING_KEY: &[u8] = b"\xFE\x00\x00\x01a\xC0\x01";
 const JSON_KEY: &[u8] = b"\x07\x03doc\x81\x45\xE2\x52\x38\xDF\x91\x2C\x03\x05\x02{}\x00";
 /// The same record with another letter in the name of its type.
 const UNKNOWN_KEY: &[u8] = b"\x07\x03doc\x81\x49\xE2\x52\x38\xDF\x91\x2C\x03\x05\x02{}\x00";
 
 /// Returns a stopped server whose RDB file consists of these records.
-fn stopped_server_with_rdb(records: &[&[u8]]) -> Server {
+pub(crate) fn stopped_server_with_rdb(records: &[&[u8]]) -> Server {
     let mut server = Server::start(&[]);
     server.kill();
     let file = [b"REDIS0012", &records.concat()[..], b"\xFF", &[0; 8]].concat();

@@ -1,5 +1,5 @@
 //! Encodes keys as the commands that recreate them. Used for an AOF base with
-//! `aof-use-rdb-preamble no`, and for slot migration.
+//! `aof-use-rdb-preamble no`, for slot migration, and to restore large values.
 
 use std::io::{self, Read, Write};
 
@@ -178,6 +178,11 @@ impl PartWriter {
             _ => None,
         };
         Self { expires_at_ms: entry.expires_at_ms(), payload, ..Self::for_key(entry.key_bytes()) }
+    }
+
+    /// Sets the expiry time, in Unix milliseconds, that [`PartWriter::finish`] writes.
+    pub fn expiring_at(self, expires_at_ms: Option<u64>) -> Self {
+        Self { expires_at_ms, ..self }
     }
 
     /// Creates a writer for some nodes of a list or a stream.

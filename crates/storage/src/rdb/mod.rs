@@ -43,6 +43,7 @@ pub use decode::Decoded;
 pub use encoder::{Encoder, Unsupported};
 pub use error::RdbError;
 pub use functions::{FunctionsError, dump_functions, restore_functions};
+pub use long_value::SplitValue;
 pub use module::ModulePayload;
 pub use parser::{Item, Parser, Record};
 pub use parts::PartEncoder;

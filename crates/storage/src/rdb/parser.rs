@@ -11,13 +11,14 @@ use std::io::{ErrorKind, Read};
 use bytes::{Buf, Bytes, BytesMut};
 use tsubame_types::Limits;
 use tsubame_types::node_tiering::TieredNodes;
+use tsubame_types::snapshot::SnapshotPart;
 
 use super::checksum::Checksum;
 use super::code::{Dialect, RdbType, op};
 use super::decode::{self, Decoded};
 use super::error::RdbError;
 use super::layout::{Part, Scanner, are_items_empty, node_layouts, opcode_layout, value_layout};
-use super::long_value::LongValue;
+use super::long_value::{LongValue, SplitValue};
 use super::reader::{ReadError, Reader};
 use crate::keyspace::Usage;
 use crate::keyspace::value::{find_module_type, module_name};
@@ -202,7 +203,7 @@ impl<R: Read> Parser<R> {
 
     /// Keeps a list or a stream with many nodes from being buffered as a whole. If
     /// [`Parser::is_split`] holds after a record, that lacks its value, and the next call must be
-    /// [`Parser::decode_split`] or [`Parser::skip_split`].
+    /// [`Parser::decode_split`], [`Parser::visit_split`] or [`Parser::skip_split`].
     pub fn splitting_long_values(mut self) -> Self {
         self.splits_long_values = true;
         self
@@ -234,6 +235,22 @@ impl<R: Read> Parser<R> {
         }
         let obj = value.finish(&mut Reader::new(&self.next_part()?))?;
         Ok(Some(decode::finish_object(&record.key()?, obj, record.expires_at_ms)))
+    }
+
+    /// Decodes the next node of a split record, or what follows its nodes. Call it with the same
+    /// `value` for as long as [`Parser::is_split`] holds.
+    pub fn visit_split(
+        &mut self,
+        record: &Record,
+        value: &mut SplitValue,
+        limits: &Limits,
+        visit: &mut dyn FnMut(SnapshotPart<'_>),
+    ) -> Result<(), RdbError> {
+        let bytes = self.next_part()?;
+        match self.is_split() {
+            true => value.visit_node(record.kind, &mut Reader::new(&bytes), limits.list, visit),
+            false => value.visit_rest(record.kind, &mut Reader::new(&bytes), visit),
+        }
     }
 
     /// Reads and discards the rest of the value of a split record.

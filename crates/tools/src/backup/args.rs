@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use chrono::{DateTime, Local, NaiveDateTime};
+use tsubame_backup::catalog::Goal;
 
 use crate::common::CommonArgs;
 
@@ -42,7 +43,7 @@ pub(super) enum Action {
         /// The location of the backups.
         url: String,
     },
-    /// Reads every object and checks it. Exits with status 1 if one is missing or corrupt.
+    /// Reads every object and decodes every key. Exits with status 1 if a restore would fail.
     #[command(after_help = DETAILS)]
     Verify {
         /// The location of the backups.
@@ -50,6 +51,9 @@ pub(super) enum Action {
         /// Checks only this backup or timeline. It can be repeated.
         #[arg(long)]
         id: Vec<String>,
+        /// The directory for temporary files, instead of the system's.
+        #[arg(long, value_name = "DIRECTORY")]
+        work_dir: Option<PathBuf>,
     },
     /// Restores a backup or RDB files into an empty server or cluster of any size.
     #[command(after_help = DETAILS)]
@@ -65,18 +69,24 @@ pub(super) struct RestoreArgs {
     #[arg(long, value_name = "HOST:PORT")]
     pub(super) to: String,
     /// Restores the state at this time instead of the newest one: 2026-01-31T12:00:00Z,
-    /// "2026-01-31 12:00:00" in local time, or a Unix time in seconds or milliseconds.
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    pub(super) at: Option<u64>,
+    /// "2026-01-31 12:00:00" in local time, or a Unix time in seconds or milliseconds. "newest"
+    /// accepts the newest state even if a restart or a failover has discarded writes.
+    #[arg(long, value_name = "TIME", value_parser = parse_goal)]
+    pub(super) at: Option<Goal>,
     /// Uses only this backup or timeline. Repeat it for the timelines of several shards.
     #[arg(long)]
     pub(super) id: Vec<String>,
-    /// Restores an earlier state of the slots that have no backup at that time, or omits them.
+    /// Restores what is available: an earlier state of the slots that have no backup at that time,
+    /// and the keys without the search indexes or compaction rules that the target cannot have.
     #[arg(long)]
     pub(super) allow_gaps: bool,
     /// The directory for temporary files, instead of the system's.
     #[arg(long, value_name = "DIRECTORY")]
     pub(super) work_dir: Option<PathBuf>,
+}
+
+fn parse_goal(text: &str) -> Result<Goal, String> {
+    if text == "newest" { Ok(Goal::Latest) } else { parse_time(text).map(Goal::At) }
 }
 
 /// Returns a time in Unix milliseconds.

@@ -2,6 +2,7 @@
 
 use serde_json::json;
 use tsubame_backup::Store;
+use tsubame_backup::ancestry::Succession;
 use tsubame_backup::catalog::{Catalog, Goal};
 use tsubame_backup::format::format_time;
 use tsubame_storage::stats::human_bytes;
@@ -16,6 +17,7 @@ pub(super) async fn run(session: &Session, store: &Store) -> Result<()> {
     }
     show_backups(report, &catalog);
     show_timelines(report, &catalog);
+    show_branches(report, &catalog);
     show_windows(report, &catalog);
     Ok(())
 }
@@ -34,8 +36,12 @@ fn show_backups(report: &Report, catalog: &Catalog) {
 }
 
 fn show_timelines(report: &Report, catalog: &Catalog) {
+    let successions = catalog.successions();
     if catalog.latest_ms().is_some() {
-        report.say(&format!("{:27}{:26}{:26}{:7}NODE", "TIMELINE", "FROM", "UNTIL", "SLOTS"));
+        report.say(&format!(
+            "{:27}{:26}{:26}{:7}{:27}NODE",
+            "TIMELINE", "FROM", "UNTIL", "SLOTS", "PARENT"
+        ));
     }
     let rows = catalog.timelines.iter().filter_map(|timeline| {
         let from_ms = timeline.snapshots.first()?.time_ms;
@@ -43,11 +49,35 @@ fn show_timelines(report: &Report, catalog: &Catalog) {
         let (from, until) = (format_time(from_ms), format_time(last.until_ms));
         let (id, slots) = (&timeline.id, last.slots.iter().count());
         let node = timeline.node_id.as_deref().unwrap_or("standalone");
-        report.say(&format!("{id:27}{from:26}{until:26}{slots:<7}{node}"));
+        let parent = successions.iter().rfind(|it| it.child.id == *id).map(|it| &*it.parent.id);
+        report.say(&format!(
+            "{id:27}{from:26}{until:26}{slots:<7}{:27}{node}",
+            parent.unwrap_or("-")
+        ));
         let node = &timeline.node_id;
-        Some(json!({ "id": id, "from": from, "until": until, "slots": last.slots, "node": node }))
+        Some(json!({
+            "id": id, "from": from, "until": until, "slots": last.slots, "node": node,
+            "parent": parent,
+        }))
     });
     report.set("timelines", rows.collect());
+}
+
+fn show_branches(report: &Report, catalog: &Catalog) {
+    let branches = catalog.branches();
+    let rows = branches.iter().map(|branch| {
+        let (parent, until) = (&branch.parent.id, format_time(branch.parent_time_ms));
+        report.say(&format!("Branch after {until}: {}.", describe_branch(branch)));
+        let slots = branch.slots.ranges();
+        json!({ "id": branch.child.id, "parent": parent, "until": until, "slots": slots })
+    });
+    report.set("branches", rows.collect());
+}
+
+pub(super) fn describe_branch(Succession { parent, child, slots, .. }: &Succession<'_>) -> String {
+    let start = if child.has_started_empty { "no keys" } else { "older or unrelated data" };
+    let slots = describe_slots(slots);
+    format!("the timeline {} started with {start} after {}, for {slots}", child.id, parent.id)
 }
 
 fn show_windows(report: &Report, catalog: &Catalog) {

@@ -3,12 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
+use tsubame_base::protocol::{Args, RequestLimits, parse_request};
 use tsubame_client::Client;
 use tsubame_storage::stats::human_bytes;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
-use super::rdb_file::{Entry, Key, RdbFile};
-use crate::common::{Deployment, Error, Result, Session};
+use super::rdb_file::{Entry, Key, LARGE_BYTES, Piece, RdbFile};
+use crate::common::{Deployment, Error, Report, Result, Session};
 
 /// A batch is sent when it reaches either limit.
 const BATCH_KEYS: usize = 1000;
@@ -25,8 +26,19 @@ pub(super) struct Contents {
     databases: BTreeSet<u32>,
     /// The size of the largest request, and the name of its key.
     largest: (usize, Vec<u8>),
-    /// The key with the shortest payload.
-    smallest: Option<Key>,
+    /// For each type, the key with the shortest payload.
+    smallest: BTreeMap<&'static str, Key>,
+    /// The size of the keys and their serialized values.
+    bytes: u64,
+    /// For each file, the positions of the collections that are restored in pieces.
+    large_values: Vec<HashSet<u64>>,
+    /// The size of the pieces of the current collection so far.
+    piece_bytes: usize,
+    has_large_stream: bool,
+    /// The modules that have data outside keys.
+    modules: BTreeSet<String>,
+    /// The first time series that has a compaction rule for another slot.
+    linked_key: Option<Vec<u8>>,
     /// Without duplicates. Of two versions of a library, the one from the later file comes later.
     libraries: Vec<Vec<u8>>,
 }
@@ -39,9 +51,11 @@ impl Contents {
         let may_overlap = files.len() > 1 && files[0].slots.is_none();
         let mut seen = HashSet::new();
         for file in files {
-            let mut entries = file.entries()?;
+            let mut entries = file.entries(None)?;
+            contents.large_values.push(HashSet::new());
             while let Some(entry) = entries.next()? {
-                if let Entry::Key(Key { database, name, .. }) = &entry
+                if let Entry::Key(Key { database, name, .. })
+                | Entry::Piece(Piece { database, name, is_first: true, .. }) = &entry
                     && may_overlap
                     && !seen.insert(xxh3_128_with_seed(name, (*database).into()))
                 {
@@ -59,8 +73,38 @@ impl Contents {
         Ok(contents)
     }
 
+    /// Describes the data that no target can receive.
+    pub(super) fn unsupported_data(&self) -> impl Iterator<Item = String> {
+        self.modules.iter().map(|module| {
+            format!(
+                "the data of the module type {module}, such as a search index, cannot be restored"
+            )
+        })
+    }
+
+    fn record_request(&mut self, name: &[u8], bytes: usize) {
+        self.bytes += bytes as u64;
+        if bytes + REQUEST_OVERHEAD_BYTES > self.largest.0 {
+            self.largest = (bytes + REQUEST_OVERHEAD_BYTES, name.to_vec());
+        }
+    }
+
     fn add(&mut self, entry: Entry) {
         match entry {
+            Entry::ModuleData(module) => _ = self.modules.insert(module),
+            Entry::Piece(Piece { database, name, type_name, mut commands, position, is_first }) => {
+                self.keys += u64::from(is_first);
+                self.databases.insert(database);
+                self.piece_bytes = if is_first { 0 } else { self.piece_bytes } + commands.len();
+                if self.piece_bytes > LARGE_BYTES {
+                    self.large_values.last_mut().expect("a file is open").insert(position);
+                    self.has_large_stream |= type_name == "stream";
+                }
+                let mut rest = &mut commands[..];
+                while let Some(args) = take_command(&mut rest) {
+                    self.record_request(&name, args[2..].iter().map(Vec::len).sum());
+                }
+            }
             Entry::Expired => self.expired += 1,
             Entry::Library(code) => {
                 self.libraries.retain(|other| *other != code);
@@ -69,12 +113,13 @@ impl Contents {
             Entry::Key(key) => {
                 self.keys += 1;
                 self.databases.insert(key.database);
-                let bytes = key.payload.len() + key.name.len() + REQUEST_OVERHEAD_BYTES;
-                if bytes > self.largest.0 {
-                    self.largest = (bytes, key.name.clone());
+                self.record_request(&key.name, key.payload.len() + key.name.len());
+                if key.has_foreign_link {
+                    self.linked_key.get_or_insert_with(|| key.name.clone());
                 }
-                if self.smallest.as_ref().is_none_or(|it| key.payload.len() < it.payload.len()) {
-                    self.smallest = Some(key);
+                let smallest = self.smallest.get(key.type_name);
+                if smallest.is_none_or(|it| key.payload.len() < it.payload.len()) {
+                    self.smallest.insert(key.type_name, key);
                 }
             }
         }
@@ -126,13 +171,67 @@ impl Target {
                 }
             }
         }
-        // A key that has already expired is not created.
-        let probe = contents.smallest.clone().map(|key| Key { expires_at_ms: Some(1), ..key });
-        self.write(probe.as_slice()).await.map_err(|error| {
-            let is_old = error.to_string().contains("payload version");
-            let hint = if is_old { "The target must be Tsubame or Valkey 9. " } else { "" };
-            Error::Other(format!("{error}. {hint}Nothing has changed"))
-        })
+        for key in contents.smallest.values() {
+            // A key that has already expired is not created.
+            self.write(&[Key { expires_at_ms: Some(1), ..key.clone() }]).await.map_err(
+                |error| {
+                    let is_old = error.to_string().contains("payload version");
+                    let hint = if is_old { "The target must be Tsubame or Valkey 9. " } else { "" };
+                    Error::Other(format!("{error}. {hint}Nothing has changed"))
+                },
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Describes what a restore into this target would lose, and the target has not accepted.
+    pub(super) async fn losses(&self, contents: &Contents) -> Vec<String> {
+        let node = &self.deployment.primaries[0];
+        let mut losses: Vec<_> = contents.unsupported_data().collect();
+        if !losses.is_empty()
+            && node.config("rdb-skip-module-aux").await.is_ok_and(|it| it == "yes")
+        {
+            losses.clear();
+        }
+        if let Some(key) = &contents.linked_key
+            && node.info("cluster").await.is_ok_and(|info| info.number("cluster_enabled") == 1)
+        {
+            losses.push(format!(
+                "the time series \"{}\" has a compaction rule for a key in another slot, which has \
+                 no effect in a cluster",
+                key.escape_ascii()
+            ));
+        }
+        losses
+    }
+
+    /// Warns about what is likely to fail, or will differ in the target without a loss of data.
+    pub(super) async fn warn_about_changes(
+        &self,
+        report: &Report,
+        contents: &Contents,
+    ) -> Result<()> {
+        if contents.has_large_stream {
+            report.warn(
+                "large streams are restored with commands. That resets the idle times of their \
+                 consumers, and drops pending entries whose stream entry is deleted"
+                    .to_owned(),
+            );
+        }
+        let mut capacity = 0u64;
+        for node in &self.deployment.primaries {
+            let memory = node.info("memory").await?.number("maxmemory");
+            let device = node.info("tiered").await?.number("tiered_size_bytes");
+            capacity =
+                capacity.saturating_add(if memory == 0 { u64::MAX } else { memory + device });
+        }
+        if contents.bytes > capacity {
+            let [bytes, capacity] = [contents.bytes, capacity].map(human_bytes);
+            report.warn(format!(
+                "the keys have about {bytes}, but the target has room for {capacity}"
+            ));
+        }
+        Ok(())
     }
 
     pub(super) async fn load(
@@ -152,10 +251,19 @@ impl Target {
             request.as_::<()>().await.map_err(|error| node.error("FUNCTION LOAD", error))?;
         }
         let progress = session.report.progress("Restoring keys", contents.keys);
-        for file in files {
-            let (mut entries, mut batch, mut bytes) = (file.entries()?, Vec::<Key>::new(), 0);
+        for (file, large_values) in files.iter().zip(&contents.large_values) {
+            let mut entries = file.entries(Some(large_values))?;
+            let (mut batch, mut bytes) = (Vec::<Key>::new(), 0);
             while let Some(entry) = entries.next()? {
-                let Entry::Key(key) = entry else { continue };
+                let key = match entry {
+                    Entry::Key(key) => key,
+                    Entry::Piece(piece) => {
+                        progress.inc(piece.is_first.into());
+                        self.write_piece(piece).await?;
+                        continue;
+                    }
+                    _ => continue,
+                };
                 let is_full = batch.len() >= BATCH_KEYS || bytes >= BATCH_BYTES;
                 if is_full || batch.first().is_some_and(|first| first.database != key.database) {
                     self.write(&std::mem::take(&mut batch)).await?;
@@ -182,8 +290,7 @@ impl Target {
     /// Writes keys of one database. A key that a client has written meanwhile is not replaced.
     async fn write(&self, keys: &[Key]) -> Result<()> {
         let Some(first) = keys.first() else { return Ok(()) };
-        let client = self.clients.get(&first.database);
-        let client = client.ok_or(Error::Other("a file changed during the restore".to_owned()))?;
+        let client = self.client(first.database)?;
         let mut batch = client.batch();
         for key in keys {
             let request = client.cmd("RESTORE").arg(&key.name[..]);
@@ -191,13 +298,55 @@ impl Target {
             _ = batch.push(request.arg("ABSTTL"));
         }
         for (key, result) in keys.iter().zip(batch.run().await.into_results()) {
-            result.map_err(|error| {
-                Error::Other(format!(
-                    "cannot write the key \"{}\": {error}",
-                    key.name.escape_ascii()
-                ))
-            })?;
+            result.map_err(|error| write_error(&key.name, error))?;
         }
         Ok(())
     }
+
+    async fn write_piece(&self, mut piece: Piece) -> Result<()> {
+        let (client, name) = (self.client(piece.database)?, &piece.name[..]);
+        if piece.is_first {
+            let count = client.cmd("EXISTS").arg(name).as_::<u64>().await;
+            if count.map_err(|error| write_error(name, error))? > 0 {
+                return Err(write_error(name, "a client has created it"));
+            }
+        }
+        let mut rest = &mut piece.commands[..];
+        while !rest.is_empty() {
+            let (mut batch, len_before) = (client.batch(), rest.len());
+            while len_before - rest.len() < LARGE_BYTES
+                && let Some(args) = take_command(&mut rest)
+            {
+                let request = client.cmd(&String::from_utf8_lossy(&args[0]));
+                _ = batch
+                    .push(args[1..].iter().fold(request, |request, arg| request.arg(&arg[..])));
+            }
+            for result in batch.run().await.into_results() {
+                result.map_err(|error| write_error(name, error))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn client(&self, database: u32) -> Result<&Client> {
+        let client = self.clients.get(&database);
+        client.ok_or(Error::Other("a file changed during the restore".to_owned()))
+    }
+}
+
+fn write_error(key: &[u8], cause: impl std::fmt::Display) -> Error {
+    Error::Other(format!("cannot write the key \"{}\": {cause}", key.escape_ascii()))
+}
+
+/// Removes the first of the commands of a [`Piece`], and returns its arguments.
+fn take_command(commands: &mut &mut [u8]) -> Option<Vec<Vec<u8>>> {
+    let limits = RequestLimits { bulk_bytes_max: i64::MAX, authenticated: true };
+    let (bytes, mut end, mut spans) = (std::mem::take(commands), 0, Vec::new());
+    if bytes.is_empty() {
+        return None;
+    }
+    parse_request(bytes, &mut end, &mut spans, limits, &mut None).expect("this tool encoded it");
+    let args = Args::new(bytes, &spans).iter().map(<[u8]>::to_vec).collect();
+    *commands = &mut bytes[end..];
+    Some(args)
 }

@@ -32,8 +32,10 @@ pub(super) fn run(args: Args) -> io::Result<()> {
                 interrupt.or(create::run(session, &open(url)?, from)).await
             }
             Action::List { url } => interrupt.or(list::run(session, &open_existing(url)?)).await,
-            Action::Verify { url, id } => {
-                interrupt.or(verify::run(session, &open_existing(url)?, id)).await
+            Action::Verify { url, id, work_dir } => {
+                interrupt
+                    .or(verify::run(session, &open_existing(url)?, id, work_dir.as_deref()))
+                    .await
             }
             Action::Restore(args) => restore::run(session, args, &interrupt).await,
         }

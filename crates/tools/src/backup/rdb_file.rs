@@ -1,5 +1,7 @@
-//! Reads the keys and functions of a local RDB file, in the form that `RESTORE` accepts.
+//! Reads the keys and functions of a local RDB file, in the form that `RESTORE` accepts. A large
+//! collection becomes commands instead, so that the target needs no memory for all of it at once.
 
+use std::collections::HashSet;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::PathBuf;
@@ -8,13 +10,23 @@ use tsubame_base::sys::unix_ms;
 use tsubame_cluster::{SLOTS, SlotSet};
 use tsubame_config::Config;
 use tsubame_scripting::functions::LibrarySource;
-use tsubame_storage::keyspace::{FromConfig, key_slot};
-use tsubame_storage::rdb::{self, Decoded, Encoder, Format, Item, Parser, Record};
+use tsubame_storage::aof::commands::{PartWriter, write_entry};
+use tsubame_storage::keyspace::{FromConfig, Obj, Typed, ValueRef, key_slot};
+use tsubame_storage::rdb::{
+    self, Decoded, Encoder, Format, Item, Parser, RdbError, Record, SplitValue,
+};
+use tsubame_timeseries::Series;
 use tsubame_types::Limits;
 
 use super::create::MARKER_BYTES;
 use super::file_error;
 use crate::common::{Error, Result};
+
+/// A collection that is larger than this is restored in pieces.
+pub(super) const LARGE_BYTES: usize = 1 << 20;
+
+/// The approximate size of a piece of a list or a stream.
+const PIECE_BYTES: usize = 256 << 10;
 
 /// An RDB file to restore.
 pub(super) struct RdbFile {
@@ -27,6 +39,9 @@ pub(super) struct RdbFile {
 
 pub(super) enum Entry {
     Key(Key),
+    Piece(Piece),
+    /// Data of the module with this name that belongs to no key, such as a search index.
+    ModuleData(String),
     /// A key whose expiry time has passed.
     Expired,
     /// The source code of a function library.
@@ -40,6 +55,30 @@ pub(super) struct Key {
     pub(super) expires_at_ms: Option<u64>,
     /// The value in the format of `DUMP`.
     pub(super) payload: Vec<u8>,
+    pub(super) type_name: &'static str,
+    /// The value is a time series with a compaction rule for a key in another slot.
+    pub(super) has_foreign_link: bool,
+}
+
+/// Commands that add the next part of a collection.
+pub(super) struct Piece {
+    pub(super) database: u32,
+    pub(super) name: Vec<u8>,
+    pub(super) type_name: &'static str,
+    /// The commands in RESP.
+    pub(super) commands: Vec<u8>,
+    /// The offset of the key in its file, which identifies it.
+    pub(super) position: u64,
+    pub(super) is_first: bool,
+}
+
+/// A list or a stream that is being read node by node.
+struct OpenValue {
+    record: Record,
+    position: u64,
+    value: SplitValue,
+    writer: PartWriter,
+    is_first: bool,
 }
 
 pub(super) struct Entries<'a> {
@@ -48,13 +87,23 @@ pub(super) struct Entries<'a> {
     limits: Limits,
     slots: SlotSet,
     database: u32,
+    large_values: Option<&'a HashSet<u64>>,
+    open: Option<OpenValue>,
 }
 
 impl RdbFile {
-    pub(super) fn entries(&self) -> Result<Entries<'_>> {
+    /// The size of a list or a stream is known only at its end. `large_values` has the positions of
+    /// those to return in pieces. Without it, that applies to all that have many nodes.
+    pub(super) fn entries<'a>(
+        &'a self,
+        large_values: Option<&'a HashSet<u64>>,
+    ) -> Result<Entries<'a>> {
+        let file = File::open(&self.path).map_err(file_error(&self.path))?;
         Ok(Entries {
             file: self,
-            parser: Parser::new(File::open(&self.path).map_err(file_error(&self.path))?),
+            parser: Parser::new(file).splitting_long_values(),
+            large_values,
+            open: None,
             limits: Limits::from_config(&Config::default()),
             slots: self.slots.clone().unwrap_or_else(|| (0..SLOTS).collect()),
             database: 0,
@@ -73,8 +122,12 @@ impl Entries<'_> {
 
     fn read(&mut self) -> Result<Option<Entry>, Box<dyn std::error::Error>> {
         loop {
+            if let Some(open) = self.open.take() {
+                return Ok(Some(Entry::Piece(self.read_piece(open)?)));
+            }
+            let position = self.parser.position();
             match self.parser.next()? {
-                Item::Key(record) => match self.convert(&record)? {
+                Item::Key(record) => match self.convert(record, position)? {
                     None => {}
                     entry => return Ok(entry),
                 },
@@ -92,7 +145,7 @@ impl Entries<'_> {
                         self.slots.iter().filter(|it| !is_importing((*it).into())).collect();
                 }
                 Item::ModuleAux { module, is_empty: false } => {
-                    return Err(format!("the data of module {module} is not supported").into());
+                    return Ok(Some(Entry::ModuleData(module)));
                 }
                 Item::End if self.has_trailing_data()? => {
                     return Err("it continues after the snapshot, as an AOF does".into());
@@ -116,23 +169,74 @@ impl Entries<'_> {
         Ok(!rest.is_empty() && !is_marker)
     }
 
-    fn convert(&self, record: &Record) -> Result<Option<Entry>, Box<dyn std::error::Error>> {
+    /// Returns `None` for a key that is left out, or whose pieces follow.
+    fn convert(
+        &mut self,
+        record: Record,
+        position: u64,
+    ) -> Result<Option<Entry>, Box<dyn std::error::Error>> {
         let (name, now_ms, expires_at_ms) = (record.key()?, unix_ms(), record.expires_at_ms);
-        if !self.slots.contains(key_slot(&name)) {
+        let is_wanted = self.slots.contains(key_slot(&name));
+        if !is_wanted || expires_at_ms.is_some_and(|time_ms| time_ms <= now_ms) {
+            self.parser.skip_split()?;
+            return Ok(is_wanted.then_some(Entry::Expired));
+        }
+        let decoded = if !self.parser.is_split() {
+            record.decode(&self.limits, now_ms)
+        } else if self.large_values.is_none_or(|positions| positions.contains(&position)) {
+            let writer = PartWriter::for_key(&name).expiring_at(expires_at_ms);
+            let value = SplitValue::default();
+            self.open = Some(OpenValue { record, position, value, writer, is_first: true });
             return Ok(None);
+        } else {
+            let decoded = self.parser.decode_split(&record, &self.limits, |_, _| true);
+            decoded.map(|it| it.expect("decoding was not stopped"))
+        };
+        let entry = match decoded.map_err(|error| in_key(&error, &name))? {
+            Decoded::Empty => return Ok(None),
+            Decoded::Expired => return Ok(Some(Entry::Expired)),
+            Decoded::Entry(entry) => entry,
+        };
+        let payload =
+            rdb::dump(&Encoder { format: Format::Valkey80, compress: false }, entry.value())?;
+        let (database, type_name) = (self.database, record.type_name());
+        let is_collection =
+            matches!(entry.value(), ValueRef::Obj(obj) if !matches!(obj, Obj::Extension(_)));
+        if is_collection && payload.len() > LARGE_BYTES {
+            drop(payload);
+            let mut commands = Vec::new();
+            write_entry(&mut commands, &entry);
+            let piece = Piece { database, name, type_name, commands, position, is_first: true };
+            return Ok(Some(Entry::Piece(piece)));
         }
-        if expires_at_ms.is_some_and(|time_ms| time_ms <= now_ms) {
-            return Ok(Some(Entry::Expired));
-        }
-        let decoded = record.decode(&self.limits, now_ms);
-        match decoded.map_err(|error| format!("{error} in the key \"{}\"", name.escape_ascii()))? {
-            Decoded::Empty => Ok(None),
-            Decoded::Expired => Ok(Some(Entry::Expired)),
-            Decoded::Entry(entry) => {
-                let encoder = Encoder { format: Format::Valkey80, compress: false };
-                let payload = rdb::dump(&encoder, entry.value())?;
-                Ok(Some(Entry::Key(Key { database: self.database, name, expires_at_ms, payload })))
-            }
-        }
+        let has_foreign_link = entry.obj().and_then(Series::of).is_some_and(|series| {
+            series.links().rules.iter().any(|rule| key_slot(&rule.destination) != key_slot(&name))
+        });
+        let key = Key { database, name, expires_at_ms, payload, type_name, has_foreign_link };
+        Ok(Some(Entry::Key(key)))
     }
+
+    fn read_piece(&mut self, mut open: OpenValue) -> Result<Piece, String> {
+        let OpenValue { record, position, value, writer, is_first } = &mut open;
+        let commands = loop {
+            let read = self
+                .parser
+                .visit_split(record, value, &self.limits, &mut |part| writer.write(part));
+            read.map_err(|error| in_key(&error, writer.key()))?;
+            if !self.parser.is_split() {
+                break writer.finish();
+            }
+            if let Some(commands) = writer.take(PIECE_BYTES) {
+                break commands;
+            }
+        };
+        let (name, type_name) = (writer.key().to_vec(), record.type_name());
+        let (position, is_first) = (*position, std::mem::take(is_first));
+        self.open = self.parser.is_split().then_some(open);
+        Ok(Piece { database: self.database, name, type_name, commands, position, is_first })
+    }
+}
+
+fn in_key(error: &RdbError, name: &[u8]) -> String {
+    format!("{error} in the key \"{}\"", name.escape_ascii())
 }

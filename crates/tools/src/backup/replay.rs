@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use tsubame_backup::format::TimelineManifest;
+use tsubame_backup::format::{TierLimits, TimelineManifest};
 use tsubame_base::sys::PARENT_PID_ENV;
 use tsubame_client::{Client, Mode};
 
@@ -32,6 +32,11 @@ const SETTINGS: &[(&str, &str)] = &[
     ("loglevel", "warning"),
     ("logfile", "server.log"),
 ];
+
+/// The log of a primary with tiered storage is replayed within its `maxmemory`, on a device that is
+/// this many times as large as the files. They may be compressed, and the device needs free space.
+const DEVICE_FACTOR: u64 = 4;
+const DEVICE_BYTES_MIN: u64 = 256 << 20;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -60,6 +65,7 @@ pub(super) async fn apply_log(
 ) -> Result<Option<String>> {
     let dir = WorkDir::create(snapshot.parent().expect("a file in the work directory"))?;
     let aof_dir = dir.join("aof");
+    let file_bytes = [snapshot, log].iter().flat_map(fs::metadata).map(|it| it.len()).sum();
     fs::create_dir(&aof_dir)
         .and_then(|()| fs::rename(snapshot, aof_dir.join("base.rdb")))
         .and_then(|()| fs::rename(log, aof_dir.join("log.aof")))
@@ -68,7 +74,7 @@ pub(super) async fn apply_log(
     // The path of a socket must be short, which that of `--work-dir` may not be.
     let socket_dir = WorkDir::create(&std::env::temp_dir())?;
     let socket = socket_dir.join("socket");
-    let mut server = spawn(timeline, &dir, &socket)?;
+    let mut server = spawn(timeline, &dir, &socket, file_bytes)?;
     let result = load_and_save(&mut server, &socket).await;
     let describe = |cause: String| {
         let text = fs::read_to_string(dir.join("server.log")).unwrap_or_default();
@@ -81,13 +87,23 @@ pub(super) async fn apply_log(
     Ok((failures > 0).then(|| describe(format!("{failures} command(s) returned an error"))))
 }
 
-fn spawn(timeline: &TimelineManifest, dir: &WorkDir, socket: &Path) -> Result<TemporaryServer> {
+fn spawn(
+    timeline: &TimelineManifest,
+    dir: &WorkDir,
+    socket: &Path,
+    file_bytes: u64,
+) -> Result<TemporaryServer> {
     let failed = |error| Error::Other(format!("cannot start a server to replay the log: {error}"));
     let mut command = Command::new(std::env::current_exe().map_err(failed)?);
     for (name, value) in SETTINGS {
         command.arg(format!("--{name}")).arg(value);
     }
     command.arg("--unixsocket").arg(socket).arg("--databases").arg(timeline.databases.to_string());
+    if let Some(TierLimits { memory_bytes, device_bytes }) = timeline.tier {
+        let device_bytes = device_bytes.min((DEVICE_FACTOR * file_bytes).max(DEVICE_BYTES_MIN));
+        command.args(["--maxmemory", &memory_bytes.to_string(), "--tiered-storage-path", "tier"]);
+        command.args(["--tiered-storage-size", &device_bytes.to_string()]);
+    }
     for (declared, name) in &timeline.renamed_commands {
         // These words come from the storage, and must not become directives of their own.
         if declared.starts_with("--") || name.starts_with("--") {

@@ -14,6 +14,7 @@ use tsubame_base::sys::unix_ms;
 use tsubame_cluster::SlotSet;
 
 use super::args::RestoreArgs;
+use super::list::describe_branch;
 use super::load::{Contents, Target};
 use super::rdb_file::RdbFile;
 use super::stage::{WorkDir, stage_shard, stage_source};
@@ -33,7 +34,7 @@ pub(super) async fn run(
     interrupt: &Interrupt,
 ) -> Result<()> {
     let report = &session.report;
-    let dir = WorkDir::create(&args.work_dir.clone().unwrap_or_else(std::env::temp_dir))?;
+    let dir = WorkDir::create_in(args.work_dir.as_deref())?;
     let (files, contents, target) = interrupt.or(prepare(session, args, &dir)).await?;
     let Contents { keys, expired, .. } = contents;
     report.set("restore", json!({ "keys": keys, "expired_keys": expired }));
@@ -79,6 +80,15 @@ async fn prepare(
     }
     let mut target = Target::connect(session, &args.to).await?;
     target.check(&contents).await?;
+    for loss in target.losses(&contents).await {
+        if !args.allow_gaps {
+            return Err(Error::Other(format!(
+                "{loss}. Add --allow-gaps to restore the keys anyway"
+            )));
+        }
+        session.report.warn(loss);
+    }
+    target.warn_about_changes(&session.report, &contents).await?;
     Ok((files, contents, target))
 }
 
@@ -102,9 +112,9 @@ async fn stage_backup(
         allow_gap(report, args, error.to_string())?;
     }
     let is_newest = |backup: &&BackupManifest| Some(backup.time_ms()) > catalog.latest_ms();
-    let mut files = Vec::new();
+    let (mut files, wants_newest) = (Vec::new(), args.at.is_none_or(|goal| goal == Goal::Latest));
     let path = |number: usize| dir.join(&format!("{number}.rdb"));
-    if let Some(backup) = catalog.backups.last().filter(is_newest).filter(|_| args.at.is_none()) {
+    if let Some(backup) = catalog.backups.last().filter(is_newest).filter(|_| wants_newest) {
         let (id, time) = (&backup.id, format_time(backup.time_ms()));
         report.say(&format!("Reading the backup {id} of {time}"));
         report.step(json!({ "action": "read", "id": id, "time": time }));
@@ -115,8 +125,11 @@ async fn stage_backup(
     }
     let mut selection = catalog.select(choose_goal(args, &catalog)?);
     check_selection(report, args, &catalog, &selection)?;
-    if args.at.is_none() {
-        warn_about_restarts(report, &catalog, &selection);
+    if args.at.is_none() && args.id.is_empty() {
+        check_branches(&catalog)?;
+    }
+    if wants_newest {
+        warn_about_unusable_timelines(report, &catalog, &selection);
     }
     // The newest version of a function library is loaded last.
     selection.sources.sort_by_key(|source| source.time_ms);
@@ -137,7 +150,8 @@ async fn stage_backup(
 async fn load_current_catalog(store: &Store, args: &RestoreArgs) -> Result<Catalog> {
     loop {
         let catalog = load_catalog(store, &args.id).await?;
-        let is_pending = args.at.is_some_and(|time_ms| {
+        let is_pending = args.at.is_some_and(|goal| {
+            let Goal::At(time_ms) = goal else { return false };
             time_ms.abs_diff(unix_ms()) < UPLOAD_WAIT_MS
                 && catalog.select(Goal::At(time_ms)).sources.iter().any(|source| source.is_stale)
         });
@@ -153,31 +167,32 @@ fn choose_goal(args: &RestoreArgs, catalog: &Catalog) -> Result<Goal> {
         it.time_ms > unix_ms() + CLOCK_TOLERANCE_MS && !it.snapshots.is_empty()
     };
     match (args.at, catalog.timelines.iter().find(is_ahead)) {
-        (Some(time_ms), _) => Ok(Goal::At(time_ms)),
+        (Some(goal @ Goal::At(_)), _) => Ok(goal),
         // A clock is or was wrong, so the timeline that ends last may not be the newest one.
-        (None, Some(timeline)) if args.id.is_empty() => Err(Error::Other(format!(
+        (_, Some(timeline)) if args.id.is_empty() => Err(Error::Other(format!(
             "the timeline {} ends in the future, at {}, so the newest state is unknown. Check the \
              clocks, and choose the timelines with --id",
             timeline.id,
             format_time(timeline.time_ms)
         ))),
-        (None, _) => Ok(Goal::Latest),
+        _ => Ok(Goal::Latest),
     }
 }
 
-/// Warns if the newest state may not be the one that the user expects.
-fn warn_about_restarts(report: &Report, catalog: &Catalog, selection: &Selection<'_>) {
-    for source in selection.sources.iter().filter(|it| it.timeline.has_started_empty) {
-        let start_ms = source.snapshots()[0].time_ms;
-        let earlier = catalog.select(Goal::At(start_ms.saturating_sub(1)));
-        if !source.slots.difference(&earlier.missing).is_empty() {
-            let (id, start) = (&source.timeline.id, format_time(start_ms));
-            report.warn(format!(
-                "the primary of the timeline {id} had no keys at {start}. If it lost its data, \
-                 restore an earlier time with --at"
-            ));
-        }
-    }
+/// Fails if the newest state may lack writes that an earlier timeline has.
+fn check_branches(catalog: &Catalog) -> Result<()> {
+    let Some(branch) = catalog.branches().pop() else {
+        return Ok(());
+    };
+    Err(Error::Other(format!(
+        "{}. Choose --at {} for the state before that, or --at newest",
+        describe_branch(&branch),
+        format_time(branch.parent_time_ms)
+    )))
+}
+
+/// Warns about writes that are newer than the selection, but cannot be restored.
+fn warn_about_unusable_timelines(report: &Report, catalog: &Catalog, selection: &Selection<'_>) {
     let oldest_ms = selection.sources.iter().map(|source| source.time_ms).min().unwrap_or(0);
     let is_unusable = |it: &&TimelineManifest| it.snapshots.is_empty() && it.next_segment > 0;
     for timeline in catalog.timelines.iter().filter(is_unusable).filter(|it| it.time_ms > oldest_ms)

@@ -33,6 +33,11 @@ impl WorkDir {
         Ok(Self(path))
     }
 
+    /// Creates the directory in `parent`, or else in the system's directory for temporary files.
+    pub(super) fn create_in(parent: Option<&Path>) -> Result<Self> {
+        Self::create(parent.unwrap_or(&std::env::temp_dir()))
+    }
+
     pub(super) fn join(&self, name: &str) -> PathBuf {
         self.0.join(name)
     }
@@ -129,7 +134,7 @@ impl<'a> LogReader<'a> {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum DownloadError {
+pub(super) enum DownloadError {
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(transparent)]
@@ -142,7 +147,7 @@ impl From<DownloadError> for Error {
     }
 }
 
-async fn download(
+pub(super) async fn download(
     store: &Store,
     name: &str,
     expected: &FileInfo,

@@ -1,5 +1,7 @@
-//! `tsubame backup verify`: reads every object that a manifest refers to.
+//! `tsubame backup verify`: reads every object that a manifest refers to, and decodes the
+//! snapshots as a restore does.
 
+use std::path::{Path, PathBuf};
 use std::pin::pin;
 
 use futures_util::StreamExt;
@@ -8,9 +10,11 @@ use tsubame_backup::catalog::Catalog;
 use tsubame_backup::format::{FileInfo, Snapshot, TimelineManifest, shard_name, snapshot_name};
 use tsubame_backup::{Store, StoreError};
 
+use super::load::Contents;
 use super::load_catalog;
-use super::stage::{LogReader, segments};
-use crate::common::{Error, Result, Session};
+use super::rdb_file::RdbFile;
+use super::stage::{DownloadError, LogReader, WorkDir, download, segments};
+use crate::common::{Error, Report, Result, Session};
 
 /// The report names at most this many objects.
 const PROBLEMS_MAX: usize = 100;
@@ -39,19 +43,25 @@ impl Findings {
     }
 }
 
-pub(super) async fn run(session: &Session, store: &Store, ids: &[String]) -> Result<()> {
+pub(super) async fn run(
+    session: &Session,
+    store: &Store,
+    ids: &[String],
+    work_dir: Option<&Path>,
+) -> Result<()> {
     let (report, catalog) = (&session.report, load_catalog(store, ids).await?);
-    let mut findings = Findings::default();
+    let (mut findings, dir) = (Findings::default(), WorkDir::create_in(work_dir)?);
+    let files = Files { report, store, path: dir.join("snapshot.rdb") };
     for (_, error) in catalog.damaged {
         findings.add(Err(error))?;
     }
     for backup in &catalog.backups {
         for (number, shard) in backup.shards.iter().enumerate() {
-            findings.add(check_file(store, &shard_name(&backup.id, number), &shard.file).await)?;
+            findings.add(files.check(shard_name(&backup.id, number), &shard.file).await?)?;
         }
     }
     for timeline in &catalog.timelines {
-        check_timeline(store, timeline, &mut findings).await?;
+        check_timeline(&files, timeline, &mut findings).await?;
     }
     let Findings { objects, damaged, problems } = findings;
     report.set("verify", json!({ "objects": objects, "damaged": damaged, "problems": problems }));
@@ -63,15 +73,35 @@ pub(super) async fn run(session: &Session, store: &Store, ids: &[String]) -> Res
     Ok(())
 }
 
-async fn check_file(store: &Store, name: &str, file: &FileInfo) -> Result<(), StoreError> {
-    store.download(name, file, |_| Ok(())).await
+/// Checks RDB files, one at a time, in a local copy at `path`.
+struct Files<'a> {
+    report: &'a Report,
+    store: &'a Store,
+    path: PathBuf,
+}
+
+impl Files<'_> {
+    /// The outer error is local, and the inner one concerns the object.
+    async fn check(&self, name: String, info: &FileInfo) -> Result<Result<(), StoreError>> {
+        match download(self.store, &name, info, &self.path).await {
+            Err(DownloadError::Store(error)) => return Ok(Err(error)),
+            result => result?,
+        }
+        let files = [RdbFile { path: self.path.clone(), name: name.clone(), slots: None }];
+        let contents = Contents::read(&files).await;
+        for loss in contents.iter().flat_map(Contents::unsupported_data) {
+            self.report.warn(format!("{name}: {loss}. A restore needs --allow-gaps"));
+        }
+        Ok(contents.map(drop).map_err(|error| self.store.corrupt(&name, error.to_string())))
+    }
 }
 
 async fn check_timeline(
-    store: &Store,
+    files: &Files<'_>,
     timeline: &TimelineManifest,
     findings: &mut Findings,
 ) -> Result<()> {
+    let store = files.store;
     // The primary deletes expired objects meanwhile. Those are before its current first snapshot.
     let has_expired = async |result: &Result<(), StoreError>,
                              is_before: &dyn Fn(&Snapshot) -> bool| {
@@ -83,7 +113,7 @@ async fn check_timeline(
     };
     for snapshot in &timeline.snapshots {
         let name = snapshot_name(&timeline.id, snapshot.number);
-        let result = check_file(store, &name, &snapshot.file).await;
+        let result = files.check(name, &snapshot.file).await?;
         if !has_expired(&result, &|first| snapshot.number < first.number).await? {
             findings.add(result)?;
         }

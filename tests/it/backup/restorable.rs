@@ -1,0 +1,87 @@
+//! A backup that verifies can be restored, and a dry run reports what the target would lose.
+
+use super::{Storage, address, data, info, start_target, wait_for_upload};
+use crate::cluster::nodes::{form_cluster, start_cluster_node};
+use crate::memory::eviction::{call, pipeline};
+use crate::migration::slots::ok;
+use crate::persistence::module_data::{DICTIONARY, STRING_KEY, stopped_server_with_rdb};
+use crate::support::Server;
+
+const TIERED: &[&str] = &[
+    "--maxmemory",
+    "6mb",
+    "--tiered-storage-path",
+    "tier",
+    "--tiered-storage-size",
+    "64mb",
+    "--threads",
+    "1",
+    "--enable-debug-command",
+    "yes",
+];
+
+#[test]
+fn queues_larger_than_memory_are_restored_within_it() {
+    let storage = Storage::directory();
+    let (source, target) = (storage.start_server(TIERED), Server::start(TIERED));
+    let client = &mut source.client();
+    let element = |n: usize| format!("{n:02000}");
+    let command =
+        |words: &[&str], n| words.iter().map(|it| it.to_string()).chain([element(n)]).collect();
+    wait_for_upload(&[&source]);
+    pipeline::<String>(client, (0..4000).map(|n| command(&["RPUSH", "list"], n)));
+    pipeline::<String>(client, (0..4000).map(|n| command(&["XADD", "stream", "*", "f"], n)));
+    pipeline::<String>(client, (0..600).map(|n| command(&["SADD", "set"], n)));
+    pipeline::<String>(client, (0..100).map(|n| command(&["RPUSH", "short"], n)));
+    for line in [
+        "XGROUP CREATE stream g 0",
+        "XREADGROUP GROUP g c COUNT 3 STREAMS stream >",
+        "EXPIRE list 9999",
+    ] {
+        assert!(!call(client, line).starts_with('-'), "{line}");
+    }
+    wait_for_upload(&[&source]);
+    storage.succeed("verify URL");
+    let report = storage.succeed(&format!("restore URL --to {}", address(&target)));
+    assert_eq!(report["restore"]["keys"], 4);
+    let peak: u64 = info(&target, "used_memory_peak").parse().expect("a number");
+    assert!(peak < 12 << 20, "{peak}");
+    assert_eq!(data(&[&target]), data(&[&source]));
+    for line in ["XPENDING stream g", "XINFO STREAM stream"] {
+        let [old, new] = [&source, &target].map(|it| call(&mut it.client(), line));
+        assert_eq!(new, old);
+    }
+}
+
+#[test]
+fn module_data_is_dropped_only_on_request() {
+    let (storage, source) =
+        (Storage::directory(), stopped_server_with_rdb(&[STRING_KEY, DICTIONARY]));
+    let file = source.dir().join("dump.rdb");
+    let restore = |target: &Server| format!("restore {} --to {}", file.display(), address(target));
+    let target = start_target();
+    storage.fail(&format!("{} --dry-run", restore(&target)), "scdtype00");
+    let report = storage.succeed(&format!("{} --allow-gaps", restore(&target)));
+    assert!(report["warnings"].to_string().contains("scdtype00"), "{report:#}");
+    assert_eq!(call(&mut target.client(), "GET a"), "\"1\"");
+    storage.succeed(&restore(&Server::start(&["--rdb-skip-module-aux", "yes"])));
+}
+
+#[test]
+fn dry_run_reports_rules_between_slots_and_a_target_that_is_too_small() {
+    let (storage, source) =
+        (Storage::directory(), Server::start(&["--repl-diskless-sync-delay", "0"]));
+    for line in
+        ["SET small 1", "TS.CREATE a", "TS.CREATE b", "TS.CREATERULE a b AGGREGATION sum 10"]
+    {
+        ok(&source, line);
+    }
+    call(&mut source.client(), "SETRANGE large 9000000 x");
+    storage.succeed(&format!("create URL --from {}", address(&source)));
+    let node = start_cluster_node();
+    form_cluster(&[&node]);
+    let dry_run = |target: &Server| format!("restore URL --to {} --dry-run", address(target));
+    storage.fail(&dry_run(&node), "another slot");
+    let report = storage.succeed(&dry_run(&Server::start(&["--maxmemory", "8mb"])));
+    assert!(report["warnings"].to_string().contains("has room for"), "{report:#}");
+}
