@@ -5,7 +5,8 @@ use tsubame_base::protocol::parse_i64;
 
 use super::executor::Executor;
 use crate::server::Client;
-use crate::server::command::{Command, Flags, reply_bytes_max};
+use crate::server::command::{Command, Flags, Run, reply_bytes_max};
+use crate::session::ClientFlags;
 
 /// Panics unless the bytes of `out` from `start` on are one reply. Push messages do not count.
 pub(super) fn assert_one_reply(
@@ -18,7 +19,11 @@ pub(super) fn assert_one_reply(
     let has_shared_parts = executor.buffers.shared_reply_parts.iter().any(|part| part.at >= start);
     // A handler stops writing at this limit, because the client is going to be disconnected.
     let is_too_long = out.len() - start >= reply_bytes_max(&executor.server, client);
-    if has_shared_parts || is_too_long || command.spec.replies_with_push {
+    // `EXEC` checks its commands one by one, and may contain any of these exceptions.
+    let is_exempt = command.spec.replies_with_push
+        || matches!(command.spec.run, Run::Exec)
+        || client.flags.intersects(ClientFlags::REPLAY);
+    if has_shared_parts || is_too_long || is_exempt {
         return;
     }
     // `CLIENT REPLY OFF`, `REPLCONF ACK` and similar commands have no reply.
