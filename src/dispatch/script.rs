@@ -265,6 +265,9 @@ fn run_locked(
     client.user = host.client.user.take();
     host.executor.buffers.script_buffers = (host.args, host.keys);
     executor.effects.log.is_muted = false;
+    if executor.effects.log.has_unlogged_message {
+        server.status.has_unlogged_writes.store(true, std::sync::atomic::Ordering::Relaxed);
+    }
     if let Some(conflict) = conflict {
         return Err(conflict);
     }
@@ -338,16 +341,13 @@ impl ScriptHost for Host<'_> {
 
     fn set_replication(&mut self, targets: ReplicationTargets) {
         // Replicas and the AOF read the same log, so selecting either one selects both.
-        // With strong consistency, every write is replicated.
-        self.executor.effects.log.is_muted =
-            !targets.aof && !targets.replicas && self.executor.server.strong().is_none();
-        if self.executor.effects.log.is_muted {
-            self.executor
-                .server
-                .status
-                .has_unlogged_writes
-                .store(true, std::sync::atomic::Ordering::Relaxed);
-        }
+        // Every write is replicated with strong consistency, and during a slot migration, which
+        // would fail at a write that depends on an unlogged one.
+        let server = &self.executor.server;
+        self.executor.effects.log.is_muted = !targets.aof
+            && !targets.replicas
+            && server.strong().is_none()
+            && !server.slot_migrations.is_any_running(false);
     }
 
     fn maybe_yield(&mut self) {

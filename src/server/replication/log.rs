@@ -11,7 +11,7 @@ use tsubame_storage::oplog::PendingWrites;
 use super::ReplId;
 use crate::server::Server;
 
-/// The RDB auxiliary field of a replica whose data may lack writes that its primary has not logged.
+/// The RDB auxiliary field of data that may differ from other nodes by writes that were not logged.
 pub const UNLOGGED_AUX_FIELD: &str = "tsubame-unlogged";
 
 impl Server {
@@ -51,8 +51,8 @@ impl Server {
 
     /// Returns [`UNLOGGED_AUX_FIELD`] if it applies to a snapshot of this server.
     pub fn unlogged_writes_aux_field(&self) -> Option<(&'static str, String)> {
-        (self.replication.is_replica() && self.status.has_unlogged_writes.load(Ordering::Relaxed))
-            .then(|| (UNLOGGED_AUX_FIELD, "1".to_owned()))
+        let applies = self.status.has_unlogged_writes.load(Ordering::Relaxed);
+        applies.then(|| (UNLOGGED_AUX_FIELD, "1".to_owned()))
     }
 
     /// Returns `true` if Redis 7 may read the log, as a replica or from the AOF. Commands that it

@@ -2,6 +2,7 @@
 //! simulates a newer primary.
 
 use crate::admin::http::AdminServer;
+use crate::migration::slots::rewrite_aof;
 use crate::replication::full_sync::{crash_and_restart, expect_ok, info_field, start};
 use crate::replication::links::{OPTIONS, digest, replicaof, wait_for};
 use crate::support::commands::{assert_replies, call};
@@ -319,7 +320,11 @@ fn replica_continues_if_a_write_depends_on_an_unlogged_write() {
         };
         write(client);
         wait_for(&replica, &primary);
-        expect_ok(&replica, "SAVE");
+        if options == AOF {
+            rewrite_aof(&replica)
+        } else {
+            expect_ok(&replica, "SAVE")
+        }
         crash_and_restart(&mut replica, options);
         link(&replica, &primary);
         link(&chained, &replica);

@@ -25,7 +25,7 @@ pub struct PendingWrites {
     /// The running script has turned propagation off.
     pub is_muted: bool,
     /// The current transaction contains [`UNLOGGED_MESSAGE`].
-    has_unlogged_message: bool,
+    pub has_unlogged_message: bool,
     /// Suppresses the `MULTI` and `EXEC` around the commands that one client command produces, so
     /// that they are applied independently.
     pub skip_multi: bool,
