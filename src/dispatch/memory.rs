@@ -6,6 +6,7 @@
 //! merely cannot proceed right now, writes wait. See `docs/internals/eviction.md`.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use smallvec::SmallVec;
 use tsubame_base::protocol::Args;
@@ -63,6 +64,9 @@ const COLD_KEY_BYTES: u64 = 48;
 
 /// The policy alone chooses the keys until 1/N of them have made room for something other than keys.
 const DISPLACED_DIVISOR: u64 = 256;
+
+/// The same, before a value that cannot move is evicted although it is in use.
+const IN_USE_DIVISOR: u64 = 32;
 
 /// A worker's view of the memory limit.
 #[derive(Debug, Default)]
@@ -254,10 +258,11 @@ impl Executor {
         let keys: Vec<_> = self.keys.iter().map(KeyHint::id).collect();
         self.keys.truncate(key_count);
         let shards = &server.engine.store.shards;
+        let only_large = !server.memory.snapshot_backpressure.all_values.load(Ordering::Relaxed);
         let must_wait = keys.into_iter().any(|key| {
             let shard = shards.of_slot(key.slot);
             let is_uncopied = !shards.spin_lock(&mut self.held, shard)
-                || shards.data(&self.held, shard).db(client.db).is_uncopied(key);
+                || shards.data(&self.held, shard).db(client.db).is_uncopied(key, only_large);
             self.release();
             is_uncopied
         });
@@ -371,10 +376,13 @@ impl Executor {
                 .map_or(Ok(()), |_| Err(EvictionStop::NothingEligible));
         };
         // A cold key frees so little memory that a few large replies would evict all of them. The
-        // same is true of the records that clients have read from the device and not used yet.
-        let client_bytes =
-            |it: &Tiering| self.server.clients.memory() + it.tier.stats.fetched_bytes.get();
-        let max = max + self.server.tiering.as_ref().map_or(0, client_bytes);
+        // same is true of the replication backlog, and of the records that clients have read from
+        // the device and not used yet.
+        let buffer_bytes = |it: &Tiering| {
+            let backlog = self.server.log_memory().backlog;
+            self.server.clients.memory() + backlog + it.tier.stats.fetched_bytes.get()
+        };
+        let max = max + self.server.tiering.as_ref().map_or(0, buffer_bytes);
         let sampler = self.eviction.sampler.take().filter(|sampler| sampler.policy == policy);
         let mut sampler = sampler.unwrap_or_else(|| Sampler::new(policy));
         sampler.skipped = 0;
@@ -422,7 +430,7 @@ impl Executor {
         Ok(())
     }
 
-    /// Evicts an idle value that cannot move to tiered storage, if that loses less data than to free
+    /// Evicts a value that cannot move to tiered storage, if that loses less data than to free
     /// the memory by evicting cold keys. Returns `false` if there is none.
     fn evict_immovable(
         &mut self,
@@ -441,7 +449,7 @@ impl Executor {
         if lost_keys <= keys / DISPLACED_DIVISOR {
             return Ok(false);
         }
-        let take = || tiering.immovable.lock().take(lost_keys);
+        let take = || tiering.immovable.lock().take(lost_keys, lost_keys > keys / IN_USE_DIVISOR);
         while let Some(value) = take() {
             if self
                 .evict(sampler, value.candidate, free_sequence)

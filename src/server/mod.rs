@@ -158,11 +158,19 @@ pub struct Memory {
     pub accounting: Arc<MemoryAccounting>,
     /// Tracks for how long `maxmemory` has been exceeded.
     pub over_limit_timer: OverLimitTimer,
-    /// The copies of a snapshot have reached their limit, so writes that would add to them wait.
-    pub snapshot_backpressure: Arc<AtomicBool>,
+    pub snapshot_backpressure: Arc<SnapshotBackpressure>,
     pub lazy_free: tsubame_base::sys::LazyFree,
     pub defrag: DefragState,
     pub huge_pages: parking_lot::Mutex<HugePagePolicy>,
+}
+
+/// Which writes wait, because a snapshot's copies have reached their limit. Only writes to values
+/// that are not yet copied ever wait.
+#[derive(Debug, Default)]
+pub struct SnapshotBackpressure {
+    pub large_values: AtomicBool,
+    /// Has an effect only together with `large_values`.
+    pub all_values: AtomicBool,
 }
 
 /// The listening sockets and their TLS configuration.
@@ -261,10 +269,10 @@ impl Server {
         if configured == 0 { limit } else { limit.min(configured) }
     }
 
-    /// See [`Memory::snapshot_backpressure`].
+    /// Returns `true` if any writes wait for a snapshot.
     #[inline]
     pub fn has_snapshot_backpressure(&self) -> bool {
-        self.memory.snapshot_backpressure.load(Ordering::Relaxed)
+        self.memory.snapshot_backpressure.large_values.load(Ordering::Relaxed)
     }
 
     /// Returns the number of bytes by which the counted memory exceeds `max`. Client memory above
@@ -294,8 +302,7 @@ impl Server {
     pub fn log_memory(&self) -> LogMemory {
         let (bytes, backlog_max) = (self.engine.oplog.heap_bytes(), self.backlog_bytes_max());
         let backlog = bytes.min(backlog_max);
-        let exports = self.slot_migrations.buffered_bytes.load(Ordering::Relaxed);
-        LogMemory { backlog, beyond_backlog: bytes - backlog + exports }
+        LogMemory { backlog, beyond_backlog: bytes - backlog }
     }
 
     /// Frees the part of the log that all readers have consumed, except for the backlog.

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::io;
+use std::mem::take;
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::time::{Instant, interval, timeout};
 use tsubame_base::protocol::{Args, ParseStatus, RequestLimits, parse_request};
 use tsubame_base::shard::WakeSet;
+use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_base::sys::{TemporaryMemory, unix_ms};
 use tsubame_config::ClientClass;
 use tsubame_consensus::ConsensusError;
@@ -108,7 +110,6 @@ pub(super) async fn run(server: Arc<Server>, job: Arc<SlotMigration>) {
         info: None,
         map_version: 0,
         behind_since: None,
-        buffered_bytes: 0,
         is_granted: false,
         term: None,
         has_sent_idmp: Arc::default(),
@@ -117,7 +118,6 @@ pub(super) async fn run(server: Arc<Server>, job: Arc<SlotMigration>) {
         result = export.run() => Some(result),
         () = job.cancelled.notified() => None,
     };
-    export.set_buffered_bytes(0);
     // The connection is closed now, so the target can no longer start to claim the slots.
     if export.is_granted && !matches!(result, Some(Ok(()))) && export.has_target_claimed().await {
         result = Some(Ok(()));
@@ -165,8 +165,6 @@ struct Export {
     map_version: u64,
     /// When the export started to exceed the soft output buffer limit.
     behind_since: Option<Instant>,
-    /// This export's share of [`super::SlotMigrations::buffered_bytes`].
-    buffered_bytes: u64,
     /// FAILOVER-GRANTED may have been sent to the target.
     is_granted: bool,
     /// With strong consistency, the term in which the export began.
@@ -179,6 +177,26 @@ struct Export {
 struct Changes {
     filter: SlotFilter,
     bytes: Vec<u8>,
+    temporary: TemporaryMemory,
+}
+
+impl Changes {
+    /// Appends the changes in these parts of the log.
+    fn add(&mut self, parts: &[SharedBytes]) -> Result<(), FilterError> {
+        // Exclude a larger buffer from `maxmemory` before it exists.
+        let len: usize = parts.iter().map(|part| part.len()).sum();
+        if self.bytes.len() + len > self.bytes.capacity() {
+            self.temporary.set(3 * self.bytes.capacity() + len);
+        }
+        let result = parts.iter().try_for_each(|part| self.filter.process(part, &mut self.bytes));
+        self.temporary.set(self.bytes.capacity());
+        result
+    }
+
+    fn take(&mut self) -> OutboxChunk {
+        let (bytes, _temporary) = (take(&mut self.bytes), take(&mut self.temporary));
+        OutboxChunk { bytes, is_ack: false, _temporary }
+    }
 }
 
 /// Writes the copy of the slots to the target.
@@ -194,6 +212,7 @@ struct OutboxChunk {
     bytes: Vec<u8>,
     /// A keepalive, which does not count as unsent data.
     is_ack: bool,
+    _temporary: TemporaryMemory,
 }
 
 /// A bounded queue of commands for the target, which applies backpressure.
@@ -214,21 +233,22 @@ impl Outbox {
         self.unsent.load(Ordering::Relaxed)
     }
 
-    /// Waits for space in the queue, then moves `bytes` into it.
-    async fn push(&self, bytes: &mut Vec<u8>) -> Result<(), ExportError> {
+    /// Waits for space in the queue, then moves the changes into it.
+    async fn push(&self, changes: &mut Changes) -> Result<(), ExportError> {
         let closed = |_| io::Error::from(io::ErrorKind::BrokenPipe);
         let permit = self.parts.reserve().await.map_err(closed)?;
-        let bytes = std::mem::take(bytes);
-        self.unsent.fetch_add(bytes.len() as u64, Ordering::Relaxed);
-        self.server.slot_migrations.add_sent_bytes(bytes.len());
-        permit.send(OutboxChunk { bytes, is_ack: false });
+        let chunk = changes.take();
+        self.unsent.fetch_add(chunk.bytes.len() as u64, Ordering::Relaxed);
+        self.server.slot_migrations.add_sent_bytes(chunk.bytes.len());
+        permit.send(chunk);
         Ok(())
     }
 
     /// Queues a keepalive. It is skipped if the queue is full, since the queued data has the same
     /// effect.
     fn ack(&self) {
-        _ = self.parts.try_send(OutboxChunk { bytes: syncslots_command("ACK"), is_ack: true });
+        let (bytes, _temporary) = (syncslots_command("ACK"), TemporaryMemory::default());
+        _ = self.parts.try_send(OutboxChunk { bytes, is_ack: true, _temporary });
     }
 }
 
@@ -238,12 +258,12 @@ async fn write_parts(
     mut parts: Receiver<OutboxChunk>,
     unsent: &AtomicU64,
 ) -> io::Error {
-    while let Some(OutboxChunk { bytes, is_ack }) = parts.recv().await {
-        if let Err(error) = write_half.write_all(&bytes).await {
+    while let Some(chunk) = parts.recv().await {
+        if let Err(error) = write_half.write_all(&chunk.bytes).await {
             return error;
         }
-        if !is_ack {
-            unsent.fetch_sub(bytes.len() as u64, Ordering::Relaxed);
+        if !chunk.is_ack {
+            unsent.fetch_sub(chunk.bytes.len() as u64, Ordering::Relaxed);
         }
     }
     // The sending side has finished and reports the result.
@@ -268,7 +288,11 @@ impl Export {
         self.job.set_state(MigrationState::Snapshotting);
         let (points, queued) = (Arc::new(SnapshotPoints::default()), Arc::default());
         let filter = SlotFilter::new(points.clone(), reader.position());
-        let changes = Mutex::new(Changes { filter, bytes: Vec::new() });
+        let changes = Mutex::new(Changes {
+            filter,
+            bytes: Vec::new(),
+            temporary: TemporaryMemory::default(),
+        });
         let (server, slots) = (self.server.clone(), self.job.slots().collect());
         let (acked_at, has_sent_idmp) = (Instant::now(), self.has_sent_idmp.clone());
         let sender = CopySender { server, socket: &mut socket, acked_at, has_sent_idmp };
@@ -382,11 +406,10 @@ impl Export {
         loop {
             let parts = reader.read(LOG_READ_BYTES);
             {
-                let Changes { filter, bytes } = &mut *changes.lock();
-                parts.iter().try_for_each(|part| filter.process(part, bytes))?;
+                let changes = &mut *changes.lock();
+                changes.add(&parts)?;
+                let Changes { filter, bytes, .. } = changes;
                 let unread = self.server.engine.oplog.end().saturating_sub(filter.offset());
-                // Leave out `queued`, whose bytes are already excluded from `maxmemory`.
-                self.set_buffered_bytes(bytes.len() as u64);
                 self.check(unread, bytes.len() as u64 + queued.load(Ordering::Relaxed))?;
             }
             match parts.iter().map(|part| part.len()).sum::<usize>() {
@@ -395,13 +418,6 @@ impl Export {
                 _ => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
-    }
-
-    /// Publishes the size of this export's buffers, which must not cause eviction.
-    fn set_buffered_bytes(&mut self, bytes: u64) {
-        let before = std::mem::replace(&mut self.buffered_bytes, bytes);
-        let total = &self.server.slot_migrations.buffered_bytes;
-        total.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
     }
 
     /// Returns how long the target may be silent.
@@ -447,7 +463,7 @@ impl Export {
         mut read_half: impl AsyncRead + Unpin,
         outbox: Outbox,
         reader: &mut Reader,
-        Changes { mut filter, bytes: mut out }: Changes,
+        mut changes: Changes,
         log_notify: &Notify,
     ) -> Result<(), ExportError> {
         let config = self.server.config.clone();
@@ -458,24 +474,21 @@ impl Export {
         let (mut wants_pause, mut has_sent_paused) = (false, false);
         loop {
             // Backpressure: read more only after the previous output has been queued.
-            if out.is_empty() {
-                for part in reader.read(LOG_READ_BYTES) {
-                    filter.process(&part, &mut out)?;
-                }
+            if changes.bytes.is_empty() {
+                changes.add(&reader.read(LOG_READ_BYTES))?;
             }
             if reader.is_cut_off() {
                 return Err(io::Error::other("the unsent part of the log was discarded").into());
             }
             // The log restarts if this node becomes a replica.
             let end = self.server.engine.oplog.end();
-            let unread = end.checked_sub(filter.offset()).ok_or(ExportError::NotOwner)?;
-            let unsent = out.len() as u64 + outbox.len();
+            let unread = end.checked_sub(changes.filter.offset()).ok_or(ExportError::NotOwner)?;
+            let unsent = changes.bytes.len() as u64 + outbox.len();
             {
                 let mut progress = self.job.progress.lock();
-                (progress.read_offset, progress.unsent_bytes) = (filter.offset(), unsent);
+                (progress.read_offset, progress.unsent_bytes) = (changes.filter.offset(), unsent);
             }
             let left = unread + unsent;
-            self.set_buffered_bytes(unsent);
             self.check(unread, unsent)?;
             let is_pause_blocked =
                 self.server.debug.prevents_migration_pause.load(Ordering::Relaxed);
@@ -491,19 +504,19 @@ impl Export {
                 }
             }
             if let Some((end, _)) = pause
-                && filter.offset() >= end
+                && changes.filter.offset() >= end
                 && !std::mem::replace(&mut has_sent_paused, true)
             {
-                out.extend(syncslots_command("PAUSED"));
+                changes.bytes.extend(syncslots_command("PAUSED"));
             }
             input.reserve(READ_BYTES);
             let deadline =
                 pause.map_or(last_received_at + self.repl_timeout(), |(_, deadline)| deadline);
-            let is_idle = out.is_empty() && reader.try_sleep();
+            let is_idle = changes.bytes.is_empty() && reader.try_sleep();
             tokio::select! {
-                sent = outbox.push(&mut out), if !out.is_empty() => sent?,
+                sent = outbox.push(&mut changes), if !changes.bytes.is_empty() => sent?,
                 () = log_notify.notified(), if is_idle => {}
-                () = std::future::ready(()), if out.is_empty() && !is_idle => {}
+                () = std::future::ready(()), if changes.bytes.is_empty() && !is_idle => {}
                 received = read_half.read_buf(&mut input) => {
                     if received? == 0 {
                         return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
@@ -523,7 +536,8 @@ impl Export {
                                 return self.have_slots_moved().then_some(()).ok_or(ExportError::NotMoved);
                             }
                             self.is_granted = true;
-                            outbox.push(&mut syncslots_command("FAILOVER-GRANTED")).await?;
+                            changes.bytes.extend(syncslots_command("FAILOVER-GRANTED"));
+                            outbox.push(&mut changes).await?;
                             return self.wait_for_new_owner().await;
                         }
                         Some(TargetRequest::Failover) | None => {}
@@ -633,14 +647,14 @@ impl CopySender<'_> {
             };
             let batch = SlotBatch::start(server, slots, points.clone(), queued.clone(), bytes_max);
             slots = self.send_batch(batch).await?;
-            let bytes = {
+            let chunk = {
                 let mut changes = changes.lock();
                 changes.filter.forget_selected_db();
-                std::mem::take(&mut changes.bytes)
+                changes.take()
             };
-            let _temporary = TemporaryMemory::new(bytes.len());
+            let bytes = &chunk.bytes;
             queued.fetch_add(bytes.len() as u64, Ordering::Relaxed);
-            self.send(&bytes).await?;
+            self.send(bytes).await?;
             queued.fetch_sub(bytes.len() as u64, Ordering::Relaxed);
         }
         self.send(&syncslots_command("SNAPSHOT-EOF")).await

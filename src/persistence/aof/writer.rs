@@ -197,6 +197,7 @@ impl AofWriter {
                     self.closed_files.push(self.file.file().clone());
                     self.file = Appender::new(Arc::new(next), 0);
                     self.has_marked_unlogged = false;
+                    self.mark_unlogged_writes(server);
                     db.into_iter().for_each(|db| self.file.push(select_command(db)));
                 }
                 Some((_, Event::ReplId(repl_id))) => self.repl_id = Some(repl_id),
@@ -227,14 +228,17 @@ impl AofWriter {
         true
     }
 
-    /// Queues the log up to offset `limit` for writing.
-    fn enqueue_until(&mut self, limit: u64, server: &Server) {
-        if !self.has_marked_unlogged
-            && !self.pending.is_empty()
-            && server.status.has_unlogged_writes.load(Ordering::Relaxed)
-        {
+    fn mark_unlogged_writes(&mut self, server: &Server) {
+        if !self.has_marked_unlogged && server.status.has_unlogged_writes.load(Ordering::Relaxed) {
             self.has_marked_unlogged = true;
             self.file.push(b"#UNLOGGED\r\n".to_vec().into());
+        }
+    }
+
+    /// Queues the log up to offset `limit` for writing.
+    fn enqueue_until(&mut self, limit: u64, server: &Server) {
+        if !self.pending.is_empty() {
+            self.mark_unlogged_writes(server);
         }
         let mut is_first = true;
         while let Some(part) = self.take_part(limit) {

@@ -13,15 +13,16 @@ use tsubame_base::sys::monotonic_ms;
 
 use super::copier::{QUEUED_BYTES_MAX, SharedState};
 use super::{MEMORY_BYTES_MAX, SnapshotError};
+use crate::server::SnapshotBackpressure;
 
-/// Writers wait while large values retain more than this, plus their allowance.
+/// The writers of large values wait while those retain more than this, plus their allowance.
 const RETAINED_BYTES_MAX: i64 = 16 << 20;
 
 /// Most values release their retained memory only when they are complete. So that their writers are
 /// slowed rather than stopped, they may retain 1/N of what has been copied of the current value.
 const ALLOWANCE_DIVISOR: i64 = 4;
 
-/// Writers also wait while the queues hold more than this in memory. Walkers pause far below it.
+/// All writers wait while the queues hold more than this in memory. Walkers pause far below it.
 const QUEUE_BYTES_MAX: usize = 3 * MEMORY_BYTES_MAX;
 
 /// The snapshot fails if writers have waited this long without any progress.
@@ -29,8 +30,7 @@ pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(super) struct CopyLimit {
-    /// The server's flag that makes writers wait.
-    is_reached: Arc<AtomicBool>,
+    backpressure: Arc<SnapshotBackpressure>,
     pub(super) retained_bytes: AtomicI64,
     /// The output of the large value that is being written.
     pub(super) copied_bytes: AtomicI64,
@@ -40,8 +40,8 @@ pub(super) struct CopyLimit {
 }
 
 impl CopyLimit {
-    pub(super) fn new(is_reached: Arc<AtomicBool>) -> Self {
-        Self { is_reached, progress_ms: monotonic_ms().into(), ..Self::default() }
+    pub(super) fn new(backpressure: Arc<SnapshotBackpressure>) -> Self {
+        Self { backpressure, progress_ms: monotonic_ms().into(), ..Self::default() }
     }
 
     pub(super) fn record_progress(&self) {
@@ -50,7 +50,7 @@ impl CopyLimit {
 
     /// Lets writers continue, because nothing is left to copy.
     pub(super) fn release(&self) {
-        self.is_reached.store(false, Relaxed);
+        self.backpressure.large_values.store(false, Relaxed);
     }
 }
 
@@ -63,13 +63,17 @@ impl SharedState {
 
     /// Starts or ends the wait of writers. Aborts the snapshot if they wait in vain.
     pub(super) fn check_limit(&self) {
-        let CopyLimit { is_reached, retained_bytes, copied_bytes, progress_ms, has_stalled } =
+        let CopyLimit { backpressure, retained_bytes, copied_bytes, progress_ms, has_stalled } =
             &self.limit;
         let allowance = copied_bytes.load(Relaxed) / ALLOWANCE_DIVISOR;
-        let must_wait = !self.is_aborted()
-            && (retained_bytes.load(Relaxed) > RETAINED_BYTES_MAX + allowance
-                || self.unsequenced_bytes.load(Relaxed) + self.spooled_memory_bytes()
-                    > QUEUE_BYTES_MAX);
+        let retains_too_much = retained_bytes.load(Relaxed) > RETAINED_BYTES_MAX + allowance;
+        let is_queue_full =
+            self.unsequenced_bytes.load(Relaxed) + self.spooled_memory_bytes() > QUEUE_BYTES_MAX;
+        let must_wait = !self.is_aborted() && (retains_too_much || is_queue_full);
+        let SnapshotBackpressure { large_values: is_reached, all_values } = &**backpressure;
+        if is_queue_full != all_values.load(Relaxed) {
+            all_values.store(is_queue_full, Relaxed);
+        }
         if must_wait != is_reached.load(Relaxed) {
             self.limit.record_progress();
             is_reached.store(must_wait, Relaxed);

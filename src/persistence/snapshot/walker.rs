@@ -77,6 +77,8 @@ impl Walker {
         }
         if executor.check_key_access(key.id()).is_err() {
             executor.release();
+            // The destination is not to blame for this delay.
+            shared.limit.record_progress();
             return StepResult::Blocked;
         }
         let latched_at = executor.ticks();

@@ -258,8 +258,6 @@ pub struct SlotMigrations {
     requests: Mutex<VecDeque<Arc<SlotMigration>>>,
     pub sent_bytes: AtomicU64,
     pub received_bytes: AtomicU64,
-    /// Bytes that all exports buffer for their targets.
-    pub buffered_bytes: AtomicU64,
 }
 
 impl SlotMigrations {

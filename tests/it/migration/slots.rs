@@ -387,6 +387,23 @@ fn buffer_limit_fails_a_stalled_migration_and_snapshots_still_work() {
     assert_eq!(call_node(source, "DEBUG DIGEST"), digest);
 }
 
+#[test]
+fn overwrites_during_a_stalled_migration_evict_nothing() {
+    let [source, target] = start_two_nodes();
+    let client = &mut source.client();
+    let overwrite = |client: &mut Client, text: &str| {
+        let value = text.repeat(100_000);
+        (0..100)
+            .for_each(|index| _ = client.call(&["ARSET", "{b}array", &index.to_string(), &value]));
+    };
+    overwrite(client, "a");
+    let max = info(&source, "used_memory") + (3 << 20);
+    ok(&source, &format!("CONFIG SET maxmemory-policy allkeys-lru maxmemory {max}"));
+    stall_migration(&source, &target);
+    ["b", "c"].into_iter().for_each(|text| overwrite(client, text));
+    assert_eq!(info(&source, "evicted_keys"), 0);
+}
+
 fn newest_incremental_aof(node: &Server) -> PathBuf {
     let files =
         std::fs::read_dir(node.dir().join("appendonlydir")).expect("the AOF directory exists");

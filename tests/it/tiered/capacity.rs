@@ -256,6 +256,23 @@ fn values_that_cannot_move_make_room_for_each_other() {
 
 #[test]
 #[ignore = "slow"]
+fn values_that_cannot_move_make_room_for_each_other_while_they_are_read() {
+    let server = start_with_cold_keys();
+    let (client, value) = (&mut server.client(), "x".repeat(400_000));
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            (0..30).for_each(|n| _ = server.client().call(&["SET", &key("page", n), &value]))
+        });
+        while !writer.is_finished() {
+            for_each_key(client, 0..30, |number| vec!["STRLEN".to_owned(), key("page", number)]);
+        }
+    });
+    let kept = count_cold_keys(&server);
+    assert!(kept > 18_000, "only {kept} keys are left");
+}
+
+#[test]
+#[ignore = "slow"]
 fn new_keys_do_not_displace_a_recent_value_that_cannot_move() {
     let server = start_with_cold_keys();
     let client = &mut server.client();

@@ -12,12 +12,18 @@ const CANDIDATE_BYTES_MIN: usize = 256;
 /// The number of candidates that one revolution of the scan keeps.
 const CANDIDATES_MAX: usize = 4096;
 
-/// A value that cannot move, and has been idle for a revolution of the scan.
+/// A value that is in use is a candidate only if it takes at most 1/N of the memory that cannot move.
+/// A single large value in use is probably what the server is for.
+const IN_USE_DIVISOR: u64 = 4;
+
+/// A value that cannot move.
 #[derive(Debug, Clone, Copy)]
 pub struct ImmovableValue {
     pub candidate: EvictionCandidate,
     /// Its estimated memory.
     pub bytes: u64,
+    /// It has not been accessed for a revolution of the scan.
+    is_idle: bool,
 }
 
 /// What one revolution of the scan has found.
@@ -37,10 +43,10 @@ impl ImmovableValues {
     pub(super) fn add(&mut self, db: u16, entry: &mut Entry, bytes: usize, order: EvictionOrder) {
         self.bytes += bytes as u64;
         if bytes >= CANDIDATE_BYTES_MIN
-            && entry.mark_idle()
             && let Some(candidate) = order.candidate(db, entry)
         {
-            self.candidates.push(ImmovableValue { candidate, bytes: bytes as u64 });
+            let (bytes, is_idle) = (bytes as u64, entry.mark_idle());
+            self.candidates.push(ImmovableValue { candidate, bytes, is_idle });
             if self.candidates.len() == 2 * CANDIDATES_MAX {
                 self.sort();
             }
@@ -55,14 +61,25 @@ impl ImmovableValues {
 
     /// Orders the candidates, and keeps only the best ones.
     pub fn sort(&mut self) {
-        self.candidates.sort_unstable_by_key(|value| (value.candidate.score, value.bytes));
+        self.candidates
+            .sort_unstable_by_key(|value| (value.is_idle, value.candidate.score, value.bytes));
         self.candidates.drain(..self.candidates.len().saturating_sub(CANDIDATES_MAX));
     }
 
-    /// Removes the best candidate if it holds no more data than this many cold keys.
-    pub fn take(&mut self, cold_keys: u64) -> Option<ImmovableValue> {
+    /// Removes the best candidate if it holds no more data than this many cold keys. It must be idle
+    /// unless `takes_used` is set.
+    pub fn take(&mut self, cold_keys: u64, takes_used: bool) -> Option<ImmovableValue> {
         let bytes_max = cold_keys.saturating_mul(self.cold_bytes.checked_div(self.cold_keys)?);
-        self.candidates.pop_if(|value| value.bytes <= bytes_max)
+        let is_protected =
+            |it: &mut ImmovableValue| !it.is_idle && it.bytes > self.bytes / IN_USE_DIVISOR;
+        while self.candidates.pop_if(is_protected).is_some() {}
+        let mut value =
+            self.candidates.pop_if(|it| it.bytes <= bytes_max && (it.is_idle || takes_used))?;
+        if !value.is_idle {
+            // Its accesses since the scan must not disqualify it.
+            value.candidate.score = 0;
+        }
+        Some(value)
     }
 
     /// Puts back the value that was taken last.

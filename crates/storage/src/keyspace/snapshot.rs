@@ -30,6 +30,7 @@ use tsubame_types::table::Table;
 use super::db::{Db, TableId};
 use super::entry::Entry;
 use super::key::KeyId;
+use super::obj::Obj;
 use crate::tier::Tier;
 
 /// A block is flushed to the sink when it reaches this size.
@@ -289,10 +290,12 @@ impl Db {
             Some(SnapshotIter::new(sink, self.copied_mark.clone(), table..table + 1, number));
     }
 
-    /// Returns `true` if a snapshot has yet to copy the value of this key, or a part of it.
-    pub fn is_uncopied(&self, key: KeyId) -> bool {
+    /// Returns `true` if a snapshot has yet to copy the value of this key, or a part of it. With
+    /// `only_large`, the value must also be one that is copied incrementally.
+    pub fn is_uncopied(&self, key: KeyId, only_large: bool) -> bool {
         self.find_hash(key.slot, key.hash).is_some_and(|entry| {
-            entry.snapshot_bit() != self.copied_mark.for_table(self.table_id(key.slot))
+            (!only_large || entry.obj().is_some_and(Obj::is_large))
+                && entry.snapshot_bit() != self.copied_mark.for_table(self.table_id(key.slot))
                 || entry.obj().is_some_and(|obj| obj.snapshot_sink().is_some())
         })
     }
