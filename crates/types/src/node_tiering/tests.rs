@@ -270,7 +270,7 @@ fn reading_past_the_last_entry_and_removing_whole_nodes_read_nothing() {
         stream.entries.load_range(range, 1, ReadOrder::Sequential, loader)
     };
     assert_eq!((load_from(80), load_from(79)), (Ok(()), Err(NodeError::WouldBlock)));
-    let trim = TrimOptions { strategy: TrimStrategy::MaxLen(60), is_approximate: true, limit: 0 };
+    let trim = TrimOptions { strategy: TrimStrategy::MaxLen(63), is_approximate: true, limit: 0 };
     assert_eq!(stream.load_for_trim(&trim, RefPolicy::Acked, 0, loader), Ok(()));
     assert_eq!(stream.trim(&trim, RefPolicy::Acked), 16);
     assert_eq!(stream.entries.metadata().first_id, StreamId::new(17, 0));
