@@ -4,7 +4,7 @@ use std::process::Command;
 
 use tsubame::commands::value_types;
 use tsubame_storage::keyspace::NotifyClass;
-use tsubame_storage::rdb::with_checksum;
+use tsubame_storage::rdb::{PIECES_MARKER, with_checksum};
 
 use crate::sample::{self, Sample, expand, pipeline};
 use crate::support::{Client, Reply, Server, wait_until};
@@ -322,8 +322,8 @@ fn values_survive_dump_restore_and_migrate() {
     dataset.assert_unchanged(&mut target.client(), "");
 }
 
-#[test]
-fn values_survive_a_slot_migration() {
+/// Returns the two nodes of a cluster. The first one has [`SLOT`].
+fn start_cluster() -> [Server; 2] {
     let options = ["--cluster-enabled", "yes", "--cluster-node-timeout", "60000"];
     let options = [&options[..], &["--cluster-manual-failover-timeout", "60000"]].concat();
     let nodes = [start(&options), start(&options)];
@@ -334,7 +334,10 @@ fn values_survive_a_slot_migration() {
     for node in [&mut *source, &mut *target] {
         wait_until("the cluster is up", || run(node, "CLUSTER INFO").contains("cluster_state:ok"));
     }
-    let dataset = Dataset::create(source);
+    nodes
+}
+
+fn migrate_slot(source: &mut Client, target: &mut Client) {
     let id = run(target, "CLUSTER MYID").replace('"', "");
     run(source, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {SLOT} {SLOT} NODE {id}"));
     wait_until("the target owns the slot", || {
@@ -342,7 +345,66 @@ fn values_survive_a_slot_migration() {
         assert!(!migrations.contains("\"failed\""), "{migrations}");
         migrations.contains("\"success\"")
     });
+}
+
+#[test]
+fn values_survive_a_slot_migration() {
+    let nodes = start_cluster();
+    let [source, target] = &mut nodes.each_ref().map(Server::client);
+    let dataset = Dataset::create(source);
+    migrate_slot(source, target);
     dataset.assert_unchanged(target, "");
+}
+
+#[test]
+fn large_values_migrate_in_pieces() {
+    let nodes = start_cluster();
+    let [source, target] = &mut nodes.each_ref().map(Server::client);
+    run(source, "BF.RESERVE {b}filter 0.001 9000000");
+    run(source, "BF.MADD {b}filter a b c");
+    run(source, "PEXPIREAT {b}filter 4102444800000");
+    (0..80).for_each(|_| _ = run(source, "ARINSERT {b}array $bytes:100000"));
+    let state = |client: &mut Client| {
+        ["DEBUG DIGEST", "ARNEXT {b}array", "PEXPIRETIME {b}filter"].map(|it| run(client, it))
+    };
+    let before = state(source);
+    migrate_slot(source, target);
+    assert_eq!(state(target), before);
+    let stats = run(target, "INFO commandstats");
+    assert!(stats.contains("cmdstat_restore-pieces:calls=1,"), "{stats}");
+    assert!(!stats.contains("cmdstat_restore:"), "{stats}");
+}
+
+#[test]
+fn module_values_are_restored_from_pieces() {
+    let server = start(&[]);
+    let client = &mut server.client();
+    let dataset = Dataset::create(client);
+    let restore_pieces = |client: &mut Client, key: &str, content: &[u8]| {
+        let head = [b"RPUSH", key.as_bytes(), PIECES_MARKER].into_iter();
+        // Short pieces divide every kind of item.
+        client.call(&head.chain(content.chunks(3 + content.len() / 500)).collect::<Vec<_>>());
+        client.call(&["RESTORE-PIECES", key]).to_string()
+    };
+    for sample in dataset.samples().filter(|it| it.kind.descriptor.module_id().is_some()) {
+        let (key, digest) = (&sample.key, format!("DEBUG DIGEST-VALUE {}", sample.key));
+        run(client, &format!("PERSIST {key}"));
+        let (before, payload) = (run(client, &digest), dump(client, key).expect("the key exists"));
+        let content = &payload[..payload.len() - FOOTER_BYTES];
+        run(client, &format!("DEL {key}"));
+        for invalid in [&content[..content.len() / 2], &payload] {
+            let reply = restore_pieces(client, key, invalid);
+            assert!(reply.starts_with("-ERR Bad data format"), "{key}: {reply}");
+        }
+        assert_eq!(restore_pieces(client, key, content), "+OK", "{key}");
+        assert_eq!(run(client, &digest), before, "{key}");
+    }
+    // An import and the load of an AOF stop at a failed call.
+    let stats = run(client, "INFO errorstats");
+    assert!(stats.contains("errorstat_ERR:"), "{stats}");
+    run(client, "RPUSH list a b");
+    assert!(matches!(client.call(&["RESTORE-PIECES", "list"]), Reply::Error(_)));
+    assert_eq!(run(client, "LLEN list"), ":2");
 }
 
 #[test]

@@ -385,6 +385,7 @@ pub(crate) mod commands {
     pub(crate) static RESET: CommandInfo = CommandInfo { name: "RESET", encoded: b"$5\r\nRESET\r\n", words: 1, arity: 1, keys: KeySpec::None, flags: Flags::NONE.or(Flags::CONNECTION), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static RESTORE: CommandInfo = CommandInfo { name: "RESTORE", encoded: b"$7\r\nRESTORE\r\n", words: 1, arity: -4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static RESTORE_ASKING: CommandInfo = CommandInfo { name: "RESTORE-ASKING", encoded: b"$14\r\nRESTORE-ASKING\r\n", words: 1, arity: -4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static RESTORE_PIECES: CommandInfo = CommandInfo { name: "RESTORE-PIECES", encoded: b"$14\r\nRESTORE-PIECES\r\n", words: 1, arity: 2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static ROLE: CommandInfo = CommandInfo { name: "ROLE", encoded: b"$4\r\nROLE\r\n", words: 1, arity: 1, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static RPOP: CommandInfo = CommandInfo { name: "RPOP", encoded: b"$4\r\nRPOP\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static RPOPLPUSH: CommandInfo = CommandInfo { name: "RPOPLPUSH", encoded: b"$9\r\nRPOPLPUSH\r\n", words: 1, arity: 3, keys: range(1, 2, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
@@ -941,6 +942,7 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::RESET,
     &commands::RESTORE,
     &commands::RESTORE_ASKING,
+    &commands::RESTORE_PIECES,
     &commands::ROLE,
     &commands::RPOP,
     &commands::RPOPLPUSH,

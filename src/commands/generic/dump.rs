@@ -1,10 +1,15 @@
 //! DUMP and RESTORE: serialize and deserialize a value in RDB format.
 
+use std::iter::from_fn;
+
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::{FromConfig, NotifyClass, Usage};
+use tsubame_storage::keyspace::{Entry, FromConfig, NotifyClass, Obj, Usage};
 use tsubame_storage::rdb;
 use tsubame_storage::rdb::{Decoded, Encoder, Format, PayloadError};
 use tsubame_types::Limits;
+use tsubame_types::list::{End, List};
+use tsubame_types::listpack::Value;
+use tsubame_types::node_tiering::{NodeLoader, ReadMode};
 
 use crate::commands::cost::{copy_steps, offload_if_expensive};
 use crate::commands::{
@@ -62,6 +67,25 @@ static RESTORE_ASKING: CommandSpec = CommandSpec {
     run: Run::OnShard(restore),
     ..CommandSpec::DEFAULT
 };
+
+static RESTORE_PIECES: CommandSpec = CommandSpec {
+    name: "restore-pieces",
+    summary: "Internal command that replaces a list of serialized pieces by their value.",
+    since: "9.1.0",
+    complexity: "O(N) where N is the size of the value",
+    group: Group::Server,
+    arity: Arity::Exactly(2),
+    flags: Flags::WRITE,
+    acl: Acl::KEYSPACE.union(Acl::DANGEROUS),
+    keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::UPDATE))],
+    args: &[Arg::key("key")],
+    is_system: true,
+    run: Run::OnShard(restore_pieces),
+    ..CommandSpec::DEFAULT
+};
+
+/// Decoding this many bytes counts as one step of work.
+const BYTES_PER_STEP: usize = 16;
 
 const RESTORE_COMPLEXITY: &str = "O(1) to create the new key and additional O(N*M) to reconstruct the serialized value, where N is the number of objects composing the value and M their average size. For small string values the time complexity is thus O(1)+O(1*M) where M is small, so simply O(1). However for sorted set values the complexity is O(N*M*log(N)) because inserting values into sorted sets is O(log(N)).";
 const RESTORE_ARGS: &[Arg] = &[
@@ -201,4 +225,46 @@ fn restore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-pub(super) static COMMANDS: &[&CommandSpec] = &[&DUMP, &RESTORE, &RESTORE_ASKING];
+/// The pieces wait in an ordinary list, so snapshots, replicas and tiered storage need no support
+/// for a value that is incomplete. See `docs/internals/adding-a-type.md`.
+fn restore_pieces(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let key = cx.ks.key(args.at(1));
+    let mode = if cx.ks.store.is_scratch() { ReadMode::OffWorker } else { ReadMode::OnWorker };
+    let limit = Limits::from_config(&cx.server.config).list;
+    let list = cx.ks.write::<List>(&key)?.ok_or(CommandError::NoSuchKey)?;
+    let total_bytes = list.uncompressed_bytes();
+    let may_read = list.tiered_nodes().is_some_and(|nodes| nodes.stored_bytes() > 0);
+    let steps = if may_read { usize::MAX } else { total_bytes / BYTES_PER_STEP };
+    offload_if_expensive(steps, cx.can_offload)?;
+    // The pieces may not fit in memory together, so each is read when it is needed.
+    let loader = &mut NodeLoader::unlimited(mode);
+    list.load_end(End::Head, 1, loader)?;
+    if !matches!(list.peek(End::Head), Some(Value::Str(rdb::PIECES_MARKER))) {
+        return Err(CommandError::err("the list does not hold the pieces of a value"));
+    }
+    list.remove_end(End::Head, limit);
+    let mut read_error = None;
+    let next = || {
+        read_error = list.load_end(End::Head, 1, loader).err();
+        read_error.is_none().then(|| list.pop(End::Head, limit))?
+    };
+    let result = rdb::restore_pieces(&mut from_fn(next), total_bytes);
+    match result {
+        Ok(value) => {
+            cx.ks.remove_silently(&key);
+            cx.ks.insert_entry(&key, Entry::object(key.bytes, Obj::Extension(value), None));
+            cx.ks.changed(&key, NotifyClass::GENERIC, "restore", 1);
+            cx.reply.ok();
+            Ok(())
+        }
+        Err(error) => {
+            // Some pieces are gone, so the replicas must lose the list too.
+            cx.ks.delete(&key);
+            cx.ks.propagate_as_delete(&key);
+            let invalid = || CommandError::text(format!("Bad data format: {error}"));
+            Err(read_error.map_or_else(invalid, CommandError::from))
+        }
+    }
+}
+
+pub(super) static COMMANDS: &[&CommandSpec] = &[&DUMP, &RESTORE, &RESTORE_ASKING, &RESTORE_PIECES];

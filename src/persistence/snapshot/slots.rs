@@ -77,8 +77,6 @@ pub struct Chunk {
     cold_bytes: ColdBytes,
     /// Nodes that have to be read from tiered storage and follow `bytes`, and their key.
     cold_nodes: (ColdRun, Box<[u8]>),
-    /// A value whose `RESTORE` command lacks the nodes that are in tiered storage.
-    incomplete: Option<Box<PartWriter>>,
     /// Excludes the chunk from `maxmemory`. Evicting a key copies it into a chunk, so eviction
     /// would otherwise free nothing.
     temporary: TemporaryMemory,
@@ -96,15 +94,12 @@ impl Chunk {
     /// Returns the size that counts against the queue limit. One huge value fills the queue, but it
     /// must not exceed the hard limit by itself.
     fn cost(&self) -> u64 {
-        if self.incomplete.is_some() {
-            return QUEUE_BYTES;
-        }
         let bytes = self.slices().iter().map(|slice| slice.len()).sum::<usize>();
         ((bytes + self.cold_bytes.get() + self.cold_nodes.0.bytes) as u64).min(QUEUE_BYTES)
     }
 
     fn needs_reads(&self) -> bool {
-        !self.stubs.is_empty() || !self.cold_nodes.0.is_empty() || self.incomplete.is_some()
+        !self.stubs.is_empty() || !self.cold_nodes.0.is_empty()
     }
 
     /// Reads the cold nodes and the values of the stubs, and appends their commands. Returns `true`
@@ -114,10 +109,6 @@ impl Chunk {
         let mut writer = PartWriter::for_key(&key);
         ColdNode::read_all(&cold.nodes, |part| writer.write(part))?;
         self.bytes.append(&mut writer.flush());
-        if let Some(mut writer) = self.incomplete.take() {
-            writer.read_cold_nodes(&self.temporary)?;
-            self.bytes.append(&mut writer.finish());
-        }
         let mut entries = std::mem::take(&mut self.stubs);
         tier.load_all(&mut entries)?;
         entries.iter().for_each(|entry| write_entry(&mut self.bytes, entry));
@@ -286,6 +277,7 @@ impl EntrySink for Copier {
                     guard: Mutex::new(None),
                     retained: Retained::new(entry),
                     temporary: TemporaryMemory::default(),
+                    payload_memory: TemporaryMemory::default(),
                 });
                 self.large_values.lock().push_back(large.clone());
                 entry.obj_mut().expect("a large value is a collection").start_snapshot(large);
@@ -319,8 +311,10 @@ struct LargeValue {
     detached: Mutex<Option<Box<dyn IncrementalSnapshot + Send>>>,
     guard: Mutex<Option<Box<dyn Send>>>,
     retained: Retained,
-    /// Keeps retained memory, a deleted value and a partial `RESTORE` payload from causing eviction.
+    /// Keeps retained memory and a deleted value from causing eviction.
     temporary: TemporaryMemory,
+    /// The same for the items that `writer` buffers.
+    payload_memory: TemporaryMemory,
 }
 
 impl LargeValue {
@@ -333,14 +327,7 @@ impl LargeValue {
         self.temporary.add(self.retained.clear());
         let mut writer = self.writer.lock();
         self.flush_cold_nodes(&mut writer);
-        let mut chunk = Chunk { db: self.db, keys: 1, ..Chunk::default() };
-        if writer.has_cold_nodes() {
-            chunk.incomplete =
-                Some(Box::new(std::mem::replace(&mut *writer, PartWriter::for_key(b""))));
-        } else {
-            chunk.bytes = writer.finish();
-        }
-        self.queue.push(chunk);
+        self.queue.push(Chunk { db: self.db, keys: 1, bytes: writer.finish(), ..Chunk::default() });
         true
     }
 
@@ -349,6 +336,7 @@ impl LargeValue {
         let cold = std::mem::take(&mut *self.cold.lock());
         if !cold.is_empty() {
             let (bytes, cold_nodes) = (writer.flush(), (cold, writer.key().into()));
+            self.payload_memory.set(0);
             self.queue.push(Chunk { db: self.db, bytes, cold_nodes, ..Chunk::default() });
         }
     }
@@ -360,18 +348,15 @@ impl SnapshotSink for LargeValue {
             return;
         }
         let mut writer = self.writer.lock();
-        if let SnapshotPart::ColdNode(node) = part
-            && !writer.has_payload()
-        {
+        if let SnapshotPart::ColdNode(node) = part {
             if self.cold.lock().push(node) {
                 self.flush_cold_nodes(&mut writer);
             }
             return;
         }
         self.flush_cold_nodes(&mut writer);
-        let before = writer.payload_bytes();
         writer.write(part);
-        self.temporary.add((writer.payload_bytes() - before) as i64);
+        self.payload_memory.set(writer.payload_bytes());
         if let Some(bytes) = writer.take(CHUNK_BYTES) {
             self.queue.push(Chunk { db: self.db, bytes, ..Chunk::default() });
         }

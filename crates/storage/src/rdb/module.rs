@@ -9,10 +9,6 @@
 
 use std::borrow::Cow;
 
-use tsubame_base::sys::TemporaryMemory;
-use tsubame_types::node_tiering::{ColdNode, NodeError};
-use tsubame_types::snapshot::SnapshotPart;
-
 use super::code::{Format, RdbType, item};
 use super::encoder::{Encoder, write_length};
 use super::error::RdbError;
@@ -22,70 +18,35 @@ use crate::keyspace::value::{
     CorruptValue, Extension, ItemReader, ModuleItem, find_array_type, find_module_type, module_name,
 };
 
-/// Builds the DUMP payload of an extension value item by item, for a `RESTORE` command.
-#[derive(Debug)]
-pub struct ModulePayload {
-    kind: RdbType,
-    bytes: Vec<u8>,
-    /// The nodes whose items are missing, each with the offset at which they belong.
-    cold_nodes: Vec<(usize, ColdNode)>,
+/// Serializes a value of a module type item by item.
+#[derive(Debug, Default)]
+pub(crate) struct ModulePayload {
+    /// What has been written and not removed yet.
+    pub(crate) bytes: Vec<u8>,
 }
 
 impl ModulePayload {
     /// Module values are the same in every format, and every server accepts the oldest one.
     const ENCODER: Encoder = Encoder { format: Format::Redis10, compress: false };
 
-    const READ_BATCH_NODES: usize = 256;
-
     /// Starts a payload for the type of `value`. No item is written yet.
-    pub fn start(value: &dyn Extension) -> Self {
-        let kind = extension_type(value);
-        let mut out = vec![kind.code()];
-        write_module_id(&mut out, value);
-        Self { kind, bytes: out, cold_nodes: Vec::new() }
+    pub(crate) fn start(value: &dyn Extension) -> Self {
+        let mut bytes = vec![RdbType::Module.code()];
+        write_module_id(&mut bytes, value);
+        Self { bytes }
     }
 
-    pub fn write(&mut self, item: ModuleItem<'_>) {
-        Self::ENCODER.module_item(&mut self.bytes, self.kind, item);
+    pub(crate) fn write(&mut self, item: ModuleItem<'_>) {
+        Self::ENCODER.module_item(&mut self.bytes, RdbType::Module, item);
     }
 
-    /// Leaves a gap, which [`ModulePayload::read_cold_nodes`] fills.
-    pub fn write_cold_node(&mut self, node: &ColdNode) {
-        self.cold_nodes.push((self.bytes.len(), node.clone()));
+    /// Ends the value.
+    pub(crate) fn end(&mut self) {
+        self.bytes.push(item::END);
     }
 
-    pub fn has_cold_nodes(&self) -> bool {
-        !self.cold_nodes.is_empty()
-    }
-
-    /// Reads the cold nodes and inserts their items. It blocks. `temporary` follows the growing
-    /// buffer, so that it causes no eviction.
-    pub fn read_cold_nodes(&mut self, temporary: &TemporaryMemory) -> Result<(), NodeError> {
-        let (bytes, mut copied) = (std::mem::take(&mut self.bytes), 0);
-        let cold_nodes = std::mem::take(&mut self.cold_nodes);
-        let runs = cold_nodes.chunk_by(|a, b| a.0 == b.0);
-        for batch in runs.flat_map(|run| run.chunks(Self::READ_BATCH_NODES)) {
-            self.bytes.extend_from_slice(&bytes[copied..batch[0].0]);
-            copied = batch[0].0;
-            let nodes: Vec<_> = batch.iter().map(|(_, node)| node.clone()).collect();
-            ColdNode::read_all(&nodes, |part| match part {
-                SnapshotPart::Module(item) => self.write(item),
-                _ => unreachable!("an extension value has only module items"),
-            })?;
-            temporary.set(bytes.capacity() + self.bytes.capacity());
-        }
-        self.bytes.extend_from_slice(&bytes[copied..]);
-        Ok(())
-    }
-
-    /// Returns the size of the buffer.
-    pub fn heap_bytes(&self) -> usize {
-        self.bytes.capacity()
-    }
-
-    pub fn finish(mut self) -> Vec<u8> {
-        assert!(!self.has_cold_nodes(), "the payload is incomplete");
-        write_tag(&mut self.bytes, self.kind, item::END);
+    /// Returns the payload for `RESTORE` of a value that has ended.
+    pub(crate) fn with_footer(mut self) -> Vec<u8> {
         append_footer(&mut self.bytes, Self::ENCODER.format);
         self.bytes
     }
@@ -162,9 +123,13 @@ struct Items<'r, 'a>(&'r mut Reader<'a>, RdbType);
 
 impl Items<'_, '_> {
     fn tag(&mut self, expected: u8) -> Result<(), CorruptValue> {
-        let is_expected = self.1 == RdbType::Array || self.0.length()? == u64::from(expected);
-        if is_expected { Ok(()) } else { Err(CorruptValue("unexpected item in a module value")) }
+        if self.1 == RdbType::Array { Ok(()) } else { check_tag(self.0.length()?, expected) }
     }
+}
+
+pub(super) fn check_tag(tag: u64, expected: u8) -> Result<(), CorruptValue> {
+    let is_expected = tag == u64::from(expected);
+    is_expected.then_some(()).ok_or(CorruptValue("unexpected item in a module value"))
 }
 
 impl ItemReader for Items<'_, '_> {

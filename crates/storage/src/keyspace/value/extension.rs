@@ -85,6 +85,12 @@ pub trait ItemReader {
 
     fn bytes(&mut self) -> Result<Cow<'_, [u8]>, CorruptValue>;
 
+    /// Reads a string that may be too long to copy as a whole. `visit` receives its length, and its
+    /// parts in order. It is called at least once.
+    fn bytes_in_parts(&mut self, visit: &mut dyn FnMut(usize, &[u8])) -> Result<(), CorruptValue> {
+        self.bytes().map(|bytes| visit(bytes.len(), &bytes))
+    }
+
     /// Caps a declared number of items at what the rest of the input can hold. A decoder never
     /// allocates for a declared number without this check.
     fn capacity_for(&self, items: u64) -> usize;

@@ -1,28 +1,40 @@
 //! Encodes keys as the commands that recreate them. Used for an AOF base with
 //! `aof-use-rdb-preamble no`, for slot migration, and to restore large values.
 
-use std::io::{self, Read, Write};
+mod extension;
+mod placeholders;
 
-use tsubame_base::sys::TemporaryMemory;
+use std::io::{self, Read, Write};
+use std::mem::take;
+
 use tsubame_base::sys::unix_ms;
 use tsubame_types::double::format_double;
 use tsubame_types::list::NodeRef;
 use tsubame_types::listpack::Value;
-use tsubame_types::node_tiering::NodeError;
 use tsubame_types::snapshot::SnapshotPart;
 use tsubame_types::stream::{
     IdmpLimits, Stream, StreamId, StreamMetadata, StreamPart, for_each_in_node,
 };
 use tsubame_types::{Limits, stream};
 
+use self::extension::ExtensionWriter;
+use self::placeholders::Placeholders;
+pub use self::placeholders::References;
 use crate::keyspace::{Entry, Obj, ValueRef};
-use crate::rdb::{Decoded, Item, ModulePayload, Parser, RdbError};
+use crate::rdb::{Decoded, Item, Parser, RdbError};
 
 /// The maximum number of elements per command, as in Redis and Valkey.
 const ELEMENTS_MAX: usize = 64;
 
 /// The size at which buffered output is flushed.
 const BUFFER_BYTES: usize = 64 * 1024;
+
+/// The largest module value that a [`PartWriter`] buffers for a single `RESTORE`.
+const STREAMED_RESTORE_BYTES_MAX: usize = 4 << 20;
+
+/// The same for [`write_entry`]. Redis loads an AOF with such a command, because the payload is below
+/// its default `proto-max-bulk-len`.
+const RESTORE_BYTES_MAX: usize = 500 << 20;
 
 /// The reason that a snapshot could not be converted to commands.
 #[derive(Debug, thiserror::Error)]
@@ -95,14 +107,14 @@ pub fn write_entry(out: &mut Vec<u8>, entry: &Entry) {
         ValueRef::Bytes(bytes) => write_command(out, &[b"SET", key, bytes]),
         ValueRef::Obj(Obj::List(list)) => {
             let write = |out: &mut Vec<u8>, element: Vec<u8>| write_bulk(out, &element);
-            write_batched(out, b"RPUSH", key, list.len(), 1, list.iter_copied(), write)
+            write_batched(out, b"RPUSH", key, 1, list.iter_copied(), write)
         }
         ValueRef::Obj(Obj::Set(set)) => {
-            write_batched(out, b"SADD", key, set.len(), 1, set.iter(), write_element)
+            write_batched(out, b"SADD", key, 1, set.iter(), write_element)
         }
         ValueRef::Obj(Obj::Zset(zset)) => {
             let members = zset.iter(0..zset.len());
-            write_batched(out, b"ZADD", key, zset.len(), 2, members, |out, (member, score)| {
+            write_batched(out, b"ZADD", key, 2, members, |out, (member, score)| {
                 write_bulk(out, format_double(score).as_bytes());
                 write_element(out, member);
             });
@@ -114,25 +126,18 @@ pub fn write_entry(out: &mut Vec<u8>, entry: &Entry) {
                 }
             }
             let persistent_fields =
-                || hash.iter_all().filter(|(_, _, expires_at_ms)| expires_at_ms.is_none());
-            write_batched(
-                out,
-                b"HMSET",
-                key,
-                persistent_fields().count(),
-                2,
-                persistent_fields(),
-                |out, (name, value, _)| {
-                    write_element(out, name);
-                    write_element(out, value);
-                },
-            );
+                hash.iter_all().filter(|(_, _, expires_at_ms)| expires_at_ms.is_none());
+            write_batched(out, b"HMSET", key, 2, persistent_fields, |out, (name, value, _)| {
+                write_element(out, name);
+                write_element(out, value);
+            });
         }
         ValueRef::Obj(Obj::Stream(stream)) => write_stream(out, key, stream),
         ValueRef::Obj(Obj::Extension(value)) => {
-            let mut payload = ModulePayload::start(&**value);
-            value.save(&mut |item| payload.write(item));
-            write_restore(out, key, payload);
+            let extension = Some(ExtensionWriter::new(&**value, RESTORE_BYTES_MAX));
+            let mut writer = PartWriter { extension, out: take(out), ..PartWriter::for_key(key) };
+            value.save(&mut |item| writer.write(SnapshotPart::Module(item)));
+            *out = writer.finish();
         }
         ValueRef::Obj(Obj::Int(_) | Obj::Raw(_) | Obj::Long(_)) => {
             unreachable!("string objects are returned as bytes or integers")
@@ -167,17 +172,19 @@ pub struct PartWriter {
     args: Vec<u8>,
     arg_count: usize,
     stream: StreamWriter,
-    /// The items of an extension value, which is restored by a single command.
-    payload: Option<ModulePayload>,
+    placeholders: Placeholders,
+    extension: Option<ExtensionWriter>,
 }
 
 impl PartWriter {
     pub fn new(entry: &Entry) -> Self {
-        let payload = match entry.obj() {
-            Some(Obj::Extension(value)) => Some(ModulePayload::start(&**value)),
+        let extension = match entry.obj() {
+            Some(Obj::Extension(value)) => {
+                Some(ExtensionWriter::new(&**value, STREAMED_RESTORE_BYTES_MAX))
+            }
             _ => None,
         };
-        Self { expires_at_ms: entry.expires_at_ms(), payload, ..Self::for_key(entry.key_bytes()) }
+        Self { expires_at_ms: entry.expires_at_ms(), extension, ..Self::for_key(entry.key_bytes()) }
     }
 
     /// Sets the expiry time, in Unix milliseconds, that [`PartWriter::finish`] writes.
@@ -185,7 +192,12 @@ impl PartWriter {
         Self { expires_at_ms, ..self }
     }
 
-    /// Creates a writer for some nodes of a list or a stream.
+    /// Makes the commands keep these references of a stream, even if their entries are deleted.
+    pub fn keeping(self, references: References) -> Self {
+        Self { placeholders: Placeholders::new(references), ..self }
+    }
+
+    /// Creates a writer for some nodes of a value.
     pub fn for_key(key: &[u8]) -> Self {
         Self {
             key: key.into(),
@@ -195,12 +207,13 @@ impl PartWriter {
             args: Vec::new(),
             arg_count: 0,
             stream: StreamWriter::default(),
-            payload: None,
+            placeholders: Placeholders::default(),
+            extension: None,
         }
     }
 
     pub fn write(&mut self, part: SnapshotPart<'_>) {
-        let Self { key, out, stream, .. } = self;
+        let Self { key, out, stream, placeholders, .. } = self;
         match part {
             SnapshotPart::Member(member) => self.add(b"SADD", &[member]),
             SnapshotPart::ScoredMember(member, score) => {
@@ -219,42 +232,34 @@ impl PartWriter {
                 }
             }
             SnapshotPart::StreamNode(first, node) => {
-                for_each_in_node(first, node, |entry| write_stream_entry(out, key, &entry));
+                for_each_in_node(first, node, |entry| {
+                    placeholders.add_before(out, key, Some(entry.id));
+                    write_stream_entry(out, key, &entry);
+                });
             }
-            SnapshotPart::ColdNode(node) => {
-                let payload = self.payload.as_mut();
-                payload.expect("the sink reads the nodes of other types").write_cold_node(node);
+            SnapshotPart::Stream(StreamPart::Metadata(mut metadata, _)) => {
+                metadata.len += u64::from(placeholders.add_before(out, key, None));
+                write_stream_metadata(out, key, metadata);
             }
+            SnapshotPart::ColdNode(_) => unreachable!("the sink reads cold nodes"),
             SnapshotPart::Stream(part) => stream.write(out, key, part),
             SnapshotPart::Module(item) => {
-                self.payload.as_mut().expect("only an extension value has items").write(item);
+                let extension = self.extension.get_or_insert_default();
+                if let Some((index, value)) = extension.write(out, key, item) {
+                    self.add(b"ARMSET", &[itoa::Buffer::new().format(index).as_bytes(), value]);
+                }
             }
         }
     }
 
-    /// Returns `true` if the value is restored by a single command. The writer then accepts cold
-    /// nodes, and [`PartWriter::read_cold_nodes`] must precede [`PartWriter::finish`].
-    pub fn has_payload(&self) -> bool {
-        self.payload.is_some()
-    }
-
-    pub fn has_cold_nodes(&self) -> bool {
-        self.payload.as_ref().is_some_and(ModulePayload::has_cold_nodes)
-    }
-
-    /// Completes the payload. It blocks.
-    pub fn read_cold_nodes(&mut self, temporary: &TemporaryMemory) -> Result<(), NodeError> {
-        self.payload.as_mut().map_or(Ok(()), |payload| payload.read_cold_nodes(temporary))
-    }
-
-    /// Returns the memory that is held until [`PartWriter::finish`].
+    /// Returns the memory that holds parts of a module value which are in no command yet.
     pub fn payload_bytes(&self) -> usize {
-        self.payload.as_ref().map_or(0, ModulePayload::heap_bytes)
+        self.extension.as_ref().map_or(0, ExtensionWriter::heap_bytes)
     }
 
     /// Returns the complete commands if they amount to at least `bytes_min`.
     pub fn take(&mut self, bytes_min: usize) -> Option<Vec<u8>> {
-        (self.out.len() >= bytes_min).then(|| std::mem::take(&mut self.out))
+        (self.out.len() >= bytes_min).then(|| take(&mut self.out))
     }
 
     pub fn key(&self) -> &[u8] {
@@ -264,17 +269,19 @@ impl PartWriter {
     /// Ends the current command, and returns all commands so far.
     pub fn flush(&mut self) -> Vec<u8> {
         self.end_command();
-        std::mem::take(&mut self.out)
+        self.extension.iter_mut().for_each(|it| it.flush(&mut self.out, &self.key));
+        take(&mut self.out)
     }
 
     /// Returns the remaining commands, after the last part.
     pub fn finish(&mut self) -> Vec<u8> {
         self.end_command();
-        if let Some(payload) = self.payload.take() {
-            write_restore(&mut self.out, &self.key, payload);
+        take(&mut self.placeholders).delete(&mut self.out, &self.key);
+        if let Some(extension) = self.extension.take() {
+            extension.finish(&mut self.out, &self.key);
         }
         write_expiry(&mut self.out, &self.key, self.expires_at_ms);
-        std::mem::take(&mut self.out)
+        take(&mut self.out)
     }
 
     /// Adds the arguments of one element to the current command.
@@ -289,16 +296,12 @@ impl PartWriter {
 
     fn end_command(&mut self) {
         if self.arg_count > 0 {
-            write_array_header(&mut self.out, 2 + std::mem::take(&mut self.arg_count));
+            write_array_header(&mut self.out, 2 + take(&mut self.arg_count));
             write_bulk(&mut self.out, self.name);
             write_bulk(&mut self.out, &self.key);
             self.out.append(&mut self.args);
         }
     }
-}
-
-fn write_restore(out: &mut Vec<u8>, key: &[u8], payload: ModulePayload) {
-    write_command(out, &[b"RESTORE", key, b"0", &payload.finish()]);
 }
 
 fn write_expiry(out: &mut Vec<u8>, key: &[u8], expires_at_ms: Option<u64>) {
@@ -425,24 +428,26 @@ fn signed(number: u64) -> String {
     number.min(i64::MAX as u64).to_string()
 }
 
-/// Appends commands that add `len` elements of `width` arguments each, at most [`ELEMENTS_MAX`] per
-/// command.
+/// Appends commands that add elements of `width` arguments each. A command ends after
+/// [`ELEMENTS_MAX`] elements or [`BUFFER_BYTES`].
 fn write_batched<T>(
     out: &mut Vec<u8>,
     name: &[u8],
     key: &[u8],
-    len: usize,
     width: usize,
     elements: impl Iterator<Item = T>,
     mut write: impl FnMut(&mut Vec<u8>, T),
 ) {
-    for (index, element) in elements.enumerate() {
-        if index % ELEMENTS_MAX == 0 {
-            write_array_header(out, 2 + width * (len - index).min(ELEMENTS_MAX));
+    let (mut elements, mut args, mut count) = (elements.peekable(), Vec::new(), 0);
+    while let Some(element) = elements.next() {
+        write(&mut args, element);
+        count += 1;
+        if count == ELEMENTS_MAX || args.len() >= BUFFER_BYTES || elements.peek().is_none() {
+            write_array_header(out, 2 + width * take(&mut count));
             write_bulk(out, name);
             write_bulk(out, key);
+            out.append(&mut args);
         }
-        write(out, element);
     }
 }
 

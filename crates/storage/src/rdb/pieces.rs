@@ -1,0 +1,132 @@
+//! Decodes a value of a module type that has arrived in pieces, for `RESTORE-PIECES`.
+//!
+//! The pieces are the elements of a list. The first is [`PIECES_MARKER`]. The others are a `DUMP`
+//! payload without its footer, divided at arbitrary positions.
+
+use std::borrow::Cow;
+
+use tsubame_base::sys::TemporaryMemory;
+
+use super::code::{RdbType, item};
+use super::error::RdbError;
+use super::module::check_tag;
+use super::reader::{ReadError, Reader};
+use crate::keyspace::value::{CorruptValue, Extension, ItemReader, find_module_type, module_name};
+
+/// Distinguishes a list of pieces from the lists of users.
+pub const PIECES_MARKER: &[u8] = b"tsubame-pieces-1";
+
+/// Decodes the pieces after the marker, which have at most `total_bytes` together. Each piece is freed as
+/// soon as it has been read.
+pub fn restore_pieces(
+    pieces: &mut dyn Iterator<Item = Vec<u8>>,
+    total_bytes: usize,
+) -> Result<Box<dyn Extension>, RdbError> {
+    let temporary = TemporaryMemory::default();
+    let mut input = Pieces { pieces, buffer: Vec::new(), position: 0, total_bytes, temporary };
+    match input.read(|reader| reader.byte())? {
+        code if code == RdbType::Module.code() => {}
+        code => return Err(RdbError::UnknownType(code)),
+    }
+    let id = input.read(|reader| reader.length())?;
+    let (_, load, version) =
+        find_module_type(id).ok_or_else(|| RdbError::Module(module_name(id)))?;
+    let value = load(&mut input, version).and_then(|value| input.tag(item::END).map(|()| value));
+    let value = value.map_err(|CorruptValue(reason)| RdbError::Malformed(reason))?;
+    match input.read(|reader| reader.byte()) {
+        Ok(_) => Err(RdbError::Malformed("the pieces continue after the value")),
+        Err(_) => Ok(value),
+    }
+}
+
+struct Pieces<'a> {
+    pieces: &'a mut dyn Iterator<Item = Vec<u8>>,
+    /// The bytes from `position` on have not been read.
+    buffer: Vec<u8>,
+    position: usize,
+    total_bytes: usize,
+    temporary: TemporaryMemory,
+}
+
+impl Pieces<'_> {
+    /// Appends pieces to the buffer until `parse` has enough input, and consumes that input.
+    fn read<T>(
+        &mut self,
+        parse: impl Fn(&mut Reader<'_>) -> Result<T, ReadError>,
+    ) -> Result<T, ReadError> {
+        loop {
+            let mut reader = Reader::new(&self.buffer[self.position..]);
+            match parse(&mut reader) {
+                Err(ReadError::Incomplete) => self.append_piece()?,
+                result => {
+                    self.position += reader.position;
+                    return result;
+                }
+            }
+        }
+    }
+
+    fn append_piece(&mut self) -> Result<(), ReadError> {
+        let piece = self.pieces.next().ok_or(ReadError::Incomplete)?;
+        self.buffer.drain(..std::mem::take(&mut self.position));
+        self.buffer.extend_from_slice(&piece);
+        self.temporary.set(self.buffer.capacity());
+        Ok(())
+    }
+
+    fn tag(&mut self, expected: u8) -> Result<(), CorruptValue> {
+        check_tag(self.read(|reader| reader.length())?, expected)
+    }
+
+    fn string(&mut self) -> Result<Cow<'_, [u8]>, ReadError> {
+        let len =
+            self.read(|reader| reader.encoded_string().map(drop).map(|()| reader.position))?;
+        Reader::new(&self.buffer[self.position - len..]).string()
+    }
+}
+
+impl ItemReader for Pieces<'_> {
+    fn unsigned(&mut self) -> Result<u64, CorruptValue> {
+        self.tag(item::UNSIGNED)?;
+        Ok(self.read(|reader| reader.length())?)
+    }
+
+    fn float(&mut self) -> Result<f32, CorruptValue> {
+        self.tag(item::FLOAT)?;
+        Ok(f32::from_le_bytes(self.read(|reader| reader.array())?))
+    }
+
+    fn double(&mut self) -> Result<f64, CorruptValue> {
+        self.tag(item::DOUBLE)?;
+        Ok(f64::from_le_bytes(self.read(|reader| reader.array())?))
+    }
+
+    fn bytes(&mut self) -> Result<Cow<'_, [u8]>, CorruptValue> {
+        self.tag(item::STRING)?;
+        Ok(self.string()?)
+    }
+
+    fn bytes_in_parts(&mut self, visit: &mut dyn FnMut(usize, &[u8])) -> Result<(), CorruptValue> {
+        self.tag(item::STRING)?;
+        // Only a plain string starts with its length.
+        if self.read(|reader| { *reader }.byte())? >> 6 == 3 {
+            return Ok(self.string().map(|bytes| visit(bytes.len(), &bytes))?);
+        }
+        let len = usize::try_from(self.read(|reader| reader.length())?).ok();
+        let len = len.filter(|len| *len <= self.total_bytes).ok_or(ReadError::Incomplete)?;
+        let mut left = len;
+        loop {
+            let count = left.min(self.buffer.len() - self.position);
+            visit(len, &self.buffer[self.position..][..count]);
+            (self.position, left) = (self.position + count, left - count);
+            if left == 0 {
+                return Ok(());
+            }
+            self.append_piece()?;
+        }
+    }
+
+    fn capacity_for(&self, items: u64) -> usize {
+        items.min(self.total_bytes as u64) as usize
+    }
+}
