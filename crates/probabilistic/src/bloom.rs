@@ -397,13 +397,17 @@ impl Sketch for Bloom {
             let (hashes, bits_per_item) = (narrow(input)?, input.double()?);
             let bits = input.unsigned()?;
             require(input.unsigned()? == 0, INVALID)?;
-            let bitmap = PagedBytes::from_slice(&input.bytes()?);
+            let bitmap = PagedBytes::decode(input)?;
             let bytes = bitmap.len() as u64;
             let shape = Shape { capacity, error_rate, hashes, bits_per_item, bits, bytes };
             require(shape.is_valid(), INVALID)?;
             filter.sub_filters.push(SubFilter { shape, items: input.unsigned()?, bitmap });
         }
         Ok(filter)
+    }
+
+    fn defer_writes(&mut self, is_deferred: bool) {
+        self.sub_filters.iter_mut().for_each(|sub| sub.bitmap.defer_writes(is_deferred));
     }
 
     fn unshare(&mut self) {

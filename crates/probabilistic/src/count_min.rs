@@ -102,7 +102,8 @@ impl CountMin {
             // Each product has at most 96 bits, so the sums cannot overflow.
             let mut sums = vec![0_i128; page.len()];
             for (source, weight) in sources {
-                for (sum, count) in sums.iter_mut().zip(source.counters.at(offset).as_chunks().0) {
+                let counts = source.counters.read(offset, PAGE_BYTES);
+                for (sum, count) in sums.iter_mut().zip(counts.as_chunks().0) {
                     *sum += i128::from(u32::from_le_bytes(*count)) * i128::from(*weight);
                 }
             }
@@ -132,10 +133,14 @@ impl Sketch for CountMin {
 
     fn decode(input: &mut dyn ItemReader) -> Result<Self, CorruptValue> {
         let dimensions = Dimensions { width: input.unsigned()?, depth: input.unsigned()? };
-        let (total, counters) = (input.unsigned()?, PagedBytes::from_slice(&input.bytes()?));
+        let (total, counters) = (input.unsigned()?, PagedBytes::decode(input)?);
         let has_size = Self::bytes_for(dimensions) == Some(counters.len() as u64);
         require(has_size, "a count-min sketch has invalid dimensions")?;
         Ok(Self { dimensions, total, counters })
+    }
+
+    fn defer_writes(&mut self, is_deferred: bool) {
+        self.counters.defer_writes(is_deferred);
     }
 
     fn unshare(&mut self) {

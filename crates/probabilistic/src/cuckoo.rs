@@ -382,11 +382,15 @@ impl Sketch for Cuckoo {
         for index in 0..count {
             let (buckets, bucket_size) = (input.unsigned()?, usize::from(bucket_size));
             require(params.buckets_at(index) == Some(buckets), INVALID)?;
-            let slots = PagedBytes::from_slice(&input.bytes()?);
+            let slots = PagedBytes::decode(input)?;
             require(slots.len() == buckets as usize * bucket_size, INVALID)?;
             sub_filters.push(SubFilter { buckets, bucket_size, slots });
         }
         Ok(Self { params, sub_filters, items, deletions })
+    }
+
+    fn defer_writes(&mut self, is_deferred: bool) {
+        self.sub_filters.iter_mut().for_each(|sub| sub.slots.defer_writes(is_deferred));
     }
 
     fn unshare(&mut self) {

@@ -100,6 +100,33 @@ fn write_copies_only_the_shared_pages_that_it_touches() {
 }
 
 #[test]
+fn deferred_writes_copy_no_page() {
+    let len = PAGE_BYTES * 3 + 5;
+    let mut array = PagedBytes::zeroed(len);
+    let pages = |array: &PagedBytes| [0, PAGE_BYTES, len - 1].map(|at| array.at(at).as_ptr());
+    let (before, original) = (pages(&array), array.clone());
+    array.defer_writes(true);
+    array.write(PAGE_BYTES - 1, &[1, 2]);
+    array.write(len - 1, &[3]);
+    let changes = |it: &PagedBytes| [it.read(PAGE_BYTES - 2, 4), it.read(len - 2, 100)].concat();
+    assert_eq!((changes(&array), changes(&original)), (vec![0, 1, 2, 0, 0, 3], vec![0; 6]));
+    drop(original);
+    array.defer_writes(false);
+    assert_eq!((changes(&array), pages(&array)), (vec![0, 1, 2, 0, 0, 3], before));
+}
+
+#[test]
+fn long_deferred_write_falls_back_to_pages() {
+    let bytes: Vec<u8> = (0..PAGE_BYTES * 2).map(|at| (at % 251) as u8).collect();
+    let mut array = PagedBytes::zeroed(bytes.len());
+    let original = array.clone();
+    array.defer_writes(true);
+    array.write(0, &bytes);
+    assert_eq!((array.at(0).len(), array.read(0, usize::MAX)), (PAGE_BYTES, bytes));
+    assert!(original.read(0, usize::MAX).iter().all(|byte| *byte == 0));
+}
+
+#[test]
 fn grown_bloom_filter_keeps_its_items_and_its_error_rate() {
     let mut filter = new_bloom(1000, 2);
     for number in 0..20_000 {

@@ -8,6 +8,7 @@
 //! decisions. It is serialized in the padding of the first heap entry, which Redis ignores.
 
 use std::cmp::Reverse;
+use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 
 use murmur2::{murmur2, murmur64a};
@@ -32,6 +33,8 @@ const BUCKET_BYTES: u64 = 8;
 /// count and padding.
 const ENTRY_BYTES: usize = 24;
 const ENTRIES_PER_PART: usize = 1024;
+
+const CHUNK_ENTRIES: usize = 32;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Params {
@@ -68,13 +71,50 @@ impl Entry {
     }
 }
 
+/// The entries, in chunks that clones share until they are written to.
+#[derive(Debug, Clone)]
+struct Heap {
+    chunks: Box<[triomphe::Arc<Box<[Entry]>>]>,
+    len: usize,
+}
+
+impl Heap {
+    fn new(entries: &[Entry]) -> Self {
+        let chunks = entries.chunks(CHUNK_ENTRIES).map(|chunk| triomphe::Arc::new(chunk.into()));
+        Self { chunks: chunks.collect(), len: entries.len() }
+    }
+
+    fn iter(&self) -> impl Iterator<Item = &Entry> {
+        self.chunks.iter().flat_map(|chunk| chunk.iter())
+    }
+
+    fn swap(&mut self, first: usize, second: usize) {
+        let entry = std::mem::take(&mut self[first]);
+        self[first] = std::mem::replace(&mut self[second], entry);
+    }
+}
+
+impl Index<usize> for Heap {
+    type Output = Entry;
+
+    fn index(&self, index: usize) -> &Entry {
+        &self.chunks[index / CHUNK_ENTRIES][index % CHUNK_ENTRIES]
+    }
+}
+
+impl IndexMut<usize> for Heap {
+    fn index_mut(&mut self, index: usize) -> &mut Entry {
+        &mut triomphe::Arc::make_mut(&mut self.chunks[index / CHUNK_ENTRIES])[index % CHUNK_ENTRIES]
+    }
+}
+
 #[derive(Debug, Clone)]
 pub struct TopK {
     params: Params,
     /// A fingerprint and a count per bucket.
     table: PagedBytes,
     /// Exactly `k` entries.
-    heap: Arc<Vec<Entry>>,
+    heap: Heap,
     /// The total length of the items in the heap.
     item_bytes: usize,
     /// The number of random numbers drawn so far, modulo 2³².
@@ -86,7 +126,7 @@ impl TopK {
     pub fn new(params: Params) -> Option<Self> {
         params.bytes()?;
         let table = PagedBytes::zeroed(params.table_bytes()? as usize);
-        let heap = Arc::new(vec![Entry::default(); params.k as usize]);
+        let heap = Heap::new(&vec![Entry::default(); params.k as usize]);
         Some(Self { params, table, heap, item_bytes: 0, draws: 0 })
     }
 
@@ -126,7 +166,7 @@ impl TopK {
             return None;
         }
         let position = self.position(item, fingerprint);
-        let heap = Arc::make_mut(&mut self.heap);
+        let heap = &mut self.heap;
         if let Some(position) = position {
             // The estimate decreases if the buckets of the item have decayed.
             heap[position].count = count;
@@ -142,9 +182,10 @@ impl TopK {
     }
 
     fn position(&self, item: &[u8], fingerprint: u32) -> Option<usize> {
-        self.heap
-            .iter()
-            .rposition(|it| it.fingerprint == fingerprint && it.item.as_deref() == Some(item))
+        let is_item =
+            |it: &Entry| it.fingerprint == fingerprint && it.item.as_deref() == Some(item);
+        let mut chunks = self.heap.chunks.iter().enumerate().rev();
+        chunks.find_map(|(at, chunk)| Some(at * CHUNK_ENTRIES + chunk.iter().rposition(is_item)?))
     }
 
     fn bucket(&self, cell: usize) -> (u32, u32) {
@@ -201,10 +242,10 @@ impl TopK {
 
 /// Ties are resolved as in Redis, because they decide which item is expelled next: the entry passes
 /// a child with an equal count only in its first move.
-fn sift_down(heap: &mut [Entry], start: usize) {
+fn sift_down(heap: &mut Heap, start: usize) {
     let mut parent = start;
     let children = |parent: usize, len: usize| (parent * 2 + 1..len).take(2);
-    while let Some(child) = children(parent, heap.len()).min_by_key(|&child| heap[child].count) {
+    while let Some(child) = children(parent, heap.len).min_by_key(|&child| heap[child].count) {
         let (count, child_count) = (heap[parent].count, heap[child].count);
         if child_count > count || (child_count == count && parent != start) {
             break;
@@ -214,7 +255,7 @@ fn sift_down(heap: &mut [Entry], start: usize) {
     }
 }
 
-fn sift_up(heap: &mut [Entry], mut child: usize) {
+fn sift_up(heap: &mut Heap, mut child: usize) {
     while child > 0 && heap[child].count < heap[(child - 1) / 2].count {
         heap.swap(child, (child - 1) / 2);
         child = (child - 1) / 2;
@@ -229,13 +270,13 @@ impl Sketch for TopK {
     }
 
     fn heap_bytes(&self) -> usize {
-        self.table.len() + size_of_val(&self.heap[..]) + self.item_bytes
+        self.table.len() + self.heap.len * size_of::<Entry>() + self.item_bytes
     }
 
     fn into_parts(self) -> impl Iterator<Item = Part> + Send + Sync {
         let Self { params: Params { k, dimensions, decay }, table, heap, draws, .. } = self;
         let header = [k.into(), dimensions.width, dimensions.depth].map(Part::Unsigned);
-        let (len, entries) = (heap.len(), heap.clone());
+        let (len, entries) = (heap.len, heap.clone());
         let entries = (0..len).step_by(ENTRIES_PER_PART).map(move |start| {
             let bytes = (start..len.min(start + ENTRIES_PER_PART)).flat_map(|index| {
                 let (entry, padding) = (&entries[index], if index == 0 { draws } else { 0 });
@@ -255,7 +296,7 @@ impl Sketch for TopK {
         let k = narrow(input)?;
         let dimensions = Dimensions { width: input.unsigned()?, depth: input.unsigned()? };
         let params = Params { k, dimensions, decay: input.double()? };
-        let table = PagedBytes::from_slice(&input.bytes()?);
+        let table = PagedBytes::decode(input)?;
         require(params.table_bytes() == Some(table.len() as u64), INVALID)?;
         let entries = input.bytes()?.into_owned();
         require(entries.len() == k as usize * ENTRY_BYTES, INVALID)?;
@@ -273,21 +314,26 @@ impl Sketch for TopK {
         }
         let item_bytes = heap.iter().map(|entry| entry.bytes().len()).sum();
         let draws = u32::from_le_bytes(fields[5]);
-        Ok(Self { params, table, heap: Arc::new(heap), item_bytes, draws })
+        Ok(Self { params, table, heap: Heap::new(&heap), item_bytes, draws })
+    }
+
+    fn defer_writes(&mut self, is_deferred: bool) {
+        self.table.defer_writes(is_deferred);
     }
 
     fn unshare(&mut self) {
         self.table.unshare();
-        for entry in Arc::make_mut(&mut self.heap) {
+        for index in 0..self.heap.len {
+            let entry = &mut self.heap[index];
             entry.item = entry.item.as_deref().map(Arc::from);
         }
     }
 
     fn defragment(&mut self, defrag: &mut Defrag) {
         self.table.defragment(defrag);
-        defrag.arc(&mut self.heap);
-        if let Some(heap) = Arc::get_mut(&mut self.heap) {
-            defrag.vec(heap);
+        defrag.slice(&mut self.heap.chunks);
+        for chunk in self.heap.chunks.iter_mut().filter_map(triomphe::Arc::get_mut) {
+            defrag.slice(chunk);
         }
     }
 }

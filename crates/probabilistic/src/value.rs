@@ -36,6 +36,10 @@ pub trait Sketch: Clone + Debug + Send + Sync + 'static {
 
     fn decode(input: &mut dyn ItemReader) -> Result<Self, CorruptValue>;
 
+    /// While `is_deferred`, a write copies only a few bytes of the memory that the structure shares
+    /// with its clones.
+    fn defer_writes(&mut self, _is_deferred: bool) {}
+
     /// Copies the memory that the structure shares with its clones.
     fn unshare(&mut self);
 
@@ -77,6 +81,8 @@ impl Part {
 /// A structure as the value of a key.
 pub struct Stored<T> {
     sketch: T,
+    /// The structure at the start of the running transaction.
+    undo: Option<Box<T>>,
     snapshot: Option<Box<Snapshot>>,
 }
 
@@ -88,7 +94,7 @@ struct Snapshot {
 
 impl<T: Sketch> Stored<T> {
     pub fn new(sketch: T) -> Self {
-        Self { sketch, snapshot: None }
+        Self { sketch, undo: None, snapshot: None }
     }
 
     pub(crate) fn load(
@@ -141,6 +147,30 @@ impl<T: Sketch> Value for Stored<T> {
         // The division into parts depends only on the contents.
         for part in self.sketch.clone().into_parts() {
             part.with_bytes(|bytes| digest.mix(bytes));
+        }
+    }
+
+    fn start_undo_log(&mut self) -> bool {
+        if self.undo.is_none() {
+            self.undo = Some(Box::new(self.sketch.clone()));
+            self.sketch.defer_writes(true);
+        }
+        true
+    }
+
+    fn has_undo_log(&self) -> bool {
+        self.undo.is_some()
+    }
+
+    fn commit(&mut self) {
+        // Drop the clone first, so that the deferred writes copy no page.
+        self.undo = None;
+        self.sketch.defer_writes(false);
+    }
+
+    fn rollback(&mut self) {
+        if let Some(sketch) = self.undo.take() {
+            self.sketch = *sketch;
         }
     }
 
