@@ -74,6 +74,12 @@ impl Container {
         Some(PieceEntries { run: run.after(skipped), long })
     }
 
+    /// Returns the positions of the piece that contains `position`.
+    pub(crate) fn piece_at(&self, position: usize) -> Range<usize> {
+        let (piece, skipped) = self.pieces.get(position).expect("the position is in the container");
+        position - skipped..position - skipped + piece.size().count
+    }
+
     /// Returns the position and the value of a member.
     pub(crate) fn find_member(&self, name: Name<'_>) -> Option<(usize, Value<'_>)> {
         let hash = hash(name);
@@ -88,7 +94,7 @@ impl Container {
     }
 
     /// Replaces the entries in `range` with `entries`. An object can gain members only at its end,
-    /// and their names must be new.
+    /// and their names must be new. It can replace members only within one piece.
     pub(crate) fn splice(&mut self, range: Range<usize>, entries: &[Entry<'_>]) {
         let Range { start, mut end } = range;
         // Each round but the last removes the part of the range that is in its last piece.

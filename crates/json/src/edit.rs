@@ -5,6 +5,7 @@ use std::ops::Range;
 use smallvec::SmallVec;
 
 use crate::document::TEXT_BYTES_MAX;
+use crate::draft::Draft;
 use crate::value::{Entry, Kind, Value};
 use crate::{BYTES_MAX, Budget, DEPTH_MAX, Document, Error, Name};
 
@@ -25,24 +26,28 @@ pub fn outermost(locations: &mut Vec<Location>) {
 /// [`INPUT_DEPTH_MAX`](crate::INPUT_DEPTH_MAX) levels.
 #[derive(Debug)]
 pub struct Editor<'b> {
-    document: Document,
+    draft: Draft,
+    text_len: usize,
     pub budget: &'b mut Budget,
     is_changed: bool,
 }
 
 impl<'b> Editor<'b> {
     pub fn new(original: &Document, budget: &'b mut Budget) -> Self {
-        Self { document: original.clone(), budget, is_changed: false }
+        let (draft, text_len) = (Draft::new(original.clone()), original.text_len());
+        Self { draft, text_len, budget, is_changed: false }
     }
 
     /// Returns the new document, or `None` if nothing was changed.
     pub fn finish(self) -> Option<Document> {
-        self.is_changed.then_some(self.document)
+        self.is_changed.then(|| self.draft.finish())
     }
 
     /// Returns a copy of the current value at `location`.
     pub fn get(&mut self, location: &[u32]) -> Result<Document, Error> {
-        let (value, rest) = self.charge_descent(location)?;
+        self.budget.charge(location.len())?;
+        let (document, location) = self.draft.descend(location, false, self.budget)?;
+        let (value, rest) = charge_descent(document, location, self.budget)?;
         Ok(value.descend(rest).expect("the location exists").to_document())
     }
 
@@ -133,35 +138,19 @@ impl<'b> Editor<'b> {
     }
 
     fn store(&mut self, location: &[u32], value: Document) -> Result<(), Error> {
-        let old_len = self.document.text_len();
-        self.charge_descent(location)?;
-        self.document.replace(location, value);
-        self.is_changed = true;
-        let new_len = self.document.text_len();
+        self.budget.charge(location.len())?;
+        let (document, location) = self.draft.descend(location, true, self.budget)?;
+        charge_descent(document, location, self.budget)?;
+        let (old_len, other_len) = (self.text_len, self.text_len - document.text_len());
+        document.replace(location, value);
+        let new_len = other_len + document.text_len();
+        (self.text_len, self.is_changed) = (new_len, true);
         if new_len > old_len.max(BYTES_MAX) {
             return Err(Error::TooLong);
         }
         self.budget.charge_growth(new_len.saturating_sub(old_len))?;
         // The caller frees the removed text when it drops the original.
         self.budget.charge_copy(old_len.saturating_sub(new_len))
-    }
-
-    /// Charges for scanning and copying the way to `location`. Follows it until the rest is within
-    /// one text, and returns the value there and the rest of the location.
-    fn charge_descent<'l>(
-        &mut self,
-        mut location: &'l [u32],
-    ) -> Result<(Value<'_>, &'l [u32]), Error> {
-        let mut value = self.document.root();
-        while let (None, [position, rest @ ..]) = (value.text_from_start(), location) {
-            let entry = value.entry(*position as usize).expect("the location exists");
-            let name_len = entry.name.map_or(0, |name| name.0.len());
-            self.budget.charge_scan(value.scan_len() + name_len)?;
-            (value, location) = (entry.value, rest);
-        }
-        self.budget.charge(location.len())?;
-        self.budget.charge_scan(if value.is_container() { value.scan_len() } else { 0 })?;
-        Ok((value, location))
     }
 
     /// Checks that `value` may be stored inside `depth` containers. The value is an argument of a
@@ -174,6 +163,24 @@ impl<'b> Editor<'b> {
         self.budget.charge(value.text_len())?;
         if value.root().is_deeper_than(levels) { Err(Error::TooDeep) } else { Ok(()) }
     }
+}
+
+/// Charges for scanning and copying the way to `location`. Follows it until the rest is within one
+/// text, and returns the value there and the rest of the location.
+fn charge_descent<'d, 'l>(
+    document: &'d Document,
+    mut location: &'l [u32],
+    budget: &mut Budget,
+) -> Result<(Value<'d>, &'l [u32]), Error> {
+    let mut value = document.root();
+    while let (None, [position, rest @ ..]) = (value.text_from_start(), location) {
+        let entry = value.entry(*position as usize).expect("the location exists");
+        let name_len = entry.name.map_or(0, |name| name.0.len());
+        budget.charge_scan(value.scan_len() + name_len)?;
+        (value, location) = (entry.value, rest);
+    }
+    budget.charge_scan(if value.is_container() { value.scan_len() } else { 0 })?;
+    Ok((value, location))
 }
 
 fn merged(

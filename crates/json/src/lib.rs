@@ -8,6 +8,7 @@
 mod budget;
 mod container;
 mod document;
+mod draft;
 mod edit;
 mod error;
 mod float_type;

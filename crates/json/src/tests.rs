@@ -179,6 +179,19 @@ proptest! {
     }
 
     #[test]
+    fn one_editor_applies_many_changes(
+        mut model in models(),
+        changes in vec((vec(any::<Index>(), 0..4), 0..7_u8, any::<[Index; 2]>(), names(), models()), 1..40),
+    ) {
+        let (document, budget) = (model.document(), &mut Budget::unlimited());
+        let mut editor = Editor::new(&document, budget);
+        for change in &changes {
+            prop_assert_eq!(apply(change, &mut model, &mut editor), Ok(()));
+        }
+        check(editor.finish().expect("it changed").root(), &mut model);
+    }
+
+    #[test]
     fn text_can_be_written_from_any_offset(model in models()) {
         let (document, text) = (model.document(), model.text());
         for offset in 0..=text.len() {
@@ -243,6 +256,19 @@ fn duplicate_name_keeps_the_first_position_and_the_last_value() {
         let document = Document::parse(input.as_bytes(), DEPTH_MAX).expect("the input is JSON");
         assert_eq!(String::from_utf8_lossy(&document.root().to_text()), expected);
     }
+}
+
+#[test]
+fn changing_every_entry_costs_a_few_steps_each() {
+    let members: Vec<_> = (0..500).map(|at| format!("\"{at}\":[1,2]")).collect();
+    let text = format!("{{{}}}", members.join(","));
+    let document = Document::parse(text.as_bytes(), 2).unwrap();
+    let (budget, new) = (&mut Budget::with_steps(500 * 30), Document::from(true));
+    let mut editor = Editor::new(&document, budget);
+    (0..500).rev().for_each(|at| editor.set(&[at, 1], &new).unwrap());
+    let changed = editor.finish().unwrap();
+    assert_eq!(&*changed.root().to_text(), text.replace(",2]", ",true]").as_bytes());
+    assert_eq!(changed.root().member(Name(b"321")).unwrap().0, 321);
 }
 
 #[test]

@@ -43,6 +43,8 @@ fn deepest_document_fits_in_the_stack() {
 
     let mut editor = Editor::new(&document, budget);
     assert_eq!(editor.set(&[0; DEPTH_MAX - 2], &parse("[[1]]")), Ok(()));
+    // Repeated changes split every level.
+    (0..10).for_each(|_| assert_eq!(editor.set(&[0; DEPTH_MAX], &parse("2")), Ok(())));
     assert_eq!(editor.set(&[0; DEPTH_MAX], &parse("[]")), Err(Error::TooDeep));
     assert_eq!(editor.merge(&[0; DEPTH_MAX - 2], &parse(&nested(3, "1"))), Err(Error::TooDeep));
     assert_eq!(editor.insert(&[0; DEPTH_MAX - 1], 0, &[parse("[]")]), Err(Error::TooDeep));
@@ -66,6 +68,17 @@ fn exploding_paths_exhaust_the_budget() {
             "{path}"
         );
     }
+}
+
+#[test]
+fn regular_expression_is_charged_for_its_actual_work() {
+    let document = parse(&format!(r#"["{}", "é x", "éx"]"#, "lorem ipsum ".repeat(20_000)));
+    let count = |pattern: &str, steps| {
+        count(&format!("$[?@=~'{pattern}']"), &document, Budget::with_steps(steps))
+    };
+    assert_eq!(count("[0-9a-f]{500}", 50_000), Ok(0));
+    assert_eq!(count("ipsum $", 50_000), Ok(1));
+    assert_eq!(count(r"\\bx", 50_000), Ok(1));
 }
 
 #[test]

@@ -1,7 +1,10 @@
-//! Regular expressions in filters. The time of a search is at most proportional to the size of the
-//! expression times the length of the string, and is charged to the budget in advance.
+//! Regular expressions in filters. A search runs a lazy DFA, and is charged for the states that it
+//! builds. Its time is at most proportional to the size of the expression times that of the string.
 
-use regex_automata::meta::Regex;
+use regex_automata::Input;
+use regex_automata::hybrid::dfa::{Cache, DFA};
+use regex_automata::nfa::thompson::pikevm::PikeVM;
+use regex_automata::nfa::thompson::{Compiler, NFA, WhichCaptures};
 use regex_syntax::ParserBuilder;
 use regex_syntax::hir::{Hir, HirKind, Look};
 
@@ -21,6 +24,9 @@ const CASE_FOLDING_STEPS_PER_CLASS: usize = 100_000;
 const COMPILED_BYTES_PER_STEP: usize = 8;
 /// The number of NFA states that advance by one byte in a step.
 const STATES_PER_STEP: usize = 8;
+const SEARCHED_BYTES_PER_STEP: usize = 16;
+/// The fixed cost of adding a transition to the DFA.
+const TRANSITION_STEPS: usize = 4;
 
 /// The expressions that one query has compiled.
 #[derive(Default)]
@@ -29,8 +35,57 @@ pub(super) struct Patterns(Vec<Pattern>);
 struct Pattern {
     text: Box<[u8]>,
     mode: PatternMode,
-    /// The expression and its [`width`], or `None` if the text is not a valid expression.
-    compiled: Option<(Regex, usize)>,
+    /// `None` if the text is not a valid expression.
+    compiled: Option<Regex>,
+}
+
+struct Regex {
+    nfa: NFA,
+    /// `None` if the cache cannot hold a few states.
+    dfa: Option<(DFA, Cache)>,
+    /// See [`width`].
+    width: usize,
+}
+
+impl Regex {
+    fn is_match(&mut self, subject: &[u8], budget: &mut Budget) -> Result<bool, Error> {
+        if let Some(is_match) = self.search_with_dfa(subject, budget)? {
+            return Ok(is_match);
+        }
+        let states =
+            subject.len().saturating_mul(self.width).saturating_add(self.nfa.states().len());
+        budget.charge(states / STATES_PER_STEP)?;
+        let vm = PikeVM::new_from_nfa(self.nfa.clone()).map_err(|_| Error::PatternTooLarge)?;
+        Ok(vm.is_match(&mut vm.create_cache(), subject))
+    }
+
+    /// Returns `None` if the DFA cannot decide, as for a word boundary in text that is not ASCII.
+    fn search_with_dfa(
+        &mut self,
+        subject: &[u8],
+        budget: &mut Budget,
+    ) -> Result<Option<bool>, Error> {
+        let Some((dfa, cache)) = &mut self.dfa else { return Ok(None) };
+        budget.charge(subject.len() / SEARCHED_BYTES_PER_STEP)?;
+        let Ok(mut state) = dfa.start_state_forward(cache, &Input::new(subject)) else {
+            return Ok(None);
+        };
+        for &byte in subject {
+            let next = (!state.is_tagged()).then(|| dfa.next_state_untagged(cache, state, byte));
+            state = match next.filter(|next| !next.is_unknown()) {
+                Some(next) => next,
+                None => {
+                    budget.charge(TRANSITION_STEPS + self.width / STATES_PER_STEP)?;
+                    let Ok(next) = dfa.next_state(cache, state, byte) else { return Ok(None) };
+                    next
+                }
+            };
+            if state.is_match() || state.is_dead() || state.is_quit() {
+                return Ok((!state.is_quit()).then_some(state.is_match()));
+            }
+        }
+        Ok(dfa.next_eoi_state(cache, state).ok().map(|state| state.is_match()))
+    }
 }
 
 impl Patterns {
@@ -48,19 +103,12 @@ impl Patterns {
             let compiled = compile(text, mode, budget)?;
             self.0.push(Pattern { text: text.into(), mode, compiled });
         }
-        let Some((regex, width)) = &self.0[cached.unwrap_or(self.0.len() - 1)].compiled else {
-            return Ok(false);
-        };
-        budget.charge(subject.len().saturating_mul(*width) / STATES_PER_STEP)?;
-        Ok(regex.is_match(subject))
+        let at = cached.unwrap_or(self.0.len() - 1);
+        self.0[at].compiled.as_mut().map_or(Ok(false), |regex| regex.is_match(subject, budget))
     }
 }
 
-fn compile(
-    text: &[u8],
-    mode: PatternMode,
-    budget: &mut Budget,
-) -> Result<Option<(Regex, usize)>, Error> {
+fn compile(text: &[u8], mode: PatternMode, budget: &mut Budget) -> Result<Option<Regex>, Error> {
     if text.len() > PATTERN_BYTES_MAX {
         return Err(Error::PatternTooLarge);
     }
@@ -75,14 +123,16 @@ fn compile(
     }
     let width = width(&hir);
     budget.charge(width)?;
-    let config = Regex::config()
-        .dfa(false)
+    let config = NFA::config()
         .nfa_size_limit(Some(COMPILED_BYTES_MAX))
-        .hybrid_cache_capacity(COMPILED_BYTES_MAX);
-    let regex = Regex::builder().configure(config).build_from_hir(&hir);
-    let regex = regex.map_err(|_| Error::PatternTooLarge)?;
-    budget.charge(regex.memory_usage() / COMPILED_BYTES_PER_STEP)?;
-    Ok(Some((regex, width)))
+        .which_captures(WhichCaptures::Implicit);
+    let nfa = Compiler::new().configure(config).build_from_hir(&hir);
+    let nfa = nfa.map_err(|_| Error::PatternTooLarge)?;
+    budget.charge(nfa.memory_usage() / COMPILED_BYTES_PER_STEP)?;
+    let config = DFA::config().cache_capacity(COMPILED_BYTES_MAX).unicode_word_boundary(true);
+    let dfa = DFA::builder().configure(config).build_from_nfa(nfa.clone()).ok();
+    let dfa = dfa.map(|dfa| (dfa.create_cache(), dfa)).map(|(cache, dfa)| (dfa, cache));
+    Ok(Some(Regex { nfa, dfa, width }))
 }
 
 /// Returns an upper bound of the number of classes for which an expression ignores case.
