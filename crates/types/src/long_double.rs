@@ -35,8 +35,9 @@ impl LongDouble {
             return None;
         }
         let (is_negative, text) = split_sign(std::str::from_utf8(text).ok()?);
-        let magnitude = if text.eq_ignore_ascii_case("inf") || text.eq_ignore_ascii_case("infinity")
-        {
+        let magnitude = if let Some(number) = parse_short_decimal(text.as_bytes()) {
+            number
+        } else if text.eq_ignore_ascii_case("inf") || text.eq_ignore_ascii_case("infinity") {
             X87DoubleExtended::INFINITY
         } else {
             parse_finite(text)?
@@ -151,6 +152,36 @@ fn round_shift(value: u128, shift: u32) -> u128 {
     let Some(quotient) = value.checked_shr(shift) else { return 0 };
     let (rest, half) = (value & ((1 << shift) - 1), 1 << (shift - 1));
     quotient + u128::from(rest > half || rest == half && quotient & 1 == 1)
+}
+
+/// Parses up to 18 digits with an optional point, much faster than [`parse_finite`]. Returns `None`
+/// for zero and for any other text.
+fn parse_short_decimal(text: &[u8]) -> Option<X87DoubleExtended> {
+    let (mut digits, mut divisor, mut has_point) = (0u64, 1u64, false);
+    for byte in (text.len() <= 18).then_some(text)? {
+        match byte {
+            b'0'..=b'9' => {
+                digits = digits * 10 + u64::from(byte - b'0');
+                divisor *= if has_point { 10 } else { 1 };
+            }
+            b'.' if !has_point => has_point = true,
+            _ => return None,
+        }
+    }
+    if digits == 0 {
+        return None;
+    }
+    // Scale both numbers so that the quotient has exactly 64 bits.
+    let (digit_zeros, divisor_zeros) = (digits.leading_zeros(), divisor.leading_zeros());
+    let (digits, divisor) = (digits << digit_zeros, u128::from(divisor << divisor_zeros));
+    let shift = 63 + u32::from(u128::from(digits) < divisor);
+    let dividend = u128::from(digits) << shift;
+    let quotient = dividend / divisor;
+    // A tie is impossible, because an exact quotient has at most 64 significant bits.
+    let rounded = quotient + u128::from(2 * (dividend - quotient * divisor) > divisor);
+    let exponent = 16383 + 63 + divisor_zeros - digit_zeros - shift;
+    let bits = u128::from(exponent) << 64 | u128::from(u64::try_from(rounded).ok()?);
+    Some(X87DoubleExtended::from_bits(bits))
 }
 
 /// Parses a number without a sign. The syntax of the library differs from that of `strtold`, so the
@@ -296,6 +327,14 @@ mod tests {
             ("+26817838339297.9296875000000000", "+.5", "26817838339298.4296875"),
         ] {
             assert_eq!(sum(first, second).as_deref(), Some(text), "{first} + {second}");
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn short_decimals_match_the_library(text in "[1-9][0-9]{0,8}\\.[0-9]{0,8}|0?\\.[0-9]{0,15}[1-9]") {
+            let expected = parse_finite(&text).expect("the text is a number");
+            assert_eq!(parse_short_decimal(text.as_bytes()).map(Float::to_bits), Some(expected.to_bits()));
         }
     }
 

@@ -1,7 +1,7 @@
 //! AROP, which combines the elements in a range of an array.
 
 use std::cmp::Ordering;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, RangeInclusive};
 
 use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_types::long_double::LongDouble;
@@ -12,7 +12,7 @@ use crate::commands::cost::offload_if_expensive;
 use crate::commands::{Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Run};
 
 /// Extended precision is computed in software.
-const STEPS_PER_NUMBER: usize = 20;
+const STEPS_PER_NUMBER: usize = 8;
 
 static AROP: CommandSpec = CommandSpec {
     name: "arop",
@@ -62,9 +62,9 @@ fn arop(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         _ => read_steps(size) * STEPS_PER_NUMBER,
     };
     offload_if_expensive(steps, cx.can_offload)?;
-    let for_each = |visit: &mut dyn FnMut(&[u8])| {
-        let Some(array) = array else { return };
-        array.elements.scan(&range, false, |_, value| {
+    let for_each = |from: Option<u64>, visit: &mut dyn FnMut(&[u8])| {
+        let (Some(array), Some(from)) = (array, from) else { return };
+        array.elements.scan(&(from..=*range.end()), false, |_, value| {
             visit(value);
             ControlFlow::Continue(())
         });
@@ -73,12 +73,12 @@ fn arop(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         Operation::Used => cx.reply.len_int(size.count),
         Operation::Match(expected) => {
             let mut count = 0;
-            for_each(&mut |value| count += usize::from(value == expected));
+            for_each(Some(*range.start()), &mut |value| count += usize::from(value == expected));
             cx.reply.len_int(count);
         }
         Operation::Bitwise(combine) => {
-            let mut result = None;
-            for_each(&mut |value| {
+            let (mut result, rest) = fold_integers(array, &range, |a, b| Some(combine(a, b)));
+            for_each(rest, &mut |value| {
                 let number = parse_number(value).and_then(LongDouble::truncate);
                 result = result.into_iter().chain(number).reduce(combine);
             });
@@ -88,9 +88,16 @@ fn arop(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             }
         }
         Operation::Sum | Operation::Extreme(_) => {
+            let (integer, rest) = match operation {
+                Operation::Extreme(Ordering::Less) => {
+                    fold_integers(array, &range, |a, b| Some(a.min(b)))
+                }
+                Operation::Extreme(_) => fold_integers(array, &range, |a, b| Some(a.max(b))),
+                _ => fold_integers(array, &range, i64::checked_add),
+            };
             // The inner `None` is NaN, the sum of infinities with opposite signs.
-            let mut result: Option<Option<LongDouble>> = None;
-            for_each(&mut |value| {
+            let mut result = integer.map(|it| Some(LongDouble::from_int(it)));
+            for_each(rest, &mut |value| {
                 let Some(number) = parse_number(value) else { return };
                 result = Some(result.map_or(Some(number), |result| match (result?, operation) {
                     (best, Operation::Extreme(order)) if number.compare(best) != order => {
@@ -105,6 +112,34 @@ fn arop(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         }
     }
     Ok(())
+}
+
+/// Combines the leading integers in `range`, which need no extended precision. Returns the result,
+/// and the index of the first element that is left, if any.
+fn fold_integers(
+    array: Option<&Array>,
+    range: &RangeInclusive<u64>,
+    combine: impl Fn(i64, i64) -> Option<i64>,
+) -> (Option<i64>, Option<u64>) {
+    let (mut result, mut rest) = (None, None);
+    let Some(array) = array else { return (result, rest) };
+    array.elements.scan(range, false, |index, value| {
+        // This is faster than `parse_i64`, and cannot overflow.
+        let add_digit =
+            |sum: i64, it: &u8| it.is_ascii_digit().then(|| sum * 10 + i64::from(it - b'0'));
+        let number = match value {
+            [b'0'..=b'9', ..] if value.len() <= 18 => value.iter().try_fold(0, add_digit),
+            _ => parse_i64(value),
+        };
+        let combined = number.and_then(|it| result.map_or(Some(it), |result| combine(result, it)));
+        if combined.is_none() {
+            rest = Some(index);
+            return ControlFlow::Break(());
+        }
+        result = combined;
+        ControlFlow::Continue(())
+    });
+    (result, rest)
 }
 
 fn parse_operation<'a>(args: &Args<'a>) -> Result<Operation<'a>, CommandError> {

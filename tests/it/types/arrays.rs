@@ -49,6 +49,22 @@ fn payload_of_redis_restores_every_encoding() {
 }
 
 #[test]
+fn sum_continues_in_extended_precision_after_integers() {
+    let server = Server::start(&[]);
+    assert_replies(
+        &mut server.client(),
+        &[
+            ("ARSET k 0 9223372036854775807 2 x -9223372036854775807 0.25 -3", ":6"),
+            ("AROP k 0 3 SUM", r#""2""#),
+            ("AROP k 1 2 SUM", r#""2""#),
+            ("AROP k 0 5 SUM", r#""-0.75""#),
+            ("AROP k 1 5 MAX", r#""2""#),
+            ("AROP k 4 5 MIN", r#""-3""#),
+        ],
+    );
+}
+
+#[test]
 fn invalid_regular_expressions_are_refused() {
     let server = Server::start(&[]);
     let client = &mut server.client();
