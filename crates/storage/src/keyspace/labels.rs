@@ -80,6 +80,8 @@ struct Postings {
     keys: HashMap<u64, LabeledKey, BuildHasherDefault<IdentityHasher>>,
     /// The hash of each label with the hash of each key that has it.
     by_label: BTreeSet<(u64, u64)>,
+    /// The number of keys with each label. A search skips most shards after one lookup here.
+    counts: HashMap<u64, usize, BuildHasherDefault<IdentityHasher>>,
 }
 
 /// Stands for the hash of a label in the postings of keys whose labels are unknown.
@@ -118,7 +120,10 @@ impl LabelIndex {
         self.remove(key.hash);
         if labels.as_ref().is_none_or(|labels| !labels.is_empty()) {
             let (postings, labels) = (self.0.get_or_insert_default(), labels.unwrap_or_default());
-            postings.by_label.extend(label_hashes(&labels).map(|label| (label, key.hash)));
+            for label in label_hashes(&labels) {
+                let is_new = postings.by_label.insert((label, key.hash));
+                *postings.counts.entry(label).or_default() += usize::from(is_new);
+            }
             postings.keys.insert(key.hash, (key.bytes.into(), labels));
         }
     }
@@ -126,11 +131,18 @@ impl LabelIndex {
     fn remove(&mut self, hash: u64) {
         let Some(postings) = &mut self.0 else { return };
         let Some((_, labels)) = postings.keys.remove(&hash) else { return };
-        label_hashes(&labels).for_each(|label| _ = postings.by_label.remove(&(label, hash)));
+        for label in label_hashes(&labels) {
+            if postings.by_label.remove(&(label, hash))
+                && let Some(count @ 2..) = postings.counts.remove(&label)
+            {
+                postings.counts.insert(label, count - 1);
+            }
+        }
         if postings.keys.is_empty() {
             self.0 = None;
         } else if postings.keys.len() * 8 < postings.keys.capacity() {
             postings.keys.shrink_to_fit();
+            postings.counts.shrink_to_fit();
         }
     }
 }
@@ -143,18 +155,19 @@ impl Postings {
     /// Returns the keys that have one of the labels of the most selective clause. The cost is
     /// proportional to their number. Returns all keys if that is cheaper than the lookups.
     fn candidates(&self, clauses: &[Vec<u64>]) -> Vec<u64> {
-        let keys = |clause| <[u64]>::iter(clause).flat_map(|label| self.keys_with(*label));
-        let short = clauses.iter().filter(|clause| clause.len() < self.keys.len());
-        let mut cursors: Vec<_> = short.map(|clause| (clause, keys(clause))).collect();
-        while !cursors.is_empty() {
-            if let Some(shortest) = cursors.iter_mut().position(|it| it.1.next().is_none()) {
-                let mut keys: Vec<u64> = keys(cursors[shortest].0).collect();
-                keys.sort_unstable();
-                keys.dedup();
-                return keys;
+        let (mut best, mut best_count) = (None, usize::MAX);
+        for clause in clauses.iter().filter(|clause| clause.len() <= self.keys.len()) {
+            match clause.iter().filter_map(|label| self.counts.get(label)).sum() {
+                0 => return Vec::new(),
+                count if count < best_count => (best, best_count) = (Some(clause), count),
+                _ => {}
             }
         }
-        self.keys.keys().copied().collect()
+        let Some(best) = best else { return self.keys.keys().copied().collect() };
+        let mut keys: Vec<u64> = best.iter().flat_map(|label| self.keys_with(*label)).collect();
+        keys.sort_unstable();
+        keys.dedup();
+        keys
     }
 }
 
@@ -212,7 +225,7 @@ impl Keyspace<'_> {
             return Ok(());
         }
         let mut names: Vec<Box<[u8]>> = Vec::new();
-        for postings in self.all_postings() {
+        for postings in self.all_postings().filter(|it| it.counts.contains_key(&UNKNOWN)) {
             names.extend(postings.keys_with(UNKNOWN).map(|hash| postings.keys[&hash].0.clone()));
         }
         names.retain(|name| self.is_labeled_and_visible(&Key::new(name)));
