@@ -63,7 +63,6 @@ pub(super) fn run(
     let (db, resp, worker_id) = (client.db, client.resp, executor.worker_id);
     let is_top_level = matches!(origin, Origin::Client | Origin::Replay);
     let is_replay = client.flags.intersects(ClientFlags::REPLAY);
-    let mut pending_reply = client.pending_reply.take();
     let mut locks =
         CommandLocks { executor, client, command, args, is_top_level, stop_reason: None };
     let result = match command.spec.run {
@@ -73,12 +72,12 @@ pub(super) fn run(
         Run::Manual(handler) => {
             let reply = Reply::new(out, resp);
             let server = &server;
-            let pending_reply = is_top_level.then_some(&mut pending_reply);
+            let mut slot = locks.client.pending_reply.take();
+            let pending_reply = is_top_level.then_some(&mut slot);
             let (user, reply_bytes_max) =
                 (locks.client.user.clone(), reply_bytes_max(server, locks.client));
             let credential = locks.client.info.names.lock().credential;
-            let locks = &mut locks;
-            handler(
+            let result = handler(
                 &mut ManualCx {
                     server,
                     reply,
@@ -87,19 +86,19 @@ pub(super) fn run(
                     credential,
                     db,
                     now_ms,
-                    locks,
+                    locks: &mut locks,
                     worker: worker_id,
                     is_replay,
                     pending_reply,
                 },
                 args,
-            )
+            );
+            locks.client.pending_reply = slot;
+            result
         }
         _ => unreachable!("other commands declare their locks"),
     };
-    let result = locks.stop_reason.map_or(Ok(result), Err);
-    client.pending_reply = pending_reply;
-    result
+    locks.stop_reason.map_or(Ok(result), Err)
 }
 
 /// Runs a command that may extend its lock set beyond the shards of its declared keys.
@@ -159,15 +158,14 @@ fn run_extending(
     out: &mut Vec<u8>,
     mut origin: Origin,
 ) -> Result<CommandResult, LockConflict> {
-    let (reply_start, tier) = (out.len(), executor.server.engine.store.tier);
+    let reply_start = out.len();
     let result = loop {
         let (lookups, hits) =
             (executor.keyspace(0).lookup_mark(), executor.stats.keyspace_hits.get());
         let (result, _) = execute(executor, client, command, handler, args, out, origin);
         let has_conflict = std::mem::take(&mut executor.effects.locks.has_conflict);
         let is_cold = matches!(result, Err(CommandError::Cold));
-        let needs_pool = matches!(result, Err(CommandError::Offload))
-            && tier.is_some_and(|tier| tier.nodes.has_been_used());
+        let needs_pool = matches!(result, Err(CommandError::Offload));
         if !has_conflict && !is_cold && !needs_pool {
             break result;
         }

@@ -64,7 +64,7 @@ pub use import::ImportTaskResult;
 pub use key_locks::{MigrateResult, finish_migrate};
 pub use long_task::LongTask;
 pub use monitor::feed_monitors_from_primary;
-pub use offload::spawn_on_pool;
+pub use offload::{Pool, spawn_on_pool};
 pub use process::process;
 pub use redirect::blocked_client_redirect;
 pub use replay::{ParallelReplay, ReplayBatch, ReplayCommand, ReplayFailure};

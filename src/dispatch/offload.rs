@@ -191,7 +191,7 @@ pub(super) fn run_unlatched<R: Send>(
 /// worker if the pool cannot be created.
 pub(super) fn run_on_pool<R: Send>(executor: &mut Executor, work: impl FnOnce() -> R + Send) -> R {
     let (server, worker_id) = (Arc::clone(&executor.server), executor.worker_id);
-    let Some(pool) = pool(server.worker_count()) else { return work() };
+    let Some(pool) = pool(Pool::Offload, server.worker_count()) else { return work() };
     let (sender, results) = channel();
     // Memory that the job leaves allocated is charged to the transaction when this function
     // returns.
@@ -213,10 +213,25 @@ pub(super) fn run_on_pool<R: Send>(executor: &mut Executor, work: impl FnOnce() 
     })
 }
 
+/// A set of threads.
+#[derive(Debug, Clone, Copy)]
+pub enum Pool {
+    /// For expensive commands.
+    Offload,
+    /// For queries that wait for the archive, so that they delay no expensive command.
+    Archive,
+}
+
+const ARCHIVE_THREADS: usize = 16;
+
 /// Runs `work` on the pool without waiting for it. Runs it on the calling thread if the pool cannot
 /// be created.
-pub fn spawn_on_pool(server: &Arc<Server>, work: impl FnOnce(&Server) + Send + 'static) {
-    let Some(pool) = pool(server.worker_count()) else { return work(server) };
+pub fn spawn_on_pool(
+    server: &Arc<Server>,
+    kind: Pool,
+    work: impl FnOnce(&Server) + Send + 'static,
+) {
+    let Some(pool) = pool(kind, server.worker_count()) else { return work(server) };
     let server = Arc::clone(server);
     pool.spawn(move || {
         let allocated = TemporaryMemory::default();
@@ -226,13 +241,18 @@ pub fn spawn_on_pool(server: &Arc<Server>, work: impl FnOnce(&Server) + Send + '
 }
 
 /// Returns the pool, which is created on first use. A failure is retried on the next call.
-fn pool(worker_count: usize) -> Option<&'static ThreadPool> {
-    static POOL: OnceLock<ThreadPool> = OnceLock::new();
-    POOL.get().or_else(|| {
-        let builder = ThreadPoolBuilder::new().num_threads(THREADS_PER_WORKER * worker_count);
-        let built = builder.thread_name(|_| "offload".to_owned()).build().inspect_err(|error| {
+fn pool(kind: Pool, worker_count: usize) -> Option<&'static ThreadPool> {
+    static POOLS: [OnceLock<ThreadPool>; 2] = [const { OnceLock::new() }; 2];
+    let slot = &POOLS[kind as usize];
+    slot.get().or_else(|| {
+        let (name, threads) = match kind {
+            Pool::Offload => ("offload", THREADS_PER_WORKER * worker_count),
+            Pool::Archive => ("archive-query", ARCHIVE_THREADS),
+        };
+        let builder = ThreadPoolBuilder::new().num_threads(threads);
+        let built = builder.thread_name(move |_| name.to_owned()).build().inspect_err(|error| {
             tracing::warn!("Failed to start the threads for expensive commands: {error}");
         });
-        built.ok().map(|pool| POOL.get_or_init(|| pool))
+        built.ok().map(|pool| slot.get_or_init(|| pool))
     })
 }

@@ -7,6 +7,7 @@
 //! record = u64 count, first time, f64 first value, u64 last time, format, data     little-endian
 //! format = u32 size of the timestamps, u32 decimal places + 1 or 0                   for `pco`
 //!        | all ones                                                   for the Gorilla encoding
+//!        | all ones but the lowest bit                                for plain samples
 //! ```
 
 use std::sync::Arc;
@@ -19,6 +20,8 @@ use tsubame_types::snapshot::SnapshotPart;
 
 use crate::aggregate::Summary;
 use crate::{Sample, decimal, gorilla, rdb};
+
+const PLAIN_FORMAT: u64 = u64::MAX - 1;
 
 const RECORD_HEADER_BYTES: usize = 5 * size_of::<u64>();
 
@@ -54,6 +57,8 @@ enum Format {
         decimal_places: Option<u8>,
     },
     Gorilla,
+    /// The timestamp and the value of each sample.
+    Plain,
 }
 
 /// The compressed samples of a chunk, with everything that their decoding needs.
@@ -105,6 +110,16 @@ impl Chunk {
     pub(crate) fn provisional(samples: &[Sample]) -> Self {
         let bytes = gorilla::Encoder::of(samples).bytes.into();
         Self::new(samples, Body::Resident(Format::Gorilla, bytes))
+    }
+
+    /// Stores samples without compression, so that changing them is cheap.
+    pub(crate) fn plain(samples: &[Sample]) -> Self {
+        let words = |it: &Sample| [it.timestamp.to_le_bytes(), it.value.to_le_bytes()];
+        let bytes: Vec<_> = samples.iter().map(words).collect();
+        Self::new(
+            samples,
+            Body::Resident(Format::Plain, bytes.as_flattened().as_flattened().into()),
+        )
     }
 
     /// Returns `true` if the chunk should be compressed again. A stored chunk stays as it is.
@@ -268,6 +283,7 @@ impl<'a> Encoded<'a> {
         let first = Sample { timestamp, value: f64::from_bits(value) };
         let format = match format {
             u64::MAX => Format::Gorilla,
+            PLAIN_FORMAT => Format::Plain,
             _ => Format::Pco {
                 timestamp_bytes: format as u32,
                 decimal_places: ((format >> 32) as u8).checked_sub(1),
@@ -285,6 +301,7 @@ impl<'a> Encoded<'a> {
                 scale << 32 | u64::from(timestamp_bytes)
             }
             Format::Gorilla => u64::MAX,
+            Format::Plain => PLAIN_FORMAT,
         };
         write_words(out, [count, first.timestamp, first.value.to_bits(), last_timestamp, format]);
         out.extend_from_slice(bytes);
@@ -296,8 +313,16 @@ impl<'a> Encoded<'a> {
 
     fn decode_into(self, out: &mut Vec<Sample>) {
         let Self { count, first, last_timestamp, format, bytes } = self;
-        let Format::Pco { timestamp_bytes, decimal_places } = format else {
-            return gorilla::decode_into(first, count, bytes, out);
+        let (timestamp_bytes, decimal_places) = match format {
+            Format::Pco { timestamp_bytes, decimal_places } => (timestamp_bytes, decimal_places),
+            Format::Gorilla => return gorilla::decode_into(first, count, bytes, out),
+            Format::Plain => {
+                let sample = |&[timestamp, value]: &[[u8; 8]; 2]| Sample {
+                    timestamp: u64::from_le_bytes(timestamp),
+                    value: f64::from_le_bytes(value),
+                };
+                return out.extend(bytes.as_chunks().0.as_chunks().0.iter().map(sample));
+            }
         };
         let (timestamps, values) = bytes.split_at(timestamp_bytes as usize);
         let values = match decimal_places {

@@ -93,7 +93,7 @@ impl Rule {
         if let Some(closed) = &self.open {
             self.emit(DestinationWrite::Put(self.result(closed, source, number)), out);
         } else if number.is_some() && self.may_recompute_after(previous) {
-            return self.recompute((sample.timestamp, sample.timestamp), source, out);
+            return self.recompute([(sample.timestamp, sample.timestamp)], source, out);
         }
         let (bucket, before) =
             (self.buckets.containing(sample.timestamp), self.open.map(|it| it.area.last));
@@ -141,26 +141,30 @@ impl Rule {
             }
             Some(_) => {}
         }
-        self.recompute((from, to), source, out);
+        self.recompute([(from, to)], source, out);
     }
 
-    /// Recomputes the buckets that a change at `from` and `to` affects. No samples lie between.
+    /// Recomputes the buckets that changes affect. No samples lie between the two ends of each.
     pub(crate) fn recompute(
         &mut self,
-        (from, to): (u64, u64),
+        changes: impl IntoIterator<Item = (u64, u64)>,
         source: Source<'_>,
         out: &mut Vec<Compaction>,
     ) {
-        let mut buckets = vec![self.buckets.containing(from), self.buckets.containing(to)];
-        if self.aggregator == Aggregator::Twa {
+        let mut buckets = Vec::new();
+        for (from, to) in changes {
+            buckets.extend([from, to].map(|timestamp| self.buckets.containing(timestamp)));
+            if self.aggregator != Aggregator::Twa {
+                continue;
+            }
             // The line to the adjacent numbers has changed.
             let before = source.samples.last_number_before(source.from, from);
             let after = source.samples.first_number_from(to + 1);
             let adjacent = before.into_iter().chain(after);
             let adjacent = adjacent.map(|sample| self.buckets.containing(sample.timestamp));
             buckets.extend(adjacent.filter(|bucket| bucket.start >= source.from));
-            buckets.sort_unstable_by_key(|bucket| bucket.start);
         }
+        buckets.sort_unstable_by_key(|bucket| bucket.start);
         buckets.dedup();
         for bucket in buckets {
             let state = self.accumulate(bucket, source);

@@ -20,6 +20,9 @@ use crate::aggregate::Summary;
 use crate::chunk::{Chunk, ChunkInfo};
 use crate::{Sample, gorilla};
 
+/// Updates in order enter a chunk within 1/N of its ends. Others do not compress its neighbors.
+const EDGE_DIVISOR: usize = 16;
+
 #[derive(Debug, Default)]
 pub(crate) struct Samples {
     pub(crate) sealed: VecDeque<Chunk>,
@@ -219,11 +222,12 @@ impl Samples {
     }
 
     /// Inserts or replaces the sample at `timestamp`, which must not be later than the last one.
-    /// `value` receives the existing value, if any. If it fails, nothing changes.
+    /// `value` receives the existing value, if any. If it fails, nothing changes. With
+    /// `is_uncompressed`, a sealed chunk stays uncompressed afterwards.
     pub(crate) fn upsert<E>(
         &mut self,
         timestamp: u64,
-        capacity: usize,
+        (capacity, is_uncompressed): (usize, bool),
         value: impl FnOnce(Option<f64>) -> Result<f64, E>,
     ) -> Result<(), E> {
         if let Some(newest) = self.newest.as_mut().filter(|it| it.timestamp == timestamp) {
@@ -232,15 +236,21 @@ impl Samples {
         }
         let index = self.sealed.partition_point(|chunk| chunk.last_timestamp() < timestamp);
         let mut samples = self.to_vec(index);
-        match samples.binary_search_by_key(&timestamp, |sample| sample.timestamp) {
+        let found = samples.binary_search_by_key(&timestamp, |sample| sample.timestamp);
+        match found {
             Ok(at) => samples[at].value = value(Some(samples[at].value))?,
             Err(at) => samples.insert(at, Sample { timestamp, value: value(None)? }),
         }
         let split = if samples.len() > capacity { samples.len() / 2 } else { 0 };
-        self.rewrite(index, &samples[split..]);
+        if is_uncompressed && index < self.sealed.len() {
+            self.splice(index..index + 1, vec![Chunk::plain(&samples[split..])]);
+        } else {
+            self.rewrite(index, &samples[split..]);
+        }
+        let (Ok(at) | Err(at), edge) = (found, samples.len().div_ceil(EDGE_DIVISOR));
         if split > 0 {
             self.splice(index..index, vec![Chunk::compact(&samples[..split])]);
-        } else {
+        } else if found.is_err() || at < edge || at + edge >= samples.len() {
             // Late samples tend to arrive in order, so these chunks have received theirs.
             self.compact(index.wrapping_sub(1));
             self.compact(index + 1);

@@ -41,7 +41,7 @@ pub struct Settings {
     pub retention_ms: u64,
     /// `CHUNK_SIZE`. A chunk holds one sample for every four of these bytes.
     pub chunk_bytes: u32,
-    /// `ENCODING UNCOMPRESSED`. It affects only the RDB format.
+    /// `ENCODING UNCOMPRESSED`. It affects the RDB format, and the chunks that late samples change.
     pub is_uncompressed: bool,
     /// `None`, which only a loaded value has, acts like [`DuplicatePolicy::Block`].
     pub duplicate_policy: Option<DuplicatePolicy>,
@@ -210,6 +210,51 @@ impl Series {
         policy: Option<DuplicatePolicy>,
         out: &mut Vec<Compaction>,
     ) -> Result<Added, AddError> {
+        self.add_with(sample, policy, Some(out))
+    }
+
+    /// Returns `true` if [`Series::add_late`] accepts the sample.
+    pub fn is_late(&self, sample: Sample) -> bool {
+        // The sum of two infinities can be NaN, which a rule treats differently.
+        sample.value.is_finite()
+            && !self.meta.links.rules.is_empty()
+            && self.last().is_some_and(|last| sample.timestamp <= last.timestamp)
+    }
+
+    /// Like [`Series::add`] for a number that [is late](Series::is_late), but recomputes no bucket.
+    /// The caller passes the timestamps of the stored samples to [`Series::recompute`], before any
+    /// other access.
+    pub fn add_late(&mut self, sample: Sample) -> Result<Added, AddError> {
+        self.add_with(sample, None, None)
+    }
+
+    /// Recomputes each bucket that samples at these timestamps affect once.
+    pub fn recompute(&mut self, timestamps: &[u64], out: &mut Vec<Compaction>) {
+        let source = Source { samples: &self.samples, from: self.stored_from() };
+        for rule in &mut self.meta.links.rules {
+            rule.recompute(timestamps.iter().map(|it| (*it, *it)), source, out);
+        }
+    }
+
+    /// Estimates how many samples a write at this timestamp decodes.
+    #[inline]
+    pub fn write_cost(&self, timestamp: u64) -> usize {
+        if self.last().is_none_or(|last| last.timestamp < timestamp) {
+            return 0;
+        }
+        let chunks = self.meta.links.rules.iter().map(|rule| {
+            let bucket = rule.buckets.containing(timestamp);
+            self.samples.chunks_in(&(bucket.start..=bucket.end - 1)).len()
+        });
+        (1 + chunks.sum::<usize>()) * self.settings().chunk_capacity()
+    }
+
+    fn add_with(
+        &mut self,
+        sample: Sample,
+        policy: Option<DuplicatePolicy>,
+        out: Option<&mut Vec<Compaction>>,
+    ) -> Result<Added, AddError> {
         let Settings { ignore_ms, ignore_value, .. } = *self.settings();
         let policy = policy.unwrap_or(self.settings().policy());
         // A difference of NaN is not within the limit, so a NaN sample is never ignored.
@@ -219,7 +264,10 @@ impl Series {
         {
             return Ok(Added::Ignored(last.timestamp));
         }
-        self.store(sample, policy, out).map(|()| Added::Stored)
+        match out {
+            Some(out) => self.store(sample, policy, out).map(|()| Added::Stored),
+            None => self.upsert(sample, policy).map(|_| Added::Stored),
+        }
     }
 
     /// Like [`Series::add`], but does not apply `IGNORE`.
@@ -229,7 +277,7 @@ impl Series {
         policy: DuplicatePolicy,
         out: &mut Vec<Compaction>,
     ) -> Result<(), AddError> {
-        let (Sample { timestamp, value }, from) = (sample, self.stored_from());
+        let (timestamp, from) = (sample.timestamp, self.stored_from());
         let (capacity, last) = (self.settings().chunk_capacity(), self.last());
         if last.is_none_or(|last| last.timestamp < timestamp) {
             self.samples.push(sample, capacity);
@@ -242,22 +290,31 @@ impl Series {
             self.samples.drop_chunks_before(self.stored_from());
             return Ok(());
         }
-        if timestamp < self.visible_from() {
-            return Err(AddError::Expired);
-        }
-        let mut erases_number = false;
-        self.samples.upsert(timestamp, capacity, |old| {
-            let Some(old) = old else { return Ok(value) };
-            policy.resolve(old, value).inspect(|new| erases_number = new.is_nan() && !old.is_nan())
-        })?;
+        let erases_number = self.upsert(sample, policy)?;
         let source = Source { samples: &self.samples, from };
         for rule in &mut self.meta.links.rules {
             if erases_number {
                 rule.on_erase(timestamp, source, out);
             }
-            rule.recompute((timestamp, timestamp), source, out);
+            rule.recompute([(timestamp, timestamp)], source, out);
         }
         Ok(())
+    }
+
+    /// Stores a sample that is not later than the last one. Returns `true` if NaN has replaced a
+    /// number.
+    fn upsert(&mut self, sample: Sample, policy: DuplicatePolicy) -> Result<bool, AddError> {
+        let Sample { timestamp, value } = sample;
+        if timestamp < self.visible_from() {
+            return Err(AddError::Expired);
+        }
+        let layout = (self.settings().chunk_capacity(), self.settings().is_uncompressed);
+        let mut erases_number = false;
+        self.samples.upsert(timestamp, layout, |old| {
+            let Some(old) = old else { return Ok(value) };
+            policy.resolve(old, value).inspect(|new| erases_number = new.is_nan() && !old.is_nan())
+        })?;
+        Ok(erases_number)
     }
 
     /// Returns `true` if deleting from this timestamp on would affect a bucket of `rule` that has

@@ -2,6 +2,8 @@
 //!
 //! They are propagated with explicit timestamps. A replica computes the compactions itself.
 
+use std::collections::BTreeMap;
+
 use tsubame_base::protocol::Args;
 use tsubame_storage::keyspace::{Key, Keyspace, NotifyClass, Typed};
 use tsubame_timeseries::{Added, DuplicatePolicy, Sample, Series, Settings, TYPE};
@@ -115,7 +117,9 @@ fn add(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         let series = found.typed().map_err(|_| NOT_A_SERIES)?;
         policy = parse_policy(&options, "on_duplicate")?;
         let destinations: Vec<Name> = destinations(series, sample.timestamp).collect();
+        let cost = series.write_cost(sample.timestamp);
         links::lock(cx, &destinations)?;
+        links::offload_write(cx, cost, &destinations)?;
         chunks::load_for_add(cx, [(&key, sample)].into_iter())?;
     } else {
         created = Some(create(cx, &key, &options)?);
@@ -136,25 +140,27 @@ fn madd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Err(wrong_arity(cx.spec));
     }
     let (mut samples, mut names) = (Vec::with_capacity(args.len() / 3), Vec::new());
+    let mut cost = 0;
     for at in (1..args.len()).step_by(3) {
         let key = cx.ks.key(args.at(at));
         samples.push(parse_sample(cx, &args.from(at + 1)).and_then(|sample| {
             let series = links::as_series(cx.ks.peek(&key)).ok_or(NOT_A_SERIES)?;
             names.extend(destinations(series, sample.timestamp));
+            cost += series.write_cost(sample.timestamp);
             Ok((key, sample))
         }));
     }
     names.sort_unstable();
     names.dedup();
     links::lock(cx, &names)?;
+    links::offload_write(cx, cost, &names)?;
     chunks::load_for_add(cx, samples.iter().flatten().map(|(key, sample)| (key, *sample)))?;
-    let mut first_error = None;
+    let (mut first_error, mut late) = (None, LateSamples::default());
     cx.reply.array(samples.len());
     let (mut stored, mut is_verbatim) = (Vec::with_capacity(samples.len()), true);
     for (at, parsed) in (1..).step_by(3).zip(samples) {
-        let result = parsed.and_then(|(key, sample)| {
-            Ok((add_sample(&mut cx.ks, &key, sample, None, (TYPE.event_class, "ts.add"))?, sample))
-        });
+        let result =
+            parsed.and_then(|(key, sample)| Ok((late.add(&mut cx.ks, key, sample)?, sample)));
         match &result {
             Ok((added, sample)) => cx.reply.int(reported_timestamp(*added, *sample)),
             Err(error) => cx.reply.error(&error.to_string()),
@@ -166,6 +172,7 @@ fn madd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             Err(error) => _ = first_error.get_or_insert(error),
         }
     }
+    late.finish(&mut cx.ks);
     if !is_verbatim && !stored.is_empty() {
         cx.ks.propagate_as(|command| {
             stored.into_iter().fold(command.arg(args.at(0)), |command, (at, timestamp)| {
@@ -178,6 +185,40 @@ fn madd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Err(error);
     }
     Ok(())
+}
+
+/// The timestamps of consecutive late samples by key. Their buckets are recomputed only once.
+#[derive(Default)]
+struct LateSamples<'a>(BTreeMap<&'a [u8], Vec<u64>>);
+
+impl<'a> LateSamples<'a> {
+    /// Adds any sample to an existing series, whose [`destinations`] are locked.
+    fn add(
+        &mut self,
+        ks: &mut Keyspace<'_>,
+        key: Key<'a>,
+        sample: Sample,
+    ) -> Result<Added, CommandError> {
+        if !links::as_series(ks.peek_shared(&key)).is_some_and(|series| series.is_late(sample)) {
+            self.finish(ks);
+            return add_sample(ks, &key, sample, None, (TYPE.event_class, "ts.add"));
+        }
+        let added = existing_mut(ks, &key)?.add_late(sample).map_err(error)?;
+        if added == Added::Stored {
+            self.0.entry(key.bytes).or_default().push(sample.timestamp);
+            ks.changed(&key, TYPE.event_class, "ts.add", 1);
+        }
+        Ok(added)
+    }
+
+    fn finish(&mut self, ks: &mut Keyspace<'_>) {
+        while let Some((name, timestamps)) = self.0.pop_first() {
+            let (key, mut compactions) = (Key::new(name), Vec::new());
+            let series = existing_mut(ks, &key).expect("the command has just changed the series");
+            series.recompute(&timestamps, &mut compactions);
+            links::apply(ks, &key, &mut compactions, Some("ts.add:dest"));
+        }
+    }
 }
 
 fn increment(cx: &mut Cx<'_>, args: &Args<'_>, sign: f64) -> CommandResult {
@@ -205,8 +246,12 @@ fn increment(cx: &mut Cx<'_>, args: &Args<'_>, sign: f64) -> CommandResult {
     if !last.is_number() && !is_replay {
         return Err(error("cannot increment or decrement a NaN value"));
     }
+    let cost = series.map_or(0, |series| series.write_cost(timestamp));
     let created = match series.map(|series| destinations(series, timestamp).collect::<Vec<_>>()) {
-        Some(destinations) => links::lock(cx, &destinations).map(|()| None)?,
+        Some(destinations) => {
+            links::lock(cx, &destinations)?;
+            links::offload_write(cx, cost, &destinations).map(|()| None)?
+        }
         None => Some(create(cx, &key, &options)?),
     };
     let sample = Sample { timestamp, value: last.value + sign * amount };
@@ -253,6 +298,10 @@ fn del(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         ));
     }
     chunks::load_for_delete(cx, &key, series, &range)?;
+    let end = series.last().map_or(0, |last| last.timestamp).min(*range.end());
+    let cost = series.write_cost(*range.start()) + series.write_cost(end);
+    let names = links::names(series.links());
+    links::offload_write(cx, cost, &names)?;
     let mut compactions = Vec::new();
     let count = cx.without_touch(|cx| {
         existing_mut(&mut cx.ks, &key).map(|series| series.delete(range, &mut compactions))

@@ -10,6 +10,7 @@ use tsubame_types::node_tiering::NodeLoader;
 
 use super::links::{as_series, is_destination};
 use crate::commands::{CommandResult, Cx};
+use crate::server::Server;
 
 /// Loads what adding these samples in this order needs. Their destinations must be locked.
 #[inline]
@@ -53,9 +54,13 @@ pub(super) fn load_for_delete(
     load_destinations(&cx.ks, key, &series.load_for_delete(range, loader)?, loader)
 }
 
+pub(super) fn has_archive(server: &Server) -> bool {
+    server.engine.store.tier.is_some_and(|tier| tier.archive.is_enabled())
+}
+
 /// The store of an offloaded command has no tier, so this asks the server.
 #[inline]
-fn may_be_cold(cx: &Cx<'_>) -> bool {
+pub(super) fn may_be_cold(cx: &Cx<'_>) -> bool {
     cx.server.engine.store.tier.is_some_and(|tier| tier.nodes.has_been_used())
 }
 

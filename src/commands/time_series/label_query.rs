@@ -14,6 +14,7 @@ use tsubame_storage::keyspace::key_slot;
 use tsubame_timeseries::Row;
 use tsubame_types::node_tiering::ReadMode;
 
+use super::chunks::has_archive;
 use super::label_args::{Kind, LabelQuery};
 use super::matches::Matches;
 use super::query_args::{AGGREGATION, COUNT, FILTER_BY_TS, FILTER_BY_VALUE, FROM, LATEST, TO};
@@ -23,7 +24,7 @@ use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, CommandTable, Flags, ManualCx, Outcome,
     PendingReply, Run,
 };
-use crate::dispatch::spawn_on_pool;
+use crate::dispatch::{Pool, spawn_on_pool};
 use crate::migration::ask_other_primaries;
 use crate::server::Server;
 
@@ -177,6 +178,8 @@ fn start_or_poll(cx: &mut ManualCx<'_>, call: Call, args: &Args<'_>) -> CommandR
     let Some(slot) = cx.pending_reply.as_mut().filter(|_| is_offloaded) else {
         return search.finish(server, args, &[], ReadMode::OnWorker, &mut cx.reply);
     };
+    let may_wait = has_archive(server) && search.matches.may_read_cold_chunks(&request);
+    let pool = if may_wait { Pool::Archive } else { Pool::Offload };
     let (pending, completion) = PendingReply::new(cx.worker);
     **slot = Some(pending);
     let (owned_args, version) = (OwnedArgs::copy(args), cx.reply.version());
@@ -194,10 +197,10 @@ fn start_or_poll(cx: &mut ManualCx<'_>, call: Call, args: &Args<'_>) -> CommandR
         let names = [TS_SHARDQUERY.name, call.spec.name].map(str::as_bytes);
         let command = OwnedArgs::from_slices(names.into_iter().chain(args.from(1).iter()));
         ask_other_primaries(server, cx.db, &command.view(), move |server, answers| {
-            spawn_on_pool(server, move |server| finish(server, answers));
+            spawn_on_pool(server, pool, move |server| finish(server, answers));
         });
     } else {
-        spawn_on_pool(server, move |server| finish(server, Ok(Vec::new())));
+        spawn_on_pool(server, pool, move |server| finish(server, Ok(Vec::new())));
     }
     Err(CommandError::Pending)
 }

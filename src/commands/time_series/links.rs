@@ -10,7 +10,11 @@ use tsubame_storage::keyspace::{Key, KeyRef, Keyspace};
 use tsubame_timeseries::{Compaction, Links, Sample, Series, TYPE};
 use tsubame_types::node_tiering::{NodeError, NodeLoader};
 
+use super::chunks::may_be_cold;
+use crate::commands::cost::offload_if_expensive;
 use crate::commands::{CommandError, CommandResult, Cx};
+
+const SAMPLES_PER_STEP: usize = 4;
 use crate::session::ClientFlags;
 
 pub(super) type Name = Arc<[u8]>;
@@ -36,8 +40,24 @@ pub(super) fn lock(cx: &mut Cx<'_>, names: &[Name]) -> CommandResult {
         return Err(CommandError::TryAgain);
     }
     cx.load_values(visit_keys)?;
-    cx.add_linked_keys(names.iter().map(|name| &**name));
+    if may_be_cold(cx) {
+        cx.add_linked_keys(names.iter().map(|name| &**name));
+    }
     Ok(())
+}
+
+/// Offloads a write that decodes this many samples, together with the keys that it has passed to
+/// [`lock`].
+#[inline]
+pub(super) fn offload_write(cx: &mut Cx<'_>, samples: usize, names: &[Name]) -> CommandResult {
+    offload_if_expensive(samples / SAMPLES_PER_STEP, cx.can_offload && samples > 0)
+        .inspect_err(|_| cx.add_linked_keys(names.iter().map(|name| &**name)))
+}
+
+/// Returns the keys at the other ends of the rules.
+pub(super) fn names(links: &Links) -> Vec<Name> {
+    let destinations = links.rules.iter().map(|rule| &rule.destination);
+    links.source.iter().chain(destinations).cloned().collect()
 }
 
 /// Returns `true` if a key is missing while its slot moves key by key. Treating it as deleted would
@@ -53,8 +73,7 @@ fn may_be_on_other_node(cx: &Cx<'_>, key: &Key<'_>) -> bool {
 pub(super) fn lock_all(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<Links, CommandError> {
     let Some(series) = as_series(cx.ks.peek_shared(key)) else { return Ok(Links::default()) };
     let mut links = series.links().clone();
-    let destinations = links.rules.iter().map(|rule| &rule.destination);
-    let names: Vec<Name> = links.source.iter().chain(destinations).cloned().collect();
+    let names = names(&links);
     lock(cx, &names)?;
     if cx.spec.is_write() {
         // A replica sees an expired key until its deletion has been propagated.

@@ -65,10 +65,13 @@ impl Matches {
             self.views.iter().map(|(_, view)| view.cost(query).saturating_add(64))
         });
         let cost = costs.fold(self.rows.len() * STEPS_PER_UPDATE, usize::saturating_add);
-        let needs_reads = |(_, view): &(usize, View<'_>)| {
-            request.query.as_ref().is_some_and(|query| view.may_read_cold_chunks(query))
-        };
-        !self.stubs.is_empty() || cost >= OFFLOAD_THRESHOLD || self.views.iter().any(needs_reads)
+        !self.stubs.is_empty() || cost >= OFFLOAD_THRESHOLD || self.may_read_cold_chunks(request)
+    }
+
+    pub(super) fn may_read_cold_chunks(&self, request: &LabelQuery<'_>) -> bool {
+        let needs_reads =
+            |query| self.views.iter().any(|(_, view)| view.may_read_cold_chunks(query));
+        request.query.as_ref().is_some_and(needs_reads)
     }
 
     /// Computes the samples of all rows. Cold values and chunks are read with blocking calls, and

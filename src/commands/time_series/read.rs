@@ -1,10 +1,12 @@
 //! Commands that read the samples of one series: TS.GET, TS.RANGE, TS.REVRANGE.
 
-use tsubame_base::protocol::Args;
+use tsubame_base::protocol::{Args, Reply};
 use tsubame_storage::keyspace::Key;
-use tsubame_timeseries::Sample;
+use tsubame_timeseries::{Query, Sample, View};
+use tsubame_types::node_tiering::{NodeLoader, ReadMode};
 
 use super::budget::ResultBudget;
+use super::chunks::has_archive;
 use super::options::after;
 use super::query_args::{
     AGGREGATION, COUNT, FILTER_BY_TS, FILTER_BY_VALUE, FROM, LATEST, TO, parse_query,
@@ -12,7 +14,11 @@ use super::query_args::{
 use super::reply::{write_sample, write_samples};
 use super::{READ_COMMAND, error, existing, links, wrong_arity};
 use crate::commands::cost::offload_if_expensive;
-use crate::commands::{Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Run};
+use crate::commands::{
+    Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Outcome, PendingReply, Run,
+};
+use crate::dispatch::{Pool, spawn_on_pool};
+use crate::session::ClientFlags;
 
 static TS_GET: CommandSpec = CommandSpec {
     name: "ts.get",
@@ -60,18 +66,46 @@ fn get(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn range(cx: &mut Cx<'_>, args: &Args<'_>, is_reverse: bool) -> CommandResult {
+    if let Some(pending) = &cx.client.pending_reply {
+        let Outcome { result, reply, .. } = pending.outcome().ok_or(CommandError::Pending)?.clone();
+        reply.iter().for_each(|bytes| cx.reply.shared_raw(bytes));
+        return result;
+    }
     let key = cx.ks.key(args.at(1));
     let has_source = existing(cx.ks.read_entry(&key))?.links().source.is_some();
     let query = parse_query(cx.spec, &args.from(2), is_reverse)?;
     let has_latest = has_source && after(&args.from(4), "latest").is_some();
     let latest = if has_latest { lock_latest(cx, &key)? } else { None };
     let view = existing(cx.ks.peek_shared(&key))?.view(latest);
+    // A tracking client would miss the invalidation for a write during the query.
+    let is_simple = cx.can_block
+        && !cx.ks.store.is_scratch()
+        && !cx.client.flags.intersects(ClientFlags::TRACKING | ClientFlags::REPLAY);
+    if is_simple && has_archive(cx.server) && view.may_read_cold_chunks(&query) {
+        let view = view.detach(&query);
+        return start_on_copy(cx, view, query);
+    }
     // The source is accessible only to a command that is offloaded for a cold chunk.
     offload_if_expensive(view.cost(&query), cx.can_offload && !has_latest)?;
     let samples = ResultBudget::new().run(&view, &query, &mut cx.node_loader())?;
     let len_max = cx.reply_len_max();
     write_samples(&mut cx.reply, &samples, query.width(), len_max);
     Ok(())
+}
+
+/// Runs a query that may wait for the archive. It holds no lock, so writers of the key continue.
+fn start_on_copy(cx: &mut Cx<'_>, view: View<'static>, query: Query) -> CommandResult {
+    let (pending, completion) = PendingReply::new(cx.worker);
+    cx.client.pending_reply = Some(pending);
+    let (version, len_max) = (cx.reply.version(), cx.reply_len_max() - cx.reply.len());
+    spawn_on_pool(cx.server, Pool::Archive, move |server| {
+        let (mut out, loader) = (Vec::new(), &mut NodeLoader::unlimited(ReadMode::OffWorker));
+        let result = ResultBudget::new().run(&view, &query, loader).map(|samples| {
+            write_samples(&mut Reply::new(&mut out, version), &samples, query.width(), len_max);
+        });
+        completion.complete_with(server, Outcome { result, reply: vec![out.into()], ticks: 0 });
+    });
+    Err(CommandError::Pending)
 }
 
 /// Returns the open bucket of the rule that writes to a series.

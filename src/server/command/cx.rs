@@ -1,5 +1,7 @@
 //! The context that is passed to a command handler.
 
+use std::sync::Arc;
+
 use tsubame_base::protocol::{Args, OwnedArgs, Reply, parse_i64};
 use tsubame_base::sys::temporary::counted_balance;
 use tsubame_storage::keyspace::{BlockedKind, Key, Keyspace, StrRef};
@@ -43,7 +45,7 @@ pub struct Cx<'a> {
     pub ks: Keyspace<'a>,
     pub reply: Reply<'a>,
     pub client: &'a mut Client,
-    pub server: &'a Server,
+    pub server: &'a Arc<Server>,
     pub spec: &'static CommandSpec,
     /// The index of the worker that executes the command.
     pub worker: usize,
@@ -90,7 +92,7 @@ impl<'a> Cx<'a> {
         ks: Keyspace<'a>,
         reply: Reply<'a>,
         client: &'a mut Client,
-        server: &'a Server,
+        server: &'a Arc<Server>,
         spec: &'static CommandSpec,
         worker: usize,
     ) -> Self {
@@ -200,10 +202,9 @@ impl<'a> Cx<'a> {
         Ok(!must_wait)
     }
 
-    /// Keeps keys that [`Cx::extend_lock_set`] has added accessible if the command is offloaded for
-    /// a cold node.
+    /// Keeps keys that [`Cx::extend_lock_set`] has added accessible if the command is offloaded.
     pub fn add_linked_keys<'k>(&mut self, names: impl Iterator<Item = &'k [u8]>) {
-        if self.can_offload && self.ks.store.tier.is_some_and(|tier| tier.nodes.has_been_used()) {
+        if self.can_offload {
             self.client.cold_reads.get_or_insert_default().linked_keys.extend(names.map(Box::from));
         }
     }

@@ -429,6 +429,25 @@ fn late_sample_in_a_cold_chunk_delays_only_the_clients_of_its_key() {
 }
 
 #[test]
+fn queries_that_wait_for_cold_chunks_hold_no_lock_and_no_offload_thread() {
+    let storage = Storage::directory();
+    let server = &start(&storage, &["--ts-archive-after", "0"]);
+    append(&[server], "s", 0..4 * CHUNK_SAMPLES + 1);
+    wait_until_freed(server, "s");
+    let client = &mut server.client();
+    run_all(client, &["SETRANGE long 30000000 x"]);
+    set_faults(server, "read-stall 100");
+    let mut readers: Vec<_> = (0..4).map(|_| server.client()).collect();
+    readers.iter_mut().for_each(|reader| send_all(reader, &["TS.RANGE s 0 0", "PING"]));
+    wait_for_info(server, "tiered_reads", "4");
+    run_all(client, &["TS.ADD s 9999 1", "TS.MGET FILTER a=b", "BITCOUNT long", "DEL s"]);
+    set_faults(server, "");
+    for reader in &mut readers {
+        assert_eq!([read(reader), read(reader)], ["[[:0, +0]]", "+PONG"]);
+    }
+}
+
+#[test]
 fn archived_chunks_reach_replicas_rewritten_files_and_other_nodes() {
     let (storage, plain) = (Storage::directory(), &start_plain());
     let [source, target] = &[(); 2].map(|()| start(&storage, slots::OPTIONS));

@@ -50,7 +50,7 @@ pub(super) fn deluser_shared(cx: &mut SharedCx<'_>, args: &Args<'_>) -> CommandR
 }
 
 pub(super) fn load(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    let Server { users, config, .. } = cx.server;
+    let Server { users, config, .. } = &**cx.server;
     let outcome = users.replace_all(read_users(cx.server)?, &config.requirepass.get());
     disconnect_clients(cx, &outcome);
     cx.reply.ok();

@@ -1,8 +1,10 @@
 //! Compaction rules, whose destinations no command names, and the propagation of writes.
 
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
 use tsubame_storage::rdb::Checksum;
 
-use super::{OPTIONS, call, check, dump, restore};
+use super::{OPTIONS, call, check, dump, fill, restore};
 use crate::cluster::nodes::node_text;
 use crate::migration::slots::{info, rewrite_aof};
 use crate::support::{Client, DEMOTE_ALL, Server, wait_until};
@@ -44,6 +46,59 @@ fn a_rule_follows_rename_and_survives_dump_and_reload() {
             TS.RANGE dst2 4 + => [[:10, +5], [:50, +1]]",
         );
     });
+}
+
+#[test]
+fn late_samples_give_the_same_results_together_and_one_by_one() {
+    let server = Server::start(OPTIONS);
+    let (client, seed) = (&mut server.client(), rand::random());
+    eprintln!("seed {seed}");
+    let mut rng = StdRng::seed_from_u64(seed);
+    for key in ["all", "each"] {
+        check(client, &format!("TS.CREATE {key} DUPLICATE_POLICY SUM CHUNK_SIZE 128 UNCOMPRESSED"));
+        for rule in ["avg", "twa", "std.p"] {
+            check(client, &format!("TS.CREATE {key}:{rule}"));
+            check(client, &format!("TS.CREATERULE {key} {key}:{rule} AGGREGATION {rule} 40"));
+        }
+    }
+    for round in 1..30 {
+        let mut madd = "TS.MADD".to_owned();
+        for _ in 0..20 {
+            let value =
+                ["nan", "0.1", "7", "-2.5"][rng.random_range(0..40).min(rng.random_range(1..4))];
+            let sample = format!("{} {value}", rng.random_range(0..round * 30));
+            call(client, &format!("TS.ADD each {sample}"));
+            madd += &format!(" all {sample}");
+        }
+        call(client, &madd);
+        for suffix in ["", ":avg", ":twa", ":std.p"] {
+            let range = |key| call(client, &format!("TS.RANGE {key}{suffix} - + LATEST"));
+            let [all, each] = ["all", "each"].map(range);
+            assert_eq!(all, each, "{suffix} after {madd}");
+        }
+    }
+}
+
+#[test]
+fn late_writes_to_a_long_bucket_are_offloaded_with_their_destination() {
+    let server = Server::start(&["--threads", "1"]);
+    let client = &mut server.client();
+    check(client, "TS.CREATE src DUPLICATE_POLICY LAST\nTS.CREATE dst");
+    check(client, "TS.CREATERULE src dst AGGREGATION max 100000");
+    fill(client, "src", 100_000);
+    let parked = |client: &mut Client| {
+        let page = call(client, "INFO threads");
+        page.split(',').find(|field| field.starts_with("parked=")).map(str::to_owned)
+    };
+    for (command, max) in [
+        ("TS.ADD src 5 1e6", 1_000_000),
+        ("TS.MADD src 6 2e6 src 7 1", 2_000_000),
+        ("TS.DEL src 5 6", 99_999),
+    ] {
+        let before = parked(client);
+        check(client, &format!("{command}\nTS.GET dst => [:0, +{max}]"));
+        assert_ne!(parked(client), before, "{command}");
+    }
 }
 
 #[test]
