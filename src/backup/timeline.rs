@@ -143,6 +143,7 @@ impl Timeline {
             let server = executor.server.clone();
             let reader = server.engine.oplog.read_from(server.engine.oplog.end(), || {});
             set_backed_up(&server, &mut executor.effects.log, true);
+            *server.slot_migrations.assigned_slots.lock() = Default::default();
             (reader.expect("the end of the log is readable"), server.replication.history())
         });
         let (reader, history) = reader.await?;
@@ -274,6 +275,11 @@ impl Timeline {
         let previous = self.last_mark.replace(Some(mark.clone()));
         let is_unchanged = previous.is_some_and(|previous| previous.slots == mark.slots);
         manifest.time_ms = mark.time_ms;
+        if let Some(ancestry) = manifest.ancestry.as_mut().filter(|_| !is_unchanged) {
+            let assigned = self.server.slot_migrations.assigned_slots.lock();
+            ancestry.slots =
+                SlotRanges::from(&assigned.iter().chain(ancestry.slots.iter()).collect());
+        }
         if mark.is_complete {
             self.complete_ms.set(mark.time_ms);
         }
@@ -289,6 +295,11 @@ impl Timeline {
     }
 
     async fn commit(&self) -> Result<(), StoreError> {
+        if let (Some(limits), Some(tiering)) =
+            (&mut self.manifest.borrow_mut().tier, &self.server.tiering)
+        {
+            limits.used_bytes_max = limits.used_bytes_max.max(tiering.tier.log.usage().live_bytes);
+        }
         let manifest = self.manifest.borrow().clone();
         let object = encode_manifest(&manifest);
         let bytes = object.len() as u64;
@@ -383,6 +394,7 @@ fn new_manifest(server: &Server) -> TimelineManifest {
         tier: server.tiering.as_ref().map(|_| TierLimits {
             memory_bytes: server.config.maxmemory.get(),
             device_bytes: server.config.tiered_storage_size.get(),
+            used_bytes_max: 0,
         }),
         time_ms: unix_ms(),
         ..TimelineManifest::default()

@@ -1,6 +1,6 @@
 //! Finds the timeline that each timeline follows, and whether it has kept that one's writes.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 
 use tsubame_cluster::SlotSet;
 
@@ -20,51 +20,78 @@ pub struct Succession<'a> {
 }
 
 impl Catalog {
-    /// Returns the successions that a restart or a failover has caused, oldest first.
+    /// Returns the successions that a restart, a failover or an assignment of slots has caused,
+    /// oldest first.
     pub fn successions(&self) -> Vec<Succession<'_>> {
         let mut successions = Vec::new();
         for child in &self.timelines {
             let Some(snapshot) = child.snapshots.first() else { continue };
-            let Some(first) = child.ownership.iter().find(|it| it.until_ms >= snapshot.time_ms)
-            else {
-                continue;
-            };
-            let start_ms = first.from_ms.max(snapshot.time_ms);
-            let inherited = child.ancestry.as_ref().map_or(&first.slots, |it| &it.slots);
-            for source in self.select(Goal::At(start_ms.saturating_sub(1))).sources {
-                let parent = source.timeline;
-                // A primary that has continued without the slots has migrated them.
-                let Some(last) = parent.ownership.last() else { continue };
-                let slots = inherited.iter().filter(|slot| source.slots.contains(*slot));
-                let kept: SlotSet = last.slots.iter().collect();
-                let slots: SlotSet = slots.filter(|slot| kept.contains(*slot)).collect();
-                if parent.id != child.id && !slots.is_empty() {
-                    let (parent_time_ms, is_branch) =
-                        (source.time_ms, self.is_branch(parent, child));
-                    successions.push(Succession {
-                        parent,
-                        child,
-                        slots,
-                        parent_time_ms,
-                        is_branch,
-                    });
-                }
+            let mut before: Option<SlotSet> = None;
+            for period in child.ownership.iter().filter(|it| it.until_ms >= snapshot.time_ms) {
+                let inherited: SlotSet = match (&child.ancestry, &before) {
+                    (Some(ancestry), _) => ancestry.slots.iter().collect(),
+                    (None, None) => period.slots.iter().collect(),
+                    (None, Some(_)) => break,
+                };
+                let is_new = |slot: &u16| before.as_ref().is_none_or(|it| !it.contains(*slot));
+                let gained = period.slots.iter().filter(|it| inherited.contains(*it) && is_new(it));
+                let start_ms = period.from_ms.max(snapshot.time_ms);
+                let found = self.parents(child, &gained.collect(), start_ms);
+                // Slots can also return from a node that has continued without any.
+                let has_stopped = |it: &Succession<'_>| it.parent_time_ms == it.parent.time_ms;
+                successions
+                    .extend(found.into_iter().filter(|it| before.is_none() || has_stopped(it)));
+                before = Some(period.slots.iter().collect());
             }
         }
         successions.sort_by_key(|it| it.parent_time_ms);
         successions
     }
 
+    /// Returns the successions for the slots that `child` has had since `start_ms`.
+    fn parents<'a>(
+        &'a self,
+        child: &'a TimelineManifest,
+        gained: &SlotSet,
+        start_ms: u64,
+    ) -> Vec<Succession<'a>> {
+        if gained.is_empty() {
+            return Vec::new();
+        }
+        let sources = self.select(Goal::At(start_ms.saturating_sub(1))).sources.into_iter();
+        let successions = sources.filter_map(|source| {
+            let (parent, parent_time_ms) = (source.timeline, source.time_ms);
+            // A primary that has continued without the slots has migrated them.
+            let kept = parent.ownership.last()?.slots.iter();
+            let slots: SlotSet = kept
+                .filter(|slot| gained.contains(*slot) && source.slots.contains(*slot))
+                .collect();
+            (parent.id != child.id && !slots.is_empty()).then(|| {
+                let is_branch = self.is_branch(parent, child);
+                Succession { parent, child, slots, parent_time_ms, is_branch }
+            })
+        });
+        successions.collect()
+    }
+
     /// Returns the branches that lead to the newest state, oldest first.
     pub fn branches(&self) -> Vec<Succession<'_>> {
         let newest = self.select(Goal::Latest).sources;
-        let mut ancestors: HashSet<&str> = newest.iter().map(|it| &*it.timeline.id).collect();
+        // The timelines that lead to the newest state, each with its successors on that way.
+        let mut lines: HashMap<&str, Vec<&TimelineManifest>> =
+            newest.iter().map(|it| (&*it.timeline.id, Vec::new())).collect();
         let mut branches = Vec::new();
         for succession in self.successions().into_iter().rev() {
-            if ancestors.contains(&*succession.child.id) {
-                ancestors.insert(&succession.parent.id);
-                branches.extend(succession.is_branch.then_some(succession));
-            }
+            let Some(mut later) = lines.get(&*succession.child.id).cloned() else { continue };
+            // A later restart may have returned to the data of the parent.
+            let (parent, child) = (succession.parent, succession.child);
+            let is_recovered = later.iter().any(|it| {
+                let pair = parent.ancestry.as_ref().zip(it.ancestry.as_ref());
+                pair.is_some_and(|(old, new)| self.has_all_writes(old, new))
+            });
+            branches.extend((succession.is_branch && !is_recovered).then_some(succession));
+            later.push(child);
+            lines.entry(&parent.id).or_insert(later);
         }
         branches.reverse();
         branches
@@ -79,21 +106,20 @@ impl Catalog {
     }
 
     fn has_all_writes(&self, old: &Ancestry, new: &Ancestry) -> bool {
+        if new.data_set == old.data_set || new.repl_id == old.repl_id {
+            return true;
+        }
         // A server may have restarted again before its timeline had a snapshot.
         let earlier = |ancestry: &&Ancestry| {
             let (id, _) = ancestry.previous.as_ref()?;
             self.timelines.iter().flat_map(|it| &it.ancestry).find(|it| it.repl_id == *id)
         };
         let line = std::iter::successors(Some(new), earlier).take(self.timelines.len());
-        for ancestry in line {
-            match &ancestry.previous {
-                _ if ancestry.data_set == old.data_set || ancestry.repl_id == old.repl_id => {
-                    return true;
-                }
-                Some((id, offset)) if *id == old.repl_id => return *offset >= old.write_offset,
-                _ => {}
-            }
-        }
-        false
+        // Without writes, the old timeline has only what it started from.
+        let origin = old.previous.as_ref().filter(|(_, offset)| *offset >= old.write_offset);
+        line.filter_map(|it| it.previous.as_ref()).any(|(id, offset)| {
+            *id == old.repl_id && *offset >= old.write_offset
+                || origin.is_some_and(|origin| *id == origin.0 && *offset >= origin.1)
+        })
     }
 }

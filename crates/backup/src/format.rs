@@ -126,7 +126,8 @@ pub struct Ancestry {
     /// Identifies the process, and the data set that it has loaded.
     pub data_set: String,
     pub repl_id: String,
-    /// The slots that the primary owned at the start. It has received any others by migration.
+    /// The slots that the primary owned at the start, or was assigned without their keys. It has
+    /// received any others by migration.
     pub slots: SlotRanges,
     /// The history from which the data was loaded or replicated, and up to which offset.
     pub previous: Option<(String, u64)>,
@@ -140,6 +141,8 @@ pub struct Ancestry {
 pub struct TierLimits {
     pub memory_bytes: u64,
     pub device_bytes: u64,
+    /// The most that was in use on the device at any upload.
+    pub used_bytes_max: u64,
 }
 
 /// A snapshot in a timeline.

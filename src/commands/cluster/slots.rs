@@ -147,7 +147,12 @@ fn change_slots(
                 }
                 Err(parse_error)
             }
-            None if add => Ok(cluster.add_slots(all)?),
+            None if add => {
+                let assigned = &mut *cx.server.slot_migrations.assigned_slots.lock();
+                Ok(cluster
+                    .add_slots(all.clone())
+                    .map(|()| all.for_each(|it| _ = assigned.insert(it)))?)
+            }
             None => Ok(cluster.del_slots(all)?),
         }
     })?;
@@ -241,7 +246,13 @@ fn set_slot(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     let is_top_level = cx.pending_reply.is_some();
     // Wait for offloaded commands: they would reattach entries to a slot that we no longer own.
     cx.with_barrier(|ks| {
-        let keys = keys_in_slot(ks, slot);
+        let (keys, before) = (keys_in_slot(ks, slot), cluster.map());
+        if matches!(action, SetSlot::Node(id) if id == cluster.with(|it, _| it.myself().id).as_str().as_bytes())
+            && !before.is_open(slot)
+            && !before.is_owned_by_my_shard(slot)
+        {
+            migrations.assigned_slots.lock().insert(slot);
+        }
         let result = cluster.with(|cluster, _| cluster.set_slot(slot, action, keys));
         delete_stale_keys(server, ks, slot);
         let map = cluster.map();

@@ -52,6 +52,45 @@ fn restart_that_loses_nothing_needs_no_choice() {
 }
 
 #[test]
+fn return_to_the_newest_file_needs_no_choice() {
+    let storage = Storage::directory();
+    let mut server = storage.start_server(&[]);
+    write(&server, "first");
+    ok(&server, "SAVE");
+    // Two crashes without writes, and a start that misses the file.
+    for options in [&[][..], &[], &["--dbfilename", "other.rdb"], &[]] {
+        server.kill();
+        server.start_again(&storage.server_options(options));
+        wait_for_upload(&[&server]);
+    }
+    write(&server, "second");
+    assert_eq!(storage.restore(""), data(&[&server]));
+}
+
+#[test]
+fn rollback_after_a_failback_is_a_branch_despite_a_newer_one_time_backup() {
+    let storage = Storage::directory();
+    let options = ["--repl-diskless-sync-delay", "0"];
+    let (mut first, second) = (storage.start_server(&options), Server::start(&options));
+    write(&first, "saved");
+    ok(&first, "SAVE");
+    // A partial resynchronization leaves the file and the loaded data set as they are.
+    for (primary, replica) in [(&first, &second), (&second, &first)] {
+        replicaof(replica, primary);
+        wait_for(replica, primary);
+        ok(replica, "REPLICAOF NO ONE");
+    }
+    write(&first, "lost");
+    first.kill();
+    first.start_again(&storage.server_options(&options));
+    wait_for_upload(&[&first]);
+    storage.succeed(&format!("create URL --from {}", address(&first)));
+    first.kill();
+    let target = start_target();
+    storage.fail(&format!("restore URL --to {}", address(&target)), "older or unrelated data");
+}
+
+#[test]
 fn failover_is_a_branch_only_if_the_replica_lacks_writes() {
     for loses_write in [false, true] {
         let storage = Storage::directory();

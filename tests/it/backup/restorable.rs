@@ -37,6 +37,9 @@ fn queues_larger_than_memory_are_restored_within_it() {
         "XGROUP CREATE stream g 0",
         "XREADGROUP GROUP g c COUNT 3 STREAMS stream >",
         "EXPIRE list 9999",
+        // The pending entries and the idempotent ID outlive their stream entries.
+        "XTRIM stream MAXLEN 3999",
+        "EVAL redis.call('XDEL',KEYS[1],redis.call('XADD',KEYS[1],'IDMP','p','i','*','f','v')) 1 stream",
     ] {
         assert!(!call(client, line).starts_with('-'), "{line}");
     }
@@ -47,7 +50,7 @@ fn queues_larger_than_memory_are_restored_within_it() {
     let peak: u64 = info(&target, "used_memory_peak").parse().expect("a number");
     assert!(peak < 12 << 20, "{peak}");
     assert_eq!(data(&[&target]), data(&[&source]));
-    for line in ["XPENDING stream g", "XINFO STREAM stream"] {
+    for line in ["XPENDING stream g", "XINFO GROUPS stream", "XADD stream IDMP p i * f v"] {
         let [old, new] = [&source, &target].map(|it| call(&mut it.client(), line));
         assert_eq!(new, old);
     }

@@ -43,7 +43,7 @@ pub(super) enum Action {
         /// The location of the backups.
         url: String,
     },
-    /// Reads every object and decodes every key. Exits with status 1 if a restore would fail.
+    /// Reads every object and decodes every key. Exits with status 1 if one is damaged or missing.
     #[command(after_help = DETAILS)]
     Verify {
         /// The location of the backups.

@@ -5,10 +5,12 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use tsubame_base::protocol::{Args, RequestLimits, parse_request};
 use tsubame_client::Client;
+use tsubame_storage::keyspace::ValueRef;
+use tsubame_storage::rdb::{self, Encoder, Format};
 use tsubame_storage::stats::human_bytes;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
-use super::rdb_file::{Entry, Key, LARGE_BYTES, Piece, RdbFile};
+use super::rdb_file::{Entry, Key, LARGE_BYTES, LargeValues, Piece, RdbFile};
 use crate::common::{Deployment, Error, Report, Result, Session};
 
 /// A batch is sent when it reaches either limit.
@@ -17,6 +19,9 @@ const BATCH_BYTES: usize = 8 << 20;
 
 /// The bytes of a `RESTORE` request besides its key and payload.
 const REQUEST_OVERHEAD_BYTES: usize = 128;
+
+/// The least memory that a key takes besides its name, even if its value is in tiered storage.
+const KEY_OVERHEAD_BYTES: u64 = 27;
 
 /// What a set of RDB files contains.
 #[derive(Default)]
@@ -28,10 +33,13 @@ pub(super) struct Contents {
     largest: (usize, Vec<u8>),
     /// For each type, the key with the shortest payload.
     smallest: BTreeMap<&'static str, Key>,
-    /// The size of the keys and their serialized values.
-    bytes: u64,
-    /// For each file, the positions of the collections that are restored in pieces.
-    large_values: Vec<HashSet<u64>>,
+    /// The size of the serialized values, and the memory that the keys take without them.
+    value_bytes: u64,
+    key_bytes: u64,
+    /// The commands in the pieces, each with the first key that needs it.
+    commands: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// One item for each file.
+    large_values: Vec<LargeValues>,
     /// The size of the pieces of the current collection so far.
     piece_bytes: usize,
     has_large_stream: bool,
@@ -52,7 +60,7 @@ impl Contents {
         let mut seen = HashSet::new();
         for file in files {
             let mut entries = file.entries(None)?;
-            contents.large_values.push(HashSet::new());
+            contents.large_values.push(LargeValues::new());
             while let Some(entry) = entries.next()? {
                 if let Entry::Key(Key { database, name, .. })
                 | Entry::Piece(Piece { database, name, is_first: true, .. }) = &entry
@@ -82,8 +90,18 @@ impl Contents {
         })
     }
 
-    fn record_request(&mut self, name: &[u8], bytes: usize) {
-        self.bytes += bytes as u64;
+    fn record_key(&mut self, database: u32, name: &[u8], has_foreign_link: bool) {
+        self.keys += 1;
+        self.key_bytes += name.len() as u64 + KEY_OVERHEAD_BYTES;
+        self.databases.insert(database);
+        if has_foreign_link {
+            self.linked_key.get_or_insert_with(|| name.to_vec());
+        }
+    }
+
+    fn record_request(&mut self, name: &[u8], value_bytes: usize) {
+        self.value_bytes += value_bytes as u64;
+        let bytes = name.len() + value_bytes;
         if bytes + REQUEST_OVERHEAD_BYTES > self.largest.0 {
             self.largest = (bytes + REQUEST_OVERHEAD_BYTES, name.to_vec());
         }
@@ -92,17 +110,23 @@ impl Contents {
     fn add(&mut self, entry: Entry) {
         match entry {
             Entry::ModuleData(module) => _ = self.modules.insert(module),
-            Entry::Piece(Piece { database, name, type_name, mut commands, position, is_first }) => {
-                self.keys += u64::from(is_first);
-                self.databases.insert(database);
+            Entry::Piece(piece) => {
+                let Piece { name, type_name, mut commands, position, is_first, .. } = piece;
+                if is_first {
+                    self.record_key(piece.database, &name, piece.has_foreign_link);
+                }
                 self.piece_bytes = if is_first { 0 } else { self.piece_bytes } + commands.len();
                 if self.piece_bytes > LARGE_BYTES {
-                    self.large_values.last_mut().expect("a file is open").insert(position);
+                    let large_values = self.large_values.last_mut().expect("a file is open");
+                    large_values.insert(position, piece.references);
                     self.has_large_stream |= type_name == "stream";
                 }
                 let mut rest = &mut commands[..];
-                while let Some(args) = take_command(&mut rest) {
+                while let Some(mut args) = take_command(&mut rest) {
                     self.record_request(&name, args[2..].iter().map(Vec::len).sum());
+                    if self.piece_bytes > LARGE_BYTES {
+                        self.commands.entry(args.swap_remove(0)).or_insert_with(|| name.clone());
+                    }
                 }
             }
             Entry::Expired => self.expired += 1,
@@ -111,12 +135,8 @@ impl Contents {
                 self.libraries.push(code);
             }
             Entry::Key(key) => {
-                self.keys += 1;
-                self.databases.insert(key.database);
-                self.record_request(&key.name, key.payload.len() + key.name.len());
-                if key.has_foreign_link {
-                    self.linked_key.get_or_insert_with(|| key.name.clone());
-                }
+                self.record_key(key.database, &key.name, key.has_foreign_link);
+                self.record_request(&key.name, key.payload.len());
                 let smallest = self.smallest.get(key.type_name);
                 if smallest.is_none_or(|it| key.payload.len() < it.payload.len()) {
                     self.smallest.insert(key.type_name, key);
@@ -150,7 +170,7 @@ impl Target {
         }
     }
 
-    /// Fails if the target lacks a database, or would refuse `RESTORE` or the largest key.
+    /// Fails if the target lacks a database, or would refuse a command or the largest key.
     pub(super) async fn check(&mut self, contents: &Contents) -> Result<()> {
         let Deployment { connector, address, primaries, .. } = &self.deployment;
         for database in &contents.databases {
@@ -171,7 +191,26 @@ impl Target {
                 }
             }
         }
-        for key in contents.smallest.values() {
+        for (command, key) in &contents.commands {
+            // The user may not be allowed to ask.
+            let list = primaries[0].client.cmd("COMMAND LIST").arg("FILTERBY").arg("PATTERN");
+            let names = list.arg(&command.to_ascii_lowercase()[..]).as_::<Vec<String>>().await;
+            if names.is_ok_and(|names| names.is_empty()) {
+                let cause = format!("the target has no command {}", command.escape_ascii());
+                return Err(write_error(key, cause + ". Nothing has changed"));
+            }
+        }
+        // A backup may have only keys that are restored in pieces.
+        let encoder = Encoder { format: Format::Valkey80, compress: false };
+        let probe = contents.databases.first().map(|&database| Key {
+            database,
+            name: key.clone(),
+            expires_at_ms: None,
+            payload: rdb::dump(&encoder, ValueRef::Int(0)).expect("every format has strings"),
+            type_name: "string",
+            has_foreign_link: false,
+        });
+        for key in contents.smallest.values().chain(&probe) {
             // A key that has already expired is not created.
             self.write(&[Key { expires_at_ms: Some(1), ..key.clone() }]).await.map_err(
                 |error| {
@@ -214,19 +253,24 @@ impl Target {
         if contents.has_large_stream {
             report.warn(
                 "large streams are restored with commands. That resets the idle times of their \
-                 consumers, and drops pending entries whose stream entry is deleted"
+                 consumers"
                     .to_owned(),
             );
         }
-        let mut capacity = 0u64;
+        let (mut memory, mut device) = (0u64, 0);
         for node in &self.deployment.primaries {
-            let memory = node.info("memory").await?.number("maxmemory");
-            let device = node.info("tiered").await?.number("tiered_size_bytes");
-            capacity =
-                capacity.saturating_add(if memory == 0 { u64::MAX } else { memory + device });
+            let info = node.info("memory").await?;
+            memory = memory.saturating_add(match info.number("maxmemory") {
+                0 => u64::MAX,
+                max => max.saturating_sub(info.number("used_memory")),
+            });
+            device += node.info("tiered").await?.number("tiered_size_bytes");
         }
-        if contents.bytes > capacity {
-            let [bytes, capacity] = [contents.bytes, capacity].map(human_bytes);
+        // Only values can move to a device.
+        let Contents { key_bytes, value_bytes, .. } = *contents;
+        let needs = [[key_bytes, memory], [key_bytes + value_bytes, memory.saturating_add(device)]];
+        if let Some(need) = needs.into_iter().rfind(|[bytes, capacity]| bytes > capacity) {
+            let [bytes, capacity] = need.map(human_bytes);
             report.warn(format!(
                 "the keys have about {bytes}, but the target has room for {capacity}"
             ));

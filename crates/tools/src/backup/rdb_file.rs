@@ -1,7 +1,7 @@
 //! Reads the keys and functions of a local RDB file, in the form that `RESTORE` accepts. A large
 //! collection becomes commands instead, so that the target needs no memory for all of it at once.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::PathBuf;
@@ -10,13 +10,14 @@ use tsubame_base::sys::unix_ms;
 use tsubame_cluster::{SLOTS, SlotSet};
 use tsubame_config::Config;
 use tsubame_scripting::functions::LibrarySource;
-use tsubame_storage::aof::commands::{PartWriter, write_entry};
-use tsubame_storage::keyspace::{FromConfig, Obj, Typed, ValueRef, key_slot};
+use tsubame_storage::aof::commands::{PartWriter, References, write_entry};
+use tsubame_storage::keyspace::{self, FromConfig, Obj, Typed, ValueRef, key_slot};
 use tsubame_storage::rdb::{
     self, Decoded, Encoder, Format, Item, Parser, RdbError, Record, SplitValue,
 };
 use tsubame_timeseries::Series;
 use tsubame_types::Limits;
+use tsubame_types::snapshot::SnapshotPart;
 
 use super::create::MARKER_BYTES;
 use super::file_error;
@@ -27,6 +28,9 @@ pub(super) const LARGE_BYTES: usize = 1 << 20;
 
 /// The approximate size of a piece of a list or a stream.
 const PIECE_BYTES: usize = 256 << 10;
+
+/// The positions of the collections that are restored in pieces, with the references of streams.
+pub(super) type LargeValues = HashMap<u64, References>;
 
 /// An RDB file to restore.
 pub(super) struct RdbFile {
@@ -70,6 +74,10 @@ pub(super) struct Piece {
     /// The offset of the key in its file, which identifies it.
     pub(super) position: u64,
     pub(super) is_first: bool,
+    /// See [`Key::has_foreign_link`].
+    pub(super) has_foreign_link: bool,
+    /// What the commands need to keep when the file is read again. Only the last piece has any.
+    pub(super) references: References,
 }
 
 /// A list or a stream that is being read node by node.
@@ -87,7 +95,7 @@ pub(super) struct Entries<'a> {
     limits: Limits,
     slots: SlotSet,
     database: u32,
-    large_values: Option<&'a HashSet<u64>>,
+    large_values: Option<&'a LargeValues>,
     open: Option<OpenValue>,
 }
 
@@ -96,7 +104,7 @@ impl RdbFile {
     /// those to return in pieces. Without it, that applies to all that have many nodes.
     pub(super) fn entries<'a>(
         &'a self,
-        large_values: Option<&'a HashSet<u64>>,
+        large_values: Option<&'a LargeValues>,
     ) -> Result<Entries<'a>> {
         let file = File::open(&self.path).map_err(file_error(&self.path))?;
         Ok(Entries {
@@ -183,8 +191,10 @@ impl Entries<'_> {
         }
         let decoded = if !self.parser.is_split() {
             record.decode(&self.limits, now_ms)
-        } else if self.large_values.is_none_or(|positions| positions.contains(&position)) {
-            let writer = PartWriter::for_key(&name).expiring_at(expires_at_ms);
+        } else if self.large_values.is_none_or(|positions| positions.contains_key(&position)) {
+            let references =
+                self.large_values.map(|all| all[&position].clone()).unwrap_or_default();
+            let writer = PartWriter::for_key(&name).expiring_at(expires_at_ms).keeping(references);
             let value = SplitValue::default();
             self.open = Some(OpenValue { record, position, value, writer, is_first: true });
             return Ok(None);
@@ -200,28 +210,38 @@ impl Entries<'_> {
         let payload =
             rdb::dump(&Encoder { format: Format::Valkey80, compress: false }, entry.value())?;
         let (database, type_name) = (self.database, record.type_name());
-        let is_collection =
-            matches!(entry.value(), ValueRef::Obj(obj) if !matches!(obj, Obj::Extension(_)));
-        if is_collection && payload.len() > LARGE_BYTES {
-            drop(payload);
-            let mut commands = Vec::new();
-            write_entry(&mut commands, &entry);
-            let piece = Piece { database, name, type_name, commands, position, is_first: true };
-            return Ok(Some(Entry::Piece(piece)));
-        }
         let has_foreign_link = entry.obj().and_then(Series::of).is_some_and(|series| {
             series.links().rules.iter().any(|rule| key_slot(&rule.destination) != key_slot(&name))
         });
+        if matches!(entry.value(), ValueRef::Obj(_)) && payload.len() > LARGE_BYTES {
+            drop(payload);
+            let (commands, is_first, references) =
+                (to_commands(&entry), true, References::default());
+            return Ok(Some(Entry::Piece(Piece {
+                database,
+                name,
+                type_name,
+                commands,
+                position,
+                is_first,
+                has_foreign_link,
+                references,
+            })));
+        }
         let key = Key { database, name, expires_at_ms, payload, type_name, has_foreign_link };
         Ok(Some(Entry::Key(key)))
     }
 
     fn read_piece(&mut self, mut open: OpenValue) -> Result<Piece, String> {
         let OpenValue { record, position, value, writer, is_first } = &mut open;
+        let mut references = References::default();
         let commands = loop {
-            let read = self
-                .parser
-                .visit_split(record, value, &self.limits, &mut |part| writer.write(part));
+            let read = self.parser.visit_split(record, value, &self.limits, &mut |part| {
+                if let SnapshotPart::Stream(part) = &part {
+                    references.add(part);
+                }
+                writer.write(part);
+            });
             read.map_err(|error| in_key(&error, writer.key()))?;
             if !self.parser.is_split() {
                 break writer.finish();
@@ -233,8 +253,47 @@ impl Entries<'_> {
         let (name, type_name) = (writer.key().to_vec(), record.type_name());
         let (position, is_first) = (*position, std::mem::take(is_first));
         self.open = self.parser.is_split().then_some(open);
-        Ok(Piece { database: self.database, name, type_name, commands, position, is_first })
+        let (database, has_foreign_link) = (self.database, false);
+        Ok(Piece {
+            database,
+            name,
+            type_name,
+            commands,
+            position,
+            is_first,
+            has_foreign_link,
+            references,
+        })
     }
+}
+
+/// Returns the commands that create a large collection.
+fn to_commands(entry: &keyspace::Entry) -> Vec<u8> {
+    let (mut writer, mut commands) = (PartWriter::new(entry), Vec::new());
+    match entry.obj() {
+        Some(Obj::Stream(stream)) => {
+            let mut references = References::default();
+            stream.for_each_part(|part| references.add(&part));
+            writer = writer.keeping(references);
+            for (first, node) in stream.entries.nodes() {
+                writer.write(SnapshotPart::StreamNode(first, &node.to_listpack()));
+            }
+            stream.for_each_part(|part| writer.write(SnapshotPart::Stream(part)));
+        }
+        Some(obj @ Obj::Extension(value)) => {
+            if Series::of(obj).is_some() {
+                // Its payload is several times as large as the series in the target.
+                commands = writer.flush();
+            }
+            value.save(&mut |item| writer.write(SnapshotPart::Module(item)));
+        }
+        _ => {
+            write_entry(&mut commands, entry);
+            return commands;
+        }
+    }
+    commands.append(&mut writer.finish());
+    commands
 }
 
 fn in_key(error: &RdbError, name: &[u8]) -> String {

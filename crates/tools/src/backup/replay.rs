@@ -35,6 +35,7 @@ const SETTINGS: &[(&str, &str)] = &[
 
 /// The log of a primary with tiered storage is replayed within its `maxmemory`, on a device that is
 /// this many times as large as the files. They may be compressed, and the device needs free space.
+/// It is also at least twice as large as the most that the primary has used.
 const DEVICE_FACTOR: u64 = 4;
 const DEVICE_BYTES_MIN: u64 = 256 << 20;
 
@@ -99,8 +100,9 @@ fn spawn(
         command.arg(format!("--{name}")).arg(value);
     }
     command.arg("--unixsocket").arg(socket).arg("--databases").arg(timeline.databases.to_string());
-    if let Some(TierLimits { memory_bytes, device_bytes }) = timeline.tier {
-        let device_bytes = device_bytes.min((DEVICE_FACTOR * file_bytes).max(DEVICE_BYTES_MIN));
+    if let Some(TierLimits { memory_bytes, device_bytes, used_bytes_max }) = timeline.tier {
+        let wanted_bytes = (DEVICE_FACTOR * file_bytes).max(2 * used_bytes_max);
+        let device_bytes = device_bytes.min(wanted_bytes.max(DEVICE_BYTES_MIN));
         command.args(["--maxmemory", &memory_bytes.to_string(), "--tiered-storage-path", "tier"]);
         command.args(["--tiered-storage-size", &device_bytes.to_string()]);
     }

@@ -111,6 +111,9 @@ async fn stage_backup(
     for (_, error) in &catalog.damaged {
         allow_gap(report, args, error.to_string())?;
     }
+    if args.at.is_none() && args.id.is_empty() {
+        check_branches(&catalog)?;
+    }
     let is_newest = |backup: &&BackupManifest| Some(backup.time_ms()) > catalog.latest_ms();
     let (mut files, wants_newest) = (Vec::new(), args.at.is_none_or(|goal| goal == Goal::Latest));
     let path = |number: usize| dir.join(&format!("{number}.rdb"));
@@ -125,9 +128,6 @@ async fn stage_backup(
     }
     let mut selection = catalog.select(choose_goal(args, &catalog)?);
     check_selection(report, args, &catalog, &selection)?;
-    if args.at.is_none() && args.id.is_empty() {
-        check_branches(&catalog)?;
-    }
     if wants_newest {
         warn_about_unusable_timelines(report, &catalog, &selection);
     }
@@ -181,13 +181,15 @@ fn choose_goal(args: &RestoreArgs, catalog: &Catalog) -> Result<Goal> {
 
 /// Fails if the newest state may lack writes that an earlier timeline has.
 fn check_branches(catalog: &Catalog) -> Result<()> {
-    let Some(branch) = catalog.branches().pop() else {
-        return Ok(());
-    };
+    let branches = catalog.branches();
+    let Some(last_ms) = branches.last().map(|branch| branch.parent_time_ms) else { return Ok(()) };
+    // Other shards may have stopped a little earlier.
+    let window = catalog.windows().into_iter().rfind(|(from_ms, _)| *from_ms <= last_ms);
+    let descriptions: Vec<_> = branches.iter().map(describe_branch).collect();
     Err(Error::Other(format!(
         "{}. Choose --at {} for the state before that, or --at newest",
-        describe_branch(&branch),
-        format_time(branch.parent_time_ms)
+        descriptions.join("; "),
+        format_time(window.map_or(last_ms, |(_, until_ms)| until_ms.min(last_ms)))
     )))
 }
 
