@@ -40,7 +40,8 @@ pub(super) fn after_phase(
     if plan.shares_config() {
         super::shared_config::check(deployment);
     }
-    deployment.servers.iter().for_each(check_memory);
+    let is_tiered = plan.has(Feature::Demotion) || plan.has(Feature::DemoteAll);
+    deployment.servers.iter().for_each(|server| check_memory(server, is_tiered));
     let mut router = Router::new(&deployment.addresses());
     let mut found = HashMap::new();
     for group in 0..plan.groups {
@@ -278,7 +279,7 @@ fn check_tables(server: &Server) {
 }
 
 /// Checks peak memory and that eviction has restored the limit, then removes the limit.
-fn check_memory(server: &Server) {
+fn check_memory(server: &Server, is_tiered: bool) {
     let port = server.port;
     // Only Linux has this file.
     let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid()));
@@ -292,7 +293,10 @@ fn check_memory(server: &Server) {
     }
     eventually(|| {
         let has_cache = || !items(server.client().call(&["KEYS", "*:cache:*"])).is_empty();
-        match counted_memory(port) {
+        // With tiered storage, the backlog causes no eviction.
+        let backlog = is_tiered.then(|| info(port, "mem_replication_backlog").parse::<u64>());
+        let backlog = backlog.unwrap_or(Ok(0)).map_err(|error| error.to_string())?;
+        match counted_memory(port).saturating_sub(backlog) {
             used if used > limit + MEMORY_SLACK_BYTES
                 && info(port, "role") == "master"
                 && has_cache() =>

@@ -13,7 +13,7 @@ use crate::support::{Client, Reply, Server, TEST_TIMEOUT, encode};
 
 /// Bytes that a primary may grow by in one phase before it evicts. Connections and scripts need
 /// most of this.
-const HEADROOM_BYTES: u64 = 1_500_000;
+pub(super) const HEADROOM_BYTES: u64 = 1_500_000;
 
 pub(super) type Command = Vec<String>;
 

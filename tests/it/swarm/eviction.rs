@@ -3,7 +3,9 @@
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-use super::deployment::{Deployment, Router, command, expect_ok, info, limit_memory};
+use super::deployment::{
+    Deployment, HEADROOM_BYTES, Router, command, counted_memory, expect_ok, info,
+};
 use super::plan::Plan;
 use super::workload;
 use crate::support::{Client, wait_until};
@@ -27,18 +29,23 @@ pub(super) fn check_overwrites(plan: &Plan, deployment: &Deployment<'_>, rng: &m
         router.call(0, command![name, key, "$", "{}"]);
     }
     write(&mut router, "a");
-    // These fill the queue of the snapshot, which then pauses.
-    let fillers = plan.keys(0, "filler", 30);
-    fillers.iter().for_each(|key| _ = router.call(0, command!["SETRANGE", key, 2 << 20, "x"]));
     let port = router.owner(0);
     expect_ok(port, "CONFIG SET rdbcompression no repl-backlog-size 16384");
+    // The fillers stall the snapshot. The server does not count them while a snapshot shares them,
+    // so their size is added here.
+    let (fillers, mut limit) = (plan.keys(0, "filler", 30), counted_memory(port) + HEADROOM_BYTES);
+    for key in &fillers {
+        router.call(0, command!["SETRANGE", key, (2 << 20) - 1, "x"]);
+        let usage = router.call(0, command!["MEMORY", "USAGE", key]).to_string();
+        limit += usage[1..].parse::<u64>().expect("a number");
+    }
     let mut replica = Client::connect(port).expect("the server runs");
     replica.call(&["REPLCONF", "capa", "eof"]);
     replica.call(&["REPLCONF", "version", "9.0.0"]);
     replica.send(&["SYNC"]).expect("the server runs");
     wait_until("the synchronization begins", || replica.has_reply());
     let evicted = info(port, "evicted_keys");
-    limit_memory(port);
+    expect_ok(port, &format!("CONFIG SET maxmemory {limit}"));
     write(&mut router, "b");
     assert_eq!(info(port, "evicted_keys"), evicted, "{name} has evicted keys");
     expect_ok(port, "CONFIG SET maxmemory 0");
