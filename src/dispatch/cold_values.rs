@@ -15,8 +15,8 @@ use std::collections::HashSet;
 use smallvec::SmallVec;
 use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_blocklog::Location;
-use tsubame_storage::keyspace::{Key, Keyspace};
-use tsubame_storage::tier::{ColdReadError, Tier};
+use tsubame_storage::keyspace::{Key, Keyspace, Promotion};
+use tsubame_storage::tier::{ColdReadError, Fetches, Tier};
 use tsubame_types::node_tiering::{NodeLoader, ReadMode};
 
 use super::call::Origin;
@@ -24,17 +24,23 @@ use super::command_locks::StopReason;
 use super::executor::Executor;
 use super::transaction::LockConflict;
 use super::wait::{RetryCause, WouldBlock};
-use super::{blocked_values, offload};
-use crate::server::Client;
-use crate::server::command::{Command, CommandError, CommandResult, CommandTable, Run};
+use super::{admission, blocked_values, offload};
+use crate::server::command::{
+    Command, CommandError, CommandResult, CommandTable, Flags, ReadsValues, Run,
+};
+use crate::server::{Client, Server};
 use crate::session::ClientFlags;
 
-/// Reading ahead stops when this many bytes are requested for the client, or for all clients.
+/// Reading ahead stops when this many bytes are requested for the client.
 const READ_AHEAD_BYTES: usize = 512 << 10;
-const READ_AHEAD_TOTAL_BYTES: u64 = 8 << 20;
+
+/// A write that needs a cold value is refused if it cannot wait for memory, and `maxmemory` is
+/// exceeded by 1/N. Until then, consumers can drain cold values to make room.
+const OVERDRAFT_DIVISOR: u64 = 8;
 
 /// A transaction that has loaded this many bytes of undeclared keys unloads further values again.
-const TRANSACTION_BYTES: usize = 8 << 20;
+/// The second limit applies while memory is short, which bounds concurrent transactions.
+const TRANSACTION_BYTES: (usize, usize) = (8 << 20, 256 << 10);
 
 /// A key whose value is needed and cold.
 struct ColdKey<'a> {
@@ -54,7 +60,6 @@ pub(super) fn check(
     (command, args): (&Command, &Args<'_>),
 ) -> Result<(), StopReason> {
     let is_exec = matches!(command.spec.run, Run::Exec);
-    let reject = |error| rejection(command, error);
     if std::mem::take(&mut executor.effects.cold_values.awaits_reads) {
         wait_for_reads(executor, tier, client)?;
     }
@@ -66,15 +71,15 @@ pub(super) fn check(
     if !may_be_cold || client.flags.intersects(ClientFlags::REPLAY) {
         return Ok(());
     }
-    while !request_or_load_all(executor, tier, client, (command, args)).map_err(reject)? {
+    while !request_or_load_all(executor, tier, client, (command, args))? {
         wait_for_reads(executor, tier, client)?;
     }
     Ok(())
 }
 
 /// Returns the outcome of a top-level command or transaction that cannot load a value.
-pub(super) fn rejection(command: &Command, error: ColdReadError) -> StopReason {
-    let error = CommandError::from(error);
+pub(super) fn rejection(command: &Command, error: impl Into<CommandError>) -> StopReason {
+    let error = error.into();
     StopReason::Rejected(match command.spec.run {
         Run::Exec => CommandError::ExecRejected(error.to_string()),
         _ => error,
@@ -154,8 +159,17 @@ fn request_or_load_all(
     tier: &Tier,
     client: &mut Client,
     (command, args): (&Command, &Args<'_>),
-) -> Result<bool, ColdReadError> {
+) -> Result<bool, StopReason> {
     let is_exec = matches!(command.spec.run, Run::Exec);
+    let has_flags = |test: fn(Flags) -> bool| {
+        admission::any_command_flags(&executor.server, client, command, args, test)
+    };
+    // A script has the flag `NOSCRIPT`. It is refused at its first write instead. `MIGRATE` frees
+    // its values, and is a way out of this state.
+    let is_refused = executor.eviction.is_oom
+        && !command.spec.migrates_keys
+        && has_flags(|it| it.intersects(Flags::WRITE) && !it.intersects(Flags::NOSCRIPT))
+        && is_overdrawn(&executor.server);
     let (multi, mut db) = (client.multi.take(), client.db);
     let mut cold = ColdKeys::new();
     add_cold_keys(&mut executor.keyspace(db), tier, command, args, &mut cold);
@@ -169,11 +183,47 @@ fn request_or_load_all(
     }
     let result = match cold.is_empty() {
         true => Ok(true),
-        false => request_or_load(executor, tier, client, &cold),
+        false if is_refused => Err(rejection(command, CommandError::OutOfMemory)),
+        false => admit_load(executor, tier, client, command, &cold).and_then(|()| {
+            request_or_load(executor, tier, client, &cold).map_err(|it| rejection(command, it))
+        }),
     };
     drop(cold);
     client.multi = multi;
     result
+}
+
+/// Returns `true` if writes may not load further values, unless memory can be freed.
+pub(super) fn is_overdrawn(server: &Server) -> bool {
+    let max = server.config.maxmemory.get();
+    server.tiering.is_some() && server.memory_above(max + max / OVERDRAFT_DIVISOR) > 0
+}
+
+/// Delays a command if there is no memory for its cold values.
+fn admit_load(
+    executor: &mut Executor,
+    tier: &Tier,
+    client: &mut Client,
+    command: &Command,
+    cold: &[ColdKey<'_>],
+) -> Result<(), StopReason> {
+    let server = &executor.server;
+    // Other commands free their values as soon as they have run.
+    let keeps_values = command.is_write() || executor.transaction.is_active;
+    let fetches = &mut client.cold_reads.get_or_insert_default().fetches;
+    let is_fetched = cold.iter().all(|cold| fetches.has(cold.location));
+    // Records that could not be kept during a wait would have to be read again.
+    let can_wait = !is_fetched || tier.may_keep_fetches();
+    if !is_fetched && !tier.may_fetch(fetches) {
+        // Waiters hold no part of the budget, so they cannot deadlock.
+        *fetches = Fetches::default();
+    } else if !(keeps_values && can_wait && executor.eviction.is_stalled()) {
+        return Ok(());
+    } else if server.scripting.running.is_busy() {
+        // The busy script may hold the values that have to be demoted.
+        return Err(rejection(command, admission::busy_script_error(server)));
+    }
+    Err(executor.stop_for_memory().into())
 }
 
 /// Returns `true` if one of the current keys has a cold value. This needs no hashing.
@@ -248,6 +298,9 @@ fn load_cold(
         }
         return Err(CommandError::Cold);
     }
+    if command.is_write() && !client.flags.intersects(ClientFlags::REPLAY) {
+        ks.check_changed_values(cold.iter().map(|cold| cold.location.size()).sum())?;
+    }
     cold.iter().try_for_each(|cold| Ok(ks.load_value(&cold.key, fetches.as_deref_mut())?))
 }
 
@@ -310,7 +363,7 @@ pub(super) fn finish_nested(
 ) {
     let Some(reads) = &mut client.cold_reads else { return };
     let discovered = std::mem::take(&mut reads.loaded_keys);
-    if reads.fetches.total_bytes() > TRANSACTION_BYTES {
+    if reads.fetches.total_bytes() > transaction_bytes(executor) {
         let mut ks = executor.keyspace(client.db);
         for key in discovered.iter().map(|name| Key::new(name)) {
             if ks.is_latched(&key) {
@@ -331,8 +384,15 @@ pub(super) fn finish_node_reads(
     read_bytes: u64,
 ) {
     executor.transaction.attempt.read_node_bytes += read_bytes;
-    if executor.transaction.attempt.read_node_bytes > TRANSACTION_BYTES as u64 {
+    if executor.transaction.attempt.read_node_bytes > transaction_bytes(executor) as u64 {
         for_each_latched_key(executor, client, (command, args), Keyspace::unload_nodes);
+    }
+}
+
+fn transaction_bytes(executor: &Executor) -> usize {
+    match executor.effects.cold_values.promotion {
+        Promotion::Always | Promotion::OnSecondRead => TRANSACTION_BYTES.0,
+        Promotion::Never => TRANSACTION_BYTES.1,
     }
 }
 
@@ -364,14 +424,12 @@ impl Executor {
             return false;
         };
         for index in command.value_keys(args) {
-            if reads.fetches.bytes() >= READ_AHEAD_BYTES
-                || tier.stats.fetched_bytes.get() >= READ_AHEAD_TOTAL_BYTES
-            {
+            if reads.fetches.bytes() >= READ_AHEAD_BYTES || !tier.may_keep_fetches() {
                 return false;
             }
             let (key, shards) = (Key::new(args.at(index)), &self.server.engine.store.shards);
             if shards.spin_lock(&mut self.held, shards.of_slot(key.slot)) {
-                let location = self.keyspace(client.db).cold_location(&key);
+                let location = needed_record(&self.keyspace(client.db), command, &key);
                 location.into_iter().for_each(|location| reads.fetches.request(tier, location));
                 self.release();
             }
@@ -397,6 +455,12 @@ pub(super) fn request(
     })
 }
 
+/// Returns the record of a cold value, unless its stub is enough for the command.
+fn needed_record(ks: &Keyspace<'_>, command: &Command, key: &Key<'_>) -> Option<Location> {
+    let needs_only_size = matches!(command.spec.reads_values, ReadsValues::Size);
+    ks.cold_location(key).filter(|_| !(needs_only_size && ks.has_cold_size(key)))
+}
+
 /// Appends the latched keys whose values the command needs and that are cold.
 fn add_cold_keys<'a>(
     ks: &mut Keyspace<'_>,
@@ -412,7 +476,7 @@ fn add_cold_keys<'a>(
     }
     for index in command.value_keys(args) {
         let key = ks.key(args.at(index));
-        let location = ks.is_latched(&key).then(|| ks.cold_location(&key)).flatten();
+        let location = ks.is_latched(&key).then(|| needed_record(ks, command, &key)).flatten();
         cold.extend(location.map(|location| ColdKey { db: ks.db, key, location }));
     }
 }

@@ -23,6 +23,7 @@ use tsubame_types::snapshot::IncrementalSnapshot;
 
 use super::demotion::DemotionOutlook;
 use super::executor::Executor;
+use super::wait::{RetryCause, WouldBlock};
 use super::{admission, routing, script};
 use crate::server::command::{Command, Flags, Run};
 use crate::server::tiering::{DeviceStatus, Tiering};
@@ -34,6 +35,9 @@ const ATTEMPTS_PER_CLOCK_CHECK: usize = 16;
 /// Number of consecutive attempts without an evictable key after which eviction counts as blocked.
 /// This happens when the remaining keys are locked.
 const EMPTY_ATTEMPTS_MAX: usize = 8;
+
+/// Eviction for the fill level gives up after this many attempts that find only resident values.
+const RESIDENT_ATTEMPTS_MAX: usize = 64;
 
 /// While eviction is blocked, writes may exceed `maxmemory` by 1/N before they wait.
 const SLACK_DIVISOR: u64 = 64;
@@ -82,8 +86,9 @@ pub struct EvictionState {
     /// The flags above describe demotion to tiered storage instead of eviction.
     is_demoting: bool,
     has_parked_clients: bool,
-    /// When a client was parked because the copies of a snapshot are at their limit.
-    snapshot_wait_ms: Option<u64>,
+    /// When a client was parked because the copies of a snapshot, or the loads from tiered storage,
+    /// are at their limit. It is retried in the next millisecond.
+    polled_wait_ms: Option<u64>,
     /// Holds back new long work while clients wait for eviction and transactions own its keys.
     lock_request: Option<LockRequest>,
     /// The worker's balance when the spare capacity of its buffers was last measured.
@@ -105,6 +110,8 @@ struct Sampler {
     retry_shard: Option<usize>,
     /// Number of keys in the busy shards that this eviction cycle has skipped.
     skipped: u64,
+    /// This eviction cycle frees space on the device of tiered storage.
+    needs_records: bool,
 }
 
 /// Why eviction stops although the limit is exceeded.
@@ -133,7 +140,7 @@ impl EvictionState {
 
     /// Returns `true` if the worker must check again soon, because nothing wakes it.
     pub fn must_poll(&self) -> bool {
-        self.is_blocked || self.snapshot_wait_ms.is_some()
+        self.is_blocked || self.polled_wait_ms.is_some()
     }
 
     #[inline]
@@ -156,6 +163,7 @@ impl Sampler {
             census_attempts: 0,
             retry_shard: None,
             skipped: 0,
+            needs_records: false,
         })
     }
 
@@ -267,9 +275,16 @@ impl Executor {
             is_uncopied
         });
         if must_wait {
-            self.eviction.snapshot_wait_ms.get_or_insert(self.now_ms);
+            self.eviction.polled_wait_ms.get_or_insert(self.now_ms);
         }
         must_wait
+    }
+
+    /// Stops the current attempt until there may be memory for it.
+    #[cold]
+    pub(super) fn stop_for_memory(&mut self) -> WouldBlock {
+        self.eviction.polled_wait_ms.get_or_insert(self.now_ms);
+        self.stop_for(RetryCause::Memory)
     }
 
     /// Returns `true`, once, when clients that were parked for memory can be retried.
@@ -277,7 +292,7 @@ impl Executor {
     pub fn take_resumable(&mut self) -> bool {
         let state = &mut self.eviction;
         // The snapshot may have copied their values, even if it is still at its limit.
-        state.snapshot_wait_ms.take_if(|at| *at != self.now_ms).is_some()
+        state.polled_wait_ms.take_if(|at| *at != self.now_ms).is_some()
             | (!state.is_stalled && std::mem::take(&mut state.has_parked_clients))
     }
 
@@ -304,23 +319,19 @@ impl Executor {
             (self.eviction.is_demoting, self.eviction.is_behind) = (true, has_more);
             self.eviction.is_blocked = used_bytes > limit_bytes;
             self.eviction.is_stalled = used_bytes > limit_bytes + max / SLACK_DIVISOR;
+            if tiering.exceeds_fill_level() {
+                match self.evict_for_fill_level(tiering) {
+                    Err(EvictionStop::TimedOut) => self.eviction.is_behind = true,
+                    Err(EvictionStop::NothingEligible) => tiering.discard_fill_level(),
+                    Ok(()) | Err(EvictionStop::Blocked) => {}
+                }
+            }
             return server.memory.over_limit_timer.update(used_bytes > max, self.now_ms);
         }
-        if server.replication.is_replica()
-            && (server.config.replica_ignore_maxmemory.get() || server.strong().is_some())
-        {
-            // The primary decides which keys are evicted.
+        if self.ignores_maxmemory() {
             return self.eviction.reset();
         }
-        if server.strong().is_some_and(|consensus| consensus.lacks_copies()) {
-            // Writes are refused, and a deletion that cannot commit would delay reads.
-            return self.eviction.reset();
-        }
-        // Do not evict during a pause or while loading: later commands in the file may change any
-        // key.
-        if server.pause.until(self.now_ms).is_some()
-            || server.status.is_rejecting(RejectReason::Loading)
-        {
+        if self.is_eviction_paused() {
             let is_oom = self.eviction.is_oom;
             self.eviction.reset();
             self.eviction.is_oom = is_oom;
@@ -354,6 +365,57 @@ impl Executor {
         server.memory.over_limit_timer.update(stop.is_some(), self.now_ms);
     }
 
+    fn ignores_maxmemory(&self) -> bool {
+        let server = &self.server;
+        // The primary decides which keys are evicted.
+        server.replication.is_replica()
+            && (server.config.replica_ignore_maxmemory.get() || server.strong().is_some())
+            // Writes are refused, and a deletion that cannot commit would delay reads.
+            || server.strong().is_some_and(|consensus| consensus.lacks_copies())
+    }
+
+    /// Returns `true` during a pause, and while loading: later commands in the file may change any
+    /// key.
+    fn is_eviction_paused(&self) -> bool {
+        self.server.pause.until(self.now_ms).is_some()
+            || self.server.status.is_rejecting(RejectReason::Loading)
+    }
+
+    /// Evicts keys that take space on the device, until it is at its fill level. If that is not
+    /// possible, the device fills up further.
+    #[cold]
+    fn evict_for_fill_level(&mut self, tiering: &Tiering) -> Result<(), EvictionStop> {
+        let server = self.server.clone();
+        let (store, frees) = (&server.engine.store, &server.memory.accounting.frees);
+        let free_sequence = frees.sequence();
+        let is_forbidden = self.ignores_maxmemory()
+            || self.is_eviction_paused()
+            // The measurement may include records that are about to be released.
+            || frees.any_since(free_sequence)
+            || store.pending_deletion.has_any()
+            || store.importing.has_any();
+        let policy = self.eviction_policy().filter(|_| !is_forbidden);
+        self.with_sampler(
+            policy.ok_or(EvictionStop::NothingEligible)?,
+            |executor, sampler, start| {
+                let budget_us = budget_us(server.config.maxmemory_eviction_tenacity.get());
+                let mut empty_attempts = 0;
+                sampler.needs_records = true;
+                while tiering.exceeds_fill_level() {
+                    executor.refresh_census(sampler)?;
+                    let has_evicted = executor.evict_sampled(sampler, free_sequence)?;
+                    empty_attempts = if has_evicted { 0 } else { empty_attempts + 1 };
+                    if empty_attempts == RESIDENT_ATTEMPTS_MAX {
+                        return Err(EvictionStop::NothingEligible);
+                    } else if executor.micros(executor.ticks().wrapping_sub(start)) > budget_us {
+                        return Err(EvictionStop::TimedOut);
+                    }
+                }
+                Ok(())
+            },
+        )
+    }
+
     /// Returns the eviction policy, or `None` if keys may not be evicted now.
     fn eviction_policy(&self) -> Option<MaxmemoryPolicy> {
         let config = &self.server.config;
@@ -383,11 +445,22 @@ impl Executor {
             self.server.clients.memory() + backlog + it.tier.stats.fetched_bytes.get()
         };
         let max = max + self.server.tiering.as_ref().map_or(0, buffer_bytes);
+        self.with_sampler(policy, |executor, sampler, start| {
+            executor.evict_with(sampler, max, start)
+        })
+    }
+
+    /// Runs an eviction cycle, which receives the tick of its start.
+    fn with_sampler(
+        &mut self,
+        policy: MaxmemoryPolicy,
+        cycle: impl FnOnce(&mut Self, &mut Sampler, u64) -> Result<(), EvictionStop>,
+    ) -> Result<(), EvictionStop> {
         let sampler = self.eviction.sampler.take().filter(|sampler| sampler.policy == policy);
         let mut sampler = sampler.unwrap_or_else(|| Sampler::new(policy));
-        sampler.skipped = 0;
+        (sampler.skipped, sampler.needs_records) = (0, false);
         let start = self.ticks();
-        let result = self.evict_with(&mut sampler, max, start);
+        let result = cycle(self, &mut sampler, start);
         self.eviction.sampler = Some(sampler);
         self.record_latency("eviction-cycle", start);
         result
@@ -415,19 +488,28 @@ impl Executor {
             if self.evict_immovable(sampler, max, free_sequence)? {
                 continue;
             }
-            self.sample_keys(sampler)?;
-            empty_attempts += 1;
-            while let Some(candidate) = sampler.pool.pop() {
-                if self.evict(sampler, candidate, free_sequence)? {
-                    empty_attempts = 0;
-                    break;
-                }
-            }
+            let has_evicted = self.evict_sampled(sampler, free_sequence)?;
+            empty_attempts = if has_evicted { 0 } else { empty_attempts + 1 };
             if empty_attempts == EMPTY_ATTEMPTS_MAX {
                 return Err(EvictionStop::Blocked);
             }
         }
         Ok(())
+    }
+
+    /// Samples keys and evicts the best candidate. Returns `false` if there is none.
+    fn evict_sampled(
+        &mut self,
+        sampler: &mut Sampler,
+        free_sequence: FreeSequence,
+    ) -> Result<bool, EvictionStop> {
+        self.sample_keys(sampler)?;
+        while let Some(candidate) = sampler.pool.pop() {
+            if self.evict(sampler, candidate, free_sequence)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Evicts a value that cannot move to tiered storage, if that loses less data than to free
@@ -583,8 +665,10 @@ impl Executor {
             sampler.pool.add(candidate);
             return Err(EvictionStop::Blocked);
         }
-        let CandidateState::Evictable(bytes) =
-            self.keyspace(0).check_candidate(candidate, sampler.policy)
+        let ks = self.keyspace(0);
+        let is_useful = !sampler.needs_records || ks.has_records(candidate);
+        let (CandidateState::Evictable(bytes), true) =
+            (ks.check_candidate(candidate, sampler.policy), is_useful)
         else {
             self.release();
             return Ok(false);

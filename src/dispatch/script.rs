@@ -696,7 +696,12 @@ impl Host<'_> {
         let server = &self.executor.server;
         // A script that has already written is allowed to finish.
         let is_first_write = !self.has_written && !self.is_replay;
-        if is_first_write && self.was_oom_at_start && command.flags.intersects(Flags::DENYOOM) {
+        let needs_memory = || {
+            let changes_value = command.is_write() && command.value_keys(args).next().is_some();
+            command.flags.intersects(Flags::DENYOOM)
+                || changes_value && super::cold_values::is_overdrawn(server)
+        };
+        if is_first_write && self.was_oom_at_start && needs_memory() {
             return Err(CallError::Error(CommandError::OutOfMemory));
         }
         if self.read_only && command.flags.intersects(Flags::WRITE.union(Flags::MAY_REPLICATE)) {

@@ -43,6 +43,7 @@ pub(super) enum RetryCause {
     Latch,
     Fiber,
     Read,
+    Memory,
     Lock(LockTarget),
 }
 
@@ -124,6 +125,7 @@ impl Executor {
             RetryCause::Latch => WaitReason::Latch,
             RetryCause::Fiber => WaitReason::Fiber,
             RetryCause::Read => WaitReason::Read,
+            RetryCause::Memory => WaitReason::Backpressure,
             RetryCause::Lock(target) => {
                 let (server, worker) = (Arc::clone(&self.server), self.worker_id);
                 let waker = Arc::new(move || server.post(worker, wake()));

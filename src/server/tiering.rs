@@ -19,6 +19,10 @@ const PRESSURE_SCANNING: u64 = 1;
 /// defragment it.
 const EVICTION_STEP_BLOCKS: u64 = 2;
 
+/// Eviction keeps the device this full. Defragmentation then writes at most about 1.5 bytes for each
+/// new byte.
+const FILL_PERCENT: u64 = 72;
+
 /// Displaced keys are forgotten after this time, so that a lasting change of the workload shifts the
 /// memory gradually.
 const DISPLACEMENT_PERIOD_MS: u64 = 60_000;
@@ -131,6 +135,8 @@ pub struct Tiering {
     pub ended_ticket: AtomicU64,
     /// The size of the records of the keys that were evicted since the last defragmentation.
     pub evicted_record_bytes: AtomicU64,
+    /// The size of the records that eviction should release to keep the fill level.
+    excess_bytes: AtomicU64,
     status: AtomicU8,
     pressure: AtomicU64,
 }
@@ -156,6 +162,7 @@ impl Tiering {
             pending_bytes: SharedCounter::default(),
             ended_ticket: AtomicU64::new(0),
             evicted_record_bytes: AtomicU64::new(0),
+            excess_bytes: AtomicU64::new(0),
             status: AtomicU8::new(DeviceStatus::Ok as u8),
             pressure: AtomicU64::new(PRESSURE_NONE),
         }
@@ -240,6 +247,34 @@ impl Tiering {
         }
     }
 
+    /// Returns `true` if eviction should free space on the device.
+    #[inline]
+    pub fn exceeds_fill_level(&self) -> bool {
+        self.excess_bytes.load(Ordering::Relaxed) > 0
+    }
+
+    /// Compares the space in use with the fill level. It takes time in proportion to the size of the
+    /// device.
+    pub fn measure_fill_level(&self) {
+        let Tier { log, stats, archive, .. } = self.tier;
+        // A full device moves time series to the archive, which loses nothing.
+        if archive.is_enabled() {
+            return;
+        }
+        // A snapshot keeps the records of evicted keys, and further eviction would not free them.
+        let unpinned_bytes = stats.snapshot_unpinned_bytes.get();
+        let usage = log.usage();
+        let pinned_bytes = stats.snapshot_pinned_bytes.get().saturating_sub(unpinned_bytes);
+        let limit = u64::from(usage.blocks) * log.block_bytes() as u64 / 100 * FILL_PERCENT;
+        let excess_bytes = usage.live_bytes.saturating_sub(limit + pinned_bytes);
+        self.excess_bytes.store(excess_bytes, Ordering::Relaxed);
+    }
+
+    /// Stops eviction for the fill level until the next measurement.
+    pub fn discard_fill_level(&self) {
+        self.excess_bytes.store(0, Ordering::Relaxed);
+    }
+
     /// Returns how many keys have recently been removed without new keys taking their place. `keys`
     /// is the current number of evictable keys.
     pub fn displaced_keys(&self, keys: u64, now_ms: u64) -> u64 {
@@ -268,6 +303,8 @@ impl Tiering {
     /// memory, so it counts as growth.
     pub fn record_eviction(&self, bytes: u64, record_bytes: u64) {
         self.evicted_record_bytes.fetch_add(record_bytes, Ordering::Relaxed);
+        let release = |excess: u64| Some(excess.saturating_sub(record_bytes));
+        _ = self.excess_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, release);
         let lower = |bits: u64| {
             (bits > PRESSURE_SCANNING)
                 .then(|| bits.saturating_sub(bytes).max(PRESSURE_SCANNING + 1))

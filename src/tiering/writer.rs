@@ -18,6 +18,9 @@ use crate::session::Message;
 /// Queued batches are combined into one write up to this size.
 const WRITE_BYTES_MAX: usize = 1 << 20;
 
+/// The fill level is measured whenever 1/N of the device has been written.
+const MEASUREMENT_DIVISOR: u64 = 256;
+
 /// The device counts as failing after this many consecutive errors. Each attempt uses a new block.
 const WRITE_ATTEMPTS_MAX: usize = 8;
 
@@ -48,6 +51,8 @@ struct Writer<'a> {
     index: KeyspaceIndex<'a>,
     /// The value that `snapshot_unpinned_bytes` must reach before eviction continues.
     awaited_unpinned_bytes: Option<u64>,
+    /// The bytes written since the fill level was measured.
+    unmeasured_bytes: u64,
     /// When the last failure of a write, and of defragmentation, was logged.
     write_logged_at: Option<Instant>,
     defrag_logged_at: Option<Instant>,
@@ -66,6 +71,7 @@ impl<'a> Writer<'a> {
             defragmenter: Defragmenter::new(tier.log.clone()),
             index: KeyspaceIndex { server, tier, next_worker: 0 },
             awaited_unpinned_bytes: None,
+            unmeasured_bytes: 0,
             write_logged_at: None,
             defrag_logged_at: None,
             has_logged_refusal: false,
@@ -123,7 +129,14 @@ impl<'a> Writer<'a> {
         let locations = self.append_by_block(&records);
         let stats = &self.tiering.tier.stats;
         stats.writes.add(locations.len() as u64);
-        stats.written_bytes.add(locations.iter().map(|location| location.size() as u64).sum());
+        let written_bytes = locations.iter().map(|location| location.size() as u64).sum();
+        stats.written_bytes.add(written_bytes);
+        self.unmeasured_bytes += written_bytes;
+        let size = self.server.config.tiered_storage_size.get();
+        if self.unmeasured_bytes >= size / MEASUREMENT_DIVISOR {
+            self.unmeasured_bytes = 0;
+            self.tiering.measure_fill_level();
+        }
         let mut locations = locations.into_iter();
         for WriteJob { origin, batch } in jobs {
             let locations = batch.finish_nodes(locations.by_ref().take(batch.len()).collect());

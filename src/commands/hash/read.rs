@@ -1,12 +1,14 @@
 //! Commands that read fields: HGET, HMGET, HGETALL, HKEYS, HVALS, HLEN, HEXISTS, HSTRLEN.
 
 use tsubame_base::protocol::{Args, Reply};
+use tsubame_storage::keyspace::ObjType;
 use tsubame_types::hash::Hash;
 use tsubame_types::listpack::Value;
 
 use crate::commands::cost::offload_if_expensive;
 use crate::commands::{
-    Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec, Run,
+    Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec, ReadsValues,
+    Run,
 };
 
 static HGET: CommandSpec = CommandSpec {
@@ -98,6 +100,7 @@ static HLEN: CommandSpec = CommandSpec {
     acl: Acl::HASH,
     keys: &[KeySpec::at(1).with(KeyFlags::RO)],
     args: &[Arg::key("key")],
+    reads_values: ReadsValues::Size,
     run: Run::OnShard(hlen),
     ..CommandSpec::DEFAULT
 };
@@ -207,7 +210,7 @@ fn live_len(hash: &Hash, expiry_cutoff_ms: u64) -> usize {
 
 fn hlen(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(1));
-    let len = cx.ks.read::<Hash>(&key)?.map_or(0, Hash::len);
+    let len = cx.ks.read_len(&key, ObjType::Hash, |found| found.typed().map(Hash::len))?;
     cx.reply.len_int(len);
     Ok(())
 }

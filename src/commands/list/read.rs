@@ -1,6 +1,7 @@
 //! Commands that read lists: LINDEX, LLEN, LPOS, LRANGE.
 
 use tsubame_base::protocol::{Args, parse_i64};
+use tsubame_storage::keyspace::ObjType;
 use tsubame_types::list::List;
 
 use super::bulk_value;
@@ -10,7 +11,7 @@ use crate::commands::cost::{
 };
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
-    Run, int_arg,
+    ReadsValues, Run, int_arg,
 };
 
 static LINDEX: CommandSpec = CommandSpec {
@@ -39,6 +40,7 @@ static LLEN: CommandSpec = CommandSpec {
     acl: Acl::LIST,
     keys: &[KeySpec::at(1).with(KeyFlags::RO)],
     args: &[Arg::key("key")],
+    reads_values: ReadsValues::Size,
     run: Run::OnShard(llen),
     ..CommandSpec::DEFAULT
 };
@@ -81,7 +83,7 @@ static LRANGE: CommandSpec = CommandSpec {
 
 fn llen(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(1));
-    let len = cx.ks.read::<List>(&key)?.map_or(0, List::len);
+    let len = cx.ks.read_len(&key, ObjType::List, |found| found.typed().map(List::len))?;
     cx.reply.len_int(len);
     Ok(())
 }

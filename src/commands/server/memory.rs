@@ -7,7 +7,7 @@ use tsubame_storage::stats::MemoryUsage;
 use super::info::OplogMemory;
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
-    ManualCx, Run,
+    ManualCx, ReadsValues, Run,
 };
 
 static MEMORY: CommandSpec = CommandSpec {
@@ -100,6 +100,7 @@ static MEMORY_USAGE: CommandSpec = CommandSpec {
     flags: Flags::READONLY,
     keys: &[KeySpec::at(2).with(KeyFlags::RO)],
     args: &[Arg::key("key"), Arg::integer("count").token("SAMPLES").optional()],
+    reads_values: ReadsValues::Size,
     run: Run::OnShard(usage),
     ..CommandSpec::DEFAULT
 };
@@ -127,8 +128,9 @@ fn usage(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(2));
     match cx.ks.peek_shared(&key) {
         Some(found) => {
-            let bytes = TABLE_SLOT_BYTES + found.size() + obj_bytes(found, samples);
-            cx.reply.len_int(bytes);
+            let cold_bytes = found.cold_size().map(|size| size.bytes as usize);
+            let bytes = cold_bytes.unwrap_or_else(|| found.size() + obj_bytes(found, samples));
+            cx.reply.len_int(TABLE_SLOT_BYTES + bytes);
         }
         None => cx.reply.null(),
     }

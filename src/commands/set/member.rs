@@ -1,12 +1,13 @@
 //! Basic set commands: SADD, SREM, SMOVE, SCARD, SISMEMBER, SMISMEMBER and SMEMBERS.
 
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::NotifyClass;
+use tsubame_storage::keyspace::{NotifyClass, ObjType};
 use tsubame_types::set::Set;
 
 use crate::commands::cost::offload_if_expensive;
 use crate::commands::{
-    Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec, Run,
+    Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec, ReadsValues,
+    Run,
 };
 
 static SADD: CommandSpec = CommandSpec {
@@ -52,6 +53,7 @@ static SCARD: CommandSpec = CommandSpec {
     acl: Acl::SET,
     keys: &[KeySpec::at(1).with(KeyFlags::RO)],
     args: &[Arg::key("key")],
+    reads_values: ReadsValues::Size,
     run: Run::OnShard(scard),
     ..CommandSpec::DEFAULT
 };
@@ -149,7 +151,7 @@ fn srem(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 fn scard(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(1));
-    let len = cx.ks.read::<Set>(&key)?.map_or(0, Set::len);
+    let len = cx.ks.read_len(&key, ObjType::Set, |found| found.typed().map(Set::len))?;
     cx.reply.len_int(len);
     Ok(())
 }

@@ -2,12 +2,13 @@
 //! ZSCORE.
 
 use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::ObjType;
 use tsubame_types::zset::Zset;
 
 use super::{parse_lex_range, parse_score_range, write_score};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
-    Run,
+    ReadsValues, Run,
 };
 
 static ZCARD: CommandSpec = CommandSpec {
@@ -21,6 +22,7 @@ static ZCARD: CommandSpec = CommandSpec {
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::at(1).with(KeyFlags::RO)],
     args: &[Arg::key("key")],
+    reads_values: ReadsValues::Size,
     run: Run::OnShard(zcard),
     ..CommandSpec::DEFAULT
 };
@@ -127,7 +129,7 @@ static ZSCORE: CommandSpec = CommandSpec {
 
 fn zcard(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(1));
-    let len = cx.ks.read::<Zset>(&key)?.map_or(0, Zset::len);
+    let len = cx.ks.read_len(&key, ObjType::Zset, |found| found.typed().map(Zset::len))?;
     cx.reply.len_int(len);
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! XLEN, XRANGE and XREVRANGE.
 
 use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::ObjType;
 use tsubame_types::stream::Stream;
 
 use tsubame_types::stream::ReadOrder;
@@ -10,7 +11,7 @@ use super::write_entries;
 use crate::commands::cost::{OFFLOAD_THRESHOLD, offload_if_expensive};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
-    Run, int_arg,
+    ReadsValues, Run, int_arg,
 };
 
 static XLEN: CommandSpec = CommandSpec {
@@ -24,6 +25,7 @@ static XLEN: CommandSpec = CommandSpec {
     acl: Acl::STREAM,
     keys: &[KeySpec::at(1).with(KeyFlags::RO)],
     args: &[Arg::key("key")],
+    reads_values: ReadsValues::Size,
     run: Run::OnShard(xlen),
     ..CommandSpec::DEFAULT
 };
@@ -72,8 +74,10 @@ static XREVRANGE: CommandSpec = CommandSpec {
 
 fn xlen(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(1));
-    let len = cx.ks.read::<Stream>(&key)?.map_or(0, |stream| stream.entries.metadata().len);
-    cx.reply.int(len as i64);
+    let len = cx.ks.read_len(&key, ObjType::Stream, |found| {
+        Ok(found.typed::<Stream>()?.entries.metadata().len as usize)
+    })?;
+    cx.reply.len_int(len);
     Ok(())
 }
 

@@ -3,12 +3,12 @@
 use std::ops::Range;
 
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::{KeyRef, NotifyClass, StrRef};
+use tsubame_storage::keyspace::{KeyRef, NotifyClass, ObjType, StrRef};
 
 use super::expiry::{self, Expiry};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
-    Run, int_arg,
+    ReadsValues, Run, int_arg,
 };
 
 static GET: CommandSpec = CommandSpec {
@@ -128,6 +128,7 @@ static STRLEN: CommandSpec = CommandSpec {
     acl: Acl::STRING,
     keys: &[KeySpec::at(1).with(KeyFlags::RO)],
     args: &[Arg::key("key")],
+    reads_values: ReadsValues::Size,
     run: Run::OnShard(strlen),
     ..CommandSpec::DEFAULT
 };
@@ -231,7 +232,7 @@ fn mget(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 fn strlen(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(1));
-    let len = cx.ks.read_string(&key)?.map_or(0, |value| value.len());
+    let len = cx.ks.read_len(&key, ObjType::String, |found| Ok(found.string()?.len()))?;
     cx.reply.len_int(len);
     Ok(())
 }

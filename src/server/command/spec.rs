@@ -499,6 +499,8 @@ pub enum ReadsValues {
     UnlessOverwritten,
     /// The command uses only names, types, expiry times and access statistics.
     Never,
+    /// The command needs only the length or size, which the stub of a large value holds.
+    Size,
     /// Those of all keys if the function returns `true`, and otherwise none.
     If(fn(&Args<'_>) -> bool),
 }

@@ -113,7 +113,7 @@ impl Command {
     /// Returns the positions of the keys whose values the handler may read.
     pub fn value_keys(&self, args: &Args<'_>) -> impl Iterator<Item = usize> + use<> {
         let (reads_any, skipped) = match self.spec.reads_values {
-            ReadsValues::UnlessOverwritten => (true, KeyFlags::OW),
+            ReadsValues::UnlessOverwritten | ReadsValues::Size => (true, KeyFlags::OW),
             ReadsValues::Never => (false, KeyFlags::empty()),
             ReadsValues::If(reads) => (reads(args), KeyFlags::empty()),
         };

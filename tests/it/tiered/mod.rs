@@ -8,6 +8,7 @@ mod capacity;
 mod commands;
 mod demotion;
 mod discovered_keys;
+mod load_budget;
 mod nodes;
 mod persistence;
 mod read_faults;

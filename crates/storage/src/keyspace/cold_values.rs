@@ -8,10 +8,10 @@ use smallvec::SmallVec;
 use tsubame_blocklog::Location;
 
 use super::demotion::demotable_bytes;
-use super::entry::Residency;
+use super::entry::{KeyRef, Residency};
 use super::key::{Key, KeyId};
 use super::node_demotion::{demote_nodes, movable_nodes, moves_by_nodes, unload_all_nodes};
-use super::obj::Obj;
+use super::obj::{Obj, ObjType, WrongType};
 use super::view::Keyspace;
 use super::write_batch::WriteBatch;
 use crate::rdb::tier_value;
@@ -39,6 +39,8 @@ pub struct LoadedValues {
     /// The running command is being restarted, and must first wait for the reads that it has
     /// requested.
     pub awaits_reads: bool,
+    /// The size of the records that the running transaction has loaded for its writes.
+    pub(super) changed_bytes: usize,
 }
 
 impl LoadedValues {
@@ -60,6 +62,27 @@ impl Keyspace<'_> {
         self.db_for_key(self.db, key).find(key)?.stub_location()
     }
 
+    /// Returns `true` if the key has a cold value whose size is known without a read.
+    pub fn has_cold_size(&self, key: &Key<'_>) -> bool {
+        self.db_for_key(self.db, key).find(key).is_some_and(|entry| entry.cold_size().is_some())
+    }
+
+    /// Returns the length of a value of the type `kind`, or 0 for a missing key. `resident_len`
+    /// measures a value that is in memory.
+    #[inline]
+    pub fn read_len(
+        &mut self,
+        key: &Key<'_>,
+        kind: ObjType,
+        resident_len: impl FnOnce(KeyRef<'_>) -> Result<usize, WrongType>,
+    ) -> Result<usize, WrongType> {
+        let Some(found) = self.read_entry(key) else { return Ok(0) };
+        match found.cold_size() {
+            None => resident_len(found),
+            Some(size) => (found.kind() == kind).then_some(size.len as usize).ok_or(WrongType),
+        }
+    }
+
     /// Returns `true` if the key with this hash has a cold value.
     #[inline]
     pub fn is_cold(&self, KeyId { hash, slot }: KeyId) -> bool {
@@ -79,6 +102,15 @@ impl Keyspace<'_> {
     /// transaction holds the barrier and cannot be rolled back. That includes a replayed script.
     pub fn may_refuse_load(&self) -> bool {
         !self.effects.locks.covers_keyspace || self.effects.undo.is_active()
+    }
+
+    /// Counts records of this size that a write is about to load. A transaction keeps such values
+    /// until it ends, so the size limit for one command applies to their sum.
+    pub fn check_changed_values(&mut self, bytes: usize) -> Result<(), ColdReadError> {
+        let is_limited = self.effects.undo.is_active() && bytes > 0;
+        let Some(tier) = self.store.tier.filter(|_| is_limited) else { return Ok(()) };
+        self.effects.cold_values.changed_bytes += bytes;
+        tier.check_load_size(self.effects.cold_values.changed_bytes)
     }
 
     /// Makes the value of a key accessible. Uses a record from `fetches` if there is one, and a

@@ -23,6 +23,11 @@ use crate::tier::Tier;
 /// A value is demoted only if that frees this many bytes.
 const SAVED_BYTES_MIN: usize = 48;
 
+/// A value of this size that keeps changing is expensive to write again. It is demoted in one of N
+/// revolutions in which it is idle, so that clean and small values go first.
+const REWRITTEN_BYTES_MIN: usize = 32 << 10;
+const REWRITE_DIVISOR: u32 = 4;
+
 /// Elements of a collection that are measured to estimate its size.
 pub(super) const SIZE_SAMPLES: usize = 8;
 
@@ -154,7 +159,10 @@ impl DemotionScan<'_> {
             Residency::Dirty | Residency::Writing(_) if self.batch.is_none() => return,
             residency => matches!(residency, Residency::Clean(_)),
         };
-        if (entry.mark_idle() || self.is_forced) && !self.has_reached_limit() {
+        let is_postponed = saved_bytes >= REWRITTEN_BYTES_MIN
+            && entry.has_outdated_its_record()
+            && !rand::random_ratio(1, REWRITE_DIVISOR);
+        if (entry.mark_idle() && !is_postponed || self.is_forced) && !self.has_reached_limit() {
             if is_clean {
                 entry.unload();
             } else if !self.serialize(entry, saved_bytes) {

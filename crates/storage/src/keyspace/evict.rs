@@ -242,6 +242,12 @@ impl Keyspace<'_> {
         }
     }
 
+    /// Returns `true` if the key of a candidate takes space in tiered storage.
+    pub fn has_records(&self, EvictionCandidate { db, slot, hash, .. }: EvictionCandidate) -> bool {
+        let entry = self.shard(self.store.shards.of_slot(slot)).db(db).find_hash(slot, hash);
+        entry.is_some_and(|entry| entry.has_records())
+    }
+
     /// Removes the key of a candidate that has just been checked. The caller frees the entry.
     pub fn evict(
         &mut self,

@@ -153,6 +153,7 @@ impl Keyspace<'_> {
         debug_assert!(!self.effects.undo.is_active && self.effects.undo.records.is_empty());
         self.effects.undo.ready_before = self.effects.ready.len();
         self.effects.undo.is_active = true;
+        self.effects.cold_values.changed_bytes = 0;
     }
 
     /// Saves a key that is about to be modified in place.

@@ -39,6 +39,13 @@ const BLOCK_DIVISOR: usize = 4;
 /// One command may load as much as `maxmemory`, but at least this much.
 const LOAD_BYTES_MIN: u64 = 16 << 20;
 
+/// The records that clients have requested and not used yet may take 1/N of `maxmemory`.
+const FETCH_DIVISOR: u64 = 16;
+
+/// The limit for the records that are read ahead or kept for a waiting command. The whole budget
+/// is at least twice as large, so these records cannot block other reads.
+const KEPT_FETCH_BYTES: u64 = 8 << 20;
+
 /// The number of times that a failed read is repeated with a blocking call, unless a client waits.
 const RETRIES: usize = 3;
 
@@ -114,6 +121,18 @@ impl Tier {
     /// Fails if one command must not load records of this total size.
     pub fn check_load_size(&self, bytes: usize) -> Result<(), ColdReadError> {
         if bytes <= self.load_bytes_max() { Ok(()) } else { Err(ColdReadError::TooLarge) }
+    }
+
+    /// Returns `true` if the owner of `fetches` may request more records. All clients share one
+    /// budget, which the last request may exceed.
+    pub fn may_fetch(&self, fetches: &Fetches) -> bool {
+        let budget = (self.config.maxmemory.get() / FETCH_DIVISOR).max(2 * KEPT_FETCH_BYTES);
+        self.stats.fetched_bytes.get() < budget + fetches.bytes() as u64
+    }
+
+    /// Returns `true` if there is room for records that no command is about to use.
+    pub fn may_keep_fetches(&self) -> bool {
+        self.stats.fetched_bytes.get() < KEPT_FETCH_BYTES
     }
 
     fn load_bytes_max(&self) -> usize {

@@ -52,6 +52,12 @@ impl<'a> KeyRef<'a> {
         self.entry().is_stub()
     }
 
+    /// See [`Entry::cold_size`].
+    #[inline]
+    pub fn cold_size(self) -> Option<super::residency::ColdSize> {
+        self.entry().cold_size()
+    }
+
     /// Returns a copy of a stub, which keeps its record readable.
     pub fn copy_of_stub(self) -> Option<Entry> {
         self.entry().copy_of_stub()

@@ -1,7 +1,7 @@
 //! Where the value of an entry is stored: in memory, on the SSD tier, or in both places.
 //!
 //! ```text
-//!   stub      header │ expiry? │ key │ location u64 │ type u8       (the embedded layout)
+//!   stub      header │ expiry? │ key │ location u64 │ type u8 │ size?       (the embedded layout)
 //!   trailer   any other entry        │ location, ticket or zero u64
 //! ```
 //!
@@ -18,12 +18,21 @@ use tsubame_types::list::NodeLimit;
 use super::{
     Entry, HAS_TRAILER, IDLE, RAW_ENCODING, SNAPSHOT_BIT, STUB, TRAILER_BYTES, ValueRef, WAS_READ,
 };
+use crate::keyspace::demotion::SIZE_SAMPLES;
 use crate::keyspace::obj::{Obj, ObjType, WrongType};
 use crate::keyspace::value::extension_types;
 use crate::rdb::long_value;
 use crate::tier::Tier;
 
 const STUB_VALUE_BYTES: usize = 9;
+
+/// The stub of a record of at least this size also holds a [`ColdSize`].
+const SIZED_RECORD_BYTES_MIN: usize = 2048;
+const SIZE_BYTES: usize = 8;
+
+/// The flags in a reference.
+const IS_RAW: u8 = 1;
+const HAS_SIZE: u8 = 2;
 
 /// The types in the order of their codes in a stub. The extension types follow.
 const BUILT_IN_TYPES: [ObjType; 6] =
@@ -34,6 +43,37 @@ const HAS_NODES: [u8; 8] = [0; 8];
 
 /// A ticket is stored like a location whose size, in the low bits, is zero.
 const TICKET_SHIFT: u32 = 20;
+
+/// What the stub of a large value knows about it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ColdSize {
+    /// The number of elements, or the length of a string.
+    pub len: u32,
+    /// The estimated memory of the entry with its value.
+    pub bytes: u32,
+}
+
+impl ColdSize {
+    fn of(entry: &Entry) -> Option<Self> {
+        let len = match entry.value() {
+            ValueRef::Bytes(bytes) => bytes.len(),
+            ValueRef::Int(_) => return None,
+            ValueRef::Obj(Obj::Stream(stream)) => stream.entries.metadata().len as usize,
+            ValueRef::Obj(obj) => obj.element_count(),
+        };
+        let bytes = entry.size() + entry.obj().map_or(0, |obj| obj.heap_bytes(SIZE_SAMPLES));
+        Some(Self { len: len.try_into().ok()?, bytes: bytes.try_into().ok()? })
+    }
+
+    fn encode(self) -> [u8; SIZE_BYTES] {
+        (u64::from(self.bytes) << 32 | u64::from(self.len)).to_le_bytes()
+    }
+
+    fn decode(bytes: &[u8; SIZE_BYTES]) -> Self {
+        let bits = u64::from_le_bytes(*bytes);
+        Self { len: bits as u32, bytes: (bits >> 32) as u32 }
+    }
+}
 
 /// Where a value is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,6 +106,21 @@ impl Entry {
         self.is_stub().then(|| Location::from_bits(u64::from_le_bytes(bits())))
     }
 
+    /// Returns the size of the value if the entry is a stub that holds it.
+    #[inline]
+    pub fn cold_size(&self) -> Option<ColdSize> {
+        let rest = self.is_stub().then(|| &self.embedded_value()[STUB_VALUE_BYTES..])?;
+        rest.first_chunk().map(ColdSize::decode)
+    }
+
+    /// Returns the size that a stub for this record should hold.
+    fn size_for_stub(&self, location: Location) -> Option<ColdSize> {
+        match self.is_stub() {
+            true => self.cold_size(),
+            false => (location.size() >= SIZED_RECORD_BYTES_MIN).then(|| ColdSize::of(self))?,
+        }
+    }
+
     /// Returns a copy of a stub, which keeps its record readable.
     pub fn copy_of_stub(&self) -> Option<Entry> {
         self.is_stub().then(|| self.duplicate_stub(self.key_bytes(), self.expires_at_ms()))
@@ -77,8 +132,8 @@ impl Entry {
     }
 
     /// Returns a string entry that refers to the records, if there are any. The string holds the
-    /// location, a byte for the `raw` encoding, and the name of the type. For a value with stored
-    /// nodes, [`HAS_NODES`] precedes the nodes.
+    /// location, a byte of flags, the size if any, and the name of the type. For a value with
+    /// stored nodes, [`HAS_NODES`] precedes the nodes.
     pub fn to_reference(&self) -> Option<Entry> {
         if let Some(obj) =
             self.obj().filter(|obj| self.record().is_none() && obj.has_stored_nodes())
@@ -87,8 +142,12 @@ impl Entry {
             long_value::encode_references(&mut text, obj);
             return Some(Entry::text(self.key_bytes(), &text, self.expires_at_ms()));
         }
-        let (location, is_raw) = (self.record()?.to_bits(), self.is_raw_encoded().into());
-        let text = [&location.to_le_bytes()[..], &[is_raw], self.kind().name().as_bytes()].concat();
+        let location = self.record()?;
+        let (size, mut text) =
+            (self.size_for_stub(location), location.to_bits().to_le_bytes().to_vec());
+        text.push(if self.is_raw_encoded() { IS_RAW } else { 0 } | size.map_or(0, |_| HAS_SIZE));
+        text.extend(size.into_iter().flat_map(ColdSize::encode));
+        text.extend(self.kind().name().as_bytes());
         Some(Entry::text(self.key_bytes(), &text, self.expires_at_ms()))
     }
 
@@ -105,14 +164,20 @@ impl Entry {
             let obj = long_value::decode_references(nodes, blocks, list).ok()?;
             return Some(Self::object(key, obj, reference.expires_at_ms()));
         }
-        let (location, [is_raw, name @ ..]) = text.split_first_chunk()? else { return None };
+        let (location, [flags, rest @ ..]) = text.split_first_chunk()? else { return None };
+        let (size, name) = match flags & HAS_SIZE {
+            0 => (None, rest),
+            _ => {
+                rest.split_first_chunk().map(|(size, name)| (Some(ColdSize::decode(size)), name))?
+            }
+        };
         let location = Location::from_bits(u64::from_le_bytes(*location));
         let kind = all_types().find(|kind| kind.name().as_bytes() == name)?;
         if key.len() > Self::STUB_KEY_BYTES_MAX || !blocks.adopt(location) {
             return None;
         }
-        let mut stub = Self::stub(key, location, kind, reference.expires_at_ms());
-        if *is_raw != 0 {
+        let mut stub = Self::stub(key, location, (kind, size), reference.expires_at_ms());
+        if flags & IS_RAW != 0 {
             stub.set_raw_encoded();
         }
         Some(stub)
@@ -151,6 +216,11 @@ impl Entry {
         was_idle
     }
 
+    /// Returns `true` if the value has changed since it was written to or read from a record.
+    pub(in crate::keyspace) fn has_outdated_its_record(&self) -> bool {
+        self.flags() & HAS_TRAILER != 0 && self.residency() == Residency::Dirty
+    }
+
     pub(in crate::keyspace) fn is_idle(&self) -> bool {
         self.flags() & IDLE != 0
     }
@@ -185,7 +255,8 @@ impl Entry {
     /// Frees a clean value, and leaves a stub. Does nothing in any other state.
     pub(in crate::keyspace) fn unload(&mut self) {
         let Residency::Clean(location) = self.residency() else { return };
-        let mut stub = Self::stub(self.key_bytes(), location, self.kind(), self.expires_at_ms());
+        let value = (self.kind(), self.size_for_stub(location));
+        let mut stub = Self::stub(self.key_bytes(), location, value, self.expires_at_ms());
         stub.inherit_all_metadata(self);
         self.set_trailer(0);
         *self = stub;
@@ -220,7 +291,7 @@ impl Entry {
         assert!(key == self.key_bytes(), "the value was not loaded from the SSD tier");
         let location = self.stub_location().expect("the entry is a stub");
         Tier::installed().log.retain(location);
-        let mut copy = Self::stub(key, location, self.kind(), expiry);
+        let mut copy = Self::stub(key, location, (self.kind(), self.cold_size()), expiry);
         copy.inherit_all_metadata(self);
         copy
     }
@@ -245,10 +316,19 @@ impl Entry {
         }
     }
 
-    fn stub(key: &[u8], location: Location, kind: ObjType, expiry: Option<u64>) -> Self {
+    fn stub(
+        key: &[u8],
+        location: Location,
+        (kind, size): (ObjType, Option<ColdSize>),
+        expiry: Option<u64>,
+    ) -> Self {
         assert!(key.len() <= Self::STUB_KEY_BYTES_MAX);
         let code = all_types().position(|other| other == kind);
-        let mut stub = Self::embedded(key, STUB_VALUE_BYTES, STUB, expiry);
+        let len = STUB_VALUE_BYTES + size.map_or(0, |_| SIZE_BYTES);
+        let mut stub = Self::embedded(key, len, STUB, expiry);
+        if let Some(size) = size {
+            stub.embedded_value_mut()[STUB_VALUE_BYTES..].copy_from_slice(&size.encode());
+        }
         stub.embedded_value_mut()[8] = code.expect("the type is registered") as u8;
         stub.set_location(location);
         Tier::installed().stats.stubs.increment();
