@@ -148,10 +148,9 @@ fn change_slots(
                 Err(parse_error)
             }
             None if add => {
-                let assigned = &mut *cx.server.slot_migrations.assigned_slots.lock();
-                Ok(cluster
-                    .add_slots(all.clone())
-                    .map(|()| all.for_each(|it| _ = assigned.insert(it)))?)
+                cluster.add_slots(all.clone())?;
+                cx.server.slot_migrations.assigned_slots.lock().insert_all(&all.collect());
+                Ok(())
             }
             None => Ok(cluster.del_slots(all)?),
         }
@@ -247,13 +246,17 @@ fn set_slot(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     // Wait for offloaded commands: they would reattach entries to a slot that we no longer own.
     cx.with_barrier(|ks| {
         let (keys, before) = (keys_in_slot(ks, slot), cluster.map());
-        if matches!(action, SetSlot::Node(id) if id == cluster.with(|it, _| it.myself().id).as_str().as_bytes())
-            && !before.is_open(slot)
-            && !before.is_owned_by_my_shard(slot)
-        {
-            migrations.assigned_slots.lock().insert(slot);
-        }
-        let result = cluster.with(|cluster, _| cluster.set_slot(slot, action, keys));
+        let result = cluster.with(|cluster, _| {
+            let result = cluster.set_slot(slot, action, keys);
+            let myself = cluster.myself().id;
+            if result.is_ok()
+                && matches!(action, SetSlot::Node(id) if id == myself.as_str().as_bytes())
+                && !(before.is_open(slot) || before.is_owned_by_my_shard(slot))
+            {
+                migrations.assigned_slots.lock().insert(slot);
+            }
+            result
+        });
         delete_stale_keys(server, ks, slot);
         let map = cluster.map();
         if result.is_ok() && (map.is_open(slot) || map.is_owned_by_my_shard(slot)) {
