@@ -66,7 +66,8 @@ const GROWTH_BYTES: u64 = 64 << 10;
 /// About how much memory the eviction of a cold key frees.
 const COLD_KEY_BYTES: u64 = 48;
 
-/// The policy alone chooses the keys until 1/N of them have made room for something other than keys.
+/// The policy alone chooses the keys until 1/N of them have made room for something other than
+/// keys.
 const DISPLACED_DIVISOR: u64 = 256;
 
 /// The same, before a value that cannot move is evicted although it is in use.

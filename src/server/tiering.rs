@@ -19,12 +19,12 @@ const PRESSURE_SCANNING: u64 = 1;
 /// defragment it.
 const EVICTION_STEP_BLOCKS: u64 = 2;
 
-/// Eviction keeps the device this full. Defragmentation then writes at most about 1.5 bytes for each
-/// new byte.
+/// Eviction keeps the device this full. Defragmentation then writes at most about 1.5 bytes for
+/// each new byte.
 const FILL_PERCENT: u64 = 72;
 
-/// Displaced keys are forgotten after this time, so that a lasting change of the workload shifts the
-/// memory gradually.
+/// Displaced keys are forgotten after this time, so that a lasting change of the workload shifts
+/// the memory gradually.
 const DISPLACEMENT_PERIOD_MS: u64 = 60_000;
 
 /// The resident memory that does not depend on the data: the program, stacks and allocator caches.
@@ -125,8 +125,8 @@ pub struct Tiering {
     pub age_demoter: Mutex<(Demoter, Option<Instant>)>,
     /// What the last revolution of the scan has found.
     pub immovable: Mutex<ImmovableValues>,
-    /// The highest number of evictable keys in the current [`DISPLACEMENT_PERIOD_MS`], and the start
-    /// of that period.
+    /// The highest number of evictable keys in the current [`DISPLACEMENT_PERIOD_MS`], and the
+    /// start of that period.
     keys_max: Mutex<(u64, u64)>,
     jobs: Sender<WriteJob>,
     /// The memory that the unfinished writes are expected to free.
@@ -253,8 +253,8 @@ impl Tiering {
         self.excess_bytes.load(Ordering::Relaxed) > 0
     }
 
-    /// Compares the space in use with the fill level. It takes time in proportion to the size of the
-    /// device.
+    /// Compares the space in use with the fill level. It takes time in proportion to the size of
+    /// the device.
     pub fn measure_fill_level(&self) {
         let Tier { log, stats, archive, .. } = self.tier;
         // A full device moves time series to the archive, which loses nothing.

@@ -332,9 +332,11 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn short_decimals_match_the_library(text in "[1-9][0-9]{0,8}\\.[0-9]{0,8}|0?\\.[0-9]{0,15}[1-9]") {
-            let expected = parse_finite(&text).expect("the text is a number");
-            assert_eq!(parse_short_decimal(text.as_bytes()).map(Float::to_bits), Some(expected.to_bits()));
+        fn short_decimals_match_the_library(
+            text in "[1-9][0-9]{0,8}\\.[0-9]{0,8}|0?\\.[0-9]{0,15}[1-9]",
+        ) {
+            let expected = parse_finite(&text).expect("the text is a number").to_bits();
+            assert_eq!(parse_short_decimal(text.as_bytes()).map(Float::to_bits), Some(expected));
         }
     }
 

@@ -256,7 +256,8 @@ pub struct SlotMigrations {
     migrations: Mutex<VecDeque<Arc<SlotMigration>>>,
     /// The imports that this node has asked a source for. `Success` means that the import began.
     requests: Mutex<VecDeque<Arc<SlotMigration>>>,
-    /// The slots that this node has been given without a migration, since its backup timeline began.
+    /// The slots that this node has been given without a migration, since its backup timeline
+    /// began.
     pub assigned_slots: Mutex<SlotSet>,
     pub sent_bytes: AtomicU64,
     pub received_bytes: AtomicU64,

@@ -12,8 +12,8 @@ const CANDIDATE_BYTES_MIN: usize = 256;
 /// The number of candidates that one revolution of the scan keeps.
 const CANDIDATES_MAX: usize = 4096;
 
-/// A value that is in use is a candidate only if it takes at most 1/N of the memory that cannot move.
-/// A single large value in use is probably what the server is for.
+/// A value that is in use is a candidate only if it takes at most 1/N of the memory that cannot
+/// move. A single large value in use is probably what the server is for.
 const IN_USE_DIVISOR: u64 = 4;
 
 /// A value that cannot move.
@@ -66,8 +66,8 @@ impl ImmovableValues {
         self.candidates.drain(..self.candidates.len().saturating_sub(CANDIDATES_MAX));
     }
 
-    /// Removes the best candidate if it holds no more data than this many cold keys. It must be idle
-    /// unless `takes_used` is set.
+    /// Removes the best candidate if it holds no more data than this many cold keys. It must be
+    /// idle unless `takes_used` is set.
     pub fn take(&mut self, cold_keys: u64, takes_used: bool) -> Option<ImmovableValue> {
         let bytes_max = cold_keys.saturating_mul(self.cold_bytes.checked_div(self.cold_keys)?);
         let is_protected =

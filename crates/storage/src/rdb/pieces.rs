@@ -16,8 +16,8 @@ use crate::keyspace::value::{CorruptValue, Extension, ItemReader, find_module_ty
 /// Distinguishes a list of pieces from the lists of users.
 pub const PIECES_MARKER: &[u8] = b"tsubame-pieces-1";
 
-/// Decodes the pieces after the marker, which have at most `total_bytes` together. Each piece is freed as
-/// soon as it has been read.
+/// Decodes the pieces after the marker, which have at most `total_bytes` together. Each piece is
+/// freed as soon as it has been read.
 pub fn restore_pieces(
     pieces: &mut dyn Iterator<Item = Vec<u8>>,
     total_bytes: usize,

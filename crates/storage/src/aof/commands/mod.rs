@@ -32,8 +32,8 @@ const BUFFER_BYTES: usize = 64 * 1024;
 /// The largest module value that a [`PartWriter`] buffers for a single `RESTORE`.
 const STREAMED_RESTORE_BYTES_MAX: usize = 4 << 20;
 
-/// The same for [`write_entry`]. Redis loads an AOF with such a command, because the payload is below
-/// its default `proto-max-bulk-len`.
+/// The same for [`write_entry`]. Redis loads an AOF with such a command, because the payload is
+/// below its default `proto-max-bulk-len`.
 const RESTORE_BYTES_MAX: usize = 500 << 20;
 
 /// The reason that a snapshot could not be converted to commands.
