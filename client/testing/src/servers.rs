@@ -3,6 +3,7 @@
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
@@ -129,10 +130,13 @@ impl Drop for Server {
 
 /// Returns a free port whose cluster bus port (10,000 higher) is also free. Both are below the
 /// ephemeral port range, so the kernel does not assign them to other sockets in the meantime.
+/// Ports are allocated sequentially, so no thread gets one that another is about to bind.
 pub fn free_port() -> u16 {
+    const PORTS: u32 = 10_000;
+    static NEXT: LazyLock<AtomicU32> = LazyLock::new(|| rand::random_range(0..PORTS).into());
     let is_free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
     loop {
-        let port = 11_000 + rand::random_range(0..11_000);
+        let port = 11_000 + (NEXT.fetch_add(1, Ordering::Relaxed) % PORTS) as u16;
         if is_free(port) && is_free(port + 10_000) {
             return port;
         }

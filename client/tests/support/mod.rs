@@ -119,6 +119,7 @@ impl Server {
             let dir =
                 std::env::temp_dir().join(format!("tsubame-client-{}-{port}", std::process::id()));
             std::fs::create_dir_all(&dir).unwrap();
+            let log = dir.join("server.log");
             let mut child = Command::new(binary)
                 .args([
                     "--port",
@@ -131,14 +132,14 @@ impl Server {
                 ])
                 .args(["no", "--appendonly", "no", "--dir", dir.to_str().unwrap()])
                 .args(extra)
-                .stdout(Stdio::null())
+                .stdout(std::fs::File::create(&log).unwrap())
                 .stderr(Stdio::null())
                 .spawn()
                 .unwrap();
             let deadline = Instant::now() + MAX_WAIT;
             while Instant::now() < deadline {
-                if let Ok(probe) = TcpStream::connect(("127.0.0.1", port)) {
-                    close(probe);
+                // A server accepts connections before binding its bus port, which can fail.
+                if std::fs::read_to_string(&log).unwrap().contains("Ready to accept connections") {
                     return Server { child, port, dir };
                 }
                 if child.try_wait().unwrap().is_some() {
@@ -196,15 +197,6 @@ impl Server {
             .filter(|line| prefixes.iter().any(|prefix| line.starts_with(prefix)))
             .filter_map(|line| line.split("calls=").nth(1)?.split(',').next()?.parse::<u64>().ok())
             .sum()
-    }
-}
-
-/// Closes a connection and waits until the server has closed it too. After a plain drop, the server
-/// may still count and list the client.
-fn close(mut stream: TcpStream) {
-    stream.set_read_timeout(Some(MAX_WAIT)).unwrap();
-    if stream.shutdown(std::net::Shutdown::Write).is_ok() {
-        let _ = stream.read_to_end(&mut Vec::new());
     }
 }
 
