@@ -9,7 +9,7 @@ use crate::support::{Client, Reply, Server, wait_until};
 
 const OPTIONS: &[&str] = &["--rdbcompression", "no", "--repl-diskless-sync-delay", "0"];
 
-/// Requests a snapshot that nobody reads.
+/// Requests a snapshot and does not read it.
 fn start_stalled_sync(server: &Server) -> Client {
     let mut replica = server.client();
     call(&mut replica, "REPLCONF capa eof");
