@@ -197,7 +197,7 @@ impl MemoryAccounting {
         let result = work();
         match temporary::role() {
             ThreadRole::Untracked => {
-                self.untracked.fetch_add(thread_balance() - before, Ordering::Relaxed);
+                self.untracked.fetch_add(thread_balance() - before, Ordering::Release);
             }
             ThreadRole::Publishing => {
                 let counters = ThreadCounters::current();
@@ -236,6 +236,7 @@ impl MemoryAccounting {
     fn correct_with(&self, read_allocated: impl FnOnce() -> u64) {
         let threads = self.scratch.lock();
         let releases = temporary::untracked_releases();
+        let untracked_before = self.untracked.load(Ordering::Acquire);
         let tracked = || {
             let shares = self.shares.iter().filter_map(|share| share.counters.get());
             let shares = shares.map(|counters| (counters, 0));
@@ -250,9 +251,11 @@ impl MemoryAccounting {
         let (allocated, in_progress) = large_allocs::in_progress_during(read_allocated);
         let after = tracked();
         // The threads keep running, so only a lower and an upper bound are known for their balance
-        // at the time of the reading.
-        let rest = allocated as i64 - threads.finished - self.untracked.load(Ordering::Relaxed);
-        let (min, max) = (before.0 - after.1, after.0 - before.1 + in_progress as i64);
+        // at the time of the reading. It may also include what `account_free` has subtracted since.
+        let untracked = self.untracked.load(Ordering::Acquire);
+        let unseen = in_progress as i64 + (untracked_before - untracked).max(0);
+        let rest = allocated as i64 - threads.finished - untracked;
+        let (min, max) = (before.0 - after.1, after.0 - before.1 + unseen);
         let drift = 0.max(rest - max).min(rest - min);
         if drift.abs() > DRIFT_BYTES_MAX {
             self.untracked.fetch_add(drift, Ordering::Relaxed);
@@ -357,6 +360,19 @@ mod tests {
             accounting.share(0).publish();
             assert!(accounting.used().abs_diff(before) < 10_000);
         }
+    }
+
+    /// Regression test: the correction added the trimmed log again, and keys were evicted for it.
+    #[test]
+    fn correction_keeps_a_free_that_follows_its_reading() {
+        let accounting = MemoryAccounting::new(1);
+        accounting.correct_with(|| 100 << 20);
+        accounting.correct_with(|| {
+            accounting.untracked.fetch_sub(8 << 20, Ordering::Relaxed);
+            100 << 20
+        });
+        let used = accounting.used();
+        assert!(used.abs_diff(92 << 20) < 10_000, "{used}");
     }
 
     #[test]
