@@ -107,21 +107,30 @@ pub struct ScratchThread<'a> {
 impl ScratchThread<'_> {
     /// Runs `work` as if on an untracked thread. For code that passes buffers to such threads.
     pub fn untracked<R>(&self, work: impl FnOnce() -> R) -> R {
-        let before = thread_balance();
+        let balance = self.detach();
         let result = work();
-        self.counters.base.fetch_add(thread_balance() - before, Ordering::Relaxed);
+        let mut threads = self.accounting.scratch.lock();
+        self.counters.base.store(thread_balance() - balance, Ordering::Relaxed);
+        threads.finished -= balance;
+        threads.running.push(self.counters.clone());
+        temporary::set_role(ThreadRole::Scratch);
         result
     }
-}
 
-impl Drop for ScratchThread<'_> {
-    fn drop(&mut self) {
+    /// Makes the thread untracked, and returns the balance that it leaves behind.
+    fn detach(&self) -> i64 {
         temporary::set_role(ThreadRole::Untracked);
         let mut threads = self.accounting.scratch.lock();
         threads.running.retain(|other| !Arc::ptr_eq(other, &self.counters));
         let balance = self.counters.balance();
         threads.finished += balance;
-        self.remainder.adopt(balance);
+        balance
+    }
+}
+
+impl Drop for ScratchThread<'_> {
+    fn drop(&mut self) {
+        self.remainder.adopt(self.detach());
     }
 }
 
@@ -261,7 +270,10 @@ impl MemoryAccounting {
             self.untracked.fetch_add(drift, Ordering::Relaxed);
         }
         self.corrected_ms.store(monotonic_ms(), Ordering::Release);
-        self.corrected_releases.store(releases, Ordering::Release);
+        // Bounds that are far apart can hide a release.
+        if max - min <= DRIFT_BYTES_MAX {
+            self.corrected_releases.store(releases, Ordering::Release);
+        }
     }
 }
 
@@ -373,6 +385,21 @@ mod tests {
         });
         let used = accounting.used();
         assert!(used.abs_diff(92 << 20) < 10_000, "{used}");
+    }
+
+    /// Regression test: the buffer of a cancelled full sync was counted after it had been freed.
+    #[test]
+    fn a_release_in_untracked_work_of_a_scratch_thread_requires_a_correction() {
+        let (accounting, remainder) = (MemoryAccounting::new(1), TemporaryMemory::default());
+        let job = || {
+            let scratch = accounting.scratch_thread(&remainder);
+            let buffer = TemporaryMemory::new(1);
+            accounting.correct();
+            scratch.untracked(|| drop(buffer));
+            assert!(accounting.has_uncorrected_release());
+            assert_eq!(temporary::role(), ThreadRole::Scratch);
+        };
+        std::thread::scope(|scope| drop(scope.spawn(job)));
     }
 
     #[test]
