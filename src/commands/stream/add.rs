@@ -133,7 +133,7 @@ fn xadd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     stream.entries.push(id, &fields, limits);
     let adopted = adopt_limits(stream, configured);
     if let Some((producer, name)) = &idempotency_key {
-        stream.producers_mut().record_iid(producer, name, id, now_ms);
+        stream.record_iid(producer, name, id, now_ms);
     }
     let trimmed = options.trim.map_or(0, |trim| stream.trim(&trim, options.references));
     let len = stream.entries.metadata().len;

@@ -150,7 +150,7 @@ fn xidmprecord(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Err(CommandError::err("No such message in stream"));
     }
     let adopted = adopt_limits(stream, configured);
-    stream.producers_mut().record_iid(args.at(2), args.at(3), id, now_ms);
+    stream.record_iid(args.at(2), args.at(3), id, now_ms);
     if let Some(limits) = adopted {
         propagate_limits(cx, key.bytes, limits);
         cx.ks.propagate_as(|cmd| cmd.args(args.iter()));

@@ -138,7 +138,7 @@ mod tests {
             10..20 => {
                 let (producer, mark) = (random_name(rng), rng.random_range(0..90u8));
                 let id = StreamId::new(1, rng.random_range(0..500));
-                stream.producers_mut().record_iid(&producer, &[mark], id, 1);
+                stream.record_iid(&producer, &[mark], id, 1);
             }
             6..10 => {
                 let id = stream.entries.next_id(0).expect("IDs are not exhausted");

@@ -333,14 +333,17 @@ impl Group {
 
     // --- rollback -------------------------------------------------------------------------------
 
-    pub(super) fn start_recording(&mut self) {
-        if !self.undo_log.is_recording() {
+    /// Returns `false` if the group is already recording.
+    pub(super) fn start_recording(&mut self) -> bool {
+        let is_new = !self.undo_log.is_recording();
+        if is_new {
             self.undo_log.start_recording();
             self.undo_log.record(|| UndoRecord::Position {
                 last_id: self.last_id,
                 entries_read: self.entries_read,
             });
         }
+        is_new
     }
 
     pub(super) fn commit(&mut self) {

@@ -12,6 +12,8 @@ use crate::undo_log::UndoLog;
 /// The information needed to revert one change. Each group logs its internal changes itself.
 pub(super) enum UndoRecord {
     Added(Box<[u8]>),
+    /// The group has started its own undo log.
+    Changed(Box<[u8]>),
     Removed(Box<[u8]>, Box<Group>),
 }
 
@@ -53,6 +55,7 @@ impl Groups {
         if let Some(snapshot) = self.undo_log.snapshot_mut() {
             snapshot.before_change(name, group.as_deref_mut());
         }
+        group.iter_mut().for_each(|group| record_changes(&mut self.undo_log, name, group));
         group
     }
 
@@ -121,6 +124,8 @@ impl Groups {
             if let Some(snapshot) = undo_log.snapshot_mut() {
                 snapshot.before_change(name, Some(group));
             }
+            group.pending().get(&id)?;
+            record_changes(undo_log, name, group);
             group.remove_pending(id)
         });
         removed.count() > 0
@@ -135,18 +140,20 @@ impl Groups {
 
     pub(super) fn start_recording(&mut self) {
         self.undo_log.start_recording();
-        self.by_name.values_mut().for_each(Group::start_recording);
     }
 
     pub(super) fn commit(&mut self) {
         for record in self.undo_log.take_records() {
-            if let (UndoRecord::Removed(name, group), Some(snapshot)) =
-                (record, self.undo_log.snapshot_mut())
-            {
-                snapshot.save_removed(&name, *group);
+            match (record, self.undo_log.snapshot_mut()) {
+                (UndoRecord::Removed(name, group), Some(snapshot)) => {
+                    snapshot.save_removed(&name, *group);
+                }
+                (UndoRecord::Changed(name), _) => {
+                    self.by_name.get_mut(&name).into_iter().for_each(Group::commit);
+                }
+                _ => {}
             }
         }
-        self.by_name.values_mut().for_each(Group::commit);
     }
 
     pub(super) fn rollback(&mut self) {
@@ -154,8 +161,21 @@ impl Groups {
             match record {
                 UndoRecord::Added(name) => drop(self.by_name.remove(&name)),
                 UndoRecord::Removed(name, group) => drop(self.by_name.insert(name, *group)),
+                UndoRecord::Changed(name) => {
+                    self.by_name.get_mut(&name).into_iter().for_each(Group::rollback);
+                }
             }
         }
-        self.by_name.values_mut().for_each(Group::rollback);
+    }
+}
+
+/// Starts the undo log of a group that may change, if that of the stream is recording.
+fn record_changes(
+    undo_log: &mut UndoLog<UndoRecord, GroupsSnapshot>,
+    name: &[u8],
+    group: &mut Group,
+) {
+    if undo_log.is_recording() && group.start_recording() {
+        undo_log.record(|| UndoRecord::Changed(name.into()));
     }
 }

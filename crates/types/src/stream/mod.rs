@@ -38,9 +38,9 @@ pub use self::trim::{TrimOptions, TrimStrategy};
 use super::table::prefetch_all;
 use tsubame_base::sys::size_class;
 
-/// A single-node stream with at most this many consumers and pending entries is copied for a
-/// rollback instead of using an undo log.
-const COPIED_GROUP_ITEMS_MAX: usize = 64;
+/// A single-node stream with at most this many groups, consumers and pending entries is copied
+/// for a rollback instead of using an undo log.
+const COPIED_GROUP_ITEMS_MAX: usize = 8;
 
 /// A stream value. Unlike other collections, an empty stream is not deleted.
 #[derive(Debug, Clone, Default)]
@@ -50,8 +50,8 @@ pub struct Stream {
     /// State for idempotent producers. `None` until a producer adds an entry or the stream gets its
     /// own limits.
     producers: Option<Arc<Producers>>,
-    /// The value of `producers` when recording started.
-    saved_producers: Option<Option<Arc<Producers>>>,
+    /// The changes of `producers` since recording started.
+    producers_undo: Vec<producers::UndoRecord>,
 }
 
 /// How deleting an entry treats references to it in pending entries lists.
@@ -117,17 +117,39 @@ impl Stream {
         self.producers.as_deref()
     }
 
-    /// Returns the producers for modification, creating or unsharing them if necessary.
+    /// Returns the producers for modification, creating them if necessary. While the stream is
+    /// recording, this copies them.
     pub fn producers_mut(&mut self) -> &mut Producers {
+        if self.is_recording() {
+            self.producers_undo.push(producers::UndoRecord::Replaced(self.producers.clone()));
+        }
         self.retain_producers();
         Arc::make_mut(self.producers.get_or_insert_default())
+    }
+
+    /// Returns the producers, and the undo log to which the caller must add its changes.
+    fn producers_with_undo(&mut self) -> (&mut Producers, Option<&mut Vec<producers::UndoRecord>>) {
+        if self.producers.is_none() {
+            self.producers_mut();
+        }
+        self.retain_producers();
+        let undo = self.entries.is_recording().then_some(&mut self.producers_undo);
+        (Arc::make_mut(self.producers.get_or_insert_default()), undo)
+    }
+
+    /// See [`Producers::record_iid`].
+    pub fn record_iid(&mut self, producer: &[u8], iid: &[u8], id: StreamId, now_ms: u64) {
+        let (producers, undo) = self.producers_with_undo();
+        producers.record_with_undo(producer, iid, id, now_ms, undo);
     }
 
     /// Returns the ID of the entry that `producer` already added with this idempotent ID, and
     /// counts the duplicate.
     pub fn find_duplicate(&mut self, producer: &[u8], iid: &[u8], now_ms: u64) -> Option<StreamId> {
         let id = self.producers()?.find(producer, iid, now_ms)?;
-        self.producers_mut().duplicates += 1;
+        let (producers, undo) = self.producers_with_undo();
+        producers.duplicates += 1;
+        undo.into_iter().for_each(|undo| undo.push(producers::UndoRecord::Duplicate));
         Some(id)
     }
 
@@ -173,13 +195,16 @@ impl Stream {
     /// Starts recording undo information. Returns `false` for a small stream, which the caller must
     /// copy instead. If the stream is already recording, does nothing and returns `true`.
     pub fn start_recording(&mut self) -> bool {
-        let is_small =
-            self.entries.node_count() <= 1 && self.group_item_count() <= COPIED_GROUP_ITEMS_MAX;
+        let is_small = self.entries.node_count() <= 1
+            && self.producers.is_none()
+            && self.groups.len() <= COPIED_GROUP_ITEMS_MAX
+            && self.groups.item_count() <= COPIED_GROUP_ITEMS_MAX;
         if is_small && !self.is_recording() {
             return false;
         }
         if !self.is_recording() {
-            self.saved_producers = Some(self.producers.clone());
+            // A clone of a recording stream has its records.
+            self.producers_undo = Vec::new();
         }
         self.entries.start_recording();
         self.groups.start_recording();
@@ -195,15 +220,18 @@ impl Stream {
     pub fn commit(&mut self) {
         self.entries.commit();
         self.groups.commit();
-        self.saved_producers = None;
+        self.producers_undo = Vec::new();
     }
 
     /// Reverts all changes since [`Stream::start_recording`].
     pub fn rollback(&mut self) {
+        if !self.is_recording() {
+            return;
+        }
         self.entries.rollback();
         self.groups.rollback();
-        if let Some(producers) = self.saved_producers.take() {
-            self.producers = producers;
+        for record in std::mem::take(&mut self.producers_undo).into_iter().rev() {
+            record.revert(&mut self.producers);
         }
     }
 }

@@ -2,9 +2,8 @@
 //! not add an entry twice.
 //!
 //! A producer tags an entry with an *idempotent ID* (IID) of its choice. An IID is dropped when it
-//! expires, or when the producer exceeds its limit with newer ones. Snapshots and the undo log
-//! share this state with the stream. It is copy-on-write, and a write copies only the IIDs of the
-//! affected producer.
+//! expires, or when the producer exceeds its limit with newer ones. A snapshot shares this state
+//! with the stream. It is copy-on-write, and a write copies only the IIDs of the affected producer.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -51,21 +50,29 @@ impl ProducerIids {
         self.order.iter().map(|name| (&**name, self.by_iid[name]))
     }
 
-    fn set(&mut self, iid: &[u8], id: StreamId) {
+    /// Appends an IID. Returns its previous position and entry ID, if it had any.
+    fn set(&mut self, iid: &[u8], id: StreamId) -> Option<(usize, StreamId)> {
         let iid = Arc::<[u8]>::from(iid);
-        if self.by_iid.insert(Arc::clone(&iid), id).is_some() {
-            self.order.retain(|other| *other != iid);
-        }
+        let previous = self.by_iid.insert(Arc::clone(&iid), id).and_then(|id| {
+            let position = self.order.iter().position(|other| *other == iid)?;
+            self.order.remove(position).map(|_| (position, id))
+        });
         self.order.push_back(iid);
+        previous
+    }
+
+    fn insert(&mut self, position: usize, iid: Arc<[u8]>, id: StreamId) {
+        self.by_iid.insert(Arc::clone(&iid), id);
+        self.order.insert(position, iid);
     }
 
     /// Removes the IIDs from before `cutoff_ms`, and the oldest ones in excess of `max_len`.
-    fn evict(&mut self, cutoff_ms: u64, max_len: u64) {
+    fn evict(&mut self, cutoff_ms: u64, max_len: u64, mut visit: impl FnMut(Arc<[u8]>, StreamId)) {
         while let Some(oldest) = self.order.front() {
             if self.by_iid[oldest].ms >= cutoff_ms && self.order.len() as u64 <= max_len {
                 break;
             }
-            self.by_iid.remove(oldest);
+            self.by_iid.remove_entry(oldest).into_iter().for_each(|(iid, id)| visit(iid, id));
             self.order.pop_front();
         }
     }
@@ -135,13 +142,31 @@ impl Producers {
 
     /// Records the IID of an entry. The entry must be newer than all others of this producer.
     pub fn record_iid(&mut self, producer: &[u8], iid: &[u8], id: StreamId, now_ms: u64) {
+        self.record_with_undo(producer, iid, id, now_ms, None);
+    }
+
+    /// Like [`Producers::record_iid`], and appends the inverse of each change to `undo`.
+    pub(super) fn record_with_undo(
+        &mut self,
+        producer: &[u8],
+        iid: &[u8],
+        id: StreamId,
+        now_ms: u64,
+        mut undo: Option<&mut Vec<UndoRecord>>,
+    ) {
+        let mut log = |record| undo.iter_mut().zip([record]).for_each(|(all, it)| all.push(it));
         let cutoff_ms = self.limits.cutoff_ms(now_ms);
-        self.sweep(cutoff_ms);
+        log(UndoRecord::Counted { sweep_cursor: self.sweep_cursor.clone() });
         self.iids_added += 1;
-        self.restore(producer, iid, id);
-        if let Some(iids) = self.by_name.get_mut(producer) {
-            Arc::make_mut(iids).evict(cutoff_ms, self.limits.max_size);
-        }
+        self.sweep(cutoff_ms, |name, iids| log(UndoRecord::Swept(name, iids)));
+        let known = self.by_name.get_key_value(producer).map(|(name, _)| Arc::clone(name));
+        let (is_new, name) = (known.is_none(), known.unwrap_or_else(|| producer.into()));
+        let iids = Arc::make_mut(self.by_name.entry(Arc::clone(&name)).or_default());
+        let replaced = iids.set(iid, id);
+        log(UndoRecord::Appended { producer: Arc::clone(&name), is_new, replaced });
+        iids.evict(cutoff_ms, self.limits.max_size, |iid, id| {
+            log(UndoRecord::Evicted { producer: Arc::clone(&name), iid, id });
+        });
     }
 
     /// Inserts an IID without updating counters or applying limits, as when loading.
@@ -155,12 +180,12 @@ impl Producers {
     }
 
     /// Removes a few producers whose IIDs have all expired. Repeated calls visit all producers.
-    fn sweep(&mut self, cutoff_ms: u64) {
+    fn sweep(&mut self, cutoff_ms: u64, mut visit: impl FnMut(Arc<[u8]>, Arc<ProducerIids>)) {
         let checked = self.iter_after(self.sweep_cursor.as_deref()).take(SWEEP_BATCH);
         let checked: Vec<_> =
             checked.map(|(name, iids)| (Arc::clone(name), iids.is_expired(cutoff_ms))).collect();
         for (name, _) in checked.iter().filter(|(_, is_expired)| *is_expired) {
-            self.by_name.remove(name);
+            self.by_name.remove_entry(name).into_iter().for_each(|(name, iids)| visit(name, iids));
         }
         self.sweep_cursor = checked.into_iter().nth(SWEEP_BATCH - 1).map(|(name, _)| name);
     }
@@ -185,6 +210,60 @@ impl Producers {
         size_of::<Self>()
             + super::btree_bytes::<(Arc<[u8]>, Arc<ProducerIids>)>(self.len())
             + all.sum::<usize>()
+    }
+}
+
+/// The information needed to revert one change of the producers of a stream.
+#[derive(Debug, Clone)]
+pub(super) enum UndoRecord {
+    /// The previous state as a whole.
+    Replaced(Option<Arc<Producers>>),
+    Duplicate,
+    Counted {
+        sweep_cursor: Option<Arc<[u8]>>,
+    },
+    Swept(Arc<[u8]>, Arc<ProducerIids>),
+    /// `replaced` is the previous position and entry ID of the IID.
+    Appended {
+        producer: Arc<[u8]>,
+        is_new: bool,
+        replaced: Option<(usize, StreamId)>,
+    },
+    Evicted {
+        producer: Arc<[u8]>,
+        iid: Arc<[u8]>,
+        id: StreamId,
+    },
+}
+
+impl UndoRecord {
+    /// All later changes must have been reverted.
+    pub(super) fn revert(self, state: &mut Option<Arc<Producers>>) {
+        if let Self::Replaced(previous) = self {
+            *state = previous;
+            return;
+        }
+        let all = Arc::make_mut(state.as_mut().expect("the change had producers"));
+        match self {
+            Self::Replaced(_) => {}
+            Self::Duplicate => all.duplicates -= 1,
+            Self::Counted { sweep_cursor } => {
+                (all.sweep_cursor, all.iids_added) = (sweep_cursor, all.iids_added - 1);
+            }
+            Self::Swept(name, iids) => _ = all.by_name.insert(name, iids),
+            Self::Appended { producer, is_new: true, .. } => _ = all.by_name.remove(&producer),
+            Self::Appended { producer, replaced, .. } => {
+                let iids = Arc::make_mut(all.by_name.entry(producer).or_default());
+                let iid = iids.order.pop_back().expect("the IID was appended");
+                match replaced {
+                    Some((position, id)) => iids.insert(position, iid, id),
+                    None => _ = iids.by_iid.remove(&iid),
+                }
+            }
+            Self::Evicted { producer, iid, id } => {
+                Arc::make_mut(all.by_name.entry(producer).or_default()).insert(0, iid, id);
+            }
+        }
     }
 }
 

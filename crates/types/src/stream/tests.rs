@@ -111,7 +111,7 @@ impl Op {
             }
             Self::RecordIid { producer, iid } => {
                 let id = stream.entries.metadata().last_id;
-                stream.producers_mut().record_iid(&name(*producer), &name(*iid), id, id.ms);
+                stream.record_iid(&name(*producer), &name(*iid), id, id.ms);
             }
             Self::DeleteConsumer { group, consumer } => {
                 let Some(group) = stream.groups.get_mut(&name(*group)) else { return vec![] };
