@@ -121,9 +121,8 @@ fn fold_integers(
     range: &RangeInclusive<u64>,
     combine: impl Fn(i64, i64) -> Option<i64>,
 ) -> (Option<i64>, Option<u64>) {
-    let (mut result, mut rest) = (None, None);
-    let Some(array) = array else { return (result, rest) };
-    array.elements.scan(range, false, |index, value| {
+    let (Some(array), mut result) = (array, None) else { return (None, None) };
+    let rest = array.elements.scan_values(range, |value| {
         // This is faster than `parse_i64`, and cannot overflow.
         let add_digit =
             |sum: i64, it: &u8| it.is_ascii_digit().then(|| sum * 10 + i64::from(it - b'0'));
@@ -132,12 +131,8 @@ fn fold_integers(
             _ => parse_i64(value),
         };
         let combined = number.and_then(|it| result.map_or(Some(it), |result| combine(result, it)));
-        if combined.is_none() {
-            rest = Some(index);
-            return ControlFlow::Break(());
-        }
-        result = combined;
-        ControlFlow::Continue(())
+        result = combined.or(result);
+        combined.is_some()
     });
     (result, rest)
 }

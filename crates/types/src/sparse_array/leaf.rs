@@ -22,8 +22,29 @@ const HEADER_BYTES: usize = 5;
 pub(super) struct Leaf(Vec<u8>);
 
 impl Leaf {
+    #[inline]
     pub(super) fn iter(&self) -> impl Iterator<Item = (u64, &[u8])> {
         self.positions().map(|(index, value)| (index, &self.0[value]))
+    }
+
+    /// See [`super::SparseArray::scan_values`]. Without a range, all elements are visited.
+    #[inline]
+    pub(super) fn scan_values(
+        &self,
+        range: Option<&RangeInclusive<u64>>,
+        visit: &mut impl FnMut(&[u8]) -> bool,
+    ) -> Option<u64> {
+        let mut rest = &self.0[range.map_or(0..self.0.len(), |range| self.bytes_of(range))];
+        while let Some(last) = rest.iter().position(|byte| *byte < 0x80) {
+            let mut at = last + 1;
+            let len = read_number(rest, &mut at) as usize;
+            let (element, next) = rest.split_at(at + len);
+            if !visit(&element[at..]) {
+                return Some(read_number(element, &mut 0));
+            }
+            rest = next;
+        }
+        None
     }
 
     pub(super) fn get(&self, index: u64) -> Option<&[u8]> {
@@ -81,6 +102,7 @@ impl Leaf {
     }
 
     /// Returns the index of each element, and the position of its bytes.
+    #[inline]
     fn positions(&self) -> impl Iterator<Item = (u64, Range<usize>)> {
         let mut at = 0;
         std::iter::from_fn(move || {
@@ -114,6 +136,7 @@ fn write_number(out: &mut SmallVec<[u8; 20]>, mut number: u64) {
     out.push(number as u8);
 }
 
+#[inline]
 fn read_number(bytes: &[u8], at: &mut usize) -> u64 {
     let (mut number, mut shift) = (0, 0);
     loop {

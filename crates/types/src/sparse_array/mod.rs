@@ -55,8 +55,8 @@ enum Node {
     Branch(Vec<Subtree>),
 }
 
-/// Receives an index and its element.
-type Visit<'v, 'a> = dyn FnMut(u64, &'a [u8]) -> ControlFlow<()> + 'v;
+/// Receives a leaf, and whether all its elements are wanted.
+type Visit<'v, 'a> = dyn FnMut(&'a Leaf, bool) -> ControlFlow<()> + 'v;
 
 impl SparseArray {
     pub fn size(&self) -> Size {
@@ -124,7 +124,32 @@ impl SparseArray {
         is_reverse: bool,
         mut visit: impl FnMut(u64, &'a [u8]) -> ControlFlow<()>,
     ) {
-        self.root.iter().for_each(|root| _ = root.scan(range, is_reverse, &mut visit));
+        let mut visit_leaf = |leaf: &'a Leaf, is_within: bool| {
+            let mut elements = leaf.iter().filter(|(index, _)| is_within || range.contains(index));
+            let mut visit = |(index, value)| visit(index, value);
+            match is_reverse {
+                true => Vec::from_iter(elements).into_iter().rev().try_for_each(&mut visit),
+                false => elements.try_for_each(&mut visit),
+            }
+        };
+        self.root.iter().for_each(|root| _ = root.scan(range, is_reverse, &mut visit_leaf));
+    }
+
+    /// Passes the elements within `range` to `visit` until it returns `false`, and returns the index
+    /// of that element. Unlike [`SparseArray::scan`], this rarely has to decode an index.
+    #[inline]
+    pub fn scan_values(
+        &self,
+        range: &RangeInclusive<u64>,
+        mut visit: impl FnMut(&[u8]) -> bool,
+    ) -> Option<u64> {
+        let mut stopped_at = None;
+        let mut visit_leaf = |leaf: &Leaf, is_within: bool| {
+            stopped_at = leaf.scan_values((!is_within).then_some(range), &mut visit);
+            if stopped_at.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        };
+        self.root.iter().for_each(|root| _ = root.scan(range, false, &mut visit_leaf));
+        stopped_at
     }
 
     /// Copies the nodes that a clone shares.
@@ -227,14 +252,7 @@ impl Subtree {
     ) -> ControlFlow<()> {
         match &*self.node {
             _ if !self.span.overlaps(range) => ControlFlow::Continue(()),
-            Node::Leaf(leaf) => {
-                let mut elements = leaf.iter().filter(|(index, _)| range.contains(index));
-                let mut visit = |(index, value)| visit(index, value);
-                match is_reverse {
-                    true => Vec::from_iter(elements).into_iter().rev().try_for_each(&mut visit),
-                    false => elements.try_for_each(&mut visit),
-                }
-            }
+            Node::Leaf(leaf) => visit(leaf, self.span.is_within(range)),
             Node::Branch(children) => {
                 let scan = |child: &'a Self| child.scan(range, is_reverse, visit);
                 match is_reverse {
