@@ -308,20 +308,26 @@ impl Samples {
     }
 
     /// Replaces sealed chunks. Every change of their samples passes through here.
-    fn splice(&mut self, range: Range<usize>, chunks: Vec<Chunk>) {
+    fn splice(&mut self, range: Range<usize>, mut chunks: Vec<Chunk>) {
         let inserted = range.start..range.start + chunks.len();
-        let removed = self.sealed.drain(range).collect();
-        if self.sealed.len() + chunks.len() > self.sealed.capacity() {
-            self.sealed.reserve_exact(chunks.len() + self.sealed.len() / 4);
-        }
-        inserted.clone().zip(chunks).for_each(|(at, chunk)| self.sealed.insert(at, chunk));
-        if self.sealed.len() * 4 < self.sealed.capacity() {
-            self.sealed.shrink_to_fit();
-        }
+        let removed = if range == inserted {
+            // This moves no other chunk.
+            self.sealed.range_mut(range).zip(&mut chunks).for_each(|(a, b)| std::mem::swap(a, b));
+            chunks
+        } else {
+            let removed = self.sealed.drain(range).collect();
+            if self.sealed.len() + chunks.len() > self.sealed.capacity() {
+                self.sealed.reserve_exact(chunks.len() + self.sealed.len() / 4);
+            }
+            inserted.clone().zip(chunks).for_each(|(at, chunk)| self.sealed.insert(at, chunk));
+            if self.sealed.len() * 4 < self.sealed.capacity() {
+                self.sealed.shrink_to_fit();
+            }
+            removed
+        };
         let Some(undo) = &mut self.undo else { return };
         // Repeated writes to one chunk need only its first version.
         let is_repeat = |(last, _): &(Range<usize>, Vec<Chunk>)| *last == inserted;
-        let removed: Vec<Chunk> = removed;
         if removed.len() != inserted.len() || !undo.splices.last().is_some_and(is_repeat) {
             undo.splices.push((inserted, removed));
         }
