@@ -3,7 +3,7 @@
 //! Cost is measured in steps. Reading one element is one step.
 
 use tsubame_base::sys::fault_injection;
-use tsubame_storage::keyspace::{KeyRef, Obj};
+use tsubame_storage::keyspace::KeyRef;
 use tsubame_types::list::List;
 use tsubame_types::node_tiering::{NodeLoader, ReadMode};
 
@@ -28,6 +28,9 @@ const STEPS_PER_COMPRESSED_NODE: usize = 200;
 
 /// The number of string bytes that are processed in one step.
 pub const BYTES_PER_STEP: usize = 512;
+
+/// Elements that are measured to estimate the size of a value.
+const SIZE_SAMPLES: usize = 8;
 
 /// Requests offloading if the estimated cost of a command is too high.
 ///
@@ -54,7 +57,10 @@ pub fn sample_steps(count: Option<i64>, len: usize) -> usize {
 
 /// Returns the cost of copying a value.
 pub fn copy_steps(found: KeyRef<'_>) -> usize {
-    found.obj().map_or(0, Obj::free_effort) * STEPS_PER_UPDATE
+    found.obj().map_or(0, |obj| match obj.free_effort() * STEPS_PER_UPDATE {
+        steps @ OFFLOAD_THRESHOLD.. => steps,
+        steps => steps + obj.heap_bytes(SIZE_SAMPLES) / BYTES_PER_STEP,
+    })
 }
 
 /// Returns the cost of decompressing the nodes that hold `count` adjacent elements of a list.

@@ -11,7 +11,7 @@ use tsubame_types::list::{End, List};
 use tsubame_types::listpack::Value;
 use tsubame_types::node_tiering::{NodeLoader, ReadMode};
 
-use crate::commands::cost::{copy_steps, offload_if_expensive};
+use crate::commands::cost::{self, copy_steps, offload_if_expensive};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
@@ -176,6 +176,10 @@ fn restore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         // Like Valkey, treat an overflowing time as in the past.
         u64::try_from(at).unwrap_or(0)
     });
+    // The first byte of a payload is its type, which is 0 for a string.
+    let is_string = args.at(3).first() == Some(&0);
+    let bytes_per_step = if is_string { cost::BYTES_PER_STEP } else { BYTES_PER_STEP };
+    offload_if_expensive(args.at(3).len() / bytes_per_step, cx.can_offload)?;
     let limits = Limits::from_config(&cx.server.config);
     // Expired hash fields are restored too, and then expire as they would have on the source.
     let mut payload = cx.server.debug.prepare_payload(args.at(3));

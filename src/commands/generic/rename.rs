@@ -162,8 +162,7 @@ fn copy(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Ok(());
     }
     let found = cx.ks.peek(&from).expect("the key was just read");
-    // Offloading is limited to keys in the client's selected database.
-    offload_if_expensive(copy_steps(found), cx.can_offload && db == cx.client.db)?;
+    offload_if_expensive(copy_steps(found), cx.can_offload)?;
     let mut entry = found.duplicate(to.bytes, found.expires_at_ms());
     if let Some(Obj::Extension(value)) = entry.obj_mut() {
         value.unshare();
