@@ -76,10 +76,18 @@ impl Catalog {
 
     /// Returns the branches that lead to the newest state, oldest first.
     pub fn branches(&self) -> Vec<Succession<'_>> {
-        let newest = self.select(Goal::Latest).sources;
+        let newest = self.select(Goal::Latest).sources.into_iter().map(|it| it.timeline);
+        // The data of a timeline also lives on in the slots that it has migrated.
+        let has_migrated = |timeline: &&TimelineManifest| {
+            let kept: SlotSet =
+                timeline.ownership.last().iter().flat_map(|it| it.slots.iter()).collect();
+            timeline.ownership.iter().flat_map(|it| it.slots.iter()).any(|it| !kept.contains(it))
+        };
         // The timelines that lead to the newest state, each with its successors on that way.
-        let mut lines: HashMap<&str, Vec<&TimelineManifest>> =
-            newest.iter().map(|it| (&*it.timeline.id, Vec::new())).collect();
+        let mut lines: HashMap<&str, Vec<&TimelineManifest>> = newest
+            .chain(self.timelines.iter().filter(has_migrated))
+            .map(|it| (&*it.id, Vec::new()))
+            .collect();
         let mut branches = Vec::new();
         for succession in self.successions().into_iter().rev() {
             let Some(mut later) = lines.get(&*succession.child.id).cloned() else { continue };
@@ -121,5 +129,32 @@ impl Catalog {
             *id == old.repl_id && *offset >= old.write_offset
                 || origin.is_some_and(|origin| *id == origin.0 && *offset >= origin.1)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalog::tests::{ALL, timeline};
+    use crate::format::SlotRanges;
+
+    #[test]
+    fn branch_remains_after_its_slots_have_migrated() {
+        let with_history = |mut timeline: TimelineManifest, slots: SlotRanges| {
+            let (data_set, repl_id) = (timeline.id.clone(), timeline.id.clone());
+            let (previous, start_offset, write_offset) = (None, 0, 100);
+            timeline.ancestry =
+                Some(Ancestry { data_set, repl_id, slots, previous, start_offset, write_offset });
+            timeline
+        };
+        let old = timeline("old", &[(1, 10, ALL)]);
+        let all = old.ownership[0].slots.clone();
+        let mut restarted = timeline("restarted", &[(20, 30, ALL), (31, 40, ALL)]);
+        restarted.ownership[1].slots = SlotRanges::default();
+        let target = with_history(timeline("target", &[(31, 50, ALL)]), SlotRanges::default());
+        let timelines = vec![with_history(old, all.clone()), with_history(restarted, all), target];
+        let catalog = Catalog { timelines, ..Catalog::default() };
+        let children = Vec::from_iter(catalog.branches().iter().map(|it| it.child.id.clone()));
+        assert_eq!(children, ["restarted"]);
     }
 }
