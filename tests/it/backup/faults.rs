@@ -1,5 +1,9 @@
 //! Damaged backups, unsuitable targets and storage that fails.
 
+use tsubame_backup::format::{
+    TIMELINES_DIR, TimelineManifest, decode_manifest, encode_manifest, manifest_name,
+};
+
 use super::standalone::fill;
 use super::{Storage, address, checkpoint, data, info, start_target, wait_for_upload};
 use crate::admin::http::AdminServer;
@@ -46,6 +50,26 @@ fn every_missing_or_corrupt_object_is_named_before_the_target_changes() {
     }
     assert!(data(&[&target]).is_empty());
     storage.succeed("verify URL");
+}
+
+#[test]
+fn verify_fails_if_the_log_cannot_be_replayed() {
+    let storage = Storage::directory();
+    let mut server = storage.start_server(&[]);
+    wait_for_upload(&[&server]);
+    let client = &mut server.client();
+    assert_eq!([run(client, "SELECT 5"), run(client, "SET a 1")], ["+OK", "+OK"]);
+    wait_for_upload(&[&server]);
+    server.kill();
+    let id = storage.succeed("list URL")["timelines"][0]["id"].clone();
+    let id = id.as_str().expect("an ID");
+    let name = manifest_name(TIMELINES_DIR, id);
+    let file = storage.files().into_iter().find(|it| it.ends_with(&name)).expect("a manifest");
+    let object = std::fs::read(&file).expect("a file");
+    let mut manifest: TimelineManifest = decode_manifest(object.into(), id).expect("it is valid");
+    manifest.databases = 1;
+    std::fs::write(file, encode_manifest(&manifest)).expect("a writable file");
+    storage.fail("verify URL", "the replay of the timeline");
 }
 
 #[test]

@@ -82,12 +82,23 @@ pub(super) async fn stage_source(
             Err(error) => return Err(error.into()),
         }
     };
-    let log_path = path.with_extension("aof");
-    let failures = match download_log(store, source, snapshot, &log_path).await? {
-        0 => None,
-        _ => replay::apply_log(source.timeline, &path, &log_path).await?,
-    };
+    let failures = replay_log(store, source, snapshot, &path).await?;
     Ok((RdbFile { path, name, slots: Some(source.slots.clone()) }, failures))
+}
+
+/// Advances the copy of `snapshot` at `path` to the time of `source`. Returns a description of the
+/// commands that failed, if there are any.
+pub(super) async fn replay_log(
+    store: &Store,
+    source: &Source<'_>,
+    snapshot: &Snapshot,
+    path: &Path,
+) -> Result<Option<String>> {
+    let log_path = path.with_extension("aof");
+    match download_log(store, source, snapshot, &log_path).await? {
+        0 => Ok(None),
+        _ => replay::apply_log(source.timeline, path, &log_path).await,
+    }
 }
 
 /// Returns the numbers and contents of the segments from `first` on, in order.
