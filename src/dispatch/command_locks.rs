@@ -291,6 +291,7 @@ impl LockProvider for CommandLocks<'_> {
         match wanted {
             LockScope::Shards(set) => self.with_shards(set, run)?,
             LockScope::KeyNames => self.with_keyspace(KeyspaceAccess::Names, run)?,
+            LockScope::UnlockedKeys => self.with_keyspace(KeyspaceAccess::Unlocked, run)?,
             LockScope::All => self.with_keyspace(KeyspaceAccess::Values, run)?,
         }
         if std::mem::take(&mut self.executor.effects.locks.has_conflict) {

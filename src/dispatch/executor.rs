@@ -491,7 +491,8 @@ impl Executor {
         self.check_keyspace_access(access)?;
         self.acquire_barrier()?;
         self.check_keyspace_access(access).inspect_err(|_| self.release())?;
-        self.effects.locks.covers_keyspace = access != KeyspaceAccess::Names;
+        self.effects.locks.covers_keyspace =
+            matches!(access, KeyspaceAccess::Values | KeyspaceAccess::Exclusive);
         let result = self.run_section(f);
         self.effects.locks.covers_keyspace = false;
         Ok(result)

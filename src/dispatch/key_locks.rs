@@ -37,8 +37,9 @@ fn check_with_owners(
     if command.flags.intersects(Flags::ALLOW_BUSY) && executor.server.scripting.running.is_busy() {
         return Ok(());
     }
-    // Commands such as `SCAN` reveal key names shard by shard.
+    // Commands such as `SCAN` reveal key names shard by shard. The barrier has its own check.
     if matches!(command.spec.run, Run::Manual(_))
+        && !executor.held.holds_all()
         && (command.flags.intersects(Flags::READONLY) || command.spec.group == Group::Cluster)
     {
         executor.check_keyspace_access(KeyspaceAccess::Names)?;

@@ -1,7 +1,8 @@
 //! Label queries: TS.QUERYINDEX, TS.MGET, TS.MRANGE, TS.MREVRANGE, and TS.SHARDQUERY, with which a
 //! cluster node passes them to the other primaries.
 //!
-//! The search takes the global barrier. The rest runs on the offload pool if it is expensive, needs
+//! The search takes the global barrier, and waits only for transactions that have locked a series.
+//! The rest runs on the offload pool if it is expensive, needs
 //! cold values or waits for other nodes.
 
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use tsubame_acl::{Account, DenialReason, User};
 use tsubame_base::protocol::{Args, OwnedArgs, Reply};
 use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_cluster::{SLOTS, SlotSet};
-use tsubame_storage::keyspace::key_slot;
+use tsubame_storage::keyspace::{Keyspace, key_slot};
 use tsubame_timeseries::Row;
 use tsubame_types::node_tiering::ReadMode;
 
@@ -212,14 +213,19 @@ impl Search {
         request: &LabelQuery<'_>,
     ) -> Result<Self, CommandError> {
         let server = cx.server;
-        let (matches, slots) = cx.with_barrier(|ks| {
+        let find = |ks: &mut Keyspace<'_>| {
             let slots = served_slots(server);
             let is_served = |slot| slots.as_ref().is_none_or(|slots| slots.contains(slot));
             let matches = Matches::find(ks, request, is_served);
             // The cluster bus can take a slot away during the search, which hides its keys.
             let after = served_slots(server).unwrap_or_default();
             (matches, slots.map(|slots| slots.difference(&slots.difference(&after))))
-        })?;
+        };
+        let (matches, slots) =
+            match cx.with_unlocked_keys(|ks| (!ks.has_locked_series()).then(|| find(ks)))? {
+                Some(found) => found,
+                None => cx.with_barrier(find)?,
+            };
         let (db, user, reply_bytes_max) = (cx.db, cx.user.clone(), cx.reply_bytes_max);
         Ok(Self { call, db, user, matches: matches?, slots, reply_bytes_max })
     }

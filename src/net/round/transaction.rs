@@ -6,6 +6,7 @@
 use smallvec::SmallVec;
 use tsubame_base::protocol::{Args, SharedPart, Span};
 use tsubame_base::shared_bytes::{LONG_BYTES, SharedBytes};
+use tsubame_storage::keyspace::take_label_removal;
 use tsubame_storage::keyspace::{Key, KeyHint};
 
 use super::{ConnOutcome, REPLY_DELAY_US_MAX, RequestKind, Round, VALUE_PREFETCH_DEPTH};
@@ -45,6 +46,7 @@ impl TransactionRequest {
     pub(in crate::net) fn run(&mut self, executor: &mut Executor) -> Result<(), WaitReason> {
         let ScriptBuffers { bytes, spans, replies } = &mut *self.buffers;
         executor.take_reply_hold_offset();
+        take_label_removal();
         executor.transaction.is_active = true;
         let result = process(executor, &mut self.conn.client, &Args::new(bytes, spans), replies);
         executor.transaction.is_active = false;

@@ -18,6 +18,8 @@ pub enum LockScope<'a> {
     Shards(&'a ShardSet),
     /// All shards, for key names and counts only. Transactions may still own some values.
     KeyNames,
+    /// All shards, for the keys that no transaction owns.
+    UnlockedKeys,
     /// All shards, including all values.
     All,
 }
@@ -91,6 +93,14 @@ impl ManualCx<'_> {
         f: impl FnOnce(&mut Keyspace<'_>) -> R,
     ) -> Result<R, CommandError> {
         self.with_locks(LockScope::KeyNames, f)
+    }
+
+    /// Like [`ManualCx::with_barrier`], but waits for no transaction. `f` must not access their keys.
+    pub fn with_unlocked_keys<R>(
+        &mut self,
+        f: impl FnOnce(&mut Keyspace<'_>) -> R,
+    ) -> Result<R, CommandError> {
+        self.with_locks(LockScope::UnlockedKeys, f)
     }
 
     fn with_locks<R>(

@@ -54,13 +54,17 @@ pub enum KeyspaceAccess {
     Values,
     /// Permission to change any key, as for `FLUSHALL`.
     Exclusive,
+    /// The keys that are not locked. This never waits for an owner.
+    Unlocked,
 }
 
 impl KeyspaceAccess {
+    /// The kinds that can wait.
     const ALL: [Self; 3] = [Self::Names, Self::Values, Self::Exclusive];
 
     fn conflicting_owners(self) -> &'static [OwnerKind] {
         match self {
+            Self::Unlocked => &[],
             Self::Names => &[OwnerKind::Writer],
             Self::Values => &[OwnerKind::Writer, OwnerKind::Reader],
             Self::Exclusive => &[OwnerKind::Writer, OwnerKind::Reader, OwnerKind::Migration],

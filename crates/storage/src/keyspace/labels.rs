@@ -7,6 +7,7 @@
 //! A value that is already cold when its entry is inserted, by `MOVE` or from a checkpoint, has
 //! unknown labels. They are indexed when the value is loaded, at the latest by the next search.
 
+use std::cell::Cell;
 use std::collections::{BTreeSet, HashMap};
 use std::hash::BuildHasherDefault;
 use std::sync::Arc;
@@ -15,8 +16,9 @@ use tsubame_types::table::hash_bytes;
 
 use super::blocked::IdentityHasher;
 use super::entry::Entry;
-use super::key::Key;
+use super::key::{Key, KeyId};
 use super::obj::{Obj, ObjType};
+use super::shard_data::ShardData;
 use super::view::Keyspace;
 use crate::tier::ColdReadError;
 
@@ -87,6 +89,29 @@ struct Postings {
 /// Stands for the hash of a label in the postings of keys whose labels are unknown.
 const UNKNOWN: u64 = 0;
 
+thread_local! {
+    static HAS_REMOVED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Returns `true` if this thread has removed a key from an index since the last call. A transaction
+/// calls it when it starts.
+#[inline]
+pub fn take_label_removal() -> bool {
+    HAS_REMOVED.replace(false)
+}
+
+impl ShardData {
+    /// Returns `true` if an index has the key, or its value has a type with labels.
+    pub(super) fn may_have_labels(&self, key: KeyId) -> bool {
+        self.dbs().values().any(|db| {
+            db.label_index.0.as_ref().is_some_and(|postings| postings.keys.contains_key(&key.hash))
+                || db
+                    .find_hash(key.slot, key.hash)
+                    .is_some_and(|it| it.kind().descriptor().has_labels)
+        })
+    }
+}
+
 impl LabelIndex {
     #[inline]
     pub(super) fn on_insert(&mut self, key: &Key<'_>, entry: &Entry) {
@@ -131,6 +156,7 @@ impl LabelIndex {
     fn remove(&mut self, hash: u64) {
         let Some(postings) = &mut self.0 else { return };
         let Some((_, labels)) = postings.keys.remove(&hash) else { return };
+        HAS_REMOVED.set(true);
         for label in label_hashes(&labels) {
             if postings.by_label.remove(&(label, hash))
                 && let Some(count @ 2..) = postings.counts.remove(&label)
@@ -183,7 +209,7 @@ impl Keyspace<'_> {
     }
 
     /// Returns the visible keys whose labels satisfy `matches`, ordered by name. The caller holds
-    /// the global barrier, and no other transaction is in progress.
+    /// the global barrier, and [`Keyspace::has_locked_series`] is `false`.
     ///
     /// Each item of `required` is a name and its possible values, and must hold for every match.
     /// There must be at least one item.

@@ -15,6 +15,7 @@ use tsubame_base::sys::Buffer;
 
 use super::blocked::IdentityHasher;
 use super::key::{Key, KeyId};
+use super::labels::take_label_removal;
 use super::store::Store;
 use super::view::Keyspace;
 
@@ -53,6 +54,8 @@ struct KeyLock {
     /// Whether the key existed, and had an expiry time, when it was locked.
     existed: bool,
     was_volatile: bool,
+    /// It may have had a type with labels before the transaction.
+    had_labels: bool,
 }
 
 /// The numbers of locked keys that exist, which eviction has to skip.
@@ -151,6 +154,18 @@ impl Keyspace<'_> {
         self.is_locked(key) && self.key_lock(key).is_some_and(|lock| !lock.is_migration)
     }
 
+    /// Returns `true` if a transaction owns a key that has, or has had, a type with labels. The
+    /// caller holds the global barrier.
+    pub fn has_locked_series(&self) -> bool {
+        let mut shards = (0..self.store.shards.count()).map(|index| self.shard(index));
+        self.store.lock_table.has_owners()
+            && shards.any(|shard| {
+                shard.locked.0.iter().filter(|(_, lock)| !lock.is_migration).any(|(hash, lock)| {
+                    lock.had_labels || shard.may_have_labels(KeyId { hash: *hash, slot: lock.slot })
+                })
+            })
+    }
+
     /// Adds a key to the lock set and latches its shard, without waiting. Returns `false` if the
     /// shard is busy or the key is locked.
     #[inline]
@@ -214,7 +229,9 @@ impl Keyspace<'_> {
             return false;
         }
         locks.locked_len = locks.keys.len();
-        keys.into_iter().for_each(|key| self.record_lock(key, kind));
+        // As short work, the transaction may already have removed such a value.
+        let had_labels = locks.owned.is_empty() && take_label_removal();
+        keys.into_iter().for_each(|key| self.record_lock(key, kind, had_labels));
         true
     }
 
@@ -245,7 +262,7 @@ impl Keyspace<'_> {
         self.shard(self.store.shards.of_slot(key.slot)).locked.get(key.hash)
     }
 
-    fn record_lock(&mut self, key: KeyId, kind: OwnerKind) {
+    fn record_lock(&mut self, key: KeyId, kind: OwnerKind, had_labels: bool) {
         let (store, owner) = (self.store, self.effects.locks.id());
         let shard = self.shard_mut(store.shards.of_slot(key.slot));
         if shard.locked.contains(key.hash) {
@@ -256,7 +273,9 @@ impl Keyspace<'_> {
             (existed, was_volatile) = (true, was_volatile || entry.expires_at_ms().is_some());
         }
         let is_migration = kind == OwnerKind::Migration;
-        let lock = KeyLock { owner, slot: key.slot, is_migration, existed, was_volatile };
+        let had_labels = had_labels || shard.may_have_labels(key);
+        let lock =
+            KeyLock { owner, slot: key.slot, is_migration, existed, was_volatile, had_labels };
         shard.locked.0.insert(key.hash, lock);
         store.locked_counts.keys.fetch_add(existed.into(), Ordering::Relaxed);
         store.locked_counts.volatile.fetch_add(was_volatile.into(), Ordering::Relaxed);

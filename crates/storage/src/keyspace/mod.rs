@@ -59,7 +59,7 @@ pub use expire::{ExpiryPolicy, VolatileCounts};
 pub use flush::dropped_slot;
 pub use immovable::{ImmovableValue, ImmovableValues};
 pub use key::{Key, KeyHint, KeyId, key_slot};
-pub use labels::Labels;
+pub use labels::{Labels, take_label_removal};
 pub use limits::FromConfig;
 pub use listing::{KeyCollector, KeyNames};
 pub use loading::DuplicateKey;

@@ -2,6 +2,7 @@
 
 use super::{OPTIONS, call, check, dump, fill, restore};
 use crate::migration::slots::{info, ok};
+use crate::support::lock_holder::{Form, Holder, park, read, start_server};
 use crate::support::{DEMOTE_ALL, Server, wait_until};
 
 #[test]
@@ -107,4 +108,25 @@ fn a_query_fails_if_the_user_may_not_read_a_match() {
         TS.QUERYINDEX l=1 => ["mine", "secret"]
         GET mine => -NOPERM*"#,
     );
+}
+
+#[test]
+fn a_query_waits_only_for_scripts_that_use_a_series() {
+    let server = start_server("2", &[]);
+    let client = &mut server.client();
+    let mut unrelated = Holder::start(&server, Form::Eval, &["k"], "redis.call('set','k',1)", "");
+    call(client, "TS.CREATE a LABELS room hall");
+    assert_eq!(call(client, "TS.QUERYINDEX room=hall"), r#"["a"]"#);
+    unrelated.release();
+    let create = "redis.call('ts.create','a','LABELS','room','hall')";
+    for (before, after) in [
+        ("redis.call('del','a')", create.to_owned()),
+        ("redis.call('set','a',1)", format!("redis.call('del','a') {create}")),
+        ("redis.call('copy','a','b')", "redis.call('del','b')".to_owned()),
+    ] {
+        let mut holder = Holder::start(&server, Form::Eval, &[], before, &after);
+        let mut query = park(&server, &["TS.QUERYINDEX", "room=hall"]);
+        holder.release();
+        assert_eq!(read(&mut query), r#"["a"]"#, "{before}");
+    }
 }
