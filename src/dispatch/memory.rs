@@ -16,7 +16,7 @@ use tsubame_base::sys::{CapacityCheck, temporary};
 use tsubame_config::MaxmemoryPolicy;
 use tsubame_storage::keyspace::{
     CandidateState, ColdBytes, Entry, EvictableCounts, EvictionCandidate, EvictionPool, KeyHint,
-    Obj, Promotion,
+    KeyId, Obj, Promotion,
 };
 use tsubame_types::node_tiering::TieredNodes;
 use tsubame_types::snapshot::IncrementalSnapshot;
@@ -260,21 +260,45 @@ impl Executor {
         if !may_write || is_queued || !self.is_in_batch() {
             return false;
         }
-        let (server, key_count) = (self.server.clone(), self.keys.len());
+        let key_count = self.keys.len();
         for queued in client.multi.iter().flat_map(|multi| &multi.queue) {
             routing::append_queued_keys(self, queued.command, &queued.args.view());
         }
         let keys: Vec<_> = self.keys.iter().map(KeyHint::id).collect();
         self.keys.truncate(key_count);
+        self.waits_for_copies(keys)
+    }
+
+    /// Returns `true`, and arranges a retry, if a snapshot has yet to copy one of the keys. No latch
+    /// may be held.
+    pub(super) fn waits_for_copies(&mut self, keys: Vec<KeyId>) -> bool {
+        let server = self.server.clone();
         let shards = &server.engine.store.shards;
-        let only_large = !server.memory.snapshot_backpressure.all_values.load(Ordering::Relaxed);
         let must_wait = keys.into_iter().any(|key| {
-            let shard = shards.of_slot(key.slot);
-            let is_uncopied = !shards.spin_lock(&mut self.held, shard)
-                || shards.data(&self.held, shard).db(client.db).is_uncopied(key, only_large);
+            let is_uncopied = !shards.spin_lock(&mut self.held, shards.of_slot(key.slot))
+                || self.is_uncopied(key);
             self.release();
             is_uncopied
         });
+        if must_wait {
+            self.eviction.polled_wait_ms.get_or_insert(self.now_ms);
+        }
+        must_wait
+    }
+
+    /// Returns `true` if the limit of a snapshot applies to the key in some database. Its shard must
+    /// be latched.
+    pub(super) fn is_uncopied(&self, key: KeyId) -> bool {
+        let shards = &self.server.engine.store.shards;
+        let applies_to_all = &self.server.memory.snapshot_backpressure.all_values;
+        let mut dbs = shards.data(&self.held, shards.of_slot(key.slot)).dbs().values();
+        dbs.any(|db| db.is_uncopied(key, !applies_to_all.load(Ordering::Relaxed)))
+    }
+
+    /// Returns `true` if the stream of a primary must wait, because a snapshot's copies are at their
+    /// limit.
+    pub fn must_delay_replay(&mut self) -> bool {
+        let must_wait = self.server.has_snapshot_backpressure();
         if must_wait {
             self.eviction.polled_wait_ms.get_or_insert(self.now_ms);
         }

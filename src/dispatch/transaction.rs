@@ -22,7 +22,7 @@ use super::fiber::{ResumePolicy, TimeSlice};
 use super::wait::{RetryCause, WouldBlock};
 use super::{blocking, cold_values, push_delivery};
 use crate::server::Client;
-use crate::server::command::{Command, CommandError, CommandResult};
+use crate::server::command::{Command, CommandError, CommandResult, Flags};
 use crate::session::ClientFlags;
 
 /// Number of rollbacks after which a transaction takes the global barrier.
@@ -139,6 +139,15 @@ impl Executor {
         mut body: impl FnMut(&mut Executor, &mut Client) -> Result<R, LockConflict>,
     ) -> Result<Result<R, StopReason>, WouldBlock> {
         loop {
+            // Admission has checked only the declared keys.
+            if self.server.has_snapshot_backpressure()
+                && !command.flags.intersects(Flags::READONLY)
+                && !client.flags.intersects(ClientFlags::REPLAY)
+                && self.is_in_batch()
+                && self.waits_for_copies(self.effects.locks.keys.clone())
+            {
+                return Err(self.stop_for_memory());
+            }
             let locks = &self.effects.locks;
             let needs_barrier = locks.needs_barrier || locks.restarts >= RESTARTS_MAX;
             if needs_barrier {
@@ -359,12 +368,25 @@ impl Executor {
         if self.transaction.is_long() {
             self.relatch(&self.shards_of(&keys), command.is_write());
         }
+        let mut is_added = true;
+        if self.server.has_snapshot_backpressure() && command.is_write() && self.can_restart() {
+            is_added = !keys.iter().any(|key| self.is_new_and_uncopied(*key));
+        }
         let mut ks = self.keyspace(0);
-        let is_added = keys.iter().fold(true, |all, key| ks.add_for_access(*key) & all);
+        is_added &= keys.iter().fold(true, |all, key| ks.add_for_access(*key) & all);
         if !is_added || command.is_write() && !blocking::add_blocked_client_keys(self, &keys) {
             return Err(LockConflict::Keys);
         }
         if self.transaction.is_long() { self.lock_keys() } else { Ok(()) }
+    }
+
+    /// Returns `true` if the transaction has not used the key, and would have waited for a snapshot
+    /// if it had declared it.
+    #[cold]
+    fn is_new_and_uncopied(&mut self, key: KeyId) -> bool {
+        !self.all_keys().any(|known| known == key)
+            && self.keyspace(0).add_to_lock_set(key)
+            && self.is_uncopied(key)
     }
 
     /// Releases the latches of a command if the transaction is long.

@@ -271,7 +271,7 @@ impl ApplyQueue {
             while let Some(batch) = next.take().or_else(|| this.pop(&mut client))
                 && let Some(primary_client) = &mut client
             {
-                if executor.must_wait_for_demotion() {
+                if executor.must_wait_for_demotion() || executor.must_delay_replay() {
                     next = Some(batch);
                     return TaskProgress::WouldBlock;
                 }

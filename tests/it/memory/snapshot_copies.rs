@@ -5,9 +5,12 @@ use std::thread;
 use super::eviction::{
     MB, add_idle, call, counted_memory, info, key_names, pipeline, set_maxmemory, start,
 };
+use crate::replication::links::replicaof;
 use crate::support::{Client, Reply, Server, wait_until};
 
 const OPTIONS: &[&str] = &["--rdbcompression", "no", "--repl-diskless-sync-delay", "0"];
+
+const NO_DISK_SPACE: &[&str] = &["--spill-disk-reserve", "1000000gb"];
 
 /// Requests a snapshot and does not read it.
 fn start_stalled_sync(server: &Server) -> Client {
@@ -86,21 +89,25 @@ fn write_everywhere(server: &Server) {
     run_all(&mut server.client(), (0..3000).map(|n| format!("BF.ADD filter {n}")));
 }
 
+fn assert_growth_is_limited(server: &Server, used: u64) {
+    let growth = info(&mut server.client(), "used_memory_peak") - used;
+    assert!(growth < 160 * MB, "{growth}");
+}
+
 #[test]
 #[ignore = "slow"]
 fn writers_of_a_large_value_make_its_copy_spill() {
     let (server, _replica, used) = start_with_large_filter(&[]);
     write_everywhere(&server);
     let client = &mut server.client();
-    let growth = info(client, "used_memory_peak") - used;
-    assert!(growth < 160 * MB, "{growth}");
+    assert_growth_is_limited(&server, used);
     assert_eq!(info(client, "rdb_bgsave_in_progress"), 1, "{}", server.log());
 }
 
 #[test]
 #[ignore = "slow"]
 fn without_disk_space_only_the_writers_of_the_value_wait_until_the_snapshot_fails() {
-    let (server, _replica, used) = start_with_large_filter(&["--spill-disk-reserve", "1000000gb"]);
+    let (server, _replica, used) = start_with_large_filter(NO_DISK_SPACE);
     let client = &mut server.client();
     thread::scope(|scope| {
         let writer = scope.spawn(|| write_everywhere(&server));
@@ -109,7 +116,32 @@ fn without_disk_space_only_the_writers_of_the_value_wait_until_the_snapshot_fail
         assert_eq!(call(client, "BF.EXISTS filter 0"), ":1");
         assert!(!writer.is_finished());
     });
-    let growth = info(client, "used_memory_peak") - used;
-    assert!(growth < 160 * MB, "{growth}");
+    assert_growth_is_limited(&server, used);
     assert!(server.log().contains("makes no progress"), "{}", server.log());
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_limit_applies_to_undeclared_keys_and_to_the_stream_of_a_primary() {
+    let (server, stalled, used) = start_with_large_filter(NO_DISK_SPACE);
+    let script = |n| format!("EVAL redis.call('BF.ADD','filter',{n}) 0");
+    let replica = start("2", "noeviction", &[OPTIONS, NO_DISK_SPACE].concat());
+    let primary = start("1", "noeviction", OPTIONS);
+    replicaof(&replica, &primary);
+    let writer = &mut primary.client();
+    wait_until("the replica is online", || call(writer, "ROLE").contains("127.0.0.1"));
+    call(writer, "BF.RESERVE filter 0.01 175000000");
+    assert_eq!(call(writer, "WAIT 1 0"), ":1");
+    let replica_used = info(&mut replica.client(), "used_memory");
+    let stalled_too = start_stalled_sync(&replica);
+    thread::scope(|scope| {
+        scope.spawn(|| run_all(&mut server.client(), (0..3000).map(script)));
+        for n in 0..3000 {
+            call(writer, &format!("BF.ADD filter {n}"));
+        }
+        assert_eq!(call(writer, "WAIT 1 0"), ":1");
+    });
+    drop((stalled, stalled_too));
+    assert_growth_is_limited(&server, used);
+    assert_growth_is_limited(&replica, replica_used);
 }

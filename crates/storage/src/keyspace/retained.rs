@@ -40,6 +40,14 @@ impl Measurement {
     }
 }
 
+/// Runs `change` outside a command handler, and reports the memory that it makes the value retain.
+pub(super) fn measure_change<R>(entry: &mut Entry, change: impl FnOnce(&mut Entry) -> R) -> R {
+    let measurement = Measurement::start(entry).map(|it| (it, counted_balance()));
+    let result = change(entry);
+    measurement.into_iter().for_each(|(it, start)| it.finish(entry, counted_balance() - start));
+    result
+}
+
 /// The measurement of a value that the running command is changing.
 pub(super) struct MeasuredWrite {
     db: u16,

@@ -24,6 +24,7 @@ use super::db::Db;
 use super::entry::{Entry, ValueRef};
 use super::key::Key;
 use super::obj::Obj;
+use super::retained::measure_change;
 use super::view::{FlushedTables, Keyspace};
 
 /// Strings up to this length are copied in full, which costs no more than saving the changed
@@ -259,10 +260,9 @@ impl Keyspace<'_> {
                 }
                 UndoRecord::Logged { db, key, .. } | UndoRecord::Moved { to: (db, key), .. } => {
                     let key = Key::new(&key);
-                    if let Some(mut entry) = self.db_for_key_mut(db, &key).find_mut(&key)
-                        && let Some(obj) = entry.obj_mut()
-                    {
-                        obj.commit();
+                    if let Some(mut entry) = self.db_for_key_mut(db, &key).find_mut(&key) {
+                        // A value may have deferred its writes until now.
+                        measure_change(&mut entry, |it| it.obj_mut().map(Obj::commit));
                     }
                 }
             }
