@@ -7,6 +7,7 @@
 mod array;
 
 use libfuzzer_sys::fuzz_target;
+use tsubame_storage::aof::commands::RecordWriter;
 use tsubame_storage::keyspace::Entry;
 use tsubame_storage::keyspace::value::register_extension_types;
 use tsubame_storage::rdb::{
@@ -36,12 +37,17 @@ fuzz_target!(init: register_extension_types(Box::new([&array::TYPE])), |input: (
 fn check_file(file: &[u8]) {
     let mut parser = Parser::new(file).without_checksum().accepting_newer();
     if file.len().is_multiple_of(2) {
-        parser = parser.splitting_long_values();
+        parser = parser.splitting_all_values();
     }
     loop {
         match parser.next() {
-            Ok(Item::Key(record)) if parser.is_split() => {
-                if parser.decode_split(&record, &LIMITS(), |_, _| true).is_err() {
+            Ok(Item::Key(record)) if file.len().is_multiple_of(4) => {
+                let writer = RecordWriter::new(&mut parser, &record, b"key", Default::default());
+                let Ok(mut writer) = writer else { break };
+                while !writer.is_done() && writer.next(&mut parser, &LIMITS(), 1000).is_ok() {}
+            }
+            Ok(Item::Key(record)) if parser.is_split(&record) => {
+                if parser.decode_nodes(&record, &LIMITS(), |_, _| true).is_err() {
                     break;
                 }
             }

@@ -356,23 +356,59 @@ fn values_survive_a_slot_migration() {
     dataset.assert_unchanged(target, "");
 }
 
+/// The values pass through each mechanism in turn, to servers that refuse large requests.
 #[test]
-fn large_values_migrate_in_pieces() {
-    let nodes = start_cluster();
-    let [source, target] = &mut nodes.each_ref().map(Server::client);
-    run(source, "BF.RESERVE {b}filter 0.001 9000000");
-    run(source, "BF.MADD {b}filter a b c");
-    run(source, "PEXPIREAT {b}filter 4102444800000");
-    (0..80).for_each(|_| _ = run(source, "ARINSERT {b}array $bytes:100000"));
+#[ignore = "slow"]
+fn huge_values_move_in_pieces() {
+    let [first, second] = &start_cluster();
+    let third = &start(&["--appendonly", "yes", "--aof-use-rdb-preamble", "no"]);
+    let [source, middle, last] = &mut [first, second, third].map(Server::client);
+    let keys = sample::create_huge(source);
+    for client in [&mut *source, middle, last] {
+        run(client, "CONFIG SET rdbcompression no proto-max-bulk-len 1mb");
+        run(client, "CONFIG SET auto-aof-rewrite-percentage 0");
+    }
+    for key in &keys {
+        let bytes = dump(source, key).expect("the key exists").len();
+        assert!(bytes > 4 << 20, "{key}: {bytes}");
+        run(source, &format!("PEXPIRE {key} 9000000"));
+    }
     let state = |client: &mut Client| {
-        ["DEBUG DIGEST", "ARNEXT {b}array", "PEXPIRETIME {b}filter"].map(|it| run(client, it))
+        let mut state = vec![run(client, "ARNEXT {b}array")];
+        for key in &keys {
+            state.push(format!("{key} {}", run(client, &format!("DEBUG DIGEST-VALUE {key}"))));
+            assert_ne!(run(client, &format!("TTL {key}")), ":-1", "{key}");
+        }
+        state
+    };
+    let run_tool = |line: String| {
+        let output = Command::new(crate::server_binary()).args(line.split(' ')).output();
+        let errors = String::from_utf8(output.expect("the tool runs").stderr).expect("text");
+        assert!(!errors.contains("rror"), "{line}: {errors}");
     };
     let before = state(source);
-    migrate_slot(source, target);
-    assert_eq!(state(target), before);
-    let stats = run(target, "INFO commandstats");
-    assert!(stats.contains("cmdstat_restore-pieces:calls=1,"), "{stats}");
-    assert!(!stats.contains("cmdstat_restore:"), "{stats}");
+
+    migrate_slot(source, middle);
+    assert_eq!(state(middle), before, "slot migration");
+
+    run(middle, "SAVE");
+    let file = second.dir().join("dump.rdb");
+    run_tool(format!("backup restore {} --to 127.0.0.1:{}", file.display(), third.port));
+    assert_eq!(state(last), before, "restore");
+
+    run(last, "BGREWRITEAOF");
+    wait_for_info(last, &["aof_rewrite_in_progress:0", "aof_rewrite_scheduled:0"]);
+    let base = std::fs::read(third.dir().join("appendonlydir/appendonly.aof.2.base.aof"));
+    for line in base.expect("the rewrite succeeds").split(|byte| *byte == b'\n') {
+        let is_long = matches!(line, [b'$', digits @ .., b'\r'] if digits.len() > 6 && digits.iter().all(u8::is_ascii_digit));
+        assert!(!is_long, "{}", line.escape_ascii());
+    }
+    run(last, "DEBUG LOADAOF");
+    assert_eq!(state(last), before, "AOF rewrite");
+
+    run(middle, "FLUSHALL");
+    run_tool(format!("cluster import 127.0.0.1:{} --from 127.0.0.1:{}", second.port, third.port));
+    assert_eq!(state(middle), before, "import");
 }
 
 #[test]

@@ -5,10 +5,12 @@
 //! create COUNT COMMAND  is run COUNT times to create the value
 //! change COMMAND        modifies the value, without deleting the key
 //! read COMMAND          reads state that DEBUG DIGEST-VALUE ignores, in a stable order
+//! huge COUNT COMMAND    like `create`, for the one value of the type that has more than 4 MiB
+//! huge never            the type has no such value, or cannot divide it
 //! ```
 //!
-//! In a command, `$key` is the key and `$n` counts the repetitions from 1. The argument `$bytes:N`
-//! is a string of N bytes.
+//! In a command, `$key` is the key and `$n` counts the repetitions from 1. `$bytes:N` is a
+//! string of N bytes.
 
 use std::path::Path;
 
@@ -32,11 +34,34 @@ pub(crate) fn all() -> Vec<Sample> {
     value_types::all().flat_map(samples_of).collect()
 }
 
-fn samples_of(kind: &'static ValueType) -> Vec<Sample> {
+/// Creates the huge value of every type that has one, and returns the keys.
+pub(crate) fn create_huge(client: &mut Client) -> Vec<String> {
+    crate::register_types();
+    let create = |kind: &ValueType| {
+        let ((file, text), key) = (read_file(kind), format!("{{b}}{}", kind.descriptor.name));
+        let lines: Vec<_> = text.lines().filter_map(|line| line.strip_prefix("huge ")).collect();
+        assert!(!lines.is_empty(), "{file} lacks `huge`");
+        for line in lines {
+            let (count, command) = line.split_once(' ')?;
+            let numbers = 1..=count.parse().expect("a count");
+            pipeline(client, &Vec::from_iter(numbers.map(|n| expand(command, &key, n))));
+        }
+        Some(key)
+    };
+    value_types::all().filter_map(create).collect()
+}
+
+/// Returns the name and the contents of the file of a type.
+fn read_file(kind: &ValueType) -> (String, String) {
     let name = kind.descriptor.name;
     let file = format!("tests/value_types/samples/{name}.txt");
     let text = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(&file));
     let text = text.unwrap_or_else(|error| panic!("type {name} needs samples in {file}: {error}"));
+    (file, text)
+}
+
+fn samples_of(kind: &'static ValueType) -> Vec<Sample> {
+    let (name, (file, text)) = (kind.descriptor.name, read_file(kind));
     let mut samples: Vec<Sample> = Vec::new();
     for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let (directive, rest) = line.split_once(' ').unwrap_or((line, ""));
@@ -55,6 +80,7 @@ fn samples_of(kind: &'static ValueType) -> Vec<Sample> {
             }
             ("change", Some(sample)) => sample.change.push(rest.to_owned()),
             ("read", Some(sample)) => sample.read.push(rest.to_owned()),
+            ("huge", _) => {}
             _ => panic!("{file}: invalid line: {line}"),
         }
     }
@@ -88,9 +114,12 @@ impl Sample {
 
 /// Splits a command into arguments and substitutes the variables.
 pub(crate) fn expand(command: &str, key: &str, n: usize) -> Vec<String> {
-    let expand_arg = |arg: &str| match arg.strip_prefix("$bytes:") {
-        Some(len) => ('a'..='z').cycle().take(len.parse().expect("a length")).collect(),
-        None => arg.replace("$n", &n.to_string()).replace("$key", key),
+    let expand_arg = |arg: &str| {
+        let arg = arg.replace("$n", &n.to_string()).replace("$key", key);
+        let Some((before, rest)) = arg.split_once("$bytes:") else { return arg };
+        let after = rest.trim_start_matches(|it: char| it.is_ascii_digit());
+        let len: usize = rest[..rest.len() - after.len()].parse().expect("a length");
+        [before, &"abcdefghijklmnopqrstuvwxyz".repeat(len / 26 + 1)[..len], after].concat()
     };
     command.split(' ').map(expand_arg).collect()
 }

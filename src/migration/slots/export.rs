@@ -205,6 +205,8 @@ struct CopySender<'a> {
     socket: &'a mut Stream,
     acked_at: Instant,
     has_sent_idmp: Arc<AtomicBool>,
+    /// See [`Export::has_foreign_receiver`].
+    is_foreign: bool,
 }
 
 /// Bytes that are queued for the target.
@@ -295,7 +297,9 @@ impl Export {
         });
         let (server, slots) = (self.server.clone(), self.job.slots().collect());
         let (acked_at, has_sent_idmp) = (Instant::now(), self.has_sent_idmp.clone());
-        let sender = CopySender { server, socket: &mut socket, acked_at, has_sent_idmp };
+        let is_foreign = self.has_foreign_receiver();
+        let sender =
+            CopySender { server, socket: &mut socket, acked_at, has_sent_idmp, is_foreign };
         tokio::select! {
             result = sender.run(slots, &points, &queued, &changes) => result?,
             result = self.collect_changes(&mut reader, &changes, &queued) => match result? {},
@@ -322,6 +326,16 @@ impl Export {
         });
         let unknown = io::Error::other("target node not found");
         found.ok_or(ExportError::Connecting(unknown))
+    }
+
+    /// Returns `true` if the target, or one of its replicas, is not a Tsubame server.
+    fn has_foreign_receiver(&self) -> bool {
+        let Some(cluster) = &self.server.cluster else { return false };
+        cluster.with(|cluster, _| {
+            let Some(target) = cluster.find(&self.job.target) else { return false };
+            let target = cluster.node(target);
+            target.is_foreign || target.replicas.iter().any(|it| cluster.node(*it).is_foreign)
+        })
     }
 
     /// Connects to the target, retrying while its cluster view is out of date. An operator
@@ -645,7 +659,9 @@ impl CopySender<'_> {
                 0 => u64::MAX,
                 hard => hard.max(buffer_bytes_min(&server)),
             };
-            let batch = SlotBatch::start(server, slots, points.clone(), queued.clone(), bytes_max);
+            let (points, is_foreign) = (points.clone(), self.is_foreign);
+            let batch =
+                SlotBatch::start(server, slots, points, queued.clone(), bytes_max, is_foreign);
             slots = self.send_batch(batch).await?;
             let chunk = {
                 let mut changes = changes.lock();

@@ -122,7 +122,7 @@ impl<'a> Loader<'a> {
                 self.resume_log()?;
             }
             match item {
-                Item::Key(record) if parser.is_split() => self.add_split(&record, parser)?,
+                Item::Key(record) if parser.is_split(&record) => self.add_split(&record, parser)?,
                 Item::Key(record) => self.add(record, decoders)?,
                 Item::SelectDb(number) => {
                     self.dispatch_batch()?;
@@ -245,14 +245,11 @@ impl<'a> Loader<'a> {
         parser: &mut Parser<R>,
     ) -> Result<(), LoadError> {
         let (server, context, dry_run) = (self.server, self.context.clone(), self.dry_run);
-        let skip = |parser: &mut Parser<R>| {
-            parser.skip_split().map_err(|error| LoadError::Corrupt { error, at: parser.position() })
-        };
         if dry_run.is_none() && self.batch.skip_if_expired(record)? {
-            return skip(parser);
+            return Ok(());
         }
         let mut demoter = LoadDemoter::new(server);
-        let decoded = parser.decode_split(record, &context.limits, |nodes, bytes| match dry_run {
+        let decoded = parser.decode_nodes(record, &context.limits, |nodes, bytes| match dry_run {
             Some(decoded_bytes_max) => bytes <= decoded_bytes_max,
             None => {
                 demoter.on_node(nodes, bytes);
@@ -266,7 +263,7 @@ impl<'a> Loader<'a> {
             error => context.record_error(record, error),
         })?;
         if dry_run.is_some() {
-            return skip(parser);
+            return Ok(());
         }
         apply_load_delay(&server.config);
         self.batch.add_decoded(record, decoded.ok_or(LoadError::ShuttingDown)?)?;

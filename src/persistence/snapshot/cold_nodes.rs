@@ -1,6 +1,7 @@
 //! Collects the cold nodes of a large value, so that another thread can read them concurrently.
 
-use tsubame_types::node_tiering::ColdNode;
+use tsubame_types::node_tiering::{ColdNode, NodeError};
+use tsubame_types::snapshot::SnapshotPart;
 
 /// The nodes of one run are read together, up to this size.
 const RUN_BYTES: usize = 256 * 1024;
@@ -8,7 +9,9 @@ const RUN_BYTES: usize = 256 * 1024;
 /// Consecutive cold nodes of one value.
 #[derive(Debug, Default)]
 pub(super) struct ColdRun {
-    pub(super) nodes: Vec<ColdNode>,
+    nodes: Vec<ColdNode>,
+    /// Empty until the nodes have been read.
+    records: Vec<Vec<u8>>,
     /// Their size once they are read.
     pub(super) bytes: usize,
 }
@@ -23,5 +26,26 @@ impl ColdRun {
 
     pub(super) fn is_empty(&self) -> bool {
         self.nodes.is_empty()
+    }
+
+    /// Reads several runs at once. An archive would otherwise cost one round trip for each value.
+    pub(super) fn read_all<'a>(runs: impl Iterator<Item = &'a mut Self>) -> Result<(), NodeError> {
+        let runs: Vec<_> = runs.filter(|run| run.records.is_empty()).collect();
+        let nodes = runs.iter().flat_map(|run| &run.nodes);
+        let mut records = ColdNode::read_records(nodes)?.into_iter();
+        for run in runs {
+            run.records = records.by_ref().take(run.nodes.len()).collect();
+        }
+        Ok(())
+    }
+
+    /// Visits the parts in the nodes, which are read if necessary.
+    pub(super) fn visit(
+        mut self,
+        mut visit: impl FnMut(SnapshotPart<'_>),
+    ) -> Result<(), NodeError> {
+        Self::read_all([&mut self].into_iter())?;
+        self.nodes.iter().zip(self.records).for_each(|(node, it)| node.visit(&it, &mut visit));
+        Ok(())
     }
 }

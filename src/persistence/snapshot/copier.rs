@@ -23,7 +23,7 @@ pub(super) const QUEUED_BYTES_MAX: usize = 16 << 20;
 
 /// Walkers also pause while stubs for this many bytes are queued. Each stub keeps a block of tiered
 /// storage from being reused, so it must not wait for long.
-const UNREAD_BYTES_MAX: usize = 2 << 20;
+pub(super) const UNREAD_BYTES_MAX: usize = 2 << 20;
 
 /// A string of at least this length is only cloned under its latch. The sequencer thread encodes
 /// it.

@@ -18,7 +18,6 @@ use tsubame_cluster::SLOTS;
 use tsubame_storage::aof::commands::{PartWriter, frame_string, write_entry};
 use tsubame_storage::keyspace::{Block, ColdBytes, Entry, EntrySink, Key, Obj};
 use tsubame_storage::tier::{ColdReadError, Tier};
-use tsubame_types::node_tiering::ColdNode;
 use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
 
 use super::cold_nodes::ColdRun;
@@ -80,6 +79,8 @@ pub struct Chunk {
     /// Excludes the chunk from `maxmemory`. Evicting a key copies it into a chunk, so eviction
     /// would otherwise free nothing.
     temporary: TemporaryMemory,
+    /// What it has added to the size of the queue.
+    cost: u64,
 }
 
 impl Chunk {
@@ -93,7 +94,7 @@ impl Chunk {
 
     /// Returns the size that counts against the queue limit. One huge value fills the queue, but it
     /// must not exceed the hard limit by itself.
-    fn cost(&self) -> u64 {
+    fn measure_cost(&self) -> u64 {
         let bytes = self.slices().iter().map(|slice| slice.len()).sum::<usize>();
         ((bytes + self.cold_bytes.get() + self.cold_nodes.0.bytes) as u64).min(QUEUE_BYTES)
     }
@@ -107,7 +108,7 @@ impl Chunk {
     fn encode_cold_data(&mut self, tier: &Tier) -> Result<bool, ColdReadError> {
         let (cold, key) = std::mem::take(&mut self.cold_nodes);
         let mut writer = PartWriter::for_key(&key);
-        ColdNode::read_all(&cold.nodes, |part| writer.write(part))?;
+        cold.visit(|part| writer.write(part))?;
         self.bytes.append(&mut writer.flush());
         let mut entries = std::mem::take(&mut self.stubs);
         tier.load_all(&mut entries)?;
@@ -137,20 +138,22 @@ pub struct SlotBatch {
     queued: Arc<AtomicU64>,
     tier: Option<&'static Tier>,
     /// The job that reads the cold values of the next chunk.
-    reading: Option<JoinHandle<(Chunk, Result<bool, ColdReadError>)>>,
-    /// A chunk that follows the event that was returned last.
-    next_chunk: Option<Chunk>,
+    reading: Option<JoinHandle<VecDeque<BatchEvent>>>,
+    /// Events that have been received and not returned.
+    ready: VecDeque<BatchEvent>,
 }
 
 impl SlotBatch {
     /// Starts to copy the first of `slots`, once no other snapshot is running. `queued` counts the
-    /// bytes that wait for [`Self::next`], up to `bytes_max`. Requires a Tokio runtime.
+    /// bytes that wait for [`Self::next`], up to `bytes_max`. `is_foreign` says that a server
+    /// other than Tsubame runs the commands. Requires a Tokio runtime.
     pub fn start(
         server: Arc<Server>,
         slots: VecDeque<u16>,
         points: Arc<SnapshotPoints>,
         queued: Arc<AtomicU64>,
         bytes_max: u64,
+        is_foreign: bool,
     ) -> Self {
         let ((sender, receiver), tier) = (unbounded_channel(), server.engine.store.tier);
         let queue = Arc::new(Queue {
@@ -167,7 +170,7 @@ impl SlotBatch {
                 return;
             }
             let (_running, ended) = mpsc::channel();
-            let copier = Arc::new(Copier { queue, large_values: Mutex::default() });
+            let copier = Arc::new(Copier { queue, is_foreign, large_values: Mutex::default() });
             let block = Block::default();
             let mut walker = Walker { copier, points, slots, shard: None, block, _running };
             server.post(0, Message::from(Task::background(move |executor| walker.run(executor))));
@@ -175,37 +178,56 @@ impl SlotBatch {
                 && ended.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout)
             {}
         });
-        Self { receiver, queued, tier, reading: None, next_chunk: None }
+        Self { receiver, queued, tier, reading: None, ready: VecDeque::new() }
     }
 
     /// Returns `None` if the server is shutting down. Cancel safe.
     pub async fn next(&mut self) -> Option<BatchEvent> {
-        if let Some(chunk) = self.next_chunk.take() {
-            return Some(BatchEvent::Chunk(chunk));
+        if self.ready.is_empty() && self.reading.is_none() {
+            let first = self.receiver.recv().await?;
+            let needs_reads = matches!(&first, BatchEvent::Chunk(chunk) if chunk.needs_reads());
+            let more = if needs_reads { self.receiver.len() } else { 0 };
+            let more = (0..more).map_while(|_| self.receiver.try_recv().ok());
+            self.ready = [first].into_iter().chain(more).collect();
+            self.reading = needs_reads.then(|| self.start_reading());
+        } else if self.reading.is_none()
+            && matches!(self.ready.front(), Some(BatchEvent::Chunk(chunk)) if chunk.needs_reads())
+        {
+            self.reading = Some(self.start_reading());
         }
-        if self.reading.is_none() {
-            let mut chunk = match self.receiver.recv().await? {
-                BatchEvent::Chunk(chunk) => chunk,
-                event => return Some(event),
-            };
-            self.queued.fetch_sub(chunk.cost(), Ordering::Relaxed);
-            let Some(tier) = self.tier.filter(|_| chunk.needs_reads()) else {
-                return Some(BatchEvent::Chunk(chunk));
-            };
-            self.reading = Some(tokio::task::spawn_blocking(move || {
-                let result = chunk.encode_cold_data(tier);
-                (chunk, result)
+        if let Some(reading) = &mut self.reading {
+            let joined = reading.await;
+            (self.reading, self.ready) = (None, joined.ok()?);
+        }
+        let event = self.ready.pop_front()?;
+        if let BatchEvent::Chunk(chunk) = &event {
+            self.queued.fetch_sub(chunk.cost, Ordering::Relaxed);
+        }
+        Some(event)
+    }
+
+    /// Starts a job that completes the first of the ready events, and returns them all. It also
+    /// reads the cold nodes of the later ones.
+    fn start_reading(&mut self) -> JoinHandle<VecDeque<BatchEvent>> {
+        let (mut events, tier) = (std::mem::take(&mut self.ready), self.tier);
+        tokio::task::spawn_blocking(move || {
+            let chunks = events.iter_mut().filter_map(|event| match event {
+                BatchEvent::Chunk(chunk) => Some(chunk),
+                _ => None,
+            });
+            let mut bytes = 0;
+            let mut chunks = Vec::from_iter(chunks.take_while(|chunk| {
+                bytes += chunk.cost;
+                bytes - chunk.cost < QUEUE_BYTES
             }));
-        }
-        let joined = self.reading.as_mut()?.await;
-        self.reading = None;
-        Some(match joined.ok()? {
-            (chunk, Ok(false)) => BatchEvent::Chunk(chunk),
-            (chunk, Ok(true)) => {
-                self.next_chunk = Some(chunk);
-                BatchEvent::IdmpStream
+            let read = ColdRun::read_all(chunks.iter_mut().map(|chunk| &mut chunk.cold_nodes.0));
+            let tier = tier.expect("only tiered storage has cold data");
+            match read.map_err(Into::into).and_then(|()| chunks[0].encode_cold_data(tier)) {
+                Ok(false) => {}
+                Ok(true) => events.push_front(BatchEvent::IdmpStream),
+                Err(error) => events.push_front(BatchEvent::ReadError(error)),
             }
-            (_, Err(error)) => BatchEvent::ReadError(error),
+            events
         })
     }
 }
@@ -229,11 +251,12 @@ impl Queue {
         self.queued.load(Ordering::Relaxed) >= QUEUE_BYTES && !self.is_cancelled()
     }
 
-    fn push(&self, chunk: Chunk) {
+    fn push(&self, mut chunk: Chunk) {
+        chunk.cost = chunk.measure_cost();
         let shared_bytes = chunk.shared.as_ref().map_or(0, |(_, value)| value.heap_bytes());
         chunk.temporary.set(chunk.bytes.capacity() + shared_bytes);
-        self.total.fetch_add(chunk.cost(), Ordering::Relaxed);
-        let queued = self.queued.fetch_add(chunk.cost(), Ordering::Relaxed);
+        self.total.fetch_add(chunk.cost, Ordering::Relaxed);
+        let queued = self.queued.fetch_add(chunk.cost, Ordering::Relaxed);
         // Without a receiver the copy is cancelled, and nothing needs to be sent.
         _ = self.sender.send(BatchEvent::Chunk(chunk));
         if queued > self.bytes_max {
@@ -247,6 +270,7 @@ impl Queue {
 /// Encodes the entries that the walker or a writer reaches.
 struct Copier {
     queue: Arc<Queue>,
+    is_foreign: bool,
     /// Large collections whose copy has started.
     large_values: Mutex<VecDeque<Arc<LargeValue>>>,
 }
@@ -270,7 +294,7 @@ impl EntrySink for Copier {
                 let large = Arc::new(LargeValue {
                     db: block.db,
                     queue: self.queue.clone(),
-                    writer: Mutex::new(PartWriter::new(entry)),
+                    writer: Mutex::new(PartWriter::new(entry, self.is_foreign)),
                     cold: Mutex::default(),
                     key: Mutex::new(entry.key_bytes().into()),
                     detached: Mutex::new(None),

@@ -13,15 +13,17 @@ use tsubame_config::{Config, VALKEY_VERSION};
 use tsubame_storage::keyspace::{Block, Usage};
 use tsubame_storage::rdb::{Checksum, Encoder, Format, PartEncoder};
 use tsubame_storage::tier::ColdReadError;
-use tsubame_types::node_tiering::ColdNode;
 
 use super::cold_nodes::ColdRun;
-use super::copier::{Fragment, SharedState};
+use super::copier::{Fragment, SharedState, UNREAD_BYTES_MAX};
 use super::{MEMORY_BYTES_MAX, POLL_INTERVAL, SnapshotError, SnapshotHandle, SnapshotPoint};
 use crate::server::Server;
 
 /// The number of elements of an owned value that are copied between polls of the channel.
 const STEP_ELEMENTS: usize = 1024;
+
+/// The number of fragments that are searched for further cold nodes.
+const READ_AHEAD_FRAGMENTS: usize = 1024;
 
 pub(super) struct SnapshotWriter<'a> {
     pub(super) out: &'a mut dyn Write,
@@ -112,10 +114,35 @@ impl SnapshotWriter<'_> {
         {
             match next {
                 Fragment::Block(next) if next.db == block.db => block.append(next),
-                next => return self.add(fragment).and_then(|()| self.add(next)),
+                next => return self.add(fragment).and_then(|()| self.add_part(next, fragments)),
             }
         }
-        self.add(fragment)
+        self.add_part(fragment, fragments)
+    }
+
+    /// Like [`Self::add`], but reads the cold nodes of a part together with those of later parts.
+    fn add_part(
+        &mut self,
+        fragment: Fragment,
+        fragments: &Receiver<Fragment>,
+    ) -> Result<(), SnapshotError> {
+        if !matches!(&fragment, Fragment::Part { cold: (run, _), .. } if !run.is_empty()) {
+            return self.add(fragment);
+        }
+        self.wait_for_spool()?;
+        let mut all = vec![fragment];
+        all.extend(fragments.try_iter().take(READ_AHEAD_FRAGMENTS));
+        let runs = all.iter_mut().filter_map(|fragment| match fragment {
+            Fragment::Part { cold: (run, _), .. } => Some(run),
+            _ => None,
+        });
+        let mut bytes = 0;
+        let runs = runs.take_while(|run| {
+            bytes += run.bytes;
+            bytes <= UNREAD_BYTES_MAX
+        });
+        ColdRun::read_all(runs).map_err(ColdReadError::from)?;
+        all.into_iter().try_for_each(|fragment| self.add(fragment))
     }
 
     /// Writes a fragment, or defers it until its position in the stream is reached.
@@ -213,9 +240,9 @@ impl SnapshotWriter<'_> {
     ) -> Result<(), SnapshotError> {
         if !cold.is_empty() {
             self.wait_for_spool()?;
-            let read = ColdNode::read_all(&cold.nodes, |part| encoder.write(out, part));
-            read.map_err(ColdReadError::from)?;
-            self.shared.unread_node_bytes.fetch_sub(cold.bytes, Ordering::Relaxed);
+            let bytes = cold.bytes;
+            cold.visit(|part| encoder.write(out, part)).map_err(ColdReadError::from)?;
+            self.shared.unread_node_bytes.fetch_sub(bytes, Ordering::Relaxed);
         }
         Ok(())
     }

@@ -228,6 +228,12 @@ impl RdbType {
         }
     }
 
+    /// Returns `true` for a list or a stream whose nodes can be decoded one by one.
+    #[inline]
+    pub(super) fn has_nodes(self) -> bool {
+        self == Self::ListQuicklist2 || self.type_name() == "stream"
+    }
+
     /// Returns the name that TYPE reports.
     pub(super) fn type_name(self) -> &'static str {
         match self {

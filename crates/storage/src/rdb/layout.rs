@@ -4,7 +4,7 @@
 //! A [`Scanner`] can pause between any two parts to wait for more input. A value of several
 //! gigabytes that arrives in pieces is therefore scanned only once.
 
-use super::code::{RdbType, op};
+use super::code::{RdbType, item, op};
 use super::reader::{EncodedString, ReadError, Reader};
 
 /// An element of a value's layout.
@@ -20,11 +20,15 @@ pub(super) enum Part {
     ModuleItems,
     /// The count and the cursor of an array, followed by that many elements.
     Array,
+    /// Whether an array has a cursor, and the cursor if so.
+    ArrayCursor,
     /// The index, the tag and the contents of an element of an array.
     ArrayElement,
 }
 
-use Part::{Array, ArrayElement, Bytes, Length, ModuleItems, Repeated, ScoreText, String};
+use Part::{
+    Array, ArrayCursor, ArrayElement, Bytes, Length, ModuleItems, Repeated, ScoreText, String,
+};
 
 /// The layout of a stream: nodes, length and last ID. Version 2 adds the first ID, the maximum
 /// deleted ID and the number of entries added. The groups follow, and from version 4 on the
@@ -109,15 +113,32 @@ pub(super) fn value_layout(kind: RdbType) -> Option<&'static [Part]> {
     })
 }
 
-/// Returns the layouts of one node and of what follows the nodes, for a type whose nodes can be
-/// decoded one by one.
-pub(super) fn node_layouts(kind: RdbType) -> Option<(&'static [Part], &'static [Part])> {
-    let has_nodes = kind == RdbType::ListQuicklist2 || kind.type_name() == "stream";
-    let [Repeated(node), rest @ ..] = value_layout(kind).filter(|_| has_nodes)? else {
-        return None;
-    };
-    Some((node, rest))
+/// The layout of a value that consists of a count and that many elements or nodes.
+#[derive(Clone, Copy)]
+pub(super) struct ElementLayout {
+    pub(super) before_count: &'static [Part],
+    pub(super) after_count: &'static [Part],
+    pub(super) element: &'static [Part],
+    pub(super) after_elements: &'static [Part],
 }
+
+impl ElementLayout {
+    pub(super) fn of(kind: RdbType) -> Option<Self> {
+        let parts = value_layout(kind)?;
+        parts.iter().enumerate().find_map(|(at, part)| {
+            let (after_count, element): (&[Part], &[Part]) = match part {
+                Repeated(element) => (&[], element),
+                Array => (&[ArrayCursor], &[ArrayElement]),
+                _ => return None,
+            };
+            let (before_count, after_elements) = (&parts[..at], &parts[at + 1..]);
+            Some(Self { before_count, after_count, element, after_elements })
+        })
+    }
+}
+
+/// A longer string of a module is skipped in steps of this size, so it need not be buffered.
+const STEP_BYTES: u64 = 4096;
 
 /// A sequence of parts with `remaining` repetitions left, including the current one.
 #[derive(Debug)]
@@ -175,20 +196,31 @@ impl Scanner {
                     inner = (left > 0).then_some(Frame { parts, next: 0, remaining: left });
                 }
                 Array => {
-                    let (remaining, has_cursor) = (ahead.length()?, ahead.length()? != 0);
-                    has_cursor.then(|| ahead.length()).transpose()?;
+                    let remaining = ahead.length()?;
+                    skip_array_cursor(&mut ahead)?;
                     inner = (remaining > 0).then_some(Frame {
                         parts: &[ArrayElement],
                         next: 0,
                         remaining,
                     });
                 }
+                ArrayCursor => skip_array_cursor(&mut ahead)?,
                 ArrayElement => match (ahead.length()?, ahead.length()?) {
                     (_, 0 | 3) => _ = ahead.encoded_string()?,
                     (_, 1 | 2) => _ = ahead.take(8)?,
                     _ => return Err(ReadError::Malformed("invalid element of an array")),
                 },
-                ModuleItems => is_done = read_item(&mut ahead)?.is_none(),
+                ModuleItems => match (ahead.length()? == item::STRING.into(), ahead.length()) {
+                    (true, Ok(len @ STEP_BYTES..)) => {
+                        ahead.take(len % STEP_BYTES)?;
+                        let (parts, remaining) = (&[Bytes(STEP_BYTES)], len / STEP_BYTES);
+                        (inner, is_done) = (Some(Frame { parts, next: 0, remaining }), false);
+                    }
+                    _ => {
+                        ahead = *reader;
+                        is_done = read_item(&mut ahead)?.is_none();
+                    }
+                },
             }
             *reader = ahead;
             frame.next += usize::from(is_done);
@@ -196,6 +228,10 @@ impl Scanner {
         }
         Ok(())
     }
+}
+
+fn skip_array_cursor(reader: &mut Reader<'_>) -> Result<(), ReadError> {
+    if reader.length()? == 0 { Ok(()) } else { reader.length().map(drop) }
 }
 
 /// Returns `true` if all remaining items of a module are zero or an empty string.

@@ -13,10 +13,9 @@
 use std::sync::Arc;
 
 use tsubame_blocklog::{Location, RestoredBlocks};
-use tsubame_types::list::{List, ListLoader, NodeLimit, NodeRef};
+use tsubame_types::list::{List, ListLoader, NodeLimit};
 use tsubame_types::node_tiering::{NodeRecord, TieredNodes};
-use tsubame_types::snapshot::SnapshotPart;
-use tsubame_types::stream::{Stream, StreamMetadata};
+use tsubame_types::stream::Stream;
 
 use super::code::{Dialect, Format, RdbType};
 use super::decode::decode_list_node;
@@ -58,7 +57,7 @@ impl LongValue {
         match self {
             Self::List(list, _) => decode_list_node(reader, list),
             Self::Stream(stream, _) => stream::decode_node(reader, stream),
-            Self::Extension(_) => unreachable!("the parser does not split a module value"),
+            Self::Extension(_) => unreachable!("a module value has no nodes in the RDB format"),
         }
     }
 
@@ -80,59 +79,6 @@ impl LongValue {
                 Obj::Stream(stream)
             }
         })
-    }
-}
-
-/// Decodes a list or a stream part by part, and keeps no part.
-#[derive(Debug, Default)]
-pub struct SplitValue {
-    /// What the nodes of a stream so far imply.
-    metadata: StreamMetadata,
-}
-
-impl SplitValue {
-    pub(super) fn visit_node(
-        &mut self,
-        kind: RdbType,
-        reader: &mut Reader<'_>,
-        limit: NodeLimit,
-        visit: &mut dyn FnMut(SnapshotPart<'_>),
-    ) -> Result<(), RdbError> {
-        let mut value = LongValue::new(kind, limit);
-        value.decode_node(reader)?;
-        let LongValue::Stream(stream, _) = value else {
-            let Obj::List(list) = value.finish(reader)? else { unreachable!("it is a list") };
-            list.iter_copied().for_each(|it| visit(SnapshotPart::ListNode(NodeRef::Plain(&it))));
-            return Ok(());
-        };
-        let (all, node) = (&mut self.metadata, stream.entries.metadata());
-        if node.len > 0 {
-            if all.len > 0 && node.first_id <= all.last_id {
-                return Err(RdbError::Malformed("corrupt stream node"));
-            }
-            all.first_id = if all.len == 0 { node.first_id } else { all.first_id };
-            (all.len, all.last_id) = (all.len + node.len, node.last_id);
-        }
-        for (first, node) in stream.entries.nodes() {
-            visit(SnapshotPart::StreamNode(first, &node.to_listpack()));
-        }
-        Ok(())
-    }
-
-    /// Visits what follows the nodes.
-    pub(super) fn visit_rest(
-        &self,
-        kind: RdbType,
-        reader: &mut Reader<'_>,
-        visit: &mut dyn FnMut(SnapshotPart<'_>),
-    ) -> Result<(), RdbError> {
-        if kind != RdbType::ListQuicklist2 {
-            let mut stream = Stream::default();
-            stream.entries.set_metadata(self.metadata);
-            stream::decode_after_nodes(kind, reader, &mut stream)?;
-            stream.for_each_part(|part| visit(SnapshotPart::Stream(part)));
-        }
-        Ok(())
     }
 }
 

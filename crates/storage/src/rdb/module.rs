@@ -31,9 +31,14 @@ impl ModulePayload {
 
     /// Starts a payload for the type of `value`. No item is written yet.
     pub(crate) fn start(value: &dyn Extension) -> Self {
-        let mut bytes = vec![RdbType::Module.code()];
-        write_module_id(&mut bytes, value);
-        Self { bytes }
+        let mut this = Self::without_id();
+        write_module_id(&mut this.bytes, value);
+        this
+    }
+
+    /// Starts a payload that lacks the ID of its type too.
+    pub(crate) fn without_id() -> Self {
+        Self { bytes: vec![RdbType::Module.code()] }
     }
 
     pub(crate) fn write(&mut self, item: ModuleItem<'_>) {

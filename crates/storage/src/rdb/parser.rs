@@ -10,15 +10,12 @@ use std::io::{ErrorKind, Read};
 
 use bytes::{Buf, Bytes, BytesMut};
 use tsubame_types::Limits;
-use tsubame_types::node_tiering::TieredNodes;
-use tsubame_types::snapshot::SnapshotPart;
 
 use super::checksum::Checksum;
 use super::code::{Dialect, RdbType, op};
 use super::decode::{self, Decoded};
 use super::error::RdbError;
-use super::layout::{Part, Scanner, are_items_empty, node_layouts, opcode_layout, value_layout};
-use super::long_value::{LongValue, SplitValue};
+use super::layout::{ElementLayout, Part, Scanner, are_items_empty, opcode_layout, value_layout};
 use super::reader::{ReadError, Reader};
 use crate::keyspace::Usage;
 use crate::keyspace::value::{find_module_type, module_name};
@@ -31,8 +28,9 @@ const JOB_NAME_LEN: usize = 40;
 const READ_BYTES: usize = 256 * 1024;
 /// The allocation size of a block, which its records share.
 const BLOCK_BYTES: usize = 1024 * 1024;
-/// See [`Parser::splitting_long_values`].
+/// A value is split if it has this many nodes, or is incomplete after this many bytes.
 const SPLIT_NODES_MIN: u64 = 16;
+const CHUNK_BYTES_MIN: usize = 256 * 1024;
 
 /// An element of an RDB file.
 #[derive(Debug)]
@@ -80,7 +78,7 @@ pub struct Record {
     /// The expiry time in Unix milliseconds.
     pub expires_at_ms: Option<u64>,
     pub usage: Option<Usage>,
-    kind: RdbType,
+    pub(super) kind: RdbType,
     /// The serialized key, followed by the value.
     bytes: Bytes,
 }
@@ -97,14 +95,23 @@ impl Record {
     }
 
     fn module_id(&self) -> Option<u64> {
-        let mut reader = (self.kind == RdbType::Module).then(|| Reader::new(&self.bytes))?;
-        let _key = reader.encoded_string().ok()?;
-        reader.length().ok()
+        Reader::new(self.is_module().then(|| self.value().ok())??).length().ok()
     }
 
-    /// Returns the number of nodes of a value that has enough of them to be split.
-    fn node_count(&self) -> Option<u64> {
-        read_node_count(self.kind, &mut Reader::new(&self.bytes)).ok()?
+    pub fn is_module(&self) -> bool {
+        self.kind == RdbType::Module
+    }
+
+    /// Returns the serialized value, or its start if the record is split.
+    pub(super) fn value(&self) -> Result<&[u8], RdbError> {
+        let mut reader = Reader::new(&self.bytes);
+        let _key = reader.encoded_string()?;
+        Ok(&self.bytes[reader.position..])
+    }
+
+    fn has_many_nodes(&self) -> bool {
+        let count = || Reader::new(self.value().ok()?).length().ok();
+        self.kind.has_nodes() && count().is_some_and(|nodes| nodes >= SPLIT_NODES_MIN)
     }
 
     /// Returns the name of the encoding as Redis and Valkey log it.
@@ -151,19 +158,21 @@ pub struct Parser<R> {
     ends_item: bool,
     /// The scanner has reached the EOF opcode.
     has_reached_eof: bool,
-    /// Complete items that have not been returned, and their lengths.
+    /// Items that have not been returned, their lengths, and whether each is only a chunk that
+    /// others continue.
     items: Bytes,
-    lens: VecDeque<usize>,
+    lens: VecDeque<(usize, bool)>,
     /// The error to return after those items.
     pending_error: Option<RdbError>,
     position: u64,
     checksum: Option<Checksum>,
     accept_newer: bool,
-    splits_long_values: bool,
-    /// The type of the split value that `scanner` is in, and its nodes that are yet to be scanned.
-    split_value: Option<(RdbType, u64)>,
-    /// The parts of the last record that have not been returned: its nodes, and what follows them.
-    unread_parts: u64,
+    /// Selects the types whose values can be returned in chunks.
+    splits: Option<fn(RdbType) -> bool>,
+    /// `scanner` is in a value of such a type.
+    may_split_item: bool,
+    /// The bytes that were returned last do not end their item.
+    has_chunks: bool,
 }
 
 impl<R: Read> Parser<R> {
@@ -182,10 +191,16 @@ impl<R: Read> Parser<R> {
             position: 0,
             checksum: Some(Checksum::new()),
             accept_newer: false,
-            splits_long_values: false,
-            split_value: None,
-            unread_parts: 0,
+            splits: None,
+            may_split_item: false,
+            has_chunks: false,
         }
+    }
+
+    /// Creates a parser for `source`, which starts at an item of a file with this
+    /// [version](Parser::version).
+    pub fn resume(source: R, version: (u16, Dialect)) -> Self {
+        Self { header: Some(version), ..Self::new(source).without_checksum() }
     }
 
     /// Disables checksum verification (`rdbchecksum no`).
@@ -201,66 +216,51 @@ impl<R: Read> Parser<R> {
         self
     }
 
-    /// Keeps a list or a stream with many nodes from being buffered as a whole. If
-    /// [`Parser::is_split`] holds after a record, that lacks its value, and the next call must be
-    /// [`Parser::decode_split`], [`Parser::visit_split`] or [`Parser::skip_split`].
+    /// Keeps a long list or stream from being buffered as a whole. See [`Parser::is_split`].
     pub fn splitting_long_values(mut self) -> Self {
-        self.splits_long_values = true;
+        self.splits = Some(RdbType::has_nodes);
         self
     }
 
-    /// Returns `true` if the record that was returned last is split.
+    /// The same for large values of all types but strings.
+    pub fn splitting_all_values(mut self) -> Self {
+        self.splits = Some(|kind| kind == RdbType::Module || ElementLayout::of(kind).is_some());
+        self
+    }
+
+    /// Returns `true` if `record`, the last one, may lack the end of its value. The parser reads
+    /// that for [`Parser::decode_nodes`], [`Parser::complete`] and their like, or else skips it.
     #[inline]
-    pub fn is_split(&self) -> bool {
-        self.unread_parts > 0
+    pub fn is_split(&self, record: &Record) -> bool {
+        self.has_chunks || self.splits.is_some() && record.has_many_nodes()
     }
 
-    /// Reads and decodes the value of a split record. `on_node` receives the nodes so far, which it
-    /// can store, and their size without compression.
-    ///
-    /// If `on_node` returns `false`, the result is `None`. The next call must then be
-    /// [`Parser::skip_split`].
-    pub fn decode_split(
-        &mut self,
-        record: &Record,
-        limits: &Limits,
-        mut on_node: impl FnMut(&mut dyn TieredNodes, usize) -> bool,
-    ) -> Result<Option<Decoded>, RdbError> {
-        let (mut value, mut bytes) = (LongValue::new(record.kind, limits.list), 0);
-        while self.unread_parts > 1 {
-            bytes += value.decode_node(&mut Reader::new(&self.next_part()?))?;
-            if !on_node(value.nodes(), bytes) {
-                return Ok(None);
+    /// Reads the rest of the last record.
+    pub fn complete(&mut self, mut record: Record) -> Result<Record, RdbError> {
+        if self.has_chunks {
+            let mut bytes = record.bytes.to_vec();
+            while let Some(chunk) = self.next_chunk()? {
+                bytes.extend_from_slice(&chunk);
             }
+            record.bytes = bytes.into();
         }
-        let obj = value.finish(&mut Reader::new(&self.next_part()?))?;
-        Ok(Some(decode::finish_object(&record.key()?, obj, record.expires_at_ms)))
+        Ok(record)
     }
 
-    /// Decodes the next node of a split record, or what follows its nodes. Call it with the same
-    /// `value` for as long as [`Parser::is_split`] holds.
-    pub fn visit_split(
-        &mut self,
-        record: &Record,
-        value: &mut SplitValue,
-        limits: &Limits,
-        visit: &mut dyn FnMut(SnapshotPart<'_>),
-    ) -> Result<(), RdbError> {
-        let bytes = self.next_part()?;
-        match self.is_split() {
-            true => value.visit_node(record.kind, &mut Reader::new(&bytes), limits.list, visit),
-            false => value.visit_rest(record.kind, &mut Reader::new(&bytes), visit),
-        }
-    }
-
-    /// Reads and discards the rest of the value of a split record.
+    /// Discards the rest of the last record.
+    #[inline]
     pub fn skip_split(&mut self) -> Result<(), RdbError> {
-        (0..self.unread_parts).try_for_each(|_| self.next_part().map(drop))
+        while self.next_chunk()?.is_some() {}
+        Ok(())
     }
 
-    fn next_part(&mut self) -> Result<Bytes, RdbError> {
-        self.unread_parts -= 1;
-        self.next_bytes()?.ok_or(RdbError::Truncated)
+    pub(super) fn has_chunks(&self) -> bool {
+        self.has_chunks
+    }
+
+    /// Returns the next bytes of the last record, or `None` at its end.
+    pub(super) fn next_chunk(&mut self) -> Result<Option<Bytes>, RdbError> {
+        if self.has_chunks { self.next_bytes() } else { Ok(None) }
     }
 
     /// Returns the RDB version and dialect. Reads the header on the first call.
@@ -299,17 +299,13 @@ impl<R: Read> Parser<R> {
     )]
     pub fn next(&mut self) -> Result<Item, RdbError> {
         let (_, dialect) = self.version()?;
+        self.skip_split()?;
         let position = self.position;
         let Some(bytes) = self.next_bytes()? else { return Ok(Item::End) };
-        let item = parse_item(bytes, dialect, self.checksum.as_ref());
-        let item = item.inspect_err(|_| self.position = position)?;
-        if let (Item::Key(record), true) = (&item, self.splits_long_values) {
-            self.unread_parts = record.node_count().map_or(0, |nodes| nodes.saturating_add(1));
-        }
-        Ok(item)
+        parse_item(bytes, dialect, self.checksum.as_ref()).inspect_err(|_| self.position = position)
     }
 
-    /// Returns the next item or part of a split value, or `None` at the end.
+    /// Returns the next item or chunk, or `None` at the end.
     #[inline]
     fn next_bytes(&mut self) -> Result<Option<Bytes>, RdbError> {
         let (version, dialect) = self.version()?;
@@ -325,7 +321,8 @@ impl<R: Read> Parser<R> {
                 self.fill()?;
             }
         }
-        let len = self.lens.pop_front().unwrap_or_default();
+        let len;
+        (len, self.has_chunks) = self.lens.pop_front().unwrap_or_default();
         self.position += len as u64;
         Ok(Some(self.items.split_to(len)))
     }
@@ -343,45 +340,26 @@ impl<R: Read> Parser<R> {
         let result = loop {
             match self.scanner.advance(&mut reader) {
                 Ok(()) => {}
-                Err(ReadError::Incomplete) => break Ok(()),
+                Err(ReadError::Incomplete) => {
+                    if self.may_split_item && reader.position - end >= CHUNK_BYTES_MIN {
+                        self.lens.push_back((reader.position - end, true));
+                        end = reader.position;
+                    }
+                    break Ok(());
+                }
                 Err(error) => break Err(error.into()),
             }
             if self.ends_item && reader.position > end {
-                self.lens.push_back(reader.position - end);
+                self.lens.push_back((reader.position - end, false));
                 end = reader.position;
             }
-            if let Some((kind, nodes)) = self.split_value.take() {
-                let (node, rest) = node_layouts(kind).expect("the type has nodes");
-                self.split_value = nodes.checked_sub(1).map(|nodes| (kind, nodes));
-                match (nodes, rest) {
-                    (0, []) => self.lens.push_back(0),
-                    _ => self.scanner.push(if nodes > 0 { node } else { rest }),
-                }
-                continue;
-            }
-            let before_code = reader;
             let code = match reader.byte() {
                 Ok(code) if !self.has_reached_eof => code,
                 _ => break Ok(()),
             };
-            if self.splits_long_values
-                && let Some(kind) = RdbType::from_code(code, dialect)
-            {
-                let mut ahead = reader;
-                match read_node_count(kind, &mut ahead) {
-                    Ok(Some(nodes)) => {
-                        (reader, self.split_value, self.ends_item) =
-                            (ahead, Some((kind, nodes)), true);
-                        continue;
-                    }
-                    Err(ReadError::Incomplete) => {
-                        reader = before_code;
-                        break Ok(());
-                    }
-                    // The scanner reports an error.
-                    Ok(None) | Err(_) => {}
-                }
-            }
+            self.may_split_item = self
+                .splits
+                .is_some_and(|splits| RdbType::from_code(code, dialect).is_some_and(splits));
             self.ends_item = !is_prefix(code);
             self.has_reached_eof = code == op::EOF;
             if let Err(error) = start_item(&mut self.scanner, code, version, dialect) {
@@ -421,16 +399,6 @@ impl<R: Read> Parser<R> {
             _ => Ok(()),
         }
     }
-}
-
-/// Reads a key and the number of nodes of its value. Returns `None` unless the value can be split.
-#[inline]
-fn read_node_count(kind: RdbType, reader: &mut Reader<'_>) -> Result<Option<u64>, ReadError> {
-    if node_layouts(kind).is_none() {
-        return Ok(None);
-    }
-    let _key = reader.encoded_string()?;
-    Ok(Some(reader.length()?).filter(|nodes| *nodes >= SPLIT_NODES_MIN))
 }
 
 /// Parses the magic string into a version and dialect.

@@ -4,6 +4,8 @@
 //! type value version:u16 CRC64:u64, of everything before it      both little-endian
 //! ```
 
+use std::io::Read;
+
 use tsubame_types::Limits;
 
 use super::checksum::Checksum;
@@ -11,6 +13,7 @@ use super::code::{Dialect, Format, RdbType};
 use super::decode::{self, Decoded};
 use super::encoder::{Encoder, Unsupported};
 use super::error::RdbError;
+use super::parser::Parser;
 use super::reader::Reader;
 use crate::keyspace::value::{TypeDescriptor, find_module_type};
 use crate::keyspace::{Obj, ValueRef};
@@ -47,6 +50,15 @@ pub(super) fn append_footer(out: &mut Vec<u8>, format: Format) {
 pub fn module_type(payload: &[u8]) -> Option<&'static TypeDescriptor> {
     let content = payload.strip_prefix(&[RdbType::Module as u8])?;
     find_module_type(Reader::new(content).length().ok()?).map(|(descriptor, ..)| descriptor)
+}
+
+/// Returns a parser whose first item is the value in `payload`, under an empty key.
+pub fn parse_payload(payload: &[u8]) -> Result<Parser<impl Read + '_>, PayloadError> {
+    let (content, dialect) = verify_footer(payload, false).ok_or(PayloadError::Footer)?;
+    let version = u16::from_le_bytes([payload[content.len()], payload[content.len() + 1]]);
+    let (code, value) = content.split_at(content.len().min(1));
+    let source = code.chain(&[0][..]).chain(value);
+    Ok(Parser::resume(source, (version, dialect)).splitting_all_values())
 }
 
 /// Returns a copy of `payload` with a recomputed checksum.

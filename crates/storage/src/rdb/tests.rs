@@ -192,8 +192,8 @@ proptest! {
                 Item::ResizeDb { keys, expires } => prop_assert_eq!((keys, expires), (entries.len() as u64, 1)),
                 Item::Key(record) => {
                     prop_assert_eq!(record.usage, Some(Usage::Idle(70)));
-                    let decoded = match parser.is_split() {
-                        true => parser.decode_split(&record, &limits, |_, _| true),
+                    let decoded = match parser.is_split(&record) {
+                        true => parser.decode_nodes(&record, &limits, |_, _| true),
                         false => record.decode(&limits, 0).map(Some),
                     };
                     let Ok(Some(Decoded::Entry(entry))) = decoded else { panic!("{record:?}") };

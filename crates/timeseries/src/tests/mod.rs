@@ -84,7 +84,9 @@ impl SnapshotSink for Sink {
         match part {
             SnapshotPart::Module(item) => self.0.lock().expect("no panic").push(item),
             SnapshotPart::ColdNode(node) => {
-                let read = ColdNode::read_all(std::slice::from_ref(node), |it| self.write_part(it));
+                let read = ColdNode::read_records([node].into_iter());
+                let read =
+                    read.map(|records| node.visit(&records[0], &mut |it| self.write_part(it)));
                 read.expect("the store is in memory");
             }
             _ => panic!("a series does not write {part:?}"),

@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use tsubame_base::protocol::{Args, RequestLimits, parse_request};
 use tsubame_client::Client;
 use tsubame_storage::keyspace::ValueRef;
 use tsubame_storage::rdb::{self, Encoder, Format};
@@ -11,6 +10,7 @@ use tsubame_storage::stats::human_bytes;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::rdb_file::{Entry, Key, LARGE_BYTES, LargeValues, Piece, RdbFile};
+use crate::common::commands::{run_commands, take_command};
 use crate::common::{Deployment, Error, Report, Result, Session};
 
 /// A batch is sent when it reaches either limit.
@@ -90,10 +90,13 @@ impl Contents {
         })
     }
 
-    fn record_key(&mut self, database: u32, name: &[u8], has_foreign_link: bool) {
+    fn record_key(&mut self, database: u32, name: &[u8]) {
         self.keys += 1;
         self.key_bytes += name.len() as u64 + KEY_OVERHEAD_BYTES;
         self.databases.insert(database);
+    }
+
+    fn record_link(&mut self, name: &[u8], has_foreign_link: bool) {
         if has_foreign_link {
             self.linked_key.get_or_insert_with(|| name.to_vec());
         }
@@ -113,8 +116,9 @@ impl Contents {
             Entry::Piece(piece) => {
                 let Piece { name, type_name, mut commands, position, is_first, .. } = piece;
                 if is_first {
-                    self.record_key(piece.database, &name, piece.has_foreign_link);
+                    self.record_key(piece.database, &name);
                 }
+                self.record_link(&name, piece.has_foreign_link);
                 self.piece_bytes = if is_first { 0 } else { self.piece_bytes } + commands.len();
                 if self.piece_bytes > LARGE_BYTES {
                     let large_values = self.large_values.last_mut().expect("a file is open");
@@ -135,7 +139,8 @@ impl Contents {
                 self.libraries.push(code);
             }
             Entry::Key(key) => {
-                self.record_key(key.database, &key.name, key.has_foreign_link);
+                self.record_key(key.database, &key.name);
+                self.record_link(&key.name, key.has_foreign_link);
                 self.record_request(&key.name, key.payload.len());
                 let smallest = self.smallest.get(key.type_name);
                 if smallest.is_none_or(|it| key.payload.len() < it.payload.len()) {
@@ -355,21 +360,7 @@ impl Target {
                 return Err(write_error(name, "a client has created it"));
             }
         }
-        let mut rest = &mut piece.commands[..];
-        while !rest.is_empty() {
-            let (mut batch, len_before) = (client.batch(), rest.len());
-            while len_before - rest.len() < LARGE_BYTES
-                && let Some(args) = take_command(&mut rest)
-            {
-                let request = client.cmd(&String::from_utf8_lossy(&args[0]));
-                _ = batch
-                    .push(args[1..].iter().fold(request, |request, arg| request.arg(&arg[..])));
-            }
-            for result in batch.run().await.into_results() {
-                result.map_err(|error| write_error(name, error))?;
-            }
-        }
-        Ok(())
+        run_commands(client, &mut piece.commands).await.map_err(|error| write_error(name, error))
     }
 
     fn client(&self, database: u32) -> Result<&Client> {
@@ -380,17 +371,4 @@ impl Target {
 
 fn write_error(key: &[u8], cause: impl std::fmt::Display) -> Error {
     Error::Other(format!("cannot write the key \"{}\": {cause}", key.escape_ascii()))
-}
-
-/// Removes the first of the commands of a [`Piece`], and returns its arguments.
-fn take_command(commands: &mut &mut [u8]) -> Option<Vec<Vec<u8>>> {
-    let limits = RequestLimits { bulk_bytes_max: i64::MAX, authenticated: true };
-    let (bytes, mut end, mut spans) = (std::mem::take(commands), 0, Vec::new());
-    if bytes.is_empty() {
-        return None;
-    }
-    parse_request(bytes, &mut end, &mut spans, limits, &mut None).expect("this tool encoded it");
-    let args = Args::new(bytes, &spans).iter().map(<[u8]>::to_vec).collect();
-    *commands = &mut bytes[end..];
-    Some(args)
 }

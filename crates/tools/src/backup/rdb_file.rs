@@ -10,14 +10,11 @@ use tsubame_base::sys::unix_ms;
 use tsubame_cluster::{SLOTS, SlotSet};
 use tsubame_config::Config;
 use tsubame_scripting::functions::LibrarySource;
-use tsubame_storage::aof::commands::{PartWriter, References, write_entry};
-use tsubame_storage::keyspace::{self, FromConfig, Obj, Typed, ValueRef, key_slot};
-use tsubame_storage::rdb::{
-    self, Decoded, Encoder, Format, Item, Parser, RdbError, Record, SplitValue,
-};
+use tsubame_storage::aof::commands::{RecordWriter, References};
+use tsubame_storage::keyspace::{FromConfig, Obj, Typed, key_slot};
+use tsubame_storage::rdb::{self, Decoded, Encoder, Format, Item, Parser, RdbError, Record};
 use tsubame_timeseries::Series;
 use tsubame_types::Limits;
-use tsubame_types::snapshot::SnapshotPart;
 
 use super::create::MARKER_BYTES;
 use super::file_error;
@@ -26,11 +23,10 @@ use crate::common::{Error, Result};
 /// A collection that is larger than this is restored in pieces.
 pub(super) const LARGE_BYTES: usize = 1 << 20;
 
-/// The approximate size of a piece of a list or a stream.
-const PIECE_BYTES: usize = 256 << 10;
-
 /// The positions of the collections that are restored in pieces, with the references of streams.
 pub(super) type LargeValues = HashMap<u64, References>;
+
+type Cause = Box<dyn std::error::Error>;
 
 /// An RDB file to restore.
 pub(super) struct RdbFile {
@@ -74,18 +70,17 @@ pub(super) struct Piece {
     /// The offset of the key in its file, which identifies it.
     pub(super) position: u64,
     pub(super) is_first: bool,
-    /// See [`Key::has_foreign_link`].
+    /// See [`Key::has_foreign_link`]. Only the last piece has it.
     pub(super) has_foreign_link: bool,
     /// What the commands need to keep when the file is read again. Only the last piece has any.
     pub(super) references: References,
 }
 
-/// A list or a stream that is being read node by node.
+/// A value that is being converted to commands.
 struct OpenValue {
     record: Record,
     position: u64,
-    value: SplitValue,
-    writer: PartWriter,
+    writer: RecordWriter,
     is_first: bool,
 }
 
@@ -100,8 +95,8 @@ pub(super) struct Entries<'a> {
 }
 
 impl RdbFile {
-    /// The size of a list or a stream is known only at its end. `large_values` has the positions of
-    /// those to return in pieces. Without it, that applies to all that have many nodes.
+    /// The size of a value is known only at its end. `large_values` has the positions of those to
+    /// return in pieces. Without it, that applies to all that may be large.
     pub(super) fn entries<'a>(
         &'a self,
         large_values: Option<&'a LargeValues>,
@@ -109,7 +104,7 @@ impl RdbFile {
         let file = File::open(&self.path).map_err(file_error(&self.path))?;
         Ok(Entries {
             file: self,
-            parser: Parser::new(file).splitting_long_values(),
+            parser: Parser::new(file).splitting_all_values(),
             large_values,
             open: None,
             limits: Limits::from_config(&Config::default()),
@@ -128,11 +123,12 @@ impl Entries<'_> {
         })
     }
 
-    fn read(&mut self) -> Result<Option<Entry>, Box<dyn std::error::Error>> {
+    fn read(&mut self) -> Result<Option<Entry>, Cause> {
         loop {
             if let Some(open) = self.open.take() {
                 return Ok(Some(Entry::Piece(self.read_piece(open)?)));
             }
+            self.parser.skip_split()?;
             let position = self.parser.position();
             match self.parser.next()? {
                 Item::Key(record) => match self.convert(record, position)? {
@@ -178,30 +174,21 @@ impl Entries<'_> {
     }
 
     /// Returns `None` for a key that is left out, or whose pieces follow.
-    fn convert(
-        &mut self,
-        record: Record,
-        position: u64,
-    ) -> Result<Option<Entry>, Box<dyn std::error::Error>> {
+    fn convert(&mut self, record: Record, position: u64) -> Result<Option<Entry>, Cause> {
         let (name, now_ms, expires_at_ms) = (record.key()?, unix_ms(), record.expires_at_ms);
         let is_wanted = self.slots.contains(key_slot(&name));
         if !is_wanted || expires_at_ms.is_some_and(|time_ms| time_ms <= now_ms) {
-            self.parser.skip_split()?;
             return Ok(is_wanted.then_some(Entry::Expired));
         }
-        let decoded = if !self.parser.is_split() {
-            record.decode(&self.limits, now_ms)
-        } else if self.large_values.is_none_or(|positions| positions.contains_key(&position)) {
-            let references =
-                self.large_values.map(|all| all[&position].clone()).unwrap_or_default();
-            let writer = PartWriter::for_key(&name).expiring_at(expires_at_ms).keeping(references);
-            let value = SplitValue::default();
-            self.open = Some(OpenValue { record, position, value, writer, is_first: true });
-            return Ok(None);
-        } else {
-            let decoded = self.parser.decode_split(&record, &self.limits, |_, _| true);
-            decoded.map(|it| it.expect("decoding was not stopped"))
+        let is_large = match self.large_values {
+            Some(positions) => positions.contains_key(&position),
+            None => self.parser.is_split(&record),
         };
+        if is_large {
+            return self.open(record, position).map(|()| None);
+        }
+        let record = self.parser.complete(record)?;
+        let decoded = record.decode(&self.limits, now_ms);
         let entry = match decoded.map_err(|error| in_key(&error, &name))? {
             Decoded::Empty => return Ok(None),
             Decoded::Expired => return Ok(Some(Entry::Expired)),
@@ -210,90 +197,61 @@ impl Entries<'_> {
         let payload =
             rdb::dump(&Encoder { format: Format::Valkey80, compress: false }, entry.value())?;
         let (database, type_name) = (self.database, record.type_name());
-        let has_foreign_link = entry.obj().and_then(Series::of).is_some_and(|series| {
-            series.links().rules.iter().any(|rule| key_slot(&rule.destination) != key_slot(&name))
-        });
-        if matches!(entry.value(), ValueRef::Obj(_)) && payload.len() > LARGE_BYTES {
-            drop(payload);
-            let (commands, is_first, references) =
-                (to_commands(&entry), true, References::default());
-            return Ok(Some(Entry::Piece(Piece {
-                database,
-                name,
-                type_name,
-                commands,
-                position,
-                is_first,
-                has_foreign_link,
-                references,
-            })));
+        // Compression can hide the size of a value.
+        if self.large_values.is_none() && type_name != "string" && payload.len() > LARGE_BYTES {
+            return self.open(record, position).map(|()| None);
         }
+        let has_foreign_link = entry.obj().is_some_and(|obj| has_foreign_link(&name, obj));
         let key = Key { database, name, expires_at_ms, payload, type_name, has_foreign_link };
         Ok(Some(Entry::Key(key)))
     }
 
-    fn read_piece(&mut self, mut open: OpenValue) -> Result<Piece, String> {
-        let OpenValue { record, position, value, writer, is_first } = &mut open;
-        let mut references = References::default();
-        let commands = loop {
-            let read = self.parser.visit_split(record, value, &self.limits, &mut |part| {
-                if let SnapshotPart::Stream(part) = &part {
-                    references.add(part);
-                }
-                writer.write(part);
-            });
-            read.map_err(|error| in_key(&error, writer.key()))?;
-            if !self.parser.is_split() {
-                break writer.finish();
-            }
-            if let Some(commands) = writer.take(PIECE_BYTES) {
-                break commands;
-            }
-        };
-        let (name, type_name) = (writer.key().to_vec(), record.type_name());
-        let (position, is_first) = (*position, std::mem::take(is_first));
-        self.open = self.parser.is_split().then_some(open);
-        let (database, has_foreign_link) = (self.database, false);
-        Ok(Piece {
-            database,
+    fn open(&mut self, record: Record, position: u64) -> Result<(), Cause> {
+        let references = self.large_values.map(|all| all[&position].clone()).unwrap_or_default();
+        let name = record.key()?;
+        let writer = RecordWriter::new(&mut self.parser, &record, &name, references);
+        let writer = writer.map_err(|error| in_key(&error, &name))?;
+        self.open = Some(OpenValue { record, position, writer, is_first: true });
+        Ok(())
+    }
+
+    fn read_piece(&mut self, mut open: OpenValue) -> Result<Piece, Cause> {
+        let OpenValue { record, position, writer, is_first } = &mut open;
+        let name = record.key()?;
+        let commands = writer.next(&mut self.parser, &self.limits, unix_ms());
+        let mut piece = Piece {
+            commands: commands.map_err(|error| in_key(&error, &name))?,
+            database: self.database,
             name,
-            type_name,
-            commands,
-            position,
-            is_first,
-            has_foreign_link,
-            references,
-        })
+            type_name: record.type_name(),
+            position: *position,
+            is_first: std::mem::take(is_first),
+            has_foreign_link: false,
+            references: writer.take_references(),
+        };
+        if !writer.is_done() {
+            self.open = Some(open);
+        } else if record.is_module() && self.large_values.is_none() {
+            let value = self.decode_module(*position).map_err(|it| in_key(&it, &piece.name))?;
+            piece.has_foreign_link = has_foreign_link(&piece.name, &value);
+        }
+        Ok(piece)
+    }
+
+    /// Reads the last record again and decodes it. Its commands do not show whether it is valid.
+    fn decode_module(&mut self, position: u64) -> Result<Obj, RdbError> {
+        let mut file = File::open(&self.file.path)?;
+        file.seek(SeekFrom::Start(position))?;
+        let mut parser = Parser::resume(file, self.parser.version()?).splitting_all_values();
+        let Item::Key(record) = parser.next()? else { return Err(RdbError::Truncated) };
+        parser.decode_module(&record, (self.parser.position() - position) as usize)
     }
 }
 
-/// Returns the commands that create a large collection.
-fn to_commands(entry: &keyspace::Entry) -> Vec<u8> {
-    let (mut writer, mut commands) = (PartWriter::new(entry), Vec::new());
-    match entry.obj() {
-        Some(Obj::Stream(stream)) => {
-            let mut references = References::default();
-            stream.for_each_part(|part| references.add(&part));
-            writer = writer.keeping(references);
-            for (first, node) in stream.entries.nodes() {
-                writer.write(SnapshotPart::StreamNode(first, &node.to_listpack()));
-            }
-            stream.for_each_part(|part| writer.write(SnapshotPart::Stream(part)));
-        }
-        Some(obj @ Obj::Extension(value)) => {
-            if Series::of(obj).is_some() {
-                // Its payload is several times as large as the series in the target.
-                commands = writer.flush();
-            }
-            value.save(&mut |item| writer.write(SnapshotPart::Module(item)));
-        }
-        _ => {
-            write_entry(&mut commands, entry);
-            return commands;
-        }
-    }
-    commands.append(&mut writer.finish());
-    commands
+fn has_foreign_link(name: &[u8], value: &Obj) -> bool {
+    Series::of(value).is_some_and(|series| {
+        series.links().rules.iter().any(|rule| key_slot(&rule.destination) != key_slot(name))
+    })
 }
 
 fn in_key(error: &RdbError, name: &[u8]) -> String {

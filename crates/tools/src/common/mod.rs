@@ -2,6 +2,7 @@
 //! state of a cluster. This module changes no server.
 
 mod args;
+pub(crate) mod commands;
 mod connection;
 mod deployment;
 mod error;

@@ -159,21 +159,21 @@ impl ColdNode {
         self.bytes as usize
     }
 
-    /// Reads the nodes concurrently, and passes them to `visit` in order. It blocks, and holds all
-    /// of them in memory.
-    pub fn read_all(
-        nodes: &[Self],
-        mut visit: impl FnMut(SnapshotPart<'_>),
-    ) -> Result<(), NodeError> {
-        let Some(first) = nodes.first() else { return Ok(()) };
-        let records: Vec<_> = nodes.iter().map(|node| &*node.record).collect();
-        let mut results = vec![Ok(Vec::new()); nodes.len()];
-        first.record.store().read(&records, ReadMode::OffWorker, &mut |index, bytes| {
+    /// Reads the records of nodes concurrently. The nodes may belong to several values.
+    pub fn read_records<'a>(
+        nodes: impl Iterator<Item = &'a Self>,
+    ) -> Result<Vec<Vec<u8>>, NodeError> {
+        let records: Vec<_> = nodes.map(|node| &*node.record).collect();
+        let Some(first) = records.first() else { return Ok(Vec::new()) };
+        let mut results = vec![Ok(Vec::new()); records.len()];
+        first.store().read(&records, ReadMode::OffWorker, &mut |index, bytes| {
             results[index] = bytes.map(<[u8]>::to_vec);
         });
-        for (node, bytes) in nodes.iter().zip(results) {
-            (node.visit_part)(&bytes.map_err(NodeError::Unreadable)?, node.position, &mut visit);
-        }
-        Ok(())
+        results.into_iter().map(|result| result.map_err(NodeError::Unreadable)).collect()
+    }
+
+    /// Visits the parts in a record that [`ColdNode::read_records`] has returned for this node.
+    pub fn visit(&self, record: &[u8], visit: &mut dyn FnMut(SnapshotPart<'_>)) {
+        (self.visit_part)(record, self.position, visit);
     }
 }

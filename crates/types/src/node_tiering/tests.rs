@@ -27,7 +27,9 @@ impl SnapshotSink for ElementSink {
     fn write_part(&self, part: SnapshotPart<'_>) {
         match part {
             SnapshotPart::ColdNode(node) => {
-                let read = ColdNode::read_all(std::slice::from_ref(node), |it| self.write_part(it));
+                let read = ColdNode::read_records([node].into_iter());
+                let read =
+                    read.map(|records| node.visit(&records[0], &mut |it| self.write_part(it)));
                 read.expect("the node is readable");
             }
             SnapshotPart::ListNode(node) => {

@@ -2,7 +2,7 @@
 
 use tsubame_types::snapshot::ModuleItem;
 
-use super::{BUFFER_BYTES, write_command};
+use super::{BUFFER_BYTES, STREAMED_RESTORE_BYTES_MAX, write_command};
 use crate::keyspace::value::Extension;
 use crate::rdb::{ModulePayload, PIECES_MARKER};
 
@@ -38,6 +38,11 @@ impl ExtensionWriter {
             Some(_) => Self::Whole { payload: ModulePayload::start(value), bytes_max },
             None => Self::Array(ArrayItems::default()),
         }
+    }
+
+    /// Returns a writer that receives the type ID and the items as chunks of serialized bytes.
+    pub(super) fn for_serialized_module() -> Self {
+        Self::Whole { payload: ModulePayload::without_id(), bytes_max: STREAMED_RESTORE_BYTES_MAX }
     }
 
     /// Returns the index and the value if the item completes an element of an array.

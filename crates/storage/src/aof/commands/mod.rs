@@ -3,6 +3,7 @@
 
 mod extension;
 mod placeholders;
+mod record;
 
 use std::io::{self, Read, Write};
 use std::mem::take;
@@ -20,6 +21,7 @@ use tsubame_types::{Limits, stream};
 use self::extension::ExtensionWriter;
 use self::placeholders::Placeholders;
 pub use self::placeholders::References;
+pub use self::record::RecordWriter;
 use crate::keyspace::{Entry, Obj, ValueRef};
 use crate::rdb::{Decoded, Item, Parser, RdbError};
 
@@ -29,11 +31,11 @@ const ELEMENTS_MAX: usize = 64;
 /// The size at which buffered output is flushed.
 const BUFFER_BYTES: usize = 64 * 1024;
 
-/// The largest module value that a [`PartWriter`] buffers for a single `RESTORE`.
+/// The largest module value that is buffered for a single `RESTORE`.
 const STREAMED_RESTORE_BYTES_MAX: usize = 4 << 20;
 
-/// The same for [`write_entry`]. Redis loads an AOF with such a command, because the payload is
-/// below its default `proto-max-bulk-len`.
+/// The same for a receiver that lacks `RESTORE-PIECES`. It is below the default
+/// `proto-max-bulk-len`.
 const RESTORE_BYTES_MAX: usize = 500 << 20;
 
 /// The reason that a snapshot could not be converted to commands.
@@ -53,7 +55,7 @@ pub fn rdb_to_commands(
     limits: &Limits,
     mut output: impl Write,
 ) -> Result<(), ConvertError> {
-    let mut parser = Parser::new(snapshot);
+    let mut parser = Parser::new(snapshot).splitting_all_values();
     let mut out = Vec::new();
     if let Some(timestamp) = timestamp {
         out.extend_from_slice(format!("#TS:{timestamp}\r\n").as_bytes());
@@ -69,6 +71,14 @@ pub fn rdb_to_commands(
             }
             Item::Function(code) => write_command(&mut out, &[b"FUNCTION", b"LOAD", &code]),
             Item::SlotImport { job, ranges } => write_import(&mut out, &job, &ranges),
+            Item::Key(record) if parser.is_split(&record) => {
+                output.write_all(&take(&mut out))?;
+                let (key, references) = (record.key()?, References::default());
+                let mut writer = RecordWriter::new(&mut parser, &record, &key, references)?;
+                while !writer.is_done() {
+                    output.write_all(&writer.next(&mut parser, limits, 0)?)?;
+                }
+            }
             Item::Key(record) => {
                 if let Decoded::Entry(entry) = record.decode(limits, 0)? {
                     write_entry(&mut out, &entry);
@@ -177,24 +187,14 @@ pub struct PartWriter {
 }
 
 impl PartWriter {
-    pub fn new(entry: &Entry) -> Self {
+    /// `is_foreign` says that a server other than Tsubame runs the commands.
+    pub fn new(entry: &Entry, is_foreign: bool) -> Self {
+        let bytes_max = if is_foreign { RESTORE_BYTES_MAX } else { STREAMED_RESTORE_BYTES_MAX };
         let extension = match entry.obj() {
-            Some(Obj::Extension(value)) => {
-                Some(ExtensionWriter::new(&**value, STREAMED_RESTORE_BYTES_MAX))
-            }
+            Some(Obj::Extension(value)) => Some(ExtensionWriter::new(&**value, bytes_max)),
             _ => None,
         };
         Self { expires_at_ms: entry.expires_at_ms(), extension, ..Self::for_key(entry.key_bytes()) }
-    }
-
-    /// Sets the expiry time, in Unix milliseconds, that [`PartWriter::finish`] writes.
-    pub fn expiring_at(self, expires_at_ms: Option<u64>) -> Self {
-        Self { expires_at_ms, ..self }
-    }
-
-    /// Makes the commands keep these references of a stream, even if their entries are deleted.
-    pub fn keeping(self, references: References) -> Self {
-        Self { placeholders: Placeholders::new(references), ..self }
     }
 
     /// Creates a writer for some nodes of a value.

@@ -1,4 +1,5 @@
-//! Copies and compares batches of keys with `DUMP` and `RESTORE`.
+//! Copies and compares batches of keys with `DUMP` and `RESTORE`. A large collection is written
+//! with ordinary commands instead.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
@@ -7,24 +8,43 @@ use bytes::Bytes;
 use tsubame_base::sys::unix_ms;
 use tsubame_client::{Client, Value};
 use tsubame_config::Config;
+use tsubame_storage::aof::commands::{RecordWriter, References};
 use tsubame_storage::keyspace::value::Digest;
 use tsubame_storage::keyspace::{FromConfig, Obj, ValueRef};
-use tsubame_storage::rdb::{self, Decoded, Encoder, Format};
+use tsubame_storage::rdb::{self, Decoded, Item};
 use tsubame_types::Limits;
+use tsubame_types::stream::{IdmpLimits, Stream, StreamPart};
 
+use crate::common::commands::run_commands;
 use crate::common::{Deployment, Error, Result};
 
-/// The number of keys in a batch. The tool holds the values of one batch from each side in memory.
+/// The number of keys in a batch.
 pub(super) const BATCH_KEYS: usize = 256;
+/// The values that are read together have about this size, unless a single one is larger. Such a
+/// collection is written in pieces.
+const BATCH_BYTES: usize = 4 << 20;
 /// Two TTLs count as equal within this difference, because they are read at different times.
 const TTL_TOLERANCE_MS: i64 = 2000;
 
+const BAD_FORMAT: &str = "Bad data format";
+
+static LIMITS: LazyLock<Limits> = LazyLock::new(|| Limits::from_config(&Config::default()));
+
 pub(super) type Key = Bytes;
+
+type Cause = Box<dyn std::error::Error + Send + Sync>;
 
 /// The state of a key that exists.
 struct Dump {
     payload: Bytes,
     ttl_ms: Option<i64>,
+}
+
+impl Dump {
+    /// The first byte of a payload is its type, which is 0 for a string.
+    fn is_large(&self) -> bool {
+        self.payload.len() > BATCH_BYTES && self.payload[0] != 0
+    }
 }
 
 /// The clients for one database of both sides.
@@ -38,7 +58,37 @@ pub(super) struct Database {
 impl Database {
     /// Gives the keys on the target their current state on the source, which may be absence.
     pub(super) async fn copy(&self, keys: &[Key]) -> Result<()> {
-        self.write(keys, &read(&self.source, keys, "source").await?).await
+        self.copy_and_find_series(keys).await.map(drop)
+    }
+
+    /// Returns the keys that are time series.
+    async fn copy_and_find_series(&self, keys: &[Key]) -> Result<Vec<Key>> {
+        let mut series = Vec::new();
+        for keys in self.divide(keys).await {
+            let dumps = read(&self.source, keys, "source").await?;
+            self.write(keys, &dumps).await?;
+            series.extend(time_series(keys, &dumps));
+        }
+        Ok(series)
+    }
+
+    /// Divides a batch into parts of at most [`BATCH_BYTES`], or a single key.
+    async fn divide<'a>(&self, keys: &'a [Key]) -> Vec<&'a [Key]> {
+        let mut batch = self.source.batch();
+        keys.iter().for_each(|key| _ = batch.push(self.source.cmd("MEMORY USAGE").arg(&key[..])));
+        // The source may not allow the command.
+        let sizes = batch.run().await.into_results().into_iter();
+        let sizes = sizes.map(|size| size.ok().and_then(|it| it.as_int()).unwrap_or(0) as usize);
+        let (mut parts, mut start, mut bytes) = (Vec::new(), 0, 0);
+        for (index, size) in sizes.enumerate() {
+            if index > start && bytes + size > BATCH_BYTES {
+                parts.push(&keys[start..index]);
+                (start, bytes) = (index, 0);
+            }
+            bytes += size;
+        }
+        parts.push(&keys[start..]);
+        parts
     }
 
     /// Like [`Database::copy`], and also copies the other ends of compaction rules. A write to a
@@ -46,9 +96,7 @@ impl Database {
     ///
     /// Returns both ends of those rules.
     pub(super) async fn copy_changed(&self, keys: &[Key]) -> Result<BTreeSet<Key>> {
-        let dumps = read(&self.source, keys, "source").await?;
-        self.write(keys, &dumps).await?;
-        let linked = self.rule_ends(&time_series(keys, &dumps)).await?;
+        let linked = self.rule_ends(&self.copy_and_find_series(keys).await?).await?;
         let others: Vec<Key> = linked.iter().filter(|key| !keys.contains(key)).cloned().collect();
         for batch in others.chunks(BATCH_KEYS) {
             self.copy(batch).await?;
@@ -71,6 +119,14 @@ impl Database {
     ///
     /// Returns both ends of the compaction rules that the keys have on the source.
     pub(super) async fn verify(&self, keys: &[Key]) -> Result<BTreeSet<Key>> {
+        let mut series = Vec::new();
+        for keys in self.divide(keys).await {
+            series.extend(self.verify_and_find_series(keys).await?);
+        }
+        self.rule_ends(&series).await
+    }
+
+    async fn verify_and_find_series(&self, keys: &[Key]) -> Result<Vec<Key>> {
         let (source, target) = tokio::try_join!(
             read(&self.source, keys, "source"),
             read(&self.target, keys, "target")
@@ -97,7 +153,7 @@ impl Database {
                 return Err(Error::Other(format!("the key \"{key}\" differs after it was copied")));
             }
         }
-        self.rule_ends(&series).await
+        Ok(series)
     }
 
     /// Returns both ends of the rules that `series` have on the source.
@@ -127,7 +183,7 @@ impl Database {
         let client = &self.target;
         let mut batch = client.batch();
         for (key, dump) in keys.iter().zip(dumps) {
-            let command = match dump {
+            let command = match dump.as_ref().filter(|dump| !dump.is_large()) {
                 // For RESTORE, a TTL of 0 means none.
                 Some(Dump { payload, ttl_ms }) => (client.cmd("RESTORE").arg(&key[..]))
                     .arg(ttl_ms.map_or(0, |ttl_ms| ttl_ms.max(1)))
@@ -138,17 +194,45 @@ impl Database {
             _ = batch.push(command.idempotent());
         }
         for (key, result) in keys.iter().zip(batch.run().await.into_results()) {
-            result.map_err(|error| {
-                let is_unknown = error.to_string().contains("Bad data format");
-                let hint = if is_unknown { ". Tsubame may not support its type" } else { "" };
-                Error::Other(format!(
-                    "cannot write the key \"{}\": {error}{hint}",
-                    key.escape_ascii()
-                ))
-            })?;
+            result.map_err(|error| write_error(key, &error))?;
+        }
+        for (key, dump) in keys.iter().zip(dumps) {
+            if let Some(dump) = dump.as_ref().filter(|dump| dump.is_large()) {
+                self.write_pieces(key, dump).await.map_err(|error| write_error(key, &*error))?;
+            }
         }
         Ok(())
     }
+
+    /// Creates a key with commands of bounded size.
+    async fn write_pieces(&self, key: &[u8], dump: &Dump) -> Result<(), Cause> {
+        let open = |references| -> Result<_, Cause> {
+            let mut parser = rdb::parse_payload(&dump.payload)?;
+            let Item::Key(record) = parser.next()? else { return Err(BAD_FORMAT.into()) };
+            let writer = RecordWriter::new(&mut parser, &record, key, references)?;
+            Ok((parser, writer, record.type_name()))
+        };
+        let (mut parser, mut writer, type_name) = open(References::default())?;
+        if type_name == "stream" {
+            while !writer.is_done() {
+                writer.next(&mut parser, &LIMITS, 0)?;
+            }
+            (parser, writer, _) = open(writer.take_references())?;
+        }
+        while !writer.is_done() {
+            run_commands(&self.target, &mut writer.next(&mut parser, &LIMITS, 0)?).await?;
+        }
+        if let Some(ttl_ms) = dump.ttl_ms {
+            self.target.cmd("PEXPIRE").arg(key).arg(ttl_ms.max(1)).as_::<()>().await?;
+        }
+        Ok(())
+    }
+}
+
+fn write_error(key: &[u8], error: &dyn std::error::Error) -> Error {
+    let is_unknown = error.to_string().contains(BAD_FORMAT);
+    let hint = if is_unknown { ". Tsubame may not support its type" } else { "" };
+    Error::Other(format!("cannot write the key \"{}\": {error}{hint}", key.escape_ascii()))
 }
 
 async fn read(client: &Client, keys: &[Key], side: &str) -> Result<Vec<Option<Dump>>> {
@@ -232,7 +316,6 @@ fn is_same_value(a: &[u8], b: &[u8]) -> bool {
 /// Returns a hash of a payload that does not depend on its encoding or the order of its elements.
 /// It is the default digest for an empty value, and `None` for an invalid payload.
 fn digest(payload: &[u8], now_ms: u64) -> Option<Digest> {
-    static LIMITS: LazyLock<Limits> = LazyLock::new(|| Limits::from_config(&Config::default()));
     let mut digest = Digest::default();
     let Decoded::Entry(entry) = rdb::restore(payload, b"", None, &LIMITS, now_ms, false).ok()?
     else {
@@ -243,9 +326,9 @@ fn digest(payload: &[u8], now_ms: u64) -> Option<Digest> {
         ValueRef::Int(int) => digest.mix(int.to_string().as_bytes()),
         ValueRef::Bytes(bytes) => digest.mix(bytes),
         // The digest of a stream omits its consumer groups.
-        value @ ValueRef::Obj(Obj::Stream(_)) => {
-            let encoder = Encoder { format: Format::Valkey80, compress: false };
-            digest.mix(&rdb::dump(&encoder, value).ok()?);
+        ValueRef::Obj(obj @ Obj::Stream(stream)) => {
+            obj.digest(&mut digest, now_ms);
+            add_stream_state(&mut digest, stream, now_ms);
         }
         // The digest of a hash omits the expiry times of its fields.
         ValueRef::Obj(obj @ Obj::Hash(hash)) if hash.volatile_len() > 0 => {
@@ -261,4 +344,37 @@ fn digest(payload: &[u8], now_ms: u64) -> Option<Digest> {
         ValueRef::Obj(obj) => obj.digest(&mut digest, now_ms),
     }
     Some(digest)
+}
+
+/// Adds all but the entries of a stream and the times of its consumers, which no command can set.
+fn add_stream_state(digest: &mut Digest, stream: &Stream, now_ms: u64) {
+    let (mut group, mut cutoff_ms) = (Vec::new(), 0);
+    stream.for_each_part(|part| {
+        let text = match part {
+            StreamPart::Metadata(it, _) => {
+                format!("{:?}", (it.last_id, it.entries_added, it.max_deleted_id))
+            }
+            StreamPart::Group { name, last_id, entries_read, .. } => {
+                name.clone_into(&mut group);
+                format!("{:?}", (name, last_id, entries_read.filter(|read| *read >= 0)))
+            }
+            StreamPart::Consumer { name: name @ [_, ..], .. } => format!("{:?}", (&group, name)),
+            StreamPart::Pending(id, at_ms, count, owner) => {
+                format!("{:?}", (&group, id, at_ms, count, owner))
+            }
+            StreamPart::Producers(producers) => {
+                cutoff_ms = producers.limits.cutoff_ms(now_ms);
+                if producers.limits == IdmpLimits::default() {
+                    return;
+                }
+                format!("{:?}", producers.limits)
+            }
+            StreamPart::Producer(name, ids) => {
+                let ids = ids.iter().filter(|(_, id)| id.ms >= cutoff_ms);
+                return ids.for_each(|id| digest.xor(format!("{:?}", (name, id)).as_bytes()));
+            }
+            _ => return,
+        };
+        digest.xor(text.as_bytes());
+    });
 }

@@ -1,0 +1,216 @@
+//! Reads a large value from a [`Parser`] without holding all of its serialized form.
+
+use std::io::Read;
+use std::iter::from_fn;
+
+use bytes::{Bytes, BytesMut};
+use tsubame_types::Limits;
+use tsubame_types::node_tiering::TieredNodes;
+use tsubame_types::stream::{Stream, StreamMetadata};
+
+use super::code::RdbType;
+use super::decode::{self, Decoded};
+use super::encoder::write_length;
+use super::error::RdbError;
+use super::layout::{ElementLayout, Part, Scanner};
+use super::long_value::LongValue;
+use super::parser::{Parser, Record};
+use super::reader::{ReadError, Reader};
+use super::{pieces, stream};
+use crate::keyspace::Obj;
+
+/// A fragment ends when it reaches either limit. A list node counts as one element.
+const FRAGMENT_ELEMENTS: u64 = 64;
+const FRAGMENT_BYTES: usize = 64 * 1024;
+
+/// A part of a value that can be processed by itself.
+pub(crate) enum Fragment {
+    /// The next elements, as a value of the same type without an expiry time.
+    Elements(Decoded),
+    /// A stream that has only the next node.
+    StreamNode(Box<Stream>),
+    /// A stream that has all but its nodes.
+    StreamState(Box<Stream>),
+    /// The next bytes of the ID and the items of a module value, without their terminator.
+    Module(Bytes),
+}
+
+/// The unread part of the value of the record that a parser has returned last.
+pub(crate) struct SplitValue {
+    kind: RdbType,
+    key: Box<[u8]>,
+    /// Bytes that the parser has returned and no fragment has used.
+    rest: BytesMut,
+    scanner: Scanner,
+    /// The bytes before and after the element count.
+    header: [Bytes; 2],
+    unread_elements: u64,
+    /// What the nodes of a stream so far imply.
+    metadata: StreamMetadata,
+    is_done: bool,
+}
+
+impl SplitValue {
+    /// The fragments get the name `key`.
+    pub(crate) fn open<R: Read>(
+        parser: &mut Parser<R>,
+        record: &Record,
+        key: &[u8],
+    ) -> Result<Self, RdbError> {
+        let mut this = Self {
+            kind: record.kind,
+            key: key.into(),
+            rest: record.value()?.into(),
+            scanner: Scanner::new(),
+            header: Default::default(),
+            unread_elements: 0,
+            metadata: StreamMetadata::default(),
+            is_done: false,
+        };
+        if let Some(layout) = ElementLayout::of(record.kind) {
+            this.header[0] = this.take(parser, layout.before_count)?;
+            this.unread_elements = Reader::new(&this.take(parser, &[Part::Length])?).length()?;
+            this.header[1] = this.take(parser, layout.after_count)?;
+        }
+        Ok(this)
+    }
+
+    pub(crate) fn is_done(&self) -> bool {
+        self.is_done
+    }
+
+    /// Decodes the next fragment. Hash fields that expire before `expiry_cutoff_ms` are dropped.
+    pub(crate) fn next<R: Read>(
+        &mut self,
+        parser: &mut Parser<R>,
+        limits: &Limits,
+        expiry_cutoff_ms: u64,
+    ) -> Result<Fragment, RdbError> {
+        let bytes = match ElementLayout::of(self.kind) {
+            _ if self.kind == RdbType::Module => return self.next_module_bytes(parser),
+            Some(layout) if self.kind.type_name() == "stream" => {
+                return self.next_of_stream(parser, layout);
+            }
+            Some(layout) => self.next_elements(parser, layout)?,
+            None => {
+                self.is_done = true;
+                self.rest.split().into()
+            }
+        };
+        let reader = &mut Reader::new(&bytes);
+        decode::decode_entry(self.kind, &self.key, None, reader, limits, expiry_cutoff_ms)
+            .map(Fragment::Elements)
+    }
+
+    /// Serializes a value that has only the next elements.
+    fn next_elements<R: Read>(
+        &mut self,
+        parser: &mut Parser<R>,
+        layout: ElementLayout,
+    ) -> Result<Vec<u8>, RdbError> {
+        let (mut elements, mut count) = (Vec::new(), 0);
+        while count < self.unread_elements.min(FRAGMENT_ELEMENTS) && elements.len() < FRAGMENT_BYTES
+        {
+            elements.extend_from_slice(&self.take(parser, layout.element)?);
+            count += 1;
+        }
+        self.unread_elements -= count;
+        self.is_done = self.unread_elements == 0;
+        let mut value = self.header[0].to_vec();
+        write_length(&mut value, count);
+        value.extend_from_slice(&self.header[1]);
+        value.append(&mut elements);
+        Ok(value)
+    }
+
+    fn next_of_stream<R: Read>(
+        &mut self,
+        parser: &mut Parser<R>,
+        layout: ElementLayout,
+    ) -> Result<Fragment, RdbError> {
+        let mut value = Box::<Stream>::default();
+        if self.unread_elements == 0 {
+            self.is_done = true;
+            value.entries.set_metadata(self.metadata);
+            let state = self.take(parser, layout.after_elements)?;
+            stream::decode_after_nodes(self.kind, &mut Reader::new(&state), &mut value)?;
+            return Ok(Fragment::StreamState(value));
+        }
+        self.unread_elements -= 1;
+        stream::decode_node(&mut Reader::new(&self.take(parser, layout.element)?), &mut value)?;
+        let (all, node) = (&mut self.metadata, value.entries.metadata());
+        if node.len > 0 {
+            if all.len > 0 && node.first_id <= all.last_id {
+                return Err(RdbError::Malformed("corrupt stream node"));
+            }
+            all.first_id = if all.len == 0 { node.first_id } else { all.first_id };
+            (all.len, all.last_id) = (all.len + node.len, node.last_id);
+        }
+        Ok(Fragment::StreamNode(value))
+    }
+
+    fn next_module_bytes<R: Read>(&mut self, parser: &mut Parser<R>) -> Result<Fragment, RdbError> {
+        let mut bytes = match self.rest.is_empty() {
+            true => parser.next_chunk()?.ok_or(RdbError::Truncated)?,
+            false => self.rest.split().freeze(),
+        };
+        self.is_done = !parser.has_chunks();
+        bytes.truncate(bytes.len() - usize::from(self.is_done));
+        Ok(Fragment::Module(bytes))
+    }
+
+    /// Removes the bytes of the next parts.
+    fn take<R: Read>(
+        &mut self,
+        parser: &mut Parser<R>,
+        parts: &'static [Part],
+    ) -> Result<Bytes, RdbError> {
+        let mut scanned = 0;
+        self.scanner.push(parts);
+        loop {
+            let mut reader = Reader::new(&self.rest);
+            reader.position = scanned;
+            let result = self.scanner.advance(&mut reader);
+            scanned = reader.position;
+            match result {
+                Ok(()) => return Ok(self.rest.split_to(scanned).freeze()),
+                Err(ReadError::Incomplete) => {
+                    self.rest.extend_from_slice(&parser.next_chunk()?.ok_or(RdbError::Truncated)?);
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+}
+
+impl<R: Read> Parser<R> {
+    /// Decodes the list or the stream of the last record node by node. `on_node` receives the nodes
+    /// so far, which it can store, and their size without compression. If it returns `false`, the
+    /// result is `None`.
+    pub fn decode_nodes(
+        &mut self,
+        record: &Record,
+        limits: &Limits,
+        mut on_node: impl FnMut(&mut dyn TieredNodes, usize) -> bool,
+    ) -> Result<Option<Decoded>, RdbError> {
+        let layout = ElementLayout::of(record.kind).filter(|_| record.kind.has_nodes());
+        let layout = layout.ok_or(RdbError::UnknownType(record.kind.code()))?;
+        let mut input = SplitValue::open(self, record, b"")?;
+        let (mut value, mut bytes) = (LongValue::new(record.kind, limits.list), 0);
+        for _ in 0..input.unread_elements {
+            bytes += value.decode_node(&mut Reader::new(&input.take(self, layout.element)?))?;
+            if !on_node(value.nodes(), bytes) {
+                return Ok(None);
+            }
+        }
+        let obj = value.finish(&mut Reader::new(&input.take(self, layout.after_elements)?))?;
+        Ok(Some(decode::finish_object(&record.key()?, obj, record.expires_at_ms)))
+    }
+
+    /// Decodes the module value of the last record, which has at most `bytes_max` bytes.
+    pub fn decode_module(&mut self, record: &Record, bytes_max: usize) -> Result<Obj, RdbError> {
+        let head = [&[record.kind.code()], record.value()?].concat();
+        let chunks = from_fn(|| self.next_chunk().ok()?).map(Vec::from);
+        pieces::restore_pieces(&mut [head].into_iter().chain(chunks), bytes_max).map(Obj::Extension)
+    }
+}

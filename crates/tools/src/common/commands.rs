@@ -1,0 +1,38 @@
+//! Sends the commands that the storage crate has encoded for a large value.
+
+use tsubame_base::protocol::{Args, RequestLimits, parse_request};
+use tsubame_client::Client;
+
+/// The approximate size of a pipeline.
+const BATCH_BYTES: usize = 1 << 20;
+
+/// Runs commands that are encoded in RESP. Stops after the first pipeline in which one fails.
+pub(crate) async fn run_commands(
+    client: &Client,
+    mut commands: &mut [u8],
+) -> Result<(), tsubame_client::Error> {
+    while !commands.is_empty() {
+        let (mut batch, len_before) = (client.batch(), commands.len());
+        while len_before - commands.len() < BATCH_BYTES
+            && let Some(args) = take_command(&mut commands)
+        {
+            let request = client.cmd(&String::from_utf8_lossy(&args[0]));
+            _ = batch.push(args[1..].iter().fold(request, |request, arg| request.arg(&arg[..])));
+        }
+        batch.run().await.into_results().into_iter().try_for_each(|result| result.map(drop))?;
+    }
+    Ok(())
+}
+
+/// Removes the first command, and returns its arguments.
+pub(crate) fn take_command(commands: &mut &mut [u8]) -> Option<Vec<Vec<u8>>> {
+    let limits = RequestLimits { bulk_bytes_max: i64::MAX, authenticated: true };
+    let (bytes, mut end, mut spans) = (std::mem::take(commands), 0, Vec::new());
+    if bytes.is_empty() {
+        return None;
+    }
+    parse_request(bytes, &mut end, &mut spans, limits, &mut None).expect("this tool encoded it");
+    let args = Args::new(bytes, &spans).iter().map(<[u8]>::to_vec).collect();
+    *commands = &mut bytes[end..];
+    Some(args)
+}
