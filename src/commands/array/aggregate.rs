@@ -14,6 +14,8 @@ use crate::commands::{Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, 
 /// Extended precision is computed in software.
 const STEPS_PER_NUMBER: usize = 8;
 
+const INTEGERS_PER_STEP: usize = 6;
+
 static AROP: CommandSpec = CommandSpec {
     name: "arop",
     summary: "Combines or counts the elements in a range of an array.",
@@ -59,15 +61,20 @@ fn arop(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let steps = match operation {
         Operation::Used => 0,
         Operation::Match(_) => read_steps(size),
-        _ => read_steps(size) * STEPS_PER_NUMBER,
+        _ => read_steps(size) / INTEGERS_PER_STEP,
     };
-    offload_if_expensive(steps, cx.can_offload)?;
+    let can_offload = cx.can_offload;
+    offload_if_expensive(steps, can_offload)?;
     let for_each = |from: Option<u64>, visit: &mut dyn FnMut(&[u8])| {
         let (Some(array), Some(from)) = (array, from) else { return };
         array.elements.scan(&(from..=*range.end()), false, |_, value| {
             visit(value);
             ControlFlow::Continue(())
         });
+    };
+    // Numbers other than integers take much longer.
+    let check_cost = |rest: Option<u64>| {
+        offload_if_expensive(rest.map_or(0, |_| read_steps(size) * STEPS_PER_NUMBER), can_offload)
     };
     match operation {
         Operation::Used => cx.reply.len_int(size.count),
@@ -78,6 +85,7 @@ fn arop(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         }
         Operation::Bitwise(combine) => {
             let (mut result, rest) = fold_integers(array, &range, |a, b| Some(combine(a, b)));
+            check_cost(rest)?;
             for_each(rest, &mut |value| {
                 let number = parse_number(value).and_then(LongDouble::truncate);
                 result = result.into_iter().chain(number).reduce(combine);
@@ -95,6 +103,7 @@ fn arop(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
                 Operation::Extreme(_) => fold_integers(array, &range, |a, b| Some(a.max(b))),
                 _ => fold_integers(array, &range, i64::checked_add),
             };
+            check_cost(rest)?;
             // The inner `None` is NaN, the sum of infinities with opposite signs.
             let mut result = integer.map(|it| Some(LongDouble::from_int(it)));
             for_each(rest, &mut |value| {

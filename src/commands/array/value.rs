@@ -21,7 +21,7 @@ use tsubame_storage::keyspace::value::{
     Value,
 };
 use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
-use tsubame_types::sparse_array::SparseArray;
+use tsubame_types::sparse_array::{Builder, SparseArray};
 
 /// The length of an array, its highest index plus one, must fit in 64 bits.
 pub(super) const INDEX_MAX: u64 = u64::MAX - 1;
@@ -77,8 +77,8 @@ impl Array {
             index @ ..=INDEX_MAX => Ok(index),
             _ => Err(CorruptValue("an index of an array is too high")),
         };
-        let (count, mut array) = (input.unsigned()?, Self::default());
-        array.cursor = match input.unsigned()? {
+        let (count, mut elements) = (input.unsigned()?, Builder::default());
+        let cursor = match input.unsigned()? {
             0 => None,
             1 => Some(read_index(input)?),
             _ => return Err(CorruptValue("invalid cursor of an array")),
@@ -91,11 +91,14 @@ impl Array {
                 DOUBLE => format_double(input.double()?)?.into_bytes().into(),
                 _ => return Err(CorruptValue("invalid element of an array")),
             };
-            if !array.elements.set(index, &value) {
+            if !elements.add(index, &value) {
                 return Err(CorruptValue("duplicate index in an array"));
             }
         }
-        if count == 0 { Err(CorruptValue("an array is empty")) } else { Ok(Box::new(array)) }
+        if count == 0 {
+            return Err(CorruptValue("an array is empty"));
+        }
+        Ok(Box::new(Self { elements: elements.finish(), cursor, snapshot: None }))
     }
 }
 

@@ -61,9 +61,7 @@ impl Leaf {
 
     /// Stores an element. [`Leaf::split`] must follow.
     pub(super) fn set(&mut self, index: u64, value: &[u8]) {
-        let mut header = SmallVec::new();
-        write_number(&mut header, index);
-        write_number(&mut header, value.len() as u64);
+        let header = header(index, value);
         let old = self.bytes_of(&(index..=index));
         let (start, added) = (old.start, header.len() + value.len());
         let (old_len, new_len) = (self.0.len(), self.0.len() - old.len() + added);
@@ -76,6 +74,24 @@ impl Leaf {
         self.0[start..start + header.len()].copy_from_slice(&header);
         self.0[start + header.len()..start + added].copy_from_slice(value);
         self.shrink();
+    }
+
+    /// Appends an element with the highest index. Returns `false` if it needs another leaf.
+    pub(super) fn push(&mut self, index: u64, value: &[u8]) -> bool {
+        let header = header(index, value);
+        let fits = self.0.is_empty() || self.0.len() + header.len() + value.len() <= BYTES_MAX;
+        if fits {
+            self.0.reserve_exact(BYTES_MAX.max(header.len() + value.len()) - self.0.len());
+            self.0.extend_from_slice(&header);
+            self.0.extend_from_slice(value);
+        }
+        fits
+    }
+
+    /// Removes and returns the elements, if there are any.
+    pub(super) fn take(&mut self) -> Option<Self> {
+        self.shrink();
+        (!self.0.is_empty()).then(|| std::mem::take(self))
     }
 
     pub(super) fn remove(&mut self, range: &RangeInclusive<u64>) {
@@ -126,6 +142,13 @@ impl Leaf {
     fn shrink(&mut self) {
         self.0.shrink_to(self.0.len().next_multiple_of(GROWTH_BYTES));
     }
+}
+
+fn header(index: u64, value: &[u8]) -> SmallVec<[u8; 20]> {
+    let mut header = SmallVec::new();
+    write_number(&mut header, index);
+    write_number(&mut header, value.len() as u64);
+    header
 }
 
 fn write_number(out: &mut SmallVec<[u8; 20]>, mut number: u64) {

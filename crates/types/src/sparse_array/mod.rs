@@ -163,6 +163,52 @@ impl SparseArray {
     }
 }
 
+/// Builds an array, in linear time if the indexes ascend.
+#[derive(Debug, Default)]
+pub struct Builder {
+    leaves: Vec<Subtree>,
+    open: Leaf,
+    last_index: Option<u64>,
+    /// Replaces the other fields after the first index that does not ascend.
+    unordered: Option<SparseArray>,
+}
+
+impl Builder {
+    /// Like [`SparseArray::set`].
+    pub fn add(&mut self, index: u64, value: &[u8]) -> bool {
+        if self.unordered.is_none() && self.last_index >= Some(index) {
+            self.unordered = Some(std::mem::take(self).finish());
+        }
+        if let Some(array) = &mut self.unordered {
+            return array.set(index, value);
+        }
+        if !self.open.push(index, value) {
+            self.close_leaf();
+            self.open.push(index, value);
+        }
+        self.last_index = Some(index);
+        true
+    }
+
+    pub fn finish(mut self) -> SparseArray {
+        self.close_leaf();
+        let mut level = self.leaves;
+        while level.len() > 1 {
+            let mut children = level.into_iter().peekable();
+            let branches = std::iter::from_fn(|| {
+                children.peek()?;
+                Some(Node::Branch(children.by_ref().take(CHILDREN_MAX).collect()))
+            });
+            level = branches.map(Subtree::new).collect();
+        }
+        self.unordered.unwrap_or(SparseArray { root: level.pop() })
+    }
+
+    fn close_leaf(&mut self) {
+        self.leaves.extend(self.open.take().map(Node::Leaf).map(Subtree::new));
+    }
+}
+
 impl Subtree {
     fn new(node: Node) -> Self {
         Self { span: node.span(), node: Arc::new(node) }

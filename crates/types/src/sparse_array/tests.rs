@@ -39,9 +39,21 @@ fn agrees_with_a_map_and_leaves_its_clones_unchanged() {
                     let expected =
                         model.range(range.clone()).rev().map(|(at, it)| (*at, Vec::clone(it)));
                     assert_eq!(elements(&array, range.clone(), true), Vec::from_iter(expected));
+                    let stop = model.range(range.clone()).find(|(_, it)| it.len() > 100);
+                    let stopped_at = array.scan_values(&range, |value| value.len() <= 100);
+                    assert_eq!(stopped_at, stop.map(|(at, _)| *at));
                     assert_eq!(array.size_of(&range).count, model.range(range).count());
                 }
                 10 if step % 8 == 0 => clones.push((array.clone(), model.clone())),
+                11 if step % 4 == 0 => {
+                    // The indexes ascend, except perhaps the last one.
+                    let mut builder = Builder::default();
+                    assert!(model.iter().all(|(at, value)| builder.add(*at, value)));
+                    if step % 8 == 0 {
+                        assert_eq!(builder.add(index, b""), model.insert(index, vec![]).is_none());
+                    }
+                    array = builder.finish();
+                }
                 _ => {
                     let value = vec![step as u8; rng.random_range(0..[4, 200, 900][step % 3])];
                     assert_eq!(array.set(index, &value), model.insert(index, value).is_none());
