@@ -23,6 +23,9 @@ use crate::{Sample, gorilla};
 /// Updates in order enter a chunk within 1/N of its ends. Others do not compress its neighbors.
 const EDGE_DIVISOR: usize = 16;
 
+/// The size of a chunk that an update leaves uncompressed.
+const PLAIN_SAMPLES_MAX: usize = 256;
+
 #[derive(Debug, Default)]
 pub(crate) struct Samples {
     pub(crate) sealed: VecDeque<Chunk>,
@@ -241,12 +244,15 @@ impl Samples {
             Ok(at) => samples[at].value = value(Some(samples[at].value))?,
             Err(at) => samples.insert(at, Sample { timestamp, value: value(None)? }),
         }
-        let split = if samples.len() > capacity { samples.len() / 2 } else { 0 };
         if is_uncompressed && index < self.sealed.len() {
-            self.splice(index..index + 1, vec![Chunk::plain(&samples[split..])]);
-        } else {
-            self.rewrite(index, &samples[split..]);
+            // An update costs time in proportion to its chunk, so this one is divided.
+            let len =
+                samples.len().div_ceil(samples.len().div_ceil(capacity.min(PLAIN_SAMPLES_MAX)));
+            self.splice(index..index + 1, samples.chunks(len).map(Chunk::plain).collect());
+            return Ok(());
         }
+        let split = if samples.len() > capacity { samples.len() / 2 } else { 0 };
+        self.rewrite(index, &samples[split..]);
         let (Ok(at) | Err(at), edge) = (found, samples.len().div_ceil(EDGE_DIVISOR));
         if split > 0 {
             self.splice(index..index, vec![Chunk::compact(&samples[..split])]);
