@@ -31,13 +31,18 @@ use super::view::{FlushedTables, Keyspace};
 /// ranges.
 const COPIED_BYTES_MAX: usize = 4096;
 
+/// See [`Keyspace::shares_most`].
+const FREED_EFFORT_MAX: usize = 64;
+
 /// The information needed to restore one key.
 #[derive(Debug)]
 enum UndoRecord {
     /// The key did not exist.
     Absent { db: u16, key: Box<[u8]> },
-    /// The removed entry, or a copy made before its first change.
+    /// The removed entry.
     Saved { db: u16, entry: Entry },
+    /// A copy made before the first change.
+    Copied { db: u16, entry: Entry },
     /// A large collection that keeps its own undo log, and its previous expiry time.
     Logged { db: u16, key: Box<[u8]>, expiry: Option<u64> },
     /// The previous length and expiry time of a long string, and the overwritten bytes at offset
@@ -61,6 +66,7 @@ impl UndoRecord {
         match self {
             Self::Absent { db, .. }
             | Self::Saved { db, .. }
+            | Self::Copied { db, .. }
             | Self::Logged { db, .. }
             | Self::Overwritten { db, .. }
             | Self::Flushed { db, .. } => *db = new_number(*db),
@@ -175,7 +181,7 @@ impl Keyspace<'_> {
                 _ => entry.duplicate(key.bytes, expiry),
             };
             copy.set_access(entry.access());
-            UndoRecord::Saved { db, entry: copy }
+            UndoRecord::Copied { db, entry: copy }
         };
         drop(entry);
         self.effects.undo.records.push(record);
@@ -253,7 +259,10 @@ impl Keyspace<'_> {
         for record in records.drain(..) {
             match record {
                 UndoRecord::Absent { .. } | UndoRecord::Overwritten { .. } => {}
-                UndoRecord::Saved { entry, .. } => self.effects.garbage.push(entry),
+                UndoRecord::Copied { db, entry } if self.shares_most(db, &entry) => drop(entry),
+                UndoRecord::Saved { entry, .. } | UndoRecord::Copied { entry, .. } => {
+                    self.effects.garbage.push(entry);
+                }
                 UndoRecord::Flushed { mut contents, is_async, .. } => {
                     let tables = contents.take();
                     self.effects.flushed.push(FlushedTables { tables, counts_in_stats: is_async });
@@ -274,12 +283,25 @@ impl Keyspace<'_> {
         self.effects.undo.reset();
     }
 
+    /// Returns `true` if the copy of an extension value has about the size of the current value.
+    /// Dropping it then frees only what the transaction has replaced, which needs no other thread.
+    fn shares_most(&self, db: u16, copy: &Entry) -> bool {
+        let Some(Obj::Extension(old)) = copy.obj() else { return false };
+        let key = Key::new(copy.key_bytes());
+        self.db_for_key(db, &key).find(&key).is_some_and(|entry| match entry.obj() {
+            Some(Obj::Extension(new)) => old.free_effort() <= new.free_effort() + FREED_EFFORT_MAX,
+            _ => false,
+        })
+    }
+
     /// Restores every key to its state at the start of the transaction.
     pub fn rollback_changes(&mut self) {
         while let Some(record) = self.effects.undo.records.pop() {
             match record {
                 UndoRecord::Absent { db, key } => self.discard_key(db, &Key::new(&key)),
-                UndoRecord::Saved { db, entry } => self.restore_entry(db, entry),
+                UndoRecord::Saved { db, entry } | UndoRecord::Copied { db, entry } => {
+                    self.restore_entry(db, entry)
+                }
                 UndoRecord::Flushed { db, shard, contents, .. } => {
                     let tables = self.shard_mut(shard).dbs.reattach(db, *contents);
                     self.effects.flushed.push(FlushedTables { tables, counts_in_stats: false });
