@@ -25,6 +25,7 @@ const NOT_IN_VALKEY: &[(&str, &str)] = &[
     ("hotkeys|stop", "Redis 8.6"),
     ("increx", "Redis 8.8"),
     ("lmovem", "Redis 8.10"),
+    ("dump-digest", "Tsubame"),
     ("restore-pieces", "Tsubame"),
     ("sdiffcard", "Redis 8.10"),
     ("sunioncard", "Redis 8.10"),

@@ -243,6 +243,7 @@ const UNTYPED: &[(&str, &str)] = &[
     ("REPLCONF", "internal to servers"),
     ("RESET", "changes a shared connection"),
     ("RESTORE-ASKING", "internal to servers"),
+    ("DUMP-DIGEST", "internal to servers"),
     ("RESTORE-PIECES", "internal to servers"),
     ("SCAN", "see Client::scan"),
     ("SCRIPT", "container command"),

@@ -190,6 +190,7 @@ pub(crate) mod commands {
     pub(crate) static DIGEST: CommandInfo = CommandInfo { name: "DIGEST", encoded: b"$6\r\nDIGEST\r\n", words: 1, arity: 2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static DISCARD: CommandInfo = CommandInfo { name: "DISCARD", encoded: b"$7\r\nDISCARD\r\n", words: 1, arity: 1, keys: KeySpec::None, flags: Flags::NONE.or(Flags::CONNECTION), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static DUMP: CommandInfo = CommandInfo { name: "DUMP", encoded: b"$4\r\nDUMP\r\n", words: 1, arity: 2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static DUMP_DIGEST: CommandInfo = CommandInfo { name: "DUMP-DIGEST", encoded: b"$11\r\nDUMP-DIGEST\r\n", words: 1, arity: 3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static ECHO: CommandInfo = CommandInfo { name: "ECHO", encoded: b"$4\r\nECHO\r\n", words: 1, arity: 2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::IDEMPOTENT), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static EVAL: CommandInfo = CommandInfo { name: "EVAL", encoded: b"$4\r\nEVAL\r\n", words: 1, arity: -3, keys: counted(2, 1, 0), flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static EVALSHA: CommandInfo = CommandInfo { name: "EVALSHA", encoded: b"$7\r\nEVALSHA\r\n", words: 1, arity: -3, keys: counted(2, 1, 0), flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
@@ -747,6 +748,7 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::DIGEST,
     &commands::DISCARD,
     &commands::DUMP,
+    &commands::DUMP_DIGEST,
     &commands::ECHO,
     &commands::EVAL,
     &commands::EVALSHA,

@@ -80,6 +80,12 @@ impl Container {
         position - skipped..position - skipped + piece.size().count
     }
 
+    /// Returns `true` if the names of two members have the same hash.
+    pub(crate) fn may_repeat_a_name(&self) -> bool {
+        let hashes = (0..).map_while(|at| self.index.get(at)).map(|(item, _)| item.hash);
+        !hashes.is_sorted_by(|a, b| a < b)
+    }
+
     /// Returns the position and the value of a member.
     pub(crate) fn find_member(&self, name: Name<'_>) -> Option<(usize, Value<'_>)> {
         let hash = hash(name);

@@ -3,6 +3,7 @@
 use std::iter::from_fn;
 
 use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::value::Digest;
 use tsubame_storage::keyspace::{Entry, FromConfig, NotifyClass, Obj, Usage};
 use tsubame_storage::rdb;
 use tsubame_storage::rdb::{Decoded, Encoder, Format, PayloadError};
@@ -33,6 +34,19 @@ static DUMP: CommandSpec = CommandSpec {
     tips: &["nondeterministic_output"],
     run: Run::OnShard(dump),
     ..CommandSpec::DEFAULT
+};
+
+static DUMP_DIGEST: CommandSpec = CommandSpec {
+    name: "dump-digest",
+    summary: "Internal command that returns a hash of what DUMP serializes.",
+    since: "9.1.0",
+    complexity: "O(N) where N is the size of the value",
+    group: Group::Server,
+    arity: Arity::Exactly(3),
+    args: &[Arg::key("key"), Arg::integer("expiry-cutoff-milliseconds")],
+    is_system: true,
+    run: Run::OnShard(dump_digest),
+    ..DUMP
 };
 
 static RESTORE: CommandSpec = CommandSpec {
@@ -117,6 +131,20 @@ fn dump(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             cx.reply.bulk(&payload);
         }
     }
+    Ok(())
+}
+
+/// `tsubame cluster import` verifies large values with this command.
+fn dump_digest(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let (key, cutoff_ms) = (cx.ks.key(args.at(1)), int_arg(args, 2)?.max(0) as u64);
+    let Some(found) = cx.ks.read_entry(&key) else {
+        cx.reply.null();
+        return Ok(());
+    };
+    let nodes = found.obj().and_then(Obj::tiered_nodes);
+    let may_read = nodes.is_some_and(|nodes| nodes.stored_bytes() > 0);
+    offload_if_expensive(if may_read { usize::MAX } else { copy_steps(found) }, cx.can_offload)?;
+    cx.reply.bulk(&Digest::of_contents(found, cutoff_ms)?.0);
     Ok(())
 }
 
@@ -271,4 +299,5 @@ fn restore_pieces(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
 }
 
-pub(super) static COMMANDS: &[&CommandSpec] = &[&DUMP, &RESTORE, &RESTORE_ASKING, &RESTORE_PIECES];
+pub(super) static COMMANDS: &[&CommandSpec] =
+    &[&DUMP, &DUMP_DIGEST, &RESTORE, &RESTORE_ASKING, &RESTORE_PIECES];

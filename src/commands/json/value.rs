@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use tsubame_json::{DEPTH_MAX, Document, Relocator};
+use tsubame_json::{DEPTH_MAX, Document, IncrementalParser, Relocator};
 use tsubame_storage::keyspace::NotifyClass;
 use tsubame_storage::keyspace::value::{
     CorruptValue, Defrag, DefragCursor, Digest, Extension, ItemReader, ModuleItem, TypeDescriptor,
@@ -46,7 +46,12 @@ impl Json {
         if version != ENCODING_VERSION {
             return Err(CorruptValue("unsupported encoding version of a JSON value"));
         }
-        match Document::parse(&input.bytes()?, DEPTH_MAX) {
+        let (mut whole, mut parser) = (None, IncrementalParser::new(DEPTH_MAX));
+        input.bytes_in_parts(&mut |len, part| match part.len() == len {
+            true => whole = Some(Document::parse(part, DEPTH_MAX)),
+            false => parser.push(part),
+        })?;
+        match whole.unwrap_or_else(|| parser.finish()) {
             Ok(document) => Ok(Box::new(Self::new(document))),
             Err(_) => Err(CorruptValue("a JSON value is invalid or nested too deeply")),
         }
@@ -77,7 +82,12 @@ impl Value for Json {
     }
 
     fn digest(&self, digest: &mut Digest, _expiry_cutoff_ms: u64) {
-        digest.mix(&self.document.root().to_text());
+        digest.mix_parts(|add| {
+            let _: ControlFlow<()> = self.document.write_from(0, &mut |part| {
+                add(part);
+                ControlFlow::Continue(())
+            });
+        });
     }
 
     fn defragment(&mut self, defrag: &mut Defrag, cursor: &mut DefragCursor) -> bool {

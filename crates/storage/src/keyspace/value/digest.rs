@@ -4,8 +4,11 @@
 //! with the server that it was copied from.
 
 use sha1::{Digest as _, Sha1};
+use tsubame_types::node_tiering::NodeError;
+use tsubame_types::stream::{IdmpLimits, Stream, StreamPart};
 
 use super::TypeDescriptor;
+use crate::keyspace::{KeyRef, Obj, ValueRef};
 
 /// A SHA-1 digest under construction.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -24,6 +27,14 @@ impl Digest {
         self.0 = Sha1::digest(self.0).into();
     }
 
+    /// Like [`Digest::mix`], for the concatenation of what `write` passes to its argument.
+    pub fn mix_parts(&mut self, write: impl FnOnce(&mut dyn FnMut(&[u8]))) {
+        let mut hasher = Sha1::new();
+        write(&mut |part| hasher.update(part));
+        self.0.iter_mut().zip(hasher.finalize()).for_each(|(a, b)| *a ^= b);
+        self.0 = Sha1::digest(self.0).into();
+    }
+
     /// Adds a name-value pair. The order of pairs does not matter.
     pub fn xor_pair(&mut self, name: &[u8], value: &[u8]) {
         let mut pair = Self::default();
@@ -39,4 +50,64 @@ impl Digest {
             self.mix(descriptor.name.as_bytes());
         }
     }
+
+    /// Returns the digest of a resident value. Unlike `DEBUG DIGEST`, it covers consumer groups and
+    /// the expiry times of fields. It omits what expires by `cutoff_ms`. Cold nodes are read with
+    /// blocking calls.
+    pub fn of_contents(found: KeyRef<'_>, cutoff_ms: u64) -> Result<Self, NodeError> {
+        let mut digest = Self::default();
+        digest.mix_type(found.kind().descriptor());
+        match found.value() {
+            ValueRef::Int(int) => digest.mix(itoa::Buffer::new().format(int).as_bytes()),
+            ValueRef::Bytes(bytes) => digest.mix(bytes),
+            ValueRef::Obj(obj) => obj.digest_with_cold_nodes(&mut digest, cutoff_ms)?,
+        }
+        match found.obj() {
+            Some(Obj::Stream(stream)) => add_stream_state(&mut digest, stream, cutoff_ms),
+            Some(Obj::Hash(hash)) => {
+                for (name, _, expires_at_ms) in hash.iter_all() {
+                    if let Some(at) = expires_at_ms.filter(|at| *at > cutoff_ms) {
+                        digest.xor(
+                            &[&at.to_be_bytes(), name.bytes(&mut itoa::Buffer::new())].concat(),
+                        );
+                    }
+                }
+            }
+            _ => {}
+        }
+        Ok(digest)
+    }
+}
+
+/// Adds all but the entries of a stream and the times of its consumers, which no command can set.
+fn add_stream_state(digest: &mut Digest, stream: &Stream, now_ms: u64) {
+    let (mut group, mut cutoff_ms) = (Vec::new(), 0);
+    stream.for_each_part(|part| {
+        let text = match part {
+            StreamPart::Metadata(it, _) => {
+                format!("{:?}", (it.last_id, it.entries_added, it.max_deleted_id))
+            }
+            StreamPart::Group { name, last_id, entries_read, .. } => {
+                name.clone_into(&mut group);
+                format!("{:?}", (name, last_id, entries_read.filter(|read| *read >= 0)))
+            }
+            StreamPart::Consumer { name: name @ [_, ..], .. } => format!("{:?}", (&group, name)),
+            StreamPart::Pending(id, at_ms, count, owner) => {
+                format!("{:?}", (&group, id, at_ms, count, owner))
+            }
+            StreamPart::Producers(producers) => {
+                cutoff_ms = producers.limits.cutoff_ms(now_ms);
+                if producers.limits == IdmpLimits::default() {
+                    return;
+                }
+                format!("{:?}", producers.limits)
+            }
+            StreamPart::Producer(name, ids) => {
+                let ids = ids.iter().filter(|(_, id)| id.ms >= cutoff_ms);
+                return ids.for_each(|id| digest.xor(format!("{:?}", (name, id)).as_bytes()));
+            }
+            _ => return,
+        };
+        digest.xor(text.as_bytes());
+    });
 }

@@ -10,10 +10,9 @@ use tsubame_client::{Client, Value};
 use tsubame_config::Config;
 use tsubame_storage::aof::commands::{RecordWriter, References};
 use tsubame_storage::keyspace::value::Digest;
-use tsubame_storage::keyspace::{FromConfig, Obj, ValueRef};
+use tsubame_storage::keyspace::{FromConfig, KeyRef};
 use tsubame_storage::rdb::{self, Decoded, Item};
 use tsubame_types::Limits;
-use tsubame_types::stream::{IdmpLimits, Stream, StreamPart};
 
 use crate::common::commands::run_commands;
 use crate::common::{Deployment, Error, Result};
@@ -26,6 +25,9 @@ const BATCH_BYTES: usize = 4 << 20;
 /// Two TTLs count as equal within this difference, because they are read at different times.
 const TTL_TOLERANCE_MS: i64 = 2000;
 
+/// The digest of a large value omits the fields that may expire before the target has computed it.
+const DIGEST_MARGIN_MS: u64 = 60_000;
+
 const BAD_FORMAT: &str = "Bad data format";
 
 static LIMITS: LazyLock<Limits> = LazyLock::new(|| Limits::from_config(&Config::default()));
@@ -37,6 +39,8 @@ type Cause = Box<dyn std::error::Error + Send + Sync>;
 /// The state of a key that exists.
 struct Dump {
     payload: Bytes,
+    /// If set, `payload` is only the digest of the parts that have not expired by this time.
+    digest_cutoff_ms: Option<u64>,
     ttl_ms: Option<i64>,
 }
 
@@ -127,20 +131,17 @@ impl Database {
     }
 
     async fn verify_and_find_series(&self, keys: &[Key]) -> Result<Vec<Key>> {
-        let (source, target) = tokio::try_join!(
-            read(&self.source, keys, "source"),
-            read(&self.target, keys, "target")
-        )?;
-        let series = time_series(keys, &source);
+        let source = read(&self.source, keys, "source").await?;
+        let (series, target) = (time_series(keys, &source), self.read_target(keys, &source).await?);
         let pairs = keys.iter().zip(source).zip(target);
         let different = pairs.filter(|((_, source), target)| !is_equal(source, target));
         let (keys, written): (Vec<_>, Vec<_>) =
             different.map(|((key, source), _)| (key.clone(), source)).unzip();
         self.write(&keys, &written).await?;
-        let stored = read(&self.target, &keys, "target").await?;
+        let stored = self.read_target(&keys, &written).await?;
         for ((key, written), stored) in keys.iter().zip(written).zip(stored) {
             let is_intact = match (written, stored) {
-                (Some(written), Some(stored)) => is_same_value(&written.payload, &stored.payload),
+                (Some(written), Some(stored)) => is_same_value(&written, &stored),
                 // The key or its last field may have expired meanwhile.
                 (Some(written), None) => {
                     written.ttl_ms.is_some()
@@ -154,6 +155,18 @@ impl Database {
             }
         }
         Ok(series)
+    }
+
+    /// Reads keys whose state on the source is `expected`. A payload for a large value would need as
+    /// much memory on the target again, so only its digest is read.
+    async fn read_target(
+        &self,
+        keys: &[Key],
+        expected: &[Option<Dump>],
+    ) -> Result<Vec<Option<Dump>>> {
+        let cutoff_ms = unix_ms() + DIGEST_MARGIN_MS;
+        let is_large = |at: usize| expected[at].as_ref().is_some_and(Dump::is_large);
+        read_with(&self.target, keys, "target", |at| is_large(at).then_some(cutoff_ms)).await
     }
 
     /// Returns both ends of the rules that `series` have on the source.
@@ -185,7 +198,7 @@ impl Database {
         for (key, dump) in keys.iter().zip(dumps) {
             let command = match dump.as_ref().filter(|dump| !dump.is_large()) {
                 // For RESTORE, a TTL of 0 means none.
-                Some(Dump { payload, ttl_ms }) => (client.cmd("RESTORE").arg(&key[..]))
+                Some(Dump { payload, ttl_ms, .. }) => (client.cmd("RESTORE").arg(&key[..]))
                     .arg(ttl_ms.map_or(0, |ttl_ms| ttl_ms.max(1)))
                     .arg(&payload[..])
                     .arg("REPLACE"),
@@ -236,20 +249,38 @@ fn write_error(key: &[u8], error: &dyn std::error::Error) -> Error {
 }
 
 async fn read(client: &Client, keys: &[Key], side: &str) -> Result<Vec<Option<Dump>>> {
+    read_with(client, keys, side, |_| None).await
+}
+
+/// `digest_cutoff_ms` returns [`Dump::digest_cutoff_ms`] for the key with an index.
+async fn read_with(
+    client: &Client,
+    keys: &[Key],
+    side: &str,
+    digest_cutoff_ms: impl Fn(usize) -> Option<u64>,
+) -> Result<Vec<Option<Dump>>> {
     let mut batch = client.batch();
-    for key in keys {
-        _ = batch.push(client.cmd("DUMP").arg(&key[..]));
+    for (at, key) in keys.iter().enumerate() {
+        _ = batch.push(match digest_cutoff_ms(at) {
+            Some(cutoff_ms) => client.cmd("DUMP-DIGEST").arg(&key[..]).arg(cutoff_ms),
+            None => client.cmd("DUMP").arg(&key[..]),
+        });
         _ = batch.push(client.cmd("PTTL").arg(&key[..]));
     }
     let replies = batch.run().await.all::<Value>();
     let replies =
         replies.map_err(|error| Error::Other(format!("cannot read the {side}: {error}")))?;
-    let dump = |pair: &[Value]| {
+    let dump = |(at, pair): (usize, &[Value])| {
         let (payload, ttl_ms) = (pair[0].as_bytes()?.clone(), pair[1].as_int()?);
+        let digest_cutoff_ms = digest_cutoff_ms(at);
         // PTTL is -2 if the key is gone, and -1 if it has no TTL.
-        (ttl_ms != -2).then_some(Dump { payload, ttl_ms: (ttl_ms >= 0).then_some(ttl_ms) })
+        (ttl_ms != -2).then_some(Dump {
+            payload,
+            digest_cutoff_ms,
+            ttl_ms: (ttl_ms >= 0).then_some(ttl_ms),
+        })
     };
-    Ok(replies.chunks_exact(2).map(dump).collect())
+    Ok(replies.chunks_exact(2).enumerate().map(dump).collect())
 }
 
 /// Returns the keys at the other ends of the rules of each time series.
@@ -305,76 +336,23 @@ fn is_equal(a: &Option<Dump>, b: &Option<Dump>) -> bool {
         (Some(a), Some(b)) => (a - b).abs() <= TTL_TOLERANCE_MS,
         (a, b) => a == b,
     };
-    has_equal_ttl && is_same_value(&a.payload, &b.payload)
+    has_equal_ttl && is_same_value(a, b)
 }
 
-fn is_same_value(a: &[u8], b: &[u8]) -> bool {
-    let now_ms = unix_ms();
+fn is_same_value(source: &Dump, target: &Dump) -> bool {
+    let (a, b, now_ms) = (&source.payload[..], &target.payload[..], unix_ms());
+    if let Some(cutoff_ms) = target.digest_cutoff_ms {
+        return digest(a, cutoff_ms).is_some_and(|it| it.0 == b || it == Digest::default());
+    }
     a == b || digest(a, now_ms).is_some_and(|it| Some(it) == digest(b, now_ms))
 }
 
 /// Returns a hash of a payload that does not depend on its encoding or the order of its elements.
 /// It is the default digest for an empty value, and `None` for an invalid payload.
 fn digest(payload: &[u8], now_ms: u64) -> Option<Digest> {
-    let mut digest = Digest::default();
     let Decoded::Entry(entry) = rdb::restore(payload, b"", None, &LIMITS, now_ms, false).ok()?
     else {
-        return Some(digest);
+        return Some(Digest::default());
     };
-    digest.mix_type(entry.kind().descriptor());
-    match entry.value() {
-        ValueRef::Int(int) => digest.mix(int.to_string().as_bytes()),
-        ValueRef::Bytes(bytes) => digest.mix(bytes),
-        // The digest of a stream omits its consumer groups.
-        ValueRef::Obj(obj @ Obj::Stream(stream)) => {
-            obj.digest(&mut digest, now_ms);
-            add_stream_state(&mut digest, stream, now_ms);
-        }
-        // The digest of a hash omits the expiry times of its fields.
-        ValueRef::Obj(obj @ Obj::Hash(hash)) if hash.volatile_len() > 0 => {
-            obj.digest(&mut digest, now_ms);
-            let mut buffer = itoa::Buffer::new();
-            for (name, _) in hash.iter(now_ms) {
-                let name = name.bytes(&mut buffer);
-                if let Some((_, Some(expires_at_ms))) = hash.get_with_expiry(name, now_ms) {
-                    digest.xor(&[&expires_at_ms.to_be_bytes(), name].concat());
-                }
-            }
-        }
-        ValueRef::Obj(obj) => obj.digest(&mut digest, now_ms),
-    }
-    Some(digest)
-}
-
-/// Adds all but the entries of a stream and the times of its consumers, which no command can set.
-fn add_stream_state(digest: &mut Digest, stream: &Stream, now_ms: u64) {
-    let (mut group, mut cutoff_ms) = (Vec::new(), 0);
-    stream.for_each_part(|part| {
-        let text = match part {
-            StreamPart::Metadata(it, _) => {
-                format!("{:?}", (it.last_id, it.entries_added, it.max_deleted_id))
-            }
-            StreamPart::Group { name, last_id, entries_read, .. } => {
-                name.clone_into(&mut group);
-                format!("{:?}", (name, last_id, entries_read.filter(|read| *read >= 0)))
-            }
-            StreamPart::Consumer { name: name @ [_, ..], .. } => format!("{:?}", (&group, name)),
-            StreamPart::Pending(id, at_ms, count, owner) => {
-                format!("{:?}", (&group, id, at_ms, count, owner))
-            }
-            StreamPart::Producers(producers) => {
-                cutoff_ms = producers.limits.cutoff_ms(now_ms);
-                if producers.limits == IdmpLimits::default() {
-                    return;
-                }
-                format!("{:?}", producers.limits)
-            }
-            StreamPart::Producer(name, ids) => {
-                let ids = ids.iter().filter(|(_, id)| id.ms >= cutoff_ms);
-                return ids.for_each(|id| digest.xor(format!("{:?}", (name, id)).as_bytes()));
-            }
-            _ => return,
-        };
-        digest.xor(text.as_bytes());
-    });
+    Digest::of_contents(KeyRef::from(&entry), now_ms).ok()
 }
