@@ -210,6 +210,9 @@ impl CommandLocks<'_> {
             set.insert_all(&executor.shards_of(&executor.effects.locks.keys));
         }
         let result = executor.with_shards(&set, |executor| {
+            if *is_top_level {
+                key_locks::check_names(executor, command)?;
+            }
             recheck_under_locks(executor, client, command, args, *is_top_level)?;
             Ok(f(executor, client))
         });

@@ -34,15 +34,8 @@ fn check_with_owners(
     client: &Client,
     command: &Command,
 ) -> Result<(), WouldBlock> {
-    if command.flags.intersects(Flags::ALLOW_BUSY) && executor.server.scripting.running.is_busy() {
+    if passes_busy_script(executor, command) {
         return Ok(());
-    }
-    // Commands such as `SCAN` reveal key names shard by shard. The barrier has its own check.
-    if matches!(command.spec.run, Run::Manual(_))
-        && !executor.held.holds_all()
-        && (command.flags.intersects(Flags::READONLY) || command.spec.group == Group::Cluster)
-    {
-        executor.check_keyspace_access(KeyspaceAccess::Names)?;
     }
     let shards = &executor.server.engine.store.shards;
     let is_latched = |key: &KeyId| executor.held.contains(shards.of_slot(key.slot));
@@ -53,6 +46,22 @@ fn check_with_owners(
     let is_long =
         executor.is_expensive || executor.transaction.is_active && client.was_long != Some(false);
     if is_free { Ok(()) } else { Err(executor.stop_for_keys(is_long)) }
+}
+
+/// Fails, and queues the command, if it reveals key names shard by shard while a transaction is
+/// changing them. `SCAN` is an example.
+#[inline]
+pub(super) fn check_names(executor: &mut Executor, command: &Command) -> Result<(), WouldBlock> {
+    let reveals_names = matches!(command.spec.run, Run::Manual(_))
+        && (command.flags.intersects(Flags::READONLY) || command.spec.group == Group::Cluster);
+    match reveals_names && !passes_busy_script(executor, command) {
+        true => executor.check_keyspace_access(KeyspaceAccess::Names),
+        false => Ok(()),
+    }
+}
+
+fn passes_busy_script(executor: &Executor, command: &Command) -> bool {
+    command.flags.intersects(Flags::ALLOW_BUSY) && executor.server.scripting.running.is_busy()
 }
 
 /// Returns `true` if the command, or for `EXEC` a queued command, may change its declared keys. The
