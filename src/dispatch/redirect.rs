@@ -72,6 +72,8 @@ pub(super) fn check(
         });
         request.access.write |= runs_write;
     }
+    // The bus can tell a replica that its primary owns a slot before it has applied all the import.
+    request.access.readonly &= !executor.server.engine.store.importing.contains(slot);
     let route = map.route(slot, request.access);
     if map.is_open(slot) && (map.is_primary() || request.access.readonly) {
         let mut commands = commands_with_db(executor, client, command, args);

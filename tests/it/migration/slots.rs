@@ -479,6 +479,35 @@ fn replica_applies_redis_slot_migration_records() {
 }
 
 #[test]
+fn replica_redirects_reads_until_it_has_applied_the_import_of_a_slot() {
+    let [mut primary, other] = start_two_nodes();
+    let mut replica = replica_of(&primary, OPTIONS);
+    let [from, to] = [&other, &primary].map(|node| node_text(node, "CLUSTER MYID"));
+    let wait_until_up = |node: &Server| {
+        let is_up = || node_text(node, "CLUSTER INFO").contains("cluster_state:ok");
+        wait_for_cluster("the cluster is up", &[node], is_up);
+    };
+    wait_until_up(&replica);
+    ok(&replica, "CLUSTER SAVECONFIG");
+    primary.kill();
+    replica.kill();
+    let record = format!("{:040}:{from}:{to}:import:accumulate-buffer:{SLOT}-{SLOT}", 7);
+    let length = (0x4000 | record.len() as u16).to_be_bytes();
+    let (head, keys) =
+        (b"REDIS0011\xfa\x10cluster-asm-task", b"\xfe\0\0\x04{b}1\x01x\xff\0\0\0\0\0\0\0\0");
+    let snapshot = [&head[..], &length, record.as_bytes(), keys].concat();
+    std::fs::write(replica.dir().join("dump.rdb"), snapshot).expect("written");
+    replica.start_again(&[OPTIONS, &["--cluster-node-timeout", "600000"]].concat());
+    wait_until_up(&replica);
+    let client = &mut replica.client();
+    assert_eq!([run(client, "READONLY"), run(client, "GET {f}1")], ["+OK", "$-1"]);
+    assert_eq!(
+        client.call(&["MGET", "{b}1", "{b}2"]).to_string(),
+        format!("-MOVED {SLOT} 127.0.0.1:{}", primary.port)
+    );
+}
+
+#[test]
 fn standalone_server_replays_trimslots() {
     let options = ["--appendonly", "yes"];
     let mut server = Server::start(&options);
