@@ -236,6 +236,13 @@ pub fn push_slots(out: &mut String, slots: &SlotSet) {
     }
 }
 
+/// Parses the output of [`push_slots`], and skips invalid ranges.
+pub fn parse_slots(text: &str) -> SlotSet {
+    let mut slots = SlotSet::new();
+    text.split(' ').for_each(|range| _ = insert_range(&mut slots, range));
+    slots
+}
+
 fn parse_node(fields: &[&str]) -> Option<SavedNode> {
     let [id, address_field, flags, primary, ping, pong, epoch, link, slots @ ..] = fields else {
         return None;

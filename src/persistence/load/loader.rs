@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tsubame_base::sys::unix_ms;
 use tsubame_blocklog::RestoredBlocks;
-use tsubame_cluster::nodes_conf::{OPEN_SLOTS_AUX_FIELD, OpenSlot, decode_open_slots};
+use tsubame_cluster::nodes_conf::{OPEN_SLOTS_AUX_FIELD, OpenSlot, decode_open_slots, parse_slots};
 use tsubame_cluster::{NodeId, SLOTS};
 use tsubame_config::Config;
 use tsubame_scripting::functions::{FunctionEngine, Registry};
@@ -23,6 +23,7 @@ use super::{
 };
 use crate::persistence::Persistence;
 use crate::persistence::checkpoint::STUBS_AUX_FIELD;
+use crate::persistence::snapshot::LOST_SLOTS_AUX_FIELD;
 use crate::server::Server;
 use crate::server::replication::UNLOGGED_AUX_FIELD;
 use crate::server::slot_migrations::{MigrationState, RedisImport, SlotRanges};
@@ -144,6 +145,12 @@ impl<'a> Loader<'a> {
                     if name == STUBS_AUX_FIELD.as_bytes() {
                         self.dispatch_batch()?;
                         self.batch.blocks = self.blocks.take_if(|_| value == b"1");
+                    }
+                    if name == LOST_SLOTS_AUX_FIELD.as_bytes() && self.dry_run.is_none() {
+                        let drops = &self.server.engine.store.replayed_drops;
+                        parse_slots(&String::from_utf8_lossy(&value))
+                            .iter()
+                            .for_each(|slot| drops.insert(slot));
                     }
                     if name == OPEN_SLOTS_AUX_FIELD.as_bytes() {
                         self.open_slots = decode_open_slots(&String::from_utf8_lossy(&value));

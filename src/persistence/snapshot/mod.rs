@@ -29,6 +29,7 @@ use std::time::Duration;
 
 use parking_lot::MutexGuard;
 use tsubame_base::sys::unix_ms;
+use tsubame_cluster::nodes_conf::push_slots;
 use tsubame_scripting::functions::Registry;
 use tsubame_storage::keyspace::{Block, EntrySink};
 use tsubame_storage::rdb::{Checksum, Encoder, Unsupported};
@@ -112,6 +113,10 @@ pub enum SnapshotError {
     #[error(transparent)]
     Io(#[from] io::Error),
 }
+
+/// The RDB auxiliary field with the ranges of slots whose keys a snapshot leaves out. A primary that
+/// loads it must log their drop, because its replicas may still have them.
+pub(super) const LOST_SLOTS_AUX_FIELD: &str = "tsubame-lost-slots";
 
 /// The server state that was captured at the snapshot point.
 #[derive(Debug, Clone, Default)]
@@ -299,11 +304,11 @@ fn create_snapshot_point(
     let changes = server.total(|worker| worker.dirty.get());
     let importing = server.slot_migrations.active_imports();
     let libraries = server.scripting.functions.get();
-    Ok(SnapshotPoint {
-        changes,
-        libraries,
-        db_sizes: sizes,
-        aux_fields: at_snapshot_point(executor),
-        importing,
-    })
+    let mut aux_fields = at_snapshot_point(executor);
+    if let Some(slots) = &copier.lost_slots {
+        let mut ranges = String::new();
+        push_slots(&mut ranges, slots);
+        aux_fields.push((LOST_SLOTS_AUX_FIELD, ranges));
+    }
+    Ok(SnapshotPoint { changes, libraries, db_sizes: sizes, aux_fields, importing })
 }

@@ -247,6 +247,32 @@ fn replica_drops_a_lost_slot_before_the_first_deletion() {
     assert!(lines.next().is_some_and(|line| line.contains("drop-slot")));
 }
 
+/// The final snapshot leaves out the slot, so the restarted primary has no key of it to delete.
+#[test]
+fn replica_drops_a_slot_that_its_primary_has_lost_during_a_shutdown() {
+    let [mut source, target] = start_two_nodes();
+    let replica = replica_of(&source, OPTIONS);
+    ok(&source, "SET {b}1 x");
+    wait_until("the replica has the key", || keys_in_slot(&replica) == ":1");
+    ok(&replica, "CLIENT PAUSE 600000 WRITE");
+    ok(&source, "SET {f}1 x");
+    let mut operator = source.client();
+    operator.send(&["SHUTDOWN", "SAVE"]).expect("the command is sent");
+    wait_until("the shutdown waits", || source.log().contains("Waiting for replicas"));
+    call_node(&target, "CLUSTER BUMPEPOCH");
+    ok(&target, &format!("CLUSTER SETSLOT {SLOT} NODE {}", node_text(&target, "CLUSTER MYID")));
+    wait_until("the slot is lost", || call_node(&source, "GET {b}1").starts_with("-MOVED"));
+    ok(&replica, "CLIENT UNPAUSE");
+    assert!(operator.read().is_err());
+    wait_until("the process ends", || source.log().contains("ready to exit"));
+    source.kill();
+    source.start_again(OPTIONS);
+    let digest = |node| call_node(node, "DEBUG DIGEST");
+    wait_until("the source has loaded", || call_node(&source, "DBSIZE") == ":1");
+    wait_until("the replica drops the slot", || digest(&replica) == digest(&source));
+    assert_eq!(info(&source, "sync_full"), 0);
+}
+
 /// Regression test: a promoted replica had dropped the slot, but its AOF restored the keys.
 #[test]
 fn aof_drops_a_slot_whose_deletions_are_incomplete() {
