@@ -40,6 +40,8 @@ fn queues_larger_than_memory_are_restored_within_it() {
         // The pending entries and the idempotent ID outlive their stream entries.
         "XTRIM stream MAXLEN 3999",
         "EVAL redis.call('XDEL',KEYS[1],redis.call('XADD',KEYS[1],'IDMP','p','i','*','f','v')) 1 stream",
+        // A stream from Redis 6 has counted only its remaining entries.
+        "XSETID stream 9999999999999-0 ENTRIESADDED 3999",
     ] {
         assert!(!call(client, line).starts_with('-'), "{line}");
     }

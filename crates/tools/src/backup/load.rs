@@ -110,6 +110,13 @@ impl Contents {
         }
     }
 
+    fn record_probe(&mut self, key: Key) {
+        let smallest = self.smallest.get(key.type_name);
+        if smallest.is_none_or(|it| key.payload.len() < it.payload.len()) {
+            self.smallest.insert(key.type_name, key);
+        }
+    }
+
     fn add(&mut self, entry: Entry) {
         match entry {
             Entry::ModuleData(module) => _ = self.modules.insert(module),
@@ -120,7 +127,9 @@ impl Contents {
                 }
                 self.record_link(&name, piece.has_foreign_link);
                 self.piece_bytes = if is_first { 0 } else { self.piece_bytes } + commands.len();
-                if self.piece_bytes > LARGE_BYTES {
+                // The bytes of a module value stay compressed only if they are copied.
+                let is_large = self.piece_bytes > LARGE_BYTES || piece.is_module;
+                if is_large {
                     let large_values = self.large_values.last_mut().expect("a file is open");
                     large_values.insert(position, piece.references);
                     self.has_large_stream |= type_name == "stream";
@@ -128,7 +137,19 @@ impl Contents {
                 let mut rest = &mut commands[..];
                 while let Some(mut args) = take_command(&mut rest) {
                     self.record_request(&name, args[2..].iter().map(Vec::len).sum());
-                    if self.piece_bytes > LARGE_BYTES {
+                    if args[0] == b"RESTORE" {
+                        let (database, name, payload) =
+                            (piece.database, name.clone(), args.remove(3));
+                        let (expires_at_ms, has_foreign_link) = (None, false);
+                        self.record_probe(Key {
+                            database,
+                            name,
+                            expires_at_ms,
+                            payload,
+                            type_name,
+                            has_foreign_link,
+                        });
+                    } else if is_large {
                         self.commands.entry(args.swap_remove(0)).or_insert_with(|| name.clone());
                     }
                 }
@@ -142,10 +163,7 @@ impl Contents {
                 self.record_key(key.database, &key.name);
                 self.record_link(&key.name, key.has_foreign_link);
                 self.record_request(&key.name, key.payload.len());
-                let smallest = self.smallest.get(key.type_name);
-                if smallest.is_none_or(|it| key.payload.len() < it.payload.len()) {
-                    self.smallest.insert(key.type_name, key);
-                }
+                self.record_probe(key);
             }
         }
     }

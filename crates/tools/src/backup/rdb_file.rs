@@ -65,6 +65,7 @@ pub(super) struct Piece {
     pub(super) database: u32,
     pub(super) name: Vec<u8>,
     pub(super) type_name: &'static str,
+    pub(super) is_module: bool,
     /// The commands in RESP.
     pub(super) commands: Vec<u8>,
     /// The offset of the key in its file, which identifies it.
@@ -224,6 +225,7 @@ impl Entries<'_> {
             database: self.database,
             name,
             type_name: record.type_name(),
+            is_module: record.is_module(),
             position: *position,
             is_first: std::mem::take(is_first),
             has_foreign_link: false,

@@ -8,7 +8,7 @@ mod record;
 use std::io::{self, Read, Write};
 use std::mem::take;
 
-use tsubame_base::sys::unix_ms;
+use tsubame_base::sys::{fault_injection, unix_ms};
 use tsubame_types::double::format_double;
 use tsubame_types::list::NodeRef;
 use tsubame_types::listpack::Value;
@@ -189,7 +189,11 @@ pub struct PartWriter {
 impl PartWriter {
     /// `is_foreign` says that a server other than Tsubame runs the commands.
     pub fn new(entry: &Entry, is_foreign: bool) -> Self {
-        let bytes_max = if is_foreign { RESTORE_BYTES_MAX } else { STREAMED_RESTORE_BYTES_MAX };
+        let bytes_max = match is_foreign {
+            true => RESTORE_BYTES_MAX,
+            false if fault_injection::fires() => 0,
+            false => STREAMED_RESTORE_BYTES_MAX,
+        };
         let extension = match entry.obj() {
             Some(Obj::Extension(value)) => Some(ExtensionWriter::new(&**value, bytes_max)),
             _ => None,
@@ -237,9 +241,9 @@ impl PartWriter {
                     write_stream_entry(out, key, &entry);
                 });
             }
-            SnapshotPart::Stream(StreamPart::Metadata(mut metadata, _)) => {
-                metadata.len += u64::from(placeholders.add_before(out, key, None));
-                write_stream_metadata(out, key, metadata);
+            SnapshotPart::Stream(StreamPart::Metadata(metadata, _)) => {
+                placeholders.add_before(out, key, None);
+                write_stream_metadata(out, key, placeholders.include_in(metadata));
             }
             SnapshotPart::ColdNode(_) => unreachable!("the sink reads cold nodes"),
             SnapshotPart::Stream(part) => stream.write(out, key, part),
@@ -339,14 +343,17 @@ fn write_stream_entry(out: &mut Vec<u8>, key: &[u8], entry: &stream::Entry<'_>) 
 }
 
 fn write_stream_metadata(out: &mut Vec<u8>, key: &[u8], metadata: StreamMetadata) {
-    let last_id = metadata.last_id.to_text();
     if metadata.len == 0 {
         // Create an empty stream by adding an entry that is trimmed at once. XADD rejects the ID
         // 0-0, so XSETID corrects the last ID afterwards.
         let id = metadata.last_id.max(StreamId::new(0, 1)).to_text();
         write_command(out, &[b"XADD", key, b"MAXLEN", b"0", &id, b"x", b"y"]);
     }
-    let added = signed(metadata.entries_added);
+    write_stream_ids(out, key, metadata);
+}
+
+fn write_stream_ids(out: &mut Vec<u8>, key: &[u8], metadata: StreamMetadata) {
+    let (last_id, added) = (metadata.last_id.to_text(), signed(metadata.entries_added));
     let deleted = metadata.max_deleted_id.to_text();
     let options = [&b"ENTRIESADDED"[..], added.as_bytes(), b"MAXDELETEDID", &deleted];
     write_command(out, &[&[&b"XSETID"[..], key, &last_id], &options[..]].concat());

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use tsubame_types::stream::{StreamId, StreamPart};
+use tsubame_types::stream::{StreamId, StreamMetadata, StreamPart};
 
-use super::write_command;
+use super::{write_command, write_stream_ids};
 
 /// The IDs to which the groups and the producers of a stream refer.
 #[derive(Debug, Default, Clone)]
@@ -38,6 +38,7 @@ pub(super) struct Placeholders {
     remaining: BTreeSet<StreamId>,
     added: Vec<StreamId>,
     first_entry: Option<StreamId>,
+    metadata: StreamMetadata,
 }
 
 impl Placeholders {
@@ -45,14 +46,8 @@ impl Placeholders {
         Self { remaining: references.ids, ..Self::default() }
     }
 
-    /// Adds the placeholders that precede the next entry, or all for `None`. Returns `true` if any
-    /// have been added so far.
-    pub(super) fn add_before(
-        &mut self,
-        out: &mut Vec<u8>,
-        key: &[u8],
-        next: Option<StreamId>,
-    ) -> bool {
+    /// Adds the placeholders that precede the next entry, or all for `None`.
+    pub(super) fn add_before(&mut self, out: &mut Vec<u8>, key: &[u8], next: Option<StreamId>) {
         self.first_entry = self.first_entry.or(next);
         while let Some(&id) = self.remaining.first().filter(|id| next.is_none_or(|it| **id <= it)) {
             self.remaining.pop_first();
@@ -61,13 +56,20 @@ impl Placeholders {
                 self.added.push(id);
             }
         }
-        !self.added.is_empty()
+    }
+
+    /// Returns the metadata of the stream with its placeholders. That of the stream itself is set
+    /// when they have been deleted.
+    pub(super) fn include_in(&mut self, metadata: StreamMetadata) -> StreamMetadata {
+        self.metadata = metadata;
+        let len = metadata.len + self.added.len() as u64;
+        StreamMetadata { len, entries_added: metadata.entries_added.max(len), ..metadata }
     }
 
     /// Deletes the placeholders. Unlike `XDEL`, trimming keeps the highest deleted ID.
     pub(super) fn delete(self, out: &mut Vec<u8>, key: &[u8]) {
         match self.first_entry {
-            _ if self.added.is_empty() => {}
+            _ if self.added.is_empty() => return,
             None => write_command(out, &[b"XTRIM", key, b"MAXLEN", b"0"]),
             Some(first) => {
                 write_command(out, &[b"XTRIM", key, b"MINID", &first.to_text()]);
@@ -76,5 +78,6 @@ impl Placeholders {
                 }
             }
         }
+        write_stream_ids(out, key, self.metadata);
     }
 }

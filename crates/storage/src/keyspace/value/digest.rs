@@ -79,13 +79,14 @@ impl Digest {
     }
 }
 
-/// Adds all but the entries of a stream and the times of its consumers, which no command can set.
+/// Adds all but the entries of a stream and what commands cannot always set: the times of its
+/// consumers, and its highest deleted ID.
 fn add_stream_state(digest: &mut Digest, stream: &Stream, now_ms: u64) {
     let (mut group, mut cutoff_ms) = (Vec::new(), 0);
     stream.for_each_part(|part| {
         let text = match part {
             StreamPart::Metadata(it, _) => {
-                format!("{:?}", (it.last_id, it.entries_added, it.max_deleted_id))
+                format!("{:?}", (it.last_id, it.entries_added))
             }
             StreamPart::Group { name, last_id, entries_read, .. } => {
                 name.clone_into(&mut group);

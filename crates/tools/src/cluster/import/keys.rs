@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tsubame_base::sys::unix_ms;
@@ -23,7 +24,7 @@ pub(super) const BATCH_KEYS: usize = 256;
 /// collection is written in pieces.
 const BATCH_BYTES: usize = 4 << 20;
 /// Two TTLs count as equal within this difference, because they are read at different times.
-const TTL_TOLERANCE_MS: i64 = 2000;
+const TTL_TOLERANCE: Duration = Duration::from_secs(2);
 
 /// The digest of a large value omits the fields that may expire before the target has computed it.
 const DIGEST_MARGIN_MS: u64 = 60_000;
@@ -41,10 +42,16 @@ struct Dump {
     payload: Bytes,
     /// If set, `payload` is only the digest of the parts that have not expired by this time.
     digest_cutoff_ms: Option<u64>,
-    ttl_ms: Option<i64>,
+    expires_at: Option<Instant>,
 }
 
 impl Dump {
+    /// Returns the remaining time to live, which is at least 1 ms.
+    fn ttl_ms(&self) -> Option<u64> {
+        let ttl = self.expires_at?.saturating_duration_since(Instant::now());
+        Some((ttl.as_millis() as u64).max(1))
+    }
+
     /// The first byte of a payload is its type, which is 0 for a string.
     fn is_large(&self) -> bool {
         self.payload.len() > BATCH_BYTES && self.payload[0] != 0
@@ -144,7 +151,7 @@ impl Database {
                 (Some(written), Some(stored)) => is_same_value(&written, &stored),
                 // The key or its last field may have expired meanwhile.
                 (Some(written), None) => {
-                    written.ttl_ms.is_some()
+                    written.expires_at.is_some()
                         || digest(&written.payload, unix_ms()) == Some(Digest::default())
                 }
                 (None, stored) => stored.is_none(),
@@ -198,9 +205,9 @@ impl Database {
         for (key, dump) in keys.iter().zip(dumps) {
             let command = match dump.as_ref().filter(|dump| !dump.is_large()) {
                 // For RESTORE, a TTL of 0 means none.
-                Some(Dump { payload, ttl_ms, .. }) => (client.cmd("RESTORE").arg(&key[..]))
-                    .arg(ttl_ms.map_or(0, |ttl_ms| ttl_ms.max(1)))
-                    .arg(&payload[..])
+                Some(dump) => (client.cmd("RESTORE").arg(&key[..]))
+                    .arg(dump.ttl_ms().unwrap_or(0))
+                    .arg(&dump.payload[..])
                     .arg("REPLACE"),
                 None => client.cmd("UNLINK").arg(&key[..]),
             };
@@ -235,8 +242,8 @@ impl Database {
         while !writer.is_done() {
             run_commands(&self.target, &mut writer.next(&mut parser, &LIMITS, 0)?).await?;
         }
-        if let Some(ttl_ms) = dump.ttl_ms {
-            self.target.cmd("PEXPIRE").arg(key).arg(ttl_ms.max(1)).as_::<()>().await?;
+        if let Some(ttl_ms) = dump.ttl_ms() {
+            self.target.cmd("PEXPIRE").arg(key).arg(ttl_ms).as_::<()>().await?;
         }
         Ok(())
     }
@@ -267,18 +274,15 @@ async fn read_with(
         });
         _ = batch.push(client.cmd("PTTL").arg(&key[..]));
     }
-    let replies = batch.run().await.all::<Value>();
+    let (replies, now) = (batch.run().await.all::<Value>(), Instant::now());
     let replies =
         replies.map_err(|error| Error::Other(format!("cannot read the {side}: {error}")))?;
     let dump = |(at, pair): (usize, &[Value])| {
         let (payload, ttl_ms) = (pair[0].as_bytes()?.clone(), pair[1].as_int()?);
         let digest_cutoff_ms = digest_cutoff_ms(at);
         // PTTL is -2 if the key is gone, and -1 if it has no TTL.
-        (ttl_ms != -2).then_some(Dump {
-            payload,
-            digest_cutoff_ms,
-            ttl_ms: (ttl_ms >= 0).then_some(ttl_ms),
-        })
+        let expires_at = u64::try_from(ttl_ms).ok().map(|it| now + Duration::from_millis(it));
+        (ttl_ms != -2).then_some(Dump { payload, digest_cutoff_ms, expires_at })
     };
     Ok(replies.chunks_exact(2).enumerate().map(dump).collect())
 }
@@ -332,8 +336,8 @@ fn linked_keys(info: &Value) -> BTreeSet<Key> {
 
 fn is_equal(a: &Option<Dump>, b: &Option<Dump>) -> bool {
     let (Some(a), Some(b)) = (a, b) else { return a.is_none() && b.is_none() };
-    let has_equal_ttl = match (a.ttl_ms, b.ttl_ms) {
-        (Some(a), Some(b)) => (a - b).abs() <= TTL_TOLERANCE_MS,
+    let has_equal_ttl = match (a.expires_at, b.expires_at) {
+        (Some(a), Some(b)) => a.max(b) - a.min(b) <= TTL_TOLERANCE,
         (a, b) => a == b,
     };
     has_equal_ttl && is_same_value(a, b)
