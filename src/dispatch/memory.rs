@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 use tsubame_base::protocol::Args;
 use tsubame_base::shard::{KeyspaceAccess, LockRequest, LockTarget};
 use tsubame_base::sys::lazy_free::{FreeSequence, LARGE_BYTES};
-use tsubame_base::sys::{CapacityCheck, temporary};
+use tsubame_base::sys::{CapacityCheck, monotonic_ms, temporary};
 use tsubame_config::MaxmemoryPolicy;
 use tsubame_storage::keyspace::{
     CandidateState, ColdBytes, Entry, EvictableCounts, EvictionCandidate, EvictionPool, KeyHint,
@@ -286,19 +286,24 @@ impl Executor {
         must_wait
     }
 
-    /// Returns `true` if the limit of a snapshot applies to the key in some database. Its shard must
-    /// be latched.
+    /// Returns `true` if the limit of a snapshot applies to the key in some database, and the
+    /// running transaction has not changed it yet. Its shard must be latched.
     pub(super) fn is_uncopied(&self, key: KeyId) -> bool {
         let shards = &self.server.engine.store.shards;
         let applies_to_all = &self.server.memory.snapshot_backpressure.all_values;
-        let mut dbs = shards.data(&self.held, shards.of_slot(key.slot)).dbs().values();
-        dbs.any(|db| db.is_uncopied(key, !applies_to_all.load(Ordering::Relaxed)))
+        let mut dbs = shards.data(&self.held, shards.of_slot(key.slot)).dbs().iter();
+        dbs.any(|(number, db)| {
+            db.is_uncopied(key, !applies_to_all.load(Ordering::Relaxed))
+                && !self.effects.undo.has_saved(number, key.hash)
+        })
     }
 
     /// Returns `true` if the stream of a primary must wait, because a snapshot's copies are at their
-    /// limit.
+    /// limit. That delays all keys, so it ends soon after a stalled snapshot would have failed.
     pub fn must_delay_replay(&mut self) -> bool {
-        let must_wait = self.server.has_snapshot_backpressure();
+        let deadline_ms = &self.server.memory.snapshot_backpressure.replay_deadline_ms;
+        let must_wait = self.server.has_snapshot_backpressure()
+            && monotonic_ms() < deadline_ms.load(Ordering::Relaxed);
         if must_wait {
             self.eviction.polled_wait_ms.get_or_insert(self.now_ms);
         }

@@ -139,17 +139,17 @@ impl Executor {
         mut body: impl FnMut(&mut Executor, &mut Client) -> Result<R, LockConflict>,
     ) -> Result<Result<R, StopReason>, WouldBlock> {
         loop {
-            // Admission has checked only the declared keys.
+            let locks = &self.effects.locks;
+            let needs_barrier = locks.needs_barrier || locks.restarts >= RESTARTS_MAX;
+            // Admission has checked only the declared keys. Under the barrier, any key may follow.
             if self.server.has_snapshot_backpressure()
                 && !command.flags.intersects(Flags::READONLY)
                 && !client.flags.intersects(ClientFlags::REPLAY)
                 && self.is_in_batch()
-                && self.waits_for_copies(self.effects.locks.keys.clone())
+                && (needs_barrier || self.waits_for_copies(self.effects.locks.keys.clone()))
             {
                 return Err(self.stop_for_memory());
             }
-            let locks = &self.effects.locks;
-            let needs_barrier = locks.needs_barrier || locks.restarts >= RESTARTS_MAX;
             if needs_barrier {
                 self.check_turn_for_barrier(client)?;
             }
@@ -370,7 +370,7 @@ impl Executor {
         }
         let mut is_added = true;
         if self.server.has_snapshot_backpressure() && command.is_write() && self.can_restart() {
-            is_added = !keys.iter().any(|key| self.is_new_and_uncopied(*key));
+            is_added = !keys.iter().any(|key| self.is_undeclared_and_uncopied(*key));
         }
         let mut ks = self.keyspace(0);
         is_added &= keys.iter().fold(true, |all, key| ks.add_for_access(*key) & all);
@@ -380,11 +380,10 @@ impl Executor {
         if self.transaction.is_long() { self.lock_keys() } else { Ok(()) }
     }
 
-    /// Returns `true` if the transaction has not used the key, and would have waited for a snapshot
-    /// if it had declared it.
+    /// Returns `true` if the transaction would have waited for a snapshot if it had declared the key.
     #[cold]
-    fn is_new_and_uncopied(&mut self, key: KeyId) -> bool {
-        !self.all_keys().any(|known| known == key)
+    fn is_undeclared_and_uncopied(&mut self, key: KeyId) -> bool {
+        !self.keys.iter().any(|declared| declared.id() == key)
             && self.keyspace(0).add_to_lock_set(key)
             && self.is_uncopied(key)
     }

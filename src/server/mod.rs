@@ -171,6 +171,8 @@ pub struct SnapshotBackpressure {
     pub large_values: AtomicBool,
     /// Has an effect only together with `large_values`.
     pub all_values: AtomicBool,
+    /// The monotonic time from which the stream of a primary no longer waits for this snapshot.
+    pub replay_deadline_ms: AtomicU64,
 }
 
 /// The listening sockets and their TLS configuration.

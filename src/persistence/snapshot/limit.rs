@@ -28,6 +28,9 @@ const QUEUE_BYTES_MAX: usize = 3 * MEMORY_BYTES_MAX;
 /// The snapshot fails if writers have waited this long without any progress.
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// A replica waits at the limit only for this long after the snapshot has first reached it.
+const REPLAY_WAIT_MS_MAX: u64 = STALL_TIMEOUT.as_millis() as u64 + 2000;
+
 #[derive(Default)]
 pub(super) struct CopyLimit {
     backpressure: Arc<SnapshotBackpressure>,
@@ -41,6 +44,7 @@ pub(super) struct CopyLimit {
 
 impl CopyLimit {
     pub(super) fn new(backpressure: Arc<SnapshotBackpressure>) -> Self {
+        backpressure.replay_deadline_ms.store(u64::MAX, Relaxed);
         Self { backpressure, progress_ms: monotonic_ms().into(), ..Self::default() }
     }
 
@@ -70,12 +74,14 @@ impl SharedState {
         let is_queue_full =
             self.unsequenced_bytes.load(Relaxed) + self.spooled_memory_bytes() > QUEUE_BYTES_MAX;
         let must_wait = !self.is_aborted() && (retains_too_much || is_queue_full);
-        let SnapshotBackpressure { large_values: is_reached, all_values } = &**backpressure;
+        let SnapshotBackpressure { large_values: is_reached, all_values, replay_deadline_ms } =
+            &**backpressure;
         if is_queue_full != all_values.load(Relaxed) {
             all_values.store(is_queue_full, Relaxed);
         }
         if must_wait != is_reached.load(Relaxed) {
             self.limit.record_progress();
+            replay_deadline_ms.fetch_min(monotonic_ms() + REPLAY_WAIT_MS_MAX, Relaxed);
             is_reached.store(must_wait, Relaxed);
         } else if must_wait
             && monotonic_ms() > progress_ms.load(Relaxed) + STALL_TIMEOUT.as_millis() as u64

@@ -124,7 +124,8 @@ fn without_disk_space_only_the_writers_of_the_value_wait_until_the_snapshot_fail
 #[ignore = "slow"]
 fn the_limit_applies_to_undeclared_keys_and_to_the_stream_of_a_primary() {
     let (server, stalled, used) = start_with_large_filter(NO_DISK_SPACE);
-    let script = |n| format!("EVAL redis.call('BF.ADD','filter',{n}) 0");
+    let script =
+        |n| format!("EVAL redis.call('EXISTS','filter')redis.call('BF.ADD','filter',{n}) 0");
     let replica = start("2", "noeviction", &[OPTIONS, NO_DISK_SPACE].concat());
     let primary = start("1", "noeviction", OPTIONS);
     replicaof(&replica, &primary);

@@ -99,6 +99,11 @@ impl UndoState {
         self.is_active
     }
 
+    /// Returns `true` if the transaction has changed the key with this hash.
+    pub fn has_saved(&self, db: u16, hash: u64) -> bool {
+        self.saved.contains(&(db, hash))
+    }
+
     /// Marks a key as saved. Returns `false` if an earlier state of it is already saved.
     fn mark_saved(&mut self, db: u16, key: &Key<'_>) -> bool {
         self.saved.insert((db, key.hash))
