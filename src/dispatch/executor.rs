@@ -635,8 +635,8 @@ impl Executor {
         }
     }
 
-    /// Appends bytes of the primary's replication stream to the log unchanged. All shards must be
-    /// held.
+    /// Appends bytes of the primary's replication stream to the log unchanged. The caller holds all
+    /// shards, or has locked the keys that these bytes change.
     pub fn append_replicated_log(&mut self, bytes: &[u8]) {
         self.log.write_offset = self.server.engine.oplog.append_raw(bytes);
         self.log.has_unpublished_writes = true;

@@ -28,7 +28,6 @@ mod executor;
 mod fast;
 mod fiber;
 mod hot_keys;
-mod import;
 mod key_listing;
 mod key_locks;
 mod long_task;
@@ -39,6 +38,7 @@ mod process;
 mod push_delivery;
 mod redirect;
 mod replay;
+mod replay_task;
 mod reply_check;
 mod routing;
 mod script;
@@ -60,7 +60,6 @@ pub use fiber::{
     BUSY_SLICE_US_MAX, Fiber, ResumePolicy, STACK_BYTES, SliceOutcome, StackPool, Suspension,
     TimeSlice,
 };
-pub use import::ImportTaskResult;
 pub use key_locks::{MigrateResult, finish_migrate};
 pub use long_task::LongTask;
 pub use monitor::feed_monitors_from_primary;
@@ -68,6 +67,7 @@ pub use offload::{Pool, spawn_on_pool};
 pub use process::process;
 pub use redirect::blocked_client_redirect;
 pub use replay::{ParallelReplay, ReplayBatch, ReplayCommand, ReplayFailure};
+pub use replay_task::ReplayTaskResult;
 pub use task::{TASK_SLICE_US, Task, TaskProgress, complete_when_quiescent};
 pub use wait::{WaitReason, WouldBlock};
 pub use watch::unregister_watches;

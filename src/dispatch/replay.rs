@@ -121,10 +121,7 @@ impl ReplayBatch {
     }
 
     /// Returns the commands from index `first` on, with their arguments.
-    pub(super) fn iter_from(
-        &self,
-        first: usize,
-    ) -> impl Iterator<Item = (ReplayCommand, Args<'_>)> {
+    pub fn iter_from(&self, first: usize) -> impl Iterator<Item = (ReplayCommand, Args<'_>)> {
         self.commands[first..].iter().map(|(entry, spans)| (*entry, self.args(spans.clone())))
     }
 
@@ -183,8 +180,8 @@ impl Executor {
     /// Like [`Executor::replay`], for commands imported from another node, starting at index
     /// `first`. Their effects are logged.
     ///
-    /// Returns 0 if the first command may need a read from tiered storage. The caller must then
-    /// use [`Executor::start_import_task`].
+    /// Returns 0 if the first command may be long, or need a read from tiered storage. The caller
+    /// must then use [`Executor::start_import_task`].
     pub fn replay_imported(
         &mut self,
         client: &mut Client,
@@ -195,6 +192,7 @@ impl Executor {
         let commands: Vec<ReplayCommand> = window.map(|(entry, _)| *entry).collect();
         let args = |index| batch.args_of(first + index);
         match self.replay_single_key_prefix(client, &commands, &args, ReplaySource::Node) {
+            0 if commands[0].command.spec.is_bulk => Ok(0),
             0 if self.server.engine.store.tier.is_some() && commands[0].locks_only_keys() => Ok(0),
             0 => self.replay_general(client, commands[0], &args(0), ReplaySource::Node).map(|_| 1),
             count => Ok(count),
@@ -241,7 +239,11 @@ impl Executor {
                 break;
             }
             data.db(entry.db).prefetch_table(key.slot);
-            if avoids_reads && self.keyspace(0).may_need_reads(key.id()) {
+            if avoids_reads && self.keyspace(0).may_need_reads(key.id())
+                || source == ReplaySource::Node
+                    && entry.command.spec.is_bulk
+                    && self.is_long_replay(*entry, &args(count))
+            {
                 break;
             }
             count += 1;

@@ -25,9 +25,9 @@ use tsubame_base::protocol::{
 };
 use tsubame_base::sys::unix_ms;
 
-use super::plan::BatchPlan;
+use super::plan::{BatchPlan, PlanProgress};
 use super::primary_link::{LinkError, PrimaryConnection, record_received, repl_timeout};
-use crate::dispatch::{Executor, Task, TaskProgress};
+use crate::dispatch::{Executor, Task, TaskProgress, WouldBlock};
 use crate::persistence::{Persistence, is_aof_behind};
 use crate::replication::role::record_repl_id_in_aof;
 use crate::server::command::CommandTable;
@@ -59,6 +59,29 @@ pub(super) struct Batch {
     pub(super) spans: Vec<Span>,
     /// The number of spans of each command.
     pub(super) lens: Vec<u32>,
+}
+
+/// A batch that is being applied.
+struct Work {
+    bytes: usize,
+    /// The batch becomes a plan in the first step.
+    batch: Option<Batch>,
+    plan: Option<BatchPlan>,
+    is_at_long_command: bool,
+    /// [`Server::cold_read_errors`] at the start of the running task.
+    read_errors: Option<u64>,
+}
+
+impl Work {
+    fn new(batch: Batch) -> Self {
+        Self {
+            bytes: batch.bytes.len(),
+            batch: Some(batch),
+            plan: None,
+            is_at_long_command: false,
+            read_errors: None,
+        }
+    }
 }
 
 /// Splits the replication stream into batches.
@@ -268,39 +291,27 @@ impl ApplyQueue {
         let (this, mut client, mut next) = (self.clone(), Some(client), None);
         let task = Task::sliced(move |executor| {
             let started = executor.ticks();
-            while let Some(batch) = next.take().or_else(|| this.pop(&mut client))
-                && let Some(primary_client) = &mut client
-            {
-                if executor.must_wait_for_demotion() || executor.must_delay_replay() {
-                    next = Some(batch);
-                    return TaskProgress::WouldBlock;
-                }
-                let (bytes, mut batch) = (batch.bytes.len(), Some(batch));
-                let ran = executor.with_barrier(|executor| {
-                    // DEBUG RELOAD and the final save would lose what is applied after their
-                    // snapshot point.
-                    let is_paused = executor
-                        .server
-                        .pause
-                        .is_active_for(PausePurpose::SaveOrLoad, executor.now_ms);
-                    batch
-                        .take_if(|_| !is_paused)
-                        .map(|batch| this.apply_batch(executor, primary_client, batch))
-                });
-                let Ok(Some(result)) = ran else {
-                    next = batch;
-                    return TaskProgress::WouldBlock;
-                };
-                this.record_applied(bytes, result.err());
-                if result.is_err() {
-                    // Without the client, no later batch can run.
+            loop {
+                next = next.take().or_else(|| this.pop(&mut client).map(Work::new));
+                let (Some(work), Some(primary_client)) = (&mut next, &mut client) else {
                     return TaskProgress::Done;
+                };
+                match this.advance(executor, primary_client, work) {
+                    Err(WouldBlock) => return TaskProgress::WouldBlock,
+                    Ok(None) => continue,
+                    Ok(Some(result)) => {
+                        this.record_applied(work.bytes, result.err());
+                        if result.is_err() {
+                            // Without the client, no later batch can run.
+                            return TaskProgress::Done;
+                        }
+                    }
                 }
+                next = None;
                 if executor.micros(executor.ticks().wrapping_sub(started)) >= TIME_SLICE_US {
                     return TaskProgress::More;
                 }
             }
-            TaskProgress::Done
         });
         self.server.post(0, Message::from(task));
     }
@@ -316,19 +327,63 @@ impl ApplyQueue {
         batch
     }
 
-    /// Applies a batch, and appends the applied part to this server's log under the same barrier.
+    /// Takes the next step with a batch. Returns its result after the last one.
+    fn advance(
+        &self,
+        executor: &mut Executor,
+        client: &mut Client,
+        work: &mut Work,
+    ) -> Result<Option<Result<(), StopReason>>, WouldBlock> {
+        // DEBUG RELOAD and the final save would lose what is applied after their snapshot point.
+        let check_pause = |executor: &Executor| {
+            let pause = &executor.server.pause;
+            if pause.is_active_for(PausePurpose::SaveOrLoad, executor.now_ms) {
+                Err(WouldBlock)
+            } else {
+                Ok(())
+            }
+        };
+        if executor.must_wait_for_demotion() || executor.must_delay_replay() {
+            return Err(WouldBlock);
+        }
+        // A change of the primary needs the barrier, which waits for this batch and for the task.
+        if let Some(plan) = work.plan.as_mut().filter(|_| work.is_at_long_command)
+            && executor.is_in_batch()
+            && self.server.replication.is_current(self.generation)
+        {
+            check_pause(executor)?;
+            plan.start_task(executor, client)?;
+            (work.is_at_long_command, work.read_errors) =
+                (false, Some(self.server.cold_read_errors()));
+            return Ok(None);
+        }
+        executor.with_barrier(|executor| {
+            check_pause(executor).map(|()| self.apply_batch(executor, client, work))
+        })?
+    }
+
+    /// Applies a batch up to its next long command, and appends the applied part to this server's
+    /// log under the same barrier.
     fn apply_batch(
         &self,
         executor: &mut Executor,
         client: &mut Client,
-        batch: Batch,
-    ) -> Result<(), StopReason> {
+        work: &mut Work,
+    ) -> Option<Result<(), StopReason>> {
         let replication = &self.server.replication;
         if !replication.is_current(self.generation) {
-            return Err(StopReason::Replaced);
+            return Some(Err(StopReason::Replaced));
         }
-        let read_errors = self.server.cold_read_errors();
-        let mut halt = BatchPlan::new(executor, client, batch).run(executor, client);
+        let read_errors = work.read_errors.take().unwrap_or_else(|| self.server.cold_read_errors());
+        if let Some(batch) = work.batch.take() {
+            work.plan = Some(BatchPlan::new(executor, client, batch));
+        }
+        let progress = work.plan.as_mut()?.run(executor, client);
+        work.is_at_long_command = matches!(progress, PlanProgress::AtLongCommand);
+        let mut halt = match progress {
+            PlanProgress::AtLongCommand => None,
+            PlanProgress::Ended(halt) => halt,
+        };
         let has_lost_value = self.server.cold_read_errors() != read_errors;
         if has_lost_value {
             // Only a full synchronization can restore the value.
@@ -337,14 +392,14 @@ impl ApplyQueue {
         }
         replication.set_selected_db(client.db);
         replication.record_applied(self.server.engine.oplog.end());
-        let Some(halt) = halt else { return Ok(()) };
+        let Some(halt) = halt else { return (!work.is_at_long_command).then_some(Ok(())) };
         let has_diverged = halt.has_diverged;
         replication.record_halt(self.generation, halt);
         if has_diverged {
             // The replication ID has changed, and a rewritten AOF must not carry the old one.
             record_repl_id_in_aof(&self.server);
         }
-        Err(if has_lost_value { StopReason::ColdRead } else { StopReason::Halted })
+        Some(Err(if has_lost_value { StopReason::ColdRead } else { StopReason::Halted }))
     }
 
     fn record_applied(&self, bytes: usize, stop_reason: Option<StopReason>) {

@@ -9,13 +9,15 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use tokio::sync::oneshot;
 use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_storage::keyspace::dropped_slot;
 use tsubame_storage::oplog::UNLOGGED_MESSAGE;
 
 use super::apply::Batch;
 use crate::dispatch::{
-    Executor, ReplayBatch, ReplayCommand, ReplayFailure, feed_monitors_from_primary,
+    Executor, ReplayBatch, ReplayCommand, ReplayFailure, ReplayTaskResult, WouldBlock,
+    feed_monitors_from_primary,
 };
 use crate::persistence::Persistence;
 use crate::server::Client;
@@ -50,6 +52,21 @@ pub(super) struct BatchPlan {
     last_write_end: usize,
     /// The slots that the primary is deleting, each with the index of the command that follows.
     dropped_slots: VecDeque<(usize, u16)>,
+    /// The indexes of the bulk commands that are units, and that have not been reached.
+    bulk_commands: VecDeque<usize>,
+    /// The next command to execute, and the bytes that are in the log.
+    next_command: usize,
+    logged_bytes: usize,
+    /// The result of the task that runs the next command, and the worker's changes before it.
+    task: Option<(oneshot::Receiver<ReplayTaskResult>, u64)>,
+}
+
+/// How far [`BatchPlan::run`] has come.
+pub(super) enum PlanProgress {
+    /// The next command is long. [`BatchPlan::start_task`] must follow, and then another run.
+    AtLongCommand,
+    /// Holds where the plan has stopped, unless it has run to its end.
+    Ended(Option<Halt>),
 }
 
 impl BatchPlan {
@@ -62,7 +79,7 @@ impl BatchPlan {
         boundaries.push(unit);
         let (mut cluster_unit, mut unsupported, mut skipped) = (None, None, Vec::new());
         let (mut next_span, mut byte, mut last_write_end, mut in_transaction) = (0, 0, 0, false);
-        let mut dropped_slots = VecDeque::new();
+        let (mut dropped_slots, mut bulk_commands) = (VecDeque::new(), VecDeque::new());
         for len in batch.lens.into_iter().filter(|len| *len > 0) {
             let spans = next_span..next_span + len as usize;
             let bytes = byte..commands.end_of(spans.end - 1);
@@ -93,6 +110,10 @@ impl BatchPlan {
                     name => {
                         if name.starts_with("cluster|") {
                             cluster_unit.get_or_insert(unit);
+                        }
+                        if logged.command.spec.is_bulk && !in_transaction && cluster_unit.is_none()
+                        {
+                            bulk_commands.push_back(commands.len());
                         }
                         last_write_end = byte;
                         commands.push(logged, spans);
@@ -126,21 +147,78 @@ impl BatchPlan {
             skipped,
             last_write_end,
             dropped_slots,
+            bulk_commands,
+            next_command: 0,
+            logged_bytes: 0,
+            task: None,
         }
     }
 
-    /// Runs the plan under the global barrier. Returns where it stopped, unless it ran to the end.
-    pub(super) fn run(mut self, executor: &mut Executor, client: &mut Client) -> Option<Halt> {
-        let start = executor.server.engine.oplog.end();
+    /// Runs the plan under the global barrier, up to the next long command.
+    pub(super) fn run(&mut self, executor: &mut Executor, client: &mut Client) -> PlanProgress {
+        let mut failure = self.finish_task(executor);
+        while failure.is_none()
+            && let Some(index) = self.bulk_commands.pop_front()
+        {
+            failure = self.replay(executor, client, index);
+            let (entry, args) = self.commands.iter_from(index).next().expect("it is in the batch");
+            if failure.is_none() && executor.is_long_replay(entry, &args) {
+                let unit = self.unit_of(index);
+                self.append_to_log(executor, unit.byte);
+                client.db = unit.db;
+                return PlanProgress::AtLongCommand;
+            }
+        }
+        PlanProgress::Ended(self.run_to_end(executor, client, failure))
+    }
+
+    /// Starts the long command. The barrier cannot be taken until that has ended.
+    pub(super) fn start_task(
+        &mut self,
+        executor: &mut Executor,
+        client: &Client,
+    ) -> Result<(), WouldBlock> {
+        let (index, bytes) = (self.next_command, self.logged_bytes..self.end_of_next_command());
+        let result = executor.start_primary_task(client, &self.commands, index, bytes)?;
+        self.task = Some((result, executor.stats.dirty.get()));
+        Ok(())
+    }
+
+    /// A command that its task could not run is left to the ordinary replay.
+    fn finish_task(&mut self, executor: &Executor) -> Option<ReplayFailure> {
+        let (index, (mut result, changes)) = (self.next_command, self.task.take()?);
+        let Ok(Some(count)) = result.try_recv() else {
+            let has_changed_data = executor.stats.dirty.get() != changes;
+            let (entry, _) = self.commands.iter_from(index).next()?;
+            return Some(ReplayFailure { index, command: entry.command, has_changed_data });
+        };
+        if count > 0 {
+            (self.next_command, self.logged_bytes) = (index + 1, self.end_of_next_command());
+        }
+        None
+    }
+
+    fn end_of_next_command(&self) -> usize {
+        let is_before = |boundary: &Boundary| boundary.command_index <= self.next_command;
+        self.boundaries[self.boundaries.partition_point(is_before)].byte
+    }
+
+    fn run_to_end(
+        &mut self,
+        executor: &mut Executor,
+        client: &mut Client,
+        failure: Option<ReplayFailure>,
+    ) -> Option<Halt> {
+        let start = executor.server.engine.oplog.end() - self.logged_bytes as u64;
         let last = *self.boundaries.last().expect("the start of the batch is a boundary");
         let split = self.cluster_unit.unwrap_or(last);
-        let mut failure = self.replay(executor, client, 0..split.command_index);
+        let mut failure = failure.or_else(|| self.replay(executor, client, split.command_index));
         let mut end = failure.as_ref().map_or(split, |failure| self.unit_of(failure.index));
-        self.append_to_log(executor, 0..end.byte);
+        self.append_to_log(executor, end.byte);
         if failure.is_none() && split.byte < last.byte {
             // A CLUSTER command reads its own position from the end of the log.
-            self.append_to_log(executor, split.byte..last.byte);
-            failure = self.replay(executor, client, split.command_index..last.command_index);
+            self.append_to_log(executor, last.byte);
+            failure = self.replay(executor, client, last.command_index);
             end = last;
         }
         client.db = end.db;
@@ -157,7 +235,7 @@ impl BatchPlan {
                 offset,
                 has_diverged: failure.has_changed_data || failure.index != end.command_index,
             }),
-            None => self.unsupported.map(|command| Halt {
+            None => self.unsupported.take().map(|command| Halt {
                 command,
                 offset,
                 has_diverged: false,
@@ -166,13 +244,14 @@ impl BatchPlan {
         }
     }
 
-    /// Runs a range of commands, and drops slots at their positions between them.
+    /// Runs the commands before index `end`, and drops slots at their positions between them.
     fn replay(
         &mut self,
         executor: &mut Executor,
         client: &mut Client,
-        range: Range<usize>,
+        end: usize,
     ) -> Option<ReplayFailure> {
+        let range = std::mem::replace(&mut self.next_command, end)..end;
         let mut start = range.start;
         while let Some(&(end, slot)) =
             self.dropped_slots.front().filter(|(end, _)| *end <= range.end)
@@ -196,9 +275,10 @@ impl BatchPlan {
             - 1]
     }
 
-    /// Appends a range of the batch to the log. Skipped commands stay in the log, because offsets
-    /// must agree with the primary's, but are left out of the AOF.
-    fn append_to_log(&self, executor: &mut Executor, range: Range<usize>) {
+    /// Appends the batch to the log, up to the byte `end`. Skipped commands stay in the log, because
+    /// offsets must agree with the primary's, but are left out of the AOF.
+    fn append_to_log(&mut self, executor: &mut Executor, end: usize) {
+        let range = std::mem::replace(&mut self.logged_bytes, end)..end;
         let start = executor.server.engine.oplog.end();
         let offset = |byte: usize| start + (byte - range.start) as u64;
         let time_ms = executor.server.status.replay_time_ms.lock().take();

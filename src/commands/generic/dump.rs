@@ -61,6 +61,7 @@ static RESTORE: CommandSpec = CommandSpec {
     keys: &[KeySpec::at(1).with(KeyFlags::OW.union(KeyFlags::UPDATE))],
     args: RESTORE_ARGS,
     history: RESTORE_HISTORY,
+    is_bulk: true,
     run: Run::OnShard(restore),
     ..CommandSpec::DEFAULT
 };
@@ -78,6 +79,7 @@ static RESTORE_ASKING: CommandSpec = CommandSpec {
     args: RESTORE_ARGS,
     history: RESTORE_HISTORY,
     is_system: true,
+    is_bulk: true,
     run: Run::OnShard(restore),
     ..CommandSpec::DEFAULT
 };
@@ -94,12 +96,16 @@ static RESTORE_PIECES: CommandSpec = CommandSpec {
     keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::UPDATE))],
     args: &[Arg::key("key")],
     is_system: true,
+    is_bulk: true,
     run: Run::OnShard(restore_pieces),
     ..CommandSpec::DEFAULT
 };
 
 /// Decoding this many bytes counts as one step of work.
 const BYTES_PER_STEP: usize = 16;
+
+/// A shorter payload is cheap to decode however well it is compressed.
+const SHORT_PAYLOAD_BYTES: usize = 4096;
 
 const RESTORE_COMPLEXITY: &str = "O(1) to create the new key and additional O(N*M) to reconstruct the serialized value, where N is the number of objects composing the value and M their average size. For small string values the time complexity is thus O(1)+O(1*M) where M is small, so simply O(1). However for sorted set values the complexity is O(N*M*log(N)) because inserting values into sorted sets is O(log(N)).";
 const RESTORE_ARGS: &[Arg] = &[
@@ -208,6 +214,9 @@ fn restore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let is_string = args.at(3).first() == Some(&0);
     let bytes_per_step = if is_string { cost::BYTES_PER_STEP } else { BYTES_PER_STEP };
     offload_if_expensive(args.at(3).len() / bytes_per_step, cx.can_offload)?;
+    if cx.can_offload && args.at(3).len() > SHORT_PAYLOAD_BYTES {
+        offload_if_expensive(rdb::uncompressed_len(args.at(3)) / bytes_per_step, true)?;
+    }
     let limits = Limits::from_config(&cx.server.config);
     // Expired hash fields are restored too, and then expire as they would have on the source.
     let mut payload = cx.server.debug.prepare_payload(args.at(3));

@@ -65,6 +65,7 @@ static COPY: CommandSpec = CommandSpec {
         Arg::pure_token("replace", "REPLACE").optional(),
     ],
     find_databases: Some(find_copy_databases),
+    is_bulk: true,
     run: Run::OnShard(copy),
     ..CommandSpec::DEFAULT
 };

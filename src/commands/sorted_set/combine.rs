@@ -56,6 +56,7 @@ static ZDIFFSTORE: CommandSpec = CommandSpec {
         Arg::integer("numkeys"),
         Arg::key("key").key_spec(1).multiple(),
     ],
+    is_bulk: true,
     run: Run::OnShard(zdiffstore),
     ..CommandSpec::DEFAULT
 };
@@ -120,6 +121,7 @@ static ZINTERSTORE: CommandSpec = CommandSpec {
         Arg::integer("weight").token("WEIGHTS").optional().multiple(),
         Arg::one_of("aggregate", AGGREGATES).token("AGGREGATE").optional(),
     ],
+    is_bulk: true,
     run: Run::OnShard(zinterstore),
     ..CommandSpec::DEFAULT
 };
@@ -165,6 +167,7 @@ static ZUNIONSTORE: CommandSpec = CommandSpec {
         Arg::integer("weight").token("WEIGHTS").optional().multiple(),
         Arg::one_of("aggregate", AGGREGATES).token("AGGREGATE").optional(),
     ],
+    is_bulk: true,
     run: Run::OnShard(zunionstore),
     ..CommandSpec::DEFAULT
 };

@@ -24,7 +24,7 @@ use super::handover::{self, Handover};
 use super::replicas::{ReplicaAckTimeout, ReplicaWait};
 use super::syncslots_command;
 use crate::dispatch::{
-    Executor, ImportTaskResult, ReplayBatch, ReplayCommand, WouldBlock, drop_slots,
+    Executor, ReplayBatch, ReplayCommand, ReplayTaskResult, WouldBlock, drop_slots,
 };
 use crate::migration::run_on_worker;
 use crate::persistence::{is_aof_behind, reply_release_offset};
@@ -503,7 +503,7 @@ impl Import {
         &mut self,
         commands: Arc<ReplayBatch>,
         first: usize,
-    ) -> Result<(usize, Option<oneshot::Receiver<ImportTaskResult>>), ImportError> {
+    ) -> Result<(usize, Option<oneshot::Receiver<ReplayTaskResult>>), ImportError> {
         let (mut client, job) = (self.client.take(), self.job.clone());
         let (mut next, bytes) = (first, commands.bytes().len() as u64);
         // Role changes require the barrier, so the role is stable while this runs.

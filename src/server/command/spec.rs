@@ -577,6 +577,9 @@ pub struct CommandSpec {
     /// A transaction cannot be rolled back after this command. It can bypass the undo log, change
     /// the node's role, or rely on keys having been deleted. It must run under the barrier.
     pub is_irreversible: bool,
+    /// The command processes whole values. If they are large, a replica or a slot import locks only
+    /// its keys while it runs.
+    pub is_bulk: bool,
     pub subcommands: &'static [&'static CommandSpec],
     /// The command runs immediately between MULTI and EXEC instead of being queued.
     pub runs_in_multi: bool,
@@ -616,6 +619,7 @@ impl CommandSpec {
         is_system: false,
         migrates_keys: false,
         is_irreversible: false,
+        is_bulk: false,
         subcommands: &[],
         runs_in_multi: false,
         allowed_when_subscribed: false,

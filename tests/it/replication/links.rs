@@ -633,3 +633,36 @@ fn lmovem_within_one_list_has_the_same_result_on_the_replica() {
     wait_for(&replica, &primary);
     assert_same_data(&primary, &replica);
 }
+
+#[test]
+fn bulk_command_on_a_large_value_lets_readers_of_a_replica_continue() {
+    let (primary, replica) = (start("1"), start("1"));
+    replicaof(&replica, &primary);
+    let (writer, reader) = (&mut primary.client(), &mut replica.client());
+    let fill = "for i = 1, 20000 do redis.call('zadd', 'large', i, i) end";
+    writer.call(&["EVAL", fill, "0"]);
+    wait_for(&replica, &primary);
+    // A stall of this thread can hide the state within the batch, so there are several attempts.
+    let sees_prefix = (0..20).any(|attempt| {
+        let mark = attempt.to_string();
+        reader.call(&["CLIENT", "PAUSE", "600000", "WRITE"]);
+        writer.call(&["SET", "before", &mark]);
+        writer.call(&["ZUNIONSTORE", "union", "2", "large", "large"]);
+        writer.call(&["COPY", "union", "copy", "DB", "1", "REPLACE"]);
+        writer.call(&["SET", "after", &mark]);
+        let end: u64 = info(writer, "master_repl_offset").parse().expect("a number");
+        wait_until("the replica has received all", || {
+            info(reader, "slave_read_repl_offset").parse().is_ok_and(|it: u64| it >= end)
+        });
+        reader.call(&["CLIENT", "UNPAUSE"]);
+        loop {
+            let Reply::Array(marks) = reader.call(&["MGET", "before", "after"]) else { panic!() };
+            if marks[0] == Reply::Bulk(mark.clone().into()) {
+                return marks[1] != marks[0];
+            }
+        }
+    });
+    assert!(sees_prefix);
+    wait_for(&replica, &primary);
+    assert_same_data(&replica, &primary);
+}

@@ -19,6 +19,7 @@
 //! | `account:N` | balances that each transfer changes; their sum is zero |
 //! | `count` | the number of transfers |
 //! | `cache:N`, `brief:N` | untracked strings with a TTL, for eviction and expiry |
+//! | `copy` | an untracked copy of a set |
 //! | `page:N` | untracked strings that repeat their name, for demotion |
 
 use std::collections::{BTreeMap, HashMap};
@@ -290,7 +291,8 @@ impl<'a> Workload<'a> {
     /// Adds a member through an offloaded write, and reads it back through an offloaded read.
     fn add_and_read_union(&mut self, group: usize) {
         let (id, set) = (new_id(), self.any_key(group, "set", SETS));
-        let commands = [command!["SADD", set, id], command!["SUNIONSTORE", set, set]];
+        let copy = command!["COPY", set, self.plan.key(group, "copy"), "REPLACE"];
+        let commands = [command!["SADD", set, id], command!["SUNIONSTORE", set, set], copy];
         let replies = self.send(group, &commands);
         if !self.record(id, replies.as_ref().map(|replies| &replies[0])) {
             return;

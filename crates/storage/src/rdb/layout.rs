@@ -152,11 +152,13 @@ struct Frame {
 #[derive(Debug)]
 pub(super) struct Scanner {
     stack: Vec<Frame>,
+    /// The declared size of the compressed strings so far.
+    pub(super) decompressed_bytes: u64,
 }
 
 impl Scanner {
     pub(super) fn new() -> Self {
-        Self { stack: Vec::new() }
+        Self { stack: Vec::new(), decompressed_bytes: 0 }
     }
 
     /// Schedules `parts` to be scanned before the parts already pending.
@@ -182,9 +184,9 @@ impl Scanner {
             };
             let mut ahead = *reader;
             let mut is_done = true;
-            let mut inner = None;
+            let (mut inner, mut string) = (None, None);
             match part {
-                String => _ = ahead.encoded_string()?,
+                String => string = Some(ahead.encoded_string()?),
                 Length => _ = ahead.length()?,
                 Bytes(len) => _ = ahead.take(*len)?,
                 ScoreText => match ahead.byte()? {
@@ -206,7 +208,7 @@ impl Scanner {
                 }
                 ArrayCursor => skip_array_cursor(&mut ahead)?,
                 ArrayElement => match (ahead.length()?, ahead.length()?) {
-                    (_, 0 | 3) => _ = ahead.encoded_string()?,
+                    (_, 0 | 3) => string = Some(ahead.encoded_string()?),
                     (_, 1 | 2) => _ = ahead.take(8)?,
                     _ => return Err(ReadError::Malformed("invalid element of an array")),
                 },
@@ -216,11 +218,19 @@ impl Scanner {
                         let (parts, remaining) = (&[Bytes(STEP_BYTES)], len / STEP_BYTES);
                         (inner, is_done) = (Some(Frame { parts, next: 0, remaining }), false);
                     }
+                    (true, _) => {
+                        ahead = *reader;
+                        string = Some(ahead.length().and_then(|_| ahead.encoded_string())?);
+                        is_done = false;
+                    }
                     _ => {
                         ahead = *reader;
                         is_done = read_item(&mut ahead)?.is_none();
                     }
                 },
+            }
+            if let Some(EncodedString::Compressed { len, .. }) = string {
+                self.decompressed_bytes = self.decompressed_bytes.saturating_add(len);
             }
             *reader = ahead;
             frame.next += usize::from(is_done);

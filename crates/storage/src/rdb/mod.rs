@@ -48,6 +48,8 @@ pub use functions::{FunctionsError, dump_functions, restore_functions};
 pub(crate) use module::ModulePayload;
 pub use parser::{Item, Parser, Record};
 pub use parts::PartEncoder;
-pub use payload::{PayloadError, dump, module_type, parse_payload, restore, with_checksum};
+pub use payload::{
+    PayloadError, dump, module_type, parse_payload, restore, uncompressed_len, with_checksum,
+};
 pub use pieces::{PIECES_MARKER, restore_pieces};
 pub(crate) use split::{Fragment, SplitValue};

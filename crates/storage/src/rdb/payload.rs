@@ -13,6 +13,7 @@ use super::code::{Dialect, Format, RdbType};
 use super::decode::{self, Decoded};
 use super::encoder::{Encoder, Unsupported};
 use super::error::RdbError;
+use super::layout::{Scanner, value_layout};
 use super::parser::Parser;
 use super::reader::Reader;
 use crate::keyspace::value::{TypeDescriptor, find_module_type};
@@ -59,6 +60,20 @@ pub fn parse_payload(payload: &[u8]) -> Result<Parser<impl Read + '_>, PayloadEr
     let (code, value) = content.split_at(content.len().min(1));
     let source = code.chain(&[0][..]).chain(value);
     Ok(Parser::resume(source, (version, dialect)).splitting_all_values())
+}
+
+/// Returns about the size of a payload without compression. The payload is not verified.
+pub fn uncompressed_len(payload: &[u8]) -> usize {
+    let kind = |code| {
+        RdbType::from_code(code, Dialect::Valkey).or(RdbType::from_code(code, Dialect::Redis))
+    };
+    let (mut reader, mut scanner) = (Reader::new(payload), Scanner::new());
+    if let Some(parts) = reader.byte().ok().and_then(kind).and_then(value_layout) {
+        scanner.push(parts);
+        // The decoder reports an error.
+        _ = scanner.advance(&mut reader);
+    }
+    payload.len().saturating_add(scanner.decompressed_bytes.try_into().unwrap_or(usize::MAX))
 }
 
 /// Returns a copy of `payload` with a recomputed checksum.
