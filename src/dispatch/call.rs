@@ -277,7 +277,8 @@ pub(super) fn execute(
         can_offload: matches!(
             origin,
             Origin::Client | Origin::Window(_) | Origin::BlockedClient { can_offload: true, .. }
-        ) || is_nested && transaction.attempt.can_offload,
+        ) || is_nested && transaction.attempt.can_offload
+            || transaction.replay_can_offload,
         blocked: None,
     };
     let result = cx.run(handler, args);

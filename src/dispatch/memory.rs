@@ -269,8 +269,8 @@ impl Executor {
         self.waits_for_copies(keys)
     }
 
-    /// Returns `true`, and arranges a retry, if a snapshot has yet to copy one of the keys. No latch
-    /// may be held.
+    /// Returns `true`, and arranges a retry, if a snapshot has yet to copy one of the keys. No
+    /// latch may be held.
     pub(super) fn waits_for_copies(&mut self, keys: Vec<KeyId>) -> bool {
         let server = self.server.clone();
         let shards = &server.engine.store.shards;
@@ -298,8 +298,9 @@ impl Executor {
         })
     }
 
-    /// Returns `true` if the stream of a primary must wait, because a snapshot's copies are at their
-    /// limit. That delays all keys, so it ends soon after a stalled snapshot would have failed.
+    /// Returns `true` if the stream of a primary must wait, because a snapshot's copies are at
+    /// their limit. That delays all keys, so it ends soon after a stalled snapshot would have
+    /// failed.
     pub fn must_delay_replay(&mut self) -> bool {
         let deadline_ms = &self.server.memory.snapshot_backpressure.replay_deadline_ms;
         let must_wait = self.server.has_snapshot_backpressure()

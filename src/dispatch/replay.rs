@@ -68,6 +68,13 @@ impl ReplayCommand {
         Ok(Self { command, db, key })
     }
 
+    /// Returns `true` if the command is replayed by itself, and in a task if it is expensive. Other
+    /// single-key commands run in windows.
+    pub fn may_be_offloaded(&self) -> bool {
+        let spec = self.command.spec;
+        (self.key.is_none() || spec.is_bulk) && matches!(spec.run, Run::OnShard(_))
+    }
+
     /// Returns `true` if key locks are sufficient for the command.
     pub(super) fn locks_only_keys(&self) -> bool {
         matches!(self.command.spec.run, Run::OnShard(_) | Run::Extending(_))
@@ -180,8 +187,8 @@ impl Executor {
     /// Like [`Executor::replay`], for commands imported from another node, starting at index
     /// `first`. Their effects are logged.
     ///
-    /// Returns 0 if the first command may be long, or need a read from tiered storage. The caller
-    /// must then use [`Executor::start_import_task`].
+    /// Returns 0 if the first command is expensive, or may need a read from tiered storage. The
+    /// caller must then use [`Executor::start_import_task`].
     pub fn replay_imported(
         &mut self,
         client: &mut Client,
@@ -192,8 +199,10 @@ impl Executor {
         let commands: Vec<ReplayCommand> = window.map(|(entry, _)| *entry).collect();
         let args = |index| batch.args_of(first + index);
         match self.replay_single_key_prefix(client, &commands, &args, ReplaySource::Node) {
-            0 if commands[0].command.spec.is_bulk => Ok(0),
             0 if self.server.engine.store.tier.is_some() && commands[0].locks_only_keys() => Ok(0),
+            0 if commands[0].may_be_offloaded() => self
+                .replay_if_cheap(client, commands[0], &args(0), ReplaySource::Node)
+                .map(|result| result.is_some().into()),
             0 => self.replay_general(client, commands[0], &args(0), ReplaySource::Node).map(|_| 1),
             count => Ok(count),
         }
@@ -240,9 +249,7 @@ impl Executor {
             }
             data.db(entry.db).prefetch_table(key.slot);
             if avoids_reads && self.keyspace(0).may_need_reads(key.id())
-                || source == ReplaySource::Node
-                    && entry.command.spec.is_bulk
-                    && self.is_long_replay(*entry, &args(count))
+                || source == ReplaySource::Node && entry.command.spec.is_bulk
             {
                 break;
             }
@@ -493,6 +500,45 @@ impl Executor {
         }
     }
 
+    /// Replays one command of the primary that [may be offloaded](ReplayCommand::may_be_offloaded).
+    /// All shards must be held. Returns `false`, without effect, if it is expensive.
+    pub fn try_replay_from_primary(
+        &mut self,
+        client: &mut Client,
+        batch: &ReplayBatch,
+        index: usize,
+    ) -> Result<bool, ReplayFailure> {
+        let (entry, changes) = (batch.commands[index].0, self.stats.dirty.get());
+        match self.replay_if_cheap(client, entry, &batch.args_of(index), ReplaySource::Primary) {
+            Ok(Some(true)) => Ok(true),
+            Ok(None) | Err(WouldBlock) => Ok(false),
+            Ok(Some(false)) => {
+                let has_changed_data = self.stats.dirty.get() != changes;
+                Err(ReplayFailure { index, command: entry.command, has_changed_data })
+            }
+        }
+    }
+
+    /// Like [`Executor::replay_general`], but returns `None` for an expensive command.
+    fn replay_if_cheap(
+        &mut self,
+        client: &mut Client,
+        ReplayCommand { command, db, .. }: ReplayCommand,
+        args: &Args<'_>,
+        source: ReplaySource,
+    ) -> Result<Option<bool>, WouldBlock> {
+        client.db = db;
+        routing::load_keys(self, command, args);
+        self.with_shards(&self.shards_of(self.all_keys()), |executor| {
+            let mut out = Vec::new();
+            executor.transaction.replay_can_offload = true;
+            let result = executor.execute_replayed(client, command, args, &mut out, source);
+            executor.transaction.replay_can_offload = false;
+            (result != Err(CommandError::Offload))
+                .then(|| executor.finish_replay(command, result, &mut out, source))
+        })
+    }
+
     /// Replays a command whose locks are held. Returns `false` if replication must stop.
     fn replay_locked(
         &mut self,
@@ -502,6 +548,19 @@ impl Executor {
         out: &mut Vec<u8>,
         source: ReplaySource,
     ) -> bool {
+        let result = self.execute_replayed(client, command, args, out, source);
+        self.finish_replay(command, result, out, source)
+    }
+
+    /// Calls the handler, and records the call.
+    fn execute_replayed(
+        &mut self,
+        client: &mut Client,
+        command: &'static Command,
+        args: &Args<'_>,
+        out: &mut Vec<u8>,
+        source: ReplaySource,
+    ) -> CommandResult {
         let (Run::OnShard(handler) | Run::Exclusive(handler) | Run::Local(handler)) =
             command.spec.run
         else {
@@ -509,12 +568,12 @@ impl Executor {
         };
         let start = self.ticks();
         let (result, _) = execute(self, client, command, handler, args, out, Origin::Replay);
-        if source != ReplaySource::File {
+        if source != ReplaySource::File && !matches!(result, Err(CommandError::Offload)) {
             let ticks = self.ticks().wrapping_sub(start);
             record_call(self, &client.info, command, args, (ticks, 0));
             self.stats.commands[command.id].failed.add(result.is_err().into());
         }
-        self.finish_replay(command, result, out, source)
+        result
     }
 
     /// Reports an error and discards the reply. Returns `false` if replication must stop.

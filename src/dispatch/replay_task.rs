@@ -1,5 +1,5 @@
 //! Replays commands in a [long task](super::long_task), like the commands of an `EXEC`. That serves
-//! bulk commands on large values, and the commands of a slot import that may need reads from tiered
+//! expensive commands, and the commands of a slot import that may need reads from tiered
 //! storage.
 
 use std::ops::Range;
@@ -8,8 +8,7 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 use tsubame_base::protocol::Args;
 use tsubame_base::shard::{LockTarget, OwnerKind};
-use tsubame_base::sys::fault_injection;
-use tsubame_storage::keyspace::{Key, KeyId, KeyRef};
+use tsubame_storage::keyspace::{Key, KeyId};
 
 use super::call::Origin;
 use super::executor::Executor;
@@ -22,30 +21,10 @@ use crate::server::Client;
 /// can be 0 after a lock conflict.
 pub type ReplayTaskResult = Option<usize>;
 
-/// A bulk command is long if its arguments or one of its values have this size.
-const LONG_BYTES: usize = 64 * 1024;
-
-/// Elements that are measured to estimate the size of a value.
-const SIZE_SAMPLES: usize = 8;
-
 impl Executor {
-    /// Returns `true` if a bulk command should run in a task. The shards of its keys must be
-    /// latched.
-    pub fn is_long_replay(&mut self, entry: ReplayCommand, args: &Args<'_>) -> bool {
-        let ks = self.keyspace(entry.db);
-        let value_bytes = |at: usize| {
-            let found = ks.peek_shared(&Key::new(args.at(at)));
-            found.and_then(KeyRef::obj).map_or(0, |obj| obj.heap_bytes(SIZE_SAMPLES))
-        };
-        let keys = entry.command.keys(args).unwrap_or_default();
-        let mut sizes =
-            args.iter().map(<[u8]>::len).chain(keys.iter().map(|it| value_bytes(it.index)));
-        sizes.any(|bytes| bytes >= LONG_BYTES) || fault_injection::fires()
-    }
-
     /// Starts a task that applies some of the imported commands from index `first` on, with the
-    /// permissions of `client`. The result is sent before the task unlocks its keys, but under their
-    /// latches.
+    /// permissions of `client`. The result is sent before the task unlocks its keys, but under
+    /// their latches.
     pub fn start_import_task(
         &mut self,
         client: &Client,

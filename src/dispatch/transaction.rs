@@ -60,6 +60,8 @@ pub struct Transaction {
     pub(super) has_suspended: bool,
     /// The time for which it has been suspended while no thread was working for it.
     pub(super) idle_ticks: u64,
+    /// The command that is being replayed may report that it is expensive.
+    pub(super) replay_can_offload: bool,
     pub(super) attempt: Attempt,
     rollback_stats: RollbackStats,
 }
@@ -380,7 +382,8 @@ impl Executor {
         if self.transaction.is_long() { self.lock_keys() } else { Ok(()) }
     }
 
-    /// Returns `true` if the transaction would have waited for a snapshot if it had declared the key.
+    /// Returns `true` if the transaction would have waited for a snapshot if it had declared the
+    /// key.
     #[cold]
     fn is_undeclared_and_uncopied(&mut self, key: KeyId) -> bool {
         !self.keys.iter().any(|declared| declared.id() == key)

@@ -52,8 +52,8 @@ pub(super) struct BatchPlan {
     last_write_end: usize,
     /// The slots that the primary is deleting, each with the index of the command that follows.
     dropped_slots: VecDeque<(usize, u16)>,
-    /// The indexes of the bulk commands that are units, and that have not been reached.
-    bulk_commands: VecDeque<usize>,
+    /// The indexes of the remaining commands that are units and may be offloaded.
+    offloadable: VecDeque<usize>,
     /// The next command to execute, and the bytes that are in the log.
     next_command: usize,
     logged_bytes: usize,
@@ -79,7 +79,7 @@ impl BatchPlan {
         boundaries.push(unit);
         let (mut cluster_unit, mut unsupported, mut skipped) = (None, None, Vec::new());
         let (mut next_span, mut byte, mut last_write_end, mut in_transaction) = (0, 0, 0, false);
-        let (mut dropped_slots, mut bulk_commands) = (VecDeque::new(), VecDeque::new());
+        let (mut dropped_slots, mut offloadable) = (VecDeque::new(), VecDeque::new());
         for len in batch.lens.into_iter().filter(|len| *len > 0) {
             let spans = next_span..next_span + len as usize;
             let bytes = byte..commands.end_of(spans.end - 1);
@@ -111,9 +111,8 @@ impl BatchPlan {
                         if name.starts_with("cluster|") {
                             cluster_unit.get_or_insert(unit);
                         }
-                        if logged.command.spec.is_bulk && !in_transaction && cluster_unit.is_none()
-                        {
-                            bulk_commands.push_back(commands.len());
+                        if logged.may_be_offloaded() && !in_transaction && cluster_unit.is_none() {
+                            offloadable.push_back(commands.len());
                         }
                         last_write_end = byte;
                         commands.push(logged, spans);
@@ -147,7 +146,7 @@ impl BatchPlan {
             skipped,
             last_write_end,
             dropped_slots,
-            bulk_commands,
+            offloadable,
             next_command: 0,
             logged_bytes: 0,
             task: None,
@@ -158,15 +157,21 @@ impl BatchPlan {
     pub(super) fn run(&mut self, executor: &mut Executor, client: &mut Client) -> PlanProgress {
         let mut failure = self.finish_task(executor);
         while failure.is_none()
-            && let Some(index) = self.bulk_commands.pop_front()
+            && let Some(index) = self.offloadable.pop_front()
         {
-            failure = self.replay(executor, client, index);
-            let (entry, args) = self.commands.iter_from(index).next().expect("it is in the batch");
-            if failure.is_none() && executor.is_long_replay(entry, &args) {
-                let unit = self.unit_of(index);
-                self.append_to_log(executor, unit.byte);
-                client.db = unit.db;
-                return PlanProgress::AtLongCommand;
+            let result = self.replay(executor, client, index).map_or_else(
+                || executor.try_replay_from_primary(client, &self.commands, index),
+                Err,
+            );
+            match result {
+                Ok(true) => self.next_command = index + 1,
+                Ok(false) => {
+                    let unit = self.unit_of(index);
+                    self.append_to_log(executor, unit.byte);
+                    client.db = unit.db;
+                    return PlanProgress::AtLongCommand;
+                }
+                Err(error) => failure = Some(error),
             }
         }
         PlanProgress::Ended(self.run_to_end(executor, client, failure))
@@ -275,8 +280,8 @@ impl BatchPlan {
             - 1]
     }
 
-    /// Appends the batch to the log, up to the byte `end`. Skipped commands stay in the log, because
-    /// offsets must agree with the primary's, but are left out of the AOF.
+    /// Appends the batch to the log, up to the byte `end`. Skipped commands stay in the log,
+    /// because offsets must agree with the primary's, but are left out of the AOF.
     fn append_to_log(&mut self, executor: &mut Executor, end: usize) {
         let range = std::mem::replace(&mut self.logged_bytes, end)..end;
         let start = executor.server.engine.oplog.end();

@@ -65,7 +65,6 @@ static COPY: CommandSpec = CommandSpec {
         Arg::pure_token("replace", "REPLACE").optional(),
     ],
     find_databases: Some(find_copy_databases),
-    is_bulk: true,
     run: Run::OnShard(copy),
     ..CommandSpec::DEFAULT
 };

@@ -25,7 +25,6 @@ static SINTERSTORE: CommandSpec = CommandSpec {
         KeySpec::range(2, -1, 1).read_only(),
     ],
     args: &[Arg::key("destination"), Arg::key("key").key_spec(1).multiple()],
-    is_bulk: true,
     run: Run::OnShard(sinterstore),
     ..CommandSpec::DEFAULT
 };
@@ -44,7 +43,6 @@ static SUNIONSTORE: CommandSpec = CommandSpec {
         KeySpec::range(2, -1, 1).read_only(),
     ],
     args: &[Arg::key("destination"), Arg::key("key").key_spec(1).multiple()],
-    is_bulk: true,
     run: Run::OnShard(sunionstore),
     ..CommandSpec::DEFAULT
 };
@@ -63,7 +61,6 @@ static SDIFFSTORE: CommandSpec = CommandSpec {
         KeySpec::range(2, -1, 1).read_only(),
     ],
     args: &[Arg::key("destination"), Arg::key("key").key_spec(1).multiple()],
-    is_bulk: true,
     run: Run::OnShard(sdiffstore),
     ..CommandSpec::DEFAULT
 };

@@ -56,7 +56,6 @@ static ZDIFFSTORE: CommandSpec = CommandSpec {
         Arg::integer("numkeys"),
         Arg::key("key").key_spec(1).multiple(),
     ],
-    is_bulk: true,
     run: Run::OnShard(zdiffstore),
     ..CommandSpec::DEFAULT
 };
@@ -121,7 +120,6 @@ static ZINTERSTORE: CommandSpec = CommandSpec {
         Arg::integer("weight").token("WEIGHTS").optional().multiple(),
         Arg::one_of("aggregate", AGGREGATES).token("AGGREGATE").optional(),
     ],
-    is_bulk: true,
     run: Run::OnShard(zinterstore),
     ..CommandSpec::DEFAULT
 };
@@ -167,7 +165,6 @@ static ZUNIONSTORE: CommandSpec = CommandSpec {
         Arg::integer("weight").token("WEIGHTS").optional().multiple(),
         Arg::one_of("aggregate", AGGREGATES).token("AGGREGATE").optional(),
     ],
-    is_bulk: true,
     run: Run::OnShard(zunionstore),
     ..CommandSpec::DEFAULT
 };

@@ -95,7 +95,8 @@ impl ManualCx<'_> {
         self.with_locks(LockScope::KeyNames, f)
     }
 
-    /// Like [`ManualCx::with_barrier`], but waits for no transaction. `f` must not access their keys.
+    /// Like [`ManualCx::with_barrier`], but waits for no transaction. `f` must not access their
+    /// keys.
     pub fn with_unlocked_keys<R>(
         &mut self,
         f: impl FnOnce(&mut Keyspace<'_>) -> R,
