@@ -99,7 +99,13 @@ impl Connector {
     pub(crate) async fn connect_to_keys(&self, address: &str, database: u32) -> Result<Client> {
         let builder = self.builder(address)?.database(database);
         builder.connect().await.map_err(|error| {
-            Error::Other(format!("{address}: cannot use database {database}: {error}"))
+            let is_missing = error.to_string().contains("out of range");
+            let hint = if is_missing {
+                ". Raise `databases`, or `cluster-databases` in a cluster"
+            } else {
+                ""
+            };
+            Error::Other(format!("{address}: cannot use database {database}: {error}{hint}"))
         })
     }
 

@@ -43,6 +43,8 @@ struct Dump {
     /// If set, `payload` is only the digest of the parts that have not expired by this time.
     digest_cutoff_ms: Option<u64>,
     expires_at: Option<Instant>,
+    /// The value is a collection that is written in pieces.
+    is_large: bool,
 }
 
 impl Dump {
@@ -50,11 +52,6 @@ impl Dump {
     fn ttl_ms(&self) -> Option<u64> {
         let ttl = self.expires_at?.saturating_duration_since(Instant::now());
         Some((ttl.as_millis() as u64).max(1))
-    }
-
-    /// The first byte of a payload is its type, which is 0 for a string.
-    fn is_large(&self) -> bool {
-        self.payload.len() > BATCH_BYTES && self.payload[0] != 0
     }
 }
 
@@ -164,15 +161,15 @@ impl Database {
         Ok(series)
     }
 
-    /// Reads keys whose state on the source is `expected`. A payload for a large value would need as
-    /// much memory on the target again, so only its digest is read.
+    /// Reads keys whose state on the source is `expected`. A payload for a large value would need
+    /// as much memory on the target again, so only its digest is read.
     async fn read_target(
         &self,
         keys: &[Key],
         expected: &[Option<Dump>],
     ) -> Result<Vec<Option<Dump>>> {
         let cutoff_ms = unix_ms() + DIGEST_MARGIN_MS;
-        let is_large = |at: usize| expected[at].as_ref().is_some_and(Dump::is_large);
+        let is_large = |at: usize| expected[at].as_ref().is_some_and(|dump| dump.is_large);
         read_with(&self.target, keys, "target", |at| is_large(at).then_some(cutoff_ms)).await
     }
 
@@ -203,7 +200,7 @@ impl Database {
         let client = &self.target;
         let mut batch = client.batch();
         for (key, dump) in keys.iter().zip(dumps) {
-            let command = match dump.as_ref().filter(|dump| !dump.is_large()) {
+            let command = match dump.as_ref().filter(|dump| !dump.is_large) {
                 // For RESTORE, a TTL of 0 means none.
                 Some(dump) => (client.cmd("RESTORE").arg(&key[..]))
                     .arg(dump.ttl_ms().unwrap_or(0))
@@ -217,7 +214,7 @@ impl Database {
             result.map_err(|error| write_error(key, &error))?;
         }
         for (key, dump) in keys.iter().zip(dumps) {
-            if let Some(dump) = dump.as_ref().filter(|dump| dump.is_large()) {
+            if let Some(dump) = dump.as_ref().filter(|dump| dump.is_large) {
                 self.write_pieces(key, dump).await.map_err(|error| write_error(key, &*error))?;
             }
         }
@@ -280,9 +277,11 @@ async fn read_with(
     let dump = |(at, pair): (usize, &[Value])| {
         let (payload, ttl_ms) = (pair[0].as_bytes()?.clone(), pair[1].as_int()?);
         let digest_cutoff_ms = digest_cutoff_ms(at);
+        // The first byte of a payload is its type, which is 0 for a string.
+        let is_large = payload.first() != Some(&0) && rdb::uncompressed_len(&payload) > BATCH_BYTES;
         // PTTL is -2 if the key is gone, and -1 if it has no TTL.
         let expires_at = u64::try_from(ttl_ms).ok().map(|it| now + Duration::from_millis(it));
-        (ttl_ms != -2).then_some(Dump { payload, digest_cutoff_ms, expires_at })
+        (ttl_ms != -2).then_some(Dump { payload, digest_cutoff_ms, expires_at, is_large })
     };
     Ok(replies.chunks_exact(2).enumerate().map(dump).collect())
 }
