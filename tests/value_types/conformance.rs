@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use tsubame::commands::value_types;
+use tsubame_base::protocol::parse_i64;
 use tsubame_storage::keyspace::NotifyClass;
 use tsubame_storage::rdb::{PIECES_MARKER, with_checksum};
 
@@ -400,8 +401,8 @@ fn huge_values_move_in_pieces() {
     wait_for_info(last, &["aof_rewrite_in_progress:0", "aof_rewrite_scheduled:0"]);
     let base = std::fs::read(third.dir().join("appendonlydir/appendonly.aof.2.base.aof"));
     for line in base.expect("the rewrite succeeds").split(|byte| *byte == b'\n') {
-        let is_long = matches!(line, [b'$', digits @ .., b'\r'] if digits.len() > 6 && digits.iter().all(u8::is_ascii_digit));
-        assert!(!is_long, "{}", line.escape_ascii());
+        let length = line.strip_prefix(b"$").and_then(|it| parse_i64(it.trim_ascii_end()));
+        assert!(length < Some(1 << 20), "an argument has {length:?} bytes");
     }
     run(last, "DEBUG LOADAOF");
     assert_eq!(state(last), before, "AOF rewrite");

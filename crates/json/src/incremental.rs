@@ -1,7 +1,7 @@
 //! Parses a document that arrives in parts, without holding its text.
 //!
-//! Only the brackets and separators of long arrays and objects are parsed here. Each entry that fits
-//! in the buffer goes to [`Document::parse`].
+//! Only the brackets and separators of long arrays and objects are parsed here. Each entry that
+//! fits in the buffer goes to [`Document::parse`].
 
 use std::sync::Arc;
 
@@ -158,7 +158,8 @@ mod tests {
 
     #[test]
     fn agrees_with_the_parser_for_any_division_and_any_missing_byte() {
-        let text = br#" {"a" : [1, 2.50,-3e2 ,[[],{},[true,null,"]"]], "long \"text\" \u0041 in a string"],
+        let text = br#" {"a" : [1, 2.50,-3e2 ,[[],{},[true,null,"]"]],
+            "long \"text\" \u0041 in a string"],
             "b\u0062":{"x":1,"y":[10,20,30,40,50,60,70,80,90],"x":{"z":"}"}},"c":[          ]} "#;
         let damaged = (0..text.len()).map(|at| [&text[..at], &text[at + 1..]].concat());
         for input in damaged.chain([text.to_vec(), b"123456".to_vec(), b"[1] [2]".to_vec()]) {

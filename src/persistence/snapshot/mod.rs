@@ -114,8 +114,8 @@ pub enum SnapshotError {
     Io(#[from] io::Error),
 }
 
-/// The RDB auxiliary field with the ranges of slots whose keys a snapshot leaves out. A primary that
-/// loads it must log their drop, because its replicas may still have them.
+/// The RDB auxiliary field with the ranges of slots whose keys a snapshot leaves out. A primary
+/// that loads it must log their drop, because its replicas may still have them.
 pub(super) const LOST_SLOTS_AUX_FIELD: &str = "tsubame-lost-slots";
 
 /// The server state that was captured at the snapshot point.

@@ -135,8 +135,8 @@ impl SparseArray {
         self.root.iter().for_each(|root| _ = root.scan(range, is_reverse, &mut visit_leaf));
     }
 
-    /// Passes the elements within `range` to `visit` until it returns `false`, and returns the index
-    /// of that element. Unlike [`SparseArray::scan`], this rarely has to decode an index.
+    /// Passes the elements within `range` to `visit` until it returns `false`, and returns the
+    /// index of that element. Unlike [`SparseArray::scan`], this rarely has to decode an index.
     #[inline]
     pub fn scan_values(
         &self,
