@@ -1,6 +1,5 @@
 //! Replays commands in a [long task](super::long_task), like the commands of an `EXEC`. That serves
-//! expensive commands, and the commands of a slot import that may need reads from tiered
-//! storage.
+//! expensive commands, and the commands of a slot import that may need reads from tiered storage.
 
 use std::ops::Range;
 use std::sync::Arc;
