@@ -61,8 +61,8 @@ pub(super) async fn ready(State(admin): State<Arc<AdminServer>>) -> ProbeRespons
     // A rolling restart must not stop the next node before this one counts as a copy again.
     let report = server.consensus.get().and_then(|consensus| consensus.report());
     if report.is_some_and(|it| {
-        it.mode == Mode::Strong
-            && matches!(it.state, ShardState::None | ShardState::OutOfSync | ShardState::Down)
+        use ShardState::{InSync, Serving, TooFewCopies, Waiting};
+        it.mode == Mode::Strong && !matches!(it.state, Serving | TooFewCopies | Waiting | InSync)
     }) {
         return unavailable("not in the in-sync set\n");
     }

@@ -169,9 +169,7 @@ fn admit_and_run(
             if matches!(command.spec.run, Run::Exec) {
                 client.discard_transaction();
             }
-            let error =
-                CommandError::ClusterDown("The shard has no primary that can serve consistently");
-            reject(executor, client, Some(command), &error, out);
+            reject(executor, client, Some(command), &executor.server.no_lease_error(), out);
             return Ok(());
         }
         _ => {}

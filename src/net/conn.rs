@@ -23,7 +23,8 @@ pub(super) enum ConnState {
     Idle,
     /// In the queue of ready connections.
     Queued,
-    /// In the TLS handshake. `is_queued` is set while it is in the handshake queue.
+    /// In the TLS handshake, or above `maxclients` before its first request. `is_queued` is set
+    /// while it is in the handshake queue.
     Handshaking {
         is_queued: bool,
     },

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use tsubame_base::shard::WakeSet;
-use tsubame_base::sys::{monotonic_ms, unix_ms};
+use tsubame_base::sys::{monotonic_ms, system_ms, unix_ms};
 use tsubame_cluster::bus::{BusHost, PolicyWatch, RpcStream};
 use tsubame_cluster::nodes_conf::{NodesConfError, NodesFile};
 use tsubame_cluster::settings::{AnnounceSettings, ClientAnnounce, ClusterSettings, EndpointType};
@@ -60,7 +60,7 @@ pub fn prepare(config: &Config) -> Result<PreparedNode, ClusterStartError> {
         Some(conf) => Cluster::load(conf, settings.clone(), seed, now),
         None => Cluster::new(settings.clone(), seed, now),
     };
-    let clocks = || Clocks { steady: monotonic_ms(), wall: unix_ms() };
+    let clocks = || Clocks { steady: monotonic_ms(), wall: system_ms() };
     let handle = ClusterHandle::new(cluster, file, clocks);
     conf.inspect(|conf| handle.add_pending_deletions(&conf.lost_slots));
     handle.save(true).map_err(ClusterStartError::Save)?;

@@ -6,9 +6,23 @@ use tsubame_config::Config;
 /// File descriptors reserved for listeners, logs, snapshots and links to other nodes.
 const RESERVED_FDS: u64 = 32;
 
+/// Further descriptors for a cluster node, so that clients do not use up those of its links.
+const CLUSTER_FDS: u64 = 8192;
+
 /// Raises the open files limit to what `maxclients` needs. If that fails, lowers `maxclients` and
 /// logs a warning. Returns an error if the limit leaves no descriptors for clients.
 pub fn adjust_open_files(config: &Config) -> Result<(), String> {
+    fit_maxclients(config)?;
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    let wanted = config.maxclients.get() as u64 + CLUSTER_FDS;
+    if config.cluster_enabled.get() && current.is_some_and(|soft| soft < wanted) {
+        // The node works without them.
+        _ = set_open_files_limit(maximum.map_or(wanted, |hard| hard.min(wanted)));
+    }
+    Ok(())
+}
+
+fn fit_maxclients(config: &Config) -> Result<(), String> {
     let wanted_clients = config.maxclients.get() as u64;
     let wanted = wanted_clients + RESERVED_FDS;
     let old = getrlimit(Resource::Nofile);

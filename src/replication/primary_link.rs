@@ -279,7 +279,12 @@ impl PrimaryLink {
     /// rejects PSYNC while output is pending.
     async fn handshake(&self, connection: &mut PrimaryConnection) -> Result<(), LinkError> {
         let config = &self.server.config;
-        let reply = connection.request(&["PING"]).await?;
+        let id = self.server.cluster.as_ref().map(|cluster| cluster.map().my_id().to_string());
+        let reply = match id.as_ref().filter(|_| self.server.strong().is_some()) {
+            // This request is admitted above `maxclients`.
+            Some(id) => connection.request(&["REPLCONF", "set-cluster-node-id", id]).await?,
+            None => connection.request(&["PING"]).await?,
+        };
         // An authentication error is expected, since AUTH has not been sent yet.
         let accepted_prefixes = ["+", "-NOAUTH", "-NOPERM", "-ERR operation not permitted"];
         if !accepted_prefixes.iter().any(|start| reply.starts_with(start)) {
@@ -311,8 +316,7 @@ impl PrimaryLink {
         }
         self.send_replconf(connection, &["capa", "eof", "capa", "psync2"]).await?;
         self.send_replconf(connection, &["version", VALKEY_VERSION]).await?;
-        if let Some(cluster) = &self.server.cluster {
-            let id = cluster.with(|cluster, _| cluster.myself().id.to_string());
+        if let Some(id) = id {
             self.send_replconf(connection, &["set-cluster-node-id", &id]).await?;
         }
         self.wait_for_term(connection).await

@@ -35,14 +35,15 @@ pub(crate) fn unblock_clients_after_demotion(server: &Server) {
 /// Makes this server a primary. Returns `false` if it already was one.
 pub fn become_primary(server: &Server, log: &mut PendingWrites) -> bool {
     let (blocker, halt) = (server.promotion_blocker(), server.replication.halt());
-    let was_replica = server.replication.promote(server.engine.oplog.end());
+    let term = server.strong().and_then(|consensus| consensus.active_term());
+    let was_replica = server.replication.promote(server.engine.oplog.end(), term);
     if was_replica {
         if let Some(reason) = blocker {
             tracing::warn!("Becoming a primary by request although {reason}");
         }
         if server.status.has_used_replay_time.swap(false, std::sync::atomic::Ordering::Relaxed) {
             // The other replicas have used their own clocks, so they need a full synchronization.
-            server.replication.reset_history();
+            server.replication.forget_previous_history();
         }
         rewrite_after_promotion(server, halt.is_some_and(|halt| halt.has_diverged));
         record_repl_id_in_aof(server);

@@ -25,6 +25,11 @@ impl Server {
         }
     }
 
+    /// Returns the error for a request that got [`Admission::Refuse`].
+    pub fn no_lease_error(&self) -> CommandError {
+        CommandError::ClusterDown("The shard has no primary that can serve consistently")
+    }
+
     /// Fails if strong consistency is in effect, because `operation` cannot keep its guarantee.
     pub fn check_not_strong(&self, operation: &str) -> CommandResult {
         match self.strong() {

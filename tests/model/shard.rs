@@ -17,11 +17,14 @@ const COPIES_MIN: usize = 2;
 const NO_LOSS: &str = "every node that can be elected has all committed writes";
 const SURVIVOR: &str = "one fault leaves a node that can be elected";
 const ONE_HISTORY: &str = "committed writes form one sequence";
+const WAY_OUT: &str = "the shard can serve again, whichever nodes are lost";
 const NO_STALE_READ: &str = "a node that serves reads has all committed writes";
 
 struct Shard {
     bounds: Bounds,
     defect: Option<Defect>,
+    /// Also checks [`WAY_OUT`], which takes much longer for each state.
+    checks_recovery: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -46,7 +49,10 @@ enum Defect {
     AnyNodeIsElected,
     LeaversAreNeverEligible,
     LeaversStayEligible,
-    EligibleNodeReplacesALiveMember,
+    PrimaryNeedsNoVoterLease,
+    SuccessorIgnoresTheVoterLease,
+    EligibleNodeWaitsForTheMembers,
+    LossIsNeverAccepted,
     LeaseStartsAtAcknowledgement,
     SuccessorIgnoresItsPromise,
     RestartForgetsThePromise,
@@ -60,7 +66,7 @@ struct Log(u8);
 type Members = [Option<u8>; NODES];
 
 /// The record of the shard in Raft.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 struct Metadata {
     version: u8,
     term: u8,
@@ -70,6 +76,7 @@ struct Metadata {
     members: Members,
     /// The nodes that have left since the set last had [`COPIES_MIN`] members.
     eligible: Members,
+    follows_voter_lease: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -92,6 +99,7 @@ struct Primary {
     /// The in-sync set of a proposal whose outcome the primary does not know.
     proposed: Option<Members>,
     acks: [Option<Ack>; NODES],
+    has_voter_lease: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -125,6 +133,7 @@ enum Action {
     ReceiveFrom(usize),
     DeliverAck,
     EndPromise,
+    RenewVoterLease,
     /// The primary proposes to add a node to the in-sync set, or to remove it.
     ProposeChange(usize),
     /// The argument has a bit for each member that did not answer.
@@ -181,7 +190,10 @@ impl Shard {
     }
 
     fn serves_reads(&self, id: usize, node: &Node) -> bool {
-        self.required_acks(id, node).is_some_and(|acks| acks.iter().all(|ack| ack.has_lease))
+        let needs_voters =
+            node.view.eligible != [None; NODES] && !self.has(Defect::PrimaryNeedsNoVoterLease);
+        (!needs_voters || node.primary.is_some_and(|it| it.has_voter_lease))
+            && self.required_acks(id, node).is_some_and(|acks| acks.iter().all(|it| it.has_lease))
     }
 
     fn commit(&self, state: &mut State, id: usize) -> Option<()> {
@@ -239,7 +251,8 @@ impl Shard {
             }
         };
         primary.proposed = Some(members);
-        self.propose(state, id, Metadata { members, ..state.nodes[id].view })
+        let record = Metadata { members, follows_voter_lease: false, ..state.nodes[id].view };
+        self.propose(state, id, record)
     }
 
     fn propose_election(&self, state: &mut State, id: usize, silent: u8) -> Option<()> {
@@ -248,13 +261,17 @@ impl Shard {
         let is_lost = |other: usize| view.members[other] != Some(state.nodes[other].incarnation);
         let is_candidate = self.is_member(&view.members, id, incarnation)
             || self.is_member(&view.eligible, id, incarnation)
-                && ((0..NODES).all(is_lost) || self.has(Defect::EligibleNodeReplacesALiveMember));
+                && ((0..NODES).all(is_lost) || !self.has(Defect::EligibleNodeWaitsForTheMembers));
         require(primary.is_none() && (is_candidate || self.has(Defect::AnyNodeIsElected)))?;
-        let mut members: Members =
-            std::array::from_fn(|other| view.members[other].filter(|_| silent >> other & 1 == 0));
+        let mut members: Members = std::array::from_fn(|other| {
+            view.members[other].or(view.eligible[other]).filter(|_| silent >> other & 1 == 0)
+        });
         members[id] = Some(incarnation);
-        let (term, primary) = (view.term + 1, id as u8);
-        self.propose(state, id, Metadata { term, primary, primary_run: run, members, ..view })
+        let follows_voter_lease = view.follows_voter_lease
+            || (0..NODES).any(|node| members[node].is_some() && view.members[node].is_none());
+        let (term, primary, primary_run) = (view.term + 1, id as u8, run);
+        let record = Metadata { term, primary, primary_run, members, follows_voter_lease, ..view };
+        self.propose(state, id, record)
     }
 
     /// `record` has the version that it replaces. A proposal that Raft will reject is not kept.
@@ -306,6 +323,71 @@ impl Shard {
     }
 }
 
+impl Shard {
+    /// Follows `tsubame cluster recover` and `add-node` after the permanent loss of the nodes that
+    /// have a bit in `lost`. Returns `None` unless the shard then commits a write and serves reads.
+    /// It must also keep every committed write if the voters and a complete copy have survived.
+    fn recover(&self, mut state: State, lost: u8) -> Option<()> {
+        use Action::*;
+        let bounds = Bounds { members: 0, writes: 3, versions: u8::MAX, faults: u8::MAX };
+        let model = Self { bounds, ..*self };
+        let run = |state: &mut State, id: usize, actions: &[Action]| {
+            for action in actions {
+                *state = model.next_state(state, (id, *action)).unwrap_or(*state);
+            }
+        };
+        let survivors = || (0..NODES).filter(|id| lost >> id & 1 == 0);
+        let has_voters = survivors().count() > NODES / 2;
+        if !has_voters {
+            let views = survivors().map(|id| state.nodes[id].view);
+            state.metadata = views.max_by_key(|view| view.version)?;
+        }
+        // Unfinished proposals are cancelled.
+        (state.proposals, state.in_transit) = ([None; NODES], [None; NODES]);
+        for id in 0..NODES {
+            let primary = state.nodes[id].primary.filter(|_| lost >> id & 1 == 0);
+            state.nodes[id].primary = primary.map(|it| Primary { proposed: None, ..it });
+            run(&mut state, id, &[Learn, EndPromise]);
+        }
+        let complete = survivors().find(|id| model.is_electable(&state, *id));
+        let active = survivors().find(|id| state.nodes[*id].primary.is_some());
+        let id = active.or(complete).or(survivors().next())?;
+        if !has_voters || complete.is_none() {
+            state.committed = Log::default();
+        }
+        if complete.is_none() {
+            require(!self.has(Defect::LossIsNeverAccepted))?;
+            let Node { incarnation, run, view, .. } = state.nodes[id];
+            state.metadata = Metadata {
+                version: view.version + 1,
+                term: view.term + 1,
+                primary: id as u8,
+                primary_run: run,
+                members: std::array::from_fn(|node| (node == id).then_some(incarnation)),
+                ..Metadata::default()
+            };
+        } else if active.is_none() {
+            run(&mut state, id, &[ProposeElection(!(1 << id)), AcceptProposal]);
+        }
+        run(&mut state, id, &[Learn, BecomePrimary]);
+        // One replica is enough. The tool replaces a lost node with an empty one.
+        let (replica, spare) = ((id + 1) % NODES, (id + 2) % NODES);
+        for other in [spare, replica] {
+            if state.metadata.members[other].is_some() {
+                run(&mut state, id, &[ProposeChange(other), AcceptProposal, Learn]);
+            }
+        }
+        run(&mut state, replica, &[LoseData]);
+        for step in [&[ProposeChange(replica), AcceptProposal, Learn, Write][..], &[Commit]] {
+            run(&mut state, replica, &[ReceiveFrom(id), ReceiveFrom(id), DeliverAck]);
+            run(&mut state, id, step);
+        }
+        let primary = &state.nodes[id];
+        require(state.committed == primary.log && !state.has_forked)?;
+        require(model.serves_reads(id, primary))
+    }
+}
+
 impl Model for Shard {
     type State = State;
     type Action = (usize, Action);
@@ -314,8 +396,7 @@ impl Model for Shard {
         let members = std::array::from_fn(|id| (id < self.bounds.members).then_some(0));
         let eligible =
             std::array::from_fn(|id| (self.bounds.members..COPIES_MIN).contains(&id).then_some(0));
-        let metadata =
-            Metadata { version: 0, term: 0, primary: 0, primary_run: 0, members, eligible };
+        let metadata = Metadata { members, eligible, ..Metadata::default() };
         let node = |id| Node {
             incarnation: 0,
             run: 0,
@@ -349,6 +430,7 @@ impl Model for Shard {
                 Commit,
                 DeliverAck,
                 EndPromise,
+                RenewVoterLease,
                 AcceptProposal,
                 Learn,
                 BecomePrimary,
@@ -380,6 +462,10 @@ impl Model for Shard {
                     .for_each(|it| it.acks[id] = Some(ack));
             }
             Action::EndPromise => self.end_promise(&mut state, id),
+            Action::RenewVoterLease => {
+                require(node.view == state.metadata && node.view.eligible != [None; NODES])?;
+                node.primary.as_mut()?.has_voter_lease = true;
+            }
             Action::ProposeChange(other) => self.propose_change(&mut state, id, other)?,
             Action::ProposeElection(silent) => self.propose_election(&mut state, id, silent)?,
             Action::AcceptProposal => {
@@ -391,7 +477,18 @@ impl Model for Shard {
                 node.primary = primary.map(|primary| Primary { proposed: None, ..primary });
                 node.view = state.metadata;
             }
-            Action::BecomePrimary => self.become_primary(node, id)?,
+            Action::BecomePrimary => {
+                self.become_primary(node, id)?;
+                // The wait outlasts the leases of earlier terms, which cannot be renewed.
+                let term = node.view.term;
+                if node.view.follows_voter_lease && !self.has(Defect::SuccessorIgnoresTheVoterLease)
+                {
+                    let earlier = state.nodes.iter_mut().filter(|it| it.view.term < term);
+                    earlier
+                        .filter_map(|it| it.primary.as_mut())
+                        .for_each(|it| it.has_voter_lease = false);
+                }
+            }
             Action::Restart => self.restart(&mut state, id, true)?,
             Action::LoseData => self.restart(&mut state, id, false)?,
             Action::BeginFullSync => {
@@ -422,6 +519,10 @@ impl Model for Shard {
                     node.log.starts_with(state.committed) || !model.serves_reads(id, node)
                 })
             }),
+            Property::<Self>::always(WAY_OUT, |model, state| {
+                let mut losses = 0..(1 << NODES) - 1;
+                !model.checks_recovery || losses.all(|lost| model.recover(*state, lost).is_some())
+            }),
             Property::<Self>::sometimes("a successor serves a committed write", |model, state| {
                 state.committed.len() > 0 && model.serves_reads(1, &state.nodes[1])
             }),
@@ -434,7 +535,16 @@ fn require(condition: bool) -> Option<()> {
 }
 
 fn check(members: usize, writes: u8, versions: u8, faults: u8) {
-    verify(Shard { bounds: Bounds { members, writes, versions, faults }, defect: None });
+    let bounds = Bounds { members, writes, versions, faults };
+    verify(Shard { bounds, defect: None, checks_recovery: false });
+}
+
+#[test]
+fn every_state_has_a_way_out() {
+    for (members, versions, faults) in [(1, 1, 1), (2, 1, 1), (3, 1, 0)] {
+        let bounds = Bounds { members, writes: 1, versions, faults };
+        verify(Shard { bounds, defect: None, checks_recovery: true });
+    }
 }
 
 #[test]
@@ -471,13 +581,17 @@ fn each_rule_is_needed() {
         (PrimaryResumesItsTerm, ONE_HISTORY, (2, 2, 1, 1)),
         (LeaversAreNeverEligible, SURVIVOR, (2, 1, 1, 1)),
         (LeaversStayEligible, NO_LOSS, (3, 1, 1, 0)),
-        (EligibleNodeReplacesALiveMember, NO_STALE_READ, (1, 1, 2, 0)),
+        (PrimaryNeedsNoVoterLease, NO_STALE_READ, (1, 1, 2, 0)),
+        (SuccessorIgnoresTheVoterLease, NO_STALE_READ, (1, 1, 2, 0)),
+        (EligibleNodeWaitsForTheMembers, WAY_OUT, (2, 1, 1, 0)),
+        (LossIsNeverAccepted, WAY_OUT, (2, 1, 0, 1)),
         (LeaseStartsAtAcknowledgement, NO_STALE_READ, (3, 1, 1, 0)),
         (SuccessorIgnoresItsPromise, NO_STALE_READ, (3, 1, 1, 0)),
         (RestartForgetsThePromise, NO_STALE_READ, (3, 1, 1, 1)),
     ] {
         print!("{defect:?}: ");
         let bounds = Bounds { members, writes, versions, faults };
-        refute(Shard { bounds, defect: Some(defect) }, property);
+        let checks_recovery = property == WAY_OUT;
+        refute(Shard { bounds, defect: Some(defect), checks_recovery }, property);
     }
 }

@@ -27,7 +27,9 @@ pub mod slot_map;
 pub mod slot_set;
 pub mod slot_stats;
 pub mod state;
+pub mod term_start;
 
 pub use handle::{Clocks, ClusterHandle};
 pub use node_id::NodeId;
 pub use slot_set::{SLOTS, SlotSet};
+pub use term_start::TermStart;

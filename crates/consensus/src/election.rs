@@ -1,7 +1,7 @@
 //! Decides when a node proposes itself as the primary of its shard.
 //!
-//! Any member can be elected safely. The ranking by offset only avoids full synchronizations, which
-//! a replica needs if its log is longer than that of the new primary.
+//! Any node with all committed writes can be elected safely. The ranking by offset only avoids full
+//! synchronizations, which a replica needs if its log is longer than that of the new primary.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,6 +29,16 @@ pub(crate) struct Election {
     is_suspecting: bool,
     /// When this node or another member began to want an election.
     started_ms: Option<u64>,
+    /// When this node last had a replication link, or had no use for one.
+    linked_ms: u64,
+}
+
+/// Checks the log of a node that has restarted against those of the other nodes. Its own files
+/// cannot prove that they were not truncated or replaced by an older copy.
+#[derive(Debug, Default)]
+pub(crate) struct Confirmation {
+    /// An offset that includes everything that had committed at the restart.
+    goal: Option<u64>,
 }
 
 /// The inputs of an election.
@@ -39,6 +49,8 @@ pub(crate) struct Context<'a> {
     pub(crate) answers: &'a Answers,
     /// Gossip has flagged the primary as failed.
     pub(crate) is_primary_flagged: bool,
+    /// This node receives a snapshot or the replication stream.
+    pub(crate) is_linked: bool,
     /// `CLUSTER FAILOVER` has asked this node to take over.
     pub(crate) is_manual: bool,
     pub(crate) now_ms: u64,
@@ -60,7 +72,11 @@ impl Election {
     pub(crate) fn poll(&mut self, cx: &Context<'_>) -> Option<Update> {
         let &Context { record, own, now_ms, timeout_ms, .. } = cx;
         if self.term != record.term {
-            *self = Self { term: record.term, observed_ms: now_ms, ..Self::default() };
+            let (term, observed_ms, linked_ms) = (record.term, now_ms, now_ms);
+            *self = Self { term, observed_ms, linked_ms, ..Self::default() };
+        }
+        if cx.is_linked || !cx.is_needed_by_primary() {
+            self.linked_ms = now_ms;
         }
         self.is_suspecting = self.has_primary_failed(cx);
         let is_requested = cx
@@ -74,18 +90,20 @@ impl Election {
         let me =
             own.member().filter(|_| own.is_electable && (own.allows_failover || cx.is_manual))?;
         let waited_ms = now_ms - started_ms;
-        if !cx.may_elect(&me) {
+        if own.is_unconfirmed || !record.has_all_writes(&me) {
             // A shard without slots has no data to lose.
             let is_due = record.slots.is_empty() && waited_ms >= RANK_DELAY_MS;
             return own.candidate().filter(|_| is_due).map(Update::AcceptLoss);
         }
+        if !record.members.contains(&me) && !self.improves_on_primary(cx) {
+            return None;
+        }
         let peers = || cx.members_since(started_ms).filter(|peer| peer.is_electable);
         let prefixes = peers().filter(|peer| peer.offset <= own.offset);
-        let staying = prefixes.filter_map(Status::member).filter(|it| record.members.contains(it));
-        let members: BTreeSet<Member> = staying.chain([me]).collect();
+        let members: BTreeSet<Member> = prefixes.filter_map(Status::member).chain([me]).collect();
         let is_better = |peer: &&Status| {
             peer.allows_failover
-                && peer.member().is_some_and(|member| cx.may_elect(&member))
+                && !peer.is_unconfirmed
                 && peer.claimed_term != Some(record.term)
                 && cx.rank(peer) > cx.rank(own)
         };
@@ -113,7 +131,33 @@ impl Election {
             primary.revision >= self.term && primary.claimed_term != Some(self.term)
         });
         let is_silent = answer.is_none_or(|(_, sent_ms)| is_overdue(sent_ms));
-        has_resigned || is_overdue(self.observed_ms) && (is_silent || cx.is_primary_flagged)
+        let is_cut_off = cx.now_ms.saturating_sub(self.linked_ms) > 2 * cx.timeout_ms;
+        has_resigned
+            || is_cut_off
+            || is_overdue(self.observed_ms) && (is_silent || cx.is_primary_flagged)
+    }
+
+    /// Decides whether an eligible node takes over. Nodes that cannot reach each other would
+    /// otherwise take turns, and none could serve even reads.
+    fn improves_on_primary(&self, cx: &Context<'_>) -> bool {
+        let since_ms = cx.now_ms.saturating_sub(cx.timeout_ms / 2);
+        let allies = cx.peers_since(since_ms).filter(|it| it.suspected_term == Some(self.term));
+        let has_copies = allies.count() + 1 >= cx.record.copies_needed(cx.copies_min);
+        let is_gone = cx.is_primary_flagged || cx.record.members.iter().all(|it| cx.is_lost(it));
+        cx.is_manual || self.is_suspecting && (has_copies || is_gone)
+    }
+}
+
+impl Confirmation {
+    /// Returns `true` once the log is as long as those of the other nodes with all committed
+    /// writes, or none of them is left. `is_known` is `false` for a node that has been forgotten.
+    pub(crate) fn poll(&mut self, cx: &Context<'_>, is_known: impl Fn(&NodeId) -> bool) -> bool {
+        let witnesses = cx.members_since(cx.now_ms.saturating_sub(cx.timeout_ms));
+        // Under load, the other logs are always ahead. An earlier length is sufficient.
+        self.goal = witnesses.map(|it| it.offset).max().into_iter().chain(self.goal).min();
+        let mut others = cx.record.holders().filter(|it| it.node != cx.own.node);
+        self.goal.is_some_and(|goal| cx.own.offset >= goal)
+            || others.all(|it| !is_known(&it.node) || cx.is_lost(it))
     }
 }
 
@@ -125,25 +169,32 @@ impl Context<'_> {
         }
     }
 
-    /// Iterates over the other nodes with all committed writes that have answered since a time.
-    fn members_since(&self, since_ms: u64) -> impl Iterator<Item = &Status> {
+    /// Iterates over the other nodes of the shard that have answered since a time.
+    fn peers_since(&self, since_ms: u64) -> impl Iterator<Item = &Status> {
         let recent = self.answers.values().filter(move |(_, sent_ms)| *sent_ms >= since_ms);
-        recent.map(|(status, _)| status).filter(|status| {
-            status.shard == self.own.shard
-                && status.member().is_some_and(|member| self.record.has_all_writes(&member))
-        })
+        recent.map(|(status, _)| status).filter(|status| status.shard == self.own.shard)
     }
 
-    /// The primary has no lease from an eligible node, so that node must know that no member can
-    /// still serve. An answer from before the member joined would not prove that.
-    fn may_elect(&self, candidate: &Member) -> bool {
-        let is_lost = |member: &Member| {
-            self.answer_of(&member.node).is_some_and(|(status, _)| {
-                status.revision >= self.record.version && status.has_replaced(member)
-            })
-        };
-        self.record.members.contains(candidate)
-            || self.record.eligible.contains(candidate) && self.record.members.iter().all(is_lost)
+    /// Like [`Context::peers_since`], for the nodes with all committed writes.
+    fn members_since(&self, since_ms: u64) -> impl Iterator<Item = &Status> {
+        let has_all_writes = |member| self.record.has_all_writes(&member);
+        self.peers_since(since_ms).filter(move |it| it.member().is_some_and(has_all_writes))
+    }
+
+    /// Returns `true` if the primary has served in its term, and now lacks this node as a copy.
+    fn is_needed_by_primary(&self) -> bool {
+        let (record, own) = (self.record, self.own);
+        record.members.len() < record.copies_needed(self.copies_min)
+            && own.is_electable
+            && own.member().is_some_and(|me| !record.members.contains(&me))
+            && self.answer_of(&record.primary.member.node).is_some_and(|it| it.0.has_committed)
+    }
+
+    /// Returns `true` if the node has reported another incarnation since it became a member.
+    fn is_lost(&self, member: &Member) -> bool {
+        self.answer_of(&member.node).is_some_and(|(status, _)| {
+            status.revision >= self.record.version && status.has_replaced(member)
+        })
     }
 
     /// A restarted primary ranks lower, because it has to wait for a lease period.

@@ -2,12 +2,13 @@
 //!
 //! In this crate a *shard* is a primary with its replicas. The modules form three layers:
 //!
-//! - `metadata`, `shared`, `term` and `election` contain the rules. They perform no I/O.
+//! - `metadata`, `shared`, `term`, `stalls`, `election` and `clock` contain the rules, without I/O.
 //! - `raft`, `rpc` and `file` replicate, transfer and store the metadata.
 //! - `node` connects them to the server, through [`Consensus`] and [`Host`].
 //!
 //! This crate does not know about keys, commands or clients. It sees data only as log offsets.
 
+mod clock;
 mod election;
 mod error;
 mod file;
@@ -17,6 +18,7 @@ mod node;
 mod raft;
 mod rpc;
 mod shared;
+mod stalls;
 mod term;
 #[cfg(test)]
 mod tests;

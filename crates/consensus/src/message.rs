@@ -47,6 +47,9 @@ pub(crate) struct Heartbeat {
     pub(crate) metadata: Option<Metadata>,
     /// In a response: the sender grants the primary a lease.
     pub(crate) has_promised: bool,
+    /// The length of that promise, if it is not the lease period that the primary knows.
+    #[serde(default)]
+    pub(crate) promise_ms: Option<u64>,
 }
 
 /// What a node reports about itself.
@@ -63,11 +66,20 @@ pub(crate) struct Status {
     pub(crate) revision: u64,
     pub(crate) offset: u64,
     pub(crate) is_electable: bool,
+    /// It has restarted, and no other node has confirmed yet that its log is complete.
+    #[serde(default)]
+    pub(crate) is_unconfirmed: bool,
     pub(crate) allows_failover: bool,
     /// The term in which it is the primary, or is about to be.
     pub(crate) claimed_term: Option<u64>,
     /// The same, once it acts as the primary.
     pub(crate) active_term: Option<u64>,
+    /// It acts as the primary, and has committed the log of its election.
+    #[serde(default)]
+    pub(crate) has_committed: bool,
+    /// The Unix time in milliseconds by the clock of its shard, if it knows that clock.
+    #[serde(default)]
+    pub(crate) clock_ms: Option<u64>,
     /// The term whose primary it considers failed.
     pub(crate) suspected_term: Option<u64>,
     /// It takes part in no slot migration and no failover by gossip.

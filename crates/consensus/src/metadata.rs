@@ -73,6 +73,9 @@ pub(crate) struct Shard {
     pub(crate) members: BTreeSet<Member>,
     /// Former members that have every committed write, because the set is too small to commit.
     pub(crate) eligible: BTreeSet<Member>,
+    /// An earlier primary may have a lease from the voters, which the elected node must wait out.
+    #[serde(default)]
+    pub(crate) follows_voter_lease: bool,
     pub(crate) slots: SlotSet,
     /// The names of the slot migrations whose keys this shard has committed.
     pub(crate) imports: BTreeSet<NodeId>,
@@ -111,6 +114,17 @@ pub enum Change {
         source: NodeId,
         source_term: u64,
         slots: Box<SlotSet>,
+    },
+    /// Gives slots of a shard that is lost to another shard, without their keys.
+    ReassignSlots {
+        source: NodeId,
+        source_version: u64,
+        target: NodeId,
+        slots: Box<SlotSet>,
+    },
+    SetLease {
+        old_ms: u64,
+        lease_ms: u64,
     },
     Share(SharedChange),
 }
@@ -206,23 +220,44 @@ impl Metadata {
                 require(self.shard(&shard)?.version == version)?;
                 self.update_shard(&shard, update, revision)?;
             }
+            Change::SetLease { old_ms, lease_ms } => {
+                require(self.lease_ms == old_ms)?;
+                self.lease_ms = lease_ms;
+            }
+            Change::ReassignSlots { source, source_version, target, slots } => {
+                let lost = self.shard(&source).filter(|it| it.version == source_version)?;
+                require(source != target && slots.difference(&lost.slots).is_empty())?;
+                self.transfer_slots(&source, &target, &slots, revision)?;
+            }
             Change::MoveSlots { name, source, source_term, slots } => {
                 let is_valid = self.shard(&source).is_some_and(|source| {
                     source.term == source_term && slots.difference(&source.slots).is_empty()
                 });
-                let epoch = self.next_epoch();
                 let mut others = self.shards.iter_mut().filter(|(id, _)| **id != source);
-                let (_, target) = others.find(|(_, shard)| shard.imports.contains(&name))?;
+                let (&id, target) = others.find(|(_, shard)| shard.imports.contains(&name))?;
                 target.imports.remove(&name);
                 target.version = revision;
                 if is_valid {
-                    target.slots.insert_all(&slots);
-                    target.config_epoch = epoch;
-                    let source = self.shards.get_mut(&source)?;
-                    (source.slots, source.version) = (source.slots.difference(&slots), revision);
+                    self.transfer_slots(&source, &id, &slots, revision)?;
                 }
             }
         }
+        Some(())
+    }
+
+    fn transfer_slots(
+        &mut self,
+        source: &NodeId,
+        target: &NodeId,
+        slots: &SlotSet,
+        revision: u64,
+    ) -> Option<()> {
+        let epoch = self.next_epoch();
+        let target = self.shards.get_mut(target)?;
+        target.slots.insert_all(slots);
+        (target.config_epoch, target.version) = (epoch, revision);
+        let source = self.shards.get_mut(source)?;
+        (source.slots, source.version) = (source.slots.difference(slots), revision);
         Some(())
     }
 
@@ -232,11 +267,14 @@ impl Metadata {
         match update {
             Update::SetMembers(members) => {
                 require(members.contains(&shard.primary.member))?;
+                // Only a primary that has started its term proposes this.
+                shard.follows_voter_lease = false;
                 shard.set_members(members);
             }
             Update::Elect { primary, members } => {
                 let is_complete = members.iter().all(|member| shard.has_all_writes(member));
                 require(is_complete && members.contains(&primary.member))?;
+                shard.follows_voter_lease |= !members.is_subset(&shard.members);
                 shard.set_members(members);
                 (shard.primary, shard.term, shard.config_epoch) = (primary, revision, epoch);
                 shard.imports.clear();
@@ -266,8 +304,17 @@ impl Metadata {
 
 impl Shard {
     pub(crate) fn new(term: u64, config_epoch: u64, primary: Candidate, slots: SlotSet) -> Self {
-        let (members, eligible, imports) = ([primary.member].into(), [].into(), [].into());
-        Self { version: term, term, config_epoch, primary, members, eligible, slots, imports }
+        Self {
+            version: term,
+            term,
+            config_epoch,
+            primary,
+            members: [primary.member].into(),
+            eligible: BTreeSet::new(),
+            follows_voter_lease: false,
+            slots,
+            imports: BTreeSet::new(),
+        }
     }
 
     /// Returns the number of members that a commit needs. A shard without keys needs no replica.
@@ -277,6 +324,11 @@ impl Shard {
 
     pub(crate) fn has_all_writes(&self, member: &Member) -> bool {
         self.members.contains(member) || self.eligible.contains(member)
+    }
+
+    /// Iterates over the copies that have all committed writes.
+    pub(crate) fn holders(&self) -> impl Iterator<Item = &Member> + Clone {
+        self.members.union(&self.eligible)
     }
 
     /// Returns the change that applies `update` to this version of the record.

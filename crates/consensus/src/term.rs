@@ -6,7 +6,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tsubame_cluster::NodeId;
+
 use crate::metadata::{Member, Shard};
+use crate::stalls::{STALL_MS, Stalls};
+
+/// The length of a lease from the voters. It is a constant, so that no change of the settings can
+/// make a successor wait for less.
+pub(crate) const VOTER_LEASE_MS: u64 = 2000;
+
+/// The time in which a healthy replica answers the next heartbeat.
+const HEARTBEAT_MS: u64 = 300;
 
 /// A member whose replication link has closed is removed after this time.
 const RECONNECT_MS: u64 = 300;
@@ -26,6 +36,9 @@ pub(crate) struct Term {
     started_ms: u64,
     /// `None` until the log up to `start_offset` has committed.
     committed: Option<u64>,
+    voter_lease_until_ms: u64,
+    stalls: BTreeMap<NodeId, Stalls>,
+    reviewed_ms: u64,
 }
 
 /// What the primary knows about one replica. Times are monotonic.
@@ -62,6 +75,9 @@ impl Term {
             start_offset: u64::MAX,
             started_ms: now_ms,
             committed: None,
+            voter_lease_until_ms: 0,
+            stalls: BTreeMap::new(),
+            reviewed_ms: now_ms,
         }
     }
 
@@ -80,9 +96,17 @@ impl Term {
         self.committed.unwrap_or(0)
     }
 
+    /// Returns `true` if the log of the election has committed.
+    pub(crate) fn has_committed(&self) -> bool {
+        self.committed.is_some()
+    }
+
     /// Adopts a newer record of the same term, which decides all earlier proposals.
     pub(crate) fn update(&mut self, record: &Shard, copies_min: usize) {
         if record.term == self.record.term && record.version > self.record.version {
+            for removed in self.record.members.difference(&record.members) {
+                self.stalls.entry(removed.node).and_modify(Stalls::record_removal);
+            }
             (self.record, self.copies_min) = (record.clone(), copies_min);
             self.awaited = replicas_of(record);
         }
@@ -101,8 +125,17 @@ impl Term {
     pub(crate) fn record_promise(&mut self, member: Member, sent_ms: u64, lease_ms: u64) {
         let progress = self.progress(member, sent_ms);
         progress.promised_ms = progress.promised_ms.max(sent_ms);
-        // The replica's clock may be 10% faster.
-        progress.lease_until_ms = sent_ms.saturating_add(lease_ms / 10 * 9);
+        progress.lease_until_ms = lease_end(sent_ms, lease_ms);
+    }
+
+    /// Returns `true` if a node can be elected that has given this primary no promise.
+    pub(crate) fn needs_voter_lease(&self) -> bool {
+        !self.record.eligible.is_empty()
+    }
+
+    /// Records that the voters knew of no later term at some time after `sent_ms`.
+    pub(crate) fn record_voter_lease(&mut self, sent_ms: u64) {
+        self.voter_lease_until_ms = lease_end(sent_ms, VOTER_LEASE_MS);
     }
 
     /// Advances the commit offset, given the offset that the primary itself can acknowledge.
@@ -120,7 +153,8 @@ impl Term {
             return 0;
         }
         let lease = |member| self.replicas.get(member).map_or(0, |it| it.lease_until_ms);
-        self.awaited.iter().map(lease).min().unwrap_or(u64::MAX)
+        let of_voters = self.needs_voter_lease().then_some(self.voter_lease_until_ms);
+        self.awaited.iter().map(lease).chain(of_voters).min().unwrap_or(u64::MAX)
     }
 
     /// Returns `true` if no command can run before a replica has been synchronized.
@@ -130,6 +164,7 @@ impl Term {
 
     /// Restarts the timeouts after this process was suspended. Leases are not extended.
     pub(crate) fn restart_timeouts(&mut self, now_ms: u64) {
+        self.reviewed_ms = now_ms;
         for it in self.replicas.values_mut() {
             (it.promised_ms, it.connected_ms, it.goal_ms) = (now_ms, now_ms, now_ms);
         }
@@ -145,15 +180,24 @@ impl Term {
         self.awaited.clone().into_iter().for_each(|member| _ = self.progress(member, now_ms));
         self.replicas.retain(|it, _| self.awaited.contains(it) || link_of(it) == Link::Online);
         let required = Some(self.committed().max(self.start_offset));
-        let lag_ms_max = if self.has_enough_copies() { timeout_ms / 2 } else { u64::MAX };
-        let (mut members, mut has_failure) = (BTreeSet::from([self.record.primary.member]), false);
+        let mut failed = BTreeSet::new();
         for (member, progress) in &mut self.replicas {
             if !progress.check(now_ms, timeout_ms, log_end, link_of(member)) {
-                has_failure |= self.awaited.contains(member);
-                continue;
+                failed.insert(*member);
             }
+        }
+        self.review_stalls((now_ms, timeout_ms), &mut failed, link_of);
+        let has_failure = !failed.is_disjoint(&self.awaited);
+        let (mut members, needs_copies) =
+            (BTreeSet::from([self.record.primary.member]), !self.has_enough_copies());
+        for (member, progress) in self.replicas.iter().filter(|it| !failed.contains(it.0)) {
+            let stalls = self.stalls.get(&member.node);
+            let is_fit = |lag_ms| {
+                lag_ms <= timeout_ms / 2
+                    && !stalls.is_some_and(|it| it.is_on_probation(now_ms, timeout_ms))
+            };
             // Commits wait for a joining replica first. Under load it would never catch up otherwise.
-            if progress.lag_ms.is_some_and(|lag_ms| lag_ms <= lag_ms_max)
+            if progress.lag_ms.is_some_and(|lag_ms| needs_copies || is_fit(lag_ms))
                 && progress.lease_until_ms > now_ms
             {
                 self.awaited.insert(*member);
@@ -168,6 +212,44 @@ impl Term {
         (has_failure || members != self.record.members).then_some(members)
     }
 
+    /// Adds the replicas to `failed` that have stalled too often, if the shard can spare them. A
+    /// replica is compared with the other members, so that a slow network or slow disks on all nodes
+    /// remove none.
+    fn review_stalls(
+        &mut self,
+        (now_ms, timeout_ms): (u64, u64),
+        failed: &mut BTreeSet<Member>,
+        link_of: impl Fn(&Member) -> Link,
+    ) {
+        let elapsed_ms = now_ms.saturating_sub(std::mem::replace(&mut self.reviewed_ms, now_ms));
+        let copies_needed = self.record.copies_needed(self.copies_min);
+        for (member, progress) in &self.replicas {
+            let is_other = |it: &Member| {
+                it != member && self.record.members.contains(it) && !failed.contains(it)
+            };
+            let others = self.replicas.iter().filter(|(other, _)| is_other(other));
+            let lags = others.map(|(_, it)| it.delay_ms(now_ms).max(it.lag_ms.unwrap_or(0)));
+            let (count, best_ms) = (lags.clone().count(), lags.min().unwrap_or(0));
+            if link_of(member) != Link::Online
+                || progress.delay_ms(now_ms) <= STALL_MS.max(2 * best_ms)
+            {
+                let stalls = self.stalls.get_mut(&member.node);
+                if stalls.is_some_and(|it| {
+                    !it.is_on_probation(now_ms, timeout_ms) && !it.decay(elapsed_ms)
+                }) {
+                    self.stalls.remove(&member.node);
+                }
+                continue;
+            }
+            let stalls = self.stalls.entry(member.node).or_default();
+            let waited_ms = if self.awaited.contains(member) { elapsed_ms } else { 0 };
+            stalls.record(now_ms, waited_ms, timeout_ms);
+            if stalls.are_excessive(timeout_ms) && count + 1 >= copies_needed.max(2) {
+                failed.insert(*member);
+            }
+        }
+    }
+
     fn is_new(&self, now_ms: u64) -> bool {
         now_ms < self.started_ms + START_GRACE_MS
     }
@@ -180,6 +262,11 @@ impl Term {
 }
 
 impl Progress {
+    /// Returns for how long an acknowledgement or a promise has been overdue.
+    fn delay_ms(&self, now_ms: u64) -> u64 {
+        now_ms.saturating_sub(self.goal_ms.min(self.promised_ms + HEARTBEAT_MS))
+    }
+
     /// Updates the timers. Returns `false` if the replica has failed or is too slow.
     fn check(&mut self, now_ms: u64, timeout_ms: u64, log_end: u64, link: Link) -> bool {
         let age = |time_ms| now_ms.saturating_sub(time_ms);
@@ -194,6 +281,11 @@ impl Progress {
             && age(self.connected_ms) <= RECONNECT_MS
             && age(self.promised_ms.min(self.goal_ms)) <= timeout_ms
     }
+}
+
+/// The clock of the node that waits out the lease may be 10% faster.
+fn lease_end(sent_ms: u64, lease_ms: u64) -> u64 {
+    sent_ms.saturating_add(lease_ms / 10 * 9)
 }
 
 fn replicas_of(record: &Shard) -> BTreeSet<Member> {

@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 
 use tsubame_cluster::{NodeId, SlotSet};
 
+use crate::clock::ShardClock;
 use crate::file;
 use crate::metadata::{Candidate, Change, Member, Metadata, Mode, Update};
+use crate::raft::Observation;
 use crate::term::{Link, Term};
 
 fn id(name: char) -> NodeId {
@@ -133,6 +135,105 @@ fn commits_wait_for_joining_and_leaving_replicas_until_the_outcome_is_known() {
     assert!(update(metadata, 's', Update::SetMembers(members("abd"))));
     term.update(&metadata.shards[&id('s')], 2);
     assert_eq!(ack(term, "", 0), 400);
+}
+
+#[test]
+fn primary_with_eligible_replicas_needs_a_lease_from_the_voters() {
+    let metadata = &mut cluster();
+    let term = &mut term(metadata);
+    assert_eq!(ack(term, "bc", 100), 100);
+    assert!(update(metadata, 's', Update::SetMembers(members("a"))));
+    term.update(&metadata.shards[&id('s')], 2);
+    assert_eq!(term.lease_until_ms(5000), 0);
+    term.record_voter_lease(5000);
+    assert_eq!(term.lease_until_ms(5000), 6800);
+    // The second successor may be elected before the first has waited.
+    for names in ["bc", "c"] {
+        assert!(update(metadata, 's', elect(names)));
+        assert!(metadata.shards[&id('s')].follows_voter_lease);
+    }
+}
+
+/// Simulates two minutes of writes with a node timeout of 2 s. Returns the percentage of the time in
+/// which commits waited for a replica, and the members at the end.
+fn run_with_pauses(copies_min: usize, is_paused: impl Fn(char, u64) -> bool) -> (u64, usize) {
+    let mut metadata = Metadata { copies_min, ..cluster() };
+    let mut term = Term::new(&metadata.shards[&id('s')], copies_min, 0);
+    term.start(0);
+    let mut stalled_ms = 0;
+    for now_ms in (50..=120_000).step_by(50) {
+        for name in ['b', 'c'].into_iter().filter(|name| !is_paused(*name, now_ms)) {
+            term.record_ack(member(name), now_ms, now_ms);
+            term.record_promise(member(name), now_ms, 1000);
+        }
+        if let Some(members) = term.review_members((now_ms, 2000), now_ms, |_| Link::Online) {
+            assert!(update(&mut metadata, 's', Update::SetMembers(members)));
+            term.update(&metadata.shards[&id('s')], copies_min);
+        }
+        term.commit(Some(now_ms));
+        stalled_ms += if term.committed() < now_ms { 50 } else { 0 };
+    }
+    (stalled_ms / 1200, term.record().members.len())
+}
+
+#[test]
+fn replica_that_pauses_repeatedly_stays_out_until_it_has_recovered() {
+    for (pause_ms, period_ms) in [(800, 1000), (1600, 2000), (4000, 5000), (3000, 9000)] {
+        let pauses = |now_ms: u64| now_ms % period_ms < pause_ms;
+        let (percent, _) = run_with_pauses(2, |name, now_ms| name == 'c' && pauses(now_ms));
+        assert!(percent <= 6, "{pause_ms} of {period_ms} ms: {percent}%");
+        let recovers = |name, now_ms| name == 'c' && now_ms < 100_000 && pauses(now_ms);
+        assert_eq!(run_with_pauses(2, recovers).1, 3);
+    }
+}
+
+#[test]
+fn pausing_replica_is_kept_if_it_is_needed_or_no_worse_than_the_others() {
+    let pauses = |now_ms: u64| (100..900).contains(&(now_ms % 1000));
+    assert_eq!(run_with_pauses(3, |name, now_ms| name == 'c' && pauses(now_ms)).1, 3);
+    assert_eq!(run_with_pauses(2, |_, now_ms| pauses(now_ms)).1, 3);
+    // It returns from its probation when the other replica fails.
+    let is_paused = |name, now_ms| if name == 'c' { pauses(now_ms) } else { now_ms > 60_000 };
+    assert_eq!(run_with_pauses(2, is_paused).1, 2);
+    // A single pause has no probation.
+    let once = |name, now_ms| name == 'c' && (110_000..119_800).contains(&now_ms);
+    assert_eq!(run_with_pauses(2, once).1, 3);
+}
+
+#[test]
+fn shard_clock_survives_delayed_answers_and_steps_of_the_system_clock() {
+    let mut clock = ShardClock::new(5000, 1_000_000, 0);
+    clock.measure(1_000_300, 1_000_000, 2);
+    assert_eq!((clock.estimate_ms(), clock.applied_ms()), (300, 0));
+    clock.measure(940_000, 1_000_000, 0);
+    // This node was suspended for 10 s before it read the answer.
+    clock.measure(940_000, 1_010_000, 10_001);
+    assert_eq!(clock.applied_ms(), -60_000);
+    clock.start_term();
+    // The system clock is corrected, and from then on it is the shard's clock.
+    clock.tick(960_000, 20_000, true);
+    assert_eq!(clock.applied_ms(), 0);
+    clock.tick(990_000, 20_000, true);
+    assert_eq!(clock.applied_ms(), 0);
+    clock.tick(995_000, 20_000, false);
+    assert_eq!(clock.applied_ms(), -5000);
+}
+
+#[test]
+fn election_timeout_follows_the_disks_and_the_node_timeout() {
+    for (election_ms, running_ms, save_ms, elections, expected) in [
+        (300, 60_000, 200, 2, None),
+        (300, 100, 1200, 1, Some(3600)),
+        (300, 100, 5, 3, Some(600)),
+        (3600, 60_000, 1200, 0, None),
+        (3600, 10_000, 5, 0, None),
+        (3600, 60_000, 5, 0, Some(300)),
+        (150, 100, 5, 0, Some(300)),
+        (16_000, 100, 60_000, 9, None),
+    ] {
+        let seen = Observation { election_ms, running_ms, save_ms, elections };
+        assert_eq!(seen.better_timeout(300), expected, "{seen:?}");
+    }
 }
 
 #[test]

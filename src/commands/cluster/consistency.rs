@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use tsubame_base::protocol::Args;
+use tsubame_cluster::{SLOTS, SlotSet};
 use tsubame_consensus::Operation;
 
 use super::cluster;
@@ -29,6 +30,8 @@ pub(super) static CLUSTER_CONSISTENCY: CommandSpec = CommandSpec {
             Arg::string("node-id").token("VOTERS").multiple(),
             Arg::pure_token("accept-loss", "ACCEPT-LOSS"),
             Arg::pure_token("reset-voters", "RESET-VOTERS"),
+            Arg::integer("slot-bound").token("ADDSLOTSRANGE").multiple(),
+            Arg::pure_token("reset-clock", "RESET-CLOCK"),
         ],
     )],
     run: Run::Manual(consistency),
@@ -62,6 +65,18 @@ fn parse(server: &Server, args: &Args<'_>) -> Result<Operation, CommandError> {
         (b"async", 3) => Operation::Disable,
         (b"accept-loss", 3) => Operation::AcceptLoss,
         (b"reset-voters", 3) => Operation::ResetVoters,
+        (b"reset-clock", 3) => Operation::ResetClock,
+        (b"addslotsrange", len) if len > 3 && !len.is_multiple_of(2) => {
+            let slot = |index| {
+                let slot = u16::try_from(int_arg(args, index)?).ok().filter(|slot| *slot < SLOTS);
+                slot.ok_or(CommandError::err("Invalid or out of range slot"))
+            };
+            let mut slots = SlotSet::new();
+            for index in (3..len).step_by(2) {
+                slots.insert_all(&(slot(index)?..=slot(index + 1)?).collect());
+            }
+            Operation::AddSlots(slots.into())
+        }
         (b"copies", 4) => match int_arg(args, 3)? {
             count @ 1..=16 => Operation::SetCopies(count as usize),
             _ => return Err(CommandError::err("The number of copies must be between 1 and 16")),

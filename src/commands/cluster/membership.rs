@@ -317,6 +317,10 @@ fn failover(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         };
     }
     cx.server.check_promotable()?;
+    // A coordinated failover waits for this replica to catch up.
+    if let Some(consensus) = cx.server.strong().filter(|_| mode == FailoverMode::Force) {
+        consensus.check_electable()?;
+    }
     cluster.with(|cluster, now| cluster.start_manual_failover(now, mode))?;
     // With TAKEOVER, the node becomes a primary immediately.
     apply_cluster_role(cx.server, &mut cx.ks.effects.log);

@@ -72,9 +72,18 @@ impl EventLoop {
     /// replaced by this worker.
     fn assign_to_worker(&mut self, mut socket: Socket) {
         let server = self.executor.server.clone();
-        if let Some(reply) = rejection_reply(&server, &socket) {
+        let is_over_limit = server.clients.len() >= server.config.maxclients.get() as usize;
+        if let Some(reply) = rejection_reply(&server, &socket, is_over_limit) {
             self.executor.stats.connections_rejected.add(1);
             let _ = io::Write::write(&mut socket, reply);
+            return;
+        }
+        if is_over_limit {
+            server.workers.conn_counts[self.executor.worker_id].fetch_add(1, Ordering::Relaxed);
+            if let Some(slot) = self.insert_conn(socket, None) {
+                self.conns[slot].state = ConnState::Handshaking { is_queued: false };
+                self.add_candidate(slot);
+            }
             return;
         }
         let load = |worker: usize| server.workers.conn_counts[worker].load(Ordering::Relaxed);
@@ -105,9 +114,26 @@ impl EventLoop {
     /// for a connection from the admin port, whose client is already authenticated.
     pub(super) fn register_conn(
         &mut self,
-        mut socket: Socket,
+        socket: Socket,
         relayed: Option<(RelayedClient, Arc<Relay>)>,
     ) {
+        let is_tls = matches!(socket, Socket::Tls(_));
+        match self.insert_conn(socket, relayed) {
+            // The peer sends the first handshake message, which triggers a readiness event.
+            Some(slot) if is_tls => {
+                self.conns[slot].state = ConnState::Handshaking { is_queued: false };
+            }
+            Some(slot) => self.enqueue(slot),
+            None => {}
+        }
+    }
+
+    /// Returns the slot of the new connection.
+    fn insert_conn(
+        &mut self,
+        mut socket: Socket,
+        relayed: Option<(RelayedClient, Arc<Relay>)>,
+    ) -> Option<usize> {
         let (origin, relay) = relayed.unzip();
         let Self { executor, conns, .. } = self;
         let server = &executor.server;
@@ -115,7 +141,7 @@ impl EventLoop {
         if let Err(error) = socket.register(self.poll.registry(), Token(slot)) {
             tracing::warn!("Failed to register a client connection: {error}");
             server.workers.conn_counts[executor.worker_id].fetch_sub(1, Ordering::Relaxed);
-            return;
+            return None;
         }
         set_keepalive(&socket, server.config.tcp_keepalive.get());
         let client = server.clients.next_id();
@@ -131,8 +157,7 @@ impl EventLoop {
         server.clients.add(info.clone());
         executor.stats.connections_received.add(1);
         let mut client = Client::new(info, None);
-        let is_tls = matches!(socket, Socket::Tls(_));
-        client.set_flag(ClientFlags::TLS, is_tls);
+        client.set_flag(ClientFlags::TLS, matches!(socket, Socket::Tls(_)));
         if let Some(origin) = origin {
             client.log_in(origin.account, origin.credential);
         } else {
@@ -140,12 +165,7 @@ impl EventLoop {
             client.log_in(server.users.default_account(), Credential::Anonymous);
         }
         conns.insert(Box::new(Conn::new(socket, client)));
-        if is_tls {
-            // The peer sends the first handshake message, which triggers a readiness event.
-            self.conns[slot].state = ConnState::Handshaking { is_queued: false };
-        } else {
-            self.enqueue(slot);
-        }
+        Some(slot)
     }
 
     /// Closes a connection and removes its client from all registries.
@@ -221,9 +241,9 @@ impl EventLoop {
 }
 
 /// Returns the error for a new connection that must be rejected.
-fn rejection_reply(server: &Server, socket: &Socket) -> Option<&'static [u8]> {
-    if server.clients.len() >= server.config.maxclients.get() as usize {
-        return Some(b"-ERR max number of clients reached\r\n");
+fn rejection_reply(server: &Server, socket: &Socket, is_over_limit: bool) -> Option<&'static [u8]> {
+    if is_over_limit && !super::over_limit::has_room_for_candidate(server) {
+        return Some(MAX_CLIENTS_ERROR);
     }
     // A TLS client could not read the error yet, so protected mode is checked after the handshake.
     if matches!(socket, Socket::Tls(_)) { None } else { protected_mode_reply(server, socket) }
@@ -236,6 +256,8 @@ pub(super) fn protected_mode_reply(server: &Server, socket: &Socket) -> Option<&
     let peer = socket.tcp().filter(|_| is_protected)?.peer_addr().ok()?;
     (!peer.ip().to_canonical().is_loopback()).then_some(PROTECTED_MODE_ERROR)
 }
+
+pub(super) const MAX_CLIENTS_ERROR: &[u8] = b"-ERR max number of clients reached\r\n";
 
 const PROTECTED_MODE_ERROR: &[u8] =
     b"-DENIED Tsubame is running in protected mode because protected mode is \

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 
 use tsubame_base::protocol::Reply;
 use tsubame_base::shard::{BlockHandle, CancelOutcome};
+use tsubame_consensus::Admission;
 use tsubame_storage::keyspace::ReadyKey;
 
 use super::EventLoop;
@@ -101,7 +102,8 @@ impl EventLoop {
             }
             UnblockReason::CannotServe(error) => {
                 reply.error(&error.to_string());
-                return self.unblock(slot, &out, false);
+                // The error reveals no write, and this node may be unable to commit.
+                return self.end_wait(slot, &out, false);
             }
         };
         record_unserved_call(&self.executor, &conn.client.info, blocked, out.len(), error);
@@ -116,6 +118,10 @@ impl EventLoop {
         if has_keys && self.executor.server.strong().is_some() && !self.hold_for_all_writes(slot) {
             return self.close(slot);
         }
+        self.end_wait(slot, reply, served);
+    }
+
+    fn end_wait(&mut self, slot: usize, reply: &[u8], served: bool) {
         let conn = &mut self.conns[slot];
         let Some(blocked) = conn.client.blocked.take() else { return };
         let blocked_flags = ClientFlags::BLOCKED | ClientFlags::HAS_DEADLINE;
@@ -157,6 +163,22 @@ impl EventLoop {
         serve_deferred_keys(executor);
         self.tasks.retain_mut(|task| task.run(executor) != TaskProgress::Done);
         executor.leave_batch();
+    }
+
+    /// Unblocks the clients that wait for keys on a primary that has lost its lease. Another node
+    /// may have replaced it.
+    pub(super) fn release_blocked_without_lease(&mut self) {
+        if self.executor.server.data_admission() != Admission::Refuse {
+            return;
+        }
+        let waiting: Vec<usize> = (self.conns.iter())
+            .filter(|(_, conn)| conn.client.blocked.as_ref().is_some_and(|it| !it.keys.is_empty()))
+            .map(|(slot, _)| slot)
+            .collect();
+        for slot in waiting {
+            let error = self.executor.server.no_lease_error();
+            self.cancel_wait(slot, UnblockReason::CannotServe(error));
+        }
     }
 
     /// Unblocks, with a redirect, the clients that wait for keys which this node no longer serves.

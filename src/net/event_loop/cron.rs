@@ -63,6 +63,8 @@ impl EventLoop {
         self.check_capacity(is_new_second);
         self.evict_if_needed();
         self.redirect_blocked_clients();
+        self.release_blocked_without_lease();
+        self.reject_silent_candidates();
     }
 
     /// Advances a pending shutdown. A signal waits for suspended transactions; a script that has

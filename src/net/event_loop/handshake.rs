@@ -61,6 +61,11 @@ impl EventLoop {
             let _ = conn.send(reply);
             return self.close(slot);
         }
+        conn.state = ConnState::Handshaking { is_queued: false };
+        if !self.screen(slot) {
+            return;
+        }
+        let conn = &mut self.conns[slot];
         conn.record_received(conn.query_buffer.len(), self.executor.now_ms);
         self.executor.stats.net_input_bytes.add(conn.query_buffer.len() as u64);
         self.authenticate_by_certificate(slot);

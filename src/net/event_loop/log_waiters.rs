@@ -31,8 +31,7 @@ impl EventLoop {
     }
 
     /// Closes the connections that have waited too long for a commit, or whose client has left.
-    /// Otherwise they could use up `maxclients` and lock out the replica that the commit needs.
-    /// Called once a second.
+    /// Otherwise they could use up `maxclients`. Called once a second.
     pub(super) fn close_uncommitted(&mut self) {
         let server = &self.executor.server;
         if !server.engine.durable_offset.waits_for_commit() {

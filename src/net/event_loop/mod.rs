@@ -4,7 +4,7 @@
 //! Between rounds it handles:
 //!
 //! - messages from other threads,
-//! - new connections ([`accept`]) and TLS handshakes ([`handshake`]),
+//! - new connections ([`accept`], [`over_limit`]) and TLS handshakes ([`handshake`]),
 //! - blocked clients ([`blocked`]) and clients that wait for a log offset ([`log_waiters`]),
 //! - reads from tiered storage ([`cold_reads`]),
 //! - periodic maintenance ([`cron`]) and background tasks ([`background`]),
@@ -18,6 +18,7 @@ mod cold_reads;
 mod cron;
 mod handshake;
 mod log_waiters;
+mod over_limit;
 mod rebalance;
 mod scheduler;
 
@@ -75,6 +76,7 @@ pub struct EventLoop {
     sending: Vec<usize>,
     /// Connections whose TLS handshake has a pending event.
     handshakes: VecDeque<usize>,
+    candidates: over_limit::Candidates,
     /// Connections whose command waits for a latch, for another thread or for backpressure to end.
     parked: Vec<usize>,
     /// Connections whose command is delayed by a pause.
@@ -147,6 +149,7 @@ impl EventLoop {
             ready: VecDeque::new(),
             sending: Vec::new(),
             handshakes: VecDeque::new(),
+            candidates: VecDeque::new(),
             parked: Vec::new(),
             paused: Vec::new(),
             log_waiters: Vec::new(),

@@ -268,6 +268,7 @@ impl AofSyncer {
             // An incremental file without a base is not loaded, even if it has been fsynced.
             return;
         }
+        self.server.strong().inspect(|consensus| consensus.record_fsync(offset));
         let workers = self.server.engine.durable_offset.advance(offset);
         self.server.try_commit();
         if self.server.strong().is_some() {

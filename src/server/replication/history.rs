@@ -7,6 +7,7 @@
 use std::fmt;
 
 use rand::Rng;
+use tsubame_cluster::TermStart;
 
 /// A replication ID: 40 hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -64,10 +65,11 @@ impl Default for ReplHistory {
 }
 
 impl ReplHistory {
-    /// Starts a new history at `offset`, after a promotion.
-    pub fn branch(&mut self, offset: u64) {
+    /// Starts a new history at `offset`, after a promotion. `term` is that of strong consistency.
+    pub fn branch(&mut self, offset: u64, term: Option<u64>) {
         self.previous = Some((self.id, offset));
-        self.id = ReplId::random();
+        let id = term.map(|term| TermStart { term, offset }.to_id(rand::random()));
+        self.id = id.and_then(|id| ReplId::parse(id.as_bytes())).unwrap_or_else(ReplId::random);
     }
 
     /// Switches to the primary's new ID at `offset`.
@@ -102,8 +104,9 @@ mod tests {
     fn previous_id_is_valid_up_to_the_promotion_offset() {
         let mut history = ReplHistory::default();
         let old = history.id;
-        history.branch(100);
+        history.branch(100, Some(7));
         let new = history.id;
+        assert_eq!(TermStart::from_id(new.as_str()), Some(TermStart { term: 7, offset: 100 }));
         assert!(history.covers(old.as_str().as_bytes(), 100));
         assert!(!history.covers(old.as_str().as_bytes(), 101));
         assert!(history.covers(new.as_str().as_bytes(), 200));

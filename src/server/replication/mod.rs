@@ -478,6 +478,11 @@ impl Replication {
         self.keeps_backlog.store(keeps, Ordering::Relaxed);
     }
 
+    /// Makes the replicas of the previous history need a full synchronization.
+    pub fn forget_previous_history(&self) {
+        self.role.lock().history.previous = None;
+    }
+
     /// Switches to a new replication ID and forgets the previous one.
     pub fn reset_history(&self) {
         self.role.lock().history = ReplHistory::default();
@@ -643,14 +648,14 @@ impl Replication {
     }
 
     /// Makes this server a primary at log offset `offset`. Returns `false` if it already was one.
-    /// The caller holds the global barrier.
-    pub fn promote(&self, offset: u64) -> bool {
+    /// `term` is that of strong consistency. The caller holds the global barrier.
+    pub fn promote(&self, offset: u64, term: Option<u64>) -> bool {
         let mut role = self.role.lock();
         if role.primary.take().is_none() {
             return false;
         }
         role.generation += 1;
-        role.history.branch(offset);
+        role.history.branch(offset, term);
         (role.is_sync_incomplete, role.halt) = (false, None);
         self.is_replica.store(false, Ordering::Relaxed);
         self.is_link_up.store(false, Ordering::Relaxed);

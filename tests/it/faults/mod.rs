@@ -11,7 +11,7 @@
 //! logs of its nodes and prints their directory.
 
 mod checker;
-mod network;
+pub(crate) mod network;
 mod nodes;
 mod writers;
 

@@ -19,9 +19,9 @@ use tokio::task::LocalSet;
 
 use crate::support::free_port;
 
-pub(super) const NODES: usize = 6;
+pub(crate) const NODES: usize = 6;
 /// The party index that stands for all clients.
-pub(super) const CLIENTS: usize = NODES;
+pub(crate) const CLIENTS: usize = NODES;
 const PARTIES: usize = NODES + 1;
 
 /// Offset from a client port to its cluster bus port.
@@ -33,7 +33,7 @@ const SLOW_CHUNK_DELAY: Duration = Duration::from_millis(20);
 
 /// The state of the link from one party to another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum LinkState {
+pub(crate) enum LinkState {
     Open,
     /// Data is held until the link opens again, as with packet loss.
     Held,
@@ -44,16 +44,16 @@ pub(super) enum LinkState {
 
 type LinkStates = [[LinkState; PARTIES]; PARTIES];
 
-pub(super) struct Network {
+pub(crate) struct Network {
     links: Sender<LinkStates>,
     /// The proxy ports, which the nodes announce.
-    pub(super) ports: [u16; NODES],
+    pub(crate) ports: [u16; NODES],
     /// The ports on which the nodes really listen.
     node_ports: Arc<[AtomicU16; NODES]>,
 }
 
 impl Network {
-    pub(super) fn start() -> Self {
+    pub(crate) fn start() -> Self {
         let (links, links_rx) = channel([[LinkState::Open; PARTIES]; PARTIES]);
         let node_ports: Arc<[AtomicU16; NODES]> = Arc::default();
         let mut listeners = Vec::new();
@@ -97,16 +97,16 @@ impl Network {
     }
 
     /// Returns the source address of a node's outgoing connections.
-    pub(super) fn source_addr(node: usize) -> String {
+    pub(crate) fn source_addr(node: usize) -> String {
         format!("127.0.2.{}", node + 1)
     }
 
-    pub(super) fn set_node_port(&self, node: usize, port: u16) {
+    pub(crate) fn set_node_port(&self, node: usize, port: u16) {
         self.node_ports[node].store(port, Ordering::Relaxed);
     }
 
     /// Sets the state of every link for which `is_selected(from, to)` returns `true`.
-    pub(super) fn set(&self, state: LinkState, is_selected: impl Fn(usize, usize) -> bool) {
+    pub(crate) fn set(&self, state: LinkState, is_selected: impl Fn(usize, usize) -> bool) {
         self.links.send_modify(|links| {
             for (from, links) in links.iter_mut().enumerate() {
                 for (to, old) in links.iter_mut().enumerate() {
@@ -118,7 +118,7 @@ impl Network {
         });
     }
 
-    pub(super) fn heal(&self) {
+    pub(crate) fn heal(&self) {
         self.set(LinkState::Open, |_, _| true);
     }
 }

@@ -66,7 +66,10 @@ fn shard_without_a_complete_copy_stays_down_until_the_loss_is_accepted() {
     let status = finish(spawn(&format!("status {primary}")));
     assert_eq!(status["consistency"]["shards"][0]["in_sync"].to_string(), "[]");
     let problems = status["problems"].to_string();
-    assert!(problems.contains(&format!("{primary} has restarted")), "{problems}");
+    assert!(
+        problems.contains(&format!("{primary} is degraded: its primary has restarted")),
+        "{problems}"
+    );
     assert!(!problems.contains(&format!("{primary} is not replicating")), "{problems}");
     assert_eq!(cluster.call(0, "CLUSTER CONSISTENCY ACCEPT-LOSS"), "+OK");
     cluster.wait_until_in_sync();

@@ -1,51 +1,101 @@
 //! Tests for strong consistency, one scenario each. Random faults are in `tests/linearizability`.
 
 mod failover;
+#[cfg(target_os = "linux")]
+mod faults;
 mod operations;
+mod recovery;
 mod shared_config;
 mod tools;
 mod visibility;
 
 use crate::cluster::nodes::{call_node, node_text, wait_for_cluster};
+use crate::faults::network::Network;
 use crate::support::Server;
 
 /// A cluster in which node `n` starts in shard `n % shards`. The first nodes are the primaries.
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Server>,
     options: Vec<String>,
+    env: Vec<(&'static str, String)>,
+    /// The proxy between the nodes, if the test partitions them.
+    network: Option<Network>,
 }
 
 impl Cluster {
     /// Starts a strongly consistent cluster, and waits until all nodes are in sync.
     pub(crate) fn start(shards: usize, nodes: usize, options: &str) -> Self {
-        let this = Self::form(shards, nodes, &format!("--cluster-consistency strong {options}"));
-        this.wait_until_in_sync();
-        this
+        Self::empty(&format!("--cluster-consistency strong {options}")).fill(shards, nodes).synced()
+    }
+
+    /// Waits until all nodes are in sync, and connected by the cluster bus.
+    fn synced(self) -> Self {
+        self.wait_until_in_sync();
+        // Consensus has its own connections, so it can be ready first. Pub/Sub needs these.
+        wait_for_cluster("the bus is connected", &self.nodes.iter().collect::<Vec<_>>(), || {
+            self.nodes.iter().all(|node| {
+                let view = node_text(node, "CLUSTER NODES");
+                view.matches(" connected").count() == self.nodes.len()
+                    && !view.contains("handshake")
+            })
+        });
+        self
     }
 
     /// Starts the nodes and connects them.
     pub(crate) fn form(shards: usize, nodes: usize, options: &str) -> Self {
+        Self::empty(options).fill(shards, nodes)
+    }
+
+    fn empty(options: &str) -> Self {
         let common = "--cluster-enabled yes --cluster-node-timeout 3000 --threads 2 \
                       --repl-diskless-sync-delay 0 --enable-debug-command yes";
         let options = [common, options].into_iter().flat_map(str::split_whitespace);
-        let mut this = Self { nodes: Vec::new(), options: options.map(Into::into).collect() };
-        (0..nodes).for_each(|_| _ = this.add_node());
+        let options = options.map(Into::into).collect();
+        Self { nodes: Vec::new(), options, env: Vec::new(), network: None }
+    }
+
+    fn fill(mut self, shards: usize, nodes: usize) -> Self {
+        (0..nodes).for_each(|_| _ = self.add_node());
         for node in 0..shards {
             let (first, last) = (16384 * node / shards, 16384 * (node + 1) / shards - 1);
-            assert_eq!(this.call(node, &format!("CLUSTER ADDSLOTSRANGE {first} {last}")), "+OK");
+            assert_eq!(self.call(node, &format!("CLUSTER ADDSLOTSRANGE {first} {last}")), "+OK");
         }
-        (shards..nodes).for_each(|node| this.replicate(node, node % shards));
-        this
+        (shards..nodes).for_each(|node| self.replicate(node, node % shards));
+        self
     }
 
     /// Starts an empty node and introduces it to the others. Returns its index.
     pub(crate) fn add_node(&mut self) -> usize {
-        let new = Server::start(&self.options.iter().map(|it| &**it).collect::<Vec<_>>());
-        for other in &self.nodes {
-            assert_eq!(call_node(&new, &format!("CLUSTER MEET 127.0.0.1 {}", other.port)), "+OK");
+        let index = self.nodes.len();
+        let options = self.options_of(index);
+        let new = Server::start_with_env(&options.split(' ').collect::<Vec<_>>(), &self.env);
+        self.network.iter().for_each(|network| network.set_node_port(index, new.port));
+        for (other, server) in self.nodes.iter().enumerate() {
+            let port = self.network.as_ref().map_or(server.port, |network| network.ports[other]);
+            assert_eq!(call_node(&new, &format!("CLUSTER MEET 127.0.0.1 {port}")), "+OK");
         }
         self.nodes.push(new);
-        self.nodes.len() - 1
+        index
+    }
+
+    fn options_of(&self, node: usize) -> String {
+        let proxied = self.network.iter().map(|network| {
+            let (port, source) = (network.ports[node], Network::source_addr(node));
+            format!(
+                "--cluster-announce-ip 127.0.0.1 --cluster-announce-port {port} \
+                 --cluster-announce-bus-port {} --bind-source-addr {source}",
+                port + 10_000
+            )
+        });
+        self.options.iter().cloned().chain(proxied).collect::<Vec<_>>().join(" ")
+    }
+
+    /// Makes three nodes the voters.
+    fn set_voters(&self, voters: [usize; 3]) {
+        let ids = voters.map(|node| self.id(node)).join(" ");
+        self.wait_for_reply(voters[0], &format!("CLUSTER CONSISTENCY VOTERS {ids}"), "+OK");
+        self.wait_until_in_sync();
     }
 
     pub(crate) fn replicate(&self, node: usize, primary: usize) {
@@ -53,7 +103,8 @@ impl Cluster {
     }
 
     pub(crate) fn start_again(&mut self, node: usize) {
-        self.nodes[node].start_again(&self.options.iter().map(|it| &**it).collect::<Vec<_>>());
+        let options = self.options_of(node);
+        self.nodes[node].start_again(&options.split(' ').collect::<Vec<_>>());
     }
 
     pub(crate) fn call(&self, node: usize, line: &str) -> String {

@@ -243,6 +243,20 @@ fn spawn(binary: &Path, dir: &Path, port: u16, options: &[&str], env: &[(&str, S
         .unwrap_or_else(|error| panic!("failed to start {}: {error}", binary.display()))
 }
 
+/// Compiles `preload.c`, and returns the environment variable that loads it.
+pub(crate) fn preload_faults() -> (&'static str, String) {
+    static LIBRARY: LazyLock<String> = LazyLock::new(|| {
+        let library = format!("{}/preload.so", env!("CARGO_TARGET_TMPDIR"));
+        let temporary = format!("{library}.{}", std::process::id());
+        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/support/preload.c");
+        let args = ["-shared", "-fPIC", "-o", &temporary, source, "-ldl"];
+        assert!(Command::new("cc").args(args).status().expect("a C compiler").success());
+        std::fs::rename(temporary, &library).expect("the directory is writable");
+        library
+    });
+    ("LD_PRELOAD", LIBRARY.clone())
+}
+
 /// Returns the Valkey server that tests compare with: `TSUBAME_REFERENCE`, or else `valkey-server`.
 pub(crate) fn valkey() -> PathBuf {
     std::env::var_os("TSUBAME_REFERENCE").map_or_else(|| program("valkey-server"), PathBuf::from)

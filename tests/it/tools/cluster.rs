@@ -80,9 +80,17 @@ fn actions(report: &Value) -> Vec<&str> {
     steps.iter().filter_map(|step| step["action"].as_str()).collect()
 }
 
-/// Returns the number of slots that each of `nodes` serves. The cluster must be healthy.
+/// Returns the status of a cluster whose only problems are shards without a replica.
+fn unreplicated_status(seed: &Server) -> Value {
+    let status = finish(spawn(&format!("status {}", address(seed))));
+    let mut problems = status["problems"].as_array().expect("a list of problems").iter();
+    assert!(problems.all(|it| it.to_string().contains("has no running replica")), "{status:#}");
+    status
+}
+
+/// Returns the number of slots that each of `nodes` serves.
 fn slot_counts(nodes: &[Server]) -> Vec<u64> {
-    let status = succeed(&format!("status {}", address(&nodes[0])));
+    let status = unreplicated_status(&nodes[0]);
     let count = |node: &Server| {
         let all = status["nodes"].as_array().expect("a list of nodes");
         let found = all.iter().find(|it| it["address"] == address(node)).expect("a member");
@@ -337,7 +345,7 @@ fn data_in_tiered_storage_fits_only_into_another_tiered_node() {
     assert_eq!(call_node(&nodes[1], "DBSIZE"), ":1200");
     succeed(&format!("remove-node {a} {b}"));
     assert_eq!(call_node(&nodes[0], "DBSIZE"), ":1200");
-    let status = succeed(&format!("status {a}"));
+    let status = unreplicated_status(&nodes[0]);
     assert!(status["nodes"][0]["tiered_bytes"].as_u64() > Some(12_000_000), "{status:#}");
 
     // The memory of the first node alone would fit into this limit.

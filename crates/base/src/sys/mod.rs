@@ -39,7 +39,7 @@ pub use size_class::size_class;
 pub use spill::{Extent, SpillArea, SpillWriter};
 pub use system_memory::system_memory_bytes;
 pub use temporary::TemporaryMemory;
-pub use time::{cpu_seconds, monotonic_ms, unix_ms, unix_us};
+pub use time::{cpu_seconds, monotonic_ms, set_clock_offset, system_ms, unix_ms, unix_us};
 
 /// Set to the parent's PID in the environment of a server that must exit with its parent.
 pub const PARENT_PID_ENV: &str = "TSUBAME_PARENT";

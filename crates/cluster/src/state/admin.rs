@@ -94,7 +94,7 @@ pub enum AdminError {
     NeedsConsensus,
     #[error(
         "ERR TAKEOVER could lose acknowledged writes, so it is not allowed with strong \
-         consistency. Use CLUSTER FAILOVER FORCE or CLUSTER CONSISTENCY ACCEPT-LOSS."
+         consistency. Use CLUSTER FAILOVER FORCE or `tsubame cluster recover`."
     )]
     TakeoverNeedsConsensus,
     #[error("ERR The cluster is switching to strong consistency. Try again soon.")]
@@ -150,7 +150,9 @@ impl Cluster {
         if self.is_myself(key) {
             return Err(AdminError::ForgetMyself);
         }
-        if self.myself().replica_of == Some(key) {
+        // A replica that has lost its primary and the voters could not be elected otherwise.
+        let is_lost = self.is_managed() && self.node(key).is_failing();
+        if self.myself().replica_of == Some(key) && !is_lost {
             return Err(AdminError::ForgetMyPrimary);
         }
         let ttl = self.settings.blacklist_ttl;

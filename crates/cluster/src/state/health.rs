@@ -154,7 +154,9 @@ impl Cluster {
             Some(key) => self.node(*key).has_flag(NodeFlags::FAIL),
             None => true,
         };
-        if self.settings.require_full_coverage && self.owners.iter().any(is_uncovered) {
+        // With consensus, each shard decides by its leases whether it can serve.
+        let needs_coverage = self.settings.require_full_coverage && !self.is_managed();
+        if needs_coverage && self.owners.iter().any(is_uncovered) {
             reason = Some(DownReason::NotFullCoverage);
         }
         if reachable < size / 2 + 1 && !self.is_managed() {

@@ -85,6 +85,10 @@ impl Cluster {
             if node.ping_sent == 0 {
                 node.ping_sent = now;
             }
+        } else if !state.inbound && !node.is_failing() {
+            // Reconnect at the next tick. Nodes that meet and learn of each other at the same time
+            // close each other's duplicate links, and can be left with none.
+            node.last_connect_at = 0;
         }
     }
 

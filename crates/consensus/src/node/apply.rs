@@ -48,7 +48,8 @@ impl Consensus {
         let starts_term = state.term.is_none() && state.may_start_term(monotonic_ms());
         let copies_min = state.metadata.as_ref().map_or(1, |metadata| metadata.copies_min);
         if let Some(record) = state.record().filter(|_| starts_term).cloned() {
-            state.started_term = record.term;
+            (state.started_term, state.unconfirmed) = (record.term, None);
+            state.clock.start_term();
             state.term = Some(Term::new(&record, copies_min, monotonic_ms()));
             tracing::info!("Starting term {} as the primary of this shard", record.term);
         }
@@ -106,6 +107,10 @@ impl Consensus {
         if let Some((term, record)) = state.term.as_mut().zip(metadata.shard(&state.view.shard)) {
             term.update(record, metadata.copies_min);
         }
+        let term_in = |it: &Metadata| it.shard(&state.view.shard).map(|record| record.term);
+        if state.metadata.as_deref().and_then(term_in) != term_in(&metadata) {
+            state.term_learned_ms = monotonic_ms();
+        }
         state.metadata = Some(metadata);
         self.publish(state);
         self.notify();
@@ -117,7 +122,9 @@ impl Consensus {
         if plan.metadata.is_some() || plan.is_initial {
             self.execute(plan);
         }
-        self.publish(&mut self.state.lock());
+        let mut state = self.state.lock();
+        state.update_clock(|_| {});
+        self.publish(&mut state);
     }
 
     pub(super) async fn run_apply(self: Arc<Self>) {

@@ -17,7 +17,7 @@ use crate::ConsensusError::{self, NoQuorum};
 use crate::file;
 use crate::message::{Payload, Request};
 use crate::metadata::{Change, Member, Metadata};
-use crate::raft::{Store, Voter};
+use crate::raft::{Store, Voter, base_election_ms};
 use crate::rpc::decode;
 
 /// The time limit for a request that needs several commits.
@@ -25,6 +25,9 @@ pub(super) const OPERATION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The delay before a voter that has failed is started again.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
+
+/// The interval at which a disk that was slow is measured again.
+const MEASURE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The shortest interval between reports of why the group cannot be created.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -211,16 +214,40 @@ impl Consensus {
         };
         let voter = match self.voter() {
             Ok(voter) => voter,
-            Err(_) => self.start_voter(store.clone()).await?,
+            Err(_) => self.start_voter(store.clone(), 0).await?,
         };
         if let Some(failure) = voter.failure() {
             self.stop_voter().await;
             return Err(ConsensusError::Storage(failure));
         }
-        match store.metadata_after(known.revision) {
-            Some(metadata) => self.adopt(metadata).await,
-            None => Ok(()),
+        if let Some(metadata) = store.metadata_after(known.revision) {
+            self.adopt(metadata).await?;
         }
+        self.review_election_timeout(&voter, store).await
+    }
+
+    async fn review_election_timeout(
+        &self,
+        voter: &Voter,
+        store: Store,
+    ) -> Result<(), ConsensusError> {
+        let (base_ms, seen) =
+            (base_election_ms(self.state.lock().view.timeout_ms), voter.observe());
+        if seen.is_review_due(base_ms) || seen.save_ms > base_ms {
+            store.measure(MEASURE_INTERVAL).await?;
+        }
+        // A restart would end the term of a leader.
+        let Some(election_ms) = seen.better_timeout(base_ms).filter(|_| !voter.is_leader()) else {
+            return Ok(());
+        };
+        tracing::warn!(
+            "Changing the election timeout of the consensus voter to {election_ms} ms: the last \
+             write to its log took {} ms, and {} election(s) have had no result",
+            seen.save_ms,
+            seen.elections
+        );
+        self.stop_voter().await;
+        self.start_voter(store, election_ms).await.map(drop)
     }
 
     fn store_for(&self, metadata: &Metadata) -> Option<Store> {
@@ -234,12 +261,14 @@ impl Consensus {
         old.iter().for_each(Store::close);
         let id = Member { node: self.state.lock().view.me, incarnation: rand::random() };
         let path = file::with_suffix(&self.options.path, ".raft");
-        self.start_voter(Store::create(path, id, metadata).await?).await
+        self.start_voter(Store::create(path, id, metadata).await?, 0).await
     }
 
-    async fn start_voter(&self, store: Store) -> Result<Voter, ConsensusError> {
-        let timeout_ms = self.state.lock().view.timeout_ms;
-        let voter = Voter::start(store.clone(), self.transport.clone(), timeout_ms).await?;
+    /// Starts the voter with an election timeout of at least `election_ms`.
+    async fn start_voter(&self, store: Store, election_ms: u64) -> Result<Voter, ConsensusError> {
+        let base_ms = base_election_ms(self.state.lock().view.timeout_ms);
+        let timeouts = (base_ms, election_ms.max(base_ms));
+        let voter = Voter::start(store.clone(), self.transport.clone(), timeouts).await?;
         *self.raft.lock() = RaftNode { store: Some(store), voter: Some(voter.clone()) };
         Ok(voter)
     }

@@ -4,10 +4,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use tokio::task::JoinHandle;
-use tsubame_base::sys::monotonic_ms;
+use tsubame_base::sys::{monotonic_ms, system_ms};
 use tsubame_cluster::NodeId;
 
 use super::Consensus;
@@ -95,15 +96,16 @@ impl Consensus {
             return Ok(status);
         }
         let sent_term = status.active_term;
-        let request =
-            Request::Heartbeat(Box::new(Heartbeat { status, metadata, has_promised: false }));
+        let heartbeat = Heartbeat { status, metadata, has_promised: false, promise_ms: None };
+        let request = Request::Heartbeat(Box::new(heartbeat));
         let answer: Heartbeat = self.transport.call(node, &request, self.request_timeout()).await?;
-        let Heartbeat { status, metadata, has_promised } = answer;
+        let Heartbeat { status, metadata, has_promised, promise_ms } = answer;
         if let Some(metadata) = metadata {
             self.adopt(metadata).await?;
         }
         let mut state = self.state.lock();
-        let lease_ms = state.lease_ms();
+        measure_clock(&mut state, &status, sent_ms);
+        let lease_ms = promise_ms.unwrap_or(state.lease_ms());
         if let Some(member) = status.member().filter(|_| has_promised)
             && let Some(term) = state.term.as_mut().filter(|it| Some(it.record().term) == sent_term)
         {
@@ -133,16 +135,39 @@ impl Consensus {
         let has_promised = state.record().is_some_and(|record| {
             sender.active_term == Some(record.term) && sender.node == record.primary.member.node
         });
+        let promise_ms = state.lease_ms().min(state.promise_ms_max);
         if has_promised {
             // The sender has waited out the leases of its predecessors. A node that is not a member
             // may also have made a promise in another shard.
             let to = state.is_member().then_some(sender.node);
-            state.promise = Some(Promise { at_ms: monotonic_ms(), to });
+            // The primary may still rely on an earlier promise of a longer lease period.
+            let earlier_ms = state.promise.map_or(0, |promise| promise.until_ms);
+            let until_ms = earlier_ms.max(monotonic_ms().saturating_add(promise_ms));
+            state.promise = Some(Promise { until_ms, to });
             self.host.send_ack();
         }
         self.release_promise(&mut state, &sender);
         let metadata = metadata_after(&state, sender.revision);
-        Ok(Heartbeat { status: self.status(&state), metadata, has_promised })
+        let (status, promise_ms) = (self.status(&state), Some(promise_ms));
+        Ok(Heartbeat { status, metadata, has_promised, promise_ms })
+    }
+
+    /// Renews the lease that a primary with too few copies has from the voters.
+    pub(super) async fn run_voter_lease(self: Arc<Self>) {
+        let needed_in = |state: &State| {
+            state.active_term().filter(|term| term.needs_voter_lease()).map(|it| it.record().term)
+        };
+        loop {
+            let (term, sent_ms) = (self.wait_for(needed_in).await, monotonic_ms());
+            if self.find_leader().await.is_ok() {
+                let mut state = self.state.lock();
+                if needed_in(&state) == Some(term) {
+                    state.term.iter_mut().for_each(|term| term.record_voter_lease(sent_ms));
+                    self.publish(&mut state);
+                }
+            }
+            tokio::time::sleep(Duration::from_millis(INTERVAL_MS_MAX)).await;
+        }
     }
 
     /// Ends the promise early if the old primary knows that this node has replaced it.
@@ -151,6 +176,21 @@ impl Consensus {
         if state.promise.take_if(|it| is_informed && it.to == Some(sender.node)).is_some() {
             self.notify();
         }
+    }
+}
+
+/// Follows the clock of the primary. After a restart, the clock of any peer that knows it will do.
+fn measure_clock(state: &mut State, peer: &Status, sent_ms: u64) {
+    let record = state.metadata.as_ref().and_then(|it| it.shard(&state.view.shard));
+    let is_primary = record.is_some_and(|record| peer.active_term == Some(record.term));
+    if let Some(reading_ms) = peer.clock_ms
+        && (is_primary || peer.shard == state.view.shard && !state.clock.is_measured())
+    {
+        let (now_ms, system_ms) = (monotonic_ms(), system_ms());
+        state.update_clock(|clock| {
+            clock.tick(system_ms, now_ms, false);
+            clock.measure(reading_ms, system_ms, now_ms - sent_ms);
+        });
     }
 }
 

@@ -7,11 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tsubame_base::sys::monotonic_ms;
 use tsubame_cluster::NodeId;
 
 use super::service::TICK;
 use super::state::State;
 use super::{Consensus, Fsync};
+use crate::election::Confirmation;
 use crate::metadata::{Metadata, Mode};
 use crate::{ConsensusError, file};
 
@@ -50,10 +52,20 @@ struct Saved {
     metadata: Option<Metadata>,
     /// An incarnation, and the condition under which the next run continues it.
     incarnation: Option<(u64, Condition)>,
+    #[serde(default)]
+    local: Local,
+}
+
+/// What the next run needs in order to keep the promises and the clock of this one.
+#[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Local {
+    pub(super) promise_ms_max: u64,
+    pub(super) clock_offset_ms: i64,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
 enum Condition {
+    /// The AOF reaches the offset in `nodes.conf.synced`.
     LoadsAof,
     /// The files have the replication ID and offset at which the server shut down.
     LoadsPosition(String, u64),
@@ -68,6 +80,10 @@ impl NodeFile {
 
     pub(super) fn metadata(&self) -> Option<&Metadata> {
         self.saved.metadata.as_ref()
+    }
+
+    pub(super) fn local(&self) -> Local {
+        self.saved.local
     }
 
     pub(super) fn mark(&self) -> Mark {
@@ -100,8 +116,16 @@ impl Consensus {
     /// Chooses the incarnation, after the server has loaded its data.
     pub fn data_loaded(&self, loaded: &LoadedData) {
         let (id, offset) = &loaded.position;
-        let kept = self.file.lock().saved.incarnation.clone().filter(|(_, it)| match it {
-            Condition::LoadsAof => loaded.is_from_aof && *offset > 0,
+        let synced = self.synced.lock().read();
+        let saved = self.file.lock().saved.incarnation.clone();
+        let kept = saved.filter(|(incarnation, condition)| match condition {
+            Condition::LoadsAof => {
+                let is_complete = synced.is_none_or(|it| it.0 == *incarnation && it.1 <= *offset);
+                if !is_complete {
+                    tracing::warn!("The append-only file lacks writes that had been synced to it");
+                }
+                loaded.is_from_aof && *offset > 0 && is_complete
+            }
             Condition::LoadsPosition(last_id, last_offset) => {
                 last_id == id && offset >= last_offset
             }
@@ -112,8 +136,24 @@ impl Consensus {
                  it has synchronized with its primary."
             );
         }
-        self.state.lock().incarnation = Some(kept.map_or_else(rand::random, |(kept, _)| kept));
+        let mut state = self.state.lock();
+        let is_strong = state.mode() == Mode::Strong;
+        state.unconfirmed = (is_strong && kept.is_some()).then(Confirmation::default);
+        state.incarnation = Some(kept.map_or_else(rand::random, |(kept, _)| kept));
         self.notify();
+    }
+
+    /// Records that the AOF is synced up to `offset`. Must be called before [`super::Host::fsync`]
+    /// returns that offset. May block.
+    pub fn record_fsync(&self, offset: u64) {
+        let mut synced = self.synced.lock();
+        let state = self.state.lock();
+        let incarnation = state.incarnation.filter(|_| state.mark != Mark::Volatile);
+        drop(state);
+        if let Some(Err(error)) = incarnation.map(|it| synced.write(it, offset)) {
+            // The other nodes still confirm the log after a restart.
+            tracing::debug!("Could not record the synced offset: {error}");
+        }
     }
 
     /// Starts a new incarnation. Must succeed before a replica discards its data. May block.
@@ -124,7 +164,7 @@ impl Consensus {
         if state.term.is_some() {
             return Err(ConsensusError::refused("This node has been elected as the primary"));
         }
-        (state.incarnation, state.acked) = (Some(rand::random()), 0);
+        (state.incarnation, state.acked, state.unconfirmed) = (Some(rand::random()), 0, None);
         Ok(())
     }
 
@@ -153,27 +193,30 @@ impl Consensus {
         let saved = file.save(Saved::default());
         let mut state = self.state.lock();
         (state.metadata, state.is_current, state.started_term) = (None, true, 0);
-        state.mark = Mark::Outdated;
+        (state.mark, state.unconfirmed, state.promise_ms_max) = (Mark::Outdated, None, 0);
         state.answers.clear();
+        state.update_clock(|_| {});
         self.notify();
         Ok(saved?)
     }
 
     /// Keeps the file up to date with the metadata and with `appendfsync`.
     pub(super) async fn run_saves(self: Arc<Self>) {
-        let (mut changes, mut saved_revision, mut has_failed) = (self.subscribe(), 0, false);
+        let (mut changes, mut saved, mut has_failed) =
+            (self.subscribe(), Default::default(), false);
         loop {
             self.next_tick(&mut changes, TICK).await;
-            let (revision, is_mark_due) = {
+            let (wanted, is_mark_due) = {
                 let state = self.state.lock();
-                (state.revision(), self.wanted_mark(&state).is_some_and(|mark| mark != state.mark))
+                let is_mark_due = self.wanted_mark(&state).is_some_and(|mark| mark != state.mark);
+                ((state.revision(), wanted_local(&state)), is_mark_due)
             };
-            if revision == saved_revision && !is_mark_due {
+            if wanted == saved && !is_mark_due {
                 continue;
             }
             let this = self.clone();
             match file::in_background(move || this.save()).await {
-                Ok(()) => (saved_revision, has_failed) = (revision, false),
+                Ok(()) => (saved, has_failed) = (wanted, false),
                 Err(error) => {
                     if !std::mem::replace(&mut has_failed, true) {
                         tracing::warn!("Could not save the consensus state, will retry: {error}");
@@ -190,10 +233,17 @@ impl Consensus {
             return Ok(());
         }
         self.write_mark(&mut file, |state| self.wanted_mark(state))?;
-        let state = self.state.lock();
-        let (me, metadata) = (state.view.me, state.metadata.clone());
+        let mut state = self.state.lock();
+        let Some(metadata) = state.metadata.clone() else { return Ok(()) };
+        let (me, local) = (state.view.me, wanted_local(&state));
+        state.promise_ms_max = state.promise_ms_max.min(local.promise_ms_max);
         drop(state);
-        metadata.map_or(Ok(()), |metadata| file.save_metadata(me, &metadata))
+        if local != file.saved.local {
+            let saved = Saved { local, ..file.saved.clone() };
+            file.save(saved)?;
+        }
+        self.state.lock().promise_ms_max = local.promise_ms_max;
+        file.save_metadata(me, &metadata)
     }
 
     /// Returns `None` if the mark has to stay as it is for now.
@@ -217,9 +267,25 @@ impl Consensus {
         state.mark = Mark::Outdated;
         let kept = state.incarnation.filter(|_| mark == Mark::Synced);
         drop(state);
+        if let Some(incarnation) = kept {
+            let mut synced = self.synced.lock();
+            if let Fsync::UpTo(offset) = self.host.fsync() {
+                synced.write(incarnation, offset)?.sync_data()?;
+            }
+        }
         file.save_incarnation(kept.map(|incarnation| (incarnation, Condition::LoadsAof)))?;
         self.state.lock().mark = mark;
         self.host.send_ack();
         Ok(())
+    }
+}
+
+/// A shorter lease period is saved only when the longer promises have ended.
+fn wanted_local(state: &State) -> Local {
+    let lease_ms = state.lease_ms();
+    let has_longer = state.promise.is_some_and(|it| it.until_ms > monotonic_ms() + lease_ms);
+    Local {
+        promise_ms_max: if has_longer { state.promise_ms_max.max(lease_ms) } else { lease_ms },
+        clock_offset_ms: state.clock.applied_ms(),
     }
 }

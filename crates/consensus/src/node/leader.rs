@@ -1,5 +1,5 @@
 //! The duties of the Raft leader: it replaces lost voters, completes the switch to the strong mode,
-//! and removes the records of shards that no longer exist.
+//! keeps the lease period up to date, and removes the records of shards that no longer exist.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -78,7 +78,13 @@ impl Consensus {
             }
             let change = match metadata.mode {
                 Mode::Async => None,
-                Mode::Strong => abandoned_shard(&self.state.lock(), &metadata),
+                Mode::Strong => {
+                    let state = self.state.lock();
+                    let (old_ms, lease_ms) = (metadata.lease_ms, lease_period(&state));
+                    let lease =
+                        (old_ms != lease_ms).then_some(Change::SetLease { old_ms, lease_ms });
+                    lease.or_else(|| abandoned_shard(&state, &metadata))
+                }
                 Mode::Enabling => match self.record_topology(&metadata).await {
                     Err(error) if mode_since.1.elapsed() > ENABLE_TIMEOUT => {
                         tracing::warn!("Could not enable strong consistency: {error}");
@@ -165,9 +171,14 @@ impl Consensus {
         if metadata.voters.len() < VOTERS_MIN {
             return Err(ConsensusError::refused("Fewer than three nodes could become voters"));
         }
-        let lease_ms = LEASE_MS_MIN.max(self.state.lock().view.timeout_ms / 2);
+        let lease_ms = lease_period(&self.state.lock());
         Ok(Change::Enable { mode_version, lease_ms, epoch, shards })
     }
+}
+
+/// A promise has normally ended before an election begins.
+fn lease_period(state: &State) -> u64 {
+    LEASE_MS_MIN.max(state.view.timeout_ms / 2)
 }
 
 fn is_lost(state: &State, voter: &Member) -> bool {

@@ -14,6 +14,7 @@ mod report;
 mod service;
 mod shared;
 mod state;
+mod synced;
 
 pub use commit::{Ack, Admission};
 pub use host::{Fsync, Host, Options, ServerRole};

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use futures_util::future::{join_all, try_join_all};
 use tokio::time::{sleep, timeout};
 use tsubame_base::sys::monotonic_ms;
-use tsubame_cluster::NodeId;
+use tsubame_cluster::{NodeId, SlotSet};
 
 use super::Consensus;
 use super::group::OPERATION_TIMEOUT;
 use super::leader::Topology;
 use super::service::TICK;
 use crate::ConsensusError::{self, Conflict, NoQuorum, NotStrong, Refused};
+use crate::clock::ShardClock;
 use crate::message::{Request, Status};
 use crate::metadata::{Change, Metadata, Mode, Update};
 
@@ -30,6 +31,10 @@ pub enum Operation {
     AcceptLoss,
     /// Starts a new Raft log after the permanent loss of a majority of the voters.
     ResetVoters,
+    /// Gives this primary slots of shards whose nodes have all been forgotten, without their keys.
+    AddSlots(Box<SlotSet>),
+    /// Makes the system clock of this primary the clock of its shard.
+    ResetClock,
 }
 
 impl Consensus {
@@ -61,6 +66,20 @@ impl Consensus {
         Ok(())
     }
 
+    /// Fails if this replica cannot be elected without a risk to acknowledged writes.
+    pub fn check_electable(&self) -> Result<(), ConsensusError> {
+        let state = self.state.lock();
+        let reason = match state.record().zip(state.member()) {
+            _ if state.view.is_primary => return Ok(()),
+            None => "This node has not reached the voters or loaded its data since it started",
+            Some((record, _)) if record.slots.is_empty() => return Ok(()),
+            Some((record, me)) if !record.has_all_writes(&me) => "This node is not in sync",
+            _ if state.unconfirmed.is_some() => "No other node has confirmed the data of this node",
+            _ => return Ok(()),
+        };
+        Err(Refused(format!("{reason}. If its shard is down, run `tsubame cluster recover`.")))
+    }
+
     async fn perform(self: &Arc<Self>, operation: Operation) -> Result<(), ConsensusError> {
         self.refresh_view();
         match operation {
@@ -73,14 +92,40 @@ impl Consensus {
             Operation::SetVoters(nodes) => self.replace_voters(nodes).await,
             Operation::AcceptLoss => self.accept_loss().await,
             Operation::ResetVoters => self.reset_voters().await,
+            Operation::AddSlots(slots) => self.add_slots(*slots).await,
+            Operation::ResetClock => {
+                self.active_term().ok_or(ConsensusError::NotPrimary)?;
+                self.state.lock().update_clock(ShardClock::reset);
+                Ok(())
+            }
         }
     }
 
     /// Returns the current metadata. Creates the group if the cluster has none.
     async fn read_metadata(self: &Arc<Self>) -> Result<Arc<Metadata>, ConsensusError> {
-        self.join_group(false).await?;
+        self.join_or_restart_group().await?;
         self.await_leader().await?;
         self.metadata().ok_or(Conflict)
+    }
+
+    /// Like `join_group`. Any tool may remove voters while the cluster does not depend on them, so
+    /// this replaces a majority that has been forgotten.
+    pub(super) async fn join_or_restart_group(self: &Arc<Self>) -> Result<(), ConsensusError> {
+        self.join_group(false).await?;
+        let is_abandoned = || {
+            let state = self.state.lock();
+            state.metadata.as_ref().is_some_and(|it| {
+                let known = it.voters.iter().filter(|it| state.view.nodes.contains_key(&it.node));
+                it.mode == Mode::Async
+                    && it.shared.is_empty()
+                    && known.count() <= it.voters.len() / 2
+            })
+        };
+        // The survey may find newer metadata.
+        if is_abandoned() && self.survey().await.map(|_| is_abandoned())? {
+            self.reset_voters().await?;
+        }
+        Ok(())
     }
 
     /// Like `find_leader`, but allows time for an election.
@@ -174,7 +219,7 @@ impl Consensus {
                 "The voters must be three or five different nodes",
             ));
         }
-        self.join_group(false).await?;
+        self.join_or_restart_group().await?;
         let request = Request::SetVoters(nodes.clone());
         self.call::<()>(self.await_leader().await?, request, OPERATION_TIMEOUT).await?;
         let is_done = |it: &Arc<Metadata>| it.voters.iter().map(|voter| &voter.node).eq(&nodes);
@@ -196,7 +241,9 @@ impl Consensus {
         }
         let answers = join_all(holders.iter().map(|holder| self.send_heartbeat(holder.node))).await;
         for (holder, answer) in holders.iter().zip(answers) {
-            if answer.is_ok_and(|it| it.shard == own.shard && !it.has_replaced(holder)) {
+            // A node that cannot confirm its log has no better claim than any other.
+            let is_intact = |it: Status| !it.has_replaced(holder) && !it.is_unconfirmed;
+            if answer.is_ok_and(|it| it.shard == own.shard && is_intact(it)) {
                 let node = holder.node;
                 return Err(Refused(format!(
                     "Node {node} is running and may have all acknowledged writes"
@@ -207,6 +254,34 @@ impl Consensus {
             "Taking over the shard by request, although acknowledged writes may be lost"
         );
         self.commit_or_fail(record.change(own.shard, Update::AcceptLoss(candidate))).await
+    }
+
+    async fn add_slots(self: &Arc<Self>, mut slots: SlotSet) -> Result<(), ConsensusError> {
+        self.metadata().ok_or(NotStrong)?;
+        loop {
+            let metadata = self.read_metadata().await?;
+            self.active_term().ok_or(ConsensusError::NotPrimary)?;
+            let target = self.state.lock().view.shard;
+            slots = slots.difference(&metadata.shard(&target).ok_or(NotStrong)?.slots);
+            let Some(slot) = slots.iter().next() else { return Ok(()) };
+            let owner = metadata.shards.iter().find(|(_, record)| record.slots.contains(slot));
+            let (&source, record) = owner.ok_or(Conflict)?;
+            let survivor = self.state.lock().view.nodes.iter().find_map(|(id, node)| {
+                let is_holder = record.holders().any(|holder| holder.node == *id);
+                (node.shard == source || is_holder).then_some(*id)
+            });
+            if let Some(node) = survivor {
+                return Err(Refused(format!("Node {node} may have the keys of slot {slot}")));
+            }
+            // The keys of an unfinished import must not become visible.
+            if self.host.is_migrating() {
+                return Err(ConsensusError::refused("A slot migration is in progress"));
+            }
+            let slots = Box::new(slots.difference(&slots.difference(&record.slots)));
+            tracing::warn!("Taking {} slot(s) of a lost shard by request", slots.len());
+            let source_version = record.version;
+            self.propose(Change::ReassignSlots { source, source_version, target, slots }).await?;
+        }
     }
 
     async fn reset_voters(self: &Arc<Self>) -> Result<(), ConsensusError> {

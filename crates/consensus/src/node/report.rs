@@ -17,6 +17,11 @@ pub struct Report {
     pub copies_min: usize,
     pub voters: BTreeSet<Member>,
     pub is_leader: bool,
+    /// The duration of the last write to the Raft log, or 0 if this node is not a voter.
+    pub save_ms: u64,
+    pub lease_ms: u64,
+    /// The system clock minus the clock of the shard.
+    pub clock_offset_ms: i64,
     pub state: ShardState,
     pub term: u64,
     pub members: BTreeSet<Member>,
@@ -41,6 +46,10 @@ pub enum ShardState {
     /// The recorded primary has restarted, and no node has been elected since.
     Down,
     InSync,
+    /// A member that has restarted. No other node has confirmed yet that its log is complete.
+    Unconfirmed,
+    /// A former member that has all committed writes, because the shard cannot commit.
+    Eligible,
     OutOfSync,
 }
 
@@ -56,6 +65,9 @@ impl Consensus {
             copies_min: metadata.map_or(self.options.copies_min, |it| it.copies_min),
             voters: metadata.map(|it| it.voters.clone()).unwrap_or_default(),
             is_leader: self.voter().is_ok_and(|voter| voter.leads_majority()),
+            save_ms: self.voter().map_or(0, |voter| voter.save_ms()),
+            lease_ms: state.lease_ms(),
+            clock_offset_ms: state.clock.estimate_ms().saturating_neg(),
             state: self.shard_state(&state),
             term: record.map_or(0, |record| record.term),
             members: record.map(|record| record.members.clone()).unwrap_or_default(),
@@ -67,14 +79,17 @@ impl Consensus {
 
     fn shard_state(&self, state: &State) -> ShardState {
         let Some(record) = state.record() else { return ShardState::None };
+        let has_all_writes = state.member().is_some_and(|me| record.has_all_writes(&me));
         match state.active_term() {
             Some(term) if !term.has_enough_copies() => ShardState::TooFewCopies,
             Some(_) if self.admission() == Admission::Run => ShardState::Serving,
             Some(_) => ShardState::Waiting,
             None if state.won_term().is_some() => ShardState::Waiting,
             None if record.primary.member.node == state.view.me => ShardState::Down,
+            None if !has_all_writes => ShardState::OutOfSync,
+            None if state.unconfirmed.is_some() => ShardState::Unconfirmed,
             None if state.is_member() => ShardState::InSync,
-            None => ShardState::OutOfSync,
+            None => ShardState::Eligible,
         }
     }
 }
@@ -88,6 +103,8 @@ impl ShardState {
             Self::Waiting => "waiting",
             Self::Down => "down",
             Self::InSync => "in-sync",
+            Self::Unconfirmed => "unconfirmed",
+            Self::Eligible => "eligible",
             Self::OutOfSync => "out-of-sync",
         }
     }
@@ -99,12 +116,15 @@ impl fmt::Display for Report {
         let is_shared = |section| u8::from(self.shared.get(section).is_some());
         let settings = self.shared.get(Section::Settings).into_iter().flatten();
         let settings: Vec<_> = settings.map(|(name, _)| String::from_utf8_lossy(name)).collect();
-        let fields: [(&str, &dyn fmt::Display); 15] = [
+        let fields: [(&str, &dyn fmt::Display); 18] = [
             ("consistency", &self.mode.name()),
             ("copies_min", &self.copies_min),
             ("voters", &node_list(&self.voters)),
             ("metadata_leader", &u8::from(self.is_leader)),
             ("metadata_revision", &self.revision),
+            ("metadata_save_ms", &self.save_ms),
+            ("lease_ms", &self.lease_ms),
+            ("clock_offset_ms", &self.clock_offset_ms),
             ("shard_state", &self.state.name()),
             ("shard_term", &self.term),
             ("shard_copies", &self.members.len()),

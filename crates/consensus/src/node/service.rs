@@ -10,7 +10,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
-use tsubame_base::sys::monotonic_ms;
+use tsubame_base::sys::{monotonic_ms, system_ms};
 use tsubame_cluster::ClusterHandle;
 use tsubame_cluster::bus::RpcStream;
 
@@ -20,6 +20,7 @@ use super::heartbeat::Contacts;
 use super::incarnation::NodeFile;
 use super::shared::EditQueue;
 use super::state::{State, View};
+use super::synced::SyncedFile;
 use super::{Host, Options};
 use crate::ConsensusError;
 use crate::election::{Context, Election};
@@ -35,7 +36,7 @@ const CONNECTIONS_MAX: usize = 4096;
 
 /// The consensus service of a cluster node.
 ///
-/// Lock order: `file`, the cluster state, `state`, `raft`.
+/// Lock order: `file`, `synced`, the cluster state, `state`, `raft`.
 pub struct Consensus {
     pub(super) gate: Gate,
     pub(super) options: Options,
@@ -44,6 +45,7 @@ pub struct Consensus {
     pub(super) transport: Arc<Transport>,
     pub(super) runtime: Handle,
     pub(super) file: Mutex<NodeFile>,
+    pub(super) synced: Mutex<SyncedFile>,
     pub(super) state: Mutex<State>,
     pub(super) raft: Mutex<RaftNode>,
     /// Held while the Raft instance is started or replaced.
@@ -79,12 +81,8 @@ impl Consensus {
             raft_lifecycle: tokio::sync::Mutex::default(),
             voter_change: tokio::sync::Mutex::default(),
             shared_edits: Default::default(),
-            state: Mutex::new(State::new(
-                view,
-                file.metadata().cloned(),
-                file.mark(),
-                monotonic_ms(),
-            )),
+            state: Mutex::new(State::new(view, &file, monotonic_ms())),
+            synced: Mutex::new(SyncedFile::new(&options.path)),
             file: Mutex::new(file),
             changes: watch::Sender::new(()),
             connections: Semaphore::new(CONNECTIONS_MAX),
@@ -102,6 +100,7 @@ impl Consensus {
             runtime.spawn(service.clone().run_saves());
             runtime.spawn(service.clone().run_group());
             runtime.spawn(service.clone().run_leader());
+            runtime.spawn(service.clone().run_voter_lease());
             runtime.block_on(service.run_shard());
         })?;
         Ok(this)
@@ -206,6 +205,8 @@ impl Consensus {
                 state.election = Election::default();
                 state.term.iter_mut().for_each(|term| term.restart_timeouts(now_ms));
             }
+            let is_primary = state.term.is_some();
+            state.update_clock(|clock| clock.tick(system_ms(), now_ms, is_primary));
             let change = self.next_change(&mut state, now_ms);
             self.publish(&mut state);
             self.send_heartbeats(&mut state, &mut contacts, now_ms);
@@ -231,7 +232,7 @@ impl Consensus {
             let primary = state.candidate().filter(|_| state.view.is_primary)?;
             return Some(Change::AddShard { shard, primary });
         };
-        let State { term, election, answers, view, fences, .. } = state;
+        let State { term, election, unconfirmed, answers, view, fences, .. } = state;
         let update = if own.claimed_term.is_some() {
             *election = Election::default();
             let (term, online) =
@@ -246,16 +247,21 @@ impl Consensus {
             members.map(Update::SetMembers).or(abandoned.copied().map(Update::CancelImport))
         } else {
             let primary = view.nodes.get(&record.primary.member.node);
-            election.poll(&Context {
+            let cx = Context {
                 record,
                 copies_min: metadata.copies_min,
                 own: &own,
                 answers,
                 is_primary_flagged: primary.is_some_and(|primary| primary.has_failed),
+                is_linked: view.repl.is_streaming || view.repl.is_loading,
                 is_manual: view.is_failover_requested,
                 now_ms,
                 timeout_ms,
-            })
+            };
+            if unconfirmed.take_if(|it| it.poll(&cx, |id| view.nodes.contains_key(id))).is_some() {
+                self.notify();
+            }
+            election.poll(&cx)
         };
         Some(record.change(shard, update?))
     }

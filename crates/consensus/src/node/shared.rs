@@ -85,7 +85,7 @@ impl Consensus {
                 )));
             }
         }
-        self.join_group(false).await?;
+        self.join_or_restart_group().await?;
         let has_voters = |state: &State| {
             state.metadata.as_ref().filter(|it| it.voters.len() >= VOTERS_MIN).map(drop)
         };

@@ -3,23 +3,27 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use tsubame_base::sys::{set_clock_offset, system_ms, unix_ms};
 use tsubame_cluster::NodeId;
 use tsubame_cluster::message::NodeFlags;
 use tsubame_cluster::state::{Cluster, ReplState};
 
 use super::Admission;
-use super::incarnation::Mark;
-use crate::election::{Answers, Election};
+use super::incarnation::{Mark, NodeFile};
+use crate::clock::ShardClock;
+use crate::election::{Answers, Confirmation, Election};
 use crate::message::Status;
 use crate::metadata::{Candidate, Member, Metadata, Mode, Shard};
 use crate::shared::SharedConfig;
-use crate::term::Term;
+use crate::term::{Term, VOTER_LEASE_MS};
 
 pub(super) struct State {
     pub(super) view: View,
     pub(super) run: u64,
     /// `None` while the data is being loaded at startup.
     pub(super) incarnation: Option<u64>,
+    /// Set while an incarnation that has survived a restart may not be elected.
+    pub(super) unconfirmed: Option<Confirmation>,
     pub(super) mark: Mark,
     /// The highest offset that this incarnation has acknowledged since the process started.
     pub(super) acked: u64,
@@ -34,7 +38,12 @@ pub(super) struct State {
     pub(super) term: Option<Term>,
     /// The last term that this process has started. It never starts a term twice.
     pub(super) started_term: u64,
+    /// When this node learned of the current term of its shard.
+    pub(super) term_learned_ms: u64,
     pub(super) promise: Option<Promise>,
+    /// The longest promise that this node would keep after a restart.
+    pub(super) promise_ms_max: u64,
+    pub(super) clock: ShardClock,
     pub(super) election: Election,
     pub(super) answers: Answers,
     /// The slot migrations for which commands are suspended, and whether each is still wanted.
@@ -46,10 +55,10 @@ pub(super) struct State {
     pub(super) shared_applied: [u64; 3],
 }
 
-/// This node does not act as a primary for one lease period after `at_ms`.
+/// This node does not act as a primary before `until_ms`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Promise {
-    pub(super) at_ms: u64,
+    pub(super) until_ms: u64,
     /// The only node that can rely on the promise, if that is known.
     pub(super) to: Option<NodeId>,
 }
@@ -105,12 +114,15 @@ impl View {
 }
 
 impl State {
-    pub(super) fn new(view: View, metadata: Option<Metadata>, mark: Mark, now_ms: u64) -> Self {
+    pub(super) fn new(view: View, file: &NodeFile, now_ms: u64) -> Self {
+        let (metadata, local) = (file.metadata().cloned(), file.local());
+        let promise_ms = local.promise_ms_max.max(metadata.as_ref().map_or(0, |it| it.lease_ms));
         Self {
             view,
             run: rand::random(),
             incarnation: None,
-            mark,
+            unconfirmed: None,
+            mark: file.mark(),
             acked: 0,
             is_current: metadata.as_ref().is_none_or(|it| it.mode != Mode::Strong),
             metadata: metadata.map(Arc::new),
@@ -119,7 +131,10 @@ impl State {
             term: None,
             started_term: 0,
             // An earlier run may have made a promise just before it ended.
-            promise: Some(Promise { at_ms: now_ms, to: None }),
+            promise: Some(Promise { until_ms: now_ms.saturating_add(promise_ms), to: None }),
+            promise_ms_max: local.promise_ms_max,
+            term_learned_ms: now_ms,
+            clock: ShardClock::new(local.clock_offset_ms, system_ms(), now_ms),
             election: Election::default(),
             answers: Answers::new(),
             fences: BTreeMap::new(),
@@ -183,21 +198,38 @@ impl State {
 
     /// Returns `true` if this process has won a term, and no earlier primary can have a lease.
     pub(super) fn may_start_term(&self, now_ms: u64) -> bool {
-        let has_ended = |promise: Promise| now_ms.saturating_sub(promise.at_ms) > self.lease_ms();
         self.won_term().is_some_and(|record| {
             // The server is a primary already only in the first term of its shard.
             self.view.repl.is_primary
                 || record.slots.is_empty()
-                || self.promise.is_none_or(has_ended)
+                || self.promise.is_none_or(|promise| now_ms > promise.until_ms)
+                    && (!record.follows_voter_lease
+                        || now_ms > self.term_learned_ms + VOTER_LEASE_MS)
         })
     }
 
     /// Returns the other nodes of this shard, according to gossip or the record.
     pub(super) fn shard_peers(&self) -> BTreeSet<NodeId> {
         let by_gossip = self.view.nodes.iter().filter(|(_, node)| node.shard == self.view.shard);
-        let recorded = self.record().into_iter().flat_map(|it| it.members.union(&it.eligible));
+        let recorded = self.record().into_iter().flat_map(Shard::holders);
         let all = by_gossip.map(|(id, _)| *id).chain(recorded.map(|member| member.node));
         all.filter(|id| *id != self.view.me).collect()
+    }
+
+    /// Changes what this node knows about the clock of its shard, and the server's time with it.
+    pub(super) fn update_clock(&mut self, update: impl FnOnce(&mut ShardClock)) {
+        let old_ms = self.clock.applied_ms();
+        update(&mut self.clock);
+        if self.mode() != Mode::Strong {
+            self.clock.reset();
+        }
+        let offset_ms = self.clock.applied_ms();
+        set_clock_offset(offset_ms);
+        if offset_ms.abs_diff(old_ms) >= 1000 {
+            tracing::warn!(
+                "Following the clock of the shard, which is {offset_ms:+} ms from the system clock"
+            );
+        }
     }
 
     pub(super) fn status(&self, offset: u64, voter: Option<u64>) -> Status {
@@ -212,9 +244,12 @@ impl State {
             revision: self.revision(),
             offset,
             is_electable: repl.is_promotable && self.incarnation.is_some(),
+            is_unconfirmed: self.unconfirmed.is_some(),
             allows_failover: self.view.allows_failover || self.view.is_primary,
             claimed_term: active_term.or(self.won_term().map(|record| record.term)),
             active_term,
+            has_committed: self.active_term().is_some_and(Term::has_committed),
+            clock_ms: self.clock.is_measured().then(unix_ms),
             suspected_term: self.election.suspected_term(),
             is_settled: self.view.is_settled,
             frozen_topology: self.frozen_topology,

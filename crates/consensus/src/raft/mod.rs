@@ -5,10 +5,14 @@
 
 mod network;
 mod store;
+mod timing;
 mod voter;
 
 pub(crate) use network::RaftRequest;
 pub(crate) use store::Store;
+#[cfg(test)]
+pub(crate) use timing::Observation;
+pub(crate) use timing::base_election_ms;
 pub(crate) use voter::Voter;
 
 use crate::metadata::{Change, Member};

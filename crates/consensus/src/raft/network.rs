@@ -19,7 +19,7 @@ use crate::metadata::{Member, Metadata};
 use crate::rpc::Transport;
 
 /// Includes an fsync on the receiver.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const REQUEST_TIMEOUT_MIN: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -33,12 +33,15 @@ pub(crate) enum RaftRequest {
 impl Payload for RaftRequest {
     fn needs_authentication(&self) -> bool {
         match self {
-Self::Append(request) => request.entries.iter().any(|entry| {
-matches!(&entry.payload, EntryPayload::Normal(it) if it.needs_authentication())
-}),
-Self::Snapshot(_, machine) => machine.metadata.iter().any(Metadata::needs_authentication),
-Self::PreVote(_) | Self::Vote(_) => false,
-}
+            Self::Append(request) => request.entries.iter().any(|entry| match &entry.payload {
+                EntryPayload::Normal(change) => change.needs_authentication(),
+                _ => false,
+            }),
+            Self::Snapshot(_, machine) => {
+                machine.metadata.iter().any(Metadata::needs_authentication)
+            }
+            Self::PreVote(_) | Self::Vote(_) => false,
+        }
     }
 }
 
@@ -46,10 +49,14 @@ impl Payload for AppendEntriesResponse<Types> {}
 impl Payload for SnapshotResponse<Types> {}
 impl Payload for VoteResponse<Types> {}
 
-pub(super) struct Network(pub(super) Arc<Transport>);
+#[derive(Clone)]
+pub(super) struct Network {
+    pub(super) transport: Arc<Transport>,
+    pub(super) timeout: Duration,
+}
 
 pub(super) struct Client {
-    transport: Arc<Transport>,
+    network: Network,
     target: Member,
 }
 
@@ -57,14 +64,15 @@ impl RaftNetworkFactory<Types> for Network {
     type Network = Client;
 
     async fn new_client(&mut self, target: Member, _: &EmptyNode) -> Client {
-        Client { transport: self.0.clone(), target }
+        Client { network: self.clone(), target }
     }
 }
 
 impl Client {
     async fn call<T: Payload>(&self, request: RaftRequest) -> Result<T, Unreachable<Types>> {
         let request = Request::Raft(self.target.incarnation, Box::new(request));
-        let response = self.transport.call(self.target.node, &request, REQUEST_TIMEOUT).await;
+        let Network { transport, timeout } = &self.network;
+        let response = transport.call(self.target.node, &request, *timeout).await;
         response.map_err(|error| Unreachable::new(&error))
     }
 }

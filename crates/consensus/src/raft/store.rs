@@ -8,6 +8,7 @@ use std::io;
 use std::ops::RangeBounds;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, IOFlushed, RaftLogStorage, RaftStateMachine};
@@ -34,6 +35,8 @@ struct Shared {
     /// The contents of the file.
     saved: Mutex<Saved>,
     machine: Mutex<Machine>,
+    /// The end and the duration of the last write.
+    last_save: Mutex<(Instant, Duration)>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -86,9 +89,21 @@ impl Store {
         self.0.machine.lock().metadata.as_ref().filter(|it| it.revision > revision).cloned()
     }
 
+    /// Returns the duration of the last write in milliseconds.
+    pub(crate) fn save_ms(&self) -> u64 {
+        self.0.last_save.lock().1.as_millis() as u64
+    }
+
+    /// Rewrites the file in order to measure the disk, unless it was written within `age_max`.
+    pub(crate) async fn measure(&self, age_max: Duration) -> io::Result<()> {
+        let is_outdated = self.0.last_save.lock().0.elapsed() > age_max;
+        if is_outdated { self.save(|_| {}).await } else { Ok(()) }
+    }
+
     fn new(path: PathBuf, saved: Saved) -> Self {
         let machine = Mutex::new(saved.snapshot.clone().unwrap_or_default());
-        Self(Arc::new(Shared { path: Mutex::new(Some(path)), saved: Mutex::new(saved), machine }))
+        let (path, last_save) = (Some(path).into(), (Instant::now(), Duration::ZERO).into());
+        Self(Arc::new(Shared { path, saved: Mutex::new(saved), machine, last_save }))
     }
 
     /// Applies `change` to the file, and then to the copy in memory.
@@ -99,7 +114,10 @@ impl Store {
             let path = path.as_ref().ok_or_else(|| io::Error::other("the Raft log is closed"))?;
             let mut saved = shared.saved.lock().clone();
             change(&mut saved);
-            file::write(path, &saved)?;
+            let started = Instant::now();
+            let written = file::write(path, &saved);
+            *shared.last_save.lock() = (Instant::now(), started.elapsed());
+            written?;
             *shared.saved.lock() = saved;
             Ok(())
         })

@@ -2,14 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use openraft::rt::WatchReceiver;
 use openraft::{
     ChangeMembers, Config, EmptyNode, Instant, Raft, ReadPolicy, ServerState, SnapshotPolicy,
 };
+use tsubame_base::sys::monotonic_ms;
 
-use super::network::Network;
+use super::network::{Network, REQUEST_TIMEOUT_MIN};
+use super::timing::Observation;
 use super::{RaftRequest, Store, Types};
 use crate::ConsensusError::{self, NoQuorum};
 use crate::metadata::{Change, Member, Metadata};
@@ -22,26 +25,29 @@ const LOG_ENTRIES_MAX: u64 = 16;
 const INITIALIZE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A leader keeps its role without a majority. It is no longer reported as one after this time,
-/// which is the longest election timeout.
+/// which is the longest election timeout with healthy disks.
 const MAJORITY_AGE_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
 pub(crate) struct Voter {
     raft: Raft<Types, Store>,
     store: Store,
+    election_ms: u64,
+    started_ms: u64,
+    /// The last Raft term that had a leader, or the one in which this instance started.
+    settled_term: Arc<AtomicU64>,
 }
 
 impl Voter {
+    /// Starts an instance with the election timeout `election_ms`. `base_ms` is the timeout that
+    /// other voters may use.
     pub(crate) async fn start(
         store: Store,
         transport: Arc<Transport>,
-        node_timeout_ms: u64,
+        (base_ms, election_ms): (u64, u64),
     ) -> Result<Self, ConsensusError> {
-        // Replacing a leader takes up to four times this. If the leader was also a primary, that
-        // should end before its replicas start an election.
-        let election_ms = (node_timeout_ms / 6).clamp(150, 1000);
         let config = Config {
-            heartbeat_interval: election_ms / 2,
+            heartbeat_interval: base_ms / 2,
             election_timeout_min: election_ms,
             election_timeout_max: 2 * election_ms,
             enable_pre_vote: Some(true),
@@ -54,9 +60,12 @@ impl Voter {
             max_payload_entries: 4,
             ..Config::default()
         };
-        let raft =
-            Raft::new(store.id(), config.into(), Network(transport), store.clone(), store.clone());
-        Ok(Self { raft: raft.await.map_err(ConsensusError::refused)?, store })
+        let timeout = REQUEST_TIMEOUT_MIN.max(Duration::from_millis(election_ms));
+        let network = Network { transport, timeout };
+        let raft = Raft::new(store.id(), config.into(), network, store.clone(), store.clone());
+        let raft = raft.await.map_err(ConsensusError::refused)?;
+        let settled_term = Arc::new(u64::MAX.into());
+        Ok(Self { raft, store, election_ms, started_ms: monotonic_ms(), settled_term })
     }
 
     /// Starts a log in which this node is the only voter.
@@ -81,6 +90,27 @@ impl Voter {
         self.store.id()
     }
 
+    /// Returns the duration of the last write to the log in milliseconds.
+    pub(crate) fn save_ms(&self) -> u64 {
+        self.store.save_ms()
+    }
+
+    /// Returns the inputs for the choice of the election timeout. Must be called periodically.
+    pub(crate) fn observe(&self) -> Observation {
+        let vote = self.raft.metrics().borrow_watched().vote;
+        let term = vote.leader_id.term;
+        // The metrics have the term 0 until the instance has read its log.
+        if term > 0 && (vote.committed || self.settled_term.load(Ordering::Relaxed) == u64::MAX) {
+            self.settled_term.store(term, Ordering::Relaxed);
+        }
+        Observation {
+            election_ms: self.election_ms,
+            running_ms: monotonic_ms() - self.started_ms,
+            save_ms: self.save_ms(),
+            elections: term.saturating_sub(self.settled_term.load(Ordering::Relaxed)),
+        }
+    }
+
     /// Returns the state that this instance has applied.
     pub(crate) fn metadata(&self) -> Result<Metadata, ConsensusError> {
         self.store.metadata_after(0).ok_or(NoQuorum)
@@ -94,7 +124,9 @@ impl Voter {
     /// Returns `true` if this node is the leader, and a majority has recently confirmed that.
     pub(crate) fn leads_majority(&self) -> bool {
         let acked_at = self.raft.metrics().borrow_watched().last_quorum_acked;
-        self.is_leader() && acked_at.is_some_and(|at| at.elapsed() < MAJORITY_AGE_MAX)
+        let is_recent = acked_at.is_some_and(|at| at.elapsed() < MAJORITY_AGE_MAX);
+        // The only voter sends no heartbeats.
+        self.is_leader() && (is_recent || self.voters() == ([self.id()].into(), true))
     }
 
     /// Returns the error that has stopped the instance, such as a full disk.

@@ -55,9 +55,7 @@ pub(super) async fn run(session: &Session, cluster: &Cluster, plan: &Plan) -> Re
     }
     forget_failed(session, cluster).await?;
     for (owner, slots) in &plan.assignments {
-        let ranges = range_args(slots);
-        let ranges: Vec<&str> = ranges.iter().map(String::as_str).collect();
-        retry(session, members[*owner].node()?, "CLUSTER ADDSLOTSRANGE", &ranges).await?;
+        assign(session, members[*owner].node()?, slots).await?;
     }
     if plan.failovers.iter().all(|failover| failover.option.is_none()) {
         wait_for_replicas(session, cluster).await?;
@@ -70,6 +68,17 @@ pub(super) async fn run(session: &Session, cluster: &Cluster, plan: &Plan) -> Re
     move_slots(session, cluster, plan).await?;
     remove_live(session, cluster).await?;
     wait_until_serving(session, cluster).await
+}
+
+/// Gives a primary slots that have no owner.
+pub(super) async fn assign(session: &Session, node: &Node, slots: &SlotSet) -> Result<()> {
+    let ranges = range_args(slots);
+    let mut args: Vec<&str> = ranges.iter().map(String::as_str).collect();
+    if node.cluster_info().await?.text("cluster_consistency") != "strong" {
+        return retry(session, node, "CLUSTER ADDSLOTSRANGE", &args).await;
+    }
+    args.insert(0, "ADDSLOTSRANGE");
+    retry(session, node, consistency::COMMAND, &args).await
 }
 
 /// Returns the first and the last slot of each range.
@@ -134,7 +143,7 @@ async fn join(session: &Session, cluster: &Cluster, plan: &Plan) -> Result<()> {
 }
 
 /// Removes the leaving nodes that are down. Their slots have an owner until then.
-async fn forget_failed(session: &Session, cluster: &Cluster) -> Result<()> {
+pub(super) async fn forget_failed(session: &Session, cluster: &Cluster) -> Result<()> {
     let members = cluster.members.iter();
     let mut failed: Vec<_> = members.filter(|it| it.is_leaving && !it.is_up()).collect();
     failed.sort_by_key(|member| member.primary.is_none());
@@ -244,7 +253,7 @@ async fn is_synchronized(node: &Node) -> Result<bool> {
 /// Waits until each replica of a reachable primary has completed its synchronization.
 async fn wait_for_replicas(session: &Session, cluster: &Cluster) -> Result<()> {
     for (member, node) in cluster.reachable() {
-        if cluster.reachable().any(|(primary, _)| Some(primary.id) == member.primary) {
+        if cluster.reachable_primary_of(member).is_some() {
             let goal = format!(
                 "the replica {} to synchronize (if the nodes require a password, check that \
                  primaryauth is set on all of them)",
@@ -264,8 +273,10 @@ async fn wait_until_serving(session: &Session, cluster: &Cluster) -> Result<()> 
     for (member, node) in cluster.reachable().filter(|_| is_complete) {
         wait_for(&format!("{} to serve requests", member.address), session.timeout, async || {
             let view = View::read(node).await?;
-            let knows_role =
-                |other: &Member| view.get(other.id).is_some_and(|it| it.primary == other.primary);
+            let knows_role = |other: &Member| {
+                cluster.is_orphan(other)
+                    || view.get(other.id).is_some_and(|it| it.primary == other.primary)
+            };
             Ok(cluster.reachable().all(|(other, _)| knows_role(other))
                 && node.is_cluster_ok().await?)
         })

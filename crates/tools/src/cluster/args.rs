@@ -36,6 +36,13 @@ pub(super) enum Action {
     },
     /// Shows the shards and nodes. Exits with status 1 if the cluster has a problem.
     Status { cluster: String },
+    /// Restores service after nodes were lost for good. Shows what would be lost, and asks first.
+    Recover {
+        cluster: String,
+        /// Does not ask.
+        #[arg(long)]
+        yes: bool,
+    },
     /// Adds shards or replicas, and moves an equal share of the slots to each new shard.
     AddNode {
         cluster: String,

@@ -8,11 +8,11 @@ use super::shared_config;
 use crate::common::topology::{Cluster, Member};
 use crate::common::{Info, Report, Result, Session, wait_for};
 
-const COMMAND: &str = "CLUSTER CONSISTENCY";
+pub(super) const COMMAND: &str = "CLUSTER CONSISTENCY";
 const VOTERS_MIN: usize = 3;
 
 /// A reachable node and its `CLUSTER INFO`.
-type NodeState<'a> = (&'a Member, Info);
+pub(super) type NodeState<'a> = (&'a Member, Info);
 
 /// Changes the settings that are given, and shows the state.
 pub(super) async fn configure(
@@ -85,35 +85,6 @@ pub(super) fn show(report: &Report, cluster: &Cluster, states: &[NodeState<'_>])
     report.set("consistency", state);
 }
 
-pub(super) fn find_problems(states: &[NodeState<'_>]) -> Vec<String> {
-    let Some(info) = newest_if_voting(states) else { return Vec::new() };
-    let mut problems = shared_config::find_problems(info, states);
-    let mut has_leader = false;
-    for (member, own) in states {
-        has_leader |= own.number("cluster_metadata_leader") == 1;
-        let problem = match own.text("cluster_shard_state") {
-            "too-few-copies" if has_slots(member) => "has too few in-sync copies to accept writes",
-            "down" => {
-                "has restarted, and its shard has no primary. If no in-sync node has kept its \
-                 data, see CLUSTER CONSISTENCY ACCEPT-LOSS"
-            }
-            "out-of-sync" => "is not in the in-sync set",
-            _ => continue,
-        };
-        problems.push(format!("{} {problem}", member.address));
-    }
-    if !has_leader {
-        let blocked = if is_async(info) { "a change of shared values" } else { "failover" };
-        problems.push(format!("the voters have no leader, so {blocked} is not possible"));
-    }
-    for id in info.text("cluster_voters").split_terminator(',') {
-        if !states.iter().any(|(member, _)| member.id.as_str() == id) {
-            problems.push(format!("the voter {id} is unavailable"));
-        }
-    }
-    problems
-}
-
 /// Refuses a plan that strong consistency or the shared configuration does not allow.
 pub(super) async fn check(cluster: &Cluster, plan: &Plan) -> Result<()> {
     let Some(info) = voting_info(cluster).await? else { return Ok(()) };
@@ -125,7 +96,7 @@ pub(super) async fn check(cluster: &Cluster, plan: &Plan) -> Result<()> {
             Ok(())
         };
     }
-    let is_foreign = |it: &&Member| it.is_up() && it.info.text("tsubame_version").is_empty();
+    let is_foreign = |it: &&Member| it.is_up() && !it.is_tsubame();
     if let Some(Member { address, .. }) = cluster.members.iter().find(is_foreign) {
         return refuse(format!(
             "{address} is not a Tsubame server, which strong consistency needs"
@@ -133,9 +104,6 @@ pub(super) async fn check(cluster: &Cluster, plan: &Plan) -> Result<()> {
     }
     if plan.failovers.iter().any(|failover| failover.option == Some("TAKEOVER")) {
         return refuse("--takeover is not possible with strong consistency".to_owned());
-    }
-    if info.text("cluster_consistency") == "strong" && !plan.assignments.is_empty() {
-        return refuse("slots cannot be assigned or discarded with strong consistency".to_owned());
     }
     let changes_shards = remaining < cluster.members.len()
         || plan.detached.len() + plan.assignments.len() + plan.moves.len() > 0;
@@ -168,14 +136,22 @@ pub(super) async fn move_voters(session: &Session, cluster: &Cluster) -> Result<
     if !cluster.members.iter().any(|member| member.is_leaving) {
         return Ok(());
     }
-    let Some(info) = voting_info(cluster).await? else { return Ok(()) };
+    let states = read_states(cluster).await?;
+    let Some(info) = newest(&states) else { return Ok(()) };
     let ids: Vec<_> = info.text("cluster_voters").split_terminator(',').collect();
     let is_voter = |member: &&Member| ids.contains(&member.id.as_str());
     if !cluster.members.iter().filter(is_voter).any(|member| member.is_leaving) {
         return Ok(());
     }
-    let (mut voters, mut others): (Vec<_>, Vec<_>) =
-        cluster.reachable().map(|(member, _)| member).partition(is_voter);
+    let staying = cluster.reachable().map(|(member, _)| member).filter(|it| it.is_tsubame());
+    let (mut voters, mut others): (Vec<_>, Vec<_>) = staying.partition(is_voter);
+    // If nothing depends on the voters, the nodes choose new ones when they next need them.
+    let running = cluster.members.iter().filter(is_voter).filter(|it| it.is_up()).count();
+    if newest_if_voting(&states).is_none()
+        && (voters.len() + others.len() < VOTERS_MIN || running <= ids.len() / 2)
+    {
+        return Ok(());
+    }
     let count = if ids.len() >= 5 && voters.len() + others.len() >= 5 { 5 } else { VOTERS_MIN };
     while voters.len() < count {
         others.sort_by_key(|other| {
@@ -198,8 +174,7 @@ pub(super) async fn wait_until_in_sync(session: &Session, cluster: &Cluster) -> 
         return Ok(());
     }
     for (replica, node) in cluster.reachable() {
-        let primary = cluster.reachable().find(|(it, _)| Some(it.id) == replica.primary);
-        let Some((_, primary)) = primary else { continue };
+        let Some(primary) = cluster.reachable_primary_of(replica) else { continue };
         let goal = format!("{} to join the in-sync set", replica.address);
         wait_for(&goal, session.timeout, async || {
             let info = primary.cluster_info().await?;
@@ -220,7 +195,7 @@ async fn wait_until_async(session: &Session, cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn is_async(info: &Info) -> bool {
+pub(super) fn is_async(info: &Info) -> bool {
     matches!(info.text("cluster_consistency"), "" | "async")
 }
 
@@ -234,9 +209,16 @@ pub(super) async fn read_states(cluster: &Cluster) -> Result<Vec<NodeState<'_>>>
 
 /// Returns the `CLUSTER INFO` with the newest metadata, if the cluster depends on its voters.
 pub(super) fn newest_if_voting<'a>(states: &'a [NodeState<'_>]) -> Option<&'a Info> {
-    let infos = states.iter().map(|(_, info)| info);
-    let newest = infos.max_by_key(|info| info.number("cluster_metadata_revision"));
-    newest.filter(|info| !is_async(info) || !shared_config::names(info).is_empty())
+    newest(states).filter(|info| !is_async(info) || !shared_config::names(info).is_empty())
+}
+
+fn newest<'a>(states: &'a [NodeState<'_>]) -> Option<&'a Info> {
+    states.iter().map(|(_, info)| info).max_by_key(|info| info.number("cluster_metadata_revision"))
+}
+
+/// Returns `true` if a node leads a majority of the voters.
+pub(super) fn has_leader(states: &[NodeState<'_>]) -> bool {
+    states.iter().any(|(_, info)| info.number("cluster_metadata_leader") == 1)
 }
 
 /// Asks all reachable nodes, and returns the result of [`newest_if_voting`].
@@ -283,7 +265,7 @@ async fn change(session: &Session, address: &str, args: &[&str]) -> Result<()> {
 }
 
 /// Converts a comma-separated list of node IDs. An unknown node is shown by its ID.
-fn addresses(cluster: &Cluster, ids: &str) -> Vec<String> {
+pub(super) fn addresses(cluster: &Cluster, ids: &str) -> Vec<String> {
     let address = |id: &str| {
         cluster.find(id).map_or_else(|_| id.to_owned(), |at| cluster.members[at].address.clone())
     };

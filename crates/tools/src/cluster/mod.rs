@@ -14,6 +14,8 @@ mod import;
 mod migrate;
 mod placement;
 mod plan;
+mod problems;
+mod recover;
 mod resize;
 mod shared_config;
 mod status;
@@ -49,6 +51,7 @@ async fn run_action(session: &Session, action: Action) -> Result<()> {
     let (cluster, plan) = match action {
         Action::Import(_) => unreachable!("the caller runs imports"),
         Action::Status { cluster } => return status::run(session, &cluster).await,
+        Action::Recover { cluster, yes } => return recover::run(session, &cluster, yes).await,
         Action::Create { replicas, nodes } => return create_with(session, &nodes, replicas).await,
         Action::Consistency { cluster, mode, copies } => {
             return consistency::configure(session, &cluster, mode.as_deref(), copies).await;

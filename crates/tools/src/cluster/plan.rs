@@ -180,13 +180,8 @@ pub(super) fn remove_nodes(
             && member.primary.is_some_and(|it| leaving.contains(&it))
     });
     plan.replicas = assign_replicas(members, &orphans, &owners);
-    let lost = unassigned_slots(members);
-    if discards_slots && !lost.is_empty() {
-        let before: Vec<SlotSet> = owners.iter().map(|at| members[*at].slots.clone()).collect();
-        redistribute(members, &owners, &lost, EQUAL_WEIGHTS, 0.0);
-        let gained = |(at, old): (&usize, &SlotSet)| (*at, members[*at].slots.difference(old));
-        plan.assignments = owners.iter().zip(&before).map(gained).collect();
-        plan.assignments.retain(|(_, slots)| !slots.is_empty());
+    if discards_slots {
+        plan.assignments = assign_lost_slots(members, &owners);
     }
     let mut homeless = SlotSet::new();
     members.iter().filter(|it| it.is_leaving).for_each(|it| homeless.insert_all(&it.slots));
@@ -195,6 +190,18 @@ pub(super) fn remove_nodes(
         plan.moves = redistribute(members, &owners, &homeless, EQUAL_WEIGHTS, 0.0);
     }
     Ok(plan)
+}
+
+/// Distributes the slots that have no owner among `owners`. Returns the slots that each one gains.
+pub(super) fn assign_lost_slots(members: &mut [Member], owners: &[usize]) -> Vec<(usize, SlotSet)> {
+    let lost = unassigned_slots(members);
+    if lost.is_empty() {
+        return Vec::new();
+    }
+    let before: Vec<SlotSet> = owners.iter().map(|at| members[*at].slots.clone()).collect();
+    redistribute(members, owners, &lost, EQUAL_WEIGHTS, 0.0);
+    let gained = |(at, old): (&usize, &SlotSet)| (*at, members[*at].slots.difference(old));
+    owners.iter().zip(&before).map(gained).filter(|(_, slots)| !slots.is_empty()).collect()
 }
 
 /// Makes sure that a removal does not lose the last copy of the slots of `primary`. Returns the

@@ -21,16 +21,6 @@ pub(super) fn show(report: &Report, info: &Info) {
     }
 }
 
-pub(super) fn find_problems(newest: &Info, states: &[(&Member, Info)]) -> Vec<String> {
-    let version =
-        if names(newest).is_empty() { 0 } else { newest.number("cluster_shared_version") };
-    let behind =
-        states.iter().filter(|(_, it)| it.number("cluster_shared_applied_version") < version);
-    behind
-        .map(|(it, _)| format!("{} has not applied the shared configuration", it.address))
-        .collect()
-}
-
 /// Returns the `CLUSTER INFO` of a new node, once it uses the shared values if it supports them.
 pub(super) async fn wait_until_applied(
     session: &Session,
@@ -38,7 +28,7 @@ pub(super) async fn wait_until_applied(
     member: &Member,
 ) -> Result<Info> {
     let version = voting_info(cluster).await?.map_or(0, |it| it.number("cluster_shared_version"));
-    let (node, is_foreign) = (member.node()?, member.info.text("tsubame_version").is_empty());
+    let (node, is_foreign) = (member.node()?, !member.is_tsubame());
     let goal = format!("{} to apply the shared configuration", member.address);
     wait_for(&goal, session.timeout, async || {
         Ok(is_foreign

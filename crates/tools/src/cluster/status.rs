@@ -3,8 +3,9 @@
 use serde_json::{Value, json};
 use tsubame_storage::stats::human_bytes;
 
+use super::problems::{self, Problem};
 use super::{consistency, migrate, placement};
-use crate::common::topology::{Cluster, Member, unassigned_slots};
+use crate::common::topology::{Cluster, Member};
 use crate::common::{Error, Result, Session};
 
 const COLUMNS: [&str; 9] =
@@ -37,48 +38,24 @@ pub(super) async fn run(session: &Session, address: &str) -> Result<()> {
             report.warn(format!("{} is migrating slots", member.address));
         }
     }
-    let mut problems = find_problems(&cluster).await?;
-    problems.extend(consistency::find_problems(&states));
-    problems.iter().for_each(|problem| report.say(&format!("Problem: {problem}.")));
-    report.set("problems", problems.clone().into());
-    if !problems.is_empty() {
-        return Err(Error::Other(format!("the cluster has {} problem(s)", problems.len())));
+    let problems = problems::find(&cluster, &states).await?;
+    for Problem { cause, remedy } in &problems {
+        report.say(&format!("Problem: {cause}.\n  {remedy}."));
     }
+    report.set("problems", problems.iter().map(|it| it.cause.as_str()).collect());
+    report.set("remedies", problems.iter().map(|it| it.remedy.as_str()).collect());
     let owners = members.iter().filter(|member| !member.slots.is_empty());
     let keys: u64 = owners.clone().map(|member| member.info.key_count()).sum();
     report.say(&format!(
-        "The cluster is healthy: {} shard(s), {} node(s), {keys} key(s).",
+        "The cluster is {}: {} shard(s), {} node(s), {keys} key(s).",
+        if problems.is_empty() { "healthy" } else { "degraded" },
         owners.count(),
         members.len()
     ));
-    Ok(())
-}
-
-async fn find_problems(cluster: &Cluster) -> Result<Vec<String>> {
-    let mut problems = Vec::new();
-    if let count @ 1.. = unassigned_slots(&cluster.members).len() {
-        problems.push(format!("{count} slot(s) have no owner"));
+    match problems.len() {
+        0 => Ok(()),
+        count => Err(Error::Other(format!("the cluster has {count} problem(s)"))),
     }
-    for member in &cluster.members {
-        let problem = match &member.node {
-            Err(cause) => &format!("is unreachable ({cause})"),
-            Ok(_) if member.is_failed => "is reachable, but the cluster considers it failed",
-            Ok(node) if !node.is_cluster_ok().await? => "does not serve requests (CLUSTERDOWN)",
-            // With strong consistency, a restarted primary also reports a link that is down.
-            Ok(_)
-                if member.primary.is_some() && member.info.text("master_link_status") == "down" =>
-            {
-                "is not replicating"
-            }
-            Ok(_) if member.has_open_slots => "has importing or migrating slots",
-            Ok(_) => continue,
-        };
-        problems.push(format!("{} {problem}", member.address));
-    }
-    if let Some(member) = cluster.find_disagreeing().await? {
-        problems.push(format!("{} reports other owners for some slots", member.address));
-    }
-    Ok(problems)
 }
 
 fn role(member: &Member) -> &'static str {

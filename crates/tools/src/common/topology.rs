@@ -87,6 +87,11 @@ impl Member {
         self.primary.unwrap_or(self.id)
     }
 
+    /// Returns `false` for a Redis or Valkey node, and for one that is down.
+    pub(crate) fn is_tsubame(&self) -> bool {
+        !self.info.text("tsubame_version").is_empty()
+    }
+
     pub(crate) fn is_replicating(&self) -> bool {
         self.info.text("master_link_status") == "up"
     }
@@ -110,8 +115,9 @@ impl Member {
         let mut member = view.members[0].clone();
         member.info = node.info("default").await?;
         // Redis 6 accepts only one section.
-        if !member.info.text("tsubame_version").is_empty() {
-            member.info = Info::parse(&node.call::<String>("INFO", &["default", "tiered"]).await?);
+        if member.is_tsubame() {
+            member.info =
+                Info::parse(&node.call::<String>("INFO", &["default", "tiered", "backup"]).await?);
         }
         member.zone = member.info.text("availability_zone").to_owned();
         // A node learns its address from the first node that contacts it.
@@ -229,6 +235,18 @@ impl Cluster {
     pub(crate) fn reachable(&self) -> impl Iterator<Item = (&Member, &Node)> {
         let members = self.members.iter().filter(|member| !member.is_leaving);
         members.filter_map(|member| Some((member, member.node.as_ref().ok()?)))
+    }
+
+    /// Returns `true` if the primary of `member` has become a replica itself. The nodes then decide
+    /// about the role of `member`.
+    pub(crate) fn is_orphan(&self, member: &Member) -> bool {
+        self.members.iter().any(|it| Some(it.id) == member.primary && it.primary.is_some())
+    }
+
+    /// Returns the primary of a replica, if it is reachable and remains a primary.
+    pub(crate) fn reachable_primary_of(&self, replica: &Member) -> Option<&Node> {
+        let mut primaries = self.reachable().filter(|(it, _)| it.primary.is_none());
+        primaries.find(|(it, _)| Some(it.id) == replica.primary).map(|(_, node)| node)
     }
 
     /// Returns a node that does not see the slots with the owners in `self.members`.

@@ -186,6 +186,10 @@ pub(super) fn persistence(out: &mut InfoWriter<'_>) {
     out.field("module_fork_in_progress", 0);
     out.field("module_fork_last_cow_size", 0);
     out.field("slot_migration_fork_in_progress", 0);
+    // Tsubame extension: the space that is left in the file system of `dir`.
+    if let Ok(fs) = rustix::fs::statvfs(".") {
+        out.field("dir_available_bytes", fs.f_bavail.saturating_mul(fs.f_frsize));
+    }
     if is_aof_enabled {
         let sizes = aof.sizes();
         out.field("aof_current_size", sizes.current);

@@ -24,6 +24,23 @@ fn dead_node_is_flagged_fail_and_cleared_when_it_returns() {
 }
 
 #[test]
+fn healthy_nodes_that_lose_both_links_reconnect_at_the_next_tick() {
+    with_seeds(1, |mut sim| {
+        (0..2).for_each(|_| _ = sim.add_node(|settings| settings.node_timeout = 120_000));
+        sim.meet(0, 1);
+        sim.run(1000);
+        let cluster = &mut sim.nodes[0].cluster;
+        let (key, peer) = cluster.nodes().find(|(key, _)| !cluster.is_myself(*key)).unwrap();
+        let now = cluster.now;
+        for link in [peer.link, peer.inbound] {
+            cluster.on_closed(now, link.unwrap());
+        }
+        cluster.tick(now + 100);
+        assert!(cluster.node(key).link.is_some());
+    });
+}
+
+#[test]
 fn single_node_cannot_flag_another_as_failed() {
     with_seeds(5, |sim| {
         let mut sim = sim.form_cluster(3);

@@ -1,0 +1,308 @@
+//! Finds the degraded states of a cluster, each with its cause and a remedy.
+
+use std::time::Instant;
+
+use super::consistency::{self, NodeState};
+use super::plan::has_slots;
+use super::shared_config;
+use crate::common::topology::{Cluster, Member, unassigned_slots};
+use crate::common::{Info, Result};
+
+/// A file system with less space than this counts as full.
+const AVAILABLE_BYTES_MIN: u64 = 1 << 20;
+
+/// Clocks that differ by more than this are reported.
+const CLOCK_OFFSET_MS_MAX: u64 = 1000;
+
+/// A write to the Raft log that takes longer than this delays failovers noticeably.
+const SAVE_MS_MAX: u64 = 1000;
+
+/// Both texts are sentences without their final period.
+pub(super) struct Problem {
+    pub(super) cause: String,
+    pub(super) remedy: String,
+}
+
+struct Diagnosis<'a> {
+    cluster: &'a Cluster,
+    states: &'a [NodeState<'a>],
+    /// The address of a reachable node, for the commands in remedies.
+    seed: &'a str,
+    problems: Vec<Problem>,
+}
+
+pub(super) async fn find(cluster: &Cluster, states: &[NodeState<'_>]) -> Result<Vec<Problem>> {
+    let seed = states.first().map_or("CLUSTER", |(member, _)| &member.address);
+    let mut it = Diagnosis { cluster, states, seed, problems: Vec::new() };
+    if let count @ 1.. = unassigned_slots(&cluster.members).len() {
+        let remedy = format!("Run {}, or `create` for a new cluster", it.command("recover", ""));
+        it.add(format!("{count} slot(s) have no owner"), remedy);
+    }
+    cluster.members.iter().filter(|member| has_slots(member)).for_each(|own| it.check_shard(own));
+    cluster.members.iter().for_each(|member| it.check_reachable(member));
+    for (member, state) in states {
+        it.check_role(member, state);
+        it.check_resources(member, state);
+    }
+    if let Some(member) = cluster.find_disagreeing().await? {
+        let cause = format!("{} reports other owners for some slots", member.address);
+        it.add(cause, "If this lasts, check that the node reaches the bus ports of the others");
+    }
+    if let Some(info) = consistency::newest_if_voting(states) {
+        it.check_voters(info);
+    }
+    it.check_clocks().await?;
+    Ok(it.problems)
+}
+
+impl Diagnosis<'_> {
+    fn add(&mut self, cause: String, remedy: impl Into<String>) {
+        self.problems.push(Problem { cause, remedy: remedy.into() });
+    }
+
+    fn command(&self, name: &str, args: &str) -> String {
+        format!("`{}`", format!("tsubame cluster {name} {} {args}", self.seed).trim_end())
+    }
+
+    fn state_of(&self, member: &Member) -> Option<&Info> {
+        self.states.iter().find(|(it, _)| it.id == member.id).map(|(_, state)| state)
+    }
+
+    fn check_shard(&mut self, primary: &Member) {
+        let nodes = self.cluster.members.iter().filter(|it| it.shard() == primary.id);
+        let (address, running) = (&primary.address, nodes.filter(|it| it.is_up()).count());
+        let state = self.state_of(primary).map_or("", |it| it.text("cluster_shard_state"));
+        let add_replica =
+            format!("add a replica with {}", self.command("add-node", "NEW --shards 0"));
+        let (problem, remedy) = match state {
+            _ if !primary.is_up() => ("its primary is unreachable", None),
+            "down" => ("its primary has restarted, and no node has been elected", None),
+            "none" if !consistency::has_leader(self.states) && self.is_strong() => {
+                ("its primary has restarted, and cannot reach the voters", None)
+            }
+            "too-few-copies" => (
+                "it has too few in-sync copies to accept writes",
+                Some(format!("Start its replicas or restore their network, or {add_replica}")),
+            ),
+            "waiting" => (
+                "its primary is waiting for a replica or for the voters",
+                Some(format!(
+                    "If this lasts, restore the unreachable nodes, or run {}",
+                    self.command("recover", "")
+                )),
+            ),
+            _ if running < 2 => (
+                "it has no running replica, so it cannot fail over",
+                Some(format!("Start a replica, or {add_replica}")),
+            ),
+            _ => return,
+        };
+        let remedy = remedy.unwrap_or_else(|| {
+            format!(
+                "If no failover follows, start the nodes of the shard. If they are lost, run {}",
+                self.command("recover", "")
+            )
+        });
+        self.add(format!("the shard of {address} is degraded: {problem}"), remedy);
+    }
+
+    fn is_strong(&self) -> bool {
+        consistency::newest_if_voting(self.states).is_some_and(|it| !consistency::is_async(it))
+    }
+
+    fn check_reachable(&mut self, member: &Member) {
+        let Err(cause) = &member.node else { return };
+        let remedy = match cause.contains("max number of clients") {
+            true => "Close idle connections to it, or raise maxclients".to_owned(),
+            false => format!(
+                "Start it. If it is lost, remove it with {} once its shard has another primary",
+                self.command("remove-node", member.id.as_str())
+            ),
+        };
+        self.add(format!("{} is unreachable ({cause})", member.address), remedy);
+    }
+
+    fn check_role(&mut self, member: &Member, state: &Info) {
+        let info = &member.info;
+        let blocker = info.text("replica_promotion_blocker");
+        let (problem, remedy) = match state.text("cluster_shard_state") {
+            _ if member.is_failed => (
+                "is reachable, but the cluster considers it failed",
+                "If this lasts, check that the other nodes reach its bus port",
+            ),
+            _ if info.number("loading") == 1 => {
+                ("is loading its data", "Wait until it has finished")
+            }
+            _ if state.text("cluster_state") != "ok" => (
+                "does not serve requests (CLUSTERDOWN)",
+                "Solve the other problems. A node that has just started needs a few seconds",
+            ),
+            _ if blocker == "halted" => (
+                "has stopped replicating at a command that it cannot apply",
+                "Its log names the command and the setting that resolves this",
+            ),
+            _ if info.number("master_sync_in_progress") == 1 => {
+                ("is copying the data of its primary", "Wait until it has finished")
+            }
+            // With strong consistency, a restarted primary also reports a link that is down.
+            _ if member.primary.is_some() && !member.is_replicating() => (
+                "is not replicating",
+                "Check that its primary is running, that it reaches the client port of that node, \
+                 and that primaryauth is correct. Its log has the error",
+            ),
+            "out-of-sync" | "eligible" => (
+                "is not in the in-sync set",
+                "It returns by itself once it keeps up with its primary. After repeated stalls, \
+                 that takes up to eight node timeouts. Check its CPU, disk and network",
+            ),
+            "unconfirmed" => (
+                "has restarted, and no other node has confirmed its data",
+                "Start another node of its shard. If all are lost, run `tsubame cluster recover`",
+            ),
+            _ if member.has_open_slots => {
+                ("has importing or migrating slots", "Close them with `redis-cli --cluster fix`")
+            }
+            _ => return,
+        };
+        self.add(format!("{} {problem}", member.address), remedy);
+    }
+
+    fn check_resources(&mut self, member: &Member, state: &Info) {
+        let info = &member.info;
+        let has_failed = |field| info.text(field) == "err";
+        let reaches = |field, limit| (1..=info.number(field)).contains(&info.number(limit));
+        let available = info.text("dir_available_bytes").parse::<u64>();
+        let check_disk = "Free or repair its disk. Its log has the error";
+        let findings = [
+            (
+                available.is_ok_and(|bytes| bytes < AVAILABLE_BYTES_MIN),
+                "has a full disk",
+                "Free space in the file system of its `dir`",
+            ),
+            (has_failed("aof_last_write_status"), "cannot write its append-only file", check_disk),
+            (
+                has_failed("aof_last_bgrewrite_status") && info.number("aof_enabled") == 1,
+                "could not rewrite its append-only file",
+                "Free or repair its disk, and send it BGREWRITEAOF. Its log has the error",
+            ),
+            (
+                has_failed("rdb_last_bgsave_status"),
+                "could not save a snapshot",
+                "Free or repair its disk, and send it BGSAVE. Its log has the error",
+            ),
+            (
+                state.number("cluster_metadata_save_ms") > SAVE_MS_MAX,
+                "is a voter with a slow disk, which delays failovers",
+                "Reduce the load on its disk, or choose others with `tsubame cluster voters`",
+            ),
+            (
+                info.text("maxmemory_policy") == "noeviction"
+                    && !member.is_tiered()
+                    && reaches("used_memory", "maxmemory"),
+                "has reached maxmemory and refuses writes",
+                "Raise maxmemory, delete keys, or add a shard with `tsubame cluster add-node`",
+            ),
+            (
+                info.number("tiered_exhausted") == 1,
+                "has no room left in memory or in tiered storage",
+                "Raise maxmemory, delete keys, or add a shard with `tsubame cluster add-node`",
+            ),
+            (info.text("tiered_status") == "failing", "cannot write to tiered storage", check_disk),
+            (
+                info.number("tiered_archive_failing") == 1,
+                "cannot reach its time series archive",
+                "Check the object store and its credentials. Its log has the error",
+            ),
+            (
+                info.number("backup_failing") == 1,
+                "cannot upload its backup",
+                "Check the backup store. INFO backup has the error",
+            ),
+            (
+                reaches("connected_clients", "maxclients"),
+                "has reached maxclients and refuses connections",
+                "Close idle connections to it, or raise maxclients",
+            ),
+        ];
+        for (_, problem, remedy) in findings.into_iter().filter(|finding| finding.0) {
+            self.add(format!("{} {problem}", member.address), remedy);
+        }
+    }
+
+    fn check_voters(&mut self, newest: &Info) {
+        let (states, voters) = (self.states, newest.text("cluster_voters"));
+        let is_shared = !shared_config::names(newest).is_empty();
+        let version = if is_shared { newest.number("cluster_shared_version") } else { 0 };
+        for (member, state) in states {
+            if state.number("cluster_shared_applied_version") < version {
+                let cause = format!("{} has not applied the shared configuration", member.address);
+                self.add(cause, "If this lasts, its log has the reason");
+            }
+        }
+        let has_leader = consistency::has_leader(states);
+        if !has_leader {
+            let blocked = if self.is_strong() { "failover" } else { "a change of shared values" };
+            let remedy = format!(
+                "Start a majority of the voters. If they are lost, run {}",
+                self.command("recover", "")
+            );
+            self.add(format!("the voters have no leader, so {blocked} is not possible"), remedy);
+        }
+        let is_running = |id: &&str| states.iter().any(|(member, _)| member.id.as_str() == *id);
+        for id in voters.split_terminator(',').filter(|id| !is_running(id)) {
+            let remedy = match has_leader {
+                true => "Start it, or remove it. The cluster then replaces it with another node",
+                false => "Start it",
+            };
+            self.add(format!("the voter {id} is unavailable"), remedy);
+        }
+        if let count @ 1..3 = voters.split_terminator(',').count() {
+            let remedy = format!("Add nodes with {}", self.command("add-node", "NEW --shards 0"));
+            self.add(format!("the cluster has only {count} voter(s) instead of three"), remedy);
+        }
+    }
+
+    /// Compares each system clock with the clock of its shard, and those with each other.
+    async fn check_clocks(&mut self) -> Result<()> {
+        let (started, mut clocks) = (Instant::now(), Vec::new());
+        for (member, state) in self.states {
+            let offset_ms: i64 = state.text("cluster_clock_offset_ms").parse().unwrap_or(0);
+            if offset_ms.unsigned_abs() > CLOCK_OFFSET_MS_MAX {
+                let cause = format!(
+                    "the system clock of {} is {} the clock of its shard",
+                    member.address,
+                    describe_offset(offset_ms)
+                );
+                self.add(
+                    cause,
+                    "Synchronize the clocks with NTP. If they are correct, send CLUSTER \
+                     CONSISTENCY RESET-CLOCK to the primary, which shifts all TTLs",
+                );
+            }
+            let sent_ms = started.elapsed().as_millis() as i64;
+            let time: Vec<i64> = member.node()?.call("TIME", &[]).await?;
+            if let [seconds, micros] = time[..] {
+                // The node's time at `started` is in this range.
+                let time_ms = seconds.saturating_mul(1000).saturating_add(micros / 1000);
+                let received_ms = started.elapsed().as_millis() as i64;
+                clocks.push((time_ms - received_ms, time_ms - sent_ms, *member));
+            }
+        }
+        clocks.sort_by_key(|clock| clock.0);
+        let Some(&(low, high, median)) = clocks.get(clocks.len() / 2) else { return Ok(()) };
+        for (earliest, latest, member) in clocks {
+            let offset_ms = (earliest - high).max(0) + (latest - low).min(0);
+            if offset_ms.unsigned_abs() > CLOCK_OFFSET_MS_MAX {
+                let (offset, other) = (describe_offset(offset_ms), &median.address);
+                let cause = format!("the clock of {} is {offset} that of {other}", member.address);
+                self.add(cause, "Synchronize the clocks with NTP");
+            }
+        }
+        Ok(())
+    }
+}
+
+fn describe_offset(offset_ms: i64) -> String {
+    let direction = if offset_ms > 0 { "ahead of" } else { "behind" };
+    format!("{:.1} s {direction}", offset_ms.unsigned_abs() as f64 / 1000.0)
+}

@@ -1,0 +1,91 @@
+//! Admits replicas above `maxclients`. With strong consistency, a primary cannot serve the clients
+//! that fill the limit until its replicas have connected.
+//!
+//! A connection above the limit becomes a *candidate*. It is admitted if its first request names a
+//! node of the cluster, and otherwise gets the usual error. It must still authenticate.
+
+use std::collections::VecDeque;
+
+use tsubame_base::sys::monotonic_ms;
+use tsubame_cluster::NodeId;
+
+use super::EventLoop;
+use super::accept::MAX_CLIENTS_ERROR;
+use crate::server::Server;
+
+/// The first request of a replica, up to its node ID.
+const GREETING: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n$19\r\nset-cluster-node-id\r\n$40\r\n";
+
+/// The number of candidates of one worker. A new one replaces the oldest.
+const CANDIDATES_MAX: usize = 32;
+
+/// The number of connections by which replicas and candidates can exceed `maxclients`.
+const EXCESS_MAX: usize = 512;
+
+/// A candidate that has sent no request for this time is rejected.
+const GREETING_TIMEOUT_MS: u64 = 1000;
+
+/// The candidates of a worker, oldest first.
+pub(super) type Candidates = VecDeque<Candidate>;
+
+pub(super) struct Candidate {
+    slot: usize,
+    client: u64,
+    deadline_ms: u64,
+}
+
+/// Returns `true` if a connection above `maxclients` becomes a candidate.
+pub(super) fn has_room_for_candidate(server: &Server) -> bool {
+    server.strong().is_some()
+        && server.clients.len() < server.config.maxclients.get() as usize + EXCESS_MAX
+}
+
+impl EventLoop {
+    /// Keeps a new connection in its handshake until it has sent a request.
+    pub(super) fn add_candidate(&mut self, slot: usize) {
+        let (client, deadline_ms) =
+            (self.conns[slot].client.id, monotonic_ms() + GREETING_TIMEOUT_MS);
+        self.candidates.push_back(Candidate { slot, client, deadline_ms });
+        if self.candidates.len() > CANDIDATES_MAX {
+            self.reject_candidate(0);
+        }
+    }
+
+    /// Returns `true` if a connection may leave its handshake. Closes a candidate that never may.
+    pub(super) fn screen(&mut self, slot: usize) -> bool {
+        let conn = &self.conns[slot];
+        let Some(index) = self.candidates.iter().position(|it| it.client == conn.client.id) else {
+            return true;
+        };
+        let (start, rest) = conn.query_buffer.split_at(conn.query_buffer.len().min(GREETING.len()));
+        let is_known = |id: &[u8]| {
+            let cluster = self.executor.server.cluster.as_ref();
+            cluster.is_some_and(|cluster| cluster.read(|it| it.lookup_node(id).is_ok()))
+        };
+        match rest.get(..NodeId::LEN) {
+            None if GREETING.starts_with(start) => {}
+            Some(id) if start == GREETING && is_known(id) => {
+                return self.candidates.remove(index).is_some();
+            }
+            _ => self.reject_candidate(index),
+        }
+        false
+    }
+
+    pub(super) fn reject_silent_candidates(&mut self) {
+        while self.candidates.front().is_some_and(|it| it.deadline_ms <= monotonic_ms()) {
+            self.reject_candidate(0);
+        }
+    }
+
+    fn reject_candidate(&mut self, index: usize) {
+        let Some(Candidate { slot, client, .. }) = self.candidates.remove(index) else { return };
+        // The connection may have closed.
+        if let Some(conn) = self.conns.get_mut(slot).filter(|conn| conn.client.id == client) {
+            self.executor.stats.connections_rejected.add(1);
+            // The connection is closed whether or not this succeeds.
+            let _ = conn.send(MAX_CLIENTS_ERROR);
+            self.close(slot);
+        }
+    }
+}

@@ -1,0 +1,207 @@
+//! Failovers with damaged files, slow disks, wrong clocks, partitions and too many clients.
+
+use std::path::PathBuf;
+use std::time::Instant;
+
+use super::Cluster;
+use crate::faults::network::{LinkState, Network};
+use crate::support::{Client, preload_faults, wait_until};
+use crate::tools::cluster::{address, finish, spawn};
+
+const STRONG: &str = "--cluster-consistency strong";
+const DURABLE: &str = "--appendonly yes --appendfsync always";
+
+/// Starts one shard of three nodes that obey the files of `preload.c`.
+fn start_with_faults(options: &str) -> Cluster {
+    let empty = Cluster::empty(&format!("{STRONG} {options}"));
+    Cluster { env: vec![preload_faults()], ..empty }.fill(1, 3).synced()
+}
+
+/// Starts the shard of the nodes 0, 2 and 4, whose voters are the three nodes of another shard.
+fn start_with_network() -> Cluster {
+    let empty = Cluster::empty(STRONG);
+    let cluster = Cluster { network: Some(Network::start()), ..empty }.fill(2, 6).synced();
+    cluster.set_voters([1, 3, 5]);
+    assert_eq!(cluster.call(0, "SET b acknowledged"), "+OK");
+    cluster
+}
+
+impl Cluster {
+    fn file(&self, node: usize, name: &str) -> PathBuf {
+        self.nodes[node].dir().join(name)
+    }
+
+    fn set_links(&self, state: LinkState, node: usize, others: &[usize]) {
+        let is_between = |a, b| a == node && others.contains(&b);
+        let network = self.network.as_ref().expect("the cluster has a proxy");
+        network.set(state, |from, to| is_between(from, to) || is_between(to, from));
+    }
+
+    fn problems(&self, node: usize) -> String {
+        finish(spawn(&format!("status {}", address(&self.nodes[node]))))["problems"].to_string()
+    }
+}
+
+/// Kills the nodes 0, 2 and 4 after two writes. The files `names` of the nodes `damaged` return to
+/// their state after the first write.
+fn crash_and_roll_back(damaged: &[usize], names: &[&str]) -> Cluster {
+    let mut cluster = Cluster::start(2, 6, DURABLE);
+    cluster.set_voters([1, 3, 5]);
+    assert_eq!(cluster.call(0, "SET b first"), "+OK");
+    let mut old = Vec::new();
+    for (node, name) in damaged.iter().flat_map(|node| names.iter().map(move |name| (*node, name)))
+    {
+        let is_incr = |path: &PathBuf| path.to_string_lossy().ends_with(".incr.aof");
+        let path = match std::fs::read_dir(cluster.file(node, name)) {
+            Ok(files) => files.map(|it| it.expect("a file").path()).filter(is_incr).max(),
+            Err(_) => Some(cluster.file(node, name)),
+        };
+        let path = path.expect("an incremental file");
+        old.push((std::fs::read(&path).expect("the file exists"), path));
+    }
+    assert_eq!(cluster.call(0, "SET b second"), "+OK");
+    [0, 2, 4].into_iter().for_each(|node| cluster.nodes[node].kill());
+    old.iter().for_each(|(bytes, path)| std::fs::write(path, bytes).expect("the file is writable"));
+    cluster
+}
+
+#[test]
+#[ignore = "slow"]
+fn truncated_files_do_not_replace_the_only_intact_copy() {
+    let mut cluster = crash_and_roll_back(&[2, 4], &["appendonlydir"]);
+    [2, 4].into_iter().for_each(|node| cluster.start_again(node));
+    [2, 4].into_iter().for_each(|node| cluster.wait_for_info(node, "shard_state", "out-of-sync"));
+    cluster.assert_refused(2, "CLUSTER FAILOVER FORCE", "not in sync");
+    cluster.start_again(0);
+    assert_eq!(cluster.call(cluster.wait_for_primary(&[0, 2, 4]), "GET b"), "\"second\"");
+}
+
+#[test]
+#[ignore = "slow"]
+fn older_copy_of_a_directory_waits_for_another_node() {
+    let mut cluster = crash_and_roll_back(&[2], &["appendonlydir", "nodes.conf.synced"]);
+    cluster.start_again(2);
+    cluster.wait_for_info(2, "shard_state", "unconfirmed");
+    cluster.assert_refused(2, "CLUSTER FAILOVER FORCE", "has confirmed");
+    // Two of the three nodes are enough.
+    cluster.start_again(4);
+    assert_eq!(cluster.wait_for_primary(&[2, 4]), 4);
+    assert_eq!(cluster.call(4, "GET b"), "\"second\"");
+}
+
+#[test]
+#[ignore = "slow"]
+fn voters_with_slow_disks_elect_a_leader() {
+    let mut cluster = start_with_faults("");
+    assert_eq!(cluster.call(0, "SET key value"), "+OK");
+    assert_eq!(cluster.info(0, "metadata_leader"), "1");
+    for node in 0..3 {
+        std::fs::write(cluster.file(node, "fsync-delay"), "400").expect("a writable directory");
+    }
+    cluster.nodes[0].kill();
+    assert_eq!(cluster.call(cluster.wait_for_primary(&[1, 2]), "GET key"), "\"value\"");
+}
+
+#[test]
+#[ignore = "slow"]
+fn failover_keeps_ttls_whatever_the_clocks_say() {
+    let mut cluster = start_with_faults("");
+    for (node, offset_ms) in [(1, "3600000"), (2, "-86400000")] {
+        std::fs::write(cluster.file(node, "clock-offset"), offset_ms)
+            .expect("a writable directory");
+        cluster.nodes[node].kill();
+        cluster.start_again(node);
+        cluster.wait_until_in_sync();
+    }
+    let (problems, ahead) = (cluster.problems(0), address(&cluster.nodes[1]));
+    assert!(problems.contains(&format!("the system clock of {ahead} is 3")), "{problems}");
+    let started = Instant::now();
+    assert_eq!(cluster.call(0, "SET lock owner PX 600000"), "+OK");
+    for node in [1, 2, 0, 1] {
+        assert_eq!(cluster.call(node, "CLUSTER FAILOVER FORCE"), "+OK");
+        let ttl_ms = cluster.call(cluster.wait_for_primary(&[node]), "PTTL lock")[1..].parse();
+        let expected = 599_000 - started.elapsed().as_millis() as i64..=601_000;
+        assert!(ttl_ms.as_ref().is_ok_and(|it| expected.contains(it)), "node {node}: {ttl_ms:?}");
+        cluster.wait_until_in_sync();
+    }
+    assert_eq!(cluster.call(1, "CLUSTER CONSISTENCY RESET-CLOCK"), "+OK");
+    assert_eq!([cluster.info(1, "clock_offset_ms"), cluster.call(1, "GET lock")], ["0", "$-1"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn replicas_are_admitted_above_maxclients() {
+    let mut cluster = Cluster::start(1, 3, "");
+    let mut clients = [1, 2].map(|node| cluster.nodes[node].client());
+    for client in &mut clients {
+        assert_eq!(client.call(&["CONFIG", "SET", "maxclients", "1"]).to_string(), "+OK");
+    }
+    let unknown =
+        format!("*3\r\n$8\r\nREPLCONF\r\n$19\r\nset-cluster-node-id\r\n$40\r\n{:040}\r\n", 0);
+    for request in ["", "PING\r\n", &unknown] {
+        let mut client = Client::connect(cluster.nodes[1].port).expect("the server accepts");
+        client.send_raw(request.as_bytes()).expect("sent");
+        let reply = client.read().expect("a reply").to_string();
+        assert_eq!(reply, "-ERR max number of clients reached");
+    }
+    cluster.nodes[0].kill();
+    wait_until("a node accepts a write", || {
+        clients.iter_mut().any(|client| client.call(&["SET", "key", "1"]).to_string() == "+OK")
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn replicas_take_over_from_a_primary_that_has_removed_them() {
+    let cluster = start_with_network();
+    // The replicas do not suspect the primary before it has removed both.
+    for node in [2, 4] {
+        assert_eq!(cluster.call(node, "CONFIG SET cluster-node-timeout 600000"), "+OK");
+    }
+    cluster.set_links(LinkState::Held, 0, &[2, 4]);
+    cluster.wait_for_info(0, "shard_copies", "1");
+    cluster.wait_for_reply(0, "GET b", "\"acknowledged\"");
+    for node in [2, 4] {
+        assert_eq!(cluster.call(node, "CONFIG SET cluster-node-timeout 3000"), "+OK");
+    }
+    assert_eq!(cluster.call(cluster.wait_for_primary(&[2, 4]), "GET b"), "\"acknowledged\"");
+}
+
+#[test]
+#[ignore = "slow"]
+fn primary_without_a_lease_serves_nothing_and_releases_blocked_clients() {
+    let cluster = start_with_network();
+    cluster.set_links(LinkState::Held, 2, &[4]);
+    for node in [2, 4] {
+        assert_eq!(cluster.call(node, "CONFIG SET cluster-replica-no-failover yes"), "+OK");
+    }
+    cluster.set_links(LinkState::Held, 0, &[2, 4]);
+    cluster.wait_for_info(0, "shard_copies", "1");
+    let mut blocked = cluster.nodes[0].client();
+    blocked.send(&["BLPOP", "{b}list", "0"]).expect("sent");
+    wait_until("the client blocks", || {
+        cluster.call(0, "INFO clients").contains("blocked_clients:1")
+    });
+    // The old primary never learns of the election, so only its lease prevents a stale read.
+    cluster.set_links(LinkState::Held, 0, &[1, 3, 5]);
+    cluster.set_links(LinkState::Open, 2, &[4]);
+    let eligible =
+        [2, 4].into_iter().find(|node| cluster.call(*node, "CLUSTER FAILOVER FORCE") == "+OK");
+    let successor = cluster.wait_for_primary(&[eligible.expect("an eligible replica")]);
+    assert_eq!(cluster.call(successor, "SET b new"), "+OK");
+    cluster.assert_refused(0, "GET b", "CLUSTERDOWN");
+    assert!(blocked.read().expect("a reply").to_string().starts_with("-CLUSTERDOWN"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn lease_follows_the_node_timeout() {
+    let mut cluster = Cluster::start(1, 3, "");
+    for (timeout_ms, lease_ms) in [("6000", "3000"), ("2000", "1000")] {
+        let line = format!("CONFIG SET cluster-node-timeout {timeout_ms}");
+        (0..3).for_each(|node| assert_eq!(cluster.call(node, &line), "+OK"));
+        (0..3).for_each(|node| cluster.wait_for_info(node, "lease_ms", lease_ms));
+    }
+    cluster.nodes[0].kill();
+    assert_eq!(cluster.call(cluster.wait_for_primary(&[1, 2]), "SET key value"), "+OK");
+}

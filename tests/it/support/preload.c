@@ -1,0 +1,47 @@
+/* Gives one server a slow disk or a wrong clock. Each file in its working directory holds a number
+ * of milliseconds: `fsync-delay` is read at every fsync, and `clock-offset` at startup. */
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <stdio.h>
+#include <sys/syscall.h>
+#include <time.h>
+#include <unistd.h>
+
+static int (*next_clock_gettime)(clockid_t, struct timespec *);
+static long clock_offset_ms;
+
+static long read_number(const char *name) {
+    long number = 0;
+    FILE *file = fopen(name, "re");
+    if (file != NULL) {
+        if (fscanf(file, "%ld", &number) != 1) number = 0;
+        fclose(file);
+    }
+    return number;
+}
+
+__attribute__((constructor)) static void start(void) {
+    next_clock_gettime = dlsym(RTLD_NEXT, "clock_gettime");
+    clock_offset_ms = read_number("clock-offset");
+}
+
+int clock_gettime(clockid_t clock, struct timespec *time) {
+    int result = next_clock_gettime ? next_clock_gettime(clock, time)
+                                    : syscall(SYS_clock_gettime, clock, time);
+    if (result == 0 && clock == CLOCK_REALTIME) {
+        long long ns = time->tv_sec * 1000000000LL + time->tv_nsec + clock_offset_ms * 1000000LL;
+        time->tv_sec = ns / 1000000000;
+        time->tv_nsec = ns % 1000000000;
+    }
+    return result;
+}
+
+int fsync(int fd) {
+    usleep(read_number("fsync-delay") * 1000);
+    return syscall(SYS_fsync, fd);
+}
+
+int fdatasync(int fd) {
+    usleep(read_number("fsync-delay") * 1000);
+    return syscall(SYS_fdatasync, fd);
+}
