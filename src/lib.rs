@@ -16,6 +16,7 @@ pub mod persistence;
 pub mod process;
 pub mod pubsub;
 pub mod replication;
+pub mod sentinel;
 pub mod server;
 pub mod session;
 pub mod tiering;

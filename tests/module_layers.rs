@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 /// The top-level modules from the lowest layer to the highest. A module may import only the
 /// modules that precede it.
-const LAYERS: [&str; 19] = [
+const LAYERS: [&str; 20] = [
     "logging",
     "crash",
     "process",
@@ -21,6 +21,7 @@ const LAYERS: [&str; 19] = [
     "backup",
     "archive",
     "node",
+    "sentinel",
     "commands",
     "net",
     "admin",

@@ -63,7 +63,7 @@ impl IntoResponse for AuthError {
                 (StatusCode::FORBIDDEN, reason).into_response()
             }
             Self::NoCertificate => {
-                let reason = "all paths except /health and /ready require a client certificate \
+                let reason = "all paths except /health, /ready and /primary require a client certificate \
                      (tls-auth-clients)\n";
                 (StatusCode::FORBIDDEN, reason).into_response()
             }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use axum::http::StatusCode;
-use tsubame_consensus::{Mode, ShardState};
+use tsubame_consensus::{Admission, Mode, ShardState};
 
 use super::AdminServer;
 use crate::node::shutdown::Shutdown;
@@ -27,6 +27,18 @@ pub(super) async fn health(State(admin): State<Arc<AdminServer>>) -> ProbeRespon
     match admin.watchdog.is_stalled(&admin.server, STALL_TIMEOUT_MS) {
         true => unavailable("a worker is stalled\n"),
         false => (StatusCode::OK, "ok\n"),
+    }
+}
+
+/// Succeeds only on a primary that can serve now. With strong consistency, it never succeeds on two
+/// nodes of a shard at once.
+pub(super) async fn primary(State(admin): State<Arc<AdminServer>>) -> ProbeResponse {
+    let server = &admin.server;
+    match () {
+        () if server.replication.is_replica() => unavailable("not the primary\n"),
+        () if server.status.is_rejecting(RejectReason::Loading) => unavailable("loading\n"),
+        () if server.data_admission() != Admission::Run => unavailable("has no lease\n"),
+        () => (StatusCode::OK, "primary\n"),
     }
 }
 

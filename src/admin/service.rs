@@ -122,6 +122,7 @@ fn routes(admin: Arc<AdminServer>) -> Router {
     dashboard::add_file_routes(Router::new())
         .route("/health", get(probes::health))
         .route("/ready", get(probes::ready))
+        .route("/primary", get(probes::primary))
         .route("/metrics", get(metrics::metrics))
         .route("/api/commands", post(commands::run))
         .route("/api/nodes/{id}/commands", post(commands::run))

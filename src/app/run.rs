@@ -38,6 +38,7 @@ use crate::process;
 use crate::process::title;
 use crate::pubsub::{Monitors, PubSub, Trackers};
 use crate::replication::{self, DirectFeeds, become_replica};
+use crate::sentinel;
 use crate::server::replication::Replication;
 use crate::server::slot_migrations::SlotMigrations;
 use crate::server::{
@@ -54,6 +55,8 @@ pub enum RunError {
     Listen(#[from] ListenError),
     #[error(transparent)]
     Admin(#[from] admin::StartError),
+    #[error(transparent)]
+    Sentinel(#[from] sentinel::StartError),
     #[error(transparent)]
     Cluster(#[from] ClusterStartError),
     #[error(transparent)]
@@ -98,7 +101,7 @@ pub fn run(
     }
     let is_cluster = config.cluster_enabled.get();
     persistence::temp_files::remove_stale(&config);
-    let prepared = if is_cluster { Some(cluster::prepare(&config)?) } else { None };
+    let prepared = config.has_cluster_bus().then(|| cluster::prepare(&config)).transpose()?;
     banner::show(&config, is_cluster, threads);
     let tls = Tls::default();
     tls.configure(&config)?;
@@ -212,6 +215,7 @@ pub fn run(
     backup::start(&server)?;
     tier_jobs.map(|jobs| tiering::start(server.clone(), jobs)).transpose()?;
     archive::start(&server, checkpoint.is_some())?;
+    sentinel::start(&server)?;
     let admin = admin::start(server.clone())?;
     server.memory.accounting.share(0).publish();
     server.diagnostics.record_startup_memory(server.memory.accounting.used());

@@ -341,6 +341,6 @@ pub(super) fn recheck_under_locks(
 
 /// Returns `true` if a transaction is running on a cluster node that accepts writes.
 fn is_cluster_writable(executor: &Executor) -> bool {
-    let cluster = executor.server.cluster.as_ref().filter(|_| executor.transaction.is_active);
+    let cluster = executor.server.sharding().filter(|_| executor.transaction.is_active);
     cluster.is_some_and(|cluster| cluster.map().is_ok() && cluster.is_writable(executor.ticks()))
 }

@@ -450,7 +450,9 @@ fn reject(
     if let Some(command) = command {
         executor.stats.commands[command.id].rejected.add(1);
     }
+    let reply_start = out.len();
     write_error(executor, out, client, error);
+    executor.server.close_if_misdirected(client, &out[reply_start..]);
 }
 
 /// Like [`reject`], for a command that failed an admission check.

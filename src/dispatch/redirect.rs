@@ -38,7 +38,7 @@ pub(super) fn check(
     args: &Args<'_>,
     is_latched: bool,
 ) -> Result<Option<u16>, CommandError> {
-    let Some(cluster) = &executor.server.cluster else {
+    let Some(cluster) = executor.server.sharding() else {
         if should_redirect_to_primary(executor, client, command, args)
             && let Some(Primary { host, port, .. }) = executor.server.replication.primary()
         {
@@ -124,7 +124,7 @@ pub(super) fn should_redirect_to_primary(
 /// Returns the error with which a blocked client must be unblocked if this node no longer serves
 /// its keys.
 pub fn blocked_client_redirect(executor: &Executor, client: &Client) -> Option<CommandError> {
-    let (cluster, blocked) = (executor.server.cluster.as_ref()?, client.blocked.as_ref()?);
+    let (cluster, blocked) = (executor.server.sharding()?, client.blocked.as_ref()?);
     let slot = Key::new(blocked.keys.first()?).slot;
     let access = access_of(client, blocked.command);
     let map = cluster.map();

@@ -170,6 +170,7 @@ pub(super) fn eval(
         if result.is_err() {
             out.truncate(reply_start);
         }
+        server.close_if_misdirected(client, &out[reply_start..]);
         result
     })?;
     server.scripting.record_memory_usage(locks.executor.worker_id, &callee);
@@ -640,7 +641,8 @@ impl Host<'_> {
     /// Returns `true` if the script was admitted for the slot of the current command, or this node
     /// owns that slot.
     fn is_slot_local(&self) -> bool {
-        let (Some(key), Some(cluster)) = (self.keys.first(), &self.executor.server.cluster) else {
+        let (Some(key), Some(cluster)) = (self.keys.first(), self.executor.server.sharding())
+        else {
             return false;
         };
         let map = cluster.map();

@@ -30,7 +30,8 @@ pub fn ask_other_primaries(
     let config = &server.config;
     let request = Request::new(server, db, command);
     let is_tls = config.tls_replication.get();
-    let addresses = server.cluster.iter().flat_map(|cluster| cluster.map().other_owners(is_tls));
+    let addresses =
+        server.sharding().into_iter().flat_map(|cluster| cluster.map().other_owners(is_tls));
     let targets: Vec<_> = addresses.map(|(host, port)| MigrateTarget { host, port }).collect();
     let job = Job { server: server.clone(), on_done: Some(Box::new(on_done)) };
     // If the thread is not running, dropping the job reports the failure.

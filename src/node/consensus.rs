@@ -9,7 +9,7 @@ use tsubame_base::shard::WakeSet;
 use tsubame_cluster::{ClusterHandle, NodeId};
 use tsubame_config::{AppendFsync, ClusterConsistency};
 use tsubame_consensus::{
-    Blob, Consensus, ConsensusError, Fsync, LoadedData, Options, Section, ServerRole,
+    Blob, Consensus, ConsensusError, Fsync, LoadedData, Options, Origin, Section, ServerRole,
 };
 
 use super::cluster::{Host, apply_cluster_role};
@@ -28,14 +28,22 @@ pub(super) fn start(
     let config = &host.server.config;
     let options = Options {
         path: std::path::absolute(config.cluster_config_file.path())?,
-        starts_strong: config.cluster_consistency.get() == ClusterConsistency::Strong,
+        starts_strong: config.cluster_consistency.get() == ClusterConsistency::Strong
+            || config.is_group(),
         copies_min: config.cluster_copies_min.get() as usize,
+        group: super::group::options(config),
+        starts_async_group: config.is_group()
+            && config.group_consistency.get() == ClusterConsistency::Async,
         ignores_users: config.cluster_ignore_shared_users.get(),
         source,
         stack_bytes: STACK_BYTES,
     };
     let consensus = Consensus::start(options, cluster.clone(), host.clone())?;
-    super::shared_config::start(&host.server, host.server.consensus.get_or_init(|| consensus));
+    let consensus = host.server.consensus.get_or_init(|| consensus);
+    super::shared_config::start(&host.server, consensus);
+    if config.is_group() {
+        consensus.spawn(super::group::share_users(host.server.clone(), consensus.clone()));
+    }
     Ok(())
 }
 
@@ -43,7 +51,13 @@ pub(super) fn start(
 pub fn record_loaded_data(server: &Server) {
     if let Some(consensus) = server.consensus.get() {
         let is_from_aof = server.config.appendonly.get();
-        consensus.data_loaded(&LoadedData { position: position(server), is_from_aof });
+        let has_keys = server.total(|stats| stats.dirty.get()) > 0
+            || Persistence::of(server).loading.last().keys > 0;
+        let has_data = has_keys || server.scripting.functions.get().libraries().next().is_some();
+        // A server that starts as a primary continues the loaded history under a new ID.
+        let source = server.replication.history().previous.map(|(id, end)| (id.to_string(), end));
+        let origin = Origin { has_data, source };
+        consensus.data_loaded(&LoadedData { position: position(server), is_from_aof, origin });
     }
 }
 

@@ -4,6 +4,7 @@
 mod bus_auth;
 pub mod cluster;
 pub mod consensus;
+pub mod group;
 mod join;
 pub mod rebind;
 pub mod shared_config;

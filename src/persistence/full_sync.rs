@@ -273,7 +273,9 @@ impl<'a> FullSync<'a> {
         fs::rename(&file.path, &path)?;
         // Without persistence the file is never refreshed. If a whole shard restarted, the cluster
         // would promote this node for it, and keys that were deleted long ago would return.
-        if (server.config.rdb_del_sync_files.get() || server.is_cluster) && !self.is_persistent() {
+        if (server.config.rdb_del_sync_files.get() || server.cluster.is_some())
+            && !self.is_persistent()
+        {
             return fs::remove_file(&path);
         }
         sync_parent_dir(&path)?;

@@ -28,7 +28,7 @@ pub fn reconcile_slots(server: &Server, on_done: impl FnOnce(&Arc<Server>) + Sen
 /// shards must be held.
 pub fn reconcile_slots_with_keys(executor: &mut Executor) {
     let server = executor.server.clone();
-    let Some(cluster) = &server.cluster else { return };
+    let Some(cluster) = server.sharding() else { return };
     if !server.replication.is_replica() {
         // The keys of a failed import belong to foreign slots, and are dropped below.
         server.slot_migrations.finish_orphaned_imports(&mut executor.effects.log, &cluster.map());

@@ -14,8 +14,10 @@ const CLUSTER_FDS: u64 = 8192;
 pub fn adjust_open_files(config: &Config) -> Result<(), String> {
     fit_maxclients(config)?;
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let wanted = config.maxclients.get() as u64 + CLUSTER_FDS;
-    if config.cluster_enabled.get() && current.is_some_and(|soft| soft < wanted) {
+    // The Sentinel port of a replication group has a limit of its own.
+    let ports = if config.is_group() { 2 } else { 1 };
+    let wanted = ports * config.maxclients.get() as u64 + CLUSTER_FDS;
+    if config.has_cluster_bus() && current.is_some_and(|soft| soft < wanted) {
         // The node works without them.
         _ = set_open_files_limit(maximum.map_or(wanted, |hard| hard.min(wanted)));
     }

@@ -75,7 +75,7 @@ pub fn start_backlog(server: &Server, log: &mut PendingWrites) -> (ReplId, u64, 
     if !was_known {
         let has_data = server.total(|stats| stats.dirty.get()) > 0
             || Persistence::of(server).loading.last().keys > 0;
-        if server.is_cluster && has_data {
+        if server.cluster.is_some() && has_data {
             // Writes before the first replica may not have advanced the offset. After a restart
             // of this node, the replica must still see that it has more data.
             log.push(0, [&b"PING"[..]].into_iter());

@@ -176,8 +176,9 @@ impl ReplicationService {
     /// cluster replica waits for an exact offset to take over. Replicas acknowledge once per second
     /// anyway.
     fn request_acks(&self) {
-        let Server { pause, is_cluster, .. } = &*self.server;
-        let is_failing_over = *is_cluster && pause.is_active_for(PausePurpose::Failover, unix_ms());
+        let Server { pause, cluster, .. } = &*self.server;
+        let is_failing_over =
+            cluster.is_some() && pause.is_active_for(PausePurpose::Failover, unix_ms());
         if !is_failing_over && pause.purpose() != Some(PausePurpose::SaveOrLoad) {
             self.broadcast(&["REPLCONF", "GETACK", "*"]);
         }
@@ -211,7 +212,7 @@ impl ReplicationService {
     /// Decides whether published messages are propagated to replicas. In cluster mode the bus
     /// delivers them.
     fn update_pubsub_propagation(&self) {
-        let Server { engine, status, is_cluster, .. } = &*self.server;
+        let Server { engine, status, cluster, .. } = &*self.server;
         let oplog = &engine.oplog;
         let persistence = Persistence::of(&self.server);
         // A failing AOF makes the server refuse writes, but messages would still fill its queue.
@@ -220,7 +221,7 @@ impl ReplicationService {
         if is_aof_full && oplog.logs_messages() {
             tracing::warn!("Not sending published messages to replicas until the AOF is writable");
         }
-        oplog.set_logs_messages(!self.feeds.is_empty() && !is_cluster && !is_aof_full);
+        oplog.set_logs_messages(!self.feeds.is_empty() && cluster.is_none() && !is_aof_full);
     }
 
     /// Disconnects replicas that were killed, timed out or exceeded their output buffer limit.

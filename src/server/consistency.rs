@@ -2,13 +2,26 @@
 //! terms and commits; see `docs/internals/strong-consistency.md`.
 
 use tsubame_base::shard::WakeSet;
+use tsubame_cluster::ClusterHandle;
 use tsubame_consensus::{Admission, Consensus, ConsensusError};
 
-use super::Server;
 use super::command::{CommandError, CommandResult};
-use crate::session::Message;
+use super::{Client, Server};
+use crate::session::{ClientFlags, Message};
 
 impl Server {
+    /// Returns the cluster state if commands are routed by slot.
+    #[inline]
+    pub fn sharding(&self) -> Option<&ClusterHandle> {
+        self.cluster.as_deref().filter(|_| self.is_cluster)
+    }
+
+    /// Returns `true` for a member of a replication group, which clients see as a standalone server.
+    #[inline]
+    pub fn is_group(&self) -> bool {
+        self.cluster.is_some() && !self.is_cluster
+    }
+
     /// Returns the consensus service if strong consistency is in effect.
     #[inline]
     pub fn strong(&self) -> Option<&Consensus> {
@@ -20,14 +33,33 @@ impl Server {
     pub fn data_admission(&self) -> Admission {
         match self.consensus.get().map_or(Admission::Run, |it| it.admission()) {
             Admission::Run => Admission::Run,
-            _ if self.cluster.as_ref().is_some_and(|it| !it.map().is_primary()) => Admission::Run,
+            _ if self.cluster.as_ref().is_some_and(|it| !it.map().is_primary()) => {
+                // Sentinel clients cannot tell that they read from a node without the data.
+                let has_data = || self.consensus.get().is_some_and(|it| it.has_copy());
+                if self.is_cluster || has_data() { Admission::Run } else { Admission::Refuse }
+            }
             admission => admission,
         }
     }
 
     /// Returns the error for a request that got [`Admission::Refuse`].
     pub fn no_lease_error(&self) -> CommandError {
-        CommandError::ClusterDown("The shard has no primary that can serve consistently")
+        match self.is_cluster {
+            true => {
+                CommandError::ClusterDown("The shard has no primary that can serve consistently")
+            }
+            false => CommandError::Raw("MASTERDOWN This node is not in sync with its group".into()),
+        }
+    }
+
+    /// Disconnects a client of a replication group after a `reply` which means that it uses the
+    /// wrong node. Some Sentinel clients look for the primary only when they connect.
+    pub fn close_if_misdirected(&self, client: &mut Client, reply: &[u8]) {
+        if self.is_group()
+            && [&b"-READONLY "[..], b"-MASTERDOWN "].iter().any(|it| reply.starts_with(it))
+        {
+            client.set_flag(ClientFlags::CLOSE_AFTER_REPLY, true);
+        }
     }
 
     /// Fails if strong consistency is in effect, because `operation` cannot keep its guarantee.
@@ -58,17 +90,18 @@ impl Server {
     /// Stops holding replies for commits. The caller holds the global barrier.
     ///
     /// If a demoted primary has uncommitted writes, it disconnects its clients. An error would
-    /// make them repeat a write that the new primary may have.
+    /// make them repeat a write that the new primary may have. In a replication group it always
+    /// does, so that they look for the new primary.
     pub fn end_term(&self, stays_primary: bool) {
         let durable = &self.engine.durable_offset;
         let Some(consensus) = self.consensus.get().filter(|_| durable.waits_for_commit()) else {
             return;
         };
         consensus.end_term();
-        if !stays_primary && durable.committed() < self.offset_of_all_writes() {
-            tracing::warn!(
-                "Disconnecting all clients: this node was demoted with uncommitted writes"
-            );
+        let has_uncommitted = durable.committed() < self.offset_of_all_writes();
+        if !stays_primary && (has_uncommitted || self.is_group()) {
+            let detail = if has_uncommitted { " with uncommitted writes" } else { "" };
+            tracing::warn!("Disconnecting all clients: this node was demoted{detail}");
             // A reply may still be on its way to any connection. Workers check the `killed` flag
             // after they have read the release offset.
             self.clients.list().iter().for_each(|client| self.kill_client(client));

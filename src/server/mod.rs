@@ -98,10 +98,11 @@ pub struct Server {
     pub commands: &'static CommandTable,
     pub messaging: Messaging,
     pub pause: PauseState,
+    /// Clients see a cluster: keys belong to slots, and commands are redirected.
     pub is_cluster: bool,
-    /// The cluster state of this node. `None` in standalone mode.
+    /// The cluster state of a node of a cluster or of a replication group.
     pub cluster: Option<Arc<tsubame_cluster::ClusterHandle>>,
-    /// Set at startup in cluster mode.
+    /// Set at startup together with `cluster`.
     pub consensus: OnceLock<Arc<tsubame_consensus::Consensus>>,
     pub debug: DebugSwitches,
     pub network: Network,

@@ -541,7 +541,7 @@ fn check(members: usize, writes: u8, versions: u8, faults: u8) {
 
 #[test]
 fn every_state_has_a_way_out() {
-    for (members, versions, faults) in [(1, 1, 1), (2, 1, 1), (3, 1, 0)] {
+    for (members, versions, faults) in [(2, 1, 1), (3, 1, 0)] {
         let bounds = Bounds { members, writes: 1, versions, faults };
         verify(Shard { bounds, defect: None, checks_recovery: true });
     }

@@ -138,6 +138,14 @@ pub struct JoinAddress {
 }
 
 impl JoinAddress {
+    /// Parses addresses that are separated by commas or spaces, and omits repetitions.
+    pub fn parse_list(text: &str) -> Option<Vec<Self>> {
+        let mut items: Vec<_> = text.split([',', ' ']).filter(|item| !item.is_empty()).collect();
+        items.sort_unstable();
+        items.dedup();
+        items.into_iter().map(Self::parse).collect()
+    }
+
     /// Parses `HOST:PORT` or `HOST:PORT@BUSPORT`. An IPv6 address may be in brackets.
     pub fn parse(text: &str) -> Option<Self> {
         let port_of = |text: &str| text.parse().ok().filter(|port: &u16| *port != 0);
@@ -151,6 +159,21 @@ impl JoinAddress {
             port: port_of(port)?,
             bus_port,
         })
+    }
+}
+
+pub(super) fn group_members(value: &[u8]) -> Result<(), CheckError> {
+    match str::from_utf8(value).ok().and_then(JoinAddress::parse_list).map(|list| list.len()) {
+        Some(0 | 3..) => Ok(()),
+        _ => Err("group-members must be at least three HOST:PORT addresses, separated by commas"),
+    }
+}
+
+/// Sentinel events separate their fields with spaces, and INFO with commas.
+pub(super) fn group_name(value: &[u8]) -> Result<(), CheckError> {
+    match value.iter().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(byte)) {
+        true => Ok(()),
+        false => Err("group-name may contain only letters, digits, '.', '-' and '_'"),
     }
 }
 

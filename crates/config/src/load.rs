@@ -251,6 +251,9 @@ impl Loader<'_> {
         if self.config.cluster_enabled.get() && self.config.replicaof.get().is_some() {
             return fatal("replicaof directive not allowed in cluster mode".to_owned());
         }
+        if let Some(problem) = self.config.group_problem() {
+            return fatal(problem.to_owned());
+        }
         self.config.normalize();
         Ok(())
     }
@@ -338,6 +341,32 @@ fn matching_entries(dir: &Path, pattern: &[u8]) -> Vec<PathBuf> {
 }
 
 impl Config {
+    /// Returns `true` if this server is a member of a replication group.
+    pub fn is_group(&self) -> bool {
+        !self.group_name.is_empty()
+    }
+
+    /// Returns `true` if this server is a node of a cluster or of a replication group.
+    pub fn has_cluster_bus(&self) -> bool {
+        self.cluster_enabled.get() || self.is_group()
+    }
+
+    fn group_problem(&self) -> Option<&'static str> {
+        Some(match () {
+            () if !self.is_group() && self.group_members.is_empty() => return None,
+            () if !self.is_group() => "group-members requires group-name",
+            () if self.cluster_enabled.get() => "group-name is not allowed in cluster mode",
+            () if self.replicaof.get().is_some() => {
+                "replicaof is not allowed with group-name, because the group elects its primary"
+            }
+            () if self.cluster_bus_secret.is_empty() => {
+                "group-name requires cluster-bus-secret. Give all members the same value, such as \
+                 the output of `openssl rand -hex 24`"
+            }
+            () => return None,
+        })
+    }
+
     /// Loads the file, standard input and options of `source`.
     pub fn load(
         &self,

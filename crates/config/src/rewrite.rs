@@ -72,7 +72,7 @@ impl Config {
         let mut file = ConfigFile::parse(old);
         file.writes_defaults = all;
         for directive in DIRECTIVES {
-            let in_cluster = self.cluster_enabled.get() && directive.name() == "replicaof";
+            let in_cluster = self.has_cluster_bus() && directive.name() == "replicaof";
             match directive.rewrite(self) {
                 _ if in_cluster => file.put(directive.name(), Vec::new()),
                 Rewrite::Absent => file.put(directive.name(), Vec::new()),

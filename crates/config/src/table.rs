@@ -383,6 +383,16 @@ directives! {
     /// Makes the server identify itself to clients as Redis, and follow Redis 8.8 in `XINFO`
     /// and `XGROUP ... ENTRIESREAD`.
     extended_redis_compatibility: Bool = yes_no("extended-redis-compatibility", false),
+    // The next three directives are specific to Tsubame.
+    /// The mode of a new replication group. With `async`, the primary replies before its replicas
+    /// have a write. Use `tsubame cluster consistency` to change the mode of an existing group.
+    group_consistency: Enum<ClusterConsistency> =
+        choice("group-consistency", ClusterConsistency::Strong).immutable(),
+    /// The nodes of the replication group, including this one, as `HOST:PORT` or
+    /// `HOST:PORT@BUSPORT` with commas between them. Used only until this node has joined.
+    group_members: Text = text("group-members").check(check::group_members).immutable(),
+    /// Makes this server a member of a replication group. Sentinel clients ask for this name.
+    group_name: Text = text("group-name").check(check::group_name).immutable(),
     /// Maximum number of fields in a hash with the compact listpack encoding.
     hash_max_listpack_entries: Int =
         int("hash-max-listpack-entries", 512, 0, i64::MAX).alias("hash-max-ziplist-entries"),
@@ -646,6 +656,14 @@ directives! {
     /// Saves a snapshot after the given number of seconds if at least the given number of changes
     /// occurred. An empty string disables automatic snapshots.
     save: SavePoints = special("save").multi(),
+    // The next three directives are specific to Tsubame.
+    /// Sentinel port announced to clients by the other members of the replication group.
+    sentinel_announce_port: Int = int("sentinel-announce-port", 0, 0, 65535).immutable(),
+    /// Password of the Sentinel port. Without it, discovery needs none.
+    sentinel_password: Text = text("sentinel-password").sensitive(),
+    /// Port on which a member of a replication group answers Sentinel clients. 0 means the client
+    /// port plus 20000.
+    sentinel_port: Int = int("sentinel-port", 0, 0, 65535).immutable(),
     /// CPU affinity for the worker threads, such as `0-7:2`.
     server_cpulist: Text = text("server-cpulist").alias("server_cpulist").immutable(),
     /// Maximum number of members in a set with the compact intset encoding.

@@ -91,8 +91,11 @@ impl Election {
             own.member().filter(|_| own.is_electable && (own.allows_failover || cx.is_manual))?;
         let waited_ms = now_ms - started_ms;
         if own.is_unconfirmed || !record.has_all_writes(&me) {
-            // A shard without slots has no data to lose.
-            let is_due = record.slots.is_empty() && waited_ms >= RANK_DELAY_MS;
+            // A shard without slots has no data to lose, and an asynchronous one may lose some.
+            let is_best_remnant = cx.copies_min == 0
+                && record.members.iter().all(|member| cx.is_lost(member))
+                && !cx.peers_since(started_ms).any(|it| cx.rank(it) > cx.rank(own));
+            let is_due = (record.slots.is_empty() || is_best_remnant) && waited_ms >= RANK_DELAY_MS;
             return own.candidate().filter(|_| is_due).map(Update::AcceptLoss);
         }
         if !record.members.contains(&me) && !self.improves_on_primary(cx) {

@@ -31,6 +31,10 @@ pub enum ConsensusError {
     SharedBusy,
     #[error("The change is committed, but this node has not applied it yet")]
     SharedNotApplied,
+    #[error("No suitable replica to promote")]
+    NoReplica,
+    #[error("Failover already in progress")]
+    FailoverInProgress,
     #[error("Could not save the consensus state: {0}")]
     Storage(String),
     #[error("{0}")]

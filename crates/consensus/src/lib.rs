@@ -24,9 +24,10 @@ mod term;
 mod tests;
 
 pub use error::ConsensusError;
+pub use message::Origin;
 pub use metadata::{Change, Member, Metadata, Mode};
 pub use node::{
-    Ack, Admission, Consensus, Fence, Fsync, Host, LoadedData, Operation, Options, Report,
-    ServerRole, ShardState,
+    Ack, Admission, Consensus, Fence, Fsync, GroupNode, GroupOptions, GroupView, Host, LoadedData,
+    Operation, Options, Report, ServerRole, ShardState,
 };
 pub use shared::{Blob, Entries, SHARED_BYTES_MAX, Section, SharedConfig};

@@ -36,6 +36,8 @@ pub(crate) enum Request {
     PrepareVoter(Box<Metadata>),
     /// For the owner of slot 0. Returns the [`Metadata`] of the new or the existing group.
     CreateGroup { copies_min: usize, is_initial: bool },
+    /// For a replica that is to take over. Returns `()` once it has begun.
+    Failover { is_forced: bool },
     /// Returns the names of the entries that sharing the section would replace on the node.
     EntryNames(Section),
 }
@@ -82,6 +84,9 @@ pub(crate) struct Status {
     pub(crate) clock_ms: Option<u64>,
     /// The term whose primary it considers failed.
     pub(crate) suspected_term: Option<u64>,
+    /// It has been asked to take over, and has not finished.
+    #[serde(default)]
+    pub(crate) is_taking_over: bool,
     /// It takes part in no slot migration and no failover by gossip.
     pub(crate) is_settled: bool,
     /// While the strong mode is being enabled: the mode version, and a hash of the slot owners.
@@ -89,6 +94,38 @@ pub(crate) struct Status {
     /// For each [`Section`], the version of the shared configuration that the node uses.
     #[serde(default)]
     pub(crate) shared_applied: [u64; 3],
+    #[serde(default)]
+    pub(crate) group: Option<GroupStatus>,
+}
+
+/// What a member of a replication group also reports.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct GroupStatus {
+    pub(crate) name: String,
+    pub(crate) sentinel_port: u16,
+    /// The number of nodes that it knows, including itself.
+    pub(crate) known_nodes: usize,
+    /// It knows a node that owns the slots.
+    pub(crate) is_founded: bool,
+    /// `None` while the data is being loaded at startup.
+    pub(crate) origin: Option<Origin>,
+}
+
+/// The data with which a server has started, before it joined a replication group.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Origin {
+    /// It has keys or function libraries.
+    pub has_data: bool,
+    /// The replication ID and offset in its files, if they have any.
+    pub source: Option<(String, u64)>,
+}
+
+impl Origin {
+    /// Returns `true` if replacing the data of `other` with this data loses no write.
+    pub(crate) fn includes(&self, other: &Self) -> bool {
+        let sources = self.source.as_ref().zip(other.source.as_ref());
+        !other.has_data || sources.is_some_and(|(own, other)| own.0 == other.0 && own.1 >= other.1)
+    }
 }
 
 impl Status {
@@ -114,7 +151,9 @@ impl Payload for Request {
             Self::Propose(change) => change.needs_authentication(),
             Self::PrepareVoter(metadata) => metadata.needs_authentication(),
             Self::EntryNames(_) => true,
-            Self::Read | Self::SetVoters(_) | Self::CreateGroup { .. } => false,
+            Self::Read | Self::SetVoters(_) | Self::CreateGroup { .. } | Self::Failover { .. } => {
+                false
+            }
         }
     }
 }

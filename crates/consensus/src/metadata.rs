@@ -28,6 +28,7 @@ pub struct Metadata {
     /// The cluster was started with `cluster-consistency strong`, which is not in effect yet.
     pub(crate) is_initial: bool,
     pub(crate) lease_ms: u64,
+    /// 0 in an asynchronous replication group, whose primary waits for no replica.
     pub copies_min: usize,
     pub(crate) voters: BTreeSet<Member>,
     /// By shard ID. Outside the strong mode, these are the last records that were in effect.
@@ -196,7 +197,7 @@ impl Metadata {
                         (self.mode, mode),
                         (_, Mode::Async) | (Mode::Async, Mode::Enabling)
                     );
-                require(mode_version == self.mode_version && is_valid && copies_min > 0)?;
+                require(mode_version == self.mode_version && is_valid)?;
                 self.is_initial &= mode == Mode::Enabling;
                 (self.mode, self.mode_version, self.copies_min) = (mode, revision, copies_min);
                 self.shards.values_mut().for_each(|shard| shard.version = revision);

@@ -28,7 +28,7 @@ const START_GRACE_MS: u64 = 1000;
 pub(crate) struct Term {
     record: Shard,
     copies_min: usize,
-    /// The replicas that commits and leases wait for.
+    /// The replicas that commits and leases wait for, unless the mode is asynchronous.
     awaited: BTreeSet<Member>,
     replicas: BTreeMap<Member, Progress>,
     /// The end of the log at the election. Any part of that log may have been committed.
@@ -85,7 +85,8 @@ impl Term {
     pub(crate) fn start(&mut self, offset: u64) {
         // No other node can be elected before it has received this log.
         let is_only_copy = self.record.members.len() == 1 && self.record.eligible.is_empty();
-        (self.start_offset, self.committed) = (offset, is_only_copy.then_some(offset));
+        let is_committed = is_only_copy || self.is_async();
+        (self.start_offset, self.committed) = (offset, is_committed.then_some(offset));
     }
 
     pub(crate) fn record(&self) -> &Shard {
@@ -106,6 +107,9 @@ impl Term {
         if record.term == self.record.term && record.version > self.record.version {
             for removed in self.record.members.difference(&record.members) {
                 self.stalls.entry(removed.node).and_modify(Stalls::record_removal);
+            }
+            if self.is_async() && copies_min > 0 {
+                self.voter_lease_until_ms = 0;
             }
             (self.record, self.copies_min) = (record.clone(), copies_min);
             self.awaited = replicas_of(record);
@@ -130,17 +134,20 @@ impl Term {
 
     /// Returns `true` if a node can be elected that has given this primary no promise.
     pub(crate) fn needs_voter_lease(&self) -> bool {
-        !self.record.eligible.is_empty()
+        !self.record.eligible.is_empty() || self.is_async()
     }
 
-    /// Records that the voters knew of no later term at some time after `sent_ms`.
-    pub(crate) fn record_voter_lease(&mut self, sent_ms: u64) {
-        self.voter_lease_until_ms = lease_end(sent_ms, VOTER_LEASE_MS);
+    /// Records that the voters knew of no later term at some time after `sent_ms`. In the
+    /// asynchronous mode, the lease only limits the writes that a deposed primary accepts.
+    pub(crate) fn record_voter_lease(&mut self, sent_ms: u64, timeout_ms: u64) {
+        let lease_ms =
+            if self.is_async() { VOTER_LEASE_MS.max(timeout_ms) } else { VOTER_LEASE_MS };
+        self.voter_lease_until_ms = lease_end(sent_ms, lease_ms);
     }
 
     /// Advances the commit offset, given the offset that the primary itself can acknowledge.
     pub(crate) fn commit(&mut self, own_offset: Option<u64>) {
-        let acked = self.awaited.iter().map(|member| self.replicas.get(member)?.acked);
+        let acked = self.blocking().map(|member| self.replicas.get(member)?.acked);
         let lowest = acked.fold(own_offset, Option::min);
         if self.has_enough_copies() && lowest >= Some(self.start_offset) {
             self.committed = self.committed.max(lowest);
@@ -154,7 +161,7 @@ impl Term {
         }
         let lease = |member| self.replicas.get(member).map_or(0, |it| it.lease_until_ms);
         let of_voters = self.needs_voter_lease().then_some(self.voter_lease_until_ms);
-        self.awaited.iter().map(lease).chain(of_voters).min().unwrap_or(u64::MAX)
+        self.blocking().map(lease).chain(of_voters).min().unwrap_or(u64::MAX)
     }
 
     /// Returns `true` if no command can run before a replica has been synchronized.
@@ -179,7 +186,8 @@ impl Term {
     ) -> Option<BTreeSet<Member>> {
         self.awaited.clone().into_iter().for_each(|member| _ = self.progress(member, now_ms));
         self.replicas.retain(|it, _| self.awaited.contains(it) || link_of(it) == Link::Online);
-        let required = Some(self.committed().max(self.start_offset));
+        let committed = if self.is_async() { 0 } else { self.committed() };
+        let required = Some(committed.max(self.start_offset));
         let mut failed = BTreeSet::new();
         for (member, progress) in &mut self.replicas {
             if !progress.check(now_ms, timeout_ms, log_end, link_of(member)) {
@@ -242,12 +250,22 @@ impl Term {
                 continue;
             }
             let stalls = self.stalls.entry(member.node).or_default();
-            let waited_ms = if self.awaited.contains(member) { elapsed_ms } else { 0 };
+            let waited_ms =
+                if self.copies_min > 0 && self.awaited.contains(member) { elapsed_ms } else { 0 };
             stalls.record(now_ms, waited_ms, timeout_ms);
             if stalls.are_excessive(timeout_ms) && count + 1 >= copies_needed.max(2) {
                 failed.insert(*member);
             }
         }
+    }
+
+    fn is_async(&self) -> bool {
+        self.copies_min == 0
+    }
+
+    /// Iterates over the replicas that commits and leases wait for.
+    fn blocking(&self) -> impl Iterator<Item = &Member> {
+        self.awaited.iter().filter(|_| !self.is_async())
     }
 
     fn is_new(&self, now_ms: u64) -> bool {

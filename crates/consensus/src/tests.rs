@@ -6,6 +6,7 @@ use tsubame_cluster::{NodeId, SlotSet};
 
 use crate::clock::ShardClock;
 use crate::file;
+use crate::message::Origin;
 use crate::metadata::{Candidate, Change, Member, Metadata, Mode, Update};
 use crate::raft::Observation;
 use crate::term::{Link, Term};
@@ -145,7 +146,7 @@ fn primary_with_eligible_replicas_needs_a_lease_from_the_voters() {
     assert!(update(metadata, 's', Update::SetMembers(members("a"))));
     term.update(&metadata.shards[&id('s')], 2);
     assert_eq!(term.lease_until_ms(5000), 0);
-    term.record_voter_lease(5000);
+    term.record_voter_lease(5000, 15_000);
     assert_eq!(term.lease_until_ms(5000), 6800);
     // The second successor may be elected before the first has waited.
     for names in ["bc", "c"] {
@@ -233,6 +234,19 @@ fn election_timeout_follows_the_disks_and_the_node_timeout() {
     ] {
         let seen = Observation { election_ms, running_ms, save_ms, elections };
         assert_eq!(seen.better_timeout(300), expected, "{seen:?}");
+    }
+}
+
+#[test]
+fn data_is_replaced_only_by_a_later_state_of_the_same_history() {
+    let origin = |has_data, id: &str, offset| Origin {
+        has_data,
+        source: (!id.is_empty()).then(|| (id.to_owned(), offset)),
+    };
+    assert!(origin(true, "a", 9).includes(&origin(true, "a", 9)));
+    assert!(origin(false, "", 0).includes(&origin(false, "b", 5)));
+    for other in [origin(true, "a", 10), origin(true, "b", 1), origin(true, "", 0)] {
+        assert!(!origin(true, "a", 9).includes(&other), "{other:?}");
     }
 }
 

@@ -30,6 +30,9 @@ By default the cluster has three primaries on 127.0.0.1, ports 7000 to 7002, and
 7003 to 7005. Each port option sets the port of the first node, and the other nodes use the
 following ports. The address of the first node's dashboard is printed.
 
+With --sentinel, it starts the replication group mymaster instead: one primary and two replicas on
+ports 7000 to 7002, which answer Sentinel clients on 26379 to 26381.
+
 --tls needs --tls-cert-file, --tls-key-file and --tls-ca-cert-file.
 --cluster-bus-secret authenticates the cluster bus without TLS.";
 
@@ -42,6 +45,8 @@ const BUS_PORT_OFFSET: u16 = 10_000;
 /// A node's admin port is its client port plus a multiple of this. The offset is the same for all
 /// nodes, so that each dashboard can find the others.
 const ADMIN_PORT_OFFSET: u16 = 100;
+/// The name of the replication group, as in the examples of Sentinel.
+const GROUP_NAME: &str = "mymaster";
 /// Number of log lines shown for a node that fails to start.
 const LOG_TAIL_LINES: usize = 8;
 
@@ -60,6 +65,12 @@ pub(super) struct Args {
     /// Uses strong consistency, by default with two replicas per primary.
     #[arg(long, conflicts_with = "kill_one")]
     strong: bool,
+    /// Starts a replication group for Sentinel clients, by default with two replicas.
+    #[arg(long, conflicts_with_all = ["nodes", "kill_one"])]
+    sentinel: bool,
+    /// The first Sentinel port.
+    #[arg(long, value_name = "PORT", default_value_t = 26379, requires = "sentinel")]
+    sentinel_port: u16,
     /// Kills a primary once the cluster is up, to demonstrate a failover.
     #[arg(long)]
     kill_one: bool,
@@ -118,6 +129,8 @@ struct Options {
     connector: Connector,
     /// The names and values of the `tls-*` directives, which are removed from `args`.
     tls_directives: Vec<(String, String)>,
+    /// The default `cluster-bus-secret` of a replication group.
+    bus_secret: String,
 }
 
 impl Options {
@@ -148,11 +161,20 @@ impl Options {
             tls: args.tls.then(|| tls_settings(&tls_directives)).transpose()?,
         };
         // With fewer than three primaries, the survivors have no majority and cannot fail over.
+        let has_voters = args.strong || args.sentinel;
         let replicas =
-            args.replicas.unwrap_or(if args.strong { 2 } else { u16::from(args.nodes >= 3) });
+            args.replicas.unwrap_or(if has_voters { 2 } else { (args.nodes >= 3).into() });
+        if args.sentinel {
+            args.nodes = 1;
+            if replicas < 2 {
+                return Err("--sentinel needs at least two replicas".to_owned());
+            }
+        }
         let node_count = u32::from(args.nodes) * (1 + u32::from(replicas));
         let last_bus = u32::from(args.port) + node_count + u32::from(BUS_PORT_OFFSET);
-        let last_other = u32::from(args.admin_port.unwrap_or(0).max(args.tls_port)) + node_count;
+        let last_other =
+            u32::from(args.admin_port.unwrap_or(0).max(args.tls_port).max(args.sentinel_port))
+                + node_count;
         if args.nodes == 0 || args.port == 0 || last_bus.max(last_other) > 65_536 {
             return Err(
                 "the client and cluster bus ports of all nodes must be in 1..65535".to_owned()
@@ -161,7 +183,8 @@ impl Options {
         if args.kill_one && (args.nodes < 3 || replicas == 0) {
             return Err("--kill-one needs three primaries with a replica each".to_owned());
         }
-        Ok(Self { args, replicas, connector, tls_directives })
+        let bus_secret = format!("{:032x}", rand::random::<u128>());
+        Ok(Self { args, replicas, connector, tls_directives, bus_secret })
     }
 
     /// Returns the first admin port, or `None` if admin ports are disabled or no range is free. The
@@ -176,6 +199,10 @@ impl Options {
         offsets
             .find(|offset| self.ports().all(|port| port.checked_add(*offset).is_some_and(is_free)))
             .map(|offset| self.args.port + offset)
+    }
+
+    fn addresses(&self) -> Vec<String> {
+        self.ports().map(|port| format!("127.0.0.1:{port}")).collect()
     }
 
     /// Returns the ports of all nodes, primaries first.
@@ -288,9 +315,14 @@ async fn form(options: &Options, nodes: &mut [Node], dir: &Path) -> io::Result<(
         let goal = format!("node {} to respond", node.port);
         wait_for(&goal, START_TIMEOUT, async || node.is_up().await).await?;
     }
-    let addresses: Vec<_> = options.ports().map(|port| format!("127.0.0.1:{port}")).collect();
+    if options.args.sentinel {
+        wait_for_group(nodes).await?;
+        announce_group(options, nodes, dir);
+        return Ok(());
+    }
     let connector = options.connector.clone();
-    cluster::create(connector, &addresses, options.replicas.into(), START_TIMEOUT).await?;
+    cluster::create(connector, &options.addresses(), options.replicas.into(), START_TIMEOUT)
+        .await?;
     announce(options, nodes, dir);
     if options.args.kill_one {
         demo_failover(options, nodes, dir).await?;
@@ -317,7 +349,20 @@ fn start_node(
         command.args(["--port", &port.to_string()]);
     }
     command.args(["--bind", "127.0.0.1"]);
-    command.args(["--cluster-enabled", "yes", "--cluster-node-timeout", "2000"]);
+    command.args(["--cluster-node-timeout", "2000"]);
+    if options.args.sentinel {
+        let sentinel_port = options.args.sentinel_port + (port - options.args.port);
+        command.args([
+            "--group-name",
+            GROUP_NAME,
+            "--group-members",
+            &options.addresses().join(","),
+        ]);
+        command.args(["--sentinel-port", &sentinel_port.to_string()]);
+        command.args(["--cluster-bus-secret", &options.bus_secret]);
+    } else {
+        command.args(["--cluster-enabled", "yes"]);
+    }
     command.args(["--save", "", "--appendonly", "no"]);
     if options.args.strong {
         command.args(["--cluster-consistency", "strong"]);
@@ -391,6 +436,41 @@ fn announce(options: &Options, nodes: &[Node], dir: &Path) {
         options.args.port,
         options.args.port,
         options.args.port,
+        dir.display()
+    ));
+}
+
+/// Waits until all nodes are in sync and share their users.
+async fn wait_for_group(nodes: &[Node]) -> Result<(), Error> {
+    for node in nodes {
+        let goal = format!("node {} to join the group (see {})", node.port, node.log.display());
+        wait_for(&goal, START_TIMEOUT, async || {
+            // Applying the shared users can close the connection.
+            let Ok(info) = async { node.open().await?.cluster_info().await }.await else {
+                return Ok(false);
+            };
+            Ok(info.number("cluster_shard_copies") == nodes.len() as u64
+                && matches!(info.text("cluster_shard_state"), "serving" | "in-sync")
+                && info.number("cluster_shared_applied_version") > 0)
+        })
+        .await?;
+    }
+    Ok(())
+}
+
+fn announce_group(options: &Options, nodes: &[Node], dir: &Path) {
+    let (port, sentinel, tls) = (options.args.port, options.args.sentinel_port, tls_flags(options));
+    let (last, last_sentinel) = (port + options.replicas, sentinel + options.replicas);
+    let dashboard = nodes[0]
+        .admin_port
+        .map_or_else(String::new, |port| format!("    http://127.0.0.1:{port}/    dashboard\n"));
+    print(&format!(
+        "The group {GROUP_NAME} is up on 127.0.0.1: ports {port} to {last}, Sentinel ports \
+         {sentinel} to {last_sentinel}.\n\n{dashboard}    \
+             redis-cli{tls} -p {sentinel} sentinel get-master-addr-by-name {GROUP_NAME}\n    \
+             redis-cli{tls} -p {port}\n    \
+             redis-cli{tls} -p {sentinel} sentinel failover {GROUP_NAME}\n\n\
+             Files and logs are in {}. Ctrl-C stops it.\n\n",
         dir.display()
     ));
 }

@@ -73,6 +73,15 @@ impl Stream {
         TlsStream::new(socket, tls.accept_admin().map_err(io::Error::other)?).handshake().await
     }
 
+    /// Like [`Stream::accept_admin`], with the TLS settings of the client port.
+    pub async fn accept_client(
+        socket: TcpStream,
+        tls: Option<Arc<TlsContext>>,
+    ) -> io::Result<Self> {
+        let Some(tls) = tls else { return Ok(Self::Tcp(socket)) };
+        TlsStream::new(socket, tls.accept_client().map_err(io::Error::other)?).handshake().await
+    }
+
     /// Like [`Stream::accept_admin`], for the cluster bus.
     pub async fn accept_node(socket: TcpStream, tls: Option<Arc<TlsContext>>) -> io::Result<Self> {
         let Some(tls) = tls else { return Ok(Self::Tcp(socket)) };

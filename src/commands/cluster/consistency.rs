@@ -6,7 +6,7 @@ use tsubame_base::protocol::Args;
 use tsubame_cluster::{SLOTS, SlotSet};
 use tsubame_consensus::Operation;
 
-use super::cluster;
+use super::cluster_or_group;
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Flags, Group, ManualCx, PendingReply,
     Run, int_arg,
@@ -40,7 +40,7 @@ pub(super) static CLUSTER_CONSISTENCY: CommandSpec = CommandSpec {
 
 fn consistency(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     let server = cx.server;
-    cluster(server)?;
+    cluster_or_group(server)?;
     let (Some(pending_reply), Some(consensus)) = (&mut cx.pending_reply, server.consensus.get())
     else {
         return Err(CommandError::err(
@@ -81,7 +81,7 @@ fn parse(server: &Server, args: &Args<'_>) -> Result<Operation, CommandError> {
             count @ 1..=16 => Operation::SetCopies(count as usize),
             _ => return Err(CommandError::err("The number of copies must be between 1 and 16")),
         },
-        (b"voters", _) => Operation::SetVoters(cluster(server)?.read(|cluster| {
+        (b"voters", _) => Operation::SetVoters(cluster_or_group(server)?.read(|cluster| {
             let id_at = |index| cluster.lookup_node(args.at(index)).map(|key| cluster.node(key).id);
             (3..args.len()).map(id_at).collect::<Result<_, _>>()
         })?),

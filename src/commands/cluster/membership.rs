@@ -8,7 +8,7 @@ use tsubame_cluster::NodeId;
 use tsubame_cluster::settings::BUS_PORT_OFFSET;
 use tsubame_cluster::state::{AdminError, FailoverMode};
 
-use super::{cluster, has_keys};
+use super::{cluster_or_group, has_keys};
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run, int_arg,
 };
@@ -162,7 +162,7 @@ pub(super) static CLUSTER_COUNT_FAILURE_REPORTS: CommandSpec = CommandSpec {
 };
 
 fn meet(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let cluster = cluster(cx.server)?;
+    let cluster = cluster_or_group(cx.server)?;
     if args.len() > 5 {
         return Err(CommandError::subcommand_syntax(args));
     }
@@ -194,13 +194,13 @@ fn forget(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if let Some((consensus, node)) = cx.server.consensus.get().zip(NodeId::parse(args.at(2))) {
         consensus.check_removable(&node)?;
     }
-    cluster(cx.server)?.with(|cluster, now| cluster.forget(now, args.at(2)))?;
+    cluster_or_group(cx.server)?.with(|cluster, now| cluster.forget(now, args.at(2)))?;
     cx.reply.ok();
     Ok(())
 }
 
 fn reset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let cluster = cluster(cx.server)?;
+    let cluster = cluster_or_group(cx.server)?;
     let hard = match args.get(2) {
         None => false,
         Some(_) if args.len() > 3 => return Err(CommandError::subcommand_syntax(args)),
@@ -236,7 +236,7 @@ fn reset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 fn prepare_to_leave_shard(cx: &Cx<'_>) -> CommandResult {
     check_no_import(cx)?;
     match cx.server.strong() {
-        Some(consensus) if !cluster(cx.server)?.map().is_primary() => {
+        Some(consensus) if !cluster_or_group(cx.server)?.map().is_primary() => {
             Ok(consensus.renew_incarnation()?)
         }
         _ => Ok(()),
@@ -264,7 +264,7 @@ fn discard_replica_data(cx: &mut Cx<'_>) -> CommandResult {
 }
 
 fn replicate(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let cluster = cluster(cx.server)?;
+    let cluster = cluster_or_group(cx.server)?;
     if args.len() > 3 {
         let no_one = args.len() == 4 && args.is(2, "no") && args.is(3, "one");
         if !no_one {
@@ -273,6 +273,8 @@ fn replicate(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         if cx.client.flags.intersects(ClientFlags::REPLAY) {
             return discard_replica_data(cx);
         }
+        // A replication group has one shard.
+        super::cluster(cx.server)?;
         prepare_to_leave_shard(cx)?;
         if cluster.with(|cluster, _| cluster.replicate_no_one()) {
             apply_cluster_role(cx.server, &mut cx.ks.effects.log);
@@ -304,7 +306,7 @@ fn failover(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         cx.reply.ok();
         return Ok(());
     }
-    let cluster = cluster(cx.server)?;
+    let cluster = cluster_or_group(cx.server)?;
     let mut mode =
         if names_replica { FailoverMode::PrimaryShutdown } else { FailoverMode::Coordinated };
     // TAKEOVER has precedence over FORCE.
@@ -329,7 +331,7 @@ fn failover(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn set_config_epoch(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let cluster = cluster(cx.server)?;
+    let cluster = cluster_or_group(cx.server)?;
     let epoch = int_arg(args, 2)?;
     cluster.with(|cluster, _| cluster.set_config_epoch(epoch))?;
     cx.reply.ok();
@@ -337,7 +339,8 @@ fn set_config_epoch(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn bump_epoch(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    let (epoch, bumped) = cluster(cx.server)?.with(|cluster, _| cluster.bump_epoch_command());
+    let (epoch, bumped) =
+        cluster_or_group(cx.server)?.with(|cluster, _| cluster.bump_epoch_command());
     let status = if bumped { "BUMPED" } else { "STILL" };
     cx.reply.simple(&format!("{status} {epoch}"));
     Ok(())
@@ -345,7 +348,7 @@ fn bump_epoch(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 
 fn save_config(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     // Blocking on fsync is the purpose of this command.
-    cluster(cx.server)?.save(true).map_err(|error| {
+    cluster_or_group(cx.server)?.save(true).map_err(|error| {
         CommandError::text(format!("error saving the cluster node config: {error}"))
     })?;
     cx.reply.ok();
@@ -353,7 +356,7 @@ fn save_config(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 }
 
 fn count_failure_reports(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let count = cluster(cx.server)?.with(|cluster, now| {
+    let count = cluster_or_group(cx.server)?.with(|cluster, now| {
         let key = cluster.lookup_node(args.at(2))?;
         Ok::<_, AdminError>(cluster.count_failure_reports(now, key))
     })?;

@@ -61,6 +61,7 @@ static CLUSTER: CommandSpec = CommandSpec {
         &keys::CLUSTER_KEYSLOT,
         &topology::CLUSTER_LINKS,
         &membership::CLUSTER_MEET,
+        &topology::CLUSTER_MEMBERS,
         &migration::CLUSTER_MIGRATESLOTS,
         &migration_task::CLUSTER_MIGRATION,
         &topology::CLUSTER_MYID,
@@ -95,9 +96,14 @@ impl From<AdminError> for CommandError {
     }
 }
 
+/// For the commands that concern slots, or by which clients detect a cluster.
 fn cluster(server: &Server) -> Result<&ClusterHandle, CommandError> {
-    let disabled = CommandError::err("This instance has cluster support disabled");
-    server.cluster.as_deref().ok_or(disabled)
+    server.sharding().ok_or(CommandError::err("This instance has cluster support disabled"))
+}
+
+/// For the commands that also manage a replication group.
+fn cluster_or_group(server: &Server) -> Result<&ClusterHandle, CommandError> {
+    server.cluster.as_deref().map_or_else(|| cluster(server), Ok)
 }
 
 /// Returns `true` if any database has a visible key. The caller holds the barrier.

@@ -6,7 +6,7 @@ use tsubame_base::protocol::{Args, OwnedArgs, escape_arg};
 use tsubame_config::shareable_name;
 use tsubame_consensus::{Consensus, ConsensusError, Entries, Section, SharedConfig};
 
-use super::cluster;
+use super::cluster_or_group;
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Flags, Group, ManualCx, PendingReply,
     Run, SharedRequest,
@@ -57,7 +57,7 @@ fn run<F: Future<Output = CommandResult> + Send + 'static>(
     perform: fn(Operation) -> F,
 ) -> CommandResult {
     let server = cx.server.clone();
-    cluster(&server)?;
+    cluster_or_group(&server)?;
     let (Some(pending_reply), Some(consensus)) = (&mut cx.pending_reply, cx.server.consensus.get())
     else {
         return Err(CommandError::err("This command is not possible in a transaction or a script"));

@@ -5,7 +5,7 @@ use tsubame_cluster::describe;
 use tsubame_cluster::describe::{LinkInfo, Shard, ShardNode};
 use tsubame_cluster::state::AdminError;
 
-use super::cluster;
+use super::{cluster, cluster_or_group};
 use crate::commands::SlotsReplyCache;
 use crate::commands::{Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, Run};
 
@@ -110,6 +110,20 @@ pub(super) static CLUSTER_SLAVES: CommandSpec = CommandSpec {
     ..CommandSpec::DEFAULT
 };
 
+/// Specific to Tsubame. Some clients take any reply to CLUSTER NODES as a sign of cluster mode.
+pub(super) static CLUSTER_MEMBERS: CommandSpec = CommandSpec {
+    name: "members",
+    summary: "Lists the nodes of a replication group in the format of CLUSTER NODES.",
+    since: "9.1.0",
+    complexity: "O(N) where N is the number of nodes",
+    group: Group::Cluster,
+    arity: Arity::Exactly(2),
+    flags: Flags::LOADING.union(Flags::STALE),
+    tips: &["nondeterministic_output"],
+    run: Run::Local(members),
+    ..CommandSpec::DEFAULT
+};
+
 pub(super) static CLUSTER_MYID: CommandSpec = CommandSpec {
     name: "myid",
     summary: "Returns this node's ID.",
@@ -148,26 +162,31 @@ pub(super) static CLUSTER_HELP: CommandSpec = CommandSpec {
 };
 
 fn info(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    let text = super::info_text(cx.server, cluster(cx.server)?);
+    let text = super::info_text(cx.server, cluster_or_group(cx.server)?);
     cx.reply.verbatim("txt", text.as_bytes());
     Ok(())
 }
 
-fn nodes(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
+fn nodes(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    cluster(cx.server)?;
+    members(cx, args)
+}
+
+fn members(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     let kind = cx.client.address_kind();
-    let text = cluster(cx.server)?.with(|cluster, _| describe::nodes(cluster, kind));
+    let text = cluster_or_group(cx.server)?.with(|cluster, _| describe::nodes(cluster, kind));
     cx.reply.verbatim("txt", text.as_bytes());
     Ok(())
 }
 
 fn my_id(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    let id = cluster(cx.server)?.with(|cluster, _| cluster.myself().id);
+    let id = cluster_or_group(cx.server)?.with(|cluster, _| cluster.myself().id);
     cx.reply.bulk(id.as_bytes());
     Ok(())
 }
 
 fn my_shard_id(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    let id = cluster(cx.server)?.with(|cluster, _| cluster.myself().shard);
+    let id = cluster_or_group(cx.server)?.with(|cluster, _| cluster.myself().shard);
     cx.reply.bulk(id.as_bytes());
     Ok(())
 }
@@ -255,7 +274,7 @@ fn write_shard_node(reply: &mut Reply<'_>, node: &ShardNode) {
 }
 
 fn links(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    let links = cluster(cx.server)?.with(|cluster, _| describe::links(cluster));
+    let links = cluster_or_group(cx.server)?.with(|cluster, _| describe::links(cluster));
     cx.reply.array(links.len());
     for LinkInfo { direction, node, created, events, buffered } in links {
         cx.reply.map(6);
@@ -276,7 +295,7 @@ fn links(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 }
 
 fn help(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    cluster(cx.server)?;
+    cluster_or_group(cx.server)?;
     cx.reply.help(&[
         "CLUSTER <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
         "ADDSLOTS <slot> [<slot> ...]",
@@ -287,6 +306,10 @@ fn help(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
         "    Give this node the highest config epoch in the cluster.",
         "CONSISTENCY (STRONG|ASYNC|COPIES <count>|VOTERS <node-id> ...|ACCEPT-LOSS|RESET-VOTERS)",
         "    Change the consistency mode of the cluster, or repair a strongly consistent one.",
+        "CONSISTENCY (ADDSLOTSRANGE <first slot> <last slot> ...|RESET-CLOCK)",
+        "    Take the slots of a lost shard, or give the shard the system clock of this primary.",
+        "MEMBERS",
+        "    List the nodes of a replication group.",
         "SHARE (USERS|FUNCTIONS|CONFIG <directive> ...)",
         "    Give all nodes the values of this node, and apply later changes to all nodes.",
         "UNSHARE (USERS|FUNCTIONS|CONFIG <directive> ...)",

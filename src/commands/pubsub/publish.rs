@@ -154,7 +154,7 @@ fn publish_message(cx: &mut Cx<'_>, args: &Args<'_>, is_sharded: bool) -> Comman
     let server = cx.server;
     let (channel, payload) = (args.at(1), args.at(2));
     // In cluster mode, the bus delivers the message to the replicas instead of the log.
-    if cx.ks.effects.log.logs_messages && !server.is_cluster {
+    if cx.ks.effects.log.logs_messages && server.cluster.is_none() {
         cx.ks.effects.log.mark_dirty();
     }
     let has_no_term = server.strong().is_some() && !server.engine.durable_offset.waits_for_commit();

@@ -194,7 +194,7 @@ pub(crate) fn flush_pending_events(cx: &mut Cx<'_>) {
 /// and the subscription. They did not exist yet when the cluster bus unsubscribed the clients of
 /// that slot.
 fn unsubscribe_moved_slots(cx: &Cx<'_>, args: &Args<'_>) {
-    let Some(cluster) = &cx.server.cluster else { return };
+    let Some(cluster) = cx.server.sharding() else { return };
     let map = cluster.map();
     let is_moved = |name: &[u8]| {
         let slot = key_slot(name);

@@ -198,7 +198,7 @@ fn parse_slots(
     first: usize,
     count: Option<i64>,
 ) -> Result<Vec<u16>, CommandError> {
-    let Some(cluster) = &server.cluster else {
+    let Some(cluster) = server.sharding() else {
         return Err(CommandError::err("SLOTS parameter cannot be used in non-cluster mode"));
     };
     let count = count
@@ -330,7 +330,7 @@ fn write_keys(reply: &mut Reply<'_>, name: &str, keys: &[(&[u8], u64)]) {
 /// Returns the tracked slots as inclusive ranges: those given with SLOTS, or all that this node
 /// serves.
 fn selected_slots(server: &Server, options: &HotKeyOptions) -> Vec<(u16, u16)> {
-    let all = || match &server.cluster {
+    let all = || match server.sharding() {
         Some(cluster) => {
             let map = cluster.map();
             (0..SLOTS).filter(|slot| map.is_owned_by_my_shard(*slot)).collect()

@@ -143,6 +143,12 @@ fn failover(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             "FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead.",
         ));
     }
+    if cx.server.is_group() {
+        return Err(CommandError::err(
+            "FAILOVER not allowed in a replication group. Send CLUSTER FAILOVER to a replica, or \
+             SENTINEL FAILOVER to the Sentinel port.",
+        ));
+    }
     let to_error = |error: FailoverError| CommandError::text(error.to_string());
     if args.len() == 2 && args.is(1, "abort") {
         let log = &mut cx.ks.effects.log;
@@ -185,6 +191,9 @@ fn replicaof(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let server = cx.server;
     if server.is_cluster {
         return Err(CommandError::err("REPLICAOF not allowed in cluster mode."));
+    }
+    if server.is_group() {
+        return Err(CommandError::err("REPLICAOF not allowed in a replication group."));
     }
     if server.replication.is_failing_over() {
         return Err(CommandError::err("REPLICAOF not allowed while failing over."));
@@ -287,7 +296,7 @@ fn replconf(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
                 handshake.node = Some(id);
             }
             // Specific to Tsubame: succeeds if this node is the primary of that term.
-            b"term" if cx.server.is_cluster => {
+            b"term" if cx.server.cluster.is_some() => {
                 let term = cx.server.strong().and_then(|consensus| consensus.active_term());
                 if term.is_none_or(|term| term.to_string().as_bytes() != value) {
                     return Err(CommandError::Raw("TRYAGAIN Not the primary of this term".into()));

@@ -166,7 +166,7 @@ fn start_or_poll(cx: &mut ManualCx<'_>, call: Call, args: &Args<'_>) -> CommandR
         return result;
     }
     let (request, server) = (call.parse(args)?, cx.server);
-    let map = server.cluster.as_ref().map(|cluster| cluster.map());
+    let map = server.sharding().map(|cluster| cluster.map());
     if map.is_some() && cx.pending_reply.is_none() {
         return Err(error("in a cluster, label queries are not allowed in MULTI or scripts"));
     }

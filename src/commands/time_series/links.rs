@@ -63,7 +63,7 @@ pub(super) fn names(links: &Links) -> Vec<Name> {
 /// Returns `true` if a key is missing while its slot moves key by key. Treating it as deleted would
 /// lose a bucket or the rule. A replayed command has passed this check on its primary.
 fn may_be_on_other_node(cx: &Cx<'_>, key: &Key<'_>) -> bool {
-    cx.server.cluster.as_ref().is_some_and(|cluster| cluster.map().is_open(key.slot))
+    cx.server.sharding().is_some_and(|cluster| cluster.map().is_open(key.slot))
         && !cx.client.flags.intersects(ClientFlags::REPLAY)
         && cx.ks.peek_shared(key).is_none()
 }

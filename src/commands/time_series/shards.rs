@@ -49,7 +49,7 @@ impl Part {
 
 /// Returns the slots of which this node has all keys, or `None` outside a cluster.
 pub(super) fn served_slots(server: &Server) -> Option<SlotSet> {
-    let mut slots = server.cluster.as_ref()?.map().stable_slots().clone();
+    let mut slots = server.sharding()?.map().stable_slots().clone();
     let store = &server.engine.store;
     if store.has_hidden_slots() {
         let hidden = (0..store.shards.count()).flat_map(|shard| store.hidden_slots(shard));

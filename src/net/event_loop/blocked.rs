@@ -102,6 +102,7 @@ impl EventLoop {
             }
             UnblockReason::CannotServe(error) => {
                 reply.error(&error.to_string());
+                self.executor.server.close_if_misdirected(&mut self.conns[slot].client, &out);
                 // The error reveals no write, and this node may be unable to commit.
                 return self.end_wait(slot, &out, false);
             }
@@ -183,7 +184,7 @@ impl EventLoop {
 
     /// Unblocks, with a redirect, the clients that wait for keys which this node no longer serves.
     pub(super) fn redirect_blocked_clients(&mut self) {
-        let Some(cluster) = &self.executor.server.cluster else { return };
+        let Some(cluster) = self.executor.server.sharding() else { return };
         let version = cluster.map().version;
         if self.slot_map_version.replace(version) == Some(version) {
             return;

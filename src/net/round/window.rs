@@ -124,7 +124,8 @@ impl Round {
             // Check slot ownership under the latches, so that it cannot change before the commands
             // run.
             let map = cluster.map();
-            let first_unstable = self.window.iter().position(|c| !map.is_stable(c.key.slot));
+            let is_unstable = |slot| server.is_cluster && !map.is_stable(slot);
+            let first_unstable = self.window.iter().position(|c| is_unstable(c.key.slot));
             self.window.truncate(first_unstable.unwrap_or(self.window.len()));
             if server.data_admission() != Admission::Run {
                 self.window.clear();

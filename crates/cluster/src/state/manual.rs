@@ -112,6 +112,11 @@ impl Cluster {
             .is_some_and(|failover| failover.state == ManualFailoverState::Ready)
     }
 
+    /// Returns `true` if this replica is in a manual failover.
+    pub fn is_taking_over(&self) -> bool {
+        self.manual_failover.is_some() && self.myself().is_replica()
+    }
+
     /// Handles an MFSTART from one of this node's replicas.
     pub(super) fn handle_mf_start(&mut self, replica: NodeKey) {
         if self.node(replica).replica_of != Some(self.myself) {

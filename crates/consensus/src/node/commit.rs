@@ -38,6 +38,7 @@ pub(super) struct Gate {
     waits_until_ms: AtomicU64,
     is_strong: AtomicBool,
     lacks_copies: AtomicBool,
+    has_copy: AtomicBool,
 }
 
 impl Consensus {
@@ -64,6 +65,11 @@ impl Consensus {
     #[inline]
     pub fn lacks_copies(&self) -> bool {
         self.gate.lacks_copies.load(Ordering::Relaxed)
+    }
+
+    /// Returns `true` if this replica is in sync, or receives the stream of the primary.
+    pub fn has_copy(&self) -> bool {
+        self.gate.has_copy.load(Ordering::Relaxed)
     }
 
     /// Returns the term in which this node acts as a primary.
@@ -125,7 +131,8 @@ impl Consensus {
         let runs_until_ms = match state.active_term() {
             _ if is_initial || !state.fences.is_empty() => 0,
             Some(term) => term.lease_until_ms(now_ms),
-            None if !is_strong || has_no_record => u64::MAX,
+            // In a replication group, no check of slots keeps clients from an idle node.
+            None if self.options.group.is_none() && (!is_strong || has_no_record) => u64::MAX,
             None => 0,
         };
         // While the service is idle, it does not update `admitted_ms`.
@@ -139,6 +146,11 @@ impl Consensus {
             true => 0,
             false => state.admitted_ms.saturating_add(state.view.timeout_ms + WAIT_MARGIN_MS),
         };
+        let is_complete = state
+            .record()
+            .zip(state.member())
+            .is_some_and(|(record, me)| record.has_all_writes(&me) && state.unconfirmed.is_none());
+        gate.has_copy.store(is_complete || state.view.repl.is_streaming, Ordering::Relaxed);
         gate.is_strong.store(is_strong, Ordering::Relaxed);
         gate.lacks_copies
             .store(term.is_some_and(|term| !term.has_enough_copies()), Ordering::Relaxed);

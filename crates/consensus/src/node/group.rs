@@ -125,7 +125,8 @@ impl Consensus {
         }
         self.refresh_view();
         let founder = self.cluster.read(Topology::new)?.founder();
-        let request = Request::CreateGroup { copies_min: self.options.copies_min, is_initial };
+        let copies_min = if self.options.starts_async_group { 0 } else { self.options.copies_min };
+        let request = Request::CreateGroup { copies_min, is_initial };
         self.adopt(self.call(founder, request, OPERATION_TIMEOUT).await?).await
     }
 
@@ -145,7 +146,8 @@ impl Consensus {
         if self.cluster.read(Topology::new)?.founder() != *self.cluster.map().my_id() {
             return Err(ConsensusError::Conflict);
         }
-        self.start_log(Metadata::new(rand::random(), copies_min.max(1), is_initial)).await
+        let copies_min = copies_min.max(self.options.group.is_none().into());
+        self.start_log(Metadata::new(rand::random(), copies_min, is_initial)).await
     }
 
     /// Starts a Raft log with this node as the only voter. The caller holds `raft_lifecycle`.
@@ -192,6 +194,7 @@ impl Consensus {
     }
 
     async fn obtain_metadata(self: &Arc<Self>) -> Result<(), ConsensusError> {
+        self.join_replication_group().await?;
         if self.options.starts_strong {
             self.join_group(true).await?;
         }

@@ -100,6 +100,7 @@ impl Consensus {
         let request = Request::Heartbeat(Box::new(heartbeat));
         let answer: Heartbeat = self.transport.call(node, &request, self.request_timeout()).await?;
         let Heartbeat { status, metadata, has_promised, promise_ms } = answer;
+        self.check_same_group(&status)?;
         if let Some(metadata) = metadata {
             self.adopt(metadata).await?;
         }
@@ -124,6 +125,7 @@ impl Consensus {
         heartbeat: Heartbeat,
     ) -> Result<Heartbeat, ConsensusError> {
         let Heartbeat { status: sender, metadata, .. } = heartbeat;
+        self.check_same_group(&sender)?;
         if self.state.lock().metadata.is_none() {
             // An idle service has no ticks.
             self.refresh_view();
@@ -152,7 +154,7 @@ impl Consensus {
         Ok(Heartbeat { status, metadata, has_promised, promise_ms })
     }
 
-    /// Renews the lease that a primary with too few copies has from the voters.
+    /// Renews the lease that a primary has from the voters, if it needs one.
     pub(super) async fn run_voter_lease(self: Arc<Self>) {
         let needed_in = |state: &State| {
             state.active_term().filter(|term| term.needs_voter_lease()).map(|it| it.record().term)
@@ -162,7 +164,8 @@ impl Consensus {
             if self.find_leader().await.is_ok() {
                 let mut state = self.state.lock();
                 if needed_in(&state) == Some(term) {
-                    state.term.iter_mut().for_each(|term| term.record_voter_lease(sent_ms));
+                    let timeout_ms = state.view.timeout_ms;
+                    state.term.iter_mut().for_each(|it| it.record_voter_lease(sent_ms, timeout_ms));
                     self.publish(&mut state);
                 }
             }

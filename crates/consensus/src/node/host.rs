@@ -15,16 +15,31 @@ use crate::shared::{Blob, Section};
 pub struct Options {
     /// The path of `nodes.conf`. The service adds `.consensus` and `.raft` for its own files.
     pub path: PathBuf,
-    /// `cluster-consistency strong`.
+    /// `cluster-consistency strong`, or a replication group.
     pub starts_strong: bool,
     /// `cluster-copies-min`.
     pub copies_min: usize,
+    /// Set on a member of a replication group.
+    pub group: Option<GroupOptions>,
+    /// `group-consistency async`.
+    pub starts_async_group: bool,
     /// `cluster-ignore-shared-users`.
     pub ignores_users: bool,
     /// `bind-source-addr`.
     pub source: Option<IpAddr>,
     /// The stack size for blocking work, which includes loading Lua libraries.
     pub stack_bytes: usize,
+}
+
+/// The settings of a member of a replication group.
+#[derive(Debug, Clone)]
+pub struct GroupOptions {
+    /// `group-name`.
+    pub name: String,
+    /// The number of `group-members`. With 0, the node waits to be added to an existing group.
+    pub size: usize,
+    /// The Sentinel port that the other nodes announce for this one.
+    pub sentinel_port: u16,
 }
 
 /// How much of the log would survive a power loss.

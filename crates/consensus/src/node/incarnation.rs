@@ -14,6 +14,7 @@ use super::service::TICK;
 use super::state::State;
 use super::{Consensus, Fsync};
 use crate::election::Confirmation;
+use crate::message::Origin;
 use crate::metadata::{Metadata, Mode};
 use crate::{ConsensusError, file};
 
@@ -26,6 +27,7 @@ pub struct LoadedData {
     /// The replication ID and offset. The offset is 0 if no file recorded them.
     pub position: (String, u64),
     pub is_from_aof: bool,
+    pub origin: Origin,
 }
 
 /// What the file says about the current incarnation.
@@ -137,6 +139,7 @@ impl Consensus {
             );
         }
         let mut state = self.state.lock();
+        state.origin = Some(loaded.origin.clone());
         let is_strong = state.mode() == Mode::Strong;
         state.unconfirmed = (is_strong && kept.is_some()).then(Confirmation::default);
         state.incarnation = Some(kept.map_or_else(rand::random, |(kept, _)| kept));
@@ -194,6 +197,8 @@ impl Consensus {
         let mut state = self.state.lock();
         (state.metadata, state.is_current, state.started_term) = (None, true, 0);
         (state.mark, state.unconfirmed, state.promise_ms_max) = (Mark::Outdated, None, 0);
+        // The server has no keys, or is about to delete them.
+        state.origin = Some(Origin { has_data: false, source: None });
         state.answers.clear();
         state.update_clock(|_| {});
         self.notify();

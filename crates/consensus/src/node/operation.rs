@@ -35,6 +35,8 @@ pub enum Operation {
     AddSlots(Box<SlotSet>),
     /// Makes the system clock of this primary the clock of its shard.
     ResetClock,
+    /// Starts a failover to the best in-sync replica of this node's shard.
+    Failover,
 }
 
 impl Consensus {
@@ -83,6 +85,16 @@ impl Consensus {
     async fn perform(self: &Arc<Self>, operation: Operation) -> Result<(), ConsensusError> {
         self.refresh_view();
         match operation {
+            Operation::Enable | Operation::Disable if self.options.group.is_some() => {
+                let Metadata { mode_version, mode, copies_min, .. } = *self.read_metadata().await?;
+                let copies_min = match (operation, copies_min) {
+                    (Operation::Disable, _) => 0,
+                    (_, 0) => self.options.copies_min,
+                    (_, copies_min) => copies_min,
+                };
+                self.commit_or_fail(Change::Configure { mode_version, mode, copies_min }).await
+            }
+            Operation::Failover => self.fail_over().await,
             Operation::Enable => self.enable().await,
             Operation::Disable => self.disable().await,
             Operation::SetCopies(copies_min) => {

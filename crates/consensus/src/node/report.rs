@@ -116,8 +116,10 @@ impl fmt::Display for Report {
         let is_shared = |section| u8::from(self.shared.get(section).is_some());
         let settings = self.shared.get(Section::Settings).into_iter().flatten();
         let settings: Vec<_> = settings.map(|(name, _)| String::from_utf8_lossy(name)).collect();
+        let is_async_group = self.mode == Mode::Strong && self.copies_min == 0;
+        let mode = if is_async_group { "async-group" } else { self.mode.name() };
         let fields: [(&str, &dyn fmt::Display); 18] = [
-            ("consistency", &self.mode.name()),
+            ("consistency", &mode),
             ("copies_min", &self.copies_min),
             ("voters", &node_list(&self.voters)),
             ("metadata_leader", &u8::from(self.is_leader)),

@@ -141,6 +141,7 @@ impl Consensus {
             Request::Propose(change) => encode(&self.commit_change(change).await),
             Request::SetVoters(nodes) => encode(&self.set_voters(nodes).await),
             Request::PrepareVoter(metadata) => encode(&self.prepare_voter(*metadata).await),
+            Request::Failover { is_forced } => encode(&self.start_failover(is_forced)),
             Request::EntryNames(section) => encode(&self.host.entry_names(section)),
             Request::CreateGroup { copies_min, is_initial } => {
                 encode(&self.create_group(copies_min, is_initial).await)
@@ -152,7 +153,8 @@ impl Consensus {
         self.changes.send_replace(());
     }
 
-    pub(super) fn subscribe(&self) -> watch::Receiver<()> {
+    /// Returns a receiver that is notified when the state may have changed.
+    pub fn subscribe(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
     }
 
@@ -184,7 +186,8 @@ impl Consensus {
     }
 
     pub(super) fn status(&self, state: &State) -> Status {
-        state.status(self.host.log_end(), self.raft.lock().incarnation())
+        let status = state.status(self.host.log_end(), self.raft.lock().incarnation());
+        Status { group: self.group_status(state), ..status }
     }
 
     /// Sends heartbeats, and proposes the changes that this node's shard needs.
@@ -230,6 +233,9 @@ impl Consensus {
             (state.view.shard, state.view.timeout_ms, self.status(state));
         let Some(record) = metadata.shard(&shard) else {
             let primary = state.candidate().filter(|_| state.view.is_primary)?;
+            if self.options.group.is_some() {
+                return None;
+            }
             return Some(Change::AddShard { shard, primary });
         };
         let State { term, election, unconfirmed, answers, view, fences, .. } = state;

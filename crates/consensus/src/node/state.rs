@@ -12,7 +12,7 @@ use super::Admission;
 use super::incarnation::{Mark, NodeFile};
 use crate::clock::ShardClock;
 use crate::election::{Answers, Confirmation, Election};
-use crate::message::Status;
+use crate::message::{Origin, Status};
 use crate::metadata::{Candidate, Member, Metadata, Mode, Shard};
 use crate::shared::SharedConfig;
 use crate::term::{Term, VOTER_LEASE_MS};
@@ -24,6 +24,8 @@ pub(super) struct State {
     pub(super) incarnation: Option<u64>,
     /// Set while an incarnation that has survived a restart may not be elected.
     pub(super) unconfirmed: Option<Confirmation>,
+    /// `None` while the data is being loaded at startup.
+    pub(super) origin: Option<Origin>,
     pub(super) mark: Mark,
     /// The highest offset that this incarnation has acknowledged since the process started.
     pub(super) acked: u64,
@@ -71,7 +73,10 @@ pub(super) struct View {
     pub(super) timeout_ms: u64,
     pub(super) allows_failover: bool,
     pub(super) is_failover_requested: bool,
+    pub(super) is_taking_over: bool,
     pub(super) is_settled: bool,
+    /// The owner of slot 0.
+    pub(super) owner: Option<NodeId>,
     pub(super) repl: ReplState,
     /// All nodes with a known address, including this one.
     pub(super) nodes: BTreeMap<NodeId, NodeView>,
@@ -106,7 +111,9 @@ impl View {
             timeout_ms: settings.node_timeout,
             allows_failover: !settings.replica_no_failover,
             is_failover_requested: cluster.is_manual_failover_ready(),
+            is_taking_over: cluster.is_taking_over(),
             is_settled: cluster.is_settled(),
+            owner: cluster.owner(0).map(|owner| cluster.node(owner).id),
             repl,
             nodes: nodes.collect(),
         }
@@ -122,6 +129,7 @@ impl State {
             run: rand::random(),
             incarnation: None,
             unconfirmed: None,
+            origin: None,
             mark: file.mark(),
             acked: 0,
             is_current: metadata.as_ref().is_none_or(|it| it.mode != Mode::Strong),
@@ -251,9 +259,11 @@ impl State {
             has_committed: self.active_term().is_some_and(Term::has_committed),
             clock_ms: self.clock.is_measured().then(unix_ms),
             suspected_term: self.election.suspected_term(),
+            is_taking_over: self.view.is_taking_over,
             is_settled: self.view.is_settled,
             frozen_topology: self.frozen_topology,
             shared_applied: self.shared_applied,
+            group: None,
         }
     }
 }

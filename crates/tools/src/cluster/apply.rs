@@ -238,7 +238,8 @@ async fn fail_over(session: &Session, members: &[Member], failover: &Failover) -
     let goal = format!("{} to replace {} (see their logs)", replica.address, primary.address);
     wait_for(&goal, session.timeout, async || {
         let is_demoted = match primary.node.as_ref().ok().filter(|_| failover.option.is_none()) {
-            Some(old) => View::read(old).await?.members[0].primary.is_some(),
+            // A primary can close all connections when it is demoted.
+            Some(old) => View::read(old).await.is_ok_and(|it| it.members[0].primary.is_some()),
             None => true,
         };
         Ok(is_demoted && !View::read(node).await?.members[0].slots.is_empty())

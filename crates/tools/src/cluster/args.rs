@@ -5,8 +5,8 @@ use super::{import, resize};
 use crate::common::CommonArgs;
 
 const DETAILS: &str = "\
-CLUSTER is the HOST:PORT of any node. NODE is a HOST:PORT, a node ID, or at least eight characters
-of one.
+CLUSTER is the HOST:PORT of any node of a cluster or a replication group.
+NODE is a HOST:PORT, a node ID, or at least eight characters of one.
 
 Set the password in the environment variable REDISCLI_AUTH. If the nodes require a password, also
 set primaryauth on every node.
@@ -49,9 +49,10 @@ pub(super) enum Action {
         /// The new nodes. Those that do not become primaries become replicas.
         #[arg(value_name = "HOST:PORT", required = true)]
         nodes: Vec<String>,
-        /// The number of new shards. With 0, all new nodes become replicas.
-        #[arg(long, value_name = "N", default_value_t = 1)]
-        shards: usize,
+        /// The number of new shards. With 0, all new nodes become replicas. The default is 1, or 0
+        /// in a replication group.
+        #[arg(long, value_name = "N")]
+        shards: Option<usize>,
         /// Moves no slots to the new shards.
         #[arg(long)]
         no_rebalance: bool,

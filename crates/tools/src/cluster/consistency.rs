@@ -30,7 +30,10 @@ pub(super) async fn configure(
         change(session, address, &[mode]).await?;
         match mode {
             _ if session.report.is_dry_run => {}
-            "strong" => wait_until_in_sync(session, &cluster).await?,
+            "strong" => {
+                wait_until_strong(session, &cluster).await?;
+                wait_until_in_sync(session, &cluster).await?;
+            }
             _ => wait_until_async(session, &cluster).await?,
         }
     }
@@ -61,8 +64,11 @@ pub(super) fn show(report: &Report, cluster: &Cluster, states: &[NodeState<'_>])
     };
     let (mode, copies) = (info.text("cluster_consistency"), info.number("cluster_copies_min"));
     let voters = addresses(cluster, info.text("cluster_voters"));
-    let minimum =
-        if is_async(info) { String::new() } else { format!(" (minimum copies: {copies})") };
+    let minimum = if is_async(info) || copies == 0 {
+        String::new()
+    } else {
+        format!(" (minimum copies: {copies})")
+    };
     report.say(&format!("Consistency: {mode}{minimum}"));
     report.say(&format!("Voters: {}", voters.join(", ")));
     shared_config::show(report, info);
@@ -186,11 +192,22 @@ pub(super) async fn wait_until_in_sync(session: &Session, cluster: &Cluster) -> 
     Ok(())
 }
 
+async fn wait_until_strong(session: &Session, cluster: &Cluster) -> Result<()> {
+    wait_for("the nodes to switch to the strong mode", session.timeout, async || {
+        let states = read_states(cluster).await?;
+        Ok(states.iter().all(|(_, info)| info.text("cluster_consistency") == "strong"))
+    })
+    .await
+}
+
 async fn wait_until_async(session: &Session, cluster: &Cluster) -> Result<()> {
     for (member, node) in cluster.reachable() {
         let goal = format!("{} to switch to the asynchronous mode", member.address);
-        wait_for(&goal, session.timeout, async || Ok(is_async(&node.cluster_info().await?)))
-            .await?;
+        wait_for(&goal, session.timeout, async || {
+            let info = node.cluster_info().await?;
+            Ok(is_async(&info) || info.text("cluster_consistency") == "async-group")
+        })
+        .await?;
     }
     Ok(())
 }

@@ -63,6 +63,7 @@ async fn run_action(session: &Session, action: Action) -> Result<()> {
         Action::AddNode { cluster, nodes, shards, no_rebalance, allow_eviction } => {
             let mut cluster = migrate::load_stable(session, &cluster).await?;
             let new = cluster.add_candidates(topology::connect_all(session, &nodes).await?).await?;
+            let shards = shards.unwrap_or(cluster.group_name().is_empty().into());
             let mut plan = plan::add_nodes(&mut cluster.members, &new, shards, !no_rebalance)?;
             plan.allows_eviction = allow_eviction;
             (cluster, plan)
@@ -141,6 +142,10 @@ async fn execute(session: &Session, cluster: &Cluster, plan: &Plan) -> Result<()
 /// Prints the steps of a plan, and performs them unless this is a dry run.
 async fn perform(session: &Session, cluster: &Cluster, plan: &Plan) -> Result<()> {
     let report = &session.report;
+    let has_shards = plan.detached.len() + plan.assignments.len() + plan.moves.len() > 0;
+    if has_shards && !cluster.group_name().is_empty() {
+        return plan::refuse("a replication group has one shard, and forms by itself".to_owned());
+    }
     consistency::check(cluster, plan).await?;
     let info = consistency::voting_info(cluster).await?;
     let shared = info.as_ref().map(shared_config::names).unwrap_or_default();

@@ -35,7 +35,11 @@ pub(super) async fn find(cluster: &Cluster, states: &[NodeState<'_>]) -> Result<
     let seed = states.first().map_or("CLUSTER", |(member, _)| &member.address);
     let mut it = Diagnosis { cluster, states, seed, problems: Vec::new() };
     if let count @ 1.. = unassigned_slots(&cluster.members).len() {
-        let remedy = format!("Run {}, or `create` for a new cluster", it.command("recover", ""));
+        let creation = match cluster.group_name() {
+            "" => "`create` for a new cluster",
+            _ => "start all members of a new group and see their logs",
+        };
+        let remedy = format!("Run {}, or {creation}", it.command("recover", ""));
         it.add(format!("{count} slot(s) have no owner"), remedy);
     }
     cluster.members.iter().filter(|member| has_slots(member)).for_each(|own| it.check_shard(own));
@@ -231,6 +235,10 @@ impl Diagnosis<'_> {
 
     fn check_voters(&mut self, newest: &Info) {
         let (states, voters) = (self.states, newest.text("cluster_voters"));
+        if !self.cluster.group_name().is_empty() && newest.number("cluster_shared_version") == 0 {
+            let remedy = "If this lasts, the log of the primary has the reason";
+            self.add("the members do not share their users yet".to_owned(), remedy);
+        }
         let is_shared = !shared_config::names(newest).is_empty();
         let version = if is_shared { newest.number("cluster_shared_version") } else { 0 };
         for (member, state) in states {

@@ -198,7 +198,14 @@ pub(crate) struct View {
 
 impl View {
     pub(crate) async fn read(node: &Node) -> Result<Self> {
-        let text: String = node.call("CLUSTER NODES", &[]).await?;
+        let text: String = match node.call("CLUSTER NODES", &[]).await {
+            Err(error)
+                if error.reply().is_some_and(|it| it.contains("cluster support disabled")) =>
+            {
+                node.call("CLUSTER MEMBERS", &[]).await.map_err(|_| error)?
+            }
+            result => result?,
+        };
         let has_flag =
             |line: &str, flag| line.split(' ').nth(2).is_some_and(|it| it.contains(flag));
         let mut lines: Vec<&str> = text.lines().filter(|it| !has_flag(it, "handshake")).collect();
@@ -235,6 +242,11 @@ impl Cluster {
     pub(crate) fn reachable(&self) -> impl Iterator<Item = (&Member, &Node)> {
         let members = self.members.iter().filter(|member| !member.is_leaving);
         members.filter_map(|member| Some((member, member.node.as_ref().ok()?)))
+    }
+
+    /// Returns the name of the replication group, or an empty string for a cluster.
+    pub(crate) fn group_name(&self) -> &str {
+        self.members.iter().find(|it| it.is_up()).map_or("", |it| it.info.text("group_name"))
     }
 
     /// Returns `true` if the primary of `member` has become a replica itself. The nodes then decide
@@ -286,6 +298,8 @@ impl Cluster {
                 return refuse("is listed twice");
             } else if let Some(known) = self.members.get(index) {
                 self.members[index] = Member { slots: known.slots.clone(), ..own };
+            } else if own.info.text("group_name") != self.group_name() {
+                return refuse("has another group-name than the other nodes");
             } else if slot_owners(&view.members).into_keys().any(|id| position(id).is_none()) {
                 return refuse("has slots or belongs to another cluster");
             } else if own.info.key_count() > 0 {

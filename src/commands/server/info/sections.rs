@@ -371,6 +371,9 @@ pub(super) fn modules(out: &mut InfoWriter<'_>) {
 pub(super) fn cluster(out: &mut InfoWriter<'_>) {
     out.section("Cluster");
     out.field("cluster_enabled", u8::from(out.server.is_cluster));
+    if out.server.is_group() {
+        out.field("group_name", out.server.config.group_name.string());
+    }
 }
 
 /// Writes the same fields as CLUSTER INFO. The section is empty outside cluster mode.

@@ -150,10 +150,14 @@ async fn prepare(session: &Session, args: &Args) -> Result<(Deployment, Deployme
         return Err(Error::Other("the source is the target or one of its replicas".to_owned()));
     }
     // These two checks catch addresses that were given in the wrong order.
-    if target.owners.is_empty()
-        || target.primaries[0].info("server").await?.text("tsubame_version").is_empty()
+    let info = target.primaries[0].info("default").await?;
+    if target.owners.is_empty() && info.text("group_name").is_empty()
+        || info.text("tsubame_version").is_empty()
     {
-        return Err(Error::Other(format!("the target {} is not a Tsubame cluster", args.cluster)));
+        return Err(Error::Other(format!(
+            "the target {} is not a Tsubame cluster or replication group",
+            args.cluster
+        )));
     }
     let (keys, existing) = (source.key_count().await?, target.key_count().await?);
     if keys == 0 && existing > 0 {

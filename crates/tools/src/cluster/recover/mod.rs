@@ -30,6 +30,11 @@ pub(super) async fn run(session: &Session, address: &str, is_confirmed: bool) ->
     let report = &session.report;
     for _ in 0..ROUNDS_MAX {
         let (mut cluster, survey) = survey(session, address).await?;
+        if !cluster.group_name().is_empty()
+            && survey.states.iter().all(|it| it.text("cluster_consistency") == "enabling")
+        {
+            return refuse("the group has not formed yet; see the logs of its members".to_owned());
+        }
         let recovery = plan::plan(&mut cluster.members, &survey)?;
         if recovery.is_empty() {
             return summarize(session, &cluster).await;

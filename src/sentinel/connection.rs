@@ -1,0 +1,136 @@
+//! One connection to the Sentinel port: reads its requests, and sends replies and events.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tsubame_base::glob;
+use tsubame_base::protocol::{Args, ParseStatus, Reply, RequestLimits, RespVersion, parse_request};
+use tsubame_transport::stream::Stream;
+
+use super::commands;
+use super::events::Event;
+use super::service::Sentinel;
+use crate::node::group::uses_tls;
+
+/// The limit for one request. No Sentinel command needs more.
+const REQUEST_BYTES_MAX: usize = 16 * 1024;
+
+/// The size of one read, which limits the replies that are buffered.
+const READ_BYTES: usize = 1024;
+
+/// The time limit for the TLS handshake, and for a client to accept output.
+const IO_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The state of one client.
+pub(super) struct Session {
+    pub(super) id: i64,
+    pub(super) peer: SocketAddr,
+    pub(super) resp: RespVersion,
+    pub(super) name: Vec<u8>,
+    /// The client has sent `sentinel-password` or the password of a user.
+    pub(super) is_authenticated: bool,
+    /// The user and password with which it has authenticated. They are checked at each use.
+    pub(super) login: Option<(Vec<u8>, Vec<u8>)>,
+    pub(super) channels: BTreeSet<Vec<u8>>,
+    pub(super) patterns: BTreeSet<Vec<u8>>,
+    pub(super) is_closing: bool,
+}
+
+pub(super) async fn serve(sentinel: &Sentinel, socket: TcpStream, id: i64) -> io::Result<()> {
+    let (server, peer) = (&sentinel.server, socket.peer_addr()?);
+    if sentinel.connections.load(Relaxed) > server.config.maxclients.get() as usize {
+        socket.writable().await?;
+        return socket.try_write(b"-ERR max number of clients reached\r\n").map(drop);
+    }
+    socket.set_nodelay(true)?;
+    // Subscribers send nothing, so only this detects those whose host has gone.
+    let keepalive = socket2::TcpKeepalive::new().with_time(Duration::from_secs(300));
+    socket2::SockRef::from(&socket).set_tcp_keepalive(&keepalive)?;
+    let tls = server.network.tls.context_if(uses_tls(&server.config))?;
+    let mut stream = timeout(IO_TIMEOUT, Stream::accept_client(socket, tls)).await??;
+    let mut session = Session::new(id, peer);
+    let (mut input, mut output, mut events) = (Vec::new(), Vec::new(), sentinel.events.subscribe());
+    while !session.is_closing {
+        let mut chunk = [0; READ_BYTES];
+        tokio::select! {
+            len = stream.read(&mut chunk) => {
+                let len = len?;
+                session.is_closing = len == 0;
+                input.extend_from_slice(&chunk[..len]);
+                session.run_requests(sentinel, &mut input, &mut output).await;
+            }
+            event = events.recv() => session.deliver(&event.map_err(io::Error::other)?, &mut output),
+        }
+        timeout(IO_TIMEOUT, async {
+            stream.write_all(&std::mem::take(&mut output)).await?;
+            stream.flush().await
+        })
+        .await??;
+    }
+    Ok(())
+}
+
+impl Session {
+    pub(super) fn new(id: i64, peer: SocketAddr) -> Self {
+        Self {
+            id,
+            peer,
+            resp: RespVersion::Resp2,
+            name: Vec::new(),
+            is_authenticated: false,
+            login: None,
+            channels: BTreeSet::new(),
+            patterns: BTreeSet::new(),
+            is_closing: false,
+        }
+    }
+
+    pub(super) fn subscriptions(&self) -> usize {
+        self.channels.len() + self.patterns.len()
+    }
+
+    /// Runs the complete requests in `input`, and removes them.
+    async fn run_requests(&mut self, sentinel: &Sentinel, input: &mut Vec<u8>, out: &mut Vec<u8>) {
+        let limits =
+            RequestLimits { bulk_bytes_max: REQUEST_BYTES_MAX as i64, authenticated: true };
+        let mut pos = 0;
+        while pos < input.len() && !self.is_closing {
+            let mut spans = Vec::new();
+            let error = match parse_request(input, &mut pos, &mut spans, limits, &mut None) {
+                Ok(ParseStatus::Request) => {
+                    if !spans.is_empty() {
+                        commands::run(sentinel, self, &Args::new(input, &spans), out).await;
+                    }
+                    continue;
+                }
+                Ok(ParseStatus::Incomplete) if input.len() - pos <= REQUEST_BYTES_MAX => break,
+                Ok(ParseStatus::Incomplete) => "Protocol error: request too large".to_owned(),
+                Err(error) => error.to_string(),
+            };
+            Reply::new(out, self.resp).error(&format!("ERR {error}"));
+            self.is_closing = true;
+        }
+        input.drain(..pos);
+    }
+
+    fn deliver(&self, (channel, message): &Event, out: &mut Vec<u8>) {
+        let (channel, message) = (channel.as_bytes(), message.as_bytes());
+        let mut push = |items: &[&[u8]]| {
+            let mut reply = Reply::new(out, self.resp);
+            reply.push(items.len());
+            items.iter().for_each(|item| reply.bulk(item));
+        };
+        if self.channels.contains(channel) {
+            push(&[b"message", channel, message]);
+        }
+        for pattern in self.patterns.iter().filter(|pattern| glob::matches(pattern, channel)) {
+            push(&[b"pmessage", pattern, channel, message]);
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! What ordinary clients see of a group, before and after a failover.
+
+use super::{Group, send};
+use crate::admin::http::http_request;
+use crate::support::{free_port, wait_until};
+use crate::tools::cluster::{address, succeed};
+
+#[test]
+fn group_looks_standalone_and_keeps_everything_through_a_crash() {
+    let mut group = Group::start("");
+    let mut client = group.nodes[0].client();
+    let library = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
+    assert_eq!(client.call(&["FUNCTION", "LOAD", library]).to_string(), "\"lib\"");
+    for (line, expected) in [
+        ("ACL SETUSER app on >secret ~* +@all", "+OK"),
+        ("SELECT 9", "+OK"),
+        ("MSET a 1 b 2", "+OK"),
+        ("EVAL return(redis.call('MGET','a','b')) 0", r#"["1", "2"]"#),
+        ("SWAPDB 9 3", "+OK"),
+        ("CLUSTER NODES", "-ERR This instance has cluster support disabled"),
+        ("CLUSTER SLOTS", "-ERR This instance has cluster support disabled"),
+        ("REPLICAOF NO ONE", "-ERR REPLICAOF not allowed in a replication group."),
+    ] {
+        assert_eq!(send(&mut client, line), expected, "{line}");
+    }
+    assert!(send(&mut client, "HELLO").contains(r#""mode", "standalone""#));
+    group.nodes[0].kill();
+    let mut client = group.nodes[group.wait_for_primary(&[1, 2])].client();
+    for (line, expected) in
+        [("AUTH app secret", "+OK"), ("SELECT 3", "+OK"), ("GET b", "\"2\""), ("FCALL one 0", ":1")]
+    {
+        assert_eq!(send(&mut client, line), expected, "{line}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn clients_of_the_wrong_node_are_disconnected() {
+    let mut group = Group::start("");
+    assert_eq!(group.call(0, "SET key value"), "+OK");
+    for line in ["SET key other", "EVAL return(redis.call('DEL','key')) 0"] {
+        let mut client = group.nodes[1].client();
+        assert_eq!(send(&mut client, "GET key"), "\"value\"");
+        assert!(send(&mut client, line).starts_with("-READONLY "));
+        assert!(client.read().is_err());
+    }
+    let mut idle = group.nodes[0].client();
+    assert_eq!(send(&mut idle, "PING"), "+PONG");
+    assert_eq!(group.ask(2, "SENTINEL FAILOVER mymaster"), "+OK");
+    assert!(idle.read().is_err());
+    // A node that has lost its data must not say that the key is missing.
+    group.wait_for_primary(&[1, 2]);
+    group.wait_until("node 0 is a replica", || group.info(0, "shard_state") == "in-sync");
+    group.nodes.iter_mut().for_each(|node| node.kill());
+    group.start_again(0);
+    assert!(group.call(0, "GET key").starts_with("-MASTERDOWN "));
+    assert_eq!(group.ask(0, "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster"), "*-1");
+}
+
+#[test]
+#[ignore = "slow"]
+fn probe_succeeds_only_on_the_primary() {
+    let mut group = Group::start("");
+    let port = free_port();
+    group.options[1] += &format!(" --admin-port {port}");
+    group.nodes[1].kill();
+    group.start_again(1);
+    group.wait_until_in_sync();
+    let probe = || http_request(port, "GET", "/primary", &[("Host", "localhost")], "");
+    assert_eq!(probe().expect("a response").status, 503);
+    assert_eq!(group.call(1, "CLUSTER FAILOVER"), "+OK");
+    group.wait_for_primary(&[1]);
+    assert_eq!(probe().expect("a response").status, 200);
+    [0, 2].into_iter().for_each(|node| group.nodes[node].kill());
+    wait_until("the probe fails without a lease", || probe().is_ok_and(|it| it.status == 503));
+}
+
+#[test]
+#[ignore = "slow"]
+fn asynchronous_group_waits_for_no_replica_and_restarts_by_itself() {
+    let mut group = Group::start("--group-consistency async --appendonly yes");
+    assert_eq!(group.info(0, "consistency"), "async-group");
+    let mut client = group.nodes[0].client();
+    group.nodes[2].while_stopped(|| {
+        assert_eq!(send(&mut client, "SET key 1"), "+OK");
+        assert_eq!(group.info(0, "shard_copies"), "3");
+    });
+    assert_eq!(send(&mut client, "WAIT 2 0"), ":2");
+    group.nodes[0].kill();
+    assert_eq!(group.call(group.wait_for_primary(&[1, 2]), "INCR key"), ":2");
+    (1..3).for_each(|node| group.nodes[node].kill());
+    (0..3).for_each(|node| group.start_again(node));
+    let primary = group.wait_for_primary(&[0, 1, 2]);
+    assert_eq!(group.call(primary, "GET key"), "\"2\"");
+    let report = succeed(&format!("consistency {} strong", address(&group.nodes[primary])));
+    assert_eq!(report["consistency"]["copies_min"], 2);
+    let report = succeed(&format!("consistency {} async", address(&group.nodes[primary])));
+    assert_eq!(report["consistency"]["mode"], "async-group");
+}

@@ -1,0 +1,116 @@
+//! Forming a group, converting other deployments, and replacing members.
+
+use super::{Group, SECRET};
+use crate::cluster::nodes::call_node;
+use crate::support::{Server, wait_until};
+use crate::tools::cluster::{address, fail, finish, spawn, succeed};
+
+#[test]
+fn invalid_settings_are_explained() {
+    let valid = format!("--group-name g --cluster-bus-secret {SECRET}");
+    for (options, problem) in [
+        ("--group-name g".to_owned(), "requires cluster-bus-secret"),
+        ("--group-members a:1,b:1,c:1".to_owned(), "requires group-name"),
+        (format!("{valid} --group-members a:1,b:1,b:1"), "at least three"),
+        (format!("{valid} --cluster-enabled yes"), "not allowed in cluster mode"),
+        (format!("{valid} --replicaof a 1"), "elects its primary"),
+    ] {
+        let output = Server::startup_error(&options.split(' ').collect::<Vec<_>>());
+        assert!(output.contains(problem), "{options}: {output}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn primary_and_replicas_convert_with_the_newest_data() {
+    let nodes = [(); 3].map(|()| Server::start(&["--repl-diskless-sync-delay", "0"]));
+    let mut client = nodes[2].client();
+    for replica in &nodes[..2] {
+        assert_eq!(call_node(replica, &format!("REPLICAOF 127.0.0.1 {}", nodes[2].port)), "+OK");
+    }
+    client.call(&["SET", "key", "old"]);
+    assert_eq!(client.call(&["WAIT", "2", "0"]).to_string(), ":2");
+    nodes[..2].iter().for_each(|replica| assert_eq!(call_node(replica, "SAVE"), "+OK"));
+    client.call(&["SET", "key", "new"]);
+    client.call(&["SAVE"]);
+    let group = Group::convert(nodes.into(), "");
+    group.wait_until_in_sync();
+    (0..3).for_each(|node| assert_eq!(group.call(node, "GET key"), "\"new\""));
+}
+
+#[test]
+#[ignore = "slow"]
+fn unrelated_data_is_never_replaced() {
+    let nodes = [(); 3].map(|()| Server::start(&[]));
+    for line in ["SET key value", "SAVE"] {
+        nodes[1..].iter().for_each(|node| assert_eq!(call_node(node, line), "+OK"));
+    }
+    let mut group = Group::convert(nodes.into(), "");
+    wait_until("the conflict is logged", || {
+        group.nodes[0].log().contains("Several members have data")
+    });
+    assert!(group.call(1, "SET key other").starts_with("-MASTERDOWN "));
+    group.nodes[1].kill();
+    std::fs::remove_file(group.nodes[1].dir().join("dump.rdb")).expect("the file exists");
+    group.start_again(1);
+    group.wait_until_in_sync();
+    assert_eq!(group.call(0, "GET key"), "\"value\"");
+}
+
+#[test]
+#[ignore = "slow"]
+fn members_are_added_removed_and_replaced_with_the_tools() {
+    let mut group = Group::start("");
+    assert_eq!(group.call(0, "SET key value"), "+OK");
+    let [first, second] = [0, 1].map(|node| address(&group.nodes[node]));
+    fail(&format!("remove-node {second} {first}"), "at least 3 nodes");
+    let new = group.add_node();
+    assert!(group.call(new, "SET key lost").starts_with("-MASTERDOWN "));
+    fail(&format!("add-node {second} {} --shards 1", address(&group.nodes[new])), "one shard");
+    succeed(&format!("add-node {second} {}", address(&group.nodes[new])));
+    succeed(&format!("remove-node {second} {first}"));
+    assert!(group.call(0, "GET key").starts_with("-MASTERDOWN "));
+    assert_eq!(group.call(group.wait_for_primary(&[1, 2, 3]), "GET key"), "\"value\"");
+
+    // A member that has lost its disk returns by itself, under a new ID.
+    let lost = group.id(2);
+    group.nodes[2].kill();
+    for file in std::fs::read_dir(group.nodes[2].dir()).expect("a directory") {
+        std::fs::remove_file(file.expect("a file").path()).expect("the directory is writable");
+    }
+    group.start_again(2);
+    group.wait_until("the new node is in sync", || group.info(2, "shard_state") == "in-sync");
+    wait_until("the old ID is removed", || {
+        finish(spawn(&format!("remove-node {second} {lost}")))["error"].is_null()
+    });
+    wait_until("the group is healthy", || {
+        finish(spawn(&format!("status {second}")))["error"].is_null()
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn last_member_is_recovered() {
+    let mut group = Group::start("");
+    assert_eq!(group.call(0, "SET key value"), "+OK");
+    (0..2).for_each(|node| group.nodes[node].kill());
+    let survivor = address(&group.nodes[2]);
+    succeed(&format!("recover {survivor} --yes"));
+    let new = [(); 2].map(|()| group.add_node()).map(|node| address(&group.nodes[node]));
+    succeed(&format!("add-node {survivor} {}", new.join(" ")));
+    assert_eq!(group.call(group.wait_for_primary(&[2]), "APPEND key !"), ":6");
+}
+
+#[test]
+#[ignore = "slow"]
+fn running_server_is_imported_with_all_databases() {
+    let (source, group) = (Server::start(&[]), Group::start(""));
+    for line in ["MSET a 1 b 2", "MOVE b 15"] {
+        call_node(&source, line);
+    }
+    let import =
+        |node: usize| format!("import {} --from {}", address(&group.nodes[node]), address(&source));
+    fail(&import(1), "is not a primary");
+    succeed(&import(0));
+    assert_eq!(group.call(1, "INFO keyspace"), call_node(&source, "INFO keyspace"));
+}
