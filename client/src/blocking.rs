@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::client::Client;
 use crate::error::{Error, Result};
@@ -88,14 +88,30 @@ impl Blocking<'_> {
     async fn run_observed(&self, mut request: Request) -> Result<Value> {
         request.start_operation(self.client.core());
         let operation = request.operation.clone();
-        let result = self.call(request).await;
+        let result = self.call_until_closed(request).await;
         operation.end(result.as_ref().err());
         result
     }
 
-    async fn call(&self, mut request: Request) -> Result<Value> {
+    /// Executes `request`. Without a deadline, it could delay [`Client::close`] forever, so it
+    /// gets the client's timeout when the client starts to close.
+    async fn call_until_closed(&self, request: Request) -> Result<Value> {
         let core = self.client.core();
         let deadline = request.timeout.or(self.timeout).map(|timeout| Instant::now() + timeout);
+        let _admission = core.lifecycle.admit(deadline.unwrap_or_else(Instant::now))?;
+        let closed = async {
+            core.lifecycle.closing().await;
+            sleep(core.config.timeout).await;
+        };
+        tokio::select! {
+            biased;
+            result = self.call(request, deadline) => result,
+            () = closed, if deadline.is_none() => Err(Error::Timeout { sent: true }),
+        }
+    }
+
+    async fn call(&self, mut request: Request, deadline: Option<Instant>) -> Result<Value> {
+        let core = self.client.core();
         // This limits redirections and backoff, but not the time spent blocked on the server.
         let retry_deadline = deadline.unwrap_or_else(|| Instant::now() + core.config.timeout);
         let mut retry_state = RetryState::new(core, retry_deadline);

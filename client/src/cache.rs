@@ -311,6 +311,7 @@ impl Cached<'_> {
         };
         let is_cacheable = request.route.is_none() && query.info.is_some_and(is_stable_read);
         let deadline = Instant::now() + request.timeout.unwrap_or(core.config.timeout);
+        let _admission = core.lifecycle.admit(deadline)?;
         let epoch = core.cache.as_ref().map_or(0, |cache| cache.epoch());
         let endpoint = match core.route(&query)? {
             Routed::Node(endpoint) if !endpoint.is_replica_read => endpoint,

@@ -12,6 +12,7 @@ use crate::cache::Cache;
 use crate::credentials::{self, CurrentCredentials};
 use crate::error::Result;
 use crate::events::EventBus;
+use crate::lifecycle::Lifecycle;
 use crate::node::{CircuitState, NodeShared, SendOptions};
 use crate::observe::log;
 use crate::request::{Atomic, Batch, Command, RawKind, Request};
@@ -27,8 +28,8 @@ use crate::view::Core;
 /// An asynchronous client for a cluster or a standalone server.
 ///
 /// Clones are cheap and share the connections, topology and cache. All methods take `&self`. The
-/// client runs background tasks on the Tokio runtime on which it connected, until its last clone is
-/// dropped.
+/// client runs background tasks on the Tokio runtime on which it connected, until it is
+/// [closed](Client::close) or its last clone is dropped.
 ///
 /// ```
 /// # tsubame_client_testing::with_url(async |url| {
@@ -77,6 +78,8 @@ const BOOT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The default limit if all seeds refuse the connection or the credentials. It is short, so that a
 /// wrong port or password is reported quickly.
 const REFUSED_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long [`Client::close`] waits for the background tasks after it has told them to stop.
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reauthenticates the open shared connections whenever the credentials change.
 async fn reauthenticate(core: Weak<Core>, mut current: CurrentCredentials) {
@@ -113,10 +116,17 @@ struct Inner {
     core: Arc<Core>,
 }
 
-impl Drop for Inner {
-    fn drop(&mut self) {
+impl Inner {
+    fn stop_tasks(&self) {
         self.core.hints.close();
         self.core.events.close();
+        self.core.lifecycle.stop();
+    }
+}
+
+impl Drop for Inner {
+    fn drop(&mut self) {
+        self.stop_tasks();
     }
 }
 
@@ -147,7 +157,8 @@ impl Client {
     }
 
     pub(crate) async fn start(mut config: Config) -> Result<Self> {
-        config.current_credentials = credentials::start(&config.credentials).await?;
+        let lifecycle = Arc::new(Lifecycle::new());
+        config.current_credentials = credentials::start(&config.credentials, &lifecycle).await?;
         let config = Arc::new(config);
         let counters = Arc::new(Counters::default());
         let cache = config.cache_bytes_max.map(|max| Arc::new(Cache::new(max, counters.clone())));
@@ -174,6 +185,7 @@ impl Client {
             hints: hints.clone(),
             events: Arc::new(EventBus::new()),
             cache,
+            lifecycle: lifecycle.clone(),
             runtime: Handle::current(),
         });
         let core = Arc::new(Core::new(shared, snapshot));
@@ -190,9 +202,38 @@ impl Client {
                 .filter(|_| !is_standalone && config.mode != Mode::Standalone),
             monitors_lag: config.replica_lag_max.is_some() && !is_standalone,
         };
-        tokio::spawn(actor.run());
-        tokio::spawn(reauthenticate(Arc::downgrade(&core), config.current_credentials.clone()));
+        lifecycle.spawn(actor.run());
+        lifecycle.spawn(reauthenticate(Arc::downgrade(&core), config.current_credentials.clone()));
         Ok(Self { inner: Arc::new(Inner { core }) })
+    }
+
+    /// Closes the client and all of its clones gracefully.
+    ///
+    /// New requests fail with [`Error::Closed`](crate::Error::Closed) as soon as this future is
+    /// first polled. Requests in flight continue, including their retries, until they finish or
+    /// time out. A blocking command without a [timeout](crate::Blocking::timeout) is given the
+    /// client's [`timeout`](ClientBuilder::timeout) from now. The client then ends its
+    /// subscriptions, event streams and background tasks, and closes its connections.
+    ///
+    /// The next page of a scan and the next command of a [`Watch`](crate::Watch) are new requests.
+    /// A `Watch` keeps its connection until it is dropped.
+    ///
+    /// `close` can be called more than once. If its future is dropped early, the client keeps
+    /// refusing requests, and another call completes the shutdown.
+    ///
+    /// ```
+    /// # tsubame_client_testing::with_server(async |client| {
+    /// client.set("k", "v").await?;
+    /// client.close().await;
+    /// assert_eq!(client.get("k").await.unwrap_err().kind(), "closed");
+    /// # Ok(()) });
+    /// ```
+    pub async fn close(&self) {
+        let core = self.core();
+        core.lifecycle.drain(core.config.timeout).await;
+        self.inner.stop_tasks();
+        core.registry.all().iter().for_each(|node| node.close());
+        let _ = tokio::time::timeout(STOP_TIMEOUT, core.lifecycle.join()).await;
     }
 
     /// Returns the status of all known nodes, sorted by address. Performs no I/O.

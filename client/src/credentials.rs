@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::error::{Error, Result};
+use crate::lifecycle::Lifecycle;
 use crate::request::Body;
 use crate::table::known;
 
@@ -138,8 +139,8 @@ impl fmt::Debug for CredentialsConfig {
 pub(crate) type CurrentCredentials = watch::Receiver<Option<Credentials>>;
 
 /// Fetches the initial credentials, and renews them in the background for as long as a receiver
-/// exists.
-pub(crate) async fn start(config: &CredentialsConfig) -> Result<CurrentCredentials> {
+/// exists and the client runs.
+pub(crate) async fn start(config: &CredentialsConfig, lifecycle: &Lifecycle) -> Result<CurrentCredentials> {
     let provider = match config {
         CredentialsConfig::None => return Ok(watch::channel(None).1),
         CredentialsConfig::Fixed(fixed) => return Ok(watch::channel(Some(fixed.clone())).1),
@@ -150,7 +151,7 @@ pub(crate) async fn start(config: &CredentialsConfig) -> Result<CurrentCredentia
         .await
         .map_err(|reason| Error::Config(format!("failed to fetch credentials: {reason}")))?;
     let (tx, rx) = watch::channel(Some(first.credentials));
-    tokio::spawn(renew(provider, tx, first.valid_for));
+    lifecycle.spawn(renew(provider, tx, first.valid_for));
     Ok(rx)
 }
 
@@ -218,7 +219,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn credentials_are_renewed_before_expiry_and_failures_are_retried() {
         let provider: Arc<dyn CredentialsProvider> = Arc::new(CountingProvider(Default::default()));
-        let current = start(&CredentialsConfig::Provider(provider)).await.unwrap();
+        let lifecycle = Lifecycle::new();
+        let current = start(&CredentialsConfig::Provider(provider), &lifecycle).await.unwrap();
         let now = || current.borrow().clone();
         let nth = |n: u32| Some(Credentials::password(&n.to_string()));
         assert_eq!(now(), nth(0));

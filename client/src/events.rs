@@ -71,7 +71,8 @@ pub enum TopologyEvent {
     Missed(u64),
 }
 
-/// A stream of [`TopologyEvent`]s. It buffers up to 256 events and ends when the client is dropped.
+/// A stream of [`TopologyEvent`]s. It buffers up to 256 events and ends when the client is closed or
+/// dropped.
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -144,7 +145,7 @@ impl Listener {
 }
 
 impl TopologyEvents {
-    /// Waits for the next event. Returns `None` after the client has been dropped.
+    /// Waits for the next event. Returns `None` after the client has been closed or dropped.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {

@@ -68,6 +68,7 @@ mod credentials;
 mod error;
 mod events;
 pub mod guide;
+mod lifecycle;
 #[cfg(feature = "serde")]
 mod mapping;
 mod net;

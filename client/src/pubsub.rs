@@ -242,12 +242,13 @@ async fn start_subscription(
         }
     }
     let core = client.core_arc();
+    let _admission = core.lifecycle.admit(Instant::now() + core.config.timeout)?;
     let operation = OperationHandle::start(&core, || subscription_kind.command().name.into(), 1);
     let (events, receiver) = mpsc::channel(BUFFERED_MAX);
     let (ready, confirmed) = oneshot::channel();
     let task =
         SubscriptionTask { core: core.clone(), kind: subscription_kind, channels, slot, events };
-    tokio::spawn(task.run(ready));
+    core.lifecycle.spawn(task.run(ready));
     let result = match timeout(core.config.timeout, confirmed).await {
         Ok(Ok(Err(error))) => Err(Error::Server(error)),
         Ok(Ok(Ok(node))) => {

@@ -155,6 +155,7 @@ impl ScriptCall<'_> {
     async fn call(&self, operation: &OperationHandle) -> Result<Value> {
         let core = self.client.core();
         let deadline = Instant::now() + core.config.timeout;
+        let _admission = core.lifecycle.admit(deadline)?;
         let (by_hash, by_source) = match self.is_read_only {
             false => (&known::EVALSHA, &known::EVAL),
             true => (&known::EVALSHA_RO, &known::EVAL_RO),

@@ -156,6 +156,20 @@ impl Client {
         Ok(Subscription { inner, runtime: self.runtime.clone() })
     }
 
+    /// Closes the client and all of its clones gracefully. See [`crate::Client::close`].
+    ///
+    /// ```
+    /// # tsubame_client_testing::with_url_blocking(|url| {
+    /// use tsubame_client::{commands, sync::Client};
+    /// let client = Client::connect(&url)?;
+    /// client.close();
+    /// assert_eq!(client.run(commands::ping()).unwrap_err().kind(), "closed");
+    /// # Ok(()) });
+    /// ```
+    pub fn close(&self) {
+        self.runtime.block_on(self.inner.close());
+    }
+
     /// Returns the underlying asynchronous client.
     ///
     /// ```
@@ -289,7 +303,7 @@ pub struct Subscription {
 
 impl Subscription {
     /// Waits up to `timeout` for the next event. Returns `None` on timeout, or after the client has
-    /// been dropped.
+    /// been closed or dropped.
     ///
     /// ```
     /// # tsubame_client_testing::with_url_blocking(|url| {

@@ -14,6 +14,7 @@ use crate::builder::Config;
 use crate::cache::Cache;
 use crate::error::Error;
 use crate::events::{EventBus, TopologyEvent};
+use crate::lifecycle::Lifecycle;
 use crate::node::{Mux, NodeHandle, NodeShared, Registry, SendOptions};
 use crate::replicas::{ReadCandidate, ReadFrom, select_reader};
 use crate::request::{Body, Request};
@@ -79,6 +80,7 @@ pub(crate) struct Core {
     pub(crate) hints: Arc<Hints>,
     pub(crate) events: Arc<EventBus>,
     pub(crate) cache: Option<Arc<Cache>>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
     /// A counter for round-robin selection of replicas.
     read_sequence: AtomicUsize,
     /// The index of the shard whose replication lag is checked next.
@@ -100,6 +102,7 @@ impl Core {
             hints: shared.hints.clone(),
             events: shared.events.clone(),
             cache: shared.cache.clone(),
+            lifecycle: shared.lifecycle.clone(),
             read_sequence: AtomicUsize::new(0),
             next_lag_shard: AtomicUsize::new(0),
             registry,

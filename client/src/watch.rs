@@ -94,6 +94,7 @@ impl Client {
     ) -> Result<Watch<'_>> {
         let core = self.core();
         let deadline = Instant::now() + core.config.timeout;
+        let _admission = core.lifecycle.admit(deadline)?;
         let mut retry_state = RetryState::new(core, deadline);
         let mut endpoint = route_slot(core, slot)?;
         loop {
@@ -183,6 +184,7 @@ impl Watch<'_> {
     }
 
     async fn call(&mut self, mut request: Request) -> Result<Value> {
+        let _admission = self.client.core().lifecycle.admit(self.deadline)?;
         self.check_slot(&mut request)?;
         let values = self.connection.call(&[&request.body], Some(self.deadline)).await;
         self.connection.prevent_reuse();
@@ -225,6 +227,8 @@ impl Watch<'_> {
     /// ```
     pub async fn exec(mut self) -> Result<Replies> {
         let mut requests = std::mem::take(&mut self.requests);
+        let client = self.client;
+        let _admission = client.core().lifecycle.admit(self.deadline)?;
         let size = requests.len();
         let name = || batch_name("MULTI", &mut requests);
         let operation = OperationHandle::start(self.client.core(), name, size);

@@ -116,7 +116,7 @@ impl Pool {
         None
     }
 
-    /// Closes the idle connections. Called when their credentials are out of date.
+    /// Closes the idle connections.
     pub(crate) fn close_idle(&self) {
         self.idle.lock().clear();
     }

@@ -223,12 +223,12 @@ impl<'m> Link<'m> {
     /// Takes the queued requests, unless the previous ones are still being written. Returns `true`
     /// if there is nothing to do until the task is woken.
     fn take_queued(&mut self, cx: &mut Context<'_>) -> Result<bool, FailureReason> {
-        if !self.out.is_empty() {
-            return Ok(false);
-        }
         let mut queue = self.mux.queue.lock();
         if queue.state == State::Closed {
             return Err(FailureReason::Closed);
+        }
+        if !self.out.is_empty() {
+            return Ok(false);
         }
         if queue.requests.is_empty() {
             self.coalescer.finish_write();

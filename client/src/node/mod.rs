@@ -20,6 +20,7 @@ use crate::addr::NodeAddr;
 use crate::builder::Config;
 use crate::cache::Cache;
 use crate::events::{EventBus, TopologyEvent};
+use crate::lifecycle::Lifecycle;
 use crate::net::ConnectOptions;
 use crate::protocol::HelloReply;
 use crate::slot::Slot;
@@ -41,6 +42,7 @@ pub(crate) struct NodeShared {
     pub(crate) hints: Arc<Hints>,
     pub(crate) events: Arc<EventBus>,
     pub(crate) cache: Option<Arc<Cache>>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) runtime: Handle,
 }
 
@@ -154,6 +156,12 @@ impl NodeHandle {
         self.muxes().for_each(|mux| mux.reroute_waiting());
     }
 
+    /// Closes the shared connections permanently, and the idle dedicated connections.
+    pub(crate) fn close(&self) {
+        self.muxes().for_each(|mux| mux.close());
+        self.pool.close_idle();
+    }
+
     /// Returns `true` if all regular connections are down, or if the replica connection is down.
     pub(crate) fn is_down(&self) -> bool {
         self.muxes.iter().all(|mux| mux.is_down()) || self.replica_mux.is_down()
@@ -162,6 +170,6 @@ impl NodeHandle {
 
 impl Drop for NodeHandle {
     fn drop(&mut self) {
-        self.muxes().for_each(|mux| mux.close());
+        self.close();
     }
 }

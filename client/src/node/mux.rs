@@ -372,7 +372,7 @@ impl Mux {
             waker.wake();
         }
         if needs_task {
-            self.shared.runtime.spawn(link::serve(self.clone()));
+            self.shared.lifecycle.spawn_uncancelled(link::serve(self.clone()));
         }
         Ok(())
     }

@@ -138,6 +138,7 @@ pub(crate) async fn execute_transaction(
     mut requests: Vec<Request>,
     deadline: Instant,
 ) -> Result<Vec<Result<Value>>> {
+    let _admission = core.lifecycle.admit(deadline)?;
     if requests.is_empty() {
         return Ok(Vec::new());
     }

@@ -280,6 +280,9 @@ pub(crate) async fn pipeline(
     deadline: Instant,
 ) -> Vec<Result<Value>> {
     let size = requests.len();
+    let Ok(_admission) = core.lifecycle.admit(deadline) else {
+        return vec![Err(Error::Closed); size];
+    };
     let operation = OperationHandle::start(core, || batch_name("PIPELINE", &mut requests), size);
     requests.iter_mut().for_each(|request| request.operation = operation.clone());
     let results = execute_all(core, requests, deadline).await;

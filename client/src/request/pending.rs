@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::{Request, fanout, run_to_completion};
 use crate::error::{Error, Result};
+use crate::lifecycle::Admission;
 use crate::node::{FailureReason, Outcome, RequestFailure, SendOptions};
 use crate::observe::OperationHandle;
 use crate::value::{FromReply, Value};
@@ -33,6 +34,7 @@ pub struct Pending<'c, T> {
     request: Request,
     state: State<'c>,
     operation: OperationHandle,
+    admission: Option<Admission<'c>>,
     reply: PhantomData<fn() -> T>,
 }
 
@@ -50,6 +52,7 @@ impl<'c, T> Pending<'c, T> {
             request,
             state: State::New,
             operation: OperationHandle::default(),
+            admission: None,
             reply: PhantomData,
         }
     }
@@ -60,6 +63,10 @@ impl<'c, T> Pending<'c, T> {
         self.operation = self.request.operation.clone();
         let now = Instant::now();
         let deadline = now + self.request.timeout.unwrap_or(core.config.timeout);
+        match core.lifecycle.admit(deadline) {
+            Ok(admission) => self.admission = Some(admission),
+            Err(error) => return State::Slow(Box::pin(std::future::ready(Err(error)))),
+        }
         if let Some(route) = self.request.route.clone() {
             let request = std::mem::take(&mut self.request);
             return State::Slow(Box::pin(async move {
@@ -109,6 +116,7 @@ impl<'c, T> Pending<'c, T> {
 impl<T: FromReply> Pending<'_, T> {
     fn finish(&mut self, result: Result<Value>) -> Result<T> {
         self.state = State::Done;
+        self.admission = None;
         let result = result.and_then(T::from_reply);
         self.operation.end(result.as_ref().err());
         result

@@ -323,6 +323,7 @@ fn reroute(core: &Core, request: &Request, endpoint: &Endpoint) -> Result<Endpoi
 impl Core {
     /// Executes `request` as one operation for tracing and metrics.
     pub(crate) async fn run(&self, mut request: Request, deadline: Instant) -> Result<Value> {
+        let _admission = self.lifecycle.admit(deadline)?;
         request.start_operation(self);
         let operation = request.operation.clone();
         let result = self.execute(request, deadline).await;

@@ -170,6 +170,34 @@ async fn every_future_completes_by_its_deadline() {
     );
 }
 
+/// Invariant I26.
+#[tokio::test(start_paused = true)]
+async fn closed_client_refuses_every_operation() {
+    let cluster = MockCluster::start(2).await;
+    let client = cluster.builder().client_side_cache(1 << 20).connect().await.unwrap();
+    client.cached(NEVER).get("k").await.unwrap();
+    client.clone().close().await;
+    let connections = cluster.state().connections;
+    for (name, call) in OPERATIONS {
+        let result = call(&client).await;
+        assert!(matches!(result, Err(Error::Closed)), "{name}: {result:?}");
+    }
+    assert_eq!(cluster.state().connections, connections);
+}
+
+#[tokio::test(start_paused = true)]
+async fn close_does_not_wait_forever_for_a_future_that_is_not_polled() {
+    let cluster = MockCluster::start(1).await;
+    let client = cluster.builder().timeout(TIMEOUT).connect().await.unwrap();
+    cluster.script(|call| (call.name == "INCR").then_some(Action::Silence));
+    let mut suspended = client.incr("k").timeout(TIMEOUT * 2).into_future();
+    tokio::time::timeout(Duration::ZERO, &mut suspended).await.unwrap_err();
+    let start = Instant::now();
+    within(TIMEOUT * 2, "close", client.close()).await;
+    assert!(start.elapsed() > TIMEOUT, "the command's own timeout applies");
+    suspended.await.unwrap_err();
+}
+
 /// A blocking command without a timeout may wait on the server forever, but not retry forever.
 #[tokio::test(start_paused = true)]
 async fn blocking_command_without_a_timeout_stops_retrying() {

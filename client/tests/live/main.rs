@@ -4,6 +4,7 @@
 
 mod adapters;
 mod basics;
+mod close;
 mod consumer;
 mod cookbook;
 mod ergonomics;

@@ -105,6 +105,15 @@ macro_rules! on_both_servers {
     };
 }
 
+/// Waits until `condition` returns `true`. Panics with `what` after [`MAX_WAIT`].
+pub async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let deadline = Instant::now() + MAX_WAIT;
+    while !condition().await {
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
 /// A server process, killed on drop.
 pub struct Server {
     child: Child,
@@ -180,6 +189,11 @@ impl Server {
             }
         }
         String::from_utf8_lossy(&reply).into_owned()
+    }
+
+    /// Returns `true` if the output of `INFO` has this line.
+    pub fn reports(&self, line: &str) -> bool {
+        self.call(&["INFO"]).lines().any(|reported| reported == line)
     }
 
     pub fn kill(&mut self) {
