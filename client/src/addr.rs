@@ -96,6 +96,13 @@ impl FromStr for NodeAddr {
     /// path, with or without a `unix:` prefix, is a Unix socket. Invalid input returns
     /// [`Error::Config`].
     fn from_str(text: &str) -> Result<Self, Error> {
+        Self::parse(text, 6379)
+    }
+}
+
+impl NodeAddr {
+    /// Parses an address like [`FromStr`], with another default port.
+    pub(crate) fn parse(text: &str, default_port: u16) -> Result<Self, Error> {
         let invalid = || Error::Config(format!("invalid node address: {text:?}"));
         let path = text.strip_prefix("unix:").unwrap_or(text);
         if path.starts_with('/') {
@@ -127,7 +134,7 @@ impl FromStr for NodeAddr {
         if !is_valid_host {
             return Err(invalid());
         }
-        match port.map_or(Ok(6379), str::parse) {
+        match port.map_or(Ok(default_port), str::parse) {
             Ok(port) if port != 0 => Ok(Self::new(host, port)),
             _ => Err(invalid()),
         }

@@ -12,6 +12,7 @@ use crate::net::{Resolver, SharedResolver};
 use crate::observe::Observers;
 use crate::replicas::ReadFrom;
 use crate::seeds::{SeedSource, Seeds};
+use crate::sentinel::SentinelSettings;
 
 /// The kind of deployment that the seeds belong to.
 ///
@@ -36,6 +37,7 @@ pub enum Mode {
 #[derive(Debug, Clone)]
 pub(crate) struct Config {
     pub(crate) seeds: Seeds,
+    pub(crate) sentinel: SentinelSettings,
     pub(crate) mode: Mode,
     pub(crate) credentials: CredentialsConfig,
     /// The current value of `credentials`. Set when the client starts.
@@ -54,7 +56,8 @@ pub(crate) struct Config {
     pub(crate) bytes_per_connection_max: usize,
     pub(crate) redirects_max: u32,
     pub(crate) topology_timeout: Duration,
-    pub(crate) topology_check_every: Option<Duration>,
+    /// `None` selects the default, which depends on the deployment.
+    pub(crate) topology_check_every: Option<Option<Duration>>,
     pub(crate) exclusive_connections_max: usize,
     pub(crate) read_from: ReadFrom,
     pub(crate) replica_lag_max: Option<u64>,
@@ -71,6 +74,7 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             seeds: Seeds::default(),
+            sentinel: SentinelSettings::default(),
             mode: Mode::Auto,
             credentials: CredentialsConfig::None,
             current_credentials: watch::channel(None).1,
@@ -88,7 +92,7 @@ impl Default for Config {
             bytes_per_connection_max: 64 << 20,
             redirects_max: 5,
             topology_timeout: Duration::from_secs(1),
-            topology_check_every: Some(Duration::from_secs(60)),
+            topology_check_every: None,
             exclusive_connections_max: 64,
             read_from: ReadFrom::Primary,
             replica_lag_max: None,
@@ -126,6 +130,10 @@ impl ClientBuilder {
     ///
     /// * `redis://[[user:]password@]host[:port][,host[:port]…][/database]`. The scheme may also be
     ///   `valkey`, or `rediss` or `valkeys` for TLS.
+    /// * `redis+sentinel://[[user:]password@]host[:port][,host[:port]…]/group[/database]` for
+    ///   [Sentinel](crate::guide::sentinel), with any of the four schemes before `+sentinel`. The
+    ///   hosts are sentinels, and their port defaults to 26379. The credentials are for the data
+    ///   nodes. The parameters `sentinel_username` and `sentinel_password` are for the sentinels.
     /// * `unix:///path` for a Unix socket, with optional parameters such as
     ///   `?db=3&user=ada&pass=secret`.
     /// * A comma-separated list of addresses without a scheme.
@@ -456,7 +464,7 @@ impl ClientBuilder {
     }
 
     /// Sets the interval between periodic topology refreshes, which is randomized by ±25%. `None`
-    /// disables them. Default: 60 seconds.
+    /// disables them. Default: 60 seconds, or 10 seconds with Sentinel.
     ///
     /// ```
     /// # tsubame_client_testing::with_url(async |url| {
@@ -467,7 +475,7 @@ impl ClientBuilder {
     /// # Ok(()) });
     /// ```
     pub fn topology_check_every(mut self, interval: Option<Duration>) -> Self {
-        self.config.topology_check_every = interval;
+        self.config.topology_check_every = Some(interval);
         self
     }
 
@@ -559,11 +567,13 @@ impl ClientBuilder {
     ///
     /// # Errors
     ///
-    /// Returns [`Error::Config`] if there are no seeds or the credentials provider fails. Returns
-    /// [`Error::Topology`], with the cause for each seed, if no seed returns a valid topology
-    /// within the [`boot_timeout`](Self::boot_timeout).
+    /// Returns [`Error::Config`] if there are no seeds, the Sentinel settings are incomplete or
+    /// combined with seeds, or the credentials provider fails. Returns [`Error::Topology`], with
+    /// the cause for each seed or sentinel, if none returns a valid topology within the
+    /// [`boot_timeout`](Self::boot_timeout).
     pub async fn connect(self) -> Result<Client> {
-        if self.config.seeds.fixed.is_empty() && self.config.seeds.source.is_none() {
+        self.config.check_sentinel()?;
+        if self.config.seeds.is_empty() && !self.config.uses_sentinel() {
             return Err(Error::Config(
                 "no server address: set one with url() or seed()".to_owned(),
             ));

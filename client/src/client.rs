@@ -16,16 +16,17 @@ use crate::lifecycle::Lifecycle;
 use crate::node::{CircuitState, NodeShared, SendOptions};
 use crate::observe::log;
 use crate::request::{Atomic, Batch, Command, RawKind, Request};
+use crate::sentinel::{Group, POLL_INTERVAL, listener};
 use crate::stats::{Counters, Stats};
 use crate::topology::actor::TopologyActor;
-use crate::topology::bootstrap::bootstrap;
+use crate::topology::bootstrap::{bootstrap, bootstrap_sentinel};
 use crate::topology::hints::{Hint, Hints};
 use crate::topology::source::ClusterSlotsSource;
 use crate::topology::{Kind, Snapshot};
 use crate::value::Value;
 use crate::view::Core;
 
-/// An asynchronous client for a cluster or a standalone server.
+/// An asynchronous client for a cluster, a standalone server or a group that Sentinel manages.
 ///
 /// Clones are cheap and share the connections, topology and cache. All methods take `&self`. The
 /// client runs background tasks on the Tokio runtime on which it connected, until it is
@@ -78,6 +79,8 @@ const BOOT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The default limit if all seeds refuse the connection or the credentials. It is short, so that a
 /// wrong port or password is reported quickly.
 const REFUSED_TIMEOUT: Duration = Duration::from_millis(500);
+/// The default interval between periodic refreshes of a cluster's topology.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 /// How long [`Client::close`] waits for the background tasks after it has told them to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -168,16 +171,14 @@ impl Client {
         let deadline = started_at + config.boot_timeout.unwrap_or(BOOT_TIMEOUT);
         let refused_deadline =
             config.boot_timeout.map_or(started_at + REFUSED_TIMEOUT, |_| deadline);
-        let request_timeout = config.topology_timeout;
-        let snapshot = bootstrap(
-            &config.seeds,
-            &*source,
-            &counters,
-            request_timeout,
-            deadline,
-            refused_deadline,
-        )
-        .await?;
+        let group = Group::new(&config);
+        let snapshot = match &group {
+            Some(group) => bootstrap_sentinel(group, &counters, deadline, refused_deadline).await?,
+            None => {
+                let (seeds, timeout) = (&config.seeds, config.topology_timeout);
+                bootstrap(seeds, &*source, &counters, timeout, deadline, refused_deadline).await?
+            }
+        };
         let is_standalone = snapshot.kind() == Kind::Standalone;
         let shared = Arc::new(NodeShared {
             config: config.clone(),
@@ -189,7 +190,7 @@ impl Client {
             runtime: Handle::current(),
         });
         let core = Arc::new(Core::new(shared, snapshot));
-        let actor = TopologyActor {
+        let mut actor = TopologyActor {
             hints,
             source,
             sink: core.clone(),
@@ -199,9 +200,16 @@ impl Client {
             // A standalone server needs no periodic refresh.
             refresh_interval: config
                 .topology_check_every
+                .unwrap_or(Some(REFRESH_INTERVAL))
                 .filter(|_| !is_standalone && config.mode != Mode::Standalone),
-            monitors_lag: config.replica_lag_max.is_some() && !is_standalone,
+            monitors_lag: config.replica_lag_max.is_some() && (!is_standalone || group.is_some()),
         };
+        if let Some(group) = group {
+            actor.source = Arc::new(group.clone());
+            actor.request_timeout = group.discovery_timeout();
+            actor.refresh_interval = config.topology_check_every.unwrap_or(Some(POLL_INTERVAL));
+            lifecycle.spawn(listener::run(group, core.clone()));
+        }
         lifecycle.spawn(actor.run());
         lifecycle.spawn(reauthenticate(Arc::downgrade(&core), config.current_credentials.clone()));
         Ok(Self { inner: Arc::new(Inner { core }) })

@@ -140,7 +140,10 @@ pub(crate) type CurrentCredentials = watch::Receiver<Option<Credentials>>;
 
 /// Fetches the initial credentials, and renews them in the background for as long as a receiver
 /// exists and the client runs.
-pub(crate) async fn start(config: &CredentialsConfig, lifecycle: &Lifecycle) -> Result<CurrentCredentials> {
+pub(crate) async fn start(
+    config: &CredentialsConfig,
+    lifecycle: &Lifecycle,
+) -> Result<CurrentCredentials> {
     let provider = match config {
         CredentialsConfig::None => return Ok(watch::channel(None).1),
         CredentialsConfig::Fixed(fixed) => return Ok(watch::channel(Some(fixed.clone())).1),

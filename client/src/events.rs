@@ -48,7 +48,8 @@ pub enum TopologyEvent {
     /// These slots have a new owner, according to a topology refresh, a redirection or a detected
     /// failover.
     SlotsMoved(Arc<[Slot]>),
-    /// A replica responded as the primary of its shard while the old primary was unreachable.
+    /// A failover happened. In a cluster, a replica responded as the primary of its shard while the
+    /// old primary was unreachable. With Sentinel, the sentinels named a new primary.
     Promoted {
         /// The old primary.
         from: NodeAddr,

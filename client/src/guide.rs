@@ -1,5 +1,5 @@
 //! Guides: a [cookbook], [migrating from redis-rs or fred](migration), [cluster
-//! operations](operations), [error handling](failures), [streams] and [serde].
+//! operations](operations), [Sentinel](sentinel), [error handling](failures), [streams] and [serde].
 
 /// Example programs for common tasks. Their source is in `examples/`. To run one against a local
 /// server, use a command such as `cargo run --example queue`.
@@ -34,6 +34,9 @@ pub mod migration {}
 
 #[doc = include_str!("../docs/operations.md")]
 pub mod operations {}
+
+#[doc = include_str!("../docs/sentinel.md")]
+pub mod sentinel {}
 
 #[doc = include_str!("../docs/failures.md")]
 pub mod failures {}

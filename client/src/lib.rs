@@ -28,7 +28,7 @@
 //!
 //! The [cookbook](guide::cookbook) has example programs for cache-aside, a rate limiter, a
 //! leaderboard, a job queue and Pub/Sub. The rest of the [`guide`] covers migrating from redis-rs
-//! or fred, cluster operations, error handling, streams and serde.
+//! or fred, cluster operations, Sentinel, error handling, streams and serde.
 //!
 //! # Features
 //!
@@ -82,6 +82,7 @@ mod router;
 mod scan;
 mod script;
 mod seeds;
+mod sentinel;
 mod slot;
 mod stats;
 pub mod streams;
@@ -120,7 +121,7 @@ pub use request::{
 };
 pub use scan::{Scan, ScanOptions, ScanStream};
 pub use script::{Script, ScriptCall};
-pub use seeds::{DnsSeeds, FileSeeds, SeedSource, SentinelSeeds};
+pub use seeds::{DnsSeeds, FileSeeds, SeedSource};
 pub use slot::{SLOT_COUNT, Slot};
 pub use stats::Stats;
 pub use table::{CommandInfo, Flags, KeySpec, RequestPolicy, ResponsePolicy, lookup};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-/// Selects the nodes that may serve read-only commands in a cluster with replicas.
+/// Selects the nodes that may serve read-only commands, in a cluster or with Sentinel.
 ///
 /// Replication is asynchronous, so a read from a replica may miss an acknowledged write. Write
 /// commands always go to the primary.

@@ -7,18 +7,9 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use bytes::BytesMut;
-use tokio::io::AsyncWriteExt;
-use tokio::time::timeout;
-
 use crate::addr::NodeAddr;
-use crate::builder::Config;
-use crate::credentials::{Credentials, Fetching};
-use crate::net::{ConnectOptions, Resolver, SharedResolver, dial};
-use crate::protocol::next_reply;
-use crate::request::Body;
-use crate::topology::parse_sentinel;
-use crate::value::Value;
+use crate::credentials::Fetching;
+use crate::net::{Resolver, SharedResolver};
 
 /// A dynamic source of seed nodes. See
 /// [`ClientBuilder::seed_source`](crate::ClientBuilder::seed_source).
@@ -129,106 +120,6 @@ impl SeedSource for FileSeeds {
     }
 }
 
-/// A seed source that gets the address of the primary from Sentinel. After a failover, the client
-/// switches to the new primary.
-///
-/// ```
-/// use tsubame_client::{Client, SentinelSeeds};
-/// let source = SentinelSeeds::new(vec!["10.0.0.1:26379".parse()?], "mymaster");
-/// let builder = Client::builder().seed_source(source);
-/// # Ok::<(), tsubame_client::Error>(())
-/// ```
-#[derive(Debug, Clone)]
-pub struct SentinelSeeds {
-    sentinels: Vec<NodeAddr>,
-    primary: String,
-    config: Config,
-}
-
-impl SentinelSeeds {
-    /// Creates a source that queries `sentinels` in order until one returns an address for the
-    /// primary named `primary`.
-    ///
-    /// ```
-    /// use tsubame_client::{Client, SentinelSeeds};
-    /// let sentinels = vec!["10.0.0.1:26379".parse()?, "10.0.0.2:26379".parse()?];
-    /// let source = SentinelSeeds::new(sentinels, "mymaster");
-    /// let builder = Client::builder().seed_source(source);
-    /// # Ok::<(), tsubame_client::Error>(())
-    /// ```
-    pub fn new(sentinels: Vec<NodeAddr>, primary: &str) -> Self {
-        Self { sentinels, primary: primary.to_owned(), config: Config::default() }
-    }
-
-    /// Sets the credentials for connections to the sentinels.
-    ///
-    /// ```
-    /// use tsubame_client::{Credentials, SentinelSeeds};
-    /// let source = SentinelSeeds::new(vec!["10.0.0.1:26379".parse()?], "mymaster");
-    /// let source = source.credentials(Credentials::password("secret"));
-    /// # Ok::<(), tsubame_client::Error>(())
-    /// ```
-    pub fn credentials(mut self, credentials: Credentials) -> Self {
-        self.config.current_credentials = tokio::sync::watch::channel(Some(credentials)).1;
-        self
-    }
-
-    /// Enables TLS for connections to the sentinels.
-    ///
-    /// ```
-    /// use tsubame_client::{SentinelSeeds, Tls};
-    /// let source = SentinelSeeds::new(vec!["sentinel.example:26379".parse()?], "mymaster");
-    /// let source = source.tls(Tls::system()?);
-    /// # Ok::<(), tsubame_client::Error>(())
-    /// ```
-    #[cfg(feature = "tls")]
-    pub fn tls(mut self, tls: crate::net::Tls) -> Self {
-        self.config.tls = Some(tls);
-        self
-    }
-
-    async fn query_sentinel(
-        &self,
-        sentinel: &NodeAddr,
-        config: &Config,
-    ) -> Result<NodeAddr, Arc<str>> {
-        let mut connection = dial(sentinel, config, ConnectOptions::default()).await?;
-        let mut body = Body::default();
-        for arg in ["SENTINEL", "GET-MASTER-ADDR-BY-NAME", &self.primary] {
-            body.push(arg.as_bytes());
-        }
-        let mut out = BytesMut::new();
-        body.write_frame(&mut out);
-        connection.stream.write_all(&out).await.map_err(crate::protocol::error_text)?;
-        connection.stream.flush().await.map_err(crate::protocol::error_text)?;
-        match next_reply(&mut connection.stream, &mut connection.reader).await? {
-            Value::Error(error) => Err(error.without_arguments().into()),
-            Value::Null => Err("unknown primary name".into()),
-            reply => {
-                parse_sentinel(&reply).ok_or_else(|| "the reply is not a valid address".into())
-            }
-        }
-    }
-}
-
-impl SeedSource for SentinelSeeds {
-    fn seeds<'a>(&'a self, resolver: &'a Arc<dyn Resolver>) -> Fetching<'a, Vec<NodeAddr>> {
-        Box::pin(async {
-            let mut config = self.config.clone();
-            config.seeds.resolver = SharedResolver(resolver.clone());
-            let mut causes = Vec::new();
-            for sentinel in &self.sentinels {
-                let query = timeout(config.connect_timeout, self.query_sentinel(sentinel, &config));
-                match query.await.unwrap_or_else(|_| Err("request timed out".into())) {
-                    Ok(primary) => return Ok(vec![primary]),
-                    Err(reason) => causes.push(format!("{sentinel}: {reason}")),
-                }
-            }
-            Err(causes.join("; "))
-        })
-    }
-}
-
 /// The configured seed addresses and the optional dynamic source.
 #[derive(Clone, Default)]
 pub(crate) struct Seeds {
@@ -245,6 +136,10 @@ impl fmt::Debug for Seeds {
 }
 
 impl Seeds {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.fixed.is_empty() && self.source.is_none()
+    }
+
     /// Returns the fixed seeds plus those of the source, and the error message if the source
     /// failed.
     pub(crate) async fn list(&self) -> (Vec<NodeAddr>, Option<String>) {
@@ -301,22 +196,25 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn seed_sources_use_the_client_resolver() {
+    async fn dns_seeds_and_sentinels_use_the_client_resolver() {
         let sentinel = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let names = Arc::new(RecordingResolver(sentinel.local_addr().unwrap(), Mutex::default()));
+        let addr = sentinel.local_addr().unwrap();
+        let names = Arc::new(RecordingResolver(addr, Mutex::default()));
         let resolver: Arc<dyn Resolver> = names.clone();
-        let expected = [NodeAddr::new("127.0.0.1", names.0.port())];
+        let expected = [NodeAddr::new("127.0.0.1", addr.port())];
         assert_eq!(DnsSeeds::new("a.example", 1).seeds(&resolver).await.unwrap(), expected);
-        let sentinels = vec![NodeAddr::new("b.example", 2), NodeAddr::new("c.example", 3)];
-        let source = SentinelSeeds::new(sentinels, "mymaster");
+        let url = "redis+sentinel://b.example:2,c.example:3/mymaster";
+        let mut config = crate::Client::builder().url(url).unwrap().config;
+        config.seeds.resolver = SharedResolver(resolver);
+        let group = crate::sentinel::Group::new(&Arc::new(config)).unwrap();
         // Both sentinels close the connection before the handshake completes.
         let close_connections = async {
             for _ in 0..2 {
                 drop(sentinel.accept().await.unwrap());
             }
         };
-        let (reason, ()) = tokio::join!(source.seeds(&resolver), close_connections);
-        assert!(reason.unwrap_err().contains("c.example:3"));
+        let (result, ()) = tokio::join!(group.discover_verified(), close_connections);
+        assert!(result.unwrap_err().cause.contains("c.example:3"));
         assert_eq!(*names.1.lock(), ["a.example", "b.example", "c.example"]);
     }
 }

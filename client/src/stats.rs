@@ -23,7 +23,8 @@ macro_rules! counters {
 }
 
 counters! {
-    /// Topology requests sent, including those at startup.
+    /// Topology requests sent, including those at startup. With Sentinel, each discovery counts
+    /// once, although it queries all sentinels.
     topology_requests,
     /// The maximum number of topology requests that were in flight at the same time.
     topology_in_flight_max,
@@ -67,7 +68,7 @@ counters! {
     circuit_rejected,
     /// Requests sent to a replica of an unreachable primary to detect a failover.
     probes,
-    /// Failovers that such a probe detected.
+    /// Failovers that such a probe detected, or that Sentinel reported.
     promotions,
     /// Attempts to open a dedicated connection for a blocking command or `WATCH`.
     exclusive_dials,

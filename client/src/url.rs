@@ -15,14 +15,19 @@ pub(crate) fn parse(url: &str, config: &mut Config) -> Result<()> {
     }
     let (scheme, rest) = url.split_once("://").unwrap_or(("redis", url));
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
-    match scheme {
-        "redis" | "valkey" => parse_hosts(rest, config)?,
+    let (transport, is_sentinel) = match scheme.strip_suffix("+sentinel") {
+        Some(transport @ ("redis" | "valkey" | "rediss" | "valkeys")) => (transport, true),
+        _ => (scheme, false),
+    };
+    let parse_location = if is_sentinel { parse_sentinels } else { parse_hosts };
+    match transport {
+        "redis" | "valkey" => parse_location(rest, config)?,
         #[cfg(feature = "tls")]
         "rediss" | "valkeys" => {
             if config.tls.is_none() {
                 config.tls = Some(crate::net::Tls::system()?);
             }
-            parse_hosts(rest, config)?;
+            parse_location(rest, config)?;
         }
         #[cfg(not(feature = "tls"))]
         "rediss" | "valkeys" => {
@@ -39,15 +44,7 @@ pub(crate) fn parse(url: &str, config: &mut Config) -> Result<()> {
 
 /// Parses `[[user:]password@]host[:port][,host[:port]…][/database]`.
 fn parse_hosts(text: &str, config: &mut Config) -> Result<()> {
-    let (userinfo, hosts) = match text.rsplit_once('@') {
-        Some((userinfo, hosts)) => (Some(userinfo), hosts),
-        None => (None, text),
-    };
-    if let Some(userinfo) = userinfo {
-        let (user, password) = userinfo.split_once(':').unwrap_or(("", userinfo));
-        let (user, password) = (percent_decode(user)?, percent_decode(password)?);
-        set_credentials(&user, &password, config);
-    }
+    let hosts = parse_userinfo(text, config)?;
     let (hosts, database) = hosts.split_once('/').unwrap_or((hosts, ""));
     if !database.is_empty() {
         config.database = parse_database(database)?;
@@ -58,10 +55,37 @@ fn parse_hosts(text: &str, config: &mut Config) -> Result<()> {
     Ok(())
 }
 
+/// Parses `[[user:]password@]host[:port][,host[:port]…]/group[/database]`.
+fn parse_sentinels(text: &str, config: &mut Config) -> Result<()> {
+    let rest = parse_userinfo(text, config)?;
+    let (hosts, path) = rest.split_once('/').unwrap_or((rest, ""));
+    let (group, database) = path.split_once('/').unwrap_or((path, ""));
+    if group.is_empty() {
+        return Err(config_error(
+            "the URL has no group name, as in redis+sentinel://host/mymaster",
+        ));
+    }
+    config.sentinel.group = Some(percent_decode(group)?);
+    if !database.is_empty() {
+        config.database = parse_database(database)?;
+    }
+    hosts.split(',').try_for_each(|host| config.sentinel.add(host))
+}
+
+/// Parses an optional `[user:]password@`, and returns the text after it.
+fn parse_userinfo<'a>(text: &'a str, config: &mut Config) -> Result<&'a str> {
+    let Some((userinfo, rest)) = text.rsplit_once('@') else { return Ok(text) };
+    let (user, password) = userinfo.split_once(':').unwrap_or(("", userinfo));
+    let (user, password) = (percent_decode(user)?, percent_decode(password)?);
+    config.credentials = CredentialsConfig::Fixed(credentials(&user, &password));
+    Ok(rest)
+}
+
 /// Parses `name=value[&name=value…]`. For a Unix socket, this is the only way to specify the
 /// database and the credentials.
 fn parse_query(query: &str, config: &mut Config) -> Result<()> {
     let (mut user, mut password) = (String::new(), None);
+    let (mut sentinel_user, mut sentinel_password) = (String::new(), None);
     for parameter in query.split('&').filter(|parameter| !parameter.is_empty()) {
         let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
         let value = percent_decode(value)?;
@@ -69,6 +93,8 @@ fn parse_query(query: &str, config: &mut Config) -> Result<()> {
             "db" => config.database = parse_database(&value)?,
             "user" | "username" => user = value,
             "pass" | "password" => password = Some(value),
+            "sentinel_username" if config.uses_sentinel() => sentinel_user = value,
+            "sentinel_password" if config.uses_sentinel() => sentinel_password = Some(value),
             // The client always uses RESP3.
             "protocol" if ["3", "resp3"].contains(&&*value) => {}
             // Do not quote a malformed name: it may be part of a password.
@@ -78,19 +104,24 @@ fn parse_query(query: &str, config: &mut Config) -> Result<()> {
             _ => return Err(config_error(&format!("unsupported URL parameter: {name}"))),
         }
     }
-    match password {
-        Some(password) => set_credentials(&user, &password, config),
-        None if !user.is_empty() => {
-            return Err(config_error("the URL has a username but no password"));
-        }
-        None => {}
+    if let Some(credentials) = query_credentials(&user, password)? {
+        config.credentials = CredentialsConfig::Fixed(credentials);
+    }
+    if let Some(credentials) = query_credentials(&sentinel_user, sentinel_password)? {
+        config.sentinel.credentials = Some(credentials);
     }
     Ok(())
 }
 
-fn set_credentials(user: &str, password: &str, config: &mut Config) {
-    let user = if user.is_empty() { "default" } else { user };
-    config.credentials = CredentialsConfig::Fixed(Credentials::new(user, password));
+fn query_credentials(user: &str, password: Option<String>) -> Result<Option<Credentials>> {
+    if password.is_none() && !user.is_empty() {
+        return Err(config_error("the URL has a username but no password"));
+    }
+    Ok(password.map(|password| credentials(user, &password)))
+}
+
+fn credentials(user: &str, password: &str) -> Credentials {
+    Credentials::new(if user.is_empty() { "default" } else { user }, password)
 }
 
 fn parse_database(text: &str) -> Result<u32> {
@@ -158,6 +189,22 @@ mod tests {
         );
     }
 
+    #[test]
+    fn sentinel_url_separates_the_sentinels_from_the_data_nodes() {
+        let url = "redis+sentinel://ada:data@h1,h2:1,[::1]/my%2Fgroup/5?sentinel_password=s%26t";
+        let parsed = config(url).unwrap();
+        let sentinels: Vec<_> = parsed.sentinel.addrs.iter().map(NodeAddr::to_string).collect();
+        assert_eq!(sentinels, ["h1:26379", "h2:1", "[::1]:26379"]);
+        assert_eq!((parsed.sentinel.group.as_deref(), parsed.database), (Some("my/group"), 5));
+        assert_eq!(fixed_credentials(&parsed), Credentials::new("ada", "data"));
+        assert_eq!(parsed.sentinel.credentials, Some(Credentials::password("s&t")));
+        assert!(parsed.seeds.is_empty() && parsed.tls.is_none());
+        let url = "valkeys+sentinel://h/g?sentinel_username=u&sentinel_password=p";
+        let parsed = config(url).unwrap();
+        assert_eq!(parsed.sentinel.credentials, Some(Credentials::new("u", "p")));
+        assert!(matches!(parsed.credentials, CredentialsConfig::None) && parsed.tls.is_some());
+    }
+
     /// The error message must not contain any text that could be part of a password.
     #[test]
     fn invalid_urls_are_rejected_without_leaking_passwords() {
@@ -174,6 +221,13 @@ mod tests {
             "redis://h#insecure",
             "redis://:se?cret@h",
             "redis://:se#cret@h",
+            "redis://h?sentinel_password=secret",
+            "redis+sentinel://:secret@h",
+            "redis+sentinel:///g",
+            "redis+sentinel://h/g/x",
+            "redis+sentinel://h/g?sentinel_username=ada",
+            "redis+sentinel://:se?cret@h/g",
+            "unix+sentinel:///s/g",
         ] {
             let error = config(url).expect_err(url);
             assert!(!error.to_string().contains("cret"), "{error}");

@@ -16,8 +16,9 @@ use crate::error::Error;
 use crate::events::{EventBus, TopologyEvent};
 use crate::lifecycle::Lifecycle;
 use crate::node::{Mux, NodeHandle, NodeShared, Registry, SendOptions};
+use crate::observe::log;
 use crate::replicas::{ReadCandidate, ReadFrom, select_reader};
-use crate::request::{Body, Request};
+use crate::request::{Body, KeySlot, Request};
 use crate::router::{RoutePlan, RouteQuery, route};
 use crate::slot::Slot;
 use crate::stats::Counters;
@@ -25,7 +26,7 @@ use crate::table::{Flags, known};
 use crate::topology::actor::{LagCheck, TopologySink};
 use crate::topology::hints::{Hint, Hints};
 use crate::topology::rate_limiter::REFILL_INTERVAL;
-use crate::topology::{ReplicaState, ReplicationInfo, SlotOverlay, Snapshot};
+use crate::topology::{Candidate, Kind, ReplicaState, ReplicationInfo, SlotOverlay, Snapshot};
 
 /// A slot owner learned from a `MOVED` redirection.
 #[derive(Debug, Clone)]
@@ -95,7 +96,7 @@ pub(crate) struct Core {
 impl Core {
     pub(crate) fn new(shared: Arc<NodeShared>, snapshot: Snapshot) -> Self {
         let registry = Registry::new(shared.clone());
-        let view = View::new(Arc::new(snapshot), &registry, SlotOverlay::default());
+        let view = View::new(Arc::new(snapshot), &registry, SlotOverlay::default(), &shared.config);
         Self {
             config: shared.config.clone(),
             counters: shared.counters.clone(),
@@ -138,10 +139,9 @@ impl Core {
         let query = request.query();
         let from = request.read_from.as_ref().unwrap_or(&self.config.read_from);
         if *from != ReadFrom::Primary
-            && let Some(slot) = request.slot()
             && !query.is_blocking
             && query.info.is_some_and(|info| info.flags.has(Flags::READONLY))
-            && let Some(endpoint) = self.select_replica(from, slot)
+            && let Some(endpoint) = self.select_replica(from, query.slot)
         {
             self.counters.replica_reads.add(1);
             return Ok(Routed::Node(endpoint));
@@ -150,8 +150,14 @@ impl Core {
     }
 
     /// Returns the replica for the next read of `slot`, or `None` to use the primary.
-    fn select_replica(&self, from: &ReadFrom, slot: Slot) -> Option<Endpoint> {
+    fn select_replica(&self, from: &ReadFrom, slot: KeySlot) -> Option<Endpoint> {
         let view = self.view.load();
+        let slot = match slot {
+            KeySlot::One(slot) => slot,
+            // One shard holds all slots.
+            KeySlot::Multiple if view.snapshot.kind() == Kind::Standalone => Slot::default(),
+            KeySlot::Multiple | KeySlot::None => return None,
+        };
         if view.overlay.get(slot).is_some() {
             return None;
         }
@@ -196,6 +202,10 @@ impl Core {
     /// Returns a replica of the unreachable primary `addr`, to probe whether it has been promoted.
     pub(crate) fn failover_candidate(&self, addr: &NodeAddr) -> Option<Endpoint> {
         let view = self.view.load();
+        // Outside a cluster, a replica answers reads, so a reply would not prove a promotion.
+        if view.snapshot.kind() == Kind::Standalone {
+            return None;
+        }
         let nodes = view.snapshot.nodes();
         let shard =
             view.snapshot.shards().iter().find(|shard| nodes[shard.primary].addr == *addr)?;
@@ -213,21 +223,74 @@ impl Core {
         self.counters.promotions.add(1);
         let (handles, overlay) = (old.handles.clone(), old.overlay.clone());
         let snapshot = Arc::new(snapshot);
-        let (from_addr, to_addr) = (from.clone(), to.clone());
-        self.events.emit(&TopologyEvent::Promoted { from: from_addr, to: to_addr });
+        let event = TopologyEvent::Promoted { from: from.clone(), to: to.clone() };
         let view = View { snapshot, handles, overlay, updated_at: Instant::now() };
-        self.replace_view(&old, view, Slot::all());
+        self.replace_view(&old, view, Some(event), Slot::all());
         old.handles.iter().filter(|h| h.addr() == from).for_each(|h| h.reroute_waiting());
     }
 
-    /// Installs the view `new`. For those of `slots` whose owner changed, invalidates cached values
-    /// and emits an event.
-    fn replace_view(&self, old: &View, new: View, slots: impl Iterator<Item = Slot>) -> Arc<View> {
+    /// Installs a topology that a sentinel reported, unless its primary is already in use.
+    pub(crate) fn switch_primary(&self, candidate: &Candidate) {
+        let _guard = self.update_lock.lock();
+        let old = self.view.load_full();
+        let snapshot = Snapshot::new(old.snapshot.version() + 1, candidate);
+        if snapshot.slots_changed(&old.snapshot) > 0 {
+            self.counters.topology_published.add(1);
+            self.install(&old, snapshot, SlotOverlay::default());
+        }
+    }
+
+    /// Replaces the snapshot and the node handles. The caller must hold `update_lock`.
+    fn install(&self, old: &View, snapshot: Snapshot, overlay: SlotOverlay<MovedOwner>) {
+        let failover = self.sentinel_failover(old, &snapshot);
+        if let Some((from, to)) = &failover {
+            // Both nodes get new handles: one is retired, and the other may be in a long backoff.
+            self.registry.remove(from.addr());
+            self.registry.remove(to);
+        }
+        let event = adopted_event(&old.snapshot, &snapshot);
+        let view = View::new(Arc::new(snapshot), &self.registry, overlay, &self.config);
+        let mut keep: HashSet<NodeAddr> =
+            view.snapshot.nodes().iter().map(|node| node.addr.clone()).collect();
+        keep.extend(view.overlay.iter().map(|(_, moved_owner)| moved_owner.node.addr().clone()));
+        let view = self.replace_view(old, view, Some(event), Slot::all());
+        self.registry.retain(&keep);
+        if let Some((from, to)) = failover {
+            from.retire();
+            log::primary_changed(from.addr(), &to);
+            self.counters.promotions.add(1);
+            self.events.emit(&TopologyEvent::Promoted { from: from.addr().clone(), to });
+        }
+        // Requests that are waiting for a disconnected node may now have a different route.
+        for handle in old.handles.iter().chain(&view.handles) {
+            handle.reroute_waiting();
+        }
+    }
+
+    /// Returns the old and the new primary, if the client uses Sentinel and they differ.
+    fn sentinel_failover(&self, old: &View, new: &Snapshot) -> Option<(Arc<NodeHandle>, NodeAddr)> {
+        let from = &old.handles[old.snapshot.primaries().next()?];
+        let to = &new.nodes()[new.primaries().next()?].addr;
+        (self.config.uses_sentinel() && from.addr() != to).then(|| (from.clone(), to.clone()))
+    }
+
+    /// Installs the view `new` and then emits `event`, so that a listener finds the new view. For
+    /// those of `slots` whose owner changed, invalidates cached values and emits another event.
+    fn replace_view(
+        &self,
+        old: &View,
+        new: View,
+        event: Option<TopologyEvent>,
+        slots: impl Iterator<Item = Slot>,
+    ) -> Arc<View> {
         let mut moved: Vec<Slot> =
             slots.filter(|slot| old.owner(*slot) != new.owner(*slot)).collect();
         moved.sort_unstable();
         let new = Arc::new(new);
         self.view.store(new.clone());
+        if let Some(event) = event {
+            self.events.emit(&event);
+        }
         if !moved.is_empty() {
             if let Some(cache) = &self.cache {
                 cache.slots_moved(|slot| moved.binary_search(&slot).is_ok());
@@ -251,8 +314,17 @@ impl Core {
 }
 
 impl View {
-    fn new(snapshot: Arc<Snapshot>, registry: &Registry, overlay: SlotOverlay<MovedOwner>) -> Self {
-        let handles = snapshot.nodes().iter().map(|node| registry.get(&node.addr)).collect();
+    fn new(
+        snapshot: Arc<Snapshot>,
+        registry: &Registry,
+        overlay: SlotOverlay<MovedOwner>,
+        config: &Config,
+    ) -> Self {
+        let handles: Vec<_> =
+            snapshot.nodes().iter().map(|node| registry.get(&node.addr)).collect();
+        if config.uses_sentinel() {
+            snapshot.primaries().for_each(|at| handles[at].info.require_primary());
+        }
         Self { snapshot, handles, overlay, updated_at: Instant::now() }
     }
 
@@ -344,17 +416,7 @@ impl TopologySink for Core {
                 overlay.set(slot, moved_owner.clone());
             }
         }
-        self.events.emit(&adopted_event(&old.snapshot, &snapshot));
-        let view = View::new(Arc::new(snapshot), &self.registry, overlay);
-        let mut keep: HashSet<NodeAddr> =
-            view.snapshot.nodes().iter().map(|node| node.addr.clone()).collect();
-        keep.extend(view.overlay.iter().map(|(_, moved_owner)| moved_owner.node.addr().clone()));
-        let view = self.replace_view(&old, view, Slot::all());
-        self.registry.retain(&keep);
-        // Requests that are waiting for a disconnected node may now have a different route.
-        for handle in old.handles.iter().chain(&view.handles) {
-            handle.reroute_waiting();
-        }
+        self.install(&old, snapshot, overlay);
     }
 
     fn apply_moved(&self, moved: HashMap<Slot, NodeAddr>) {
@@ -369,7 +431,12 @@ impl TopologySink for Core {
         }
         let (snapshot, handles, updated_at) =
             (old.snapshot.clone(), old.handles.clone(), old.updated_at);
-        self.replace_view(&old, View { snapshot, handles, overlay, updated_at }, moved.into_keys());
+        self.replace_view(
+            &old,
+            View { snapshot, handles, overlay, updated_at },
+            None,
+            moved.into_keys(),
+        );
     }
 
     fn is_contradicted(&self, requested_at: Instant) -> bool {

@@ -8,7 +8,9 @@ use crate::error::ServerError;
 use crate::protocol::HelloReply;
 use crate::reply::read;
 use crate::slot::Slot;
-use crate::topology::{Change, ReplicationInfo, Verdict, parse_sentinel, parse_slots, validate};
+use crate::topology::{
+    Change, ReplicationInfo, SentinelEntry, Verdict, parse_sentinel, parse_slots, validate,
+};
 use crate::value::Value;
 
 /// Feeds each reply in `stream` to every parser. It must be accepted or rejected without a panic,
@@ -25,7 +27,8 @@ pub fn check(stream: &[u8]) {
                 }
             }
         }
-        if let Some(addr) = parse_sentinel(&reply) {
+        let entry = SentinelEntry::parse(&reply).map(|entry| entry.addr);
+        if let Some(addr) = parse_sentinel(&reply).or(entry) {
             assert!(addr.port() != 0 && !addr.host().is_empty());
         }
         hello(&reply);

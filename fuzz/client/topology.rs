@@ -9,6 +9,6 @@ mod snapshot;
 #[path = "../../client/src/topology/validate.rs"]
 mod validate;
 
-pub(crate) use parse::{parse_sentinel, parse_slots};
+pub(crate) use parse::{SentinelEntry, parse_sentinel, parse_slots};
 pub(crate) use replication::ReplicationInfo;
 pub(crate) use validate::{Change, Verdict, validate};

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use bytes::BytesMut;
 use socket2::{SockRef, TcpKeepalive};
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
 use super::{NodeError, Stream};
@@ -10,14 +12,17 @@ use crate::addr::NodeAddr;
 use crate::builder::Config;
 use crate::observe::{ConnectAttempt, ConnectionGuard};
 use crate::protocol::{HelloReply, ReplyReader, handshake};
+use crate::request::Body;
 
-/// Selects the commands that the handshake sends after `HELLO`.
+/// Selects what the handshake sends after `HELLO`, and what it verifies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct ConnectOptions {
     /// Sends `READONLY`, so that a replica serves reads.
     pub(crate) replica_reads: bool,
     /// Sends `CLIENT TRACKING`, for the client-side cache.
     pub(crate) tracking: bool,
+    /// Fails if `HELLO` reports that the server is a replica.
+    pub(crate) requires_primary: bool,
 }
 
 /// A connection that has completed the handshake.
@@ -28,6 +33,16 @@ pub(crate) struct Connection {
     pub(crate) hello: HelloReply,
     /// Reports the connection as closed to the metrics when it is dropped.
     pub(crate) metrics_guard: ConnectionGuard,
+}
+
+impl Connection {
+    /// Sends `bodies` in one write. The caller must apply a timeout.
+    pub(crate) async fn send(&mut self, bodies: &[Body]) -> Result<(), NodeError> {
+        let mut out = BytesMut::new();
+        bodies.iter().for_each(|body| body.write_frame(&mut out));
+        self.stream.write_all(&out).await?;
+        Ok(self.stream.flush().await?)
+    }
 }
 
 /// The idle time after which the kernel starts to send TCP keepalive probes.
@@ -43,6 +58,9 @@ pub(crate) async fn dial(
     let mut stream = open_stream(addr, config).await?;
     let mut reader = ReplyReader::new();
     let hello = handshake(&mut stream, &mut reader, config, options).await?;
+    if options.requires_primary && hello.is_replica {
+        return Err("the server is a replica".into());
+    }
     Ok(Connection { stream, reader, hello, metrics_guard: attempt.succeed() })
 }
 

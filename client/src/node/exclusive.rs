@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
-use super::{FailureReason, NodeShared, RequestFailure};
+use super::{FailureReason, NodeInfo, NodeShared, RETIRED, RequestFailure};
 use crate::addr::NodeAddr;
 use crate::credentials::Credentials;
 use crate::net::{ConnectOptions, Connection, dial};
@@ -33,6 +33,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct Pool {
     addr: NodeAddr,
     shared: Arc<NodeShared>,
+    node_info: Arc<NodeInfo>,
     /// Each idle connection, with the credentials that it authenticated with and its last use.
     idle: Mutex<Vec<(Connection, Option<Credentials>, Instant)>>,
     permits: Arc<Semaphore>,
@@ -51,9 +52,9 @@ pub(crate) struct ExclusiveConnection {
 }
 
 impl Pool {
-    pub(super) fn new(addr: NodeAddr, shared: Arc<NodeShared>) -> Self {
+    pub(super) fn new(addr: NodeAddr, shared: Arc<NodeShared>, node_info: Arc<NodeInfo>) -> Self {
         let permits = Arc::new(Semaphore::new(shared.config.exclusive_connections_max));
-        Self { addr, shared, idle: Mutex::default(), permits }
+        Self { addr, shared, node_info, idle: Mutex::default(), permits }
     }
 
     /// Returns an idle connection or opens a new one. Connecting is limited by `deadline` and by
@@ -73,10 +74,20 @@ impl Pool {
             None => {
                 self.shared.counters.exclusive_dials.add(1);
                 let config = &self.shared.config;
-                let connecting = dial(&self.addr, config, ConnectOptions::default());
+                let options = self.node_info.connect_options(ConnectOptions::default());
                 let limit = Instant::now() + config.connect_timeout;
                 let until = deadline.map_or(limit, |deadline| deadline.min(limit));
-                match timeout_at(until, connecting).await {
+                let result = tokio::select! {
+                    biased;
+                    () = self.node_info.retired.wait() => {
+                        return Err(RequestFailure::unsent(FailureReason::Rerouted));
+                    }
+                    result = timeout_at(until, dial(&self.addr, config, options)) => result,
+                };
+                if !matches!(result, Ok(Ok(_))) {
+                    self.shared.connection_failed();
+                }
+                match result {
                     Ok(Ok(connection)) => connection,
                     Ok(Err(error)) => {
                         return Err(RequestFailure::unsent(FailureReason::Unavailable(
@@ -142,6 +153,10 @@ impl ExclusiveConnection {
             return Err(RequestFailure::unsent(FailureReason::Closed));
         };
         self.is_reusable = false;
+        let retired = &self.pool.node_info.retired;
+        if retired.is_set() {
+            return Err(RequestFailure::unsent(FailureReason::Rerouted));
+        }
         let mut out = BytesMut::new();
         bodies.iter().for_each(|body| body.write_frame(&mut out));
         let exchange = async {
@@ -152,6 +167,13 @@ impl ExclusiveConnection {
                 replies.push(next_reply(&mut connection.stream, &mut connection.reader).await?);
             }
             Ok(replies)
+        };
+        let exchange = async {
+            tokio::select! {
+                biased;
+                () = retired.wait() => Err(RETIRED.into()),
+                result = exchange => result,
+            }
         };
         let result = match deadline {
             None => exchange.await,
@@ -171,6 +193,7 @@ impl ExclusiveConnection {
             }
             Err(cause) => {
                 self.connection = None;
+                self.pool.shared.connection_failed();
                 Err(RequestFailure { sent: true, reason: FailureReason::Disconnected(cause) })
             }
         }

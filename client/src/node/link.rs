@@ -17,8 +17,8 @@ use tokio::time::{Instant, Sleep, sleep, sleep_until, timeout};
 
 use super::backoff::Backoff;
 use super::coalescer::WriteCoalescer;
-use super::failures;
 use super::mux::{FailureReason, Mux, PROBE_INTERVAL, PendingRequest, RequestFailure, State};
+use super::{RETIRED, failures};
 use crate::net::{Connection, Stream, dial};
 use crate::protocol::{ReplyReader, error_text};
 use crate::topology::hints::Hint;
@@ -45,8 +45,8 @@ pub(super) async fn serve(mux: Arc<Mux>) {
         mux.shared.counters.dials.add(1);
         let dial_result = {
             let config = &mux.shared.config;
-            let dial =
-                timeout(config.connect_timeout, dial(&mux.addr, config, mux.connect_options));
+            let options = mux.node_info.connect_options(mux.connect_options);
+            let dial = timeout(config.connect_timeout, dial(&mux.addr, config, options));
             with_queue_sweep(&mux, &mut next_sweep_at, last_error.as_ref(), dial).await
         };
         let cause = match dial_result {
@@ -64,10 +64,12 @@ pub(super) async fn serve(mux: Arc<Mux>) {
                     cache.connection_lost(mux.id());
                 }
                 mux.mark_disconnected();
-                link.fail_all(&reason);
                 if matches!(reason, FailureReason::Closed) {
-                    return;
+                    let is_retired = mux.node_info.retired.is_set();
+                    return link.fail_all(&if is_retired { disconnected(RETIRED) } else { reason });
                 }
+                link.fail_all(&reason);
+                mux.shared.connection_failed();
                 crate::observe::log::connection_lost(&mux.addr, &reason);
                 mux.shared.counters.disconnects.add(1);
                 // Skip the backoff only after a long-lived connection, so that a server that

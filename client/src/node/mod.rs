@@ -20,12 +20,12 @@ use crate::addr::NodeAddr;
 use crate::builder::Config;
 use crate::cache::Cache;
 use crate::events::{EventBus, TopologyEvent};
-use crate::lifecycle::Lifecycle;
+use crate::lifecycle::{Latch, Lifecycle};
 use crate::net::ConnectOptions;
 use crate::protocol::HelloReply;
 use crate::slot::Slot;
 use crate::stats::Counters;
-use crate::topology::hints::Hints;
+use crate::topology::hints::{Hint, Hints};
 
 pub(crate) use backoff::Backoff;
 pub(crate) use budget::RetryBudget;
@@ -46,6 +46,19 @@ pub(crate) struct NodeShared {
     pub(crate) runtime: Handle,
 }
 
+/// The cause that is reported to the requests of a retired node.
+const RETIRED: &str = "the node is no longer the primary";
+
+impl NodeShared {
+    /// Records that a connection to a data node failed. With Sentinel, that may be the only sign of
+    /// a failover, because no node sends a redirection.
+    pub(crate) fn connection_failed(&self) {
+        if self.config.uses_sentinel() {
+            self.hints.raise(Hint::Sentinel);
+        }
+    }
+}
+
 /// What the client knows about a node from handshakes, lag checks and connection attempts.
 #[derive(Debug, Default)]
 pub(crate) struct NodeInfo {
@@ -56,6 +69,10 @@ pub(crate) struct NodeInfo {
     lag: Mutex<Option<(u64, Instant)>>,
     /// Whether the last event emitted for this node was `Down`.
     reported_down: AtomicBool,
+    /// Whether Sentinel named the node as the primary, so that new connections verify its role.
+    requires_primary: AtomicBool,
+    /// Set when Sentinel has replaced this primary. See [`NodeHandle::retire`].
+    retired: Latch,
 }
 
 impl NodeInfo {
@@ -70,6 +87,17 @@ impl NodeInfo {
             Some(cause) => TopologyEvent::Down { node, cause: cause.clone() },
             None => TopologyEvent::Up { node },
         });
+    }
+
+    /// Makes all new connections fail if the node is a replica.
+    pub(crate) fn require_primary(&self) {
+        self.requires_primary.store(true, Ordering::Release);
+    }
+
+    /// Returns `options` with the role check that the node needs.
+    fn connect_options(&self, options: ConnectOptions) -> ConnectOptions {
+        let requires_primary = self.requires_primary.load(Ordering::Acquire);
+        ConnectOptions { requires_primary, ..options }
     }
 
     fn update_from_hello(&self, hello: &HelloReply) {
@@ -122,7 +150,7 @@ impl NodeHandle {
         Self {
             muxes: (0..count).map(|_| mux(primary_options)).collect(),
             replica_mux: mux(replica_options),
-            pool: Arc::new(Pool::new(addr.clone(), shared.clone())),
+            pool: Arc::new(Pool::new(addr.clone(), shared.clone(), info.clone())),
             info,
             retry_budget: RetryBudget::default(),
             addr,
@@ -160,6 +188,19 @@ impl NodeHandle {
     pub(crate) fn close(&self) {
         self.muxes().for_each(|mux| mux.close());
         self.pool.close_idle();
+    }
+
+    /// Stops all use of a former primary, which may still acknowledge writes that will be lost.
+    ///
+    /// Requests that were not sent are routed again. Those that were sent fail as if the connection
+    /// had been lost. The handle must already have been removed from the view and the registry.
+    pub(crate) fn retire(&self) {
+        self.info.retired.set();
+        self.close();
+    }
+
+    pub(crate) fn is_retired(&self) -> bool {
+        self.info.retired.is_set()
     }
 
     /// Returns `true` if all regular connections are down, or if the replica connection is down.

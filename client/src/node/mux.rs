@@ -324,7 +324,7 @@ impl Mux {
         let mut guard = self.queue.lock();
         let queue = &mut *guard;
         if queue.state == State::Closed {
-            return Err(RequestFailure::unsent(FailureReason::Closed));
+            return Err(RequestFailure::unsent(self.closed_reason()));
         }
         let requests = queue.submitted.wrapping_sub(self.completed.load(Ordering::Relaxed));
         let bytes =
@@ -521,6 +521,14 @@ impl Mux {
         if let Some(waker) = waker {
             waker.wake();
         }
-        self.fail_queued(|_| Some(FailureReason::Closed));
+        self.fail_queued(|_| Some(self.closed_reason()));
+    }
+
+    /// Returns why a closed connection does not send a request.
+    fn closed_reason(&self) -> FailureReason {
+        match self.node_info.retired.is_set() {
+            true => FailureReason::Rerouted,
+            false => FailureReason::Closed,
+        }
     }
 }

@@ -48,6 +48,11 @@ impl Registry {
         self.nodes.lock().values().cloned().collect()
     }
 
+    /// Removes the node at `addr`, so that the next [`Registry::get`] creates a new handle.
+    pub(crate) fn remove(&self, addr: &NodeAddr) {
+        self.nodes.lock().remove(addr);
+    }
+
     /// Removes all nodes except those in `keep`. Requests in progress hold on to their node until
     /// they finish.
     pub(crate) fn retain(&self, keep: &HashSet<NodeAddr>) {

@@ -29,6 +29,9 @@ lines! {
     debug topology_failed(node: &NodeAddr, reason: &str) "topology request failed";
     warn topology_unconfirmed() "ignored a topology change that no other node confirmed";
     debug topology_adopted(version: u64) "adopted a new topology";
+    info primary_changed(from: &NodeAddr, to: &NodeAddr) "switched to the new primary";
+    debug sentinel_events_failed(node: &NodeAddr, reason: &str)
+        "failed to receive the events of a sentinel, will retry";
     debug connection_lost_because(node: &NodeAddr, reason: &str) "connection lost";
 }
 

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::{Request, fanout};
+use super::{Request, Route, fanout};
 use crate::addr::NodeAddr;
 use crate::error::{Error, Result, ServerError};
 use crate::node::{FailureReason, NodeHandle, Outcome, RequestFailure, SendOptions};
 use crate::slot::Slot;
 use crate::table::Flags;
+use crate::topology::Kind;
 use crate::topology::hints::Hint;
 use crate::value::Value;
 use crate::view::{Core, Endpoint, Routed};
@@ -84,12 +85,19 @@ fn classify_error(core: &Core, request: &Request, node: &NodeHandle, error: Serv
             core.hints.raise(Hint::ReadOnly);
             Action::Backoff(Error::Server(error))
         }
+        // A script has already started when its write is rejected, so it is not retried.
+        "READONLY" if core.config.uses_sentinel() => {
+            core.hints.raise(Hint::ReadOnly);
+            Action::Done(Err(Error::Server(error)))
+        }
         _ => Action::Done(Err(Error::Server(error))),
     }
 }
 
 fn classify_failure(request: &Request, node: &NodeHandle, failure: RequestFailure) -> Action {
     let addr = || node.addr().clone();
+    // The retries of a retired node go to its successor, so they add no load to a failing node.
+    let uses_budget = !node.is_retired();
     let (cause, is_unsent) = match failure.reason {
         FailureReason::Timeout => return Action::Done(Err(Error::Timeout { sent: failure.sent })),
         FailureReason::Overloaded => return Action::Done(Err(Error::Overloaded { node: addr() })),
@@ -104,20 +112,17 @@ fn classify_failure(request: &Request, node: &NodeHandle, failure: RequestFailur
         FailureReason::Probe => return Action::Probe,
         FailureReason::Unavailable(cause) => {
             let error = Error::Unavailable { node: addr(), cause };
-            return Action::Retry { error, uses_budget: true };
+            return Action::Retry { error, uses_budget };
         }
         FailureReason::Disconnected(cause) => (cause, !failure.sent),
         FailureReason::Protocol(message) => (message.into(), !failure.sent),
     };
     if is_unsent {
-        return Action::Retry {
-            error: Error::Unavailable { node: addr(), cause },
-            uses_budget: true,
-        };
+        return Action::Retry { error: Error::Unavailable { node: addr(), cause }, uses_budget };
     }
     let error = Error::MaybeExecuted { node: addr(), cause };
     if request.is_repeatable() {
-        Action::Retry { error, uses_budget: true }
+        Action::Retry { error, uses_budget }
     } else {
         Action::Done(Err(error))
     }
@@ -274,6 +279,9 @@ pub(crate) async fn run_to_completion(
             }
             Action::Retry { error, uses_budget } => {
                 let next = reroute(core, request, &endpoint)?;
+                if next.node.is_retired() && next.same_as(&endpoint) {
+                    return Err(error);
+                }
                 if uses_budget {
                     // The request has already waited long enough for an unreachable node. It fails,
                     // unless it now routes to another node.
@@ -308,13 +316,20 @@ fn redirect_endpoint(core: &Core, addr: &NodeAddr) -> Result<Endpoint> {
     core.redirect_target(addr).map(Endpoint::new)
 }
 
-/// Routes `request` again with the current topology. A request without a slot or with an explicit
-/// route stays on `endpoint`.
+/// Routes `request` again with the current topology. A request for a specific node stays on
+/// `endpoint`. In a cluster, so does a request without a slot or with any explicit route.
 fn reroute(core: &Core, request: &Request, endpoint: &Endpoint) -> Result<Endpoint> {
-    if request.slot().is_none() || request.route.is_some() {
-        return Ok(endpoint.clone());
-    }
-    match core.route_request(&mut request.clone())? {
+    let is_standalone = core.view.load().snapshot.kind() == Kind::Standalone;
+    let routed = match &request.route {
+        None if is_standalone || request.slot().is_some() => {
+            core.route_request(&mut request.clone())?
+        }
+        Some(route @ (Route::Slot(_) | Route::AnyPrimary)) if is_standalone => {
+            fanout::resolve_route(core, route)?
+        }
+        _ => return Ok(endpoint.clone()),
+    };
+    match routed {
         Routed::Node(endpoint) => Ok(endpoint),
         Routed::FanOut | Routed::Split => Ok(endpoint.clone()),
     }

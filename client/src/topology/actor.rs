@@ -244,8 +244,8 @@ impl TopologyActor {
         failed.contains_key(addr) || self.sink.is_down(addr)
     }
 
-    /// Returns `true` for a standalone server with a seed source, such as Sentinel. In that case
-    /// only the source knows which server is current.
+    /// Returns `true` for a standalone server with a seed source. In that case only the source
+    /// knows which server is current.
     fn follows_source(&self) -> bool {
         self.seeds.source.is_some() && self.sink.current().kind() == Kind::Standalone
     }
@@ -277,7 +277,9 @@ impl TopologyActor {
             {
                 return None;
             }
-            (None, Ok(Verdict::Accept(snapshot, Change::Benign))) => {
+            (None, Ok(Verdict::Accept(snapshot, change)))
+                if change == Change::Benign || self.source.is_authoritative() =>
+            {
                 self.publish(*snapshot, request.started_at);
                 return None;
             }

@@ -1,6 +1,7 @@
-//! Fetches the initial topology from the seeds.
+//! Fetches the initial topology from the seeds or the sentinels.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use rand::seq::SliceRandom;
@@ -12,6 +13,7 @@ use crate::addr::NodeAddr;
 use crate::error::Error;
 use crate::net::NodeError;
 use crate::seeds::Seeds;
+use crate::sentinel::Group;
 use crate::stats::Counters;
 
 /// Maximum number of seeds that are queried concurrently.
@@ -90,6 +92,37 @@ pub(crate) async fn bootstrap(
             return Err(Error::Topology(causes.join("; ").into()));
         }
         earlier_errors = errors.into_iter().collect();
+        sleep_until(next).await;
+        backoff = (backoff * 2).min(BACKOFF_MAX);
+    }
+}
+
+/// Queries the sentinels until they name a primary that confirms its role. The backoff and the
+/// deadlines are those of [`bootstrap`].
+pub(crate) async fn bootstrap_sentinel(
+    group: &Arc<Group>,
+    counters: &Counters,
+    deadline: Instant,
+    refused_deadline: Instant,
+) -> Result<Snapshot, Error> {
+    let mut backoff = BACKOFF_MIN;
+    let mut earlier_error = None;
+    loop {
+        counters.topology_requests.add(1);
+        counters.topology_in_flight_max.update_max(1);
+        let error = match timeout_at(deadline, group.discover_verified()).await {
+            Ok(Ok(candidate)) => {
+                counters.topology_published.add(1);
+                return Ok(Snapshot::new(1, &candidate));
+            }
+            Ok(Err(error)) => error,
+            Err(_) => earlier_error.unwrap_or_else(|| "Sentinel discovery timed out".into()),
+        };
+        let next = Instant::now() + backoff.mul_f64(rand::random());
+        if next >= if error.is_refused { refused_deadline } else { deadline } {
+            return Err(Error::Topology(error.cause));
+        }
+        earlier_error = Some(error);
         sleep_until(next).await;
         backoff = (backoff * 2).min(BACKOFF_MAX);
     }

@@ -25,6 +25,8 @@ pub(crate) enum Hint {
     Unreachable = 8,
     /// The application requested a refresh.
     User = 16,
+    /// With Sentinel: a connection to a data node failed, or a sentinel announced a change.
+    Sentinel = 32,
 }
 
 #[derive(Debug, Default)]

@@ -1,4 +1,4 @@
-//! Parses the replies to `CLUSTER SLOTS` and `SENTINEL GET-MASTER-ADDR-BY-NAME`.
+//! Parses the replies to `CLUSTER SLOTS` and to the `SENTINEL` subcommands.
 //!
 //! Servers have added fields to these replies before, so unknown fields are ignored. An invalid
 //! entry is skipped and does not invalidate the reply.
@@ -52,9 +52,42 @@ fn parse_node(value: &Value, origin: &NodeAddr) -> Option<CandidateNode> {
 /// Parses a sentinel's `[host, port]` reply.
 pub(crate) fn parse_sentinel(reply: &Value) -> Option<NodeAddr> {
     let fields = reply.as_slice()?;
-    let host = fields.first()?.as_str().filter(|host| !host.is_empty())?;
+    parse_address(fields.first()?, fields.get(1)?)
+}
+
+/// A primary, replica or sentinel in the reply to `SENTINEL MASTER`, `REPLICAS` or `SENTINELS`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct SentinelEntry {
+    pub(crate) addr: NodeAddr,
+    /// Whether it has none of the flags `s_down`, `o_down` and `disconnected`.
+    pub(crate) is_up: bool,
+    /// `false` for a replica that is not connected to its primary.
+    pub(crate) is_link_up: bool,
+    /// The configuration epoch of a primary, or 0 if the field is missing.
+    pub(crate) config_epoch: u64,
+}
+
+impl SentinelEntry {
+    /// Parses a map of fields. Returns `None` if it has no valid address.
+    pub(crate) fn parse(entry: &Value) -> Option<Self> {
+        let Value::Map(pairs) = entry else { return None };
+        let field = |name| pairs.iter().find(|(key, _)| key.as_str() == Some(name)).map(|it| &it.1);
+        let text = |name| field(name).and_then(Value::as_str).unwrap_or_default();
+        let is_down = |flag| matches!(flag, "s_down" | "o_down" | "disconnected");
+        let epoch = field("config-epoch").and_then(Value::as_int).unwrap_or(0);
+        Some(Self {
+            addr: parse_address(field("ip")?, field("port")?)?,
+            is_up: !text("flags").split(',').any(is_down),
+            is_link_up: text("master-link-status") != "err",
+            config_epoch: epoch.try_into().unwrap_or(0),
+        })
+    }
+}
+
+fn parse_address(host: &Value, port: &Value) -> Option<NodeAddr> {
+    let host = host.as_str().filter(|host| !host.is_empty())?;
     // Reject port 0, which would denote a Unix socket.
-    let port = fields.get(1)?.as_int().and_then(|n| u16::try_from(n).ok()).filter(|n| *n != 0)?;
+    let port = port.as_int().and_then(|n| u16::try_from(n).ok()).filter(|n| *n != 0)?;
     Some(NodeAddr::new(host, port))
 }
 
@@ -119,6 +152,24 @@ mod tests {
         for fields in [&["10.0.0.1", "0"][..], &["", "7000"], &["10.0.0.1", "70000"], &["h"], &[]] {
             assert_eq!(parse(fields), None, "{fields:?}");
         }
+    }
+
+    #[test]
+    fn sentinel_entry_reports_its_flags_link_and_epoch() {
+        let parse = |more: &[(&str, &str)]| {
+            let fields = [("unknown", "1"), ("ip", "h"), ("port", "1")].iter().chain(more);
+            let pairs = fields.map(|(name, value)| (text(name), text(value))).collect();
+            let entry = SentinelEntry::parse(&Value::Map(pairs)).unwrap();
+            assert_eq!(entry.addr, NodeAddr::new("h", 1));
+            (entry.is_up, entry.is_link_up, entry.config_epoch)
+        };
+        assert_eq!(parse(&[("flags", "master"), ("config-epoch", "7")]), (true, true, 7));
+        assert_eq!(parse(&[("flags", "slave"), ("master-link-status", "ok")]), (true, true, 0));
+        assert_eq!(parse(&[("flags", "slave"), ("master-link-status", "err")]), (true, false, 0));
+        for flags in ["s_down,slave", "slave,o_down", "slave,disconnected"] {
+            assert_eq!(parse(&[("flags", flags)]), (false, true, 0), "{flags}");
+        }
+        assert_eq!(SentinelEntry::parse(&Value::Map(vec![(text("ip"), text("h"))])), None);
     }
 
     fn arbitrary_value() -> impl Strategy<Value = Value> {

@@ -19,7 +19,7 @@ const UNASSIGNED: u16 = u16::MAX;
 pub enum Kind {
     /// A cluster, whose slots are distributed over shards.
     Cluster,
-    /// A single server that holds all keys.
+    /// A single primary that holds all keys. With Sentinel, the topology includes its replicas.
     Standalone,
 }
 
@@ -104,8 +104,14 @@ pub(crate) struct CandidateNode {
 impl Candidate {
     /// Returns the topology of a standalone server.
     pub(crate) fn standalone(addr: NodeAddr) -> Self {
-        let node = CandidateNode { id: "".into(), addr };
-        let range = SlotRange { first: 0, last: SLOT_COUNT as u16 - 1, nodes: vec![node] };
+        Self::replicated(addr, Vec::new())
+    }
+
+    /// Returns the topology of a standalone primary and its replicas.
+    pub(crate) fn replicated(primary: NodeAddr, replicas: Vec<NodeAddr>) -> Self {
+        let addrs = std::iter::once(primary).chain(replicas);
+        let nodes = addrs.map(|addr| CandidateNode { id: "".into(), addr }).collect();
+        let range = SlotRange { first: 0, last: SLOT_COUNT as u16 - 1, nodes };
         Self { kind: Kind::Standalone, ranges: vec![range] }
     }
 }

@@ -4,13 +4,11 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use tokio::io::AsyncWriteExt;
-
 use super::{Candidate, parse_slots};
 use crate::addr::NodeAddr;
 use crate::builder::{Config, Mode};
-use crate::net::{ConnectOptions, Connection, NodeError, dial};
-use crate::protocol::{ServerMode, error_text, next_reply};
+use crate::net::{ConnectOptions, NodeError, dial};
+use crate::protocol::{ServerMode, next_reply};
 use crate::request::Body;
 use crate::table::known;
 use crate::value::Value;
@@ -22,6 +20,12 @@ pub(crate) type FetchFuture = Pin<Box<dyn Future<Output = FetchResult> + Send>>;
 pub(crate) trait TopologySource: Send + Sync + 'static {
     /// Sends one topology request to `addr`. The caller must apply a timeout.
     fn fetch(&self, addr: NodeAddr) -> FetchFuture;
+
+    /// Returns `true` if the source selects and compares its own servers, as Sentinel discovery
+    /// does. It then ignores `addr`, and its results need no confirmation.
+    fn is_authoritative(&self) -> bool {
+        false
+    }
 }
 
 /// Fetches the topology from a server with `CLUSTER SLOTS`.
@@ -33,11 +37,11 @@ impl TopologySource for ClusterSlotsSource {
     fn fetch(&self, addr: NodeAddr) -> FetchFuture {
         let config = self.config.clone();
         Box::pin(async move {
-            let Connection { mut stream, mut reader, hello, metrics_guard: _metrics_guard } =
-                dial(&addr, &config, ConnectOptions::default()).await?;
+            let mut connection = dial(&addr, &config, ConnectOptions::default()).await?;
+            let hello = &connection.hello;
             match (config.mode, hello.mode) {
                 (Mode::Standalone, _) | (Mode::Auto, ServerMode::Standalone) => {
-                    // A sentinel may still report a server that has been demoted to a replica.
+                    // A seed source may still report a server that has been demoted to a replica.
                     if hello.is_replica && config.seeds.source.is_some() {
                         return Err("the server is a replica".into());
                     }
@@ -45,11 +49,8 @@ impl TopologySource for ClusterSlotsSource {
                 }
                 (Mode::Cluster, _) | (Mode::Auto, ServerMode::Cluster) => {}
             }
-            let mut out = bytes::BytesMut::new();
-            Body::new(&known::CLUSTER_SLOTS).write_frame(&mut out);
-            stream.write_all(&out).await.map_err(error_text)?;
-            stream.flush().await.map_err(error_text)?;
-            match next_reply(&mut stream, &mut reader).await? {
+            connection.send(&[Body::new(&known::CLUSTER_SLOTS)]).await?;
+            match next_reply(&mut connection.stream, &mut connection.reader).await? {
                 Value::Error(error) => Err(NodeError::from_reply(&error)),
                 reply => parse_slots(&reply, &addr).map_err(NodeError::from),
             }

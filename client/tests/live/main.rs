@@ -12,6 +12,7 @@ mod features;
 mod mapping;
 mod readme;
 mod security;
+mod sentinel;
 mod slot_moves;
 mod streams;
 #[path = "../support/mod.rs"]

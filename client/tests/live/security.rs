@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tsubame_client::{
     Client, ClientBuilder, Credentials, CredentialsProvider, Fetching, FileSeeds, Issued, Mode,
-    NodeAddr, SentinelSeeds, Tls,
+    NodeAddr, Tls,
 };
 
 use crate::on_both_servers;
@@ -20,7 +20,7 @@ on_both_servers! {
     tls_works_for_all_connections_and_verifies_certificates,
     credentials_rotate_on_open_connections,
     connection_that_was_in_use_during_a_rotation_is_not_reused,
-    primary_is_discovered_through_sentinels,
+    standalone_server_follows_its_seed_source,
     seeds_come_from_a_file,
 }
 
@@ -37,7 +37,7 @@ async fn client_connects_through_a_unix_socket(binary: &Path) {
 
 /// Asserts that connecting fails with an error that contains `expected`. Retries with longer
 /// timeouts, because a busy machine may time out before it reaches that error.
-async fn assert_connect_fails(builder: &ClientBuilder, expected: &str) {
+pub(crate) async fn assert_connect_fails(builder: &ClientBuilder, expected: &str) {
     let mut timeout = Duration::from_millis(300);
     loop {
         let error = builder.clone().boot_timeout(timeout).connect().await.unwrap_err();
@@ -177,52 +177,13 @@ async fn connection_that_was_in_use_during_a_rotation_is_not_reused(binary: &Pat
     assert_eq!(client.blocking().blpop(["new"], 0.01).await.unwrap(), None);
 }
 
-/// Starts an in-process sentinel that reports the port in `primary` as the primary's.
-async fn start_fake_sentinel(primary: Arc<AtomicU32>) -> NodeAddr {
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let addr = NodeAddr::new("127.0.0.1", listener.local_addr().unwrap().port());
-    tokio::spawn(async move {
-        while let Ok((mut stream, _)) = listener.accept().await {
-            let primary = primary.clone();
-            tokio::spawn(async move {
-                let mut buffer = [0; 4096];
-                while let Ok(n @ 1..) = stream.read(&mut buffer).await {
-                    let text = String::from_utf8_lossy(&buffer[..n]).into_owned();
-                    let mut reply = String::new();
-                    for word in text.split("\r\n") {
-                        match word {
-                            "HELLO" => reply += "%1\r\n+mode\r\n+sentinel\r\n",
-                            "SETINFO" => reply += "+OK\r\n",
-                            "mymaster" => {
-                                let port = primary.load(Ordering::SeqCst).to_string();
-                                reply += &format!(
-                                    "*2\r\n$9\r\n127.0.0.1\r\n${}\r\n{port}\r\n",
-                                    port.len()
-                                );
-                            }
-                            _ => {}
-                        }
-                    }
-                    if stream.write_all(reply.as_bytes()).await.is_err() {
-                        return;
-                    }
-                }
-            });
-        }
-    });
-    addr
-}
-
-async fn primary_is_discovered_through_sentinels(binary: &Path) {
+async fn standalone_server_follows_its_seed_source(binary: &Path) {
     let mut first = Server::start(binary, &[]);
     let second = Server::start(binary, &[]);
-    let primary = Arc::new(AtomicU32::new(u32::from(first.port)));
-    // The first sentinel is unreachable.
-    let dead = NodeAddr::new("127.0.0.1", 1);
-    let sentinels = vec![dead, start_fake_sentinel(primary.clone()).await];
+    let path = std::env::temp_dir().join(format!("tsubame-seeds-{}", rand::random::<u32>()));
+    std::fs::write(&path, first.addr()).unwrap();
     let client = Client::builder()
-        .seed_source(SentinelSeeds::new(sentinels, "mymaster"))
+        .seed_source(FileSeeds::new(&path))
         .mode(Mode::Standalone)
         .timeout(MAX_WAIT)
         .unavailable_wait(MAX_WAIT)
@@ -230,11 +191,12 @@ async fn primary_is_discovered_through_sentinels(binary: &Path) {
         .await
         .unwrap();
     client.set("a", 1).await.unwrap();
+    std::fs::write(&path, second.addr()).unwrap();
     first.kill();
-    primary.store(u32::from(second.port), Ordering::SeqCst);
     // The command may be written before the disconnect is detected, so allow a retry.
     assert_eq!(client.set("b", 2).idempotent().await.unwrap().as_deref(), Some(&b"OK"[..]));
     assert!(second.call(&["GET", "b"]).contains('2'));
+    std::fs::remove_file(&path).unwrap();
 }
 
 async fn seeds_come_from_a_file(binary: &Path) {

@@ -123,24 +123,33 @@ pub struct Server {
 
 impl Server {
     pub fn start(binary: &Path, extra: &[&str]) -> Server {
+        Self::spawn(binary, "Ready to accept connections", |command, dir, port| {
+            command.args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", ""]);
+            command.args(["--daemonize", "no", "--appendonly", "no", "--dir"]).arg(dir).args(extra);
+        })
+    }
+
+    /// Starts Valkey as a sentinel. `config` must have a `sentinel monitor` line.
+    pub fn start_sentinel(valkey: &Path, config: &str) -> Server {
+        Self::spawn(valkey, "+monitor", |command, dir, port| {
+            let file = dir.join("sentinel.conf");
+            std::fs::write(&file, format!("port {port}\nbind 127.0.0.1\n{config}")).unwrap();
+            command.arg(file).arg("--sentinel").current_dir(dir);
+        })
+    }
+
+    /// Starts `binary` with the arguments that `configure` sets for a directory and a port, and
+    /// waits until its log contains `ready`.
+    fn spawn(binary: &Path, ready: &str, configure: impl Fn(&mut Command, &Path, u16)) -> Server {
         for _ in 0..20 {
             let port = free_port();
             let dir =
                 std::env::temp_dir().join(format!("tsubame-client-{}-{port}", std::process::id()));
             std::fs::create_dir_all(&dir).unwrap();
             let log = dir.join("server.log");
-            let mut child = Command::new(binary)
-                .args([
-                    "--port",
-                    &port.to_string(),
-                    "--bind",
-                    "127.0.0.1",
-                    "--save",
-                    "",
-                    "--daemonize",
-                ])
-                .args(["no", "--appendonly", "no", "--dir", dir.to_str().unwrap()])
-                .args(extra)
+            let mut command = Command::new(binary);
+            configure(&mut command, &dir, port);
+            let mut child = command
                 .stdout(std::fs::File::create(&log).unwrap())
                 .stderr(Stdio::null())
                 .spawn()
@@ -148,7 +157,7 @@ impl Server {
             let deadline = Instant::now() + MAX_WAIT;
             while Instant::now() < deadline {
                 // A server accepts connections before binding its bus port, which can fail.
-                if std::fs::read_to_string(&log).unwrap().contains("Ready to accept connections") {
+                if std::fs::read_to_string(&log).unwrap().contains(ready) {
                     return Server { child, port, dir };
                 }
                 if child.try_wait().unwrap().is_some() {
@@ -194,6 +203,12 @@ impl Server {
     /// Returns `true` if the output of `INFO` has this line.
     pub fn reports(&self, line: &str) -> bool {
         self.call(&["INFO"]).lines().any(|reported| reported == line)
+    }
+
+    /// Stops the process with SIGSTOP. Its port still accepts connections.
+    pub fn freeze(&self) {
+        let script = format!("kill -STOP {}", self.pid());
+        assert!(Command::new("sh").args(["-c", &script]).status().unwrap().success());
     }
 
     pub fn kill(&mut self) {
