@@ -114,7 +114,7 @@ pub use net::Tls;
 pub use node::CircuitState;
 #[cfg(feature = "metrics")]
 pub use observe::{ConnectionEvent, Metrics, Operation};
-pub use pubsub::{Event, Message, Subscription};
+pub use pubsub::{Event, Message, Subscription, SubscriptionHandle};
 pub use replicas::ReadFrom;
 pub use request::{
     Atomic, Batch, Command, Detached, Pending, Plain, RawKind, Replies, Route, Ticket,

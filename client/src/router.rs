@@ -86,7 +86,7 @@ pub(crate) fn shared_connection_error(query: &RouteQuery) -> Option<&'static str
             "the connection is shared: use client.subscribe(), psubscribe() or ssubscribe()"
         }
         "UNSUBSCRIBE" | "PUNSUBSCRIBE" | "SUNSUBSCRIBE" => {
-            "the connection is shared: drop the Subscription to unsubscribe"
+            "the connection is shared: drop the Subscription or use its handle()"
         }
         "SELECT" => {
             "the connection is shared: select the database in the URL or with the builder's \

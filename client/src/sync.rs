@@ -317,4 +317,32 @@ impl Subscription {
         let next = async { tokio::time::timeout(timeout, self.inner.next()).await };
         self.runtime.block_on(next).ok().flatten()
     }
+
+    /// Adds channels, and waits until the server has confirmed all of them. See
+    /// [`SubscriptionHandle::subscribe`](crate::SubscriptionHandle::subscribe) for the errors.
+    ///
+    /// ```
+    /// # tsubame_client_testing::with_url_blocking(|url| {
+    /// let client = tsubame_client::sync::Client::connect(&url)?;
+    /// let news = client.subscribe(["news"])?;
+    /// news.subscribe(["sport"])?;
+    /// # Ok(()) });
+    /// ```
+    pub fn subscribe<M>(&self, channels: impl Args<M>) -> Result<()> {
+        self.runtime.block_on(self.inner.handle().subscribe(channels))
+    }
+
+    /// Removes channels. See
+    /// [`SubscriptionHandle::unsubscribe`](crate::SubscriptionHandle::unsubscribe).
+    ///
+    /// ```
+    /// # tsubame_client_testing::with_url_blocking(|url| {
+    /// let client = tsubame_client::sync::Client::connect(&url)?;
+    /// let news = client.subscribe(["news"])?;
+    /// news.unsubscribe(["news"])?;
+    /// # Ok(()) });
+    /// ```
+    pub fn unsubscribe<M>(&self, channels: impl Args<M>) -> Result<()> {
+        self.runtime.block_on(self.inner.handle().unsubscribe(channels))
+    }
 }

@@ -81,6 +81,31 @@ async fn a_subscription_follows_its_slot() {
     assert_eq!(end, None, "a subscription ends with its client");
 }
 
+/// The server ends the subscription to a shard channel just before it receives `SUNSUBSCRIBE` for
+/// it. The client takes that for the confirmation, so the real reply belongs to no command.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn slot_move_that_crosses_an_unsubscribe_does_not_affect_other_channels() {
+    let cluster = MockCluster::start(1).await;
+    let client = cluster.client().await;
+    let mut messages = client.ssubscribe(["gone", "kept"]).await.unwrap();
+    let mut late_reply = format!("-MOVED {} 127.0.0.1:1\r\n", Slot::of(b"gone"));
+    cluster.script(move |call| {
+        let push = |kind| format!(">3\r\n{}{}:1\r\n", bulk(kind), bulk(&call.args[0]));
+        match call.name.as_str() {
+            "SUNSUBSCRIBE" => Some(Action::Reply(push("sunsubscribe").into())),
+            "SSUBSCRIBE" => {
+                Some(Action::Reply((std::mem::take(&mut late_reply) + &push("ssubscribe")).into()))
+            }
+            _ => None,
+        }
+    });
+    messages.handle().sunsubscribe("gone").await.unwrap();
+    messages.handle().ssubscribe("ch").await.unwrap();
+    publish(&cluster, 0, "no gap");
+    assert_eq!(payload(next_event(&mut messages).await), "no gap");
+    assert_eq!(cluster.calls("SSUBSCRIBE"), 3);
+}
+
 /// No reply is ever pending on a subscriber connection, so the client detects an unresponsive node
 /// with `PING`.
 #[tokio::test(start_paused = true)]

@@ -15,6 +15,7 @@ mod security;
 mod sentinel;
 mod slot_moves;
 mod streams;
+mod subscriptions;
 #[path = "../support/mod.rs"]
 mod support;
 mod table;

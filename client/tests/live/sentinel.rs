@@ -136,7 +136,9 @@ async fn planned_failover_abandons_the_old_primary_at_once() {
     let (old, new) = (&deployment.primary, &deployment.replicas[0]);
     let client = builder(&deployment.sentinels).connect().await.unwrap();
     let mut events = client.topology_events();
-    let mut news = client.subscribe("news").await.unwrap();
+    let mut news = client.subscribe("removed").await.unwrap();
+    news.handle().subscribe("news").await.unwrap();
+    news.handle().unsubscribe("removed").await.unwrap();
     let mut watch = client.watch("n").await.unwrap();
     client.incr("n").await.unwrap();
     wait_until("the write is replicated", async || new.call(&["GET", "n"]) == "$1\r\n1\r\n").await;
@@ -175,6 +177,7 @@ async fn planned_failover_abandons_the_old_primary_at_once() {
     new.call(&["XADD", "log", "*", "field", "value"]);
     assert_eq!(timeout(MAX_WAIT, read).await.unwrap().unwrap().unwrap().len(), 1);
     expect_move(&mut news, &client, new).await;
+    assert_eq!(client.publish("removed", "x").await.unwrap(), 0);
 
     client.close().await;
     let has_client = |server: &Server| server.call(&["CLIENT", "LIST"]).contains("tsubame-client");
