@@ -72,8 +72,8 @@ pub enum TopologyEvent {
     Missed(u64),
 }
 
-/// A stream of [`TopologyEvent`]s. It buffers up to 256 events and ends when the client is closed or
-/// dropped.
+/// A stream of [`TopologyEvent`]s. It buffers up to 256 events and ends when the client is closed
+/// or dropped.
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {

@@ -1,5 +1,6 @@
 //! Guides: a [cookbook], [migrating from redis-rs or fred](migration), [cluster
-//! operations](operations), [Sentinel](sentinel), [error handling](failures), [streams] and [serde].
+//! operations](operations), [Sentinel](sentinel), [error handling](failures), [streams] and
+//! [serde].
 
 /// Example programs for common tasks. Their source is in `examples/`. To run one against a local
 /// server, use a command such as `cargo run --example queue`.

@@ -11,6 +11,9 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::error::{Error, Result};
 
+/// The time that a request gets to finish after its deadline has passed.
+const DEADLINE_SLACK: Duration = Duration::from_millis(100);
+
 /// The admission of requests and the ownership of background tasks.
 ///
 /// `closing` and `in_flight` use sequentially consistent operations. Therefore either a request
@@ -55,7 +58,7 @@ impl Lifecycle {
         }
     }
 
-    /// Admits a request that ends by `deadline`. Returns [`Error::Closed`] if the client is closing.
+    /// Admits a request that ends by `deadline`. Returns [`Error::Closed`] once the client closes.
     pub(crate) fn admit(&self, deadline: Instant) -> Result<Admission<'_>> {
         if self.closing.is_set() {
             return Err(Error::Closed);
@@ -85,7 +88,7 @@ impl Lifecycle {
         if self.in_flight.load(Ordering::SeqCst) > 0 {
             let latest = Duration::from_millis(self.deadline_max_ms.load(Ordering::Relaxed));
             let limit = (self.origin + latest).max(Instant::now() + wait_min);
-            let _ = timeout_at(limit, drained).await;
+            let _ = timeout_at(limit + DEADLINE_SLACK, drained).await;
         }
     }
 

@@ -20,6 +20,7 @@ use crate::error::{Error, Result};
 use crate::node::{FailureReason, Mux, Outcome, RequestFailure, SendOptions};
 use crate::observe::{OperationHandle, batch_name};
 use crate::slot::Slot;
+use crate::topology::Kind;
 use crate::value::{FromReply, Value};
 use crate::view::{Core, Endpoint, Routed};
 
@@ -252,7 +253,8 @@ pub(crate) async fn execute_all(
             let pending = group.mux.submit_many(bodies, options);
             sent.push((group, pending));
         }
-        let mut round = Round::default();
+        let is_standalone = core.view.load().snapshot.kind() == Kind::Standalone;
+        let mut round = Round { is_standalone, ..Round::default() };
         for (group, pending) in sent {
             let (values, failure) = pending.replies().await;
             let failure =
@@ -362,6 +364,7 @@ fn route_request(core: &Core, request: &mut Request) -> Result<Routed> {
 /// The unfinished commands of a round.
 #[derive(Default)]
 struct Round {
+    is_standalone: bool,
     todo: Vec<(usize, Target)>,
     moved: HashMap<Slot, NodeAddr>,
     redirected: Option<NodeAddr>,
@@ -378,8 +381,9 @@ impl Round {
         endpoint: &Endpoint,
         action: Action,
     ) -> Option<Result<Value>> {
-        // A command with an explicit route stays on its node, unless that node redirects it.
-        let is_pinned = request.route.is_some();
+        // A command with an explicit route stays on its node, unless that node redirects it. A
+        // standalone server sends no redirections, so its route is resolved again.
+        let is_pinned = request.route.is_some() && !self.is_standalone;
         let retry_target = || match is_pinned {
             true => Target::Node { addr: endpoint.node.addr().clone(), asking: false },
             false => Target::ByTopology,

@@ -193,7 +193,7 @@ async fn close_does_not_wait_forever_for_a_future_that_is_not_polled() {
     let mut suspended = client.incr("k").timeout(TIMEOUT * 2).into_future();
     tokio::time::timeout(Duration::ZERO, &mut suspended).await.unwrap_err();
     let start = Instant::now();
-    within(TIMEOUT * 2, "close", client.close()).await;
+    within(TIMEOUT * 2 + Duration::from_millis(100), "close", client.close()).await;
     assert!(start.elapsed() > TIMEOUT, "the command's own timeout applies");
     suspended.await.unwrap_err();
 }

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tsubame_client::{
-    Client, ClientBuilder, Error, Event, Mode, NodeAddr, ReadFrom, Script, Subscription, Tls,
-    TopologyEvent, TopologyEvents, commands,
+    Client, ClientBuilder, Error, Event, Mode, NodeAddr, ReadFrom, Route, Script, Subscription,
+    Tls, TopologyEvent, TopologyEvents, commands,
 };
 
 use crate::support::tls::terminator;
@@ -198,6 +198,7 @@ async fn killed_primary_is_replaced() {
     deployment.primary.kill();
     let mut batch = client.batch();
     batch.push(commands::incr("batch"));
+    batch.push(commands::incr("routed").on(Route::AnyPrimary));
     let mut atomic = client.atomic();
     atomic.push(commands::incr("atomic"));
     let script = Script::new("return redis.call('INCR', 'script')");
@@ -214,7 +215,7 @@ async fn killed_primary_is_replaced() {
     assert_eq!((single.unwrap(), script.unwrap(), read.unwrap()), (1, 1, None));
     assert_eq!(
         (batch.all::<i64>().unwrap(), atomic.unwrap().all::<i64>().unwrap()),
-        (vec![1], vec![1])
+        (vec![1, 1], vec![1])
     );
     assert_eq!((client.stats().promotions, client.stats().probes), (1, 0));
     expect_move(&mut news, &client, &deployment.replicas[0]).await;
