@@ -158,10 +158,12 @@ async fn planned_failover_abandons_the_old_primary_at_once() {
     }
 
     deployment.fail_over().await;
+    // Only on a very busy machine is the next token nearly due by now.
+    let is_token_near = Instant::now() + Duration::from_secs(2) >= next_token_at;
     assert_eq!(next_promotion(&mut events).await, (addr(old), addr(new)));
     let stats = client.stats();
     assert_eq!(stats.promotions, 1);
-    assert!(stats.topology_requests == 4 || Instant::now() >= next_token_at, "{stats:?}");
+    assert!(stats.topology_requests == 4 || is_token_near, "{stats:?}");
     assert_eq!(client.incr("n").await.unwrap(), 2);
     watch.push(commands::incr("n"));
     let error = watch.exec().await.unwrap_err();

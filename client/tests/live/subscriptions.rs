@@ -134,7 +134,8 @@ async fn failed_or_cancelled_call_adds_nothing(binary: &Path) {
 async fn concurrent_changes_leave_exactly_the_final_set(binary: &Path) {
     let server = Server::start(binary, &[]);
     let client = connect(&server).await;
-    let messages = client.subscription();
+    // This channel keeps the connection open. Otherwise PUBLISH could count one that is closing.
+    let messages = client.subscribe("kept").await.unwrap();
     let mut tasks = tokio::task::JoinSet::new();
     for task in 0..8 {
         let (client, handle) = (client.clone(), messages.handle().clone());
@@ -151,5 +152,5 @@ async fn concurrent_changes_leave_exactly_the_final_set(binary: &Path) {
         });
     }
     tasks.join_all().await;
-    expect_listed(&server, "CHANNELS", &["own0", "own1"]).await;
+    expect_listed(&server, "CHANNELS", &["kept", "own0", "own1"]).await;
 }
