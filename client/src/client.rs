@@ -12,23 +12,25 @@ use crate::cache::Cache;
 use crate::credentials::{self, CurrentCredentials};
 use crate::error::Result;
 use crate::events::EventBus;
+use crate::lifecycle::Lifecycle;
 use crate::node::{CircuitState, NodeShared, SendOptions};
 use crate::observe::log;
 use crate::request::{Atomic, Batch, Command, RawKind, Request};
+use crate::sentinel::{Group, POLL_INTERVAL, listener};
 use crate::stats::{Counters, Stats};
 use crate::topology::actor::TopologyActor;
-use crate::topology::bootstrap::bootstrap;
+use crate::topology::bootstrap::{bootstrap, bootstrap_sentinel};
 use crate::topology::hints::{Hint, Hints};
 use crate::topology::source::ClusterSlotsSource;
 use crate::topology::{Kind, Snapshot};
 use crate::value::Value;
 use crate::view::Core;
 
-/// An asynchronous client for a cluster or a standalone server.
+/// An asynchronous client for a cluster, a standalone server or a group that Sentinel manages.
 ///
 /// Clones are cheap and share the connections, topology and cache. All methods take `&self`. The
-/// client runs background tasks on the Tokio runtime on which it connected, until its last clone is
-/// dropped.
+/// client runs background tasks on the Tokio runtime on which it connected, until it is
+/// [closed](Client::close) or its last clone is dropped.
 ///
 /// ```
 /// # tsubame_client_testing::with_url(async |url| {
@@ -77,6 +79,10 @@ const BOOT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The default limit if all seeds refuse the connection or the credentials. It is short, so that a
 /// wrong port or password is reported quickly.
 const REFUSED_TIMEOUT: Duration = Duration::from_millis(500);
+/// The default interval between periodic refreshes of a cluster's topology.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+/// How long [`Client::close`] waits for the background tasks after it has told them to stop.
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reauthenticates the open shared connections whenever the credentials change.
 async fn reauthenticate(core: Weak<Core>, mut current: CurrentCredentials) {
@@ -113,10 +119,17 @@ struct Inner {
     core: Arc<Core>,
 }
 
-impl Drop for Inner {
-    fn drop(&mut self) {
+impl Inner {
+    fn stop_tasks(&self) {
         self.core.hints.close();
         self.core.events.close();
+        self.core.lifecycle.stop();
+    }
+}
+
+impl Drop for Inner {
+    fn drop(&mut self) {
+        self.stop_tasks();
     }
 }
 
@@ -147,7 +160,8 @@ impl Client {
     }
 
     pub(crate) async fn start(mut config: Config) -> Result<Self> {
-        config.current_credentials = credentials::start(&config.credentials).await?;
+        let lifecycle = Arc::new(Lifecycle::new());
+        config.current_credentials = credentials::start(&config.credentials, &lifecycle).await?;
         let config = Arc::new(config);
         let counters = Arc::new(Counters::default());
         let cache = config.cache_bytes_max.map(|max| Arc::new(Cache::new(max, counters.clone())));
@@ -157,16 +171,14 @@ impl Client {
         let deadline = started_at + config.boot_timeout.unwrap_or(BOOT_TIMEOUT);
         let refused_deadline =
             config.boot_timeout.map_or(started_at + REFUSED_TIMEOUT, |_| deadline);
-        let request_timeout = config.topology_timeout;
-        let snapshot = bootstrap(
-            &config.seeds,
-            &*source,
-            &counters,
-            request_timeout,
-            deadline,
-            refused_deadline,
-        )
-        .await?;
+        let group = Group::new(&config);
+        let snapshot = match &group {
+            Some(group) => bootstrap_sentinel(group, &counters, deadline, refused_deadline).await?,
+            None => {
+                let (seeds, timeout) = (&config.seeds, config.topology_timeout);
+                bootstrap(seeds, &*source, &counters, timeout, deadline, refused_deadline).await?
+            }
+        };
         let is_standalone = snapshot.kind() == Kind::Standalone;
         let shared = Arc::new(NodeShared {
             config: config.clone(),
@@ -174,10 +186,11 @@ impl Client {
             hints: hints.clone(),
             events: Arc::new(EventBus::new()),
             cache,
+            lifecycle: lifecycle.clone(),
             runtime: Handle::current(),
         });
         let core = Arc::new(Core::new(shared, snapshot));
-        let actor = TopologyActor {
+        let mut actor = TopologyActor {
             hints,
             source,
             sink: core.clone(),
@@ -187,12 +200,48 @@ impl Client {
             // A standalone server needs no periodic refresh.
             refresh_interval: config
                 .topology_check_every
+                .unwrap_or(Some(REFRESH_INTERVAL))
                 .filter(|_| !is_standalone && config.mode != Mode::Standalone),
-            monitors_lag: config.replica_lag_max.is_some() && !is_standalone,
+            monitors_lag: config.replica_lag_max.is_some() && (!is_standalone || group.is_some()),
         };
-        tokio::spawn(actor.run());
-        tokio::spawn(reauthenticate(Arc::downgrade(&core), config.current_credentials.clone()));
+        if let Some(group) = group {
+            actor.source = Arc::new(group.clone());
+            actor.request_timeout = group.discovery_timeout();
+            actor.refresh_interval = config.topology_check_every.unwrap_or(Some(POLL_INTERVAL));
+            lifecycle.spawn(listener::run(group, core.clone()));
+        }
+        lifecycle.spawn(actor.run());
+        lifecycle.spawn(reauthenticate(Arc::downgrade(&core), config.current_credentials.clone()));
         Ok(Self { inner: Arc::new(Inner { core }) })
+    }
+
+    /// Closes the client and all of its clones gracefully.
+    ///
+    /// New requests fail with [`Error::Closed`](crate::Error::Closed) as soon as this future is
+    /// first polled. Requests in flight continue, including their retries, until they finish or
+    /// time out. A blocking command without a [timeout](crate::Blocking::timeout) is given the
+    /// client's [`timeout`](ClientBuilder::timeout) from now. The client then ends its
+    /// subscriptions, event streams and background tasks, and closes its connections.
+    ///
+    /// The next page of a scan and the next command of a [`Watch`](crate::Watch) are new requests.
+    /// A `Watch` keeps its connection until it is dropped.
+    ///
+    /// `close` can be called more than once. If its future is dropped early, the client keeps
+    /// refusing requests, and another call completes the shutdown.
+    ///
+    /// ```
+    /// # tsubame_client_testing::with_server(async |client| {
+    /// client.set("k", "v").await?;
+    /// client.close().await;
+    /// assert_eq!(client.get("k").await.unwrap_err().kind(), "closed");
+    /// # Ok(()) });
+    /// ```
+    pub async fn close(&self) {
+        let core = self.core();
+        core.lifecycle.drain(core.config.timeout).await;
+        self.inner.stop_tasks();
+        core.registry.all().iter().for_each(|node| node.close());
+        let _ = tokio::time::timeout(STOP_TIMEOUT, core.lifecycle.join()).await;
     }
 
     /// Returns the status of all known nodes, sorted by address. Performs no I/O.

@@ -48,7 +48,8 @@ pub enum TopologyEvent {
     /// These slots have a new owner, according to a topology refresh, a redirection or a detected
     /// failover.
     SlotsMoved(Arc<[Slot]>),
-    /// A replica responded as the primary of its shard while the old primary was unreachable.
+    /// A failover happened. In a cluster, a replica responded as the primary of its shard while the
+    /// old primary was unreachable. With Sentinel, the sentinels named a new primary.
     Promoted {
         /// The old primary.
         from: NodeAddr,
@@ -71,7 +72,8 @@ pub enum TopologyEvent {
     Missed(u64),
 }
 
-/// A stream of [`TopologyEvent`]s. It buffers up to 256 events and ends when the client is dropped.
+/// A stream of [`TopologyEvent`]s. It buffers up to 256 events and ends when the client is closed
+/// or dropped.
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -144,7 +146,7 @@ impl Listener {
 }
 
 impl TopologyEvents {
-    /// Waits for the next event. Returns `None` after the client has been dropped.
+    /// Waits for the next event. Returns `None` after the client has been closed or dropped.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {

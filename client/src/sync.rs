@@ -156,6 +156,20 @@ impl Client {
         Ok(Subscription { inner, runtime: self.runtime.clone() })
     }
 
+    /// Closes the client and all of its clones gracefully. See [`crate::Client::close`].
+    ///
+    /// ```
+    /// # tsubame_client_testing::with_url_blocking(|url| {
+    /// use tsubame_client::{commands, sync::Client};
+    /// let client = Client::connect(&url)?;
+    /// client.close();
+    /// assert_eq!(client.run(commands::ping()).unwrap_err().kind(), "closed");
+    /// # Ok(()) });
+    /// ```
+    pub fn close(&self) {
+        self.runtime.block_on(self.inner.close());
+    }
+
     /// Returns the underlying asynchronous client.
     ///
     /// ```
@@ -289,7 +303,7 @@ pub struct Subscription {
 
 impl Subscription {
     /// Waits up to `timeout` for the next event. Returns `None` on timeout, or after the client has
-    /// been dropped.
+    /// been closed or dropped.
     ///
     /// ```
     /// # tsubame_client_testing::with_url_blocking(|url| {
@@ -302,5 +316,33 @@ impl Subscription {
     pub fn next(&mut self, timeout: Duration) -> Option<Event> {
         let next = async { tokio::time::timeout(timeout, self.inner.next()).await };
         self.runtime.block_on(next).ok().flatten()
+    }
+
+    /// Adds channels, and waits until the server has confirmed all of them. See
+    /// [`SubscriptionHandle::subscribe`](crate::SubscriptionHandle::subscribe) for the errors.
+    ///
+    /// ```
+    /// # tsubame_client_testing::with_url_blocking(|url| {
+    /// let client = tsubame_client::sync::Client::connect(&url)?;
+    /// let news = client.subscribe(["news"])?;
+    /// news.subscribe(["sport"])?;
+    /// # Ok(()) });
+    /// ```
+    pub fn subscribe<M>(&self, channels: impl Args<M>) -> Result<()> {
+        self.runtime.block_on(self.inner.handle().subscribe(channels))
+    }
+
+    /// Removes channels. See
+    /// [`SubscriptionHandle::unsubscribe`](crate::SubscriptionHandle::unsubscribe).
+    ///
+    /// ```
+    /// # tsubame_client_testing::with_url_blocking(|url| {
+    /// let client = tsubame_client::sync::Client::connect(&url)?;
+    /// let news = client.subscribe(["news"])?;
+    /// news.unsubscribe(["news"])?;
+    /// # Ok(()) });
+    /// ```
+    pub fn unsubscribe<M>(&self, channels: impl Args<M>) -> Result<()> {
+        self.runtime.block_on(self.inner.handle().unsubscribe(channels))
     }
 }

@@ -4,6 +4,7 @@
 
 mod adapters;
 mod basics;
+mod close;
 mod consumer;
 mod cookbook;
 mod ergonomics;
@@ -11,8 +12,10 @@ mod features;
 mod mapping;
 mod readme;
 mod security;
+mod sentinel;
 mod slot_moves;
 mod streams;
+mod subscriptions;
 #[path = "../support/mod.rs"]
 mod support;
 mod table;
