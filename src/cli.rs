@@ -24,9 +24,9 @@ use crate::process::limits;
 
 const NO_SENTINEL_MODE: &str = "\
 Tsubame has no Sentinel mode. For automatic failover, use one of the following:
-  * A cluster, which needs no Sentinel. See `tsubame help cluster create` and docs/cluster.md.
-  * Valkey's Sentinel, which can monitor Tsubame servers: `valkey-server sentinel.conf --sentinel`.
-    See docs/sentinel.md.";
+  * A replication group, whose members answer Sentinel clients themselves. Try
+    `tsubame local-cluster --sentinel`, and see docs/replication-groups.md.
+  * A cluster. See `tsubame help cluster create` and docs/cluster.md.";
 
 /// The names under which the server is commonly started.
 const SERVER_NAMES: [&str; 3] = ["tsubame", "redis-server", "valkey-server"];

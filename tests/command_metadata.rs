@@ -12,6 +12,7 @@ const NOT_IN_VALKEY: &[(&str, &str)] = &[
     ("blmovem", "Redis 8.10"),
     ("client|trace", "Tsubame"),
     ("cluster|consistency", "Tsubame"),
+    ("cluster|members", "Tsubame"),
     ("cluster|migration", "Redis 8.4"),
     ("cluster|share", "Tsubame"),
     ("cluster|unshare", "Tsubame"),

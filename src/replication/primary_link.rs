@@ -325,6 +325,8 @@ impl PrimaryLink {
     /// With strong consistency, waits until the other node acts as the primary of the latest term.
     /// The data of any other node must not replace this copy.
     async fn wait_for_term(&self, connection: &mut PrimaryConnection) -> Result<(), LinkError> {
+        // Commits may be waiting for this replica, so the first retries are quick.
+        let mut delay = Duration::from_millis(1);
         while let Some(consensus) = self.server.strong() {
             match consensus.required_term() {
                 Ok(None) => break,
@@ -340,7 +342,8 @@ impl PrimaryLink {
                 }
                 Err(_) => {}
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(delay).await;
+            delay = POLL_INTERVAL.min(delay * 3 / 2);
         }
         Ok(())
     }

@@ -49,6 +49,8 @@ pub(crate) struct Context<'a> {
     pub(crate) answers: &'a Answers,
     /// Gossip has flagged the primary as failed.
     pub(crate) is_primary_flagged: bool,
+    /// The host of the primary refuses connections, so its process has probably ended.
+    pub(crate) is_primary_refusing: bool,
     /// This node receives a snapshot or the replication stream.
     pub(crate) is_linked: bool,
     /// `CLUSTER FAILOVER` has asked this node to take over.
@@ -111,15 +113,17 @@ impl Election {
                 && cx.rank(peer) > cx.rank(own)
         };
         let rank = if cx.is_manual { 0 } else { peers().filter(is_better).count() as u64 };
+        let has_copies = members.len() >= record.copies_needed(cx.copies_min);
         let has_answered = |member: &Member| {
             let answer = cx.answers.get(&member.node);
             member.node == me.node
+                || *member == record.primary.member && has_copies && self.is_primary_silent(cx)
                 || answer
                     .is_some_and(|(it, sent_ms)| *sent_ms >= started_ms && it.incarnation.is_some())
         };
         let survey_ms = match () {
             () if record.members.iter().all(has_answered) => 0,
-            () if members.len() >= record.copies_needed(cx.copies_min) || cx.is_manual => SURVEY_MS,
+            () if has_copies || cx.is_manual => SURVEY_MS,
             // The shard could not serve anyway, and the other members may be starting.
             () => SURVEY_MS.max(timeout_ms / 2),
         };
@@ -128,16 +132,20 @@ impl Election {
     }
 
     fn has_primary_failed(&self, cx: &Context<'_>) -> bool {
-        let is_overdue = |time_ms: u64| cx.now_ms.saturating_sub(time_ms) > cx.timeout_ms;
-        let answer = cx.answer_of(&cx.record.primary.member.node);
-        let has_resigned = answer.is_some_and(|(primary, _)| {
-            primary.revision >= self.term && primary.claimed_term != Some(self.term)
-        });
-        let is_silent = answer.is_none_or(|(_, sent_ms)| is_overdue(sent_ms));
+        let has_resigned =
+            cx.answer_of(&cx.record.primary.member.node).is_some_and(|(primary, _)| {
+                primary.revision >= self.term && primary.claimed_term != Some(self.term)
+            });
         let is_cut_off = cx.now_ms.saturating_sub(self.linked_ms) > 2 * cx.timeout_ms;
-        has_resigned
-            || is_cut_off
-            || is_overdue(self.observed_ms) && (is_silent || cx.is_primary_flagged)
+        let is_flagged = cx.is_primary_flagged && cx.now_ms - self.observed_ms > cx.timeout_ms;
+        has_resigned || is_cut_off || is_flagged || self.is_primary_silent(cx)
+    }
+
+    /// A successor has to wait out its promise in any case, which takes half the node timeout.
+    fn is_primary_silent(&self, cx: &Context<'_>) -> bool {
+        let answered_ms = cx.answer_of(&cx.record.primary.member.node).map_or(0, |it| it.1);
+        let limit_ms = if cx.is_primary_refusing { cx.timeout_ms / 2 } else { cx.timeout_ms };
+        cx.now_ms.saturating_sub(answered_ms.max(self.observed_ms)) > limit_ms
     }
 
     /// Decides whether an eligible node takes over. Nodes that cannot reach each other would

@@ -10,6 +10,8 @@ pub enum ConsensusError {
     NoQuorum,
     #[error("Node {0} did not answer: {1}")]
     Unreachable(NodeId, String),
+    #[error("Node {0} refuses connections")]
+    NotRunning(NodeId),
     #[error("Node {0} is not a Tsubame server that supports consensus")]
     Foreign(NodeId),
     #[error("The cluster does not use strong consistency")]

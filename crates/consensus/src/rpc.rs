@@ -60,7 +60,10 @@ impl Transport {
         let response = timeout(time_limit, self.round_trip(node, &encode(request))).await;
         let response = response.unwrap_or_else(|elapsed| Err(elapsed.into()));
         let Response { bytes, is_authenticated } =
-            response.map_err(|error| ConsensusError::Unreachable(node, error.to_string()))?;
+            response.map_err(|error| match error.kind() {
+                io::ErrorKind::ConnectionRefused => ConsensusError::NotRunning(node),
+                _ => ConsensusError::Unreachable(node, error.to_string()),
+            })?;
         self.admit(decode(&bytes)?, is_authenticated)
     }
 

@@ -217,7 +217,7 @@ guides! {
     moving_tls: "moving-tls.md",
     persistence: "persistence.md",
     backup: "backup.md",
-    sentinel: "sentinel.md",
+    replication_groups: "replication-groups.md",
     cluster: "cluster.md",
     shared_configuration: "shared-configuration.md",
     strong_consistency: "strong-consistency.md",

@@ -87,11 +87,14 @@ pub(super) fn restart_from_files(plan: &Plan, deployment: &mut Deployment<'_>, r
         // A primary of a strong cluster serves no keys without its replicas.
         leave_strong_mode(deployment);
     }
+    // The primary of a group serves no keys without its replicas, so it restarts as a standalone.
+    let primaries = deployment.primaries();
+    let saved: Vec<_> = primaries.iter().map(|node| digests(&deployment.servers[*node])).collect();
+    deployment.group_members.clear();
     for (replica, _) in deployment.replicas() {
         deployment.servers[replica].kill();
     }
-    for node in deployment.primaries() {
-        let before = digests(&deployment.servers[node]);
+    for (node, before) in primaries.into_iter().zip(saved) {
         if plan.persistence == Persistence::Rdb || rng.random() {
             shut_down(&mut deployment.servers[node], Some("SHUTDOWN NOW"));
         } else {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use super::plan::{Feature, Plan};
 use super::tier;
 use crate::backup::Storage;
-use crate::support::{Client, Reply, Server, TEST_TIMEOUT, encode};
+use crate::support::{Client, Reply, Server, TEST_TIMEOUT, encode, free_port};
 
 /// Bytes that a primary may grow by in one phase before it evicts. Connections and scripts need
 /// most of this.
@@ -151,7 +151,7 @@ impl Router {
     }
 }
 
-/// One or two primaries, each with an optional replica.
+/// One or two primaries, each with an optional replica, or a replication group.
 pub(super) struct Deployment<'a> {
     plan: &'a Plan,
     pub(super) servers: Vec<Server>,
@@ -159,6 +159,8 @@ pub(super) struct Deployment<'a> {
     primary_of: Vec<Option<usize>>,
     primary: Arc<AtomicU16>,
     redirections: Arc<RwLock<()>>,
+    /// The addresses of the members of a replication group. Without them, a server is standalone.
+    pub(super) group_members: Vec<String>,
     /// Declared after the servers, so that they end before their storage is removed.
     pub(super) backup: Option<Storage>,
 }
@@ -170,10 +172,18 @@ impl<'a> Deployment<'a> {
         if plan.has(Feature::Replicas) {
             primary_of.extend((0..shards).map(Some));
         }
-        let (primary, redirections) = Default::default();
+        primary_of.extend(plan.has(Feature::Group).then_some(Some(0)));
+        let (primary, redirections, group_members) = Default::default();
         let backup = plan.has(Feature::Backup).then(Storage::directory);
-        let mut this =
-            Self { plan, servers: Vec::new(), primary_of, primary, redirections, backup };
+        let mut this = Self {
+            plan,
+            servers: Vec::new(),
+            primary_of,
+            primary,
+            redirections,
+            group_members,
+            backup,
+        };
         for node in 0..this.primary_of.len() {
             let options = this.options(node);
             this.servers.push(Server::start(&options.iter().map(|it| &**it).collect::<Vec<_>>()));
@@ -181,6 +191,8 @@ impl<'a> Deployment<'a> {
         this.primary.store(this.port(0), Ordering::Relaxed);
         if plan.is_cluster() {
             this.form_cluster();
+        } else if plan.has(Feature::Group) {
+            this.form_group();
         }
         this.wait_until_stable();
         this
@@ -258,13 +270,16 @@ impl<'a> Deployment<'a> {
     /// Waits until no slot is moving and every replica is linked to its primary.
     pub(super) fn wait_until_stable(&mut self) {
         for port in self.servers.iter().map(|server| server.port) {
-            if self.plan.is_cluster() {
+            if self.plan.has_bus() {
                 eventually(|| cluster_is_stable(port));
             }
         }
-        if self.plan.is_cluster() {
+        if self.plan.has_bus() {
             // A restarted primary hands over to a replica that has received more of the log.
             self.primary_of = eventually(|| self.cluster_roles());
+        }
+        if self.plan.has(Feature::Group) {
+            self.primary.store(self.port(self.primaries()[0]), Ordering::Relaxed);
         }
         for (replica, _) in self.replicas() {
             self.wait_for_link(replica);
@@ -273,7 +288,7 @@ impl<'a> Deployment<'a> {
 
     /// With strong consistency, waits until each shard can lose any one of its copies.
     pub(super) fn wait_for_copies(&mut self) {
-        if self.plan.has(Feature::Strong) {
+        if self.plan.has(Feature::Strong) || self.plan.has(Feature::Group) {
             self.wait_until_stable();
         }
     }
@@ -293,8 +308,8 @@ impl<'a> Deployment<'a> {
         };
         let roles: Vec<Option<usize>> = self.servers.iter().map(primary_of).collect();
         let primaries = roles.iter().filter(|primary| primary.is_none()).count();
-        let is_settled =
-            primaries == 2 && roles.iter().flatten().all(|node| roles[*node].is_none());
+        let is_settled = primaries == self.primaries().len()
+            && roles.iter().flatten().all(|node| roles[*node].is_none());
         if is_settled { Ok(roles) } else { Err(format!("the roles do not settle: {roles:?}")) }
     }
 
@@ -314,10 +329,35 @@ impl<'a> Deployment<'a> {
         if let Some(Storage { url, .. }) = &self.backup {
             options.extend(command!["--backup-url", url, "--backup-snapshot-interval", 2]);
         }
-        if let Some(primary) = self.primary_of[node].filter(|_| !self.plan.is_cluster()) {
+        if !self.group_members.is_empty() {
+            options.extend(command![
+                "--group-name",
+                "swarm",
+                "--group-members",
+                self.group_members.join(","),
+                "--cluster-bus-secret",
+                "0123456789abcdef",
+                "--cluster-node-timeout",
+                5000,
+                "--sentinel-port",
+                free_port()
+            ]);
+        }
+        if let Some(primary) = self.primary_of[node].filter(|_| !self.plan.has_bus()) {
             options.extend(command!["--replicaof", format!("127.0.0.1 {}", self.port(primary))]);
         }
         options
+    }
+
+    /// Converts the running servers, whose ports are known only now.
+    fn form_group(&mut self) {
+        self.group_members =
+            self.servers.iter().map(|it| format!("127.0.0.1:{}", it.port)).collect();
+        for node in 0..self.servers.len() {
+            self.servers[node].kill();
+            let options = self.options(node);
+            self.servers[node].start_again(&options.iter().map(|it| &**it).collect::<Vec<_>>());
+        }
     }
 
     fn form_cluster(&self) {

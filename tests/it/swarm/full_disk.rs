@@ -14,7 +14,7 @@ const NODES_CONF_BYTES_MAX: u64 = 8192;
 /// Makes writes to files fail: all of them, or those that extend the AOF beyond a random point.
 pub(super) fn fill(plan: &Plan, server: &Server, rng: &mut StdRng) {
     let bytes = if rng.random() { 0 } else { incr_file_bytes(server) + rng.random_range(0..4000) };
-    let bytes_min = if plan.is_cluster() { NODES_CONF_BYTES_MAX } else { 0 };
+    let bytes_min = if plan.has_bus() { NODES_CONF_BYTES_MAX } else { 0 };
     limit_file_size(server, Some(bytes.max(bytes_min)));
 }
 

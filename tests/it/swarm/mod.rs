@@ -53,6 +53,12 @@ fn features_in_random_combination_lose_no_data() {
     }
 }
 
+#[test]
+#[ignore = "slow"]
+fn features_in_a_replication_group_lose_no_data() {
+    run_seed(plan::GROUP_SEED);
+}
+
 fn run_seed(seed: u64) {
     let rng = &mut StdRng::seed_from_u64(seed);
     let plan = Plan::random(seed, rng);

@@ -85,7 +85,9 @@ impl<'a> Operator<'a> {
     pub(super) fn recover(&mut self, deployment: &mut Deployment<'_>) -> Option<Instant> {
         let (node, has_crashed) = self.stopped?;
         deployment.start_again(node);
-        (has_crashed && self.plan.persistence == Persistence::Rdb).then_some(self.saved_until)
+        let has_only_snapshot =
+            self.plan.persistence == Persistence::Rdb && !self.plan.has(Feature::Group);
+        (has_crashed && has_only_snapshot).then_some(self.saved_until)
     }
 
     /// Records that the data was checked. After a restart, all of it came from the files.
@@ -98,7 +100,7 @@ impl<'a> Operator<'a> {
     fn choose_ending(&mut self) -> PhaseEnd {
         let has = |feature| self.plan.has(feature);
         let may_crash = self.plan.allows_crash();
-        let may_promote = has(Feature::Replicas) && !self.plan.is_cluster();
+        let may_promote = has(Feature::Replicas) && !self.plan.has_bus();
         let endings = [
             (PhaseEnd::Nothing, true),
             (PhaseEnd::Shutdown, has(Feature::Shutdown)),
@@ -142,6 +144,7 @@ impl<'a> Operator<'a> {
                 key_migration::move_group(deployment, group, crashes, &mut self.rng);
             }
             80..100 if has(Feature::SlotMigration) => self.migrate_slot(deployment),
+            80..83 if has(Feature::Group) => self.fail_over(deployment),
             100..103 if has(Feature::FullDisk) => self.fill_disk(deployment, node),
             103..115 if has(Feature::ClientKill) => kill_busy_clients(port),
             115..119 if has(Feature::TierFaults) => self.fail_tier(deployment, port),
@@ -152,6 +155,18 @@ impl<'a> Operator<'a> {
             }
             _ => {}
         }
+    }
+
+    fn fail_over(&mut self, deployment: &mut Deployment<'_>) {
+        deployment.wait_for_copies();
+        let (replica, _) = *deployment.replicas().choose(&mut self.rng).expect("some");
+        let port = deployment.port(replica);
+        println!("  failover (port {port})");
+        eventually(|| match &*info(port, "role") {
+            "master" => Ok(()),
+            _ => Err(format!("{:?}", call_once(port, "CLUSTER FAILOVER").map(|it| text(&it)))),
+        });
+        deployment.wait_until_stable();
     }
 
     /// Lets the clients, and possibly a snapshot, run into a full disk on one server.

@@ -11,6 +11,9 @@ use crate::migration::resharding::crc16;
 /// This seed always enables [`Feature::Strong`], which is too rare for the few seeds that CI runs.
 const STRONG_SEED: u64 = 3;
 
+/// This seed always enables [`Feature::Group`]. CI runs it beside the others.
+pub(super) const GROUP_SEED: u64 = 0;
+
 /// Declares [`Feature`] together with the list of its variants.
 macro_rules! features {
     ($($(#[$doc:meta])* $name:ident,)+) => {
@@ -84,6 +87,8 @@ features! {
     VectorSets,
     /// Strong consistency, in a cluster with replicas.
     Strong,
+    /// A replication group of three nodes, with planned failovers.
+    Group,
 }
 
 use Feature::*;
@@ -110,11 +115,17 @@ pub(super) struct Plan {
 
 impl Plan {
     pub(super) fn random(seed: u64, rng: &mut StdRng) -> Self {
-        let is_on =
-            |feature: &Feature| *feature != Strong && rng.random_bool(feature.probability());
+        let is_on = |feature: &Feature| {
+            ![Strong, Group].contains(feature) && rng.random_bool(feature.probability())
+        };
         let mut features: BTreeSet<Feature> = Feature::ALL.iter().copied().filter(is_on).collect();
         features.extend(required_features());
         features.extend((seed == STRONG_SEED).then_some(Strong));
+        features.extend((seed == GROUP_SEED).then_some(Group));
+        if features.contains(&Group) {
+            features.retain(|feature| !feature.needs_cluster() && *feature != Strong);
+            features.insert(Replicas);
+        }
         if features.contains(&Strong) {
             features.extend([Replicas, SlotMigration]);
             features.remove(&KeyMigration);
@@ -152,6 +163,9 @@ impl Plan {
         if is_cluster && plan.has(Replicas) && !plan.has(KeyMigration) && rng.random() {
             plan.features.insert(Strong);
         }
+        if !is_cluster && plan.has(Replicas) && seed.is_multiple_of(2) {
+            plan.features.insert(Group);
+        }
         plan
     }
 
@@ -161,6 +175,11 @@ impl Plan {
 
     pub(super) fn is_cluster(&self) -> bool {
         self.features.iter().any(|feature| feature.needs_cluster())
+    }
+
+    /// Whether the nodes decide about their roles themselves.
+    pub(super) fn has_bus(&self) -> bool {
+        self.is_cluster() || self.has(Group)
     }
 
     /// Whether the nodes share users, functions and a setting. That needs three voters.

@@ -54,6 +54,7 @@ impl Consensus {
         contacts
             .retain(|node, contact| intervals.contains_key(node) || !contact.task.is_finished());
         state.answers.retain(|node, _| intervals.contains_key(node));
+        state.not_running.retain(|node| intervals.contains_key(node));
         let news = (state.revision(), state.active_term().is_some(), state.election.started_ms());
         for (node, interval_ms) in intervals {
             let is_due = |last: &Contact| {
@@ -98,8 +99,12 @@ impl Consensus {
         let sent_term = status.active_term;
         let heartbeat = Heartbeat { status, metadata, has_promised: false, promise_ms: None };
         let request = Request::Heartbeat(Box::new(heartbeat));
-        let answer: Heartbeat = self.transport.call(node, &request, self.request_timeout()).await?;
-        let Heartbeat { status, metadata, has_promised, promise_ms } = answer;
+        let answer = self.transport.call(node, &request, self.request_timeout()).await;
+        _ = match answer {
+            Err(ConsensusError::NotRunning(_)) => self.state.lock().not_running.insert(node),
+            _ => self.state.lock().not_running.remove(&node),
+        };
+        let Heartbeat { status, metadata, has_promised, promise_ms } = answer?;
         self.check_same_group(&status)?;
         if let Some(metadata) = metadata {
             self.adopt(metadata).await?;
@@ -116,6 +121,9 @@ impl Consensus {
         self.release_promise(&mut state, &status);
         if state.answers.get(&node).is_none_or(|(_, last_ms)| *last_ms <= sent_ms) {
             state.answers.insert(node, (status.clone(), sent_ms));
+        }
+        if state.election.started_ms().is_some() {
+            self.notify();
         }
         Ok(status)
     }

@@ -196,7 +196,9 @@ impl Consensus {
         let mut proposal: Option<JoinHandle<()>> = None;
         let mut last_ms = monotonic_ms();
         loop {
-            self.next_tick(&mut changes, TICK).await;
+            // Writes are paused while this replica catches up in a manual failover.
+            let interval = if self.state.lock().view.is_taking_over { TICK / 10 } else { TICK };
+            self.next_tick(&mut changes, interval).await;
             if self.host.is_stalled() {
                 continue;
             }
@@ -238,7 +240,7 @@ impl Consensus {
             }
             return Some(Change::AddShard { shard, primary });
         };
-        let State { term, election, unconfirmed, answers, view, fences, .. } = state;
+        let State { term, election, unconfirmed, answers, not_running, view, fences, .. } = state;
         let update = if own.claimed_term.is_some() {
             *election = Election::default();
             let (term, online) =
@@ -259,6 +261,7 @@ impl Consensus {
                 own: &own,
                 answers,
                 is_primary_flagged: primary.is_some_and(|primary| primary.has_failed),
+                is_primary_refusing: not_running.contains(&record.primary.member.node),
                 is_linked: view.repl.is_streaming || view.repl.is_loading,
                 is_manual: view.is_failover_requested,
                 now_ms,

@@ -48,6 +48,8 @@ pub(super) struct State {
     pub(super) clock: ShardClock,
     pub(super) election: Election,
     pub(super) answers: Answers,
+    /// The nodes that refused the connection for the last heartbeat.
+    pub(super) not_running: BTreeSet<NodeId>,
     /// The slot migrations for which commands are suspended, and whether each is still wanted.
     pub(super) fences: BTreeMap<NodeId, bool>,
     /// The last result that was published for clients, and when they last needed no wait.
@@ -145,6 +147,7 @@ impl State {
             clock: ShardClock::new(local.clock_offset_ms, system_ms(), now_ms),
             election: Election::default(),
             answers: Answers::new(),
+            not_running: BTreeSet::new(),
             fences: BTreeMap::new(),
             admission: Admission::Run,
             admitted_ms: now_ms,
