@@ -124,8 +124,8 @@ impl SnapshotScheduler {
         loop {
             let delay = self.server.config.repl_diskless_sync_delay.get().max(0) as u64;
             let left = Duration::from_secs(delay).saturating_sub(started.elapsed());
-            // With too few copies, the shard refuses writes until the synchronization is complete.
-            if left.is_zero() || self.server.strong().is_some_and(|it| it.lacks_copies()) {
+            // With strong consistency, the shard lacks a copy until the synchronization is complete.
+            if left.is_zero() || self.server.strong().is_some() {
                 return;
             }
             if !std::mem::replace(&mut has_logged, true) {

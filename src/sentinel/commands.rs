@@ -73,6 +73,9 @@ impl Call<'_> {
                 self.authenticate((args.len() == 3).then(|| args.at(1)), args.at(args.len() - 1))?;
                 self.reply.ok();
             }
+            (b"hello" | b"ping" | b"subscribe" | b"psubscribe", _) if self.is_isolated() => {
+                return Err(self.turn_away());
+            }
             (b"hello", _) => self.hello()?,
             _ if self.needs_password() => return Err("NOAUTH Authentication required.".to_owned()),
             (b"ping", 1..=2) if is_subscribed => {
@@ -111,6 +114,16 @@ impl Call<'_> {
             }
         }
         Ok(())
+    }
+
+    fn is_isolated(&self) -> bool {
+        Topology::read(self.sentinel).is_none_or(|topology| topology.is_isolated())
+    }
+
+    /// Closes the connection. Some clients ask another node only if this one appears to be down.
+    fn turn_away(&mut self) -> String {
+        self.session.is_closing = true;
+        "MASTERDOWN This node has no contact with its group. Ask another one.".to_owned()
     }
 
     fn needs_password(&self) -> bool {
@@ -275,14 +288,17 @@ impl Call<'_> {
     }
 
     async fn sentinel(&mut self) -> Outcome {
+        let is_local = ["ckquorum", "help", "myid"].iter().any(|name| self.args.is(1, name));
+        if !is_local && self.is_isolated() {
+            return Err(self.turn_away());
+        }
         let (name, topology) = (&self.sentinel.name, Topology::read(self.sentinel));
         let is_named = self.args.get(2) == Some(name.as_bytes());
         let named = || topology.as_ref().filter(|_| is_named).ok_or(NO_SUCH_GROUP.to_owned());
         let (subcommand, reply) = (self.args.at(1).to_ascii_lowercase(), &mut self.reply);
         match (&subcommand[..], self.args.len()) {
             (b"get-master-addr-by-name" | b"get-primary-addr-by-name", 3) => {
-                // After a null reply, clients ask the next node.
-                let Some(topology) = named().ok().filter(|it| !it.is_isolated()) else {
+                let Ok(topology) = named() else {
                     reply.null_array();
                     return Ok(());
                 };

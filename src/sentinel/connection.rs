@@ -65,7 +65,10 @@ pub(super) async fn serve(sentinel: &Sentinel, socket: TcpStream, id: i64) -> io
                 input.extend_from_slice(&chunk[..len]);
                 session.run_requests(sentinel, &mut input, &mut output).await;
             }
-            event = events.recv() => session.deliver(&event.map_err(io::Error::other)?, &mut output),
+            event = events.recv() => match event.map_err(io::Error::other)? {
+                Some(event) => session.deliver(&event, &mut output),
+                None => session.is_closing = true,
+            },
         }
         timeout(IO_TIMEOUT, async {
             stream.write_all(&std::mem::take(&mut output)).await?;

@@ -40,7 +40,8 @@ pub(super) struct Sentinel {
     pub(super) consensus: Arc<Consensus>,
     pub(super) name: String,
     pub(super) port: u16,
-    pub(super) events: broadcast::Sender<Event>,
+    /// `None` closes all connections.
+    pub(super) events: broadcast::Sender<Option<Event>>,
     pub(super) connections: AtomicUsize,
 }
 
@@ -102,7 +103,10 @@ async fn watch(sentinel: &Sentinel) {
         let Some(now) = Topology::read(sentinel) else { continue };
         for event in last.iter().flat_map(|last| events::between(&sentinel.name, last, &now)) {
             // This fails if there is no subscriber.
-            _ = sentinel.events.send(event);
+            _ = sentinel.events.send(Some(event));
+        }
+        if now.is_isolated() && last.as_ref().is_some_and(|last: &Topology| !last.is_isolated()) {
+            _ = sentinel.events.send(None);
         }
         last = Some(now);
     }

@@ -260,6 +260,14 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_CONSISTENCY cluster_consistency<M>(what: args<M>) -> ();
+    /// `CLUSTER MEMBERS`: Lists the nodes of a replication group, in the format of `CLUSTER NODES` (Tsubame).
+    ///
+    /// ```
+    /// # tsubame_client_testing::with_cluster(async |client| {
+    /// assert!(client.cluster_members().await?.contains("myself"));
+    /// # Ok(()) });
+    /// ```
+    CLUSTER_MEMBERS cluster_members() -> String;
     /// `CLUSTER SHARE`: Gives all nodes the `USERS`, `FUNCTIONS` or `CONFIG name ...` of one node (Tsubame).
     ///
     /// ```

@@ -135,6 +135,7 @@ pub(crate) mod commands {
     pub(crate) static CLUSTER_KEYSLOT: CommandInfo = CommandInfo { name: "CLUSTER KEYSLOT", encoded: b"$7\r\nCLUSTER\r\n$7\r\nKEYSLOT\r\n", words: 2, arity: 3, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static CLUSTER_LINKS: CommandInfo = CommandInfo { name: "CLUSTER LINKS", encoded: b"$7\r\nCLUSTER\r\n$5\r\nLINKS\r\n", words: 2, arity: 2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static CLUSTER_MEET: CommandInfo = CommandInfo { name: "CLUSTER MEET", encoded: b"$7\r\nCLUSTER\r\n$4\r\nMEET\r\n", words: 2, arity: -4, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static CLUSTER_MEMBERS: CommandInfo = CommandInfo { name: "CLUSTER MEMBERS", encoded: b"$7\r\nCLUSTER\r\n$7\r\nMEMBERS\r\n", words: 2, arity: 2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static CLUSTER_MIGRATESLOTS: CommandInfo = CommandInfo { name: "CLUSTER MIGRATESLOTS", encoded: b"$7\r\nCLUSTER\r\n$12\r\nMIGRATESLOTS\r\n", words: 2, arity: -4, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static CLUSTER_MIGRATION: CommandInfo = CommandInfo { name: "CLUSTER MIGRATION", encoded: b"$7\r\nCLUSTER\r\n$9\r\nMIGRATION\r\n", words: 2, arity: -4, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static CLUSTER_MYID: CommandInfo = CommandInfo { name: "CLUSTER MYID", encoded: b"$7\r\nCLUSTER\r\n$4\r\nMYID\r\n", words: 2, arity: 2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
@@ -693,6 +694,7 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::CLUSTER_KEYSLOT,
     &commands::CLUSTER_LINKS,
     &commands::CLUSTER_MEET,
+    &commands::CLUSTER_MEMBERS,
     &commands::CLUSTER_MIGRATESLOTS,
     &commands::CLUSTER_MIGRATION,
     &commands::CLUSTER_MYID,

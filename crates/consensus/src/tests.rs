@@ -222,17 +222,17 @@ fn shard_clock_survives_delayed_answers_and_steps_of_the_system_clock() {
 
 #[test]
 fn election_timeout_follows_the_disks_and_the_node_timeout() {
-    for (election_ms, running_ms, save_ms, elections, expected) in [
-        (300, 60_000, 200, 2, None),
-        (300, 100, 1200, 1, Some(3600)),
-        (300, 100, 5, 3, Some(600)),
+    for (election_ms, settled_ms, save_ms, elections, expected) in [
+        (300, 0, 200, 2, None),
+        (300, 0, 1200, 1, Some(3600)),
+        (300, 0, 5, 3, Some(600)),
         (3600, 60_000, 1200, 0, None),
-        (3600, 10_000, 5, 0, None),
+        (3600, 1000, 5, 0, None),
         (3600, 60_000, 5, 0, Some(300)),
         (150, 100, 5, 0, Some(300)),
-        (16_000, 100, 60_000, 9, None),
+        (16_000, 0, 60_000, 9, None),
     ] {
-        let seen = Observation { election_ms, running_ms, save_ms, elections };
+        let seen = Observation { election_ms, settled_ms, save_ms, elections };
         assert_eq!(seen.better_timeout(300), expected, "{seen:?}");
     }
 }

@@ -54,7 +54,10 @@ fn clients_of_the_wrong_node_are_disconnected() {
     group.nodes.iter_mut().for_each(|node| node.kill());
     group.start_again(0);
     assert!(group.call(0, "GET key").starts_with("-MASTERDOWN "));
-    assert_eq!(group.ask(0, "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster"), "*-1");
+    for line in ["SENTINEL GET-MASTER-ADDR-BY-NAME mymaster", "HELLO 3", "PING"] {
+        assert!(group.ask(0, line).starts_with("-MASTERDOWN "), "{line}");
+    }
+    assert!(group.ask(0, "SENTINEL CKQUORUM mymaster").starts_with("-NOQUORUM "));
 }
 
 #[test]

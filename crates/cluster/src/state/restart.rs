@@ -193,7 +193,9 @@ impl Cluster {
     }
 
     fn report_own_failure(&mut self) {
-        let Some(recovery) = &mut self.recovery else { return };
+        // With consensus, the other nodes learn from its heartbeats that this one has restarted.
+        let is_managed = self.is_managed();
+        let Some(recovery) = self.recovery.as_mut().filter(|_| !is_managed) else { return };
         if recovery.report_at.is_some_and(|at| self.now < at) {
             return;
         }

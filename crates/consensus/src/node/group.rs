@@ -27,7 +27,7 @@ pub(super) const OPERATION_TIMEOUT: Duration = Duration::from_secs(20);
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 /// The interval at which a disk that was slow is measured again.
-const MEASURE_INTERVAL: Duration = Duration::from_secs(30);
+const MEASURE_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The shortest interval between reports of why the group cannot be created.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -236,7 +236,7 @@ impl Consensus {
     ) -> Result<(), ConsensusError> {
         let (base_ms, seen) =
             (base_election_ms(self.state.lock().view.timeout_ms), voter.observe());
-        if seen.is_review_due(base_ms) || seen.save_ms > base_ms {
+        if seen.is_review_due(base_ms) || seen.save_ms > base_ms && seen.settled_ms > 0 {
             store.measure(MEASURE_INTERVAL).await?;
         }
         // A restart would end the term of a leader.

@@ -6,14 +6,15 @@
 /// The longest election timeout.
 const ELECTION_MS_MAX: u64 = 16_000;
 
-/// A timeout that was raised is reviewed after this time.
-const REVIEW_MS: u64 = 30_000;
+/// A timeout that was raised is reviewed once there has been a leader for this time.
+const REVIEW_MS: u64 = 3000;
 
 /// What a voter has observed since it started.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Observation {
     pub(crate) election_ms: u64,
-    pub(crate) running_ms: u64,
+    /// For how long it has known a leader without interruption.
+    pub(crate) settled_ms: u64,
     /// The duration of the last write to its log.
     pub(crate) save_ms: u64,
     /// The number of elections since it last knew a leader.
@@ -42,6 +43,6 @@ impl Observation {
 
     /// Returns `true` if the timeout may be longer than necessary.
     pub(crate) fn is_review_due(&self, base_ms: u64) -> bool {
-        self.elections == 0 && self.running_ms > REVIEW_MS && base_ms < self.election_ms * 2 / 3
+        self.settled_ms > REVIEW_MS && base_ms < self.election_ms * 2 / 3
     }
 }

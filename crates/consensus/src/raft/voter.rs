@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use openraft::rt::WatchReceiver;
 use openraft::{
     ChangeMembers, Config, EmptyNode, Instant, Raft, ReadPolicy, ServerState, SnapshotPolicy,
 };
+use parking_lot::Mutex;
 use tsubame_base::sys::monotonic_ms;
 
 use super::network::{Network, REQUEST_TIMEOUT_MIN};
@@ -33,9 +33,9 @@ pub(crate) struct Voter {
     raft: Raft<Types, Store>,
     store: Store,
     election_ms: u64,
-    started_ms: u64,
-    /// The last Raft term that had a leader, or the one in which this instance started.
-    settled_term: Arc<AtomicU64>,
+    /// The last Raft term that had a leader, or the one in which this instance started, and the
+    /// last time at which there was no leader.
+    settled: Arc<Mutex<(Option<u64>, u64)>>,
 }
 
 impl Voter {
@@ -64,8 +64,7 @@ impl Voter {
         let network = Network { transport, timeout };
         let raft = Raft::new(store.id(), config.into(), network, store.clone(), store.clone());
         let raft = raft.await.map_err(ConsensusError::refused)?;
-        let settled_term = Arc::new(u64::MAX.into());
-        Ok(Self { raft, store, election_ms, started_ms: monotonic_ms(), settled_term })
+        Ok(Self { raft, store, election_ms, settled: Arc::new((None, monotonic_ms()).into()) })
     }
 
     /// Starts a log in which this node is the only voter.
@@ -98,16 +97,20 @@ impl Voter {
     /// Returns the inputs for the choice of the election timeout. Must be called periodically.
     pub(crate) fn observe(&self) -> Observation {
         let vote = self.raft.metrics().borrow_watched().vote;
-        let term = vote.leader_id.term;
+        let (term, now_ms) = (vote.leader_id.term, monotonic_ms());
+        let (settled_term, since_ms) = &mut *self.settled.lock();
         // The metrics have the term 0 until the instance has read its log.
-        if term > 0 && (vote.committed || self.settled_term.load(Ordering::Relaxed) == u64::MAX) {
-            self.settled_term.store(term, Ordering::Relaxed);
+        if term > 0 && (vote.committed || settled_term.is_none()) {
+            *settled_term = Some(term);
+        }
+        if !vote.committed {
+            *since_ms = now_ms;
         }
         Observation {
             election_ms: self.election_ms,
-            running_ms: monotonic_ms() - self.started_ms,
+            settled_ms: now_ms - *since_ms,
             save_ms: self.save_ms(),
-            elections: term.saturating_sub(self.settled_term.load(Ordering::Relaxed)),
+            elections: term.saturating_sub(settled_term.unwrap_or(term)),
         }
     }
 
