@@ -5,8 +5,8 @@
 //! | A client's command, `EXEC` or script | [`check`] parks the client while the event loop reads. |
 //! | A command within a transaction | [`fetch_nested`] makes the transaction long, and suspends it. |
 //! | The command of a blocked client | The writer that serves it loads it: [`blocked_values`]. |
-//! | A command of a slot import | It runs within a transaction: [`super::import`]. |
-//! | A command from a file or a primary | [`load`] blocks the worker. |
+//! | A command of a slot import or a primary | It runs in a task: [`super::replay_task`]. |
+//! | A command from a file | [`load`] blocks the worker. |
 //!
 //! See `docs/internals/tiered-storage.md`.
 
@@ -453,6 +453,15 @@ pub(super) fn request(
         fetches.request(tier, cold.location);
         is_missing || !fetches.has(cold.location)
     })
+}
+
+/// Returns `true` if a command whose shards are latched needs a value that is cold.
+#[inline]
+pub(super) fn is_needed(ks: &Keyspace<'_>, command: &Command, args: &Args<'_>) -> bool {
+    ks.store.tier.is_some()
+        && command
+            .value_keys(args)
+            .any(|index| needed_record(ks, command, &Key::new(args.at(index))).is_some())
 }
 
 /// Returns the record of a cold value, unless its stub is enough for the command.

@@ -182,7 +182,7 @@ fn run_extending(
         executor.keyspace(0).discard_lookups(lookups);
         if has_conflict {
             return Err(LockConflict::Keys);
-        } else if is_cold {
+        } else if is_cold || executor.transaction.replay_can_offload {
             return Ok(result);
         } else if !executor.transaction.is_active && !executor.effects.locks.covers_keyspace {
             return Err(LockConflict::NoFiber);

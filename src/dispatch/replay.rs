@@ -14,12 +14,14 @@ use tsubame_acl::Account;
 use tsubame_base::protocol::{Args, RespVersion, Span};
 use tsubame_base::shard::spin_wait;
 use tsubame_storage::keyspace::{Key, KeyHint, ReadyKey, dropped_slot};
+use tsubame_types::snapshot::IncrementalSnapshot;
 
 use super::call::{Origin, call, execute, record_call};
+use super::command_locks::StopReason;
 use super::executor::Executor;
 use super::wait::WouldBlock;
 use super::{admission, cold_values, command_locks, routing};
-use crate::server::command::{Command, CommandError, CommandResult, Flags, Run};
+use crate::server::command::{Command, CommandError, CommandResult, Flags, Group, Run};
 use crate::server::{Client, Server};
 use crate::session::{ClientFlags, ClientInfo, Message};
 
@@ -44,14 +46,32 @@ pub(super) enum ReplaySource {
     Primary,
 }
 
-/// A command of the primary failed in a way that stops replication.
-#[derive(Debug)]
-pub struct ReplayFailure {
-    pub index: usize,
-    pub command: &'static Command,
-    /// The command was partly applied, or other workers were running later commands in parallel.
-    pub has_changed_data: bool,
+/// Whether a command of the primary may be left to a [task](super::replay_task).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TaskStart {
+    Never,
+    Always,
+    /// Earlier commands of its transaction have run. It may be left to a task unless they have
+    /// unblocked a client, which would see a part of the transaction.
+    InTransaction,
 }
+
+/// Why a replay has stopped at a command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReplayStop {
+    /// The command is expensive. It has had no effect.
+    Expensive,
+    /// The command needs a value from tiered storage. It has had no effect.
+    Cold,
+    /// The command has failed in a way that stops replication. `has_changed_data` means that it
+    /// was partly applied, or that other workers were running later commands.
+    Failed { has_changed_data: bool },
+    /// A task could not read the command's value from tiered storage.
+    Unreadable,
+}
+
+/// An error holds the index of the command at which the replay has stopped.
+pub type ReplayResult = Result<(), (usize, ReplayStop)>;
 
 impl ReplayCommand {
     /// Looks up a command and checks its arity. The bytes of `args` must not move until it has run.
@@ -68,15 +88,8 @@ impl ReplayCommand {
         Ok(Self { command, db, key })
     }
 
-    /// Returns `true` if the command is replayed by itself, and in a task if it is expensive. Other
-    /// single-key commands run in windows.
-    pub fn may_be_offloaded(&self) -> bool {
-        let spec = self.command.spec;
-        (self.key.is_none() || spec.is_bulk) && matches!(spec.run, Run::OnShard(_))
-    }
-
     /// Returns `true` if key locks are sufficient for the command.
-    pub(super) fn locks_only_keys(&self) -> bool {
+    pub fn locks_only_keys(&self) -> bool {
         matches!(self.command.spec.run, Run::OnShard(_) | Run::Extending(_))
     }
 }
@@ -132,6 +145,10 @@ impl ReplayBatch {
         self.commands[first..].iter().map(|(entry, spans)| (*entry, self.args(spans.clone())))
     }
 
+    pub fn command(&self, index: usize) -> &'static Command {
+        self.commands[index].0.command
+    }
+
     fn args_of(&self, position: usize) -> Args<'_> {
         self.args(self.commands[position].1.clone())
     }
@@ -176,7 +193,8 @@ impl Executor {
         (self.effects.log.is_loading, self.effects.log.is_enabled) = (true, false);
         let mut count = self.replay_single_key_prefix(client, commands, &args, ReplaySource::File);
         if count == 0 && commands.first().is_some_and(|entry| entry.key.is_none()) {
-            let replayed = self.replay_general(client, commands[0], &args(0), ReplaySource::File);
+            let source = ReplaySource::File;
+            let replayed = self.replay_general(client, commands[0], &args(0), source, false);
             count = usize::from(replayed.is_ok());
         }
         self.effects.log.is_loading = false;
@@ -200,10 +218,12 @@ impl Executor {
         let args = |index| batch.args_of(first + index);
         match self.replay_single_key_prefix(client, &commands, &args, ReplaySource::Node) {
             0 if self.server.engine.store.tier.is_some() && commands[0].locks_only_keys() => Ok(0),
-            0 if commands[0].may_be_offloaded() => self
-                .replay_if_cheap(client, commands[0], &args(0), ReplaySource::Node)
-                .map(|result| result.is_some().into()),
-            0 => self.replay_general(client, commands[0], &args(0), ReplaySource::Node).map(|_| 1),
+            0 => {
+                let (entry, source) = (commands[0], ReplaySource::Node);
+                let may_stop = matches!(entry.command.spec.run, Run::OnShard(_));
+                let result = self.replay_general(client, entry, &args(0), source, may_stop)?;
+                Ok(result.is_ok().into())
+            }
             count => Ok(count),
         }
     }
@@ -248,28 +268,29 @@ impl Executor {
                 break;
             }
             data.db(entry.db).prefetch_table(key.slot);
-            if avoids_reads && self.keyspace(0).may_need_reads(key.id())
-                || source == ReplaySource::Node && entry.command.spec.is_bulk
-            {
+            if avoids_reads && self.keyspace(0).may_need_reads(key.id()) {
                 break;
             }
             count += 1;
         }
-        self.replay_window(client, &commands[..count], args, source);
+        let start = |_| match source {
+            ReplaySource::Node => TaskStart::Always,
+            _ => TaskStart::Never,
+        };
+        let result = self.replay_window(client, &commands[..count], args, source, start);
         self.commit();
-        count
+        result.map_or_else(|(index, _)| index, |()| count)
     }
 
     /// Replays single-key commands whose shards are latched and whose tables are being prefetched.
-    /// Stops at a command whose failure stops replication, and returns its index and whether it has
-    /// changed data.
     fn replay_window<'a>(
         &mut self,
         client: &mut Client,
         window: &[ReplayCommand],
         args: &impl Fn(usize) -> Args<'a>,
         source: ReplaySource,
-    ) -> Option<(usize, bool)> {
+        start: impl Fn(usize) -> TaskStart,
+    ) -> ReplayResult {
         let shards = &self.server.engine.store.shards;
         let parts = || {
             let keys = window.iter().filter_map(|entry| Some((entry.db, entry.key?)));
@@ -279,84 +300,122 @@ impl Executor {
         parts().for_each(|(db, key)| db.prefetch_entry(key.slot, key.hash));
         if let Some(tier) = self.server.engine.store.tier {
             for (index, entry) in window.iter().enumerate() {
-                let ks = &mut self.keyspace(entry.db);
-                cold_values::request(ks, tier, client, (entry.command, &args(index)));
+                if start(index) == TaskStart::Never {
+                    let ks = &mut self.keyspace(entry.db);
+                    cold_values::request(ks, tier, client, (entry.command, &args(index)));
+                }
             }
             client.cold_reads.iter_mut().for_each(|reads| reads.fetches.read_on_worker(tier));
         }
         let mut out = Vec::new();
-        let failed = window.iter().enumerate().find_map(|(index, entry)| {
+        let result = window.iter().enumerate().try_for_each(|(index, entry)| {
             client.db = entry.db;
             self.keys.clear();
             self.keys.extend(entry.key.map(|(_, key)| key));
-            let changes = self.stats.dirty.get();
-            let continues =
-                self.replay_locked(client, entry.command, &args(index), &mut out, source);
-            (!continues).then(|| (index, self.stats.dirty.get() != changes))
+            let (call, may_stop) = ((entry.command, &args(index)), self.may_stop(start(index)));
+            self.replay_locked(client, call, &mut out, source, may_stop).map_err(|it| (index, it))
         });
         client.cold_reads = None;
-        failed
+        result
     }
 
-    /// Replays a range of the primary's commands in order, until one fails in a way that stops
-    /// replication. All shards must be held. Long runs of single-key commands are spread over
-    /// several workers.
+    #[inline]
+    fn may_stop(&self, start: TaskStart) -> bool {
+        match start {
+            TaskStart::Never => false,
+            TaskStart::Always => true,
+            TaskStart::InTransaction => self.effects.ready.is_empty(),
+        }
+    }
+
+    /// Replays a range of the primary's commands in order. All shards must be held. `starts` has
+    /// an item for each command of the batch. Long runs of cheap single-key commands are spread
+    /// over several workers.
     pub fn replay_from_primary(
         &mut self,
         client: &mut Client,
         batch: &Arc<ReplayBatch>,
         range: Range<usize>,
-    ) -> Option<ReplayFailure> {
+        starts: &[TaskStart],
+    ) -> ReplayResult {
         assert!(
             self.held.holds_all(),
             "replaying the primary's stream requires all shards to be held"
         );
-        let mut next = range.start;
+        let (mut next, source) = (range.start, ReplaySource::Primary);
+        let mut window = Vec::with_capacity(Self::REPLAY_WINDOW_MAX);
+        // The commands before this index are known not to start a parallel run.
+        let mut sequential_end = next;
         while next < range.end {
-            let has_key = |(entry, _): &&(ReplayCommand, Range<usize>)| entry.key.is_some();
-            let count = batch.commands[next..range.end].iter().take_while(has_key).count();
-            let helpers = self.server.worker_count().min(count / COMMANDS_PER_HELPER_MIN);
-            let changes = self.stats.dirty.get();
-            let failed = if count == 0 {
-                let (entry, source) = (batch.commands[next].0, ReplaySource::Primary);
-                let result = self.replay_general(client, entry, &batch.args_of(next), source);
-                let continues = result.unwrap_or_else(|WouldBlock| {
-                    self.report_failure(entry.command, "-ERR its keys are locked", source)
-                });
-                (!continues).then(|| (next, self.stats.dirty.get() != changes))
-            } else if helpers > 1 {
-                self.replay_in_parallel(client, batch, next..next + count, helpers)
-                    .map(|at| (at, true))
-            } else {
-                let mut window = Vec::with_capacity(Self::REPLAY_WINDOW_MAX);
-                (next..next + count).step_by(Self::REPLAY_WINDOW_MAX).find_map(|start| {
-                    let end = (start + Self::REPLAY_WINDOW_MAX).min(next + count);
-                    window.clear();
-                    window.extend(batch.commands[start..end].iter().map(|(entry, _)| *entry));
-                    self.prefetch_tables(&window);
-                    let args = |index| batch.args_of(start + index);
-                    self.replay_window(client, &window, &args, ReplaySource::Primary)
-                        .map(|(at, has_changed_data)| (start + at, has_changed_data))
-                })
-            };
-            if let Some((position, has_changed_data)) = failed {
-                let command = batch.commands[position].0.command;
-                return Some(ReplayFailure { index: position, command, has_changed_data });
+            if next >= sequential_end {
+                let count = self.count_parallel_commands(batch, next..range.end);
+                let helpers = self.server.worker_count().min(count / COMMANDS_PER_HELPER_MIN);
+                sequential_end = next + count + 1;
+                if helpers > 1 {
+                    self.replay_in_parallel(client, batch, next..next + count, helpers)?;
+                    next += count;
+                    continue;
+                }
             }
-            next += count.max(1);
+            let entries = batch.commands[next..range.end].iter().map(|(entry, _)| *entry);
+            window.clear();
+            window.extend(entries.take(Self::REPLAY_WINDOW_MAX).take_while(|it| it.key.is_some()));
+            if window.is_empty() {
+                let (entry, may_stop) = (batch.commands[next].0, self.may_stop(starts[next]));
+                self.replay_general(client, entry, &batch.args_of(next), source, may_stop)
+                    .unwrap_or_else(|WouldBlock| {
+                        let changes = self.stats.dirty.get();
+                        self.check_error(entry.command, "-ERR its keys are locked", source, changes)
+                    })
+                    .map_err(|stop| (next, stop))?;
+            } else {
+                self.prefetch_tables(&window);
+                let args = |index| batch.args_of(next + index);
+                self.replay_window(client, &window, &args, source, |index| starts[next + index])
+                    .map_err(|(index, stop)| (next + index, stop))?;
+            }
+            next += window.len().max(1);
         }
-        None
+        Ok(())
     }
 
-    /// Replays single-key commands on `worker_count` workers. Returns the index of the first
-    /// command whose failure stops replication; all earlier commands have run.
+    /// Counts the leading commands that several workers may replay. Such a run cannot stop for a
+    /// task, so it ends before a command that may be expensive or need a read.
+    fn count_parallel_commands(&mut self, batch: &ReplayBatch, range: Range<usize>) -> usize {
+        if self.server.worker_count() == 1 || range.len() < 2 * COMMANDS_PER_HELPER_MIN {
+            return 0;
+        }
+        let has_tier = self.server.engine.store.tier.is_some();
+        let is_cheap = |index: &usize| {
+            let ReplayCommand { command, db, key } = batch.commands[*index].0;
+            let Some((shard, key)) = key.filter(|_| !command.spec.is_bulk) else { return false };
+            let is_constant =
+                command.flags.intersects(Flags::FAST) || command.spec.group == Group::String;
+            if is_constant && !has_tier {
+                return true;
+            }
+            let data = self.server.engine.store.shards.data(&self.held, shard);
+            match data.db(db).find_hash(key.slot, key.hash) {
+                Some(entry) if entry.is_stub() => {
+                    !cold_values::is_needed(&self.keyspace(db), command, &batch.args_of(*index))
+                }
+                entry => {
+                    !entry.is_some_and(|it| it.obj().is_some_and(IncrementalSnapshot::is_large))
+                }
+            }
+        };
+        range.take_while(is_cheap).count()
+    }
+
+    /// Replays single-key commands on `worker_count` workers. If one fails in a way that stops
+    /// replication, all earlier commands have run.
     fn replay_in_parallel(
         &mut self,
         client: &Client,
         batch: &Arc<ReplayBatch>,
         range: Range<usize>,
         worker_count: usize,
-    ) -> Option<usize> {
+    ) -> ReplayResult {
         // Use small parts, so that all workers finish at about the same time.
         let count = range.len() / (2 * Self::REPLAY_WINDOW_MAX);
         let mut parts = vec![Vec::with_capacity(3 * Self::REPLAY_WINDOW_MAX); count];
@@ -387,8 +446,10 @@ impl Executor {
             }
         });
         self.effects.ready.append(&mut replay.ready.lock());
-        Some(replay.first_failure.load(Ordering::Relaxed))
-            .filter(|position| *position != usize::MAX)
+        match replay.first_failure.load(Ordering::Relaxed) {
+            usize::MAX => Ok(()),
+            index => Err((index, ReplayStop::Failed { has_changed_data: true })),
+        }
     }
 
     /// Claims and replays parts until none is left. The caller must be outside a batch or hold the
@@ -430,8 +491,8 @@ impl Executor {
             }
             self.prefetch_tables(&window);
             let args = |at: usize| batch.args_of(chunk[at]);
-            if let Some((at, _)) = self.replay_window(client, &window, &args, ReplaySource::Primary)
-            {
+            let (source, start) = (ReplaySource::Primary, |_| TaskStart::Never);
+            if let Err((at, _)) = self.replay_window(client, &window, &args, source, start) {
                 replay.first_failure.fetch_min(chunk[at], Ordering::Relaxed);
             }
             if !self.effects.ready.is_empty() {
@@ -451,15 +512,16 @@ impl Executor {
         }
     }
 
-    /// Replays a command that cannot run in a window, acquiring its locks first. Returns `false` if
-    /// replication must stop.
+    /// Replays a command that cannot run in a window, acquiring its locks first. `may_stop` is as
+    /// for [`Executor::replay_locked`].
     fn replay_general(
         &mut self,
         client: &mut Client,
         ReplayCommand { command, db, .. }: ReplayCommand,
         args: &Args<'_>,
         source: ReplaySource,
-    ) -> Result<bool, WouldBlock> {
+        may_stop: bool,
+    ) -> Result<Result<(), ReplayStop>, WouldBlock> {
         client.db = db;
         let mut out = Vec::new();
         routing::load_keys(self, command, args);
@@ -469,11 +531,11 @@ impl Executor {
         {
             return self
                 .with_barrier(|executor| executor.keyspace(0).replay_slot_drop(slot))
-                .map(|()| true);
+                .map(Ok);
         }
-        let set = self.shards_of(self.all_keys());
+        let (set, changes) = (self.shards_of(self.all_keys()), self.stats.dirty.get());
         let run = |executor: &mut Executor| {
-            executor.replay_locked(client, command, args, &mut out, source)
+            executor.replay_locked(client, (command, args), &mut out, source, may_stop)
         };
         match command.spec.run {
             Run::Local(_) | Run::Container => {
@@ -487,96 +549,64 @@ impl Executor {
                 let result =
                     command_locks::run(self, client, command, args, &mut out, Origin::Replay);
                 self.transaction.attempt = Default::default();
-                Ok(self.finish_replay(command, result.map_err(|_| WouldBlock)?, &mut out, source))
+                let result = result.map_err(|_| WouldBlock)?;
+                Ok(self.finish_replay(command, result, &mut out, source, changes))
             }
             Run::Manual(_) | Run::Exec | Run::Script { .. } | Run::Extending(_) => {
+                if may_stop && cold_values::is_needed(&self.keyspace(db), command, args) {
+                    return Ok(Err(ReplayStop::Cold));
+                }
+                self.transaction.replay_can_offload = may_stop;
                 let result = call(self, client, command, args, &mut out, Origin::Replay);
+                self.transaction.replay_can_offload = false;
                 self.transaction.attempt = Default::default();
-                result.map_err(|_| WouldBlock)?;
-                let reply = || String::from_utf8_lossy(&out);
-                Ok(!out.starts_with(b"-")
-                    || self.report_failure(command, reply().trim_end(), source))
+                match result {
+                    Err(StopReason::Expensive) => Ok(Err(ReplayStop::Expensive)),
+                    Err(_) => Err(WouldBlock),
+                    Ok(()) if out.starts_with(b"-") => {
+                        let error = String::from_utf8_lossy(&out);
+                        Ok(self.check_error(command, error.trim_end(), source, changes))
+                    }
+                    Ok(()) => Ok(Ok(())),
+                }
             }
         }
     }
 
-    /// Replays one command of the primary that [may be offloaded](ReplayCommand::may_be_offloaded).
-    /// All shards must be held. Returns `false`, without effect, if it is expensive.
-    pub fn try_replay_from_primary(
-        &mut self,
-        client: &mut Client,
-        batch: &ReplayBatch,
-        index: usize,
-    ) -> Result<bool, ReplayFailure> {
-        let (entry, changes) = (batch.commands[index].0, self.stats.dirty.get());
-        match self.replay_if_cheap(client, entry, &batch.args_of(index), ReplaySource::Primary) {
-            Ok(Some(true)) => Ok(true),
-            Ok(None) | Err(WouldBlock) => Ok(false),
-            Ok(Some(false)) => {
-                let has_changed_data = self.stats.dirty.get() != changes;
-                Err(ReplayFailure { index, command: entry.command, has_changed_data })
-            }
-        }
-    }
-
-    /// Like [`Executor::replay_general`], but returns `None` for an expensive command.
-    fn replay_if_cheap(
-        &mut self,
-        client: &mut Client,
-        ReplayCommand { command, db, .. }: ReplayCommand,
-        args: &Args<'_>,
-        source: ReplaySource,
-    ) -> Result<Option<bool>, WouldBlock> {
-        client.db = db;
-        routing::load_keys(self, command, args);
-        self.with_shards(&self.shards_of(self.all_keys()), |executor| {
-            let mut out = Vec::new();
-            executor.transaction.replay_can_offload = true;
-            let result = executor.execute_replayed(client, command, args, &mut out, source);
-            executor.transaction.replay_can_offload = false;
-            (result != Err(CommandError::Offload))
-                .then(|| executor.finish_replay(command, result, &mut out, source))
-        })
-    }
-
-    /// Replays a command whose locks are held. Returns `false` if replication must stop.
+    /// Replays a command whose locks are held, and records the call. With `may_stop`, a command
+    /// that is expensive or needs a read does not run.
     fn replay_locked(
         &mut self,
         client: &mut Client,
-        command: &'static Command,
-        args: &Args<'_>,
+        (command, args): (&'static Command, &Args<'_>),
         out: &mut Vec<u8>,
         source: ReplaySource,
-    ) -> bool {
-        let result = self.execute_replayed(client, command, args, out, source);
-        self.finish_replay(command, result, out, source)
-    }
-
-    /// Calls the handler, and records the call.
-    fn execute_replayed(
-        &mut self,
-        client: &mut Client,
-        command: &'static Command,
-        args: &Args<'_>,
-        out: &mut Vec<u8>,
-        source: ReplaySource,
-    ) -> CommandResult {
+        may_stop: bool,
+    ) -> Result<(), ReplayStop> {
         let (Run::OnShard(handler) | Run::Exclusive(handler) | Run::Local(handler)) =
             command.spec.run
         else {
             unreachable!("other commands take their own locks")
         };
-        let start = self.ticks();
+        if may_stop && cold_values::is_needed(&self.keyspace(client.db), command, args) {
+            return Err(ReplayStop::Cold);
+        }
+        let (start, changes) = (self.ticks(), self.stats.dirty.get());
+        self.transaction.replay_can_offload = may_stop;
         let (result, _) = execute(self, client, command, handler, args, out, Origin::Replay);
-        if source != ReplaySource::File && !matches!(result, Err(CommandError::Offload)) {
+        self.transaction.replay_can_offload = false;
+        if matches!(result, Err(CommandError::Offload)) {
+            return Err(ReplayStop::Expensive);
+        }
+        if source != ReplaySource::File {
             let ticks = self.ticks().wrapping_sub(start);
             record_call(self, &client.info, command, args, (ticks, 0));
             self.stats.commands[command.id].failed.add(result.is_err().into());
         }
-        result
+        self.finish_replay(command, result, out, source, changes)
     }
 
-    /// Reports an error and discards the reply. Returns `false` if replication must stop.
+    /// Reports an error and discards the reply. `changes` is as for [`Executor::check_error`].
     #[inline]
     fn finish_replay(
         &mut self,
@@ -584,28 +614,29 @@ impl Executor {
         result: CommandResult,
         out: &mut Vec<u8>,
         source: ReplaySource,
-    ) -> bool {
-        let mut continues = true;
-        if let Err(error) = result {
+        changes: u64,
+    ) -> Result<(), ReplayStop> {
+        let result = result.or_else(|error| {
             let error = match error {
                 CommandError::Replied => String::from_utf8_lossy(out).trim_end().to_owned(),
                 error => format!("-{error}"),
             };
-            continues = self.report_failure(command, &error, source);
-        }
+            self.check_error(command, &error, source, changes)
+        });
         out.clear();
         self.buffers.shared_reply_parts.clear();
-        continues
+        result
     }
 
-    /// Counts and logs an error reply to a replayed command. Returns `false` if replication must
-    /// stop.
-    pub(super) fn report_failure(
+    /// Counts and logs an error reply to a replayed command. Fails if replication must stop.
+    /// `changes` is this worker's count of changes before the command.
+    pub(super) fn check_error(
         &self,
         command: &Command,
         error: &str,
         source: ReplaySource,
-    ) -> bool {
+        changes: u64,
+    ) -> Result<(), ReplayStop> {
         self.stats.unexpected_error_replies.add(1);
         let (me, other) = match self.server.replication.is_replica() {
             true => ("replica", "primary"),
@@ -621,7 +652,10 @@ impl Executor {
             lost.count += 1;
             lost.first.get_or_insert_with(|| (command.full_name.clone(), error.to_owned()));
         }
-        source != ReplaySource::Primary || !self.server.halts_on_error(command, error)
+        if source == ReplaySource::Primary && self.server.halts_on_error(command, error) {
+            return Err(ReplayStop::Failed { has_changed_data: self.stats.dirty.get() != changes });
+        }
+        Ok(())
     }
 }
 

@@ -1,5 +1,5 @@
 //! Replays commands in a [long task](super::long_task), like the commands of an `EXEC`. That serves
-//! expensive commands, and the commands of a slot import that may need reads from tiered storage.
+//! expensive commands, and those that need reads from tiered storage.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,14 +11,19 @@ use tsubame_storage::keyspace::{Key, KeyId};
 
 use super::call::Origin;
 use super::executor::Executor;
-use super::replay::{ReplayBatch, ReplayCommand, ReplaySource};
+use super::replay::{ReplayBatch, ReplayCommand, ReplaySource, ReplayStop};
 use super::wait::{RetryCause, WouldBlock};
-use super::{cold_values, offload};
+use super::{blocking, cold_values, offload};
 use crate::server::Client;
 
-/// The number of commands that a task has applied, or `None` if one of them has failed. The number
-/// can be 0 after a lock conflict.
-pub type ReplayTaskResult = Option<usize>;
+/// How far a task has come.
+#[derive(Debug, Clone, Copy)]
+pub struct ReplayTaskResult {
+    /// The number of commands that it has applied, which can be 0 after a lock conflict.
+    pub count: usize,
+    /// Set if the next command has failed.
+    pub failure: Option<ReplayStop>,
+}
 
 impl Executor {
     /// Starts a task that applies some of the imported commands from index `first` on, with the
@@ -31,42 +36,7 @@ impl Executor {
         first: usize,
     ) -> Result<oneshot::Receiver<ReplayTaskResult>, WouldBlock> {
         let range = first..first + Self::REPLAY_WINDOW_MAX;
-        // The import may wait for the end of the log as soon as it has the result.
-        let finish = |executor: &mut Executor, _| executor.log_changes();
-        self.start_replay_task(client, batch, range, ReplaySource::Node, finish)
-    }
-
-    /// The same for one command of the primary. If that succeeds, the task appends `bytes` of the
-    /// batch to the log.
-    pub fn start_primary_task(
-        &mut self,
-        client: &Client,
-        batch: &Arc<ReplayBatch>,
-        index: usize,
-        bytes: Range<usize>,
-    ) -> Result<oneshot::Receiver<ReplayTaskResult>, WouldBlock> {
-        let logged = Arc::clone(batch);
-        let finish = move |executor: &mut Executor, result| {
-            if result == Some(1) {
-                executor.append_replicated_log(&logged.bytes()[bytes]);
-            }
-        };
-        self.start_replay_task(client, batch, index..index + 1, ReplaySource::Primary, finish)
-    }
-
-    fn start_replay_task(
-        &mut self,
-        client: &Client,
-        batch: &Arc<ReplayBatch>,
-        range: Range<usize>,
-        source: ReplaySource,
-        finish: impl FnOnce(&mut Executor, ReplayTaskResult) + Send + 'static,
-    ) -> Result<oneshot::Receiver<ReplayTaskResult>, WouldBlock> {
-        let mut keys: Vec<KeyId> = Vec::new();
-        for (entry, args) in window(batch, range.clone()) {
-            let positions = entry.command.keys(&args).unwrap_or_default();
-            keys.extend(positions.iter().map(|key| Key::new(args.at(key.index)).id()));
-        }
+        let keys = keys_of(batch, range.clone());
         self.keys.clear();
         self.with_shards(&self.shards_of(&keys), |executor| {
             if !executor.keyspace(0).lock_keys(&keys, OwnerKind::Writer, false) {
@@ -74,18 +44,71 @@ impl Executor {
                 let target = LockTarget::Keys { hashes, is_long: true };
                 return Err(executor.stop_for(RetryCause::Lock(target)));
             }
-            let mut proxy = Client::proxy(client.info.clone(), client.user.clone(), 0, client.resp);
-            proxy.flags = client.flags;
-            let ((sender, receiver), batch) = (oneshot::channel(), Arc::clone(batch));
-            executor.spawn_long_task(move |executor| {
-                let result = apply(executor, &mut proxy, &batch, range, source);
-                executor.relatch_owned_keys();
-                finish(executor, result);
-                _ = sender.send(result);
-            });
-            Ok(receiver)
+            // The import may wait for the end of the log as soon as it has the result.
+            let finish = |executor: &mut Executor, _| executor.log_changes();
+            Ok(executor.spawn_replay_task(client, batch, range, ReplaySource::Node, finish))
         })?
     }
+
+    /// Starts a task that applies a `range` of the primary's commands, and then calls `finish`
+    /// before it unlocks its keys. The caller holds the barrier.
+    ///
+    /// The task owns the keys of all commands from index `unit_start` on, so that no client sees a
+    /// part of a transaction. Returns `None` if `MIGRATE` owns one of them.
+    pub fn start_primary_task(
+        &mut self,
+        client: &Client,
+        batch: &Arc<ReplayBatch>,
+        (unit_start, range): (usize, Range<usize>),
+        finish: impl FnOnce(&mut Executor, ReplayTaskResult) + Send + 'static,
+    ) -> Option<oneshot::Receiver<ReplayTaskResult>> {
+        let keys = keys_of(batch, unit_start..range.end);
+        // This gives up the position in the lock table, so that overlapping tasks starve no one.
+        self.effects.locks.reset();
+        // With the keys of the blocked clients, no declared key can cause a conflict in the task.
+        if keys.iter().any(|key| self.keyspace(0).is_locked(*key))
+            || !blocking::add_blocked_client_keys(self, &keys)
+        {
+            self.effects.locks.reset();
+            return None;
+        }
+        self.effects.locks.covers_keyspace = false;
+        self.keyspace(0).lock_keys(&keys, OwnerKind::Writer, true);
+        let result = self.spawn_replay_task(client, batch, range, ReplaySource::Primary, finish);
+        self.effects.locks.covers_keyspace = true;
+        Some(result)
+    }
+
+    /// Passes the locked keys to a task.
+    fn spawn_replay_task(
+        &mut self,
+        client: &Client,
+        batch: &Arc<ReplayBatch>,
+        range: Range<usize>,
+        source: ReplaySource,
+        finish: impl FnOnce(&mut Executor, ReplayTaskResult) + Send + 'static,
+    ) -> oneshot::Receiver<ReplayTaskResult> {
+        let mut proxy = Client::proxy(client.info.clone(), client.user.clone(), 0, client.resp);
+        proxy.flags = client.flags;
+        let ((sender, receiver), batch) = (oneshot::channel(), Arc::clone(batch));
+        self.spawn_long_task(move |executor| {
+            let result = apply(executor, &mut proxy, &batch, range, source);
+            executor.relatch_owned_keys();
+            finish(executor, result);
+            _ = sender.send(result);
+        });
+        receiver
+    }
+}
+
+/// Returns the declared keys of the commands of one task.
+fn keys_of(batch: &ReplayBatch, range: Range<usize>) -> Vec<KeyId> {
+    let mut keys = Vec::new();
+    for (entry, args) in window(batch, range) {
+        let positions = entry.command.keys(&args).unwrap_or_default();
+        keys.extend(positions.iter().map(|key| Key::new(args.at(key.index)).id()));
+    }
+    keys
 }
 
 /// Returns the commands of one task.
@@ -114,10 +137,11 @@ fn apply(
             (entry.command, &args),
         );
     }
-    let (mut applied, mut out) = (0, Vec::new());
+    let (mut count, mut out) = (0, Vec::new());
     for (ReplayCommand { command, db, .. }, args) in window(batch, range) {
         client.db = db;
         out.clear();
+        let changes = executor.stats.dirty.get();
         let result = executor.begin_command(command, &args).and_then(|()| {
             offload::call_or_offload(executor, client, command, &args, &mut out, Origin::Exec)
         });
@@ -127,12 +151,16 @@ fn apply(
             break;
         } else if out.starts_with(b"-") {
             let error = String::from_utf8_lossy(&out);
-            let continues = executor.report_failure(command, error.trim_end(), source);
-            if !continues || source == ReplaySource::Node {
-                return None;
+            let failure = executor.check_error(command, error.trim_end(), source, changes).err();
+            let failure = error.starts_with("-IOERR").then_some(ReplayStop::Unreadable).or(failure);
+            // Any error ends a slot import.
+            let import_failure = ReplayStop::Failed { has_changed_data: true };
+            let failure = failure.or((source == ReplaySource::Node).then_some(import_failure));
+            if failure.is_some() {
+                return ReplayTaskResult { count, failure };
             }
         }
-        applied += 1;
+        count += 1;
     }
-    Some(applied)
+    ReplayTaskResult { count, failure: None }
 }

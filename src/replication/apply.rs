@@ -62,24 +62,17 @@ pub(super) struct Batch {
 }
 
 /// A batch that is being applied.
-struct Work {
-    bytes: usize,
-    /// The batch becomes a plan in the first step.
-    batch: Option<Batch>,
-    plan: Option<BatchPlan>,
-    is_at_long_command: bool,
-    /// [`Server::cold_read_errors`] at the start of the running task.
-    read_errors: Option<u64>,
+enum Work {
+    Received(Batch),
+    /// The plan has been interrupted, usually for a task.
+    Started(Box<BatchPlan>),
 }
 
 impl Work {
-    fn new(batch: Batch) -> Self {
-        Self {
-            bytes: batch.bytes.len(),
-            batch: Some(batch),
-            plan: None,
-            is_at_long_command: false,
-            read_errors: None,
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Received(batch) => batch.bytes.len(),
+            Self::Started(plan) => plan.bytes(),
         }
     }
 }
@@ -292,22 +285,14 @@ impl ApplyQueue {
         let task = Task::sliced(move |executor| {
             let started = executor.ticks();
             loop {
-                next = next.take().or_else(|| this.pop(&mut client).map(Work::new));
-                let (Some(work), Some(primary_client)) = (&mut next, &mut client) else {
-                    return TaskProgress::Done;
-                };
-                match this.advance(executor, primary_client, work) {
+                next = next.take().or_else(|| this.pop(&mut client).map(Work::Received));
+                let Some(primary_client) = &mut client else { return TaskProgress::Done };
+                match this.advance(executor, primary_client, &mut next) {
                     Err(WouldBlock) => return TaskProgress::WouldBlock,
-                    Ok(None) => continue,
-                    Ok(Some(result)) => {
-                        this.record_applied(work.bytes, result.err());
-                        if result.is_err() {
-                            // Without the client, no later batch can run.
-                            return TaskProgress::Done;
-                        }
-                    }
+                    // Without the client, no later batch can run.
+                    Ok(Err(_)) => return TaskProgress::Done,
+                    Ok(Ok(())) => {}
                 }
-                next = None;
                 if executor.micros(executor.ticks().wrapping_sub(started)) >= TIME_SLICE_US {
                     return TaskProgress::More;
                 }
@@ -327,79 +312,74 @@ impl ApplyQueue {
         batch
     }
 
-    /// Takes the next step with a batch. Returns its result after the last one.
+    /// Takes the next step with a batch. `work` is empty after the last one.
     fn advance(
         &self,
         executor: &mut Executor,
         client: &mut Client,
-        work: &mut Work,
-    ) -> Result<Option<Result<(), StopReason>>, WouldBlock> {
-        // DEBUG RELOAD and the final save would lose what is applied after their snapshot point.
-        let check_pause = |executor: &Executor| {
-            let pause = &executor.server.pause;
-            if pause.is_active_for(PausePurpose::SaveOrLoad, executor.now_ms) {
-                Err(WouldBlock)
-            } else {
-                Ok(())
-            }
-        };
+        work: &mut Option<Work>,
+    ) -> Result<Result<(), StopReason>, WouldBlock> {
         if executor.must_wait_for_demotion() || executor.must_delay_replay() {
             return Err(WouldBlock);
         }
-        // A change of the primary needs the barrier, which waits for this batch and for the task.
-        if let Some(plan) = work.plan.as_mut().filter(|_| work.is_at_long_command)
-            && executor.is_in_batch()
-            && self.server.replication.is_current(self.generation)
-        {
-            check_pause(executor)?;
-            plan.start_task(executor, client)?;
-            (work.is_at_long_command, work.read_errors) =
-                (false, Some(self.server.cold_read_errors()));
-            return Ok(None);
+        let bytes = work.as_ref().map_or(0, Work::bytes);
+        let result = executor.with_barrier(|executor| {
+            // DEBUG RELOAD and the final save would lose what is applied after their snapshot point.
+            if executor.server.pause.is_active_for(PausePurpose::SaveOrLoad, executor.now_ms) {
+                return Err(WouldBlock);
+            }
+            Ok(self.apply_batch(executor, client, work))
+        })??;
+        if work.is_none() {
+            self.record_applied(bytes, result.err());
         }
-        executor.with_barrier(|executor| {
-            check_pause(executor).map(|()| self.apply_batch(executor, client, work))
-        })?
+        Ok(result)
     }
 
-    /// Applies a batch up to its next long command, and appends the applied part to this server's
-    /// log under the same barrier.
+    /// Applies a batch up to its next task, and appends the applied part to this server's log under
+    /// the same barrier. Empties `work` unless a part remains to be applied.
     fn apply_batch(
         &self,
         executor: &mut Executor,
         client: &mut Client,
-        work: &mut Work,
-    ) -> Option<Result<(), StopReason>> {
+        work: &mut Option<Work>,
+    ) -> Result<(), StopReason> {
+        // A change of the primary needs the barrier, which waits for a task too.
         let replication = &self.server.replication;
-        if !replication.is_current(self.generation) {
-            return Some(Err(StopReason::Replaced));
-        }
-        let read_errors = work.read_errors.take().unwrap_or_else(|| self.server.cold_read_errors());
-        if let Some(batch) = work.batch.take() {
-            work.plan = Some(BatchPlan::new(executor, client, batch));
-        }
-        let progress = work.plan.as_mut()?.run(executor, client);
-        work.is_at_long_command = matches!(progress, PlanProgress::AtLongCommand);
-        let mut halt = match progress {
-            PlanProgress::AtLongCommand => None,
-            PlanProgress::Ended(halt) => halt,
+        let mut plan = match work.take().filter(|_| replication.is_current(self.generation)) {
+            None => return Err(StopReason::Replaced),
+            Some(Work::Received(batch)) => {
+                Box::new(BatchPlan::new(executor, client, batch, self.generation))
+            }
+            Some(Work::Started(plan)) => plan,
         };
-        let has_lost_value = self.server.cold_read_errors() != read_errors;
-        if has_lost_value {
-            // Only a full synchronization can restore the value.
-            let (command, offset) = ("(tiered storage)".to_owned(), self.server.engine.oplog.end());
-            halt = Some(Halt { command, offset, has_diverged: true, is_skippable: false });
-        }
+        let read_errors = self.server.cold_read_errors();
+        let progress = plan.run(executor, client);
         replication.set_selected_db(client.db);
         replication.record_applied(self.server.engine.oplog.end());
-        let Some(halt) = halt else { return (!work.is_at_long_command).then_some(Ok(())) };
+        let has_lost_value = matches!(progress, PlanProgress::Unreadable)
+            || self.server.cold_read_errors() != read_errors;
+        let halt = match progress {
+            PlanProgress::Interrupted if !has_lost_value => {
+                *work = Some(Work::Started(plan));
+                return Ok(());
+            }
+            PlanProgress::Ended(None) if !has_lost_value => return Ok(()),
+            PlanProgress::Ended(Some(halt)) if !has_lost_value => halt,
+            _ => {
+                // Only a full synchronization can restore the value.
+                let command = "(tiered storage)".to_owned();
+                let offset = self.server.engine.oplog.end();
+                Halt { command, offset, has_diverged: true, is_skippable: false }
+            }
+        };
         let has_diverged = halt.has_diverged;
         replication.record_halt(self.generation, halt);
         if has_diverged {
             // The replication ID has changed, and a rewritten AOF must not carry the old one.
             record_repl_id_in_aof(&self.server);
         }
-        Some(Err(if has_lost_value { StopReason::ColdRead } else { StopReason::Halted }))
+        Err(if has_lost_value { StopReason::ColdRead } else { StopReason::Halted })
     }
 
     fn record_applied(&self, bytes: usize, stop_reason: Option<StopReason>) {

@@ -16,12 +16,12 @@ use tsubame_storage::oplog::UNLOGGED_MESSAGE;
 
 use super::apply::Batch;
 use crate::dispatch::{
-    Executor, ReplayBatch, ReplayCommand, ReplayFailure, ReplayTaskResult, WouldBlock,
+    Executor, ReplayBatch, ReplayCommand, ReplayResult, ReplayStop, ReplayTaskResult, TaskStart,
     feed_monitors_from_primary,
 };
 use crate::persistence::Persistence;
 use crate::server::Client;
-use crate::server::command::CommandError;
+use crate::server::command::{CommandError, Run};
 use crate::server::replication::Halt;
 
 /// A command name from the primary is truncated to this length for INFO and the server log.
@@ -40,6 +40,8 @@ struct Boundary {
 /// The commands of a batch after lookup.
 pub(super) struct BatchPlan {
     commands: Arc<ReplayBatch>,
+    /// Identifies the link to the primary.
+    generation: u64,
     /// The start of the batch and the end of every unit that is to be applied.
     boundaries: Vec<Boundary>,
     /// The start of the unit with a CLUSTER command, which ends its batch.
@@ -52,26 +54,33 @@ pub(super) struct BatchPlan {
     last_write_end: usize,
     /// The slots that the primary is deleting, each with the index of the command that follows.
     dropped_slots: VecDeque<(usize, u16)>,
-    /// The indexes of the remaining commands that are units and may be offloaded.
-    offloadable: VecDeque<usize>,
+    /// For each command, whether a task may apply the rest of its unit.
+    task_starts: Vec<TaskStart>,
     /// The next command to execute, and the bytes that are in the log.
     next_command: usize,
     logged_bytes: usize,
-    /// The result of the task that runs the next command, and the worker's changes before it.
-    task: Option<(oneshot::Receiver<ReplayTaskResult>, u64)>,
+    /// The result of the task that runs the next commands, and the end of its bytes.
+    task: Option<(oneshot::Receiver<ReplayTaskResult>, usize)>,
 }
 
 /// How far [`BatchPlan::run`] has come.
 pub(super) enum PlanProgress {
-    /// The next command is long. [`BatchPlan::start_task`] must follow, and then another run.
-    AtLongCommand,
+    /// Another run must follow. If a task has started, the barrier waits for its end.
+    Interrupted,
+    /// A task could not read a value from tiered storage.
+    Unreadable,
     /// Holds where the plan has stopped, unless it has run to its end.
     Ended(Option<Halt>),
 }
 
 impl BatchPlan {
     /// Looks up the commands of a batch, and feeds them to MONITOR.
-    pub(super) fn new(executor: &mut Executor, client: &mut Client, batch: Batch) -> Self {
+    pub(super) fn new(
+        executor: &mut Executor,
+        client: &mut Client,
+        batch: Batch,
+        generation: u64,
+    ) -> Self {
         let server = executor.server.clone();
         let mut commands = ReplayBatch::new(batch.bytes, batch.spans);
         let mut unit = Boundary { command_index: 0, byte: 0, db: client.db };
@@ -79,7 +88,9 @@ impl BatchPlan {
         boundaries.push(unit);
         let (mut cluster_unit, mut unsupported, mut skipped) = (None, None, Vec::new());
         let (mut next_span, mut byte, mut last_write_end, mut in_transaction) = (0, 0, 0, false);
-        let (mut dropped_slots, mut offloadable) = (VecDeque::new(), VecDeque::new());
+        let (mut dropped_slots, mut task_starts) = (VecDeque::new(), Vec::new());
+        // The commands of the current unit so far are all `Run::OnShard`.
+        let mut is_on_shard = true;
         for len in batch.lens.into_iter().filter(|len| *len > 0) {
             let spans = next_span..next_span + len as usize;
             let bytes = byte..commands.end_of(spans.end - 1);
@@ -111,9 +122,13 @@ impl BatchPlan {
                         if name.starts_with("cluster|") {
                             cluster_unit.get_or_insert(unit);
                         }
-                        if logged.may_be_offloaded() && !in_transaction && cluster_unit.is_none() {
-                            offloadable.push_back(commands.len());
-                        }
+                        is_on_shard &= matches!(logged.command.spec.run, Run::OnShard(_));
+                        let is_alone = !in_transaction && logged.locks_only_keys();
+                        task_starts.push(match commands.len() - unit.command_index {
+                            _ if !is_on_shard && !is_alone => TaskStart::Never,
+                            0 => TaskStart::Always,
+                            _ => TaskStart::InTransaction,
+                        });
                         last_write_end = byte;
                         commands.push(logged, spans);
                     }
@@ -129,6 +144,11 @@ impl BatchPlan {
                 }
             }
             if !in_transaction {
+                // A task cannot roll back, so a transaction must declare all its keys.
+                if !is_on_shard && commands.len() > unit.command_index + 1 {
+                    task_starts[unit.command_index..].fill(TaskStart::Never);
+                }
+                is_on_shard = true;
                 unit = Boundary { command_index: commands.len(), byte, db: client.db };
                 boundaries.push(unit);
             }
@@ -138,92 +158,124 @@ impl BatchPlan {
             let byte = commands.bytes().len();
             boundaries.push(Boundary { command_index: commands.len(), byte, db: client.db });
         }
+        // A task appends its bytes to the log as they are, and drops no slot.
+        if !skipped.is_empty() || !dropped_slots.is_empty() {
+            task_starts.fill(TaskStart::Never);
+        }
+        task_starts[cluster_unit.unwrap_or(unit).command_index..].fill(TaskStart::Never);
         Self {
             commands: Arc::new(commands),
+            generation,
             boundaries,
             cluster_unit,
             unsupported,
             skipped,
             last_write_end,
             dropped_slots,
-            offloadable,
+            task_starts,
             next_command: 0,
             logged_bytes: 0,
             task: None,
         }
     }
 
-    /// Runs the plan under the global barrier, up to the next long command.
+    /// Returns the size of the batch.
+    pub(super) fn bytes(&self) -> usize {
+        self.commands.bytes().len()
+    }
+
+    /// Runs the plan under the global barrier, up to the next command that is left to a task.
     pub(super) fn run(&mut self, executor: &mut Executor, client: &mut Client) -> PlanProgress {
-        let mut failure = self.finish_task(executor);
-        while failure.is_none()
-            && let Some(index) = self.offloadable.pop_front()
-        {
-            let result = self.replay(executor, client, index).map_or_else(
-                || executor.try_replay_from_primary(client, &self.commands, index),
-                Err,
-            );
-            match result {
-                Ok(true) => self.next_command = index + 1,
-                Ok(false) => {
-                    let unit = self.unit_of(index);
-                    self.append_to_log(executor, unit.byte);
-                    client.db = unit.db;
-                    return PlanProgress::AtLongCommand;
-                }
-                Err(error) => failure = Some(error),
+        let (mut result, first) = (self.finish_task(), self.next_command);
+        let end = self.cluster_unit.unwrap_or(self.last_boundary()).command_index;
+        loop {
+            let (index, stop) = match result.and_then(|()| self.replay(executor, client, end)) {
+                Err((index, stop @ (ReplayStop::Expensive | ReplayStop::Cold))) => (index, stop),
+                Err((_, ReplayStop::Unreadable)) => return PlanProgress::Unreadable,
+                result => return PlanProgress::Ended(self.end(executor, client, result)),
+            };
+            let unit = self.unit_of(index);
+            self.append_to_log(executor, unit.byte);
+            (self.next_command, client.db) = (index, unit.db);
+            // Blocked clients are served when the barrier ends, before the task locks their keys.
+            let has_ready_keys = index > first && !executor.effects.ready.is_empty();
+            if has_ready_keys || self.start_task(executor, client, stop) {
+                return PlanProgress::Interrupted;
             }
+            self.task_starts[index] = TaskStart::Never;
+            result = Ok(());
         }
-        PlanProgress::Ended(self.run_to_end(executor, client, failure))
     }
 
-    /// Starts the long command. The barrier cannot be taken until that has ended.
-    pub(super) fn start_task(
-        &mut self,
-        executor: &mut Executor,
-        client: &Client,
-    ) -> Result<(), WouldBlock> {
-        let (index, bytes) = (self.next_command, self.logged_bytes..self.end_of_next_command());
-        let result = executor.start_primary_task(client, &self.commands, index, bytes)?;
-        self.task = Some((result, executor.stats.dirty.get()));
-        Ok(())
-    }
-
-    /// A command that its task could not run is left to the ordinary replay.
-    fn finish_task(&mut self, executor: &Executor) -> Option<ReplayFailure> {
-        let (index, (mut result, changes)) = (self.next_command, self.task.take()?);
-        let Ok(Some(count)) = result.try_recv() else {
-            let has_changed_data = executor.stats.dirty.get() != changes;
-            let (entry, _) = self.commands.iter_from(index).next()?;
-            return Some(ReplayFailure { index, command: entry.command, has_changed_data });
+    /// Starts a task for the rest of the current unit. Returns `false` if that is impossible.
+    fn start_task(&mut self, executor: &mut Executor, client: &Client, stop: ReplayStop) -> bool {
+        let first = self.next_command;
+        let mut units = &self.boundaries[self.unit_position(first)..];
+        // The cold values of the following units are read at the same time.
+        let is_included = |pair: &&[Boundary]| {
+            let range = pair[0].command_index..pair[1].command_index;
+            stop == ReplayStop::Cold
+                && range.end <= first + Executor::REPLAY_WINDOW_MAX
+                && self.task_starts[range].iter().all(|start| *start != TaskStart::Never)
         };
-        if count > 0 {
-            (self.next_command, self.logged_bytes) = (index + 1, self.end_of_next_command());
+        units = &units[..2 + units[1..].windows(2).take_while(is_included).count()];
+        let last = units[units.len() - 1];
+        let commands = (units[0].command_index, first..last.command_index);
+        let (batch, units, generation) =
+            (Arc::clone(&self.commands), units.to_vec(), self.generation);
+        let finish = move |executor: &mut Executor, ReplayTaskResult { count, failure }| {
+            let end = units[units.partition_point(|it| it.command_index <= first + count) - 1];
+            append_to_log(executor, &batch.bytes()[units[0].byte..end.byte]);
+            let server = &executor.server;
+            server.replication.set_selected_db(end.db);
+            if failure.is_some_and(|failure| has_diverged(failure, first + count, end)) {
+                // The next run would be too late for the clients and snapshots that wait for the keys.
+                let command = batch.command(first + count).full_name.clone();
+                let offset = server.engine.oplog.end();
+                let halt = Halt { command, offset, has_diverged: true, is_skippable: false };
+                server.replication.record_halt(generation, halt);
+            }
+        };
+        let result = executor.start_primary_task(client, &self.commands, commands, finish);
+        self.task = result.map(|result| (result, last.byte));
+        self.task.is_some()
+    }
+
+    /// Takes the result of a task. The commands that it has not run remain for the ordinary replay.
+    fn finish_task(&mut self) -> ReplayResult {
+        let Some((mut task, end)) = self.task.take() else { return Ok(()) };
+        let diverged = ReplayStop::Failed { has_changed_data: true };
+        let ReplayTaskResult { count, failure } =
+            task.try_recv().unwrap_or(ReplayTaskResult { count: 0, failure: Some(diverged) });
+        let index = self.next_command + count;
+        (self.next_command, self.logged_bytes) = (index, self.unit_of(index).byte.min(end));
+        if count == 0 {
+            self.task_starts[index] = TaskStart::Never;
         }
-        None
+        failure.map_or(Ok(()), |failure| Err((index, failure)))
     }
 
-    fn end_of_next_command(&self) -> usize {
-        let is_before = |boundary: &Boundary| boundary.command_index <= self.next_command;
-        self.boundaries[self.boundaries.partition_point(is_before)].byte
+    fn last_boundary(&self) -> Boundary {
+        *self.boundaries.last().expect("the start of the batch is a boundary")
     }
 
-    fn run_to_end(
+    /// Logs the applied units, and runs the one with a CLUSTER command. `result` is that of all
+    /// commands before it.
+    fn end(
         &mut self,
         executor: &mut Executor,
         client: &mut Client,
-        failure: Option<ReplayFailure>,
+        mut result: ReplayResult,
     ) -> Option<Halt> {
         let start = executor.server.engine.oplog.end() - self.logged_bytes as u64;
-        let last = *self.boundaries.last().expect("the start of the batch is a boundary");
+        let last = self.last_boundary();
         let split = self.cluster_unit.unwrap_or(last);
-        let mut failure = failure.or_else(|| self.replay(executor, client, split.command_index));
-        let mut end = failure.as_ref().map_or(split, |failure| self.unit_of(failure.index));
+        let mut end = result.map_or_else(|(index, _)| self.unit_of(index), |()| split);
         self.append_to_log(executor, end.byte);
-        if failure.is_none() && split.byte < last.byte {
+        if result.is_ok() && split.byte < last.byte {
             // A CLUSTER command reads its own position from the end of the log.
             self.append_to_log(executor, last.byte);
-            failure = self.replay(executor, client, last.command_index);
+            result = self.replay(executor, client, last.command_index);
             end = last;
         }
         client.db = end.db;
@@ -233,14 +285,14 @@ impl BatchPlan {
             .replication
             .record_keepalive_range(start + self.last_write_end.min(end.byte) as u64..offset);
         let is_skippable = !executor.server.skips_unsupported_commands();
-        match failure {
-            Some(failure) => Some(Halt {
+        match result {
+            Err((index, stop)) => Some(Halt {
                 is_skippable,
-                command: failure.command.full_name.clone(),
+                command: self.commands.command(index).full_name.clone(),
                 offset,
-                has_diverged: failure.has_changed_data || failure.index != end.command_index,
+                has_diverged: has_diverged(stop, index, end),
             }),
-            None => self.unsupported.take().map(|command| Halt {
+            Ok(()) => self.unsupported.take().map(|command| Halt {
                 command,
                 offset,
                 has_diverged: false,
@@ -250,34 +302,27 @@ impl BatchPlan {
     }
 
     /// Runs the commands before index `end`, and drops slots at their positions between them.
-    fn replay(
-        &mut self,
-        executor: &mut Executor,
-        client: &mut Client,
-        end: usize,
-    ) -> Option<ReplayFailure> {
+    fn replay(&mut self, executor: &mut Executor, client: &mut Client, end: usize) -> ReplayResult {
         let range = std::mem::replace(&mut self.next_command, end)..end;
         let mut start = range.start;
         while let Some(&(end, slot)) =
             self.dropped_slots.front().filter(|(end, _)| *end <= range.end)
         {
-            let failure = executor.replay_from_primary(client, &self.commands, start..end);
-            if failure.is_some() {
-                return failure;
-            }
+            executor.replay_from_primary(client, &self.commands, start..end, &self.task_starts)?;
             executor.keyspace(0).replay_slot_drop(slot);
             self.dropped_slots.pop_front();
             start = end;
         }
-        executor.replay_from_primary(client, &self.commands, start..range.end)
+        executor.replay_from_primary(client, &self.commands, start..range.end, &self.task_starts)
     }
 
     /// Returns the start of the unit that contains a command.
     fn unit_of(&self, command_index: usize) -> Boundary {
-        self.boundaries[self
-            .boundaries
-            .partition_point(|boundary| boundary.command_index <= command_index)
-            - 1]
+        self.boundaries[self.unit_position(command_index)]
+    }
+
+    fn unit_position(&self, command_index: usize) -> usize {
+        self.boundaries.partition_point(|boundary| boundary.command_index <= command_index) - 1
     }
 
     /// Appends the batch to the log, up to the byte `end`. Skipped commands stay in the log,
@@ -286,15 +331,27 @@ impl BatchPlan {
         let range = std::mem::replace(&mut self.logged_bytes, end)..end;
         let start = executor.server.engine.oplog.end();
         let offset = |byte: usize| start + (byte - range.start) as u64;
-        let time_ms = executor.server.status.replay_time_ms.lock().take();
-        if let Some(time_ms) = time_ms {
-            Persistence::of(&executor.server).aof.record_replay_time(start, time_ms);
-        }
         for skipped in self.skipped.iter().filter(|skipped| range.contains(&skipped.start)) {
             Persistence::of(&executor.server).aof.omit(offset(skipped.start)..offset(skipped.end));
         }
-        executor.append_replicated_log(&self.commands.bytes()[range]);
+        append_to_log(executor, &self.commands.bytes()[range]);
     }
+}
+
+/// Returns `true` if the data is not that of the log up to `end`, after the command at `index` has
+/// failed.
+fn has_diverged(failure: ReplayStop, index: usize, end: Boundary) -> bool {
+    failure != ReplayStop::Failed { has_changed_data: false } || index != end.command_index
+}
+
+/// Appends applied units to the log, with the clock reading that their commands have used.
+fn append_to_log(executor: &mut Executor, bytes: &[u8]) {
+    let time_ms = executor.server.status.replay_time_ms.lock().take();
+    if let Some(time_ms) = time_ms {
+        let start = executor.server.engine.oplog.end();
+        Persistence::of(&executor.server).aof.record_replay_time(start, time_ms);
+    }
+    executor.append_replicated_log(bytes);
 }
 
 /// Counts and logs a command that failed lookup, and returns its name.

@@ -491,8 +491,11 @@ impl Import {
         while next < commands.len() {
             let (end, task) = self.replay_from(Arc::clone(&commands), next).await?;
             let Some(task) = task else { break };
-            let applied = task.await.map_err(|_| ImportError::ShuttingDown)?;
-            next = end + applied.ok_or(ImportError::CommandFailed)?;
+            let result = task.await.map_err(|_| ImportError::ShuttingDown)?;
+            if result.failure.is_some() {
+                return Err(ImportError::CommandFailed);
+            }
+            next = end + result.count;
         }
         Ok(())
     }

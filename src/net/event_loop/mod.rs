@@ -188,7 +188,8 @@ impl EventLoop {
     /// Runs until the server stops.
     pub fn run(mut self) -> io::Result<()> {
         let result = self.serve();
-        if !self.scheduler.is_empty() {
+        // A task that has not started may own the keys of a partly applied transaction.
+        if !self.scheduler.is_empty() || self.executor.server.engine.store.lock_table.has_owners() {
             self.executor.server.status.record_abandoned_transactions();
         }
         self.scheduler.abandon_all();

@@ -577,8 +577,8 @@ pub struct CommandSpec {
     /// A transaction cannot be rolled back after this command. It can bypass the undo log, change
     /// the node's role, or rely on keys having been deleted. It must run under the barrier.
     pub is_irreversible: bool,
-    /// The command builds a whole value. A replica or a slot import replays it by itself, like a
-    /// multi-key command, so that it can be offloaded.
+    /// The command builds a whole value, so it can be expensive on a small or missing one. A
+    /// replica does not replay it in parallel with others, so that it can be offloaded.
     pub is_bulk: bool,
     pub subcommands: &'static [&'static CommandSpec],
     /// The command runs immediately between MULTI and EXEC instead of being queued.

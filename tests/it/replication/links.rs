@@ -634,21 +634,24 @@ fn lmovem_within_one_list_has_the_same_result_on_the_replica() {
     assert_same_data(&primary, &replica);
 }
 
-#[test]
-fn bulk_command_on_a_large_value_lets_readers_of_a_replica_continue() {
-    let (primary, replica) = (start("1"), start("1"));
+/// Checks that a reader of the replica can see the state between the other commands of the batch
+/// that contains `lines`. `padding` further commands on each side make a parallel run possible.
+fn check_readers_continue(threads: &str, padding: usize, lines: &[&str]) {
+    let (primary, replica) = (start("1"), start(threads));
     replicaof(&replica, &primary);
     let (writer, reader) = (&mut primary.client(), &mut replica.client());
     let fill = "for i = 1, 20000 do redis.call('zadd', 'large', i, i) end";
-    writer.call(&["EVAL", fill, "0"]);
-    wait_for(&replica, &primary);
     // A stall of this thread can hide the state within the batch, so there are several attempts.
     let sees_prefix = (0..20).any(|attempt| {
         let mark = attempt.to_string();
+        writer.call(&["EVAL", fill, "0"]);
+        wait_for(&replica, &primary);
         reader.call(&["CLIENT", "PAUSE", "600000", "WRITE"]);
+        let padding = vec!["INCR count"; padding];
         writer.call(&["SET", "before", &mark]);
-        writer.call(&["ZUNIONSTORE", "union", "2", "large", "large"]);
-        writer.call(&["COPY", "union", "copy", "DB", "1", "REPLACE"]);
+        for line in [&padding, lines, &padding].concat() {
+            writer.call(&Vec::from_iter(line.split(' ')));
+        }
         writer.call(&["SET", "after", &mark]);
         let end: u64 = info(writer, "master_repl_offset").parse().expect("a number");
         wait_until("the replica has received all", || {
@@ -662,7 +665,28 @@ fn bulk_command_on_a_large_value_lets_readers_of_a_replica_continue() {
             }
         }
     });
-    assert!(sees_prefix);
+    assert!(sees_prefix, "{lines:?}");
     wait_for(&replica, &primary);
     assert_same_data(&replica, &primary);
+}
+
+#[test]
+fn bulk_command_on_a_large_value_lets_readers_of_a_replica_continue() {
+    check_readers_continue(
+        "1",
+        0,
+        &["ZUNIONSTORE union 2 large large", "COPY union copy DB 1 REPLACE"],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn other_expensive_commands_let_readers_of_a_replica_continue() {
+    check_readers_continue("1", 0, &["SORT large STORE sorted"]);
+    check_readers_continue(
+        "1",
+        0,
+        &["MULTI", "INCR n", "ZUNIONSTORE union 2 large large", "INCR n", "EXEC"],
+    );
+    check_readers_continue("2", 300, &["ZREMRANGEBYRANK large 1 -1"]);
 }

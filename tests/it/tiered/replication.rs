@@ -1,12 +1,12 @@
 //! Full syncs, the replication stream and slot migration work with several times `maxmemory`.
 
 use super::{
-    KEYS, assert_bounded, assert_peak_below, assert_values, call, fill, info, run_all, set_faults,
-    start_demoting_all, start_limited,
+    KEYS, assert_bounded, assert_peak_below, assert_values, call, fill, info, read, run_all,
+    send_all, set_faults, start_demoting_all, start_limited,
 };
 use crate::cluster::nodes::{form_cluster, node_text};
 use crate::migration::slots::{self, SLOT, await_state, keys_in_slot, ok};
-use crate::replication::links::{replicaof, wait_for};
+use crate::replication::links::{assert_same_data, replicaof, wait_for};
 use crate::support::wait_until;
 
 fn check_full_sync(diskless_sync: &str, diskless_load: &str, peak_bytes: u64) {
@@ -98,4 +98,51 @@ fn an_import_that_changes_cold_values_does_not_delay_other_clients() {
         lines.map(|line| call(&mut target.client(), line)),
         [r#""2""#, r#""6""#, "[:0, +7]"]
     );
+}
+
+/// Each case stalls in a read on the replica. Other keys stay accessible, and a reader of `first`
+/// waits for the whole transaction.
+#[test]
+#[ignore = "slow"]
+fn a_replica_that_reads_cold_values_does_not_delay_other_clients() {
+    let options = ["--list-max-listpack-size", "2"];
+    let [primary, replica] = &[(); 2].map(|()| start_demoting_all(&options));
+    replicaof(replica, primary);
+    wait_for(replica, primary);
+    let (client, reader) = (&mut primary.client(), &mut replica.client());
+    run_all(client, &["SET n 1", "RPUSH list 9 8 7 6 5 4 3 2 1"]);
+    let cases: [(&[&str], &str, &str); 4] = [
+        (&["INCR n"], "GET n", r#""2""#),
+        (&["LREM list 0 5"], "LLEN list", ":8"),
+        (&["SORT list STORE sorted"], "LLEN sorted", ":8"),
+        (
+            &[
+                "MULTI",
+                "SET first 1",
+                "SELECT 1",
+                "SET a 1",
+                "SELECT 0",
+                "INCR n",
+                "DEL first",
+                "EXEC",
+            ],
+            "EXISTS first",
+            ":0",
+        ),
+    ];
+    for (lines, query, expected) in cases {
+        wait_for(replica, primary);
+        let reads = info(replica, "tiered_reads");
+        set_faults(replica, "read-stall 100");
+        run_all(client, lines);
+        wait_until("the replica requests a read", || info(replica, "tiered_reads") > reads);
+        send_all(reader, &[query]);
+        assert_eq!(call(&mut replica.client(), "EXISTS other"), ":0");
+        assert!(!reader.has_reply(), "{query}");
+        set_faults(replica, "");
+        assert_eq!(read(reader), expected);
+    }
+    assert_eq!(info(replica, "tiered_blocking_reads"), 0);
+    assert_same_data(replica, primary);
+    assert_eq!(info(primary, "sync_full"), 1);
 }
