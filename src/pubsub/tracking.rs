@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::RwLock;
 use tsubame_base::protocol::{Reply, RespVersion};
@@ -42,6 +42,9 @@ pub struct Tracker {
     pub is_noloop: bool,
     /// `REDIRECT`: the client that receives the invalidations instead.
     pub redirect: Option<Arc<ClientInfo>>,
+    /// Set by every invalidation. A command that replies from a copy of its key clears it when it
+    /// takes that copy.
+    pub was_invalidated: AtomicBool,
 }
 
 impl Tracker {
@@ -161,6 +164,7 @@ fn add_invalidation<'t>(
 ) {
     let (mut direct, mut redirected) = (Vec::new(), Vec::new());
     for tracker in trackers {
+        tracker.was_invalidated.store(true, Ordering::Relaxed);
         match &tracker.redirect {
             None if tracker.info.resp.load(Ordering::Relaxed) == 3 => {
                 direct.push(tracker.info.clone());
@@ -261,6 +265,13 @@ impl Trackers {
         let readers =
             stale.readers.iter().filter_map(|id| table.clients.get(id)).filter(should_notify);
         add_invalidation(&mut batch, &InvalidationMessage::new(Some(&[&stale.key])), readers);
+        batch.post();
+    }
+
+    /// Sends an invalidation to one client, whatever its mode.
+    pub fn invalidate_for_client(&self, id: u64, key: &[u8], mut batch: PushBatch<'_>) {
+        let (table, message) = (self.0.read(), InvalidationMessage::new(Some(&[key])));
+        add_invalidation(&mut batch, &message, table.clients.get(&id).into_iter());
         batch.post();
     }
 

@@ -37,6 +37,10 @@ impl Server {
                         changed.insert(stale.key, writer_id);
                     }
                 }
+                Event::StaleReply { key, reader } => {
+                    let batch = self.push_batch(ClientClass::Normal);
+                    self.messaging.trackers.invalidate_for_client(reader, &key, batch);
+                }
                 Event::InvalidateAll => {
                     self.messaging.trackers.invalidate_all(self.push_batch(ClientClass::Normal))
                 }

@@ -1,7 +1,9 @@
 //! Commands that read the samples of one series: TS.GET, TS.RANGE, TS.REVRANGE.
 
+use std::sync::atomic::Ordering;
+
 use tsubame_base::protocol::{Args, Reply};
-use tsubame_storage::keyspace::Key;
+use tsubame_storage::keyspace::{Event, Key};
 use tsubame_timeseries::{Query, Sample, View};
 use tsubame_types::node_tiering::{NodeLoader, ReadMode};
 
@@ -18,7 +20,6 @@ use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Outcome, PendingReply, Run,
 };
 use crate::dispatch::{Pool, spawn_on_pool};
-use crate::session::ClientFlags;
 
 static TS_GET: CommandSpec = CommandSpec {
     name: "ts.get",
@@ -69,6 +70,12 @@ fn range(cx: &mut Cx<'_>, args: &Args<'_>, is_reverse: bool) -> CommandResult {
     if let Some(pending) = &cx.client.pending_reply {
         let Outcome { result, reply, .. } = pending.outcome().ok_or(CommandError::Pending)?.clone();
         reply.iter().for_each(|bytes| cx.reply.shared_raw(bytes));
+        // The invalidation for a write during the query precedes this reply, so another follows it.
+        if cx.client.tracking.as_ref().is_some_and(|it| it.was_invalidated.load(Ordering::Relaxed))
+        {
+            let (key, reader) = (args.at(1).into(), cx.client.id);
+            cx.ks.effects.events.push(Event::StaleReply { key, reader });
+        }
         return result;
     }
     let key = cx.ks.key(args.at(1));
@@ -77,10 +84,7 @@ fn range(cx: &mut Cx<'_>, args: &Args<'_>, is_reverse: bool) -> CommandResult {
     let has_latest = has_source && after(&args.from(4), "latest").is_some();
     let latest = if has_latest { lock_latest(cx, &key)? } else { None };
     let view = existing(cx.ks.peek_shared(&key))?.view(latest);
-    // A tracking client would miss the invalidation for a write during the query.
-    let is_simple = cx.can_block
-        && !cx.ks.store.is_scratch()
-        && !cx.client.flags.intersects(ClientFlags::TRACKING | ClientFlags::REPLAY);
+    let is_simple = cx.can_block && !cx.ks.store.is_scratch() && !cx.is_replay();
     if is_simple && has_archive(cx.server) && view.may_read_cold_chunks(&query) {
         let view = view.detach(&query);
         return start_on_copy(cx, view, query);
@@ -97,6 +101,7 @@ fn range(cx: &mut Cx<'_>, args: &Args<'_>, is_reverse: bool) -> CommandResult {
 fn start_on_copy(cx: &mut Cx<'_>, view: View<'static>, query: Query) -> CommandResult {
     let (pending, completion) = PendingReply::new(cx.worker);
     cx.client.pending_reply = Some(pending);
+    cx.client.tracking.iter().for_each(|it| it.was_invalidated.store(false, Ordering::Relaxed));
     let (version, len_max) = (cx.reply.version(), cx.reply_len_max() - cx.reply.len());
     spawn_on_pool(cx.server, Pool::Archive, move |server| {
         let (mut out, loader) = (Vec::new(), &mut NodeLoader::unlimited(ReadMode::OffWorker));

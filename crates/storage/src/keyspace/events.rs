@@ -71,6 +71,8 @@ pub enum Event {
     Monitor(Arc<[u8]>),
     /// Invalidates one key in client-side caches.
     Invalidate(Invalidation),
+    /// The reply to the tracking client `reader` may be older than the key.
+    StaleReply { key: Box<[u8]>, reader: u64 },
     /// Invalidates all keys in client-side caches.
     InvalidateAll,
 }
