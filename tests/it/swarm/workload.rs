@@ -20,6 +20,7 @@
 //! | `count` | the number of transfers |
 //! | `cache:N`, `brief:N` | untracked strings with a TTL, for eviction and expiry |
 //! | `copy` | an untracked copy of a set |
+//! | `restored` | an untracked copy of any value, made with DUMP and RESTORE |
 //! | `page:N` | untracked strings that repeat their name, for demotion |
 
 use std::collections::{BTreeMap, HashMap};
@@ -88,6 +89,11 @@ const JSON_APPEND_SCRIPT: &str = "redis.call('JSON.SET', KEYS[1], '$', '{}', 'NX
     if redis.call('JSON.SET', KEYS[1], '$.list', '[]', 'NX') then \
     redis.call('JSON.SET', KEYS[1], '$.padding', '\"' .. string.rep('x', 66000) .. '\"') end \
     return redis.call('JSON.ARRAPPEND', KEYS[1], '.list', ARGV[1])";
+
+/// Restores the payload of the first key under all keys.
+const RESTORE_SCRIPT: &str = "local payload = redis.call('DUMP', KEYS[1]) \
+    for _, key in ipairs(payload and KEYS or {}) do \
+    redis.call('RESTORE', key, 0, payload, 'REPLACE') end";
 
 /// The part of the script between its first and its second half.
 pub(super) const TRANSFER_LOOP: &str = "for _ = 1, tonumber(ARGV[6]) do end";
@@ -163,7 +169,7 @@ impl<'a> Workload<'a> {
     pub(super) fn step(&mut self) {
         let group = self.rng.random_range(0..self.plan.groups);
         let has = |feature| self.plan.has(feature);
-        match self.rng.random_range(0..23) {
+        match self.rng.random_range(0..24) {
             0 => self.write_pipeline(group),
             1 => self.read_balances(group),
             2 | 3 if has(Feature::Offload) => self.add_and_read_union(group),
@@ -191,8 +197,22 @@ impl<'a> Workload<'a> {
                 self.send(group, &[command!["EVAL", LOWER_LAST_ID_SCRIPT, 1, stream]]);
             }
             20..23 if has(Feature::Demotion) => self.use_pages(group),
+            23 if has(Feature::Scripts) => self.restore_dump(group),
             _ => {}
         }
+    }
+
+    /// Replaces a tracked value by its own payload, which must change nothing.
+    fn restore_dump(&mut self, group: usize) {
+        let names = [
+            "list:0", "set:0", "hash:0", "zset:0", "json", "array", "vectors", "stream", "series",
+            "sums",
+        ];
+        let key = self.plan.key(group, names.choose(&mut self.rng).expect("some"));
+        // With two keys, the replicas receive a transaction.
+        let mut keys = vec![key, self.plan.key(group, "restored")];
+        keys.truncate(self.rng.random_range(1..=2));
+        self.send(group, &[[command!["EVAL", RESTORE_SCRIPT, keys.len()], keys].concat()]);
     }
 
     fn write_pipeline(&mut self, group: usize) {
