@@ -26,6 +26,7 @@ const NOT_IN_VALKEY: &[(&str, &str)] = &[
     ("increx", "Redis 8.8"),
     ("lmovem", "Redis 8.10"),
     ("dump-digest", "Tsubame"),
+    ("dump-pieces", "Tsubame"),
     ("restore-pieces", "Tsubame"),
     ("sdiffcard", "Redis 8.10"),
     ("sunioncard", "Redis 8.10"),

@@ -244,6 +244,7 @@ const UNTYPED: &[(&str, &str)] = &[
     ("RESET", "changes a shared connection"),
     ("RESTORE-ASKING", "internal to servers"),
     ("DUMP-DIGEST", "internal to servers"),
+    ("DUMP-PIECES", "internal to servers"),
     ("RESTORE-PIECES", "internal to servers"),
     ("SCAN", "see Client::scan"),
     ("SCRIPT", "container command"),

@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use parking_lot::Mutex;
 use tsubame_acl::{Account, Credential};
 use tsubame_base::protocol::{OwnedArgs, RespVersion};
 use tsubame_base::shard::BlockHandle;
@@ -11,6 +12,7 @@ use tsubame_base::sys::Buffer;
 use tsubame_cluster::slot_map::AddressKind;
 use tsubame_config::ClientClass;
 use tsubame_storage::keyspace::{LockSet, WatchFlag};
+use tsubame_storage::rdb::PayloadWriter;
 use tsubame_storage::tier::Fetches;
 
 use crate::pubsub::{ChannelKind, Tracker};
@@ -327,6 +329,8 @@ pub struct Client {
     pub was_long: Option<bool>,
     /// Set while another thread works on its command.
     pub pending_reply: Option<PendingReply>,
+    /// The value that it is reading with `DUMP-PIECES`.
+    pub dump: Option<Arc<Mutex<PayloadWriter>>>,
     /// Number of commands that it has run.
     pub commands: u64,
     /// The `REPLCONF` options of a replica.
@@ -374,6 +378,7 @@ impl Client {
             cold_reads: None,
             was_long: None,
             pending_reply: None,
+            dump: None,
             commands: 0,
             replica_handshake: None,
             sync_request: None,

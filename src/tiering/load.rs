@@ -1,10 +1,11 @@
-//! Demotes the nodes of a long list or stream while it is being loaded from an RDB stream.
+//! Demotes the nodes of a long value while it is being decoded from an RDB stream or from pieces.
 //!
 //! The demotion scan cannot reach the value until it is complete, and it may not fit in memory.
 
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
+use tsubame_base::sys::temporary::{self, ThreadRole};
 use tsubame_storage::keyspace::{WriteBatch, demote_nodes};
 use tsubame_types::node_tiering::{NodePosition, TieredNodes};
 
@@ -28,15 +29,20 @@ pub struct LoadDemoter<'a> {
     position: NodePosition,
     /// The size of the value at the last check.
     checked_bytes: usize,
+    /// The thread's memory balance at the start, if its allocations do not count until it is done.
+    scratch_balance: Option<i64>,
 }
 
 impl<'a> LoadDemoter<'a> {
     pub fn new(server: &'a Server) -> Self {
-        Self { server, position: 0, checked_bytes: 0 }
+        let is_scratch = temporary::role() == ThreadRole::Scratch;
+        let scratch_balance = is_scratch.then(temporary::counted_balance);
+        Self { server, position: 0, checked_bytes: 0, scratch_balance }
     }
 
     /// Call this after each node, with the size of all nodes so far. If memory is short, it writes
-    /// them, and blocks until they are freed.
+    /// them, and blocks until they are freed. A worker must not call it, because the `tier` thread
+    /// may wait for the workers.
     pub fn on_node(&mut self, nodes: &mut dyn TieredNodes, bytes: usize) {
         let (server, max) = (self.server, self.server.config.maxmemory.get());
         let Some(tiering) = &server.tiering else { return };
@@ -46,7 +52,9 @@ impl<'a> LoadDemoter<'a> {
         }
         self.checked_bytes = bytes;
         server.memory.accounting.correct_if_older(CORRECTION_AGE_MS);
-        let is_short = max > 0 && server.memory_above(0) > demotion_target_bytes(max);
+        let growth = self.scratch_balance.map_or(0, |start| temporary::counted_balance() - start);
+        let used = server.memory_above(0).saturating_add_signed(growth);
+        let is_short = max > 0 && used > demotion_target_bytes(max);
         let is_usable = || tiering.status() == DeviceStatus::Ok && !server.is_stopping();
         if !(is_short || tiering.tier.demotes_all()) || !is_usable() {
             return;

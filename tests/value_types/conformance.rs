@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use tsubame::commands::value_types;
-use tsubame_base::protocol::parse_i64;
+use tsubame_base::protocol::{Args, RequestLimits, parse_request};
 use tsubame_storage::keyspace::NotifyClass;
 use tsubame_storage::rdb::{PIECES_MARKER, with_checksum};
 
@@ -400,10 +400,19 @@ fn huge_values_move_in_pieces() {
     run(last, "BGREWRITEAOF");
     wait_for_info(last, &["aof_rewrite_in_progress:0", "aof_rewrite_scheduled:0"]);
     let base = std::fs::read(third.dir().join("appendonlydir/appendonly.aof.2.base.aof"));
-    for line in base.expect("the rewrite succeeds").split(|byte| *byte == b'\n') {
-        let length = line.strip_prefix(b"$").and_then(|it| parse_i64(it.trim_ascii_end()));
-        assert!(length < Some(1 << 20), "an argument has {length:?} bytes");
+    // Redis has no RESTORE-PIECES, so each module value is one RESTORE. Nothing else is that long.
+    let (mut base, mut restores) = (base.expect("the rewrite succeeds"), 0);
+    let limits = RequestLimits { bulk_bytes_max: i64::MAX, authenticated: true };
+    let (mut end, mut spans) = (0, Vec::new());
+    while end < base.len() {
+        spans.clear();
+        parse_request(&mut base, &mut end, &mut spans, limits, &mut None).expect("a command");
+        let args = Args::new(&base, &spans);
+        restores += usize::from(args.is(0, "restore"));
+        assert!(args.is(0, "restore") || args.iter().all(|arg| arg.len() < 1 << 20));
+        assert!(!args.is(0, "restore-pieces"));
     }
+    assert!(restores > 0);
     run(last, "DEBUG LOADAOF");
     assert_eq!(state(last), before, "AOF rewrite");
 

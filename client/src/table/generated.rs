@@ -191,6 +191,7 @@ pub(crate) mod commands {
     pub(crate) static DISCARD: CommandInfo = CommandInfo { name: "DISCARD", encoded: b"$7\r\nDISCARD\r\n", words: 1, arity: 1, keys: KeySpec::None, flags: Flags::NONE.or(Flags::CONNECTION), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static DUMP: CommandInfo = CommandInfo { name: "DUMP", encoded: b"$4\r\nDUMP\r\n", words: 1, arity: 2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static DUMP_DIGEST: CommandInfo = CommandInfo { name: "DUMP-DIGEST", encoded: b"$11\r\nDUMP-DIGEST\r\n", words: 1, arity: 3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static DUMP_PIECES: CommandInfo = CommandInfo { name: "DUMP-PIECES", encoded: b"$11\r\nDUMP-PIECES\r\n", words: 1, arity: 3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static ECHO: CommandInfo = CommandInfo { name: "ECHO", encoded: b"$4\r\nECHO\r\n", words: 1, arity: 2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::IDEMPOTENT), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static EVAL: CommandInfo = CommandInfo { name: "EVAL", encoded: b"$4\r\nEVAL\r\n", words: 1, arity: -3, keys: counted(2, 1, 0), flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static EVALSHA: CommandInfo = CommandInfo { name: "EVALSHA", encoded: b"$7\r\nEVALSHA\r\n", words: 1, arity: -3, keys: counted(2, 1, 0), flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
@@ -749,6 +750,7 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::DISCARD,
     &commands::DUMP,
     &commands::DUMP_DIGEST,
+    &commands::DUMP_PIECES,
     &commands::ECHO,
     &commands::EVAL,
     &commands::EVALSHA,

@@ -97,6 +97,7 @@ impl Series {
         let mut series = Self { meta: load_meta(input)?, ..Self::default() };
         for _ in 0..input.unsigned()? {
             series.load_chunk(input)?;
+            input.offer_nodes(&mut series.samples)?;
         }
         // Redis leaves a bucket open when its samples are deleted.
         let last = series.last();

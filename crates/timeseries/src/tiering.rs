@@ -285,6 +285,11 @@ impl TieredNodes for Samples {
         None
     }
 
+    fn discard(&mut self) {
+        // The open chunk has the last sample, which the next one must follow.
+        self.sealed.clear();
+    }
+
     fn export(&self, visit: &mut OnExport<'_>) {
         for chunk in &self.sealed {
             let mut bytes = vec![SEALED];

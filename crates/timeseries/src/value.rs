@@ -19,7 +19,8 @@ pub static TYPE: TypeDescriptor =
     TypeDescriptor::extension("TSDB-TYPE", rdb::VERSION, NotifyClass::MODULE, |input, version| {
         Ok(Box::new(Series::load(input, version)?))
     })
-    .with_labels();
+    .with_labels()
+    .with_nodes();
 
 /// Serializing a chunk takes about as long as serializing this many elements of a collection.
 const ELEMENTS_PER_CHUNK: usize = 64;

@@ -131,9 +131,10 @@ impl Value for Array {
     }
 
     fn digest(&self, digest: &mut Digest, _expiry_cutoff_ms: u64) {
-        digest.mix(&self.next_index().to_le_bytes());
+        // The digests of the parts of an array add up to that of the whole.
+        self.cursor.into_iter().for_each(|cursor| digest.xor(&cursor.to_le_bytes()));
         self.elements.scan(&(0..=INDEX_MAX), false, |index, value| {
-            digest.mix(&[&index.to_le_bytes(), value].concat());
+            digest.xor(&[&index.to_le_bytes()[..], b"=", value].concat());
             ControlFlow::Continue(())
         });
     }

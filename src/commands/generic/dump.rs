@@ -1,12 +1,14 @@
 //! DUMP and RESTORE: serialize and deserialize a value in RDB format.
 
 use std::iter::from_fn;
+use std::sync::Arc;
 
-use tsubame_base::protocol::Args;
+use parking_lot::Mutex;
+use tsubame_base::protocol::{Args, Reply};
 use tsubame_storage::keyspace::value::Digest;
 use tsubame_storage::keyspace::{Entry, FromConfig, NotifyClass, Obj, Usage};
 use tsubame_storage::rdb;
-use tsubame_storage::rdb::{Decoded, Encoder, Format, PayloadError};
+use tsubame_storage::rdb::{Decoded, Encoder, Format, PayloadError, PayloadWriter};
 use tsubame_types::Limits;
 use tsubame_types::list::{End, List};
 use tsubame_types::listpack::Value;
@@ -15,10 +17,12 @@ use tsubame_types::node_tiering::{NodeLoader, ReadMode};
 use crate::commands::cost::{self, copy_steps, offload_if_expensive};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
-    Run, int_arg,
+    Outcome, PendingReply, Run, int_arg,
 };
+use crate::dispatch::{Pool, spawn_on_pool};
 use crate::persistence::save::accepts_newer_rdb;
 use crate::session::ClientFlags;
+use crate::tiering::LoadDemoter;
 
 static DUMP: CommandSpec = CommandSpec {
     name: "dump",
@@ -47,6 +51,14 @@ static DUMP_DIGEST: CommandSpec = CommandSpec {
     is_system: true,
     run: Run::OnShard(dump_digest),
     ..DUMP
+};
+
+static DUMP_PIECES: CommandSpec = CommandSpec {
+    name: "dump-pieces",
+    summary: "Internal command that returns the next piece of what DUMP serializes.",
+    args: &[Arg::key("key"), Arg::integer("offset")],
+    run: Run::Extending(dump_pieces),
+    ..DUMP_DIGEST
 };
 
 static RESTORE: CommandSpec = CommandSpec {
@@ -152,6 +164,49 @@ fn dump_digest(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     offload_if_expensive(if may_read { usize::MAX } else { copy_steps(found) }, cx.can_offload)?;
     cx.reply.bulk(&Digest::of_contents(found, cutoff_ms)?.0);
     Ok(())
+}
+
+/// `tsubame cluster import` reads a value that is larger than memory with this command. The offset
+/// 0 takes a copy of the value for the connection. An empty piece ends the payload.
+fn dump_pieces(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    if let Some(pending) = &cx.client.pending_reply {
+        let Outcome { result, reply, .. } = pending.outcome().ok_or(CommandError::Pending)?.clone();
+        reply.iter().for_each(|bytes| cx.reply.shared_raw(bytes));
+        return result;
+    }
+    match int_arg(args, 2)? {
+        0 => start_pieces(cx, args),
+        offset => read_next_piece(cx, offset),
+    }
+}
+
+fn start_pieces(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    cx.client.dump = None;
+    let Some(found) = cx.ks.read_entry(&cx.ks.key(args.at(1))) else {
+        cx.reply.null();
+        return Ok(());
+    };
+    offload_if_expensive(copy_steps(found), cx.can_offload)?;
+    let (writer, piece) = PayloadWriter::start(found.value());
+    cx.client.dump = Some(Arc::new(Mutex::new(writer)));
+    cx.reply.bulk(&piece);
+    Ok(())
+}
+
+/// The reads may wait for the archive, so they hold no lock.
+fn read_next_piece(cx: &mut Cx<'_>, offset: i64) -> CommandResult {
+    let is_next = |it: &Arc<Mutex<PayloadWriter>>| it.lock().offset() == offset.try_into().ok();
+    let Some(writer) = cx.client.dump.clone().filter(|it| cx.can_block && is_next(it)) else {
+        return Err(CommandError::err("no piece starts at this offset"));
+    };
+    let ((pending, completion), version) = (PendingReply::new(cx.worker), cx.reply.version());
+    cx.client.pending_reply = Some(pending);
+    spawn_on_pool(cx.server, Pool::Archive, move |server| {
+        let (mut out, piece) = (Vec::new(), writer.lock().next_piece());
+        let result = piece.map(|it| Reply::new(&mut out, version).bulk(&it)).map_err(Into::into);
+        completion.complete_with(server, Outcome { result, reply: vec![out.into()], ticks: 0 });
+    });
+    Err(CommandError::Pending)
 }
 
 /// The options of RESTORE.
@@ -289,7 +344,12 @@ fn restore_pieces(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         read_error = list.load_end(End::Head, 1, loader).err();
         read_error.is_none().then(|| list.pop(End::Head, limit))?
     };
-    let result = rdb::restore_pieces(&mut from_fn(next), total_bytes);
+    // The value may not fit in memory either.
+    let mut demoter = (mode == ReadMode::OffWorker).then(|| LoadDemoter::new(cx.server));
+    let result = rdb::restore_pieces(&mut from_fn(next), total_bytes, &mut |nodes, bytes| {
+        demoter.iter_mut().for_each(|demoter| demoter.on_node(nodes, bytes));
+        true
+    });
     match result {
         Ok(value) => {
             cx.ks.remove_silently(&key);
@@ -309,4 +369,4 @@ fn restore_pieces(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 pub(super) static COMMANDS: &[&CommandSpec] =
-    &[&DUMP, &DUMP_DIGEST, &RESTORE, &RESTORE_ASKING, &RESTORE_PIECES];
+    &[&DUMP, &DUMP_DIGEST, &DUMP_PIECES, &RESTORE, &RESTORE_ASKING, &RESTORE_PIECES];

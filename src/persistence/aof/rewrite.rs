@@ -341,7 +341,8 @@ fn write_base(
         let mut out = create(path)?;
         let timestamp = config.aof_timestamp_enabled.get().then(|| unix_ms() / 1000);
         let result = rdb_to_commands(
-            File::open(&rdb_path)?,
+            &File::open(&rdb_path)?,
+            server.tiering.is_some(),
             timestamp,
             &Limits::from_config(config),
             &mut out,

@@ -123,8 +123,14 @@ impl<'a> Loader<'a> {
                 self.resume_log()?;
             }
             match item {
-                Item::Key(record) if parser.is_split(&record) => self.add_split(&record, parser)?,
-                Item::Key(record) => self.add(record, decoders)?,
+                Item::Key(record) if parser.is_split(&record) && record.has_nodes() => {
+                    self.add_split(&record, parser)?;
+                }
+                Item::Key(record) => {
+                    let record = parser.complete(record);
+                    let at = parser.position();
+                    self.add(record.map_err(|error| LoadError::Corrupt { error, at })?, decoders)?;
+                }
                 Item::SelectDb(number) => {
                     self.dispatch_batch()?;
                     let store = &self.server.engine.store;
@@ -244,8 +250,8 @@ impl<'a> Loader<'a> {
         if is_full { self.dispatch_batch() } else { Ok(()) }
     }
 
-    /// Adds a long list or stream. It is decoded on this thread as it arrives, so that its nodes can
-    /// move to tiered storage.
+    /// Adds a long value with nodes. It is decoded on this thread as it arrives, so that its nodes
+    /// can move to tiered storage.
     fn add_split<R: Read>(
         &mut self,
         record: &Record,

@@ -87,6 +87,27 @@ fn dry_run_reports_rules_between_slots_and_a_target_that_is_too_small() {
     form_cluster(&[&node]);
     let dry_run = |target: &Server| format!("restore URL --to {} --dry-run", address(target));
     storage.fail(&dry_run(&node), "another slot");
-    let report = storage.succeed(&dry_run(&Server::start(&["--maxmemory", "8mb"])));
+    storage.fail(&dry_run(&Server::start(&["--maxmemory", "8mb"])), "has room for");
+    // The server needs some of this memory itself.
+    let report = storage.succeed(&dry_run(&Server::start(&["--maxmemory", "9100000"])));
     assert!(report["warnings"].to_string().contains("has room for"), "{report:#}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn restore_writes_nothing_if_one_primary_is_too_small() {
+    let (storage, source) = (Storage::directory(), Server::start(&[]));
+    let push = |n| vec!["RPUSH".to_owned(), "list".to_owned(), format!("x{n:02000}")];
+    pipeline::<String>(&mut source.client(), (0..5000).map(push));
+    for line in ["MSET a 1 b 1 c 1", "SAVE"] {
+        ok(&source, line);
+    }
+    // The two nodes together would have room.
+    let nodes = [(); 2].map(|()| start_cluster_node());
+    nodes.iter().for_each(|node| ok(node, "CONFIG SET maxmemory 8mb"));
+    form_cluster(&nodes.each_ref());
+    let file = source.dir().join("dump.rdb");
+    storage
+        .fail(&format!("restore {} --to {}", file.display(), address(&nodes[0])), "need at least");
+    nodes.iter().for_each(|node| assert_eq!(call(&mut node.client(), "DBSIZE"), ":0"));
 }

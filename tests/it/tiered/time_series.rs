@@ -12,8 +12,8 @@ use tsubame_base::sys::unix_ms;
 
 use super::restart::{AOF, starts_from_checkpoint, stop};
 use super::{
-    MAXMEMORY, OPTIONS, call, growth, info, read, run_all, send_all, set_faults,
-    start_demoting_all, start_limited, wait_for_info,
+    MAXMEMORY, OPTIONS, assert_bounded, assert_peak_below, call, growth, info, limited_options,
+    read, run_all, send_all, set_faults, start_demoting_all, start_limited, wait_for_info,
 };
 use crate::backup::Storage;
 use crate::backup::seaweedfs::SeaweedFs;
@@ -21,6 +21,7 @@ use crate::cluster::nodes::{form_cluster, node_text};
 use crate::migration::slots::{self, SLOT, await_state, ok};
 use crate::replication::links::{replicaof, wait_for};
 use crate::support::{Reply, Server, wait_until};
+use crate::tools::cluster::{address, succeed};
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -515,4 +516,109 @@ fn age_limit_without_a_device_does_not_prevent_a_start() {
 fn archive_requires_a_device() {
     let error = Server::startup_error(&["--ts-archive-url", "file:///archive"]);
     assert!(error.contains("ts-archive-url requires tiered-storage-path"), "{error}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn range_of_a_tracking_client_lets_writers_continue_and_is_invalidated_afterwards() {
+    let storage = Storage::directory();
+    let server = &start(&storage, &["--ts-archive-after", "2147483647"]);
+    let invalidation = r#"["invalidate", ["s"]]"#;
+    append(&[server], "s", 0..4 * CHUNK_SAMPLES + 1);
+    for (time, mode) in [(1000, "ON"), (1001, "ON BCAST")] {
+        wait_until_freed(server, "s");
+        let (reader, reads) = (&mut server.client(), info(server, "tiered_reads"));
+        run_all(reader, &["HELLO 3", &format!("CLIENT TRACKING {mode}")]);
+        set_faults(server, "read-stall 100");
+        send_all(reader, &["TS.RANGE s 1 + AGGREGATION count 10000"]);
+        wait_until("the query requests a read", || info(server, "tiered_reads") > reads);
+        run_all(&mut server.client(), &[&format!("TS.ADD s {time} 1")]);
+        set_faults(server, "");
+        let [first, reply, last] = [(); 3].map(|()| read(reader));
+        assert!(first.ends_with(invalidation) && last.ends_with(invalidation), "{first} {last}");
+        assert!(reply.contains(&(time - 488).to_string()), "{reply}");
+        // Without a write, the reply stays valid.
+        assert!(
+            call(reader, "TS.RANGE s 1 + AGGREGATION count 10000")
+                .contains(&(time - 487).to_string())
+        );
+        assert_eq!(call(reader, "PING"), "+PONG");
+    }
+}
+
+/// Imports all keys into a new cluster with the memory of [`start_limited`].
+fn import(source: &Server) -> Server {
+    let target = start_limited("128mb", slots::OPTIONS);
+    succeed(&format!("create --replicas 0 {}", address(&target)));
+    succeed(&format!("import {} --from {}", address(&target), address(source)));
+    target
+}
+
+/// The series does not fit beside its pieces, which fill the memory.
+#[test]
+#[ignore = "slow"]
+fn series_moves_to_the_device_while_it_is_restored() {
+    let (storage, plain, rng) =
+        (Storage::directory(), &start_plain(), &mut StdRng::seed_from_u64(1));
+    let (client, mut time) = (&mut plain.client(), 0);
+    run_all(client, &["TS.CREATE s", "PEXPIRE s 9000000"]);
+    for _ in 0..330 {
+        let mut sample = |_| {
+            time += rng.random_range(1..1u64 << 43);
+            format!(" s {time} {}", rng.random::<f64>())
+        };
+        run_all(client, &[&format!("TS.MADD{}", (0..1000).map(&mut sample).collect::<String>())]);
+    }
+    run_all(client, &["SAVE"]);
+    let (file, mut restored) = (plain.dir().join("dump.rdb"), start_limited("128mb", &[]));
+    storage.succeed(&format!("restore {} --to {}", file.display(), address(&restored)));
+    assert_peak_below(&restored, MAXMEMORY + (1 << 20));
+    assert_same(&restored, plain, &["DEBUG DIGEST"]);
+
+    restored.kill();
+    std::fs::copy(file, restored.dir().join("dump.rdb")).expect("the file exists");
+    restored.start_again(&limited_options("128mb", &[]));
+    assert_peak_below(&restored, MAXMEMORY + (4 << 20));
+    assert_same(&restored, plain, &["DEBUG DIGEST"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn dump_pieces_returns_the_payload_as_of_its_first_call() {
+    let server = &start_demoting_all(&["--list-max-listpack-size", "2"]);
+    let client = &mut server.client();
+    append(&[server], "s", 0..40 * CHUNK_SAMPLES + 1);
+    let fill = "EVAL 0 | for n = 1, 200 do \
+        redis.call('RPUSH', 'list', n) redis.call('XADD', 'stream', n, 'f', string.rep(n, 999)) end";
+    run_all(
+        client,
+        &[fill, "XGROUP CREATE stream g 0", "XREADGROUP GROUP g c STREAMS stream >", "SET a b"],
+    );
+    for key in ["s", "list", "stream", "a"] {
+        let (expected, mut payload) = (client.call(&["DUMP", key]), Vec::new());
+        while let Reply::Bulk(piece) =
+            client.call(&["DUMP-PIECES", key, &payload.len().to_string()])
+            && !piece.is_empty()
+        {
+            payload.extend(piece);
+            run_all(&mut server.client(), &[&format!("DEL {key}")]);
+        }
+        assert!(Reply::Bulk(payload) == expected, "{key}");
+    }
+    assert!(call(client, "DUMP-PIECES a 1").starts_with("-ERR no piece"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn import_reads_a_value_that_is_too_large_for_dump() {
+    let source = &start_limited("128mb", &[]);
+    let client = &mut source.client();
+    for number in 0..2500 {
+        run_all(client, &[&format!("XADD stream * f {number:010000}")]);
+    }
+    run_all(client, &["XGROUP CREATE stream g 0", "SET small 1"]);
+    assert!(call(client, "DUMP stream").starts_with("-OOM"));
+    let target = &import(source);
+    [source, target].into_iter().for_each(assert_bounded);
+    assert_same(target, source, &["DEBUG DIGEST", "XINFO GROUPS stream"]);
 }

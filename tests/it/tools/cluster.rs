@@ -674,6 +674,48 @@ fn import_does_not_delete_changed_keys_after_the_source_restarted_empty() {
     check_restart_between_batches(tool, &mut source, &target);
 }
 
+/// Returns the peak resident memory of a process, in bytes.
+#[cfg(target_os = "linux")]
+fn peak_memory(process: &Child) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", process.id()));
+    let status = status.expect("the process is running");
+    let mut words = status.split_whitespace().skip_while(|word| *word != "VmHWM:");
+    words.nth(1).and_then(|kib| kib.parse::<u64>().ok()).expect("a peak") << 10
+}
+
+/// The tool used to hold several copies of each value. The largest have 64 MB, and the source does
+/// not reveal their sizes.
+#[test]
+#[ignore = "slow"]
+#[cfg(target_os = "linux")]
+fn import_needs_less_memory_than_its_largest_value() {
+    let source = Server::start(&["--rdbcompression", "no", "--enable-debug-command", "yes"]);
+    let (target, client) = (start_nodes::<1>(), &mut source.client());
+    succeed(&format!("create --replicas 0 {}", addresses(&target)));
+    ok(&source, "ACL SETUSER default -memory");
+    ok(&source, "SET small 1");
+    let line = format!(
+        "import {} --from {} --follow --quick-finish --replace",
+        address(&target[0]),
+        address(&source)
+    );
+    let import = || {
+        let tool = spawn_until_in_sync(&line);
+        let peak = peak_memory(&tool);
+        assert!(terminate(tool)["error"].is_null());
+        peak
+    };
+    let baseline = import();
+    let script = "local value = string.rep('x', 16000) for n = 1, 4000 do \
+        redis.call('APPEND', 'string', value) redis.call('ARINSERT', 'array', value) \
+        redis.call('HSETEX', 'hash', 'EX', 9999, 'FIELDS', 1, n, n % 4 == 0 and value or n) end \
+        redis.call('BF.RESERVE', 'filter', 0.01, 48000000) return redis.call('EXPIRE', 'string', 9999)";
+    assert_eq!(client.call(&["EVAL", script, "0"]).to_string(), ":1");
+    let growth = import().saturating_sub(baseline);
+    assert!(growth < 48 << 20, "{growth}");
+    assert_eq!(call_node(&target[0], "DEBUG DIGEST"), call_node(&source, "DEBUG DIGEST"));
+}
+
 #[test]
 fn import_reads_all_shards_of_a_cluster() {
     let nodes: [Server; 3] = start_nodes();

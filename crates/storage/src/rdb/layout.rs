@@ -140,6 +140,9 @@ impl ElementLayout {
 /// A longer string of a module is skipped in steps of this size, so it need not be buffered.
 const STEP_BYTES: u64 = 4096;
 
+/// The first byte of a string that is compressed with LZF.
+const COMPRESSED_STRING: u8 = 0xC3;
+
 /// A sequence of parts with `remaining` repetitions left, including the current one.
 #[derive(Debug)]
 struct Frame {
@@ -212,22 +215,19 @@ impl Scanner {
                     (_, 1 | 2) => _ = ahead.take(8)?,
                     _ => return Err(ReadError::Malformed("invalid element of an array")),
                 },
-                ModuleItems => match (ahead.length()? == item::STRING.into(), ahead.length()) {
-                    (true, Ok(len @ STEP_BYTES..)) => {
-                        ahead.take(len % STEP_BYTES)?;
-                        let (parts, remaining) = (&[Bytes(STEP_BYTES)], len / STEP_BYTES);
-                        (inner, is_done) = (Some(Frame { parts, next: 0, remaining }), false);
-                    }
-                    (true, _) => {
-                        ahead = *reader;
-                        string = Some(ahead.length().and_then(|_| ahead.encoded_string())?);
-                        is_done = false;
-                    }
-                    _ => {
-                        ahead = *reader;
-                        is_done = read_item(&mut ahead)?.is_none();
-                    }
-                },
+                ModuleItems if ahead.length()? == item::STRING.into() => {
+                    let (len, decompressed_len) = skip_string_header(&mut ahead)?;
+                    ahead.take(len % STEP_BYTES)?;
+                    self.decompressed_bytes =
+                        self.decompressed_bytes.saturating_add(decompressed_len);
+                    let (parts, remaining) = (&[Bytes(STEP_BYTES)], len / STEP_BYTES);
+                    inner = (remaining > 0).then_some(Frame { parts, next: 0, remaining });
+                    is_done = false;
+                }
+                ModuleItems => {
+                    ahead = *reader;
+                    is_done = read_item(&mut ahead)?.is_none();
+                }
             }
             if let Some(EncodedString::Compressed { len, .. }) = string {
                 self.decompressed_bytes = self.decompressed_bytes.saturating_add(len);
@@ -237,6 +237,16 @@ impl Scanner {
             self.stack.extend(inner);
         }
         Ok(())
+    }
+}
+
+/// Returns the number of bytes that remain of the string, and their decompressed size or 0.
+fn skip_string_header(reader: &mut Reader<'_>) -> Result<(u64, u64), ReadError> {
+    match { *reader }.byte()? {
+        COMPRESSED_STRING => reader.byte().and_then(|_| Ok((reader.length()?, reader.length()?))),
+        // An integer.
+        0xC0.. => reader.encoded_string().map(|_| (0, 0)),
+        _ => Ok((reader.length()?, 0)),
     }
 }
 

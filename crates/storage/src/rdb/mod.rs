@@ -28,6 +28,7 @@ mod module;
 mod parser;
 mod parts;
 mod payload;
+mod payload_writer;
 mod pieces;
 mod reader;
 mod split;
@@ -48,8 +49,10 @@ pub use functions::{FunctionsError, dump_functions, restore_functions};
 pub(crate) use module::ModulePayload;
 pub use parser::{Item, Parser, Record};
 pub use parts::PartEncoder;
+pub(crate) use payload::FOOTER_BYTES;
 pub use payload::{
     PayloadError, dump, module_type, parse_payload, restore, uncompressed_len, with_checksum,
 };
-pub use pieces::{PIECES_MARKER, restore_pieces};
+pub use payload_writer::PayloadWriter;
+pub use pieces::{OnNode, PIECES_MARKER, restore_pieces};
 pub(crate) use split::{Fragment, SplitValue};

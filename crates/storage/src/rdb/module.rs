@@ -9,6 +9,7 @@
 
 use std::borrow::Cow;
 
+use super::checksum::Checksum;
 use super::code::{Format, RdbType, item};
 use super::encoder::{Encoder, write_length};
 use super::error::RdbError;
@@ -48,6 +49,13 @@ impl ModulePayload {
     /// Ends the value.
     pub(crate) fn end(&mut self) {
         self.bytes.push(item::END);
+    }
+
+    /// Returns the footer of a payload whose other bytes have this checksum.
+    pub(crate) fn footer(mut checksum: Checksum) -> Vec<u8> {
+        let version = Self::ENCODER.format.version().to_le_bytes();
+        checksum.update(&version);
+        [&version[..], &checksum.value().to_le_bytes()].concat()
     }
 
     /// Returns the payload for `RESTORE` of a value that has ended.

@@ -7,6 +7,7 @@
 
 use std::collections::VecDeque;
 use std::io::{ErrorKind, Read};
+use std::ops::Range;
 
 use bytes::{Buf, Bytes, BytesMut};
 use tsubame_types::Limits;
@@ -100,6 +101,12 @@ impl Record {
 
     pub fn is_module(&self) -> bool {
         self.kind == RdbType::Module
+    }
+
+    /// Returns `true` if [`Parser::decode_nodes`] can decode the value.
+    pub fn has_nodes(&self) -> bool {
+        let extension = self.module_id().and_then(find_module_type);
+        extension.map_or(self.kind.has_nodes(), |(descriptor, ..)| descriptor.has_nodes)
     }
 
     /// Returns the serialized value, or its start if the record is split.
@@ -216,9 +223,10 @@ impl<R: Read> Parser<R> {
         self
     }
 
-    /// Keeps a long list or stream from being buffered as a whole. See [`Parser::is_split`].
+    /// Keeps a long list, stream or module value from being buffered as a whole. See
+    /// [`Parser::is_split`].
     pub fn splitting_long_values(mut self) -> Self {
-        self.splits = Some(RdbType::has_nodes);
+        self.splits = Some(|kind| kind == RdbType::Module || kind.has_nodes());
         self
     }
 
@@ -252,6 +260,13 @@ impl<R: Read> Parser<R> {
     pub fn skip_split(&mut self) -> Result<(), RdbError> {
         while self.next_chunk()?.is_some() {}
         Ok(())
+    }
+
+    /// Like [`Parser::skip_split`], before any other use of `record`. Returns the offsets of its
+    /// serialized value.
+    pub(crate) fn skip_value(&mut self, record: &Record) -> Result<Range<u64>, RdbError> {
+        let start = self.position - record.value()?.len() as u64;
+        self.skip_split().map(|()| start..self.position)
     }
 
     pub(super) fn has_chunks(&self) -> bool {

@@ -31,29 +31,42 @@ impl PartEncoder {
         entry: &Entry,
         usage: Option<Usage>,
     ) -> Result<Option<Self>, Unsupported> {
+        let Some(obj) = entry.obj() else { return Ok(None) };
+        Self::start_value(encoder, out, obj, |out, kind| {
+            encoder.key_metadata(out, entry, usage);
+            out.push(kind.code());
+            encoder.string(out, entry.key_bytes());
+        })
+    }
+
+    /// Like [`PartEncoder::start`]. `write_type` writes what precedes the value.
+    pub(super) fn start_value(
+        encoder: Encoder,
+        out: &mut Vec<u8>,
+        obj: &Obj,
+        write_type: impl FnOnce(&mut Vec<u8>, RdbType),
+    ) -> Result<Option<Self>, Unsupported> {
         let mut min_expiry_ms = 0;
-        let kind = match entry.obj() {
-            None | Some(Obj::Int(_) | Obj::Raw(_) | Obj::Long(_)) => return Ok(None),
-            Some(Obj::List(_)) => RdbType::ListQuicklist2,
-            Some(Obj::Set(_)) => RdbType::Set,
-            Some(Obj::Zset(_)) => RdbType::Zset,
-            Some(Obj::Hash(hash)) => encoder.hash_type(hash)?,
-            Some(Obj::Stream(stream)) => encoder.stream_type(stream),
-            Some(Obj::Extension(value)) => extension_type(&**value),
+        let kind = match obj {
+            Obj::Int(_) | Obj::Raw(_) | Obj::Long(_) => return Ok(None),
+            Obj::List(_) => RdbType::ListQuicklist2,
+            Obj::Set(_) => RdbType::Set,
+            Obj::Zset(_) => RdbType::Zset,
+            Obj::Hash(hash) => encoder.hash_type(hash)?,
+            Obj::Stream(stream) => encoder.stream_type(stream),
+            Obj::Extension(value) => extension_type(&**value),
         };
-        encoder.key_metadata(out, entry, usage);
-        out.push(kind.code());
-        encoder.string(out, entry.key_bytes());
-        match entry.obj() {
-            Some(Obj::List(list)) => write_length(out, list.node_count() as u64),
-            Some(Obj::Set(set)) => write_length(out, set.len() as u64),
-            Some(Obj::Zset(zset)) => write_length(out, zset.len() as u64),
-            Some(Obj::Hash(hash)) => {
+        write_type(out, kind);
+        match obj {
+            Obj::List(list) => write_length(out, list.node_count() as u64),
+            Obj::Set(set) => write_length(out, set.len() as u64),
+            Obj::Zset(zset) => write_length(out, zset.len() as u64),
+            Obj::Hash(hash) => {
                 min_expiry_ms = hash.min_expiry_ms().unwrap_or(0).min(REDIS_FIELD_EXPIRY_MAX);
                 encoder.hash_header(out, kind, hash, min_expiry_ms);
             }
-            Some(Obj::Stream(stream)) => write_length(out, stream.entries.node_count() as u64),
-            Some(Obj::Extension(value)) => write_module_id(out, &**value),
+            Obj::Stream(stream) => write_length(out, stream.entries.node_count() as u64),
+            Obj::Extension(value) => write_module_id(out, &**value),
             _ => unreachable!("strings have no parts"),
         }
         Ok(Some(Self { encoder, kind, min_expiry_ms }))

@@ -4,7 +4,7 @@
 //! type value version:u16 CRC64:u64, of everything before it      both little-endian
 //! ```
 
-use std::io::Read;
+use std::io::{self, Read, Seek, SeekFrom};
 
 use tsubame_types::Limits;
 
@@ -19,7 +19,7 @@ use super::reader::Reader;
 use crate::keyspace::value::{TypeDescriptor, find_module_type};
 use crate::keyspace::{Obj, ValueRef};
 
-const FOOTER_BYTES: usize = 10;
+pub(crate) const FOOTER_BYTES: usize = 10;
 
 /// The reason that a payload was rejected.
 #[derive(Debug, thiserror::Error)]
@@ -34,10 +34,13 @@ pub enum PayloadError {
 pub fn dump(encoder: &Encoder, value: ValueRef<'_>) -> Result<Vec<u8>, Unsupported> {
     let mut out = Vec::new();
     encoder.typed_value(&mut out, value, |_, _| {})?;
-    // Module values are the same in every format, and Redis accepts only its own versions.
-    let is_module = matches!(value, ValueRef::Obj(Obj::Extension(_)));
-    append_footer(&mut out, if is_module { Format::Redis10 } else { encoder.format });
+    append_footer(&mut out, footer_format(encoder, value));
     Ok(out)
+}
+
+/// Module values are the same in every format, and Redis accepts only its own versions.
+pub(super) fn footer_format(encoder: &Encoder, value: ValueRef<'_>) -> Format {
+    if matches!(value, ValueRef::Obj(Obj::Extension(_))) { Format::Redis10 } else { encoder.format }
 }
 
 /// Appends the RDB version and the checksum.
@@ -53,12 +56,24 @@ pub fn module_type(payload: &[u8]) -> Option<&'static TypeDescriptor> {
     find_module_type(Reader::new(content).length().ok()?).map(|(descriptor, ..)| descriptor)
 }
 
-/// Returns a parser whose first item is the value in `payload`, under an empty key.
-pub fn parse_payload(payload: &[u8]) -> Result<Parser<impl Read + '_>, PayloadError> {
-    let (content, dialect) = verify_footer(payload, false).ok_or(PayloadError::Footer)?;
-    let version = u16::from_le_bytes([payload[content.len()], payload[content.len() + 1]]);
-    let (code, value) = content.split_at(content.len().min(1));
-    let source = code.chain(&[0][..]).chain(value);
+/// Verifies the footer of a payload, and returns a parser whose first item is its value, under an
+/// empty key. Neither holds all of the payload.
+pub fn parse_payload(mut payload: impl Read + Seek) -> Result<Parser<impl Read>, RdbError> {
+    const INVALID: RdbError = RdbError::Malformed("DUMP payload version or checksum are wrong");
+    let len =
+        payload.seek(SeekFrom::End(0))?.checked_sub(FOOTER_BYTES as u64 + 1).ok_or(INVALID)?;
+    let (mut checksum, mut code, mut footer) = (Checksum::new(), [0], [0; FOOTER_BYTES]);
+    payload.rewind()?;
+    io::copy(&mut payload.by_ref().take(len + 1), &mut checksum)?;
+    payload.read_exact(&mut footer)?;
+    checksum.update(&footer[..2]);
+    let version = u16::from_le_bytes([footer[0], footer[1]]);
+    let dialect = Dialect::from_version(version, false);
+    let dialect =
+        dialect.filter(|_| checksum.value().to_le_bytes() == footer[2..]).ok_or(INVALID)?;
+    payload.rewind()?;
+    payload.read_exact(&mut code)?;
+    let source = io::Cursor::new([code[0], 0]).chain(payload.take(len));
     Ok(Parser::resume(source, (version, dialect)).splitting_all_values())
 }
 

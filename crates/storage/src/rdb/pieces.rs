@@ -6,6 +6,7 @@
 use std::borrow::Cow;
 
 use tsubame_base::sys::TemporaryMemory;
+use tsubame_types::node_tiering::TieredNodes;
 
 use super::code::{RdbType, item};
 use super::error::RdbError;
@@ -16,14 +17,21 @@ use crate::keyspace::value::{CorruptValue, Extension, ItemReader, find_module_ty
 /// Distinguishes a list of pieces from the lists of users.
 pub const PIECES_MARKER: &[u8] = b"tsubame-pieces-1";
 
+/// Receives the nodes of a value that is being decoded, and the size of its input so far. It can
+/// store them. `false` ends the decoding.
+pub type OnNode<'a> = dyn FnMut(&mut dyn TieredNodes, usize) -> bool + 'a;
+
 /// Decodes the pieces after the marker, which have at most `total_bytes` together. Each piece is
 /// freed as soon as it has been read.
 pub fn restore_pieces(
     pieces: &mut dyn Iterator<Item = Vec<u8>>,
     total_bytes: usize,
+    on_node: &mut OnNode<'_>,
 ) -> Result<Box<dyn Extension>, RdbError> {
     let temporary = TemporaryMemory::default();
-    let mut input = Pieces { pieces, buffer: Vec::new(), position: 0, total_bytes, temporary };
+    let (buffer, position, read_bytes) = Default::default();
+    let mut input =
+        Pieces { pieces, on_node, buffer, position, read_bytes, total_bytes, temporary };
     match input.read(|reader| reader.byte())? {
         code if code == RdbType::Module.code() => {}
         code => return Err(RdbError::UnknownType(code)),
@@ -39,16 +47,19 @@ pub fn restore_pieces(
     }
 }
 
-struct Pieces<'a> {
+struct Pieces<'a, 'b> {
     pieces: &'a mut dyn Iterator<Item = Vec<u8>>,
+    on_node: &'a mut OnNode<'b>,
     /// The bytes from `position` on have not been read.
     buffer: Vec<u8>,
     position: usize,
+    /// The size of the pieces that have entered the buffer.
+    read_bytes: usize,
     total_bytes: usize,
     temporary: TemporaryMemory,
 }
 
-impl Pieces<'_> {
+impl Pieces<'_, '_> {
     /// Appends pieces to the buffer until `parse` has enough input, and consumes that input.
     fn read<T>(
         &mut self,
@@ -70,6 +81,7 @@ impl Pieces<'_> {
         let piece = self.pieces.next().ok_or(ReadError::Incomplete)?;
         self.buffer.drain(..std::mem::take(&mut self.position));
         self.buffer.extend_from_slice(&piece);
+        self.read_bytes += piece.len();
         self.temporary.set(self.buffer.capacity());
         Ok(())
     }
@@ -85,7 +97,7 @@ impl Pieces<'_> {
     }
 }
 
-impl ItemReader for Pieces<'_> {
+impl ItemReader for Pieces<'_, '_> {
     fn unsigned(&mut self) -> Result<u64, CorruptValue> {
         self.tag(item::UNSIGNED)?;
         Ok(self.read(|reader| reader.length())?)
@@ -124,6 +136,11 @@ impl ItemReader for Pieces<'_> {
             }
             self.append_piece()?;
         }
+    }
+
+    fn offer_nodes(&mut self, nodes: &mut dyn TieredNodes) -> Result<(), CorruptValue> {
+        let continues = (self.on_node)(nodes, self.read_bytes);
+        continues.then_some(()).ok_or(CorruptValue("the decoding was interrupted"))
     }
 
     fn capacity_for(&self, items: u64) -> usize {

@@ -15,9 +15,11 @@ use super::error::RdbError;
 use super::layout::{ElementLayout, Part, Scanner};
 use super::long_value::LongValue;
 use super::parser::{Parser, Record};
+use super::pieces::OnNode;
 use super::reader::{ReadError, Reader};
 use super::{pieces, stream};
-use crate::keyspace::Obj;
+use crate::keyspace::value::Digest;
+use crate::keyspace::{Entry, Obj};
 
 /// A fragment ends when it reaches either limit. A list node counts as one element.
 const FRAGMENT_ELEMENTS: u64 = 64;
@@ -118,7 +120,9 @@ impl SplitValue {
         self.is_done = self.unread_elements == 0;
         let mut value = self.header[0].to_vec();
         write_length(&mut value, count);
-        value.extend_from_slice(&self.header[1]);
+        // Only an array has these bytes. Its last fragment gets the cursor, and the others none.
+        let is_omitted = !self.is_done && !self.header[1].is_empty();
+        value.extend_from_slice(if is_omitted { &[0] } else { &self.header[1] });
         value.append(&mut elements);
         Ok(value)
     }
@@ -184,7 +188,7 @@ impl SplitValue {
 }
 
 impl<R: Read> Parser<R> {
-    /// Decodes the list or the stream of the last record node by node. `on_node` receives the nodes
+    /// Decodes the last record, which [has nodes](Record::has_nodes), node by node. `on_node` receives the nodes
     /// so far, which it can store, and their size without compression. If it returns `false`, the
     /// result is `None`.
     pub fn decode_nodes(
@@ -193,6 +197,15 @@ impl<R: Read> Parser<R> {
         limits: &Limits,
         mut on_node: impl FnMut(&mut dyn TieredNodes, usize) -> bool,
     ) -> Result<Option<Decoded>, RdbError> {
+        if record.is_module() && record.has_nodes() {
+            let mut continues = true;
+            let obj = self.decode_module(record, 0, &mut |nodes, bytes| {
+                continues = on_node(nodes, bytes);
+                continues
+            });
+            let finish = || Ok(decode::finish_object(&record.key()?, obj?, record.expires_at_ms));
+            return continues.then(finish).transpose();
+        }
         let layout = ElementLayout::of(record.kind).filter(|_| record.kind.has_nodes());
         let layout = layout.ok_or(RdbError::UnknownType(record.kind.code()))?;
         let mut input = SplitValue::open(self, record, b"")?;
@@ -208,9 +221,42 @@ impl<R: Read> Parser<R> {
     }
 
     /// Decodes the module value of the last record, which has at most `bytes_max` bytes.
-    pub fn decode_module(&mut self, record: &Record, bytes_max: usize) -> Result<Obj, RdbError> {
-        let head = [&[record.kind.code()], record.value()?].concat();
-        let chunks = from_fn(|| self.next_chunk().ok()?).map(Vec::from);
-        pieces::restore_pieces(&mut [head].into_iter().chain(chunks), bytes_max).map(Obj::Extension)
+    pub fn decode_module(
+        &mut self,
+        record: &Record,
+        bytes_max: usize,
+        on_node: &mut OnNode<'_>,
+    ) -> Result<Obj, RdbError> {
+        let (head, mut error) = ([&[record.kind.code()], record.value()?].concat(), None);
+        let next = || self.next_chunk().map_err(|cause| error = Some(cause)).ok()?;
+        let mut chunks = [head].into_iter().chain(from_fn(next).map(Vec::from));
+        let result = pieces::restore_pieces(&mut chunks, bytes_max, on_node);
+        error.map_or(result, Err).map(Obj::Extension)
+    }
+
+    /// Returns [`Digest::of_contents`] for the value of the last record, which must not be a module
+    /// value. Only a few elements are decoded at a time. An empty value has the default digest.
+    pub fn digest(
+        &mut self,
+        record: &Record,
+        limits: &Limits,
+        cutoff_ms: u64,
+    ) -> Result<Digest, RdbError> {
+        let (mut input, mut digest) = (SplitValue::open(self, record, b"")?, None);
+        while !input.is_done() {
+            let (entry, is_node) = match input.next(self, limits, cutoff_ms)? {
+                Fragment::Elements(Decoded::Entry(entry)) => (entry, false),
+                Fragment::Elements(Decoded::Empty | Decoded::Expired) => continue,
+                Fragment::StreamNode(it) => (Entry::object(b"", Obj::Stream(it), None), true),
+                Fragment::StreamState(it) => (Entry::object(b"", Obj::Stream(it), None), false),
+                Fragment::Module(_) => return Err(RdbError::UnknownType(record.kind.code())),
+            };
+            let digest = digest.get_or_insert_with(|| Digest::of_type(entry.kind().descriptor()));
+            match entry.obj().filter(|_| is_node) {
+                Some(node) => node.digest(digest, cutoff_ms),
+                None => digest.add_contents((&entry).into(), cutoff_ms).expect("no node is cold"),
+            }
+        }
+        Ok(digest.unwrap_or_default())
     }
 }

@@ -3,8 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
+use tsubame_base::protocol::parse_i64;
 use tsubame_client::Client;
-use tsubame_storage::keyspace::ValueRef;
+use tsubame_storage::keyspace::{ValueRef, key_slot};
 use tsubame_storage::rdb::{self, Encoder, Format};
 use tsubame_storage::stats::human_bytes;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
@@ -23,6 +24,16 @@ const REQUEST_OVERHEAD_BYTES: usize = 128;
 /// The least memory that a key takes besides its name, even if its value is in tiered storage.
 const KEY_OVERHEAD_BYTES: u64 = 27;
 
+/// The least space that some keys need, in bytes.
+#[derive(Default, Clone, Copy)]
+struct Space {
+    /// The memory of the keys without their values.
+    keys: u64,
+    values: u64,
+    /// The pieces of the largest module value, which the target holds together for a time.
+    pieces: u64,
+}
+
 /// What a set of RDB files contains.
 #[derive(Default)]
 pub(super) struct Contents {
@@ -33,15 +44,17 @@ pub(super) struct Contents {
     largest: (usize, Vec<u8>),
     /// For each type, the key with the shortest payload.
     smallest: BTreeMap<&'static str, Key>,
-    /// The size of the serialized values, and the memory that the keys take without them.
+    /// The size of the serialized values.
     value_bytes: u64,
-    key_bytes: u64,
+    space_by_slot: BTreeMap<u16, Space>,
     /// The commands in the pieces, each with the first key that needs it.
     commands: BTreeMap<Vec<u8>, Vec<u8>>,
     /// One item for each file.
     large_values: Vec<LargeValues>,
     /// The size of the pieces of the current collection so far.
     piece_bytes: usize,
+    /// The same for the list that `RESTORE-PIECES` will replace.
+    module_bytes: u64,
     has_large_stream: bool,
     /// The modules that have data outside keys.
     modules: BTreeSet<String>,
@@ -92,8 +105,22 @@ impl Contents {
 
     fn record_key(&mut self, database: u32, name: &[u8]) {
         self.keys += 1;
-        self.key_bytes += name.len() as u64 + KEY_OVERHEAD_BYTES;
+        self.space_of(name).keys += name.len() as u64 + KEY_OVERHEAD_BYTES;
         self.databases.insert(database);
+    }
+
+    fn space_of(&mut self, name: &[u8]) -> &mut Space {
+        self.space_by_slot.entry(key_slot(name)).or_default()
+    }
+
+    /// Returns the space of the keys in the slots for which `is_included` holds.
+    fn space(&self, is_included: impl Fn(u16) -> bool) -> Space {
+        let included = self.space_by_slot.iter().filter(|(slot, _)| is_included(**slot));
+        included.fold(Space::default(), |sum, (_, space)| Space {
+            keys: sum.keys + space.keys,
+            values: sum.values + space.values,
+            pieces: sum.pieces.max(space.pieces),
+        })
     }
 
     fn record_link(&mut self, name: &[u8], has_foreign_link: bool) {
@@ -137,6 +164,15 @@ impl Contents {
                 let mut rest = &mut commands[..];
                 while let Some(mut args) = take_command(&mut rest) {
                     self.record_request(&name, args[2..].iter().map(Vec::len).sum());
+                    if !piece.is_module {
+                        self.space_of(&name).values += element_bytes_min(&args);
+                    } else if args[0] == b"RPUSH" {
+                        self.module_bytes += args[2..].iter().map(Vec::len).sum::<usize>() as u64;
+                    } else {
+                        let bytes = std::mem::take(&mut self.module_bytes);
+                        let space = self.space_of(&name);
+                        space.pieces = space.pieces.max(bytes);
+                    }
                     if args[0] == b"RESTORE" {
                         let (database, name, payload) =
                             (piece.database, name.clone(), args.remove(3));
@@ -147,6 +183,7 @@ impl Contents {
                             expires_at_ms,
                             payload,
                             type_name,
+                            bytes_min: 0,
                             has_foreign_link,
                         });
                     } else if is_large {
@@ -161,6 +198,7 @@ impl Contents {
             }
             Entry::Key(key) => {
                 self.record_key(key.database, &key.name);
+                self.space_of(&key.name).values += key.bytes_min as u64;
                 self.record_link(&key.name, key.has_foreign_link);
                 self.record_request(&key.name, key.payload.len());
                 self.record_probe(key);
@@ -193,8 +231,10 @@ impl Target {
         }
     }
 
-    /// Fails if the target lacks a database, or would refuse a command or the largest key.
+    /// Fails if the target is too small, lacks a database, or would refuse a command or the largest
+    /// key.
     pub(super) async fn check(&mut self, contents: &Contents) -> Result<()> {
+        self.check_space(contents).await?;
         let Deployment { connector, address, primaries, .. } = &self.deployment;
         for database in &contents.databases {
             self.clients.insert(*database, connector.connect_to_keys(address, *database).await?);
@@ -231,6 +271,7 @@ impl Target {
             expires_at_ms: None,
             payload: rdb::dump(&encoder, ValueRef::Int(0)).expect("every format has strings"),
             type_name: "string",
+            bytes_min: 0,
             has_foreign_link: false,
         });
         for key in contents.smallest.values().chain(&probe) {
@@ -242,6 +283,32 @@ impl Target {
                     Error::Other(format!("{error}. {hint}Nothing has changed"))
                 },
             )?;
+        }
+        Ok(())
+    }
+
+    /// Fails if a primary cannot hold its keys in any encoding.
+    async fn check_space(&self, contents: &Contents) -> Result<()> {
+        for (node, slots) in self.deployment.primaries.iter().zip(&self.deployment.slots) {
+            let memory = node.info("memory").await?.number("maxmemory");
+            let device = node.info("tiered").await?.number("tiered_size_bytes");
+            let Space { keys, values, pieces } = contents.space(|slot| slots.contains(slot));
+            // Compression and an archive can hold more. A managed service may not allow CONFIG.
+            let is_plain = node.config("list-compress-depth").await.is_ok_and(|it| it == "0")
+                && node.config("ts-archive-url").await.is_ok_and(|it| it.is_empty());
+            let all = if is_plain { pieces.max(keys + values) } else { 0 };
+            // Only values can move to a device.
+            let needs = [[keys, memory], [all, memory + device]];
+            let need = needs.into_iter().rfind(|[bytes, capacity]| memory > 0 && bytes > capacity);
+            if let Some([bytes, capacity]) = need.map(|need| need.map(human_bytes)) {
+                let setting =
+                    if device > 0 && keys <= memory { "tiered-storage-size" } else { "maxmemory" };
+                return Err(Error::Other(format!(
+                    "the keys for {} need at least {bytes}, but it has room for {capacity}. Raise \
+                     its {setting}. Nothing has changed",
+                    node.address
+                )));
+            }
         }
         Ok(())
     }
@@ -290,7 +357,7 @@ impl Target {
             device += node.info("tiered").await?.number("tiered_size_bytes");
         }
         // Only values can move to a device.
-        let Contents { key_bytes, value_bytes, .. } = *contents;
+        let (key_bytes, value_bytes) = (contents.space(|_| true).keys, contents.value_bytes);
         let needs = [[key_bytes, memory], [key_bytes + value_bytes, memory.saturating_add(device)]];
         if let Some(need) = needs.into_iter().rfind(|[bytes, capacity]| bytes > capacity) {
             let [bytes, capacity] = need.map(human_bytes);
@@ -385,6 +452,19 @@ impl Target {
         let client = self.clients.get(&database);
         client.ok_or(Error::Other("a file changed during the restore".to_owned()))
     }
+}
+
+/// Returns the least space for the elements that a command adds to a collection. Numbers, and the
+/// field names of a stream, can take almost none.
+fn element_bytes_min(args: &[Vec<u8>]) -> u64 {
+    let (first, step) = match &args[0][..] {
+        b"RPUSH" | b"SADD" | b"HMSET" => (2, 1),
+        b"ZADD" | b"ARMSET" => (3, 2),
+        b"XADD" => (4, 2),
+        _ => return 0,
+    };
+    let elements = args.iter().skip(first).step_by(step);
+    elements.map(|it| if parse_i64(it).is_some() { 1 } else { it.len() as u64 }).sum()
 }
 
 fn write_error(key: &[u8], cause: impl std::fmt::Display) -> Error {

@@ -23,6 +23,9 @@ use crate::common::{Error, Result};
 /// A collection that is larger than this is restored in pieces.
 pub(super) const LARGE_BYTES: usize = 1 << 20;
 
+/// At most this much of the payload of a string is framing, or the digits of an integer.
+const STRING_OVERHEAD_BYTES: usize = 40;
+
 /// The positions of the collections that are restored in pieces, with the references of streams.
 pub(super) type LargeValues = HashMap<u64, References>;
 
@@ -56,6 +59,8 @@ pub(super) struct Key {
     /// The value in the format of `DUMP`.
     pub(super) payload: Vec<u8>,
     pub(super) type_name: &'static str,
+    /// The least space that the value takes in any target, in memory or on a device.
+    pub(super) bytes_min: usize,
     /// The value is a time series with a compaction rule for a key in another slot.
     pub(super) has_foreign_link: bool,
 }
@@ -203,7 +208,13 @@ impl Entries<'_> {
             return self.open(record, position).map(|()| None);
         }
         let has_foreign_link = entry.obj().is_some_and(|obj| has_foreign_link(&name, obj));
-        let key = Key { database, name, expires_at_ms, payload, type_name, has_foreign_link };
+        let bytes_min = match entry.obj().filter(|_| type_name != "string") {
+            // The settings of the target may select a more compact encoding.
+            Some(obj) => obj.heap_bytes(0).min(payload.len()) / 3,
+            None => payload.len().saturating_sub(STRING_OVERHEAD_BYTES),
+        };
+        let key =
+            Key { database, name, expires_at_ms, payload, type_name, bytes_min, has_foreign_link };
         Ok(Some(Entry::Key(key)))
     }
 
@@ -241,12 +252,20 @@ impl Entries<'_> {
     }
 
     /// Reads the last record again and decodes it. Its commands do not show whether it is valid.
+    /// A value with nodes may not fit in memory, and is returned without them.
     fn decode_module(&mut self, position: u64) -> Result<Obj, RdbError> {
         let mut file = File::open(&self.file.path)?;
         file.seek(SeekFrom::Start(position))?;
         let mut parser = Parser::resume(file, self.parser.version()?).splitting_all_values();
         let Item::Key(record) = parser.next()? else { return Err(RdbError::Truncated) };
-        parser.decode_module(&record, (self.parser.position() - position) as usize)
+        parser.decode_module(
+            &record,
+            (self.parser.position() - position) as usize,
+            &mut |nodes, _| {
+                nodes.discard();
+                true
+            },
+        )
     }
 }
 

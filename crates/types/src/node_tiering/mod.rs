@@ -117,6 +117,9 @@ pub trait TieredNodes {
     /// write nothing: a rollback changes the resident nodes.
     fn scan(&mut self, from: NodePosition, scan: &mut dyn NodeScan) -> Option<NodePosition>;
 
+    /// Frees what it can of a value that is decoded only to check it. The value loses its contents.
+    fn discard(&mut self) {}
+
     /// Visits all nodes without reading any: a written node as its record and its metadata, and any
     /// other as its contents.
     fn export(&self, visit: &mut OnExport<'_>);

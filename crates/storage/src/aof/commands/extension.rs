@@ -2,9 +2,12 @@
 
 use tsubame_types::snapshot::ModuleItem;
 
-use super::{BUFFER_BYTES, STREAMED_RESTORE_BYTES_MAX, write_command};
+use super::{BUFFER_BYTES, STREAMED_RESTORE_BYTES_MAX, write_batched, write_bulk, write_command};
 use crate::keyspace::value::Extension;
 use crate::rdb::{ModulePayload, PIECES_MARKER};
+
+/// A piece is one node of a list. Even the smallest device of tiered storage can take it.
+const PIECE_BYTES: usize = 8 << 10;
 
 #[derive(Debug)]
 pub(super) enum ExtensionWriter {
@@ -70,9 +73,7 @@ impl ExtensionWriter {
             write_command(out, &[b"RPUSH", key, PIECES_MARKER]);
         }
         if let Self::Whole { payload, .. } | Self::Pieces(payload) = self {
-            for piece in payload.bytes.chunks(2 * BUFFER_BYTES) {
-                write_command(out, &[b"RPUSH", key, piece]);
-            }
+            write_pieces(out, key, &payload.bytes);
             *self = Self::default();
         }
     }
@@ -120,4 +121,9 @@ impl ArrayItems {
         }
         None
     }
+}
+
+/// Appends the commands that add `bytes` of a payload to the list of its pieces.
+pub(super) fn write_pieces(out: &mut Vec<u8>, key: &[u8], bytes: &[u8]) {
+    write_batched(out, b"RPUSH", key, 1, bytes.chunks(PIECE_BYTES), write_bulk);
 }

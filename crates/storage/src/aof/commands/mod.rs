@@ -5,8 +5,11 @@ mod extension;
 mod placeholders;
 mod record;
 
-use std::io::{self, Read, Write};
+use std::fs::File;
+use std::io::{self, Write};
 use std::mem::take;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
 
 use tsubame_base::sys::{fault_injection, unix_ms};
 use tsubame_types::double::format_double;
@@ -23,7 +26,9 @@ use self::placeholders::Placeholders;
 pub use self::placeholders::References;
 pub use self::record::RecordWriter;
 use crate::keyspace::{Entry, Obj, ValueRef};
-use crate::rdb::{Decoded, Item, Parser, RdbError};
+use crate::rdb::{
+    Checksum, Decoded, FOOTER_BYTES, Item, ModulePayload, PIECES_MARKER, Parser, RdbError, Record,
+};
 
 /// The maximum number of elements per command, as in Redis and Valkey.
 const ELEMENTS_MAX: usize = 64;
@@ -47,10 +52,14 @@ pub enum ConvertError {
     Io(#[from] io::Error),
 }
 
-/// Converts an RDB stream to commands. If `timestamp` is set, the output starts with a `#TS`
+/// Converts an RDB file to commands. If `timestamp` is set, the output starts with a `#TS`
 /// annotation.
+///
+/// A module value becomes one `RESTORE`, which Redis can load, unless it exceeds 500 MiB. With
+/// `is_tiered`, a long one with nodes is written in pieces, because it may not fit in memory.
 pub fn rdb_to_commands(
-    snapshot: impl Read,
+    snapshot: &File,
+    is_tiered: bool,
     timestamp: Option<u64>,
     limits: &Limits,
     mut output: impl Write,
@@ -74,6 +83,15 @@ pub fn rdb_to_commands(
             Item::Key(record) if parser.is_split(&record) => {
                 output.write_all(&take(&mut out))?;
                 let (key, references) = (record.key()?, References::default());
+                if record.is_module() {
+                    let bytes_max = match is_tiered && record.has_nodes() {
+                        true => STREAMED_RESTORE_BYTES_MAX,
+                        false => RESTORE_BYTES_MAX,
+                    };
+                    let range = parser.skip_value(&record)?;
+                    write_module_value((snapshot, range), &record, bytes_max, &mut output)?;
+                    continue;
+                }
                 let mut writer = RecordWriter::new(&mut parser, &record, &key, references)?;
                 while !writer.is_done() {
                     output.write_all(&writer.next(&mut parser, limits, 0)?)?;
@@ -93,6 +111,47 @@ pub fn rdb_to_commands(
     }
     output.write_all(&out)?;
     Ok(output.flush()?)
+}
+
+/// Writes the commands for the module value of `record`, which is at `range` in `file`. A
+/// value above `bytes_max` is written in pieces.
+fn write_module_value(
+    (file, range): (&File, Range<u64>),
+    record: &Record,
+    bytes_max: usize,
+    output: &mut impl Write,
+) -> Result<(), ConvertError> {
+    let (key, len) = (record.key()?, (range.end - range.start) as usize);
+    let (mut out, mut checksum) = (Vec::new(), Checksum::new());
+    let (head, is_whole) = (ModulePayload::without_id().bytes, len <= bytes_max);
+    if is_whole {
+        write_array_header(&mut out, 4);
+        [&b"RESTORE"[..], &key, b"0"].iter().for_each(|arg| write_bulk(&mut out, arg));
+        write_length(&mut out, b'$', head.len() + len + FOOTER_BYTES);
+        out.extend_from_slice(&head);
+        checksum.update(&head);
+    } else {
+        write_command(&mut out, &[b"RPUSH", &key, PIECES_MARKER, &head]);
+    }
+    let mut buffer = vec![0; 2 * BUFFER_BYTES];
+    for start in range.clone().step_by(buffer.len()) {
+        let piece = &mut buffer[..(range.end - start).min(2 * BUFFER_BYTES as u64) as usize];
+        file.read_exact_at(piece, start)?;
+        if is_whole {
+            checksum.update(piece);
+            out.extend_from_slice(piece);
+        } else {
+            extension::write_pieces(&mut out, &key, piece);
+        }
+        output.write_all(&take(&mut out))?;
+    }
+    if is_whole {
+        out.extend(ModulePayload::footer(checksum).into_iter().chain(*b"\r\n"));
+    } else {
+        write_command(&mut out, &[b"RESTORE-PIECES", &key]);
+    }
+    write_expiry(&mut out, &key, record.expires_at_ms);
+    Ok(output.write_all(&out)?)
 }
 
 /// Appends the record that opens a slot import. A snapshot does not name the source node, so the

@@ -30,6 +30,8 @@ pub struct TypeDescriptor {
     pub(super) digest_tag: u32,
     /// Whether values can have [labels](Extension::labels), which the keyspace then indexes.
     pub(in crate::keyspace) has_labels: bool,
+    /// See [`TypeDescriptor::with_nodes`].
+    pub(crate) has_nodes: bool,
     /// The form in RDB and the decoder of an extension type.
     extension: Option<(RdbForm, LoadFn)>,
 }
@@ -48,7 +50,7 @@ impl TypeDescriptor {
         event_class: NotifyClass,
         digest_tag: u32,
     ) -> Self {
-        Self { name, event_class, digest_tag, has_labels: false, extension: None }
+        Self { name, event_class, digest_tag, has_labels: false, has_nodes: false, extension: None }
     }
 
     /// Describes an extension type whose values are saved with encoding `version`.
@@ -63,18 +65,39 @@ impl TypeDescriptor {
         load: LoadFn,
     ) -> Self {
         let extension = Some((RdbForm::Module(module_id(name, version)), load));
-        Self { name, event_class, digest_tag: MODULE_DIGEST_TAG, has_labels: false, extension }
+        Self {
+            name,
+            event_class,
+            digest_tag: MODULE_DIGEST_TAG,
+            has_labels: false,
+            has_nodes: false,
+            extension,
+        }
     }
 
     /// Describes the array type of Redis 8.8, an extension type with its own RDB type code.
     pub const fn array(event_class: NotifyClass, load: LoadFn) -> Self {
         let (name, extension) = ("array", Some((RdbForm::Array, load)));
-        Self { name, event_class, digest_tag: MODULE_DIGEST_TAG, has_labels: false, extension }
+        Self {
+            name,
+            event_class,
+            digest_tag: MODULE_DIGEST_TAG,
+            has_labels: false,
+            has_nodes: false,
+            extension,
+        }
     }
 
     /// Makes the keyspace index the [labels](Extension::labels) of the type's values.
     pub const fn with_labels(mut self) -> Self {
         self.has_labels = true;
+        self
+    }
+
+    /// Declares that values have [nodes](Extension::tiered_nodes), and can be larger than memory.
+    /// The decoder must call [`ItemReader::offer_nodes`], and allocate for no declared size.
+    pub const fn with_nodes(mut self) -> Self {
+        self.has_nodes = true;
         self
     }
 

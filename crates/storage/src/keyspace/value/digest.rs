@@ -55,19 +55,33 @@ impl Digest {
     /// the expiry times of fields. It omits what expires by `cutoff_ms`. Cold nodes are read with
     /// blocking calls.
     pub fn of_contents(found: KeyRef<'_>, cutoff_ms: u64) -> Result<Self, NodeError> {
+        let mut digest = Self::of_type(found.kind().descriptor());
+        digest.add_contents(found, cutoff_ms).map(|()| digest)
+    }
+
+    pub(crate) fn of_type(descriptor: &TypeDescriptor) -> Self {
         let mut digest = Self::default();
-        digest.mix_type(found.kind().descriptor());
+        digest.mix_type(descriptor);
+        digest
+    }
+
+    /// Adding the consecutive parts of a collection gives the same result as adding all of it.
+    pub(crate) fn add_contents(
+        &mut self,
+        found: KeyRef<'_>,
+        cutoff_ms: u64,
+    ) -> Result<(), NodeError> {
         match found.value() {
-            ValueRef::Int(int) => digest.mix(itoa::Buffer::new().format(int).as_bytes()),
-            ValueRef::Bytes(bytes) => digest.mix(bytes),
-            ValueRef::Obj(obj) => obj.digest_with_cold_nodes(&mut digest, cutoff_ms)?,
+            ValueRef::Int(int) => self.mix(itoa::Buffer::new().format(int).as_bytes()),
+            ValueRef::Bytes(bytes) => self.mix(bytes),
+            ValueRef::Obj(obj) => obj.digest_with_cold_nodes(self, cutoff_ms)?,
         }
         match found.obj() {
-            Some(Obj::Stream(stream)) => add_stream_state(&mut digest, stream, cutoff_ms),
+            Some(Obj::Stream(stream)) => add_stream_state(self, stream, cutoff_ms),
             Some(Obj::Hash(hash)) => {
                 for (name, _, expires_at_ms) in hash.iter_all() {
                     if let Some(at) = expires_at_ms.filter(|at| *at > cutoff_ms) {
-                        digest.xor(
+                        self.xor(
                             &[&at.to_be_bytes(), name.bytes(&mut itoa::Buffer::new())].concat(),
                         );
                     }
@@ -75,7 +89,7 @@ impl Digest {
             }
             _ => {}
         }
-        Ok(digest)
+        Ok(())
     }
 }
 

@@ -91,6 +91,13 @@ pub trait ItemReader {
         self.bytes().map(|bytes| visit(bytes.len(), &bytes))
     }
 
+    /// Offers the nodes that have been decoded so far, which the reader may move to tiered storage
+    /// or [discard](TieredNodes::discard). A type [with nodes](TypeDescriptor::with_nodes) calls
+    /// this after each. Fails if the reader does not want the rest.
+    fn offer_nodes(&mut self, _nodes: &mut dyn TieredNodes) -> Result<(), CorruptValue> {
+        Ok(())
+    }
+
     /// Caps a declared number of items at what the rest of the input can hold. A decoder never
     /// allocates for a declared number without this check.
     fn capacity_for(&self, items: u64) -> usize;

@@ -1,7 +1,8 @@
 //! Copies and compares batches of keys with `DUMP` and `RESTORE`. A large collection is written
 //! with ordinary commands instead.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
+use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
@@ -15,6 +16,7 @@ use tsubame_storage::keyspace::{FromConfig, KeyRef};
 use tsubame_storage::rdb::{self, Decoded, Item};
 use tsubame_types::Limits;
 
+use super::payloads::{Payload, PayloadClient, TransferError};
 use crate::common::commands::run_commands;
 use crate::common::{Deployment, Error, Result};
 
@@ -29,25 +31,51 @@ const TTL_TOLERANCE: Duration = Duration::from_secs(2);
 /// The digest of a large value omits the fields that may expire before the target has computed it.
 const DIGEST_MARGIN_MS: u64 = 60_000;
 
+/// A read of the source is tried this often, because its connection may have been closed.
+const ATTEMPTS_MAX: usize = 3;
+
 const BAD_FORMAT: &str = "Bad data format";
 
 static LIMITS: LazyLock<Limits> = LazyLock::new(|| Limits::from_config(&Config::default()));
 
 pub(super) type Key = Bytes;
 
+/// The parts of a batch that have not been read.
+type Parts<'a> = VecDeque<&'a [Key]>;
+
 type Cause = Box<dyn std::error::Error + Send + Sync>;
 
 /// The state of a key that exists.
 struct Dump {
-    payload: Bytes,
+    payload: Payload,
     /// If set, `payload` is only the digest of the parts that have not expired by this time.
     digest_cutoff_ms: Option<u64>,
     expires_at: Option<Instant>,
-    /// The value is a collection that is written in pieces.
+    /// The value is never decoded as a whole. Unless it is a string, it is written in pieces.
     is_large: bool,
 }
 
 impl Dump {
+    /// `ttl_ms` is the reply to `PTTL`, which is -2 if the key is gone, and -1 if it has no TTL.
+    fn new(payload: Payload, ttl_ms: i64, digest_cutoff_ms: Option<u64>) -> Option<Self> {
+        let is_large = digest_cutoff_ms.is_none()
+            && (payload.is_in_file() || rdb::uncompressed_len(&payload.bytes) > BATCH_BYTES);
+        let expires_at =
+            u64::try_from(ttl_ms).ok().map(|it| Instant::now() + Duration::from_millis(it));
+        (ttl_ms != -2).then_some(Self { payload, digest_cutoff_ms, expires_at, is_large })
+    }
+
+    fn is_string(&self) -> bool {
+        // The first byte of a payload is its type.
+        self.payload.bytes.first() == Some(&0)
+    }
+
+    /// Returns `true` for a large value that has no elements to compare a few at a time. The target
+    /// decodes the very bytes of the source, so such a value is copied again instead.
+    fn is_opaque(&self) -> bool {
+        self.is_large && (self.is_string() || rdb::module_type(&self.payload.bytes).is_some())
+    }
+
     /// Returns the remaining time to live, which is at least 1 ms.
     fn ttl_ms(&self) -> Option<u64> {
         let ttl = self.expires_at?.saturating_duration_since(Instant::now());
@@ -60,6 +88,8 @@ impl Dump {
 pub(super) struct Database {
     pub(super) source: Client,
     pub(super) target: Client,
+    pub(super) source_payloads: Rc<PayloadClient>,
+    pub(super) target_payloads: Rc<PayloadClient>,
     pub(super) source_side: Arc<Deployment>,
 }
 
@@ -71,9 +101,8 @@ impl Database {
 
     /// Returns the keys that are time series.
     async fn copy_and_find_series(&self, keys: &[Key]) -> Result<Vec<Key>> {
-        let mut series = Vec::new();
-        for keys in self.divide(keys).await {
-            let dumps = read(&self.source, keys, "source").await?;
+        let (mut series, mut parts) = (Vec::new(), self.divide(keys).await);
+        while let Some((keys, dumps)) = self.read_source(&mut parts).await? {
             self.write(keys, &dumps).await?;
             series.extend(time_series(keys, &dumps));
         }
@@ -81,7 +110,7 @@ impl Database {
     }
 
     /// Divides a batch into parts of at most [`BATCH_BYTES`], or a single key.
-    async fn divide<'a>(&self, keys: &'a [Key]) -> Vec<&'a [Key]> {
+    async fn divide<'a>(&self, keys: &'a [Key]) -> Parts<'a> {
         let mut batch = self.source.batch();
         keys.iter().for_each(|key| _ = batch.push(self.source.cmd("MEMORY USAGE").arg(&key[..])));
         // The source may not allow the command.
@@ -96,7 +125,42 @@ impl Database {
             bytes += size;
         }
         parts.push(&keys[start..]);
-        parts
+        parts.into()
+    }
+
+    /// Removes the first part and reads it. A part that is larger than its estimate is divided.
+    async fn read_source<'a>(
+        &self,
+        parts: &mut Parts<'a>,
+    ) -> Result<Option<(&'a [Key], Vec<Option<Dump>>)>> {
+        let fail = |error: &dyn std::error::Error| {
+            Error::Other(format!("cannot read the source: {error}"))
+        };
+        let mut attempts = 0;
+        while let Some(keys) = parts.pop_front() {
+            attempts += 1;
+            match self.source_payloads.dump(keys).await {
+                Ok(dumps) => {
+                    let dumps = dumps.into_iter().map(|it| {
+                        it.and_then(|(payload, ttl_ms)| Dump::new(payload, ttl_ms, None))
+                    });
+                    return Ok(Some((keys, dumps.collect())));
+                }
+                Err(TransferError::TooLarge) => {
+                    keys.chunks(1).rev().for_each(|key| parts.push_front(key))
+                }
+                Err(error) if attempts >= ATTEMPTS_MAX => return Err(fail(&error)),
+                Err(_) => {
+                    // The client waits for a source that is restarting or briefly unavailable.
+                    let mut batch = self.source.batch();
+                    keys.iter()
+                        .for_each(|key| _ = batch.push(self.source.cmd("PTTL").arg(&key[..])));
+                    batch.run().await.all::<i64>().map_err(|error| fail(&error))?;
+                    parts.push_front(keys);
+                }
+            }
+        }
+        Ok(None)
     }
 
     /// Like [`Database::copy`], and also copies the other ends of compaction rules. A write to a
@@ -127,16 +191,22 @@ impl Database {
     ///
     /// Returns both ends of the compaction rules that the keys have on the source.
     pub(super) async fn verify(&self, keys: &[Key]) -> Result<BTreeSet<Key>> {
-        let mut series = Vec::new();
-        for keys in self.divide(keys).await {
-            series.extend(self.verify_and_find_series(keys).await?);
+        let (mut series, mut parts) = (Vec::new(), self.divide(keys).await);
+        while let Some((keys, dumps)) = self.read_source(&mut parts).await? {
+            series.extend(time_series(keys, &dumps));
+            let (opaque, others): (Vec<_>, Vec<_>) = (keys.iter().cloned().zip(dumps))
+                .partition(|(_, dump)| dump.as_ref().is_some_and(Dump::is_opaque));
+            let (keys, dumps): (Vec<_>, Vec<_>) = opaque.into_iter().unzip();
+            self.write(&keys, &dumps).await?;
+            let (keys, dumps): (Vec<_>, Vec<_>) = others.into_iter().unzip();
+            self.compare(&keys, dumps).await?;
         }
         self.rule_ends(&series).await
     }
 
-    async fn verify_and_find_series(&self, keys: &[Key]) -> Result<Vec<Key>> {
-        let source = read(&self.source, keys, "source").await?;
-        let (series, target) = (time_series(keys, &source), self.read_target(keys, &source).await?);
+    /// Copies the keys whose state on the target differs from `source`, and checks the result.
+    async fn compare(&self, keys: &[Key], source: Vec<Option<Dump>>) -> Result<()> {
+        let target = self.read_target(keys, &source).await?;
         let pairs = keys.iter().zip(source).zip(target);
         let different = pairs.filter(|((_, source), target)| !is_equal(source, target));
         let (keys, written): (Vec<_>, Vec<_>) =
@@ -149,7 +219,7 @@ impl Database {
                 // The key or its last field may have expired meanwhile.
                 (Some(written), None) => {
                     written.expires_at.is_some()
-                        || digest(&written.payload, unix_ms()) == Some(Digest::default())
+                        || digest(&written, unix_ms()) == Some(Digest::default())
                 }
                 (None, stored) => stored.is_none(),
             };
@@ -158,7 +228,7 @@ impl Database {
                 return Err(Error::Other(format!("the key \"{key}\" differs after it was copied")));
             }
         }
-        Ok(series)
+        Ok(())
     }
 
     /// Reads keys whose state on the source is `expected`. A payload for a large value would need
@@ -169,8 +239,24 @@ impl Database {
         expected: &[Option<Dump>],
     ) -> Result<Vec<Option<Dump>>> {
         let cutoff_ms = unix_ms() + DIGEST_MARGIN_MS;
-        let is_large = |at: usize| expected[at].as_ref().is_some_and(|dump| dump.is_large);
-        read_with(&self.target, keys, "target", |at| is_large(at).then_some(cutoff_ms)).await
+        let cutoff =
+            |dump: &Option<Dump>| dump.as_ref().filter(|it| it.is_large).map(|_| cutoff_ms);
+        let (client, mut batch) = (&self.target, self.target.batch());
+        for (key, expected) in keys.iter().zip(expected) {
+            _ = batch.push(match cutoff(expected) {
+                Some(cutoff_ms) => client.cmd("DUMP-DIGEST").arg(&key[..]).arg(cutoff_ms),
+                None => client.cmd("DUMP").arg(&key[..]),
+            });
+            _ = batch.push(client.cmd("PTTL").arg(&key[..]));
+        }
+        let replies = batch.run().await.all::<Value>();
+        let replies =
+            replies.map_err(|error| Error::Other(format!("cannot read the target: {error}")))?;
+        let dump = |(pair, expected): (&[Value], _)| {
+            let payload = Payload::in_memory(pair[0].as_bytes()?.clone());
+            Dump::new(payload, pair[1].as_int()?, cutoff(expected))
+        };
+        Ok(replies.chunks_exact(2).zip(expected).map(dump).collect())
     }
 
     /// Returns both ends of the rules that `series` have on the source.
@@ -204,7 +290,7 @@ impl Database {
                 // For RESTORE, a TTL of 0 means none.
                 Some(dump) => (client.cmd("RESTORE").arg(&key[..]))
                     .arg(dump.ttl_ms().unwrap_or(0))
-                    .arg(&dump.payload[..])
+                    .arg(&dump.payload.bytes[..])
                     .arg("REPLACE"),
                 None => client.cmd("UNLINK").arg(&key[..]),
             };
@@ -215,8 +301,20 @@ impl Database {
         }
         for (key, dump) in keys.iter().zip(dumps) {
             if let Some(dump) = dump.as_ref().filter(|dump| dump.is_large) {
-                self.write_pieces(key, dump).await.map_err(|error| write_error(key, &*error))?;
+                self.write_large(key, dump).await.map_err(|error| write_error(key, &*error))?;
             }
+        }
+        Ok(())
+    }
+
+    async fn write_large(&self, key: &[u8], dump: &Dump) -> Result<(), Cause> {
+        if dump.is_string() {
+            self.target_payloads.restore(key, &dump.payload).await?;
+        } else {
+            self.write_pieces(key, dump).await?;
+        }
+        if let Some(ttl_ms) = dump.ttl_ms() {
+            self.target.cmd("PEXPIRE").arg(key).arg(ttl_ms).as_::<()>().await?;
         }
         Ok(())
     }
@@ -224,7 +322,7 @@ impl Database {
     /// Creates a key with commands of bounded size.
     async fn write_pieces(&self, key: &[u8], dump: &Dump) -> Result<(), Cause> {
         let open = |references| -> Result<_, Cause> {
-            let mut parser = rdb::parse_payload(&dump.payload)?;
+            let mut parser = rdb::parse_payload(dump.payload.open())?;
             let Item::Key(record) = parser.next()? else { return Err(BAD_FORMAT.into()) };
             let writer = RecordWriter::new(&mut parser, &record, key, references)?;
             Ok((parser, writer, record.type_name()))
@@ -239,9 +337,6 @@ impl Database {
         while !writer.is_done() {
             run_commands(&self.target, &mut writer.next(&mut parser, &LIMITS, 0)?).await?;
         }
-        if let Some(ttl_ms) = dump.ttl_ms() {
-            self.target.cmd("PEXPIRE").arg(key).arg(ttl_ms).as_::<()>().await?;
-        }
         Ok(())
     }
 }
@@ -250,40 +345,6 @@ fn write_error(key: &[u8], error: &dyn std::error::Error) -> Error {
     let is_unknown = error.to_string().contains(BAD_FORMAT);
     let hint = if is_unknown { ". Tsubame may not support its type" } else { "" };
     Error::Other(format!("cannot write the key \"{}\": {error}{hint}", key.escape_ascii()))
-}
-
-async fn read(client: &Client, keys: &[Key], side: &str) -> Result<Vec<Option<Dump>>> {
-    read_with(client, keys, side, |_| None).await
-}
-
-/// `digest_cutoff_ms` returns [`Dump::digest_cutoff_ms`] for the key with an index.
-async fn read_with(
-    client: &Client,
-    keys: &[Key],
-    side: &str,
-    digest_cutoff_ms: impl Fn(usize) -> Option<u64>,
-) -> Result<Vec<Option<Dump>>> {
-    let mut batch = client.batch();
-    for (at, key) in keys.iter().enumerate() {
-        _ = batch.push(match digest_cutoff_ms(at) {
-            Some(cutoff_ms) => client.cmd("DUMP-DIGEST").arg(&key[..]).arg(cutoff_ms),
-            None => client.cmd("DUMP").arg(&key[..]),
-        });
-        _ = batch.push(client.cmd("PTTL").arg(&key[..]));
-    }
-    let (replies, now) = (batch.run().await.all::<Value>(), Instant::now());
-    let replies =
-        replies.map_err(|error| Error::Other(format!("cannot read the {side}: {error}")))?;
-    let dump = |(at, pair): (usize, &[Value])| {
-        let (payload, ttl_ms) = (pair[0].as_bytes()?.clone(), pair[1].as_int()?);
-        let digest_cutoff_ms = digest_cutoff_ms(at);
-        // The first byte of a payload is its type, which is 0 for a string.
-        let is_large = payload.first() != Some(&0) && rdb::uncompressed_len(&payload) > BATCH_BYTES;
-        // PTTL is -2 if the key is gone, and -1 if it has no TTL.
-        let expires_at = u64::try_from(ttl_ms).ok().map(|it| now + Duration::from_millis(it));
-        (ttl_ms != -2).then_some(Dump { payload, digest_cutoff_ms, expires_at, is_large })
-    };
-    Ok(replies.chunks_exact(2).enumerate().map(dump).collect())
 }
 
 /// Returns the keys at the other ends of the rules of each time series.
@@ -303,7 +364,7 @@ async fn read_links(client: &Client, keys: &[Key]) -> Result<Vec<BTreeSet<Key>>>
 
 /// Returns those of `keys` whose value is a time series.
 fn time_series(keys: &[Key], dumps: &[Option<Dump>]) -> Vec<Key> {
-    let kinds = dumps.iter().map(|dump| rdb::module_type(&dump.as_ref()?.payload));
+    let kinds = dumps.iter().map(|dump| rdb::module_type(&dump.as_ref()?.payload.bytes));
     let series =
         keys.iter().zip(kinds).filter(|(_, kind)| *kind == Some(&tsubame_timeseries::TYPE));
     series.map(|(key, _)| key.clone()).collect()
@@ -343,19 +404,26 @@ fn is_equal(a: &Option<Dump>, b: &Option<Dump>) -> bool {
 }
 
 fn is_same_value(source: &Dump, target: &Dump) -> bool {
-    let (a, b, now_ms) = (&source.payload[..], &target.payload[..], unix_ms());
+    let (a, b, now_ms) = (&source.payload.bytes, &target.payload.bytes, unix_ms());
     if let Some(cutoff_ms) = target.digest_cutoff_ms {
-        return digest(a, cutoff_ms).is_some_and(|it| it.0 == b || it == Digest::default());
+        return digest(source, cutoff_ms)
+            .is_some_and(|it| it.0 == b[..] || it == Digest::default());
     }
-    a == b || digest(a, now_ms).is_some_and(|it| Some(it) == digest(b, now_ms))
+    a == b || digest(source, now_ms).is_some_and(|it| Some(it) == digest(target, now_ms))
 }
 
 /// Returns a hash of a payload that does not depend on its encoding or the order of its elements.
-/// It is the default digest for an empty value, and `None` for an invalid payload.
-fn digest(payload: &[u8], now_ms: u64) -> Option<Digest> {
-    let Decoded::Entry(entry) = rdb::restore(payload, b"", None, &LIMITS, now_ms, false).ok()?
-    else {
-        return Some(Digest::default());
-    };
-    Digest::of_contents(KeyRef::from(&entry), now_ms).ok()
+/// It is the default digest for an empty value, and `None` for an invalid or opaque payload.
+fn digest(dump: &Dump, now_ms: u64) -> Option<Digest> {
+    if dump.is_opaque() {
+        return None;
+    } else if dump.is_large {
+        let mut parser = rdb::parse_payload(dump.payload.open()).ok()?;
+        let Item::Key(record) = parser.next().ok()? else { return None };
+        return parser.digest(&record, &LIMITS, now_ms).ok();
+    }
+    match rdb::restore(&dump.payload.bytes, b"", None, &LIMITS, now_ms, false).ok()? {
+        Decoded::Entry(entry) => Digest::of_contents(KeyRef::from(&entry), now_ms).ok(),
+        Decoded::Empty | Decoded::Expired => Some(Digest::default()),
+    }
 }

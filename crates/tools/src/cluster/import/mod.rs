@@ -6,9 +6,11 @@
 
 mod feed;
 mod keys;
+mod payloads;
 mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +20,7 @@ use tsubame_client::ScanOptions;
 
 use self::feed::Feed;
 use self::keys::{BATCH_KEYS, Database, Key};
+use self::payloads::PayloadClient;
 use self::rules::LinkedSeries;
 use super::apply::restore_functions;
 use crate::ServerCommands;
@@ -255,6 +258,8 @@ impl Import<'_> {
         let database = Database {
             source: connect(&self.source).await?,
             target: connect(&self.target).await?,
+            source_payloads: Rc::new(PayloadClient::new(&self.source, number)),
+            target_payloads: Rc::new(PayloadClient::new(&self.target, number)),
             source_side: self.source.clone(),
         };
         Ok(self.databases.entry(number).or_insert(database).clone())
