@@ -74,7 +74,8 @@ pub(super) async fn ready(State(admin): State<Arc<AdminServer>>) -> ProbeRespons
     let report = server.consensus.get().and_then(|consensus| consensus.report());
     if report.is_some_and(|it| {
         use ShardState::{InSync, Serving, TooFewCopies, Waiting};
-        it.mode == Mode::Strong && !matches!(it.state, Serving | TooFewCopies | Waiting | InSync)
+        (it.mode == Mode::Strong || server.is_group())
+            && !matches!(it.state, Serving | TooFewCopies | Waiting | InSync)
     }) {
         return unavailable("not in the in-sync set\n");
     }
