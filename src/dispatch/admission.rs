@@ -141,6 +141,8 @@ pub(super) fn check_lease(
         let has_data_flag = |flags: Flags| flags.intersects(Flags::READONLY.union(Flags::WRITE));
         matches!(command.spec.run, Run::Exec | Run::Script { .. })
             || command.spec.reveals_data.applies_to(args)
+            // A client that only publishes must also learn that its node is cut off.
+            || command.spec.publishes() && executor.server.is_group()
             || any_command_flags(&executor.server, client, command, args, has_data_flag)
     };
     match executor.server.data_admission() {

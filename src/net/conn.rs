@@ -119,6 +119,9 @@ const QUERY_BUFFER_SHRINK_BYTES: usize = 32 * 1024;
 /// The query buffer of a client that has been idle for longer than this is shrunk to fit.
 const QUERY_BUFFER_IDLE_MS: u64 = 2000;
 
+/// A client that has been idle for longer than this loses the copy that `DUMP-PIECES` has taken.
+const OPEN_DUMP_IDLE_MS: u64 = 60_000;
+
 /// Queued push messages are sent as soon as they reach this size.
 const PUSH_BATCH_BYTES_MAX: usize = 64 * 1024;
 
@@ -400,6 +403,9 @@ impl Conn {
             self.query_buffer.shrink_to(self.query_peak.max(missing).max(len));
         }
         self.query_peak = len.max(missing);
+        if idle_ms > OPEN_DUMP_IDLE_MS && self.client.pending_reply.is_none() {
+            self.client.dump = None;
+        }
         self.output.charge_if_slow(now_ms);
         self.resize_reply_buffer(executor);
         self.publish_query_buffer_stats();

@@ -12,7 +12,7 @@ use tsubame_cluster::bus::{BusHost, PolicyWatch, RpcStream};
 use tsubame_cluster::nodes_conf::{NodesConfError, NodesFile};
 use tsubame_cluster::settings::{AnnounceSettings, ClientAnnounce, ClusterSettings, EndpointType};
 use tsubame_cluster::state::{Cluster, ReplState, Role};
-use tsubame_cluster::{Clocks, ClusterHandle, SlotSet, bus};
+use tsubame_cluster::{Clocks, ClusterHandle, SLOTS, SlotSet, bus};
 use tsubame_config as config;
 use tsubame_config::{Config, ConfigSaveBehavior};
 use tsubame_storage::keyspace::key_slot;
@@ -35,6 +35,11 @@ pub enum ClusterStartError {
          than your Tsubame port. Your Tsubame port number must be 55535 or less."
     )]
     PortTooHigh,
+    #[error(
+        "This directory belongs to a cluster with several shards. To move its data to a replication \
+         group, use `tsubame cluster import`."
+    )]
+    Sharded,
     #[error("No bind address is configured, but it is required for the Cluster bus.")]
     NoAddress,
     // Test suites look for this text.
@@ -60,6 +65,10 @@ pub fn prepare(config: &Config) -> Result<PreparedNode, ClusterStartError> {
         Some(conf) => Cluster::load(conf, settings.clone(), seed, now),
         None => Cluster::new(settings.clone(), seed, now),
     };
+    if config.is_group() && cluster.nodes().any(|(_, node)| (1..SLOTS).contains(&node.slots.len()))
+    {
+        return Err(ClusterStartError::Sharded);
+    }
     let clocks = || Clocks { steady: monotonic_ms(), wall: system_ms() };
     let handle = ClusterHandle::new(cluster, file, clocks);
     conf.inspect(|conf| handle.add_pending_deletions(&conf.lost_slots));
@@ -170,7 +179,8 @@ fn settings(config: &Config) -> ClusterSettings {
         require_full_coverage: config.cluster_require_full_coverage.get(),
         allow_reads_when_down: config.cluster_allow_reads_when_down.get(),
         allow_shard_publish_when_down: config.cluster_allow_pubsubshard_when_down.get(),
-        replica_no_failover: config.cluster_replica_no_failover.get(),
+        replica_no_failover: config.cluster_replica_no_failover.get()
+            || config.is_group() && config.replica_priority.get() == 0,
         replica_validity_factor: config.cluster_replica_validity_factor.get().max(0) as u64,
         ping_replica_period: config.repl_ping_replica_period.get().max(0) as u64 * 1000,
         manual_failover_timeout: config.cluster_manual_failover_timeout.get().max(0) as u64,

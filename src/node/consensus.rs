@@ -51,9 +51,8 @@ pub(super) fn start(
 pub fn record_loaded_data(server: &Server) {
     if let Some(consensus) = server.consensus.get() {
         let is_from_aof = server.config.appendonly.get();
-        let has_keys = server.total(|stats| stats.dirty.get()) > 0
-            || Persistence::of(server).loading.last().keys > 0;
-        let has_data = has_keys || server.scripting.functions.get().libraries().next().is_some();
+        let has_libraries = server.scripting.functions.get().libraries().next().is_some();
+        let has_data = server.engine.store.has_keys() || has_libraries;
         // A server that starts as a primary continues the loaded history under a new ID.
         let source = server.replication.history().previous.map(|(id, end)| (id.to_string(), end));
         let origin = Origin { has_data, source };
@@ -75,6 +74,10 @@ fn position(server: &Server) -> (String, u64) {
 impl tsubame_consensus::Host for Host {
     fn log_end(&self) -> u64 {
         self.server.engine.oplog.end()
+    }
+
+    fn replication_id(&self) -> String {
+        self.server.replication.history().id.to_string()
     }
 
     fn fsync(&self) -> Fsync {

@@ -87,6 +87,10 @@ pub fn check_shutdown(server: &Server) {
     {
         let flags = match signal {
             SIGINT => server.config.shutdown_on_sigint.get(),
+            // The members of a replication group exist to take over.
+            _ if server.is_group() => {
+                ShutdownFlags(server.config.shutdown_on_sigterm.get().0 | ShutdownFlags::FAILOVER)
+            }
             _ => server.config.shutdown_on_sigterm.get(),
         };
         shut_down(server, flags, "", |_| {});

@@ -77,7 +77,9 @@ impl Call<'_> {
                 return Err(self.turn_away());
             }
             (b"hello", _) => self.hello()?,
-            _ if self.needs_password() => return Err("NOAUTH Authentication required.".to_owned()),
+            _ if self.session.needs_password(self.sentinel) => {
+                return Err("NOAUTH Authentication required.".to_owned());
+            }
             (b"ping", 1..=2) if is_subscribed => {
                 self.reply.array(2);
                 self.reply.bulk_str("pong");
@@ -120,14 +122,11 @@ impl Call<'_> {
         Topology::read(self.sentinel).is_none_or(|topology| topology.is_isolated())
     }
 
-    /// Closes the connection. Some clients ask another node only if this one appears to be down.
+    /// Closes the connection. Some clients ask another node only if this one appears to be down, and
+    /// redis-py only after this error code.
     fn turn_away(&mut self) -> String {
         self.session.is_closing = true;
-        "MASTERDOWN This node has no contact with its group. Ask another one.".to_owned()
-    }
-
-    fn needs_password(&self) -> bool {
-        !self.session.is_authenticated && !self.sentinel.server.config.sentinel_password.is_empty()
+        "LOADING This node has no contact with its group. Ask another one.".to_owned()
     }
 
     /// Accepts `sentinel-password`, and the password of any user of the group.
@@ -169,7 +168,7 @@ impl Call<'_> {
                 return Err("ERR Syntax error in HELLO option".to_owned());
             }
         }
-        if self.needs_password() {
+        if self.session.needs_password(self.sentinel) {
             return Err("NOAUTH HELLO must be called with the client already authenticated".into());
         }
         self.session.resp = resp;

@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep_until, timeout};
 use tsubame_base::glob;
 use tsubame_base::protocol::{Args, ParseStatus, Reply, RequestLimits, RespVersion, parse_request};
+use tsubame_config::Config;
 use tsubame_transport::stream::Stream;
 
 use super::commands;
@@ -24,8 +25,11 @@ const REQUEST_BYTES_MAX: usize = 16 * 1024;
 /// The size of one read, which limits the replies that are buffered.
 const READ_BYTES: usize = 1024;
 
-/// The time limit for the TLS handshake, and for a client to accept output.
+/// The time limit for the TLS handshake, for a required password, and for a client to accept output.
 const IO_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The descriptors that are kept for other uses, and that this port may use in any case.
+const RESERVED_FDS: u64 = 128;
 
 /// The state of one client.
 pub(super) struct Session {
@@ -44,7 +48,7 @@ pub(super) struct Session {
 
 pub(super) async fn serve(sentinel: &Sentinel, socket: TcpStream, id: i64) -> io::Result<()> {
     let (server, peer) = (&sentinel.server, socket.peer_addr()?);
-    if sentinel.connections.load(Relaxed) > server.config.maxclients.get() as usize {
+    if sentinel.connections.load(Relaxed) > connections_max(&server.config) {
         socket.writable().await?;
         return socket.try_write(b"-ERR max number of clients reached\r\n").map(drop);
     }
@@ -54,7 +58,7 @@ pub(super) async fn serve(sentinel: &Sentinel, socket: TcpStream, id: i64) -> io
     socket2::SockRef::from(&socket).set_tcp_keepalive(&keepalive)?;
     let tls = server.network.tls.context_if(uses_tls(&server.config))?;
     let mut stream = timeout(IO_TIMEOUT, Stream::accept_client(socket, tls)).await??;
-    let mut session = Session::new(id, peer);
+    let (mut session, login_deadline) = (Session::new(id, peer), Instant::now() + IO_TIMEOUT);
     let (mut input, mut output, mut events) = (Vec::new(), Vec::new(), sentinel.events.subscribe());
     while !session.is_closing {
         let mut chunk = [0; READ_BYTES];
@@ -64,6 +68,9 @@ pub(super) async fn serve(sentinel: &Sentinel, socket: TcpStream, id: i64) -> io
                 session.is_closing = len == 0;
                 input.extend_from_slice(&chunk[..len]);
                 session.run_requests(sentinel, &mut input, &mut output).await;
+            }
+            () = sleep_until(login_deadline), if session.needs_password(sentinel) => {
+                session.is_closing = true;
             }
             event = events.recv() => match event.map_err(io::Error::other)? {
                 Some(event) => session.deliver(&event, &mut output),
@@ -79,7 +86,19 @@ pub(super) async fn serve(sentinel: &Sentinel, socket: TcpStream, id: i64) -> io
     Ok(())
 }
 
+/// Leaves the descriptors that `maxclients` and the cluster bus need.
+fn connections_max(config: &Config) -> usize {
+    let files = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+    let clients = config.maxclients.get() as u64;
+    let spare = files.unwrap_or(u64::MAX).saturating_sub(clients + RESERVED_FDS);
+    spare.max(RESERVED_FDS).min(clients) as usize
+}
+
 impl Session {
+    pub(super) fn needs_password(&self, sentinel: &Sentinel) -> bool {
+        !self.is_authenticated && !sentinel.server.config.sentinel_password.is_empty()
+    }
+
     pub(super) fn new(id: i64, peer: SocketAddr) -> Self {
         Self {
             id,

@@ -99,7 +99,10 @@ impl Topology {
                 ("master-link-status", if is_usable { "ok" } else { "err" }.to_owned()),
                 ("master-host", self.primary.host.clone()),
                 ("master-port", self.primary.port.to_string()),
-                ("slave-priority", "100".to_owned()),
+                (
+                    "slave-priority",
+                    if replica.state.allows_failover { "100" } else { "0" }.to_owned(),
+                ),
                 ("slave-repl-offset", replica.state.offset.to_string()),
                 ("replica-announced", "1".to_owned()),
             ]);
@@ -108,10 +111,12 @@ impl Topology {
         self.replicas.iter().map(entry).collect()
     }
 
-    /// Omits this node, as Sentinel does.
+    /// Omits this node, as Sentinel does. A node without a quorum flags no other, because Redisson
+    /// would forget the nodes that it is about to need.
     pub(super) fn sentinel_entries(&self) -> Vec<Entry> {
+        let (reachable, needed) = self.quorum();
         let entry = |it: &Instance| {
-            let (name, is_up) = (it.state.id.as_str(), it.state.is_reachable);
+            let (name, is_up) = (it.state.id.as_str(), it.state.is_reachable || reachable < needed);
             self.entry(name, it, it.sentinel_port, "sentinel", is_up)
         };
         self.nodes().filter(|it| !it.is_myself).map(entry).collect()
@@ -119,7 +124,7 @@ impl Topology {
 
     fn entry(&self, name: &str, node: &Instance, port: u16, role: &str, is_up: bool) -> Entry {
         let down = if is_up { "" } else { "s_down," };
-        let disconnected = if node.state.is_reachable { "" } else { ",disconnected" };
+        let disconnected = if is_up || node.state.is_reachable { "" } else { ",disconnected" };
         let mut entry = vec![
             ("name", name.to_owned()),
             ("ip", node.host.clone()),

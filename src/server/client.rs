@@ -330,7 +330,7 @@ pub struct Client {
     /// Set while another thread works on its command.
     pub pending_reply: Option<PendingReply>,
     /// The value that it is reading with `DUMP-PIECES`.
-    pub dump: Option<Arc<Mutex<PayloadWriter>>>,
+    pub dump: Option<Box<OpenDump>>,
     /// Number of commands that it has run.
     pub commands: u64,
     /// The `REPLCONF` options of a replica.
@@ -345,6 +345,9 @@ pub struct Client {
 
 /// Estimated overhead of one element in a table or list.
 const ELEMENT_OVERHEAD_BYTES: usize = 48;
+
+/// The database and the key that `DUMP-PIECES` is reading, and the rest of its payload.
+type OpenDump = (u16, Box<[u8]>, Arc<Mutex<PayloadWriter>>);
 
 impl Client {
     /// Returns the class whose `client-output-buffer-limit` applies to this client.

@@ -189,7 +189,7 @@ impl User {
     }
 
     /// Returns `true` if the user is enabled and accepts `password`.
-    pub(super) fn accepts_password(&self, password: &[u8]) -> bool {
+    pub fn accepts_password(&self, password: &[u8]) -> bool {
         self.accepts(Credential::password(password))
     }
 

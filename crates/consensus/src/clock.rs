@@ -1,6 +1,10 @@
 //! The clock of a shard. Expiry times are absolute, so a successor must continue with the clock of
 //! its predecessor, whatever its own system clock says.
 
+use std::collections::BTreeMap;
+
+use tsubame_cluster::NodeId;
+
 /// A node uses its system clock if that is at most this far from the shard's clock.
 const TOLERANCE_MS: i64 = 500;
 
@@ -15,6 +19,8 @@ pub(crate) struct ShardClock {
     applied_ms: i64,
     /// The estimate comes from a primary of this run of the process, directly or through a peer.
     is_measured: bool,
+    /// Until then, the offsets of the peers that know no better.
+    peers: BTreeMap<NodeId, i64>,
     /// The system clock minus the monotonic clock. It changes when the system clock is set.
     origin_ms: i64,
 }
@@ -24,7 +30,13 @@ impl ShardClock {
     /// so only an offset that delays expiry is kept.
     pub(crate) fn new(saved_ms: i64, system_ms: u64, monotonic_ms: u64) -> Self {
         let (offset_ms, origin_ms) = (saved_ms.min(0), difference(system_ms, monotonic_ms));
-        Self { estimate_ms: offset_ms, applied_ms: offset_ms, is_measured: false, origin_ms }
+        Self {
+            estimate_ms: offset_ms,
+            applied_ms: offset_ms,
+            is_measured: false,
+            peers: BTreeMap::new(),
+            origin_ms,
+        }
     }
 
     pub(crate) fn estimate_ms(&self) -> i64 {
@@ -49,8 +61,29 @@ impl ShardClock {
         self.apply();
     }
 
-    /// Makes the time that the server uses the shard's clock.
+    /// Records a reading of a peer that has not measured the shard's clock either.
+    pub(crate) fn compare(
+        &mut self,
+        peer: NodeId,
+        reading_ms: u64,
+        system_ms: u64,
+        round_trip_ms: u64,
+    ) {
+        if !self.is_measured && round_trip_ms <= TOLERANCE_MS.unsigned_abs() {
+            self.peers.insert(peer, difference(reading_ms, system_ms));
+        }
+    }
+
+    /// Makes the time that the server uses the shard's clock. If all nodes have restarted, that is
+    /// their median, or the earlier of two.
     pub(crate) fn start_term(&mut self) {
+        if !self.is_measured {
+            let mut offsets: Vec<i64> =
+                self.peers.values().copied().chain([self.applied_ms]).collect();
+            offsets.sort_unstable();
+            self.estimate_ms = offsets[(offsets.len() - 1) / 2];
+            self.apply();
+        }
         (self.estimate_ms, self.is_measured) = (self.applied_ms, true);
     }
 

@@ -79,9 +79,12 @@ pub(crate) struct Status {
     /// It acts as the primary, and has committed the log of its election.
     #[serde(default)]
     pub(crate) has_committed: bool,
-    /// The Unix time in milliseconds by the clock of its shard, if it knows that clock.
+    /// The Unix time in milliseconds that it uses.
     #[serde(default)]
     pub(crate) clock_ms: Option<u64>,
+    /// That time is known to be the clock of its shard.
+    #[serde(default)]
+    pub(crate) is_clock_measured: bool,
     /// The term whose primary it considers failed.
     pub(crate) suspected_term: Option<u64>,
     /// It has been asked to take over, and has not finished.

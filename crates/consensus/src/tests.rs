@@ -221,6 +221,20 @@ fn shard_clock_survives_delayed_answers_and_steps_of_the_system_clock() {
 }
 
 #[test]
+fn after_a_restart_of_all_nodes_the_median_clock_continues() {
+    for (peers, expected) in
+        [(&[0, 100][..], -3_600_000), (&[0], -3_600_000), (&[0, 9_000_000, 3_600_000], 0)]
+    {
+        let mut clock = ShardClock::new(0, 3_600_000, 0);
+        for (name, reading_ms) in ['a', 'b', 'c'].into_iter().zip(peers) {
+            clock.compare(id(name), *reading_ms, 3_600_000, 1);
+        }
+        clock.start_term();
+        assert!(clock.applied_ms().abs_diff(expected) <= 100, "{peers:?}: {clock:?}");
+    }
+}
+
+#[test]
 fn election_timeout_follows_the_disks_and_the_node_timeout() {
     for (election_ms, settled_ms, save_ms, elections, expected) in [
         (300, 0, 200, 2, None),

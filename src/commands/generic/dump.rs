@@ -119,6 +119,9 @@ const BYTES_PER_STEP: usize = 16;
 /// A shorter payload is cheap to decode however well it is compressed.
 const SHORT_PAYLOAD_BYTES: usize = 4096;
 
+/// The most values that `DUMP-PIECES` reads at a time. Each read holds a copy of the resident part.
+const OPEN_DUMPS_MAX: usize = 2;
+
 const RESTORE_COMPLEXITY: &str = "O(1) to create the new key and additional O(N*M) to reconstruct the serialized value, where N is the number of objects composing the value and M their average size. For small string values the time complexity is thus O(1)+O(1*M) where M is small, so simply O(1). However for sorted set values the complexity is O(N*M*log(N)) because inserting values into sorted sets is O(log(N)).";
 const RESTORE_ARGS: &[Arg] = &[
     Arg::key("key"),
@@ -176,7 +179,7 @@ fn dump_pieces(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     match int_arg(args, 2)? {
         0 => start_pieces(cx, args),
-        offset => read_next_piece(cx, offset),
+        offset => read_next_piece(cx, args.at(1), offset),
     }
 }
 
@@ -187,16 +190,32 @@ fn start_pieces(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Ok(());
     };
     offload_if_expensive(copy_steps(found), cx.can_offload)?;
+    // Without tiered storage, the first piece is the whole payload.
+    let mut open = cx.server.tiering.as_ref().map(|it| it.open_dumps.lock());
+    if let Some(open) = &mut open {
+        // A locked writer is reading a piece.
+        let holds_copy = |it: &Mutex<PayloadWriter>| it.try_lock().is_none_or(|it| it.holds_copy());
+        open.retain(|it| it.upgrade().is_some_and(|it| holds_copy(&it)));
+        if open.len() >= OPEN_DUMPS_MAX {
+            let error = "TRYAGAIN other clients are reading values in pieces";
+            return Err(CommandError::text(error.to_owned()));
+        }
+    }
     let (writer, piece) = PayloadWriter::start(found.value());
-    cx.client.dump = Some(Arc::new(Mutex::new(writer)));
+    let writer = Arc::new(Mutex::new(writer));
+    open.iter_mut().for_each(|open| open.push(Arc::downgrade(&writer)));
+    cx.client.dump = Some(Box::new((cx.client.db, args.at(1).into(), writer)));
     cx.reply.bulk(&piece);
     Ok(())
 }
 
 /// The reads may wait for the archive, so they hold no lock.
-fn read_next_piece(cx: &mut Cx<'_>, offset: i64) -> CommandResult {
+fn read_next_piece(cx: &mut Cx<'_>, key: &[u8], offset: i64) -> CommandResult {
+    // Permissions were checked for the key that this call names.
+    let same_key = cx.client.dump.as_ref().filter(|it| (it.0, &*it.1) == (cx.client.db, key));
     let is_next = |it: &Arc<Mutex<PayloadWriter>>| it.lock().offset() == offset.try_into().ok();
-    let Some(writer) = cx.client.dump.clone().filter(|it| cx.can_block && is_next(it)) else {
+    let Some(writer) = same_key.map(|it| it.2.clone()).filter(|it| cx.can_block && is_next(it))
+    else {
         return Err(CommandError::err("no piece starts at this offset"));
     };
     let ((pending, completion), version) = (PendingReply::new(cx.worker), cx.reply.version());

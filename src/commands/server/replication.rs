@@ -298,7 +298,17 @@ fn replconf(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             // Specific to Tsubame: succeeds if this node is the primary of that term.
             b"term" if cx.server.cluster.is_some() => {
                 let term = cx.server.strong().and_then(|consensus| consensus.active_term());
-                if term.is_none_or(|term| term.to_string().as_bytes() != value) {
+                let is_unknown =
+                    |id| cx.server.cluster.iter().any(|it| it.read(|it| it.find(&id).is_none()));
+                if handshake.node.is_some_and(is_unknown) {
+                    return Err(CommandError::err(
+                        "The primary does not know this node. A node that was removed can join \
+                         again only with an empty directory",
+                    ));
+                }
+                if term.is_none_or(|term| term.to_string().as_bytes() != value)
+                    || cx.server.replication.is_replica()
+                {
                     return Err(CommandError::Raw("TRYAGAIN Not the primary of this term".into()));
                 }
             }

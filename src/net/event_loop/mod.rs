@@ -149,7 +149,7 @@ impl EventLoop {
             ready: VecDeque::new(),
             sending: Vec::new(),
             handshakes: VecDeque::new(),
-            candidates: VecDeque::new(),
+            candidates: over_limit::Candidates::default(),
             parked: Vec::new(),
             paused: Vec::new(),
             log_waiters: Vec::new(),

@@ -25,10 +25,17 @@ const EXCESS_MAX: usize = 512;
 /// A candidate that has sent no request for this time is rejected.
 const GREETING_TIMEOUT_MS: u64 = 1000;
 
-/// The candidates of a worker, oldest first.
-pub(super) type Candidates = VecDeque<Candidate>;
+/// An admitted connection is closed unless it has become a replica within this time.
+const HANDSHAKE_TIMEOUT_MS: u64 = 3000;
 
-pub(super) struct Candidate {
+/// The connections of a worker that are above the limit, oldest first.
+#[derive(Default)]
+pub(super) struct Candidates {
+    waiting: VecDeque<Candidate>,
+    admitted: VecDeque<Candidate>,
+}
+
+struct Candidate {
     slot: usize,
     client: u64,
     deadline_ms: u64,
@@ -45,8 +52,8 @@ impl EventLoop {
     pub(super) fn add_candidate(&mut self, slot: usize) {
         let (client, deadline_ms) =
             (self.conns[slot].client.id, monotonic_ms() + GREETING_TIMEOUT_MS);
-        self.candidates.push_back(Candidate { slot, client, deadline_ms });
-        if self.candidates.len() > CANDIDATES_MAX {
+        self.candidates.waiting.push_back(Candidate { slot, client, deadline_ms });
+        if self.candidates.waiting.len() > CANDIDATES_MAX {
             self.reject_candidate(0);
         }
     }
@@ -54,7 +61,8 @@ impl EventLoop {
     /// Returns `true` if a connection may leave its handshake. Closes a candidate that never may.
     pub(super) fn screen(&mut self, slot: usize) -> bool {
         let conn = &self.conns[slot];
-        let Some(index) = self.candidates.iter().position(|it| it.client == conn.client.id) else {
+        let Some(index) = self.candidates.waiting.iter().position(|it| it.client == conn.client.id)
+        else {
             return true;
         };
         let (start, rest) = conn.query_buffer.split_at(conn.query_buffer.len().min(GREETING.len()));
@@ -65,7 +73,10 @@ impl EventLoop {
         match rest.get(..NodeId::LEN) {
             None if GREETING.starts_with(start) => {}
             Some(id) if start == GREETING && is_known(id) => {
-                return self.candidates.remove(index).is_some();
+                let Candidates { waiting, admitted } = &mut self.candidates;
+                let deadline_ms = monotonic_ms() + HANDSHAKE_TIMEOUT_MS;
+                admitted.extend(waiting.remove(index).map(|it| Candidate { deadline_ms, ..it }));
+                return true;
             }
             _ => self.reject_candidate(index),
         }
@@ -73,14 +84,21 @@ impl EventLoop {
     }
 
     pub(super) fn reject_silent_candidates(&mut self) {
-        while self.candidates.front().is_some_and(|it| it.deadline_ms <= monotonic_ms()) {
+        let is_due = |it: &Candidate| it.deadline_ms <= monotonic_ms();
+        while self.candidates.waiting.front().is_some_and(is_due) {
             self.reject_candidate(0);
+        }
+        while self.candidates.admitted.front().is_some_and(is_due) {
+            self.candidates.admitted.pop_front().into_iter().for_each(|it| self.reject(it));
         }
     }
 
     fn reject_candidate(&mut self, index: usize) {
-        let Some(Candidate { slot, client, .. }) = self.candidates.remove(index) else { return };
-        // The connection may have closed.
+        self.candidates.waiting.remove(index).into_iter().for_each(|it| self.reject(it));
+    }
+
+    fn reject(&mut self, Candidate { slot, client, .. }: Candidate) {
+        // The connection may have closed, or moved to the replication thread.
         if let Some(conn) = self.conns.get_mut(slot).filter(|conn| conn.client.id == client) {
             self.executor.stats.connections_rejected.add(1);
             // The connection is closed whether or not this succeeds.

@@ -192,20 +192,30 @@ impl AofFiles {
             // There is no base to replace the current data.
             clear_data_set(server)?;
         }
-        let mut log = LogPosition::default();
+        let is_empty_rdb = |base: &ManifestEntry| {
+            Path::new(&base.name).extension().is_some_and(|it| it == "rdb") && len(base) == 0
+        };
+        let (mut log, mut has_gap) =
+            (LogPosition::default(), self.manifest.base.as_ref().is_none_or(is_empty_rdb));
         for (index, part) in parts.into_iter().enumerate() {
             let (name, file_started) = (part.name.display().to_string(), Instant::now());
             let kind = if index == 0 && self.manifest.base.is_some() { "base" } else { "incr" };
             let file =
                 FileLoader { server, path: &self.location.dir.join(&part.name), name: &name };
-            if let Some(position) = file.load(kind == "base", Some(index) >= last)? {
-                log = position;
+            if let Some((start, end)) = file.load(kind == "base", Some(index) >= last)? {
+                has_gap |= log.offset.zip(start).is_some_and(|(last, start)| last < start);
+                log = end;
             }
             let seconds = file_started.elapsed().as_secs_f64();
             tracing::info!("DB loaded from {kind} file {name}: {seconds:.3} seconds");
         }
         let seconds = started.elapsed().as_secs_f64();
         tracing::info!("DB loaded from append only file: {seconds:.3} seconds");
+        if has_gap && log.id.is_some() {
+            // The position would let this copy pass for complete in a resynchronization or election.
+            tracing::warn!("The append only file lacks its base or the end of an earlier part");
+            return Ok(LogPosition::default());
+        }
         Ok(log)
     }
 }
@@ -223,9 +233,13 @@ struct FileLoader<'a> {
 }
 
 impl FileLoader<'_> {
-    /// Returns the replication position at the end of the file, or `None` for an empty incremental
-    /// file.
-    fn load(&self, is_base: bool, is_last: bool) -> Result<Option<LogPosition>, AofError> {
+    /// Returns the first replication offset in the file and the position at its end, or `None` for
+    /// an empty incremental file.
+    fn load(
+        &self,
+        is_base: bool,
+        is_last: bool,
+    ) -> Result<Option<(Option<u64>, LogPosition)>, AofError> {
         let file = || self.name.to_owned();
         let open = || File::open(self.path).map_err(|error| AofError::Open { file: file(), error });
         let mut source = open()?;
@@ -282,7 +296,7 @@ impl FileLoader<'_> {
             None => {}
         }
         match result {
-            Ok(()) => Ok(Some(replayer.log)),
+            Ok(()) => Ok(Some((replayer.first_offset, replayer.log))),
             Err(ReplayError::Command(error)) => Err(AofError::Command { file: file(), error }),
             Err(ReplayError::UnknownCommand(name)) => {
                 Err(AofError::UnknownCommand { file: file(), name })
@@ -295,7 +309,7 @@ impl FileLoader<'_> {
                 Err(AofError::Malformed { file: file() })
             }
             Err(ReplayError::Read(ReadError::Truncated { at })) => {
-                self.truncate(at, is_last).map(|()| Some(replayer.log))
+                self.truncate(at, is_last).map(|()| Some((replayer.first_offset, replayer.log)))
             }
         }
     }
@@ -359,6 +373,8 @@ struct Replayer<'a> {
     multi: Option<(u64, usize, LogPosition)>,
     /// The current replication position, if the file has `#LOG` annotations.
     log: LogPosition,
+    /// The offset in the first of them.
+    first_offset: Option<u64>,
     /// The file has an `#UNLOGGED` annotation.
     has_unlogged_writes: bool,
     done: Sender<()>,
@@ -384,6 +400,7 @@ impl<'a> Replayer<'a> {
             since_multi_key,
             multi,
             log,
+            first_offset: None,
             has_unlogged_writes: false,
             done,
             completions,
@@ -443,6 +460,7 @@ impl<'a> Replayer<'a> {
                     && let Some(id) = ReplId::parse(name)
                 {
                     self.log = LogPosition { id: Some(id), offset: Some(offset), db: self.db };
+                    self.first_offset.get_or_insert(offset);
                 }
                 self.has_unlogged_writes |= block.marks_unlogged_writes(*item);
                 if let Some(time_ms) = block.replay_time(*item)

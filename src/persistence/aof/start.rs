@@ -123,8 +123,8 @@ fn create(server: &Arc<Server>, rdb_file: Option<File>) -> Result<(), AofError> 
             link_generation: None,
         };
         let name = || server.config.dbfilename.string();
-        load_without_status(server, file, options)
-            .map_err(|error| AofError::Base { file: name(), error })?;
+        let loaded = load_without_status(server, file, options);
+        resume_log(server, loaded.map_err(|error| AofError::Base { file: name(), error })?.log)?;
     }
     create_files(server, rdb_file).map_err(|error| AofError::Start { error })
 }

@@ -55,7 +55,7 @@ fn clients_of_the_wrong_node_are_disconnected() {
     group.start_again(0);
     assert!(group.call(0, "GET key").starts_with("-MASTERDOWN "));
     for line in ["SENTINEL GET-MASTER-ADDR-BY-NAME mymaster", "HELLO 3", "PING"] {
-        assert!(group.ask(0, line).starts_with("-MASTERDOWN "), "{line}");
+        assert!(group.ask(0, line).starts_with("-LOADING "), "{line}");
     }
     assert!(group.ask(0, "SENTINEL CKQUORUM mymaster").starts_with("-NOQUORUM "));
 }

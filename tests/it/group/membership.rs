@@ -33,7 +33,7 @@ fn primary_and_replicas_convert_with_the_newest_data() {
     nodes[..2].iter().for_each(|replica| assert_eq!(call_node(replica, "SAVE"), "+OK"));
     client.call(&["SET", "key", "new"]);
     client.call(&["SAVE"]);
-    let group = Group::convert(nodes.into(), "");
+    let group = Group::convert(nodes.into(), "--appendonly yes");
     group.wait_until_in_sync();
     (0..3).for_each(|node| assert_eq!(group.call(node, "GET key"), "\"new\""));
 }

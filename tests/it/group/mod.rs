@@ -82,6 +82,11 @@ impl Group {
     /// Returns the field `cluster_NAME`, or an empty string if the node closes the connection.
     fn info(&self, node: usize, name: &str) -> String {
         let mut client = self.nodes[node].client();
+        if let Some((_, rest)) = self.options[node].split_once("--requirepass ") {
+            // Applying the shared users can close the connection.
+            let password = rest.split(' ').next().unwrap_or_default();
+            _ = client.send(&["AUTH", password]).and_then(|()| client.read());
+        }
         let text = client.send(&["CLUSTER", "INFO"]).and_then(|()| client.read());
         let (text, prefix) = (text.map(|it| it.to_string()), format!("cluster_{name}:"));
         let field =

@@ -56,13 +56,15 @@ fn every_node_describes_the_group_and_announces_a_failover() {
 #[test]
 #[ignore = "slow"]
 fn discovery_is_open_but_a_failover_needs_an_administrator() {
-    let group = Group::start("");
+    let group = Group::start("--requirepass data --primaryauth data");
     let mut admin = group.nodes[1].client();
+    assert_eq!(send(&mut admin, "AUTH data"), "+OK");
+    let lockout = send(&mut admin, "ACL SETUSER default resetpass >other");
+    assert!(lockout.contains("could no longer replicate"), "{lockout}");
     for line in [
         "ACL SETUSER reader on >reads ~* +@read",
         "ACL SETUSER admin on >rules +@all",
         "AUTH admin rules",
-        "ACL SETUSER default resetpass >data",
     ] {
         assert_eq!(send(&mut admin, line), "+OK");
     }

@@ -91,6 +91,22 @@ fn older_copy_of_a_directory_waits_for_another_node() {
 
 #[test]
 #[ignore = "slow"]
+fn copy_that_was_changed_before_its_end_or_outside_the_cluster_is_not_elected() {
+    let mut cluster = crash_and_roll_back(&[], &[]);
+    let base = std::fs::read_dir(cluster.file(2, "appendonlydir")).expect("an AOF").flatten();
+    let base = base.map(|it| it.path()).find(|it| it.to_string_lossy().ends_with(".base.rdb"));
+    std::fs::write(base.expect("a base file"), "").expect("the file is writable");
+    cluster.nodes[4].start_again(&DURABLE.split(' ').collect::<Vec<_>>());
+    assert_eq!(cluster.call(4, "SET b standalone"), "+OK");
+    cluster.nodes[4].kill();
+    [2, 4].into_iter().for_each(|node| cluster.start_again(node));
+    [2, 4].into_iter().for_each(|node| cluster.wait_for_info(node, "shard_state", "out-of-sync"));
+    cluster.start_again(0);
+    assert_eq!(cluster.call(cluster.wait_for_primary(&[0, 2, 4]), "GET b"), "\"second\"");
+}
+
+#[test]
+#[ignore = "slow"]
 fn voters_with_slow_disks_elect_a_leader() {
     let mut cluster = start_with_faults("");
     assert_eq!(cluster.call(0, "SET key value"), "+OK");

@@ -20,7 +20,7 @@ use crate::backup::seaweedfs::SeaweedFs;
 use crate::cluster::nodes::{form_cluster, node_text};
 use crate::migration::slots::{self, SLOT, await_state, ok};
 use crate::replication::links::{replicaof, wait_for};
-use crate::support::{Reply, Server, wait_until};
+use crate::support::{Client, Reply, Server, wait_until};
 use crate::tools::cluster::{address, succeed};
 
 const HOUR_MS: u64 = 3_600_000;
@@ -606,6 +606,24 @@ fn dump_pieces_returns_the_payload_as_of_its_first_call() {
         assert!(Reply::Bulk(payload) == expected, "{key}");
     }
     assert!(call(client, "DUMP-PIECES a 1").starts_with("-ERR no piece"));
+}
+
+#[test]
+fn dump_pieces_holds_two_copies_at_most_and_only_for_the_key_that_was_checked() {
+    let server = &start_demoting_all(&[]);
+    append(&[server], "s", 0..4 * CHUNK_SAMPLES + 1);
+    let mut clients = [server.client(), server.client(), server.client()];
+    let start = |client: &mut Client| match client.call(&["DUMP-PIECES", "s", "0"]) {
+        Reply::Bulk(piece) => piece.len(),
+        reply => panic!("{reply:?}"),
+    };
+    wait_until("the series has stored nodes", || start(&mut clients[0]) < 100);
+    let offset = start(&mut clients[1]);
+    assert!(call(&mut clients[2], "DUMP-PIECES s 0").starts_with("-TRYAGAIN"));
+    assert!(call(&mut clients[1], &format!("DUMP-PIECES t {offset}")).starts_with("-ERR no piece"));
+    call(&mut clients[1], "RESET");
+    assert!(call(&mut clients[1], &format!("DUMP-PIECES s {offset}")).starts_with("-ERR no piece"));
+    start(&mut clients[2]);
 }
 
 #[test]

@@ -10,6 +10,7 @@ use super::leader::Topology;
 use super::service::TICK;
 use super::state::State;
 use super::{Consensus, ServerRole};
+use crate::clock::ShardClock;
 use crate::metadata::{Metadata, Mode};
 use crate::term::Term;
 use crate::{ConsensusError, file};
@@ -49,7 +50,7 @@ impl Consensus {
         let copies_min = state.metadata.as_ref().map_or(1, |metadata| metadata.copies_min);
         if let Some(record) = state.record().filter(|_| starts_term).cloned() {
             (state.started_term, state.unconfirmed) = (record.term, None);
-            state.clock.start_term();
+            state.update_clock(ShardClock::start_term);
             state.term = Some(Term::new(&record, copies_min, monotonic_ms()));
             tracing::info!("Starting term {} as the primary of this shard", record.term);
         }

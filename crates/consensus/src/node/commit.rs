@@ -67,7 +67,7 @@ impl Consensus {
         self.gate.lacks_copies.load(Ordering::Relaxed)
     }
 
-    /// Returns `true` if this replica is in sync, or receives the stream of the primary.
+    /// Returns `true` if this replica is in sync or receives the stream, and is not cut off.
     pub fn has_copy(&self) -> bool {
         self.gate.has_copy.load(Ordering::Relaxed)
     }
@@ -150,7 +150,10 @@ impl Consensus {
             .record()
             .zip(state.member())
             .is_some_and(|(record, me)| record.has_all_writes(&me) && state.unconfirmed.is_none());
-        gate.has_copy.store(is_complete || state.view.repl.is_streaming, Ordering::Relaxed);
+        let is_recent = |sent_ms: u64| now_ms.saturating_sub(sent_ms) <= state.view.timeout_ms;
+        let has_contact = state.answers.values().any(|(_, sent_ms)| is_recent(*sent_ms));
+        let has_copy = has_contact && (is_complete || state.view.repl.is_streaming);
+        gate.has_copy.store(has_copy, Ordering::Relaxed);
         gate.is_strong.store(is_strong, Ordering::Relaxed);
         gate.lacks_copies
             .store(term.is_some_and(|term| !term.has_enough_copies()), Ordering::Relaxed);

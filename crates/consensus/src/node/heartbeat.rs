@@ -200,7 +200,10 @@ fn measure_clock(state: &mut State, peer: &Status, sent_ms: u64) {
         let (now_ms, system_ms) = (monotonic_ms(), system_ms());
         state.update_clock(|clock| {
             clock.tick(system_ms, now_ms, false);
-            clock.measure(reading_ms, system_ms, now_ms - sent_ms);
+            match peer.is_clock_measured {
+                true => clock.measure(reading_ms, system_ms, now_ms - sent_ms),
+                false => clock.compare(peer.node, reading_ms, system_ms, now_ms - sent_ms),
+            }
         });
     }
 }

@@ -56,6 +56,8 @@ pub enum Fsync {
 pub trait Host: BusHost {
     fn log_end(&self) -> u64;
 
+    fn replication_id(&self) -> String;
+
     fn fsync(&self) -> Fsync;
 
     /// Returns the nodes that receive the replication stream of this server.

@@ -21,6 +21,9 @@ use crate::{ConsensusError, file};
 /// The delay before a failed write is repeated.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The interval between fsyncs of `nodes.conf.synced`.
+const SYNC_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The data that the server has loaded at startup.
 #[derive(Debug, Clone)]
 pub struct LoadedData {
@@ -54,6 +57,9 @@ struct Saved {
     metadata: Option<Metadata>,
     /// An incarnation, and the condition under which the next run continues it.
     incarnation: Option<(u64, Condition)>,
+    /// Not set by the builds that had no `nodes.conf.synced`.
+    #[serde(default)]
+    has_synced_file: bool,
     #[serde(default)]
     local: Local,
 }
@@ -101,7 +107,7 @@ impl NodeFile {
     }
 
     fn save_incarnation(&mut self, incarnation: Option<(u64, Condition)>) -> io::Result<()> {
-        self.save(Saved { incarnation, ..self.saved.clone() })
+        self.save(Saved { incarnation, has_synced_file: true, ..self.saved.clone() })
     }
 
     fn save(&mut self, saved: Saved) -> io::Result<()> {
@@ -118,13 +124,15 @@ impl Consensus {
     /// Chooses the incarnation, after the server has loaded its data.
     pub fn data_loaded(&self, loaded: &LoadedData) {
         let (id, offset) = &loaded.position;
-        let synced = self.synced.lock().read();
-        let saved = self.file.lock().saved.incarnation.clone();
+        let Saved { incarnation: saved, has_synced_file, .. } = self.file.lock().saved.clone();
         let kept = saved.filter(|(incarnation, condition)| match condition {
             Condition::LoadsAof => {
-                let is_complete = synced.is_none_or(|it| it.0 == *incarnation && it.1 <= *offset);
+                let is_complete = !has_synced_file
+                    || self.synced.lock().is_continued_by(*incarnation, &loaded.position);
                 if !is_complete {
-                    tracing::warn!("The append-only file lacks writes that had been synced to it");
+                    tracing::warn!(
+                        "The append-only file does not continue the log that was synced"
+                    );
                 }
                 loaded.is_from_aof && *offset > 0 && is_complete
             }
@@ -153,7 +161,9 @@ impl Consensus {
         let state = self.state.lock();
         let incarnation = state.incarnation.filter(|_| state.mark != Mark::Volatile);
         drop(state);
-        if let Some(Err(error)) = incarnation.map(|it| synced.write(it, offset)) {
+        if let Some(Err(error)) =
+            incarnation.map(|it| synced.write(it, &self.host.replication_id(), offset))
+        {
             // The other nodes still confirm the log after a restart.
             tracing::debug!("Could not record the synced offset: {error}");
         }
@@ -232,6 +242,22 @@ impl Consensus {
         }
     }
 
+    /// Limits how far `nodes.conf.synced` can be behind after a power loss.
+    pub(super) async fn run_synced_file(self: Arc<Self>) {
+        loop {
+            self.wait_for(|state| (state.mark == Mark::Synced).then_some(())).await;
+            tokio::time::sleep(SYNC_INTERVAL).await;
+            let this = self.clone();
+            let sync = move || {
+                let dirty = this.synced.lock().take_dirty();
+                dirty.map_or(Ok(()), |file| file.sync_data())
+            };
+            if let Err(error) = file::in_background(sync).await {
+                tracing::debug!("Could not sync the record of the synced offset: {error}");
+            }
+        }
+    }
+
     fn save(&self) -> io::Result<()> {
         let mut file = self.file.lock();
         if file.is_closed {
@@ -275,7 +301,8 @@ impl Consensus {
         if let Some(incarnation) = kept {
             let mut synced = self.synced.lock();
             if let Fsync::UpTo(offset) = self.host.fsync() {
-                synced.write(incarnation, offset)?.sync_data()?;
+                synced.write(incarnation, &self.host.replication_id(), offset)?;
+                synced.take_dirty().map_or(Ok(()), |file| file.sync_data())?;
             }
         }
         file.save_incarnation(kept.map(|incarnation| (incarnation, Condition::LoadsAof)))?;

@@ -92,7 +92,17 @@ impl Consensus {
                     (_, 0) => self.options.copies_min,
                     (_, copies_min) => copies_min,
                 };
-                self.commit_or_fail(Change::Configure { mode_version, mode, copies_min }).await
+                self.commit_or_fail(Change::Configure { mode_version, mode, copies_min }).await?;
+                // The guarantee holds once the primary knows of the switch.
+                let revision = self.state.lock().revision();
+                while !self
+                    .primaries()
+                    .await
+                    .is_ok_and(|all| all.iter().all(|it| it.revision >= revision))
+                {
+                    sleep(TICK).await;
+                }
+                Ok(())
             }
             Operation::Failover => self.fail_over().await,
             Operation::Enable => self.enable().await,

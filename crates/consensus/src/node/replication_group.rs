@@ -33,6 +33,8 @@ pub struct GroupNode {
     /// It is reachable, and is the primary or an in-sync replica.
     pub is_usable: bool,
     pub is_voter: bool,
+    /// It does not have `replica-priority 0`.
+    pub allows_failover: bool,
     /// The end of its replication log in bytes.
     pub offset: u64,
     /// `None` if it has not answered since this process started.
@@ -61,6 +63,7 @@ impl Consensus {
                     && !is_refusing
                     && status.is_some_and(|it| is_usable(record, it)),
                 is_voter: metadata.voters.iter().any(|voter| voter.node == id),
+                allows_failover: status.is_none_or(|it| it.allows_failover),
                 offset: status.map_or(0, |it| it.offset),
                 sentinel_port: status.and_then(|it| Some(it.group.as_ref()?.sentinel_port)),
             }

@@ -98,6 +98,7 @@ impl Consensus {
         std::thread::Builder::new().name("consensus".into()).spawn(move || {
             runtime.spawn(service.clone().run_apply());
             runtime.spawn(service.clone().run_saves());
+            runtime.spawn(service.clone().run_synced_file());
             runtime.spawn(service.clone().run_group());
             runtime.spawn(service.clone().run_leader());
             runtime.spawn(service.clone().run_voter_lease());

@@ -132,6 +132,11 @@ impl Store {
         self.min_expiries[shard].store(at, Ordering::Relaxed);
     }
 
+    /// Returns `true` if any database has a key. Needs no latch, and can lag behind a running write.
+    pub fn has_keys(&self) -> bool {
+        self.counts.iter().any(|count| count.get(false) > 0)
+    }
+
     pub fn databases(&self) -> u16 {
         self.databases
     }

@@ -77,6 +77,11 @@ impl PayloadWriter {
         (Self { rest, offset: Some(piece.len() as u64) }, piece)
     }
 
+    /// Returns `true` until the last bytes of the payload have been returned.
+    pub fn holds_copy(&self) -> bool {
+        self.rest.is_some()
+    }
+
     /// Returns the size of the pieces so far, or `None` after an error.
     pub fn offset(&self) -> Option<u64> {
         self.offset

@@ -116,6 +116,12 @@ impl Diagnosis<'_> {
 
     fn check_reachable(&mut self, member: &Member) {
         let Err(cause) = &member.node else { return };
+        if member.ip.is_empty() {
+            let remove = self.command("remove-node", member.id.as_str());
+            let remedy = format!("If that node has replaced it, remove it with {remove}");
+            return self
+                .add(format!("the address of node {} belongs to another node", member.id), remedy);
+        }
         let remedy = match cause.contains("max number of clients") {
             true => "Close idle connections to it, or raise maxclients".to_owned(),
             false => format!(
@@ -136,6 +142,15 @@ impl Diagnosis<'_> {
             ),
             _ if info.number("loading") == 1 => {
                 ("is loading its data", "Wait until it has finished")
+            }
+            _ if !info.text("group_name").is_empty()
+                && info.text("role") == "master"
+                && !has_slots(member) =>
+            {
+                (
+                    "has not joined its group",
+                    "If this lasts, its log has the reason. A node with other data must start empty",
+                )
             }
             _ if state.text("cluster_state") != "ok" => (
                 "does not serve requests (CLUSTERDOWN)",

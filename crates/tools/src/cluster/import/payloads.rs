@@ -27,6 +27,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 const LINE_BYTES_MAX: u64 = 4096;
 /// A transfer fails if it makes no progress for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// A serialized value.
 #[derive(Default)]
@@ -244,7 +245,14 @@ impl Connection {
     async fn dump_pieces(&mut self, key: &[u8]) -> Result<Dumped> {
         let (mut payload, mut offset) = (Payload::default(), 0);
         loop {
-            let len = self.call(&[b"DUMP-PIECES", key, offset.to_string().as_bytes()]).await?;
+            let len = match self.call(&[b"DUMP-PIECES", key, offset.to_string().as_bytes()]).await {
+                // The server reads only a few values in pieces at a time.
+                Err(TransferError::Reply(error)) if error.starts_with("TRYAGAIN") => {
+                    tokio::time::sleep(RETRY_DELAY).await;
+                    continue;
+                }
+                len => len?,
+            };
             let Ok(len) = usize::try_from(len) else { return Ok(None) };
             self.reader.bulk(len, |part| payload.append_to_file(part)).await?;
             if len == 0 {

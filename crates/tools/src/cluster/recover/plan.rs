@@ -96,10 +96,14 @@ impl Recovery {
     ) -> Result<()> {
         let history = |at: usize| History::new(&members[at].info);
         let is_complete = |at: usize| is_complete(&survey.states[at]);
+        let keys = |at: usize| members[at].info.key_count();
         let is_usable =
             |at: &usize| matches!(members[*at].info.text("replica_promotion_blocker"), "" | "none");
         let best = nodes.iter().copied().filter(is_usable).max_by(|&a, &b| {
-            is_complete(a).cmp(&is_complete(b)).then_with(|| history(a).compare(&history(b)))
+            is_complete(a)
+                .cmp(&is_complete(b))
+                .then_with(|| history(a).compare(&history(b)))
+                .then(keys(a).cmp(&keys(b)))
         });
         let Some(chosen) = best else {
             return refuse(format!(
@@ -110,9 +114,16 @@ impl Recovery {
         };
         let (name, kept) = (&members[chosen].address, history(chosen));
         let term = kept.start.map_or_else(String::new, |it| format!(" of term {}", it.term));
-        let keys = members[chosen].info.key_count();
+        let may_be_better = |at: &&usize| history(**at).offset == 0 && keys(**at) > keys(chosen);
+        if let Some(&other) = nodes.iter().find(may_be_better).filter(|_| !is_complete(chosen)) {
+            return refuse(format!(
+                "{} has more keys than {name}, but its files do not show its history. Stop the \
+                 node whose data you give up, and run the command again",
+                members[other].address
+            ));
+        }
         let position =
-            format!("after offset {}{term}, where {name} has {keys} key(s)", kept.offset);
+            format!("after offset {}{term}, where {name} has {} key(s)", kept.offset, keys(chosen));
         if !is_complete(chosen) {
             self.losses.push(format!("Any acknowledged writes {position}"));
         } else if survey.has_lost_voters {
@@ -126,9 +137,13 @@ impl Recovery {
             self.losses.push(format!("The copies on {}, which may be newer", names.join(", ")));
         }
         for &other in nodes.iter().filter(|_| !is_complete(chosen)) {
+            let (address, count) = (&members[other].address, keys(other));
             if let bytes @ 1.. = history(other).bytes_beyond(&kept) {
-                let other = &members[other].address;
-                self.losses.push(format!("{bytes} byte(s) of writes on {other} that {name} lacks"));
+                self.losses.push(format!(
+                    "{bytes} byte(s) of writes on {address}, which has {count} key(s)"
+                ));
+            } else if other != chosen && count > 0 && history(other).offset == 0 {
+                self.losses.push(format!("{count} key(s) on {address}, whose history is unknown"));
             }
         }
         self.takeovers.push(Takeover { nodes, chosen });
