@@ -43,8 +43,8 @@ def wait_for(what: str, done, seconds: float = 60) -> None:
 class Client:
     """A minimal RESP client without pipelining."""
 
-    def __init__(self, ip: str, password: str | None = None):
-        self.socket = socket.create_connection((ip, 6379), timeout=5)
+    def __init__(self, ip: str, password: str | None = None, port: int = 6379):
+        self.socket = socket.create_connection((ip, port), timeout=5)
         self.file = self.socket.makefile("rb")
         if password:
             assert self.call("AUTH", password) == "OK"

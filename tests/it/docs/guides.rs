@@ -201,8 +201,9 @@ macro_rules! guides {
                 "benchmarks-operations.md",
                 "benchmarks.md",
                 "compatibility.md",
-                // packaging/test.py checks these two.
+                // packaging/test.py checks these three.
                 "docker.md",
+                "haproxy.md",
                 "kubernetes.md",
                 "settings.md",
             ];
