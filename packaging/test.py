@@ -21,16 +21,17 @@ import time
 import traceback
 from pathlib import Path
 
-from checks import chart, debian, image, kubernetes, manual, release
+from checks import chart, debian, haproxy, image, kubernetes, kubernetes_group, manual, release
 from checks.support import AS_ROOT, IN_NAMESPACES, INSIDE, Skipped, run
 
-# The groups run in parallel, each in its own namespaces.
+# The groups run in parallel, each in its own namespaces. A Kubernetes check must be the last of its
+# group, because its processes and mounts remain.
 GROUPS = [
     [kubernetes.check_kubernetes],
     [manual.check_manual, manual.check_bash, manual.check_zsh, manual.check_fish, debian.check_unit, debian.check_deb,
      image.check_image, image.check_docker_run, image.check_compose, chart.check_chart, chart.check_alerts,
      release.check_workflows, release.check_tag, release.check_archive, release.check_chart_package,
-     release.check_crate_files],
+     release.check_crate_files, haproxy.check_haproxy, kubernetes_group.check_kubernetes_group],
 ]
 CHECKS = {check.__name__.removeprefix("check_"): check for group in GROUPS for check in group}
 

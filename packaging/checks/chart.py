@@ -22,11 +22,15 @@ ALERTS = {
     "TsubamePrimaryWithoutReplica": ({"redis_connected_slaves": "0x20"}, {"redis_connected_slaves": "0x20", "redis_master_link_up": "1x20"}),
     "TsubameShardUnavailable": ({'tsubame_cluster_shard_state,state="too-few-copies"': "1x20"},
                                 {'tsubame_cluster_shard_state,state="serving"': "1x20"}),
-    "TsubameReplicaOutOfSync": ({'tsubame_cluster_shard_state,state="out-of-sync"': "1x20"},
+    # The alert must outlast changes between these states.
+    "TsubameReplicaOutOfSync": ({'tsubame_cluster_shard_state,state="out-of-sync"': "1x7 stale",
+                                 'tsubame_cluster_shard_state,state="eligible"': "_x8 1x3 stale",
+                                 'tsubame_cluster_shard_state,state="unconfirmed"': "_x12 1x8"},
                                 {'tsubame_cluster_shard_state,state="in-sync"': "1x20"}),
     "TsubameVotersWithoutLeader": (
         {"redis_cluster_metadata_leader": "0x20", 'tsubame_cluster_consistency,mode="strong"': "1x20"},
         {"redis_cluster_metadata_leader": "1x20", 'tsubame_cluster_consistency,mode="strong"': "1x20"}),
+    "TsubameClockOffset": ({"redis_cluster_clock_offset_ms": "-1500x20"}, {"redis_cluster_clock_offset_ms": "900x20"}),
     "TsubameMemoryHigh": ({"redis_memory_used_bytes": "95x20", "redis_memory_max_bytes": "100x20"},
                           {"redis_memory_used_bytes": "85x20", "redis_memory_max_bytes": "100x20"}),
     "TsubamePersistenceFailing": ({"redis_aof_last_write_status": "0x20", "redis_rdb_last_bgsave_status": "1x20"},
@@ -36,6 +40,12 @@ ALERTS = {
                                    {"redis_tls_server_cert_expires_in_seconds": "8640000x20"}),
     "TsubameBackupFailing": ({"tsubame_backup_failing": "1x20"}, {"tsubame_backup_failing": "0x20"}),
     "TsubameBackupLagging": ({"tsubame_backup_lag_seconds": "90x20"}, {"tsubame_backup_lag_seconds": "2x20"}),
+}
+GROUP = "--set=group.enabled=true"
+GROUP_ALERTS = {
+    "TsubameNodesMissing": ({"up": "2x20"}, {"up": "3x20"}),
+    "TsubameVotersWithoutLeader": tuple(
+        {"redis_cluster_metadata_leader": values, 'tsubame_cluster_consistency,mode="async-group"': "1x20"} for values in ("0x20", "1x20")),
 }
 TIERED = "--set=tieredStorage.enabled=true"
 TIERED_ALERTS = {
@@ -59,13 +69,14 @@ def rules(*options: str) -> str:
 
 def server_metrics() -> set[str]:
     """Returns the metrics in the alerts that a server without backups has in the default mode."""
-    return set(re.findall(r"\bredis_\w+", rules())) - {"redis_cluster_metadata_leader"}
+    return set(re.findall(r"\bredis_\w+", rules())) - {"redis_cluster_metadata_leader", "redis_cluster_clock_offset_ms"}
 
 
 def check_chart(_: Path, __: Path) -> None:
     require("helm")
     run("helm", "lint", "--strict", CHART)
     run("helm", "lint", "--strict", CHART, ALL_FEATURES, TIERED)
+    run("helm", "lint", "--strict", CHART, ALL_FEATURES, GROUP)
     assert "cluster-consistency" not in render()
     assert "cluster-consistency strong\n" in render("--set=consistency.mode=strong,replicasPerShard=2")
     rendered = render(ALL_FEATURES, "--set=maxmemory=2gb,config.maxclients=2000000,config.lazyfree-lazy-expire=false,config.save=")
@@ -80,7 +91,8 @@ def check_chart(_: Path, __: Path) -> None:
         assert text in rendered, text
     for value, cause in [("shard=4", "shard"), ("shards=0", "shards"), ("maxmemory=1G", "maxmemory"), ("config.port=1", "port"),
                          ("resources.limits.memory=1Mi", "memory"), ("acl.users.default=off", "default"), ("tieredStorage.size=20G", "size"),
-                         ("serviceMonitor.enabled=true", "networkPolicy.monitors")]:
+                         ("serviceMonitor.enabled=true", "networkPolicy.monitors"), ("group.members=2", "members"),
+                         ("group.enabled=true,consistency.copiesMin=3", "copiesMin")]:
         done = subprocess.run(["helm", "template", CHART, "--set", value], text=True, capture_output=True)
         assert done.returncode != 0 and cause in done.stderr, f"{value}: {done.stderr}"
 
@@ -88,6 +100,7 @@ def check_chart(_: Path, __: Path) -> None:
 def check_alerts(_: Path, work: Path) -> None:
     require("helm", "promtool")
     check_rules(rules(), ALERTS, work)
+    check_rules(rules(GROUP), ALERTS | GROUP_ALERTS, work)
     with_tier = {alert: cases for alert, cases in ALERTS.items() if alert != "TsubameMemoryHigh"}
     check_rules(rules(TIERED), with_tier | TIERED_ALERTS, work)
 

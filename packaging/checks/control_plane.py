@@ -1,4 +1,4 @@
-"""A real Kubernetes control plane: etcd, the API server and the controllers for StatefulSets and Jobs."""
+"""A real Kubernetes control plane: etcd, the API server and the controllers for StatefulSets, Deployments and Jobs."""
 
 from __future__ import annotations
 
@@ -76,6 +76,6 @@ class ControlPlane:
 
         wait_for("the API server", is_ready, 120)
         self.start("kube-controller-manager", f"--kubeconfig={self.kubeconfig}", "--leader-elect=false", "--secure-port=0",
-                   "--controllers=statefulset,job,garbagecollector", "--kube-api-qps=200", "--kube-api-burst=200")
+                   "--controllers=statefulset,deployment,replicaset,job,garbagecollector", "--kube-api-qps=200", "--kube-api-burst=200")
         # The API server then refuses pods that do not meet the strictest Pod Security Standard.
         call("PATCH", NAMESPACE, {"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "restricted"}}})

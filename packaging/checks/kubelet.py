@@ -1,8 +1,8 @@
 """Runs the pods of the control plane without a container runtime.
 
 This takes the place of the scheduler, the kubelet and the cluster DNS. Each container is a process in the
-image, with its volumes and its own loopback address. Resource limits, liveness probes and NetworkPolicies
-are not applied.
+image, with its volumes and its own loopback address. HAProxy is the program of the host instead. Resource
+limits, liveness probes and NetworkPolicies are not applied.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 import base64
 import itertools
 import json
+import os
 import re
 import shlex
 import subprocess
@@ -21,6 +22,7 @@ from pathlib import Path
 
 from .control_plane import NAMESPACE, UNVERIFIED, call, request
 from .image import container
+from .service_proxy import ServiceProxy
 from .support import run
 
 DOMAIN = "default.svc.cluster.local"
@@ -40,6 +42,7 @@ class Kubelet(threading.Thread):
         # The addresses for the next pods. New ones are used when the list is empty.
         self.reused_addresses: list[str] = []
         self.hosts, self.dns_lock = work / "hosts", threading.Lock()
+        self.service_proxies: dict[str, ServiceProxy] = {}
         work.mkdir()
         self.hosts.touch()
         self.update_dns()
@@ -67,15 +70,27 @@ class Kubelet(threading.Thread):
         return sorted(pods, key=lambda pod: pod.name)
 
     def update_dns(self) -> None:
-        """Writes the records of the Services. The name of a Service resolves directly to its pods."""
+        """Writes the records of the Services. The name of a Service resolves directly to its pods.
+
+        The Service of a single pod gets a fixed address instead, because HAProxy resolves a name only once.
+        """
         with self.dns_lock:
             lines = ["127.0.0.1 localhost"]
             for service in call("GET", f"{NAMESPACE}/services")["items"]:
                 name, spec = service["metadata"]["name"], service["spec"]
-                for pod in [pod for pod in self.pods if pod.is_running and "selector" in spec]:
-                    if spec["selector"].items() <= pod.labels.items() and (pod.is_ready or spec.get("publishNotReadyAddresses")):
-                        hosts = [name] + [f"{pod.name}.{name}"] * (pod.spec.get("subdomain") == name)
-                        lines += [f"{pod.ip} {host}.{DOMAIN} {host}" for host in hosts]
+                pods = [pod for pod in self.pods if pod.is_running and "selector" in spec
+                        and spec["selector"].items() <= pod.labels.items() and (pod.is_ready or spec.get("publishNotReadyAddresses"))]
+                if "statefulset.kubernetes.io/pod-name" in spec.get("selector", {}):
+                    uid = service["metadata"]["uid"]
+                    if uid not in self.service_proxies:
+                        ports = [port["port"] for port in spec["ports"]]
+                        self.service_proxies[uid] = ServiceProxy(f"127.0.2.{len(self.service_proxies) + 1}", ports)
+                    self.service_proxies[uid].endpoint = pods[-1].ip if pods else None
+                    lines.append(f"{self.service_proxies[uid].ip} {name}.{DOMAIN} {name}")
+                    continue
+                for pod in pods:
+                    hosts = [name] + [f"{pod.name}.{name}"] * (pod.spec.get("subdomain") == name)
+                    lines += [f"{pod.ip} {host}.{DOMAIN} {host}" for host in hosts]
             # The file is mounted, so it cannot be replaced. It is not truncated, because it has readers.
             with self.hosts.open("r+") as file:
                 file.write("\n".join(lines).ljust(8000, "\n"))
@@ -138,7 +153,6 @@ class Pod(threading.Thread):
         return directory
 
     def launch(self, spec: dict, volumes: dict[str, Path]) -> subprocess.Popen:
-        assert spec["image"] == self.kubelet.image, f"{spec['image']} does not match the server's version"
         fields = {"status.podIP": self.ip, "metadata.name": self.name, "spec.nodeName": self.host}
         environment = {}
         for source in spec.get("envFrom", []):
@@ -147,15 +161,24 @@ class Pod(threading.Thread):
             field, secret = (variable["valueFrom"].get(kind) for kind in ("fieldRef", "secretKeyRef"))
             environment[variable["name"]] = fields[field["fieldPath"]] if field else read_secret(secret["name"])[secret["key"]]
         args = [re.sub(r"\$\((\w+)\)", lambda name: environment[name[1]], arg) for arg in spec["args"]]
+        mounts = {mount["mountPath"]: volumes[mount["name"]] for mount in spec.get("volumeMounts", [])}
+        if spec["image"].startswith("haproxy:"):
+            self.kubelet.update_dns()
+            for target, source in mounts.items():
+                args = [arg.replace(target, str(source)) for arg in args]
+            return self.spawn([*spec["command"], *args], environment | {"PATH": os.environ["PATH"]})
+        assert spec["image"] == self.kubelet.image, f"{spec['image']} does not match the server's version"
         if "ports" in spec:
             # The pods share one network here, so each binds only its own address.
             args += ["--bind", self.ip, "--admin-bind", self.ip]
-        mounts = {mount["mountPath"]: volumes[mount["name"]] for mount in spec.get("volumeMounts", [])}
         prefix = container(self.kubelet.files, mounts | {"/etc/hosts": self.kubelet.hosts}, environment)
         # The guide's `kubectl exec` runs this script.
         (self.kubelet.work / f"exec-{self.name}").write_text(f'exec {shlex.join(prefix)} "$@"\n')
+        return self.spawn([*prefix, "/usr/bin/tsubame", *args])
+
+    def spawn(self, argv: list[str], environment: dict[str, str] | None = None) -> subprocess.Popen:
         with (self.work / "log").open("ab") as log:
-            return subprocess.Popen([*prefix, "/usr/bin/tsubame", *args], stdout=log, stderr=log)
+            return subprocess.Popen(argv, env=environment, stdout=log, stderr=log)
 
     def supervise(self, probe: dict | None, spec: dict) -> None:
         """Reports changes of the readiness until the container exits. A container is not restarted."""

@@ -20,6 +20,8 @@ from .kubelet import Kubelet, Pod, read_secret
 from .support import HERE, IN_NAMESPACES, Client, Skipped, require, run, wait_for
 
 KEYS = 50
+# The sections that kubernetes_group.py runs.
+GROUP_SECTIONS = ["Installing a group", "Adding members", "Removing members"]
 # Without a kubelet, the API server cannot serve `kubectl exec POD -- COMMAND`.
 PRELUDE = 'kubectl() {{ if [[ $1 == exec ]]; then sh "{pods}/exec-$2" "${{@:4}}"; else command kubectl "$@"; fi; }}'
 
@@ -185,7 +187,7 @@ class Scenario:
         assert not missing, f"the alerts use metrics that the server lacks: {missing}"
 
 
-def check_kubernetes(server: Path, work: Path) -> None:
+def start_kubernetes(server: Path, work: Path) -> tuple[ControlPlane, Kubelet, Guide]:
     if not IN_NAMESPACES:
         raise Skipped("namespaces are unavailable")
     require("helm", "kubectl", "redis-cli", "umoci", *control_plane.PROGRAMS)
@@ -200,9 +202,11 @@ def check_kubernetes(server: Path, work: Path) -> None:
     home.mkdir()
     (home / "packaging").symlink_to(HERE)
     os.environ.update(KUBECONFIG=str(cluster.kubeconfig), HOME=str(home))
-    scenario = Scenario(kubelet, Guide(HERE.parent / "docs/kubernetes.md", home, PRELUDE.format(pods=kubelet.work)))
-    for step in (scenario.install, scenario.restart_for_new_users, scenario.scale_out, scenario.refuse_to_scale_in,
-                 scenario.scale_in, scenario.crash_all, scenario.install_with_tls):
+    return cluster, kubelet, Guide(HERE.parent / "docs/kubernetes.md", home, PRELUDE.format(pods=kubelet.work))
+
+
+def run_steps(name: str, cluster: ControlPlane, kubelet: Kubelet, *steps) -> None:
+    for step in steps:
         started = time.monotonic()
         try:
             step()
@@ -210,5 +214,12 @@ def check_kubernetes(server: Path, work: Path) -> None:
         except Exception:
             print(cluster.logs(), kubelet.logs(), sep="\n")
             raise
-        print(f"  kubernetes: {step.__name__} ({time.monotonic() - started:.1f} s)", flush=True)
-    assert not scenario.guide.sections, f"these sections were not run: {list(scenario.guide.sections)}"
+        print(f"  {name}: {step.__name__} ({time.monotonic() - started:.1f} s)", flush=True)
+
+
+def check_kubernetes(server: Path, work: Path) -> None:
+    cluster, kubelet, guide = start_kubernetes(server, work)
+    scenario = Scenario(kubelet, guide)
+    run_steps("kubernetes", cluster, kubelet, scenario.install, scenario.restart_for_new_users, scenario.scale_out,
+              scenario.refuse_to_scale_in, scenario.scale_in, scenario.crash_all, scenario.install_with_tls)
+    assert list(guide.sections) == GROUP_SECTIONS, f"these sections were not run: {list(guide.sections)}"

@@ -13,6 +13,27 @@ consistency:
   # In the strong mode, the number of in-sync nodes that a shard needs to accept writes.
   copiesMin: 2
 
+# Runs a replication group instead of a cluster: one primary with replicas, for clients without
+# cluster support. `shards`, `replicasPerShard` and `consistency.mode` then have no effect.
+group:
+  # `enabled` and `name` cannot be changed after the installation.
+  enabled: false
+  # The name that Sentinel clients ask for.
+  name: mymaster
+  # The number of pods. A change adds or removes members.
+  members: 3
+  # The consistency of a new group: strong or async.
+  consistency: strong
+  # The HAProxy pods that pass the connections of the main Service to the primary.
+  proxy:
+    image: haproxy:3.2-alpine
+    replicas: 2
+    # The limit of each pod. A connection needs two file descriptors and up to 35 KiB.
+    maxConnections: 8000
+    resources:
+      requests: { cpu: 250m, memory: 128Mi }
+      limits: { memory: 512Mi }
+
 image:
   repository: tsubame
   # Defaults to the chart's appVersion.
@@ -88,7 +109,8 @@ backup:
 # Only the nodes can reach the cluster bus. The lists contain NetworkPolicy peers.
 networkPolicy:
   enabled: true
-  # The peers that can reach the client port. The default is every pod in the namespace.
+  # The peers that can reach the client port and the Sentinel port.
+  # The default is every pod in the namespace.
   clients:
     - podSelector: {}
   # The peers that can reach the admin port, such as Prometheus.

@@ -5,7 +5,7 @@
 {{- $name -}}
 {{- end }}
 
-{{/* Selects the nodes and the Jobs. */}}
+{{/* Selects the nodes, the proxies and the Jobs. */}}
 {{- define "tsubame.releaseLabels" -}}
 app.kubernetes.io/name: tsubame
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
@@ -17,6 +17,12 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 app.kubernetes.io/component: node
 {{- end }}
 
+{{/* Selects the proxies of a replication group. */}}
+{{- define "tsubame.proxyLabels" -}}
+{{ include "tsubame.releaseLabels" . }}
+app.kubernetes.io/component: proxy
+{{- end }}
+
 {{- define "tsubame.labels" -}}
 {{ include "tsubame.releaseLabels" . }}
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
@@ -24,8 +30,13 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- end }}
 
+{{/* The number of replicas of each primary. */}}
+{{- define "tsubame.replicas" -}}
+{{ ternary (sub .Values.group.members 1) .Values.replicasPerShard .Values.group.enabled }}
+{{- end }}
+
 {{- define "tsubame.podCount" -}}
-{{ mul .Values.shards (add1 .Values.replicasPerShard) }}
+{{ mul (ternary 1 .Values.shards .Values.group.enabled) (include "tsubame.replicas" . | add1) }}
 {{- end }}
 
 {{/* The DNS suffix of the Services. */}}
@@ -60,10 +71,14 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{ div (mul (regexFind "^[0-9]+" $size | atoi) $unit 90) 100 }}mb
 {{- end }}
 
-{{/* The fields that all containers share. */}}
+{{/* The fields that all containers with the Tsubame image share. */}}
 {{- define "tsubame.container" -}}
 image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
+{{ include "tsubame.containerSecurity" . }}
+{{- end }}
+
+{{- define "tsubame.containerSecurity" -}}
 securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
@@ -95,6 +110,14 @@ imagePullSecrets: {{ toJson . }}
 dir /data
 aclfile /data/users.acl
 maxmemory {{ .Values.maxmemory }}
+{{- if .Values.group.enabled }}
+{{- if and (eq .Values.group.consistency "strong") (le (int .Values.group.members) (int .Values.consistency.copiesMin)) }}
+{{- fail "group.members must exceed consistency.copiesMin, or each pod restart stops writes" }}
+{{- end }}
+group-name {{ .Values.group.name }}
+group-consistency {{ .Values.group.consistency }}
+cluster-copies-min {{ .Values.consistency.copiesMin }}
+{{- else }}
 cluster-enabled yes
 {{- if eq .Values.consistency.mode "strong" }}
 {{- if lt (int .Values.replicasPerShard) (int .Values.consistency.copiesMin) }}
@@ -105,6 +128,7 @@ cluster-copies-min {{ .Values.consistency.copiesMin }}
 {{- end }}
 # This name resolves to the nodes that have already joined.
 cluster-join {{ include "tsubame.name" . }}-members.{{ include "tsubame.domain" . }}:6379
+{{- end }}
 # All endpoints except the probes require authentication.
 admin-port 8079
 admin-bind * -::*

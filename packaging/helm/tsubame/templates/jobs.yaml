@@ -54,7 +54,7 @@ spec:
           args:
             - cluster
             - resize
-            - --replicas={{ $values.replicasPerShard }}
+            - --replicas={{ include "tsubame.replicas" .root }}
             - --timeout={{ int64 $values.resize.timeoutSeconds }}
             {{- if .onlyShrink }}
             - --only-shrink
@@ -91,11 +91,11 @@ spec:
 {{- $hook := ternary "pre-upgrade,pre-rollback" "pre-rollback" $mayDeletePods }}
 {{- include "tsubame.job" (dict "root" . "hook" $hook "onlyShrink" true "retries" 0) }}
 ---
-{{- if .Release.IsInstall }}
-# Forms the cluster. This is not a hook, because `helm install --wait` runs a post-install hook only
-# after the pods are ready.
-{{- include "tsubame.job" (dict "root" . "retries" 6) }}
-{{- else }}
+{{- if not .Release.IsInstall }}
 # Gives new pods their roles. It is retried, because a rolling restart can interrupt it.
 {{- include "tsubame.job" (dict "root" . "hook" "post-upgrade,post-rollback" "retries" 4) }}
+{{- else if not .Values.group.enabled }}
+# Forms the cluster. This is not a hook, because `helm install --wait` runs a post-install hook only
+# after the pods are ready. A replication group forms by itself.
+{{- include "tsubame.job" (dict "root" . "retries" 6) }}
 {{- end }}

@@ -25,8 +25,8 @@ spec:
           for: 1m
           labels: { severity: critical }
           annotations:
-            summary: A node of {{ $name }} refuses requests with CLUSTERDOWN.
-        {{- if .Values.replicasPerShard }}
+            summary: A node of {{ $name }} refuses requests with {{ ternary "MASTERDOWN" "CLUSTERDOWN" .Values.group.enabled }}.
+        {{- if include "tsubame.replicas" . | int }}
         - alert: TsubameReplicationDown
           expr: redis_master_link_up{{ $nodes }} == 0
           for: 5m
@@ -48,7 +48,7 @@ spec:
           annotations:
             summary: The shard of {{ $pod }} accepts no writes. See cluster_shard_state in CLUSTER INFO.
         - alert: TsubameReplicaOutOfSync
-          expr: tsubame_cluster_shard_state{ {{- $matchers }}, state="out-of-sync"} == 1
+          expr: max without (state) (tsubame_cluster_shard_state{ {{- $matchers }}, state=~"out-of-sync|eligible|unconfirmed"}) == 1
           for: 10m
           labels: { severity: warning }
           annotations:
@@ -56,11 +56,17 @@ spec:
         - alert: TsubameVotersWithoutLeader
           expr: >-
             max by (namespace, service) (redis_cluster_metadata_leader{{ $nodes }}) == 0
-            and on (namespace, service) tsubame_cluster_consistency{ {{- $matchers }}, mode="strong"}
+            and on (namespace, service) tsubame_cluster_consistency{ {{- $matchers }}, mode=~"strong|async-group"}
           for: 1m
           labels: { severity: critical }
           annotations:
             summary: The voters of {{ $name }} have no leader, so no shard can fail over.
+        - alert: TsubameClockOffset
+          expr: abs(redis_cluster_clock_offset_ms{{ $nodes }}) > 1000
+          for: 10m
+          labels: { severity: warning }
+          annotations:
+            summary: The system clock of {{ $pod }} differs from the clock of its shard by more than a second.
         {{- /* A cache that evicts keys is expected to be full. */}}
         {{- $isCache := hasPrefix "allkeys" (get .Values.config "maxmemory-policy") }}
         {{- if .Values.tieredStorage.enabled }}

@@ -22,11 +22,19 @@ data:
 {{- $users = printf "%suser %s %s\n" $users $user $rules }}
 {{- end }}
 {{- end }}
+{{- /* The shared users of a replication group override the ACL file, so a change would have no effect. */}}
+{{- if and .Values.group.enabled .Release.IsUpgrade $installed (ne (b64enc $users) (get $installed "users.acl")) }}
+{{- fail "acl.users has only the initial users of a replication group; change users with ACL SETUSER" }}
+{{- end }}
 apiVersion: v1
 kind: Secret
 metadata:
   name: {{ $name }}-users
   labels: {{- include "tsubame.labels" . | nindent 4 }}
+  {{- if .Values.group.enabled }}
+  # The shared users on the volumes have this password for `metrics`.
+  annotations: { helm.sh/resource-policy: keep }
+  {{- end }}
 data:
   users.acl: {{ b64enc $users | quote }}
   metrics-username: {{ b64enc "metrics" | quote }}
@@ -47,6 +55,11 @@ data: {{ toJson . }}
 {{- $hosts := list $name $service (printf "%s.svc" $service) "localhost" }}
 {{- $hosts = append $hosts (printf "%s.%s" $name (include "tsubame.domain" .)) }}
 {{- $hosts = append $hosts (printf "*.%s" (include "tsubame.nodeDomain" .)) }}
+{{- if .Values.group.enabled }}
+{{- $sentinel := printf "%s-sentinel" $name }}
+{{- $hosts = concat $hosts (list $sentinel (printf "%s.%s" $sentinel .Release.Namespace) (printf "%s.%s.svc" $sentinel .Release.Namespace)) }}
+{{- $hosts = append $hosts (printf "%s.%s" $sentinel (include "tsubame.domain" .)) }}
+{{- end }}
 {{- $authority := genCA (printf "%s CA" $name) 3650 }}
 {{- $certificate := genSignedCert $name (list "127.0.0.1") $hosts 3650 $authority }}
 data:

@@ -1,11 +1,11 @@
-# The entry point for clients: any ready node.
+# The entry point for clients: any ready node of a cluster, or the proxies of a replication group.
 apiVersion: v1
 kind: Service
 metadata:
   name: {{ include "tsubame.name" . }}
   labels: {{- include "tsubame.labels" . | nindent 4 }}
 spec:
-  selector: {{- include "tsubame.nodeLabels" . | nindent 4 }}
+  selector: {{- include (ternary "tsubame.proxyLabels" "tsubame.nodeLabels" .Values.group.enabled) . | nindent 4 }}
   ports:
     - { name: clients, port: 6379 }
 ---
@@ -27,6 +27,18 @@ spec:
     - { name: bus, port: 16379 }
     - { name: admin, port: 8079 }
 ---
+{{- if .Values.group.enabled }}
+# The entry point for Sentinel clients: any ready member.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "tsubame.name" . }}-sentinel
+  labels: {{- include "tsubame.labels" . | nindent 4 }}
+spec:
+  selector: {{- include "tsubame.nodeLabels" . | nindent 4 }}
+  ports:
+    - { name: sentinel, port: 26379 }
+{{- else }}
 # The addresses of the ready pods, for `cluster-join`. With the name of all pods, two new pods could
 # meet only each other.
 apiVersion: v1
@@ -39,3 +51,4 @@ spec:
   selector: {{- include "tsubame.nodeLabels" . | nindent 4 }}
   ports:
     - { name: bus, port: 16379 }
+{{- end }}

@@ -2,6 +2,11 @@
 {{- $scheme := ternary "HTTPS" "HTTP" .Values.tls.enabled }}
 {{- $memory := dict "memory" (include "tsubame.memory" .) }}
 {{- $resources := mergeOverwrite (deepCopy .Values.resources) (dict "requests" $memory "limits" $memory) }}
+{{- $installed := dig "data" "tsubame.conf" "" (lookup "v1" "ConfigMap" .Release.Namespace $name) }}
+{{- $groupName := "(?m)^group-name .*$" }}
+{{- if and $installed (ne (regexFind $groupName $installed) (regexFind $groupName (include "tsubame.config" .))) }}
+{{- fail "group.enabled and group.name cannot be changed; install another release" }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -99,6 +104,9 @@ spec:
             - { name: clients, containerPort: 6379 }
             - { name: bus, containerPort: 16379 }
             - { name: admin, containerPort: 8079 }
+            {{- if .Values.group.enabled }}
+            - { name: sentinel, containerPort: 26379 }
+            {{- end }}
           # /health succeeds while the data is loading, so a large dataset causes no restart.
           startupProbe:
             httpGet: { path: /health, port: admin, scheme: {{ $scheme }} }
