@@ -67,6 +67,7 @@ static FILES: &[File] = files! {
     "/keys.js" "text/javascript" "keys.js",
     "/nodes.js" "text/javascript" "nodes.js",
     "/overview.js" "text/javascript" "overview.js",
+    "/replication-group.js" "text/javascript" "replication-group.js",
     "/routing.js" "text/javascript" "routing.js",
     "/scan.js" "text/javascript" "scan.js",
     "/series.js" "text/javascript" "series.js",
@@ -143,6 +144,8 @@ struct PastResponse<'a> {
     /// The client port of this node.
     port: u16,
     is_cluster: bool,
+    /// Empty unless this server is a member of a replication group.
+    group_name: String,
     is_replica: bool,
     is_loading: bool,
     maxmemory: u64,
@@ -184,6 +187,7 @@ pub(super) async fn past(
             port => port as u16,
         },
         is_cluster: server.is_cluster,
+        group_name: server.config.group_name.string(),
         is_replica: server.replication.is_replica(),
         is_loading: server.status.is_rejecting(RejectReason::Loading),
         maxmemory: server.config.maxmemory.get(),

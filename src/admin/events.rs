@@ -146,6 +146,8 @@ impl ReplicationView {
 pub(super) struct EventLog {
     events: VecDeque<Event>,
     count: u64,
+    /// A replication group uses the cluster bus, but its users know no slots.
+    is_group: bool,
     cluster: Option<ClusterView>,
     replication: Option<ReplicationView>,
 }
@@ -154,6 +156,7 @@ impl EventLog {
     /// Records events for all changes since the last call. Called several times per second.
     pub(super) fn poll(&mut self, server: &Server) {
         let now = unix_ms();
+        self.is_group = server.is_group();
         if let Some(handle) = &server.cluster {
             self.poll_cluster(handle, now);
         }
@@ -193,10 +196,11 @@ impl EventLog {
     }
 
     fn compare_clusters(&mut self, before: &ClusterView, current: &ClusterView, now: u64) {
+        let whole = if self.is_group { "group" } else { "cluster" };
         for (key, node) in &current.nodes {
             let name = &node.name;
             let Some(old) = before.nodes.get(key) else {
-                self.add(now, Severity::Info, format!("{name} joined the cluster"));
+                self.add(now, Severity::Info, format!("{name} joined the {whole}"));
                 continue;
             };
             match (old.health, node.health) {
@@ -232,7 +236,7 @@ impl EventLog {
                 self.add(
                     now,
                     Severity::Info,
-                    format!("{} was removed from the cluster", node.name),
+                    format!("{} was removed from the {whole}", node.name),
                 );
             }
         }
@@ -241,13 +245,16 @@ impl EventLog {
         {
             *moved.entry((*from, *to)).or_default() += 1;
         }
-        for ((from, to), count) in moved {
-            self.record_slot_move(current, (from, to), count, now);
+        if !self.is_group {
+            for ((from, to), count) in moved {
+                self.record_slot_move(current, (from, to), count, now);
+            }
         }
         if before.is_ok != current.is_ok {
             match current.is_ok {
+                true if self.is_group => self.add(now, Severity::Good, "The group is up".into()),
                 true => self.add(now, Severity::Good, "The cluster serves all slots".into()),
-                false => self.add(now, Severity::Bad, "The cluster is down".into()),
+                false => self.add(now, Severity::Bad, format!("The {whole} is down")),
             }
         }
     }

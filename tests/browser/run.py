@@ -22,6 +22,7 @@ from browsing import BrowsingTests
 from cluster_wide import ClusterTests
 from editing import EditingTests
 from playwright.sync_api import expect, sync_playwright
+from replication_group import GroupTests
 from support import LOADED, Redis, cluster, fill, load, open_section, serve_from, server, wait_until
 
 BROWSERS = ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"]
@@ -37,7 +38,7 @@ POLL_FASTER = """{
 }"""
 
 
-class Tests(BrowsingTests, ClusterTests, EditingTests):
+class Tests(BrowsingTests, ClusterTests, EditingTests, GroupTests):
     def __init__(self, binary, browser, directory):
         self.binary, self.browser, self.directory = binary, browser, directory
         self.stack = ExitStack()

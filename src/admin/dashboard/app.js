@@ -9,14 +9,17 @@ import { Keys } from './keys.js'
 import { Clients } from './clients.js'
 import { SlowLog } from './slow.js'
 import { Cluster } from './cluster.js'
+import { ReplicationGroup } from './replication-group.js'
 import { Console } from './console.js'
+
+const ClusterOrGroup = props => html`<${props.server?.groupName ? ReplicationGroup : Cluster} ...${props} />`
 
 const SECTIONS = [
   ['overview', 'Overview', Overview],
   ['keys', 'Keys', Keys],
   ['slow', 'Slow log', SlowLog],
   ['clients', 'Clients', Clients],
-  ['cluster', 'Cluster', Cluster],
+  ['cluster', 'Cluster', ClusterOrGroup],
   ['console', 'Console', Console],
 ]
 

@@ -21,7 +21,7 @@ import {
 } from './dom.js'
 import { throwIfError, dashboardUrl, fields, parseInfo, run, runAll } from './server.js'
 import { Nodes, Totals, useNodeStats } from './nodes.js'
-import { SLOTS, parseNodes, rangeText, slotCount } from './routing.js'
+import { SLOTS, fetchNodes, parseNodes, rangeText, slotCount } from './routing.js'
 
 // Events that are further apart than this belong to different groups.
 const GROUP_GAP_MS = 30_000
@@ -206,7 +206,7 @@ function SlotStats() {
     <//>`
 }
 
-const Node = ({ node }) => {
+export const Node = ({ node }) => {
   const link = !node.isMyself && dashboardUrl(node.address)
   return html`
     <span class=${`node ${node.health.replace(' ', '-')}`}>
@@ -312,7 +312,7 @@ export function Cluster({ server, error: historyError, events }) {
     1000,
     [server?.isCluster],
   )
-  const [stats, statsError] = useNodeStats(server?.isCluster, Boolean(server))
+  const [stats, statsError] = useNodeStats(server?.isCluster && fetchNodes, Boolean(server))
   if (!server) return html`<${Loading} error=${historyError} />`
 
   const shards = cluster ? groupIntoShards(cluster.nodes) : []

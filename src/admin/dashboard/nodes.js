@@ -1,13 +1,13 @@
 // The load, memory, replication lag and backup status of every node, and their totals.
 
 import { Card, Table, formatBytes, formatCount, formatSeconds, html, plural, useQuery, useRef } from './dom.js'
-import { fetchNodes, rangeText } from './routing.js'
+import { rangeText } from './routing.js'
 import { parseInfo, runAll, throwIfError } from './server.js'
 
 const POLL_MS = 2000
 
 // A server ignores the sections that it does not have.
-const INFO = ['INFO', 'server', 'clients', 'memory', 'stats', 'replication', 'cpu', 'keyspace', 'backup']
+const INFO = ['INFO', 'server', 'clients', 'memory', 'stats', 'replication', 'cpu', 'keyspace', 'backup', 'persistence', 'tiered', 'cluster_info']
 
 const cpuSeconds = info => Number(info.used_cpu_sys) + Number(info.used_cpu_user)
 
@@ -28,13 +28,13 @@ async function pollNode(node, before) {
   }
 }
 
-// Polls all nodes while `isEnabled` is set. Returns `[stats, error]`. After an error there are no
-// stats, because old figures would look current.
-export function useNodeStats(isCluster, isEnabled) {
+// Polls the nodes that `listNodes` returns, or else this server, while `isEnabled` is set. Returns
+// `[stats, error]`. After an error there are no stats, because old figures would look current.
+export function useNodeStats(listNodes, isEnabled) {
   const before = useRef([])
   const poll = async () => {
     if (!isEnabled) return null
-    const nodes = isCluster ? await fetchNodes() : [{ address: 'This server' }]
+    const nodes = listNodes ? await listNodes() : [{ address: 'This server' }]
     before.current = await Promise.all(nodes.map(node => pollNode(node, before.current.find(({ id }) => id === node.id))))
     return before.current
   }
@@ -51,10 +51,10 @@ function lagBytes({ info, primary }, stats) {
 }
 
 // A node that only rejects the user is not down.
-const isDown = ({ health, error }) => health !== 'up' || [502, 504].includes(error?.status)
+export const isDown = ({ health, error }) => health !== 'up' || [502, 504].includes(error?.status)
 
 // Returns why a replica could not replace its primary, or null if no reason is known.
-function replicaProblem(node) {
+export function replicaProblem(node) {
   const { info } = node
   if (isDown(node)) return 'is unreachable'
   if (node.isFailoverDisabled) return 'has automatic failover disabled'
@@ -127,7 +127,7 @@ function Status({ error }) {
   return html`<span class="chip bad">${label}</span> ${error.reason?.replace(/^(the node [\w ]+|not forwarded): /, '')}`
 }
 
-function Lag({ node, stats }) {
+export function Lag({ node, stats }) {
   const { info } = node
   if (info.role !== 'slave') return '–'
   if (info.master_sync_in_progress === '1') return html`<span class="chip warning">full sync</span>`

@@ -3,6 +3,7 @@
 import { Chart } from './charts.js'
 import { Loading, Card, ErrorMessage, ToggleGroup, Table, formatBytes, formatCount, formatMicros, html, useQuery, useState } from './dom.js'
 import { Events } from './cluster.js'
+import { fetchNodes } from './routing.js'
 import { Totals, useNodeStats } from './nodes.js'
 import { run } from './server.js'
 import { TieredStorage } from './tiered.js'
@@ -86,7 +87,7 @@ function latencySeries(samples, selected) {
 export function Overview({ server, error, samples, events, seconds, theme, timeRanges, onTimeRange }) {
   const [selected, setSelected] = useState(null)
   const [keys] = useQuery(() => run('DBSIZE'), 3000)
-  const [nodeStats, nodesError] = useNodeStats(true, Boolean(server?.isCluster))
+  const [nodeStats, nodesError] = useNodeStats(fetchNodes, Boolean(server?.isCluster))
   if (!server) return html`<${Loading} error=${error} />`
 
   const last = samples.at(-1) ?? {}
