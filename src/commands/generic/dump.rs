@@ -198,7 +198,7 @@ fn start_pieces(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         open.retain(|it| it.upgrade().is_some_and(|it| holds_copy(&it)));
         if open.len() >= OPEN_DUMPS_MAX {
             let error = "TRYAGAIN other clients are reading values in pieces";
-            return Err(CommandError::text(error.to_owned()));
+            return Err(CommandError::Raw(error.to_owned()));
         }
     }
     let (writer, piece) = PayloadWriter::start(found.value());

@@ -164,7 +164,8 @@ fn interrupted_resize_continues_after_the_slots_have_moved() {
     cluster.wait_for_reply(1, &line, "+OK");
     cluster.wait_for_reply(0, "SET a 1", "+OK");
     succeed(&format!("resize --replicas 2 {}", addresses(&cluster.nodes[..3])));
-    assert_eq!([cluster.info(0, "known_nodes"), cluster.info(0, "shard_copies")], ["3", "3"]);
+    assert_eq!(cluster.info(0, "known_nodes"), "3");
+    wait_until("the primary drops its removed replica", || cluster.info(0, "shard_copies") == "3");
 }
 
 #[test]

@@ -619,7 +619,8 @@ fn dump_pieces_holds_two_copies_at_most_and_only_for_the_key_that_was_checked() 
     };
     wait_until("the series has stored nodes", || start(&mut clients[0]) < 100);
     let offset = start(&mut clients[1]);
-    assert!(call(&mut clients[2], "DUMP-PIECES s 0").starts_with("-TRYAGAIN"));
+    let reply = call(&mut clients[2], "DUMP-PIECES s 0");
+    assert!(reply.starts_with("-TRYAGAIN"), "{reply:.100}");
     assert!(call(&mut clients[1], &format!("DUMP-PIECES t {offset}")).starts_with("-ERR no piece"));
     call(&mut clients[1], "RESET");
     assert!(call(&mut clients[1], &format!("DUMP-PIECES s {offset}")).starts_with("-ERR no piece"));
