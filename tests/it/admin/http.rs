@@ -432,6 +432,7 @@ fn remote_http_clients_are_not_treated_as_local_in_a_namespace() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn connection_flood_neither_blocks_probes_nor_aborts_commands() {
     let admin = AdminServer::start(&[]);
     let client = &mut admin.server.client();

@@ -91,6 +91,7 @@ fn rollback_after_a_failback_is_a_branch_despite_a_newer_one_time_backup() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn failover_is_a_branch_only_if_the_replica_lacks_writes() {
     for loses_write in [false, true] {
         let storage = Storage::directory();

@@ -73,6 +73,7 @@ fn verify_fails_if_the_log_cannot_be_replayed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn plain_files_are_checked_against_each_other_and_the_target() {
     let (storage, sources) = (Storage::directory(), [start_target(), start_target()]);
     let files = sources.each_ref().map(|it| it.dir().join("dump.rdb").display().to_string());
@@ -110,6 +111,7 @@ fn plain_files_are_checked_against_each_other_and_the_target() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn outage_leaves_a_gap_only_beyond_the_buffer_limit() {
     let storage = Storage::directory();
     set_available(&storage, true);

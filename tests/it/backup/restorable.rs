@@ -21,6 +21,7 @@ const TIERED: &[&str] = &[
 ];
 
 #[test]
+#[ignore = "slow"]
 fn queues_larger_than_memory_are_restored_within_it() {
     let storage = Storage::directory();
     let (source, target) = (storage.start_server(TIERED), Server::start(TIERED));

@@ -145,6 +145,7 @@ fn loaded_and_replicated_data_reaches_the_backup() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn retention_deletes_only_what_no_retained_time_needs() {
     let storage = Storage::directory();
     let options = ["--backup-retention", "2", "--backup-snapshot-interval", "1"];

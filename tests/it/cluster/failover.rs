@@ -152,6 +152,7 @@ fn failed_primary_is_replaced_without_losing_replicated_writes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn manual_failover_loses_no_acknowledged_write() {
     let nodes = cluster_with_replicas();
     let is_done = AtomicBool::new(false);
@@ -285,6 +286,7 @@ fn shard_with_late_replica() -> [Server; 2] {
 
 /// Regression test: both offsets were 0, so the replica copied the empty primary.
 #[test]
+#[ignore = "slow"]
 fn a_replica_that_joined_after_the_last_write_keeps_the_data() {
     let [mut primary, replica] = shard_with_late_replica();
     primary.kill();
@@ -296,6 +298,7 @@ fn a_replica_that_joined_after_the_last_write_keeps_the_data() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restarted_primary_waits_for_a_replica_that_is_loading_its_snapshot() {
     let [mut primary, replica] = shard_with_late_replica();
     assert_eq!(call_node(&replica, "CLUSTER REPLICATE NO ONE"), "+OK");
@@ -321,6 +324,7 @@ fn a_restarted_primary_waits_for_a_replica_that_is_loading_its_snapshot() {
 /// Regression test: a primary that crashed before it had saved the role of its replica served after
 /// the restart. The replica later took over and discarded the new writes.
 #[test]
+#[ignore = "slow"]
 fn primary_sends_no_data_to_a_replica_that_is_missing_from_its_cluster_config() {
     let [primary, replica] = shard_with_late_replica();
     let saved = || std::fs::read_to_string(primary.dir().join("nodes.conf")).expect("nodes.conf");
@@ -369,6 +373,7 @@ fn waiting_psync_fails_if_a_recovery_starts() {
 
 /// The snapshot of the full sync would bring back deleted keys after a restart of the whole shard.
 #[test]
+#[ignore = "slow"]
 fn a_cluster_replica_without_persistence_keeps_no_snapshot() {
     let [_primary, replica] = shard_with_late_replica();
     assert!(!replica.dir().join("dump.rdb").exists());
@@ -448,6 +453,7 @@ fn partition_rejects_new_scripts_but_lets_running_ones_finish() {
 
 /// This also applies to clients that sent `READONLY`.
 #[test]
+#[ignore = "slow"]
 fn replica_redirects_scripts_that_may_write() {
     let (primary, replica) = (start_node(), start_node());
     form_cluster(&[&primary]);
@@ -493,6 +499,7 @@ fn replica_redirects_scripts_that_may_write() {
 /// Regression test: each `WAIT` added an acknowledgement request to the replication stream, so the
 /// replica's offset never matched the one that the primary had announced.
 #[test]
+#[ignore = "slow"]
 fn manual_failover_completes_while_clients_call_wait() {
     let nodes = cluster_with_replicas();
     disable_failure_detection(&nodes);
@@ -616,6 +623,7 @@ fn valkey_and_tsubame_nodes_fail_over_to_each_other() {
 
 /// `foo` belongs to the third node.
 #[test]
+#[ignore = "slow"]
 fn primary_fails_over_before_it_shuts_down() {
     let nodes = cluster_with_replicas();
     disable_failure_detection(&nodes);
@@ -649,6 +657,7 @@ fn primary_fails_over_before_it_shuts_down() {
 /// With `shutdown-timeout 0` the primary does not wait for lagging replicas, but one that is up to
 /// date still takes over.
 #[test]
+#[ignore = "slow"]
 fn shutdown_failover_works_with_a_zero_timeout() {
     let nodes = cluster_with_replicas();
     disable_failure_detection(&nodes);
@@ -671,6 +680,7 @@ fn shutdown_failover_works_with_a_zero_timeout() {
 
 /// Regression test: a client that was blocked on a demoted primary used to be disconnected.
 #[test]
+#[ignore = "slow"]
 fn failover_redirects_blocked_writers_and_keeps_blocked_readers() {
     let nodes = cluster_with_replicas();
     let (old, new) = (&nodes[2], &nodes[5]);

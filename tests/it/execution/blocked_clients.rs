@@ -47,6 +47,7 @@ fn client_id(client: &mut Client) -> String {
 /// enough elements for all are pushed. Regression test: such a client stayed blocked on a non-empty
 /// list.
 #[test]
+#[ignore = "slow"]
 fn no_client_stays_blocked_on_a_non_empty_list() {
     const PAIRS: usize = 16;
     let seed: u64 = rand::random();

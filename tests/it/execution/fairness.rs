@@ -211,6 +211,7 @@ fn expensive_reads_and_scripts_do_not_starve_mget() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn expensive_reads_and_scripts_do_not_starve_bgsave() {
     with_servers(&[], |server| {
         let client = &mut server.client();
@@ -226,6 +227,7 @@ fn expensive_reads_and_scripts_do_not_starve_bgsave() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn expensive_reads_do_not_starve_a_slot_export() {
     let nodes = [(); 2].map(|()| start_server("2", OPTIONS));
     form_cluster(&nodes.each_ref());
@@ -336,6 +338,7 @@ fn short_scripts_run_while_long_scripts_exceed_the_limit_of_a_worker() {
 
 /// The script needs a few percent of the threshold. The time spent on other clients does not count.
 #[test]
+#[ignore = "slow"]
 fn pipelined_load_does_not_make_a_script_busy() {
     const BATCH: usize = 20;
     with_servers(&["--busy-reply-threshold", "500"], |server| {

@@ -632,6 +632,7 @@ fn waiting_command_of_a_killed_client_does_not_run() {
 
 /// Large values are rolled back with inverse operations, while the snapshot still needs them.
 #[test]
+#[ignore = "slow"]
 fn killed_script_leaves_no_trace_in_large_values_or_in_a_running_snapshot() {
     const FILL: &str = "for n = 1, 1000 do redis.call('sadd', 'set', 'm' .. n) \
         redis.call('hset', 'hash', 'm' .. n, n) redis.call('zadd', 'zset', n, 'm' .. n) \

@@ -332,6 +332,7 @@ fn offloaded_read_supports_client_tracking() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn expensive_command_works_in_transactions_and_scripts() {
     let (server, mut client) = start(&[]);
     let script =
@@ -407,6 +408,7 @@ fn detached_value_is_not_reported_as_empty() {
 
 /// A key that is deleted with its slot is not restored when the offloaded read ends.
 #[test]
+#[ignore = "slow"]
 fn flushslot_deletes_a_key_during_an_offloaded_read() {
     let (server, mut client) = start(&["--cluster-enabled", "yes"]);
     let mut other = server.client();

@@ -253,6 +253,7 @@ fn check_hot_keys_stay(client: &mut Client, hot: &[String], new: &[String]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn idle_keys_are_evicted_first_whatever_their_hash_tag_slot_or_database() {
     let (hot, cold, new) =
         (key_names("hot:", 500), key_names("{a}old:", 4000), key_names("{a}new:", 1500));

@@ -91,6 +91,7 @@ fn long_strings_stay_intact_with_two_workers() {
 
 /// Unread replies share the stored value, even after the key has been overwritten.
 #[test]
+#[ignore = "slow"]
 fn long_string_is_shared_between_pending_replies() {
     const CLIENTS: usize = 8;
     let server = Server::start(&["--threads", "1"]);

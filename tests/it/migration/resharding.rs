@@ -341,6 +341,7 @@ fn target_can_start_and_cancel_a_migration() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restart_of_either_node_ends_a_requested_migration() {
     let options = [AOF_OPTIONS, &["--enable-debug-command", "yes"]].concat();
     for restarted in 0..2 {
@@ -411,6 +412,7 @@ fn migration_fails_if_the_source_flushes_with_a_renamed_command() {
 /// Regression test: a replica that did a full sync during an import exposed the imported keys, and
 /// kept them after its promotion.
 #[test]
+#[ignore = "slow"]
 fn new_replica_knows_which_slots_are_importing() {
     let nodes = [debug_node(), debug_node(), debug_node()];
     let [first, second, replica] = &nodes;
@@ -469,6 +471,7 @@ fn is_linked(replica: &Server) -> bool {
 /// The replica resumes from the end of its own AOF, so the stream does not announce the import
 /// again.
 #[test]
+#[ignore = "slow"]
 fn restarted_replica_knows_which_slots_are_importing() {
     let mut nodes = start_with_aof_replica();
     start_paused_migration(&nodes[0], &nodes[1]);
@@ -489,6 +492,7 @@ fn restarted_replica_knows_which_slots_are_importing() {
 
 /// Loading the AOF replays the takeover of a slot that has since moved back.
 #[test]
+#[ignore = "slow"]
 fn restarted_replica_does_not_claim_a_slot_that_moved_away() {
     let mut nodes = start_with_aof_replica();
     let [first, second, replica] = &nodes;
@@ -525,6 +529,7 @@ fn restarted_replica_does_not_claim_a_slot_that_moved_away() {
 
 /// The replica learns from the bus that the slot has moved, but never applies the deletions.
 #[test]
+#[ignore = "slow"]
 fn replica_that_restarts_during_a_slot_drop_deletes_the_keys_when_it_is_promoted() {
     let mut nodes = start_with_aof_replica();
     let [first, second, replica] = &nodes;

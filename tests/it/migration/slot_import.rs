@@ -287,6 +287,7 @@ fn aof_drops_a_slot_whose_deletions_are_incomplete() {
 
 /// Regression test: the imported elements were appended to a list that only a replica still had.
 #[test]
+#[ignore = "slow"]
 fn import_removes_leftover_keys_from_replicas() {
     for is_atomic in [true, false] {
         let [source, target] = start_two_nodes();

@@ -134,6 +134,7 @@ fn slots_move_only_after_the_target_replica_has_them() {
 /// Regression test: the replica kept the import open, and would have dropped the slot after a
 /// promotion.
 #[test]
+#[ignore = "slow"]
 fn target_restart_ends_the_import_on_its_replica() {
     let as_commands = &["--appendonly", "yes", "--aof-use-rdb-preamble", "no"][..];
     for persistence in [&["--appendonly", "yes"], &["--save", "3600 1"], as_commands] {

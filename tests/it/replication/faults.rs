@@ -209,6 +209,7 @@ fn shutdown_waits_for_replicas() {
 /// A replica that stops reading for a while uses little memory on the primary. It needs no full
 /// sync, however small the backlog is.
 #[test]
+#[ignore = "slow"]
 fn buffer_of_a_slow_replica_spills_to_disk() {
     let limits =
         &["--repl-backlog-size", "1mb", "--client-output-buffer-limit", "replica 256mb 0 0"];

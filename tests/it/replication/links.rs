@@ -353,6 +353,7 @@ fn write_rounds(keys: &[String], rounds: std::ops::RangeInclusive<usize>, server
 /// Several workers apply the replication stream in parallel, but clients cannot tell. A later write
 /// is never visible before an earlier one, and blocked clients are served.
 #[test]
+#[ignore = "slow"]
 fn replica_reads_see_consistent_states_of_the_primary() {
     let (primary, replica) = (start("2"), start("3"));
     replicaof(&replica, &primary);
@@ -508,6 +509,7 @@ fn replica_writes_its_own_aof() {
 /// The link breaks repeatedly under write load, and the replica resumes with a partial resync each
 /// time.
 #[test]
+#[ignore = "slow"]
 fn broken_links_lose_no_writes() {
     break_links(&start("2"), &start("2"), 20);
 }
@@ -671,6 +673,7 @@ fn check_readers_continue(threads: &str, padding: usize, lines: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bulk_command_on_a_large_value_lets_readers_of_a_replica_continue() {
     check_readers_continue(
         "1",

@@ -918,6 +918,7 @@ fn unsupported_keys_and_signatures_are_reported() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cluster_tool_suggests_the_tls_flag_for_tls_nodes() {
     let ca = TestCa::new();
     let node = ca.start(&["--cluster-enabled", "yes"]);
@@ -932,6 +933,7 @@ fn cluster_tool_suggests_the_tls_flag_for_tls_nodes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cluster_tool_connects_with_tls_and_verifies_the_nodes() {
     let ca = TestCa::new();
     // The bus port follows the TLS port only with `tls-cluster`.

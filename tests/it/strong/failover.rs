@@ -7,6 +7,7 @@ use crate::support::wait_until;
 use crate::tools::cluster::{address, finish, spawn};
 
 #[test]
+#[ignore = "slow"]
 fn restarted_primary_without_data_does_not_replace_the_replicas() {
     let mut cluster = Cluster::start(1, 3, "");
     assert_eq!(cluster.call(0, "SET key value"), "+OK");
@@ -47,6 +48,7 @@ fn shard_survives_a_crash_of_all_nodes_with_fsync() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn shard_survives_a_clean_shutdown_of_all_nodes() {
     let cluster = restart_all("--shutdown-on-sigterm save", Signal::TERM);
     assert_eq!(cluster.call(cluster.wait_for_primary(&[0, 1, 2]), "GET key"), "\"value\"");

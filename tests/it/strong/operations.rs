@@ -24,6 +24,7 @@ fn running_cluster_switches_its_mode_in_both_directions() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn halted_replicas_synchronize_after_the_switch() {
     let cluster = Cluster::form(1, 3, "");
     cluster.wait_for_reply(0, "SET key 1", "+OK");

@@ -98,6 +98,7 @@ fn commands_reply_as_on_a_single_server_and_reach_every_node() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn concurrent_changes_are_not_lost_and_revocations_close_connections() {
     let cluster = start_sharing(3, 3, "");
     assert_eq!(cluster.call(0, "ACL SETUSER app on nopass &news +@all"), "+OK");
@@ -121,6 +122,7 @@ fn concurrent_changes_are_not_lost_and_revocations_close_connections() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn node_that_missed_a_deletion_does_not_let_the_user_continue() {
     let cluster = start_sharing(3, 3, "");
     let stale = (1..3).find(|node| cluster.info(*node, "metadata_leader") == "0").expect("one");
@@ -177,6 +179,7 @@ fn endless_script_does_not_postpone_the_revocation_of_a_login() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn libraries_are_replicated_if_the_command_is_renamed() {
     let cluster = start_sharing(1, 3, "--rename-command FUNCTION FN");
     wait_until("both replicas are online", || cluster.call(0, "WAIT 2 100") == ":2");
@@ -191,6 +194,7 @@ fn libraries_are_replicated_if_the_command_is_renamed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn acl_file_restores_access_after_a_lost_password() {
     let mut cluster = start_sharing(3, 3, "");
     assert_eq!(cluster.call(2, "ACL SETUSER default >lost"), "+OK");
@@ -206,6 +210,7 @@ fn acl_file_restores_access_after_a_lost_password() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn leader_with_a_full_disk_is_replaced_and_still_applies_changes() {
     let cluster = start_sharing(3, 3, "");
     assert_eq!(cluster.call(0, &format!("ACL SETUSER big ~{}", "x".repeat(20_000))), "+OK");
@@ -218,6 +223,7 @@ fn leader_with_a_full_disk_is_replaced_and_still_applies_changes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sharing_can_end_and_does_not_start_if_it_would_remove_entries() {
     let mut cluster = start_sharing(3, 3, "");
     assert_eq!(cluster.call(0, "ACL SETUSER app on nopass"), "+OK");

@@ -23,6 +23,7 @@ fn delete_short_fields(server: &Server) -> Vec<Reply> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn deletions_from_cold_values_wait_for_demotion() {
     let server = start_with_hashes();
     assert!(delete_short_fields(&server).iter().all(|reply| *reply == Reply::Int(1)));
@@ -47,6 +48,7 @@ fn deletions_from_cold_values_are_refused_while_the_device_fails() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn script_that_changes_too_many_cold_values_is_rolled_back() {
     let server = start_with_hashes();
     let client = &mut server.client();

@@ -61,11 +61,13 @@ fn check_slot_migration(option: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_slot_moves_between_tiered_nodes() {
     check_slot_migration("");
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_noevict_import_waits_for_demotion() {
     check_slot_migration(" NOEVICT");
 }

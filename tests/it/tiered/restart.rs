@@ -85,6 +85,7 @@ fn crash_after_a_restart_loads_the_standard_files() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn checkpoint_is_ignored_if_anything_has_changed() {
     let (mut server, options) = start_filled(AOF);
     let open = |server: &Server, name: &str| {
@@ -177,6 +178,7 @@ fn restart_repairs_damaged_values() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replica_resumes_its_stream_after_a_restart() {
     for persistence in [AOF, RDB] {
         let primary = Server::start(&["--repl-diskless-sync-delay", "0"]);

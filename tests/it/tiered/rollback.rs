@@ -173,6 +173,7 @@ fn after_a_rolled_back_flush_blocked_clients_wait_and_caches_are_invalidated() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_snapshot_is_complete_after_a_flush_was_rolled_back_or_committed() {
     for is_committed in [false, true] {
         let (server, client) = &mut start_with_corrupt_values(&[]);

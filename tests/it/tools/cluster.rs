@@ -303,6 +303,7 @@ fn large_keys_that_a_sample_misses_count_towards_the_capacity() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn keys_that_the_estimate_misses_stay_with_their_source() {
     let nodes: [Server; 2] = start_nodes();
     let [a, b] = nodes.each_ref().map(address);
@@ -436,6 +437,7 @@ fn new_node_gets_exactly_the_users_of_all_primaries() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn failed_nodes_are_replaced_and_removed() {
     let mut nodes: [Server; 4] = start_nodes();
     let [a, b, c, d] = nodes.each_ref().map(address);

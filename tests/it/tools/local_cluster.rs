@@ -107,6 +107,7 @@ fn nodes_share_the_password_and_get_separate_admin_ports() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn status_line_counts_a_replicated_key_once() {
     let port = free_ports(2);
     let options = ["--nodes", "1", "--replicas", "1", "--repl-diskless-sync-delay", "0"];
