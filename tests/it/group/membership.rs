@@ -90,6 +90,26 @@ fn members_are_added_removed_and_replaced_with_the_tools() {
 
 #[test]
 #[ignore = "slow"]
+fn member_with_unrelated_data_is_reported_and_can_be_removed() {
+    let mut group = Group::start("");
+    let mut stranger = Server::start(&[]);
+    for line in ["SET key own", "SAVE"] {
+        assert_eq!(call_node(&stranger, line), "+OK");
+    }
+    stranger.kill();
+    let members: Vec<_> = group.nodes.iter().map(address).collect();
+    group.add_options(&format!("--group-members {}", members.join(",")));
+    group.nodes.push(stranger);
+    group.start_again(3);
+    let [first, stranger] = [0, 3].map(|node| address(&group.nodes[node]));
+    group.wait_until("the node is known", || (0..4).all(|it| group.info(it, "known_nodes") == "4"));
+    assert!(!finish(spawn(&format!("status {first}")))["error"].is_null());
+    succeed(&format!("remove-node {first} {stranger}"));
+    assert!(group.call(3, "INFO keyspace").contains("keys=1,"));
+}
+
+#[test]
+#[ignore = "slow"]
 fn last_member_is_recovered() {
     let mut group = Group::start("");
     assert_eq!(group.call(0, "SET key value"), "+OK");
@@ -110,7 +130,6 @@ fn running_server_is_imported_with_all_databases() {
     }
     let import =
         |node: usize| format!("import {} --from {}", address(&group.nodes[node]), address(&source));
-    fail(&import(1), "is not a primary");
-    succeed(&import(0));
+    succeed(&import(1));
     assert_eq!(group.call(1, "INFO keyspace"), call_node(&source, "INFO keyspace"));
 }

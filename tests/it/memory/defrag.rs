@@ -46,6 +46,7 @@ fn default_settings_reclaim_memory_after_deletions() {
 
 #[test]
 #[cfg_attr(not(feature = "jemalloc"), ignore = "needs jemalloc")]
+#[cfg_attr(feature = "jemalloc", ignore = "slow")]
 fn memory_of_every_type_is_reclaimed() {
     // Each body creates element `i` in key `k`. Every eighth element goes to the key that is kept.
     let bodies = [

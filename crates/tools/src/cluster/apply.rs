@@ -343,6 +343,15 @@ async fn reset(session: &Session, cluster: &Cluster, member: &Member) -> Result<
     check_is_redundant(cluster, member).await?;
     forget(session, cluster, member).await?;
     check_is_redundant(cluster, member).await?;
+    // A member that has never joined its group keeps its own data.
+    if !cluster.group_name().is_empty()
+        && own.primary.is_none()
+        && node.info("keyspace").await?.key_count() > 0
+    {
+        let warning = "has data of its own. Stop it, or it will introduce itself again";
+        session.report.say(&format!("{} {warning}.", member.address));
+        return Ok(());
+    }
     // A primary refuses this until it has deleted the keys of its former slots.
     retry(session, node, "CLUSTER RESET", &["HARD"]).await
 }

@@ -8,7 +8,7 @@ use tsubame_cluster::{SLOTS, SlotSet};
 use super::topology::{Cluster, SlotOwners, View, check_can_migrate, slot_owners};
 use super::{Connector, Error, Info, Node, Result};
 
-/// A standalone server, or a cluster in which every slot has a reachable owner.
+/// A standalone server, the primary of a replication group, or a cluster in which every slot has a reachable owner.
 pub(crate) struct Deployment {
     pub(crate) connector: Connector,
     pub(crate) address: String,
@@ -23,11 +23,18 @@ pub(crate) struct Deployment {
 
 impl Deployment {
     pub(crate) async fn connect(connector: Connector, address: &str) -> Result<Self> {
-        let node = connector.connect(address).await?;
+        let (node, mut address) = (connector.connect(address).await?, address.to_owned());
         let (mut primaries, mut owners) = (vec![node.clone()], SlotOwners::new());
-        let mut slots = vec![(0..SLOTS).collect()];
-        if node.info("cluster").await?.number("cluster_enabled") == 1 {
-            let members = Cluster::load(&connector, address).await?.members;
+        let (mut slots, info) = (vec![(0..SLOTS).collect()], node.info("cluster").await?);
+        if !info.text("group_name").is_empty()
+            && node.info("replication").await?.text("role") != "master"
+        {
+            let members = Cluster::load(&connector, &address).await?.members;
+            if let Some(primary) = members.iter().find(|member| !member.slots.is_empty()) {
+                (primaries, address) = (vec![primary.node()?.clone()], primary.address.clone());
+            }
+        } else if info.number("cluster_enabled") == 1 {
+            let members = Cluster::load(&connector, &address).await?.members;
             check_can_migrate(&members)?;
             owners = slot_owners(&members);
             let serving = members.iter().filter(|member| !member.slots.is_empty());
@@ -38,7 +45,6 @@ impl Deployment {
         for node in &primaries {
             run_ids.push(node.info("server").await?.text("run_id").to_owned());
         }
-        let address = address.to_owned();
         let this = Self { connector, address, primaries, slots, owners, run_ids };
         this.check_unchanged().await?;
         Ok(this)
