@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use signal_hook::consts::{SIGALRM, SIGINT, SIGTERM, SIGXFSZ};
 use signal_hook::iterator::Signals;
 use tsubame_base::sys::unix_ms;
+use tsubame_cluster::NodeId;
 use tsubame_cluster::state::Cluster;
 use tsubame_config::ShutdownFlags;
 
@@ -27,6 +28,10 @@ use crate::process;
 use crate::server::replication::{Replica, ReplicaState};
 use crate::server::{PauseKind, PausePurpose, Server};
 use crate::session::Message;
+
+/// How long the primary of a replication group waits for its successor, which may be stopping too.
+/// If it is not, an election follows the exit.
+const GROUP_HANDOVER_MS: u64 = 2000;
 
 /// Called if the shutdown fails or is aborted.
 type FailureCallback = Box<dyn FnOnce(&Server) + Send>;
@@ -184,7 +189,12 @@ fn try_failover(server: &Server, pending: &mut PendingShutdown) -> bool {
     if !pending.flags.has(ShutdownFlags::FAILOVER) || !is_voting_primary(server) {
         return false;
     }
-    pending.has_successor = pending.has_successor || request_shutdown_failover(server);
+    if !pending.has_successor && request_shutdown_failover(server) {
+        pending.has_successor = true;
+        if server.is_group() {
+            pending.deadline_ms = pending.deadline_ms.min(unix_ms() + GROUP_HANDOVER_MS);
+        }
+    }
     pending.has_successor
 }
 
@@ -197,7 +207,12 @@ fn request_shutdown_failover(server: &Server) -> bool {
     let has_legacy_replica = replicas.iter().any(|replica| replica.node.is_none());
     let is_caught_up =
         |replica: &&Arc<Replica>| replica.state() == ReplicaState::Online && replica.acked() == end;
-    let successor = replicas.iter().find(is_caught_up).and_then(|replica| replica.node);
+    let group = server.consensus.get().filter(|_| server.is_group()).and_then(|it| it.group_view());
+    let is_fit = |id: &NodeId| {
+        let mut members = group.iter().flat_map(|group| &group.nodes);
+        members.all(|member| member.id != *id || member.is_usable && member.allows_failover)
+    };
+    let successor = replicas.iter().filter(is_caught_up).filter_map(|it| it.node).find(is_fit);
     let Some(successor) = successor.filter(|_| !has_legacy_replica) else {
         let reason = match has_legacy_replica {
             true => "Unable to perform auto failover on shutdown since there are legacy replicas.",

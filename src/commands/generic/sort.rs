@@ -173,6 +173,16 @@ impl<'a> Pattern<'a> {
             Value::Int(int) => StrRef::Int(int),
         })
     }
+
+    /// Returns `true` if the pattern names a hash field that has expired but is not deleted yet.
+    fn names_expired_field(&self, ks: &Keyspace<'_>, element: &[u8], name: &mut Vec<u8>) -> bool {
+        let Self::Key { field: Some(field), .. } = self else { return false };
+        self.key_for(element, name);
+        let hash = ks.peek_shared(&ks.key(name)).and_then(|found| found.typed::<Hash>().ok());
+        hash.is_some_and(|it| {
+            it.get(field, ks.expiry_cutoff_ms()).is_none() && it.get(field, 0).is_some()
+        })
+    }
 }
 
 /// The parsed options of SORT.
@@ -500,6 +510,22 @@ fn sort_with_lookups(
     for (element, pattern) in selected().flat_map(|element| get.iter().map(move |p| (element, p))) {
         let value = pattern.look_up(&mut cx.ks, element, &mut name).unwrap_or(StrRef::Bytes(b""));
         value.with(|text| list.push(End::Tail, [text], limit));
+    }
+    // A replica would still see such a field, so it receives the result instead of the command.
+    let by = options.by.iter().flat_map(|by| elements.iter().map(move |element| (element, by)));
+    let mut lookups = by.chain(selected().flat_map(|it| get.iter().map(move |p| (it, p))));
+    if cx.ks.is_logged()
+        && list.len() > 0
+        && lookups.any(|(element, it)| it.names_expired_field(&cx.ks, element, &mut name))
+    {
+        cx.ks.propagate_as_delete(&cx.ks.key(destination));
+        for values in list.values(0..list.len(), &mut NodeCopies::default()).chunks(1024) {
+            cx.ks.propagate_as(|command| {
+                values.iter().fold(command.arg("RPUSH").arg(destination), |command, value| {
+                    command.arg(value.bytes(&mut itoa::Buffer::new()))
+                })
+            });
+        }
     }
     store_result(cx, destination, list)
 }

@@ -195,16 +195,21 @@ impl AofFiles {
         let is_empty_rdb = |base: &ManifestEntry| {
             Path::new(&base.name).extension().is_some_and(|it| it == "rdb") && len(base) == 0
         };
-        let (mut log, mut has_gap) =
-            (LogPosition::default(), self.manifest.base.as_ref().is_none_or(is_empty_rdb));
+        let (mut log, mut last_end) = (LogPosition::default(), None);
+        let mut has_gap = self.manifest.base.as_ref().is_none_or(is_empty_rdb);
         for (index, part) in parts.into_iter().enumerate() {
             let (name, file_started) = (part.name.display().to_string(), Instant::now());
             let kind = if index == 0 && self.manifest.base.is_some() { "base" } else { "incr" };
             let file =
                 FileLoader { server, path: &self.location.dir.join(&part.name), name: &name };
-            if let Some((start, end)) = file.load(kind == "base", Some(index) >= last)? {
-                has_gap |= log.offset.zip(start).is_some_and(|(last, start)| last < start);
-                log = end;
+            let loaded = file.load(kind == "base", Some(index) >= last)?;
+            let start = loaded.as_ref().and_then(|it| it.start);
+            has_gap |= match start {
+                Some(start) => last_end.is_some_and(|end| end < start),
+                None => kind == "incr" && Some(index) < last,
+            };
+            if let Some(LoadedPart { end, base_end, .. }) = loaded {
+                (log, last_end) = (end, end.offset.or(base_end));
             }
             let seconds = file_started.elapsed().as_secs_f64();
             tracing::info!("DB loaded from {kind} file {name}: {seconds:.3} seconds");
@@ -232,21 +237,26 @@ struct FileLoader<'a> {
     name: &'a str,
 }
 
+/// The part of the replication stream that one file holds, as far as the file records it.
+struct LoadedPart {
+    /// The offset in the first `#LOG` annotation.
+    start: Option<u64>,
+    /// The position after the last command.
+    end: LogPosition,
+    /// The offset at which an RDB base was written.
+    base_end: Option<u64>,
+}
+
 impl FileLoader<'_> {
-    /// Returns the first replication offset in the file and the position at its end, or `None` for
-    /// an empty incremental file.
-    fn load(
-        &self,
-        is_base: bool,
-        is_last: bool,
-    ) -> Result<Option<(Option<u64>, LogPosition)>, AofError> {
+    /// Returns `None` for an empty incremental file.
+    fn load(&self, is_base: bool, is_last: bool) -> Result<Option<LoadedPart>, AofError> {
         let file = || self.name.to_owned();
         let open = || File::open(self.path).map_err(|error| AofError::Open { file: file(), error });
         let mut source = open()?;
         if !is_base && source.metadata().is_ok_and(|metadata| metadata.len() == 0) {
             return Ok(None);
         }
-        let mut offset = 0;
+        let (mut offset, mut base_end) = (0, None);
         if is_base {
             if has_rdb_magic(&mut source).unwrap_or_default() {
                 tracing::info!("Reading RDB base file on AOF loading...");
@@ -258,7 +268,8 @@ impl FileLoader<'_> {
                     link_generation: None,
                 };
                 let loaded = load_without_status(self.server, open()?, options);
-                offset = loaded.map_err(|error| AofError::Base { file: file(), error })?.bytes;
+                let loaded = loaded.map_err(|error| AofError::Base { file: file(), error })?;
+                (offset, base_end) = (loaded.bytes, loaded.log.offset);
             } else {
                 clear_data_set(self.server)?;
             }
@@ -295,8 +306,9 @@ impl FileLoader<'_> {
             }
             None => {}
         }
+        let part = LoadedPart { start: replayer.first_offset, end: replayer.log, base_end };
         match result {
-            Ok(()) => Ok(Some((replayer.first_offset, replayer.log))),
+            Ok(()) => Ok(Some(part)),
             Err(ReplayError::Command(error)) => Err(AofError::Command { file: file(), error }),
             Err(ReplayError::UnknownCommand(name)) => {
                 Err(AofError::UnknownCommand { file: file(), name })
@@ -309,7 +321,7 @@ impl FileLoader<'_> {
                 Err(AofError::Malformed { file: file() })
             }
             Err(ReplayError::Read(ReadError::Truncated { at })) => {
-                self.truncate(at, is_last).map(|()| Some((replayer.first_offset, replayer.log)))
+                self.truncate(at, is_last).map(|()| Some(part))
             }
         }
     }

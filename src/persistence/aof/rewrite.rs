@@ -267,7 +267,9 @@ fn rewrite(
             if let Some(writer) = &mut *Persistence::of(&executor.server).aof.writer.lock() {
                 writer.rotate_at(offset, db);
             }
-            base_aux_fields()
+            // The loader checks that the first incremental file starts here.
+            let end = executor.server.known_repl_id().map(|_| ("repl-offset", offset.to_string()));
+            base_aux_fields().into_iter().chain(end).collect()
         })
     } else if server.config.appendonly.get() {
         is_new = true;

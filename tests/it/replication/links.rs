@@ -32,6 +32,25 @@ fn hello_reports_the_role() {
 }
 
 #[test]
+fn sort_stores_the_same_list_on_a_replica_if_a_field_has_expired() {
+    let (primary, replica) = (start("1"), start("1"));
+    replicaof(&replica, &primary);
+    wait_for(&replica, &primary);
+    let call = |line: &str| primary.client().call(&Vec::from_iter(line.split(' '))).to_string();
+    for line in ["DEBUG SET-ACTIVE-EXPIRE 0", "RPUSH ids 2 1", "HSET h1 f 5 g 1", "HSET h2 f 3"] {
+        assert!(!call(line).starts_with('-'), "{line}");
+    }
+    call("HPEXPIRE h1 20 FIELDS 1 f");
+    wait_until("the field has expired", || call("SORT ids BY h*->f") == r#"["1", "2"]"#);
+    assert_eq!(call("SORT ids BY h*->f STORE by"), ":2");
+    assert_eq!(call("SORT ids GET h*->f STORE get"), ":2");
+    wait_for(&replica, &primary);
+    for (key, list) in [("by", r#"["1", "2"]"#), ("get", r#"["", "3"]"#)] {
+        assert_eq!(replica.client().call(&["LRANGE", key, "0", "-1"]).to_string(), list);
+    }
+}
+
+#[test]
 fn promoted_replica_keeps_its_local_writes_in_the_aof() {
     let options = ["--appendonly", "yes", "--replica-read-only", "no"];
     let (primary, mut replica) = (start("1"), Server::start(&options));

@@ -107,6 +107,46 @@ fn copy_that_was_changed_before_its_end_or_outside_the_cluster_is_not_elected() 
 
 #[test]
 #[ignore = "slow"]
+fn copy_that_lacks_an_earlier_incremental_file_is_not_elected() {
+    let mut cluster = Cluster::start(2, 6, DURABLE);
+    cluster.set_voters([1, 3, 5]);
+    // A rewrite that fails leaves two incremental files.
+    let rewrite = |cluster: &Cluster, node: usize, status: &str| {
+        assert!(cluster.call(node, "BGREWRITEAOF").starts_with('+'));
+        wait_until("the rewrite has ended", || {
+            let info = cluster.call(node, "INFO persistence");
+            ["aof_rewrite_in_progress:0", "aof_rewrite_scheduled:0", status]
+                .iter()
+                .all(|it| info.contains(it))
+        });
+    };
+    [2, 4].into_iter().for_each(|node| rewrite(&cluster, node, "bgrewrite_status:ok"));
+    assert_eq!(cluster.call(0, "SET b first"), "+OK");
+    let first_files = [2, 4].map(|node| {
+        let files = std::fs::read_dir(cluster.file(node, "appendonlydir")).expect("an AOF");
+        let is_incr = |path: &PathBuf| path.to_string_lossy().ends_with(".incr.aof");
+        let first = files.flatten().map(|it| it.path()).filter(is_incr).max().expect("a file");
+        let blocked = format!("appendonlydir/temp-rewriteaof-bg-{}.aof", cluster.nodes[node].pid());
+        std::fs::create_dir(cluster.file(node, &blocked)).expect("the directory is writable");
+        rewrite(&cluster, node, "bgrewrite_status:err");
+        first
+    });
+    assert_eq!(cluster.call(0, "SET {b}other second"), "+OK");
+    [0, 2, 4].into_iter().for_each(|node| cluster.nodes[node].kill());
+    std::fs::write(&first_files[0], "").expect("the file is writable");
+    let manifest = cluster.file(4, "appendonlydir/appendonly.aof.manifest");
+    let (text, name) = (std::fs::read_to_string(&manifest), first_files[1].file_name());
+    let (text, name) = (text.expect("a manifest"), name.expect("a name").to_string_lossy());
+    let rest: String = text.split_inclusive('\n').filter(|line| !line.contains(&*name)).collect();
+    std::fs::write(manifest, rest).expect("the file is writable");
+    [2, 4].into_iter().for_each(|node| cluster.start_again(node));
+    [2, 4].into_iter().for_each(|node| cluster.wait_for_info(node, "shard_state", "out-of-sync"));
+    cluster.start_again(0);
+    assert_eq!(cluster.call(cluster.wait_for_primary(&[0, 2, 4]), "GET b"), "\"first\"");
+}
+
+#[test]
+#[ignore = "slow"]
 fn voters_with_slow_disks_elect_a_leader() {
     let mut cluster = start_with_faults("");
     assert_eq!(cluster.call(0, "SET key value"), "+OK");
