@@ -28,8 +28,8 @@ pub(super) struct SharedCall {
 }
 
 const LOCKS_OUT_REPLICAS: CommandError = CommandError::err(
-    "The members of the group could no longer replicate. First add the new password, then set \
-     primaryauth on every member, and then remove the old password",
+    "The members of the group could no longer replicate. Set primaryauth on every member before \
+     you set the first password or remove the one in use",
 );
 
 /// Returns `false` if this member of a replication group could not log in with these users.
@@ -40,7 +40,9 @@ fn admits_replicas(server: &Server, entries: &Entries) -> bool {
         entries.get(name).and_then(|it| User::from_lines(name, it, server.acl_context()).ok());
     !server.is_group()
         || user.is_some_and(|it| {
-            it.accepts_password(&password) && server.may_run(&it, 0, &["psync", "?", "-1"])
+            it.accepts_password(&password)
+                && server.may_run(&it, 0, &["replconf", "ack", "0"])
+                && server.may_run(&it, 0, &["psync", "?", "-1"])
         })
 }
 

@@ -294,6 +294,10 @@ impl PrimaryLink {
         let (user, password) = (config.primaryuser.string(), config.primaryauth.string());
         if !password.is_empty() {
             let reply = match user.is_empty() {
+                // This form also succeeds before a group has its first password.
+                true if self.server.is_group() => {
+                    connection.request(&["AUTH", "default", &password]).await?
+                }
                 true => connection.request(&["AUTH", &password]).await?,
                 false => connection.request(&["AUTH", &user, &password]).await?,
             };

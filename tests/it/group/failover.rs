@@ -1,5 +1,7 @@
 //! What ordinary clients see of a group, before and after a failover.
 
+use rustix::process::Signal;
+
 use super::{Group, send};
 use crate::admin::http::http_request;
 use crate::support::{free_port, wait_until};
@@ -99,4 +101,21 @@ fn asynchronous_group_waits_for_no_replica_and_restarts_by_itself() {
     assert_eq!(report["consistency"]["copies_min"], 2);
     let report = succeed(&format!("consistency {} async", address(&group.nodes[primary])));
     assert_eq!(report["consistency"]["mode"], "async-group");
+}
+
+#[test]
+#[ignore = "slow"]
+fn sigterm_hands_over_to_a_replica_that_may_be_promoted() {
+    // The group has no password yet, as before its first one is added.
+    let mut group = Group::start("--primaryauth future");
+    assert_eq!(group.call(1, "CONFIG SET replica-priority 0"), "+OK");
+    group.wait_until("the primary knows the priority", || {
+        group.ask(0, "SENTINEL REPLICAS mymaster").contains(r#""slave-priority", "0""#)
+    });
+    assert_eq!(group.call(0, "SET key value"), "+OK");
+    group.nodes[0].signal(Signal::TERM);
+    wait_until("the primary has exited", || group.nodes[0].has_exited());
+    assert!(group.nodes[0].log().contains(&format!("failover to replica {}", group.id(2))));
+    assert_eq!(group.wait_for_primary(&[1, 2]), 2);
+    assert_eq!(group.call(2, "GET key"), "\"value\"");
 }

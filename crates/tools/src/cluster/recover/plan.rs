@@ -128,8 +128,8 @@ impl Recovery {
             self.losses.push(format!("Any acknowledged writes {position}"));
         } else if survey.has_lost_voters {
             self.losses.push(format!(
-                "Nothing from {name}, unless the lost voters had removed it from the in-sync set \
-                 without its knowledge. In that case, the writes {position}"
+                "Probably nothing. If {name} had fallen out of sync unnoticed, the writes \
+                 {position}"
             ));
         }
         if !is_complete(chosen) && !down.is_empty() {
