@@ -151,7 +151,11 @@ impl Consensus {
             .zip(state.member())
             .is_some_and(|(record, me)| record.has_all_writes(&me) && state.unconfirmed.is_none());
         let is_recent = |sent_ms: u64| now_ms.saturating_sub(sent_ms) <= state.view.timeout_ms;
-        let has_contact = state.answers.values().any(|(_, sent_ms)| is_recent(*sent_ms));
+        let recent = || state.answers.values().filter(|it| is_recent(it.1)).map(|it| &it.0);
+        let voters = state.metadata.iter().flat_map(|metadata| &metadata.voters);
+        let is_near = |node| node == state.view.me || recent().any(|it| it.node == node);
+        let has_contact = recent().any(|it| it.active_term.is_some())
+            || voters.clone().filter(|voter| is_near(voter.node)).count() > voters.count() / 2;
         let has_copy = has_contact && (is_complete || state.view.repl.is_streaming);
         gate.has_copy.store(has_copy, Ordering::Relaxed);
         gate.is_strong.store(is_strong, Ordering::Relaxed);
