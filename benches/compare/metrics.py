@@ -10,12 +10,17 @@ class Metric:
     title: str
     unit: str
     higher_is_better: bool = False
-    # Whether the metric describes the server. Other metrics are never wins or losses.
+    # Whether a ratio between servers is meaningful. Other metrics are never wins or losses.
     is_compared: bool = True
+    # Whether the figure is the sum of the rounds. A geometric mean would hide a rare event.
+    is_total: bool = False
+
+    def figure(self, samples: list[float]) -> str:
+        return f"{sum(samples):,.0f}" if self.is_total else number(average(samples))
 
     def with_unit(self, samples: list[float]) -> str:
         space = "" if self.unit[0] in "/%" else " "
-        return f"{number(average(samples))}{space}{self.unit}"
+        return f"{self.figure(samples)}{space}{self.unit}"
 
 
 METRICS = {
@@ -34,6 +39,9 @@ METRICS = {
     "fill_percent": Metric("Part of the device in use", "%", is_compared=False),
     "peak_percent": Metric("Peak resident memory, relative to `maxmemory`", "%"),
     "seconds": Metric("Duration", "s"),
+    "outage_ms": Metric("Write outage", "ms"),
+    "lost_writes": Metric("Acknowledged writes lost in all rounds together", "writes",
+                          is_compared=False, is_total=True),
 }
 
 

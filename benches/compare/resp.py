@@ -31,8 +31,8 @@ def encode_series(command, count: int):
 
 
 class Connection:
-    def __init__(self, port: int):
-        self.socket = socket.create_connection(("127.0.0.1", port), TIMEOUT_SECONDS)
+    def __init__(self, port: int, timeout: float | None = TIMEOUT_SECONDS):
+        self.socket = socket.create_connection(("127.0.0.1", port), timeout)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.input = self.socket.makefile("rb")
 

@@ -26,22 +26,24 @@ class Product:
     options: tuple = ("--save", "")
     # Runs in the new process, before the program starts.
     prepare_process: Callable[[], None] | None = None
+    config_file: Path | None = None
 
     def with_options(self, *options, name: str | None = None) -> "Product":
         return replace(self, name=name or self.name, options=self.options + options)
 
 
 class Server:
-    def __init__(self, product: Product):
+    def __init__(self, product: Product, port: int | None = None):
         self.name = product.name
-        self.port = free_port()
+        self.port = port or free_port()
         self.connection = None
         self.directory = tempfile.TemporaryDirectory(prefix="tsubame-bench-")
         self.log = Path(self.directory.name, "log")
         self.start(product)
 
     def start(self, product: Product) -> None:
-        command = [product.program, "--port", self.port, "--bind", "127.0.0.1"]
+        config = [product.config_file] if product.config_file else []
+        command = [product.program, *config, "--port", self.port, "--bind", "127.0.0.1"]
         with self.log.open("w") as log:
             self.process = subprocess.Popen(
                 [str(arg) for arg in (*command, *product.options)], preexec_fn=product.prepare_process,

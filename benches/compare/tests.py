@@ -177,6 +177,12 @@ class ReportTest(unittest.TestCase):
             text = " ".join(self.documents[name].split())
             self.assertIn("In 1 of the ties, the rounds were too few or too noisy", text)
 
+    def test_write_lost_in_one_round_is_not_averaged_away(self):
+        results = Results(self.path)
+        results.run_name = "earlier"
+        results.add_cell("sentinel", "Fault", rounds("lost_writes", Tsubame=[0, 1], Valkey=[0, 0]))
+        self.assertIn("| Fault | 1 | 0 | 2 |", report.documents(results)[report.PAGE])
+
     def test_default_run_renews_the_whole_chart(self):
         for _, rows in chart.PANELS:
             for suite, cell, _ in rows:

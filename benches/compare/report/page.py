@@ -1,8 +1,8 @@
 """Generates docs/benchmarks.md."""
 
 from ..generators import CONNECTIONS
-from ..inference import CONFIDENCE, EFFECT_MIN, ERROR_RATE, LOOKS, Verdict, average, spread
-from ..metrics import METRICS, Comparison, comparisons, metric_keys, number
+from ..inference import CONFIDENCE, EFFECT_MIN, ERROR_RATE, LOOKS, Verdict, spread
+from ..metrics import METRICS, Comparison, Metric, comparisons, metric_keys
 from ..results import Results
 from ..suites import SUITES, closed_loop
 from . import findings
@@ -121,15 +121,16 @@ def metric_table(results: Results, suite: str, cells: dict, key: str) -> str:
     with_result = [name for name in names if any(name in found for found in compared.values())]
     result_titles = [f"Result, {name}" if is_sweep else "Result" for name in with_result]
     rows = [[cell,
-             *(figure(servers[name][key]) if name in servers else "" for name in names),
+             *(figure(METRICS[key], servers[name][key]) if name in servers else "" for name in names),
              *(result(compared[cell].get(name)) for name in with_result),
              str(len(next(iter(servers.values()))[key])), results.origin(suite, cell)]
             for cell, servers in cells.items()]
     return table(["Workload", *names, *result_titles, "Rounds", "Run"], rows)
 
 
-def figure(samples: list[float]) -> str:
-    return number(average(samples)) + (f" ±{spread(samples):.0%}" if len(samples) > 1 else "")
+def figure(metric: Metric, samples: list[float]) -> str:
+    has_spread = len(samples) > 1 and not metric.is_total
+    return metric.figure(samples) + (f" ±{spread(samples):.0%}" if has_spread else "")
 
 
 def result(comparison: Comparison | None) -> str:

@@ -1,7 +1,7 @@
 """The suites, in the order of the report."""
 
-from . import (bullmq, cache, closed_loop, cluster, json, latency, memory, probabilistic, strong,
-               tiered, time_series, vector_set)
+from . import (bullmq, cache, closed_loop, cluster, json, latency, memory, probabilistic, sentinel,
+               strong, tiered, time_series, vector_set)
 
 SUITES = {
     "commands": closed_loop.COMMANDS,
@@ -13,6 +13,7 @@ SUITES = {
     "bullmq": bullmq.SUITE,
     "cluster": cluster.SUITE,
     "strong": strong.SUITE,
+    "sentinel": sentinel.SUITE,
     "memory": memory.PER_ITEM,
     "memory-cases": memory.CASES,
     "json": json.SUITE,
