@@ -36,7 +36,8 @@ TIMEOUT_SECONDS = 60
 class Observer:
     """Runs a client program and collects its output."""
 
-    def __init__(self, client: run.Client, directory: Path, port: int):
+    def __init__(self, client: run.Client, directory: Path, port: int, mode: str = "faults",
+                 host: str = topology.HOST, stderr: int = subprocess.DEVNULL):
         program = client.program[0]
         arguments = [str(directory / program) if "/" in program and not os.path.isabs(program) else program, *client.program[1:]]
         self.name = client.name
@@ -46,8 +47,8 @@ class Observer:
         self.longest = 0.0
         # Total length of all pauses over 0.25 s, summed over the writers, in seconds.
         self.downtime = 0.0
-        self.process = subprocess.Popen([*arguments, "faults", topology.HOST, str(port)], cwd=directory, text=True,
-                                        stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL,
+        self.process = subprocess.Popen([*arguments, mode, host, str(port)], cwd=directory, text=True,
+                                        stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=stderr,
                                         env={**os.environ, "NODE_NO_WARNINGS": "1"})
         self.thread = threading.Thread(target=self.listen)
         self.thread.start()
@@ -81,12 +82,12 @@ class Observer:
         self.thread.join()
 
 
-def wait_until(what: str, condition) -> None:
+def wait_until(what: str, condition, interval: float = 0.05) -> None:
     deadline = time.monotonic() + TIMEOUT_SECONDS
     while not condition():
         if time.monotonic() > deadline:
             raise topology.TopologyError(f"timed out after {TIMEOUT_SECONDS} s waiting until {what}")
-        time.sleep(0.05)
+        time.sleep(interval)
 
 
 class Faults:

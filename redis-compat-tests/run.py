@@ -5,10 +5,11 @@ Each directory in `clients/` is a program that uses a client's published package
     PROGRAM single|cluster HOST PORT          prints its transcript, one JSON object per line
     PROGRAM traffic HOST PORT                 sends TRAFFIC_COMMANDS plain commands to the cluster
     PROGRAM metrics HOST PORT ADMIN_PORT      compares Tsubame's `/metrics` with redis_exporter's output
+    PROGRAM sentinel HOSTS PORT               writes to a replication group during faults; see sentinel.py
 Transcripts are deterministic (the programs sort unordered replies and mask IDs), so those of the two servers
 must match line by line. The last line is {"step": "done"}.
 
-usage: run.py --candidate SERVER --reference SERVER [--only NAME[,NAME]] [--mode single|cluster|traffic]
+usage: run.py --candidate SERVER --reference SERVER [--only NAME[,NAME]] [--mode MODE]
        run.py --install-only [--only NAME[,NAME]]
 """
 
@@ -26,6 +27,7 @@ import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
+import network
 import topology
 
 HERE = Path(__file__).resolve().parent
@@ -35,6 +37,8 @@ LINES_SHOWN = 12
 # Use four workers regardless of the number of CPUs.
 CANDIDATE_OPTIONS = ("--threads", "4")
 DEFAULT_MODES = ["single", "cluster", "traffic"]
+WITH_SENTINEL = [*DEFAULT_MODES, "sentinel"]
+ALL_MODES = [*DEFAULT_MODES, "metrics", "sentinel"]
 
 
 @dataclass
@@ -69,28 +73,28 @@ def java_client(name: str, modes: list[str] = DEFAULT_MODES) -> Client:
                   modes)
 
 
-def rust_client(name: str) -> Client:
+def rust_client(name: str, modes: list[str] = DEFAULT_MODES) -> Client:
     package = "fred-program" if name == "fred" else name  # `fred` is the name of the library
     install = [["cargo", "build", "--quiet", "--locked", "--package", package]]
-    return Client(name, "rust", ["cargo"], install, [f"target/debug/{package}"])
+    return Client(name, "rust", ["cargo"], install, [f"target/debug/{package}"], modes)
 
 
 CLIENTS = [
     Client("redis-cli", "redis-cli", ["redis-cli"], [], [sys.executable, "program.py"], ["single", "cluster"]),
     Client("redis-benchmark", "redis-benchmark", ["redis-benchmark"], [], [sys.executable, "program.py"],
            ["single", "cluster"]),
-    python_client("redis-py"),
-    node_client("ioredis"),
-    node_client("node-redis"),
+    python_client("redis-py", WITH_SENTINEL),
+    node_client("ioredis", WITH_SENTINEL),
+    node_client("node-redis", WITH_SENTINEL),
     go_client("go-redis-v7"),
-    go_client("go-redis-v9"),
-    java_client("jedis"),
-    java_client("lettuce"),
-    java_client("redisson", ["single", "cluster"]),
-    rust_client("redis-rs"),
+    go_client("go-redis-v9", WITH_SENTINEL),
+    java_client("jedis", WITH_SENTINEL),
+    java_client("lettuce", WITH_SENTINEL),
+    java_client("redisson", ["single", "cluster", "sentinel"]),
+    rust_client("redis-rs", WITH_SENTINEL),
     rust_client("fred"),
     # Applications.
-    node_client("bullmq", ["single", "cluster"]),
+    node_client("bullmq", ["single", "cluster", "sentinel"]),
     go_client("asynq", ["single", "cluster"]),
     python_client("python-applications", ["single"]),
     node_client("redis-rank", ["single"]),
@@ -305,7 +309,7 @@ def main() -> int:
     parser.add_argument("--reference", type=Path, help="the server to compare it with")
     parser.add_argument("--install-only", action="store_true", help="install the clients' packages and run nothing")
     parser.add_argument("--only", default="", help="comma-separated client names")
-    parser.add_argument("--mode", choices=["single", "cluster", "traffic", "metrics"], help="run only this mode")
+    parser.add_argument("--mode", choices=ALL_MODES, help="run only this mode")
     parser.add_argument("--cache", type=Path, default=default_cache())
     options = parser.parse_args()
     redis_cli = topology.which("redis-cli")
@@ -315,7 +319,7 @@ def main() -> int:
         parser.error(f"no such client: {', '.join(sorted(unknown))}")
     if not options.install_only and not (options.candidate and options.reference):
         parser.error("--candidate and --reference are required")
-    modes = [options.mode] if options.mode else ["single", "cluster", "traffic", "metrics"]
+    modes = [options.mode] if options.mode else ALL_MODES
 
     results = Results()
     ready = install_all([client for client in CLIENTS if not wanted or client.name in wanted], options.cache, results)
@@ -334,6 +338,8 @@ def main() -> int:
         for client, directory in ready:
             if "metrics" in client.modes:
                 metrics(client, directory, candidate_path, results)
+    if "sentinel" in modes:
+        run_sentinel(ready, candidate_path, options.cache, results)
     print(f"{results.passed} passed, {results.failed} failed, {results.skipped} skipped")
     return 1 if results.failed or not results.passed else 0
 
@@ -403,6 +409,19 @@ def run_cluster(ready, candidate_path: Path, reference_path: Path, redis_cli: st
             reference.stop()
     finally:
         candidate.stop()
+
+
+def run_sentinel(ready, candidate_path: Path, cache: Path, results: Results) -> None:
+    """Runs sentinel.py as a separate process, because it moves into its own network namespace."""
+    if not (names := [client.name for client, _ in ready if "sentinel" in client.modes]):
+        return
+    if not network.is_available():
+        results.report("skipped", "sentinel", reason="network namespaces are not available")
+        return
+    started = time.monotonic()
+    done = subprocess.run([sys.executable, HERE / "sentinel.py", "--server", candidate_path, "--cache", cache,
+                           "--only", ",".join(names)], stdin=subprocess.DEVNULL)
+    results.report("FAILED" if done.returncode else "ok", f"sentinel: {len(names)} clients", time.monotonic() - started)
 
 
 if __name__ == "__main__":

@@ -37,9 +37,9 @@ def free_port() -> int:
     raise TopologyError("no free port found")
 
 
-def command(port: int, *args: str, timeout: float = 60.0) -> str:
+def command(port: int, *args: str, timeout: float = 60.0, host: str = HOST) -> str:
     """Sends one command on a new connection, without any client library, and returns the raw reply."""
-    with socket.create_connection((HOST, port), timeout=timeout) as conn:
+    with socket.create_connection((host, port), timeout=timeout) as conn:
         request = b"*%d\r\n" % len(args)
         for arg in args:
             data = arg.encode()
@@ -56,11 +56,12 @@ def command(port: int, *args: str, timeout: float = 60.0) -> str:
 class Server:
     """A server process with its own temporary directory."""
 
-    def __init__(self, binary: Path, *options: str):
-        self.port = free_port()
+    def __init__(self, binary: Path, *options: str, host: str = HOST, port: int | None = None,
+                 launcher: tuple[str, ...] = ()):
+        self.host, self.port = host, port or free_port()
         self.directory = Path(tempfile.mkdtemp(prefix="compat-"))
         self.log = self.directory / "server.log"
-        self.arguments = [str(binary), "--port", str(self.port), "--bind", HOST, "--dir", str(self.directory)]
+        self.arguments = [*launcher, str(binary), "--port", str(self.port), "--bind", host, "--dir", str(self.directory)]
         self.arguments += ["--save", "", "--daemonize", "no", *options]
         self.start()
 
@@ -82,7 +83,7 @@ class Server:
             if self.process.poll() is not None:
                 break
             try:
-                if command(self.port, "PING") == "+PONG":
+                if command(self.port, "PING", host=self.host) == "+PONG":
                     return
             except OSError:
                 pass

@@ -1,10 +1,10 @@
 // Tests BullMQ with a shop's jobs, standalone and in a cluster: workers, retries, delays,
-// priorities, flows, a schedule and a rate limit.
+// priorities, flows, a schedule and a rate limit. In the mode `sentinel`, it adds and processes jobs.
 
 import { FlowProducer, Queue, QueueEvents, Worker } from "bullmq";
 import { Cluster, Redis } from "ioredis";
 
-import { attempt, say } from "./transcript.mjs";
+import { attempt, say, sleep } from "./transcript.mjs";
 
 const [mode, host, port] = [process.argv[2], process.argv[3], Number(process.argv[4])];
 
@@ -13,6 +13,38 @@ function connection() {
     ? new Cluster([{ host, port }], { redisOptions: { maxRetriesPerRequest: null } })
     : new Redis({ host, port, maxRetriesPerRequest: null });
 }
+
+async function sentinel() {
+  const timeout = Number(process.env.CLIENT_TIMEOUT_MS);
+  const timeouts = timeout ? { socketTimeout: timeout, sentinelCommandTimeout: timeout, connectTimeout: timeout } : {};
+  const sentinels = host.split(",").map((host) => ({ host, port }));
+  const options = { name: "mymaster", sentinels, maxRetriesPerRequest: null, ...timeouts };
+  const report = (error) => console.log(`-event: ${JSON.stringify(String(error))}`);
+  const connection = new Redis(options).on("error", report);
+  const jobs = new Queue("jobs", { connection }).on("error", report);
+  new Worker("jobs", (job) => connection.sadd("BullMQ", job.data), {
+    connection,
+    concurrency: 4,
+    // The blocking command of an idle worker must return within socketTimeout.
+    drainDelay: 0.5,
+    // A job stalls if the reply that hands it to the worker is lost. Retry it soon, and every time.
+    lockDuration: 2000,
+    stalledInterval: 1000,
+    maxStalledCount: 1000,
+  }).on("error", report);
+  process.stdin.on("end", () => process.exit(0)).resume();
+  for (let number = 0; ; number++) {
+    try {
+      await jobs.add("record", number, { removeOnComplete: true });
+      console.log(`+BullMQ ${number}`);
+    } catch (error) {
+      console.log(`-${error.name}: ${JSON.stringify(error.message)}`);
+    }
+    await sleep(20);
+  }
+}
+
+if (mode === "sentinel") await sentinel();
 
 const shared = connection();
 // In a cluster, a hash tag keeps the keys of all queues in one slot.

@@ -1,4 +1,4 @@
-// Tests go-redis v9: Client in RESP2 and RESP3, and ClusterClient.
+// Tests go-redis v9: Client in RESP2 and RESP3, ClusterClient and the failover client.
 package main
 
 import (
@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/redis/go-redis/v9"
+	"github.com/redis/go-redis/v9/logging"
 )
 
 var ctx = context.Background()
@@ -311,8 +312,29 @@ func faults(address string) {
 	os.Exit(0)
 }
 
+func sentinel(string) {
+	var addresses []string
+	for _, host := range strings.Split(os.Args[2], ",") {
+		addresses = append(addresses, host+":"+os.Args[3])
+	}
+	r := redis.NewFailoverClient(&redis.FailoverOptions{MasterName: "mymaster", SentinelAddrs: addresses})
+	logging.Disable()
+	go func() {
+		for number := 0; ; number++ {
+			if err := r.SAdd(ctx, "go-redis", number).Err(); err != nil {
+				fmt.Printf("-%q\n", err)
+			} else {
+				fmt.Printf("+go-redis %d\n", number)
+			}
+			time.Sleep(20 * time.Millisecond)
+		}
+	}()
+	_, _ = io.ReadAll(os.Stdin)
+	os.Exit(0)
+}
+
 func main() {
 	address := os.Args[2] + ":" + os.Args[3]
-	map[string]func(string){"single": single, "cluster": cluster, "traffic": traffic, "faults": faults}[os.Args[1]](address)
+	map[string]func(string){"single": single, "cluster": cluster, "traffic": traffic, "faults": faults, "sentinel": sentinel}[os.Args[1]](address)
 	fmt.Println(`{"step":"done"}`)
 }

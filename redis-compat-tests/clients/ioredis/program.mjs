@@ -1,4 +1,4 @@
-// Tests ioredis: a single connection with and without automatic pipelining, and Cluster.
+// Tests ioredis: a single connection with and without automatic pipelining, Cluster and Sentinel.
 
 import { Cluster, Redis } from "ioredis";
 import { all, attempt, say, sleep } from "./transcript.mjs";
@@ -206,6 +206,24 @@ async function faults() {
   process.exit(0);
 }
 
-await { single, cluster, traffic, faults }[mode]();
+async function sentinel() {
+  const timeout = Number(process.env.CLIENT_TIMEOUT_MS);
+  const timeouts = timeout ? { socketTimeout: timeout, sentinelCommandTimeout: timeout, connectTimeout: timeout } : {};
+  const sentinels = host.split(",").map((host) => ({ host, port }));
+  const r = new Redis({ name: "mymaster", sentinels, ...timeouts });
+  r.on("error", () => {}); // errors are counted per command
+  process.stdin.on("end", () => process.exit(0)).resume();
+  for (let number = 0; ; number++) {
+    try {
+      await r.sadd("ioredis", number);
+      console.log(`+ioredis ${number}`);
+    } catch (error) {
+      console.log(`-${error.name}: ${JSON.stringify(error.message)}`);
+    }
+    await sleep(20);
+  }
+}
+
+await { single, cluster, traffic, faults, sentinel }[mode]();
 console.log('{"step":"done"}');
 process.exit(0); // connections of the steps above may still be open

@@ -1,6 +1,6 @@
-// Tests node-redis: a standalone client in RESP2 and RESP3, and the cluster client.
+// Tests node-redis: a standalone client in RESP2 and RESP3, and the cluster and Sentinel clients.
 
-import { createClient, createCluster } from "redis";
+import { createClient, createCluster, createSentinel } from "redis";
 import { all, attempt, say, sleep } from "./transcript.mjs";
 
 const [mode, host, portText] = process.argv.slice(2);
@@ -144,6 +144,30 @@ async function traffic() {
   r.destroy();
 }
 
-await { single, cluster, traffic }[mode]();
+async function sentinel() {
+  const timeout = Number(process.env.CLIENT_TIMEOUT_MS);
+  // socketTimeout also closes a healthy connection that is idle, unless it sends PING.
+  const options = timeout ? { socket: { socketTimeout: timeout, connectTimeout: timeout }, pingInterval: timeout / 2 } : {};
+  const r = createSentinel({
+    name: "mymaster",
+    sentinelRootNodes: host.split(",").map((host) => ({ host, port })),
+    nodeClientOptions: options,
+    sentinelClientOptions: options,
+  });
+  r.on("error", (error) => console.log(`-event: ${JSON.stringify(String(error))}`));
+  await r.connect();
+  process.stdin.on("end", () => process.exit(0)).resume();
+  for (let number = 0; ; number++) {
+    try {
+      await r.sAdd("node-redis", String(number));
+      console.log(`+node-redis ${number}`);
+    } catch (error) {
+      console.log(`-${error.name}: ${JSON.stringify(error.message)}`);
+    }
+    await sleep(20);
+  }
+}
+
+await { single, cluster, traffic, sentinel }[mode]();
 console.log('{"step":"done"}');
 process.exit(0);

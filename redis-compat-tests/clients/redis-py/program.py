@@ -1,4 +1,4 @@
-"""Tests redis-py: the standard client in RESP2 and RESP3, the asyncio client, and RedisCluster."""
+"""Tests redis-py: the standard client in RESP2 and RESP3, the asyncio client, RedisCluster and Sentinel."""
 
 import asyncio
 import itertools
@@ -9,7 +9,9 @@ import time
 
 import redis
 import redis.asyncio
+from redis.backoff import NoBackoff
 from redis.cluster import RedisCluster
+from redis.retry import Retry
 
 from transcript import attempt, done, say
 
@@ -274,5 +276,27 @@ def faults():
     os._exit(0)
 
 
-{"single": single, "cluster": cluster, "traffic": traffic, "faults": faults}[mode]()
+def sentinel():
+    seconds = int(os.environ["CLIENT_TIMEOUT_MS"]) / 1000
+    options = {"socket_timeout": seconds, "socket_connect_timeout": seconds} if seconds else {}
+    # By default, a sentinel is retried several times before the next one is asked.
+    sentinel_options = {**options, "retry": Retry(NoBackoff(), 0)} if seconds else {}
+    sentinels = [(name, port) for name in host.split(",")]
+    r = redis.Sentinel(sentinels, sentinel_kwargs=sentinel_options, **options).master_for("mymaster")
+
+    def write():
+        for number in itertools.count():
+            try:
+                r.sadd("redis-py", number)
+                print(f"+redis-py {number}", flush=True)
+            except redis.RedisError as error:
+                print(f"-{type(error).__name__}: {str(error)!r}", flush=True)
+            time.sleep(0.02)
+
+    threading.Thread(target=write, daemon=True).start()
+    sys.stdin.read()
+    os._exit(0)
+
+
+{"single": single, "cluster": cluster, "traffic": traffic, "faults": faults, "sentinel": sentinel}[mode]()
 done()

@@ -1,9 +1,10 @@
 //! Tests redis-rs: the blocking connection in RESP2 and RESP3, the multiplexed async connection,
-//! and both cluster clients.
+//! both cluster clients, and the async Sentinel client.
 
 use std::time::Duration;
 
 use redis::cluster::{ClusterClient, ClusterClientBuilder};
+use redis::sentinel::{SentinelClient, SentinelServerType};
 use redis::{AsyncCommands, Commands, ConnectionLike, ProtocolVersion, RedisResult, Value};
 use serde_json::{Value as Json, json};
 
@@ -276,12 +277,40 @@ fn asynchronously(work: impl Future<Output = RedisResult<()>>) -> RedisResult<()
         .block_on(work)
 }
 
+/// redis-rs leaves reconnecting to the application. Only its async client has timeouts for sentinels.
+async fn sentinel(hosts: &str, port: &str) -> RedisResult<()> {
+    std::thread::spawn(|| {
+        _ = std::io::read_to_string(std::io::stdin());
+        std::process::exit(0)
+    });
+    let sentinels = hosts.split(',').map(|host| format!("redis://{host}:{port}")).collect();
+    let mut client =
+        SentinelClient::build(sentinels, "mymaster".into(), None, SentinelServerType::Master)?;
+    let mut connection = None;
+    for number in 0u64.. {
+        let write = async {
+            let mut r = match connection.take() {
+                Some(r) => r,
+                None => client.get_async_connection().await?,
+            };
+            r.sadd("redis-rs", number).await.map(|()| connection = Some(r))
+        };
+        match write.await {
+            Ok(()) => println!("+redis-rs {number}"),
+            Err(error) => println!("-{:?}", error.to_string()),
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    Ok(())
+}
+
 fn main() -> RedisResult<()> {
     let arguments: Vec<String> = std::env::args().collect();
     let address = format!("{}:{}", arguments[2], arguments[3]);
     match arguments[1].as_str() {
         "single" => single(&address)?,
         "cluster" => cluster(&address)?,
+        "sentinel" => asynchronously(sentinel(&arguments[2], &arguments[3]))?,
         _ => traffic(&address)?,
     }
     say_done();

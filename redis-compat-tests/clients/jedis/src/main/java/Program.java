@@ -1,5 +1,6 @@
 import java.util.ArrayList;
 import java.util.HashSet;
+import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
@@ -12,6 +13,8 @@ import redis.clients.jedis.Jedis;
 import redis.clients.jedis.JedisCluster;
 import redis.clients.jedis.JedisPooled;
 import redis.clients.jedis.JedisPubSub;
+import redis.clients.jedis.JedisSentinelPool;
+import redis.clients.jedis.JedisSentineled;
 import redis.clients.jedis.JedisShardedPubSub;
 import redis.clients.jedis.Protocol;
 import redis.clients.jedis.RedisProtocol;
@@ -255,6 +258,28 @@ public final class Program {
     System.exit(0);
   }
 
+  private static void sentinel() throws Exception {
+    Set<HostAndPort> sentinels = new LinkedHashSet<>();
+    for (String name : host.split(",")) {
+      sentinels.add(new HostAndPort(name, port));
+    }
+    var config = DefaultJedisClientConfig.builder().build();
+    Writer.start("JedisSentineled", () -> {
+      var r = new JedisSentineled("mymaster", config, sentinels, config);
+      return number -> r.sadd("JedisSentineled", number);
+    });
+    Writer.start("JedisSentinelPool", () -> {
+      var pool = new JedisSentinelPool("mymaster", sentinels, config, config);
+      return number -> {
+        try (Jedis r = pool.getResource()) {
+          r.sadd("JedisSentinelPool", number);
+        }
+      };
+    });
+    System.in.readAllBytes();
+    System.exit(0);
+  }
+
   public static void main(String[] arguments) throws Exception {
     host = arguments[1];
     port = Integer.parseInt(arguments[2]);
@@ -262,6 +287,7 @@ public final class Program {
       case "single" -> single();
       case "cluster" -> cluster();
       case "faults" -> faults();
+      case "sentinel" -> sentinel();
       default -> traffic();
     }
     System.out.println("{\"step\": \"done\"}");

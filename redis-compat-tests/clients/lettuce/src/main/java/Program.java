@@ -4,6 +4,7 @@ import io.lettuce.core.LMPopArgs;
 import io.lettuce.core.LettuceFutures;
 import io.lettuce.core.Range;
 import io.lettuce.core.RedisClient;
+import io.lettuce.core.RedisCommandTimeoutException;
 import io.lettuce.core.RedisFuture;
 import io.lettuce.core.RedisURI;
 import io.lettuce.core.ClientOptions;
@@ -11,6 +12,7 @@ import io.lettuce.core.ScanArgs;
 import io.lettuce.core.ScanCursor;
 import io.lettuce.core.ScriptOutputType;
 import io.lettuce.core.SetArgs;
+import io.lettuce.core.SocketOptions;
 import io.lettuce.core.TimeoutOptions;
 import io.lettuce.core.api.StatefulRedisConnection;
 import io.lettuce.core.api.sync.RedisCommands;
@@ -22,6 +24,8 @@ import io.lettuce.core.cluster.api.sync.RedisClusterCommands;
 import io.lettuce.core.cluster.pubsub.RedisClusterPubSubAdapter;
 import io.lettuce.core.cluster.pubsub.StatefulRedisClusterPubSubConnection;
 import io.lettuce.core.cluster.models.partitions.RedisClusterNode;
+import io.lettuce.core.codec.StringCodec;
+import io.lettuce.core.masterreplica.MasterReplica;
 import io.lettuce.core.protocol.ProtocolVersion;
 import io.lettuce.core.pubsub.RedisPubSubAdapter;
 import io.lettuce.core.pubsub.StatefulRedisPubSubConnection;
@@ -33,6 +37,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicReference;
 import java.util.concurrent.locks.LockSupport;
 
 /** Tests Lettuce: a standalone connection in RESP2 and RESP3, and its cluster client. */
@@ -242,12 +247,49 @@ public final class Program {
     System.exit(0);
   }
 
+  private static void sentinel() throws Exception {
+    Duration timeout = Duration.ofMillis(Long.parseLong(System.getenv("CLIENT_TIMEOUT_MS")));
+    RedisClient client = RedisClient.create();
+    RedisURI.Builder builder = RedisURI.builder().withSentinelMasterId("mymaster");
+    for (String host : uri.getHost().split(",")) {
+      builder.withSentinel(host, uri.getPort());
+    }
+    if (!timeout.isZero()) {
+      builder.withTimeout(timeout);
+      client.setOptions(ClientOptions.builder()
+          .socketOptions(SocketOptions.builder().connectTimeout(timeout).build()).build());
+    }
+    RedisURI group = builder.build();
+    Writer.start("Lettuce", () -> {
+      var connection = new AtomicReference<StatefulRedisConnection<String, String>>();
+      return number -> {
+        if (connection.get() == null) {
+          connection.set(client.connect(group));
+        }
+        try {
+          connection.get().sync().sadd("Lettuce", number);
+        } catch (RedisCommandTimeoutException error) {
+          // Lettuce keeps a connection after a timeout, so it would stay with a frozen node.
+          connection.getAndSet(null).close();
+          throw error;
+        }
+      };
+    });
+    Writer.start("Lettuce-MasterReplica", () -> {
+      var r = MasterReplica.connect(client, StringCodec.UTF8, group).sync();
+      return number -> r.sadd("Lettuce-MasterReplica", number);
+    });
+    System.in.readAllBytes();
+    System.exit(0);
+  }
+
   public static void main(String[] arguments) throws Exception {
     uri = RedisURI.create(arguments[1], Integer.parseInt(arguments[2]));
     switch (arguments[0]) {
       case "single" -> single();
       case "cluster" -> cluster();
       case "faults" -> faults();
+      case "sentinel" -> sentinel();
       default -> traffic();
     }
     System.out.println("{\"step\": \"done\"}");

@@ -448,7 +448,25 @@ public final class Program {
     }
   }
 
+  private static void sentinel(String hosts, String port) throws Exception {
+    Config config = new Config();
+    var servers = config.useSentinelServers().setMasterName("mymaster");
+    for (String host : hosts.split(",")) {
+      servers.addSentinelAddress("redis://" + host + ":" + port);
+    }
+    int timeout = Integer.parseInt(System.getenv("CLIENT_TIMEOUT_MS"));
+    if (timeout > 0) {
+      servers.setTimeout(timeout).setConnectTimeout(timeout).setRetryAttempts(0);
+    }
+    Writer.start("Redisson", () -> Redisson.create(config).<String>getSet("Redisson", StringCodec.INSTANCE)::add);
+    System.in.readAllBytes();
+    System.exit(0);
+  }
+
   public static void main(String[] arguments) throws Exception {
+    if (arguments[0].equals("sentinel")) {
+      sentinel(arguments[1], arguments[2]);
+    }
     address = "redis://" + arguments[1] + ":" + arguments[2];
     all(arguments[0].equals("cluster"));
     System.out.println("{\"step\": \"done\"}");
