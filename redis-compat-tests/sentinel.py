@@ -63,7 +63,7 @@ class Group:
             node = topology.Server(
                 binary, "--group-name", GROUP, "--group-members", members, "--threads", "2",
                 "--cluster-bus-secret", "compat-tests", "--protected-mode", "no",
-                "--cluster-node-timeout", str(NODE_TIMEOUT_MS),
+                "--cluster-node-timeout", str(NODE_TIMEOUT_MS), "--repl-diskless-sync-delay", "0",
                 host=host.address, port=PORT, launcher=host.launcher)
             stack.callback(node.stop)
             # A graceful shutdown would wait for the other nodes.

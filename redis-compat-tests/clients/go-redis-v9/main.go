@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"os"
 	"sort"
 	"strconv"
@@ -313,11 +314,16 @@ func faults(address string) {
 }
 
 func sentinel(string) {
-	var addresses []string
-	for _, host := range strings.Split(os.Args[2], ",") {
-		addresses = append(addresses, host+":"+os.Args[3])
+	// go-redis uses the sentinel that answers first. Given only one, it learns the others from it.
+	first, _, _ := strings.Cut(os.Args[2], ",")
+	options := redis.FailoverOptions{MasterName: "mymaster", SentinelAddrs: []string{first + ":" + os.Args[3]}}
+	if timeout, _ := time.ParseDuration(os.Getenv("CLIENT_TIMEOUT_MS") + "ms"); timeout > 0 {
+		// go-redis leaves its sentinel only if two lookups there fail within one DialTimeout.
+		options.DialTimeout = 5 * timeout
+		options.ReadTimeout, options.MaxRetries = timeout, -1
+		options.Dialer, options.DialerRetries = (&net.Dialer{Timeout: timeout}).DialContext, 1
 	}
-	r := redis.NewFailoverClient(&redis.FailoverOptions{MasterName: "mymaster", SentinelAddrs: addresses})
+	r := redis.NewFailoverClient(&options)
 	logging.Disable()
 	go func() {
 		for number := 0; ; number++ {
