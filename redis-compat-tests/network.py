@@ -55,6 +55,11 @@ class Network:
         holder.stdout.readline()
         return Host(address, ("nsenter", f"--net=/proc/{holder.pid}/ns/net"))
 
+    def close(self) -> None:
+        self.local.run("ip link delete eth0")
+        for holder in self.holders:
+            holder.communicate()
+
     def partition(self, host: Host, others: list[Host]) -> None:
         for other in set(others) - {host}:
             self.router.run(f"""ip rule add priority 1 from {host.address} to {other.address} blackhole

@@ -7,8 +7,9 @@ Each of its writers adds a number to its own set every 20 ms, and reports as des
 CLIENT_TIMEOUT_MS gives the value for the timeouts that the library needs; 0 selects its defaults.
 
 A fault lasts until every writer writes to the new primary. When the old primary is back in sync,
-every acknowledged write must be present. The first round injects the faults in the given order,
-and its first fault hits the first sentinel of every client. Later rounds use a random order.
+every acknowledged write must be present. Each round starts a new group and new clients, so its
+first fault hits the sentinel that every client uses. The first round injects the faults in the
+given order. Each later round starts with the next fault, and continues in a random order.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ WRITERS = {
 }
 # This writer reports the jobs that it has added, and a worker adds their numbers to the set later.
 JOBS = "BullMQ"
-FAULTS = ["freeze", "kill", "partition", "unplug", "failover"]
+FAULTS = ["partition", "freeze", "kill", "unplug", "failover"]
 NODES = 3
 GROUP = "mymaster"
 PORT, SENTINEL_PORT = 6379, 26379
@@ -57,6 +58,7 @@ class Group:
 
     def __init__(self, stack: ExitStack, binary: Path):
         self.network = network.Network(NODES)
+        stack.callback(self.network.close)
         self.hosts: dict[topology.Server, network.Host] = {}
         members = ",".join(f"{host.address}:{PORT}" for host in self.network.hosts)
         for host in self.network.hosts:
@@ -209,12 +211,9 @@ def inject(group: Group, writers: list[Writer], faults: list[str]) -> None:
         for writer in writers])
 
 
-def test(ready: list[tuple[run.Client, Path]], options: argparse.Namespace) -> bool:
-    print(f"seed: {options.seed}", flush=True)
-    order = random.Random(options.seed)
-    os.environ["CLIENT_TIMEOUT_MS"] = str(options.client_timeout)
+def run_round(ready: list[tuple[run.Client, Path]], binary: Path, faults: list[str]) -> bool:
     with ExitStack() as stack:
-        group = Group(stack, options.server.resolve())
+        group = Group(stack, binary)
         observers: list[Observer] = []
         logs = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="compat-")))
         try:
@@ -226,8 +225,7 @@ def test(ready: list[tuple[run.Client, Path]], options: argparse.Namespace) -> b
                 stack.callback(observers[-1].process.kill)
             writers = [Writer(key, observer) for observer in observers for key in WRITERS[observer.name]]
             wait_for_writers(group, writers, None)
-            for number in range(options.rounds):
-                inject(group, writers, order.sample(options.faults, len(options.faults)) if number else options.faults)
+            inject(group, writers, faults)
             return True
         except (topology.TopologyError, OSError) as problem:
             for node in group.nodes:
@@ -267,7 +265,17 @@ def main() -> int:
         os.execvp(network.UNSHARE[0], [*network.UNSHARE, sys.executable, *sys.argv, "--in-namespace"])
     # Unwind, so that the servers are stopped.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    return 0 if test(ready, options) else 1
+    os.environ["CLIENT_TIMEOUT_MS"] = str(options.client_timeout)
+    print(f"seed: {options.seed}", flush=True)
+    order = random.Random(options.seed)
+    for number in range(options.rounds):
+        rest = options.faults.copy()
+        first = rest.pop(number % len(rest))
+        if number:
+            order.shuffle(rest)
+        if not run_round(ready, options.server.resolve(), [first, *rest]):
+            return 1
+    return 0
 
 
 if __name__ == "__main__":

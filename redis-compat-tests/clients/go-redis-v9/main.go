@@ -318,7 +318,7 @@ func sentinel(string) {
 	first, _, _ := strings.Cut(os.Args[2], ",")
 	options := redis.FailoverOptions{MasterName: "mymaster", SentinelAddrs: []string{first + ":" + os.Args[3]}}
 	if timeout, _ := time.ParseDuration(os.Getenv("CLIENT_TIMEOUT_MS") + "ms"); timeout > 0 {
-		// go-redis leaves its sentinel only if two lookups there fail within one DialTimeout.
+		// go-redis leaves its sentinel only if a lookup there, with its retries, fails within DialTimeout.
 		options.DialTimeout = 5 * timeout
 		options.ReadTimeout, options.MaxRetries = timeout, -1
 		options.Dialer, options.DialerRetries = (&net.Dialer{Timeout: timeout}).DialContext, 1
