@@ -82,11 +82,11 @@ class Observer:
         self.thread.join()
 
 
-def wait_until(what: str, condition, interval: float = 0.05) -> None:
-    deadline = time.monotonic() + TIMEOUT_SECONDS
+def wait_until(what: str, condition, interval: float = 0.05, seconds: int = TIMEOUT_SECONDS) -> None:
+    deadline = time.monotonic() + seconds
     while not condition():
         if time.monotonic() > deadline:
-            raise topology.TopologyError(f"timed out after {TIMEOUT_SECONDS} s waiting until {what}")
+            raise topology.TopologyError(f"timed out after {seconds} s waiting until {what}")
         time.sleep(interval)
 
 

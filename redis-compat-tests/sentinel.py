@@ -27,7 +27,7 @@ from pathlib import Path
 import network
 import run
 import topology
-from faults import Observer, wait_until
+from faults import TIMEOUT_SECONDS, Observer, wait_until
 
 # The writers of each client program. A writer's name is also the key of its set.
 WRITERS = {
@@ -49,6 +49,8 @@ GROUP = "mymaster"
 PORT, SENTINEL_PORT = 6379, 26379
 NODE_TIMEOUT_MS = 3000
 CLIENT_TIMEOUT_MS = 1000
+# Nine programs, three of them in Java, start at once.
+STARTUP_SECONDS = 300
 # A writer has moved when the new primary has executed and acknowledged this many of its writes.
 WRITES_MIN = 5
 
@@ -84,7 +86,8 @@ class Group:
         wait_until("all nodes are in sync", is_settled)
         return next(node for node in self.nodes if states[node] == "serving")
 
-    def successor(self, old: topology.Server) -> topology.Server | None:
+    def serving(self, old: topology.Server | None = None) -> topology.Server | None:
+        """Returns the primary, unless it is `old`, which is not contacted."""
         others = (node for node in self.nodes if node is not old)
         return next((node for node in others if shard_state(node) == "serving"), None)
 
@@ -156,7 +159,7 @@ class Writer:
         missing = self.acknowledged.copy()
 
         def is_checked() -> bool:
-            primary = group.successor(None)
+            primary = group.serving()
             reply = primary and call(primary, "EVAL", script, "1", self.key)
             missing.difference_update((reply or "").split())
             return reply is not None and not (self.key == JOBS and missing)
@@ -170,14 +173,15 @@ class Writer:
             raise topology.TopologyError(f"{self.key} lost {len(missing)} acknowledged writes")
 
 
-def wait_for_writers(group: Group, writers: list[Writer], old: topology.Server | None) -> dict[str, float]:
+def wait_for_writers(group: Group, writers: list[Writer], old: topology.Server | None,
+                     limit: int = TIMEOUT_SECONDS) -> dict[str, float]:
     """Waits until all writers write to a primary other than `old`. Returns the seconds for each."""
     started = time.monotonic()
     before: dict[str, tuple[int, int]] = {}
     seconds: dict[str, float] = {}
 
     def have_moved() -> bool:
-        primary = group.successor(old)
+        primary = group.serving(old)
         for writer in writers:
             if primary and writer.key not in seconds and (now := writer.progress(primary)):
                 first = before.setdefault(writer.key, now)
@@ -186,7 +190,7 @@ def wait_for_writers(group: Group, writers: list[Writer], old: topology.Server |
         return len(seconds) == len(writers)
 
     try:
-        wait_until("all clients write to the primary", have_moved, interval=0.2)
+        wait_until("all clients write to the primary", have_moved, interval=0.2, seconds=limit)
     except topology.TopologyError as problem:
         late = ", ".join(writer.key for writer in writers if writer.key not in seconds)
         moved = ", ".join(f"{key} {value:.1f} s" for key, value in seconds.items())
@@ -224,7 +228,7 @@ def run_round(ready: list[tuple[run.Client, Path]], binary: Path, faults: list[s
                     observers.append(Observer(client, directory, SENTINEL_PORT, "sentinel", hosts, log.fileno()))
                 stack.callback(observers[-1].process.kill)
             writers = [Writer(key, observer) for observer in observers for key in WRITERS[observer.name]]
-            wait_for_writers(group, writers, None)
+            wait_for_writers(group, writers, None, STARTUP_SECONDS)
             inject(group, writers, faults)
             return True
         except (topology.TopologyError, OSError) as problem:
