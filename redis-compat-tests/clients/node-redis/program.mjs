@@ -145,7 +145,9 @@ async function traffic() {
 }
 
 async function sentinel() {
-  const timeout = Number(process.env.CLIENT_TIMEOUT_MS);
+  // On a busy machine, node-redis blocks for over a second while it creates a client. With a shorter
+  // timeout, its other connection attempts then fail every time.
+  const timeout = 2 * Number(process.env.CLIENT_TIMEOUT_MS);
   // socketTimeout also closes a healthy connection that is idle, unless it sends PING.
   const options = timeout ? { socket: { socketTimeout: timeout, connectTimeout: timeout }, pingInterval: timeout / 2 } : {};
   const r = createSentinel({
