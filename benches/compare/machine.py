@@ -9,6 +9,7 @@ from pathlib import Path
 
 CPUS = len(os.sched_getaffinity(0))
 IDLE_CPUS_MAX = 0.2
+BUSY_LABEL = "CPUs in use at the start"
 
 
 def describe() -> dict[str, str]:
@@ -19,7 +20,7 @@ def describe() -> dict[str, str]:
     return {
         "Hardware": f"{model}, {CPUS} CPUs, {memory_kib / 2**20:.0f} GiB{virtual}",
         "Kernel": f"Linux {platform.release()}, transparent huge pages: {huge_pages}",
-        "CPUs in use at the start": f"{busy_cpus():.2f}",
+        BUSY_LABEL: f"{busy_cpus():.2f}",
     }
 
 

@@ -1,5 +1,6 @@
 """Generates docs/benchmarks.md."""
 
+from .. import machine
 from ..generators import CONNECTIONS
 from ..inference import CONFIDENCE, EFFECT_MIN, ERROR_RATE, LOOKS, Verdict, spread
 from ..metrics import METRICS, Comparison, Metric, comparisons, metric_keys
@@ -77,6 +78,8 @@ def describe_runs(results: Results) -> list[str]:
                    "Skipped": "; ".join(run["skipped"]), "Failed": "; ".join(run["failed"])}
         blocks += [f"### Run of {name}",
                    bullets(f"{label}: {text}" for label, text in details.items() if text)]
+        if float(details.get(machine.BUSY_LABEL, 0)) > machine.IDLE_CPUS_MAX:
+            blocks.append("Other programs loaded the machine when this run started.")
     return blocks
 
 
