@@ -1,4 +1,4 @@
-// Tests go-redis v9: Client in RESP2 and RESP3, and ClusterClient.
+// Tests go-redis v9: Client in RESP2 and RESP3, ClusterClient and the failover client.
 package main
 
 import (
@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"os"
 	"sort"
 	"strconv"
@@ -16,6 +17,7 @@ import (
 	"time"
 
 	"github.com/redis/go-redis/v9"
+	"github.com/redis/go-redis/v9/logging"
 )
 
 var ctx = context.Background()
@@ -311,8 +313,34 @@ func faults(address string) {
 	os.Exit(0)
 }
 
+func sentinel(string) {
+	// go-redis uses the sentinel that answers first. Given only one, it learns the others from it.
+	first, _, _ := strings.Cut(os.Args[2], ",")
+	options := redis.FailoverOptions{MasterName: "mymaster", SentinelAddrs: []string{first + ":" + os.Args[3]}}
+	if timeout, _ := time.ParseDuration(os.Getenv("CLIENT_TIMEOUT_MS") + "ms"); timeout > 0 {
+		// go-redis leaves its sentinel only if a lookup there, with its retries, fails within DialTimeout.
+		options.DialTimeout = 5 * timeout
+		options.ReadTimeout, options.MaxRetries = timeout, -1
+		options.Dialer, options.DialerRetries = (&net.Dialer{Timeout: timeout}).DialContext, 1
+	}
+	r := redis.NewFailoverClient(&options)
+	logging.Disable()
+	go func() {
+		for number := 0; ; number++ {
+			if err := r.SAdd(ctx, "go-redis", number).Err(); err != nil {
+				fmt.Printf("-%q\n", err)
+			} else {
+				fmt.Printf("+go-redis %d\n", number)
+			}
+			time.Sleep(20 * time.Millisecond)
+		}
+	}()
+	_, _ = io.ReadAll(os.Stdin)
+	os.Exit(0)
+}
+
 func main() {
 	address := os.Args[2] + ":" + os.Args[3]
-	map[string]func(string){"single": single, "cluster": cluster, "traffic": traffic, "faults": faults}[os.Args[1]](address)
+	map[string]func(string){"single": single, "cluster": cluster, "traffic": traffic, "faults": faults, "sentinel": sentinel}[os.Args[1]](address)
 	fmt.Println(`{"step":"done"}`)
 }
