@@ -101,7 +101,7 @@ pub fn run(
     }
     let is_cluster = config.cluster_enabled.get();
     persistence::temp_files::remove_stale(&config);
-    let prepared = config.has_cluster_bus().then(|| cluster::prepare(&config)).transpose()?;
+    let prepared = cluster::prepare(&config)?;
     banner::show(&config, is_cluster, threads);
     let tls = Tls::default();
     tls.configure(&config)?;

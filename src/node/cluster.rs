@@ -40,6 +40,11 @@ pub enum ClusterStartError {
          group, use `tsubame cluster import`."
     )]
     Sharded,
+    #[error(
+        "This directory belongs to a replication group or a strongly consistent cluster. Start the \
+         server with group-name or cluster-enabled. To use the data alone, first delete {0}*"
+    )]
+    Member(String),
     #[error("No bind address is configured, but it is required for the Cluster bus.")]
     NoAddress,
     // Test suites look for this text.
@@ -55,10 +60,18 @@ pub struct PreparedNode {
     listeners: Vec<TcpListener>,
 }
 
-/// Loads or creates `nodes.conf` and binds the bus port.
-pub fn prepare(config: &Config) -> Result<PreparedNode, ClusterStartError> {
+/// Loads or creates `nodes.conf` and binds the bus port. Returns `None` for a standalone server.
+pub fn prepare(config: &Config) -> Result<Option<PreparedNode>, ClusterStartError> {
+    let path = config.cluster_config_file.path();
+    if !config.has_cluster_bus() {
+        // Its writes would make this copy look the newest when the node returns.
+        return match tsubame_consensus::is_member_directory(&path) {
+            true => Err(ClusterStartError::Member(path.display().to_string())),
+            false => Ok(None),
+        };
+    }
     let settings = Arc::new(settings(config));
-    let (file, conf) = NodesFile::open(&config.cluster_config_file.path())?;
+    let (file, conf) = NodesFile::open(&path)?;
     let port = settings.bus_listen_port().ok_or(ClusterStartError::PortTooHigh)?;
     let (seed, now) = (rand::random(), monotonic_ms());
     let cluster = match &conf {
@@ -82,7 +95,7 @@ pub fn prepare(config: &Config) -> Result<PreparedNode, ClusterStartError> {
         tracing::warn!("Could not create the cluster bus listening socket: {error}");
         ClusterStartError::Listen(port)
     })?;
-    Ok(PreparedNode { handle: Arc::new(handle), listeners })
+    Ok(Some(PreparedNode { handle: Arc::new(handle), listeners }))
 }
 
 fn apply_save_behavior(handle: &ClusterHandle, config: &Config) {

@@ -28,6 +28,6 @@ pub use message::Origin;
 pub use metadata::{Change, Member, Metadata, Mode};
 pub use node::{
     Ack, Admission, Consensus, Fence, Fsync, GroupNode, GroupOptions, GroupView, Host, LoadedData,
-    Operation, Options, Report, ServerRole, ShardState,
+    Operation, Options, Report, ServerRole, ShardState, is_member_directory,
 };
 pub use shared::{Blob, Entries, SHARED_BYTES_MAX, Section, SharedConfig};

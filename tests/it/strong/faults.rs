@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use super::Cluster;
 use crate::faults::network::{LinkState, Network};
-use crate::support::{Client, preload_faults, wait_until};
+use crate::support::{Client, Server, preload_faults, wait_until};
 use crate::tools::cluster::{address, finish, spawn};
 
 const STRONG: &str = "--cluster-consistency strong";
@@ -96,7 +96,11 @@ fn copy_that_was_changed_before_its_end_or_outside_the_cluster_is_not_elected() 
     let base = std::fs::read_dir(cluster.file(2, "appendonlydir")).expect("an AOF").flatten();
     let base = base.map(|it| it.path()).find(|it| it.to_string_lossy().ends_with(".base.rdb"));
     std::fs::write(base.expect("a base file"), "").expect("the file is writable");
-    cluster.nodes[4].start_again(&DURABLE.split(' ').collect::<Vec<_>>());
+    let dir = cluster.nodes[4].dir().display().to_string();
+    assert!(Server::startup_error(&["--dir", &dir]).contains("first delete nodes.conf*"));
+    // Another name for that file gets past the check.
+    let options = format!("{DURABLE} --cluster-config-file other.conf");
+    cluster.nodes[4].start_again(&options.split(' ').collect::<Vec<_>>());
     assert_eq!(cluster.call(4, "SET b standalone"), "+OK");
     cluster.nodes[4].kill();
     [2, 4].into_iter().for_each(|node| cluster.start_again(node));

@@ -82,6 +82,13 @@ enum Condition {
     LoadsPosition(String, u64),
 }
 
+/// Returns `true` if the files beside `nodes_path` are those of a member of a replication group or
+/// of a strongly consistent cluster. Returns `false` if they cannot be read.
+pub fn is_member_directory(nodes_path: &Path) -> bool {
+    let saved = file::read::<Saved>(&file::with_suffix(nodes_path, ".consensus"));
+    saved.ok().flatten().and_then(|it| it.metadata).is_some_and(|it| it.mode != Mode::Async)
+}
+
 impl NodeFile {
     pub(super) fn open(nodes_path: &Path, me: NodeId) -> io::Result<Self> {
         let path = file::with_suffix(nodes_path, ".consensus");

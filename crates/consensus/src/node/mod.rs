@@ -19,7 +19,7 @@ mod synced;
 
 pub use commit::{Ack, Admission};
 pub use host::{Fsync, GroupOptions, Host, Options, ServerRole};
-pub use incarnation::LoadedData;
+pub use incarnation::{LoadedData, is_member_directory};
 pub use migration::Fence;
 pub use operation::Operation;
 pub use replication_group::{GroupNode, GroupView};

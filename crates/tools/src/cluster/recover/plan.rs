@@ -144,6 +144,8 @@ impl Recovery {
                 ));
             } else if other != chosen && count > 0 && history(other).offset == 0 {
                 self.losses.push(format!("{count} key(s) on {address}, whose history is unknown"));
+            } else if count > keys(chosen) {
+                self.losses.push(format!("The older copy on {address}, which has {count} key(s)"));
             }
         }
         self.takeovers.push(Takeover { nodes, chosen });
