@@ -57,7 +57,7 @@ func (c *cluster) verify(values []finalValue) {
 }
 
 func newFinalReader(c *cluster) *client {
-	reader := newClusterClient(c, c.majorityClients(), 5*time.Second)
+	reader := newRoutingClient(c, c.majorityClients(), 5*time.Second)
 	reader.name = "final"
 	return reader
 }

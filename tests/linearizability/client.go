@@ -27,9 +27,12 @@ const (
 	unexpected    outcome = "unexpected" // Fails the run.
 )
 
-var refusalCodes = []string{
-	"MOVED", "CLUSTERDOWN", "NOREPLICAS", "LOADING", "READONLY", "TRYAGAIN", "EXECABORT",
-}
+var (
+	clusterRefusals = []string{
+		"MOVED", "CLUSTERDOWN", "NOREPLICAS", "LOADING", "READONLY", "TRYAGAIN", "EXECABORT",
+	}
+	groupRefusals = []string{"MASTERDOWN", "NOREPLICAS", "LOADING", "READONLY", "EXECABORT"}
+)
 
 const keyPrefix = "history:"
 
@@ -41,17 +44,21 @@ const poolSize = 1000
 type client struct {
 	redis.UniversalClient
 	name string
-	node *node // Nil for a cluster client.
+	node *node // Nil for a routing client.
 	// The number of socket writes that contained a key. This distinguishes a failed handshake from a
 	// lost reply, and verifies that go-redis does not resend a request.
 	sends atomic.Int32
 }
 
-// newClusterClient returns a client that connects through the proxy.
-func newClusterClient(c *cluster, party int, timeout time.Duration) *client {
+// newRoutingClient returns a cluster or Sentinel client, which connects through the proxy.
+func newRoutingClient(c *cluster, party int, timeout time.Duration) *client {
 	result := &client{name: "majority"}
 	if party == c.minorityClients() {
 		result.name = "minority"
+	}
+	if c.group {
+		result.UniversalClient = newSentinelClient(c, result.dialer(partyIP(party)), timeout)
+		return result
 	}
 	var addresses []string
 	for _, n := range c.nodes {
@@ -78,6 +85,9 @@ func newPinnedClient(n *node, timeout time.Duration) *client {
 	result := &client{name: n.String(), node: n}
 	options := directOptions(n, timeout)
 	options.Dialer = result.dialer(nil)
+	if n.cluster.group {
+		options.OnConnect = rejectReplica
+	}
 	result.UniversalClient = redis.NewClient(options)
 	return result
 }
@@ -95,20 +105,28 @@ func directOptions(n *node, timeout time.Duration) *redis.Options {
 }
 
 // execute returns the outcome of a request, with its reply or error message.
-func (c *client) execute(ctx context.Context, r request) (outcome, string) {
+func (c *client) execute(target *cluster, tag tag, r request) (outcome, string) {
 	c.sends.Store(0)
+	ctx, refusals := target.ctx, clusterRefusals
 	var results []*redis.Cmd
 	var err error
-	if len(r.commands) == 1 {
+	if len(r.commands) == 1 && !target.group {
 		results = append(results, c.Do(ctx, r.commands[0]...))
 	} else {
-		transaction := c.TxPipeline()
-		for _, command := range r.commands {
-			results = append(results, transaction.Do(ctx, command...))
+		batch := c.Pipeline()
+		if len(r.commands) > 1 {
+			batch = c.TxPipeline()
 		}
-		_, err = transaction.Exec(ctx)
+		if target.group {
+			refusals = groupRefusals
+			batch.Do(ctx, "SELECT", tag.database)
+		}
+		for _, command := range r.commands {
+			results = append(results, batch.Do(ctx, command...))
+		}
+		_, err = batch.Exec(ctx)
 	}
-	outcome, text := classify(results, err)
+	outcome, text := classify(results, err, refusals)
 	if cluster, ok := c.UniversalClient.(*redis.ClusterClient); ok && outcome != acknowledged {
 		cluster.ReloadState(ctx)
 	}
@@ -121,8 +139,8 @@ func (c *client) execute(ctx context.Context, r request) (outcome, string) {
 	return outcome, text
 }
 
-func classify(results []*redis.Cmd, transactionErr error) (outcome, string) {
-	errs := []error{transactionErr}
+func classify(results []*redis.Cmd, batchErr error, refusals []string) (outcome, string) {
+	errs := []error{batchErr}
 	var replies []string
 	for _, result := range results {
 		errs = append(errs, result.Err())
@@ -139,7 +157,7 @@ func classify(results []*redis.Cmd, transactionErr error) (outcome, string) {
 		if !errors.As(err, &reply) {
 			return indeterminate, err.Error()
 		}
-		if code, _, _ := strings.Cut(reply.Error(), " "); !slices.Contains(refusalCodes, code) {
+		if code, _, _ := strings.Cut(reply.Error(), " "); !slices.Contains(refusals, code) {
 			return unexpected, err.Error()
 		}
 	}
@@ -149,7 +167,9 @@ func classify(results []*redis.Cmd, transactionErr error) (outcome, string) {
 	return refused, errs[0].Error()
 }
 
-func (c *client) dialer(source net.IP) func(context.Context, string, string) (net.Conn, error) {
+type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
+
+func (c *client) dialer(source net.IP) dialFunc {
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: source}}
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
 		connection, err := dialer.DialContext(ctx, network, address)

@@ -20,6 +20,7 @@ const pollInterval = 40 * time.Millisecond
 type cluster struct {
 	*options
 	dir     string
+	preload string // The path of the compiled library, if a fault needs it.
 	nodes   []*node
 	network *network
 	tags    tags
@@ -45,22 +46,33 @@ func newCluster(ctx context.Context, opts *options, dir string) (*cluster, error
 	}
 	c.logf = log.New(events, "", log.Lmicroseconds).Printf
 
+	if err := c.compilePreload(); err != nil {
+		return nil, err
+	}
+
 	count := opts.shards * opts.shardNodes
 	c.network = newNetwork(count+2, c.fail)
 	for index := range count {
 		n := &node{cluster: c, index: index, shard: index / opts.shardNodes}
-		for _, port := range []*int{&n.port, &n.busPort} {
+		ports := []*int{&n.port, &n.busPort}
+		if opts.group {
+			ports = append(ports, &n.sentinelPort)
+		}
+		for _, port := range ports {
 			if *port, err = c.network.listen(index); err != nil {
 				return nil, err
 			}
 		}
 		n.admin = redis.NewClient(directOptions(n, 5*time.Second))
+		if opts.group {
+			n.sentinel = newSentinelAdmin(n)
+		}
 		c.nodes = append(c.nodes, n)
 	}
 	return c, nil
 }
 
-// The two parties of cluster clients, which a partition puts on different sides.
+// The two parties of routing clients, which a partition puts on different sides.
 func (c *cluster) majorityClients() int { return len(c.nodes) }
 func (c *cluster) minorityClients() int { return len(c.nodes) + 1 }
 
@@ -108,7 +120,7 @@ func (c *cluster) close() {
 		for _, n := range c.nodes {
 			var text strings.Builder
 			admin := n.admin.WithTimeout(300 * time.Millisecond)
-			for _, args := range [][]any{{"CLUSTER", "INFO"}, {"CLUSTER", "NODES"},
+			for _, args := range [][]any{{"CLUSTER", "INFO"}, c.nodesCommand(),
 				{"CLUSTER", "GETSLOTMIGRATIONS"}, {"INFO", "replication"}} {
 				fmt.Fprintln(&text, admin.Do(context.Background(), args...))
 			}

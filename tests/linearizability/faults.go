@@ -1,19 +1,23 @@
-// The faults. Each begins in a healed cluster, and destroys at most one copy of the data. When a
-// fault returns, the round opens all links and starts the nodes that are down.
+// The faults. Each begins in a healed cluster, and leaves at least one in-sync copy of the data
+// intact. When a fault returns, the round opens all links and starts the nodes that are down.
 
 package main
 
 import (
+	"errors"
+	"strings"
 	"syscall"
 	"time"
 )
 
 type fault struct {
-	name       string
-	inject     func(*round)
-	weight     int
-	anyRole    bool // The victim is sometimes a replica.
-	needsFsync bool
+	name         string
+	inject       func(*round)
+	weight       int
+	anyRole      bool // The victim is sometimes a replica.
+	needsAOF     bool
+	needsFsync   bool
+	needsPreload bool
 }
 
 var allFaults = []fault{
@@ -30,6 +34,12 @@ var allFaults = []fault{
 	{name: "stale-replica", inject: killWithStaleReplica, weight: 1},
 	{name: "successor", inject: suspendSuccessor, weight: 1},
 	{name: "failover", inject: manualFailover, weight: 2},
+	{name: "cut-off", inject: cutOffFromReplicas, weight: 1},
+	{name: "stalls", inject: stallReplica, weight: 1},
+	{name: "slow-disk", inject: slowDisks, weight: 2, needsPreload: true},
+	{name: "clock-skew", inject: skewClock, weight: 2, needsPreload: true},
+	{name: "truncate", inject: truncate, weight: 2, anyRole: true, needsAOF: true},
+	{name: "truncate-all", inject: killAllAndTruncate, weight: 2, needsFsync: true},
 }
 
 func kill(r *round) {
@@ -44,12 +54,7 @@ func killAndRestart(r *round) {
 }
 
 func killAll(r *round) {
-	for _, n := range r.nodes {
-		n.signal(syscall.SIGKILL)
-	}
-	for _, n := range r.nodes {
-		n.kill()
-	}
+	r.killNodes()
 	for _, index := range r.random.Perm(len(r.nodes)) {
 		r.nodes[index].start()
 	}
@@ -156,9 +161,72 @@ func suspendSuccessor(r *round) {
 
 func manualFailover(r *round) {
 	// The server may refuse or abandon a manual failover, for example during a migration.
+	if r.group {
+		n := choose(r.random, r.nodes)
+		r.logf("sent SENTINEL FAILOVER to %v: error %v", n, n.sentinel.Failover(r.ctx, groupName).Err())
+	} else {
+		r.promoteReplica()
+	}
+	r.allowRecovery()
+}
+
+// cutOffFromReplicas leaves the primary its clients and the nodes of the other shards.
+func cutOffFromReplicas(r *round) {
+	state := choose(r.random, []linkState{held, cut})
+	r.logf("separating %v from its replicas; connections are closed: %v", r.primary, state == cut)
+	r.network.set(state, func(from, to int) bool {
+		return (from == r.primary.index || to == r.primary.index) &&
+			max(from, to) < len(r.nodes) && r.nodes[from].shard == r.nodes[to].shard
+	})
+	if r.strong() {
+		r.requireRecovery()
+	} else {
+		r.allowRecovery()
+	}
+}
+
+// stallReplica pauses a replica repeatedly, each time for less than the node timeout. In half of
+// the rounds, the primary then crashes, and its successor needs that replica.
+func stallReplica(r *round) {
+	pause := func() {
+		r.replica.signal(syscall.SIGSTOP)
+		r.sleep(r.nodeTimeout*3/4 + r.upTo(r.nodeTimeout/8))
+		r.replica.signal(syscall.SIGCONT)
+	}
+	if r.strong() {
+		r.require(r.replica.String()+" was not removed for its stalls", func() error {
+			pause()
+			info, err := r.primary.info("CLUSTER", "INFO")
+			if strings.Contains(info["cluster_shard_members"], r.replica.id) {
+				return errors.New("it is still in the in-sync set")
+			}
+			return err
+		})
+	}
+	// A second removal starts a probation.
+	for range 1 + r.random.IntN(4) {
+		r.sleep(r.upTo(r.nodeTimeout / 2))
+		pause()
+	}
+	if r.random.IntN(2) == 0 {
+		r.faultTime = time.Now()
+		kill(r)
+	}
+}
+
+func (r *round) promoteReplica() {
 	_, err := r.replica.call("CLUSTER", "FAILOVER")
 	r.logf("requested a failover to %v: error %v", r.replica, err)
-	r.allowRecovery()
+}
+
+// killNodes kills all nodes at the same time.
+func (c *cluster) killNodes() {
+	for _, n := range c.nodes {
+		n.signal(syscall.SIGKILL)
+	}
+	for _, n := range c.nodes {
+		n.kill()
+	}
 }
 
 func (r *round) isolateVictim(state linkState) {

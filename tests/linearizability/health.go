@@ -18,11 +18,14 @@ func (c *cluster) awaitHealed() (t topology) {
 			return err
 		}
 		checkCopies := c.checkReplicaLinks
-		if c.strong() {
+		if c.usesConsensus() {
 			checkCopies = c.checkInSyncSets
 		}
 		if err := checkCopies(t); err != nil {
 			return err
+		}
+		if c.group {
+			return c.checkSentinels(t.primaries[0])
 		}
 		return checkMigrationsEnded(t)
 	})
@@ -54,7 +57,7 @@ func (c *cluster) agreedTopology() (t topology, err error) {
 	}
 	for _, n := range c.nodes[1:] {
 		if view, err := n.view(); err != nil || !maps.Equal(view, t.view) {
-			return t, cmp.Or(err, fmt.Errorf("CLUSTER NODES differs on %v and %v", first, n))
+			return t, cmp.Or(err, fmt.Errorf("the list of nodes differs on %v and %v", first, n))
 		}
 	}
 	return t, nil
@@ -62,6 +65,10 @@ func (c *cluster) agreedTopology() (t topology, err error) {
 
 func (c *cluster) checkInSyncSets(t topology) error {
 	var voters string
+	consistency := "strong"
+	if !c.strong() {
+		consistency = "async-group"
+	}
 	for shard, primary := range t.primaries {
 		var term string
 		var members []string
@@ -80,7 +87,7 @@ func (c *cluster) checkInSyncSets(t topology) error {
 				state = "serving"
 			}
 			for _, field := range []struct{ name, want string }{
-				{"cluster_consistency", "strong"},
+				{"cluster_consistency", consistency},
 				{"cluster_shard_state", state},
 				{"cluster_shard_term", term},
 				{"cluster_shard_copies", fmt.Sprint(len(members))},

@@ -1,5 +1,5 @@
-// Command linearizability injects faults into a cluster of real server processes, and checks the
-// histories of its clients with Porcupine. See docs/internals/testing.md.
+// Command linearizability injects faults into a cluster or a replication group of real server
+// processes, and checks the histories of its clients with Porcupine. See docs/internals/testing.md.
 package main
 
 import (
@@ -44,7 +44,11 @@ func main() {
 		fmt.Printf("FAILED: %v\noptions: %v\nlogs and histories: %s\n", err, opts, dir)
 		os.Exit(1)
 	}
-	os.RemoveAll(dir)
+	if opts.keep {
+		fmt.Println("logs:", dir)
+	} else {
+		os.RemoveAll(dir)
+	}
 	fmt.Println("passed")
 }
 

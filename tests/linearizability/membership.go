@@ -5,6 +5,7 @@ package main
 import (
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 )
 
@@ -15,6 +16,11 @@ func (c *cluster) firstSlot(shard int) int { return slotCount * shard / c.shards
 func (c *cluster) form() {
 	for _, n := range c.nodes {
 		n.start()
+	}
+	if c.group {
+		c.awaitHealed()
+		c.tags = groupTags
+		return
 	}
 	for shard := range c.shards {
 		first, last := c.firstSlot(shard), c.firstSlot(shard+1)-1
@@ -34,27 +40,43 @@ func (c *cluster) form() {
 
 // replace deletes the files of a node that is down, and adds it to its shard with a new ID.
 func (c *cluster) replace(wiped *node) {
-	for _, n := range c.nodes {
-		if n == wiped {
-			continue
-		}
+	if c.group {
+		// A member returns by itself, before an operator removes its old ID.
+		oldID := wiped.id
+		wiped.startEmpty()
+		c.forget(oldID, c.nodes)
+		return
+	}
+	c.forget(wiped.id, without(c.nodes, wiped))
+	wiped.startEmpty()
+	c.nodes[(wiped.index+1)%len(c.nodes)].meet(wiped)
+	c.replicate(wiped)
+}
+
+func (c *cluster) forget(id string, nodes []*node) {
+	for _, n := range nodes {
 		c.require("the wiped node was not forgotten", func() error {
-			_, err := n.call("CLUSTER", "FORGET", wiped.id)
+			_, err := n.call("CLUSTER", "FORGET", id)
 			if err != nil && strings.Contains(err.Error(), "Unknown node") {
 				return nil
 			}
 			return err
 		})
 	}
-	if !c.ok() {
+}
+
+func (n *node) startEmpty() {
+	if !n.cluster.ok() {
 		return
 	}
-	if err := os.RemoveAll(wiped.dir()); err != nil {
-		c.fail(err)
+	if err := os.RemoveAll(n.dir()); err != nil {
+		n.cluster.fail(err)
 	}
-	wiped.start()
-	c.nodes[(wiped.index+1)%len(c.nodes)].meet(wiped)
-	c.replicate(wiped)
+	n.start()
+}
+
+func without(nodes []*node, omitted *node) []*node {
+	return slices.DeleteFunc(slices.Clone(nodes), func(n *node) bool { return n == omitted })
 }
 
 func (n *node) meet(other *node) {

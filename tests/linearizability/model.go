@@ -16,7 +16,7 @@ const (
 	register kind = "register"
 	counter  kind = "counter"
 	list     kind = "list"
-	pair     kind = "pair" // Two registers that transactions and scripts change together.
+	pair     kind = "pair" // Two registers that MSET, transactions and scripts change together.
 )
 
 var kinds = []kind{register, counter, list, pair}
@@ -86,7 +86,7 @@ func writeRequests(kind kind, key string, id int) []request {
 	case list:
 		return []request{rpush(key, value), rpush(key, value), lpop(key)}
 	default:
-		return []request{setBoth(key, value), shift(key, value)}
+		return []request{setBoth(key, value), mset(key, value), shift(key, value)}
 	}
 }
 
@@ -145,6 +145,13 @@ func setBoth(key, value string) request {
 		*s = state{value, value}
 		return orNil(old.first) + " " + orNil(old.second)
 	}, command{"SET", key, value, "GET"}, command{"SET", secondKey(key), value, "GET"})
+}
+
+func mset(key, value string) request {
+	return newRequest(writes, func(s *state) string {
+		*s = state{value, value}
+		return "OK"
+	}, command{"MSET", key, value, secondKey(key), value})
 }
 
 func shift(key, value string) request {

@@ -22,6 +22,10 @@ type node struct {
 	id            string
 	admin         *redis.Client
 	process       *process // Nil while the node is down.
+
+	// These fields are set only in a group.
+	sentinelPort int
+	sentinel     *redis.SentinelClient
 }
 
 type process struct {
@@ -112,6 +116,9 @@ func (n *node) spawn() error {
 	defer log.Close()
 	p := &process{Cmd: exec.Command(n.cluster.server, n.arguments()...), done: make(chan struct{})}
 	p.Dir, p.Stdout, p.Stderr = n.dir(), log, log
+	if n.cluster.preload != "" {
+		p.Env = append(os.Environ(), "LD_PRELOAD="+n.cluster.preload)
+	}
 	// Pdeathsig ends the server even if this program is killed.
 	p.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	if err := p.Start(); err != nil {
@@ -133,14 +140,19 @@ func (n *node) arguments() []string {
 	c := n.cluster
 	args := strings.Fields(fmt.Sprintf(`
 		--bind %[1]v --bind-source-addr %[1]v --port %[2]d --cluster-port %[3]d
-		--cluster-enabled yes --cluster-announce-ip 127.0.0.1
+		--cluster-announce-ip 127.0.0.1
 		--cluster-announce-port %[2]d --cluster-announce-bus-port %[3]d
 		--cluster-node-timeout %[4]d --threads %[5]d
 		--cluster-allow-replica-migration no --cluster-replica-validity-factor 0
 		--repl-diskless-sync-delay 0 --repl-ping-replica-period 1`,
 		partyIP(n.index), n.port, n.busPort, c.nodeTimeout.Milliseconds(), c.threads))
-	if c.strong() {
-		args = append(args, "--cluster-consistency", "strong")
+	switch {
+	case c.group:
+		args = append(args, n.groupArguments()...)
+	case c.strong():
+		args = append(args, "--cluster-enabled", "yes", "--cluster-consistency", "strong")
+	default:
+		args = append(args, "--cluster-enabled", "yes")
 	}
 	if c.persistence != "none" {
 		args = append(args, "--appendonly", "yes", "--appendfsync", c.persistence)

@@ -15,18 +15,23 @@ import (
 
 type options struct {
 	server, mode, persistence, dir      string
+	preloadSource                       string
 	seed                                uint64
 	nodeTimeout, timeLimit, healTimeout time.Duration
 	shards, shardNodes, threads         int
 	failovers, rate, migrationPercent   int
 	faults                              []fault
 	expectViolation, keepGoing, verbose bool
+	group, keep                         bool
 }
 
 func parseOptions() (*options, error) {
 	o := &options{}
 	flag.StringVar(&o.server, "server", "", "path of the server binary")
 	flag.StringVar(&o.mode, "mode", "strong", "strong or async")
+	flag.BoolVar(&o.group, "group", false, "test a replication group with Sentinel clients")
+	flag.StringVar(&o.preloadSource, "preload", "tests/it/support/preload.c",
+		"source of the library that slows disks and skews clocks")
 	flag.StringVar(&o.persistence, "persistence", "", "none, everysec or always (default: by seed)")
 	flag.StringVar(&o.dir, "dir", "", "parent of the data directory (default: $TMPDIR)")
 	flag.Uint64Var(&o.seed, "seed", 0, "seed of the settings and faults (default: random)")
@@ -41,6 +46,7 @@ func parseOptions() (*options, error) {
 	flag.IntVar(&o.migrationPercent, "migrations", 35, "percentage of rounds that migrate a slot")
 	flag.BoolVar(&o.expectViolation, "expect-violation", false, "pass only after a violation")
 	flag.BoolVar(&o.keepGoing, "keep-going", false, "continue after a violation; fail at the end")
+	flag.BoolVar(&o.keep, "keep", false, "keep the logs of a run that passes")
 	flag.BoolVar(&o.verbose, "v", false, "print each event")
 	names := flag.String("faults", "", "comma-separated subset of "+faultNames())
 	flag.Parse()
@@ -49,7 +55,9 @@ func parseOptions() (*options, error) {
 	o.seed = cmp.Or(o.seed, 1+rand.Uint64N(1e9))
 	o.persistence = cmp.Or(o.persistence, persistences[o.seed%3])
 	o.threads = cmp.Or(o.threads, 1+int(o.seed%2))
-	if o.strong() {
+	if o.group {
+		o.shards = cmp.Or(o.shards, 1)
+	} else if o.strong() {
 		o.shards = cmp.Or(o.shards, 2)
 	} else {
 		// An election in the default mode needs a majority of the primaries.
@@ -62,8 +70,10 @@ func parseOptions() (*options, error) {
 		return nil, errors.New("-mode must be strong or async")
 	case !slices.Contains(persistences, o.persistence):
 		return nil, errors.New("-persistence must be none, everysec or always")
-	case o.shardNodes < 2 || o.strong() && o.shardNodes < 3:
-		return nil, errors.New("-shard-nodes must be at least 3, or 2 in async mode")
+	case o.shardNodes < 2 || o.usesConsensus() && o.shardNodes < 3:
+		return nil, errors.New("-shard-nodes must be at least 3, or 2 for a cluster in async mode")
+	case o.group && o.shards != 1:
+		return nil, errors.New("a group has one shard")
 	case o.shards < 1 || o.shards*o.shardNodes > 100:
 		return nil, errors.New("the cluster must have at least one shard and at most 100 nodes")
 	case o.rate < 1 || o.nodeTimeout < time.Millisecond || o.timeLimit <= 0:
@@ -79,8 +89,14 @@ func parseOptions() (*options, error) {
 
 func (o *options) strong() bool { return o.mode == "strong" }
 
+func (o *options) usesConsensus() bool { return o.strong() || o.group }
+
 func (o *options) String() string {
+	layout := fmt.Sprint("-shards ", o.shards)
+	if o.group {
+		layout = "-group"
+	}
 	return fmt.Sprintf(
-		"-seed %d -mode %s -shards %d -shard-nodes %d -threads %d -persistence %s -node-timeout %v",
-		o.seed, o.mode, o.shards, o.shardNodes, o.threads, o.persistence, o.nodeTimeout)
+		"-seed %d -mode %s %s -shard-nodes %d -threads %d -persistence %s -node-timeout %v",
+		o.seed, o.mode, layout, o.shardNodes, o.threads, o.persistence, o.nodeTimeout)
 }

@@ -22,6 +22,7 @@ type report struct {
 type faultReport struct {
 	rounds, failovers int
 	outages           []time.Duration
+	longestGap        time.Duration
 }
 
 func newReport() *report {
@@ -32,6 +33,7 @@ func (p *report) add(r *round) {
 	f := p.faults[r.fault.name]
 	p.rounds++
 	f.rounds++
+	f.longestGap = max(f.longestGap, r.gap)
 	// This is a lower bound: it counts at most one failover for each shard, and no re-election.
 	for shard, primary := range r.before.primaries {
 		if primary != r.after.primaries[shard] || primary == r.primary && r.successor != nil {
@@ -64,11 +66,11 @@ func (p *report) print() {
 	if p.rounds == 0 {
 		return
 	}
-	fmt.Printf("%-18s %6s %9s  writes resumed after (median, p95, maximum)\n",
-		"fault", "rounds", "failovers")
+	fmt.Printf("%-18s %6s %9s %11s  writes resumed after (median, p95, maximum)\n",
+		"fault", "rounds", "failovers", "longest gap")
 	for _, name := range slices.Sorted(maps.Keys(p.faults)) {
 		f := p.faults[name]
-		fmt.Printf("%-18s %6d %9d", name, f.rounds, f.failovers)
+		fmt.Printf("%-18s %6d %9d %8d ms", name, f.rounds, f.failovers, f.longestGap.Milliseconds())
 		if count := len(f.outages); count > 0 {
 			slices.Sort(f.outages)
 			for _, index := range []int{count / 2, count * 95 / 100, count - 1} {

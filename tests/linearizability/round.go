@@ -24,6 +24,7 @@ type round struct {
 	faultTime        time.Time
 	successor        *node         // The first other node that acknowledged a write.
 	outage           time.Duration // The time from the fault until that write.
+	gap              time.Duration // The longest time in which the shard acknowledged no write.
 }
 
 func runRound(c *cluster, number int, f fault, archive *archive, report *report) {
@@ -31,6 +32,7 @@ func runRound(c *cluster, number int, f fault, archive *archive, report *report)
 	shard := r.random.IntN(c.shards)
 	r.workload = startWorkload(c, number, shard, r.random)
 	r.awaitWrites()
+	checkTTL := r.watchTTL(shard)
 	if r.before = c.awaitHealed(); c.ok() {
 		r.inject(shard)
 	}
@@ -42,6 +44,9 @@ func runRound(c *cluster, number int, f fault, archive *archive, report *report)
 	r.after = c.awaitHealed()
 	r.awaitWrites()
 	r.workload.stop()
+	r.gap = r.workload.longestGap(c.tags.fixed[shard])
+	c.logf("round %d has ended: %s; the longest gap between writes was %v", number, f.name, r.gap)
+	checkTTL()
 
 	archive.verifySample(c, r.random)
 	archive.add(r.workload)
@@ -70,12 +75,12 @@ func (r *round) inject(shard int) {
 	r.fault.inject(r)
 }
 
-// awaitWrites requires a new acknowledged write in each slot, so no round passes without writes.
+// awaitWrites requires a new acknowledged write for each tag, so no round passes without writes.
 func (r *round) awaitWrites() {
 	since := time.Now()
 	r.sleep(observationTime)
 	for _, tag := range append([]tag{r.tags.moving}, r.tags.fixed...) {
-		r.require(fmt.Sprintf("no write to slot %d was acknowledged", tag.slot), func() error {
+		r.require(fmt.Sprintf("no write to %s was acknowledged", tag.name), func() error {
 			_, err := r.workload.firstWrite(func(op operation) bool {
 				return op.object.tag == tag && op.called.After(since)
 			})

@@ -35,7 +35,7 @@ func (s *schedule) next() fault {
 
 func selectFaults(names, persistence string) (selected []fault, err error) {
 	usable := slices.DeleteFunc(slices.Clone(allFaults), func(f fault) bool {
-		return f.needsFsync && persistence != "always"
+		return f.needsFsync && persistence != "always" || f.needsAOF && persistence == "none"
 	})
 	if names == "" {
 		return usable, nil
@@ -43,7 +43,7 @@ func selectFaults(names, persistence string) (selected []fault, err error) {
 	for name := range strings.SplitSeq(names, ",") {
 		index := slices.IndexFunc(usable, func(f fault) bool { return f.name == name })
 		if index < 0 {
-			return nil, fmt.Errorf("the fault %q is unknown or needs -persistence always", name)
+			return nil, fmt.Errorf("the fault %q is unknown or needs another -persistence", name)
 		}
 		selected = append(selected, usable[index])
 	}

@@ -9,10 +9,10 @@ import (
 	"time"
 )
 
-// A tag is a hash tag with its slot.
+// A tag is the place of some keys: a hash tag with its slot, or a database of a group.
 type tag struct {
-	name string
-	slot int
+	name           string
+	slot, database int
 }
 
 // tags has the hash tags of all keys. Each shard keeps one slot, so that the availability of the
@@ -24,7 +24,7 @@ type tags struct {
 
 func (c *cluster) chooseTags() (result tags) {
 	for number := 0; c.ok() && len(result.fixed) < c.shards; number++ {
-		t := tag{name: fmt.Sprint("t", number)}
+		t := tag{name: fmt.Sprintf("{t%d}", number)}
 		t.slot, _ = strconv.Atoi(c.nodes[0].retry("CLUSTER", "KEYSLOT", t.name))
 		shard := len(result.fixed)
 		inShard := c.firstSlot(shard) <= t.slot && t.slot < c.firstSlot(shard+1)

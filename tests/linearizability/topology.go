@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// A view is the reply to CLUSTER NODES, by node ID.
+// A view is the reply to CLUSTER NODES or CLUSTER MEMBERS, by node ID.
 type view map[string]nodeEntry
 
 type nodeEntry struct {
@@ -36,8 +36,15 @@ func (t topology) owner(slot int) *node {
 	return nil
 }
 
+func (c *cluster) nodesCommand() command {
+	if c.group {
+		return command{"CLUSTER", "MEMBERS"}
+	}
+	return command{"CLUSTER", "NODES"}
+}
+
 func (n *node) view() (view, error) {
-	text, err := n.call("CLUSTER", "NODES")
+	text, err := n.call(n.cluster.nodesCommand()...)
 	result := view{}
 	for line := range strings.Lines(text) {
 		if fields := strings.Fields(line); len(fields) >= 8 {

@@ -50,7 +50,7 @@ type workload struct {
 	history             []operation
 }
 
-// startWorkload starts cluster clients, and a writer and a reader on each node of a shard.
+// startWorkload starts routing clients, and a writer and a reader on each node of a shard.
 func startWorkload(c *cluster, round, shard int, random *rand.Rand) *workload {
 	w := &workload{cluster: c, round: round}
 	w.active, w.indeterminateWrites = map[tag][]object{}, map[object]int{}
@@ -61,8 +61,8 @@ func startWorkload(c *cluster, round, shard int, random *rand.Rand) *workload {
 		}
 	}
 	pinnedWorkers := 2 * c.shardNodes
-	clusterWorkers := pinnedWorkers + 2
-	interval := time.Second * time.Duration(pinnedWorkers+clusterWorkers) / time.Duration(c.rate)
+	routingWorkers := pinnedWorkers + 2
+	interval := time.Second * time.Duration(pinnedWorkers+routingWorkers) / time.Duration(c.rate)
 	start := func(client *client, tags []tag, writePercent int) {
 		own := rand.New(rand.NewPCG(random.Uint64(), 0))
 		w.adopt(client)
@@ -76,7 +76,7 @@ func startWorkload(c *cluster, round, shard int, random *rand.Rand) *workload {
 	// A client with the short timeout finds a new primary early. A client with the long timeout
 	// receives the replies that a node has held during a fault.
 	short, long := c.nodeTimeout/2, 10*c.nodeTimeout
-	for index := range clusterWorkers {
+	for index := range routingWorkers {
 		party, timeout := c.majorityClients(), short
 		if index < 2 {
 			party = c.minorityClients()
@@ -84,7 +84,7 @@ func startWorkload(c *cluster, round, shard int, random *rand.Rand) *workload {
 		if index%3 == 0 {
 			timeout = long
 		}
-		start(newClusterClient(c, party, timeout), all, 60)
+		start(newRoutingClient(c, party, timeout), all, 60)
 	}
 	local := append(slices.Repeat([]tag{c.tags.fixed[shard]}, 4), c.tags.moving)
 	for _, n := range c.nodesOf(shard) {
@@ -165,6 +165,21 @@ func (w *workload) firstWrite(matches func(operation) bool) (operation, error) {
 	return operation{}, fmt.Errorf("see round-%d.txt for the replies", w.round)
 }
 
+// longestGap returns the longest time between two acknowledged writes, after the workload has
+// stopped.
+func (w *workload) longestGap(tag tag) (gap time.Duration) {
+	var last time.Time
+	for _, op := range w.history {
+		if op.isAcknowledgedWrite() && op.object.tag == tag {
+			if !last.IsZero() {
+				gap = max(gap, op.ended.Sub(last))
+			}
+			last = op.ended
+		}
+	}
+	return gap
+}
+
 func (w *workload) activeObject(tag tag, index int) object {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
@@ -176,14 +191,14 @@ func (w *workload) activeObject(tag tag, index int) object {
 }
 
 func (w *workload) newObject(kind kind, tag tag) object {
-	key := fmt.Sprintf("%s{%s}:%d:%s:%d", keyPrefix, tag.name, w.round, kind, len(w.objects))
+	key := fmt.Sprintf("%s%s:%d:%s:%d", keyPrefix, tag.name, w.round, kind, len(w.objects))
 	w.objects = append(w.objects, object{kind, tag, key})
 	return object{kind, tag, key}
 }
 
 func (c *cluster) perform(client *client, o object, r request) operation {
 	op := operation{request: r, object: o, client: client, called: time.Now()}
-	op.outcome, op.reply = client.execute(c.ctx, r)
+	op.outcome, op.reply = client.execute(c, o.tag, r)
 	op.ended = time.Now()
 	if op.outcome == unexpected {
 		c.fail(fmt.Errorf("unexpected result of %v on %s: %s", r.commands, client.name, op.reply))
