@@ -36,7 +36,7 @@ var allFaults = []fault{
 	{name: "failover", inject: manualFailover, weight: 2},
 	{name: "cut-off", inject: cutOffFromReplicas, weight: 1},
 	{name: "stalls", inject: stallReplica, weight: 1},
-	{name: "slow-disk", inject: slowDisks, weight: 2, needsPreload: true},
+	{name: "slow-disk", inject: slowDisks, weight: 1, needsPreload: true},
 	{name: "clock-skew", inject: skewClock, weight: 2, needsPreload: true},
 	{name: "truncate", inject: truncate, weight: 2, anyRole: true, needsAOF: true},
 	{name: "truncate-all", inject: killAllAndTruncate, weight: 2, needsFsync: true},
