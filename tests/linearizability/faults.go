@@ -28,6 +28,7 @@ var allFaults = []fault{
 	{name: "restart", inject: restart, weight: 1, anyRole: true},
 	{name: "suspend", inject: suspend, weight: 3, anyRole: true},
 	{name: "partition", inject: partition, weight: 3, anyRole: true},
+	{name: "reject", inject: partitionWithRefusals, weight: 2},
 	{name: "one-way", inject: partitionOneWay, weight: 2, anyRole: true},
 	{name: "random-links", inject: holdRandomLinks, weight: 1},
 	{name: "unreplicated-write", inject: unreplicatedWrite, weight: 1},
@@ -88,6 +89,14 @@ func suspend(r *round) {
 
 func partition(r *round) {
 	r.isolateVictim(choose(r.random, []linkState{held, cut}))
+	r.requireRecovery()
+}
+
+// partitionWithRefusals acts as a firewall that rejects connections. The replicas take the primary
+// for dead, so only their promises keep them from serving while it has a lease.
+func partitionWithRefusals(r *round) {
+	r.network.setRefusing(r.primary.index, true)
+	r.isolateVictim(cut)
 	r.requireRecovery()
 }
 

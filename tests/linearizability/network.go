@@ -4,10 +4,12 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net"
 	"sync"
+	"syscall"
 	"time"
 )
 
@@ -29,12 +31,15 @@ type network struct {
 	changed     *sync.Cond
 	links       map[link]linkState
 	connections map[net.Conn]link
+	listeners   map[int][]*net.TCPListener // By node.
+	refusing    map[int]bool               // By node.
 }
 
 func newNetwork(parties int, fail func(error)) *network {
 	n := &network{parties: parties, fail: fail}
 	n.changed = sync.NewCond(&n.mutex)
 	n.links, n.connections = map[link]linkState{}, map[net.Conn]link{}
+	n.listeners, n.refusing = map[int][]*net.TCPListener{}, map[int]bool{}
 	return n
 }
 
@@ -49,6 +54,7 @@ func (n *network) listen(node int) (port int, err error) {
 		port = first + rand.IntN(count)
 		var listener net.Listener
 		if listener, err = net.Listen("tcp4", fmt.Sprint("127.0.0.1:", port)); err == nil {
+			n.listeners[node] = append(n.listeners[node], listener.(*net.TCPListener))
 			go n.accept(listener, node, port)
 			break
 		}
@@ -75,7 +81,49 @@ func (n *network) set(state linkState, selected func(from, to int) bool) {
 	n.changed.Broadcast()
 }
 
-func (n *network) heal() { n.set(open, func(_, _ int) bool { return true }) }
+// setRefusing makes the ports of a node refuse new connections, or accept them again. Other nodes
+// take a refusal as a sign that the process has ended, and start an election earlier.
+func (n *network) setRefusing(node int, refuses bool) {
+	n.mutex.Lock()
+	defer n.mutex.Unlock()
+	if n.refusing[node] == refuses {
+		return
+	}
+	n.refusing[node] = refuses
+	for _, listener := range n.listeners[node] {
+		if err := setListening(listener, !refuses); err != nil {
+			n.fail(fmt.Errorf("could not change the listener %v: %w", listener.Addr(), err))
+		}
+	}
+	n.changed.Broadcast()
+}
+
+// setListening keeps the socket bound. Without SO_REUSEADDR, no other process can take its port.
+func setListening(listener *net.TCPListener, listens bool) (result error) {
+	socket, err := listener.SyscallConn()
+	if err != nil {
+		return err
+	}
+	err = socket.Control(func(descriptor uintptr) {
+		fd := int(descriptor)
+		setReuse := func(value int) error {
+			return syscall.SetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_REUSEADDR, value)
+		}
+		if listens {
+			result = errors.Join(setReuse(1), syscall.Listen(fd, syscall.SOMAXCONN))
+		} else {
+			result = errors.Join(setReuse(0), syscall.Shutdown(fd, syscall.SHUT_RD))
+		}
+	})
+	return errors.Join(err, result)
+}
+
+func (n *network) heal() {
+	for party := range n.parties {
+		n.setRefusing(party, false)
+	}
+	n.set(open, func(_, _ int) bool { return true })
+}
 
 func (n *network) isCut(l link) bool {
 	return n.links[l] == cut || n.links[link{l.to, l.from}] == cut
@@ -84,11 +132,22 @@ func (n *network) isCut(l link) bool {
 func (n *network) accept(listener net.Listener, node, port int) {
 	for {
 		caller, err := listener.Accept()
-		if err != nil {
+		if errors.Is(err, syscall.EINVAL) {
+			n.awaitListening(node)
+			continue
+		} else if err != nil {
 			n.fail(err)
 			return
 		}
 		go n.proxy(caller, node, port)
+	}
+}
+
+func (n *network) awaitListening(node int) {
+	n.mutex.Lock()
+	defer n.mutex.Unlock()
+	for n.refusing[node] {
+		n.changed.Wait()
 	}
 }
 

@@ -63,6 +63,7 @@ func (n *node) start() {
 	if n.process != nil || !n.cluster.ok() {
 		return
 	}
+	n.cluster.network.setRefusing(n.index, false)
 	if err := n.spawn(); err != nil {
 		n.cluster.fail(fmt.Errorf("could not start %v: %w", n, err))
 		return
@@ -88,8 +89,13 @@ func (n *node) kill() {
 	if n.process != nil {
 		n.signal(syscall.SIGKILL)
 		<-n.process.done
-		n.process = nil
+		n.exited()
 	}
+}
+
+func (n *node) exited() {
+	n.process = nil
+	n.cluster.network.setRefusing(n.index, true)
 }
 
 func (n *node) shutDown() {
@@ -97,7 +103,7 @@ func (n *node) shutDown() {
 	n.cluster.require(n.String()+" did not shut down", func() error {
 		select {
 		case <-n.process.done:
-			n.process = nil
+			n.exited()
 			return nil
 		default:
 			return errors.New("the process is still running")
