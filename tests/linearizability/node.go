@@ -22,6 +22,10 @@ type node struct {
 	id            string
 	admin         *redis.Client
 	process       *process // Nil while the node is down.
+
+	// These fields are set only in a group.
+	sentinelPort int
+	sentinel     *redis.SentinelClient
 }
 
 type process struct {
@@ -59,6 +63,7 @@ func (n *node) start() {
 	if n.process != nil || !n.cluster.ok() {
 		return
 	}
+	n.cluster.network.setRefusing(n.index, false)
 	if err := n.spawn(); err != nil {
 		n.cluster.fail(fmt.Errorf("could not start %v: %w", n, err))
 		return
@@ -84,8 +89,13 @@ func (n *node) kill() {
 	if n.process != nil {
 		n.signal(syscall.SIGKILL)
 		<-n.process.done
-		n.process = nil
+		n.exited()
 	}
+}
+
+func (n *node) exited() {
+	n.process = nil
+	n.cluster.network.setRefusing(n.index, true)
 }
 
 func (n *node) shutDown() {
@@ -93,7 +103,7 @@ func (n *node) shutDown() {
 	n.cluster.require(n.String()+" did not shut down", func() error {
 		select {
 		case <-n.process.done:
-			n.process = nil
+			n.exited()
 			return nil
 		default:
 			return errors.New("the process is still running")
@@ -112,6 +122,9 @@ func (n *node) spawn() error {
 	defer log.Close()
 	p := &process{Cmd: exec.Command(n.cluster.server, n.arguments()...), done: make(chan struct{})}
 	p.Dir, p.Stdout, p.Stderr = n.dir(), log, log
+	if n.cluster.preload != "" {
+		p.Env = append(os.Environ(), "LD_PRELOAD="+n.cluster.preload)
+	}
 	// Pdeathsig ends the server even if this program is killed.
 	p.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	if err := p.Start(); err != nil {
@@ -133,14 +146,19 @@ func (n *node) arguments() []string {
 	c := n.cluster
 	args := strings.Fields(fmt.Sprintf(`
 		--bind %[1]v --bind-source-addr %[1]v --port %[2]d --cluster-port %[3]d
-		--cluster-enabled yes --cluster-announce-ip 127.0.0.1
+		--cluster-announce-ip 127.0.0.1
 		--cluster-announce-port %[2]d --cluster-announce-bus-port %[3]d
 		--cluster-node-timeout %[4]d --threads %[5]d
 		--cluster-allow-replica-migration no --cluster-replica-validity-factor 0
 		--repl-diskless-sync-delay 0 --repl-ping-replica-period 1`,
 		partyIP(n.index), n.port, n.busPort, c.nodeTimeout.Milliseconds(), c.threads))
-	if c.strong() {
-		args = append(args, "--cluster-consistency", "strong")
+	switch {
+	case c.group:
+		args = append(args, n.groupArguments()...)
+	case c.strong():
+		args = append(args, "--cluster-enabled", "yes", "--cluster-consistency", "strong")
+	default:
+		args = append(args, "--cluster-enabled", "yes")
 	}
 	if c.persistence != "none" {
 		args = append(args, "--appendonly", "yes", "--appendfsync", c.persistence)
