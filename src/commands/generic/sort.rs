@@ -515,7 +515,7 @@ fn sort_with_lookups(
     let by = options.by.iter().flat_map(|by| elements.iter().map(move |element| (element, by)));
     let mut lookups = by.chain(selected().flat_map(|it| get.iter().map(move |p| (it, p))));
     if cx.ks.is_logged()
-        && list.len() > 0
+        && !list.is_empty()
         && lookups.any(|(element, it)| it.names_expired_field(&cx.ks, element, &mut name))
     {
         cx.ks.propagate_as_delete(&cx.ks.key(destination));

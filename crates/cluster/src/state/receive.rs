@@ -337,6 +337,11 @@ impl Cluster {
                 self.delete_node(peer); // The handshake reached this node itself.
                 return false;
             }
+            if self.is_managed() && self.is_blacklisted(&header.sender) {
+                // A removed node that has been started again would enter the in-sync set.
+                self.delete_node(peer);
+                return false;
+            }
             if let Some(known) = sender.filter(|known| *known != peer) {
                 self.update_address(known, link, header);
                 self.delete_node(peer);

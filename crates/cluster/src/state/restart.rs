@@ -182,6 +182,7 @@ impl Cluster {
             self.request_save(true);
             self.request_state_update();
         } else if elapsed > self.settings.node_timeout
+            && !self.is_managed()
             && let Some(recovery) = &mut self.recovery
             && !std::mem::replace(&mut recovery.has_logged_wait, true)
         {
