@@ -100,6 +100,10 @@ pub(super) fn restart_from_files(plan: &Plan, deployment: &mut Deployment<'_>, r
         } else {
             deployment.servers[node].kill();
         }
+        if plan.has(Feature::Group) {
+            let file = deployment.servers[node].dir().join("nodes.conf.consensus");
+            std::fs::remove_file(file).expect("a member has this file");
+        }
         deployment.start_again(node);
         let after = digests(&deployment.servers[node]);
         let keys = before.keys().chain(after.keys());
