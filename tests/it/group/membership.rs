@@ -102,7 +102,12 @@ fn member_with_unrelated_data_is_reported_and_can_be_removed() {
     group.nodes.push(stranger);
     group.start_again(3);
     let [first, stranger] = [0, 3].map(|node| address(&group.nodes[node]));
-    group.wait_until("the node is known", || (0..4).all(|it| group.info(it, "known_nodes") == "4"));
+    // `cluster_known_nodes` would count a handshake, which the tool does not see.
+    let ids = [0, 1, 2, 3].map(|node| group.id(node));
+    group.wait_until("all nodes know each other", || {
+        let views = [0, 1, 2, 3].map(|node| group.call(node, "CLUSTER MEMBERS"));
+        views.iter().all(|view| ids.iter().all(|id| view.contains(id)))
+    });
     assert!(!finish(spawn(&format!("status {first}")))["error"].is_null());
     succeed(&format!("remove-node {first} {stranger}"));
     assert!(group.call(3, "INFO keyspace").contains("keys=1,"));
