@@ -231,17 +231,18 @@ fn replicas_take_over_from_a_primary_that_has_removed_them() {
 #[ignore = "slow"]
 fn primary_without_a_lease_serves_nothing_and_releases_blocked_clients() {
     let cluster = start_with_network();
+    // The client blocks first, because the lease can lapse as soon as a link is held.
+    let mut blocked = cluster.nodes[0].client();
+    blocked.send(&["BLPOP", "{b}list", "0"]).expect("sent");
+    wait_until("the client blocks", || {
+        cluster.call(0, "INFO clients").contains("blocked_clients:1")
+    });
     cluster.set_links(LinkState::Held, 2, &[4]);
     for node in [2, 4] {
         assert_eq!(cluster.call(node, "CONFIG SET cluster-replica-no-failover yes"), "+OK");
     }
     cluster.set_links(LinkState::Held, 0, &[2, 4]);
     cluster.wait_for_info(0, "shard_copies", "1");
-    let mut blocked = cluster.nodes[0].client();
-    blocked.send(&["BLPOP", "{b}list", "0"]).expect("sent");
-    wait_until("the client blocks", || {
-        cluster.call(0, "INFO clients").contains("blocked_clients:1")
-    });
     // The old primary never learns of the election, so only its lease prevents a stale read.
     cluster.set_links(LinkState::Held, 0, &[1, 3, 5]);
     cluster.set_links(LinkState::Open, 2, &[4]);

@@ -102,15 +102,16 @@ fn healthy_shard_continues_and_takes_the_slots_of_a_lost_one() {
 fn later_history_wins_over_a_longer_log() {
     let mut cluster = Cluster::start(1, 3, "--appendonly yes");
     // The first primary logs a large write that no replica receives.
-    (1..3).for_each(|node| cluster.nodes[node].signal(rustix::process::Signal::STOP));
-    let mut writer = cluster.nodes[0].client();
-    assert_eq!(cluster.call(0, "CLIENT KILL TYPE replica"), ":2");
-    writer.send(&["SET", "key", &"x".repeat(100_000)]).expect("sent");
-    wait_until("the write is logged", || cluster.call(0, "INFO keyspace").contains("keys=1"));
-    let incr = cluster.nodes[0].dir().join("appendonlydir/appendonly.aof.1.incr.aof");
-    wait_until("the AOF has it", || incr.metadata().is_ok_and(|it| it.len() > 100_000));
-    cluster.nodes[0].kill();
-    (1..3).for_each(|node| cluster.nodes[node].signal(rustix::process::Signal::CONT));
+    let [primary, first, second] = &mut cluster.nodes[..] else { unreachable!() };
+    let write_and_crash = || {
+        let mut writer = primary.client();
+        assert_eq!(writer.call(&["CLIENT", "KILL", "TYPE", "replica"]).to_string(), ":2");
+        writer.send(&["SET", "key", &"x".repeat(100_000)]).expect("sent");
+        let incr = primary.dir().join("appendonlydir/appendonly.aof.1.incr.aof");
+        wait_until("the AOF has it", || incr.metadata().is_ok_and(|it| it.len() > 100_000));
+        primary.kill();
+    };
+    first.while_stopped(|| second.while_stopped(write_and_crash));
     assert_eq!(cluster.call(cluster.wait_for_primary(&[1, 2]), "SET key acknowledged"), "+OK");
     (1..3).for_each(|node| cluster.nodes[node].kill());
     (0..3).for_each(|node| cluster.start_again(node));
