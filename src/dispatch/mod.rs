@@ -66,7 +66,7 @@ pub use monitor::feed_monitors_from_primary;
 pub use offload::{Pool, spawn_on_pool};
 pub use process::process;
 pub use redirect::blocked_client_redirect;
-pub use replay::{ParallelReplay, ReplayBatch, ReplayCommand, ReplayResult, ReplayStop, TaskStart};
+pub use replay::{ParallelReplay, ReplayBatch, ReplayCommand, ReplayResult, ReplayStop};
 pub use replay_task::ReplayTaskResult;
 pub use task::{TASK_SLICE_US, Task, TaskProgress, complete_when_quiescent};
 pub use wait::{WaitReason, WouldBlock};

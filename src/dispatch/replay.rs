@@ -46,16 +46,6 @@ pub(super) enum ReplaySource {
     Primary,
 }
 
-/// Whether a command of the primary may be left to a [task](super::replay_task).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TaskStart {
-    Never,
-    Always,
-    /// Earlier commands of its transaction have run. It may be left to a task unless they have
-    /// unblocked a client, which would see a part of the transaction.
-    InTransaction,
-}
-
 /// Why a replay has stopped at a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplayStop {
@@ -91,6 +81,7 @@ impl ReplayCommand {
     /// Returns `true` if key locks are sufficient for the command.
     pub fn locks_only_keys(&self) -> bool {
         matches!(self.command.spec.run, Run::OnShard(_) | Run::Extending(_))
+            || self.command.spec.publishes()
     }
 }
 
@@ -273,11 +264,8 @@ impl Executor {
             }
             count += 1;
         }
-        let start = |_| match source {
-            ReplaySource::Node => TaskStart::Always,
-            _ => TaskStart::Never,
-        };
-        let result = self.replay_window(client, &commands[..count], args, source, start);
+        let may_stop = |_| source == ReplaySource::Node;
+        let result = self.replay_window(client, &commands[..count], args, source, may_stop);
         self.commit();
         result.map_or_else(|(index, _)| index, |()| count)
     }
@@ -289,7 +277,7 @@ impl Executor {
         window: &[ReplayCommand],
         args: &impl Fn(usize) -> Args<'a>,
         source: ReplaySource,
-        start: impl Fn(usize) -> TaskStart,
+        may_stop: impl Fn(usize) -> bool,
     ) -> ReplayResult {
         let shards = &self.server.engine.store.shards;
         let parts = || {
@@ -300,7 +288,7 @@ impl Executor {
         parts().for_each(|(db, key)| db.prefetch_entry(key.slot, key.hash));
         if let Some(tier) = self.server.engine.store.tier {
             for (index, entry) in window.iter().enumerate() {
-                if start(index) == TaskStart::Never {
+                if !may_stop(index) {
                     let ks = &mut self.keyspace(entry.db);
                     cold_values::request(ks, tier, client, (entry.command, &args(index)));
                 }
@@ -312,31 +300,28 @@ impl Executor {
             client.db = entry.db;
             self.keys.clear();
             self.keys.extend(entry.key.map(|(_, key)| key));
-            let (call, may_stop) = ((entry.command, &args(index)), self.may_stop(start(index)));
-            self.replay_locked(client, call, &mut out, source, may_stop).map_err(|it| (index, it))
+            self.replay_locked(
+                client,
+                (entry.command, &args(index)),
+                &mut out,
+                source,
+                may_stop(index),
+            )
+            .map_err(|stop| (index, stop))
         });
         client.cold_reads = None;
         result
     }
 
-    #[inline]
-    fn may_stop(&self, start: TaskStart) -> bool {
-        match start {
-            TaskStart::Never => false,
-            TaskStart::Always => true,
-            TaskStart::InTransaction => self.effects.ready.is_empty(),
-        }
-    }
-
-    /// Replays a range of the primary's commands in order. All shards must be held. `starts` has
-    /// an item for each command of the batch. Long runs of cheap single-key commands are spread
-    /// over several workers.
+    /// Replays a range of the primary's commands in order. All shards must be held. `may_stop`
+    /// tells for each command of the batch whether it may be left to a [task](super::replay_task).
+    /// Long runs of cheap single-key commands are spread over several workers.
     pub fn replay_from_primary(
         &mut self,
         client: &mut Client,
         batch: &Arc<ReplayBatch>,
         range: Range<usize>,
-        starts: &[TaskStart],
+        may_stop: &[bool],
     ) -> ReplayResult {
         assert!(
             self.held.holds_all(),
@@ -361,8 +346,8 @@ impl Executor {
             window.clear();
             window.extend(entries.take(Self::REPLAY_WINDOW_MAX).take_while(|it| it.key.is_some()));
             if window.is_empty() {
-                let (entry, may_stop) = (batch.commands[next].0, self.may_stop(starts[next]));
-                self.replay_general(client, entry, &batch.args_of(next), source, may_stop)
+                let entry = batch.commands[next].0;
+                self.replay_general(client, entry, &batch.args_of(next), source, may_stop[next])
                     .unwrap_or_else(|WouldBlock| {
                         let changes = self.stats.dirty.get();
                         self.check_error(entry.command, "-ERR its keys are locked", source, changes)
@@ -371,7 +356,7 @@ impl Executor {
             } else {
                 self.prefetch_tables(&window);
                 let args = |index| batch.args_of(next + index);
-                self.replay_window(client, &window, &args, source, |index| starts[next + index])
+                self.replay_window(client, &window, &args, source, |index| may_stop[next + index])
                     .map_err(|(index, stop)| (next + index, stop))?;
             }
             next += window.len().max(1);
@@ -491,8 +476,8 @@ impl Executor {
             }
             self.prefetch_tables(&window);
             let args = |at: usize| batch.args_of(chunk[at]);
-            let (source, start) = (ReplaySource::Primary, |_| TaskStart::Never);
-            if let Err((at, _)) = self.replay_window(client, &window, &args, source, start) {
+            let source = ReplaySource::Primary;
+            if let Err((at, _)) = self.replay_window(client, &window, &args, source, |_| false) {
                 replay.first_failure.fetch_min(chunk[at], Ordering::Relaxed);
             }
             if !self.effects.ready.is_empty() {

@@ -11,6 +11,7 @@ use tsubame_storage::keyspace::{Key, KeyId};
 
 use super::call::Origin;
 use super::executor::Executor;
+use super::fiber::ResumePolicy;
 use super::replay::{ReplayBatch, ReplayCommand, ReplaySource, ReplayStop};
 use super::wait::{RetryCause, WouldBlock};
 use super::{blocking, cold_values, offload};
@@ -19,7 +20,7 @@ use crate::server::Client;
 /// How far a task has come.
 #[derive(Debug, Clone, Copy)]
 pub struct ReplayTaskResult {
-    /// The number of commands that it has applied, which can be 0 after a lock conflict.
+    /// The number of commands that it has applied, which can be 0 if an import has a lock conflict.
     pub count: usize,
     /// Set if the next command has failed.
     pub failure: Option<ReplayStop>,
@@ -53,8 +54,8 @@ impl Executor {
     /// Starts a task that applies a `range` of the primary's commands, and then calls `finish`
     /// before it unlocks its keys. The caller holds the barrier.
     ///
-    /// The task owns the keys of all commands from index `unit_start` on, so that no client sees a
-    /// part of a transaction. Returns `None` if `MIGRATE` owns one of them.
+    /// The task owns the keys of all commands from index `unit_start` on, and the undeclared keys
+    /// that they have found so far, so that no client sees a part of a transaction. Returns `None` if `MIGRATE` owns one of them.
     pub fn start_primary_task(
         &mut self,
         client: &Client,
@@ -62,7 +63,8 @@ impl Executor {
         (unit_start, range): (usize, Range<usize>),
         finish: impl FnOnce(&mut Executor, ReplayTaskResult) + Send + 'static,
     ) -> Option<oneshot::Receiver<ReplayTaskResult>> {
-        let keys = keys_of(batch, unit_start..range.end);
+        let mut keys = keys_of(batch, unit_start..range.end);
+        keys.extend(self.effects.locks.found.iter().flatten());
         // This gives up the position in the lock table, so that overlapping tasks starve no one.
         self.effects.locks.reset();
         // With the keys of the blocked clients, no declared key can cause a conflict in the task.
@@ -142,14 +144,18 @@ fn apply(
         client.db = db;
         out.clear();
         let changes = executor.stats.dirty.get();
-        let result = executor.begin_command(command, &args).and_then(|()| {
-            offload::call_or_offload(executor, client, command, &args, &mut out, Origin::Exec)
-        });
+        // A command locks all its keys before it writes, so it can be repeated after a conflict.
+        while executor.begin_command(command, &args).is_err()
+            || offload::call_or_offload(executor, client, command, &args, &mut out, Origin::Exec)
+                .is_err()
+        {
+            if source != ReplaySource::Primary {
+                return ReplayTaskResult { count, failure: None };
+            }
+            wait_for_added_keys(executor);
+        }
         executor.effects.log.end_transaction();
-        if result.is_err() {
-            // A command locks all its keys before it writes, so the next task can repeat it.
-            break;
-        } else if out.starts_with(b"-") {
+        if out.starts_with(b"-") {
             let error = String::from_utf8_lossy(&out);
             let failure = executor.check_error(command, error.trim_end(), source, changes).err();
             let failure = error.starts_with("-IOERR").then_some(ReplayStop::Unreadable).or(failure);
@@ -163,4 +169,19 @@ fn apply(
         count += 1;
     }
     ReplayTaskResult { count, failure: None }
+}
+
+/// Locks the undeclared keys that have caused a conflict, because the primary's transaction cannot
+/// be rolled back. This cannot deadlock: no other owner ever waits for a key.
+#[cold]
+fn wait_for_added_keys(executor: &mut Executor) {
+    loop {
+        executor.relatch(&executor.shards_of(&executor.effects.locks.keys), false);
+        if executor.keyspace(0).lock_added_keys() {
+            return;
+        }
+        executor.release();
+        executor.end_batch();
+        executor.suspend(ResumePolicy::Soon);
+    }
 }

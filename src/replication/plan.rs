@@ -16,7 +16,7 @@ use tsubame_storage::oplog::UNLOGGED_MESSAGE;
 
 use super::apply::Batch;
 use crate::dispatch::{
-    Executor, ReplayBatch, ReplayCommand, ReplayResult, ReplayStop, ReplayTaskResult, TaskStart,
+    Executor, ReplayBatch, ReplayCommand, ReplayResult, ReplayStop, ReplayTaskResult,
     feed_monitors_from_primary,
 };
 use crate::persistence::Persistence;
@@ -35,6 +35,17 @@ struct Boundary {
     byte: usize,
     /// The database that is selected there.
     db: u16,
+    /// A task may apply the unit that ends here. It runs only commands on keys, and appends their
+    /// bytes to the log as they are.
+    allows_task: bool,
+}
+
+/// What happens between two commands.
+#[derive(Debug, Clone, Copy)]
+enum Step {
+    DropSlot(u16),
+    /// A transaction with undeclared keys starts or ends. A task has to lock them too.
+    CollectKeys(bool),
 }
 
 /// The commands of a batch after lookup.
@@ -52,10 +63,10 @@ pub(super) struct BatchPlan {
     skipped: Vec<Range<usize>>,
     /// The end of the last command to execute. The bytes after it change no data.
     last_write_end: usize,
-    /// The slots that the primary is deleting, each with the index of the command that follows.
-    dropped_slots: VecDeque<(usize, u16)>,
+    /// The remaining steps, each with the index of the command that follows.
+    steps: VecDeque<(usize, Step)>,
     /// For each command, whether a task may apply the rest of its unit.
-    task_starts: Vec<TaskStart>,
+    may_stop: Vec<bool>,
     /// The next command to execute, and the bytes that are in the log.
     next_command: usize,
     logged_bytes: usize,
@@ -83,14 +94,13 @@ impl BatchPlan {
     ) -> Self {
         let server = executor.server.clone();
         let mut commands = ReplayBatch::new(batch.bytes, batch.spans);
-        let mut unit = Boundary { command_index: 0, byte: 0, db: client.db };
+        let mut unit = Boundary { command_index: 0, byte: 0, db: client.db, allows_task: false };
         let mut boundaries = Vec::with_capacity(batch.lens.len() + 1);
         boundaries.push(unit);
         let (mut cluster_unit, mut unsupported, mut skipped) = (None, None, Vec::new());
         let (mut next_span, mut byte, mut last_write_end, mut in_transaction) = (0, 0, 0, false);
-        let (mut dropped_slots, mut task_starts) = (VecDeque::new(), Vec::new());
-        // The commands of the current unit so far are all `Run::OnShard`.
-        let mut is_on_shard = true;
+        let (mut steps, mut may_stop) = (VecDeque::new(), Vec::new());
+        let (mut allows_task, mut has_undeclared_keys) = (true, false);
         for len in batch.lens.into_iter().filter(|len| *len > 0) {
             let spans = next_span..next_span + len as usize;
             let bytes = byte..commands.end_of(spans.end - 1);
@@ -107,7 +117,8 @@ impl BatchPlan {
                         if let Some(slot) =
                             dropped_slot(&args).filter(|_| server.engine.store.is_per_slot())
                         {
-                            dropped_slots.push_back((commands.len(), slot));
+                            steps.push_back((commands.len(), Step::DropSlot(slot)));
+                            allows_task = false;
                         } else if args.get(1) == Some(UNLOGGED_MESSAGE) {
                             server.status.has_unlogged_writes.store(true, Ordering::Relaxed);
                         }
@@ -121,14 +132,10 @@ impl BatchPlan {
                     name => {
                         if name.starts_with("cluster|") {
                             cluster_unit.get_or_insert(unit);
+                            allows_task = false;
                         }
-                        is_on_shard &= matches!(logged.command.spec.run, Run::OnShard(_));
-                        let is_alone = !in_transaction && logged.locks_only_keys();
-                        task_starts.push(match commands.len() - unit.command_index {
-                            _ if !is_on_shard && !is_alone => TaskStart::Never,
-                            0 => TaskStart::Always,
-                            _ => TaskStart::InTransaction,
-                        });
+                        allows_task &= logged.locks_only_keys();
+                        has_undeclared_keys |= matches!(logged.command.spec.run, Run::Extending(_));
                         last_write_end = byte;
                         commands.push(logged, spans);
                     }
@@ -141,28 +148,25 @@ impl BatchPlan {
                         break;
                     }
                     skipped.push(bytes);
+                    allows_task = false;
                 }
             }
             if !in_transaction {
-                // A task cannot roll back, so a transaction must declare all its keys.
-                if !is_on_shard && commands.len() > unit.command_index + 1 {
-                    task_starts[unit.command_index..].fill(TaskStart::Never);
+                if allows_task && has_undeclared_keys && commands.len() > unit.command_index + 1 {
+                    steps.push_back((unit.command_index, Step::CollectKeys(true)));
+                    steps.push_back((commands.len(), Step::CollectKeys(false)));
                 }
-                is_on_shard = true;
-                unit = Boundary { command_index: commands.len(), byte, db: client.db };
+                may_stop.resize(commands.len(), allows_task);
+                unit = Boundary { command_index: commands.len(), byte, db: client.db, allows_task };
                 boundaries.push(unit);
+                (allows_task, has_undeclared_keys) = (cluster_unit.is_none(), false);
             }
         }
         if unsupported.is_none() && unit.byte < commands.bytes().len() {
             // Empty commands count for the offset too.
             let byte = commands.bytes().len();
-            boundaries.push(Boundary { command_index: commands.len(), byte, db: client.db });
+            boundaries.push(Boundary { byte, allows_task: false, ..unit });
         }
-        // A task appends its bytes to the log as they are, and drops no slot.
-        if !skipped.is_empty() || !dropped_slots.is_empty() {
-            task_starts.fill(TaskStart::Never);
-        }
-        task_starts[cluster_unit.unwrap_or(unit).command_index..].fill(TaskStart::Never);
         Self {
             commands: Arc::new(commands),
             generation,
@@ -171,8 +175,8 @@ impl BatchPlan {
             unsupported,
             skipped,
             last_write_end,
-            dropped_slots,
-            task_starts,
+            steps,
+            may_stop,
             next_command: 0,
             logged_bytes: 0,
             task: None,
@@ -186,6 +190,12 @@ impl BatchPlan {
 
     /// Runs the plan under the global barrier, up to the next command that is left to a task.
     pub(super) fn run(&mut self, executor: &mut Executor, client: &mut Client) -> PlanProgress {
+        let progress = self.run_to_task(executor, client);
+        executor.effects.locks.found = None;
+        progress
+    }
+
+    fn run_to_task(&mut self, executor: &mut Executor, client: &mut Client) -> PlanProgress {
         let (mut result, first) = (self.finish_task(), self.next_command);
         let end = self.cluster_unit.unwrap_or(self.last_boundary()).command_index;
         loop {
@@ -197,12 +207,16 @@ impl BatchPlan {
             let unit = self.unit_of(index);
             self.append_to_log(executor, unit.byte);
             (self.next_command, client.db) = (index, unit.db);
-            // Blocked clients are served when the barrier ends, before the task locks their keys.
-            let has_ready_keys = index > first && !executor.effects.ready.is_empty();
+            // Between two units, blocked clients are served before the task locks their keys.
+            let has_ready_keys =
+                index > first && index == unit.command_index && !executor.effects.ready.is_empty();
+            if has_ready_keys && executor.effects.locks.found.is_some() {
+                self.steps.push_front((index, Step::CollectKeys(true)));
+            }
             if has_ready_keys || self.start_task(executor, client, stop) {
                 return PlanProgress::Interrupted;
             }
-            self.task_starts[index] = TaskStart::Never;
+            self.may_stop[index] = false;
             result = Ok(());
         }
     }
@@ -212,13 +226,12 @@ impl BatchPlan {
         let first = self.next_command;
         let mut units = &self.boundaries[self.unit_position(first)..];
         // The cold values of the following units are read at the same time.
-        let is_included = |pair: &&[Boundary]| {
-            let range = pair[0].command_index..pair[1].command_index;
+        let is_included = |end: &&Boundary| {
             stop == ReplayStop::Cold
-                && range.end <= first + Executor::REPLAY_WINDOW_MAX
-                && self.task_starts[range].iter().all(|start| *start != TaskStart::Never)
+                && end.command_index <= first + Executor::REPLAY_WINDOW_MAX
+                && end.allows_task
         };
-        units = &units[..2 + units[1..].windows(2).take_while(is_included).count()];
+        units = &units[..2 + units[2..].iter().take_while(is_included).count()];
         let last = units[units.len() - 1];
         let commands = (units[0].command_index, first..last.command_index);
         let (batch, units, generation) =
@@ -241,7 +254,7 @@ impl BatchPlan {
         self.task.is_some()
     }
 
-    /// Takes the result of a task. The commands that it has not run remain for the ordinary replay.
+    /// Takes the result of a task.
     fn finish_task(&mut self) -> ReplayResult {
         let Some((mut task, end)) = self.task.take() else { return Ok(()) };
         let diverged = ReplayStop::Failed { has_changed_data: true };
@@ -249,9 +262,6 @@ impl BatchPlan {
             task.try_recv().unwrap_or(ReplayTaskResult { count: 0, failure: Some(diverged) });
         let index = self.next_command + count;
         (self.next_command, self.logged_bytes) = (index, self.unit_of(index).byte.min(end));
-        if count == 0 {
-            self.task_starts[index] = TaskStart::Never;
-        }
         failure.map_or(Ok(()), |failure| Err((index, failure)))
     }
 
@@ -301,19 +311,22 @@ impl BatchPlan {
         }
     }
 
-    /// Runs the commands before index `end`, and drops slots at their positions between them.
+    /// Runs the commands before index `end`, and the steps between them.
     fn replay(&mut self, executor: &mut Executor, client: &mut Client, end: usize) -> ReplayResult {
         let range = std::mem::replace(&mut self.next_command, end)..end;
         let mut start = range.start;
-        while let Some(&(end, slot)) =
-            self.dropped_slots.front().filter(|(end, _)| *end <= range.end)
-        {
-            executor.replay_from_primary(client, &self.commands, start..end, &self.task_starts)?;
-            executor.keyspace(0).replay_slot_drop(slot);
-            self.dropped_slots.pop_front();
+        while let Some(&(end, step)) = self.steps.front().filter(|(end, _)| *end <= range.end) {
+            // A task may have passed this position.
+            let end = end.max(start);
+            executor.replay_from_primary(client, &self.commands, start..end, &self.may_stop)?;
+            match step {
+                Step::DropSlot(slot) => executor.keyspace(0).replay_slot_drop(slot),
+                Step::CollectKeys(is_on) => executor.effects.locks.found = is_on.then(Vec::new),
+            }
+            self.steps.pop_front();
             start = end;
         }
-        executor.replay_from_primary(client, &self.commands, start..range.end, &self.task_starts)
+        executor.replay_from_primary(client, &self.commands, start..range.end, &self.may_stop)
     }
 
     /// Returns the start of the unit that contains a command.

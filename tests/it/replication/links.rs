@@ -710,5 +710,7 @@ fn other_expensive_commands_let_readers_of_a_replica_continue() {
         0,
         &["MULTI", "INCR n", "ZUNIONSTORE union 2 large large", "INCR n", "EXEC"],
     );
+    let union = "ZUNIONSTORE union 2 large large";
+    check_readers_continue("1", 0, &["MULTI", "PUBLISH a b", union, "RENAME union new", "EXEC"]);
     check_readers_continue("2", 300, &["ZREMRANGEBYRANK large 1 -1"]);
 }

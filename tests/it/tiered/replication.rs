@@ -148,3 +148,62 @@ fn a_replica_that_reads_cold_values_does_not_delay_other_clients() {
     assert_same_data(replica, primary);
     assert_eq!(info(primary, "sync_full"), 1);
 }
+
+/// The replica stalls in the read for `INCR n`. The commands before it have changed an undeclared
+/// key and unblocked a client, and the command after it needs an undeclared key.
+#[test]
+fn a_stalled_transaction_with_undeclared_keys_is_atomic_on_a_replica() {
+    let [primary, replica] = &[(); 2].map(|()| start_demoting_all(&[]));
+    replicaof(replica, primary);
+    wait_for(replica, primary);
+    let client = &mut primary.client();
+    run_all(client, &["SET n 1", "TS.CREATE late", "TS.CREATE late:sum"]);
+    run_all(client, &["TS.CREATERULE late late:sum AGGREGATION sum 10", "TS.ADD late 1 5"]);
+    wait_for(replica, primary);
+    let [blocked, reader] = &mut [(); 2].map(|()| replica.client());
+    send_all(blocked, &["XREAD BLOCK 0 STREAMS stream 0"]);
+    wait_until("the client blocks", || info(replica, "blocked_clients") == 1);
+    let reads = info(replica, "tiered_reads");
+    set_faults(replica, "read-stall 100");
+    run_all(client, &["MULTI", "TS.CREATE early", "TS.CREATE early:sum"]);
+    run_all(client, &["TS.CREATERULE early early:sum AGGREGATION sum 10", "TS.ADD early 1 5"]);
+    run_all(client, &["XADD stream 1 a 1", "INCR n", "XADD stream 2 a 2", "TS.ADD late 11 1"]);
+    run_all(client, &["EXEC"]);
+    wait_until("the replica requests a read", || info(replica, "tiered_reads") > reads);
+    send_all(reader, &["EXISTS early:sum"]);
+    assert_eq!(call(&mut replica.client(), "EXISTS other"), ":0");
+    assert!(!reader.has_reply() && !blocked.has_reply());
+    set_faults(replica, "");
+    assert_eq!(read(reader), ":1");
+    assert!(read(blocked).contains("2-0"));
+    assert_eq!(call(reader, "TS.GET late:sum"), "[:0, +5]");
+    assert_same_data(replica, primary);
+    assert_eq!(info(primary, "sync_full"), 1);
+}
+
+/// `MIGRATE` owns the destination of a rule when the rest of a transaction needs it.
+#[test]
+fn a_replica_waits_for_an_undeclared_key_that_has_another_owner() {
+    let [primary, replica] = &[(); 2].map(|()| start_demoting_all(&["--replica-read-only", "no"]));
+    replicaof(replica, primary);
+    wait_for(replica, primary);
+    let client = &mut primary.client();
+    run_all(client, &["SET n 1", "TS.CREATE raw", "TS.CREATE sum"]);
+    run_all(client, &["TS.CREATERULE raw sum AGGREGATION sum 10", "TS.ADD raw 1 5"]);
+    wait_for(replica, primary);
+    let [migrator, reader] = &mut [(); 2].map(|()| replica.client());
+    let target = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let port = target.local_addr().expect("an address").port();
+    send_all(migrator, &[&format!("MIGRATE 127.0.0.1 {port} sum 0 600000 COPY")]);
+    let connection = target.accept().expect("the replica connects");
+    run_all(client, &["MULTI", "SET first 1", "INCR n", "TS.ADD raw 11 1", "EXEC"]);
+    wait_until("the task runs", || node_text(replica, "INFO commandstats").contains("_incr:"));
+    send_all(reader, &["GET first"]);
+    assert_eq!(call(&mut replica.client(), "EXISTS other"), ":0");
+    assert!(!reader.has_reply());
+    drop((target, connection));
+    assert_eq!(read(reader), r#""1""#);
+    assert_eq!(call(reader, "TS.GET sum"), "[:0, +5]");
+    assert_same_data(replica, primary);
+    assert_eq!(info(primary, "sync_full"), 1);
+}

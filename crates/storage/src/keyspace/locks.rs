@@ -34,6 +34,8 @@ pub struct LockSet {
     pub request: Option<LockRequest>,
     /// The barrier is held and no transaction is in progress, so every key may be accessed.
     pub covers_keyspace: bool,
+    /// If set, collects the undeclared keys that commands access under the barrier.
+    pub found: Option<Vec<KeyId>>,
     /// A handler has failed to extend the set or to lock its keys, and must run again.
     pub has_conflict: bool,
     /// The transaction can only run under the barrier.
@@ -196,6 +198,8 @@ impl Keyspace<'_> {
                 let is_added = self.add_for_access(Key::new(name).id());
                 self.effects.locks.has_conflict |= !is_added;
             });
+        } else if let Some(found) = &mut self.effects.locks.found {
+            names(&mut |name| found.push(Key::new(name).id()));
         }
         // An owner can roll back only the keys that it owns, and even a read can expire a key.
         let locks = &self.effects.locks;
@@ -232,6 +236,18 @@ impl Keyspace<'_> {
         // As short work, the transaction may already have removed such a value.
         let had_labels = locks.owned.is_empty() && take_label_removal();
         keys.into_iter().for_each(|key| self.record_lock(key, kind, had_labels));
+        true
+    }
+
+    /// Locks the keys that a failed attempt has added to the lock set, ahead of any waiter, unless
+    /// one of them has another owner. Their shards must be latched.
+    pub fn lock_added_keys(&mut self) -> bool {
+        if self.effects.locks.keys.iter().any(|key| self.is_locked(*key)) {
+            return false;
+        }
+        self.lock_keys(&[], OwnerKind::Writer, true);
+        self.effects.locks.keys.clear();
+        self.effects.locks.locked_len = 0;
         true
     }
 
