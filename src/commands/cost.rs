@@ -9,6 +9,7 @@ use tsubame_types::node_tiering::{NodeLoader, ReadMode};
 
 use super::CommandError;
 use super::CommandResult;
+use crate::server::command::Stop;
 
 /// The cost from which a command is offloaded. It corresponds to about one millisecond.
 pub const OFFLOAD_THRESHOLD: usize = 20_000;
@@ -43,7 +44,7 @@ const SIZE_SAMPLES: usize = 8;
 #[inline]
 pub fn offload_if_expensive(steps: usize, can_offload: bool) -> CommandResult {
     let is_expensive = can_offload && (steps >= OFFLOAD_THRESHOLD || fault_injection::fires());
-    if is_expensive { Err(CommandError::Offload) } else { Ok(()) }
+    if is_expensive { Err(Stop::Offload.into()) } else { Ok(()) }
 }
 
 /// Returns the cost of sampling `count` of `len` elements. A negative count allows repetitions.

@@ -10,54 +10,41 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use tsubame_base::protocol::Args;
 use tsubame_base::shard::{LockTarget, OwnerKind};
 use tsubame_storage::keyspace::{BlockedKind, Key, KeyId, Keyspace, Obj, ReadyKey};
 use tsubame_types::list::End;
 use tsubame_types::node_tiering::{NodeLoader, ReadMode};
 
 use super::blocking::{self, BlockedCall, ColdPolicy};
+use super::call::Call;
 use super::executor::Executor;
-use super::transaction::LockConflict;
-use super::wait::WouldBlock;
-use crate::server::Client;
-use crate::server::command::{Command, Run};
-use crate::session::ClientFlags;
+use crate::server::command::Stop;
 
 /// Stops a top-level write until it can become long, if it is likely to serve a client that needs a
 /// read. The shards of its keys must be latched.
 pub(super) fn check(
-    executor: &mut Executor,
-    client: &Client,
-    (command, args): (&Command, &Args<'_>),
-) -> Result<(), WouldBlock> {
+    Call { executor, client, command, args, .. }: &mut Call<'_>,
+) -> Result<(), Stop> {
     if !command.is_write()
-        || !matches!(command.spec.run, Run::OnShard(_) | Run::Extending(_))
-        || client.flags.intersects(ClientFlags::REPLAY)
+        || !command.spec.run.locks_keys()
         || executor.effects.locks.covers_keyspace
     {
         return Ok(());
     }
-    let shards = &executor.server.engine.store.shards;
-    let has_waiters = |key: &KeyId| {
-        shards.data(&executor.held, shards.of_slot(key.slot)).waiters.has_waiters(key.hash)
-    };
+    let has_waiters = |key: &KeyId| executor.shard(key.slot).waiters.has_waiters(key.hash);
     let keys: Vec<KeyId> = executor.keys.iter().map(|key| key.id()).filter(has_waiters).collect();
     // `MOVE` serves clients without loading its key. A push has an argument for each element.
     let may_be_cold = !keys.is_empty()
         && (keys.iter().any(|key| executor.keyspace(client.db).is_cold(*key))
             || has_cold_keys(executor, keys, args.len()));
-    if !may_be_cold {
-        return Ok(());
-    }
-    executor.check_turn_to_become_long().map_err(|conflict| executor.stop_for_conflict(conflict))
+    if may_be_cold { executor.check_turn_to_become_long() } else { Ok(()) }
 }
 
 /// Calls [`prepare_commit`] for a top-level command that has run without an undo log, and unlocks
 /// its keys.
 #[inline]
-pub(super) fn finish_command(executor: &mut Executor, client: &Client) {
-    if executor.transaction.is_active {
+pub(super) fn finish_command(Call { executor, client, .. }: &mut Call<'_>) {
+    if executor.transaction.is_on_fiber() {
         if client.blocked.is_none() {
             prepare_commit(executor).expect("only a restartable transaction fails");
         }
@@ -68,22 +55,22 @@ pub(super) fn finish_command(executor: &mut Executor, client: &Client) {
 /// Lets the running transaction wait for the reads of the clients that its commit serves. Fails if
 /// it is likely to need that, cannot become long now, and can be restarted.
 #[inline]
-pub(super) fn prepare_commit(executor: &mut Executor) -> Result<(), LockConflict> {
+pub(super) fn prepare_commit(executor: &mut Executor) -> Result<(), Stop> {
     let may_read = executor.server.engine.store.tier.is_some()
         && !executor.effects.ready.is_empty()
-        && executor.transaction.time_slice.is_some()
+        && executor.transaction.is_on_fiber()
         && !executor.effects.locks.covers_keyspace;
     if may_read { reserve_fiber(executor) } else { Ok(()) }
 }
 
 #[cold]
-fn reserve_fiber(executor: &mut Executor) -> Result<(), LockConflict> {
+fn reserve_fiber(executor: &mut Executor) -> Result<(), Stop> {
     if !executor.effects.locks.is_owner()
-        && let Err(conflict) = executor.check_turn_to_become_long()
+        && let Err(stop) = executor.check_turn_to_become_long()
     {
         let keys = available_keys(executor, &executor.effects.ready);
         let must_wait = executor.can_restart() && has_cold_keys(executor, keys, usize::MAX);
-        return if must_wait { Err(conflict) } else { Ok(()) };
+        return if must_wait { Err(stop) } else { Ok(()) };
     }
     executor.transaction.attempt.waits_for_blocked_clients = true;
     Ok(())
@@ -109,7 +96,7 @@ pub(super) fn continue_serving(executor: &mut Executor) {
         blocking::serve_all(executor, ColdPolicy::Suspend);
     };
     if is_on_fiber {
-        executor.continue_as_long();
+        executor.transaction.continue_as_long();
         serve(executor);
         executor.unlock_owned_keys(false);
     } else {
@@ -134,16 +121,13 @@ fn available_keys(executor: &Executor, ready: &[ReadyKey]) -> Vec<KeyId> {
 /// Returns the ready keys, and the keys of all clients that they may serve directly or through
 /// other blocked clients. Omits keys that are unavailable.
 fn keys_to_lock(executor: &Executor) -> Vec<KeyId> {
-    let shards = &executor.server.engine.store.shards;
     let (mut pending, mut seen) =
         (available_keys(executor, &executor.effects.ready), HashSet::new());
     let mut keys = Vec::new();
     while let Some(key) = pending.pop() {
         if seen.insert(key.hash) && blocking::is_available(executor, key) {
-            let waiters = &shards.data(&executor.held, shards.of_slot(key.slot)).waiters;
-            let calls =
-                waiters.for_hash(key.hash).filter_map(|it| it.call.downcast_ref::<BlockedCall>());
-            pending.extend(calls.flat_map(|call| &call.keys).filter(|it| !seen.contains(&it.hash)));
+            let found = blocking::keys_of_waiters(executor, key);
+            pending.extend(found.filter(|it| !seen.contains(&it.hash)));
             keys.push(key);
         }
     }
@@ -153,13 +137,11 @@ fn keys_to_lock(executor: &Executor) -> Vec<KeyId> {
 /// Returns `true` if a write to the latched keys in `pending` may serve a client with a cold value,
 /// or with a list whose ends are cold. A list or a sorted set serves at most `elements` clients.
 fn has_cold_keys(executor: &mut Executor, mut pending: Vec<KeyId>, elements: usize) -> bool {
-    let server = Arc::clone(&executor.server);
-    let shards = &server.engine.store.shards;
     let mut visited: HashSet<u64> = pending.iter().map(|key| key.hash).collect();
     let mut checked = HashSet::new();
     while let Some(KeyId { hash, slot }) = pending.pop() {
         let mut calls = Vec::new();
-        let waiters = shards.data(&executor.held, shards.of_slot(slot)).waiters.for_hash(hash);
+        let waiters = executor.shard(slot).waiters.for_hash(hash);
         for (position, waiter) in waiters.enumerate() {
             if position >= elements && matches!(waiter.kind, BlockedKind::List | BlockedKind::Zset)
             {

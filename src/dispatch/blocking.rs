@@ -20,17 +20,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tsubame_acl::{Account, DenialContext};
-use tsubame_base::protocol::{Args, OwnedArgs, RespVersion};
+use tsubame_base::protocol::{OwnedArgs, RespVersion};
 use tsubame_base::shard::BlockHandle;
 use tsubame_storage::keyspace::{Key, KeyHint, KeyId, ReadyKey, Waiter};
 
 use super::blocked_values::{self, has_keyspace_waiter};
-use super::call::{Origin, call, write_error};
-use super::command_locks::StopReason;
+use super::call::{Call, Origin, write_error};
 use super::executor::Executor;
-use super::{access, cold_values, offload, redirect};
+use super::{access, cold_values, offload};
 use crate::pubsub::Tracker;
-use crate::server::command::{BlockRequest, Command};
+use crate::server::command::{BlockRequest, Command, CommandError, Stop};
 use crate::server::{BlockedState, Client, RejectReason};
 use crate::session::{ClientFlags, ClientInfo, Message};
 
@@ -62,10 +61,6 @@ impl BlockedCall {
     fn try_claim(&self) -> bool {
         !self.info.is_killed_or_unblocked() && self.handle.try_claim()
     }
-
-    fn origin(&self, can_offload: bool) -> Origin {
-        Origin::BlockedClient { spent_ticks: self.spent_ticks, can_offload }
-    }
 }
 
 /// What happens if the command of a blocked client needs a read from tiered storage.
@@ -79,25 +74,10 @@ pub(super) enum ColdPolicy {
     Suspend,
 }
 
-/// Why the clients of a key cannot be served now.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum ServeError {
-    /// A client needs a shard that is not latched, or a key that is locked.
-    Unavailable,
-    /// A client needs a read, and the policy is [`ColdPolicy::Stop`].
-    Cold,
-}
-
 /// Blocks the client and registers it in the shards of its keys, which must be latched. `start` is
 /// the tick at which the command started.
-pub(super) fn block_client(
-    executor: &mut Executor,
-    client: &mut Client,
-    command: &'static Command,
-    args: &Args<'_>,
-    request: BlockRequest,
-    (origin, start): (Origin, u64),
-) {
+pub(super) fn block_client(call: &mut Call<'_>, request: BlockRequest, start: u64) {
+    let Call { ref mut executor, ref mut client, command, args, origin, .. } = *call;
     if matches!(origin, Origin::BlockedClient { .. }) {
         // The command was retried for a blocked client and would block again. Keep the existing
         // registration.
@@ -105,12 +85,10 @@ pub(super) fn block_client(
         client.set_flag(ClientFlags::BLOCKED, true);
         return;
     }
-    let server = executor.server.clone();
     // The wait is numbered under the latches of the keys, so numbers ascend in every wait queue.
-    let handle =
-        Arc::new(BlockHandle::new(server.engine.next_wait_number.fetch_add(1, Ordering::Relaxed)));
-    let keys = command.keys(args).unwrap_or_default();
-    let keys: Vec<KeyId> = keys.iter().map(|key| Key::new(args.at(key.index)).id()).collect();
+    let number = executor.server.engine.next_wait_number.fetch_add(1, Ordering::Relaxed);
+    let handle = Arc::new(BlockHandle::new(number));
+    let keys: Vec<KeyId> = command.key_names(*args).map(|key| key.id()).collect();
     let shards = executor.shards_of(&keys);
     let owned_args = Arc::new(request.args.unwrap_or_else(|| OwnedArgs::copy(args)));
     let spent_ticks = executor.ticks().wrapping_sub(start);
@@ -132,9 +110,7 @@ pub(super) fn block_client(
     for key in &request.keys {
         let waiter = Waiter { handle: handle.clone(), kind: request.kind, call: call.clone() };
         let key = Key::new(key);
-        let shard = server.engine.store.shards.of_slot(key.slot);
-        let data = server.engine.store.shards.data_mut(&mut executor.held, shard);
-        data.waiters.add(client.db, &key, waiter, &shards);
+        executor.shard_mut(key.slot).waiters.add(client.db, &key, waiter, &shards);
     }
     let has_deadline = request.deadline_ms.is_some();
     client.blocked = Some(Box::new(BlockedState {
@@ -193,14 +169,14 @@ pub(super) fn serve_all(executor: &mut Executor, policy: ColdPolicy) {
             match serve_key(executor, &ready, policy) {
                 Ok(()) => {}
                 // The timer fires again.
-                Err(ServeError::Cold) if ready.is_from_timer && has_keyspace_waiter(executor) => {}
-                Err(ServeError::Unavailable) => deferred.push(ready),
-                Err(ServeError::Cold) => {
+                Err(Stop::LoadValues) if ready.is_from_timer && has_keyspace_waiter(executor) => {}
+                Err(Stop::LoadValues) => {
                     executor.effects.ready.splice(0..0, std::iter::once(ready).chain(keys));
                     blocked_values::continue_serving(executor);
                     deferred.append(&mut executor.effects.ready);
                     break 'serving;
                 }
+                Err(_) => deferred.push(ready),
             }
         }
     }
@@ -227,23 +203,15 @@ pub fn serve_deferred_keys(executor: &mut Executor) {
 /// through other blocked clients. Returns `false` if one of them is unavailable. The write must
 /// then wait, or a later client could take the data first.
 pub(super) fn add_blocked_client_keys(executor: &mut Executor, keys: &[KeyId]) -> bool {
-    let server = executor.server.clone();
-    let shards = &server.engine.store.shards;
-    let has_waiters = |key: &&KeyId| {
-        shards.data(&executor.held, shards.of_slot(key.slot)).waiters.has_waiters(key.hash)
-    };
+    let has_waiters = |key: &&KeyId| executor.shard(key.slot).waiters.has_waiters(key.hash);
     let mut pending: Vec<KeyId> = keys.iter().filter(has_waiters).copied().collect();
     if pending.is_empty() {
         return true;
     }
     let mut seen: HashSet<u64> = keys.iter().map(|key| key.hash).collect();
     while let Some(key) = pending.pop() {
-        let waiters =
-            shards.data(&executor.held, shards.of_slot(key.slot)).waiters.for_hash(key.hash);
-        let calls = waiters.filter_map(|waiter| waiter.call.downcast_ref::<BlockedCall>());
-        let found = calls.filter(|call| call.keys.len() > 1).flat_map(|call| &call.keys);
         let first_new = pending.len();
-        pending.extend(found.filter(|other| seen.insert(other.hash)));
+        pending.extend(keys_of_waiters(executor, key).filter(|other| seen.insert(other.hash)));
         let mut ks = executor.keyspace(0);
         if !pending[first_new..].iter().all(|other| ks.add_to_lock_set(*other)) {
             return false;
@@ -252,51 +220,43 @@ pub(super) fn add_blocked_client_keys(executor: &mut Executor, keys: &[KeyId]) -
     true
 }
 
+/// Returns all keys of the clients that are blocked on a latched key.
+pub(super) fn keys_of_waiters(executor: &Executor, key: KeyId) -> impl Iterator<Item = KeyId> {
+    let waiters = executor.shard(key.slot).waiters.for_hash(key.hash);
+    let calls = waiters.filter_map(|waiter| waiter.call.downcast_ref::<BlockedCall>());
+    calls.filter(|call| call.keys.len() > 1).flat_map(|call| call.keys.iter().copied())
+}
+
 /// Returns `true` if the key can be accessed now: its shard is latched and it is not locked. A
 /// long transaction can access only the keys that it owns.
 pub(super) fn is_available(executor: &Executor, key: KeyId) -> bool {
-    let shards = &executor.server.engine.store.shards;
-    let shard = shards.of_slot(key.slot);
-    executor.held.contains(shard)
-        && shards.data(&executor.held, shard).locked.owner(key.hash)
-            == executor.effects.locks.owner_id()
+    executor.is_latched(key.slot)
+        && executor.shard(key.slot).locked.owner(key.hash) == executor.effects.locks.owner_id()
 }
 
-/// Serves the clients blocked on one key.
-fn serve_key(
-    executor: &mut Executor,
-    ready: &ReadyKey,
-    policy: ColdPolicy,
-) -> Result<(), ServeError> {
-    let server = executor.server.clone();
+/// Serves the clients blocked on one key. Stops at one that needs an unavailable key, or a read
+/// that `policy` does not allow.
+fn serve_key(executor: &mut Executor, ready: &ReadyKey, policy: ColdPolicy) -> Result<(), Stop> {
     let key = Key::new(&ready.key);
-    let shard = server.engine.store.shards.of_slot(key.slot);
     if !is_available(executor, key.id()) {
-        return Err(ServeError::Unavailable);
+        return Err(Stop::Conflict);
     }
-    server
-        .engine
-        .store
-        .shards
-        .data_mut(&mut executor.held, shard)
-        .waiters
-        .clear_ready(ready.db, &key);
+    executor.shard_mut(key.slot).waiters.clear_ready(ready.db, &key);
     // Waiters that block again keep their position in the queue, so continue after the last
     // sequence number tried.
     let mut last_number = None;
     loop {
-        let data = server.engine.store.shards.data_mut(&mut executor.held, shard);
+        let data = executor.shard_mut(key.slot);
         let kind = data.db(ready.db).find(&key).map(|entry| entry.kind());
         let Some(waiter) = data.waiters.next(ready.db, &key, last_number, kind) else { break };
         last_number = Some(waiter.handle.number);
-        let Ok(blocked_call) = waiter.call.downcast::<BlockedCall>() else { break };
-        if !blocked_call.keys.iter().all(|key| is_available(executor, *key)) {
+        let Ok(blocked) = waiter.call.downcast::<BlockedCall>() else { break };
+        if !blocked.keys.iter().all(|key| is_available(executor, *key)) {
             // Stop here to keep FIFO order: later waiters must not overtake this one.
-            return Err(ServeError::Unavailable);
+            return Err(Stop::Conflict);
         }
-        if serve_blocked_client(executor, &blocked_call, policy)? {
-            let data = server.engine.store.shards.data_mut(&mut executor.held, shard);
-            data.waiters.remove(ready.db, &key, &blocked_call.handle);
+        if serve_blocked_client(executor, &blocked, policy)? {
+            executor.shard_mut(key.slot).waiters.remove(ready.db, &key, &blocked.handle);
         }
     }
     Ok(())
@@ -306,31 +266,33 @@ fn serve_key(
 /// worker has cancelled the wait.
 fn serve_blocked_client(
     executor: &mut Executor,
-    blocked_call: &Arc<BlockedCall>,
+    blocked: &BlockedCall,
     policy: ColdPolicy,
-) -> Result<bool, ServeError> {
+) -> Result<bool, Stop> {
     // A client blocked in a write on a read-only replica blocked before the role change. It is
     // about to be unblocked with an error.
-    if executor.server.refuses_writes() && blocked_call.command.is_write()
-        || blocked_call.handle.has_ended()
+    if executor.server.refuses_writes() && blocked.command.is_write() || blocked.handle.has_ended()
     {
         return Ok(false);
     }
-    let (info, user) = (blocked_call.info.clone(), blocked_call.user.clone());
-    let mut client = Client::proxy(info, user, blocked_call.db, blocked_call.resp);
-    client.flags.set(blocked_call.flags, true);
-    client.tracking = blocked_call.tracking.clone();
-    let (mut reply, args) = (Vec::new(), blocked_call.args.view());
+    let (info, user) = (blocked.info.clone(), blocked.user.clone());
+    let mut client = Client::proxy(info, user, blocked.db, blocked.resp);
+    client.flags.set(blocked.flags, true);
+    client.tracking = blocked.tracking.clone();
+    let (mut reply, args) = (Vec::new(), blocked.args.view());
+    let origin = Origin::BlockedClient { spent_ticks: blocked.spent_ticks };
+    let call = &mut Call::new(executor, &mut client, blocked.command, &args, &mut reply, origin);
+    call.allow_offload(policy != ColdPolicy::Block);
     // Read before the claim, so that a client that disconnects meanwhile consumes no element.
-    read_values(executor, &mut client, (blocked_call.command, &args), policy)?;
-    if !blocked_call.try_claim() {
+    read_values(call, policy)?;
+    if !blocked.try_claim() {
         return Ok(false);
     }
-    let writer_ticks = executor.time.last_ticks;
-    let mut has_run = run_inline(executor, &mut client, blocked_call, &mut reply, policy);
-    if !has_run && blocked_call.handle.unclaim() {
-        prepare_to_suspend(executor, policy)?;
-        has_run = run_offloaded(executor, &mut client, blocked_call, &mut reply);
+    let writer_ticks = call.executor.time.last_ticks;
+    let mut has_run = run_inline(call);
+    if !has_run && blocked.handle.unclaim() {
+        prepare_to_suspend(call.executor, policy)?;
+        has_run = run_offloaded(call, blocked);
         if !has_run {
             (executor.time.last_ticks, executor.retry_at_ms) = (writer_ticks, None);
             return Ok(false);
@@ -338,44 +300,36 @@ fn serve_blocked_client(
     }
     let ticks = std::mem::replace(&mut executor.time.last_ticks, writer_ticks);
     let is_served = has_run && !client.flags.intersects(ClientFlags::BLOCKED);
-    if let (Some(retry_ms), Some(next_ms)) =
-        (&blocked_call.retry_at_ms, executor.retry_at_ms.take())
-    {
+    if let (Some(retry_ms), Some(next_ms)) = (&blocked.retry_at_ms, executor.retry_at_ms.take()) {
         retry_ms.store(next_ms, Ordering::Relaxed);
     }
-    if has_run && !is_served && blocked_call.handle.unclaim() {
+    if has_run && !is_served && blocked.handle.unclaim() {
         return Ok(false);
     }
     if is_served {
-        blocked_call.handle.complete();
-        blocked_call.info.mark_served();
-        if executor.has_slot_stats()
-            && let Some(slot) = redirect::slot_of(blocked_call.command, &args)
-        {
+        blocked.handle.complete();
+        blocked.info.mark_served();
+        if let Some(key) = blocked.keys.first().filter(|_| executor.has_slot_stats()) {
             // The client's own worker counts the time spent before blocking.
-            executor.stats.slots.add(slot, ticks.saturating_sub(blocked_call.spent_ticks), 0, 0);
+            executor.stats.slots.add(key.slot, ticks.saturating_sub(blocked.spent_ticks), 0, 0);
         }
     }
     // Log the changes before the reply can reach the client.
     executor.log_changes();
-    let (conn, handle) = (blocked_call.info.conn(), blocked_call.handle.clone());
+    let (conn, handle) = (blocked.info.conn(), blocked.handle.clone());
     let served = is_served.then_some((reply, executor.log.write_offset));
-    let message = Message::ServeResult { conn, handle, served };
-    executor.server.post(usize::from(conn.worker), message);
+    executor.server.post(usize::from(conn.worker), Message::ServeResult { conn, handle, served });
     Ok(is_served)
 }
 
 /// Reads the records of the cold values of a blocked command, unless the command itself may.
-fn read_values(
-    executor: &mut Executor,
-    client: &mut Client,
-    call: (&Command, &Args<'_>),
-    policy: ColdPolicy,
-) -> Result<(), ServeError> {
-    let tier = executor.server.engine.store.tier;
-    let Some(tier) = tier.filter(|_| policy != ColdPolicy::Block) else { return Ok(()) };
+fn read_values(call: &mut Call<'_>, policy: ColdPolicy) -> Result<(), Stop> {
+    let Call { executor, client, command, args, .. } = call;
+    let Some(tier) = executor.store().tier.filter(|_| policy != ColdPolicy::Block) else {
+        return Ok(());
+    };
     // Defragmentation can move a record during the read.
-    while cold_values::request(&mut executor.keyspace(client.db), tier, client, call) {
+    while cold_values::request(&mut executor.keyspace(client.db), tier, client, (command, args)) {
         prepare_to_suspend(executor, policy)?;
         let fetches = &mut client.cold_reads.get_or_insert_default().fetches;
         offload::run_unlatched(executor, || fetches.read(tier));
@@ -384,47 +338,32 @@ fn read_values(
 }
 
 /// Runs the command of a blocked client on its proxy. Returns `false` if it must be offloaded.
-fn run_inline(
-    executor: &mut Executor,
-    client: &mut Client,
-    blocked_call: &BlockedCall,
-    reply: &mut Vec<u8>,
-    policy: ColdPolicy,
-) -> bool {
-    let (command, args) = (blocked_call.command, &blocked_call.args.view());
+fn run_inline(call: &mut Call<'_>) -> bool {
     // The user may have lost permissions while the client was blocked.
-    if let Err(denied) = access::check(executor, client, command, args, DenialContext::Toplevel) {
-        executor.stats.commands[command.id].rejected.add(1);
-        write_error(executor, reply, client, &denied.error());
+    if let Err(denied) = access::check(call, DenialContext::Toplevel) {
+        call.stats().rejected.add(1);
+        write_error(call.executor, call.out, call.client, &CommandError::NoPerm(denied.message()));
         return true;
     }
-    let origin = blocked_call.origin(policy != ColdPolicy::Block);
-    call(executor, client, command, args, reply, origin) != Err(StopReason::Expensive)
+    call.run() != Err(Stop::Offload)
 }
 
 /// Runs the command of a blocked client on the pool, which reads its cold nodes, and then claims
 /// the wait. If the wait has ended in the meantime, rolls the command back and returns `false`.
-fn run_offloaded(
-    executor: &mut Executor,
-    client: &mut Client,
-    blocked_call: &BlockedCall,
-    reply: &mut Vec<u8>,
-) -> bool {
-    let (command, args) = (blocked_call.command, &blocked_call.args.view());
-    let result = executor.with_undo_log(|executor| {
-        let origin = blocked_call.origin(true);
-        offload::run(executor, client, command, args, reply, origin).expect("all keys are locked");
-        executor.relatch_owned_keys();
-        if blocked_call.try_claim() { Ok(()) } else { Err(()) }
+fn run_offloaded(call: &mut Call<'_>, blocked: &BlockedCall) -> bool {
+    let result = call.with_undo_log(|call| {
+        offload::run(call).expect("all keys are locked");
+        call.executor.relatch_owned_keys();
+        if blocked.try_claim() { Ok(()) } else { Err(Stop::Conflict) }
     });
     result.is_ok()
 }
 
 /// Fails unless the policy allows a suspension. The commands that have been served must not wait
 /// for it, and their replies may need the log to be published.
-fn prepare_to_suspend(executor: &mut Executor, policy: ColdPolicy) -> Result<(), ServeError> {
+fn prepare_to_suspend(executor: &mut Executor, policy: ColdPolicy) -> Result<(), Stop> {
     if policy != ColdPolicy::Suspend {
-        return Err(ServeError::Cold);
+        return Err(Stop::LoadValues);
     }
     executor.publish_effects();
     executor.publish_writes();

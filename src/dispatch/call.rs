@@ -1,23 +1,33 @@
-//! Runs a command handler under the locks that it needs, and records its statistics.
+//! A call of a command: runs its handler and records its statistics.
 
 use tsubame_base::protocol::{Args, Reply, SharedPart};
-use tsubame_storage::keyspace::{ExpiryPolicy, Key, KeyHint, Keyspace};
+use tsubame_storage::keyspace::{ExpiryPolicy, KeyHint, KeyId, Keyspace};
 use tsubame_storage::oplog::ChangeScope;
+use tsubame_storage::stats::CommandStats;
 
-use super::command_locks::{self, StopReason};
 use super::command_log::{CommandCost, record_command};
-use super::executor::{Buffers, Executor, Timing};
+use super::executor::{Buffers, Executor};
 use super::shared_edit::SharedCall;
-use super::wait::WouldBlock;
-use super::{blocking, cold_values, hot_keys, reply_check, tracking};
+use super::{blocking, cold_values, command_locks, exec, hot_keys, reply_check, script, tracking};
 use crate::server::command::{
     BlockRequest, Command, CommandError, CommandResult, Cx, Flags, Outcome, PendingReply, Run,
-    RunFn,
+    RunFn, Stop, WaitReason,
 };
-use crate::server::{BlockedState, Client};
-use crate::session::{ClientFlags, ClientInfo, Message};
+use crate::server::{BlockedState, Client, QueuedCommand, Server};
+use crate::session::{ClientFlags, ClientInfo};
 
-/// The context in which a command is called.
+/// One call of a command, with everything that it needs to run. Its reply is appended to `out`.
+pub(super) struct Call<'a> {
+    pub executor: &'a mut Executor,
+    pub client: &'a mut Client,
+    pub command: &'static Command,
+    pub args: &'a Args<'a>,
+    pub out: &'a mut Vec<u8>,
+    pub origin: Origin,
+    pub cost: Cost,
+}
+
+/// Where a call comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Origin {
     /// A top-level command of a client. It may block.
@@ -26,278 +36,332 @@ pub(super) enum Origin {
     Window(KeyHint),
     /// A command replayed from the AOF or a replication stream.
     Replay,
-    /// A command queued by `MULTI`.
-    Exec,
+    /// A command of an `EXEC`, or of a replay that has become a transaction.
+    Transaction,
     Script,
     /// The command of a blocked client, run by the writer that serves it. `spent_ticks` is its
-    /// execution time before it blocked. With `can_offload`, it reports cold nodes instead of
-    /// reading them.
+    /// execution time before it blocked.
     BlockedClient {
         spent_ticks: u64,
-        can_offload: bool,
     },
 }
 
-/// Runs a command, appends its reply or error to `out`, and updates its statistics.
-///
-/// The caller holds the locks that the command's `Run` declares. Returns an error, and leaves no
-/// reply, if the command is expensive, waits for another thread, or takes its own locks and was
-/// stopped while doing so.
-pub(super) fn call(
-    executor: &mut Executor,
-    client: &mut Client,
-    command: &'static Command,
-    args: &Args<'_>,
-    out: &mut Vec<u8>,
-    origin: Origin,
-) -> Result<(), StopReason> {
-    let start = executor.ticks();
-    if matches!(origin, Origin::Client | Origin::Replay) {
-        executor.refresh_clock(start);
+/// What is known about the cost of a call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Cost {
+    /// The handler estimates it, and may stop with [`Stop::Offload`] or [`Stop::LoadValues`].
+    Unknown,
+    /// An earlier attempt has stopped with [`Stop::Offload`].
+    Expensive,
+    /// The call runs on the worker at any cost, because its caller cannot wait.
+    Ignored,
+}
+
+impl Origin {
+    /// Returns `true` if the call runs under the locks and in the log record of a transaction.
+    #[inline]
+    pub(super) fn is_nested(self) -> bool {
+        matches!(self, Self::Transaction | Self::Script)
     }
-    let reply_start = out.len();
-    let shared_call = SharedCall::find(&executor.server, client, command, args);
-    let result = match (shared_call, command.spec.run) {
-        (Some(shared_call), _) => shared_call.start(executor, client, args, origin),
-        (None, Run::Extending(_) | Run::Manual(_) | Run::Exec | Run::Script { .. }) => {
-            match command_locks::run(executor, client, command, args, out, origin) {
-                Ok(result) => result,
-                Err(stopped) => {
-                    out.truncate(reply_start);
-                    return Err(stopped);
+
+    #[inline]
+    pub(super) fn is_top_level(self) -> bool {
+        matches!(self, Self::Client | Self::Replay)
+    }
+}
+
+impl<'a> Call<'a> {
+    #[inline(always)]
+    pub(super) fn new(
+        executor: &'a mut Executor,
+        client: &'a mut Client,
+        command: &'static Command,
+        args: &'a Args<'a>,
+        out: &'a mut Vec<u8>,
+        origin: Origin,
+    ) -> Self {
+        Self { executor, client, command, args, out, origin, cost: Cost::Unknown }
+    }
+
+    #[inline]
+    pub(super) fn server(&self) -> &Server {
+        &self.executor.server
+    }
+
+    /// Returns this worker's statistics of the command.
+    pub(super) fn stats(&self) -> &CommandStats {
+        &self.executor.stats.commands[self.command.id]
+    }
+
+    /// Sets whether the handler may stop in order to be offloaded.
+    #[inline]
+    pub(super) fn allow_offload(&mut self, is_allowed: bool) {
+        self.cost = if is_allowed { Cost::Unknown } else { Cost::Ignored };
+    }
+
+    /// Returns `true` if the call only adds the command to an open transaction.
+    pub(super) fn is_queued(&self) -> bool {
+        self.client.multi.is_some() && !self.command.spec.runs_in_multi
+    }
+
+    /// Returns the queued commands if this is an `EXEC`.
+    pub(super) fn queue(&self) -> &[QueuedCommand] {
+        match (self.command.spec.run, &self.client.multi) {
+            (Run::Exec, Some(multi)) => &multi.queue,
+            _ => &[],
+        }
+    }
+
+    /// Returns this command and those of [`Call::queue`], each with the database that it runs in.
+    pub(super) fn commands(&self) -> impl Iterator<Item = (u16, &'static Command, Args<'_>)> {
+        let queue = self.queue().iter().map(|it| (it.db, it.command, it.args.view()));
+        std::iter::once((self.client.next_db(), self.command, *self.args)).chain(queue)
+    }
+
+    /// Returns the declared keys of [`Call::commands`].
+    pub(super) fn key_ids(&self) -> Vec<KeyId> {
+        self.commands().flat_map(|(_, it, args)| it.key_names(args)).map(|it| it.id()).collect()
+    }
+
+    /// Runs the command, writes its reply or error, and updates its statistics. The caller holds
+    /// the locks that the command's `Run` declares.
+    pub(super) fn run(&mut self) -> Result<(), Stop> {
+        let (start, reply_start) = (self.executor.ticks(), self.out.len());
+        if self.origin == Origin::Client {
+            self.executor.refresh_clock(start);
+        }
+        let result = self.run_handler(start);
+        self.finish(result, start, reply_start)
+    }
+
+    /// Runs the handler that the command declares. `start` is the current tick.
+    #[inline]
+    pub(super) fn run_handler(&mut self, start: u64) -> CommandResult {
+        if let Some(shared_call) = SharedCall::find(self) {
+            return shared_call.start(self);
+        }
+        match self.command.spec.run {
+            Run::OnShard(handler) | Run::Local(handler) | Run::Exclusive(handler) => {
+                let (result, blocked) = self.execute(handler);
+                blocked.into_iter().for_each(|it| blocking::block_client(self, it, start));
+                result
+            }
+            Run::Extending(handler) => command_locks::run_extending(self, handler),
+            Run::Manual(handler) => command_locks::run_manual(self, handler),
+            Run::Exec => exec::exec(self),
+            Run::Script { find, read_only, .. } => script::eval(self, find, read_only),
+            Run::Container => unreachable!("the arity check rejects a container command"),
+        }
+    }
+
+    /// Completes a call outside the fast path: holds its reply if necessary, and records it.
+    /// `start` is the tick at which it started, and `reply_start` the offset of its reply.
+    #[inline]
+    pub(super) fn finish(
+        &mut self,
+        result: CommandResult,
+        mut start: u64,
+        reply_start: usize,
+    ) -> Result<(), Stop> {
+        let result = match result {
+            Err(CommandError::Stop(stop)) => {
+                self.out.truncate(reply_start);
+                return Err(stop);
+            }
+            // A failed read fails the whole transaction, if that can be rolled back.
+            Err(error @ CommandError::ColdRead(_))
+                if self.origin.is_nested()
+                    && self.executor.effects.undo.is_active()
+                    && !self.client.flags.intersects(ClientFlags::REPLAY) =>
+            {
+                return Err(Stop::reject(error));
+            }
+            result => result,
+        };
+        if self.server().engine.durable_offset.holds_replies() {
+            self.hold_reply_until_durable();
+        }
+        if self.client.flags.intersects(ClientFlags::BLOCKED) {
+            // A blocked command is counted once, when it is served or times out.
+            return Ok(());
+        }
+        if let Origin::BlockedClient { spent_ticks } = self.origin {
+            // Count the execution time before blocking, but not the wait itself.
+            start = start.wrapping_sub(spent_ticks);
+        }
+        self.record_for_rollback(|call| call.record(result, start, reply_start));
+        if self.origin != Origin::Script {
+            hot_keys::sample_if_due(self, reply_start);
+        }
+        Ok(())
+    }
+
+    /// Writes the reply that another thread has produced, and records the call.
+    pub(super) fn finish_pending(&mut self) -> Result<(), Stop> {
+        let outcome = self.client.pending_reply.as_ref().and_then(PendingReply::outcome).cloned();
+        let Outcome { result, reply, ticks } = outcome.ok_or(Stop::Wait(WaitReason::Completion))?;
+        self.client.end_pending_reply();
+        if self.command.is_write() {
+            self.executor.claim_logged_writes();
+        }
+        let (start, reply_start) = (self.executor.ticks().wrapping_sub(ticks), self.out.len());
+        SharedPart::append(reply, self.out, &mut self.executor.buffers.shared_reply_parts);
+        self.finish(result, start, reply_start)
+    }
+
+    /// Holds the reply until the data that it reveals is durable. A command with keys waits only
+    /// for the last changes of those keys.
+    #[cold]
+    fn hold_reply_until_durable(&mut self) {
+        let (server, command) = (self.executor.server.clone(), self.command);
+        let (durable, log) = (&server.engine.durable_offset, &mut self.executor.effects.log);
+        let hashes = || command.key_names(*self.args).map(|key| key.hash);
+        if command.is_write() && !log.is_empty() {
+            // Some writes, such as `XACK`, do not signal a modification of their key.
+            hashes().for_each(|hash| log.record_key(ChangeScope::Key(hash)));
+        }
+        let reveals_any_key = match command.spec.run {
+            Run::OnShard(_) | Run::Local(_) | Run::Container => false,
+            // A failed `WATCH` reveals a write, and so does the code of a function.
+            Run::Exec | Run::Script { .. } => durable.waits_for_commit(),
+            _ => command.flags.intersects(Flags::READONLY | Flags::WRITE),
+        };
+        let offset = match command.spec.run {
+            Run::OnShard(_) => hashes().map(|it| durable.required_for_key(it)).max().unwrap_or(0),
+            _ if reveals_any_key || self.waits_for_earlier_writes() => {
+                server.offset_of_all_writes()
+            }
+            _ => 0,
+        };
+        self.executor.hold_replies_until(offset);
+    }
+
+    /// Returns `true` if strong consistency holds the reply of a command that is neither a read nor
+    /// a write. A publisher waits together with its message, which limits the held messages.
+    ///
+    /// Such a command must run inside a batch. Otherwise the holder of the barrier could be ending
+    /// the term, or could have made a change that it has not logged yet.
+    pub(super) fn waits_for_earlier_writes(&self) -> bool {
+        let spec = self.command.spec;
+        self.server().engine.durable_offset.waits_for_commit()
+            && (spec.publishes() || spec.reveals_data.applies_to(self.args))
+    }
+
+    /// Builds the command context and calls the handler. For a fast-path command it skips the
+    /// checks that apply only to clients in a special state.
+    #[inline(always)]
+    pub(super) fn execute(&mut self, handler: RunFn) -> (CommandResult, Option<BlockRequest>) {
+        let Call { ref mut client, command, args, origin, cost, .. } = *self;
+        let Executor { server, stats, held, effects, keys, nested_key_hint, buffers, time, .. } =
+            self.executor;
+        let (now_ms, worker) = (self.executor.now_ms, self.executor.worker_id);
+        let Buffers { request_buffer, shared_reply_parts, .. } = buffers;
+        let mut ks = Keyspace::new(&server.engine.store, held, effects, stats, client.db, now_ms);
+        let (mut reply, mut window_key) = (Reply::new(self.out, client.resp), None);
+        if let Origin::Window(key) = origin {
+            ks.set_key_hints(std::slice::from_ref(window_key.insert(key)));
+            if server.replication.is_replica() {
+                ks.expiry_policy = ExpiryPolicy::Hide;
+            }
+            reply = reply.with_shared_parts(shared_reply_parts);
+        } else {
+            apply_client_settings(&mut ks, server, client, origin);
+            ks.frozen_time_us = origin.is_nested().then_some(&mut time.transaction_time_us);
+            if origin == Origin::Script {
+                ks.set_key_hints(nested_key_hint.as_slice());
+            } else if origin.is_top_level() {
+                ks.set_key_hints(keys);
+                ks.request = request_buffer.as_ref();
+                // The reply of a transaction has a buffer of its own.
+                if !self.executor.transaction.is_on_fiber() {
+                    reply = reply.with_shared_parts(shared_reply_parts);
                 }
             }
         }
-        (None, Run::OnShard(handler) | Run::Local(handler) | Run::Exclusive(handler)) => {
-            let (result, blocked) = execute(executor, client, command, handler, args, out, origin);
-            if let Some(request) = blocked {
-                blocking::block_client(executor, client, command, args, request, (origin, start));
+        if let Some(tier) = server.engine.store.tier
+            && let Err(error) = cold_values::load(&mut ks, tier, client, (command, args), origin)
+        {
+            return (Err(error), None);
+        }
+        let can_block = !origin.is_nested() && origin != Origin::Replay;
+        let (spec, can_offload) = (command.spec, cost != Cost::Ignored);
+        let mut cx =
+            Cx { ks, reply, client, server, spec, worker, can_block, can_offload, blocked: None };
+        (run_in_context(&mut cx, handler, command, args, origin), cx.blocked.take())
+    }
+
+    /// Writes the error reply, if any, and records the call. `start` is the tick at which the
+    /// command started, and `reply_start` the offset of its reply.
+    #[inline(always)]
+    pub(super) fn record(&mut self, result: CommandResult, start: u64, reply_start: usize) {
+        let Call { executor, client, command, args, out, .. } = self;
+        client.commands += 1;
+        executor.time.last_end = executor.ticks();
+        let ticks = executor.time.last_end.wrapping_sub(start);
+        executor.time.last_ticks = ticks;
+        if let Err(error) = &result {
+            executor.stats.commands[command.id].failed.add(1);
+            write_error(executor, out, client, error);
+            if let (CommandError::Replied, Some(b'-')) = (error, out.get(reply_start)) {
+                let text = String::from_utf8_lossy(&out[reply_start + 1..]);
+                executor.server.diagnostics.errors.add_custom(&text);
             }
-            result
         }
-        (None, Run::Container) => {
-            unreachable!("lookup resolves a container command to a subcommand")
+        if cfg!(debug_assertions) {
+            reply_check::assert_one_reply(executor, client, command, out, reply_start);
         }
-    };
-    if let Err(error @ (CommandError::Pending | CommandError::Offload | CommandError::Cold)) =
-        &result
-    {
-        out.truncate(reply_start);
-        return Err(match error {
-            CommandError::Offload => StopReason::Expensive,
-            CommandError::Cold => StopReason::Cold,
-            _ => StopReason::WouldBlock,
-        });
+        let reply_bytes = executor.reply_bytes(out, reply_start);
+        record_call(executor, &client.info, command, args, (ticks, reply_bytes));
     }
-    finish(executor, client, (command, args), out, result, origin, (start, reply_start));
-    Ok(())
 }
 
-/// Completes a command that has run outside the fast path: holds its reply if necessary, and
-/// records the call. `start` is the tick at which it started, and `reply_start` the offset of its
-/// reply.
+/// Returns the flags of a command for these arguments. The flags that a script declares override
+/// those of `EVAL` or `FCALL`.
+pub(super) fn effective_flags(server: &Server, command: &Command, args: &Args<'_>) -> Flags {
+    let Run::Script { declared, .. } = command.spec.run else { return command.flags };
+    let Some(script) = declared(&server.scripting, args) else { return command.flags };
+    let mut flags = command.flags.difference(Flags::MAY_REPLICATE);
+    flags.set(Flags::STALE, script.allow_stale);
+    flags.set(Flags::WRITE, !script.no_writes);
+    flags.set(Flags::DENYOOM, !script.no_writes && !script.allow_oom);
+    flags
+}
+
+/// Makes a view of the keyspace behave as the client has requested.
 #[inline]
-pub(super) fn finish(
-    executor: &mut Executor,
-    client: &mut Client,
-    (command, args): (&'static Command, &Args<'_>),
-    out: &mut Vec<u8>,
-    result: CommandResult,
+pub(super) fn apply_client_settings(
+    ks: &mut Keyspace<'_>,
+    server: &Server,
+    client: &Client,
     origin: Origin,
-    (start, reply_start): (u64, usize),
 ) {
-    if let Err(CommandError::ColdRead(error)) = &result {
-        cold_values::fail_transaction(executor, client, error, origin);
-    }
-    if executor.server.engine.durable_offset.holds_replies() {
-        hold_reply_until_durable(executor, command, args);
-    }
-    if client.flags.intersects(ClientFlags::BLOCKED) {
-        // A blocked command is counted once, when it is served or times out.
-        return;
-    }
-    // Count the execution time before blocking, but not the wait itself.
-    let start = match origin {
-        Origin::BlockedClient { spent_ticks, .. } => start.wrapping_sub(spent_ticks),
-        _ => start,
-    };
-    executor.record_for_rollback(command, |executor| {
-        finish_call(executor, client, command, args, out, result, (start, reply_start))
-    });
-    if executor.hot_keys.is_active()
-        && origin != Origin::Script
-        && executor.hot_keys.should_sample()
-    {
-        hot_keys::sample(executor, (command, args), None, out, reply_start);
-    }
+    (ks.writer_id, ks.is_script) = (client.id, origin == Origin::Script);
+    ks.no_touch = client.flags.intersects(ClientFlags::NO_TOUCH);
+    ks.expiry_policy = server.expired_key_policy(client, ks.now_ms);
 }
 
-/// Writes the pending reply of a command and records the call. Returns [`WouldBlock`] if the work
-/// has not finished.
-pub(super) fn finish_pending(
-    executor: &mut Executor,
-    client: &mut Client,
-    command: &'static Command,
-    args: &Args<'_>,
-    out: &mut Vec<u8>,
-) -> Result<(), WouldBlock> {
-    let outcome = client.pending_reply.as_ref().and_then(PendingReply::outcome).cloned();
-    let Some(Outcome { result, reply, ticks }) = outcome else { return Err(WouldBlock) };
-    client.end_pending_reply();
-    if result == Err(CommandError::Offload) {
-        // The work was aborted without effect. Run the command again from the start.
-        executor.server.post(executor.worker_id, Message::Retry);
-        return Err(WouldBlock);
-    }
-    if command.is_write() {
-        executor.claim_logged_writes();
-    }
-    let (start, reply_start) = (executor.ticks().wrapping_sub(ticks), out.len());
-    SharedPart::append(reply, out, &mut executor.buffers.shared_reply_parts);
-    finish(executor, client, (command, args), out, result, Origin::Client, (start, reply_start));
-    Ok(())
-}
-
-/// Holds the reply until the data that it reveals is durable. A command with keys waits only for
-/// the last changes of those keys.
-#[cold]
-fn hold_reply_until_durable(executor: &mut Executor, command: &Command, args: &Args<'_>) {
-    let server = executor.server.clone();
-    let accesses_data = command.flags.intersects(Flags::READONLY) || command.is_write();
-    if command.is_write() && !executor.effects.log.is_empty() {
-        // Some writes, such as `XACK`, do not signal a modification of their key.
-        for key in command.keys(args).unwrap_or_default() {
-            executor.effects.log.record_key(ChangeScope::Key(Key::new(args.at(key.index)).hash));
-        }
-    }
-    let offset = match command.spec.run {
-        Run::OnShard(_) => {
-            let keys = command.keys(args).unwrap_or_default();
-            let keys = keys.iter().map(|key| Key::new(args.at(key.index)));
-            keys.map(|key| server.engine.durable_offset.required_for_key(key.hash))
-                .max()
-                .unwrap_or(0)
-        }
-        // These commands can reveal any key.
-        Run::Exclusive(_) | Run::Manual(_) | Run::Extending(_) if accesses_data => {
-            server.offset_of_all_writes()
-        }
-        // A failed `WATCH` reveals a write, and so does the code of a function.
-        Run::Exec | Run::Script { .. } if server.engine.durable_offset.waits_for_commit() => {
-            server.offset_of_all_writes()
-        }
-        _ if waits_for_earlier_writes(executor, command, args) => server.offset_of_all_writes(),
-        _ => 0,
-    };
-    executor.hold_replies_until(offset);
-}
-
-/// Returns `true` if strong consistency holds the reply of a command that is neither a read nor a
-/// write. A publisher waits together with its message, which limits the number of held messages.
-///
-/// Such a command must run inside a batch. Otherwise the holder of the barrier could be ending the
-/// term, or could have made a change that it has not logged yet.
-pub(super) fn waits_for_earlier_writes(
-    executor: &Executor,
+/// Calls a handler, tracks the keys that it has read, and logs what it has written.
+#[inline(always)]
+pub(super) fn run_in_context(
+    cx: &mut Cx<'_>,
+    handler: RunFn,
     command: &Command,
     args: &Args<'_>,
-) -> bool {
-    executor.server.engine.durable_offset.waits_for_commit()
-        && (command.spec.publishes() || command.spec.reveals_data.applies_to(args))
-}
-
-/// Builds the command context and calls the handler. For a fast-path command it skips the checks
-/// that apply only to clients in a special state.
-#[inline(always)]
-pub(super) fn execute(
-    executor: &mut Executor,
-    client: &mut Client,
-    command: &'static Command,
-    handler: RunFn,
-    args: &Args<'_>,
-    out: &mut Vec<u8>,
     origin: Origin,
-) -> (CommandResult, Option<BlockRequest>) {
-    let Executor {
-        worker_id: id,
-        server,
-        stats,
-        held,
-        effects,
-        now_ms,
-        time: Timing { transaction_time_us: frozen_time_us, .. },
-        keys,
-        nested_key_hint,
-        buffers: Buffers { request_buffer: request, shared_reply_parts: shared, .. },
-        transaction,
-        ..
-    } = executor;
-    let mut ks = Keyspace::new(&server.engine.store, held, effects, stats, client.db, *now_ms);
-    let is_nested = matches!(origin, Origin::Exec | Origin::Script);
-    let mut window_key = None;
-    let mut reply = Reply::new(out, client.resp);
-    if let Origin::Window(key) = origin {
-        ks.set_key_hints(std::slice::from_ref(window_key.insert(key)));
-        if server.replication.is_replica() {
-            ks.expiry_policy = ExpiryPolicy::Hide;
-        }
-        reply = reply.with_shared_parts(shared);
-    } else {
-        ks.frozen_time_us = is_nested.then_some(frozen_time_us);
-        ks.is_script = origin == Origin::Script;
-        if ks.is_script {
-            ks.set_key_hints(nested_key_hint.as_slice());
-        }
-        if matches!(origin, Origin::Client | Origin::Replay) {
-            ks.set_key_hints(keys);
-            ks.request = request.as_ref();
-            // The reply of a transaction has a buffer of its own.
-            if !transaction.is_active {
-                reply = reply.with_shared_parts(shared);
-            }
-        }
-        ks.no_touch = client.flags.intersects(ClientFlags::NO_TOUCH);
-        ks.writer_id = client.id;
-        ks.expiry_policy = server.expired_key_policy(client, *now_ms);
-    }
-    if let Some(tier) = server.engine.store.tier
-        && let Err(error) = cold_values::load(&mut ks, tier, client, (command, args), origin)
-    {
-        return (Err(error), None);
-    }
-    let can_block = !is_nested && origin != Origin::Replay;
-    let mut cx = Cx {
-        ks,
-        reply,
-        client,
-        server,
-        spec: command.spec,
-        worker: *id,
-        can_block,
-        can_offload: matches!(
-            origin,
-            Origin::Client | Origin::Window(_) | Origin::BlockedClient { can_offload: true, .. }
-        ) || is_nested && transaction.attempt.can_offload
-            || transaction.replay_can_offload,
-        blocked: None,
-    };
+) -> CommandResult {
     let result = cx.run(handler, args);
     // The fast path tracks its reads separately.
-    if !matches!(origin, Origin::Window(_))
-        && cx.client.flags.intersects(ClientFlags::TRACKING)
-        && command.flags.intersects(Flags::READONLY)
-    {
-        tracking::track_reads(&mut cx, command, args);
+    if !matches!(origin, Origin::Window(_)) && cx.client.flags.intersects(ClientFlags::TRACKING) {
+        tracking::track_reads(&mut cx.ks, cx.server, cx.client, command, args);
     }
-    let blocked = cx.blocked.take();
     if cx.ks.effects.log.needs_end_command() {
         if let Origin::Window(key) = origin {
-            // See `hold_reply_until_durable`.
+            // See `Call::hold_reply_until_durable`.
             cx.ks.effects.log.record_key(ChangeScope::Key(key.hash));
         }
-        propagate(&mut cx.ks, args, is_nested);
+        propagate(&mut cx.ks, args, origin.is_nested());
     }
-    (result, blocked)
+    result
 }
 
 /// Adds the effects of a command to the pending log record. Unless `is_nested`, they are logged as
@@ -348,39 +412,6 @@ pub(super) fn record_call(
     }
     let cost = CommandCost { micros: nanos / 1000, reply_bytes: reply_bytes as u64 };
     record_command(&executor.server, command, args, info, cost, executor.now_ms);
-}
-
-/// Writes the error reply, if any, and records the call. `start` is the tick at which the command
-/// started, and `reply_start` the offset of its reply in `out`.
-pub(super) fn finish_call(
-    executor: &mut Executor,
-    client: &mut Client,
-    command: &'static Command,
-    args: &Args<'_>,
-    out: &mut Vec<u8>,
-    result: CommandResult,
-    (start, reply_start): (u64, usize),
-) {
-    client.commands += 1;
-    executor.time.last_end = executor.ticks();
-    let ticks = executor.time.last_end.wrapping_sub(start);
-    executor.time.last_ticks = ticks;
-    if let Err(error) = &result {
-        executor.stats.commands[command.id].failed.add(1);
-        write_error(executor, out, client, error);
-        if let (CommandError::Replied, Some(b'-')) = (error, out.get(reply_start)) {
-            let text = String::from_utf8_lossy(&out[reply_start + 1..]);
-            executor.server.diagnostics.errors.add_custom(&text);
-        }
-    }
-    if cfg!(debug_assertions) {
-        reply_check::assert_one_reply(executor, client, command, out, reply_start);
-    }
-    let reply_bytes = executor.reply_bytes(out, reply_start);
-    record_call(executor, &client.info, command, args, (ticks, reply_bytes));
-    debug_assert!(
-        !command.flags.intersects(Flags::BLOCKING) || client.blocked.is_none() || result.is_ok()
-    );
 }
 
 /// Counts an error and writes its reply, unless the handler has already written one.

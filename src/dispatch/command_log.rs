@@ -1,7 +1,6 @@
 //! Records finished commands in the latency monitor and the command logs, without their secrets.
 
 use tsubame_base::protocol::Args;
-use tsubame_config::Config;
 use tsubame_storage::stats::{CommandLog, CommandLogEntry, CommandLogKind, truncate_args};
 
 use crate::server::Server;
@@ -60,7 +59,7 @@ fn append_entry(
     }
     let config = &*server.config;
     let names = client.names.lock();
-    let mut args = truncate_args(config, args, |index| is_secret(command, args, index));
+    let mut args = truncate_args(config, args, |index| command.is_secret(args, index));
     // Append the trace as an argument, like other annotations, because clients expect a fixed
     // number of fields per entry.
     if let Some(trace) = &names.trace {
@@ -70,33 +69,4 @@ fn append_entry(
     drop(names);
     let entry = CommandLogEntry { id: 0, time, value, args, addr, name };
     server.diagnostics.commands.add(config, kind, entry);
-}
-
-/// Returns `true` if the argument at `index` must be redacted.
-pub(super) fn is_secret(command: &Command, args: &Args<'_>, index: usize) -> bool {
-    match command.full_name.as_str() {
-        "auth" => index > 0,
-        "hello" => (2..index).rev().take(2).any(|at| args.is(at, "auth")),
-        "config|set" => {
-            index >= 3 && !index.is_multiple_of(2) && Config::is_sensitive(args.at(index - 1))
-        }
-        "acl|setuser" | "acl|getuser" | "acl|deluser" => index >= 2,
-        "migrate" => {
-            // Skip over the credentials, because a user name may look like an option.
-            let mut option = 6;
-            while option < index && !args.is(option, "keys") {
-                let credentials = match () {
-                    () if args.is(option, "auth") => 1,
-                    () if args.is(option, "auth2") => 2,
-                    () => 0,
-                };
-                if index <= option + credentials {
-                    return true;
-                }
-                option += 1 + credentials;
-            }
-            false
-        }
-        _ => false,
-    }
 }

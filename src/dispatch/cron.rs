@@ -13,7 +13,7 @@ use tsubame_storage::stats::WorkerStats;
 
 use super::executor::Executor;
 use super::task::{TASK_SLICE_US, Task, TaskProgress};
-use super::wait::WouldBlock;
+use crate::server::command::Stop;
 use crate::server::{PausePurpose, Server};
 use crate::session::Message;
 
@@ -172,11 +172,12 @@ fn drop_slots_task(mut slots: SlotSet) -> Task {
     Task::background(move |executor| {
         let (server, start) = (executor.server.clone(), executor.ticks());
         if !can_log_slot_drops(executor) {
-            return TaskProgress::WouldBlock;
+            return TaskProgress::Stopped(Stop::Retry);
         }
         let is_slice_over = |executor: &Executor| {
             executor.micros(executor.ticks().wrapping_sub(start)) >= TASK_SLICE_US
         };
+        let mut last_stop = Stop::Retry;
         for slot in slots.clone().iter() {
             let shard = server.engine.store.shards.of_slot(slot);
             if shard % server.worker_count() != executor.worker_id {
@@ -191,22 +192,25 @@ fn drop_slots_task(mut slots: SlotSet) -> Task {
                 match result {
                     Ok(true) => _ = slots.remove(slot),
                     Ok(false) => {}
-                    Err(WouldBlock) => break,
+                    Err(stop) => {
+                        last_stop = stop;
+                        break;
+                    }
                 }
                 if is_slice_over(executor) {
                     return TaskProgress::More;
                 }
             }
         }
-        if slots.is_empty() { TaskProgress::Done } else { TaskProgress::WouldBlock }
+        if slots.is_empty() { TaskProgress::Done } else { TaskProgress::Stopped(last_stop) }
     })
 }
 
 impl Executor {
     /// Deletes some keys of a lost slot, whose shard must be latched. Returns `true` if nothing is
-    /// left to do, or [`WouldBlock`] while a transaction owns some of them. A replica deletes
+    /// left to do, and fails while a transaction owns some of them. A replica deletes
     /// nothing: only its primary's stream changes its data.
-    fn drop_lost_slot_step(&mut self, slot: u16, cursor: &mut u64) -> Result<bool, WouldBlock> {
+    fn drop_lost_slot_step(&mut self, slot: u16, cursor: &mut u64) -> Result<bool, Stop> {
         let server = self.server.clone();
         // The slot is no longer pending deletion if it was already emptied for a new import.
         if !server.engine.store.pending_deletion.contains(slot) || server.replication.is_replica() {
@@ -241,7 +245,7 @@ pub fn repeat_slot_drops(server: &Server) {
     let task = Task::new(|executor| {
         let server = executor.server.clone();
         if !can_log_slot_drops(executor) {
-            return Err(WouldBlock);
+            return Err(Stop::Retry);
         }
         executor.with_barrier(|executor| {
             let slots = &server.engine.store.replayed_drops;

@@ -11,6 +11,7 @@ use super::cron::ticks_per_second;
 use super::executor::Executor;
 use super::task::{TASK_SLICE_US, Task, TaskProgress};
 use crate::server::WorkerPass;
+use crate::server::command::Stop;
 use crate::session::Message;
 
 /// The number of allocations that are examined under one acquisition of a latch.
@@ -79,7 +80,7 @@ impl Executor {
         part.has_task = part.budget_us > 0 && !part.shards.is_empty();
         match (part.has_task, is_blocked) {
             (false, _) => TaskProgress::Done,
-            (true, true) => TaskProgress::WouldBlock,
+            (true, true) => TaskProgress::Stopped(Stop::Retry),
             (true, false) => TaskProgress::More,
         }
     }

@@ -276,8 +276,8 @@ impl Executor {
                 let mut set = ShardSet::EMPTY;
                 set.insert(shard);
                 self.keys.clear();
-                if self.latch(&set, false).is_err() {
-                    return TaskProgress::WouldBlock;
+                if let Err(stop) = self.latch(&set, false) {
+                    return TaskProgress::Stopped(stop);
                 }
             }
             update(shards.data_mut(&mut self.held, shard), *next, &key);

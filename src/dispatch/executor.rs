@@ -2,6 +2,7 @@
 //! barrier.
 #![expect(unsafe_code, reason = "grants access to shards based on the state of the global barrier")]
 
+use std::mem::take;
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -12,14 +13,14 @@ use tsubame_base::shard::{EXECUTORS_PER_WORKER, HeldLatches, KeyspaceAccess, Sha
 use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_base::sys::{CapacityCheck, TemporaryMemory, fault_injection, unix_us};
 use tsubame_storage::keyspace::{
-    Effects, FlushedTables, KeyHint, Keyspace, Obj, ShardData, VolatileCounts, WatchFlag,
+    Effects, FlushedTables, KeyHint, Keyspace, Obj, ShardData, Store, VolatileCounts, WatchFlag,
 };
 use tsubame_storage::stats::{HotKeySampler, WorkerStats};
 
 use super::blocking;
 use super::memory::EvictionState;
 use super::transaction::Transaction;
-use super::wait::{RetryCause, WouldBlock};
+use crate::server::command::{Stop, WaitReason};
 use crate::server::{Server, WatchedKey};
 
 /// Number of failed attempts to latch a set of shards after which a command takes the global
@@ -36,14 +37,6 @@ const BARRIER_TIMEOUT_US_MAX: u64 = 1_024_000;
 
 /// Minimum interval at which a busy worker publishes its writes to log readers.
 const PUBLISH_INTERVAL_US: u64 = 200;
-
-/// The part of an executor that belongs to the event loop. It moves to the loop's next executor
-/// when a transaction is suspended.
-pub struct EventLoopState {
-    log: LogState,
-    cron: CronState,
-    eviction: EvictionState,
-}
 
 /// The execution state of a worker's event loop, or of a suspended transaction.
 ///
@@ -66,15 +59,11 @@ pub struct Executor {
     pub time: Timing,
     /// ACL denials that have not been added to `ACL LOG` yet.
     pub(super) acl_denials: Vec<DenialEvent>,
-    /// What stopped the current attempt of a command or task.
-    pub(super) retry_cause: Option<RetryCause>,
-    /// The next command is known to be expensive.
-    pub is_expensive: bool,
     pub buffers: Buffers,
     pub(super) cron: CronState,
     /// This worker's view of `maxmemory`.
     pub eviction: EvictionState,
-    pub transaction: Transaction,
+    pub(super) transaction: Transaction,
     /// Set by a blocked command that was retried and blocked again: the Unix time of its next retry
     /// if no key changes.
     pub(super) retry_at_ms: Option<u64>,
@@ -175,8 +164,6 @@ impl Executor {
             now_ms: 0,
             time: Timing::default(),
             acl_denials: Vec::new(),
-            retry_cause: None,
-            is_expensive: false,
             buffers: Buffers::default(),
             cron: CronState::default(),
             eviction: EvictionState::default(),
@@ -209,19 +196,44 @@ impl Executor {
             .expect("a transaction starts only if an executor ID is free");
     }
 
-    /// Takes out the event loop's state, because this executor stays with a suspended transaction.
-    pub(super) fn take_loop_state(&mut self) -> EventLoopState {
-        let eviction = std::mem::take(&mut self.eviction);
-        self.eviction.is_oom = eviction.is_oom;
-        let log = LogState { reply_hold_offset: 0, ..self.log };
+    /// Returns a new executor with the event loop's state, because this one stays with a suspended
+    /// transaction.
+    pub(super) fn split_off(&mut self) -> Box<Executor> {
+        let mut next = Box::new(Self::new(self.worker_id, Arc::clone(&self.server)));
+        (next.eviction, next.cron) = (take(&mut self.eviction), take(&mut self.cron));
+        next.log = LogState { reply_hold_offset: 0, ..self.log };
         (self.log.has_unpublished_writes, self.log.needs_aof_write) = (false, false);
-        EventLoopState { log, cron: std::mem::take(&mut self.cron), eviction }
+        self.eviction.is_oom = next.eviction.is_oom;
+        next
     }
 
-    /// Makes this the executor of the event loop.
-    pub fn set_loop_state(&mut self, state: EventLoopState) {
-        EventLoopState { log: self.log, cron: self.cron, eviction: self.eviction } = state;
-        self.read_clock();
+    #[inline]
+    pub fn store(&self) -> &Store {
+        &self.server.engine.store
+    }
+
+    /// Returns the shard of a hash slot. It must be latched.
+    #[inline]
+    pub fn shard(&self, slot: u16) -> &ShardData {
+        self.store().shards.data(&self.held, self.store().shards.of_slot(slot))
+    }
+
+    /// Like [`Executor::shard`]. Keys must be changed only through a [`Keyspace`].
+    #[inline]
+    pub fn shard_mut(&mut self, slot: u16) -> &mut ShardData {
+        let shards = &self.server.engine.store.shards;
+        shards.data_mut(&mut self.held, shards.of_slot(slot))
+    }
+
+    /// Returns `true` if the shard of a hash slot is latched.
+    pub(super) fn is_latched(&self, slot: u16) -> bool {
+        self.held.contains(self.store().shards.of_slot(slot))
+    }
+
+    /// Latches the shard of a hash slot. Returns `false` if it stays busy for a short time.
+    pub fn spin_latch(&mut self, slot: u16) -> bool {
+        let shards = &self.server.engine.store.shards;
+        shards.spin_lock(&mut self.held, shards.of_slot(slot))
     }
 
     /// Takes over the deferred work of the executor of a finished transaction.
@@ -387,7 +399,7 @@ impl Executor {
     /// Returns and resets the log offset that the latest replies must wait for. 0 means that they
     /// can be sent at once.
     pub fn take_reply_hold_offset(&mut self) -> u64 {
-        std::mem::take(&mut self.log.reply_hold_offset)
+        take(&mut self.log.reply_hold_offset)
     }
 
     /// Returns the size of the replies in `out` from `start` on, including shared strings.
@@ -399,6 +411,12 @@ impl Executor {
         } else {
             copied + self.shared_bytes(start..out.len())
         }
+    }
+
+    /// Discards everything written to `out` from `reply_start` on, including shared strings.
+    pub(super) fn drop_reply(&mut self, out: &mut Vec<u8>, reply_start: usize) {
+        out.truncate(reply_start);
+        self.buffers.shared_reply_parts.retain(|part| part.at < reply_start);
     }
 
     /// Returns the size of the shared strings that belong to `range` of the reply buffer.
@@ -423,26 +441,35 @@ impl Executor {
     /// Runs `f` with the shards of `set` latched, plus those needed to serve clients blocked on the
     /// current keys, and then commits.
     ///
-    /// Inside a section, `f` runs under the locks that are already held. Returns [`WouldBlock`] if
-    /// `f` did not run.
+    /// Inside a section, `f` runs under the locks that are already held. After an error, `f` has
+    /// not run.
     pub fn with_shards<R>(
         &mut self,
         set: &ShardSet,
         f: impl FnOnce(&mut Executor) -> R,
-    ) -> Result<R, WouldBlock> {
+    ) -> Result<R, Stop> {
+        self.begin_section(set)?;
+        Ok(self.finish_section(f))
+    }
+
+    /// The first half of [`Executor::with_shards`]. [`Executor::end_section`] must follow.
+    #[inline]
+    pub(super) fn begin_section(&mut self, set: &ShardSet) -> Result<(), Stop> {
         if self.locking.depth == 0 {
             self.latch(set, false)?;
         }
         debug_assert!(set.iter().all(|shard| self.held.contains(shard)));
-        Ok(self.run_section(f))
+        self.locking.depth += 1;
+        fault_injection::maybe_delay();
+        Ok(())
     }
 
     /// Latches all shards of `set` or none, and takes the global barrier after repeated failures.
     /// Also latches the shards that blocked clients need, if `serves_waiters` is set or a client is
     /// blocked on one of the current keys.
-    pub(super) fn latch(&mut self, set: &ShardSet, serves_waiters: bool) -> Result<(), WouldBlock> {
+    pub(super) fn latch(&mut self, set: &ShardSet, serves_waiters: bool) -> Result<(), Stop> {
         if !self.is_in_batch() {
-            return Err(self.stop_for(RetryCause::Latch));
+            return Err(Stop::Wait(WaitReason::Latch));
         }
         if self.held.holds_all() {
             return Ok(());
@@ -462,7 +489,7 @@ impl Executor {
                     self.stats.lock_contended.add(1);
                     self.server.wake(wake_set);
                     if !shards.lock_or_register(&mut self.held, shard, self.worker_id) {
-                        return Err(self.stop_for(RetryCause::Latch));
+                        return Err(Stop::Wait(WaitReason::Latch));
                     }
                 }
             }
@@ -472,36 +499,33 @@ impl Executor {
     }
 
     /// Runs `f` under the global barrier, with no transaction in progress, and then commits.
-    /// Returns [`WouldBlock`] if `f` did not run; the batch may have ended in that case.
-    pub fn with_barrier<R>(&mut self, f: impl FnOnce(&mut Executor) -> R) -> Result<R, WouldBlock> {
-        self.with_keyspace(KeyspaceAccess::Values, f)
+    /// After an error, `f` has not run, and the batch may have ended.
+    pub fn with_barrier<R>(&mut self, f: impl FnOnce(&mut Executor) -> R) -> Result<R, Stop> {
+        self.begin_exclusive_section(KeyspaceAccess::Values)?;
+        Ok(self.finish_section(f))
     }
 
-    /// Like [`Executor::with_barrier`], but waits for the owners that conflict with `access`.
-    pub(super) fn with_keyspace<R>(
-        &mut self,
-        access: KeyspaceAccess,
-        f: impl FnOnce(&mut Executor) -> R,
-    ) -> Result<R, WouldBlock> {
-        if self.locking.depth > 0 {
+    /// Begins a section under the barrier, after the owners that conflict with `access` have ended.
+    pub(super) fn begin_exclusive_section(&mut self, access: KeyspaceAccess) -> Result<(), Stop> {
+        if self.locking.depth == 0 {
+            // The first check avoids stopping the other workers in vain.
+            self.check_keyspace_access(access)?;
+            self.acquire_barrier()?;
+            self.check_keyspace_access(access).inspect_err(|_| self.release())?;
+            self.effects.locks.covers_keyspace =
+                matches!(access, KeyspaceAccess::Values | KeyspaceAccess::Exclusive);
+        } else {
             assert!(self.effects.locks.covers_keyspace, "a nested command needs the barrier");
-            return Ok(self.run_section(f));
         }
-        // The first check avoids stopping the other workers in vain.
-        self.check_keyspace_access(access)?;
-        self.acquire_barrier()?;
-        self.check_keyspace_access(access).inspect_err(|_| self.release())?;
-        self.effects.locks.covers_keyspace =
-            matches!(access, KeyspaceAccess::Values | KeyspaceAccess::Exclusive);
-        let result = self.run_section(f);
-        self.effects.locks.covers_keyspace = false;
-        Ok(result)
+        self.locking.depth += 1;
+        fault_injection::maybe_delay();
+        Ok(())
     }
 
     /// Takes the global barrier in place of latches, regardless of key locks.
-    pub(super) fn acquire_barrier(&mut self) -> Result<(), WouldBlock> {
+    pub(super) fn acquire_barrier(&mut self) -> Result<(), Stop> {
         if !self.is_in_batch() {
-            return Err(self.stop_for(RetryCause::Latch));
+            return Err(Stop::Wait(WaitReason::Latch));
         }
         self.held.end_batch();
         let (server, start) = (self.server.clone(), self.ticks());
@@ -520,7 +544,7 @@ impl Executor {
                     (barrier_timeout_us * 2).min(BARRIER_TIMEOUT_US_MAX);
             }
             server.wake(WakeSet(to_wake));
-            return Err(self.stop_for(RetryCause::Latch));
+            return Err(Stop::Wait(WaitReason::Latch));
         }
         self.locking.barrier_timeout_us = (barrier_timeout_us / 2).max(BARRIER_TIMEOUT_US);
         self.stats.barrier_acquisitions.add(1);
@@ -569,12 +593,20 @@ impl Executor {
         self.held.end_batch();
     }
 
-    /// Runs `f` as a locked section, or as part of the enclosing one. The outermost section then
-    /// serves blocked clients and commits.
+    /// Runs `f` as a section under the locks that are held, or as part of the enclosing one.
     pub(super) fn run_section<R>(&mut self, f: impl FnOnce(&mut Executor) -> R) -> R {
         self.locking.depth += 1;
-        fault_injection::maybe_delay();
+        self.finish_section(f)
+    }
+
+    fn finish_section<R>(&mut self, f: impl FnOnce(&mut Executor) -> R) -> R {
         let result = f(self);
+        self.end_section();
+        result
+    }
+
+    /// Ends a section. The outermost one serves blocked clients and commits.
+    pub(super) fn end_section(&mut self) {
         if self.locking.depth == 1 {
             self.effects.log.end_transaction();
             if !self.effects.ready.is_empty() {
@@ -583,13 +615,11 @@ impl Executor {
                 self.publish_effects();
                 blocking::serve_ready_keys(self);
             }
-        }
-        self.locking.depth -= 1;
-        if self.locking.depth == 0 {
             self.time.transaction_time_us = 0;
             self.commit();
+            self.effects.locks.covers_keyspace = false;
         }
-        result
+        self.locking.depth -= 1;
     }
 
     /// Publishes the changes of a locked section, releases its locks and frees deleted values.
@@ -724,11 +754,9 @@ impl Executor {
         slot: u16,
         update: impl FnOnce(&mut ShardData),
     ) -> bool {
-        let shards = &self.server.engine.store.shards;
-        let shard = shards.of_slot(slot);
-        let is_latched = shards.spin_lock(&mut self.held, shard);
+        let is_latched = self.spin_latch(slot);
         if is_latched {
-            update(shards.data_mut(&mut self.held, shard));
+            update(self.shard_mut(slot));
         }
         self.release();
         is_latched
@@ -739,7 +767,7 @@ impl Executor {
     pub fn release(&mut self) {
         let server = &self.server;
         let mut wake_set = server.engine.store.shards.unlock_all(&mut self.held);
-        if std::mem::take(&mut self.locking.is_exclusive) {
+        if take(&mut self.locking.is_exclusive) {
             server.engine.store.shards.leave_exclusive(&mut self.held);
             wake_set = WakeSet(server.engine.barrier.release(self.locking.executor_id));
         }

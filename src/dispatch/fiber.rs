@@ -7,13 +7,15 @@
 #![expect(unsafe_code, reason = "suspends a coroutine from inside nested Lua calls")]
 
 use std::cell::Cell;
+use std::io;
 use std::ptr::NonNull;
 
 use corosensei::stack::{DefaultStack, Stack};
 use corosensei::{Coroutine, CoroutineResult, Yielder};
 use tsubame_base::sys::{TemporaryMemory, fault_injection, os, temporary};
 
-use super::executor::{EventLoopState, Executor};
+use super::executor::Executor;
+use crate::server::command::{Stop, WaitReason};
 
 /// Stack size of a worker and of a fiber. It equals the default of the main thread, because Lua
 /// pattern matching recurses deeply.
@@ -28,8 +30,28 @@ thread_local! {
     static YIELDER: Cell<Option<NonNull<Yielder<TimeSlice, Suspension>>>> = const { Cell::new(None) };
 }
 
+/// Where an executor is running.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub enum Context {
+    #[default]
+    EventLoop,
+    Fiber,
+    /// On a fiber whose worker cannot suspend another transaction.
+    FiberWithoutRoom,
+    /// On a fiber that has been suspended before. The event loop has another executor.
+    Suspended,
+}
+
+impl Context {
+    /// Fails unless the running request can be suspended.
+    pub(super) fn check_room(self) -> Result<(), Stop> {
+        let has_room = matches!(self, Self::Fiber | Self::Suspended);
+        if has_room { Ok(()) } else { Err(Stop::Wait(WaitReason::Fiber)) }
+    }
+}
+
 /// The period for which a fiber may run before it must yield.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Default, Clone, Copy)]
 pub struct TimeSlice {
     /// The tick at which the slice starts.
     pub started_at: u64,
@@ -49,8 +71,8 @@ pub struct Suspension {
     pub resume: ResumePolicy,
     /// The transaction is about to commit, and needs the push messages of its client.
     pub is_committing: bool,
-    /// The state that the event loop's new executor needs. Set only at the first suspension.
-    pub loop_state: Option<Box<EventLoopState>>,
+    /// The event loop's new executor. Set only at the first suspension.
+    pub next_executor: Option<Box<Executor>>,
 }
 
 /// The result of running a fiber for one time slice.
@@ -72,34 +94,31 @@ pub struct Fiber<T> {
 pub struct StackPool(Vec<DefaultStack>);
 
 impl StackPool {
-    /// Makes sure that the next [`StackPool::spawn`] has a stack. Returns `false` if none can be
-    /// allocated.
-    pub fn reserve(&mut self) -> bool {
-        if self.0.is_empty() {
-            self.0.extend(new_stack());
+    /// Makes sure that a stack remains for short transactions if the next one is suspended.
+    #[inline]
+    pub fn reserve(&mut self) -> io::Result<()> {
+        while self.0.len() < 2 {
+            self.0.push(new_stack()?);
         }
-        !self.0.is_empty()
+        Ok(())
     }
 
-    /// Starts `body` on a fiber and runs its first time slice. If no stack can be allocated, runs
-    /// it to completion on the current stack.
+    /// Starts `body` on a fiber and runs its first time slice.
     #[inline]
     pub fn spawn<T: 'static>(
         &mut self,
         mut executor: Box<Executor>,
+        context: Context,
         time_slice: TimeSlice,
         body: impl FnOnce(&mut Executor) -> T + 'static,
     ) -> SliceOutcome<T> {
-        let Some(stack) = self.0.pop().or_else(new_stack) else {
-            let result = body(&mut executor);
-            return SliceOutcome::Done(executor, result);
-        };
-        executor.transaction.time_slice = Some(time_slice);
+        let stack = self.0.pop().expect("one stack is never kept by a suspended transaction");
+        (executor.transaction.context, executor.transaction.time_slice) = (context, time_slice);
         let coroutine = Coroutine::with_stack(stack, move |yielder, _| {
             YIELDER.set(Some(NonNull::from(yielder)));
             let result = body(&mut executor);
             YIELDER.set(None);
-            executor.transaction.time_slice = None;
+            executor.transaction.context = Context::EventLoop;
             (executor, result)
         });
         self.resume(Fiber { coroutine, allocated: TemporaryMemory::default() }, time_slice)
@@ -127,11 +146,10 @@ impl Executor {
     /// Always `false` outside a fiber.
     #[inline]
     pub(super) fn is_time_slice_over(&self, now: u64, extra_us: u64) -> bool {
-        let is_over = |time_slice: TimeSlice| {
-            self.micros(now.saturating_sub(time_slice.started_at))
-                >= time_slice.duration_us + extra_us
-        };
-        self.transaction.time_slice.is_some_and(|slice| is_over(slice) || fault_injection::fires())
+        let TimeSlice { started_at, duration_us } = self.transaction.time_slice;
+        self.transaction.is_on_fiber()
+            && (self.micros(now.saturating_sub(started_at)) >= duration_us + extra_us
+                || fault_injection::fires())
     }
 
     /// Suspends the running transaction and yields to the event loop. It must be on a fiber, and
@@ -139,28 +157,29 @@ impl Executor {
     #[cold]
     pub(super) fn suspend(&mut self, resume: ResumePolicy) {
         debug_assert!(!self.is_in_batch() || self.effects.locks.covers_keyspace);
-        let is_first = !std::mem::replace(&mut self.transaction.has_suspended, true);
-        let loop_state = is_first.then(|| Box::new(self.take_loop_state()));
-        let is_committing = self.transaction.attempt.is_committing;
-        let suspension = Suspension { resume, is_committing, loop_state };
+        let next_executor = (!self.transaction.has_suspended()).then(|| self.split_off());
+        self.transaction.context = Context::Suspended;
+        let is_committing = self.transaction.is_committing();
+        let suspension = Suspension { resume, is_committing, next_executor };
         let (counts, suspended_at) = (self.stats.keyspace_counts(), self.ticks());
-        let yielder = YIELDER.take().expect("a transaction with a time slice runs on a fiber");
+        let yielder = YIELDER.take().expect("the transaction runs on a fiber");
         // SAFETY: the yielder lives as long as its coroutine, which is the running one: the pointer
         // is cleared whenever a coroutine is suspended or ends, and a panic in a coroutine ends the
         // process.
         let running = unsafe { yielder.as_ref() };
         let time_slice = running.suspend(suspension);
         YIELDER.set(Some(yielder));
-        self.transaction.time_slice = Some(time_slice);
+        self.transaction.time_slice = time_slice;
         self.transaction.idle_ticks += time_slice.started_at.saturating_sub(suspended_at);
-        self.transaction.skip_counts(counts, self.stats.keyspace_counts());
+        // A rollback must not undo what other clients have counted in the meantime.
+        self.transaction.keyspace_counts.advance(counts, self.stats.keyspace_counts());
     }
 }
 
 #[cold]
-fn new_stack() -> Option<DefaultStack> {
-    let stack = DefaultStack::new(STACK_BYTES).ok()?;
+fn new_stack() -> io::Result<DefaultStack> {
+    let stack = DefaultStack::new(STACK_BYTES)?;
     // A fiber usually touches only a few kilobytes of its stack.
     os::avoid_huge_pages(stack.base().get() - STACK_BYTES..stack.base().get());
-    Some(stack)
+    Ok(stack)
 }

@@ -6,17 +6,16 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use tsubame_base::glob;
-use tsubame_base::protocol::{Args, Reply, RespVersion};
+use tsubame_base::protocol::{Reply, RespVersion};
 use tsubame_base::shard::AtomicSlotSet;
 use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_base::sys::TemporaryMemory;
 use tsubame_storage::keyspace::{KeyCollector, KeyNames, key_slot};
 
+use super::call::Call;
 use super::executor::Executor;
 use super::task::{TASK_SLICE_US, Task, TaskProgress};
-use super::wait::WouldBlock;
-use crate::server::Client;
-use crate::server::command::{CommandError, Completion, Outcome, PendingReply};
+use crate::server::command::{Completion, Outcome, PendingReply, Stop};
 use crate::session::Message;
 
 /// Number of buckets scanned between two readings of the clock.
@@ -77,13 +76,9 @@ struct ShardScanner {
     ticks: u64,
 }
 
-/// Starts listing the keys that match a pattern. All shards must be held. Always returns
-/// [`WouldBlock`], which parks the client until the reply is ready.
-pub(super) fn start(
-    executor: &mut Executor,
-    client: &mut Client,
-    args: &Args<'_>,
-) -> Result<(), WouldBlock> {
+/// Starts listing the keys that match a pattern. All shards must be held. The client
+/// receives a pending reply.
+pub(super) fn start(Call { executor, client, args, .. }: &mut Call<'_>) {
     let (server, now_ms) = (executor.server.clone(), executor.now_ms);
     let worker_count = server.worker_count();
     let hard_limit = server.output_bytes_max(&client.info, client.output_class());
@@ -135,7 +130,6 @@ pub(super) fn start(
         );
     }
     client.pending_reply = Some(pending_reply);
-    Err(WouldBlock)
 }
 
 impl ShardScanner {
@@ -146,7 +140,7 @@ impl ShardScanner {
                 break TaskProgress::Done;
             }
             if !self.scan_next_shard(executor) {
-                break TaskProgress::WouldBlock;
+                break TaskProgress::Stopped(Stop::Retry);
             }
             if executor.micros(executor.ticks().wrapping_sub(start))
                 >= TASK_SLICE_US - LATCH_HOLD_US_MAX
@@ -227,7 +221,7 @@ impl ShardScanner {
         Reply::new(&mut reply, self.resp).array(state.count);
         let mut reply = vec![SharedBytes::from(reply)];
         reply.append(&mut state.parts);
-        let result = if state.is_aborted { Err(CommandError::Offload) } else { Ok(()) };
+        let result = if state.is_aborted { Err(Stop::Retry.into()) } else { Ok(()) };
         completion.complete_with(&executor.server, Outcome { result, reply, ticks: state.ticks });
     }
 }

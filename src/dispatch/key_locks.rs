@@ -1,75 +1,60 @@
 //! Key locks outside transactions: the check that every command passes, and the end of a `MIGRATE`.
 
-use crate::server::Client;
-use crate::server::command::{Command, CommandResult, Completion, Flags, Group, Run};
 use tsubame_base::shard::KeyspaceAccess;
 use tsubame_storage::keyspace::{Key, KeyHint, KeyId, LockSet};
 
 use super::blocking;
-use super::executor::Executor;
+use super::call::{Call, Cost};
 use super::task::Task;
-use super::wait::{RetryCause, WouldBlock};
+use crate::server::command::{CommandResult, Completion, Flags, Group, Stop, WaitReason};
 
-/// Fails, and queues the command, if it needs a locked key. The shards of the current keys and of
-/// the lock set must be latched.
+/// Fails if the command needs a locked key. The shards of the current keys and of the lock set must
+/// be latched.
 #[inline]
-pub(super) fn check(
-    executor: &mut Executor,
-    client: &Client,
-    command: &Command,
-) -> Result<(), WouldBlock> {
-    if client.is_killed() {
+pub(super) fn check(call: &mut Call<'_>) -> Result<(), Stop> {
+    if call.client.is_killed() {
         // Other clients may already have seen the reply to `CLIENT KILL`. The connection is closed.
-        return Err(executor.stop_for(RetryCause::Latch));
+        return Err(Stop::Wait(WaitReason::Latch));
     }
-    match executor.server.engine.store.lock_table.has_owners() {
-        true => check_with_owners(executor, client, command),
-        false => Ok(()),
-    }
+    let has_owners = call.executor.store().lock_table.has_owners();
+    if has_owners && !call.passes_busy_script() { check_with_owners(call) } else { Ok(()) }
 }
 
 #[cold]
-fn check_with_owners(
-    executor: &mut Executor,
-    client: &Client,
-    command: &Command,
-) -> Result<(), WouldBlock> {
-    if passes_busy_script(executor, command) {
-        return Ok(());
-    }
-    let shards = &executor.server.engine.store.shards;
-    let is_latched = |key: &KeyId| executor.held.contains(shards.of_slot(key.slot));
-    let keys: Vec<KeyId> = executor.all_keys().filter(is_latched).collect();
+fn check_with_owners(call: &mut Call<'_>) -> Result<(), Stop> {
+    let (may_write, executor) = (may_write(call), &mut *call.executor);
+    let keys: Vec<KeyId> = executor.all_keys().filter(|it| executor.is_latched(it.slot)).collect();
     let ks = executor.keyspace(0);
     let is_free = !keys.iter().any(|key| ks.is_locked(*key))
-        && (!may_write(client, command) || blocking::add_blocked_client_keys(executor, &keys));
-    let is_long =
-        executor.is_expensive || executor.transaction.is_active && client.was_long != Some(false);
-    if is_free { Ok(()) } else { Err(executor.stop_for_keys(is_long)) }
+        && (!may_write || blocking::add_blocked_client_keys(executor, &keys));
+    let is_long = call.cost == Cost::Expensive
+        || executor.transaction.is_on_fiber() && call.client.was_long != Some(false);
+    if is_free { Ok(()) } else { Err(executor.key_target(is_long).into()) }
 }
 
-/// Fails, and queues the command, if it reveals key names shard by shard while a transaction is
-/// changing them. `SCAN` is an example.
-#[inline]
-pub(super) fn check_names(executor: &mut Executor, command: &Command) -> Result<(), WouldBlock> {
-    let reveals_names = matches!(command.spec.run, Run::Manual(_))
-        && (command.flags.intersects(Flags::READONLY) || command.spec.group == Group::Cluster);
-    match reveals_names && !passes_busy_script(executor, command) {
-        true => executor.check_keyspace_access(KeyspaceAccess::Names),
+/// Fails if the command reveals key names shard by shard while a transaction is changing them.
+/// `SCAN` is an example.
+pub(super) fn check_names(call: &Call<'_>) -> Result<(), Stop> {
+    let reveals_names =
+        call.command.flags.intersects(Flags::READONLY) || call.command.spec.group == Group::Cluster;
+    match reveals_names && !call.passes_busy_script() {
+        true => call.executor.check_keyspace_access(KeyspaceAccess::Names),
         false => Ok(()),
     }
 }
 
-fn passes_busy_script(executor: &Executor, command: &Command) -> bool {
-    command.flags.intersects(Flags::ALLOW_BUSY) && executor.server.scripting.running.is_busy()
+/// Returns `true` if the command, or for `EXEC` a queued command, may change its declared keys. The
+/// commands of a script are checked one by one instead.
+pub(super) fn may_write(call: &Call<'_>) -> bool {
+    call.command.is_write() || call.queue().iter().any(|queued| queued.command.is_write())
 }
 
-/// Returns `true` if the command, or for `EXEC` a queued command, may change its declared keys. The
-/// commands of a top-level script are checked one by one instead.
-pub(super) fn may_write(client: &Client, command: &Command) -> bool {
-    let mut queue = client.multi.iter().flat_map(|multi| &multi.queue);
-    command.is_write()
-        || matches!(command.spec.run, Run::Exec) && queue.any(|queued| queued.command.is_write())
+impl Call<'_> {
+    /// Returns `true` if a script is busy and the command does not wait for it.
+    pub(super) fn passes_busy_script(&self) -> bool {
+        self.command.flags.intersects(Flags::ALLOW_BUSY)
+            && self.server().scripting.running.is_busy()
+    }
 }
 
 /// The outcome of sending the keys of a `MIGRATE` to the target.

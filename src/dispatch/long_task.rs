@@ -34,13 +34,11 @@ impl Executor {
 }
 
 impl LongTask {
-    /// Runs the task. `executor` must be new, and on a fiber.
+    /// Runs the task. `executor` must be new, and on a fiber that counts as suspended.
     pub fn run(self, executor: &mut Executor) {
         (executor.effects.locks, executor.now_ms) = (self.locks, self.now_ms);
         executor.effects.cold_values.promotion = self.promotion;
-        // The event loop has another executor from the start.
-        executor.transaction.has_suspended = true;
-        executor.continue_as_long();
+        executor.transaction.continue_as_long();
         executor.relatch_owned_keys();
         executor.refresh_log_state();
         // A reply of the task may reveal a write of its creator.

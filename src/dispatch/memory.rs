@@ -9,25 +9,23 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use smallvec::SmallVec;
-use tsubame_base::protocol::Args;
 use tsubame_base::shard::{KeyspaceAccess, LockRequest, LockTarget};
 use tsubame_base::sys::lazy_free::{FreeSequence, LARGE_BYTES};
 use tsubame_base::sys::{CapacityCheck, monotonic_ms, temporary};
 use tsubame_config::MaxmemoryPolicy;
 use tsubame_storage::keyspace::{
-    CandidateState, ColdBytes, Entry, EvictableCounts, EvictionCandidate, EvictionPool, KeyHint,
-    KeyId, Obj, Promotion,
+    CandidateState, ColdBytes, Entry, EvictableCounts, EvictionCandidate, EvictionPool, KeyId, Obj,
+    Promotion,
 };
 use tsubame_types::node_tiering::TieredNodes;
 use tsubame_types::snapshot::IncrementalSnapshot;
 
+use super::call::{Call, effective_flags};
 use super::demotion::DemotionOutlook;
 use super::executor::Executor;
-use super::wait::{RetryCause, WouldBlock};
-use super::{admission, routing, script};
-use crate::server::command::{Command, Flags, Run};
+use crate::server::RejectReason;
+use crate::server::command::{Flags, Run, Stop, WaitReason};
 use crate::server::tiering::{DeviceStatus, Tiering};
-use crate::server::{Client, RejectReason};
 
 /// Eviction attempts between two readings of the clock.
 const ATTEMPTS_PER_CLOCK_CHECK: usize = 16;
@@ -86,7 +84,7 @@ pub struct EvictionState {
     is_stalled: bool,
     /// The flags above describe demotion to tiered storage instead of eviction.
     is_demoting: bool,
-    has_parked_clients: bool,
+    pub(super) has_parked_clients: bool,
     /// When a client was parked because the copies of a snapshot, or the loads from tiered storage,
     /// are at their limit. It is retried in the next millisecond.
     polled_wait_ms: Option<u64>,
@@ -183,22 +181,13 @@ impl Sampler {
 }
 
 /// Returns `true` if the command, or for `EXEC` any queued command, may need more memory.
-pub(super) fn may_allocate(
-    executor: &Executor,
-    client: &Client,
-    command: &Command,
-    args: &Args<'_>,
-) -> bool {
-    let allocates = |command: &Command, args: &Args<'_>| {
-        let flags = script::effective_flags(&executor.server, command, args);
+pub(super) fn may_allocate(call: &Call<'_>) -> bool {
+    call.commands().any(|(_, command, args)| {
+        let flags = effective_flags(call.server(), command, &args);
         // A script that declares no flags may call any command.
         let is_script = matches!(command.spec.run, Run::Script { .. });
         flags.intersects(Flags::DENYOOM) || is_script && flags.intersects(Flags::MAY_REPLICATE)
-    };
-    let mut queue = client.multi.iter().flat_map(|multi| &multi.queue);
-    allocates(command, args)
-        || matches!(command.spec.run, Run::Exec)
-            && queue.any(|queued| allocates(queued.command, &queued.args.view()))
+    })
 }
 
 impl Executor {
@@ -222,61 +211,11 @@ impl Executor {
         self.eviction.is_oom
     }
 
-    /// Returns `true` if a command that needs memory must be parked. Call it while
-    /// [`EvictionState::limits_writes`] is `true`.
-    #[cold]
-    pub(super) fn must_wait_for_memory(&mut self) -> bool {
-        if self.eviction.is_oom {
-            // A key may have become eligible since the census.
-            self.check_oom();
-        }
-        self.eviction.has_parked_clients |= self.eviction.is_stalled;
-        self.eviction.is_stalled
-    }
-
-    /// Returns `true` if the command must be parked, because it may change a value that a snapshot
-    /// would have to copy beyond its limit. The current keys must be those of the command.
-    #[inline]
-    pub(super) fn must_wait_for_snapshot(
-        &mut self,
-        client: &Client,
-        command: &Command,
-        args: &Args<'_>,
-    ) -> bool {
-        self.server.has_snapshot_backpressure() && self.writes_uncopied_value(client, command, args)
-    }
-
-    #[cold]
-    fn writes_uncopied_value(
-        &mut self,
-        client: &Client,
-        command: &Command,
-        args: &Args<'_>,
-    ) -> bool {
-        let may_write = admission::any_command_flags(&self.server, client, command, args, |it| {
-            it.intersects(Flags::WRITE.union(Flags::MAY_REPLICATE))
-        });
-        let is_queued = client.multi.is_some() && !command.spec.runs_in_multi;
-        if !may_write || is_queued || !self.is_in_batch() {
-            return false;
-        }
-        let key_count = self.keys.len();
-        for queued in client.multi.iter().flat_map(|multi| &multi.queue) {
-            routing::append_queued_keys(self, queued.command, &queued.args.view());
-        }
-        let keys: Vec<_> = self.keys.iter().map(KeyHint::id).collect();
-        self.keys.truncate(key_count);
-        self.waits_for_copies(keys)
-    }
-
     /// Returns `true`, and arranges a retry, if a snapshot has yet to copy one of the keys. No
     /// latch may be held.
     pub(super) fn waits_for_copies(&mut self, keys: Vec<KeyId>) -> bool {
-        let server = self.server.clone();
-        let shards = &server.engine.store.shards;
         let must_wait = keys.into_iter().any(|key| {
-            let is_uncopied = !shards.spin_lock(&mut self.held, shards.of_slot(key.slot))
-                || self.is_uncopied(key);
+            let is_uncopied = !self.spin_latch(key.slot) || self.is_uncopied(key);
             self.release();
             is_uncopied
         });
@@ -289,10 +228,8 @@ impl Executor {
     /// Returns `true` if the limit of a snapshot applies to the key in some database, and the
     /// running transaction has not changed it yet. Its shard must be latched.
     pub(super) fn is_uncopied(&self, key: KeyId) -> bool {
-        let shards = &self.server.engine.store.shards;
         let applies_to_all = &self.server.memory.snapshot_backpressure.all_values;
-        let mut dbs = shards.data(&self.held, shards.of_slot(key.slot)).dbs().iter();
-        dbs.any(|(number, db)| {
+        self.shard(key.slot).dbs().iter().any(|(number, db)| {
             db.is_uncopied(key, !applies_to_all.load(Ordering::Relaxed))
                 && !self.effects.undo.has_saved(number, key.hash)
         })
@@ -313,9 +250,9 @@ impl Executor {
 
     /// Stops the current attempt until there may be memory for it.
     #[cold]
-    pub(super) fn stop_for_memory(&mut self) -> WouldBlock {
+    pub(super) fn stop_for_memory(&mut self) -> Stop {
         self.eviction.polled_wait_ms.get_or_insert(self.now_ms);
-        self.stop_for(RetryCause::Memory)
+        Stop::Wait(WaitReason::Backpressure)
     }
 
     /// Returns `true`, once, when clients that were parked for memory can be retried.

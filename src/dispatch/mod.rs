@@ -51,23 +51,23 @@ mod wait;
 mod watch;
 
 pub use self::executor::Executor;
+pub use admission::Restrictions;
 pub use blocking::{serve_deferred_keys, unregister_blocked};
 pub use call::record_unserved_call;
 pub use cron::{drop_slots, repeat_slot_drops, ticks_per_second};
 pub use demotion::demotion_target_bytes;
-pub use fast::{Deferral, FastCommand, FastPath, check_fast_path, run_fast};
+pub use fast::{FastCommand, check_fast_path, run_fast};
 pub use fiber::{
-    BUSY_SLICE_US_MAX, Fiber, ResumePolicy, STACK_BYTES, SliceOutcome, StackPool, Suspension,
-    TimeSlice,
+    BUSY_SLICE_US_MAX, Context, Fiber, ResumePolicy, STACK_BYTES, SliceOutcome, StackPool,
+    Suspension, TimeSlice,
 };
 pub use key_locks::{MigrateResult, finish_migrate};
 pub use long_task::LongTask;
-pub use monitor::feed_monitors_from_primary;
+pub use monitor::feed_always as feed_monitors;
 pub use offload::{Pool, spawn_on_pool};
 pub use process::process;
 pub use redirect::blocked_client_redirect;
-pub use replay::{ParallelReplay, ReplayBatch, ReplayCommand, ReplayResult, ReplayStop};
+pub use replay::{ParallelReplay, ReplayBatch, ReplayCommand, ReplayError, ReplayResult};
 pub use replay_task::ReplayTaskResult;
 pub use task::{TASK_SLICE_US, Task, TaskProgress, complete_when_quiescent};
-pub use wait::{WaitReason, WouldBlock};
 pub use watch::unregister_watches;

@@ -4,7 +4,7 @@ use tsubame_base::protocol::Args;
 use tsubame_base::sys::unix_us;
 use tsubame_storage::keyspace::Event;
 
-use super::command_log::is_secret;
+use super::call::Call;
 use super::executor::Executor;
 use crate::server::Client;
 use crate::server::command::{Command, Flags};
@@ -13,7 +13,7 @@ use crate::session::ClientFlags;
 /// Sends a command to the monitors, if there are any. Skips admin commands and those flagged
 /// `SKIP_MONITOR`.
 #[inline]
-pub(super) fn feed(executor: &mut Executor, client: &Client, command: &Command, args: &Args<'_>) {
+pub(super) fn feed(Call { executor, client, command, args, .. }: &mut Call<'_>) {
     if executor.server.messaging.monitors.is_empty()
         || command.flags.intersects(Flags::SKIP_MONITOR.union(Flags::ADMIN))
     {
@@ -23,16 +23,9 @@ pub(super) fn feed(executor: &mut Executor, client: &Client, command: &Command, 
 }
 
 /// Like [`feed`], but ignores the command's flags. Used for `EVAL`, which must appear before the
-/// commands that it calls.
-pub(super) fn feed_always(executor: &mut Executor, client: &Client, args: &Args<'_>) {
+/// commands that it calls, and for the commands from a primary.
+pub fn feed_always(executor: &mut Executor, client: &Client, args: &Args<'_>) {
     if !executor.server.messaging.monitors.is_empty() {
-        send(executor, client, None, args);
-    }
-}
-
-/// Like [`feed`], for a command from this replica's primary.
-pub fn feed_monitors_from_primary(executor: &mut Executor, client: &Client, args: &Args<'_>) {
-    if !executor.server.messaging.monitors.is_empty() && !args.is(0, "replconf") {
         send(executor, client, None, args);
     }
 }
@@ -50,7 +43,7 @@ fn send(executor: &mut Executor, client: &Client, command: Option<&Command>, arg
     };
     let mut line = format!("+{}.{:06} [{} {source}]", now / 1_000_000, now % 1_000_000, client.db);
     for (index, arg) in args.iter().enumerate() {
-        let is_redacted = command.is_some_and(|command| is_secret(command, args, index));
+        let is_redacted = command.is_some_and(|command| command.is_secret(args, index));
         let shown = if is_redacted { b"(redacted)".as_slice() } else { arg };
         line.push(' ');
         line.push_str(&quoted(shown));

@@ -10,131 +10,85 @@ use std::sync::mpsc::{TryRecvError, channel};
 use std::sync::{Arc, OnceLock};
 
 use rayon_core::{ThreadPool, ThreadPoolBuilder};
-use tsubame_base::protocol::{Args, Reply};
+use tsubame_base::protocol::Reply;
 use tsubame_base::sys::TemporaryMemory;
 use tsubame_storage::keyspace::{Key, Keyspace};
 use tsubame_storage::stats::WorkerStats;
 
-use super::call::{self, Origin};
-use super::command_locks::StopReason;
+use super::call::{Call, apply_client_settings, run_in_context};
 use super::executor::Executor;
 use super::fiber::ResumePolicy;
-use super::transaction::LockConflict;
-use super::{blocking, cold_values, tracking};
-use crate::server::command::{Command, CommandResult, Cx, Flags, Run};
-use crate::server::{Client, Server};
-use crate::session::{ClientFlags, Message};
+use super::transaction::Writes;
+use super::{blocking, cold_values};
+use crate::server::Server;
+use crate::server::command::{CommandResult, Cx, Flags, Run, Stop};
+use crate::session::Message;
 
 /// The size of the pool, per worker. More threads would only take CPU time from the workers.
 const THREADS_PER_WORKER: usize = 2;
 
-/// Runs a command of a script or an `EXEC`, and offloads it if it is expensive.
+/// Runs a command of a transaction, and releases its latches if the transaction is long.
 #[inline]
-pub(super) fn call_nested(
-    executor: &mut Executor,
-    client: &mut Client,
-    command: &'static Command,
-    args: &Args<'_>,
-    out: &mut Vec<u8>,
-    origin: Origin,
-) -> Result<(), LockConflict> {
-    let result = call_or_offload(executor, client, command, args, out, origin);
-    executor.transaction.attempt.has_written |= command.is_write();
-    result.and_then(|()| executor.end_command())
+pub(super) fn call_nested(call: &mut Call<'_>) -> Result<(), Stop> {
+    let result = call_or_offload(call);
+    call.executor.transaction.record_writes(call.command.is_write(), Writes::Done);
+    result.and_then(|()| call.executor.end_command())
 }
 
-/// Repeats the call after its cold values have been read, or if it cannot be offloaded after all.
+/// Runs a command of a transaction. Offloads it if it is expensive, and repeats it after its cold
+/// values have been read.
 #[inline]
-pub(super) fn call_or_offload(
-    executor: &mut Executor,
-    client: &mut Client,
-    command: &'static Command,
-    args: &Args<'_>,
-    out: &mut Vec<u8>,
-    origin: Origin,
-) -> Result<(), LockConflict> {
-    let (mut was_cold, tier) = (false, executor.server.engine.store.tier);
+pub(super) fn call_or_offload(call: &mut Call<'_>) -> Result<(), Stop> {
+    let (mut was_cold, tier) = (false, call.executor.store().tier);
     let node_bytes_before = tier.map(|tier| tier.stats.read_node_bytes.get());
-    if command.spec.is_irreversible {
-        debug_assert!(!executor.can_restart(), "an irreversible command needs the barrier");
-        executor.keyspace(0).commit_changes();
+    if call.command.spec.is_irreversible {
+        debug_assert!(!call.executor.can_restart(), "an irreversible command needs the barrier");
+        call.executor.keyspace(0).commit_changes();
     }
     loop {
-        executor.transaction.attempt.can_offload = executor.can_become_long();
-        match call::call(executor, client, command, args, out, origin) {
-            Ok(()) => break,
-            Err(StopReason::Expensive) => match run(executor, client, command, args, out, origin) {
-                Ok(()) => break,
-                Err(_) if executor.transaction.attempt.is_non_restartable => {
-                    executor.transaction.attempt.must_stay_short = true;
+        call.allow_offload(call.executor.can_become_long());
+        match call.run() {
+            Err(Stop::Offload) => match call.executor.lock_keys(call.command.is_write()) {
+                Err(_) if call.executor.transaction.must_not_restart() => {
+                    call.executor.transaction.pin();
                 }
-                Err(conflict) => return Err(conflict),
+                locked => break locked.and_then(|()| run(call))?,
             },
-            Err(StopReason::Cold) => {
-                cold_values::fetch_nested(executor, client, command, args)?;
-                was_cold = true;
-            }
-            Err(_) => {
-                return Err(executor.transaction.attempt.conflict.take().expect("a lock conflict"));
-            }
+            Err(Stop::LoadValues) => was_cold = cold_values::fetch_nested(call).map(|()| true)?,
+            result => break result?,
         }
     }
     if let Some((tier, before)) = tier.zip(node_bytes_before) {
-        if executor.effects.cold_values.failure.is_some() {
-            return Err(LockConflict::FailedRead);
-        }
-        let read_bytes = tier.stats.read_node_bytes.get() - before;
-        if read_bytes > 0 {
-            cold_values::finish_node_reads(executor, client, (command, args), read_bytes);
-        }
-    }
-    if was_cold {
-        cold_values::finish_nested(executor, client, command, args);
+        cold_values::finish_nested(call, was_cold, tier.stats.read_node_bytes.get() - before);
     }
     Ok(())
 }
 
 /// Runs an expensive command on the pool, and records its statistics. The shards of its keys are
-/// latched before and afterwards. On a conflict, the command has not run.
+/// latched before and afterwards.
 #[cold]
-pub(super) fn run(
-    executor: &mut Executor,
-    client: &mut Client,
-    command: &'static Command,
-    args: &Args<'_>,
-    out: &mut Vec<u8>,
-    origin: Origin,
-) -> Result<(), LockConflict> {
-    let reply_start = out.len();
-    let (result, ticks) = execute(executor, client, (command, args), out, origin)?;
-    let start = executor.ticks().wrapping_sub(ticks);
-    call::finish(executor, client, (command, args), out, result, origin, (start, reply_start));
-    Ok(())
+pub(super) fn run(call: &mut Call<'_>) -> Result<(), Stop> {
+    let reply_start = call.out.len();
+    let (result, ticks) = execute(call)?;
+    call.finish(result, call.executor.ticks().wrapping_sub(ticks), reply_start)
 }
 
 /// Like [`run`], but returns the result of the handler and its duration instead of recording them.
 #[cold]
-pub(super) fn execute(
-    executor: &mut Executor,
-    client: &mut Client,
-    (command, args): (&'static Command, &Args<'_>),
-    out: &mut Vec<u8>,
-    origin: Origin,
-) -> Result<(CommandResult, u64), LockConflict> {
+pub(super) fn execute(call: &mut Call<'_>) -> Result<(CommandResult, u64), Stop> {
+    let Call { ref mut executor, ref mut client, ref mut out, command, args, origin, .. } = *call;
     let (Run::OnShard(handler) | Run::Extending(handler)) = command.spec.run else {
         unreachable!("only OnShard and Extending commands are offloaded")
     };
-    executor.transaction.attempt.will_write |= command.is_write();
-    executor.lock_keys()?;
-    let keys = command.keys(args).unwrap_or_default();
-    let mut names: Vec<Box<[u8]>> = keys.iter().map(|key| args.at(key.index).into()).collect();
+    executor.lock_keys(command.is_write())?;
+    let mut names: Vec<Box<[u8]>> = command.key_names(*args).map(|key| key.bytes.into()).collect();
     names.extend(client.cold_reads.iter().flat_map(|reads| &reads.linked_keys).cloned());
-    let ids: Vec<_> = names.iter().map(|name| Key::new(name).id()).collect();
+    let shards = executor.shards_of(names.iter().map(|name| Key::new(name).id()));
     let entries = executor.keyspace(0).detach_entries(names);
     executor.release_latches().expect("all keys are locked");
 
-    let (server, worker_id) = (Arc::clone(&executor.server), executor.worker_id);
-    let (now_ms, is_nested) = (executor.now_ms, matches!(origin, Origin::Exec | Origin::Script));
+    let (server, worker, now_ms) =
+        (&Arc::clone(&executor.server), executor.worker_id, executor.now_ms);
     // Keyspace hits and misses were already counted during the cost estimate.
     let (stats, mut effects) = (WorkerStats::default(), std::mem::take(&mut executor.effects));
     let (result, blocked, entries, ticks) = run_on_pool(executor, || {
@@ -142,20 +96,13 @@ pub(super) fn execute(
         let store = server.engine.store.new_scratch();
         let mut held = store.shards.held_without_barrier();
         let mut ks = Keyspace::new(&store, &mut held, &mut effects, &stats, client.db, now_ms);
-        (ks.expiry_policy, ks.writer_id) = (server.expired_key_policy(client, now_ms), client.id);
-        ks.no_touch = client.flags.intersects(ClientFlags::NO_TOUCH);
-        ks.is_script = origin == Origin::Script;
+        apply_client_settings(&mut ks, server, client, origin);
         let names = ks.move_into_scratch(entries);
-        let reply = Reply::new(out, client.resp);
-        let mut cx = Cx::for_offload(ks, reply, client, &server, command.spec, worker_id);
-        cx.can_block = !is_nested && command.flags.intersects(Flags::BLOCKING);
-        let result = cx.run(handler, args);
-        if command.flags.intersects(Flags::READONLY) {
-            tracking::track_reads(&mut cx, command, args);
-        }
-        if cx.ks.effects.log.needs_end_command() {
-            call::propagate(&mut cx.ks, args, is_nested);
-        }
+        let (reply, spec, can_offload) = (Reply::new(out, client.resp), command.spec, false);
+        let can_block = !origin.is_nested() && command.flags.intersects(Flags::BLOCKING);
+        let mut cx =
+            Cx { ks, reply, client, server, spec, worker, can_block, can_offload, blocked: None };
+        let result = run_in_context(&mut cx, handler, command, args, origin);
         let entries = cx.ks.take_from_scratch(names);
         (result, cx.blocked, entries, server.clock.raw().wrapping_sub(start))
     });
@@ -163,14 +110,13 @@ pub(super) fn execute(
     executor.stats.dirty.add(stats.dirty.get());
     executor.transaction.idle_ticks = executor.transaction.idle_ticks.saturating_sub(ticks);
 
-    executor.relatch(&executor.shards_of(&ids), false);
+    executor.relatch(&shards, false);
     let mut ks = executor.keyspace(0);
     ks.writer_id = client.id;
     ks.reattach_entries(entries);
-    executor.transaction.attempt.has_written |= command.is_write();
+    executor.transaction.record_writes(command.is_write(), Writes::Done);
     if let Some(request) = blocked {
-        let start = executor.ticks().wrapping_sub(ticks);
-        blocking::block_client(executor, client, command, args, request, (origin, start));
+        blocking::block_client(call, request, call.executor.ticks().wrapping_sub(ticks));
     }
     Ok((result, ticks))
 }

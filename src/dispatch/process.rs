@@ -1,507 +1,321 @@
-//! The general path for a client's command, from lookup to reply. It handles every case that the
+//! The general path for a client's command, from admission to reply. It handles every case that the
 //! fast path does not.
 
-use tsubame_base::protocol::{Args, OwnedArgs, Reply};
-use tsubame_base::shard::KeyspaceAccess;
-use tsubame_consensus::Admission;
+use std::sync::atomic::Ordering;
 
-use super::call::{Origin, call, finish_pending, waits_for_earlier_writes, write_error};
-use super::command_locks::{self, StopReason};
+use tsubame_base::protocol::{Args, OwnedArgs, Reply, parse_i64};
+use tsubame_base::shard::KeyspaceAccess;
+
+use super::call::{Call, Cost, Origin, write_error};
 use super::executor::Executor;
-use super::transaction::Attempt;
-use super::wait::{RetryCause, WaitReason, WouldBlock};
 use super::{
-    admission, blocked_values, key_listing, memory, monitor, offload, push_delivery, redirect,
-    routing, script, slot_stats,
+    admission, blocked_values, key_listing, monitor, offload, push_delivery, redirect, routing,
+    slot_stats,
 };
-use crate::server::command::{Command, CommandError, Flags, Run};
-use crate::server::{Client, PauseKind, PausePurpose, QueuedCommand, RetryState};
+use crate::server::command::{Command, CommandError, Flags, Run, Stop, WaitReason};
+use crate::server::{Client, QueuedCommand, RetryState};
 use crate::session::{ClientFlags, Message};
 
-/// Admits and runs one command of a client, and appends its reply to `out`. Returns a reason if
-/// the connection has to wait; the command then leaves no reply.
+/// The flags that apply to the next command, or to the whole transaction that it starts.
+const NEXT_COMMAND_FLAGS: ClientFlags = ClientFlags::ASKING.union(ClientFlags::CACHING);
+
+/// Admits and runs one request of a client, and appends its reply to `out`. `command` is `None` if
+/// the request names no command. Returns a reason if the connection has to wait; the request then
+/// leaves no reply.
 pub fn process(
     executor: &mut Executor,
     client: &mut Client,
+    command: Option<&'static Command>,
     args: &Args<'_>,
     out: &mut Vec<u8>,
 ) -> Result<(), WaitReason> {
     let push_mode = client.push_mode();
-    push_delivery::deliver_before_command(executor, client, push_mode, out);
+    if client.info.has_pending_pushes() {
+        push_delivery::drain_pushes(executor, client, push_mode, out);
+    }
     let mut reply_start = out.len();
     let was_skipping = client.flags.intersects(ClientFlags::REPLY_SKIP);
-    let was_asking = client.flags.intersects(ClientFlags::ASKING);
-    if let Some(retry) = client.take_retry_state() {
-        executor.is_expensive |= retry.is_expensive;
-        executor.effects.locks = retry.locks;
+    let mut result = Ok(());
+    if client.user.as_ref().is_some_and(|account| account.is_deleted()) {
+        // The connection is about to be closed.
+        client.set_flag(ClientFlags::CLOSE_ASAP, true);
+    } else if let Some(command) = command {
+        let call = &mut Call::new(executor, client, command, args, out, Origin::Client);
+        result = start_or_resume(call).or_else(|stop| handle_stop(call, stop));
+    } else {
+        reject_unknown(executor, client, args, out);
     }
-    let result = admit_and_run(executor, client, args, out);
-    executor.is_expensive = false;
-    if executor.transaction.is_active {
-        executor.transaction.attempt = Attempt::default();
+    if executor.transaction.is_on_fiber() {
+        executor.transaction.reset();
     }
     executor.effects.locks.reset();
-    executor.effects.cold_values.failure = None;
-    executor.effects.cold_values.awaits_reads = false;
     executor.flush_acl_log();
     push_delivery::insert_pushes_before_reply(executor, out, &mut reply_start);
     if result.is_err_and(|reason| reason != WaitReason::Blocked) {
-        drop_reply(executor, out, reply_start);
+        executor.drop_reply(out, reply_start);
         return result;
     }
     // A pending reply that outlived its command would exempt the next ones from admission.
     client.end_pending_reply();
     // Check the flags only after the command: `CLIENT REPLY ON` clears them, so its own reply is
-    // sent.
-    let is_silent = client.flags.intersects(ClientFlags::REPLY_OFF.union(ClientFlags::REPLY_SKIP));
-    if is_silent && !is_push_reply(args, &out[reply_start..]) {
-        drop_reply(executor, out, reply_start);
+    // sent. The confirmation of `SUBSCRIBE` is always sent, but not an error or `QUEUED`.
+    if client.flags.intersects(ClientFlags::REPLY_OFF.union(ClientFlags::REPLY_SKIP))
+        && !(command.is_some_and(|it| it.spec.replies_with_push)
+            && matches!(out.get(reply_start), Some(b'>' | b'*')))
+    {
+        executor.drop_reply(out, reply_start);
     }
-    push_delivery::deliver_after_command(executor, client, args, push_mode, (out, reply_start));
+    if client.info.has_pending_pushes() {
+        let ends_pushes = command.is_some_and(|it| it.spec.ends_pushes.applies_to(args));
+        let old_mode = ends_pushes.then_some(push_mode);
+        push_delivery::deliver_after_command(executor, client, old_mode, out, reply_start);
+    }
     let skips_next = client.flags.intersects(ClientFlags::REPLY_SKIP_NEXT);
     // A blocked client's reply comes later, so its skip flag must stay.
     if result.is_ok() && (was_skipping || skips_next) {
         client.set_flag(ClientFlags::REPLY_SKIP, skips_next);
         client.set_flag(ClientFlags::REPLY_SKIP_NEXT, false);
     }
-    // `ASKING` applies to the next command, or to the whole transaction that this command starts.
-    if was_asking && !client.flags.intersects(ClientFlags::MULTI) && !is_asking(args) {
-        client.set_flag(ClientFlags::ASKING, false);
-    }
-    // The same holds for `CLIENT CACHING`, except that other `CLIENT` subcommands do not reset it.
-    if client.flags.intersects(ClientFlags::CACHING)
-        && !client.flags.intersects(ClientFlags::MULTI)
-        && !args.is(0, "client")
-    {
-        client.set_flag(ClientFlags::CACHING, false);
+    if client.flags.intersects(NEXT_COMMAND_FLAGS) && client.multi.is_none() {
+        let kept = command.map_or(ClientFlags::empty(), |it| it.container().spec.keeps_flags);
+        client.set_flag(NEXT_COMMAND_FLAGS.difference(kept), false);
     }
     if client.flags.intersects(ClientFlags::TRACED) {
         client.count_traced();
     }
-    executor.stale_watches.append(&mut client.stale_watches);
+    if !client.stale_watches.is_empty() {
+        executor.stale_watches.append(&mut client.stale_watches);
+    }
     result
 }
 
-/// Discards everything written to `out` from `reply_start` on, including shared strings.
-pub(super) fn drop_reply(executor: &mut Executor, out: &mut Vec<u8>, reply_start: usize) {
-    out.truncate(reply_start);
-    executor.buffers.shared_reply_parts.retain(|part| part.at < reply_start);
-}
-
-fn is_asking(args: &Args<'_>) -> bool {
-    admission::lookup(args).is_ok_and(|command| command.spec.name == "asking")
-}
-
-/// Returns `true` if the reply is a push message, as for `SUBSCRIBE`, and not an error or `QUEUED`.
-fn is_push_reply(args: &Args<'_>, reply: &[u8]) -> bool {
-    matches!(reply.first(), Some(b'>' | b'*'))
-        && admission::lookup(args).is_ok_and(|command| command.spec.replies_with_push)
-}
-
-fn admit_and_run(
-    executor: &mut Executor,
-    client: &mut Client,
-    args: &Args<'_>,
-    out: &mut Vec<u8>,
-) -> Result<(), WaitReason> {
-    if client.user.as_ref().is_some_and(|account| account.is_deleted()) {
-        // The user was deleted, and the connection is about to be closed.
-        client.set_flag(ClientFlags::CLOSE_ASAP, true);
-        return Ok(());
-    }
-    let command = match admission::lookup(args) {
-        Ok(command) => command,
-        Err(_) if admission::is_http(args) => {
-            // Cross-protocol attack: a browser would go on to send the rest of its request as
-            // commands.
-            tracing::warn!(
-                "Possible SECURITY ATTACK detected. It looks like somebody is sending POST or Host: \
-                 commands to the server. Connection {} dropped.",
-                client.id
-            );
-            client.set_flag(ClientFlags::CLOSE_ASAP, true);
-            return Ok(());
+/// Admits and runs a command, or continues one that another thread has been working on.
+fn start_or_resume(call: &mut Call<'_>) -> Result<(), Stop> {
+    let retry = call.client.take_retry_state();
+    let is_resumed = call.client.pending_reply.is_some();
+    // A command that has started must not be rejected now. One that waits at admission gives up
+    // its position in the lock table.
+    let slot = match is_resumed {
+        true => {
+            routing::load_keys(call);
+            redirect::check(call, false).unwrap_or(None)
         }
-        Err(error) => {
-            // Do not reveal to an unauthenticated client which commands exist.
-            let error = if executor.server.is_unauthenticated(client) {
-                CommandError::NoAuth
-            } else {
-                error
-            };
-            reject(executor, client, None, &error, out);
-            return Ok(());
-        }
+        false => admission::admit(call).map_err(Stop::reject)?,
     };
-    // A command with a pending reply was admitted when it started, and must not be rejected now.
-    // Another thread is running it or has finished it.
-    let has_started = client.pending_reply.is_some();
-    if let Err(error) = admission::check_request(executor, client, command, args)
-        && !has_started
-    {
-        reject_at_admission(executor, client, (command, args), error, out);
+    if let Some(retry) = retry {
+        call.executor.effects.locks = retry.locks;
+        call.cost = if retry.is_expensive { Cost::Expensive } else { Cost::Unknown };
+    }
+    call.client.set_last_command(Some(call.command));
+    if call.is_queued() {
+        queue_in_multi(call, slot);
         return Ok(());
     }
-    let waits_for_memory = executor.eviction.limits_writes()
-        && !has_started
-        && memory::may_allocate(executor, client, command, args)
-        && executor.must_wait_for_memory();
-    routing::load_keys(executor, command, args);
-    let slot = match redirect::check(executor, client, command, args, false) {
-        Ok(slot) => slot,
-        Err(_) if has_started => None,
-        // A failover is in progress, and the target would redirect the client back here.
-        Err(CommandError::Redirect(_)) if executor.server.replication.is_handing_over() => {
-            return Err(WaitReason::Pause);
-        }
-        Err(error) => {
-            if command.spec.name == "exec" && command.parent.is_none() {
-                // Like a failed `EXEC`, this discards the transaction and its watches.
-                client.discard_transaction();
-            }
-            reject(executor, client, Some(command), &error, out);
-            return Ok(());
-        }
-    };
-    match admission::check_lease(executor, client, command, args) {
-        Admission::Wait if !has_started => return Err(WaitReason::Pause),
-        Admission::Refuse if !has_started => {
-            if matches!(command.spec.run, Run::Exec) {
-                client.discard_transaction();
-            }
-            reject(executor, client, Some(command), &executor.server.no_lease_error(), out);
-            return Ok(());
-        }
-        _ => {}
+    let queued_bytes = call.client.multi.as_ref().map_or(0, |multi| multi.wire_bytes);
+    let (reply_start, offset_before) = (call.out.len(), call.executor.log.write_offset);
+    call.executor.script_slot = None;
+    let spec = call.command.spec;
+    // Other commands poll their pending reply in their handler.
+    if is_resumed && (matches!(spec.run, Run::Exclusive(_)) || spec.shared.is_some()) {
+        call.finish_pending()?;
+        monitor::feed(call);
+    } else {
+        run_with_locks(call)?;
     }
-    if let Err(error) = admission::check_state(executor, client, command, args)
-        && !has_started
-    {
-        let is_loading = matches!(error, CommandError::Loading(_));
-        let server = &executor.server;
-        if is_loading
-            && (server.status.is_starting()
-                || server.pause.is_active_for(PausePurpose::ShortLoad, executor.now_ms))
-            && is_paused(executor, client, command, args)
-        {
-            // The load may be short, so wait instead of replying `LOADING`.
-            return Err(WaitReason::Pause);
-        }
-        reject_at_admission(executor, client, (command, args), error, out);
-        return Ok(());
+    let Call { executor, client, args, out, .. } = call;
+    if executor.transaction.is_on_fiber() {
+        client.was_long = Some(executor.transaction.has_suspended());
     }
-    if !has_started && is_paused(executor, client, command, args) {
-        return Err(WaitReason::Pause);
-    }
-    if waits_for_memory {
-        if !executor.server.scripting.running.is_busy() {
-            return Err(WaitReason::Backpressure);
-        }
-        // The busy script may hold the keys that have to be evicted.
-        let error = admission::busy_script_error(&executor.server);
-        reject_at_admission(executor, client, (command, args), error, out);
-        return Ok(());
-    }
-    if client.multi.is_none() && has_publish_backpressure(executor, command)
-        || !has_started && executor.must_wait_for_snapshot(client, command, args)
-    {
-        return Err(WaitReason::Backpressure);
-    }
-    if client.multi.is_some() && !command.spec.runs_in_multi {
-        queue_in_multi(client, command, args);
-        slot_stats::record_queued(executor, slot, args);
-        Reply::new(out, client.resp).simple("QUEUED");
-        return Ok(());
-    }
-    set_last_command(client, Some(command));
-    let queued_bytes = client.multi.as_ref().map_or(0, |multi| multi.wire_bytes);
-    let reply_start = out.len();
-    executor.script_slot = None;
-    let offset_before = executor.log.write_offset;
-    executor.retry_cause = None;
-    if let Err(WouldBlock) = run_with_locks(executor, client, command, args, out) {
-        return park(executor, client, command, args, out);
-    }
-    if executor.transaction.is_active {
-        client.was_long = Some(executor.transaction.has_suspended);
-    }
-    if executor.log.write_offset != offset_before || has_started {
+    if executor.log.write_offset != offset_before || is_resumed {
         client.write_offset = executor.log.write_offset;
     }
     if client.blocked.is_some() {
-        return Err(WaitReason::Blocked);
+        return Err(Stop::Wait(WaitReason::Blocked));
     }
-    if executor.has_slot_stats() {
-        if let Some(slot) = slot.or(executor.script_slot) {
-            let reply_bytes = executor.reply_bytes(out, reply_start);
-            slot_stats::record_command(executor, slot, args, queued_bytes, reply_bytes);
-        } else if command.full_name == "multi" {
-            slot_stats::record_multi(client, args);
-        }
+    if let Some(slot) = slot.or(executor.script_slot).filter(|_| executor.has_slot_stats()) {
+        let reply_bytes = executor.reply_bytes(out, reply_start);
+        slot_stats::record_command(executor, slot, args, queued_bytes, reply_bytes);
     }
     Ok(())
 }
 
-/// Returns why a command that could not run has to wait, and saves what its next attempt needs.
-/// While a script is busy, replies `BUSY` instead of waiting for a lock or a fiber.
+/// Rejects a command, or returns why it has to wait and saves what its next attempt needs. While a
+/// script is busy, replies `BUSY` instead of waiting for a lock or a fiber.
 #[cold]
-fn park(
-    executor: &mut Executor,
-    client: &mut Client,
-    command: &'static Command,
-    args: &Args<'_>,
-    out: &mut Vec<u8>,
-) -> Result<(), WaitReason> {
-    let conn = client.conn;
-    let Some(mut reason) = executor.queue_request(move || Message::Wake(conn)) else {
-        return Err(WaitReason::Completion);
+fn handle_stop(call: &mut Call<'_>, stop: Stop) -> Result<(), WaitReason> {
+    let (server, conn) = (call.executor.server.clone(), call.client.conn);
+    let mut reason = match stop {
+        Stop::Reject(error) => return reject(call, *error),
+        Stop::Wait(reason @ (WaitReason::Completion | WaitReason::Blocked)) => return Err(reason),
+        Stop::Wait(reason) => reason,
+        Stop::Lock(target) => {
+            call.executor.queue_request(*target, move || Message::Wake(conn));
+            WaitReason::Lock
+        }
+        Stop::Retry => {
+            server.post(call.executor.worker_id, Message::Retry);
+            return Err(WaitReason::Completion);
+        }
+        Stop::Offload => {
+            call.cost = Cost::Expensive;
+            WaitReason::Fiber
+        }
+        Stop::Conflict | Stop::NeedsBarrier | Stop::LoadValues => {
+            unreachable!("a transaction restarts itself")
+        }
     };
-    let is_long_wait =
-        reason == WaitReason::Lock || reason == WaitReason::Fiber && executor.transaction.is_active;
+    let is_long_wait = reason == WaitReason::Lock
+        || reason == WaitReason::Fiber && call.executor.transaction.is_on_fiber();
     // Check this after queueing. A script that becomes busy later interrupts the wait.
-    if is_long_wait && executor.server.scripting.running.is_busy() {
-        if !admission::is_allowed_while_busy(command, args) {
-            let error = admission::busy_script_error(&executor.server);
-            reject_at_admission(executor, client, (command, args), error, out);
-            return Ok(());
+    if is_long_wait && server.scripting.running.is_busy() {
+        if !admission::is_allowed_while_busy(call) {
+            return reject(call, admission::busy_script_error(&server));
         }
         reason = WaitReason::Latch;
-        executor.server.post(executor.worker_id, Message::Retry);
+        server.post(call.executor.worker_id, Message::Retry);
     }
-    let (locks, is_expensive) = (executor.take_lock_set(), executor.is_expensive);
+    let (locks, is_expensive) = (call.executor.take_lock_set(), call.cost == Cost::Expensive);
     let needs_fiber = is_expensive || reason == WaitReason::Fiber;
     if locks.is_some() || needs_fiber {
         let locks = locks.unwrap_or_default();
-        client.set_retry_state(RetryState { locks, is_expensive, needs_fiber });
+        call.client.set_retry_state(RetryState { locks, is_expensive, needs_fiber });
     }
     Err(reason)
 }
 
-/// Acquires the locks that the command declares and runs it. Returns [`WouldBlock`] if the client
-/// must be parked.
-fn run_with_locks(
-    executor: &mut Executor,
-    client: &mut Client,
-    command: &'static Command,
-    args: &Args<'_>,
-    out: &mut Vec<u8>,
-) -> Result<(), WouldBlock> {
+/// Acquires the locks that the command declares and runs it.
+fn run_with_locks(call: &mut Call<'_>) -> Result<(), Stop> {
+    let (run, flags, executor) = (call.command.spec.run, call.command.flags, &*call.executor);
     // A worker can be outside a batch here, for example while a busy script holds the barrier. It
     // can then run only commands that need no locks, or that can do without them.
-    let is_unlocked = matches!(command.spec.run, Run::Local(_) | Run::Container)
-        && (executor.is_in_batch() || !waits_for_earlier_writes(executor, command, args))
-        || !executor.is_in_batch()
-            && command.flags.intersects(Flags::ALLOW_BUSY)
-            && executor.server.scripting.running.is_busy();
-    if !is_unlocked && !executor.is_in_batch() {
-        return Err(executor.stop_for(RetryCause::Latch));
-    }
-    let run_locked = |executor: &mut Executor, client: &mut Client, out: &mut Vec<u8>| {
-        routing::prefetch_keys(executor, command, client.db);
-        // Check again under the locks: the slot may have moved since admission, for example.
-        command_locks::recheck_under_locks(executor, client, command, args, true)?;
-        run_or_offload(executor, client, command, args, out)
+    let is_local = matches!(run, Run::Local(_));
+    let is_unlocked = match executor.is_in_batch() {
+        true => is_local,
+        false => is_local && !call.waits_for_earlier_writes() || call.passes_busy_script(),
     };
-    let result = match command.spec.run {
-        // Other commands poll their pending reply in their handler.
-        run if client.pending_reply.is_some()
-            && (matches!(run, Run::Exclusive(_)) || command.spec.shared.is_some()) =>
-        {
-            finish_pending(executor, client, command, args, out)?;
-            monitor::feed(executor, client, command, args);
-            Ok(())
-        }
+    match run {
         _ if is_unlocked => {
-            let result = run_inline(executor, client, command, args, out);
-            if !executor.effects.is_empty() {
-                executor.commit();
+            let result = run_inline(call);
+            if !call.executor.effects.is_empty() {
+                call.executor.commit();
             }
             result
         }
-        Run::Exclusive(_) => {
-            let access = match command.flags {
-                flags if flags.intersects(Flags::READONLY) => KeyspaceAccess::Names,
-                flags if flags.intersects(Flags::WRITE) => KeyspaceAccess::Exclusive,
-                _ => KeyspaceAccess::Values,
-            };
-            executor.with_keyspace(access, |executor| run_locked(executor, client, out))?
+        _ if !executor.is_in_batch() => Err(Stop::Wait(WaitReason::Latch)),
+        Run::OnShard(_) => call.with_keys(run_or_offload),
+        Run::Exclusive(_) if flags.intersects(Flags::READONLY) => {
+            call.with_keyspace(KeyspaceAccess::Names, run_or_offload)
         }
-        // A script whose command has been renamed was not recognized in its round.
-        Run::Script { .. } | Run::Exec if !executor.transaction.is_active => {
-            return Err(executor.stop_for(RetryCause::Fiber));
+        Run::Exclusive(_) if flags.intersects(Flags::WRITE) => {
+            call.with_keyspace(KeyspaceAccess::Exclusive, run_or_offload)
         }
-        Run::Script { .. } | Run::Exec | Run::Manual(_) | Run::Extending(_)
-            if !executor.is_expensive =>
-        {
-            run_inline(executor, client, command, args, out)
-        }
-        _ => {
-            let set = executor.shards_of(executor.all_keys());
-            executor.with_shards(&set, |executor| run_locked(executor, client, out))?
-        }
-    };
-    match result {
-        Ok(()) => Ok(()),
-        Err(StopReason::WouldBlock) => Err(WouldBlock),
-        Err(StopReason::Cold) => unreachable!("the check under the locks has loaded the values"),
-        Err(StopReason::Expensive) => {
-            executor.is_expensive = true;
-            Err(executor.stop_for(RetryCause::Fiber))
-        }
-        Err(StopReason::Rejected(error)) => {
-            if matches!(command.spec.run, Run::Exec) {
-                client.discard_transaction();
-            }
-            reject(executor, client, Some(command), &error, out);
-            Ok(())
-        }
+        Run::Exclusive(_) => call.with_keyspace(KeyspaceAccess::Values, run_or_offload),
+        _ => run_inline(call),
     }
 }
 
 /// Runs a command whose locks are held. An expensive command is offloaded if it runs on a fiber.
-fn run_or_offload(
-    executor: &mut Executor,
-    client: &mut Client,
-    command: &'static Command,
-    args: &Args<'_>,
-    out: &mut Vec<u8>,
-) -> Result<(), StopReason> {
+fn run_or_offload(call: &mut Call<'_>) -> Result<(), Stop> {
     // Another client has often taken the data of a blocking command in the meantime.
-    if !executor.is_expensive || command.flags.intersects(Flags::BLOCKING) {
-        match run_inline(executor, client, command, args, out) {
-            Err(StopReason::Expensive) => {}
-            result => return result.map(|()| blocked_values::finish_command(executor, client)),
+    if call.cost != Cost::Expensive || call.command.flags.intersects(Flags::BLOCKING) {
+        match run_inline(call) {
+            Err(Stop::Offload) => {}
+            result => return result.map(|()| blocked_values::finish_command(call)),
         }
     }
-    if matches!(command.spec.run, Run::Exclusive(_)) {
+    if matches!(call.command.spec.run, Run::Exclusive(_)) {
         // `KEYS` is the only expensive command that runs under the barrier.
-        return key_listing::start(executor, client, args)
-            .map_err(|WouldBlock| StopReason::WouldBlock);
+        key_listing::start(call);
+        return Err(Stop::Wait(WaitReason::Completion));
+    } else if !call.executor.transaction.is_on_fiber() {
+        return Err(Stop::Offload);
     }
-    if !executor.transaction.is_active {
-        return Err(StopReason::Expensive);
-    }
-    if !executor.can_become_long() {
-        // No stack could be allocated for a fiber. A nested call is never offloaded without one.
-        return call(executor, client, command, args, out, Origin::Exec);
-    }
-    if let Err(conflict) = offload::run(executor, client, command, args, out, Origin::Client) {
-        executor.stop_for_conflict(conflict);
-        return Err(StopReason::WouldBlock);
-    }
-    blocked_values::finish_command(executor, client);
-    monitor::feed(executor, client, command, args);
+    offload::run(call).map_err(|stop| call.executor.wait_instead_of_restart(stop))?;
+    blocked_values::finish_command(call);
+    monitor::feed(call);
     Ok(())
 }
 
-fn run_inline(
-    executor: &mut Executor,
-    client: &mut Client,
-    command: &'static Command,
-    args: &Args<'_>,
-    out: &mut Vec<u8>,
-) -> Result<(), StopReason> {
-    call(executor, client, command, args, out, Origin::Client)?;
+fn run_inline(call: &mut Call<'_>) -> Result<(), Stop> {
     // Feed monitors after execution, as in Valkey: `EXEC` appears after its commands, and `SELECT`
     // with its new database.
-    monitor::feed(executor, client, command, args);
+    call.run().map(|()| monitor::feed(call))
+}
+
+/// Queues a command in the client's open transaction. Its execution time is recorded at `EXEC`.
+fn queue_in_multi(call: &mut Call<'_>, slot: Option<u16>) {
+    let Call { executor, client, command, args, out, .. } = call;
+    let (owned, db) = (OwnedArgs::copy(args), client.next_db());
+    let Some(multi) = &mut client.multi else { return };
+    if command.spec.selects_database {
+        // `SELECT` fails for an invalid index, and the previous database stays selected.
+        let selected = parse_i64(args.at(1)).and_then(|db| executor.store().select_db(db));
+        multi.selected_db = selected.or(multi.selected_db);
+    }
+    multi.bytes += owned.heap_bytes() + size_of::<QueuedCommand>();
+    multi.argument_bytes += args.iter().map(|arg| arg.len() + size_of::<usize>()).sum::<usize>();
+    multi.queue.push(QueuedCommand { command, args: owned, db });
+    client.info.multi.store(multi.queue.len() as i64, Ordering::Relaxed);
+    client.info.multi_bytes.store(multi.bytes as u64, Ordering::Relaxed);
+    if let Some(slot) = slot.filter(|_| executor.has_slot_stats()) {
+        executor.stats.slots.add(slot, 0, args.wire_bytes(), 0);
+    }
+    Reply::new(out, client.resp).simple("QUEUED");
+}
+
+/// Replies with an error to a command that is not run.
+fn reject(call: &mut Call<'_>, mut error: CommandError) -> Result<(), WaitReason> {
+    let Call { executor, client, command, args, out, .. } = call;
+    if matches!(command.spec.run, Run::Exec) {
+        client.discard_transaction();
+        if !error.is_redirect() {
+            // Monitors have seen the `MULTI`, so they also get the `EXEC`. The error says that the
+            // transaction was discarded even if none is open.
+            monitor::feed_always(executor, client, args);
+            let text = error.to_string();
+            error = CommandError::ExecRejected(text.strip_prefix("ERR ").unwrap_or(&text).into());
+        }
+    }
+    if matches!(error, CommandError::Ask { .. }) {
+        // The client is about to write to the target. A restart must not bring the key back here.
+        executor.hold_replies_until(executor.server.engine.oplog.end());
+    }
+    executor.stats.commands[command.id].rejected.add(1);
+    write_rejection(executor, client, Some(command), &error, out);
     Ok(())
 }
 
-/// Sets the last command that `CLIENT LIST` shows. `None` stands for an unknown command.
-fn set_last_command(client: &Client, command: Option<&Command>) {
-    let id = command.map_or(0, |command| command.id as u32 + 1);
-    client.info.last_command.store(id, std::sync::atomic::Ordering::Relaxed);
-}
-
-/// Queues a command in the client's open transaction.
-fn queue_in_multi(client: &mut Client, command: &'static Command, args: &Args<'_>) {
-    set_last_command(client, Some(command));
-    let owned = OwnedArgs::copy(args);
-    if let Some(multi) = &mut client.multi {
-        multi.bytes += owned.heap_bytes() + size_of::<QueuedCommand>();
-        multi.argument_bytes +=
-            args.iter().map(|arg| arg.len() + size_of::<usize>()).sum::<usize>();
-        multi.queue.push(QueuedCommand { command, args: owned });
-        let info = &client.info;
-        info.multi.store(multi.queue.len() as i64, std::sync::atomic::Ordering::Relaxed);
-        info.multi_bytes.store(multi.bytes as u64, std::sync::atomic::Ordering::Relaxed);
+#[cold]
+fn reject_unknown(executor: &Executor, client: &mut Client, args: &Args<'_>, out: &mut Vec<u8>) {
+    if admission::is_http(args) {
+        // Cross-protocol attack: a browser would go on to send the rest of its request as commands.
+        tracing::warn!(
+            "Possible SECURITY ATTACK detected. It looks like somebody is sending POST or Host: \
+             commands to the server. Connection {} dropped.",
+            client.id
+        );
+        return client.set_flag(ClientFlags::CLOSE_ASAP, true);
     }
+    // Do not reveal to an unauthenticated client which commands exist.
+    let is_hidden = executor.server.is_unauthenticated(client);
+    let error = if is_hidden { CommandError::NoAuth } else { admission::lookup_error(args) };
+    write_rejection(executor, client, None, &error, out);
 }
 
-/// Replies with an error to a command that is not run. An open transaction is marked dirty, so that
-/// `EXEC` fails.
-fn reject(
-    executor: &mut Executor,
+/// Writes the error, and marks an open transaction as dirty, so that `EXEC` fails.
+fn write_rejection(
+    executor: &Executor,
     client: &mut Client,
     command: Option<&Command>,
     error: &CommandError,
     out: &mut Vec<u8>,
 ) {
-    set_last_command(client, command);
-    if matches!(error, CommandError::Ask { .. }) {
-        // The client is about to write to the target. A restart must not bring the key back here.
-        executor.hold_replies_until(executor.server.engine.oplog.end());
-    }
+    client.set_last_command(command);
     if let Some(multi) = &mut client.multi {
         multi.is_dirty = true;
         client.set_flag(ClientFlags::DIRTY_EXEC, true);
     }
-    if let Some(command) = command {
-        executor.stats.commands[command.id].rejected.add(1);
-    }
     let reply_start = out.len();
     write_error(executor, out, client, error);
     executor.server.close_if_misdirected(client, &out[reply_start..]);
-}
-
-/// Like [`reject`], for a command that failed an admission check.
-fn reject_at_admission(
-    executor: &mut Executor,
-    client: &mut Client,
-    (command, args): (&Command, &Args<'_>),
-    mut error: CommandError,
-    out: &mut Vec<u8>,
-) {
-    if command.spec.name == "exec" {
-        // A rejected `EXEC` discards its transaction. The error says so even if none is open.
-        client.discard_transaction();
-        // Monitors have seen the `MULTI`, so they also get the `EXEC`.
-        monitor::feed_always(executor, client, args);
-        error = CommandError::ExecRejected(error.to_string().replacen("ERR ", "", 1));
-    }
-    reject(executor, client, Some(command), &error, out);
-}
-
-/// Returns `true` if the command publishes a message while a cluster bus link is applying
-/// backpressure.
-fn has_publish_backpressure(executor: &Executor, command: &Command) -> bool {
-    let has_backpressure =
-        executor.server.cluster.as_ref().is_some_and(|cluster| cluster.has_backpressure());
-    has_backpressure && command.spec.publishes()
-}
-
-fn is_paused(executor: &Executor, client: &Client, command: &Command, args: &Args<'_>) -> bool {
-    let Some(kind) = executor.server.pause.kind(executor.now_ms) else { return false };
-    if executor.server.scripting.running.is_busy()
-        && admission::is_allowed_while_busy(command, args)
-    {
-        // The pause may be waiting for the script, so the operator must be able to stop it.
-        return false;
-    }
-    let may_write = |command: &Command, args: &Args<'_>| {
-        let flags = script::effective_flags(&executor.server, command, args);
-        flags.intersects(Flags::WRITE.union(Flags::MAY_REPLICATE))
-    };
-    match kind {
-        PauseKind::All => true,
-        PauseKind::Write => {
-            // `EXEC` counts as a write if any queued command does.
-            may_write(command, args)
-                || command.spec.name == "exec"
-                    && client.multi.as_ref().is_some_and(|multi| {
-                        multi.queue.iter().any(|q| may_write(q.command, &q.args.view()))
-                    })
-        }
-    }
 }

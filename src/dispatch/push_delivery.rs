@@ -4,25 +4,9 @@
 //! rounds. Delivering them here gives two guarantees. A message published before a command precedes
 //! the reply to that command. No message of a channel follows the confirmation of `UNSUBSCRIBE`.
 
-use tsubame_base::protocol::Args;
-
-use super::admission;
 use super::executor::Executor;
 use crate::server::Client;
 use crate::session::{ClientFlags, Message, PushMode};
-
-/// Appends the client's pending push messages to `out`, encoded for `push_mode`.
-#[inline]
-pub(super) fn deliver_before_command(
-    executor: &mut Executor,
-    client: &Client,
-    push_mode: PushMode,
-    out: &mut Vec<u8>,
-) {
-    if client.info.has_pending_pushes() {
-        drain_pushes(executor, client, push_mode, out);
-    }
-}
 
 /// Takes the pending push messages, to be sent before the reply of the running command. The keys of
 /// the command must be latched. The messages then include the invalidations of all writes that the
@@ -54,23 +38,20 @@ pub(super) fn insert_pushes_before_reply(
     }
 }
 
-/// Delivers pending push messages after a command that may have ended the client's subscriptions.
-/// The command's reply is at the end of `out`. `push_mode` is the client's mode before the command.
-#[inline]
+/// Delivers pending push messages after a command, whose reply is at the end of `out`. If the
+/// command has ended subscriptions, `old_mode` is the client's mode before it.
+#[cold]
 pub(super) fn deliver_after_command(
     executor: &mut Executor,
     client: &Client,
-    args: &Args<'_>,
-    push_mode: PushMode,
-    (out, reply_start): (&mut Vec<u8>, usize),
+    old_mode: Option<PushMode>,
+    out: &mut Vec<u8>,
+    reply_start: usize,
 ) {
-    // Nothing may follow the final reply. Otherwise a monitor would receive the line for its own
-    // `QUIT`.
-    if !client.info.has_pending_pushes() || client.flags.intersects(ClientFlags::CLOSE_AFTER_REPLY)
-    {
-        return;
-    }
-    if stops_push_messages(args) {
+    if client.flags.intersects(ClientFlags::CLOSE_AFTER_REPLY) {
+        // Nothing may follow the final reply. Otherwise a monitor would receive the line for its
+        // own `QUIT`.
+    } else if let Some(push_mode) = old_mode {
         // These messages were published before the client left the registry, so they go before the
         // reply.
         let reply_end = out.len();
@@ -83,18 +64,13 @@ pub(super) fn deliver_after_command(
     }
 }
 
-fn stops_push_messages(args: &Args<'_>) -> bool {
-    let ends = |name| match name {
-        "unsubscribe" | "punsubscribe" | "sunsubscribe" | "reset" => true,
-        // Only for `OFF`. With `ON`, the reply must come first, even if a key changes before it is
-        // written.
-        "tracking" => args.len() > 2 && args.is(2, "off"),
-        _ => false,
-    };
-    admission::lookup(args).is_ok_and(|command| ends(command.spec.name))
-}
-
-fn drain_pushes(executor: &mut Executor, client: &Client, push_mode: PushMode, out: &mut Vec<u8>) {
+/// Appends the client's pending push messages to `out`, encoded for `push_mode`.
+pub(super) fn drain_pushes(
+    executor: &mut Executor,
+    client: &Client,
+    push_mode: PushMode,
+    out: &mut Vec<u8>,
+) {
     let mut taken_bytes = 0;
     let conn = client.conn;
     let mut delivered = Vec::new();

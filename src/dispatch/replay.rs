@@ -11,17 +11,15 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use tsubame_acl::Account;
-use tsubame_base::protocol::{Args, RespVersion, Span};
-use tsubame_base::shard::spin_wait;
+use tsubame_base::protocol::{Args, Reply, RespVersion, Span};
+use tsubame_base::shard::{KeyspaceAccess, spin_wait};
 use tsubame_storage::keyspace::{Key, KeyHint, ReadyKey, dropped_slot};
 use tsubame_types::snapshot::IncrementalSnapshot;
 
-use super::call::{Origin, call, execute, record_call};
-use super::command_locks::StopReason;
+use super::call::{Call, Cost, Origin, record_call};
 use super::executor::Executor;
-use super::wait::WouldBlock;
-use super::{admission, cold_values, command_locks, routing};
-use crate::server::command::{Command, CommandError, CommandResult, Flags, Group, Run};
+use super::{admission, cold_values, routing};
+use crate::server::command::{Command, CommandError, Flags, Group, Run, Stop};
 use crate::server::{Client, Server};
 use crate::session::{ClientFlags, ClientInfo, Message};
 
@@ -46,13 +44,11 @@ pub(super) enum ReplaySource {
     Primary,
 }
 
-/// Why a replay has stopped at a command.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ReplayStop {
-    /// The command is expensive. It has had no effect.
-    Expensive,
-    /// The command needs a value from tiered storage. It has had no effect.
-    Cold,
+/// Why a replay has ended at a command.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ReplayError {
+    /// The command has had no effect.
+    Stopped(Stop),
     /// The command has failed in a way that stops replication. `has_changed_data` means that it
     /// was partly applied, or that other workers were running later commands.
     Failed { has_changed_data: bool },
@@ -60,15 +56,15 @@ pub enum ReplayStop {
     Unreadable,
 }
 
-/// An error holds the index of the command at which the replay has stopped.
-pub type ReplayResult = Result<(), (usize, ReplayStop)>;
+/// An error holds the index of the command at which the replay has ended.
+pub type ReplayResult = Result<(), (usize, ReplayError)>;
 
 impl ReplayCommand {
     /// Looks up a command and checks its arity. The bytes of `args` must not move until it has run.
     pub fn parse(server: &Server, db: u16, args: &Args<'_>) -> Result<Self, CommandError> {
-        let command = admission::lookup(args)
-            .or_else(|error| server.commands.resolve_logged(args).ok_or(error))?;
-        if !command.spec.arity.accepts(args.len()) || matches!(command.spec.run, Run::Container) {
+        let command = server.commands.resolve_logged(args);
+        let command = command.ok_or_else(|| admission::lookup_error(args))?;
+        if !command.accepts(args) {
             return Err(CommandError::WrongArity(command.full_name.clone()));
         }
         let key = command.single_key(args.len()).map(|index| {
@@ -80,8 +76,7 @@ impl ReplayCommand {
 
     /// Returns `true` if key locks are sufficient for the command.
     pub fn locks_only_keys(&self) -> bool {
-        matches!(self.command.spec.run, Run::OnShard(_) | Run::Extending(_))
-            || self.command.spec.publishes()
+        self.command.spec.run.locks_keys() || self.command.spec.publishes()
     }
 }
 
@@ -173,24 +168,33 @@ impl Executor {
     pub const REPLAY_WINDOW_MAX: usize = 32;
 
     /// Replays up to one window of commands from a file, in order, on behalf of `client`. Returns
-    /// how many ran, which is 0 if the first command cannot get its locks.
+    /// how many ran. Fails if the first command cannot get its locks.
     pub fn replay<'a>(
         &mut self,
         client: &mut Client,
         commands: &[ReplayCommand],
         args: impl Fn(usize) -> Args<'a>,
-    ) -> usize {
+    ) -> Result<usize, Stop> {
         // Commands loaded from a file must not be logged again.
         (self.effects.log.is_loading, self.effects.log.is_enabled) = (true, false);
-        let mut count = self.replay_single_key_prefix(client, commands, &args, ReplaySource::File);
-        if count == 0 && commands.first().is_some_and(|entry| entry.key.is_none()) {
-            let source = ReplaySource::File;
-            let replayed = self.replay_general(client, commands[0], &args(0), source, false);
-            count = usize::from(replayed.is_ok());
-        }
+        let result =
+            match self.replay_single_key_prefix(client, commands, &args, ReplaySource::File) {
+                0 if commands[0].key.is_some() => Err(Stop::Retry),
+                0 => match self.replay_general(
+                    client,
+                    commands[0],
+                    &args(0),
+                    ReplaySource::File,
+                    false,
+                ) {
+                    Err(ReplayError::Stopped(stop)) => Err(stop),
+                    _ => Ok(1),
+                },
+                count => Ok(count),
+            };
         self.effects.log.is_loading = false;
         self.effects.log.refresh(&self.server.engine.oplog);
-        count
+        result
     }
 
     /// Like [`Executor::replay`], for commands imported from another node, starting at index
@@ -203,7 +207,7 @@ impl Executor {
         client: &mut Client,
         batch: &ReplayBatch,
         first: usize,
-    ) -> Result<usize, WouldBlock> {
+    ) -> Result<usize, Stop> {
         let window = batch.commands[first..].iter().take(Self::REPLAY_WINDOW_MAX);
         let commands: Vec<ReplayCommand> = window.map(|(entry, _)| *entry).collect();
         let args = |index| batch.args_of(first + index);
@@ -212,8 +216,11 @@ impl Executor {
             0 => {
                 let (entry, source) = (commands[0], ReplaySource::Node);
                 let may_stop = matches!(entry.command.spec.run, Run::OnShard(_));
-                let result = self.replay_general(client, entry, &args(0), source, may_stop)?;
-                Ok(result.is_ok().into())
+                match self.replay_general(client, entry, &args(0), source, may_stop) {
+                    Err(ReplayError::Stopped(Stop::Offload)) => Ok(0),
+                    Err(ReplayError::Stopped(stop)) => Err(stop),
+                    _ => Ok(1),
+                }
             }
             count => Ok(count),
         }
@@ -230,7 +237,15 @@ impl Executor {
         let result = (first..batch.len()).try_for_each(|index| {
             let ReplayCommand { command, db, .. } = batch.commands[index].0;
             client.db = db;
-            admission::check_request(self, client, command, &batch.args_of(index))
+            let (args, out) = (&batch.args_of(index), &mut Vec::new());
+            admission::check_request(&mut Call::new(
+                self,
+                client,
+                command,
+                args,
+                out,
+                Origin::Replay,
+            ))
         });
         self.flush_acl_log();
         result
@@ -300,14 +315,10 @@ impl Executor {
             client.db = entry.db;
             self.keys.clear();
             self.keys.extend(entry.key.map(|(_, key)| key));
-            self.replay_locked(
-                client,
-                (entry.command, &args(index)),
-                &mut out,
-                source,
-                may_stop(index),
-            )
-            .map_err(|stop| (index, stop))
+            let args = &args(index);
+            let call = &mut Call::new(self, client, entry.command, args, &mut out, Origin::Replay);
+            call.allow_offload(may_stop(index));
+            replay_locked(call, source).map_err(|error| (index, error))
         });
         client.cold_reads = None;
         result
@@ -348,11 +359,7 @@ impl Executor {
             if window.is_empty() {
                 let entry = batch.commands[next].0;
                 self.replay_general(client, entry, &batch.args_of(next), source, may_stop[next])
-                    .unwrap_or_else(|WouldBlock| {
-                        let changes = self.stats.dirty.get();
-                        self.check_error(entry.command, "-ERR its keys are locked", source, changes)
-                    })
-                    .map_err(|stop| (next, stop))?;
+                    .map_err(|error| (next, error))?;
             } else {
                 self.prefetch_tables(&window);
                 let args = |index| batch.args_of(next + index);
@@ -433,7 +440,7 @@ impl Executor {
         self.effects.ready.append(&mut replay.ready.lock());
         match replay.first_failure.load(Ordering::Relaxed) {
             usize::MAX => Ok(()),
-            index => Err((index, ReplayStop::Failed { has_changed_data: true })),
+            index => Err((index, ReplayError::Failed { has_changed_data: true })),
         }
     }
 
@@ -497,8 +504,8 @@ impl Executor {
         }
     }
 
-    /// Replays a command that cannot run in a window, acquiring its locks first. `may_stop` is as
-    /// for [`Executor::replay_locked`].
+    /// Replays a command that cannot run in a window, acquiring its locks first. With `may_stop`,
+    /// a command that is expensive or needs a read does not run.
     fn replay_general(
         &mut self,
         client: &mut Client,
@@ -506,142 +513,101 @@ impl Executor {
         args: &Args<'_>,
         source: ReplaySource,
         may_stop: bool,
-    ) -> Result<Result<(), ReplayStop>, WouldBlock> {
-        client.db = db;
-        let mut out = Vec::new();
-        routing::load_keys(self, command, args);
-        if command.full_name == "ping"
-            && let Some(slot) =
-                dropped_slot(args).filter(|_| self.server.engine.store.is_per_slot())
+    ) -> Result<(), ReplayError> {
+        if command.spec.is_health_check
+            && let Some(slot) = dropped_slot(args).filter(|_| self.store().is_per_slot())
         {
-            return self
-                .with_barrier(|executor| executor.keyspace(0).replay_slot_drop(slot))
-                .map(Ok);
+            return Ok(self.with_barrier(|it| it.keyspace(0).replay_slot_drop(slot))?);
         }
-        let (set, changes) = (self.shards_of(self.all_keys()), self.stats.dirty.get());
-        let run = |executor: &mut Executor| {
-            executor.replay_locked(client, (command, args), &mut out, source, may_stop)
-        };
+        client.db = db;
+        self.refresh_clock(self.ticks());
+        let out = &mut Vec::new();
+        let call = &mut Call::new(self, client, command, args, out, Origin::Replay);
+        call.allow_offload(may_stop);
+        routing::load_keys(call);
+        let executor = &mut *call.executor;
         match command.spec.run {
-            Run::Local(_) | Run::Container => {
-                // If this is nested in a larger section, its locks stay held.
-                Ok(self.run_section(run))
+            Run::OnShard(_) | Run::Local(_) => {
+                executor.begin_section(&executor.shards_of(executor.all_keys()))?;
             }
-            Run::OnShard(_) => self.with_shards(&set, run),
-            Run::Exclusive(_) => self.with_barrier(run),
-            // These commands take their own locks. Those from a file are not counted as calls.
-            Run::Extending(_) if source == ReplaySource::File => {
-                let result =
-                    command_locks::run(self, client, command, args, &mut out, Origin::Replay);
-                self.transaction.attempt = Default::default();
-                let result = result.map_err(|_| WouldBlock)?;
-                Ok(self.finish_replay(command, result, &mut out, source, changes))
-            }
-            Run::Manual(_) | Run::Exec | Run::Script { .. } | Run::Extending(_) => {
-                if may_stop && cold_values::is_needed(&self.keyspace(db), command, args) {
-                    return Ok(Err(ReplayStop::Cold));
-                }
-                self.transaction.replay_can_offload = may_stop;
-                let result = call(self, client, command, args, &mut out, Origin::Replay);
-                self.transaction.replay_can_offload = false;
-                self.transaction.attempt = Default::default();
-                match result {
-                    Err(StopReason::Expensive) => Ok(Err(ReplayStop::Expensive)),
-                    Err(_) => Err(WouldBlock),
-                    Ok(()) if out.starts_with(b"-") => {
-                        let error = String::from_utf8_lossy(&out);
-                        Ok(self.check_error(command, error.trim_end(), source, changes))
-                    }
-                    Ok(()) => Ok(Ok(())),
-                }
+            Run::Exclusive(_) => executor.begin_exclusive_section(KeyspaceAccess::Values)?,
+            // The other commands take their own locks.
+            _ => {
+                let result = replay_locked(call, source);
+                self.transaction.reset();
+                return result;
             }
         }
-    }
-
-    /// Replays a command whose locks are held, and records the call. With `may_stop`, a command
-    /// that is expensive or needs a read does not run.
-    fn replay_locked(
-        &mut self,
-        client: &mut Client,
-        (command, args): (&'static Command, &Args<'_>),
-        out: &mut Vec<u8>,
-        source: ReplaySource,
-        may_stop: bool,
-    ) -> Result<(), ReplayStop> {
-        let (Run::OnShard(handler) | Run::Exclusive(handler) | Run::Local(handler)) =
-            command.spec.run
-        else {
-            unreachable!("other commands take their own locks")
-        };
-        if may_stop && cold_values::is_needed(&self.keyspace(client.db), command, args) {
-            return Err(ReplayStop::Cold);
-        }
-        let (start, changes) = (self.ticks(), self.stats.dirty.get());
-        self.transaction.replay_can_offload = may_stop;
-        let (result, _) = execute(self, client, command, handler, args, out, Origin::Replay);
-        self.transaction.replay_can_offload = false;
-        if matches!(result, Err(CommandError::Offload)) {
-            return Err(ReplayStop::Expensive);
-        }
-        if source != ReplaySource::File {
-            let ticks = self.ticks().wrapping_sub(start);
-            record_call(self, &client.info, command, args, (ticks, 0));
-            self.stats.commands[command.id].failed.add(result.is_err().into());
-        }
-        self.finish_replay(command, result, out, source, changes)
-    }
-
-    /// Reports an error and discards the reply. `changes` is as for [`Executor::check_error`].
-    #[inline]
-    fn finish_replay(
-        &mut self,
-        command: &Command,
-        result: CommandResult,
-        out: &mut Vec<u8>,
-        source: ReplaySource,
-        changes: u64,
-    ) -> Result<(), ReplayStop> {
-        let result = result.or_else(|error| {
-            let error = match error {
-                CommandError::Replied => String::from_utf8_lossy(out).trim_end().to_owned(),
-                error => format!("-{error}"),
-            };
-            self.check_error(command, &error, source, changes)
-        });
-        out.clear();
-        self.buffers.shared_reply_parts.clear();
+        let result = replay_locked(call, source);
+        self.end_section();
         result
     }
+}
 
-    /// Counts and logs an error reply to a replayed command. Fails if replication must stop.
-    /// `changes` is this worker's count of changes before the command.
-    pub(super) fn check_error(
-        &self,
-        command: &Command,
-        error: &str,
-        source: ReplaySource,
-        changes: u64,
-    ) -> Result<(), ReplayStop> {
-        self.stats.unexpected_error_replies.add(1);
-        let (me, other) = match self.server.replication.is_replica() {
-            true => ("replica", "primary"),
-            false => ("server", "AOF-loading-client"),
-        };
-        tracing::warn!(
-            "== CRITICAL == This {me} is sending an error to its {other}: '{error}' after processing the \
-             command '{}'",
-            command.full_name
-        );
-        if source == ReplaySource::File && is_lost_write(command, error) {
-            let mut lost = self.server.status.lost_aof_writes.lock();
-            lost.count += 1;
-            lost.first.get_or_insert_with(|| (command.full_name.clone(), error.to_owned()));
-        }
-        if source == ReplaySource::Primary && self.server.halts_on_error(command, error) {
-            return Err(ReplayStop::Failed { has_changed_data: self.stats.dirty.get() != changes });
-        }
-        Ok(())
+impl From<Stop> for ReplayError {
+    fn from(stop: Stop) -> Self {
+        Self::Stopped(stop)
     }
+}
+
+/// Replays a command whose declared locks are held, records the call and discards the reply.
+fn replay_locked(call: &mut Call<'_>, source: ReplaySource) -> Result<(), ReplayError> {
+    let (command, args) = (call.command, call.args);
+    if call.cost != Cost::Ignored
+        && cold_values::is_needed(&call.executor.keyspace(call.client.db), command, args)
+    {
+        return Err(Stop::LoadValues.into());
+    }
+    let (start, changes) = (call.executor.ticks(), call.executor.stats.dirty.get());
+    match call.run_handler(start) {
+        Ok(()) | Err(CommandError::Replied) => {}
+        // The barrier does not wait for `MIGRATE`.
+        Err(CommandError::Stop(Stop::Lock(_))) if source == ReplaySource::Primary => {
+            Reply::new(call.out, RespVersion::Resp2).error("ERR its keys are locked");
+        }
+        Err(CommandError::Stop(stop)) => return Err(stop.into()),
+        Err(error) => Reply::new(call.out, RespVersion::Resp2).error(&error.to_string()),
+    }
+    let has_failed = call.out.starts_with(b"-");
+    if source != ReplaySource::File {
+        let ticks = call.executor.ticks().wrapping_sub(start);
+        record_call(call.executor, &call.client.info, command, args, (ticks, 0));
+        call.stats().failed.add(has_failed.into());
+    }
+    let result = if has_failed { check_error(call, source, changes) } else { Ok(()) };
+    call.executor.drop_reply(call.out, 0);
+    result
+}
+
+/// Counts and logs the error reply to a replayed command. Fails if replication must stop. `changes`
+/// is this worker's count of changes before the command.
+#[cold]
+pub(super) fn check_error(
+    call: &Call<'_>,
+    source: ReplaySource,
+    changes: u64,
+) -> Result<(), ReplayError> {
+    let (server, command, error) = (call.server(), call.command, String::from_utf8_lossy(call.out));
+    let (error, stats) = (error.trim_end(), &call.executor.stats);
+    stats.unexpected_error_replies.add(1);
+    let (me, other) = match server.replication.is_replica() {
+        true => ("replica", "primary"),
+        false => ("server", "AOF-loading-client"),
+    };
+    tracing::warn!(
+        "== CRITICAL == This {me} is sending an error to its {other}: '{error}' after processing the \
+         command '{}'",
+        command.full_name
+    );
+    if source == ReplaySource::File && is_lost_write(command, error) {
+        let mut lost = server.status.lost_aof_writes.lock();
+        lost.count += 1;
+        lost.first.get_or_insert_with(|| (command.full_name.clone(), error.to_owned()));
+    }
+    if source == ReplaySource::Primary && server.halts_on_error(command, error) {
+        return Err(ReplayError::Failed { has_changed_data: stats.dirty.get() != changes });
+    }
+    Ok(())
 }
 
 /// Returns `true` if a replayed command has failed although the server that logged it has applied

@@ -7,23 +7,23 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 use tsubame_base::protocol::Args;
 use tsubame_base::shard::{LockTarget, OwnerKind};
-use tsubame_storage::keyspace::{Key, KeyId};
+use tsubame_storage::keyspace::KeyId;
 
-use super::call::Origin;
+use super::call::{Call, Origin};
 use super::executor::Executor;
 use super::fiber::ResumePolicy;
-use super::replay::{ReplayBatch, ReplayCommand, ReplaySource, ReplayStop};
-use super::wait::{RetryCause, WouldBlock};
+use super::replay::{ReplayBatch, ReplayCommand, ReplayError, ReplaySource, check_error};
 use super::{blocking, cold_values, offload};
 use crate::server::Client;
+use crate::server::command::Stop;
 
 /// How far a task has come.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct ReplayTaskResult {
     /// The number of commands that it has applied, which can be 0 if an import has a lock conflict.
     pub count: usize,
     /// Set if the next command has failed.
-    pub failure: Option<ReplayStop>,
+    pub failure: Option<ReplayError>,
 }
 
 impl Executor {
@@ -35,18 +35,17 @@ impl Executor {
         client: &Client,
         batch: &Arc<ReplayBatch>,
         first: usize,
-    ) -> Result<oneshot::Receiver<ReplayTaskResult>, WouldBlock> {
+    ) -> Result<oneshot::Receiver<ReplayTaskResult>, Stop> {
         let range = first..first + Self::REPLAY_WINDOW_MAX;
         let keys = keys_of(batch, range.clone());
         self.keys.clear();
         self.with_shards(&self.shards_of(&keys), |executor| {
             if !executor.keyspace(0).lock_keys(&keys, OwnerKind::Writer, false) {
                 let hashes = keys.iter().map(|key| key.hash).collect();
-                let target = LockTarget::Keys { hashes, is_long: true };
-                return Err(executor.stop_for(RetryCause::Lock(target)));
+                return Err(LockTarget::Keys { hashes, is_long: true }.into());
             }
             // The import may wait for the end of the log as soon as it has the result.
-            let finish = |executor: &mut Executor, _| executor.log_changes();
+            let finish = |executor: &mut Executor, _: &_| executor.log_changes();
             Ok(executor.spawn_replay_task(client, batch, range, ReplaySource::Node, finish))
         })?
     }
@@ -61,7 +60,7 @@ impl Executor {
         client: &Client,
         batch: &Arc<ReplayBatch>,
         (unit_start, range): (usize, Range<usize>),
-        finish: impl FnOnce(&mut Executor, ReplayTaskResult) + Send + 'static,
+        finish: impl FnOnce(&mut Executor, &ReplayTaskResult) + Send + 'static,
     ) -> Option<oneshot::Receiver<ReplayTaskResult>> {
         let mut keys = keys_of(batch, unit_start..range.end);
         keys.extend(self.effects.locks.found.iter().flatten());
@@ -88,7 +87,7 @@ impl Executor {
         batch: &Arc<ReplayBatch>,
         range: Range<usize>,
         source: ReplaySource,
-        finish: impl FnOnce(&mut Executor, ReplayTaskResult) + Send + 'static,
+        finish: impl FnOnce(&mut Executor, &ReplayTaskResult) + Send + 'static,
     ) -> oneshot::Receiver<ReplayTaskResult> {
         let mut proxy = Client::proxy(client.info.clone(), client.user.clone(), 0, client.resp);
         proxy.flags = client.flags;
@@ -96,7 +95,7 @@ impl Executor {
         self.spawn_long_task(move |executor| {
             let result = apply(executor, &mut proxy, &batch, range, source);
             executor.relatch_owned_keys();
-            finish(executor, result);
+            finish(executor, &result);
             _ = sender.send(result);
         });
         receiver
@@ -105,12 +104,10 @@ impl Executor {
 
 /// Returns the declared keys of the commands of one task.
 fn keys_of(batch: &ReplayBatch, range: Range<usize>) -> Vec<KeyId> {
-    let mut keys = Vec::new();
-    for (entry, args) in window(batch, range) {
-        let positions = entry.command.keys(&args).unwrap_or_default();
-        keys.extend(positions.iter().map(|key| Key::new(args.at(key.index)).id()));
-    }
-    keys
+    window(batch, range)
+        .flat_map(|(it, args)| it.command.key_names(args))
+        .map(|it| it.id())
+        .collect()
 }
 
 /// Returns the commands of one task.
@@ -130,38 +127,33 @@ fn apply(
     source: ReplaySource,
 ) -> ReplayTaskResult {
     // The first command with a cold value reads all these records concurrently.
-    for (entry, args) in window(batch, range.clone()) {
-        let Some(tier) = executor.server.engine.store.tier else { break };
-        cold_values::request(
-            &mut executor.keyspace(entry.db),
-            tier,
-            client,
-            (entry.command, &args),
-        );
+    for (ReplayCommand { command, db, .. }, args) in window(batch, range.clone()) {
+        let Some(tier) = executor.store().tier else { break };
+        cold_values::request(&mut executor.keyspace(db), tier, client, (command, &args));
     }
     let (mut count, mut out) = (0, Vec::new());
     for (ReplayCommand { command, db, .. }, args) in window(batch, range) {
         client.db = db;
         out.clear();
         let changes = executor.stats.dirty.get();
+        let call = &mut Call::new(executor, client, command, &args, &mut out, Origin::Transaction);
         // A command locks all its keys before it writes, so it can be repeated after a conflict.
-        while executor.begin_command(command, &args).is_err()
-            || offload::call_or_offload(executor, client, command, &args, &mut out, Origin::Exec)
-                .is_err()
-        {
+        while call.acquire_keys().and_then(|()| offload::call_or_offload(call)).is_err() {
             if source != ReplaySource::Primary {
                 return ReplayTaskResult { count, failure: None };
             }
-            wait_for_added_keys(executor);
+            wait_for_added_keys(call.executor);
         }
-        executor.effects.log.end_transaction();
-        if out.starts_with(b"-") {
-            let error = String::from_utf8_lossy(&out);
-            let failure = executor.check_error(command, error.trim_end(), source, changes).err();
-            let failure = error.starts_with("-IOERR").then_some(ReplayStop::Unreadable).or(failure);
-            // Any error ends a slot import.
-            let import_failure = ReplayStop::Failed { has_changed_data: true };
-            let failure = failure.or((source == ReplaySource::Node).then_some(import_failure));
+        call.executor.effects.log.end_transaction();
+        if call.out.starts_with(b"-") {
+            let failure = match check_error(call, source, changes) {
+                _ if out.starts_with(b"-IOERR") => Some(ReplayError::Unreadable),
+                // Any error ends a slot import.
+                _ if source == ReplaySource::Node => {
+                    Some(ReplayError::Failed { has_changed_data: true })
+                }
+                checked => checked.err(),
+            };
             if failure.is_some() {
                 return ReplayTaskResult { count, failure };
             }

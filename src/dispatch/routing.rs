@@ -2,10 +2,10 @@
 
 use std::borrow::Borrow;
 
-use tsubame_base::protocol::Args;
 use tsubame_base::shard::ShardSet;
 use tsubame_storage::keyspace::{Key, KeyHint, KeyId};
 
+use super::call::Call;
 use super::executor::Executor;
 use crate::server::command::{Command, Group};
 
@@ -26,19 +26,12 @@ impl Executor {
 
 /// Makes the command's keys and shard channels the executor's current keys, so that their hashes
 /// and slots are computed only once. The list is empty if the arguments are invalid.
-pub(super) fn load_keys(executor: &mut Executor, command: &Command, args: &Args<'_>) {
+pub(super) fn load_keys(Call { executor, command, args, .. }: &mut Call<'_>) {
     executor.keys.clear();
     if command.spec.keys.is_empty() {
         return;
     }
     for key in command.routing_keys(args).unwrap_or_default() {
-        executor.keys.push(KeyHint::new(&Key::new(args.at(key.index))));
-    }
-}
-
-/// Appends the keys of a queued command to the current keys.
-pub(super) fn append_queued_keys(executor: &mut Executor, command: &Command, args: &Args<'_>) {
-    for key in command.keys(args).unwrap_or_default() {
         executor.keys.push(KeyHint::new(&Key::new(args.at(key.index))));
     }
 }
@@ -55,14 +48,10 @@ pub(super) fn prefetch_keys(executor: &Executor, command: &Command, db: u16) {
     if executor.keys.len() < 2 {
         return;
     }
-    let shards = &executor.server.engine.store.shards;
-    let db_of = |key: &KeyHint| shards.data(&executor.held, shards.of_slot(key.slot)).db(db);
-    let lookups = || executor.keys.iter().map(|key| (db_of(key), key));
+    let lookups = || executor.keys.iter().map(|key| (executor.shard(key.slot).db(db), key));
     lookups().for_each(|(db, key)| db.prefetch_bucket(key.slot, key.hash));
     lookups().for_each(|(db, key)| db.prefetch_entry(key.slot, key.hash));
     if command.spec.group != Group::Generic {
-        lookups().for_each(|(db, key)| {
-            db.prefetch_value(key.slot, key.hash, 0, None);
-        });
+        lookups().for_each(|(db, key)| _ = db.prefetch_value(key.slot, key.hash, 0, None));
     }
 }

@@ -3,17 +3,16 @@
 use std::sync::Arc;
 
 use tsubame_acl::{DEFAULT_USER, User};
-use tsubame_base::protocol::{Args, OwnedArgs, Reply};
+use tsubame_base::protocol::{OwnedArgs, Reply};
 use tsubame_consensus::{
     Consensus, ConsensusError, Entries, SHARED_BYTES_MAX, Section, SharedConfig,
 };
 
-use super::call::Origin;
-use super::executor::Executor;
+use super::call::{Call, Origin};
+use crate::server::Server;
 use crate::server::command::{
-    Command, CommandError, CommandResult, Outcome, PendingReply, SharedCx, SharedFn, SharedRequest,
+    CommandError, CommandResult, Outcome, PendingReply, SharedCx, SharedFn, SharedRequest, Stop,
 };
-use crate::server::{Client, Server};
 use crate::session::ClientFlags;
 
 /// A transaction cannot wait for other nodes.
@@ -49,28 +48,18 @@ fn admits_replicas(server: &Server, entries: &Entries) -> bool {
 impl SharedCall {
     /// Returns `None` if the call has its normal, local effect.
     #[inline]
-    pub(super) fn find(
-        server: &Server,
-        client: &Client,
-        command: &Command,
-        args: &Args<'_>,
-    ) -> Option<Self> {
+    pub(super) fn find(call @ Call { client, command, args, .. }: &Call<'_>) -> Option<Self> {
         let edit = command.spec.shared.filter(|_| !client.flags.intersects(ClientFlags::REPLAY))?;
-        let consensus = server.consensus.get()?.clone();
+        let consensus = call.server().consensus.get()?.clone();
         let section = (edit.section)(&consensus.shared_config(), args)?;
         Some(Self { consensus, section, run: edit.run })
     }
 
-    /// Gives the client a pending reply, and returns [`CommandError::Pending`].
+    /// Gives the client a pending reply, for which it has to wait.
     #[cold]
-    pub(super) fn start(
-        self,
-        executor: &Executor,
-        client: &mut Client,
-        args: &Args<'_>,
-        origin: Origin,
-    ) -> CommandResult {
-        if origin != Origin::Client {
+    pub(super) fn start(self, call: &mut Call<'_>) -> CommandResult {
+        let Call { executor, client, args, origin, .. } = call;
+        if *origin != Origin::Client {
             return Err(IN_TRANSACTION);
         }
         // Bounds the copies in the queue. The exact size is known only after the edit.
@@ -90,7 +79,7 @@ impl SharedCall {
         let edit = move |base: &SharedConfig, entries: &mut Option<_>| {
             request.authorize(base)?;
             // If the section is no longer shared, the command starts again as a local one.
-            let entries = entries.as_mut().ok_or(CommandError::Offload)?;
+            let entries = entries.as_mut().ok_or(Stop::Retry)?;
             let admits_replicas = |entries: &Entries| {
                 section != Section::Users || admits_replicas(&request.server, entries)
             };

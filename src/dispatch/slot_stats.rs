@@ -2,11 +2,11 @@
 //!
 //! Only client commands that have a slot are counted. `EXEC` and scripts count as a whole.
 
-use crate::server::{BlockedState, Client};
 use tsubame_base::protocol::Args;
 use tsubame_storage::keyspace::Key;
 
 use super::executor::Executor;
+use crate::server::BlockedState;
 
 impl Executor {
     /// Returns `true` in cluster mode with `cluster-slot-stats-enabled`.
@@ -40,20 +40,4 @@ pub(super) fn record_command(
 ) {
     let received = args.wire_bytes() + multi_bytes;
     executor.stats.slots.add(slot, executor.time.last_ticks, received, reply_bytes as u64);
-}
-
-/// Saves the size of a `MULTI` request until `EXEC` determines the slot.
-pub(super) fn record_multi(client: &mut Client, args: &Args<'_>) {
-    if let Some(multi) = &mut client.multi {
-        multi.wire_bytes = args.wire_bytes();
-    }
-}
-
-/// Records the request size of a queued command. Its execution time is recorded at `EXEC`.
-pub(super) fn record_queued(executor: &Executor, slot: Option<u16>, args: &Args<'_>) {
-    if executor.has_slot_stats()
-        && let Some(slot) = slot
-    {
-        executor.stats.slots.add(slot, 0, args.wire_bytes(), 0);
-    }
 }

@@ -5,9 +5,8 @@ use std::fmt;
 use tsubame_storage::keyspace::LockSet;
 
 use super::executor::Executor;
-use super::wait::{WaitReason, WouldBlock};
 use crate::server::Server;
-use crate::server::command::Completion;
+use crate::server::command::{Completion, Stop, WaitReason};
 use crate::session::Message;
 
 /// A closure that a worker runs between two rounds of its event loop.
@@ -37,25 +36,20 @@ const TURN_US_MAX: u64 = 1_000_000;
 type TaskFn = dyn FnMut(&mut Executor) -> TaskProgress + Send;
 
 /// The result of running a [`Task`] once.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TaskProgress {
     Done,
-    /// A lock is not available. The task is retried soon.
-    WouldBlock,
+    /// The task cannot continue now, and is retried.
+    Stopped(Stop),
     /// The time slice is over, but work remains.
     More,
 }
 
 impl Task {
-    /// Creates a short task. If `f` returns [`WouldBlock`] it is called again later, so it must
+    /// Creates a short task. If `f` stops it is called again later, so it must
     /// keep track of its remaining work.
-    pub fn new(
-        mut f: impl FnMut(&mut Executor) -> Result<(), WouldBlock> + Send + 'static,
-    ) -> Self {
-        let step = move |executor: &mut Executor| {
-            f(executor).map_or(TaskProgress::WouldBlock, |()| TaskProgress::Done)
-        };
-        Self::sliced(step)
+    pub fn new(mut f: impl FnMut(&mut Executor) -> Result<(), Stop> + Send + 'static) -> Self {
+        Self::sliced(move |it| f(it).map_or_else(TaskProgress::Stopped, |()| TaskProgress::Done))
     }
 
     /// Creates a background task. Each call of `step` should take at most [`TASK_SLICE_US`].
@@ -72,36 +66,34 @@ impl Task {
     /// acquire the barrier; in that case a new batch starts.
     pub fn run(&mut self, executor: &mut Executor) -> TaskProgress {
         if !executor.is_in_batch() && !executor.enter_batch() {
-            return TaskProgress::WouldBlock;
+            return TaskProgress::Stopped(Stop::Wait(WaitReason::Latch));
         }
         let (mut queued_at, mut granted_at) = (None, None);
         if let Some(turn) = self.turn.take() {
             (executor.effects.locks, queued_at, granted_at) =
                 (turn.locks, Some(turn.queued_at), turn.granted_at);
         }
-        executor.retry_cause = None;
         let progress = (self.step)(executor);
         let now = executor.ticks();
         let mut queued_at = queued_at.unwrap_or(now);
-        let reason = (progress != TaskProgress::Done)
-            .then(|| executor.queue_request(|| Message::Retry))
-            .flatten();
-        if reason == Some(WaitReason::Lock) && granted_at.take().is_some() {
-            queued_at = now;
-        }
-        let keeps_turn = reason.is_some()
-            || match progress {
-                TaskProgress::Done => false,
-                // Only background tasks are polled, so only their turns are certain to end.
-                TaskProgress::WouldBlock if !self.is_background => false,
-                // Workers that copy the same value are often busy because of each other.
-                TaskProgress::WouldBlock | TaskProgress::More => {
-                    let granted_at = *granted_at.get_or_insert(now);
-                    let waited_us = executor.micros(granted_at.saturating_sub(queued_at));
-                    executor.micros(now.saturating_sub(granted_at))
-                        < waited_us.clamp(TURN_US_MIN, TURN_US_MAX)
-                }
-            };
+        let keeps_turn = match &progress {
+            TaskProgress::Done => false,
+            TaskProgress::Stopped(Stop::Lock(target)) => {
+                executor.queue_request((**target).clone(), || Message::Retry);
+                queued_at = granted_at.take().map_or(queued_at, |_| now);
+                true
+            }
+            TaskProgress::Stopped(Stop::Wait(_)) => true,
+            // Only background tasks are polled, so only their turns are certain to end.
+            TaskProgress::Stopped(_) if !self.is_background => false,
+            // Workers that copy the same value are often busy because of each other.
+            TaskProgress::Stopped(_) | TaskProgress::More => {
+                let granted_at = *granted_at.get_or_insert(now);
+                let waited_us = executor.micros(granted_at.saturating_sub(queued_at));
+                executor.micros(now.saturating_sub(granted_at))
+                    < waited_us.clamp(TURN_US_MIN, TURN_US_MAX)
+            }
+        };
         if keeps_turn && let Some(locks) = executor.take_lock_set() {
             self.turn = Some(Box::new(Turn { locks, queued_at, granted_at }));
         }

@@ -3,11 +3,11 @@
 
 use tsubame_base::protocol::Args;
 use tsubame_base::sys::lazy_free;
+use tsubame_storage::keyspace::Keyspace;
 
 use super::executor::Executor;
-use super::fast::FastCommand;
-use crate::server::Client;
-use crate::server::command::{Command, Cx, Flags};
+use crate::server::command::{Command, Flags};
+use crate::server::{Client, Server};
 use crate::session::ClientFlags;
 
 /// Maximum number of tracked keys invalidated in one call, to bound the delay for the current
@@ -26,21 +26,22 @@ pub(super) struct PruneProgress {
     position: Option<(usize, u64)>,
 }
 
-fn tracks_reads(client: &Client) -> bool {
-    let has_caching_flag = client.flags.intersects(ClientFlags::CACHING);
-    client.tracking.as_ref().is_some_and(|tracker| tracker.tracks_reads(has_caching_flag))
-}
-
 /// Records the keys that a tracking client has just read. Their shards must still be latched.
 #[cold]
-pub(super) fn track_reads(cx: &mut Cx<'_>, command: &Command, args: &Args<'_>) {
-    if !tracks_reads(cx.client) || command.flags.intersects(Flags::PUBSUB) {
-        return;
-    }
-    let (server, reader) = (cx.server, cx.client.id);
-    for position in command.keys(args).unwrap_or_default() {
-        let key = cx.ks.key(args.at(position.index));
-        cx.ks.track_read(&key, reader, |id| server.messaging.trackers.contains(id));
+pub(super) fn track_reads(
+    ks: &mut Keyspace<'_>,
+    server: &Server,
+    client: &Client,
+    command: &Command,
+    args: &Args<'_>,
+) {
+    let has_caching_flag = client.flags.intersects(ClientFlags::CACHING);
+    if command.flags.intersection(Flags::READONLY | Flags::PUBSUB) == Flags::READONLY
+        && client.tracking.as_ref().is_some_and(|it| it.tracks_reads(has_caching_flag))
+    {
+        for key in command.key_names(*args) {
+            ks.track_read(&key, client.id, |id| server.messaging.trackers.contains(id));
+        }
     }
 }
 
@@ -48,21 +49,9 @@ impl Executor {
     /// Like [`track_reads`], for a fast-path command. Tracking clients take the fast path only for
     /// reads.
     #[cold]
-    pub fn track_fast_read(
-        &mut self,
-        client: &mut Client,
-        FastCommand { command, key, .. }: FastCommand,
-        args: &Args<'_>,
-    ) {
+    pub fn track_fast_read(&mut self, client: &mut Client, command: &Command, args: &Args<'_>) {
         let server = self.server.clone();
-        let index = command.single_key(args.len());
-        if tracks_reads(client)
-            && command.flags.intersects(Flags::READONLY)
-            && let Some(key) = index.and_then(|index| key.resolve(args.at(index)))
-        {
-            let is_tracking = |id| server.messaging.trackers.contains(id);
-            self.keyspace(client.db).track_read(&key, client.id, is_tracking);
-        }
+        track_reads(&mut self.keyspace(client.db), &server, client, command, args);
         if client.flags.intersects(ClientFlags::CACHING) {
             client.set_flag(ClientFlags::CACHING, false);
         }

@@ -24,9 +24,9 @@ use tsubame_storage::keyspace::LockSet;
 
 use self::connection::{BatchReplies, MigrateConnection, TransferError};
 pub use self::primaries::ask_other_primaries;
-use crate::dispatch::{Executor, MigrateResult, Task, WouldBlock, finish_migrate};
+use crate::dispatch::{Executor, MigrateResult, Task, finish_migrate};
 use crate::server::Server;
-use crate::server::command::{CommandError, CommandResult, Completion};
+use crate::server::command::{CommandError, CommandResult, Completion, Stop};
 use crate::session::Message;
 
 /// A cached connection is closed after it has been idle for this long.
@@ -155,12 +155,12 @@ fn spawn_thread(caches: [Arc<ConnectionCache>; 2]) -> io::Result<UnboundedSender
     Ok(sender)
 }
 
-/// Runs `f` on a worker, retrying for as long as it returns [`WouldBlock`]. Returns `None` if the
+/// Runs `f` on a worker, retrying for as long as it stops. Returns `None` if the
 /// server is shutting down.
 async fn run_on_worker<R: Send + 'static>(
     server: &Server,
     worker: usize,
-    mut f: impl FnMut(&mut Executor) -> Result<R, WouldBlock> + Send + 'static,
+    mut f: impl FnMut(&mut Executor) -> Result<R, Stop> + Send + 'static,
 ) -> Option<R> {
     let (done, receiver) = oneshot::channel();
     let mut done = Some(done);

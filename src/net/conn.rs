@@ -11,8 +11,9 @@ use tsubame_transport::socket::Socket;
 use tsubame_transport::tls::{RECEIVED_BYTES_MAX, SESSION_BYTES};
 
 use super::output_queue::{OutputQueue, SEND_BYTES_MAX, write_some};
-use crate::dispatch::{Executor, WaitReason};
+use crate::dispatch::Executor;
 use crate::persistence::reply_release_offset;
+use crate::server::command::WaitReason;
 use crate::server::{Affinity, Client, Server};
 use crate::session::{ClientFlags, ClientInfo, ClientRegistry, REPLY_BUFFER_BYTES_MAX};
 

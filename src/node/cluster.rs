@@ -19,8 +19,9 @@ use tsubame_storage::keyspace::key_slot;
 use tsubame_storage::oplog::PendingWrites;
 use tsubame_transport::tls::TlsContext;
 
-use crate::dispatch::{Executor, Task, WouldBlock, drop_slots, repeat_slot_drops};
+use crate::dispatch::{Executor, Task, drop_slots, repeat_slot_drops};
 use crate::replication::{become_primary, become_replica};
+use crate::server::command::Stop;
 use crate::server::replication::{LinkState, NO_PRIMARY_HOST};
 use crate::server::{PauseKind, PausePurpose, Server, Watchdog};
 use crate::session::Message;
@@ -294,7 +295,7 @@ impl BusHost for Host {
             // Wait while slots are being handed to another node, so that a replica does not take
             // them over as well.
             if server.slot_migrations.has_granted() && unix_ms() < until {
-                return Err(WouldBlock);
+                return Err(Stop::Retry);
             }
             server.pause.set_until(PausePurpose::Failover, PauseKind::Write, until);
             let offset = server.engine.oplog.end();

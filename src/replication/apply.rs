@@ -27,10 +27,10 @@ use tsubame_base::sys::unix_ms;
 
 use super::plan::{BatchPlan, PlanProgress};
 use super::primary_link::{LinkError, PrimaryConnection, record_received, repl_timeout};
-use crate::dispatch::{Executor, Task, TaskProgress, WouldBlock};
+use crate::dispatch::{Executor, Task, TaskProgress};
 use crate::persistence::{Persistence, is_aof_behind};
 use crate::replication::role::record_repl_id_in_aof;
-use crate::server::command::CommandTable;
+use crate::server::command::{CommandTable, Stop};
 use crate::server::replication::{Halt, LinkState};
 use crate::server::{Client, PausePurpose, RejectReason, Server};
 use crate::session::{ClientFlags, ClientInfo, ConnId, Message};
@@ -223,7 +223,7 @@ struct ApplyQueue {
 
 /// The reason that a queue applies no more batches.
 #[derive(Debug, Clone, Copy)]
-enum StopReason {
+enum QueueEnd {
     /// The server has another primary now, or none.
     Replaced,
     /// A command could not be applied.
@@ -242,7 +242,7 @@ struct QueueState {
     /// The fake client for the primary, which tracks the selected database. `None` while a worker
     /// is using it to apply batches.
     client: Option<Box<Client>>,
-    stop_reason: Option<StopReason>,
+    end: Option<QueueEnd>,
 }
 
 impl ApplyQueue {
@@ -267,10 +267,10 @@ impl ApplyQueue {
         loop {
             {
                 let mut state = self.state.lock();
-                match state.stop_reason {
-                    Some(StopReason::Replaced) => return Err(LinkError::Replaced),
-                    Some(StopReason::Halted) => return Err(LinkError::Halted),
-                    Some(StopReason::ColdRead) => return Err(LinkError::ColdRead),
+                match state.end {
+                    Some(QueueEnd::Replaced) => return Err(LinkError::Replaced),
+                    Some(QueueEnd::Halted) => return Err(LinkError::Halted),
+                    Some(QueueEnd::ColdRead) => return Err(LinkError::ColdRead),
                     None if state.applied_bytes >= bytes => return Ok(()),
                     None => state.wake_at_bytes = Some(bytes),
                 }
@@ -288,7 +288,7 @@ impl ApplyQueue {
                 next = next.take().or_else(|| this.pop(&mut client).map(Work::Received));
                 let Some(primary_client) = &mut client else { return TaskProgress::Done };
                 match this.advance(executor, primary_client, &mut next) {
-                    Err(WouldBlock) => return TaskProgress::WouldBlock,
+                    Err(stop) => return TaskProgress::Stopped(stop),
                     // Without the client, no later batch can run.
                     Ok(Err(_)) => return TaskProgress::Done,
                     Ok(Ok(())) => {}
@@ -318,15 +318,15 @@ impl ApplyQueue {
         executor: &mut Executor,
         client: &mut Client,
         work: &mut Option<Work>,
-    ) -> Result<Result<(), StopReason>, WouldBlock> {
+    ) -> Result<Result<(), QueueEnd>, Stop> {
         if executor.must_wait_for_demotion() || executor.must_delay_replay() {
-            return Err(WouldBlock);
+            return Err(Stop::Retry);
         }
         let bytes = work.as_ref().map_or(0, Work::bytes);
         let result = executor.with_barrier(|executor| {
             // DEBUG RELOAD and the final save would lose what is applied after their snapshot point.
             if executor.server.pause.is_active_for(PausePurpose::SaveOrLoad, executor.now_ms) {
-                return Err(WouldBlock);
+                return Err(Stop::Retry);
             }
             Ok(self.apply_batch(executor, client, work))
         })??;
@@ -343,11 +343,11 @@ impl ApplyQueue {
         executor: &mut Executor,
         client: &mut Client,
         work: &mut Option<Work>,
-    ) -> Result<(), StopReason> {
+    ) -> Result<(), QueueEnd> {
         // A change of the primary needs the barrier, which waits for a task too.
         let replication = &self.server.replication;
         let mut plan = match work.take().filter(|_| replication.is_current(self.generation)) {
-            None => return Err(StopReason::Replaced),
+            None => return Err(QueueEnd::Replaced),
             Some(Work::Received(batch)) => {
                 Box::new(BatchPlan::new(executor, client, batch, self.generation))
             }
@@ -379,14 +379,14 @@ impl ApplyQueue {
             // The replication ID has changed, and a rewritten AOF must not carry the old one.
             record_repl_id_in_aof(&self.server);
         }
-        Err(if has_lost_value { StopReason::ColdRead } else { StopReason::Halted })
+        Err(if has_lost_value { QueueEnd::ColdRead } else { QueueEnd::Halted })
     }
 
-    fn record_applied(&self, bytes: usize, stop_reason: Option<StopReason>) {
+    fn record_applied(&self, bytes: usize, end: Option<QueueEnd>) {
         let mut state = self.state.lock();
         state.applied_bytes += bytes as u64;
-        if stop_reason.is_some() {
-            state.stop_reason = stop_reason;
+        if end.is_some() {
+            state.end = end;
             state.batches.clear();
             self.stopped.notify_one();
         }
@@ -397,7 +397,7 @@ impl ApplyQueue {
         let done = state.applied_bytes;
         if state
             .wake_at_bytes
-            .take_if(|wake_at_bytes| *wake_at_bytes <= done || stop_reason.is_some())
+            .take_if(|wake_at_bytes| *wake_at_bytes <= done || end.is_some())
             .is_some()
         {
             self.progressed.notify_one();
@@ -444,7 +444,7 @@ impl Applier {
             applied_bytes: 0,
             wake_at_bytes: None,
             client: Some(client),
-            stop_reason: None,
+            end: None,
         };
         let (state, progressed, stopped) = (Mutex::new(state), Notify::new(), Notify::new());
         let queue =

@@ -16,12 +16,12 @@ use tsubame_storage::oplog::UNLOGGED_MESSAGE;
 
 use super::apply::Batch;
 use crate::dispatch::{
-    Executor, ReplayBatch, ReplayCommand, ReplayResult, ReplayStop, ReplayTaskResult,
-    feed_monitors_from_primary,
+    Executor, ReplayBatch, ReplayCommand, ReplayError, ReplayResult, ReplayTaskResult,
+    feed_monitors,
 };
 use crate::persistence::Persistence;
 use crate::server::Client;
-use crate::server::command::{CommandError, Run};
+use crate::server::command::{CommandError, Run, Stop};
 use crate::server::replication::Halt;
 
 /// A command name from the primary is truncated to this length for INFO and the server log.
@@ -106,7 +106,9 @@ impl BatchPlan {
             let bytes = byte..commands.end_of(spans.end - 1);
             (next_span, byte) = (spans.end, bytes.end);
             let args = commands.args(spans.clone());
-            feed_monitors_from_primary(executor, client, &args);
+            if !args.is(0, "replconf") {
+                feed_monitors(executor, client, &args);
+            }
             match ReplayCommand::parse(&server, client.db, &args) {
                 Ok(logged) => match logged.command.full_name.as_str() {
                     // The barrier is held for the whole batch, so these only delimit units.
@@ -200,8 +202,10 @@ impl BatchPlan {
         let end = self.cluster_unit.unwrap_or(self.last_boundary()).command_index;
         loop {
             let (index, stop) = match result.and_then(|()| self.replay(executor, client, end)) {
-                Err((index, stop @ (ReplayStop::Expensive | ReplayStop::Cold))) => (index, stop),
-                Err((_, ReplayStop::Unreadable)) => return PlanProgress::Unreadable,
+                Err((index, ReplayError::Stopped(stop @ (Stop::Offload | Stop::LoadValues)))) => {
+                    (index, stop)
+                }
+                Err((_, ReplayError::Unreadable)) => return PlanProgress::Unreadable,
                 result => return PlanProgress::Ended(self.end(executor, client, result)),
             };
             let unit = self.unit_of(index);
@@ -222,12 +226,12 @@ impl BatchPlan {
     }
 
     /// Starts a task for the rest of the current unit. Returns `false` if that is impossible.
-    fn start_task(&mut self, executor: &mut Executor, client: &Client, stop: ReplayStop) -> bool {
+    fn start_task(&mut self, executor: &mut Executor, client: &Client, stop: Stop) -> bool {
         let first = self.next_command;
         let mut units = &self.boundaries[self.unit_position(first)..];
         // The cold values of the following units are read at the same time.
         let is_included = |end: &&Boundary| {
-            stop == ReplayStop::Cold
+            stop == Stop::LoadValues
                 && end.command_index <= first + Executor::REPLAY_WINDOW_MAX
                 && end.allows_task
         };
@@ -236,12 +240,12 @@ impl BatchPlan {
         let commands = (units[0].command_index, first..last.command_index);
         let (batch, units, generation) =
             (Arc::clone(&self.commands), units.to_vec(), self.generation);
-        let finish = move |executor: &mut Executor, ReplayTaskResult { count, failure }| {
+        let finish = move |executor: &mut Executor, ReplayTaskResult { count, failure }: &_| {
             let end = units[units.partition_point(|it| it.command_index <= first + count) - 1];
             append_to_log(executor, &batch.bytes()[units[0].byte..end.byte]);
             let server = &executor.server;
             server.replication.set_selected_db(end.db);
-            if failure.is_some_and(|failure| has_diverged(failure, first + count, end)) {
+            if failure.as_ref().is_some_and(|failure| has_diverged(failure, first + count, end)) {
                 // The next run would be too late for the clients and snapshots that wait for the keys.
                 let command = batch.command(first + count).full_name.clone();
                 let offset = server.engine.oplog.end();
@@ -257,7 +261,7 @@ impl BatchPlan {
     /// Takes the result of a task.
     fn finish_task(&mut self) -> ReplayResult {
         let Some((mut task, end)) = self.task.take() else { return Ok(()) };
-        let diverged = ReplayStop::Failed { has_changed_data: true };
+        let diverged = ReplayError::Failed { has_changed_data: true };
         let ReplayTaskResult { count, failure } =
             task.try_recv().unwrap_or(ReplayTaskResult { count: 0, failure: Some(diverged) });
         let index = self.next_command + count;
@@ -280,7 +284,7 @@ impl BatchPlan {
         let start = executor.server.engine.oplog.end() - self.logged_bytes as u64;
         let last = self.last_boundary();
         let split = self.cluster_unit.unwrap_or(last);
-        let mut end = result.map_or_else(|(index, _)| self.unit_of(index), |()| split);
+        let mut end = result.as_ref().map_or_else(|(index, _)| self.unit_of(*index), |()| split);
         self.append_to_log(executor, end.byte);
         if result.is_ok() && split.byte < last.byte {
             // A CLUSTER command reads its own position from the end of the log.
@@ -300,7 +304,7 @@ impl BatchPlan {
                 is_skippable,
                 command: self.commands.command(index).full_name.clone(),
                 offset,
-                has_diverged: has_diverged(stop, index, end),
+                has_diverged: has_diverged(&stop, index, end),
             }),
             Ok(()) => self.unsupported.take().map(|command| Halt {
                 command,
@@ -353,8 +357,8 @@ impl BatchPlan {
 
 /// Returns `true` if the data is not that of the log up to `end`, after the command at `index` has
 /// failed.
-fn has_diverged(failure: ReplayStop, index: usize, end: Boundary) -> bool {
-    failure != ReplayStop::Failed { has_changed_data: false } || index != end.command_index
+fn has_diverged(failure: &ReplayError, index: usize, end: Boundary) -> bool {
+    *failure != ReplayError::Failed { has_changed_data: false } || index != end.command_index
 }
 
 /// Appends applied units to the log, with the clock reading that their commands have used.

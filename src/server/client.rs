@@ -26,6 +26,8 @@ use crate::session::{ClientFlags, ClientInfo, ConnId, PushMode, Trace};
 pub struct QueuedCommand {
     pub command: &'static Command,
     pub args: OwnedArgs,
+    /// The database that it is going to run in.
+    pub db: u16,
 }
 
 /// The state of an open `MULTI`.
@@ -34,6 +36,8 @@ pub struct Multi {
     pub queue: Vec<QueuedCommand>,
     /// A command was rejected while queueing, so `EXEC` fails with `EXECABORT`.
     pub is_dirty: bool,
+    /// The database of the last valid `SELECT` in the queue.
+    pub selected_db: Option<u16>,
     pub bytes: usize,
     /// The size of the queue for `client-query-buffer-limit`, as Valkey counts it.
     pub argument_bytes: usize,
@@ -399,6 +403,25 @@ impl Client {
         multi + self.watched_bytes + subscriptions + prefixes
     }
 
+    /// Returns the database in which the next command runs, even if it is queued by `MULTI`.
+    pub fn next_db(&self) -> u16 {
+        self.multi.as_ref().and_then(|multi| multi.selected_db).unwrap_or(self.db)
+    }
+
+    /// Sets the last command that `CLIENT LIST` shows. `None` stands for an unknown command.
+    #[inline]
+    pub fn set_last_command(&self, command: Option<&Command>) {
+        let id = command.map_or(0, |command| command.id as u32 + 1);
+        self.info.last_command.store(id, Ordering::Relaxed);
+    }
+
+    /// Returns `true` if the client is in no state, such as `MULTI`, that rules out the fast path.
+    #[inline]
+    pub fn can_use_fast_path(&self) -> bool {
+        !self.flags.intersects(ClientFlags::SLOW_PATH)
+    }
+
+    #[cold]
     pub fn set_retry_state(&mut self, state: RetryState) {
         self.retry = Some(Box::new(state));
         self.flags.insert(ClientFlags::RETRYING);

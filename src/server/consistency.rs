@@ -48,7 +48,7 @@ impl Server {
             true => {
                 CommandError::ClusterDown("The shard has no primary that can serve consistently")
             }
-            false => CommandError::Raw("MASTERDOWN This node is not in sync with its group".into()),
+            false => CommandError::NotInSync,
         }
     }
 

@@ -9,8 +9,8 @@ use tsubame_types::table::Table;
 
 use super::{cluster, keys_in_slot, slot_arg, slot_len};
 use crate::commands::{
-    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, ManualCx,
-    RevealsData, Run, int_arg,
+    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, ManualCx, Run,
+    When, int_arg,
 };
 use crate::server::Server;
 
@@ -36,7 +36,7 @@ pub(super) static CLUSTER_COUNTKEYSINSLOT: CommandSpec = CommandSpec {
     arity: Arity::Exactly(3),
     flags: Flags::STALE,
     args: &[Arg::integer("slot")],
-    reveals_data: RevealsData::Always,
+    reveals_data: When::Always,
     run: Run::Manual(count_keys_in_slot),
     ..CommandSpec::DEFAULT
 };
@@ -51,7 +51,7 @@ pub(super) static CLUSTER_GETKEYSINSLOT: CommandSpec = CommandSpec {
     flags: Flags::STALE,
     args: &[Arg::integer("slot"), Arg::integer("count")],
     tips: &["nondeterministic_output"],
-    reveals_data: RevealsData::Always,
+    reveals_data: When::Always,
     run: Run::Manual(get_keys_in_slot),
     ..CommandSpec::DEFAULT
 };

@@ -15,6 +15,7 @@ static ASKING: CommandSpec = CommandSpec {
     arity: Arity::Exactly(1),
     flags: Flags::FAST,
     acl: Acl::CONNECTION,
+    keeps_flags: ClientFlags::ASKING,
     run: Run::Local(asking),
     ..CommandSpec::DEFAULT
 };

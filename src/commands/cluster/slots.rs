@@ -9,7 +9,7 @@ use tsubame_storage::keyspace::Keyspace;
 use super::{cluster, has_keys, keys_in_slot, range_arg, slot_arg};
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, ManualCx, PendingReply,
-    Run, WaitTarget,
+    Run, WaitReason, WaitTarget,
 };
 use crate::server::Server;
 
@@ -289,7 +289,7 @@ fn replicate_first(
     if let Some(pending) = &pending_reply {
         // Keep the outcome. The command runs again if it has to wait for the barrier, and would
         // never finish on a busy server if it waited for the replicas each time.
-        return pending.outcome().ok_or(CommandError::Pending)?.result.clone().map(|()| true);
+        return pending.outcome().ok_or(WaitReason::Completion)?.result.clone().map(|()| true);
     }
     let replicas = server.replication.count_acked(0, false);
     if replicas == 0 {

@@ -5,7 +5,7 @@ use tsubame_acl::Credential;
 use tsubame_base::protocol::{Args, RespVersion};
 
 use crate::commands::{
-    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run, db_arg,
+    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run, When, db_arg,
     pubsub,
 };
 use crate::session::ClientFlags;
@@ -36,6 +36,7 @@ static PING: CommandSpec = CommandSpec {
     args: &[Arg::string("message").optional()],
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
     allowed_when_subscribed: true,
+    is_health_check: true,
     run: Run::Local(ping),
     ..CommandSpec::DEFAULT
 };
@@ -76,6 +77,7 @@ static RESET: CommandSpec = CommandSpec {
     acl: Acl::CONNECTION,
     allowed_when_subscribed: true,
     runs_in_multi: true,
+    ends_pushes: When::Always,
     run: Run::Local(reset),
     ..CommandSpec::DEFAULT
 };
@@ -91,6 +93,7 @@ static SELECT: CommandSpec = CommandSpec {
     acl: Acl::CONNECTION,
     find_databases: Some(|_| smallvec![1]),
     args: &[Arg::integer("index")],
+    selects_database: true,
     run: Run::Local(select),
     ..CommandSpec::DEFAULT
 };

@@ -26,6 +26,7 @@ static AUTH: CommandSpec = CommandSpec {
     acl: Acl::CONNECTION,
     args: &[Arg::string("username").optional().since("6.0.0"), Arg::string("password")],
     history: &[("6.0.0", "Accepts an optional username.")],
+    is_secret: Some(|_, index| index > 0),
     run: Run::Local(auth),
     ..CommandSpec::DEFAULT
 };
@@ -64,6 +65,7 @@ static HELLO: CommandSpec = CommandSpec {
             properties are returned.",
         ),
     ],
+    is_secret: Some(|args, index| (2..index).rev().take(2).any(|at| args.is(at, "auth"))),
     run: Run::Local(hello),
     ..CommandSpec::DEFAULT
 };

@@ -17,7 +17,7 @@ use tsubame_types::node_tiering::{NodeLoader, ReadMode};
 use crate::commands::cost::{self, copy_steps, offload_if_expensive};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
-    Outcome, PendingReply, Run, int_arg,
+    Outcome, PendingReply, Run, WaitReason, int_arg,
 };
 use crate::dispatch::{Pool, spawn_on_pool};
 use crate::persistence::save::accepts_newer_rdb;
@@ -173,7 +173,8 @@ fn dump_digest(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 /// 0 takes a copy of the value for the connection. An empty piece ends the payload.
 fn dump_pieces(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if let Some(pending) = &cx.client.pending_reply {
-        let Outcome { result, reply, .. } = pending.outcome().ok_or(CommandError::Pending)?.clone();
+        let Outcome { result, reply, .. } =
+            pending.outcome().ok_or(WaitReason::Completion)?.clone();
         reply.iter().for_each(|bytes| cx.reply.shared_raw(bytes));
         return result;
     }
@@ -225,7 +226,7 @@ fn read_next_piece(cx: &mut Cx<'_>, key: &[u8], offset: i64) -> CommandResult {
         let result = piece.map(|it| Reply::new(&mut out, version).bulk(&it)).map_err(Into::into);
         completion.complete_with(server, Outcome { result, reply: vec![out.into()], ticks: 0 });
     });
-    Err(CommandError::Pending)
+    Err(WaitReason::Completion.into())
 }
 
 /// The options of RESTORE.

@@ -12,7 +12,7 @@ use tsubame_types::node_tiering::{NodeLoader, ReadMode};
 
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, FindKeys, Flags, Group, KeyFlags,
-    KeyPosition, KeyPositions, KeySpec, ManualCx, PendingReply, Run, int_arg,
+    KeyPosition, KeyPositions, KeySpec, ManualCx, PendingReply, Run, Stop, int_arg,
 };
 use crate::migration::{MigrateBatch, MigrateTarget, migrate_keys};
 use crate::persistence::save::rdb_encoder;
@@ -69,6 +69,7 @@ static MIGRATE: CommandSpec = CommandSpec {
         ("6.0.0", "New option `AUTH2`."),
     ],
     migrates_keys: true,
+    is_secret: Some(is_credential),
     run: Run::Manual(migrate),
     ..CommandSpec::DEFAULT
 };
@@ -208,6 +209,21 @@ fn keys_and_shards<'a>(
     (keys, shards)
 }
 
+/// Returns `true` if the argument at `index` belongs to `AUTH` or `AUTH2`.
+fn is_credential(args: &Args<'_>, index: usize) -> bool {
+    // Skip over the credentials, because a user name may look like an option.
+    let mut option = 6;
+    while option < index && !args.is(option, "keys") {
+        let count =
+            usize::from(args.is(option, "auth")) + 2 * usize::from(args.is(option, "auth2"));
+        if index <= option + count {
+            return true;
+        }
+        option += 1 + count;
+    }
+    false
+}
+
 fn any_key_exists(
     cx: &mut ManualCx<'_>,
     args: &Args<'_>,
@@ -239,7 +255,7 @@ fn serialize_and_lock(
         if keys.is_empty() {
             return Ok(None);
         }
-        Ok(ks.lock_for_migration(&ids).map(|locks| (keys, requests, locks)))
+        Ok(Some((keys, requests, ks.lock_for_migration(&ids).map_err(Stop::from)?)))
     })?
 }
 

@@ -11,7 +11,7 @@ use tsubame_storage::keyspace::{Key, KeyRef, Keyspace, Typed};
 use super::divergence;
 use super::value::{Json, TYPE};
 use crate::commands::cost::{OFFLOAD_THRESHOLD, offload_if_expensive};
-use crate::commands::{CommandError, CommandResult, Cx, Flags, int_arg};
+use crate::commands::{CommandError, CommandResult, Cx, Flags, Stop, int_arg};
 
 pub(super) const NO_SUCH_KEY: CommandError =
     CommandError::err("could not perform this operation on a key that doesn't exist");
@@ -54,7 +54,7 @@ pub(super) fn run(
     result.map_err(|error| {
         cx.reply.truncate(reply_start);
         match error {
-            CommandError::Offload if !cx.can_offload => {
+            CommandError::Stop(Stop::Offload) if !cx.can_offload => {
                 CommandError::Err(Error::TooExpensive.to_string().into())
             }
             error => error,
@@ -65,7 +65,7 @@ pub(super) fn run(
 impl From<Error> for CommandError {
     fn from(error: Error) -> Self {
         match error {
-            Error::TooExpensive => Self::Offload,
+            Error::TooExpensive => Stop::Offload.into(),
             error => Self::Err(error.to_string().into()),
         }
     }

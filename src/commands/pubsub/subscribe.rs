@@ -5,7 +5,7 @@ use tsubame_storage::keyspace::key_slot;
 
 use crate::commands::{
     Arg, Arity, Channels, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags,
-    KeySpec, Run,
+    KeySpec, Run, When,
 };
 use crate::pubsub::ChannelKind;
 use crate::server::{Client, Server, Subscriptions};
@@ -38,6 +38,7 @@ static UNSUBSCRIBE: CommandSpec = CommandSpec {
     args: &[Arg::string("channel").optional().multiple()],
     allowed_when_subscribed: true,
     replies_with_push: true,
+    ends_pushes: When::Always,
     run: Run::Local(unsubscribe),
     ..CommandSpec::DEFAULT
 };
@@ -69,6 +70,7 @@ static PUNSUBSCRIBE: CommandSpec = CommandSpec {
     args: &[Arg::pattern("pattern").optional().multiple()],
     allowed_when_subscribed: true,
     replies_with_push: true,
+    ends_pushes: When::Always,
     run: Run::Local(punsubscribe),
     ..CommandSpec::DEFAULT
 };
@@ -102,6 +104,7 @@ static SUNSUBSCRIBE: CommandSpec = CommandSpec {
     args: &[Arg::string("shardchannel").optional().multiple()],
     allowed_when_subscribed: true,
     replies_with_push: true,
+    ends_pushes: When::Always,
     run: Run::Local(sunsubscribe),
     ..CommandSpec::DEFAULT
 };

@@ -8,8 +8,8 @@ use tsubame_scripting::functions::Function;
 
 use super::{FlushMode, kill, library, parse_flush_mode};
 use crate::commands::{
-    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, RevealsData, Run,
-    SharedCx, SharedEdit,
+    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run, SharedCx,
+    SharedEdit, When,
 };
 
 static FUNCTION: CommandSpec = CommandSpec {
@@ -110,7 +110,7 @@ static LIST: CommandSpec = CommandSpec {
         Arg::pure_token("withcode", "WITHCODE").optional(),
     ],
     tips: &["nondeterministic_output_order"],
-    reveals_data: RevealsData::Always,
+    reveals_data: When::Always,
     run: Run::Local(list),
     ..CommandSpec::DEFAULT
 };

@@ -14,8 +14,8 @@ use tsubame_storage::rdb;
 use tsubame_storage::rdb::{Encoder, Format};
 
 use crate::commands::{
-    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, ManualCx,
-    RevealsData, Run, SharedCx, SharedEdit,
+    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, ManualCx, Run,
+    SharedCx, SharedEdit, When,
 };
 use crate::node::shared_config::functions as shared;
 use crate::persistence::save::accepts_newer_rdb;
@@ -53,7 +53,7 @@ pub(super) static DUMP: CommandSpec = CommandSpec {
     arity: Arity::Exactly(2),
     flags: Flags::NOSCRIPT,
     acl: Acl::SCRIPTING,
-    reveals_data: RevealsData::Always,
+    reveals_data: When::Always,
     run: Run::Local(dump),
     ..CommandSpec::DEFAULT
 };

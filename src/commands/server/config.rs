@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use tsubame_base::protocol::Args;
-use tsubame_config::{ProtectedAction, SetContext, SetError, shareable_name};
+use tsubame_config::{Config, ProtectedAction, SetContext, SetError, shareable_name};
 use tsubame_consensus::{Consensus, Section, SharedConfig};
 
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run, SharedCx,
-    SharedEdit, pubsub,
+    SharedEdit, Stop, pubsub,
 };
 use crate::node::cluster::apply_cluster_settings;
 use crate::node::shared_config::settings;
@@ -89,6 +89,9 @@ static CONFIG_SET: CommandSpec = CommandSpec {
     tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
     history: &[("7.0.0", "Accepts multiple directives.")],
     shared: Some(SharedEdit { section: shared_section, run: config_set_shared }),
+    is_secret: Some(|args, index| {
+        index >= 3 && !index.is_multiple_of(2) && Config::is_sensitive(args.at(index - 1))
+    }),
     run: Run::Local(config_set),
     ..CommandSpec::DEFAULT
 };
@@ -143,7 +146,7 @@ fn config_set_shared(cx: &mut SharedCx<'_>, args: &Args<'_>) -> CommandResult {
     let names: Vec<_> = names.filter(|name| cx.entries.contains_key(name.as_bytes())).collect();
     if names.is_empty() {
         // The sharing has just ended, so the command starts again as a local one.
-        return Err(CommandError::Offload);
+        return Err(Stop::Retry.into());
     } else if names.len() < pairs.len() {
         return Err(CommandError::err(
             "One CONFIG SET cannot change both shared and other settings",

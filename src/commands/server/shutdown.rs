@@ -5,6 +5,7 @@ use tsubame_config::ShutdownFlags;
 
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, PendingReply, Run,
+    WhileBusy,
 };
 use crate::node::shutdown::{ShutdownStatus, abort_shutdown, shut_down};
 
@@ -46,6 +47,7 @@ static SHUTDOWN: CommandSpec = CommandSpec {
         ("7.0.0", "New options `NOW`, `FORCE`, `ABORT`."),
         ("9.0.0", "New options `SAFE`, `FAILOVER`."),
     ],
+    while_busy: WhileBusy::OnlyIf(|args| (1..args.len()).any(|at| args.is(at, "nosave"))),
     run: Run::Local(shutdown),
     ..CommandSpec::DEFAULT
 };

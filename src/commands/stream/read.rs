@@ -15,7 +15,7 @@ use super::{read_for_update, reclaim, unlimited_if_zero, write_entry, write_id};
 use crate::commands::timeout::parse_timeout_ms;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, FindKeys, Flags, Group,
-    KeyFlags, KeyPosition, KeyPositions, KeySpec, Run, TimeoutReply, int_arg,
+    KeyFlags, KeyPosition, KeyPositions, KeySpec, Run, Stop, TimeoutReply, int_arg,
 };
 
 const STREAMS: Arg =
@@ -275,7 +275,7 @@ impl<'a> ReadRequest<'a> {
         let positions = positions?;
         if may_have_stored_nodes {
             let loaded = self.load_entries(cx, &positions);
-            if loaded == Err(CommandError::Offload) && !cx.can_block {
+            if loaded == Err(Stop::Offload.into()) && !cx.can_block {
                 // Valkey counts two lookups for each stream, and an offloaded command counts none.
                 // A command that can block makes the second one when the dispatcher checks it
                 // again before the offload.

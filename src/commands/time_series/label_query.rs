@@ -23,7 +23,7 @@ use super::shards::{Part, served_slots};
 use super::{READ_COMMAND, error};
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, CommandTable, Flags, ManualCx, Outcome,
-    PendingReply, Run,
+    PendingReply, Run, WaitReason,
 };
 use crate::dispatch::{Pool, spawn_on_pool};
 use crate::migration::ask_other_primaries;
@@ -160,7 +160,8 @@ fn start_or_poll(cx: &mut ManualCx<'_>, call: Call, args: &Args<'_>) -> CommandR
     if let Some(slot) = &mut cx.pending_reply
         && let Some(pending) = &slot
     {
-        let Outcome { result, reply, .. } = pending.outcome().ok_or(CommandError::Pending)?.clone();
+        let Outcome { result, reply, .. } =
+            pending.outcome().ok_or(WaitReason::Completion)?.clone();
         **slot = None;
         reply.iter().for_each(|bytes| cx.reply.shared_raw(bytes));
         return result;
@@ -203,7 +204,7 @@ fn start_or_poll(cx: &mut ManualCx<'_>, call: Call, args: &Args<'_>) -> CommandR
     } else {
         spawn_on_pool(server, pool, move |server| finish(server, Ok(Vec::new())));
     }
-    Err(CommandError::Pending)
+    Err(WaitReason::Completion.into())
 }
 
 impl Search {

@@ -18,6 +18,7 @@ use super::{READ_COMMAND, error, existing, links, wrong_arity};
 use crate::commands::cost::offload_if_expensive;
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Outcome, PendingReply, Run,
+    WaitReason,
 };
 use crate::dispatch::{Pool, spawn_on_pool};
 
@@ -68,7 +69,8 @@ fn get(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 fn range(cx: &mut Cx<'_>, args: &Args<'_>, is_reverse: bool) -> CommandResult {
     if let Some(pending) = &cx.client.pending_reply {
-        let Outcome { result, reply, .. } = pending.outcome().ok_or(CommandError::Pending)?.clone();
+        let Outcome { result, reply, .. } =
+            pending.outcome().ok_or(WaitReason::Completion)?.clone();
         reply.iter().for_each(|bytes| cx.reply.shared_raw(bytes));
         // The invalidation for a write during the query precedes this reply, so another follows it.
         if cx.client.tracking.as_ref().is_some_and(|it| it.was_invalidated.load(Ordering::Relaxed))
@@ -110,7 +112,7 @@ fn start_on_copy(cx: &mut Cx<'_>, view: View<'static>, query: Query) -> CommandR
         });
         completion.complete_with(server, Outcome { result, reply: vec![out.into()], ticks: 0 });
     });
-    Err(CommandError::Pending)
+    Err(WaitReason::Completion.into())
 }
 
 /// Returns the open bucket of the rule that writes to a series.

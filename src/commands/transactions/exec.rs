@@ -10,7 +10,7 @@ use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     ReadsValues, Run,
 };
-use crate::server::WatchedKey;
+use crate::server::{Multi, WatchedKey};
 use crate::session::ClientFlags;
 
 static DISCARD: CommandSpec = CommandSpec {
@@ -103,11 +103,11 @@ static WATCH: CommandSpec = CommandSpec {
     ..CommandSpec::DEFAULT
 };
 
-fn multi(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
+fn multi(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if cx.client.multi.is_some() {
         return Err(CommandError::err("MULTI calls can not be nested"));
     }
-    cx.client.multi = Some(Box::default());
+    cx.client.multi = Some(Box::new(Multi { wire_bytes: args.wire_bytes(), ..Multi::default() }));
     cx.client.set_flag(ClientFlags::MULTI, true);
     cx.client.info.multi.store(0, Ordering::Relaxed);
     cx.reply.ok();

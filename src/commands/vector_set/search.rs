@@ -10,7 +10,7 @@ use super::args::{
 };
 use super::{ELEMENT, KEY, READ, read_set, reply_attribute, reply_double};
 use crate::commands::cost::{OFFLOAD_THRESHOLD, offload_if_expensive};
-use crate::commands::{Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Run};
+use crate::commands::{Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Run, Stop};
 
 const DEFAULT_COUNT: usize = 10;
 const DEFAULT_EF: usize = 100;
@@ -78,7 +78,7 @@ fn vsim(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         if cx.can_offload { Budget::with_steps(OFFLOAD_THRESHOLD) } else { set.filter_budget() };
     let mut matches =
         set.search(&target, &query, budget).map_err(|error| match cx.can_offload {
-            true => CommandError::Offload,
+            true => Stop::Offload.into(),
             false => CommandError::text(error.to_string()),
         })?;
     if let Some(epsilon) = options.epsilon {

@@ -23,12 +23,10 @@ use tsubame_transport::stream::Stream;
 use super::handover::{self, Handover};
 use super::replicas::{ReplicaAckTimeout, ReplicaWait};
 use super::syncslots_command;
-use crate::dispatch::{
-    Executor, ReplayBatch, ReplayCommand, ReplayTaskResult, WouldBlock, drop_slots,
-};
+use crate::dispatch::{Executor, ReplayBatch, ReplayCommand, ReplayTaskResult, drop_slots};
 use crate::migration::run_on_worker;
 use crate::persistence::{is_aof_behind, reply_release_offset};
-use crate::server::command::Flags;
+use crate::server::command::{Flags, Stop};
 use crate::server::slot_migrations::{
     DUPLICATE_IMPORT, MigrationState, SlotMigration, propagate_finish,
 };
@@ -232,7 +230,7 @@ fn check_room(
     executor: &mut Executor,
     job: &SlotMigration,
     bytes: u64,
-) -> Result<Result<(), ImportError>, WouldBlock> {
+) -> Result<Result<(), ImportError>, Stop> {
     let maxmemory = executor.server.config.maxmemory.get();
     let has_room = !job.forbids_eviction || maxmemory == 0 || {
         executor.server.memory.accounting.correct_if_older(CORRECTION_AGE_MS);
@@ -241,7 +239,7 @@ fn check_room(
     match job.lacks_memory.load(Ordering::Relaxed) {
         true => Ok(Err(ImportError::NoRoom)),
         false if has_room => Ok(Ok(())),
-        false => Err(WouldBlock),
+        false => Err(Stop::Retry),
     }
 }
 
@@ -516,7 +514,7 @@ impl Import {
                 return Ok(Err(ImportError::Demoted));
             }
             if must_wait_for_pause(&server) {
-                return Err(WouldBlock);
+                return Err(Stop::Retry);
             }
             // The backlog would keep its copy of the batch even after the import has failed.
             if let Err(error) = check_room(executor, &job, bytes)? {
@@ -530,7 +528,7 @@ impl Import {
             if next == first
                 && (executor.eviction.is_stalled() || executor.must_wait_for_demotion())
             {
-                return Err(WouldBlock);
+                return Err(Stop::Retry);
             }
             if let Some(client) = &mut client
                 && let Err(denial) = executor.authorize_batch(client, &commands, next)
@@ -668,7 +666,7 @@ impl Import {
                 return Ok(Err(ImportError::GrantExpired));
             }
             if must_wait_for_pause(&executor.server) {
-                return Err(WouldBlock);
+                return Err(Stop::Retry);
             }
             executor.with_barrier(|executor| claim_slots(executor, &job))
         });

@@ -46,7 +46,7 @@ impl EventLoop {
         for _ in 0..tasks.len() {
             *next %= tasks.len();
             match tasks[*next].run(&mut self.executor) {
-                TaskProgress::WouldBlock => *next += 1,
+                TaskProgress::Stopped(_) => *next += 1,
                 TaskProgress::More => {
                     (*next, *is_stuck) = (*next + 1, false);
                     break;

@@ -12,11 +12,11 @@ use tsubame_storage::keyspace::ReadyKey;
 
 use super::EventLoop;
 use crate::dispatch::{
-    TaskProgress, WaitReason, blocked_client_redirect, record_unserved_call, serve_deferred_keys,
+    TaskProgress, blocked_client_redirect, record_unserved_call, serve_deferred_keys,
     unregister_blocked, unregister_watches,
 };
 use crate::persistence::Persistence;
-use crate::server::command::{CommandError, Flags, write_timeout};
+use crate::server::command::{CommandError, Flags, WaitReason, write_timeout};
 use crate::server::{Client, UnblockReason};
 use crate::session::{ClientFlags, ConnId};
 

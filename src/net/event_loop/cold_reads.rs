@@ -9,8 +9,8 @@ use mio::{Interest, Poll, Token};
 use tsubame_blocklog::Reader;
 
 use super::EventLoop;
-use crate::dispatch::WaitReason;
 use crate::server::Server;
+use crate::server::command::WaitReason;
 
 /// The token of the reader, whose events only wake the loop.
 pub(super) const READS: Token = Token(usize::MAX - 1);

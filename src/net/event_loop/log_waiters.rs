@@ -4,9 +4,9 @@
 use std::sync::atomic::Ordering;
 
 use super::EventLoop;
-use crate::dispatch::WaitReason;
 use crate::persistence::reply_release_offset;
 use crate::server::UnblockReason;
+use crate::server::command::WaitReason;
 
 /// A reply waits for a commit for the node timeout plus this.
 const COMMIT_MARGIN_SECONDS: u64 = 10;

@@ -45,7 +45,8 @@ use self::scheduler::Scheduler;
 use super::conn::ConnState;
 use super::conns::ConnTable;
 use super::round::{ConnOutcome, Round};
-use crate::dispatch::{Executor, Task, WaitReason};
+use crate::dispatch::{Executor, Task};
+use crate::server::command::WaitReason;
 use crate::server::{BlockedState, Server, WatchedKey};
 use crate::session::{ClientFlags, ConnId, Message, PushMessage};
 
@@ -140,7 +141,7 @@ impl EventLoop {
     /// Creates the event loop of a worker. The waker of its mailbox must have been created from
     /// `poll`.
     pub fn new(worker_id: usize, server: Arc<Server>, poll: Poll) -> io::Result<Self> {
-        let scheduler = Scheduler::new(Executor::new(worker_id, server.clone()));
+        let scheduler = Scheduler::new(Executor::new(worker_id, server.clone()))?;
         let cold_reader = cold_reads::new_reader(&server, &poll)?.map(Box::new);
         let mut this = Self {
             executor: Box::new(Executor::new(worker_id, server)),

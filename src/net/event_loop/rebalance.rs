@@ -9,9 +9,10 @@ use mio::Token;
 use tsubame_base::sys::{CapacityCheck, fault_injection};
 
 use super::EventLoop;
-use crate::dispatch::{Executor, WaitReason};
+use crate::dispatch::Executor;
 use crate::net::conn::{Conn, ConnState};
 use crate::server::ConnLoad;
+use crate::server::command::WaitReason;
 use crate::session::{ClientFlags, ConnId, Message};
 
 /// The length of a measurement interval.

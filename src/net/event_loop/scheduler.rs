@@ -6,6 +6,7 @@
 //! iteration took. A [`LongTask`] is scheduled in the same way, but has no connection.
 
 use std::collections::VecDeque;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -16,10 +17,11 @@ use tsubame_base::sys::os::Ready;
 
 use super::{ConnState, EventLoop};
 use crate::dispatch::{
-    BUSY_SLICE_US_MAX, Executor, Fiber, LongTask, ResumePolicy, SliceOutcome, StackPool,
-    Suspension, TimeSlice, WaitReason,
+    BUSY_SLICE_US_MAX, Context, Executor, Fiber, LongTask, ResumePolicy, SliceOutcome, StackPool,
+    Suspension, TimeSlice,
 };
 use crate::net::round::{REPLY_DELAY_US_MAX, Round, TransactionRequest};
+use crate::server::command::WaitReason;
 use crate::session::{ClientFlags, ConnId, Message};
 
 /// Length of the first time slice, during which a transaction keeps its latches.
@@ -39,8 +41,7 @@ pub(super) struct Scheduler {
     waiters: VecDeque<usize>,
     /// Tasks that need a place in `suspended`. They own keys, and therefore precede `waiters`.
     tasks: VecDeque<LongTask>,
-    /// A placeholder for the event loop's executor while a transaction is using it. It becomes the
-    /// loop's executor if the transaction is suspended.
+    /// A placeholder for the event loop's executor while a transaction is using it.
     spare_executor: Option<Box<Executor>>,
     stacks: StackPool,
     /// Unused rounds, kept for their buffers.
@@ -71,8 +72,14 @@ struct SuspendedConn {
 }
 
 impl Scheduler {
-    pub(super) fn new(spare: Executor) -> Self {
-        Self { spare_executor: Some(Box::new(spare)), ..Self::default() }
+    pub(super) fn new(spare: Executor) -> io::Result<Self> {
+        let mut scheduler = Self { spare_executor: Some(Box::new(spare)), ..Self::default() };
+        scheduler.stacks.reserve().map(|()| scheduler)
+    }
+
+    /// Returns `true` if another transaction can be suspended.
+    fn has_room(&mut self) -> bool {
+        self.suspended.len() < SUSPENDED_MAX && self.stacks.reserve().is_ok()
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -167,10 +174,7 @@ impl EventLoop {
     /// Starts as many long tasks as there is room for.
     #[inline]
     pub(super) fn start_long_tasks(&mut self) {
-        while !self.scheduler.tasks.is_empty()
-            && self.scheduler.suspended.len() < SUSPENDED_MAX
-            && self.scheduler.stacks.reserve()
-        {
+        while !self.scheduler.tasks.is_empty() && self.scheduler.has_room() {
             self.start_next_long_task();
         }
     }
@@ -190,7 +194,7 @@ impl EventLoop {
             task.run(executor);
             None
         };
-        match stacks.spawn(executor, time_slice, body) {
+        match stacks.spawn(executor, Context::Suspended, time_slice, body) {
             SliceOutcome::Done(executor, _) => {
                 self.executor.absorb(*executor);
                 self.run_deferred_work();
@@ -223,9 +227,10 @@ impl EventLoop {
 
     /// Runs a request on a fiber until it finishes or is suspended for the first time.
     pub(super) fn start_transaction(&mut self, mut request: TransactionRequest) {
-        self.executor.transaction.may_suspend = self.scheduler.suspended.len() < SUSPENDED_MAX
+        let has_room = self.scheduler.has_room()
             && self.scheduler.tasks.is_empty()
             && (request.conn.has_fiber_turn || self.scheduler.waiters.is_empty());
+        let context = if has_room { Context::Fiber } else { Context::FiberWithoutRoom };
         let spare = self.scheduler.spare_executor.take().expect("transactions do not nest");
         let executor = std::mem::replace(&mut self.executor, spare);
         let (conn, slot) = (request.conn.client.conn, request.slot);
@@ -235,7 +240,7 @@ impl EventLoop {
             let result = request.run(executor);
             Some((request, result))
         };
-        match self.scheduler.stacks.spawn(executor, time_slice, body) {
+        match self.scheduler.stacks.spawn(executor, context, time_slice, body) {
             SliceOutcome::Done(executor, finished) => {
                 let (request, result) = finished.expect("the fiber returns its request");
                 self.scheduler.spare_executor =
@@ -268,12 +273,10 @@ impl EventLoop {
         mut client: Box<SuspendedConn>,
     ) {
         let Self { round, executor, conns, outcomes, scheduler, .. } = self;
+        let next = transaction.suspension.next_executor.take().expect("the first suspension");
+        scheduler.spare_executor = Some(std::mem::replace(executor, next));
         let all = || scheduler.suspended.iter().chain([&transaction]);
         executor.assign_executor_id(|id| all().all(|other| other.executor_id != id));
-        let loop_state = transaction.suspension.loop_state.take();
-        executor.set_loop_state(*loop_state.expect("the first suspension has the loop state"));
-        scheduler.spare_executor =
-            Some(Box::new(Executor::new(executor.worker_id, Arc::clone(&executor.server))));
         let mut requeued = Vec::new();
         round.release_other_conns(executor, conns, outcomes, |slot| requeued.push(slot));
         std::mem::swap(round, &mut client.round);

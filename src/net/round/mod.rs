@@ -19,8 +19,9 @@ use tsubame_base::sys::{CapacityCheck, TemporaryMemory};
 
 use self::transaction::ScriptBuffers;
 pub(super) use self::transaction::TransactionRequest;
-use crate::dispatch::{Executor, FastCommand, WaitReason, process};
+use crate::dispatch::{Executor, FastCommand, process};
 use crate::net::conns::ConnTable;
+use crate::server::command::{Command, WaitReason};
 use crate::session::ClientFlags;
 
 /// Number of pointer levels prefetched from an entry towards the bytes of its value. Each level is
@@ -41,32 +42,28 @@ const READ_AHEAD_REQUESTS: usize = 256;
 const INPUT_BUFFER_BYTES: usize = 256 * 1024;
 
 /// A parsed request.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Default, Clone, Copy)]
 struct Request {
     pipeline: u32,
     first_span: u32,
     spans: u32,
     /// The offset of the request in its pipeline's buffer.
     start: u32,
-    kind: RequestKind,
+    /// `None` if it names no command.
+    command: Option<&'static Command>,
+    /// It is so large that its value should take over the buffer instead of copying it.
+    is_large: bool,
 }
 
-/// How a request must be executed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum RequestKind {
-    Normal,
-    /// It may run a script or a transaction, and so take a long time.
-    Script,
-    /// It is so large that its value should take over the buffer instead of copying it.
-    Large,
-    /// The fast path has found that its command is expensive.
-    Expensive,
-    /// The fast path has found that its value is in tiered storage.
-    Cold,
+impl Request {
+    /// Returns `true` for a script or an `EXEC`, which may take a long time.
+    fn is_transaction(self) -> bool {
+        self.command.is_some_and(|command| command.spec.run.is_transaction())
+    }
 }
 
 /// The requests and replies of one connection in a round.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Pipeline {
     slot: usize,
     /// 0 for the input buffer, otherwise 1 plus an index into `query_buffers`.
@@ -173,7 +170,7 @@ impl Round {
                 // locks still run.
                 executor.enter_batch();
             }
-            if request.kind == RequestKind::Script && self.is_runnable(conns, request) {
+            if request.is_transaction() && self.is_runnable(conns, request) {
                 executor.evict_if_needed();
                 return Some(self.take_transaction(executor, conns, outcomes));
             }
@@ -288,15 +285,16 @@ impl Round {
         }
         let mut out = std::mem::take(&mut self.out);
         executor.take_reply_hold_offset();
-        executor.is_expensive = request.kind == RequestKind::Expensive;
         let start = executor.ticks();
         let result = match self.take_large_request(at) {
-            None => process(executor, &mut conn.client, &self.args(request), &mut out),
+            None => {
+                process(executor, &mut conn.client, request.command, &self.args(request), &mut out)
+            }
             Some(request_bytes) => {
                 let (first, count) = (request.first_span as usize, request.spans as usize);
                 let args = Args::new(&request_bytes, &self.spans[first..first + count]);
                 executor.buffers.request_buffer = Some(request_bytes.clone());
-                let result = process(executor, &mut conn.client, &args, &mut out);
+                let result = process(executor, &mut conn.client, request.command, &args, &mut out);
                 executor.buffers.request_buffer = None;
                 // If a value now shares the buffer, nothing is lost: no request followed this one
                 // in it.
@@ -321,7 +319,8 @@ impl Round {
         let pipeline = self.requests[at].pipeline;
         let client = &mut conns[self.pipelines[pipeline as usize].slot].client;
         for &request in self.requests[at + 1..].iter().take(READ_AHEAD_REQUESTS) {
-            if request.pipeline != pipeline || !executor.read_ahead(client, &self.args(request)) {
+            let command = request.command.filter(|_| request.pipeline == pipeline);
+            if !command.is_some_and(|it| executor.read_ahead(client, it, &self.args(request))) {
                 break;
             }
         }

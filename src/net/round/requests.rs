@@ -4,15 +4,14 @@
 
 use std::ops::Range;
 
-use tsubame_base::protocol::{
-    Args, ParseStatus, ProtocolError, RequestLimits, Span, parse_request,
-};
+use tsubame_base::protocol::{Args, ParseStatus, ProtocolError, RequestLimits, parse_request};
 use tsubame_base::shared_bytes::{LONG_BYTES, SharedBytes};
+use tsubame_storage::oplog::write_command;
 
-use super::{Pipeline, Request, RequestKind, Round};
-use crate::dispatch::WaitReason;
+use super::{Pipeline, Request, Round};
 use crate::net::conn::Conn;
 use crate::net::conns::ConnTable;
+use crate::server::command::{CommandTable, WaitReason};
 
 impl Round {
     /// Returns the unused part of the input buffer.
@@ -89,7 +88,7 @@ impl Round {
         start: usize,
         limits: RequestLimits,
     ) -> usize {
-        let pipeline = self.pipelines.len() as u32;
+        let (pipeline, table) = (self.pipelines.len() as u32, CommandTable::get());
         let mut pos = start;
         let mut error = None;
         let mut failed_at = 0;
@@ -100,15 +99,15 @@ impl Round {
                 Ok(ParseStatus::Request) => {
                     let spans = (self.spans.len() - first_span) as u32;
                     if spans > 0 {
-                        let kind = if is_script(bytes, self.spans[first_span]) {
-                            RequestKind::Script
-                        } else if pos - at >= LONG_BYTES {
-                            RequestKind::Large
-                        } else {
-                            RequestKind::Normal
-                        };
-                        let (first_span, start) = (first_span as u32, at as u32);
-                        self.requests.push(Request { pipeline, first_span, spans, start, kind });
+                        let command = table.resolve(&Args::new(bytes, &self.spans[first_span..]));
+                        self.requests.push(Request {
+                            pipeline,
+                            first_span: first_span as u32,
+                            spans,
+                            start: at as u32,
+                            command,
+                            is_large: pos - at >= LONG_BYTES,
+                        });
                     }
                 }
                 Ok(ParseStatus::Incomplete) => break,
@@ -129,31 +128,21 @@ impl Round {
             }
         }
         conn.resume = resume;
+        if error.is_some() {
+            // A request without arguments stands for the error, so that the error is sent after the
+            // earlier replies.
+            let (first_span, start) = (self.spans.len() as u32, failed_at as u32);
+            self.requests.push(Request { pipeline, first_span, start, ..Request::default() });
+        }
         let reply_start = usize::MAX;
-        let stopped = None;
         self.pipelines.push(Pipeline {
             slot,
             buffer,
             end: pos,
             reply_start,
-            sent_bytes: 0,
-            hold_offset: 0,
-            stopped,
             error,
+            ..Pipeline::default()
         });
-        if self.pipelines.last().is_some_and(|v| v.error.is_some()) {
-            // A request without arguments stands for the error, so that the error is sent after the
-            // earlier replies.
-            let first_span = self.spans.len() as u32;
-            let start = failed_at as u32;
-            self.requests.push(Request {
-                pipeline,
-                first_span,
-                spans: 0,
-                start,
-                kind: RequestKind::Normal,
-            });
-        }
         pos
     }
 
@@ -171,7 +160,7 @@ impl Round {
         let request = self.requests[at];
         let query_buffer = self.pipelines[request.pipeline as usize].buffer.checked_sub(1)?;
         let is_last = self.request_end(at) == self.query_buffers[query_buffer].len();
-        (request.kind == RequestKind::Large && is_last)
+        (request.is_large && is_last)
             .then(|| std::mem::take(&mut self.query_buffers[query_buffer]).into())
     }
 
@@ -210,7 +199,7 @@ impl Round {
             // RESP.
             for (offset, request) in rest.iter().enumerate() {
                 if self.is_inline(*request) {
-                    write_request(&mut bytes, &self.args(*request));
+                    write_command(&mut bytes, self.args(*request).iter());
                 } else {
                     let range = request.start as usize..self.request_end(at + offset);
                     bytes.extend_from_slice(&self.buffer_of(pipeline)[range]);
@@ -246,24 +235,4 @@ impl Round {
             query_buffer => &self.query_buffers[query_buffer - 1],
         }
     }
-}
-
-/// Encodes a request as a RESP array.
-fn write_request(to: &mut Vec<u8>, args: &Args<'_>) {
-    to.extend_from_slice(format!("*{}\r\n", args.len()).as_bytes());
-    for arg in args.iter() {
-        to.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());
-        to.extend_from_slice(arg);
-        to.extend_from_slice(b"\r\n");
-    }
-}
-
-/// Returns `true` if the command name starts like `EVAL`, `FCALL` or `EXEC`, and so may run a
-/// script.
-#[inline]
-fn is_script(bytes: &[u8], name: Span) -> bool {
-    let Some(start) = bytes[..name.end as usize].get(name.start as usize..) else { return false };
-    let Some(start) = start.first_chunk() else { return false };
-    let word = u32::from_le_bytes(*start) | u32::from_le_bytes([0x20; 4]);
-    [b"eval", b"fcal", b"exec"].iter().any(|script| u32::from_le_bytes(**script) == word)
 }

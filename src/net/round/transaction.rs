@@ -9,10 +9,11 @@ use tsubame_base::shared_bytes::{LONG_BYTES, SharedBytes};
 use tsubame_storage::keyspace::take_label_removal;
 use tsubame_storage::keyspace::{Key, KeyHint};
 
-use super::{ConnOutcome, REPLY_DELAY_US_MAX, RequestKind, Round, VALUE_PREFETCH_DEPTH};
-use crate::dispatch::{Executor, WaitReason, process};
+use super::{ConnOutcome, REPLY_DELAY_US_MAX, Round, VALUE_PREFETCH_DEPTH};
+use crate::dispatch::{Executor, process};
 use crate::net::conn::Conn;
 use crate::net::conns::ConnTable;
+use crate::server::command::{Command, WaitReason};
 
 /// Maximum number of scripts whose keys are prefetched together.
 const PREFETCH_SCRIPTS_MAX: usize = 16;
@@ -24,6 +25,7 @@ const PREFETCH_SCRIPT_KEYS_MAX: usize = 4;
 pub(in crate::net) struct TransactionRequest {
     pub(in crate::net) slot: usize,
     pub(in crate::net) conn: Box<Conn>,
+    command: Option<&'static Command>,
     /// Boxed, because the request is moved into a fiber and back.
     buffers: Box<ScriptBuffers>,
     /// The reply, if it is too large to be copied.
@@ -47,9 +49,8 @@ impl TransactionRequest {
         let ScriptBuffers { bytes, spans, replies } = &mut *self.buffers;
         executor.take_reply_hold_offset();
         take_label_removal();
-        executor.transaction.is_active = true;
-        let result = process(executor, &mut self.conn.client, &Args::new(bytes, spans), replies);
-        executor.transaction.is_active = false;
+        let args = &Args::new(bytes, spans);
+        let result = process(executor, &mut self.conn.client, self.command, args, replies);
         self.conn.usage.record(0, executor.first_shard());
         self.hold_offset = executor.take_reply_hold_offset();
         if replies.len() >= LONG_BYTES {
@@ -100,7 +101,15 @@ impl Round {
         }
         let slot = pipeline.slot;
         let conn = conns.take(slot).expect("the connection is in the table");
-        TransactionRequest { slot, conn, buffers, large_reply: None, started_at, hold_offset: 0 }
+        TransactionRequest {
+            slot,
+            conn,
+            command: request.command,
+            buffers,
+            large_reply: None,
+            started_at,
+            hold_offset: 0,
+        }
     }
 
     /// Prefetches the declared keys of the upcoming scripts together. Scripts run one at a time, so
@@ -108,7 +117,7 @@ impl Round {
     #[inline(never)] // runs once for many scripts
     fn prefetch_script_keys(&mut self, executor: &mut Executor, conns: &ConnTable) {
         let scripts = self.requests[self.next_request..].iter().take(PREFETCH_SCRIPTS_MAX);
-        let count = scripts.take_while(|request| request.kind == RequestKind::Script).count();
+        let count = scripts.take_while(|request| request.is_transaction()).count();
         self.prefetched_until = self.next_request + count;
         if count < 2 || !executor.is_in_batch() {
             return;
@@ -155,6 +164,7 @@ impl Round {
             large_reply,
             started_at,
             hold_offset,
+            ..
         } = transaction;
         let ScriptBuffers { bytes, spans, replies } = &mut *buffers;
         let ticks = executor.ticks().saturating_sub(started_at);

@@ -10,11 +10,11 @@ use std::sync::atomic::Ordering;
 use tsubame_base::protocol::Args;
 use tsubame_consensus::Admission;
 
-use super::{RequestKind, Round, VALUE_PREFETCH_DEPTH};
-use crate::dispatch::{Deferral, Executor, FastCommand, FastPath, check_fast_path, run_fast};
+use super::{Round, VALUE_PREFETCH_DEPTH};
+use crate::dispatch::{Executor, FastCommand, Restrictions, check_fast_path, run_fast};
 use crate::net::conn::Conn;
 use crate::net::conns::ConnTable;
-use crate::server::command::{Flags, Group};
+use crate::server::command::Group;
 use crate::session::ClientFlags;
 
 /// Maximum number of commands in a window. Longer windows bring no further gain.
@@ -44,53 +44,25 @@ impl Round {
         if may_track {
             executor.limit_tracked_keys();
         }
-        let Executor { server, held, stats, now_ms, eviction, .. } = executor;
-        let now_ms = *now_ms;
-        let mut limited_flags = Flags::empty();
-        if eviction.limits_writes() {
-            limited_flags = Flags::DENYOOM;
-        }
-        if server.has_snapshot_backpressure() {
-            limited_flags = Flags::DENYOOM.union(Flags::WRITE);
-        }
-        if !server.messaging.monitors.is_empty()
-            || server.pause.until(now_ms).is_some()
-            || server.scripting.running.is_busy()
-            || server.lacks_replicas()
-            || server.status.has_reject_reasons()
-            || server.config.import_mode.get()
-        {
-            return 0;
-        }
-        let is_replica = server.replication.is_replica();
-        if is_replica && !server.replication.is_link_up() {
-            // The general path applies `replica-serve-stale-data`.
-            return 0;
-        }
+        let restrictions = Restrictions::of(executor);
+        let Some(excluded_flags) = restrictions.excluded_flags() else { return 0 };
+        let is_replica = restrictions.contains(Restrictions::REPLICA);
+        let Executor { server, held, stats, .. } = executor;
         let is_single_worker = server.engine.store.shards.is_single();
         let max = if is_single_worker { WINDOW_MAX } else { MULTI_WORKER_WINDOW_MAX };
         for &request in self.requests[first..].iter().take(max) {
             let pipeline = &self.pipelines[request.pipeline as usize];
             let client = &conns[pipeline.slot].client;
-            if pipeline.stopped.is_some()
-                || request.kind != RequestKind::Normal
-                || !client.can_use_fast_path()
-            {
-                break;
-            }
-            let FastPath::Yes(command) = check_fast_path(server, client, &self.args(request))
-            else {
-                break;
-            };
-            if command.command.flags.intersects(limited_flags) {
-                break;
-            }
-            if is_replica
-                && (command.command.is_write()
-                    || client.flags.intersects(ClientFlags::CAPA_REDIRECT))
-            {
-                break;
-            }
+            let command = request.command.filter(|command| {
+                pipeline.stopped.is_none()
+                    && !request.is_large
+                    && client.can_use_fast_path()
+                    && !command.flags.intersects(excluded_flags)
+                    && !(is_replica && client.flags.intersects(ClientFlags::CAPA_REDIRECT))
+            });
+            let command =
+                command.and_then(|it| check_fast_path(server, client, it, &self.args(request)));
+            let Some(command) = command else { break };
             if !server.engine.store.shards.try_lock(held, command.shard) {
                 let may_spin = self.window.is_empty();
                 if !may_spin || !server.engine.store.shards.spin_lock(held, command.shard) {
@@ -171,25 +143,18 @@ impl Round {
             }
             let Conn { client, usage, .. } = &mut conns[pipeline.slot];
             let ended = run_fast(executor, client, command, &self.args(request), &mut out, start);
-            let end = match ended {
-                Ok(end) => end,
-                Err(deferral) => {
-                    self.requests[first + index].kind = match deferral {
-                        Deferral::Expensive => RequestKind::Expensive,
-                        Deferral::Cold => RequestKind::Cold,
-                    };
-                    self.window.truncate(index);
-                    break;
-                }
+            let Some(end) = ended else {
+                self.window.truncate(index);
+                break;
             };
             start = end;
             if self.has_tracking_client && client.flags.intersects(ClientFlags::TRACKING) {
-                executor.track_fast_read(client, command, &self.args(request));
+                executor.track_fast_read(client, command.command, &self.args(request));
             }
             let next = self.requests[first + index + 1..first + count].first();
             if next.is_none_or(|next| next.pipeline != request.pipeline) {
                 // For `CLIENT LIST`. Only a client's last command in the window is stored.
-                client.info.last_command.store(command.command.id as u32 + 1, Ordering::Relaxed);
+                client.set_last_command(Some(command.command));
                 usage.record(end.saturating_sub(client_start), Some(command.shard));
                 client_start = end;
             }

@@ -31,7 +31,7 @@ use crate::persistence::Persistence;
 use crate::persistence::load::{
     LoadError, LoadMode, LoadOptions, LogPosition, load_without_status, receive, replace_all,
 };
-use crate::server::command::CommandError;
+use crate::server::command::{CommandError, Stop};
 use crate::server::replication::ReplId;
 use crate::server::{Client, Server};
 use crate::session::{ClientFlags, ClientInfo, ConnId, Message};
@@ -608,7 +608,7 @@ impl Partition {
                 return TaskProgress::Done;
             }
             if executor.must_wait_for_demotion() {
-                return TaskProgress::WouldBlock;
+                return TaskProgress::Stopped(Stop::Retry);
             }
             logged.clear();
             let large_command =
@@ -626,9 +626,9 @@ impl Partition {
             };
             let replayed = executor.replay(&mut self.client, &logged, args);
             executor.buffers.request_buffer = None;
-            self.next += replayed;
-            if replayed == 0 {
-                return TaskProgress::WouldBlock;
+            match replayed {
+                Ok(count) => self.next += count,
+                Err(stop) => return TaskProgress::Stopped(stop),
             }
             if executor.micros(executor.ticks().wrapping_sub(started)) >= TASK_SLICE_US {
                 return TaskProgress::More;

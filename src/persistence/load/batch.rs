@@ -14,6 +14,7 @@ use tsubame_types::Limits;
 use super::{LoadError, LoadMode, LoadOptions, LoadStats};
 use crate::dispatch::{Executor, TASK_SLICE_US, Task, TaskProgress};
 use crate::server::Server;
+use crate::server::command::Stop;
 use crate::session::Message;
 
 /// The number of entries whose hash table buckets are prefetched together.
@@ -193,7 +194,7 @@ impl Batch {
         let started = executor.ticks();
         loop {
             if executor.must_wait_for_demotion() {
-                return TaskProgress::WouldBlock;
+                return TaskProgress::Stopped(Stop::Retry);
             }
             let result = match self.insert_group(executor) {
                 Ok(true) => Ok(self.stats),

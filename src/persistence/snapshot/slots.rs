@@ -23,8 +23,9 @@ use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
 use super::cold_nodes::ColdRun;
 use super::retained::Retained;
 use super::{POLL_INTERVAL, acquire_permit};
-use crate::dispatch::{Executor, TASK_SLICE_US, Task, TaskProgress, WouldBlock};
+use crate::dispatch::{Executor, TASK_SLICE_US, Task, TaskProgress};
 use crate::server::Server;
+use crate::server::command::Stop;
 use crate::session::Message;
 
 /// The walker stops while this many bytes are queued.
@@ -425,17 +426,17 @@ impl Walker {
             match self.step(executor) {
                 Ok(false) => {}
                 Ok(true) => return TaskProgress::Done,
-                Err(WouldBlock) => return TaskProgress::WouldBlock,
+                Err(stop) => return TaskProgress::Stopped(stop),
             }
         }
         TaskProgress::More
     }
 
     /// Returns whether the batch is complete.
-    fn step(&mut self, executor: &mut Executor) -> Result<bool, WouldBlock> {
+    fn step(&mut self, executor: &mut Executor) -> Result<bool, Stop> {
         let queue = &self.copier.queue;
         if queue.is_full() {
-            return Err(WouldBlock);
+            return Err(Stop::Retry);
         }
         // A table that was flushed finishes its walk on the lazy-free thread, where it may start
         // further large values. Hence this is read before the list of large values.
@@ -460,7 +461,7 @@ impl Walker {
                 self.shard = None;
             }
         } else if is_walking {
-            return Err(WouldBlock);
+            return Err(Stop::Retry);
         } else if let Some(&slot) = self.slots.front()
             && queue.total.load(Ordering::Relaxed) < BATCH_BYTES
             && !queue.is_cancelled()
@@ -474,7 +475,7 @@ impl Walker {
         Ok(false)
     }
 
-    fn start_slot(&mut self, executor: &mut Executor, slot: u16) -> Result<(), WouldBlock> {
+    fn start_slot(&mut self, executor: &mut Executor, slot: u16) -> Result<(), Stop> {
         let server = executor.server.clone();
         let shard = server.engine.store.shards.of_slot(slot);
         let sink: Arc<dyn EntrySink> = self.copier.clone();
@@ -487,7 +488,7 @@ impl Walker {
                 .data_mut(&mut executor.held, shard)
                 .start_slot_snapshot(slot, &sink);
             self.points.set(slot, server.engine.oplog.end());
-            Ok(())
+            Ok::<_, Stop>(())
         })??;
         self.slots.pop_front();
         self.shard = Some(shard);
@@ -497,7 +498,7 @@ impl Walker {
 
 /// Copies the next part of a large value, even if its key has been renamed or deleted. Returns
 /// whether it is complete.
-fn step_large(executor: &mut Executor, large: &Arc<LargeValue>) -> Result<bool, WouldBlock> {
+fn step_large(executor: &mut Executor, large: &Arc<LargeValue>) -> Result<bool, Stop> {
     let server = executor.server.clone();
     let detached = large.detached.lock().take();
     if let Some(mut value) = detached {
@@ -520,7 +521,7 @@ fn step_large(executor: &mut Executor, large: &Arc<LargeValue>) -> Result<bool, 
             .shards
             .data_mut(&mut executor.held, shard)
             .find_snapshot_value(&sink, &key);
-        value.map(|value| large.step(value)).ok_or(WouldBlock)
+        value.map(|value| large.step(value)).ok_or(Stop::Retry)
     })?
 }
 
@@ -528,9 +529,9 @@ fn with_shard<R>(
     executor: &mut Executor,
     shard: usize,
     f: impl FnOnce(&mut Executor) -> R,
-) -> Result<R, WouldBlock> {
+) -> Result<R, Stop> {
     if !executor.server.engine.store.shards.spin_lock(&mut executor.held, shard) {
-        return Err(WouldBlock);
+        return Err(Stop::Retry);
     }
     let result = f(executor);
     executor.release();

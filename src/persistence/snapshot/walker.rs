@@ -8,6 +8,7 @@ use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotSink};
 
 use super::copier::Copier;
 use crate::dispatch::{Executor, TASK_SLICE_US, TaskProgress};
+use crate::server::command::Stop;
 
 /// The number of buckets, or of elements of a large value, that are copied between clock checks.
 const STEP_BUCKETS: usize = 4;
@@ -25,11 +26,11 @@ pub(super) struct Walker {
 }
 
 /// The outcome of one step.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq)]
 enum StepResult {
     Progressed,
     /// No progress is possible right now.
-    Blocked,
+    Blocked(Stop),
     /// No work is left.
     Finished,
 }
@@ -42,13 +43,17 @@ impl Walker {
             let step = match self.copy_large_value(executor) {
                 StepResult::Progressed => StepResult::Progressed,
                 large => match self.walk(executor) {
-                    StepResult::Finished if large == StepResult::Blocked => StepResult::Blocked,
+                    StepResult::Finished | StepResult::Blocked(_)
+                        if large != StepResult::Finished =>
+                    {
+                        large
+                    }
                     step => step,
                 },
             };
             match step {
                 StepResult::Progressed => {}
-                StepResult::Blocked => return TaskProgress::WouldBlock,
+                StepResult::Blocked(stop) => return TaskProgress::Stopped(stop),
                 StepResult::Finished => return TaskProgress::Done,
             }
             if executor.micros(executor.ticks().wrapping_sub(started))
@@ -64,22 +69,24 @@ impl Walker {
     fn copy_large_value(&mut self, executor: &mut Executor) -> StepResult {
         let shared = &self.copier.shared;
         let Some(large) = shared.large_values.first() else { return StepResult::Finished };
-        let Some(_copy_guard) = large.try_lock_copy() else { return StepResult::Blocked };
+        let Some(_copy_guard) = large.try_lock_copy() else {
+            return StepResult::Blocked(Stop::Retry);
+        };
         let is_cancelled = shared.is_aborted();
         if shared.has_backpressure() && !is_cancelled {
-            return StepResult::Blocked;
+            return StepResult::Blocked(Stop::Retry);
         }
         let (server, name) = (executor.server.clone(), large.key());
         let (store, key) = (&server.engine.store.shards, Key::new(&name));
         let shard = store.of_slot(key.slot);
         if !store.try_lock(&mut executor.held, shard) {
-            return StepResult::Blocked;
+            return StepResult::Blocked(Stop::Retry);
         }
-        if executor.check_key_access(key.id()).is_err() {
+        if let Err(stop) = executor.check_key_access(key.id()) {
             executor.release();
             // The destination is not to blame for this delay.
             shared.limit.record_progress();
-            return StepResult::Blocked;
+            return StepResult::Blocked(stop);
         }
         let latched_at = executor.ticks();
         let is_slice_over =
@@ -100,7 +107,7 @@ impl Walker {
             }
         }
         executor.release();
-        if is_found { StepResult::Progressed } else { StepResult::Blocked }
+        if is_found { StepResult::Progressed } else { StepResult::Blocked(Stop::Retry) }
     }
 
     /// Continues the iteration in the next shard that can be latched.
@@ -112,7 +119,7 @@ impl Walker {
         }
         if shared.is_full() && !shared.is_aborted() {
             self.block.flush_stubs(&*self.copier);
-            return StepResult::Blocked;
+            return StepResult::Blocked(Stop::Retry);
         }
         let server = executor.server.clone();
         let store = &server.engine.store.shards;
@@ -141,6 +148,6 @@ impl Walker {
             }
             return StepResult::Progressed;
         }
-        StepResult::Blocked
+        StepResult::Blocked(Stop::Retry)
     }
 }

@@ -10,6 +10,7 @@ use tsubame_types::node_tiering::{NodeLoader, ReadMode};
 
 use super::error::CommandError;
 use super::spec::{CommandSpec, Run, RunFn};
+use super::stop::Stop;
 use super::wait_target::WaitTarget;
 use crate::server::{Client, Server};
 use crate::session::{ClientFlags, REPLY_BUFFER_BYTES_MAX};
@@ -87,28 +88,6 @@ impl<'a> Cx<'a> {
         result
     }
 
-    /// Creates the context of an offloaded command, which cannot be offloaded again.
-    pub fn for_offload(
-        ks: Keyspace<'a>,
-        reply: Reply<'a>,
-        client: &'a mut Client,
-        server: &'a Arc<Server>,
-        spec: &'static CommandSpec,
-        worker: usize,
-    ) -> Self {
-        Self {
-            ks,
-            reply,
-            client,
-            server,
-            spec,
-            worker,
-            can_block: false,
-            can_offload: false,
-            blocked: None,
-        }
-    }
-
     /// Blocks the client on `keys`. The command is executed again when one of them receives a value
     /// of `kind`. If the client cannot block, writes the timeout reply instead.
     pub fn block<'k>(
@@ -141,8 +120,7 @@ impl<'a> Cx<'a> {
             "{} is not allowed to extend its lock set",
             self.spec.name
         );
-        // The command is restarted, so this result never reaches the client.
-        if self.ks.extend_lock_set(visit_keys) { Ok(()) } else { Err(CommandError::Replied) }
+        if self.ks.extend_lock_set(visit_keys) { Ok(()) } else { Err(Stop::Conflict.into()) }
     }
 
     /// Loads the cold values of keys that [`Cx::extend_lock_set`] has added. After an error, the
@@ -159,16 +137,7 @@ impl<'a> Cx<'a> {
             true => self.load_or_request_values(visit_keys),
             false => self.ks.load_values(self.is_load_limited(), visit_keys).map(|()| true),
         };
-        let effects = &mut *self.ks.effects;
-        match result {
-            Ok(true) => Ok(()),
-            Ok(false) if self.can_block => {
-                (effects.locks.has_conflict, effects.cold_values.awaits_reads) = (true, true);
-                Err(CommandError::Replied)
-            }
-            Ok(false) => Err(CommandError::Cold),
-            Err(error) => Err(error.into()),
-        }
+        if result? { Ok(()) } else { Err(Stop::LoadValues.into()) }
     }
 
     /// Loads all values, or requests the missing records and returns `false`.
@@ -217,7 +186,7 @@ impl<'a> Cx<'a> {
     /// Ends a [`Run::Extending`] command that was offloaded only to load nodes. The handler must
     /// return the error without having changed anything, and then runs again on its worker.
     pub fn continue_on_worker(&self) -> CommandResult {
-        if self.ks.store.is_scratch() { Err(CommandError::Cold) } else { Ok(()) }
+        if self.ks.store.is_scratch() { Err(Stop::Retry.into()) } else { Ok(()) }
     }
 
     /// Returns the loader for the cold nodes of lists and streams. The handler loads them before it

@@ -9,6 +9,8 @@ use tsubame_storage::tier::ColdReadError;
 use tsubame_types::hll;
 use tsubame_types::node_tiering::NodeError;
 
+use super::stop::Stop;
+
 /// An error reply. Clients match on the first word, so every error code has a variant. `Err`
 /// carries the text that follows `ERR`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -56,6 +58,8 @@ pub enum CommandError {
     PrimaryDown,
     #[error("MASTERDOWN Replication stopped inside a transaction. A full sync is required.")]
     PartialTransaction,
+    #[error("MASTERDOWN This node is not in sync with its group")]
+    NotInSync,
     #[error("NOMASTERLINK Can't SYNC while not connected with my master")]
     NoPrimaryLink,
     #[error("NOMASTERLINK Can't SYNC while failing over")]
@@ -106,15 +110,9 @@ pub enum CommandError {
     /// A value or a node cannot be loaded from tiered storage. This fails the whole transaction.
     #[error("{code} {0}", code = cold_read_code(.0))]
     ColdRead(Box<ColdReadError>),
-    /// Not a reply: the command has done nothing and must be offloaded. See [`super::cost`].
+    /// Not a reply: the command has stopped.
     #[error("")]
-    Offload,
-    /// Not a reply: the command has done nothing and needs a value from tiered storage.
-    #[error("")]
-    Cold,
-    /// Not a reply: the result is not available yet. See [`super::PendingReply`].
-    #[error("")]
-    Pending,
+    Stop(Stop),
     /// The reply has already been written, for example the error of a nested call. Nothing is
     /// added.
     #[error("")]
@@ -149,6 +147,13 @@ impl CommandError {
         ))
     }
 
+    /// Returns `true` if the client has to find another node, or to try again later.
+    pub fn is_redirect(&self) -> bool {
+        use CommandError::*;
+        matches!(self, Moved { .. } | Ask { .. } | Redirect(_) | TryAgain | CrossSlot)
+            || matches!(self, ClusterDown(_) | NotInSync)
+    }
+
     /// Creates an `ERR` error with a formatted message.
     pub fn text(text: String) -> Self {
         Self::Err(Cow::Owned(text))
@@ -169,7 +174,7 @@ impl From<NodeError> for CommandError {
     #[cold]
     fn from(error: NodeError) -> Self {
         match error {
-            NodeError::WouldBlock => Self::Offload,
+            NodeError::WouldBlock => Stop::Offload.into(),
             NodeError::TooLarge | NodeError::Unreadable(_) => ColdReadError::from(error).into(),
         }
     }

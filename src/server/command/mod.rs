@@ -8,6 +8,7 @@ mod manual_cx;
 mod pending;
 mod shared;
 mod spec;
+mod stop;
 mod table;
 mod wait_target;
 
@@ -21,8 +22,9 @@ pub use pending::{Completion, Outcome, PendingReply};
 pub use shared::{SharedCx, SharedEdit, SharedFn, SharedRequest};
 pub use spec::{
     Acl, Arg, ArgKind, Arity, BeginSearch, Channels, CommandSpec, FindDatabasesFn, FindKeys,
-    FindKeysFn, FindScriptFn, Flags, Group, KeyFlags, KeySpec, ReadsValues, RevealsData, Run,
-    RunFn, ScriptFlagsFn,
+    FindKeysFn, FindScriptFn, Flags, Group, KeyFlags, KeySpec, ReadsValues, Run, RunFn,
+    ScriptFlagsFn, When, WhileBusy,
 };
+pub use stop::{Stop, WaitReason};
 pub use table::{Command, CommandTable, KeyPosition, KeyPositions};
 pub use wait_target::WaitTarget;

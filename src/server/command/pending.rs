@@ -1,7 +1,7 @@
 //! Pending replies for commands that complete on another thread while the client waits: SAVE,
 //! SHUTDOWN, DEBUG RELOAD, MIGRATE and KEYS.
 //!
-//! Such a command starts the work and returns [`CommandError::Pending`], which parks the client.
+//! Such a command starts the work and stops with [`WaitReason::Completion`].
 //! When the work is done, the command is executed again and picks up the result.
 
 use std::sync::{Arc, OnceLock};
@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use tsubame_base::shared_bytes::SharedBytes;
 
 use super::cx::CommandResult;
-use super::error::CommandError;
+use super::stop::WaitReason;
 use crate::server::Server;
 use crate::session::Message;
 
@@ -61,7 +61,7 @@ impl PendingReply {
     }
 
     /// Starts the work with `start` on the first call, and returns its result on a later call.
-    /// Returns [`CommandError::Pending`] until the work is done.
+    /// Stops with [`WaitReason::Completion`] until the work is done.
     pub fn start_or_poll(
         slot: &mut Option<PendingReply>,
         worker: usize,
@@ -71,9 +71,9 @@ impl PendingReply {
             let (pending, completion) = Self::new(worker);
             start(completion)?;
             *slot = Some(pending);
-            return Err(CommandError::Pending);
+            return Err(WaitReason::Completion.into());
         };
-        let result = pending.outcome().ok_or(CommandError::Pending)?.result.clone();
+        let result = pending.outcome().ok_or(WaitReason::Completion)?.result.clone();
         *slot = None;
         result
     }

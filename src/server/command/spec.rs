@@ -12,6 +12,7 @@ use super::error::CommandError;
 use super::manual_cx::ManualCx;
 use super::shared::SharedEdit;
 use super::table::KeyPositions;
+use crate::session::ClientFlags;
 
 /// The group of a command in COMMAND DOCS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -488,6 +489,19 @@ pub enum Run {
     Container,
 }
 
+impl Run {
+    /// Returns `true` if the command needs no locks other than those of keys.
+    pub fn locks_keys(self) -> bool {
+        matches!(self, Self::OnShard(_) | Self::Extending(_))
+    }
+
+    /// Returns `true` if the command runs other commands.
+    #[inline]
+    pub fn is_transaction(self) -> bool {
+        matches!(self, Self::Exec | Self::Script { .. })
+    }
+}
+
 /// Finds the keys of a command whose key specs are incomplete.
 pub type FindKeysFn = fn(&Args<'_>) -> Option<KeyPositions>;
 
@@ -505,17 +519,15 @@ pub enum ReadsValues {
     If(fn(&Args<'_>) -> bool),
 }
 
-/// Whether a command without the flags `READONLY` and `WRITE` reports keys, values or functions.
-/// With strong consistency, such a call needs a lease and waits for all earlier writes.
+/// The calls of a command to which a property applies.
 #[derive(Debug, Clone, Copy)]
-pub enum RevealsData {
-    /// Also for statistics and request logs, which must be available while nothing can commit.
+pub enum When {
     Never,
     Always,
     If(fn(&Args<'_>) -> bool),
 }
 
-impl RevealsData {
+impl When {
     pub fn applies_to(self, args: &Args<'_>) -> bool {
         match self {
             Self::Never => false,
@@ -523,6 +535,17 @@ impl RevealsData {
             Self::If(predicate) => predicate(args),
         }
     }
+}
+
+/// How a command differs from the default while a script is busy. By default, it runs if it has the
+/// flag `ALLOW_BUSY`, and is attempted if it needs no lock or only those of its keys.
+#[derive(Debug, Clone, Copy)]
+pub enum WhileBusy {
+    Default,
+    /// It is attempted although it takes its own locks.
+    Attempt,
+    /// The flag `ALLOW_BUSY` applies only if the function returns `true`.
+    OnlyIf(fn(&Args<'_>) -> bool),
 }
 
 /// Which arguments are channels that require ACL permission.
@@ -558,7 +581,10 @@ pub struct CommandSpec {
     pub key_flags: Option<fn(&Args<'_>) -> KeyFlags>,
     /// Whether a call reads the values of its keys, which tiered storage must then load.
     pub reads_values: ReadsValues,
-    pub reveals_data: RevealsData,
+    /// Whether a call without the flags `READONLY` and `WRITE` reports keys, values or functions.
+    /// With strong consistency, it then needs a lease and waits for all earlier writes. This
+    /// excludes statistics and request logs, which must be available while nothing can commit.
+    pub reveals_data: When,
     pub channels: Channels,
     pub find_databases: Option<FindDatabasesFn>,
     pub args: &'static [Arg],
@@ -587,6 +613,19 @@ pub struct CommandSpec {
     pub allowed_when_subscribed: bool,
     /// The command replies with push messages, which CLIENT REPLY does not suppress.
     pub replies_with_push: bool,
+    /// Whether a call ends the client's push messages, so that the pending ones precede its reply.
+    pub ends_pushes: When,
+    /// The flags of the client that usually end with the next command, and that this command and
+    /// its subcommands leave set.
+    pub keeps_flags: ClientFlags,
+    /// The first argument is the database of the client's later commands.
+    pub selects_database: bool,
+    /// The command fails while a script is busy or persistence is failing, because tools use it to
+    /// detect these conditions.
+    pub is_health_check: bool,
+    pub while_busy: WhileBusy,
+    /// Returns `true` if the argument at an index must not appear in logs or in `MONITOR`.
+    pub is_secret: Option<fn(&Args<'_>, usize) -> bool>,
     /// Replaces `run` if the cluster shares the users, functions or settings that a call changes.
     pub shared: Option<SharedEdit>,
     pub run: Run,
@@ -607,7 +646,7 @@ impl CommandSpec {
         find_keys: None,
         key_flags: None,
         reads_values: ReadsValues::UnlessOverwritten,
-        reveals_data: RevealsData::Never,
+        reveals_data: When::Never,
         channels: Channels::None,
         find_databases: None,
         args: &[],
@@ -624,6 +663,12 @@ impl CommandSpec {
         runs_in_multi: false,
         allowed_when_subscribed: false,
         replies_with_push: false,
+        ends_pushes: When::Never,
+        keeps_flags: ClientFlags::empty(),
+        selects_database: false,
+        is_health_check: false,
+        while_busy: WhileBusy::Default,
+        is_secret: None,
         shared: None,
         run: Run::Container,
     };

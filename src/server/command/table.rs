@@ -5,6 +5,7 @@ use std::sync::OnceLock;
 
 use smallvec::SmallVec;
 use tsubame_base::protocol::{Args, parse_i64};
+use tsubame_storage::keyspace::Key;
 
 use super::spec::{
     Acl, BeginSearch, CommandSpec, FindKeys, Flags, KeyFlags, KeySpec, ReadsValues, Run,
@@ -88,6 +89,22 @@ impl Command {
         self.single_key.filter(|key| argc <= key.args_max && key.index < argc).map(|key| key.index)
     }
 
+    /// Returns `true` if the command has a handler and accepts this number of arguments.
+    #[inline]
+    pub fn accepts(&self, args: &Args<'_>) -> bool {
+        self.spec.arity.accepts(args.len()) && !matches!(self.spec.run, Run::Container)
+    }
+
+    /// Returns the container of a subcommand, and otherwise the command itself.
+    pub fn container(&self) -> &Self {
+        self.parent.map_or(self, |id| &CommandTable::get().all[id])
+    }
+
+    /// Returns `true` if the argument at `index` must be redacted.
+    pub fn is_secret(&self, args: &Args<'_>, index: usize) -> bool {
+        self.spec.is_secret.is_some_and(|is_secret| is_secret(args, index))
+    }
+
     pub fn is_write(&self) -> bool {
         self.flags.intersects(Flags::WRITE)
     }
@@ -108,6 +125,11 @@ impl Command {
             found.iter_mut().for_each(|key: &mut KeyPosition| key.flags = flags(args));
         }
         Some(found)
+    }
+
+    /// Returns the keys in `args`, or none if the arguments are malformed.
+    pub fn key_names<'a>(&self, args: Args<'a>) -> impl Iterator<Item = Key<'a>> + use<'a> {
+        self.keys(&args).unwrap_or_default().into_iter().map(move |it| Key::new(args.at(it.index)))
     }
 
     /// Returns the positions of the keys whose values the handler may read.

@@ -34,11 +34,6 @@ pub struct LoadedValues {
     pub promotion: Promotion,
     /// The databases and keys of the values to unload at the next commit.
     pub(super) to_unload: Vec<(u16, KeyId, SmallVec<[u8; 32]>)>,
-    /// The running transaction is being rolled back because of this error, and must then fail.
-    pub failure: Option<ColdReadError>,
-    /// The running command is being restarted, and must first wait for the reads that it has
-    /// requested.
-    pub awaits_reads: bool,
     /// The size of the records that the running transaction has loaded for its writes.
     pub(super) changed_bytes: usize,
 }

@@ -10,7 +10,7 @@ use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use tsubame_base::shard::{LockRequest, OwnerKind, RequestId};
+use tsubame_base::shard::{LockRequest, LockTarget, OwnerKind, RequestId};
 use tsubame_base::sys::Buffer;
 
 use super::blocked::IdentityHasher;
@@ -36,8 +36,6 @@ pub struct LockSet {
     pub covers_keyspace: bool,
     /// If set, collects the undeclared keys that commands access under the barrier.
     pub found: Option<Vec<KeyId>>,
-    /// A handler has failed to extend the set or to lock its keys, and must run again.
-    pub has_conflict: bool,
     /// The transaction can only run under the barrier.
     pub needs_barrier: bool,
     /// How often the transaction has been rolled back.
@@ -193,23 +191,18 @@ impl Keyspace<'_> {
     /// Calls [`Keyspace::add_for_access`] for each name that `names` passes to its callback. If
     /// the result is `false`, the handler must return without having changed anything.
     pub fn extend_lock_set(&mut self, names: impl FnOnce(&mut dyn FnMut(&[u8]))) -> bool {
+        let mut is_added = true;
         if !self.effects.locks.covers_keyspace {
-            names(&mut |name| {
-                let is_added = self.add_for_access(Key::new(name).id());
-                self.effects.locks.has_conflict |= !is_added;
-            });
+            names(&mut |name| is_added &= self.add_for_access(Key::new(name).id()));
         } else if let Some(found) = &mut self.effects.locks.found {
             names(&mut |name| found.push(Key::new(name).id()));
         }
         // An owner can roll back only the keys that it owns, and even a read can expire a key.
         let locks = &self.effects.locks;
-        if let Some(kind) = locks.request.as_ref().and_then(LockRequest::owner_kind)
-            && !locks.has_conflict
-        {
-            self.effects.locks.has_conflict =
-                locks.is_too_large() || !self.lock_keys(&[], kind, false);
+        match locks.request.as_ref().and_then(LockRequest::owner_kind) {
+            Some(kind) if is_added => !locks.is_too_large() && self.lock_keys(&[], kind, false),
+            _ => is_added,
         }
-        !self.effects.locks.has_conflict
     }
 
     /// Locks `declared` and the keys that were added to the lock set. Their shards must be latched.
@@ -251,12 +244,14 @@ impl Keyspace<'_> {
         true
     }
 
-    /// Locks the keys of a `MIGRATE`, and returns the set for [`Keyspace::unlock_keys`]. On `None`,
-    /// the handler must return without having changed anything.
-    pub fn lock_for_migration(&mut self, keys: &[KeyId]) -> Option<LockSet> {
-        let is_locked = self.lock_keys(keys, OwnerKind::Migration, false);
-        self.effects.locks.has_conflict = !is_locked;
-        is_locked.then(|| std::mem::take(&mut self.effects.locks))
+    /// Locks the keys of a `MIGRATE`, and returns the set for [`Keyspace::unlock_keys`]. Fails with
+    /// what to wait for if that would overtake an older request.
+    pub fn lock_for_migration(&mut self, keys: &[KeyId]) -> Result<LockSet, LockTarget> {
+        if self.lock_keys(keys, OwnerKind::Migration, false) {
+            return Ok(std::mem::take(&mut self.effects.locks));
+        }
+        let hashes = keys.iter().chain(&self.effects.locks.keys).map(|key| key.hash).collect();
+        Err(LockTarget::Keys { hashes, is_long: true })
     }
 
     /// Unlocks the keys that `locks` owns. Their shards must be latched.

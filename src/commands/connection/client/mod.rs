@@ -49,6 +49,7 @@ static CLIENT: CommandSpec = CommandSpec {
         &CLIENT_UNBLOCK,
         &CLIENT_UNPAUSE,
     ],
+    keeps_flags: ClientFlags::CACHING,
     ..CommandSpec::DEFAULT
 };
 

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use tsubame_base::protocol::{Args, escape_arg};
 
 use crate::commands::{
-    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run, int_arg,
+    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run, When, int_arg,
 };
 use crate::pubsub::{Tracker, TrackingMode};
 use crate::server::{Client, Prefixes, Server, redirect_id};
@@ -57,6 +57,8 @@ pub(super) static CLIENT_TRACKING: CommandSpec = CommandSpec {
         Arg::pure_token("optout", "OPTOUT").optional(),
         Arg::pure_token("noloop", "NOLOOP").optional(),
     ],
+    // With `ON`, the reply must come first, even if a key changes before it is written.
+    ends_pushes: When::If(|args| args.len() > 2 && args.is(2, "off")),
     run: Run::Local(tracking),
     ..CommandSpec::DEFAULT
 };

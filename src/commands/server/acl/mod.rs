@@ -70,6 +70,7 @@ static ACL_DELUSER: CommandSpec = CommandSpec {
     args: &[USERNAME.multiple()],
     tips: ALL_NODES_TIPS,
     shared: Some(SharedEdit::users(change::deluser_shared)),
+    is_secret: Some(|_, index| index >= 2),
     run: Run::Exclusive(change::deluser),
     ..CommandSpec::DEFAULT
 };
@@ -114,6 +115,7 @@ static ACL_GETUSER: CommandSpec = CommandSpec {
         ("7.0.0", "The reply includes selectors, and shows keys and channels as rules."),
         ("9.1.0", "The reply includes database permissions."),
     ],
+    is_secret: Some(|_, index| index >= 2),
     run: Run::Local(describe::getuser),
     ..CommandSpec::DEFAULT
 };
@@ -199,6 +201,7 @@ static ACL_SETUSER: CommandSpec = CommandSpec {
         ("9.1.0", "Supports database rules."),
     ],
     shared: Some(SharedEdit::users(change::setuser_shared)),
+    is_secret: Some(|_, index| index >= 2),
     run: Run::Exclusive(change::setuser),
     ..CommandSpec::DEFAULT
 };

@@ -15,7 +15,7 @@ use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_types::list::set_packed_threshold;
 
 use crate::commands::{
-    Arity, CommandError, CommandResult, CommandSpec, Flags, Group, ManualCx, RevealsData, Run,
+    Arity, CommandError, CommandResult, CommandSpec, Flags, Group, ManualCx, Run, When,
 };
 
 static DEBUG: CommandSpec = CommandSpec {
@@ -28,7 +28,7 @@ static DEBUG: CommandSpec = CommandSpec {
     flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::LOADING).union(Flags::STALE),
     permission: Some(|config| config.enable_debug_command.get()),
     is_system: true,
-    reveals_data: RevealsData::If(|args| DATA_SUBCOMMANDS.iter().any(|name| args.is(1, name))),
+    reveals_data: When::If(|args| DATA_SUBCOMMANDS.iter().any(|name| args.is(1, name))),
     is_irreversible: true,
     run: Run::Manual(debug),
     ..CommandSpec::DEFAULT

@@ -14,6 +14,7 @@ use self::key_sizes::KeySizes;
 use super::{BlockingKeys, KeyCounts};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Flags, Group, ManualCx, Run,
+    WhileBusy,
 };
 use crate::server::Server;
 use crate::session::ClientFlags;
@@ -33,6 +34,7 @@ static INFO: CommandSpec = CommandSpec {
     args: &[Arg::string("section").optional().multiple()],
     tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
     history: &[("7.0.0", "Accepts multiple sections.")],
+    while_busy: WhileBusy::Attempt,
     run: Run::Manual(info),
     ..CommandSpec::DEFAULT
 };
