@@ -22,8 +22,9 @@ use super::marks::{Generation, Mark, Marks};
 use super::service::{TICK, is_wanted};
 use super::status::Upload;
 use super::{Backup, retention, snapshot};
+use crate::dispatch::under_barrier;
 use crate::persistence::{Persistence, snapshot_size_estimate};
-use crate::replication::{run_exclusive_async, set_backed_up};
+use crate::replication::set_backed_up;
 use crate::server::Server;
 use crate::server::command::{Command, Flags};
 
@@ -112,7 +113,7 @@ pub(super) async fn run(
         tracing::warn!("The backup timeline {id} ended without a snapshot and cannot be restored");
     }
     // The reader is gone, so the log may not be needed any more.
-    let disable = run_exclusive_async(server, |executor| {
+    let disable = under_barrier(server, |executor| {
         let server = executor.server.clone();
         set_backed_up(&server, &mut executor.effects.log, !server.config.backup_url.is_empty());
     });
@@ -139,7 +140,7 @@ impl Timeline {
             self.manifest.borrow_mut().time_ms = unix_ms();
         }
         tracing::info!("Starting backup timeline {} at {}", self.id(), self.store.url());
-        let reader = run_exclusive_async(&self.server, |executor| {
+        let reader = under_barrier(&self.server, |executor| {
             let server = executor.server.clone();
             let reader = server.engine.oplog.read_from(server.engine.oplog.end(), || {});
             set_backed_up(&server, &mut executor.effects.log, true);

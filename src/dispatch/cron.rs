@@ -12,7 +12,7 @@ use tsubame_storage::keyspace::{Key, VolatileCounts};
 use tsubame_storage::stats::WorkerStats;
 
 use super::executor::Executor;
-use super::task::{TASK_SLICE_US, Task, TaskProgress};
+use super::task::{TASK_SLICE_US, Task, TaskProgress, on_worker};
 use crate::server::command::Stop;
 use crate::server::{PausePurpose, Server};
 use crate::session::Message;
@@ -242,7 +242,7 @@ pub fn repeat_slot_drops(server: &Server) {
     if !server.engine.store.replayed_drops.has_any() {
         return;
     }
-    let task = Task::new(|executor| {
+    on_worker(server, |executor| {
         let server = executor.server.clone();
         if !can_log_slot_drops(executor) {
             return Err(Stop::Retry);
@@ -256,7 +256,6 @@ pub fn repeat_slot_drops(server: &Server) {
             }
         })
     });
-    server.post(0, Message::from(task));
 }
 
 /// Returns `false` while loading, when the log is not enabled yet, and while replicas are catching

@@ -69,5 +69,5 @@ pub use process::process;
 pub use redirect::blocked_client_redirect;
 pub use replay::{ParallelReplay, ReplayBatch, ReplayCommand, ReplayError, ReplayResult};
 pub use replay_task::ReplayTaskResult;
-pub use task::{TASK_SLICE_US, Task, TaskProgress, complete_when_quiescent};
+pub use task::{TASK_SLICE_US, Task, TaskProgress, on_worker, under_barrier};
 pub use watch::unregister_watches;

@@ -1,17 +1,22 @@
 //! Tasks, through which service threads read and change the keyspace on a worker.
 
-use std::fmt;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Wake};
+use std::thread::{self, Thread};
+use std::time::Duration;
 
+use tokio::sync::oneshot;
 use tsubame_storage::keyspace::LockSet;
 
 use super::executor::Executor;
 use crate::server::Server;
-use crate::server::command::{Completion, Stop, WaitReason};
+use crate::server::command::{Stop, WaitReason};
 use crate::session::Message;
 
 /// A closure that a worker runs between two rounds of its event loop.
 ///
-/// A sender that needs the result must have the closure report it, for example through a channel.
+/// [`on_worker`] and [`under_barrier`] post one and return its result.
 pub struct Task {
     step: Box<TaskFn>,
     turn: Option<Box<Turn>>,
@@ -114,22 +119,57 @@ impl From<Task> for Message {
     }
 }
 
-impl fmt::Debug for Task {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Task")
+/// The result of work that has been posted to a worker: `None` if the server shuts down first. It
+/// can be awaited or [waited for](Ticket::wait). The work runs even if the ticket is dropped.
+pub struct Ticket<R>(oneshot::Receiver<R>);
+
+/// Runs `f` on worker 0, again and again until it does not stop.
+pub fn on_worker<R: Send + 'static>(
+    server: &Server,
+    mut f: impl FnMut(&mut Executor) -> Result<R, Stop> + Send + 'static,
+) -> Ticket<R> {
+    let (sender, receiver) = oneshot::channel();
+    let mut sender = Some(sender);
+    let task = Task::new(move |it| f(it).map(|result| _ = sender.take().map(|it| it.send(result))));
+    server.post(0, task.into());
+    Ticket(receiver)
+}
+
+/// Runs `f` on worker 0 under the global barrier, after all running transactions have ended. The
+/// result arrives after the changes of `f` have been committed.
+pub fn under_barrier<R: Send + 'static>(
+    server: &Server,
+    f: impl FnOnce(&mut Executor) -> R + Send + 'static,
+) -> Ticket<R> {
+    let mut f = Some(f);
+    on_worker(server, move |it| it.with_barrier(|it| f.take().expect("it runs once")(it)))
+}
+
+impl<R> Ticket<R> {
+    /// Blocks the calling thread, which must not be a worker.
+    pub fn wait(mut self, server: &Server) -> Option<R> {
+        struct Unpark(Thread);
+        impl Wake for Unpark {
+            fn wake(self: Arc<Self>) {
+                self.0.unpark();
+            }
+        }
+        let waker = Arc::new(Unpark(thread::current())).into();
+        loop {
+            match Pin::new(&mut self).poll(&mut Context::from_waker(&waker)) {
+                Poll::Ready(result) => return result,
+                // A worker that has stopped does not empty its mailbox.
+                Poll::Pending if server.is_stopping() => return None,
+                Poll::Pending => thread::park_timeout(Duration::from_millis(50)),
+            }
+        }
     }
 }
 
-/// Signals `completion` once all commands that started before the pause have finished. An
-/// offloaded command can take seconds.
-pub fn complete_when_quiescent(server: &Server, completion: Completion) {
-    let mut completion = Some(completion);
-    let task = Task::new(move |executor| {
-        executor.with_barrier(|executor| {
-            if let Some(completion) = completion.take() {
-                completion.complete(&executor.server, Ok(()));
-            }
-        })
-    });
-    server.post(0, Message::from(task));
+impl<R> Future for Ticket<R> {
+    type Output = Option<R>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<R>> {
+        Pin::new(&mut self.0).poll(cx).map(Result::ok)
+    }
 }

@@ -18,15 +18,14 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
-use tokio::sync::oneshot;
 use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_storage::keyspace::LockSet;
 
 use self::connection::{BatchReplies, MigrateConnection, TransferError};
 pub use self::primaries::ask_other_primaries;
-use crate::dispatch::{Executor, MigrateResult, Task, finish_migrate};
+use crate::dispatch::{MigrateResult, finish_migrate};
 use crate::server::Server;
-use crate::server::command::{CommandError, CommandResult, Completion, Stop};
+use crate::server::command::{CommandError, CommandResult, Completion};
 use crate::session::Message;
 
 /// A cached connection is closed after it has been idle for this long.
@@ -155,42 +154,17 @@ fn spawn_thread(caches: [Arc<ConnectionCache>; 2]) -> io::Result<UnboundedSender
     Ok(sender)
 }
 
-/// Runs `f` on a worker, retrying for as long as it stops. Returns `None` if the
-/// server is shutting down.
-async fn run_on_worker<R: Send + 'static>(
-    server: &Server,
-    worker: usize,
-    mut f: impl FnMut(&mut Executor) -> Result<R, Stop> + Send + 'static,
-) -> Option<R> {
-    let (done, receiver) = oneshot::channel();
-    let mut done = Some(done);
-    let task = Task::new(move |executor| {
-        let result = f(executor)?;
-        // The caller may have been cancelled.
-        let _ = done.take().map(|done| done.send(result));
-        Ok(())
-    });
-    server.post(worker, Message::from(task));
-    receiver.await.ok()
-}
-
 /// Sends a batch of keys, which the caller has locked. `completion` replies to the client when
 /// the transfer has succeeded or failed.
-pub fn migrate_keys(server: &Server, worker: usize, batch: MigrateBatch, completion: Completion) {
-    let mut parts = Some((batch, completion));
-    // The job needs an `Arc<Server>`, which only an executor can provide here.
-    let task = Task::new(move |executor| {
-        if let Some((batch, completion)) = parts.take() {
-            let server = Arc::clone(&executor.server);
-            let connections = Migration::of(&server).connections.clone();
-            let job =
-                MigrateJob { server: server.clone(), worker, batch, completion: Some(completion) };
-            // If the thread is not running, dropping the job reports the failure.
-            let _ = Migration::of(&server).spawn(job.run(connections));
-        }
-        Ok(())
-    });
-    server.post(worker, Message::from(task));
+pub fn migrate_keys(
+    server: &Arc<Server>,
+    worker: usize,
+    batch: MigrateBatch,
+    completion: Completion,
+) {
+    let job = MigrateJob { server: server.clone(), worker, batch, completion: Some(completion) };
+    // If the thread is not running, dropping the job reports the failure.
+    let _ = Migration::of(server).spawn(job.run(Migration::of(server).connections.clone()));
 }
 
 /// The transfer of one batch. If it is dropped unfinished, it reports a connection error.

@@ -19,12 +19,11 @@ use tsubame_storage::keyspace::key_slot;
 use tsubame_storage::oplog::PendingWrites;
 use tsubame_transport::tls::TlsContext;
 
-use crate::dispatch::{Executor, Task, drop_slots, repeat_slot_drops};
+use crate::dispatch::{Executor, drop_slots, on_worker, repeat_slot_drops, under_barrier};
 use crate::replication::{become_primary, become_replica};
 use crate::server::command::Stop;
 use crate::server::replication::{LinkState, NO_PRIMARY_HOST};
 use crate::server::{PauseKind, PausePurpose, Server, Watchdog};
-use crate::session::Message;
 
 /// An error that prevents a cluster node from starting.
 #[derive(Debug, thiserror::Error)]
@@ -212,13 +211,6 @@ pub(super) struct Host {
     auth_policy: PolicyWatch,
 }
 
-impl Host {
-    /// Posts a task that runs `f` on a worker under the global barrier.
-    fn run_under_barrier(&self, f: impl Fn(&mut Executor) + Send + 'static) {
-        self.server.post(0, Message::from(Task::new(move |executor| executor.with_barrier(&f))));
-    }
-}
-
 impl BusHost for Host {
     fn settings(&self) -> ClusterSettings {
         settings(&self.server.config)
@@ -283,7 +275,7 @@ impl BusHost for Host {
     }
 
     fn role_changed(&self) {
-        self.run_under_barrier(|executor| {
+        under_barrier(&self.server, |executor| {
             apply_cluster_role(&executor.server, &mut executor.effects.log)
         });
     }
@@ -304,8 +296,7 @@ impl BusHost for Host {
             }
             Ok(())
         };
-        let task = Task::new(move |executor| executor.with_barrier(hold).flatten());
-        self.server.post(0, Message::from(task));
+        on_worker(&self.server, move |executor| executor.with_barrier(hold).flatten());
     }
 
     fn accept_rpc(&self, stream: RpcStream) {
@@ -316,7 +307,7 @@ impl BusHost for Host {
 
     fn resume_writes(&self) {
         // Use a task, so that this runs after a `pause_writes` task that may still be queued.
-        self.run_under_barrier(|executor| {
+        under_barrier(&self.server, |executor| {
             executor.server.end_pause(PausePurpose::Failover);
         });
     }

@@ -13,9 +13,9 @@ use tsubame_consensus::{
 };
 
 use super::cluster::{Host, apply_cluster_role};
-use crate::dispatch::{Executor, STACK_BYTES};
+use crate::dispatch::{Executor, STACK_BYTES, under_barrier};
 use crate::persistence::{Persistence, reconcile_slots_with_keys};
-use crate::replication::{run_exclusive_async, start_backlog};
+use crate::replication::start_backlog;
 use crate::server::Server;
 use crate::server::replication::ReplicaState;
 use crate::session::Message;
@@ -139,7 +139,7 @@ impl tsubame_consensus::Host for Host {
                 consensus.apply(&mut UnderBarrier(executor));
             }
         };
-        Box::pin(async move { _ = run_exclusive_async(&self.server, apply).await })
+        Box::pin(async move { _ = under_barrier(&self.server, apply).await })
     }
 }
 

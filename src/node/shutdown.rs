@@ -21,13 +21,12 @@ use tsubame_cluster::NodeId;
 use tsubame_cluster::state::Cluster;
 use tsubame_config::ShutdownFlags;
 
-use crate::dispatch::Task;
+use crate::dispatch::under_barrier;
 use crate::persistence::Persistence;
 use crate::persistence::save::{has_complete_data, remove_unfinished_save, save_on_shutdown};
 use crate::process;
 use crate::server::replication::{Replica, ReplicaState};
 use crate::server::{PauseKind, PausePurpose, Server};
-use crate::session::Message;
 
 /// How long the primary of a replication group waits for its successor, which may be stopping too.
 /// If it is not, an election follows the exit.
@@ -166,9 +165,7 @@ pub fn shut_down(
     drop(pending);
     server.pause.set(PausePurpose::Shutdown, PauseKind::Write);
     // Once the barrier is acquired, all writes that started before the pause have finished.
-    let task =
-        Task::new(|executor| executor.with_barrier(|executor| await_replicas(&executor.server)));
-    server.post(0, Message::from(task));
+    under_barrier(server, |executor| await_replicas(&executor.server));
     ShutdownStatus::Pending
 }
 

@@ -9,7 +9,6 @@ use std::io::{self, Read, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::channel;
 use std::time::Duration;
 
 use parking_lot::MutexGuard;
@@ -19,11 +18,9 @@ use tsubame_config::DisklessLoad;
 use tsubame_scripting::functions::Registry;
 
 use super::aof;
-use super::load::{
-    self, LoadError, LoadMode, LoadOptions, LoadStats, RdbInfo, StagedLoad, run_exclusive,
-};
+use super::load::{self, LoadError, LoadMode, LoadOptions, LoadStats, RdbInfo, StagedLoad};
 use super::save::{IncrementalFsyncFile, SaveKind};
-use crate::dispatch::Executor;
+use crate::dispatch::{Executor, under_barrier};
 use crate::persistence::Persistence;
 use crate::persistence::aof::rewrite::start_rewrite;
 use crate::persistence::load::{end_loading, start_loading};
@@ -116,12 +113,10 @@ impl<'a> FullSync<'a> {
     }
 
     fn is_data_set_empty(self) -> Result<bool, LoadError> {
-        let (sender, has_keys) = channel();
-        run_exclusive(self.server, move |executor| {
-            let _ = sender.send(executor.keyspace(0).total_len() > 0);
-        })?;
+        let keys = under_barrier(self.server, |executor| executor.keyspace(0).total_len());
+        let keys = keys.wait(self.server).ok_or(LoadError::ShuttingDown)?;
         let has_functions = self.server.scripting.functions.get().function_count() > 0;
-        Ok(!has_keys.recv().unwrap_or(true) && !has_functions)
+        Ok(keys == 0 && !has_functions)
     }
 
     /// Writes the whole snapshot to a temporary file, verifying it as it arrives.
@@ -196,7 +191,7 @@ impl<'a> FullSync<'a> {
         aof::rewrite::stop_appending(server);
         drop(files);
         // The worker queues the old tables for freeing only after it has reported the flush.
-        run_exclusive(server, |_| {})?;
+        under_barrier(server, |_| {}).wait(server).ok_or(LoadError::ShuttingDown)?;
         self.poll(|| (server.memory.lazy_free.pending() == 0).then_some(()))?;
         // The allocator would keep the pages for seconds, in arenas that the load may not use.
         allocator::purge();

@@ -4,15 +4,14 @@ use std::sync::Arc;
 
 use tsubame_cluster::SLOTS;
 
-use crate::dispatch::{Executor, Task, drop_slots, repeat_slot_drops};
+use crate::dispatch::{Executor, drop_slots, on_worker, repeat_slot_drops};
 use crate::server::Server;
-use crate::session::Message;
 
 /// After loading, reconciles slot ownership with the loaded keys on a worker, and then calls
 /// `on_done`.
 pub fn reconcile_slots(server: &Server, on_done: impl FnOnce(&Arc<Server>) + Send + 'static) {
     let mut on_done = Some(on_done);
-    let task = Task::new(move |executor| {
+    on_worker(server, move |executor| {
         if executor.server.is_cluster {
             executor.with_barrier(reconcile_slots_with_keys)?;
         }
@@ -21,7 +20,6 @@ pub fn reconcile_slots(server: &Server, on_done: impl FnOnce(&Arc<Server>) + Sen
         }
         Ok(())
     });
-    server.post(0, Message::from(task));
 }
 
 /// Reconciles slot ownership with the existing keys, and drops the keys of foreign slots. All

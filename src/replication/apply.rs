@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use tsubame_acl::Account;
 use tsubame_base::protocol::{
@@ -189,25 +189,6 @@ impl BatchSplitter {
         }
         Ok(true)
     }
-}
-
-/// Runs `f` on worker 0 under the global barrier. Returns `None` if the server is shutting down.
-pub(crate) async fn run_exclusive_async<R: Send + 'static>(
-    server: &Server,
-    f: impl FnOnce(&mut Executor) -> R + Send + 'static,
-) -> Option<R> {
-    let (done, receiver) = oneshot::channel();
-    let mut pending = Some((f, done));
-    let task = Task::new(move |executor| {
-        executor.with_barrier(|executor| {
-            if let Some((f, done)) = pending.take() {
-                // The caller may have been cancelled.
-                let _ = done.send(f(executor));
-            }
-        })
-    });
-    server.post(0, Message::from(task));
-    receiver.await.ok()
 }
 
 /// The queue of batches between the link task and the worker that applies them.

@@ -18,10 +18,10 @@ use tsubame_storage::oplog::Reader;
 use tsubame_storage::rdb::Format;
 use tsubame_transport::stream::Stream;
 
-use super::apply::run_exclusive_async;
 use super::direct_feed::{DirectFeed, FeedClosed, FeedRegistration};
 use super::snapshots::{SnapshotKind, SnapshotScheduler, StartedSnapshot};
 use super::transfer::{TransferError, TransferReader};
+use crate::dispatch::under_barrier;
 use crate::persistence::save::rdb_encoder;
 use crate::persistence::{Persistence, aof_lag_bytes};
 use crate::replication::become_primary;
@@ -352,7 +352,7 @@ impl ReplicaFeed {
     /// Returns a cursor at the current end of the log.
     async fn open_log_cursor(&self, notify: &Arc<Notify>) -> io::Result<LogCursor> {
         let notify = notify.clone();
-        let cursor = run_exclusive_async(&self.server, move |executor| {
+        let cursor = under_barrier(&self.server, move |executor| {
             let server = executor.server.clone();
             let (id, offset, _) = start_backlog(&server, &mut executor.effects.log);
             server
@@ -368,7 +368,7 @@ impl ReplicaFeed {
 
     /// Handles PSYNC FAILOVER: promotes this server if `id` matches its history.
     async fn accept_failover(&self, id: Vec<u8>) -> io::Result<()> {
-        let is_primary = run_exclusive_async(&self.server, move |executor| {
+        let is_primary = under_barrier(&self.server, move |executor| {
             let server = executor.server.clone();
             let is_same_history =
                 server.replication.history().covers(&id, server.engine.oplog.end());

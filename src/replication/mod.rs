@@ -24,7 +24,6 @@ mod service;
 mod snapshots;
 mod transfer;
 
-pub(crate) use apply::run_exclusive_async;
 pub use direct_feed::{DirectFeeds, publish_log};
 pub use failover::{FailoverError, abort_failover, start_failover};
 pub use primary_link::connect;

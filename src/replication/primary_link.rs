@@ -14,9 +14,9 @@ use tsubame_config::{UnsupportedCommand, VALKEY_VERSION};
 use tsubame_storage::oplog::write_command;
 use tsubame_transport::stream::Stream;
 
-use super::apply::{Applier, run_exclusive_async};
+use super::apply::Applier;
 use super::backoff;
-use crate::dispatch::Executor;
+use crate::dispatch::{Executor, under_barrier};
 use crate::persistence::Persistence;
 use crate::persistence::full_sync::FullSync;
 use crate::persistence::load::{LoadError, LogPosition, RdbInfo};
@@ -124,7 +124,7 @@ pub(super) async fn run(server: Arc<Server>, generation: u64, host: String, port
         };
         if server.replication.is_handing_over() && !retries_failover {
             tracing::warn!("FAILOVER aborted: could not promote the target replica: {error}");
-            run_exclusive_async(&server, |executor| {
+            under_barrier(&server, |executor| {
                 abort_failover(
                     &executor.server,
                     &mut executor.effects.log,

@@ -14,11 +14,10 @@ use tsubame_base::sys::{monotonic_ms, unix_ms};
 use tsubame_config::ClientClass;
 use tsubame_storage::oplog::write_command;
 
-use super::apply::run_exclusive_async;
 use super::failover::FailoverDecision;
 use super::snapshots::SnapshotScheduler;
 use super::{feed, primary_link};
-use crate::dispatch::Executor;
+use crate::dispatch::under_barrier;
 use crate::persistence::{Persistence, snapshot_size_estimate, spill_area};
 use crate::replication::abort_failover;
 use crate::replication::failover::{fail_over_to, failover_decision};
@@ -282,24 +281,20 @@ impl ReplicationService {
             FailoverDecision::Wait => {}
             FailoverDecision::Ready(address) => self.fail_over_to(address, true),
             FailoverDecision::Forced(address) => self.fail_over_to(address, false),
-            FailoverDecision::TimedOut => self.spawn_exclusive(|executor| {
-                let reason = "Replica never caught up before timeout";
-                // The failover may already have been aborted.
-                let _ = abort_failover(&executor.server, &mut executor.effects.log, reason);
-            }),
+            FailoverDecision::TimedOut => {
+                under_barrier(&self.server, |executor| {
+                    let reason = "Replica never caught up before timeout";
+                    // The failover may already have been aborted.
+                    let _ = abort_failover(&executor.server, &mut executor.effects.log, reason);
+                });
+            }
         }
     }
 
     fn fail_over_to(&self, address: (String, u16), is_synced: bool) {
-        self.spawn_exclusive(move |executor| {
+        under_barrier(&self.server, move |executor| {
             fail_over_to(&executor.server, &mut executor.effects.log, address, is_synced);
         });
-    }
-
-    /// Schedules `f` to run under the global barrier, without waiting for it.
-    fn spawn_exclusive(&self, f: impl FnOnce(&mut Executor) + Send + 'static) {
-        let server = self.server.clone();
-        tokio::spawn(async move { run_exclusive_async(&server, f).await });
     }
 
     /// Sends a PING to the replicas every `repl-ping-replica-period`.
@@ -336,7 +331,7 @@ impl ReplicationService {
             ttl_ms > 0 && now_ms.saturating_sub(self.no_replicas_since_ms) > ttl_ms;
         if is_backlog_expired && replication.keeps_backlog() {
             self.no_replicas_since_ms = now_ms;
-            self.spawn_exclusive(|executor| {
+            under_barrier(&self.server, |executor| {
                 free_backlog(&executor.server, &mut executor.effects.log)
             });
         }

@@ -4,7 +4,6 @@
 //! written by a thread of its own into a [`Transfer`].
 
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::channel;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -18,8 +17,7 @@ use tsubame_storage::rdb::{Encoder, Format, Unsupported};
 
 use super::backoff::SyncFailures;
 use super::transfer::{Transfer, TransferReader};
-use crate::dispatch::Executor;
-use crate::persistence::load::run_exclusive;
+use crate::dispatch::{Executor, under_barrier};
 use crate::persistence::snapshot::{self, SnapshotError, SnapshotOptions};
 use crate::replication::role::start_backlog;
 use crate::server::Server;
@@ -206,17 +204,14 @@ fn choose_format(server: &Server, formats: RdbFormats) -> Result<Format, Snapsho
     if formats.with_field_ttls == Some(formats.default) {
         return Ok(formats.default);
     }
-    let (sender, receiver) = channel();
-    let checked = run_exclusive(server, move |executor| {
+    let checked = under_barrier(server, move |executor| {
         let server = executor.server.clone();
         let shards = &server.engine.store.shards;
-        let has_field_ttls = (0..shards.count()).any(|shard| {
+        (0..shards.count()).any(|shard| {
             shards.data_mut(&mut executor.held, shard).dbs().values().any(Db::has_field_ttls)
-        });
-        // The receiver is gone only if the server is stopping.
-        let _ = sender.send(has_field_ttls);
+        })
     });
-    match checked.ok().and_then(|()| receiver.recv().ok()) {
+    match checked.wait(server) {
         Some(true) => Ok(formats.with_field_ttls.ok_or(Unsupported)?),
         Some(false) => Ok(formats.default),
         None => Err(SnapshotError::Cancelled),

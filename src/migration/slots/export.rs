@@ -28,7 +28,7 @@ use tsubame_transport::stream::Stream;
 use super::filter::{FilterError, SlotFilter};
 use super::handover::{self, Handover};
 use super::syncslots_command;
-use crate::migration::run_on_worker;
+use crate::dispatch::on_worker;
 use crate::persistence::snapshot::slots::{BatchEvent, QUEUE_BYTES, SlotBatch, SnapshotPoints};
 use crate::replication::connect;
 use crate::server::slot_migrations::{MigrationState, SlotMigration};
@@ -146,7 +146,7 @@ pub(super) async fn run(server: Arc<Server>, job: Arc<SlotMigration>) {
         }
     }
     // Turns the log off if the export was its only reader.
-    run_on_worker(&server, 0, |executor| {
+    on_worker(&server, |executor| {
         executor.with_barrier(|executor| {
             executor.server.clone().update_log_state(&mut executor.effects.log)
         })
@@ -393,7 +393,7 @@ impl Export {
     /// Enables the operation log and returns a reader at its end.
     async fn open_log_reader(&self, log_notify: &Arc<Notify>) -> Result<Reader, ExportError> {
         let log_notify = log_notify.clone();
-        let reader = run_on_worker(&self.server, 0, move |executor| {
+        let reader = on_worker(&self.server, move |executor| {
             let log_notify = log_notify.clone();
             executor.with_barrier(|executor| {
                 let server = executor.server.clone();
@@ -571,7 +571,7 @@ impl Export {
         self.has_paused_writes = true;
         self.server.pause.acquire(PausePurpose::SlotMigration, PauseKind::Write);
         // Acquiring the barrier waits for the writes that were already running.
-        let end = run_on_worker(&self.server, 0, |executor| {
+        let end = on_worker(&self.server, |executor| {
             executor.with_barrier(|executor| executor.server.engine.oplog.end())
         });
         let end = end.await.ok_or(ExportError::ShuttingDown)?;
@@ -584,7 +584,7 @@ impl Export {
     /// moved, because the promoted replica would serve them too.
     async fn grant(&self) -> Result<(), ExportError> {
         let job = self.job.clone();
-        let granted = run_on_worker(&self.server, 0, move |executor| {
+        let granted = on_worker(&self.server, move |executor| {
             executor.with_barrier(|executor| {
                 let server = &executor.server;
                 let is_failing_over =

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tsubame_base::shard::WakeSet;
 use tsubame_consensus::{ConsensusError, Fence};
 
-use crate::replication::run_exclusive_async;
+use crate::dispatch::under_barrier;
 use crate::server::slot_migrations::SlotMigration;
 use crate::server::{PauseKind, PausePurpose, Server};
 
@@ -45,7 +45,7 @@ impl Handover {
         server.pause.acquire(PausePurpose::SlotMigration, PauseKind::Write);
         let _pause = WritePause(server.clone());
         // Waits for the writes that are already running.
-        run_exclusive_async(server, |_| {}).await.ok_or(ConsensusError::NotPrimary)?;
+        under_barrier(server, |_| {}).await.ok_or(ConsensusError::NotPrimary)?;
         Ok(Some(Self { fence: consensus.fence(job.name, term, time_limit(server)).await?, _pause }))
     }
 }

@@ -23,8 +23,9 @@ use tsubame_transport::stream::Stream;
 use super::handover::{self, Handover};
 use super::replicas::{ReplicaAckTimeout, ReplicaWait};
 use super::syncslots_command;
-use crate::dispatch::{Executor, ReplayBatch, ReplayCommand, ReplayTaskResult, drop_slots};
-use crate::migration::run_on_worker;
+use crate::dispatch::{
+    Executor, ReplayBatch, ReplayCommand, ReplayTaskResult, drop_slots, on_worker,
+};
 use crate::persistence::{is_aof_behind, reply_release_offset};
 use crate::server::command::{Flags, Stop};
 use crate::server::slot_migrations::{
@@ -178,7 +179,7 @@ fn mark_for_deletion(server: &Server, job: &SlotMigration) {
 async fn clean_up(server: &Arc<Server>, job: &SlotMigration, message: &str) {
     delete_pending_slots(server, job).await;
     let (name, message) = (job.name, message.to_owned());
-    _ = run_on_worker(server, 0, move |executor| {
+    _ = on_worker(server, move |executor| {
         executor.with_barrier(|executor| {
             propagate_finish(&mut executor.effects.log, &name, MigrationState::Failed, &message)
         })
@@ -397,7 +398,7 @@ impl Import {
         }
         mark_for_deletion(&self.server, &job);
         delete_pending_slots(&self.server, &job).await;
-        let prepared = run_on_worker(&self.server, 0, move |executor| {
+        let prepared = on_worker(&self.server, move |executor| {
             executor.with_barrier(|executor| {
                 // The slots are still pending deletion if this node was briefly a replica.
                 if job
@@ -508,7 +509,7 @@ impl Import {
         let (mut client, job) = (self.client.take(), self.job.clone());
         let (mut next, bytes) = (first, commands.bytes().len() as u64);
         // Role changes require the barrier, so the role is stable while this runs.
-        let done = run_on_worker(&self.server, 0, move |executor| {
+        let done = on_worker(&self.server, move |executor| {
             let server = executor.server.clone();
             if server.replication.is_replica() {
                 return Ok(Err(ImportError::Demoted));
@@ -622,7 +623,7 @@ impl Import {
         }
         self.server.memory.accounting.correct();
         let job = self.job.clone();
-        let checked = run_on_worker(&self.server, 0, move |executor| check_room(executor, &job, 0));
+        let checked = on_worker(&self.server, move |executor| check_room(executor, &job, 0));
         checked.await.ok_or(ImportError::ShuttingDown)?
     }
 
@@ -642,7 +643,7 @@ impl Import {
         }
         handover.fence.wait_for_import().await;
         let job = self.job.clone();
-        let finished = run_on_worker(&self.server, 0, move |executor| {
+        let finished = on_worker(&self.server, move |executor| {
             executor.with_barrier(|executor| {
                 let map = executor.server.cluster.as_ref().map(|cluster| cluster.map());
                 if !map.is_some_and(|map| job.slots().all(|slot| map.is_owned_by_my_shard(slot))) {
@@ -660,7 +661,7 @@ impl Import {
         let job = self.job.clone();
         let timeout_ms = self.server.config.cluster_manual_failover_timeout.get().max(0) as u64;
         let deadline = self.granted_at.map(|at| at + Duration::from_millis(timeout_ms / 2));
-        let claimed = run_on_worker(&self.server, 0, move |executor| {
+        let claimed = on_worker(&self.server, move |executor| {
             // An unsuccessful manual failover may have delayed this node.
             if deadline.is_some_and(|deadline| Instant::now() > deadline) {
                 return Ok(Err(ImportError::GrantExpired));

@@ -21,27 +21,20 @@ use tsubame_acl::Account;
 use tsubame_transport::socket::Socket;
 
 pub use self::request::request_export;
-use crate::dispatch::Task;
 use crate::migration::Migration;
 use crate::server::Server;
 use crate::server::slot_migrations::{MigrationState, SlotMigration};
-use crate::session::{ClientInfo, Message};
+use crate::session::ClientInfo;
 
 const NO_THREAD: &str = "The migration thread is not running";
 
 /// Starts to export slots.
-pub fn start_slot_export(server: &Server, job: SlotMigration) {
+pub fn start_slot_export(server: &Arc<Server>, job: SlotMigration) {
     let job = Arc::new(job);
     server.register_slot_migration(job.clone());
-    // The export needs an `Arc<Server>`, which only an executor can provide here.
-    let task = Task::new(move |executor| {
-        let server: &Arc<Server> = &executor.server;
-        if !Migration::of(server).spawn(export::run(server.clone(), job.clone())) {
-            job.finish(MigrationState::Failed, NO_THREAD.to_owned());
-        }
-        Ok(())
-    });
-    server.post(0, Message::from(task));
+    if !Migration::of(server).spawn(export::run(server.clone(), job.clone())) {
+        job.finish(MigrationState::Failed, NO_THREAD.to_owned());
+    }
 }
 
 /// Starts to import slots from the source that is connected on `socket`.

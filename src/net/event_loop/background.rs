@@ -10,7 +10,7 @@ use crate::dispatch::{Task, TaskProgress};
 const CLIENT_TIME_FACTOR: u64 = 4;
 
 /// The background tasks of a worker, run in round-robin order.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct BackgroundTasks {
     tasks: Vec<Task>,
     /// The index of the task that runs next.

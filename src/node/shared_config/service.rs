@@ -10,8 +10,7 @@ use tsubame_consensus::{Consensus, Section, SharedConfig};
 use super::functions::SharedFunctions;
 use super::settings::SharedSettings;
 use super::users::SharedUsers;
-use crate::dispatch::Executor;
-use crate::replication::run_exclusive_async;
+use crate::dispatch::{Executor, under_barrier};
 use crate::server::Server;
 
 /// The bounds of the interval between comparisons, which doubles after each. They repeat because a
@@ -100,7 +99,7 @@ impl Reconciler {
         } else if !desired.is_in_effect(&self.server) && self.may_apply(shared).await {
             *self.queued.lock() = Some(desired.clone());
             let this = self.clone();
-            let applied = run_exclusive_async(&self.server, move |executor| this.apply(executor));
+            let applied = under_barrier(&self.server, move |executor| this.apply(executor));
             _ = timeout(BARRIER_TIMEOUT, applied).await;
         }
         desired.is_in_effect(&self.server) && desired.is_complete()

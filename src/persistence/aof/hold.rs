@@ -7,7 +7,7 @@
 use tsubame_base::shard::WakeSet;
 use tsubame_config::AppendFsync;
 
-use crate::dispatch::{Executor, Task};
+use crate::dispatch::{Executor, on_worker};
 use crate::persistence::Persistence;
 use crate::server::{PauseKind, PausePurpose, Server};
 use crate::session::Message;
@@ -31,7 +31,7 @@ pub(super) fn update(server: &Server) {
     if must_hold {
         server.pause.acquire(PausePurpose::AofSwitch, PauseKind::Write);
     }
-    let task = Task::new(move |executor| {
+    on_worker(server, move |executor| {
         executor.with_barrier(apply)?;
         if must_hold {
             executor.server.pause.release(PausePurpose::AofSwitch);
@@ -39,7 +39,6 @@ pub(super) fn update(server: &Server) {
         }
         Ok(())
     });
-    server.post(0, Message::from(task));
 }
 
 /// Starts or stops holding replies, and enables or disables the log to match. The caller holds the

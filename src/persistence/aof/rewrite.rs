@@ -27,9 +27,8 @@ use super::hold;
 use super::syncer::{AofSyncer, NewBase, SyncState, SyncerRequest};
 use super::writer::AofWriter;
 use super::{Aof, Waker};
-use crate::dispatch::Executor;
+use crate::dispatch::{Executor, under_barrier};
 use crate::persistence::Persistence;
-use crate::persistence::load::run_exclusive;
 use crate::persistence::save::{IncrementalFsyncFile, has_complete_data, rdb_encoder};
 use crate::persistence::snapshot::{
     self, SnapshotError, SnapshotHandle, SnapshotPermit, SnapshotPointHook,
@@ -457,8 +456,7 @@ pub(in crate::persistence) fn stop_appending(server: &Arc<Server>) {
         return;
     }
     hold::update(server);
-    // This fails only during shutdown.
-    let _ = run_exclusive(server, hold::apply);
+    under_barrier(server, hold::apply).wait(server);
 }
 
 /// Starts a new AOF because the data set was replaced without passing through the log.

@@ -4,7 +4,6 @@ use std::fs::{self, File};
 use std::io::{self, Seek};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::mpsc::channel;
 
 use tsubame_base::shard::WakeSet;
 use tsubame_storage::aof::manifest::{Manifest, ManifestEntry};
@@ -12,9 +11,10 @@ use tsubame_storage::aof::manifest::{Manifest, ManifestEntry};
 use super::files::{AofLocation, open_locked};
 use super::load::{AofError, AofFiles, find};
 use super::rewrite;
+use crate::dispatch::under_barrier;
 use crate::persistence::checkpoint::UsableCheckpoint;
 use crate::persistence::load::{
-    LoadMode, LoadOptions, LogPosition, load_without_status, run_exclusive,
+    LoadError, LoadMode, LoadOptions, LogPosition, load_without_status,
 };
 use crate::persistence::load::{end_loading, start_loading};
 use crate::persistence::{Persistence, reconcile_slots};
@@ -80,10 +80,10 @@ fn load_files_or_checkpoint(
 /// Resumes the operation log at the position that the AOF records, if any.
 fn resume_log(server: &Server, log: LogPosition) -> Result<(), AofError> {
     let LogPosition { id: Some(id), offset: Some(offset), db } = log else { return Ok(()) };
-    let resumed = run_exclusive(server, move |executor| {
+    let resumed = under_barrier(server, move |executor| {
         executor.server.clone().resume_log(&mut executor.effects.log, id, offset, db);
     });
-    resumed.map_err(AofError::ShuttingDown)
+    resumed.wait(server).ok_or(AofError::ShuttingDown(LoadError::ShuttingDown))
 }
 
 /// Continues appending to the last incremental file. This needs no disk space, so a server with a
@@ -214,22 +214,11 @@ fn start_appending(
         .map(|metadata| metadata.len())
         .sum();
     Persistence::of(server).aof.set_closed_files_bytes(total_bytes - len);
-    let (sender, result) = channel();
-    let server_clone = server.clone();
-    let barrier_result = run_exclusive(server, move |executor| {
-        // The result is received below.
-        let _ = sender.send(rewrite::start_appending(
-            executor,
-            &server_clone,
-            location,
-            manifest,
-            file,
-            len,
-            None,
-        ));
+    let started = under_barrier(server, move |executor| {
+        let server = Arc::clone(&executor.server);
+        rewrite::start_appending(executor, &server, location, manifest, file, len, None)
     });
-    barrier_result.map_err(io::Error::other)?;
-    result.recv().map_err(io::Error::other)?
+    started.wait(server).ok_or_else(|| io::Error::other(LoadError::ShuttingDown))?
 }
 
 /// DEBUG LOADAOF failed. The cause is in the server log.

@@ -19,8 +19,9 @@ use tsubame_types::Limits;
 use super::batch::{Batch, DecoderPool, LoadContext};
 use super::{
     LoadError, LoadMode, LoadOptions, LoadStats, LogPosition, RdbInfo, StagedLoad, receive,
-    replace_all, run_exclusive,
+    replace_all,
 };
+use crate::dispatch::under_barrier;
 use crate::persistence::Persistence;
 use crate::persistence::checkpoint::STUBS_AUX_FIELD;
 use crate::persistence::snapshot::LOST_SLOTS_AUX_FIELD;
@@ -213,9 +214,9 @@ impl<'a> Loader<'a> {
         };
         let current = scripting.functions.get();
         let library = current.with_source(engine, code, LIBRARY_LOAD_TIMEOUT, overwrite)?;
-        run_exclusive(self.server, move |executor| {
-            executor.server.scripting.functions.replace(library);
-        })
+        let replaced =
+            under_barrier(self.server, |it| it.server.scripting.functions.replace(library));
+        replaced.wait(self.server).map(drop).ok_or(LoadError::ShuttingDown)
     }
 
     /// Resumes the operation log at the snapshot's replication position, if it has one.
@@ -224,9 +225,10 @@ impl<'a> Loader<'a> {
             return Ok(());
         };
         self.context.propagates_expired.store(true, Ordering::Relaxed);
-        run_exclusive(self.server, move |executor| {
+        let resumed = under_barrier(self.server, move |executor| {
             executor.server.clone().resume_log(&mut executor.effects.log, id, offset, db);
-        })
+        });
+        resumed.wait(self.server).ok_or(LoadError::ShuttingDown)
     }
 
     fn add(&mut self, record: Record, decoders: &mut DecoderPool<'_, '_>) -> Result<(), LoadError> {

@@ -10,7 +10,7 @@ mod status;
 
 use std::io::Read;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
 use tsubame_base::protocol::parse_u64;
@@ -26,13 +26,12 @@ use self::batch::DecoderPool;
 use self::loader::Loader;
 pub use self::status::{LoadProgress, LoadStatus};
 pub(super) use self::status::{end_loading, start_loading};
-use crate::dispatch::{Executor, Task};
+use crate::dispatch::{Executor, under_barrier};
 use crate::persistence::Persistence;
 use crate::persistence::save::accepts_newer_rdb;
 use crate::server::Server;
 use crate::server::replication::ReplId;
 use crate::server::slot_migrations::SlotRanges;
-use crate::session::Message;
 
 /// How often a waiting thread checks for shutdown.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -304,8 +303,7 @@ pub(super) fn replace_all(
     libraries: Registry,
     on_activate: impl FnOnce(&mut Executor) + Send + 'static,
 ) -> Result<(), LoadError> {
-    let (sender, is_wanted) = channel();
-    run_exclusive(server, move |executor| {
+    let activated = under_barrier(server, move |executor| {
         let server = executor.server.clone();
         let is_wanted = link.is_none_or(|link| server.replication.is_current(link));
         let (held, effects) = (&mut executor.held, &mut executor.effects);
@@ -318,28 +316,9 @@ pub(super) fn replace_all(
         } else {
             ks.discard_staged();
         }
-        let _ = sender.send(is_wanted);
-    })?;
-    if is_wanted.recv().unwrap_or(false) { Ok(()) } else { Err(LoadError::Cancelled) }
-}
-
-/// Runs `f` on worker 0 under the global barrier and waits for it to finish.
-pub(crate) fn run_exclusive(
-    server: &Server,
-    f: impl FnOnce(&mut Executor) + Send + 'static,
-) -> Result<(), LoadError> {
-    let (done, result) = channel();
-    let mut f = Some(f);
-    let task = Task::new(move |executor| {
-        executor.with_barrier(|executor| {
-            let f = f.take().expect("the closure runs once");
-            f(executor);
-            // The caller stops waiting on shutdown.
-            let _ = done.send(());
-        })
+        if is_wanted { Ok(()) } else { Err(LoadError::Cancelled) }
     });
-    server.post(0, Message::from(task));
-    receive(server, &result)
+    activated.wait(server).ok_or(LoadError::ShuttingDown)?
 }
 
 /// Waits for a message from a worker. Fails if the server is shutting down.

@@ -41,7 +41,7 @@ use self::limit::{CopyLimit, STALL_TIMEOUT};
 use self::spool::Spool;
 use self::stream::{Sequencer, SnapshotWriter};
 use self::walker::Walker;
-use crate::dispatch::{Executor, Task};
+use crate::dispatch::{Executor, Task, under_barrier};
 use crate::persistence::{Persistence, spill_area};
 use crate::server::Server;
 use crate::server::slot_migrations::SlotMigration;
@@ -172,7 +172,8 @@ pub(crate) fn take_with_permit(
         shared: shared.clone(),
         sender,
     };
-    let point = request_snapshot_point(server, copier, at_snapshot_point)?;
+    let point = under_barrier(server, |it| create_snapshot_point(it, copier, at_snapshot_point));
+    let point = point.wait(server).ok_or(SnapshotError::Cancelled)??;
     let scratch = server.memory.accounting.scratch_thread(&shared.temporary);
     let out = &mut UntrackedWriter { out, scratch: &scratch };
     let spool = Spool::new(spill_area(server), MEMORY_BYTES_MAX, &shared);
@@ -232,31 +233,6 @@ fn wait_for_walkers(server: &Server, shared: &SharedState, fragments: &Receiver<
     {
         while let Some((large, mut value)) = shared.large_values.take_first_owned() {
             large.finish(&mut *value);
-        }
-    }
-}
-
-/// Asks worker 0 to create the snapshot point, and waits for it.
-fn request_snapshot_point(
-    server: &Server,
-    copier: Copier,
-    at_snapshot_point: SnapshotPointHook,
-) -> Result<SnapshotPoint, SnapshotError> {
-    let (sender, receiver) = channel();
-    let mut parts = Some((copier, at_snapshot_point));
-    let task = Task::new(move |executor| {
-        executor.with_barrier(|executor| {
-            let (copier, at_snapshot_point) = parts.take().expect("the closure runs once");
-            // The receiver is gone during shutdown.
-            let _ = sender.send(create_snapshot_point(executor, copier, at_snapshot_point));
-        })
-    });
-    server.post(0, Message::from(task));
-    loop {
-        match receiver.recv_timeout(POLL_INTERVAL) {
-            Ok(point) => return point,
-            Err(_) if server.is_stopping() => return Err(SnapshotError::Cancelled),
-            Err(_) => {}
         }
     }
 }

@@ -13,7 +13,7 @@ use super::hello::is_valid_client_name;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, PendingReply, Run,
 };
-use crate::dispatch::complete_when_quiescent;
+use crate::dispatch::under_barrier;
 use crate::server::{PauseKind, ReplyMode, describe_client};
 use crate::session::{ClientFlags, Message};
 use tsubame_base::protocol::{Args, escape_arg, parse_i64};
@@ -598,7 +598,8 @@ fn pause(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if cx.can_block {
         PendingReply::start_or_poll(&mut cx.client.pending_reply, cx.worker, |completion| {
             server.pause.start_client_pause(kind, until_ms, now_ms);
-            complete_when_quiescent(server, completion);
+            // The barrier waits for all commands that started before the pause.
+            under_barrier(server, |executor| completion.complete(&executor.server, Ok(())));
             Ok(())
         })?;
     } else {
