@@ -5,10 +5,13 @@ use tsubame_storage::keyspace::{ExpiryPolicy, KeyHint, KeyId, Keyspace};
 use tsubame_storage::oplog::ChangeScope;
 use tsubame_storage::stats::CommandStats;
 
-use super::command_log::{CommandCost, record_command};
 use super::executor::{Buffers, Executor};
+use super::locking::command_locks;
+use super::reporting::command_log::{CommandCost, record_command};
+use super::reporting::{hot_keys, reply_check};
 use super::shared_edit::SharedCall;
-use super::{blocking, cold_values, command_locks, exec, hot_keys, reply_check, script, tracking};
+use super::transaction::{exec, script};
+use super::{blocking, cold_values, tracking};
 use crate::server::command::{
     BlockRequest, Command, CommandError, CommandResult, Cx, Flags, Outcome, PendingReply, Run,
     RunFn, Stop, WaitReason,

@@ -5,7 +5,7 @@
 //! | A client's command, `EXEC` or script | [`check`] parks the client while the event loop reads. |
 //! | A command within a transaction | [`fetch_nested`] makes the transaction long, and suspends it. |
 //! | The command of a blocked client | The writer that serves it loads it: [`blocked_values`]. |
-//! | A command of a slot import or a primary | It runs in a task: [`super::replay_task`]. |
+//! | A command of a slot import or a primary | It runs in a task: [`super::replay::task`]. |
 //! | A command from a file | [`load`] blocks the worker. |
 //!
 //! See `docs/internals/tiered-storage.md`.
@@ -19,9 +19,11 @@ use tsubame_storage::keyspace::{Key, KeyHint, Keyspace, Promotion};
 use tsubame_storage::tier::{Fetches, Tier};
 use tsubame_types::node_tiering::{NodeLoader, ReadMode};
 
+use super::admission;
+use super::blocking::blocked_values;
 use super::call::{Call, Origin};
 use super::executor::Executor;
-use super::{admission, blocked_values, offload};
+use super::transaction::offload;
 use crate::server::command::{
     Command, CommandError, CommandResult, Flags, ReadsValues, Run, Stop, WaitReason,
 };

@@ -5,7 +5,7 @@ use tsubame_storage::keyspace::{Key, KeyHint};
 
 use super::call::{Call, Origin};
 use super::executor::Executor;
-use super::{hot_keys, slot_stats};
+use super::reporting::{hot_keys, slot_stats};
 use crate::server::command::{Command, CommandError, Run, Stop};
 use crate::server::{Client, RetryState, Server};
 

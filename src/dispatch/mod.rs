@@ -12,62 +12,43 @@
 //! This module knows about clients and commands, but not about sockets or value types. See
 //! `docs/internals/concurrency.md` for the design.
 
-mod access;
 mod admission;
-mod blocked_values;
 mod blocking;
 mod call;
 mod cold_values;
-mod command_locks;
-mod command_log;
-mod cron;
-mod defrag;
-mod demotion;
-mod exec;
+mod commit;
 mod executor;
 mod fast;
-mod fiber;
-mod hot_keys;
 mod key_listing;
-mod key_locks;
-mod long_task;
-mod memory;
-mod monitor;
-mod offload;
+mod locking;
+mod maintenance;
 mod process;
 mod push_delivery;
-mod redirect;
 mod replay;
-mod replay_task;
-mod reply_check;
-mod routing;
-mod script;
+mod reporting;
 mod shared_edit;
-mod slot_stats;
 mod task;
 mod tracking;
 mod transaction;
-mod wait;
-mod watch;
 
 pub use self::executor::Executor;
 pub use admission::Restrictions;
+pub use admission::redirect::blocked_client_redirect;
 pub use blocking::{serve_deferred_keys, unregister_blocked};
 pub use call::record_unserved_call;
-pub use cron::{drop_slots, repeat_slot_drops, ticks_per_second};
-pub use demotion::demotion_target_bytes;
 pub use fast::{FastCommand, check_fast_path, run_fast};
-pub use fiber::{
+pub use locking::key_locks::{MigrateResult, finish_migrate};
+pub use maintenance::cron::{drop_slots, repeat_slot_drops, ticks_per_second};
+pub use maintenance::demotion::demotion_target_bytes;
+pub use maintenance::watch::unregister_watches;
+pub use process::process;
+pub use replay::task::ReplayTaskResult;
+pub use replay::{ParallelReplay, ReplayBatch, ReplayCommand, ReplayError, ReplayResult};
+pub use reporting::monitor::feed_always as feed_monitors;
+pub use task::{TASK_SLICE_US, Task, TaskProgress, on_worker, under_barrier};
+pub use transaction::fiber::{
     BUSY_SLICE_US_MAX, Context, Fiber, ResumePolicy, STACK_BYTES, SliceOutcome, StackPool,
     Suspension, TimeSlice,
 };
-pub use key_locks::{MigrateResult, finish_migrate};
-pub use long_task::LongTask;
-pub use monitor::feed_always as feed_monitors;
-pub use offload::{Pool, spawn_on_pool};
-pub use process::process;
-pub use redirect::blocked_client_redirect;
-pub use replay::{ParallelReplay, ReplayBatch, ReplayCommand, ReplayError, ReplayResult};
-pub use replay_task::ReplayTaskResult;
-pub use task::{TASK_SLICE_US, Task, TaskProgress, on_worker, under_barrier};
-pub use watch::unregister_watches;
+pub use transaction::long_task::LongTask;
+pub use transaction::offload::{Pool, spawn_on_pool};

@@ -6,12 +6,14 @@ use std::sync::atomic::Ordering;
 use tsubame_base::protocol::{Args, OwnedArgs, Reply, parse_i64};
 use tsubame_base::shard::KeyspaceAccess;
 
+use super::admission::redirect;
+use super::blocking::blocked_values;
 use super::call::{Call, Cost, Origin, write_error};
 use super::executor::Executor;
-use super::{
-    admission, blocked_values, key_listing, monitor, offload, push_delivery, redirect, routing,
-    slot_stats,
-};
+use super::locking::routing;
+use super::reporting::{monitor, slot_stats};
+use super::transaction::offload;
+use super::{admission, key_listing, push_delivery};
 use crate::server::command::{Command, CommandError, Flags, Run, Stop, WaitReason};
 use crate::server::{Client, QueuedCommand, RetryState};
 use crate::session::{ClientFlags, Message};

@@ -1,4 +1,4 @@
-//! Decides when active defragmentation runs and how much CPU time it gets. `dispatch/defrag.rs`
+//! Decides when active defragmentation runs and how much CPU time it gets. `dispatch/maintenance/defrag.rs`
 //! does the work. See `docs/internals/defragmentation.md`.
 
 use std::collections::VecDeque;

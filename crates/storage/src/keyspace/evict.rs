@@ -1,7 +1,7 @@
 //! Chooses and removes the keys to evict.
 //!
 //! Every eligible key is sampled with equal probability, whatever its shard, database or slot.
-//! The caller acquires the latches (`dispatch/memory.rs`).
+//! The caller acquires the latches (`dispatch/maintenance/memory.rs`).
 
 use std::sync::atomic::Ordering;
 

@@ -1,0 +1,352 @@
+//! Admission: the checks that a client's command must pass before it is run or queued.
+
+pub(super) mod access;
+pub(super) mod redirect;
+
+use bitflags::bitflags;
+use tsubame_acl::DenialContext;
+use tsubame_base::protocol::{Args, escape_arg};
+use tsubame_consensus::Admission;
+
+use super::call::{Call, effective_flags};
+use super::executor::Executor;
+use super::locking::routing;
+use super::maintenance::memory;
+use super::shared_edit::{IN_TRANSACTION, SharedCall};
+use crate::server::command::{
+    Command, CommandError, CommandResult, CommandTable, Flags, Run, WaitReason, WhileBusy,
+};
+use crate::server::{PauseKind, PausePurpose, RejectReason, Server};
+use crate::session::ClientFlags;
+
+const MAY_WRITE: Flags = Flags::WRITE.union(Flags::MAY_REPLICATE);
+
+bitflags! {
+    /// The conditions of the server under which a valid command cannot simply run. [`admit`] checks
+    /// only those that are set, and the fast path leaves the affected commands to it.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub struct Restrictions: u16 {
+        /// `maxmemory` is exceeded.
+        const MEMORY = 1 << 0;
+        /// The copies of a snapshot are at their limit.
+        const SNAPSHOT = 1 << 1;
+        const REPLICA = 1 << 2;
+        const PRIMARY_DOWN = 1 << 3;
+        const FEW_REPLICAS = 1 << 4;
+        /// The data set is loading, or persistence is failing.
+        const PERSISTENCE = 1 << 5;
+        const BUSY_SCRIPT = 1 << 6;
+        const PAUSE = 1 << 7;
+        /// `MONITOR` or `import-mode` is in use. Only the general path implements them.
+        const GENERAL_PATH = 1 << 8;
+    }
+}
+
+impl Restrictions {
+    /// Returns the conditions that hold now.
+    #[inline]
+    pub fn of(Executor { server, eviction, now_ms, .. }: &Executor) -> Self {
+        let when = |is_set, flag| if is_set { flag } else { Self::empty() };
+        let is_replica = server.replication.is_replica();
+        let is_special = !server.messaging.monitors.is_empty() || server.config.import_mode.get();
+        when(eviction.limits_writes(), Self::MEMORY)
+            | when(server.has_snapshot_backpressure(), Self::SNAPSHOT)
+            | when(is_replica, Self::REPLICA)
+            | when(is_replica && !server.replication.is_link_up(), Self::PRIMARY_DOWN)
+            | when(server.lacks_replicas(), Self::FEW_REPLICAS)
+            | when(server.status.has_reject_reasons(), Self::PERSISTENCE)
+            | when(server.scripting.running.is_busy(), Self::BUSY_SCRIPT)
+            | when(server.pause.until(*now_ms).is_some(), Self::PAUSE)
+            | when(is_special, Self::GENERAL_PATH)
+    }
+
+    /// Returns the flags of the commands that must not take the fast path, or `None` if no command
+    /// may. The latter is the default for a new condition.
+    #[inline]
+    pub fn excluded_flags(self) -> Option<Flags> {
+        match self {
+            _ if self.is_empty() => Some(Flags::empty()),
+            Self::MEMORY => Some(Flags::DENYOOM),
+            _ => (Self::MEMORY | Self::SNAPSHOT | Self::REPLICA)
+                .contains(self)
+                .then_some(Flags::DENYOOM | Flags::WRITE),
+        }
+    }
+}
+
+/// Checks a client's command, and makes its keys the current keys. Returns their slot in cluster
+/// mode. An error is either the reply or a [`WaitReason`].
+pub(super) fn admit(call: &mut Call<'_>) -> Result<Option<u16>, CommandError> {
+    check_request(call)?;
+    routing::load_keys(call);
+    let slot = redirect::check(call, false).map_err(|error| match error {
+        // A failover is in progress, and the target would redirect the client back here.
+        CommandError::Redirect(_) if call.server().replication.is_handing_over() => {
+            WaitReason::Pause.into()
+        }
+        error => error,
+    })?;
+    check_lease(call)?;
+    check_client_mode(call)?;
+    let restrictions = Restrictions::of(call.executor);
+    if !restrictions.is_empty() {
+        check_refusals(call, restrictions)?;
+        check_delays(call, restrictions)?;
+    }
+    if call.command.spec.publishes()
+        && call.client.multi.is_none()
+        && call.server().cluster.as_ref().is_some_and(|cluster| cluster.has_backpressure())
+    {
+        return Err(WaitReason::Backpressure.into());
+    }
+    Ok(slot)
+}
+
+/// Checks the request itself: authentication, arity, protected commands, use inside `MULTI`, and
+/// ACLs.
+pub(super) fn check_request(call: &mut Call<'_>) -> CommandResult {
+    let (server, client, command) = (call.server(), &*call.client, call.command);
+    if server.is_unauthenticated(client) && !command.flags.intersects(Flags::NO_AUTH) {
+        return Err(CommandError::NoAuth);
+    }
+    if !command.accepts(call.args) {
+        return Err(CommandError::WrongArity(command.full_name.clone()));
+    }
+    if command.spec.permission.is_some_and(|it| !it(&server.config).allows(client.is_local())) {
+        let name = command.container().spec.name;
+        return Err(CommandError::text(format!(
+            "{} command not allowed. If the enable-{name}-command option is set to \"local\", you \
+             can run it from a local connection, otherwise you need to set this option in the \
+             configuration file, and then restart the server.",
+            name.to_ascii_uppercase()
+        )));
+    }
+    let mut context = DenialContext::Toplevel;
+    if client.multi.is_some() {
+        if command.flags.intersects(Flags::NO_MULTI) {
+            let text = format!("Command '{}' not allowed inside a transaction", command.full_name);
+            return Err(CommandError::text(text));
+        } else if SharedCall::find(call).is_some() {
+            return Err(IN_TRANSACTION);
+        }
+        context = DenialContext::Multi;
+    }
+    access::check(call, context).map_err(|denied| CommandError::NoPerm(denied.message()))
+}
+
+/// Checks that strong consistency allows the command now.
+#[inline]
+fn check_lease(call: &Call<'_>) -> CommandResult {
+    let (server, spec) = (call.server(), call.command.spec);
+    let accesses_data = || {
+        spec.run.is_transaction()
+            || spec.reveals_data.applies_to(call.args)
+            // A client that only publishes must also learn that its node is cut off.
+            || spec.publishes() && server.is_group()
+            || call.has_flag(Flags::READONLY | Flags::WRITE)
+    };
+    match server.data_admission() {
+        Admission::Wait if accesses_data() => Err(WaitReason::Pause.into()),
+        Admission::Refuse if accesses_data() => Err(server.no_lease_error()),
+        _ => Ok(()),
+    }
+}
+
+/// Checks the commands of subscribers and monitors.
+fn check_client_mode(call: &Call<'_>) -> CommandResult {
+    let (flags, command) = (call.client.flags, call.command);
+    if flags.intersects(ClientFlags::PUBSUB)
+        && !call.client.is_resp3()
+        && !command.spec.allowed_when_subscribed
+    {
+        return Err(CommandError::text(format!(
+            "Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are \
+             allowed in this context",
+            command.full_name
+        )));
+    }
+    // Valkey treats a monitor as a kind of replica, hence the wording.
+    if flags.intersects(ClientFlags::MONITOR) && call.has_flag(Flags::READONLY | MAY_WRITE) {
+        return Err(CommandError::err("Replica can't interact with the keyspace"));
+    }
+    Ok(())
+}
+
+/// Checks the conditions that reject a command.
+fn check_refusals(call: &mut Call<'_>, restrictions: Restrictions) -> CommandResult {
+    let server = &call.executor.server.clone();
+    if restrictions.contains(Restrictions::BUSY_SCRIPT)
+        && !is_allowed_while_busy(call)
+        && !may_run_beside_busy_scripts(call)
+    {
+        return Err(busy_script_error(server));
+    }
+    if restrictions.contains(Restrictions::PERSISTENCE) {
+        check_persistence(call)?;
+    }
+    if call.executor.eviction.is_oom && memory::may_allocate(call) {
+        // A key may have become eligible since the census.
+        call.executor.check_oom();
+    }
+    if call.executor.eviction.is_oom && call.has_flag(Flags::DENYOOM) {
+        return Err(CommandError::OutOfMemory);
+    }
+    if restrictions.contains(Restrictions::FEW_REPLICAS) && call.has_flag(Flags::WRITE) {
+        return Err(CommandError::NoReplicas);
+    }
+    if server.refuses_writes() && call.has_flag(Flags::WRITE) {
+        return Err(CommandError::ReadOnly);
+    }
+    match server.is_stale() && call.lacks_flag(Flags::STALE) {
+        true if server.has_partial_transaction() => Err(CommandError::PartialTransaction),
+        true => Err(CommandError::PrimaryDown),
+        false => Ok(()),
+    }
+}
+
+/// Checks the conditions that make a command wait.
+fn check_delays(call: &mut Call<'_>, restrictions: Restrictions) -> CommandResult {
+    if restrictions.contains(Restrictions::PAUSE) && is_paused(call) {
+        return Err(WaitReason::Pause.into());
+    }
+    let waits_for_memory = call.executor.eviction.is_stalled() && memory::may_allocate(call);
+    call.executor.eviction.has_parked_clients |= waits_for_memory;
+    if waits_for_memory && restrictions.contains(Restrictions::BUSY_SCRIPT) {
+        // The busy script may hold the keys that have to be evicted.
+        return Err(busy_script_error(call.server()));
+    }
+    let waits_for_copies = restrictions.contains(Restrictions::SNAPSHOT)
+        && call.has_flag(MAY_WRITE)
+        && !call.is_queued()
+        && call.executor.is_in_batch();
+    if waits_for_memory || waits_for_copies && call.executor.waits_for_copies(call.key_ids()) {
+        return Err(WaitReason::Backpressure.into());
+    }
+    Ok(())
+}
+
+fn is_paused(call: &Call<'_>) -> bool {
+    match call.server().pause.kind(call.executor.now_ms) {
+        None => false,
+        // The pause may be waiting for the script, so the operator must be able to stop it.
+        _ if call.server().scripting.running.is_busy() && is_allowed_while_busy(call) => false,
+        Some(PauseKind::All) => true,
+        Some(PauseKind::Write) => call.has_flag(MAY_WRITE),
+    }
+}
+
+/// Rejects commands that need data while the data set is loading. While persistence is failing,
+/// rejects writes and health checks.
+fn check_persistence(call: &Call<'_>) -> CommandResult {
+    let server @ Server { status, pause, .. } = call.server();
+    if status.is_rejecting(RejectReason::Loading) && call.lacks_flag(Flags::LOADING) {
+        let may_be_short = status.is_starting()
+            || pause.is_active_for(PausePurpose::ShortLoad, call.executor.now_ms);
+        return Err(match may_be_short && is_paused(call) {
+            true => WaitReason::Pause.into(),
+            false => CommandError::Loading(server.config.product_name()),
+        });
+    }
+    let needs_disk = call.command.spec.is_health_check || call.has_flag(Flags::WRITE);
+    if needs_disk { check_disk(server) } else { Ok(()) }
+}
+
+/// Returns `true` if the command may be attempted while a script is busy. It still gets `BUSY` if
+/// it turns out to need a locked key.
+fn may_run_beside_busy_scripts(call: &Call<'_>) -> bool {
+    let may_run = |(_, command, args): (_, &Command, Args<'_>)| match command.spec.run {
+        // Tools use `PING` to detect a busy script, as in Valkey. Admin commands may wait for the
+        // script: `CLIENT PAUSE`, for example, would then prevent the operator from killing it.
+        Run::Local(_) => !command.spec.is_health_check && !command.flags.intersects(Flags::ADMIN),
+        Run::OnShard(_) | Run::Extending(_) | Run::Script { .. } => {
+            command.keys(&args).is_some_and(|keys| !keys.is_empty())
+        }
+        Run::Exec => call.client.multi.is_some(),
+        _ => matches!(command.spec.while_busy, WhileBusy::Attempt),
+    };
+    !call.server().scripting.running.blocks_all() && call.commands().all(may_run)
+}
+
+/// Returns `true` if the command may run while a script is busy.
+pub(super) fn is_allowed_while_busy(call: &Call<'_>) -> bool {
+    call.command.flags.intersects(Flags::ALLOW_BUSY)
+        && !matches!(call.command.spec.while_busy, WhileBusy::OnlyIf(allows) if !allows(call.args))
+}
+
+/// Returns the `BUSY` error for the script or function that is running too long.
+pub(super) fn busy_script_error(server: &Server) -> CommandError {
+    CommandError::busy(&server.config, server.scripting.running.is_busy_with_functions())
+}
+
+/// Checks that the state of the server allows a script to write.
+pub(super) fn check_script_write(server: &Server) -> CommandResult {
+    if server.refuses_writes() {
+        return Err(CommandError::ReadOnly);
+    }
+    check_disk(server)?;
+    if server.lacks_replicas() { Err(CommandError::NoReplicas) } else { Ok(()) }
+}
+
+/// Returns the settings that [`check_script_write`] depends on, in order to detect a change.
+pub(super) fn write_settings(server: &Server) -> impl PartialEq + use<> {
+    let config = &server.config;
+    let min_replicas = (config.min_replicas_to_write.get(), config.min_replicas_max_lag.get());
+    (server.refuses_writes(), min_replicas, config.stop_writes_on_bgsave_error.get())
+}
+
+/// Returns a `MISCONF` error if writes must be refused because RDB saves or AOF writes are failing.
+fn check_disk(Server { status, config, .. }: &Server) -> CommandResult {
+    if status.is_rejecting(RejectReason::SaveFailed) {
+        return Err(CommandError::RdbSaveFailed(config.product_name()));
+    }
+    if status.is_rejecting(RejectReason::AofWriteFailed) {
+        return Err(CommandError::AofWriteFailed(status.aof_failure()));
+    }
+    Ok(())
+}
+
+/// Returns `true` if a request that names no command looks like a line of an HTTP request.
+pub(super) fn is_http(args: &Args<'_>) -> bool {
+    args.is(0, "post") || args.is(0, "host:")
+}
+
+/// Returns the error for a request that names no command or subcommand.
+#[cold]
+pub(super) fn lookup_error(args: &Args<'_>) -> CommandError {
+    // At most `max` bytes, and only up to the first NUL, as in Valkey. The reply writer replaces
+    // line breaks with spaces.
+    let printable = |bytes: &[u8], max: usize| escape_arg(&bytes[..bytes.len().min(max)]);
+    let name = args.at(0);
+    if CommandTable::get().find(name).is_some() {
+        let name = printable(&name.to_ascii_uppercase(), 128);
+        let subcommand = printable(args.at(1), 128);
+        return CommandError::text(format!("unknown subcommand '{subcommand}'. Try {name} HELP."));
+    }
+    let mut text =
+        format!("unknown command '{}', with args beginning with: ", printable(name, 128));
+    let mut shown_bytes = 0;
+    for arg in args.from(1).iter() {
+        if shown_bytes >= 128 {
+            break;
+        }
+        let end = memchr::memchr(0, arg).unwrap_or(arg.len()).min(128 - shown_bytes);
+        text.push_str(&format!("'{}' ", printable(arg, end)));
+        shown_bytes += end + 3;
+    }
+    CommandError::text(text)
+}
+
+impl Call<'_> {
+    /// Returns `true` if the command, or for `EXEC` a queued command, has one of `flags`.
+    pub(super) fn has_flag(&self, flags: Flags) -> bool {
+        self.any_flags(|it| it.intersects(flags))
+    }
+
+    fn lacks_flag(&self, flag: Flags) -> bool {
+        self.any_flags(|it| !it.intersects(flag))
+    }
+
+    pub(super) fn any_flags(&self, predicate: impl Fn(Flags) -> bool) -> bool {
+        self.commands().any(|(_, it, args)| predicate(effective_flags(self.server(), it, &args)))
+    }
+}

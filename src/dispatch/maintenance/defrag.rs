@@ -1,0 +1,106 @@
+//! The background task that defragments the home shards of a worker. `server/defrag.rs` decides
+//! when it runs. See `docs/internals/defragmentation.md`.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use tsubame_base::sys::allocator;
+use tsubame_base::sys::defrag::Defrag;
+
+use super::cron::ticks_per_second;
+use crate::dispatch::executor::Executor;
+use crate::dispatch::task::{TASK_SLICE_US, Task, TaskProgress};
+use crate::server::WorkerPass;
+use crate::server::command::Stop;
+use crate::session::Message;
+
+/// The number of allocations that are examined under one acquisition of a latch.
+const STEP_ALLOCATIONS: usize = 64;
+/// The fewest allocations per step with which every type makes progress.
+const STEP_ALLOCATIONS_MIN: usize = 8;
+
+impl Executor {
+    /// Gives each worker its time budget for this cron tick, if defragmentation is needed. Only one
+    /// worker calls this.
+    pub fn schedule_defrag(&self) {
+        let (server, state) = (&self.server, &self.server.memory.defrag);
+        let parts = state.tick(server);
+        let budget_us = 1_000_000 / ticks_per_second(&server.config) * state.cpu_percent() / 100;
+        for (worker, part) in parts.into_iter().enumerate() {
+            let shared = Arc::downgrade(&part);
+            // A worker holds the lock only during a slice, and so still has some budget.
+            let Some(mut part) = part.try_lock() else { continue };
+            part.budget_us = budget_us;
+            if part.shards.is_empty() || std::mem::replace(&mut part.has_task, true) {
+                continue;
+            }
+            drop(part);
+            let task = Task::background(move |executor| match shared.upgrade() {
+                Some(part) => executor.run_defrag_slice(&mut part.lock()),
+                // Defragmentation has been disabled.
+                None => TaskProgress::Done,
+            });
+            server.post(worker, Message::from(task));
+        }
+    }
+
+    fn run_defrag_slice(&mut self, part: &mut WorkerPass) -> TaskProgress {
+        let (server, start) = (self.server.clone(), self.ticks());
+        let config = &server.config;
+        let slice_us = TASK_SLICE_US.min(config.active_defrag_cycle_us.get() as u64);
+        let allocations = (config.active_defrag_max_scan_fields.get() as usize)
+            .clamp(STEP_ALLOCATIONS_MIN, STEP_ALLOCATIONS);
+        let mut defrag = Defrag::new(server.debug.forces_defrag.load(Ordering::Relaxed));
+        if part.used_us == 0 {
+            allocator::flush_thread_cache();
+        }
+        let is_blocked = loop {
+            defrag.start_step(allocations);
+            if !self.run_defrag_step(part, &mut defrag) {
+                break true;
+            }
+            if self.micros(self.ticks().wrapping_sub(start)) >= slice_us {
+                break false;
+            }
+        };
+        self.stats.defrag_hits.add(defrag.hits());
+        self.stats.defrag_misses.add(defrag.misses());
+        (part.hits, part.misses) = (part.hits + defrag.hits(), part.misses + defrag.misses());
+        drop(defrag);
+
+        let used_us = self.micros(self.ticks().wrapping_sub(start)).max(1);
+        server.diagnostics.record_latency(
+            config,
+            "active-defrag-cycle",
+            used_us / 1000,
+            self.now_ms,
+        );
+        part.used_us += used_us;
+        part.budget_us = part.budget_us.saturating_sub(used_us);
+        part.has_task = part.budget_us > 0 && !part.shards.is_empty();
+        match (part.has_task, is_blocked) {
+            (false, _) => TaskProgress::Done,
+            (true, true) => TaskProgress::Stopped(Stop::Retry),
+            (true, false) => TaskProgress::More,
+        }
+    }
+
+    /// Runs one step in the first remaining shard that is not busy. Returns `false` if there is
+    /// none.
+    fn run_defrag_step(&mut self, part: &mut WorkerPass, defrag: &mut Defrag) -> bool {
+        let shards = &self.server.engine.store.shards;
+        for _ in 0..part.shards.len() {
+            let (shard, position) = &mut part.shards[0];
+            if !shards.try_lock(&mut self.held, *shard) {
+                part.shards.rotate_left(1);
+                continue;
+            }
+            if position.step(shards.data_mut(&mut self.held, *shard), defrag, &self.stats) {
+                part.shards.pop_front();
+            }
+            self.release();
+            return true;
+        }
+        false
+    }
+}

@@ -1,0 +1,334 @@
+//! Keeps memory below `maxmemory` by moving values to the SSD tier.
+//!
+//! Workers advance one shared scan between commands, and the `tier` thread writes its batches.
+//! Writers wait if that is too slow. `maxmemory-policy` applies only when the scan finds too little
+//! to demote. See `docs/internals/tiered-storage.md`.
+
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use tsubame_base::shard::ShardSet;
+use tsubame_storage::keyspace::{
+    DemotionScan, EvictionOrder, Key, Promotion, ShardData, WriteBatch,
+};
+
+use crate::dispatch::executor::Executor;
+use crate::dispatch::task::{TASK_SLICE_US, TaskProgress};
+use crate::server::tiering::{
+    Demoter, DeviceStatus, Pressure, Revolution, Tiering, WriteJob, WriteOrigin, memory_budget,
+};
+
+/// Demotion leaves 1/N of the budget for its write buffers and the fragmentation that it causes.
+const RESERVE_DIVISOR: u64 = 8;
+
+/// Demotion starts at 1/N of the budget below its limit. The same fraction limits the values
+/// that wait for their writes, within [`PENDING_BYTES`].
+const HEADROOM_DIVISOR: u64 = 16;
+const PENDING_BYTES: (u64, u64) = (512 << 10, 16 << 20);
+
+/// The scan is exhausted if a revolution finds less than 1/N of `maxmemory` to demote.
+const EXHAUSTED_DIVISOR: u64 = 32;
+
+/// The next revolution is forced if less than 1/N of the eligible memory was idle.
+const IDLE_DIVISOR: u64 = 8;
+
+/// The buckets that are visited under one acquisition of a latch.
+const STEP_BUCKETS: usize = 16;
+
+/// The time limit of an urgent scan, and of one by the cron.
+const URGENT_BUDGET_US: u64 = 500;
+const CRON_BUDGET_US: u64 = 1000;
+
+/// How often the memory accounting is corrected while data is loaded or replayed.
+const CORRECTION_AGE_MS: u64 = 2;
+
+/// What demotion can do about the memory in use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::dispatch) enum DemotionOutlook {
+    /// It keeps up, or will catch up. `has_more` means that the scan can continue at once.
+    Sufficient {
+        used_bytes: u64,
+        /// Writers wait if the memory in use is well above this.
+        limit_bytes: u64,
+        has_more: bool,
+    },
+    Exhausted,
+}
+
+/// The parameters of one call of [`Executor::scan_for_demotion`].
+#[derive(Debug, Clone, Copy)]
+struct ScanRequest {
+    max: u64,
+    used_bytes: u64,
+    /// The scan stops when the memory in use is going to be this low.
+    goal_bytes: u64,
+    budget_us: u64,
+}
+
+impl Executor {
+    /// Demotes values if the memory in use is close to `max`. No latch may be held.
+    pub(in crate::dispatch) fn demote_if_needed(
+        &mut self,
+        tiering: &Tiering,
+        max: u64,
+    ) -> DemotionOutlook {
+        self.publish_memory();
+        let limit = demotion_limit_bytes(max);
+        let (mut used_bytes, mut has_more) = (self.server.memory_above(0), false);
+        if used_bytes <= demotion_target_bytes(max) {
+            if tiering.pressure() != Pressure::None {
+                tiering.set_pressure(Pressure::None);
+            }
+        } else if !tiering.is_exhausted(used_bytes)
+            && (used_bytes > limit
+                || used_bytes > demotion_target_bytes(max) + tiering.pending_bytes.get())
+        {
+            // Going further than the target keeps the writes large.
+            let goal_bytes = demotion_target_bytes(max) - (WriteBatch::BYTES as u64).min(max / 64);
+            let budget_us = if used_bytes > limit { URGENT_BUDGET_US } else { TASK_SLICE_US };
+            let request = ScanRequest { max, used_bytes, goal_bytes, budget_us };
+            has_more = self.scan_for_demotion(tiering, request);
+            used_bytes = self.server.memory_above(0);
+        }
+        let is_exhausted = tiering.is_exhausted(used_bytes);
+        self.effects.cold_values.promotion = match used_bytes {
+            _ if is_exhausted || used_bytes > limit => Promotion::Never,
+            _ if used_bytes > limit - 2 * (memory_budget(max) / HEADROOM_DIVISOR) => {
+                Promotion::OnSecondRead
+            }
+            _ => Promotion::Always,
+        };
+        let is_covered = used_bytes <= max + tiering.pending_bytes.get();
+        if is_exhausted && !is_covered {
+            DemotionOutlook::Exhausted
+        } else {
+            // Data that cannot be demoted may use the reserve.
+            let limit_bytes = if is_exhausted { max } else { limit };
+            DemotionOutlook::Sufficient { used_bytes, limit_bytes, has_more }
+        }
+    }
+
+    /// Continues an exhausted scan slowly, because a value can become eligible without any growth
+    /// of memory. Also moves the old chunks of time series. Only one worker calls this.
+    pub fn demotion_cron(&mut self) {
+        let server = self.server.clone();
+        let Some(tiering) = &server.tiering else { return };
+        self.demote_by_age(tiering);
+        let (max, used_bytes) = (server.config.maxmemory.get(), server.memory_above(0));
+        let demotes_all = tiering.tier.demotes_all();
+        if (demotes_all || max > 0 && used_bytes > demotion_target_bytes(max)) && self.enter_batch()
+        {
+            let goal_bytes = if demotes_all { 0 } else { demotion_target_bytes(max) };
+            let request = ScanRequest { max, used_bytes, goal_bytes, budget_us: CRON_BUDGET_US };
+            self.scan_for_demotion(tiering, request);
+            self.leave_batch();
+        } else if let Some(mut demoter) = tiering.demoter.try_lock() {
+            // Deletions may have ended the pressure before the batch was full.
+            self.submit_batch(tiering, &mut demoter);
+        }
+    }
+
+    /// Returns `true` if a task that loads or replays data must wait for demotion.
+    pub fn must_wait_for_demotion(&mut self) -> bool {
+        self.server.tiering.is_some() && {
+            // Such tasks free buffers of other threads, which hides their growth until a
+            // correction.
+            self.server.memory.accounting.correct_if_older(CORRECTION_AGE_MS);
+            self.evict_if_needed();
+            self.eviction.waits_for_demotion()
+        }
+    }
+
+    /// Advances the scan for the old chunks of time series.
+    fn demote_by_age(&mut self, tiering: &Tiering) {
+        let (demoter, ended_at) = &mut *tiering.age_demoter.lock();
+        let interval = Duration::from_millis(self.server.config.ts_tier_interval.get() as u64);
+        if tiering.tier.age_limits().device_before_ms == 0
+            || ended_at.is_some_and(|at| at.elapsed() < interval)
+            || !self.enter_batch()
+        {
+            return;
+        }
+        let (start, shard_count) = (self.ticks(), self.server.engine.store.shards.count());
+        while tiering.pending_bytes.get() < PENDING_BYTES.1
+            && self.micros(self.ticks().wrapping_sub(start)) < CRON_BUDGET_US
+            && self.run_scan_step(tiering, demoter, true).is_some()
+        {
+            if demoter.batch.bytes() >= WriteBatch::BYTES {
+                self.submit_batch(tiering, demoter);
+            }
+            if demoter.revolution.finished_shards == shard_count {
+                (demoter.revolution, *ended_at) = (Revolution::default(), Some(Instant::now()));
+                break;
+            }
+        }
+        self.submit_batch(tiering, demoter);
+        self.leave_batch();
+    }
+
+    /// Advances the scan. Returns `true` if only its time limit stopped it.
+    fn scan_for_demotion(&mut self, tiering: &Tiering, request: ScanRequest) -> bool {
+        let Some(mut demoter) = tiering.demoter.try_lock() else { return false };
+        let ScanRequest { max, mut used_bytes, goal_bytes, budget_us } = request;
+        if tiering.pressure() != Pressure::Scanning && !tiering.is_exhausted(used_bytes) {
+            // The results so far describe other data.
+            demoter.revolution = Revolution { start_bytes: used_bytes, ..Revolution::default() };
+            tiering.set_pressure(Pressure::Scanning);
+        }
+        let pending_max =
+            (memory_budget(max) / HEADROOM_DIVISOR).clamp(PENDING_BYTES.0, PENDING_BYTES.1);
+        let (start, shard_count) = (self.ticks(), self.server.engine.store.shards.count());
+        let has_more = loop {
+            let pending_bytes = tiering.pending_bytes.get();
+            if used_bytes <= goal_bytes + pending_bytes || pending_bytes >= pending_max {
+                break false;
+            }
+            let Some(freed_bytes) = self.run_scan_step(tiering, &mut demoter, false) else {
+                break true;
+            };
+            used_bytes = used_bytes.saturating_sub(freed_bytes);
+            if demoter.batch.bytes() >= WriteBatch::BYTES {
+                self.submit_batch(tiering, &mut demoter);
+            }
+            if demoter.revolution.eligible_bytes > max / EXHAUSTED_DIVISOR
+                && tiering.pressure() != Pressure::Scanning
+            {
+                // The cron has found values that were not eligible before.
+                tiering.set_pressure(Pressure::Scanning);
+            }
+            // The first shard may have been scanned only in part.
+            if demoter.revolution.finished_shards > shard_count
+                && finish_revolution(tiering, &mut demoter.revolution, max, used_bytes)
+            {
+                break false;
+            }
+            if self.micros(self.ticks().wrapping_sub(start)) >= budget_us {
+                break true;
+            }
+        };
+        if !has_more || budget_us > TASK_SLICE_US {
+            self.submit_batch(tiering, &mut demoter);
+        }
+        drop(demoter);
+        self.publish_memory();
+        has_more
+    }
+
+    /// Scans a few buckets. Returns the memory that it has freed, or `None` if the shard or a long
+    /// value is busy.
+    fn run_scan_step(
+        &mut self,
+        tiering: &Tiering,
+        demoter: &mut Demoter,
+        is_by_age: bool,
+    ) -> Option<u64> {
+        let Demoter { shard, hand, batch, last_ticket, revolution } = demoter;
+        let shards = &self.server.engine.store.shards;
+        if !shards.spin_lock(&mut self.held, *shard) {
+            return None;
+        }
+        let queued_before = batch.saved_bytes;
+        let mut scan = DemotionScan {
+            tier: tiering.tier,
+            batch: (tiering.status() == DeviceStatus::Ok).then_some(&mut *batch),
+            is_forced: revolution.is_forced || tiering.tier.demotes_all(),
+            is_by_age,
+            ended_ticket: tiering.ended_ticket.load(Ordering::Relaxed),
+            last_ticket,
+            eligible_bytes: 0,
+            demoted_bytes: 0,
+            immovable: &mut revolution.immovable,
+            eviction_order: EvictionOrder::new(&self.server.config, self.now_ms),
+            is_waiting: false,
+            has_skipped: false,
+        };
+        if hand.advance(shards.data_mut(&mut self.held, *shard), STEP_BUCKETS, &mut scan) {
+            *shard = (*shard + 1) % shards.count();
+            revolution.finished_shards += 1;
+        }
+        self.release();
+        let DemotionScan { eligible_bytes, demoted_bytes, is_waiting, has_skipped, .. } = scan;
+        revolution.has_skipped |= has_skipped;
+        revolution.eligible_bytes += eligible_bytes;
+        revolution.demoted_bytes += demoted_bytes;
+        let queued_bytes = batch.saved_bytes - queued_before;
+        tiering.pending_bytes.add(queued_bytes);
+        (!is_waiting).then_some(demoted_bytes - queued_bytes)
+    }
+
+    fn submit_batch(&self, tiering: &Tiering, demoter: &mut Demoter) {
+        if !demoter.batch.is_empty() {
+            let origin = WriteOrigin::Worker(self.worker_id);
+            tiering.submit(WriteJob { origin, batch: demoter.batch.take() });
+        }
+    }
+
+    /// Runs one time slice of a task that calls `update` for the keys from index `next` up to
+    /// `count`, each under the latch of its shard. `update` must not change any value.
+    pub fn update_entries<'k>(
+        &mut self,
+        (next, count): (&mut usize, usize),
+        key_at: impl Fn(usize) -> Key<'k>,
+        mut update: impl FnMut(&mut ShardData, usize, &Key<'k>),
+    ) -> TaskProgress {
+        let (server, start) = (self.server.clone(), self.ticks());
+        let shards = &server.engine.store.shards;
+        while *next < count {
+            let key = key_at(*next);
+            let shard = shards.of_slot(key.slot);
+            if !shards.spin_lock(&mut self.held, shard) {
+                let mut set = ShardSet::EMPTY;
+                set.insert(shard);
+                self.keys.clear();
+                if let Err(stop) = self.latch(&set, false) {
+                    return TaskProgress::Stopped(stop);
+                }
+            }
+            update(shards.data_mut(&mut self.held, shard), *next, &key);
+            self.release();
+            *next += 1;
+            if next.is_multiple_of(32)
+                && self.micros(self.ticks().wrapping_sub(start)) >= URGENT_BUDGET_US
+            {
+                return TaskProgress::More;
+            }
+        }
+        TaskProgress::Done
+    }
+}
+
+/// Returns the memory in use above which values are demoted.
+pub fn demotion_target_bytes(max: u64) -> u64 {
+    demotion_limit_bytes(max) - memory_budget(max) / HEADROOM_DIVISOR
+}
+
+/// Returns the memory in use above which demotion is urgent.
+fn demotion_limit_bytes(max: u64) -> u64 {
+    let budget = memory_budget(max);
+    budget - budget / RESERVE_DIVISOR
+}
+
+/// Starts the next revolution. Returns `true` if the finished one has exhausted the scan.
+fn finish_revolution(
+    tiering: &Tiering,
+    revolution: &mut Revolution,
+    max: u64,
+    used_bytes: u64,
+) -> bool {
+    let Revolution { start_bytes, eligible_bytes, demoted_bytes, has_skipped, .. } = *revolution;
+    revolution.immovable.sort();
+    *tiering.immovable.lock() = std::mem::take(&mut revolution.immovable);
+    let is_exhausted = eligible_bytes <= max / EXHAUSTED_DIVISOR
+        && !has_skipped
+        && !(tiering.status() == DeviceStatus::Full && tiering.tier.archive.is_freeing_space());
+    // Values that were written during the revolution may be behind the hand.
+    let until_bytes = start_bytes.min(used_bytes) + max / EXHAUSTED_DIVISOR;
+    tiering.set_pressure(match is_exhausted {
+        true => Pressure::Exhausted { until_bytes },
+        false => Pressure::Scanning,
+    });
+    let is_forced =
+        demoted_bytes < eligible_bytes / IDLE_DIVISOR && used_bytes > demotion_limit_bytes(max);
+    *revolution = Revolution { start_bytes: used_bytes, is_forced, ..Revolution::default() };
+    is_exhausted
+}

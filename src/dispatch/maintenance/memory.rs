@@ -1,0 +1,709 @@
+//! Enforces `maxmemory`: evicts keys before commands run, and refuses or delays commands that need
+//! more memory.
+//!
+//! Each worker that finds the limit exceeded evicts for as long as `maxmemory-eviction-tenacity`
+//! allows. OOM is reported only if no key is eligible and no memory is being freed. If eviction
+//! merely cannot proceed right now, writes wait. See `docs/internals/eviction.md`.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use smallvec::SmallVec;
+use tsubame_base::shard::{KeyspaceAccess, LockRequest, LockTarget};
+use tsubame_base::sys::lazy_free::{FreeSequence, LARGE_BYTES};
+use tsubame_base::sys::{CapacityCheck, monotonic_ms, temporary};
+use tsubame_config::MaxmemoryPolicy;
+use tsubame_storage::keyspace::{
+    CandidateState, ColdBytes, Entry, EvictableCounts, EvictionCandidate, EvictionPool, KeyId, Obj,
+    Promotion,
+};
+use tsubame_types::node_tiering::TieredNodes;
+use tsubame_types::snapshot::IncrementalSnapshot;
+
+use super::demotion::DemotionOutlook;
+use crate::dispatch::call::{Call, effective_flags};
+use crate::dispatch::executor::Executor;
+use crate::server::RejectReason;
+use crate::server::command::{Flags, Run, Stop, WaitReason};
+use crate::server::tiering::{DeviceStatus, Tiering};
+
+/// Eviction attempts between two readings of the clock.
+const ATTEMPTS_PER_CLOCK_CHECK: usize = 16;
+
+/// Number of consecutive attempts without an evictable key after which eviction counts as blocked.
+/// This happens when the remaining keys are locked.
+const EMPTY_ATTEMPTS_MAX: usize = 8;
+
+/// Eviction for the fill level gives up after this many attempts that find only resident values.
+const RESIDENT_ATTEMPTS_MAX: usize = 64;
+
+/// While eviction is blocked, writes may exceed `maxmemory` by 1/N before they wait.
+const SLACK_DIVISOR: u64 = 64;
+
+/// Keys that are locked or in a busy shard are skipped while they make up at most 1/N of the
+/// eligible keys. Skipping more would evict other keys in their place.
+const SKIPPED_DIVISOR: u64 = 32;
+
+/// A *census* is a cached count of the evictable keys in each shard, used to weight the sampling.
+/// It is valid for one eviction attempt per N keys, up to `CENSUS_ATTEMPTS_MAX` attempts, and for
+/// at most a millisecond.
+const CENSUS_DIVISOR: u64 = 32;
+const CENSUS_ATTEMPTS_MAX: u64 = 256;
+
+/// Eviction requires that the memory accounting was corrected within this time, because an
+/// untracked thread may have freed memory since.
+const CORRECTION_AGE_MS: u64 = 10;
+
+/// A correction is repeated up to this many times if another thread frees a buffer during it.
+const CORRECTIONS_MAX: usize = 8;
+
+/// A worker measures the spare capacity of its buffers again when its *balance* (bytes allocated
+/// minus bytes freed) has changed by more than this.
+const GROWTH_BYTES: u64 = 64 << 10;
+
+/// About how much memory the eviction of a cold key frees.
+const COLD_KEY_BYTES: u64 = 48;
+
+/// The policy alone chooses the keys until 1/N of them have made room for something other than
+/// keys.
+const DISPLACED_DIVISOR: u64 = 256;
+
+/// The same, before a value that cannot move is evicted although it is in use.
+const IN_USE_DIVISOR: u64 = 32;
+
+/// A worker's view of the memory limit.
+#[derive(Debug, Default)]
+pub struct EvictionState {
+    /// The limit is exceeded and no key can be evicted: commands that need memory are refused.
+    pub is_oom: bool,
+    /// The limit is exceeded and the time for eviction ran out.
+    pub is_behind: bool,
+    /// The limit is exceeded and eviction waits for a lock, or for memory that is being freed.
+    pub is_blocked: bool,
+    /// Eviction is blocked and the slack is used up: commands that need memory wait.
+    is_stalled: bool,
+    /// The flags above describe demotion to tiered storage instead of eviction.
+    is_demoting: bool,
+    pub(in crate::dispatch) has_parked_clients: bool,
+    /// When a client was parked because the copies of a snapshot, or the loads from tiered storage,
+    /// are at their limit. It is retried in the next millisecond.
+    polled_wait_ms: Option<u64>,
+    /// Holds back new long work while clients wait for eviction and transactions own its keys.
+    lock_request: Option<LockRequest>,
+    /// The worker's balance when the spare capacity of its buffers was last measured.
+    measured_balance: i64,
+    sampler: Option<Box<Sampler>>,
+}
+
+#[derive(Debug)]
+struct Sampler {
+    /// The policy that the other fields belong to.
+    policy: MaxmemoryPolicy,
+    pool: EvictionPool,
+    census: EvictableCounts,
+    census_ms: u64,
+    /// The number of attempts for which the census remains valid.
+    census_attempts: u64,
+    /// A shard that was drawn but was busy. It is sampled next, because drawing again would bias
+    /// eviction against idle shards.
+    retry_shard: Option<usize>,
+    /// Number of keys in the busy shards that this eviction cycle has skipped.
+    skipped: u64,
+    /// This eviction cycle frees space on the device of tiered storage.
+    needs_records: bool,
+}
+
+/// Why eviction stops although the limit is exceeded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum EvictionStop {
+    NothingEligible,
+    Blocked,
+    TimedOut,
+}
+
+impl EvictionState {
+    /// Returns `true` if commands that need memory are refused or delayed.
+    #[inline]
+    pub fn limits_writes(&self) -> bool {
+        self.is_oom || self.is_stalled
+    }
+
+    /// Returns `true` if commands that need memory must wait.
+    pub fn is_stalled(&self) -> bool {
+        self.is_stalled
+    }
+
+    pub(in crate::dispatch) fn waits_for_demotion(&self) -> bool {
+        self.is_stalled && self.is_demoting
+    }
+
+    /// Returns `true` if the worker must check again soon, because nothing wakes it.
+    pub fn must_poll(&self) -> bool {
+        self.is_blocked || self.polled_wait_ms.is_some()
+    }
+
+    #[inline]
+    fn reset(&mut self) {
+        (self.is_oom, self.is_behind) = (false, false);
+        (self.is_blocked, self.is_stalled, self.is_demoting) = (false, false, false);
+        if self.lock_request.is_some() {
+            self.lock_request = None;
+        }
+    }
+}
+
+impl Sampler {
+    fn new(policy: MaxmemoryPolicy) -> Box<Self> {
+        Box::new(Self {
+            policy,
+            pool: EvictionPool::default(),
+            census: EvictableCounts::default(),
+            census_ms: 0,
+            census_attempts: 0,
+            retry_shard: None,
+            skipped: 0,
+            needs_records: false,
+        })
+    }
+
+    /// Returns `true` if eviction may skip another `keys` eligible keys.
+    fn may_skip(&self, keys: u64) -> bool {
+        (self.skipped + self.census.locked() + keys) * SKIPPED_DIVISOR <= self.census.total()
+    }
+
+    /// Skips a busy shard if it has few enough keys. Returns `false` otherwise.
+    fn skip(&mut self, shard: usize) -> bool {
+        let keys = self.census.in_shard(shard);
+        let may_skip = self.may_skip(keys);
+        self.skipped += if may_skip { keys } else { 0 };
+        may_skip
+    }
+}
+
+/// Returns `true` if the command, or for `EXEC` any queued command, may need more memory.
+pub(in crate::dispatch) fn may_allocate(call: &Call<'_>) -> bool {
+    call.commands().any(|(_, command, args)| {
+        let flags = effective_flags(call.server(), command, &args);
+        // A script that declares no flags may call any command.
+        let is_script = matches!(command.spec.run, Run::Script { .. });
+        flags.intersects(Flags::DENYOOM) || is_script && flags.intersects(Flags::MAY_REPLICATE)
+    })
+}
+
+impl Executor {
+    /// Evicts keys if `maxmemory` is exceeded. No latch may be held.
+    #[inline]
+    pub fn evict_if_needed(&mut self) {
+        match self.server.config.maxmemory.get() {
+            0 => {
+                self.eviction.reset();
+                self.effects.cold_values.promotion = Promotion::Always;
+            }
+            max => self.enforce_maxmemory(max),
+        }
+    }
+
+    /// Like [`Executor::evict_if_needed`], but with a fresh census. Returns `true` if commands that
+    /// need memory must fail.
+    pub fn check_oom(&mut self) -> bool {
+        self.invalidate_census();
+        self.evict_if_needed();
+        self.eviction.is_oom
+    }
+
+    /// Returns `true`, and arranges a retry, if a snapshot has yet to copy one of the keys. No
+    /// latch may be held.
+    pub(in crate::dispatch) fn waits_for_copies(&mut self, keys: Vec<KeyId>) -> bool {
+        let must_wait = keys.into_iter().any(|key| {
+            let is_uncopied = !self.spin_latch(key.slot) || self.is_uncopied(key);
+            self.release();
+            is_uncopied
+        });
+        if must_wait {
+            self.eviction.polled_wait_ms.get_or_insert(self.now_ms);
+        }
+        must_wait
+    }
+
+    /// Returns `true` if the limit of a snapshot applies to the key in some database, and the
+    /// running transaction has not changed it yet. Its shard must be latched.
+    pub(in crate::dispatch) fn is_uncopied(&self, key: KeyId) -> bool {
+        let applies_to_all = &self.server.memory.snapshot_backpressure.all_values;
+        self.shard(key.slot).dbs().iter().any(|(number, db)| {
+            db.is_uncopied(key, !applies_to_all.load(Ordering::Relaxed))
+                && !self.effects.undo.has_saved(number, key.hash)
+        })
+    }
+
+    /// Returns `true` if the stream of a primary must wait, because a snapshot's copies are at
+    /// their limit. That delays all keys, so it ends soon after a stalled snapshot would have
+    /// failed.
+    pub fn must_delay_replay(&mut self) -> bool {
+        let deadline_ms = &self.server.memory.snapshot_backpressure.replay_deadline_ms;
+        let must_wait = self.server.has_snapshot_backpressure()
+            && monotonic_ms() < deadline_ms.load(Ordering::Relaxed);
+        if must_wait {
+            self.eviction.polled_wait_ms.get_or_insert(self.now_ms);
+        }
+        must_wait
+    }
+
+    /// Stops the current attempt until there may be memory for it.
+    #[cold]
+    pub(in crate::dispatch) fn stop_for_memory(&mut self) -> Stop {
+        self.eviction.polled_wait_ms.get_or_insert(self.now_ms);
+        Stop::Wait(WaitReason::Backpressure)
+    }
+
+    /// Returns `true`, once, when clients that were parked for memory can be retried.
+    #[inline]
+    pub fn take_resumable(&mut self) -> bool {
+        let state = &mut self.eviction;
+        // The snapshot may have copied their values, even if it is still at its limit.
+        state.polled_wait_ms.take_if(|at| *at != self.now_ms).is_some()
+            | (!state.is_stalled && std::mem::take(&mut state.has_parked_clients))
+    }
+
+    /// Publishes this worker's memory balance. Call only between commands.
+    #[inline]
+    pub fn publish_memory(&mut self) {
+        if temporary::counted_balance().abs_diff(self.eviction.measured_balance) > GROWTH_BYTES {
+            self.check_capacity(&mut CapacityCheck::new(false));
+            self.eviction.measured_balance = temporary::counted_balance();
+        }
+        self.server.memory.accounting.share(self.worker_id).publish();
+    }
+
+    fn enforce_maxmemory(&mut self, max: u64) {
+        let server = self.server.clone();
+        // Demotion changes no data, so it also runs on a replica, during a pause and while loading.
+        if let Some(tiering) = &server.tiering
+            && self.is_in_batch()
+            && !self.is_nested()
+            && let DemotionOutlook::Sufficient { used_bytes, limit_bytes, has_more } =
+                self.demote_if_needed(tiering, max)
+        {
+            self.eviction.reset();
+            (self.eviction.is_demoting, self.eviction.is_behind) = (true, has_more);
+            self.eviction.is_blocked = used_bytes > limit_bytes;
+            self.eviction.is_stalled = used_bytes > limit_bytes + max / SLACK_DIVISOR;
+            if tiering.exceeds_fill_level() {
+                match self.evict_for_fill_level(tiering) {
+                    Err(EvictionStop::TimedOut) => self.eviction.is_behind = true,
+                    Err(EvictionStop::NothingEligible) => tiering.discard_fill_level(),
+                    Ok(()) | Err(EvictionStop::Blocked) => {}
+                }
+            }
+            return server.memory.over_limit_timer.update(used_bytes > max, self.now_ms);
+        }
+        if self.ignores_maxmemory() {
+            return self.eviction.reset();
+        }
+        if self.is_eviction_paused() {
+            let is_oom = self.eviction.is_oom;
+            self.eviction.reset();
+            self.eviction.is_oom = is_oom;
+            return;
+        }
+        if self.is_nested() || !self.is_in_batch() {
+            return;
+        }
+        self.publish_memory();
+        let lock_request = self.eviction.lock_request.take();
+        self.eviction.reset();
+        let stop = if server.memory_above(max) == 0 { None } else { self.evict_some(max).err() };
+        self.eviction.is_oom = stop == Some(EvictionStop::NothingEligible);
+        self.eviction.is_behind = stop == Some(EvictionStop::TimedOut);
+        self.eviction.is_blocked = stop == Some(EvictionStop::Blocked);
+        if self.eviction.is_blocked {
+            // The lazy-free thread publishes only when it has freed a whole value or database.
+            let freed =
+                server.memory.accounting.share(server.worker_count()).freed_since_published();
+            let slack = if self.eviction_policy().is_some() { max / SLACK_DIVISOR } else { 0 };
+            self.eviction.is_stalled = server.memory_above(max) > freed + slack;
+            let lock_table = &server.engine.store.lock_table;
+            if self.eviction.has_parked_clients && lock_table.conflicts_with(KeyspaceAccess::Values)
+            {
+                let mut request = lock_request.unwrap_or_else(|| lock_table.request());
+                // Blocked eviction is polled, so there is nothing to wake.
+                request.wait(LockTarget::Keyspace(KeyspaceAccess::Values), Arc::new(|| ()));
+                self.eviction.lock_request = Some(request);
+            }
+        }
+        server.memory.over_limit_timer.update(stop.is_some(), self.now_ms);
+    }
+
+    fn ignores_maxmemory(&self) -> bool {
+        let server = &self.server;
+        // The primary decides which keys are evicted.
+        server.replication.is_replica()
+            && (server.config.replica_ignore_maxmemory.get() || server.strong().is_some())
+            // Writes are refused, and a deletion that cannot commit would delay reads.
+            || server.strong().is_some_and(|consensus| consensus.lacks_copies())
+    }
+
+    /// Returns `true` during a pause, and while loading: later commands in the file may change any
+    /// key.
+    fn is_eviction_paused(&self) -> bool {
+        self.server.pause.until(self.now_ms).is_some()
+            || self.server.status.is_rejecting(RejectReason::Loading)
+    }
+
+    /// Evicts keys that take space on the device, until it is at its fill level. If that is not
+    /// possible, the device fills up further.
+    #[cold]
+    fn evict_for_fill_level(&mut self, tiering: &Tiering) -> Result<(), EvictionStop> {
+        let server = self.server.clone();
+        let (store, frees) = (&server.engine.store, &server.memory.accounting.frees);
+        let free_sequence = frees.sequence();
+        let is_forbidden = self.ignores_maxmemory()
+            || self.is_eviction_paused()
+            // The measurement may include records that are about to be released.
+            || frees.any_since(free_sequence)
+            || store.pending_deletion.has_any()
+            || store.importing.has_any();
+        let policy = self.eviction_policy().filter(|_| !is_forbidden);
+        self.with_sampler(
+            policy.ok_or(EvictionStop::NothingEligible)?,
+            |executor, sampler, start| {
+                let budget_us = budget_us(server.config.maxmemory_eviction_tenacity.get());
+                let mut empty_attempts = 0;
+                sampler.needs_records = true;
+                while tiering.exceeds_fill_level() {
+                    executor.refresh_census(sampler)?;
+                    let has_evicted = executor.evict_sampled(sampler, free_sequence)?;
+                    empty_attempts = if has_evicted { 0 } else { empty_attempts + 1 };
+                    if empty_attempts == RESIDENT_ATTEMPTS_MAX {
+                        return Err(EvictionStop::NothingEligible);
+                    } else if executor.micros(executor.ticks().wrapping_sub(start)) > budget_us {
+                        return Err(EvictionStop::TimedOut);
+                    }
+                }
+                Ok(())
+            },
+        )
+    }
+
+    /// Returns the eviction policy, or `None` if keys may not be evicted now.
+    fn eviction_policy(&self) -> Option<MaxmemoryPolicy> {
+        let config = &self.server.config;
+        let policy = config.maxmemory_policy.get();
+        // Making room for one value would take thousands of cold keys.
+        let is_tier_failing = self.server.tiering.as_ref().is_some_and(Tiering::has_outage);
+        (policy != MaxmemoryPolicy::NoEviction && !config.import_mode.get() && !is_tier_failing)
+            .then_some(policy)
+    }
+
+    fn invalidate_census(&mut self) {
+        self.eviction.sampler.iter_mut().for_each(|sampler| sampler.census_attempts = 0);
+    }
+
+    /// Evicts until the memory in use is within `max`.
+    fn evict_some(&mut self, max: u64) -> Result<(), EvictionStop> {
+        let Some(policy) = self.eviction_policy() else {
+            return self
+                .check_memory_limit(max)?
+                .map_or(Ok(()), |_| Err(EvictionStop::NothingEligible));
+        };
+        // A cold key frees so little memory that a few large replies would evict all of them. The
+        // same is true of the replication backlog, and of the records that clients have read from
+        // the device and not used yet.
+        let buffer_bytes = |it: &Tiering| {
+            let backlog = self.server.log_memory().backlog;
+            self.server.clients.memory() + backlog + it.tier.stats.fetched_bytes.get()
+        };
+        let max = max + self.server.tiering.as_ref().map_or(0, buffer_bytes);
+        self.with_sampler(policy, |executor, sampler, start| {
+            executor.evict_with(sampler, max, start)
+        })
+    }
+
+    /// Runs an eviction cycle, which receives the tick of its start.
+    fn with_sampler(
+        &mut self,
+        policy: MaxmemoryPolicy,
+        cycle: impl FnOnce(&mut Self, &mut Sampler, u64) -> Result<(), EvictionStop>,
+    ) -> Result<(), EvictionStop> {
+        let sampler = self.eviction.sampler.take().filter(|sampler| sampler.policy == policy);
+        let mut sampler = sampler.unwrap_or_else(|| Sampler::new(policy));
+        (sampler.skipped, sampler.needs_records) = (0, false);
+        let start = self.ticks();
+        let result = cycle(self, &mut sampler, start);
+        self.eviction.sampler = Some(sampler);
+        self.record_latency("eviction-cycle", start);
+        result
+    }
+
+    fn evict_with(
+        &mut self,
+        sampler: &mut Sampler,
+        max: u64,
+        start: u64,
+    ) -> Result<(), EvictionStop> {
+        let budget_us = budget_us(self.server.config.maxmemory_eviction_tenacity.get());
+        let (mut attempts, mut empty_attempts) = (0, 0);
+        while let Some(free_sequence) = self.check_memory_limit(max)? {
+            if self.server.tiering.as_ref().is_some_and(Tiering::pauses_eviction) {
+                return Err(EvictionStop::Blocked);
+            }
+            attempts += 1;
+            if attempts % ATTEMPTS_PER_CLOCK_CHECK == 0
+                && self.micros(self.ticks().wrapping_sub(start)) > budget_us
+            {
+                return Err(EvictionStop::TimedOut);
+            }
+            self.refresh_census(sampler)?;
+            if self.evict_immovable(sampler, max, free_sequence)? {
+                continue;
+            }
+            let has_evicted = self.evict_sampled(sampler, free_sequence)?;
+            empty_attempts = if has_evicted { 0 } else { empty_attempts + 1 };
+            if empty_attempts == EMPTY_ATTEMPTS_MAX {
+                return Err(EvictionStop::Blocked);
+            }
+        }
+        Ok(())
+    }
+
+    /// Samples keys and evicts the best candidate. Returns `false` if there is none.
+    fn evict_sampled(
+        &mut self,
+        sampler: &mut Sampler,
+        free_sequence: FreeSequence,
+    ) -> Result<bool, EvictionStop> {
+        self.sample_keys(sampler)?;
+        while let Some(candidate) = sampler.pool.pop() {
+            if self.evict(sampler, candidate, free_sequence)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Evicts a value that cannot move to tiered storage, if that loses less data than to free
+    /// the memory by evicting cold keys. Returns `false` if there is none.
+    fn evict_immovable(
+        &mut self,
+        sampler: &mut Sampler,
+        max: u64,
+        free_sequence: FreeSequence,
+    ) -> Result<bool, EvictionStop> {
+        let server = self.server.clone();
+        let Some(tiering) = server.tiering.as_ref().filter(|it| it.status() == DeviceStatus::Ok)
+        else {
+            return Ok(false);
+        };
+        let keys = sampler.census.total();
+        let lost_keys =
+            tiering.displaced_keys(keys, self.now_ms) + server.memory_above(max) / COLD_KEY_BYTES;
+        if lost_keys <= keys / DISPLACED_DIVISOR {
+            return Ok(false);
+        }
+        let take = || tiering.immovable.lock().take(lost_keys, lost_keys > keys / IN_USE_DIVISOR);
+        while let Some(value) = take() {
+            if self
+                .evict(sampler, value.candidate, free_sequence)
+                .inspect_err(|_| tiering.immovable.lock().put_back(value))?
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns the current point in the sequence of frees if the limit is exceeded and eviction may
+    /// proceed, or `None` if memory is within the limit. Fails with `Blocked` while memory is being
+    /// freed.
+    fn check_memory_limit(&self, max: u64) -> Result<Option<FreeSequence>, EvictionStop> {
+        let (server, accounting) = (&self.server, &self.server.memory.accounting);
+        let free_sequence = accounting.frees.sequence();
+        if server.memory_above(max) == 0 {
+            return Ok(None);
+        }
+        for _ in 0..CORRECTIONS_MAX {
+            accounting.correct_if_older(CORRECTION_AGE_MS);
+            if server.memory_above(max) == 0 {
+                return Ok(None);
+            }
+            if !accounting.has_uncorrected_release() {
+                break;
+            }
+        }
+        // The keys of slots that this primary has lost are about to be dropped.
+        let drops_slots =
+            server.engine.store.pending_deletion.has_any() && !server.replication.is_replica();
+        if drops_slots || accounting.frees.any_since(free_sequence) {
+            return Err(EvictionStop::Blocked);
+        }
+        // A `NOEVICT` import gives up its keys first.
+        if server.engine.store.importing.has_any()
+            && server.slot_migrations.record_memory_shortage()
+        {
+            return Err(EvictionStop::Blocked);
+        }
+        Ok(Some(free_sequence))
+    }
+
+    /// Returns `true` if the memory in use is within `max`. Otherwise, the `NOEVICT` imports fail,
+    /// unless memory is being freed.
+    pub fn has_room_for_import(&mut self, max: u64) -> bool {
+        self.publish_memory();
+        let server = self.server.clone();
+        if let Some(tiering) = server.tiering.as_ref().filter(|it| it.status() == DeviceStatus::Ok)
+        {
+            // Demotion makes room, so the import only has to wait for it.
+            let maxmemory = server.config.maxmemory.get();
+            self.demote_if_needed(tiering, maxmemory);
+            let used_bytes = server.memory_above(0);
+            if !tiering.is_exhausted(used_bytes) {
+                return used_bytes <= maxmemory;
+            }
+        }
+        matches!(self.check_memory_limit(max), Ok(None))
+    }
+
+    /// Takes a new census if the last one is stale. Fails if there are no keys to sample.
+    fn refresh_census(&mut self, sampler: &mut Sampler) -> Result<(), EvictionStop> {
+        let server = self.server.clone();
+        if sampler.census_attempts == 0 || sampler.census_ms != self.now_ms {
+            let volatile = sampler.policy.is_volatile();
+            sampler.census.refresh(&server.engine.store, volatile, |shard| {
+                // Keys of importing slots are not evictable. If the shard is busy, they cannot be
+                // counted and are assumed to be evictable.
+                let is_held = server.engine.store.shards.try_lock(&mut self.held, shard);
+                let keys = is_held.then(|| self.keyspace(0).importing_keys(shard, volatile));
+                self.release();
+                keys.unwrap_or(0)
+            });
+            let attempts = sampler.census.total() / CENSUS_DIVISOR;
+            sampler.census_attempts = attempts.clamp(1, CENSUS_ATTEMPTS_MAX);
+            sampler.census_ms = self.now_ms;
+        }
+        if !sampler.may_skip(0) {
+            return Err(EvictionStop::Blocked);
+        }
+        if sampler.census.total() == 0 {
+            return Err(EvictionStop::NothingEligible);
+        }
+        sampler.census_attempts -= 1;
+        Ok(())
+    }
+
+    /// Samples `maxmemory-samples` keys independently and adds them to the eviction pool.
+    fn sample_keys(&mut self, sampler: &mut Sampler) -> Result<(), EvictionStop> {
+        let server = self.server.clone();
+        let policy = sampler.policy;
+        let sample_count =
+            if policy.is_random() { 1 } else { server.config.maxmemory_samples.get() };
+        let mut rng = rand::rng();
+        let mut shards = SmallVec::<[usize; 8]>::new();
+        while shards.len() < sample_count as usize {
+            let retry_shard = sampler.retry_shard.take();
+            let shard = retry_shard.unwrap_or_else(|| sampler.census.sample_shard(&mut rng));
+            if server.engine.store.shards.spin_lock(&mut self.held, shard) {
+                shards.push(shard);
+            } else if retry_shard.is_some() && sampler.census.in_shard(shard) > 0
+                || !sampler.skip(shard)
+            {
+                sampler.retry_shard = Some(shard);
+                self.release();
+                return Err(EvictionStop::Blocked);
+            }
+        }
+        if !self.keyspace(0).sample_for_eviction(&shards, policy, &mut sampler.pool) {
+            sampler.census_attempts = 0;
+        }
+        self.release();
+        Ok(())
+    }
+
+    /// Evicts a candidate. Returns `false` if it is stale or was skipped.
+    fn evict(
+        &mut self,
+        sampler: &mut Sampler,
+        candidate: EvictionCandidate,
+        free_sequence: FreeSequence,
+    ) -> Result<bool, EvictionStop> {
+        let server = self.server.clone();
+        let shard = server.engine.store.shards.of_slot(candidate.slot);
+        if !server.engine.store.shards.spin_lock(&mut self.held, shard) {
+            if sampler.skip(shard) {
+                return Ok(false);
+            }
+            sampler.pool.add(candidate);
+            return Err(EvictionStop::Blocked);
+        }
+        let ks = self.keyspace(0);
+        let is_useful = !sampler.needs_records || ks.has_records(candidate);
+        let (CandidateState::Evictable(bytes), true) =
+            (ks.check_candidate(candidate, sampler.policy), is_useful)
+        else {
+            self.release();
+            return Ok(false);
+        };
+        // Evicting one large value may be enough, so only one worker at a time may do so.
+        let is_large = bytes >= LARGE_BYTES;
+        let freeing =
+            is_large.then(|| server.memory.accounting.frees.try_start_exclusive(free_sequence));
+        if matches!(freeing, Some(None)) {
+            self.release();
+            sampler.pool.add(candidate);
+            return Err(EvictionStop::Blocked);
+        }
+        let entry = self.keyspace(0).evict(candidate);
+        self.commit();
+        if let Some(entry) = entry {
+            if let Some(tiering) = &server.tiering {
+                let nodes = entry.obj().and_then(Obj::tiered_nodes);
+                let node_bytes = nodes.map_or(0, TieredNodes::stored_bytes);
+                if let Some(sink) = entry.obj().and_then(IncrementalSnapshot::snapshot_sink) {
+                    // The nodes keep their space until the snapshot has read them.
+                    sink.hold(Box::new(ColdBytes::new(node_bytes)));
+                }
+                let record_bytes = entry.record().map_or(node_bytes, |record| record.size());
+                tiering.record_eviction((entry.size() + bytes) as u64, record_bytes as u64);
+            }
+            self.free_evicted(entry, is_large);
+        }
+        self.publish_memory();
+        drop(freeing);
+        Ok(true)
+    }
+
+    /// Frees an evicted entry. Small values are always freed inline, because eviction would have to
+    /// wait for the lazy-free thread.
+    fn free_evicted(&mut self, entry: Entry, is_large: bool) {
+        if is_large && self.server.config.lazyfree_lazy_eviction.get() {
+            return self.server.memory.lazy_free.free(entry, 1, true);
+        }
+        let start = self.ticks();
+        drop(entry);
+        self.record_latency("eviction-del", start);
+    }
+
+    /// Reports an event that started at the tick `start` to the latency monitor.
+    fn record_latency(&self, event: &'static str, start: u64) {
+        let millis = self.micros(self.ticks().wrapping_sub(start)) / 1000;
+        self.server.diagnostics.record_latency(&self.server.config, event, millis, self.now_ms);
+    }
+}
+
+/// Returns the time budget of one eviction cycle: 500 µs at the default tenacity of 10, 15% more
+/// for each level above it, and unlimited at 100.
+fn budget_us(tenacity: i64) -> u64 {
+    match tenacity {
+        ..=10 => 50 * tenacity.max(0) as u64,
+        11..100 => (500.0 * 1.15f64.powi(tenacity as i32 - 10)) as u64,
+        _ => u64::MAX,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn budget_grows_with_tenacity() {
+        let budgets: Vec<u64> = (0..=100).map(super::budget_us).collect();
+        assert_eq!((budgets[0], budgets[10], budgets[100]), (0, 500, u64::MAX));
+        assert!(budgets.is_sorted(), "{budgets:?}");
+    }
+}

@@ -1,0 +1,180 @@
+//! Replays commands in a [long task](crate::dispatch::transaction::long_task), like the commands of an `EXEC`. That serves
+//! expensive commands, and those that need reads from tiered storage.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+use tsubame_base::protocol::Args;
+use tsubame_base::shard::{LockTarget, OwnerKind};
+use tsubame_storage::keyspace::KeyId;
+
+use super::{ReplayBatch, ReplayCommand, ReplayError, ReplaySource, check_error};
+use crate::dispatch::call::{Call, Origin};
+use crate::dispatch::executor::Executor;
+use crate::dispatch::transaction::fiber::ResumePolicy;
+use crate::dispatch::transaction::offload;
+use crate::dispatch::{blocking, cold_values};
+use crate::server::Client;
+use crate::server::command::Stop;
+
+/// How far a task has come.
+#[derive(Debug, Clone)]
+pub struct ReplayTaskResult {
+    /// The number of commands that it has applied, which can be 0 if an import has a lock conflict.
+    pub count: usize,
+    /// Set if the next command has failed.
+    pub failure: Option<ReplayError>,
+}
+
+impl Executor {
+    /// Starts a task that applies some of the imported commands from index `first` on, with the
+    /// permissions of `client`. The result is sent before the task unlocks its keys, but under
+    /// their latches.
+    pub fn start_import_task(
+        &mut self,
+        client: &Client,
+        batch: &Arc<ReplayBatch>,
+        first: usize,
+    ) -> Result<oneshot::Receiver<ReplayTaskResult>, Stop> {
+        let range = first..first + Self::REPLAY_WINDOW_MAX;
+        let keys = keys_of(batch, range.clone());
+        self.keys.clear();
+        self.with_shards(&self.shards_of(&keys), |executor| {
+            if !executor.keyspace(0).lock_keys(&keys, OwnerKind::Writer, false) {
+                let hashes = keys.iter().map(|key| key.hash).collect();
+                return Err(LockTarget::Keys { hashes, is_long: true }.into());
+            }
+            // The import may wait for the end of the log as soon as it has the result.
+            let finish = |executor: &mut Executor, _: &_| executor.log_changes();
+            Ok(executor.spawn_replay_task(client, batch, range, ReplaySource::Node, finish))
+        })?
+    }
+
+    /// Starts a task that applies a `range` of the primary's commands, and then calls `finish`
+    /// before it unlocks its keys. The caller holds the barrier.
+    ///
+    /// The task owns the keys of all commands from index `unit_start` on, and the undeclared keys
+    /// that they have found so far, so that no client sees a part of a transaction. Returns `None` if `MIGRATE` owns one of them.
+    pub fn start_primary_task(
+        &mut self,
+        client: &Client,
+        batch: &Arc<ReplayBatch>,
+        (unit_start, range): (usize, Range<usize>),
+        finish: impl FnOnce(&mut Executor, &ReplayTaskResult) + Send + 'static,
+    ) -> Option<oneshot::Receiver<ReplayTaskResult>> {
+        let mut keys = keys_of(batch, unit_start..range.end);
+        keys.extend(self.effects.locks.found.iter().flatten());
+        // This gives up the position in the lock table, so that overlapping tasks starve no one.
+        self.effects.locks.reset();
+        // With the keys of the blocked clients, no declared key can cause a conflict in the task.
+        if keys.iter().any(|key| self.keyspace(0).is_locked(*key))
+            || !blocking::add_blocked_client_keys(self, &keys)
+        {
+            self.effects.locks.reset();
+            return None;
+        }
+        self.effects.locks.covers_keyspace = false;
+        self.keyspace(0).lock_keys(&keys, OwnerKind::Writer, true);
+        let result = self.spawn_replay_task(client, batch, range, ReplaySource::Primary, finish);
+        self.effects.locks.covers_keyspace = true;
+        Some(result)
+    }
+
+    /// Passes the locked keys to a task.
+    fn spawn_replay_task(
+        &mut self,
+        client: &Client,
+        batch: &Arc<ReplayBatch>,
+        range: Range<usize>,
+        source: ReplaySource,
+        finish: impl FnOnce(&mut Executor, &ReplayTaskResult) + Send + 'static,
+    ) -> oneshot::Receiver<ReplayTaskResult> {
+        let mut proxy = Client::proxy(client.info.clone(), client.user.clone(), 0, client.resp);
+        proxy.flags = client.flags;
+        let ((sender, receiver), batch) = (oneshot::channel(), Arc::clone(batch));
+        self.spawn_long_task(move |executor| {
+            let result = apply(executor, &mut proxy, &batch, range, source);
+            executor.relatch_owned_keys();
+            finish(executor, &result);
+            _ = sender.send(result);
+        });
+        receiver
+    }
+}
+
+/// Returns the declared keys of the commands of one task.
+fn keys_of(batch: &ReplayBatch, range: Range<usize>) -> Vec<KeyId> {
+    window(batch, range)
+        .flat_map(|(it, args)| it.command.key_names(args))
+        .map(|it| it.id())
+        .collect()
+}
+
+/// Returns the commands of one task.
+fn window(
+    batch: &ReplayBatch,
+    range: Range<usize>,
+) -> impl Iterator<Item = (ReplayCommand, Args<'_>)> {
+    let commands = batch.iter_from(range.start).take(range.len());
+    commands.take_while(|(entry, _)| entry.locks_only_keys())
+}
+
+fn apply(
+    executor: &mut Executor,
+    client: &mut Client,
+    batch: &ReplayBatch,
+    range: Range<usize>,
+    source: ReplaySource,
+) -> ReplayTaskResult {
+    // The first command with a cold value reads all these records concurrently.
+    for (ReplayCommand { command, db, .. }, args) in window(batch, range.clone()) {
+        let Some(tier) = executor.store().tier else { break };
+        cold_values::request(&mut executor.keyspace(db), tier, client, (command, &args));
+    }
+    let (mut count, mut out) = (0, Vec::new());
+    for (ReplayCommand { command, db, .. }, args) in window(batch, range) {
+        client.db = db;
+        out.clear();
+        let changes = executor.stats.dirty.get();
+        let call = &mut Call::new(executor, client, command, &args, &mut out, Origin::Transaction);
+        // A command locks all its keys before it writes, so it can be repeated after a conflict.
+        while call.acquire_keys().and_then(|()| offload::call_or_offload(call)).is_err() {
+            if source != ReplaySource::Primary {
+                return ReplayTaskResult { count, failure: None };
+            }
+            wait_for_added_keys(call.executor);
+        }
+        call.executor.effects.log.end_transaction();
+        if call.out.starts_with(b"-") {
+            let failure = match check_error(call, source, changes) {
+                _ if out.starts_with(b"-IOERR") => Some(ReplayError::Unreadable),
+                // Any error ends a slot import.
+                _ if source == ReplaySource::Node => {
+                    Some(ReplayError::Failed { has_changed_data: true })
+                }
+                checked => checked.err(),
+            };
+            if failure.is_some() {
+                return ReplayTaskResult { count, failure };
+            }
+        }
+        count += 1;
+    }
+    ReplayTaskResult { count, failure: None }
+}
+
+/// Locks the undeclared keys that have caused a conflict, because the primary's transaction cannot
+/// be rolled back. This cannot deadlock: no other owner ever waits for a key.
+#[cold]
+fn wait_for_added_keys(executor: &mut Executor) {
+    loop {
+        executor.relatch(&executor.shards_of(&executor.effects.locks.keys), false);
+        if executor.keyspace(0).lock_added_keys() {
+            return;
+        }
+        executor.release();
+        executor.end_batch();
+        executor.suspend(ResumePolicy::Soon);
+    }
+}

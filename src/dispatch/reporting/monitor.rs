@@ -1,0 +1,79 @@
+//! `MONITOR`: sends every command to all monitoring clients, in execution order.
+
+use tsubame_base::protocol::Args;
+use tsubame_base::sys::unix_us;
+use tsubame_storage::keyspace::Event;
+
+use crate::dispatch::call::Call;
+use crate::dispatch::executor::Executor;
+use crate::server::Client;
+use crate::server::command::{Command, Flags};
+use crate::session::ClientFlags;
+
+/// Sends a command to the monitors, if there are any. Skips admin commands and those flagged
+/// `SKIP_MONITOR`.
+#[inline]
+pub(in crate::dispatch) fn feed(Call { executor, client, command, args, .. }: &mut Call<'_>) {
+    if executor.server.messaging.monitors.is_empty()
+        || command.flags.intersects(Flags::SKIP_MONITOR.union(Flags::ADMIN))
+    {
+        return;
+    }
+    send(executor, client, Some(command), args);
+}
+
+/// Like [`feed`], but ignores the command's flags. Used for `EVAL`, which must appear before the
+/// commands that it calls, and for the commands from a primary.
+pub fn feed_always(executor: &mut Executor, client: &Client, args: &Args<'_>) {
+    if !executor.server.messaging.monitors.is_empty() {
+        send(executor, client, None, args);
+    }
+}
+
+fn send(executor: &mut Executor, client: &Client, command: Option<&Command>, args: &Args<'_>) {
+    let now = unix_us();
+    let is_script = client.flags.intersects(ClientFlags::PROXY)
+        && !client.flags.intersects(ClientFlags::REPLAY);
+    let source = if is_script {
+        "lua".to_owned()
+    } else if client.flags.intersects(ClientFlags::UNIX_SOCKET) {
+        format!("unix:{}", executor.server.config.unixsocket.string())
+    } else {
+        client.info.addr.clone()
+    };
+    let mut line = format!("+{}.{:06} [{} {source}]", now / 1_000_000, now % 1_000_000, client.db);
+    for (index, arg) in args.iter().enumerate() {
+        let is_redacted = command.is_some_and(|command| command.is_secret(args, index));
+        let shown = if is_redacted { b"(redacted)".as_slice() } else { arg };
+        line.push(' ');
+        line.push_str(&quoted(shown));
+    }
+    line.push_str("\r\n");
+    executor.effects.events.push(Event::Monitor(line.into_bytes().into()));
+    if !executor.is_nested() {
+        executor.server.publish_events(&mut executor.effects.events);
+    }
+}
+
+/// Returns `bytes` in double quotes, escaped as redis-cli does.
+pub(crate) fn quoted(bytes: &[u8]) -> String {
+    let mut out = String::with_capacity(bytes.len() + 2);
+    out.push('"');
+    for &byte in bytes {
+        match byte {
+            b'\\' | b'"' => {
+                out.push('\\');
+                out.push(char::from(byte));
+            }
+            b'\n' => out.push_str("\\n"),
+            b'\r' => out.push_str("\\r"),
+            b'\t' => out.push_str("\\t"),
+            7 => out.push_str("\\a"),
+            8 => out.push_str("\\b"),
+            0x20..=0x7e => out.push(char::from(byte)),
+            _ => out.push_str(&format!("\\x{byte:02x}")),
+        }
+    }
+    out.push('"');
+    out
+}

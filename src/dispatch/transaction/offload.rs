@@ -1,0 +1,207 @@
+//! Offloads expensive commands, such as the union of large sets, to a thread pool. Only commands on
+//! the same keys wait for them.
+//!
+//! A handler estimates its cost before it changes anything, and returns early if the cost is high.
+//! Its transaction then becomes long ([`super`]), and is suspended while the pool runs
+//! the same handler on a scratch store with the command's entries. A top-level command is a
+//! transaction of its own.
+
+use std::sync::mpsc::{TryRecvError, channel};
+use std::sync::{Arc, OnceLock};
+
+use rayon_core::{ThreadPool, ThreadPoolBuilder};
+use tsubame_base::protocol::Reply;
+use tsubame_base::sys::TemporaryMemory;
+use tsubame_storage::keyspace::{Key, Keyspace};
+use tsubame_storage::stats::WorkerStats;
+
+use super::Writes;
+use super::fiber::ResumePolicy;
+use crate::dispatch::call::{Call, apply_client_settings, run_in_context};
+use crate::dispatch::executor::Executor;
+use crate::dispatch::{blocking, cold_values};
+use crate::server::Server;
+use crate::server::command::{CommandResult, Cx, Flags, Run, Stop};
+use crate::session::Message;
+
+/// The size of the pool, per worker. More threads would only take CPU time from the workers.
+const THREADS_PER_WORKER: usize = 2;
+
+/// Runs a command of a transaction, and releases its latches if the transaction is long.
+#[inline]
+pub(in crate::dispatch) fn call_nested(call: &mut Call<'_>) -> Result<(), Stop> {
+    let result = call_or_offload(call);
+    call.executor.transaction.record_writes(call.command.is_write(), Writes::Done);
+    result.and_then(|()| call.executor.end_command())
+}
+
+/// Runs a command of a transaction. Offloads it if it is expensive, and repeats it after its cold
+/// values have been read.
+#[inline]
+pub(in crate::dispatch) fn call_or_offload(call: &mut Call<'_>) -> Result<(), Stop> {
+    let (mut was_cold, tier) = (false, call.executor.store().tier);
+    let node_bytes_before = tier.map(|tier| tier.stats.read_node_bytes.get());
+    if call.command.spec.is_irreversible {
+        debug_assert!(!call.executor.can_restart(), "an irreversible command needs the barrier");
+        call.executor.keyspace(0).commit_changes();
+    }
+    loop {
+        call.allow_offload(call.executor.can_become_long());
+        match call.run() {
+            Err(Stop::Offload) => match call.executor.lock_keys(call.command.is_write()) {
+                Err(_) if call.executor.transaction.must_not_restart() => {
+                    call.executor.transaction.pin();
+                }
+                locked => break locked.and_then(|()| run(call))?,
+            },
+            Err(Stop::LoadValues) => was_cold = cold_values::fetch_nested(call).map(|()| true)?,
+            result => break result?,
+        }
+    }
+    if let Some((tier, before)) = tier.zip(node_bytes_before) {
+        cold_values::finish_nested(call, was_cold, tier.stats.read_node_bytes.get() - before);
+    }
+    Ok(())
+}
+
+/// Runs an expensive command on the pool, and records its statistics. The shards of its keys are
+/// latched before and afterwards.
+#[cold]
+pub(in crate::dispatch) fn run(call: &mut Call<'_>) -> Result<(), Stop> {
+    let reply_start = call.out.len();
+    let (result, ticks) = execute(call)?;
+    call.finish(result, call.executor.ticks().wrapping_sub(ticks), reply_start)
+}
+
+/// Like [`run`], but returns the result of the handler and its duration instead of recording them.
+#[cold]
+pub(in crate::dispatch) fn execute(call: &mut Call<'_>) -> Result<(CommandResult, u64), Stop> {
+    let Call { ref mut executor, ref mut client, ref mut out, command, args, origin, .. } = *call;
+    let (Run::OnShard(handler) | Run::Extending(handler)) = command.spec.run else {
+        unreachable!("only OnShard and Extending commands are offloaded")
+    };
+    executor.lock_keys(command.is_write())?;
+    let mut names: Vec<Box<[u8]>> = command.key_names(*args).map(|key| key.bytes.into()).collect();
+    names.extend(client.cold_reads.iter().flat_map(|reads| &reads.linked_keys).cloned());
+    let shards = executor.shards_of(names.iter().map(|name| Key::new(name).id()));
+    let entries = executor.keyspace(0).detach_entries(names);
+    executor.release_latches().expect("all keys are locked");
+
+    let (server, worker, now_ms) =
+        (&Arc::clone(&executor.server), executor.worker_id, executor.now_ms);
+    // Keyspace hits and misses were already counted during the cost estimate.
+    let (stats, mut effects) = (WorkerStats::default(), std::mem::take(&mut executor.effects));
+    let (result, blocked, entries, ticks) = run_on_pool(executor, || {
+        let start = server.clock.raw();
+        let store = server.engine.store.new_scratch();
+        let mut held = store.shards.held_without_barrier();
+        let mut ks = Keyspace::new(&store, &mut held, &mut effects, &stats, client.db, now_ms);
+        apply_client_settings(&mut ks, server, client, origin);
+        let names = ks.move_into_scratch(entries);
+        let (reply, spec, can_offload) = (Reply::new(out, client.resp), command.spec, false);
+        let can_block = !origin.is_nested() && command.flags.intersects(Flags::BLOCKING);
+        let mut cx =
+            Cx { ks, reply, client, server, spec, worker, can_block, can_offload, blocked: None };
+        let result = run_in_context(&mut cx, handler, command, args, origin);
+        let entries = cx.ks.take_from_scratch(names);
+        (result, cx.blocked, entries, server.clock.raw().wrapping_sub(start))
+    });
+    executor.effects = effects;
+    executor.stats.dirty.add(stats.dirty.get());
+    executor.transaction.idle_ticks = executor.transaction.idle_ticks.saturating_sub(ticks);
+
+    executor.relatch(&shards, false);
+    let mut ks = executor.keyspace(0);
+    ks.writer_id = client.id;
+    ks.reattach_entries(entries);
+    executor.transaction.record_writes(command.is_write(), Writes::Done);
+    if let Some(request) = blocked {
+        blocking::block_client(call, request, call.executor.ticks().wrapping_sub(ticks));
+    }
+    Ok((result, ticks))
+}
+
+/// Like [`run_on_pool`], for a transaction that has locked all its keys and still holds latches.
+/// The shards of all its keys are latched afterwards.
+pub(in crate::dispatch) fn run_unlatched<R: Send>(
+    executor: &mut Executor,
+    work: impl FnOnce() -> R + Send,
+) -> R {
+    executor.release_latches().expect("all keys are locked");
+    let result = run_on_pool(executor, work);
+    executor.relatch_owned_keys();
+    result
+}
+
+/// Runs `work` on the pool, and suspends the transaction until it has finished. Runs it on the
+/// worker if the pool cannot be created.
+pub(in crate::dispatch) fn run_on_pool<R: Send>(
+    executor: &mut Executor,
+    work: impl FnOnce() -> R + Send,
+) -> R {
+    let (server, worker_id) = (Arc::clone(&executor.server), executor.worker_id);
+    let Some(pool) = pool(Pool::Offload, server.worker_count()) else { return work() };
+    let (sender, results) = channel();
+    // Memory that the job leaves allocated is charged to the transaction when this function
+    // returns.
+    let allocated = &TemporaryMemory::default();
+    pool.in_place_scope(|scope| {
+        scope.spawn(move |_| {
+            let scratch = server.memory.accounting.scratch_thread(allocated);
+            let result = work();
+            drop(scratch);
+            sender.send(result).expect("the transaction waits for the result");
+            server.post(worker_id, Message::Retry);
+        });
+        loop {
+            match results.try_recv() {
+                Err(TryRecvError::Empty) => executor.suspend(ResumePolicy::OnWake),
+                received => return received.expect("the job sends its result"),
+            }
+        }
+    })
+}
+
+/// A set of threads.
+#[derive(Debug, Clone, Copy)]
+pub enum Pool {
+    /// For expensive commands.
+    Offload,
+    /// For queries that wait for the archive, so that they delay no expensive command.
+    Archive,
+}
+
+const ARCHIVE_THREADS: usize = 16;
+
+/// Runs `work` on the pool without waiting for it. Runs it on the calling thread if the pool cannot
+/// be created.
+pub fn spawn_on_pool(
+    server: &Arc<Server>,
+    kind: Pool,
+    work: impl FnOnce(&Server) + Send + 'static,
+) {
+    let Some(pool) = pool(kind, server.worker_count()) else { return work(server) };
+    let server = Arc::clone(server);
+    pool.spawn(move || {
+        let allocated = TemporaryMemory::default();
+        let _scratch = server.memory.accounting.scratch_thread(&allocated);
+        work(&server);
+    });
+}
+
+/// Returns the pool, which is created on first use. A failure is retried on the next call.
+fn pool(kind: Pool, worker_count: usize) -> Option<&'static ThreadPool> {
+    static POOLS: [OnceLock<ThreadPool>; 2] = [const { OnceLock::new() }; 2];
+    let slot = &POOLS[kind as usize];
+    slot.get().or_else(|| {
+        let (name, threads) = match kind {
+            Pool::Offload => ("offload", THREADS_PER_WORKER * worker_count),
+            Pool::Archive => ("archive-query", ARCHIVE_THREADS),
+        };
+        let builder = ThreadPoolBuilder::new().num_threads(threads);
+        let built = builder.thread_name(move |_| name.to_owned()).build().inspect_err(|error| {
+            tracing::warn!("Failed to start the threads for expensive commands: {error}");
+        });
+        built.ok().map(|pool| slot.get_or_init(|| pool))
+    })
+}
