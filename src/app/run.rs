@@ -142,6 +142,10 @@ pub fn run(
         },
         workers: Workers {
             mailboxes: mailboxes.into(),
+            selectors: polls
+                .iter()
+                .map(|it| it.registry().try_clone())
+                .collect::<Result<_, _>>()?,
             stats: (0..threads).map(|_| Arc::new(WorkerStats::new(commands.all().len()))).collect(),
             conn_counts: (0..threads).map(|_| AtomicUsize::new(0)).collect(),
             placement: Placement::new(threads).into(),

@@ -15,7 +15,7 @@ mod tracking;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use parking_lot::RwLock;
 
@@ -39,6 +39,7 @@ pub struct PubSub {
     shard_channels: RwLock<SubscriberMap>,
     /// Number of subscriptions of all kinds. While it is 0, publishers skip the locks.
     subscription_count: AtomicUsize,
+    was_used: AtomicBool,
 }
 
 /// The three kinds of subscription. Each has its own namespace.
@@ -77,6 +78,13 @@ impl PubSub {
         let at = subscribers.partition_point(|other| other.conn() < conn);
         subscribers.insert(at, client.clone());
         self.subscription_count.fetch_add(1, Ordering::Relaxed);
+        self.was_used.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns `true` if any client has ever subscribed.
+    #[inline]
+    pub fn was_used(&self) -> bool {
+        self.was_used.load(Ordering::Relaxed)
     }
 
     /// Unsubscribes a client. When this returns, all earlier messages are in its worker's mailbox.

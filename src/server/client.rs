@@ -15,6 +15,7 @@ use tsubame_storage::keyspace::{LockSet, WatchFlag};
 use tsubame_storage::rdb::PayloadWriter;
 use tsubame_storage::tier::Fetches;
 
+use super::publish_fence::PublishFence;
 use crate::pubsub::{ChannelKind, Tracker};
 use crate::server::command::{Command, CommandError, PendingReply, TimeoutReply, WaitTarget};
 use crate::server::replication::{ReplicaHandshake, SyncRequest};
@@ -335,6 +336,7 @@ pub struct Client {
     pub pending_reply: Option<PendingReply>,
     /// The value that it is reading with `DUMP-PIECES`.
     pub dump: Option<Box<OpenDump>>,
+    pub(super) publish_fence: PublishFence,
     /// Number of commands that it has run.
     pub commands: u64,
     /// The `REPLCONF` options of a replica.
@@ -386,6 +388,7 @@ impl Client {
             was_long: None,
             pending_reply: None,
             dump: None,
+            publish_fence: PublishFence::default(),
             commands: 0,
             replica_handshake: None,
             sync_request: None,

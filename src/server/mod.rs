@@ -15,6 +15,7 @@ mod listen;
 mod notify;
 mod pause;
 mod placement;
+mod publish_fence;
 pub mod replication;
 mod services;
 pub mod slot_migrations;
@@ -136,6 +137,8 @@ pub struct Engine {
 /// The shared state of the workers. Each slice is indexed by worker ID.
 pub struct Workers {
     pub mailboxes: Box<[WorkerMailbox]>,
+    /// The event queue of each worker. It is readable while the worker has events to handle.
+    pub selectors: Box<[mio::Registry]>,
     pub stats: Box<[Arc<WorkerStats>]>,
     /// The number of connections of each worker, for assigning new ones.
     pub conn_counts: Box<[AtomicUsize]>,

@@ -112,6 +112,8 @@ pub enum Message {
     Task(Box<dyn Any + Send>),
     /// A `dispatch::LongTask`, which needs a fiber.
     LongTask(Box<dyn Any + Send>),
+    /// Drop this after serving the connections that have input now. See `server::publish_fence`.
+    Fence(Arc<dyn Any + Send + Sync>),
     /// The slot of a shard channel has moved to another node. Unsubscribe the client and notify it.
     ShardChannelRemoved { conn: ConnId, channel: Arc<[u8]> },
     /// The server has become a replica. Unblock the clients whose commands it can no longer serve.

@@ -99,6 +99,8 @@ pub struct EventLoop {
     /// `None` unless tiered storage is enabled.
     cold_reader: Option<Box<ColdReader>>,
     inbox: Vec<Message>,
+    /// Dropped after the rounds of the next iteration. See [`Message::Fence`].
+    fences: Vec<Message>,
     /// Connections with unsent push messages.
     push_recipients: Vec<usize>,
     listeners: Vec<Arc<Listener>>,
@@ -163,6 +165,7 @@ impl EventLoop {
             round: Round::default(),
             cold_reader,
             inbox: Vec::new(),
+            fences: Vec::new(),
             push_recipients: Vec::new(),
             listeners: Vec::new(),
             pending_listeners: Vec::new(),
@@ -207,7 +210,9 @@ impl EventLoop {
         self.executor.stats.thread.set(os::thread_id().into());
         while !self.is_stopping {
             self.executor.publish_memory();
+            let fences = std::mem::take(&mut self.fences);
             let idle = self.ready.is_empty()
+                && fences.is_empty()
                 && self.pending_listeners.is_empty()
                 && self.sending.is_empty()
                 && self.handshakes.is_empty()
@@ -240,6 +245,7 @@ impl EventLoop {
                 self.run_round();
                 self.poll_reads();
             }
+            drop(fences);
             let now = self.executor.ticks();
             self.rebalancer.round_ticks += now.saturating_sub(start);
             self.rebalance(now);
@@ -440,6 +446,7 @@ impl EventLoop {
             Message::ShardChannelRemoved { conn, channel } => {
                 self.force_sunsubscribe(conn, &channel)
             }
+            Message::Fence(_) => self.fences.push(message),
             Message::Demoted => self.unblock_after_demotion(),
             Message::Rebind => {
                 if let Err(error) = self.listen() {

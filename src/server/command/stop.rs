@@ -41,7 +41,7 @@ pub enum WaitReason {
     Completion,
     /// The command needs values from tiered storage, which the event loop reads.
     Read,
-    /// Eviction or demotion has to free memory first, or a cluster bus link has to drain.
+    /// Memory has to be freed first, a cluster bus link has to drain, or a worker has to catch up.
     Backpressure,
     /// `CLIENT PAUSE` or an internal pause applies to the command.
     Pause,

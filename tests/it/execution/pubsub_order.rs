@@ -325,3 +325,22 @@ fn unsubscribe_all_confirms_in_subscription_order() {
         );
     }
 }
+
+/// Regression test: Celery lost a result, because it does not wait for the reply to `SUBSCRIBE`.
+#[test]
+fn publish_does_not_overtake_a_subscribe_on_a_delayed_worker() {
+    let server = start("2", &[]);
+    call(&mut server.client(), "SUBSCRIBE other");
+    let transaction = ["MULTI", "PUBLISH b x", "EXEC"];
+    let cases: [(&str, &[&str], &[&str]); 2] =
+        [("a", &["PUBLISH a x"], &[":1"]), ("b", &transaction, &["+OK", "+QUEUED", "[:1]"])];
+    for (channel, lines, expected) in cases {
+        // Consecutive connections belong to different workers.
+        let [subscriber, publishers @ ..] = &mut [(); 3].map(|()| server.client());
+        let requests = format!("{}SUBSCRIBE {channel}\r\n", "COMMAND DOCS\r\n".repeat(10));
+        subscriber.send_raw(requests.as_bytes()).expect("the server accepts the requests");
+        // A reply of this size is sent while the later requests still have to run.
+        subscriber.read().expect("the server replies");
+        publishers.iter_mut().for_each(|publisher| assert_pipeline(publisher, lines, expected));
+    }
+}
