@@ -192,7 +192,11 @@ impl<'a> Call<'a> {
             // Count the execution time before blocking, but not the wait itself.
             start = start.wrapping_sub(spent_ticks);
         }
-        self.record_for_rollback(|call| call.record(result, start, reply_start));
+        let failed = u64::from(result.is_err());
+        let ticks = self.record(result, start, reply_start);
+        if let Some(it) = self.counts_to_undo() {
+            (it.calls, it.ticks, it.failed) = (it.calls + 1, it.ticks + ticks, it.failed + failed);
+        }
         if self.origin != Origin::Script {
             hot_keys::sample_if_due(self, reply_start);
         }
@@ -294,9 +298,9 @@ impl<'a> Call<'a> {
     }
 
     /// Writes the error reply, if any, and records the call. `start` is the tick at which the
-    /// command started, and `reply_start` the offset of its reply.
+    /// command started, and `reply_start` the offset of its reply. Returns its duration in ticks.
     #[inline(always)]
-    pub(super) fn record(&mut self, result: CommandResult, start: u64, reply_start: usize) {
+    pub(super) fn record(&mut self, result: CommandResult, start: u64, reply_start: usize) -> u64 {
         let Call { executor, client, command, args, out, .. } = self;
         client.commands += 1;
         executor.time.last_end = executor.ticks();
@@ -315,6 +319,7 @@ impl<'a> Call<'a> {
         }
         let reply_bytes = executor.reply_bytes(out, reply_start);
         record_call(executor, &client.info, command, args, (ticks, reply_bytes));
+        ticks
     }
 }
 

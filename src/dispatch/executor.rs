@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use tsubame_acl::DenialEvent;
-use tsubame_base::protocol::{OwnedArgs, SharedPart};
+use tsubame_base::protocol::SharedPart;
 use tsubame_base::shard::HeldLatches;
 use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_base::sys::{CapacityCheck, TemporaryMemory, unix_us};
@@ -99,8 +99,8 @@ pub struct Buffers {
     pub request_buffer: Option<SharedBytes>,
     /// Large strings that replies refer to instead of copying them.
     pub shared_reply_parts: Vec<SharedPart>,
-    /// Reusable buffers for the arguments and keys of commands that a script calls.
-    pub(super) script_buffers: (OwnedArgs, Vec<KeyHint>),
+    /// A reusable buffer for the keys of commands that a script calls.
+    pub(super) script_keys: Vec<KeyHint>,
     /// Accounts for the unused capacity of this executor's buffers.
     spare_capacity: TemporaryMemory,
 }
@@ -184,12 +184,8 @@ impl Executor {
             self.keys.clear();
             check.visit(&mut self.keys);
             check.visit(&mut self.stale_watches);
-            let (args, keys) = &mut self.buffers.script_buffers;
-            let (bytes, spans) = args.cleared_buffers();
-            check.visit(bytes);
-            check.visit(spans);
-            keys.clear();
-            check.visit(keys);
+            self.buffers.script_keys.clear();
+            check.visit(&mut self.buffers.script_keys);
             self.effects.check_capacity(check);
         });
     }

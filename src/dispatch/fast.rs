@@ -70,11 +70,11 @@ pub fn run_fast(
         client.set_retry_state(RetryState { locks, is_expensive, needs_fiber: is_expensive });
         return None;
     }
-    call.record(result, start, reply_start);
+    let ticks = call.record(result, start, reply_start);
     hot_keys::sample_if_due(&mut call, reply_start);
     if executor.has_slot_stats() {
         let reply_bytes = executor.reply_bytes(out, reply_start);
         slot_stats::record_command(executor, key.slot, args, 0, reply_bytes);
     }
-    Some(start.wrapping_add(executor.time.last_ticks))
+    Some(start.wrapping_add(ticks))
 }

@@ -186,6 +186,12 @@ impl Conn {
         self.output.len()
     }
 
+    /// Returns `true` if no further request of the connection may run.
+    #[inline]
+    pub(super) fn is_closing(&self) -> bool {
+        self.client.flags.intersects(ClientFlags::CLOSE_AFTER_REPLY | ClientFlags::CLOSE_ASAP)
+    }
+
     /// Returns `true` if the connection must be closed after its replies and all of them have been
     /// sent.
     pub(super) fn is_ready_to_close(&self) -> bool {

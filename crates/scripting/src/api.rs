@@ -1,13 +1,13 @@
 //! The `redis` (alias `server`) table: the API through which scripts call the server.
 
 use sha1::{Digest, Sha1};
-use smallvec::SmallVec;
+use tsubame_base::protocol::OwnedArgs;
 
 use super::context::ScriptResp;
 use super::convert::{self, TooDeep};
 use super::errors::{push_error, raise_error, with_code};
 use super::host::{CallOutcome, LogLevel, ReplicationTargets, UnknownCommand};
-use super::lua::{Frame, LuaResult, LuaType, NESTING_STACK_SLOTS, Raised};
+use super::lua::{Frame, LuaResult, LuaType, NESTING_STACK_SLOTS, Raised, Scalar};
 use super::number;
 use super::sandbox::{add_function, add_library};
 
@@ -111,20 +111,15 @@ enum CommandOutcome {
     Stopped(Raised),
 }
 
-type Argv<'a> = SmallVec<[&'a [u8]; 16]>;
-
 /// Runs the command given by the arguments and pushes its reply.
 fn run_command(frame: &mut Frame<'_>) -> Result<CommandOutcome, Raised> {
     let context = frame.context();
-    let mut numbers = context.numbers.borrow_mut();
-    let mut argv = Argv::new();
-    if let Err(message) = collect_command_args(frame, &mut numbers, &mut argv) {
-        return Err(raise_error(frame, message));
-    }
+    let mut args = context.args.borrow_mut();
+    collect_command_args(frame, &mut args).map_err(|message| raise_error(frame, message))?;
     let mut reply = context.reply.borrow_mut();
     reply.clear();
     let resp = context.resp.get();
-    match frame.with_host(|host| host.call(&argv, resp, &mut reply)) {
+    match frame.with_host(|host| host.call(&args.view(), resp, &mut reply)) {
         Some(CallOutcome::Replied) => {}
         Some(CallOutcome::RepliedTickDue) => {
             if let Err(raised) = frame.charge_steps(usize::MAX) {
@@ -168,47 +163,26 @@ fn push_reply_in_frame(frame: &mut Frame<'_>) -> LuaResult {
     }
 }
 
-/// Collects the arguments into `argv`, or returns an error message. Numbers are formatted into the
-/// `numbers` buffer.
-fn collect_command_args<'a>(
-    frame: &Frame<'a>,
-    numbers: &'a mut Vec<u8>,
-    argv: &mut Argv<'a>,
-) -> Result<(), &'static str> {
-    let arg_count = frame.arg_count();
-    if arg_count == 0 {
+/// Copies the arguments into `args`, or returns an error message.
+fn collect_command_args(frame: &Frame<'_>, args: &mut OwnedArgs) -> Result<(), &'static str> {
+    if frame.arg_count() == 0 {
         return Err("Please specify at least one argument for this call");
     }
-    numbers.clear();
-    // The index of each numeric argument and the end of its text in `numbers`.
-    let mut ends: SmallVec<[(usize, usize); 8]> = SmallVec::new();
-    for n in 1..=arg_count {
-        match frame.kind(n as i32) {
-            LuaType::String => argv.push(frame.arg_bytes(n).unwrap_or_default()),
-            LuaType::Number => {
-                number::format_argument(numbers, frame.number(n as i32).unwrap_or_default());
-                ends.push((n - 1, numbers.len()));
-                argv.push(b"");
-            }
-            _ => return Err("Command arguments must be strings or integers"),
+    args.clear();
+    for n in 1..=frame.arg_count() {
+        match frame.scalar_arg(n).ok_or("Command arguments must be strings or integers")? {
+            Scalar::String(bytes) => args.push(bytes),
+            Scalar::Number(value) => args.push_with(|out| number::format_argument(out, value)),
         }
-    }
-    let (numbers, mut start) = (&*numbers, 0);
-    for (index, end) in ends {
-        argv[index] = &numbers[start..end];
-        start = end;
     }
     Ok(())
 }
 
 fn acl_check_cmd(frame: &mut Frame<'_>) -> LuaResult {
     let context = frame.context();
-    let mut numbers = context.numbers.borrow_mut();
-    let mut argv = Argv::new();
-    if let Err(message) = collect_command_args(frame, &mut numbers, &mut argv) {
-        return Err(raise_error(frame, message));
-    }
-    match frame.with_host(|host| host.check_acl(&argv)) {
+    let mut args = context.args.borrow_mut();
+    collect_command_args(frame, &mut args).map_err(|message| raise_error(frame, message))?;
+    match frame.with_host(|host| host.check_acl(&args.view())) {
         Some(Ok(allowed)) => {
             frame.push_boolean(allowed);
             Ok(1)

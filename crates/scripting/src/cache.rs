@@ -7,6 +7,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
+use std::hash::{Hash, Hasher};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -23,46 +24,35 @@ const EVAL_SCRIPTS_MAX: usize = 500;
 /// scripts do not write to shared memory on every call.
 const LRU_UPDATE_INTERVAL: u64 = 16;
 
-/// The SHA-1 digest of a script's source.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ScriptDigest([u8; 20]);
-
-/// The value of each byte as a hexadecimal digit, or 16 if it is not one.
-const HEX_VALUES: [u8; 256] = {
-    let mut digits = [16; 256];
-    let mut value = 0;
-    while value < 16 {
-        let digit = b"0123456789abcdef"[value as usize];
-        digits[digit as usize] = value;
-        digits[digit.to_ascii_uppercase() as usize] = value;
-        value += 1;
-    }
-    digits
-};
+/// The SHA-1 digest of a script's source, as 40 lowercase hexadecimal digits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ScriptDigest([u8; 40]);
 
 impl ScriptDigest {
     pub fn from_source(source: &[u8]) -> ScriptDigest {
-        ScriptDigest(Sha1::digest(source).into())
+        let mut digits = [0; 40];
+        hex::encode_to_slice(Sha1::digest(source), &mut digits).expect("the digest has 20 bytes");
+        ScriptDigest(digits)
     }
 
-    /// Parses 40 hexadecimal digits, ignoring case. Every EVALSHA calls this, so it uses a table
-    /// instead of `hex::decode_to_slice`, which branches on each digit.
+    /// Parses 40 hexadecimal digits, ignoring case.
+    #[inline]
     pub fn parse(text: &[u8]) -> Option<ScriptDigest> {
-        if text.len() != 40 {
-            return None;
-        }
-        let (mut digest, mut all_digits) = ([0; 20], 0);
-        for (byte, pair) in digest.iter_mut().zip(text.chunks_exact(2)) {
-            let (high, low) = (HEX_VALUES[pair[0] as usize], HEX_VALUES[pair[1] as usize]);
-            all_digits |= high | low;
-            *byte = high << 4 | low;
-        }
-        (all_digits < 16).then_some(ScriptDigest(digest))
+        let digits: &[u8; 40] = text.try_into().ok()?;
+        // Every EVALSHA calls this. Without an early exit, the compiler uses vector instructions.
+        let is_valid = digits.iter().fold(true, |all, digit| all & digit.is_ascii_hexdigit());
+        is_valid.then(|| ScriptDigest(digits.map(|digit| digit | 0x20)))
     }
 
     /// Returns the digest as 40 lowercase hexadecimal digits.
     pub fn to_hex(self) -> String {
-        hex::encode(self.0)
+        self.0.into_iter().map(char::from).collect()
+    }
+}
+
+impl Hash for ScriptDigest {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        state.write_u128(u128::from_le_bytes(*self.0.first_chunk().expect("40 digits")));
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 
+use tsubame_base::protocol::OwnedArgs;
 use tsubame_base::sys::{CapacityCheck, TemporaryMemory};
 
 use super::functions::RegisteredFunction;
@@ -42,9 +43,9 @@ pub(crate) struct LuaContext {
     pub(crate) globals: Cell<i32>,
     /// The reply buffer of `redis.call`, reused between calls.
     pub(crate) reply: RefCell<Vec<u8>>,
-    /// The buffer in which `redis.call` formats numeric arguments, also reused.
-    pub(crate) numbers: RefCell<Vec<u8>>,
-    /// Accounts for the unused capacity of the two buffers.
+    /// The arguments of `redis.call`, also reused.
+    pub(crate) args: RefCell<OwnedArgs>,
+    /// Accounts for the unused capacity of the buffers.
     spare_capacity: TemporaryMemory,
     /// The functions registered so far, while a library is loading.
     pub(crate) registered: RefCell<Option<Vec<RegisteredFunction>>>,
@@ -60,7 +61,7 @@ impl LuaContext {
             visible_metatables: Cell::default(),
             globals: Cell::default(),
             reply: RefCell::default(),
-            numbers: RefCell::default(),
+            args: RefCell::default(),
             spare_capacity: TemporaryMemory::default(),
             registered: RefCell::default(),
         }
@@ -71,7 +72,10 @@ impl LuaContext {
     pub(crate) fn check_buffers(&self, check: &mut CapacityCheck) {
         check.exclude(&self.spare_capacity, |check| {
             check.visit(&mut *self.reply.borrow_mut());
-            check.visit(&mut *self.numbers.borrow_mut());
+            let mut args = self.args.borrow_mut();
+            let (bytes, spans) = args.cleared_buffers();
+            check.visit(bytes);
+            check.visit(spans);
         });
     }
 }

@@ -1,5 +1,7 @@
 //! The interface through which a running script accesses the server.
 
+use tsubame_base::protocol::Args;
+
 use super::context::ScriptResp;
 
 /// The result of [`ScriptHost::tick`]: whether the script may continue.
@@ -58,10 +60,10 @@ pub struct UnknownCommand;
 pub trait ScriptHost {
     /// Runs one command and appends its reply, in the RESP version `resp`, to `reply`. A command
     /// that is rejected for any reason produces an error reply.
-    fn call(&mut self, argv: &[&[u8]], resp: ScriptResp, reply: &mut Vec<u8>) -> CallOutcome;
+    fn call(&mut self, args: &Args<'_>, resp: ScriptResp, reply: &mut Vec<u8>) -> CallOutcome;
 
     /// Returns whether the script's user is permitted to run this command with these arguments.
-    fn check_acl(&mut self, argv: &[&[u8]]) -> Result<bool, UnknownCommand>;
+    fn check_acl(&mut self, args: &Args<'_>) -> Result<bool, UnknownCommand>;
 
     fn log(&mut self, level: LogLevel, message: &[u8]);
 

@@ -62,6 +62,40 @@ pub struct Interpreter {
     prune_threshold: usize,
     /// Recent EVAL scripts, indexed by a hash of their source.
     recent: Box<[Option<LocalScript>; RECENT_SCRIPTS]>,
+    keys: GlobalList,
+    args: GlobalList,
+}
+
+/// The global `KEYS` or `ARGV`. A script cannot keep a reference to its table, so the next script
+/// can have the same one if it needs as many items.
+struct GlobalList {
+    name: &'static [u8],
+    /// The registry slot and the length of the table.
+    table: Option<(i32, usize)>,
+}
+
+impl GlobalList {
+    /// Checking that a longer table has no other entries costs more than a new one.
+    const REUSED_LEN_MAX: usize = 8;
+
+    fn set(&mut self, frame: &mut Frame<'_>, items: &[&[u8]]) {
+        match self.table {
+            Some((slot, len)) if len == items.len() && frame.overwrite_list(slot, items) => return,
+            _ => self.forget(frame),
+        }
+        frame.push_registry(frame.context().globals.get());
+        push_list(frame, items);
+        if items.len() <= Self::REUSED_LEN_MAX {
+            frame.push_copy(-1);
+            self.table = Some((frame.pop_to_registry(), items.len()));
+        }
+        frame.raw_set_field(-2, self.name);
+        frame.pop(1);
+    }
+
+    fn forget(&mut self, frame: &Frame<'_>) {
+        self.table.take().into_iter().for_each(|(slot, _)| frame.free_registry(slot));
+    }
 }
 
 struct CompiledScript {
@@ -80,6 +114,8 @@ impl Interpreter {
             compiled: HashMap::with_hasher(ahash::RandomState::new()),
             prune_threshold: PRUNE_THRESHOLD_MIN,
             recent: Box::new([const { None }; RECENT_SCRIPTS]),
+            keys: GlobalList { name: b"KEYS", table: None },
+            args: GlobalList { name: b"ARGV", table: None },
         }
     }
 
@@ -147,12 +183,8 @@ impl Interpreter {
         self.state.context().resp.set(ScriptResp::Resp2);
         let push_arguments = |frame: &mut Frame<'_>| {
             // EVAL passes its keys and arguments as globals, not as parameters.
-            frame.push_registry(frame.context().globals.get());
-            push_list(frame, call.keys);
-            frame.raw_set_field(-2, b"KEYS");
-            push_list(frame, call.args);
-            frame.raw_set_field(-2, b"ARGV");
-            frame.pop(1);
+            self.keys.set(frame, call.keys);
+            self.args.set(frame, call.args);
             0
         };
         self.state.call(function, host, push_arguments, |frame, result| {
@@ -162,6 +194,9 @@ impl Interpreter {
 
     /// Collects garbage for at most `time_limit` and checks the capacity of the buffers.
     pub fn maintain(&mut self, check: &mut CapacityCheck, time_limit: Duration) {
+        // A script may have left a table with a large capacity.
+        let lists = [&mut self.keys, &mut self.args];
+        self.state.with_frame(|frame| lists.into_iter().for_each(|list| list.forget(frame)));
         self.state.collect_garbage(time_limit);
         self.state.context().check_buffers(check);
     }

@@ -4,6 +4,8 @@
 use std::collections::HashMap;
 use std::fmt::Write;
 
+use tsubame_base::protocol::Args;
+
 use super::*;
 
 /// A host with a few commands, enough for the recorded cases.
@@ -61,17 +63,17 @@ impl TestHost {
 }
 
 impl ScriptHost for TestHost {
-    fn call(&mut self, argv: &[&[u8]], resp: ScriptResp, reply: &mut Vec<u8>) -> CallOutcome {
+    fn call(&mut self, args: &Args<'_>, resp: ScriptResp, reply: &mut Vec<u8>) -> CallOutcome {
         self.calls += 1;
         if self.abandons_at == Some(self.calls) {
             return CallOutcome::Abandoned;
         }
-        self.run(argv, resp, reply);
+        self.run(&Vec::from_iter(args.iter()), resp, reply);
         CallOutcome::Replied
     }
 
-    fn check_acl(&mut self, argv: &[&[u8]]) -> Result<bool, UnknownCommand> {
-        match argv[0] {
+    fn check_acl(&mut self, args: &Args<'_>) -> Result<bool, UnknownCommand> {
+        match args.at(0) {
             b"get" => Ok(true),
             b"set" => Ok(false),
             _ => Err(UnknownCommand),
@@ -349,6 +351,25 @@ fn script_cannot_modify_the_shared_environment() {
             server.eval_resp2("return {('x'):upper(), tostring(redis.nosuch)}"),
             r"*2\r\n$1\r\nX\r\n$3\r\nnil\r\n"
         );
+    }
+}
+
+#[test]
+fn changes_to_keys_and_argv_do_not_reach_the_next_script() {
+    let mut server = TestServer::new();
+    let list = "local all = {tostring(getmetatable(ARGV))} \
+                for k, v in pairs(ARGV) do all[#all + 1] = k .. v end \
+                table.sort(all) return table.concat(all, ' ') .. #KEYS";
+    for change in [
+        "ARGV[1] = 'x'",
+        "ARGV[3] = 'x' KEYS[2] = 'x'",
+        "ARGV.name = 'x'",
+        "table.remove(ARGV, 1) table.remove(KEYS)",
+        "setmetatable(ARGV, {__index = function() return 1 end})",
+        "ARGV[1], ARGV[2] = nil, nil for i = 1, 9 do ARGV['k' .. i] = i end",
+    ] {
+        assert_eq!(server.eval_resp2(change), "$-1\\r\\n", "{change}");
+        assert_eq!(server.eval_resp2(list), "$12\\r\\n1a1 2a2 nil1\\r\\n", "{change}");
     }
 }
 

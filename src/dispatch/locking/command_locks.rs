@@ -85,6 +85,7 @@ impl Call<'_> {
 }
 
 /// Runs a command whose handler requests its locks through [`LockProvider`].
+#[inline(never)]
 pub(in crate::dispatch) fn run_manual(
     call: &mut Call<'_>,
     handler: fn(&mut ManualCx<'_>, &Args<'_>) -> CommandResult,
@@ -154,6 +155,7 @@ impl LockProvider for Call<'_> {
 }
 
 /// Runs a command that may extend its lock set beyond the shards of its declared keys.
+#[inline(never)]
 pub(in crate::dispatch) fn run_extending(call: &mut Call<'_>, handler: RunFn) -> CommandResult {
     let attempt = |call: &mut Call<'_>| {
         let result = attempt_extending(call, handler);

@@ -178,16 +178,22 @@ impl Executor {
         if self.held.holds_all() {
             return Ok(());
         }
-        let mut wanted = *set;
+        let mut extended = None;
         for _ in 0..LATCH_ATTEMPTS_MAX {
-            let shards = &self.server.engine.store.shards;
-            match shards.try_lock_all(&mut self.held, &wanted) {
+            let (shards, wanted) =
+                (&self.server.engine.store.shards, extended.as_ref().unwrap_or(set));
+            match shards.try_lock_all(&mut self.held, wanted) {
+                Ok(()) if !serves_waiters && !self.has_waiters_in(wanted) => return Ok(()),
                 Ok(()) => {
-                    let extended = self.extend_for_waiters(&wanted, serves_waiters);
-                    if extended.is_subset_of(&wanted) {
+                    // Serving one client can make keys ready for all others in these shards.
+                    let mut all = *wanted;
+                    wanted.iter().for_each(|it| {
+                        shards.data(&self.held, it).waiters.extend_lock_set(&mut all)
+                    });
+                    if all.is_subset_of(wanted) {
                         return Ok(());
                     }
-                    wanted = extended;
+                    extended = Some(all);
                 }
                 Err((shard, wake_set)) => {
                     self.stats.lock_contended.add(1);
@@ -326,21 +332,13 @@ impl Executor {
         self.locking.depth -= 1;
     }
 
-    /// Returns `set`, extended if `always` is set or a client is blocked on one of the current
-    /// keys. The extension covers every command blocked in the shards of `set`, because serving one
-    /// client can make keys ready for others.
-    fn extend_for_waiters(&self, set: &ShardSet, always: bool) -> ShardSet {
-        let shards = &self.server.engine.store.shards;
+    /// Returns `true` if a client is blocked on one of the current keys of short work in `set`.
+    fn has_waiters_in(&self, set: &ShardSet) -> bool {
         let has_waiters = |key: &KeyHint| {
-            let shard = shards.of_slot(key.slot);
-            set.contains(shard) && shards.data(&self.held, shard).waiters.has_waiters(key.hash)
+            set.contains(self.store().shards.of_slot(key.slot))
+                && self.shard(key.slot).waiters.has_waiters(key.hash)
         };
-        let mut extended = *set;
-        if always || !self.transaction.is_long() && self.keys.iter().any(has_waiters) {
-            set.iter()
-                .for_each(|s| shards.data(&self.held, s).waiters.extend_lock_set(&mut extended));
-        }
-        extended
+        !self.transaction.is_long() && self.keys.iter().any(has_waiters)
     }
 
     /// Latches the shard of `slot` and updates its client metadata, such as waiters and watches.

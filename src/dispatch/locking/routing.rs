@@ -3,7 +3,7 @@
 use std::borrow::Borrow;
 
 use tsubame_base::shard::ShardSet;
-use tsubame_storage::keyspace::{Key, KeyHint, KeyId};
+use tsubame_storage::keyspace::{self, Key, KeyHint, KeyId};
 
 use crate::dispatch::call::Call;
 use crate::dispatch::executor::Executor;
@@ -55,10 +55,6 @@ pub(in crate::dispatch) fn prefetch_keys(executor: &Executor, command: &Command,
     if executor.keys.len() < 2 {
         return;
     }
-    let lookups = || executor.keys.iter().map(|key| (executor.shard(key.slot).db(db), key));
-    lookups().for_each(|(db, key)| db.prefetch_bucket(key.slot, key.hash));
-    lookups().for_each(|(db, key)| db.prefetch_entry(key.slot, key.hash));
-    if command.spec.group != Group::Generic {
-        lookups().for_each(|(db, key)| _ = db.prefetch_value(key.slot, key.hash, 0, None));
-    }
+    let lookups = executor.keys.iter().map(|key| (executor.shard(key.slot).db(db), key.id()));
+    keyspace::prefetch_keys(lookups, (command.spec.group != Group::Generic).into());
 }

@@ -55,6 +55,7 @@ fn plan<'a>(commands: impl Iterator<Item = &'a Command>, may_wait: bool) -> Plan
 }
 
 /// Runs the client's transaction and writes its reply.
+#[inline(never)]
 pub(in crate::dispatch) fn exec(call: &mut Call<'_>) -> CommandResult {
     let Call { executor, client, .. } = call;
     let Some(multi) = &client.multi else { return Err(CommandError::err("EXEC without MULTI")) };
@@ -181,8 +182,7 @@ fn run_commands(exec: &mut Call<'_>, queue: &[QueuedCommand]) -> Result<(), Stop
         if let Err(denied) = access::check(call, DenialContext::Multi) {
             let error = CommandError::NoPerm(denied.denial.exec_message());
             write_error(exec.executor, exec.out, exec.client, &error);
-            let is_first = !std::mem::replace(&mut has_failed, true);
-            exec.record_for_rollback(|exec| exec.stats().failed.add(is_first.into()));
+            exec.count_errors((!std::mem::replace(&mut has_failed, true)).into(), 0);
             continue;
         }
         if may_share_keyspace && uses_server_state(call.client, command) {

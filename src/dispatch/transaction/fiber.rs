@@ -142,6 +142,21 @@ impl StackPool {
 }
 
 impl Executor {
+    /// Prepares this fiber for another request. Returns `false` if it has to end first, or has run
+    /// for `duration_us` since the tick `started_at`.
+    #[inline]
+    pub fn reuse_fiber(&mut self, started_at: u64, duration_us: u64) -> bool {
+        let now = self.time.last_end.max(started_at);
+        let is_reusable = self.is_in_batch()
+            && !self.transaction.has_suspended()
+            && self.micros(now - started_at) < duration_us;
+        if is_reusable {
+            self.transaction.time_slice.started_at = now;
+            self.evict_if_needed();
+        }
+        is_reusable
+    }
+
     /// Returns `true` if, at the tick `now`, the time slice has been over for at least `extra_us`.
     /// Always `false` outside a fiber.
     #[inline]

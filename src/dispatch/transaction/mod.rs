@@ -47,7 +47,7 @@ pub(super) struct Transaction {
     /// The keyspace counters that a rollback restores.
     pub keyspace_counts: KeyspaceCounts,
     /// What its nested commands have added to the command statistics, by command ID.
-    command_counts: SmallVec<[(usize, CommandCounts); 8]>,
+    command_counts: Vec<(usize, CommandCounts)>,
 }
 
 /// The part of a [`Transaction`] that a restart resets.
@@ -326,25 +326,31 @@ impl Call<'_> {
         stats.rollback(transaction.keyspace_counts);
         for (id, counts) in transaction.command_counts.drain(..) {
             stats.commands[id].rollback(counts);
-            stats.commands_processed.rollback(counts.calls());
+            stats.commands_processed.rollback(counts.calls);
         }
         result
     }
 
-    /// Runs `f`, which updates the statistics of this command, and records the update so that a
-    /// rollback can undo it. `f` must not suspend, or it would include the commands of others.
+    /// Counts failures or rejections of this command, in a way that a rollback undoes.
+    pub(super) fn count_errors(&mut self, failed: u64, rejected: u64) {
+        self.stats().failed.add(failed);
+        self.stats().rejected.add(rejected);
+        if let Some(counts) = self.counts_to_undo() {
+            (counts.failed, counts.rejected) = (counts.failed + failed, counts.rejected + rejected);
+        }
+    }
+
+    /// Returns what a rollback subtracts from the statistics of this command, if one is possible.
     #[inline]
-    pub(super) fn record_for_rollback(&mut self, f: impl FnOnce(&mut Self)) {
-        let (id, is_undoable) = (self.command.id, self.executor.effects.undo.is_active());
-        let before = is_undoable.then(|| self.executor.stats.commands[id].counts());
-        f(self);
-        let Some(before) = before else { return };
-        let counts = &mut self.executor.transaction.command_counts;
-        let at = counts.iter().position(|(other, _)| *other == id).unwrap_or_else(|| {
-            counts.push((id, CommandCounts::default()));
-            counts.len() - 1
-        });
-        counts[at].1.add_delta(before, self.executor.stats.commands[id].counts());
+    pub(super) fn counts_to_undo(&mut self) -> Option<&mut CommandCounts> {
+        let (id, counts) = (self.command.id, &mut self.executor.transaction.command_counts);
+        self.executor.effects.undo.is_active().then(|| {
+            let at = counts.iter().position(|(other, _)| *other == id).unwrap_or_else(|| {
+                counts.push((id, CommandCounts::default()));
+                counts.len() - 1
+            });
+            &mut counts[at].1
+        })
     }
 
     /// Gives the transaction access to the keys of this command, and to the keys of the clients

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
 use tsubame_acl::DenialContext;
-use tsubame_base::protocol::{Args, OwnedArgs, RespVersion};
+use tsubame_base::protocol::{Args, RespVersion};
 use tsubame_base::shard::WakeSet;
 use tsubame_scripting::{
     CallOutcome, Callee, Interrupt, LogLevel, ReplicationTargets, ScriptCall, ScriptFlags,
@@ -85,6 +85,7 @@ fn check_flags(executor: &Executor, flags: ScriptFlags, read_only: bool) -> Comm
 }
 
 /// Runs the script or function that the command names, and writes its reply.
+#[inline(never)]
 pub(in crate::dispatch) fn eval(
     call: &mut Call<'_>,
     find: FindScriptFn,
@@ -98,13 +99,13 @@ pub(in crate::dispatch) fn eval(
         // Monitors see the call even though it fails.
         .inspect_err(|_| monitor::feed_always(call.executor, call.client, request))?;
     let mut rest = SmallVec::<[&[u8]; 16]>::new();
-    rest.extend(request.from(3).iter());
+    request.from(3).iter().for_each(|arg| rest.push(arg));
     let (names, args) = rest.split_at(key_count);
     if let Callee::Script(script) = &callee {
         server.scripting.cache.touch(script);
     }
     let mut keys = SmallVec::<[Key<'_>; 8]>::new();
-    keys.extend(names.iter().enumerate().map(|(n, it)| routing::cached_key(call.executor, n, it)));
+    (0..key_count).for_each(|n| keys.push(routing::cached_key(call.executor, n, names[n])));
     if !call.executor.transaction.is_on_fiber() && !call.executor.is_nested() {
         // Without a fiber the script cannot become long, and its lock set would grow without limit.
         call.executor.effects.locks.needs_barrier = true;
@@ -135,7 +136,7 @@ pub(in crate::dispatch) fn eval(
             u64::from(errors.has_counted) + u64::from(!errors.from_script.is_empty())
         }
     };
-    call.record_for_rollback(|call| call.stats().failed.add(failures));
+    call.count_errors(failures, 0);
     Ok(())
 }
 
@@ -160,24 +161,20 @@ fn run_locked(
     };
     lookups().for_each(|(db, key)| db.prefetch_bucket(key.slot, key.hash));
     let (server, flags) = (executor.server.clone(), callee.flags());
-    // Move the user instead of cloning it: all workers would contend for its reference count.
-    let user = client.user.take();
-    let mut proxy = Client::proxy(client.info.clone(), user, client.db, RespVersion::Resp2);
-    proxy.flags |= client.flags & INHERITED_FLAGS;
-    proxy.tracking = client.tracking.clone();
-    // `WAIT` in a script needs the client's last write offset.
-    proxy.write_offset = client.write_offset;
     lookups().for_each(|(db, key)| db.prefetch_entry(key.slot, key.hash));
-    let (args, command_keys) = take(&mut executor.buffers.script_buffers);
+    // The client acts as a proxy, and is restored afterwards: `SELECT` in a script must not last.
+    let Client { flags: client_flags, db, resp, commands, .. } = **client;
+    let cold_reads = client.cold_reads.take();
+    client.flags = client_flags & INHERITED_FLAGS | ClientFlags::PROXY;
     let script = Script {
         callee,
         keys,
         is_in_transaction: origin.is_nested(),
-        is_replay: client.flags.intersects(ClientFlags::REPLAY),
+        is_replay: client_flags.intersects(ClientFlags::REPLAY),
         read_only: read_only || flags.no_writes,
         was_oom_at_start: executor.eviction.is_oom && !flags.allow_oom,
         slot: keys.first().map(|key| key.slot),
-        command_keys,
+        command_keys: take(&mut executor.buffers.script_keys),
         sorted_keys: Vec::new(),
         has_written: false,
     };
@@ -185,28 +182,27 @@ fn run_locked(
         started: executor.ticks(),
         idle_ticks: executor.transaction.idle_ticks,
         executor,
-        client: proxy,
+        client,
         request,
         script,
-        args,
         busy_tick_count: 0,
         is_in_function_stats: false,
         stop: None,
     };
     let outcome = server.scripting.run(callee, script_call, &mut host, call.out);
-    let Host { executor, client: proxy, script, args, stop, is_in_function_stats, .. } = &mut host;
+    let Host { executor, client, script, stop, is_in_function_stats, .. } = &mut host;
     server.scripting.running.finish(executor.executor_id());
     if *is_in_function_stats {
         *server.scripting.slow_functions[executor.executor_id()].lock() = None;
     }
-    client.user = proxy.user.take();
-    executor.buffers.script_buffers = (take(args), take(&mut script.command_keys));
+    (client.flags, client.db, client.resp, client.cold_reads) =
+        (client_flags, db, resp, cold_reads);
+    executor.buffers.script_keys = take(&mut script.command_keys);
     executor.effects.log.is_muted = false;
     if executor.effects.log.has_unlogged_message {
         server.status.has_unlogged_writes.store(true, Ordering::Relaxed);
     }
-    stop.take().map_or(Ok(()), Err)?;
-    client.commands += proxy.commands;
+    stop.take().map_or(Ok(()), Err).inspect_err(|_| client.commands = commands)?;
     executor.script_slot = script.slot;
     Ok(outcome)
 }
@@ -214,13 +210,10 @@ fn run_locked(
 /// The server interface that a running script calls, for example through `redis.call`.
 struct Host<'a> {
     executor: &'a mut Executor,
-    /// A proxy for the calling client, so that `SELECT` in a script does not affect that client.
-    client: Client,
+    client: &'a mut Client,
     /// The complete `EVAL` or `FCALL` request.
     request: &'a Args<'a>,
     script: Script<'a>,
-    /// The buffer for the arguments of a command.
-    args: OwnedArgs,
     /// The tick at which the script started, and the idle time of the transaction at that tick.
     started: u64,
     idle_ticks: u64,
@@ -255,18 +248,15 @@ struct Script<'a> {
 }
 
 impl ScriptHost for Host<'_> {
-    fn call(&mut self, argv: &[&[u8]], resp: ScriptResp, reply: &mut Vec<u8>) -> CallOutcome {
+    fn call(&mut self, args: &Args<'_>, resp: ScriptResp, reply: &mut Vec<u8>) -> CallOutcome {
         if self.stop.is_some() {
             return CallOutcome::Abandoned;
         }
-        let Self { executor, client, script, args, .. } = self;
-        args.clear();
-        argv.iter().for_each(|arg| args.push(arg));
+        let Self { executor, client, script, .. } = self;
         client.resp = match resp {
             ScriptResp::Resp2 => RespVersion::Resp2,
             ScriptResp::Resp3 => RespVersion::Resp3,
         };
-        let args = &args.view();
         let Some(command) = CommandTable::get().resolve(args) else {
             let error = match CommandTable::get().find(args.at(0)) {
                 Some(_) => admission::lookup_error(args),
@@ -287,13 +277,12 @@ impl ScriptHost for Host<'_> {
         if is_due { CallOutcome::RepliedTickDue } else { CallOutcome::Replied }
     }
 
-    fn check_acl(&mut self, argv: &[&[u8]]) -> Result<bool, UnknownCommand> {
-        let args = OwnedArgs::from_slices(argv.iter().copied());
-        let command = CommandTable::get().resolve(&args.view()).ok_or(UnknownCommand)?;
+    fn check_acl(&mut self, args: &Args<'_>) -> Result<bool, UnknownCommand> {
+        let command = CommandTable::get().resolve(args).ok_or(UnknownCommand)?;
         let Some(account) = &self.client.user else { return Ok(false) };
         let (server, db) = (&self.executor.server, self.client.db);
         Ok(account.is_unrestricted()
-            || server.check_permission(&account.user(), db, command, &args.view(), []).is_ok())
+            || server.check_permission(&account.user(), db, command, args, []).is_ok())
     }
 
     fn log(&mut self, level: LogLevel, message: &[u8]) {
@@ -425,7 +414,7 @@ impl Script<'_> {
             }
             Err(CommandError::Stop(stop)) => Err(stop),
             Err(error) => {
-                call.record_for_rollback(|call| call.stats().rejected.add(1));
+                call.count_errors(0, 1);
                 write_error(call.executor, call.out, call.client, &error);
                 call.executor.end_command()
             }

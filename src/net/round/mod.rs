@@ -194,8 +194,7 @@ impl Round {
     /// Returns `true` if the request should still run in this round.
     fn is_runnable(&self, conns: &ConnTable, request: Request) -> bool {
         let pipeline = &self.pipelines[request.pipeline as usize];
-        let closing = ClientFlags::CLOSE_AFTER_REPLY.union(ClientFlags::CLOSE_ASAP);
-        pipeline.stopped.is_none() && !conns[pipeline.slot].client.flags.intersects(closing)
+        pipeline.stopped.is_none() && !conns[pipeline.slot].is_closing()
     }
 
     /// Returns `true` if an earlier attempt has found that the request must run as a transaction.
@@ -271,9 +270,7 @@ impl Round {
             return;
         }
         let pipeline = &mut self.pipelines[request.pipeline as usize];
-        if pipeline.reply_start == usize::MAX {
-            pipeline.reply_start = self.out.len();
-        }
+        pipeline.reply_start = pipeline.reply_start.min(self.out.len());
         let conn = &mut conns[pipeline.slot];
         if request.spans == 0 {
             if let Some(error) = &pipeline.error {

@@ -4,34 +4,38 @@
 //! other clients. The request leaves the round with everything that it needs.
 
 use smallvec::SmallVec;
-use tsubame_base::protocol::{Args, SharedPart, Span};
+use tsubame_base::protocol::{Args, SharedPart, Span, parse_i64};
 use tsubame_base::shared_bytes::{LONG_BYTES, SharedBytes};
 use tsubame_storage::keyspace::take_label_removal;
-use tsubame_storage::keyspace::{Key, KeyHint};
+use tsubame_storage::keyspace::{Key, KeyId, prefetch_keys};
 
-use super::{ConnOutcome, REPLY_DELAY_US_MAX, Round, VALUE_PREFETCH_DEPTH};
+use super::{
+    ConnOutcome, OUT_BYTES_SOFT_MAX, REPLY_DELAY_US_MAX, Request, Round, VALUE_PREFETCH_DEPTH,
+};
 use crate::dispatch::{Executor, process};
 use crate::net::conn::Conn;
 use crate::net::conns::ConnTable;
-use crate::server::command::{Command, WaitReason};
+use crate::server::command::WaitReason;
 
 /// Maximum number of scripts whose keys are prefetched together.
 const PREFETCH_SCRIPTS_MAX: usize = 16;
 
 /// Maximum number of keys prefetched per script.
-const PREFETCH_SCRIPT_KEYS_MAX: usize = 4;
+const PREFETCH_SCRIPT_KEYS_MAX: i64 = 4;
 
-/// A request that may run for a long time, taken out of its round together with its connection.
+/// Consecutive requests of one connection that may run for a long time. They are taken out of
+/// their round together with that connection, and share a fiber.
 pub(in crate::net) struct TransactionRequest {
     pub(in crate::net) slot: usize,
     pub(in crate::net) conn: Box<Conn>,
-    command: Option<&'static Command>,
     /// Boxed, because the request is moved into a fiber and back.
     buffers: Box<ScriptBuffers>,
-    /// The reply, if it is too large to be copied.
+    /// The index of the request that has run last.
+    last: usize,
+    /// The replies, if they are too large to be copied.
     large_reply: Option<SharedBytes>,
     pub(in crate::net) started_at: u64,
-    /// The log offset that must be durable before the reply may be sent.
+    /// The log offset that must be durable before the replies may be sent.
     hold_offset: u64,
 }
 
@@ -40,17 +44,34 @@ pub(in crate::net) struct TransactionRequest {
 pub(super) struct ScriptBuffers {
     pub(super) bytes: Vec<u8>,
     pub(super) spans: Vec<Span>,
+    requests: Vec<Request>,
     pub(super) replies: Vec<u8>,
 }
 
 impl TransactionRequest {
-    /// Runs the request through the general dispatch path.
+    /// Runs the requests through the general dispatch path, until one has to wait or has taken
+    /// long. Returns the result of the last one.
     pub(in crate::net) fn run(&mut self, executor: &mut Executor) -> Result<(), WaitReason> {
-        let ScriptBuffers { bytes, spans, replies } = &mut *self.buffers;
+        let ScriptBuffers { bytes, spans, requests, replies } = &mut *self.buffers;
         executor.take_reply_hold_offset();
-        take_label_removal();
-        let args = &Args::new(bytes, spans);
-        let result = process(executor, &mut self.conn.client, self.command, args, replies);
+        let result = loop {
+            let Request { first_span, spans: count, command, .. } = requests[self.last];
+            let args = &Args::new(
+                bytes,
+                &spans[(first_span - requests[0].first_span) as usize..][..count as usize],
+            );
+            take_label_removal();
+            let result = process(executor, &mut self.conn.client, command, args, replies);
+            if result.is_err()
+                || self.last + 1 == requests.len()
+                || replies.len() > OUT_BYTES_SOFT_MAX
+                || self.conn.is_closing()
+                || !executor.reuse_fiber(self.started_at, REPLY_DELAY_US_MAX)
+            {
+                break result;
+            }
+            self.last += 1;
+        };
         self.conn.usage.record(0, executor.first_shard());
         self.hold_offset = executor.take_reply_hold_offset();
         if replies.len() >= LONG_BYTES {
@@ -61,7 +82,8 @@ impl TransactionRequest {
 }
 
 impl Round {
-    /// Takes the next request out of the round, and its connection out of the table.
+    /// Takes the next request and the transactions that follow it in its pipeline out of the round,
+    /// and their connection out of the table.
     pub(super) fn take_transaction(
         &mut self,
         executor: &mut Executor,
@@ -72,40 +94,46 @@ impl Round {
         if self.next_request >= self.prefetched_until {
             self.prefetch_script_keys(executor, conns);
         }
-        let request = self.requests[self.next_request];
-        let index = request.pipeline as usize;
+        let first = self.requests[self.next_request];
+        let index = first.pipeline as usize;
         if self.first_unsent < index {
             let since = *self.unsent_since.get_or_insert(started_at);
             if executor.micros(started_at.wrapping_sub(since)) >= REPLY_DELAY_US_MAX {
                 self.send(executor, conns, index, outcomes);
             }
         }
-        let end = self.request_end(self.next_request);
-        let pipeline = &mut self.pipelines[index];
-        if pipeline.reply_start == usize::MAX {
-            pipeline.reply_start = self.out.len();
-        }
         let mut buffers = self.script_buffers.take().unwrap_or_default();
-        let ScriptBuffers { bytes, spans, .. } = &mut *buffers;
-        let first = request.first_span as usize;
-        let request_spans = &self.spans[first..first + request.spans as usize];
+        let ScriptBuffers { bytes, spans, requests, .. } = &mut *buffers;
+        let group = self.requests.iter().take(self.prefetched_until).skip(self.next_request);
+        requests.extend(group.take_while(|request| request.pipeline == first.pipeline));
+        let (last, end) = (
+            requests[requests.len() - 1],
+            self.request_end(self.next_request + requests.len() - 1),
+        );
+        let pipeline = &mut self.pipelines[index];
+        pipeline.reply_start = pipeline.reply_start.min(self.out.len());
+        let mut start = 0;
         if pipeline.buffer == 0 {
-            let start = request.start as usize;
+            start = first.start as usize;
             bytes.extend_from_slice(&self.input[start..end]);
-            let rebase = |at: u32| at as usize - start;
-            spans.extend(request_spans.iter().map(|s| Span::new(rebase(s.start), rebase(s.end))));
         } else {
             // Move the buffer instead of copying it, because it may be large.
             *bytes = std::mem::take(&mut self.query_buffers[pipeline.buffer - 1]);
-            spans.extend_from_slice(request_spans);
         }
+        let old_spans =
+            &self.spans[first.first_span as usize..(last.first_span + last.spans) as usize];
+        spans.extend(
+            old_spans
+                .iter()
+                .map(|it| Span::new(it.start as usize - start, it.end as usize - start)),
+        );
         let slot = pipeline.slot;
         let conn = conns.take(slot).expect("the connection is in the table");
         TransactionRequest {
             slot,
             conn,
-            command: request.command,
             buffers,
+            last: 0,
             large_reply: None,
             started_at,
             hold_offset: 0,
@@ -118,34 +146,26 @@ impl Round {
     fn prefetch_script_keys(&mut self, executor: &mut Executor, conns: &ConnTable) {
         let scripts = self.requests[self.next_request..].iter().take(PREFETCH_SCRIPTS_MAX);
         let count = scripts.take_while(|request| request.is_transaction()).count();
-        self.prefetched_until = self.next_request + count;
+        self.prefetched_until = self.next_request + count.max(1);
         if count < 2 || !executor.is_in_batch() {
             return;
         }
-        let mut keys = SmallVec::<[(usize, u16, KeyHint); 2 * PREFETCH_SCRIPTS_MAX]>::new();
+        let mut keys = SmallVec::<[(u16, KeyId); 2 * PREFETCH_SCRIPTS_MAX]>::new();
         let shards = &executor.server.engine.store.shards;
         for &request in &self.requests[self.next_request..self.prefetched_until] {
-            let args = self.args(request);
-            let db = conns[self.pipelines[request.pipeline as usize].slot].client.db;
-            for key in declared_keys(&args) {
-                let key = Key::new(key);
-                let shard = shards.of_slot(key.slot);
-                if shards.try_lock(&mut executor.held, shard) {
-                    shards.data(&executor.held, shard).db(db).prefetch_table(key.slot);
-                    keys.push((shard, db, KeyHint::new(&key)));
+            let (args, slot) = (self.args(request), self.pipelines[request.pipeline as usize].slot);
+            let count =
+                args.get(2).and_then(parse_i64).unwrap_or(0).clamp(0, PREFETCH_SCRIPT_KEYS_MAX);
+            for key in (3..args.len().min(3 + count as usize)).map(|at| Key::new(args.at(at))) {
+                if shards.try_lock(&mut executor.held, shards.of_slot(key.slot)) {
+                    keys.push((conns[slot].client.db, key.id()));
                 }
             }
         }
-        let lookups = || {
-            keys.iter().map(|&(shard, db, key)| (shards.data(&executor.held, shard).db(db), key))
-        };
-        lookups().for_each(|(db, key)| db.prefetch_bucket(key.slot, key.hash));
-        lookups().for_each(|(db, key)| db.prefetch_entry(key.slot, key.hash));
-        (0..VALUE_PREFETCH_DEPTH).for_each(|depth| {
-            lookups().for_each(|(db, key)| {
-                db.prefetch_value(key.slot, key.hash, depth, None);
-            });
-        });
+        prefetch_keys(
+            keys.iter().map(|&(db, key)| (executor.shard(key.slot).db(db), key)),
+            VALUE_PREFETCH_DEPTH,
+        );
         executor.release();
     }
 
@@ -157,17 +177,9 @@ impl Round {
         transaction: TransactionRequest,
         result: Result<(), WaitReason>,
     ) {
-        let TransactionRequest {
-            slot,
-            mut conn,
-            mut buffers,
-            large_reply,
-            started_at,
-            hold_offset,
-            ..
-        } = transaction;
-        let ScriptBuffers { bytes, spans, replies } = &mut *buffers;
-        let ticks = executor.ticks().saturating_sub(started_at);
+        let TransactionRequest { slot, mut conn, mut buffers, large_reply, .. } = transaction;
+        let ScriptBuffers { bytes, spans, requests, replies } = &mut *buffers;
+        let ticks = executor.ticks().saturating_sub(transaction.started_at);
         executor.stats.busy_ticks.add(ticks);
         conn.usage.record(ticks, None);
         conns.put_back(slot, conn);
@@ -179,14 +191,16 @@ impl Round {
             self.out.extend_from_slice(replies);
         }
         let pipeline = &mut self.pipelines[self.requests[self.next_request].pipeline as usize];
-        pipeline.hold_offset = pipeline.hold_offset.max(hold_offset);
+        pipeline.hold_offset = pipeline.hold_offset.max(transaction.hold_offset);
         match pipeline.buffer {
             0 => bytes.clear(),
             query_buffer => self.query_buffers[query_buffer - 1] = std::mem::take(bytes),
         }
         spans.clear();
+        requests.clear();
         replies.clear();
         self.script_buffers = Some(buffers);
+        self.next_request += transaction.last;
         self.apply_result(executor, conns, self.next_request, result);
         self.next_request += 1;
     }
@@ -215,12 +229,4 @@ impl Round {
         self.requests.truncate(self.next_request + after);
         self.pipelines.truncate(own as usize + 1);
     }
-}
-
-/// Returns the first few keys that an `EVAL` or `FCALL` request declares.
-fn declared_keys<'a>(args: &Args<'a>) -> impl Iterator<Item = &'a [u8]> {
-    let numkeys = args.from(2).iter().next().and_then(|count| std::str::from_utf8(count).ok());
-    let count = numkeys.and_then(|count| count.parse::<usize>().ok()).unwrap_or(0);
-    let end = args.len().min(3 + count.min(PREFETCH_SCRIPT_KEYS_MAX));
-    (3..end).map(|at| args.at(at))
 }

@@ -166,9 +166,16 @@ impl OwnedArgs {
         owned
     }
 
+    #[inline]
     pub fn push(&mut self, item: &[u8]) {
+        self.push_with(|base| base.extend_from_slice(item));
+    }
+
+    /// Adds the argument that `write` appends to a buffer.
+    #[inline]
+    pub fn push_with(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         let start = self.base.len();
-        self.base.extend_from_slice(item);
+        write(&mut self.base);
         assert!(self.base.len() <= u32::MAX as usize, "the arguments exceed 4 GiB");
         self.spans.push(Span::new(start, self.base.len()));
     }

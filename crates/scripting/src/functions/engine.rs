@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
+use tsubame_base::protocol::Args;
 use tsubame_base::sys::CapacityCheck;
 
 use super::environment;
@@ -281,13 +282,13 @@ struct LoadHost {
 }
 
 impl ScriptHost for LoadHost {
-    fn call(&mut self, _argv: &[&[u8]], _resp: ScriptResp, reply: &mut Vec<u8>) -> CallOutcome {
+    fn call(&mut self, _: &Args<'_>, _resp: ScriptResp, reply: &mut Vec<u8>) -> CallOutcome {
         reply
             .extend_from_slice(b"-ERR server.call is not available while a library is loading\r\n");
         CallOutcome::Replied
     }
 
-    fn check_acl(&mut self, _argv: &[&[u8]]) -> Result<bool, UnknownCommand> {
+    fn check_acl(&mut self, _: &Args<'_>) -> Result<bool, UnknownCommand> {
         Err(UnknownCommand)
     }
 

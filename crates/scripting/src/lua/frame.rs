@@ -55,6 +55,12 @@ pub(crate) enum LuaType {
     Thread,
 }
 
+/// A value that can be an argument of a command.
+pub(crate) enum Scalar<'l> {
+    String(&'l [u8]),
+    Number(f64),
+}
+
 impl LuaType {
     fn from_raw(raw: c_int) -> LuaType {
         match raw {
@@ -518,6 +524,44 @@ impl<'l> Frame<'l> {
         self.check_pop(1);
         // SAFETY: a table, and a value on top.
         unsafe { ffi::lua_rawseti_(self.raw, index, n) }
+    }
+
+    /// Stores `items` in the table at a slot of the registry, at the indexes from 1 on. Returns
+    /// `true` if the table then has no other entry and no metatable.
+    pub(crate) fn overwrite_list(&self, slot: i32, items: &[&[u8]]) -> bool {
+        self.push_registry(slot);
+        // SAFETY: `push_registry` has reserved room for three values. The first is checked to be a
+        // table, which is not modified while it is traversed.
+        unsafe {
+            let (raw, table) = (self.raw, ffi::lua_gettop(self.raw));
+            assert!(ffi::lua_type(raw, table) == ffi::LUA_TTABLE, "not a table");
+            for (item, n) in items.iter().zip(1..) {
+                ffi::lua_pushlstring_(raw, item.as_ptr().cast(), item.len());
+                ffi::lua_rawseti_(raw, table, n);
+            }
+            let mut count = 0;
+            ffi::lua_pushnil(raw);
+            while count <= items.len() && ffi::lua_next(raw, table) != 0 {
+                ffi::lua_settop(raw, table + 1);
+                count += 1;
+            }
+            let is_plain = count == items.len() && ffi::lua_getmetatable(raw, table) == 0;
+            ffi::lua_settop(raw, table - 1);
+            is_plain
+        }
+    }
+
+    /// Returns the argument `n` if it is a string or a number.
+    #[inline]
+    pub(crate) fn scalar_arg(&self, n: usize) -> Option<Scalar<'l>> {
+        match self.kind(n as c_int) {
+            LuaType::String => self.arg_bytes(n).map(Scalar::String),
+            // SAFETY: `kind` has checked the position.
+            LuaType::Number => {
+                Some(Scalar::Number(unsafe { ffi::lua_tonumber(self.raw, n as c_int) }))
+            }
+            _ => None,
+        }
     }
 
     /// Pops a key and pushes the next key and its value. At the end, pushes nothing and returns

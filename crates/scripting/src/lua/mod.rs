@@ -20,6 +20,7 @@ mod sort;
 mod state;
 
 pub(super) use frame::{
-    Frame, LuaResult, LuaType, NESTING_MAX, NESTING_STACK_SLOTS, NativeAction, Raised, truncate,
+    Frame, LuaResult, LuaType, NESTING_MAX, NESTING_STACK_SLOTS, NativeAction, Raised, Scalar,
+    truncate,
 };
 pub(super) use state::{FunctionRef, LuaState};

@@ -92,6 +92,11 @@ impl LuaState {
         self.set_gc_pause(self.bytes());
     }
 
+    /// Calls `f`, which must leave the stack as it is, outside any script.
+    pub(crate) fn with_frame(&mut self, f: impl FnOnce(&Frame<'_>)) {
+        f(&self.frame());
+    }
+
     /// Sets the message handler for [`LuaState::call`], which sees every error first and may
     /// replace it.
     pub(crate) fn set_error_handler<F>(&mut self, handler: F)

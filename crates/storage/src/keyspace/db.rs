@@ -3,12 +3,13 @@
 use std::fmt;
 use std::sync::Arc;
 
+use smallvec::SmallVec;
 use tsubame_types::table::{Pointer, Ref, RefMut, Table, prefetch_line};
 
 use super::counts::{KeyCounts, ShardCount};
 use super::entry::Entry;
 use super::fields::FieldExpiryIndex;
-use super::key::Key;
+use super::key::{Key, KeyId};
 use super::labels::LabelIndex;
 use super::listing::Listing;
 use super::snapshot::{CopiedMark, RemovedTables, SnapshotIter};
@@ -392,6 +393,32 @@ impl Db {
     pub fn prefetch_entry(&self, slot: u16, hash: u64) {
         if let Some(table) = self.table_for_slot(slot) {
             table.prefetch_entry(hash);
+        }
+    }
+}
+
+/// Prefetches the data of some keys in stages, so that their cache misses overlap: tables, buckets,
+/// entries, and up to `value_depth` levels of pointers in their values.
+pub fn prefetch_keys<'a>(keys: impl Iterator<Item = (&'a Db, KeyId)>, value_depth: u32) {
+    let mut tables = SmallVec::<[_; 32]>::new();
+    for (db, key) in keys {
+        if let Some(table) = db.table_for_slot(key.slot) {
+            prefetch_line(std::ptr::from_ref(table).cast());
+            tables.push((table, key.hash));
+        }
+    }
+    let tables = tables.as_mut_slice();
+    tables.iter().for_each(|(table, hash)| table.prefetch_bucket(*hash));
+    tables.iter().for_each(|(table, hash)| table.prefetch_entry(*hash));
+    let mut deeper = tables.len();
+    for depth in 0..value_depth {
+        for at in 0..std::mem::take(&mut deeper) {
+            let (table, hash) = tables[at];
+            let likely = table.find_likely(hash);
+            if likely.as_deref().and_then(Entry::obj).is_some_and(|obj| obj.prefetch(depth, None)) {
+                tables[deeper] = (table, hash);
+                deeper += 1;
+            }
         }
     }
 }

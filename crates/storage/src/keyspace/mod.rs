@@ -48,7 +48,7 @@ mod write_batch;
 pub use blocked::{BlockedKind, Waiter, Waiters};
 pub use cold_values::{LoadedValues, Promotion};
 pub use databases::Databases;
-pub use db::{Db, TableId};
+pub use db::{Db, TableId, prefetch_keys};
 pub use defrag::ShardDefrag;
 pub use demotion::{ClockHand, DemotionScan};
 pub use detached::DetachedEntries;

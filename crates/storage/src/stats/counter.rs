@@ -67,9 +67,14 @@ pub struct CommandStats {
     pub latency: Histogram,
 }
 
-/// A copy of the counters in [`CommandStats`].
+/// What some calls have added to [`CommandStats`].
 #[derive(Debug, Clone, Copy, Default)]
-pub struct CommandCounts([u64; 4]);
+pub struct CommandCounts {
+    pub calls: u64,
+    pub ticks: u64,
+    pub rejected: u64,
+    pub failed: u64,
+}
 
 impl CommandStats {
     fn counters(&self) -> [&Counter; 4] {
@@ -77,34 +82,11 @@ impl CommandStats {
         [calls, ticks, rejected, failed]
     }
 
-    pub fn counts(&self) -> CommandCounts {
-        CommandCounts(self.counters().map(Counter::get))
-    }
-
     /// Subtracts the counts of calls that were rolled back. Their durations stay in the histogram,
     /// because the time was really spent.
-    pub fn rollback(&self, CommandCounts(counts): CommandCounts) {
-        self.counters()
-            .into_iter()
-            .zip(counts)
-            .for_each(|(counter, count)| counter.rollback(count));
-    }
-}
-
-impl CommandCounts {
-    /// Adds the difference between two readings.
-    pub fn add_delta(
-        &mut self,
-        CommandCounts(before): CommandCounts,
-        CommandCounts(after): CommandCounts,
-    ) {
-        for (sum, (before, after)) in self.0.iter_mut().zip(before.into_iter().zip(after)) {
-            *sum += after.saturating_sub(before);
-        }
-    }
-
-    pub fn calls(&self) -> u64 {
-        self.0[0]
+    pub fn rollback(&self, CommandCounts { calls, ticks, rejected, failed }: CommandCounts) {
+        let counts = self.counters().into_iter().zip([calls, ticks, rejected, failed]);
+        counts.for_each(|(counter, count)| counter.rollback(count));
     }
 }
 
@@ -267,7 +249,7 @@ mod tests {
     fn rollback_after_a_reset_leaves_zero() {
         let stats = WorkerStats::new(1);
         stats.commands[0].calls.add(2);
-        let counts = stats.commands[0].counts();
+        let counts = CommandCounts { calls: 2, ..CommandCounts::default() };
         stats.reset();
         stats.commands[0].rollback(counts);
         assert_eq!(stats.commands[0].calls.get(), 0);

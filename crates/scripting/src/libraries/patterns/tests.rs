@@ -16,11 +16,16 @@ struct TickCounter {
 }
 
 impl ScriptHost for TickCounter {
-    fn call(&mut self, _: &[&[u8]], _: ScriptResp, _: &mut Vec<u8>) -> CallOutcome {
+    fn call(
+        &mut self,
+        _: &tsubame_base::protocol::Args<'_>,
+        _: ScriptResp,
+        _: &mut Vec<u8>,
+    ) -> CallOutcome {
         unreachable!("there is no redis.call")
     }
 
-    fn check_acl(&mut self, _: &[&[u8]]) -> Result<bool, UnknownCommand> {
+    fn check_acl(&mut self, _: &tsubame_base::protocol::Args<'_>) -> Result<bool, UnknownCommand> {
         Err(UnknownCommand)
     }
 
