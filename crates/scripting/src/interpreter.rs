@@ -56,6 +56,7 @@ pub enum ScriptOutcome {
 pub struct Interpreter {
     identity: ServerIdentity,
     state: LuaState,
+    has_insecure_api: bool,
     /// The cache epoch in which this interpreter was created.
     epoch: u64,
     compiled: HashMap<ScriptDigest, CompiledScript, ahash::RandomState>,
@@ -106,9 +107,10 @@ struct CompiledScript {
 impl Interpreter {
     pub fn new(identity: ServerIdentity, cache: &ScriptCache) -> Interpreter {
         // Read the epoch first: a change of the insecure API setting increments it afterwards.
-        let epoch = cache.epoch();
+        let (epoch, has_insecure_api) = (cache.epoch(), cache.has_insecure_api());
         Interpreter {
-            state: new_state(&identity, cache.has_insecure_api()),
+            state: new_state(&identity, has_insecure_api),
+            has_insecure_api,
             identity,
             epoch,
             compiled: HashMap::with_hasher(ahash::RandomState::new()),
@@ -218,6 +220,12 @@ impl Interpreter {
         let function = self.state.compile(script.body(), c"@user_script").map_err(|message| {
             ScriptLoadError::Compile(String::from_utf8_lossy(&message).into_owned())
         })?;
+        if !self.has_insecure_api {
+            // Without `getfenv`, only an assignment could change the table behind the read-only
+            // globals. A script that has none can do without the proxy.
+            let globals = self.state.context().globals.get();
+            self.state.set_readable_globals(function, globals);
+        }
         if self.compiled.len() >= self.prune_threshold {
             self.prune_compiled();
         }

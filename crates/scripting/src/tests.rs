@@ -6,6 +6,8 @@ use std::fmt::Write;
 
 use tsubame_base::protocol::Args;
 
+use super::context::LuaContext;
+use super::lua::LuaState;
 use super::*;
 
 /// A host with a few commands, enough for the recorded cases.
@@ -351,6 +353,36 @@ fn script_cannot_modify_the_shared_environment() {
             server.eval_resp2("return {('x'):upper(), tostring(redis.nosuch)}"),
             r"*2\r\n$1\r\nX\r\n$3\r\nnil\r\n"
         );
+    }
+}
+
+#[test]
+fn assignment_to_a_global_fails_in_any_inner_function() {
+    let mut server = TestServer::new();
+    for script in [
+        "redis = 1",
+        "local a, b = true, 1.5 local function f() return function() tostring = nil end end f()()",
+        "loadstring('redis = 1')()",
+        "_G.redis = 1",
+    ] {
+        assert!(server.eval_resp2(script).contains("readonly table"), "{script}");
+        assert_eq!(server.eval_resp2("return tostring(type(redis))"), r"$5\r\ntable\r\n");
+    }
+}
+
+#[test]
+fn only_a_script_without_assignments_bypasses_the_read_only_globals() {
+    let mut state = LuaState::new(LuaContext::new(IDENTITY));
+    let mut slot = 0;
+    state.configure(|frame| {
+        frame.push_table(0, 0);
+        slot = frame.pop_to_registry();
+    });
+    let reader =
+        "local a, b = true, nil return function(c) return a == true, b, c, 1.5, 'x', d end";
+    for (source, only_reads) in [(reader, true), ("return function() d = 1 end", false)] {
+        let function = state.compile(source.as_bytes(), c"test").expect("a valid script");
+        assert_eq!(state.set_readable_globals(function, slot), only_reads, "{source}");
     }
 }
 

@@ -14,6 +14,7 @@
 //!
 //! This module does not know about commands, replies or scripts.
 
+mod bytecode;
 mod frame;
 mod heap;
 mod sort;

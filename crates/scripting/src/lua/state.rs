@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 use mlua::ffi;
 use tsubame_base::sys::CapacityCheck;
 
-use super::frame::{Frame, LuaResult, Raised};
+use super::bytecode;
+use super::frame::{Frame, LuaResult, LuaType, Raised};
 use super::heap::Heap;
 use crate::context::LuaContext;
 use crate::host::{Interrupt, ScriptHost};
@@ -120,6 +121,24 @@ impl LuaState {
                 Err(message)
             }
         }
+    }
+
+    /// Makes `function` read its global variables from the table at a slot of the registry, unless
+    /// it or one of its inner functions assigns any. Returns `true` if it does so now.
+    pub(crate) fn set_readable_globals(&mut self, function: FunctionRef, slot: i32) -> bool {
+        let (raw, mut frame, mut chunk) = (self.raw.as_ptr(), self.frame(), Vec::<u8>::new());
+        frame.push_registry(function.0);
+        // SAFETY: a function is on top of the stack, and `append_chunk` receives a `Vec<u8>`.
+        unsafe { ffi::lua_dump_(raw, append_chunk, (&raw mut chunk).cast()) };
+        let only_reads = bytecode::only_reads_globals(&chunk);
+        if only_reads {
+            frame.push_registry(slot);
+            assert!(frame.kind(-1) == LuaType::Table, "not a table");
+            // SAFETY: a function and a table are on top of the stack.
+            unsafe { ffi::lua_setfenv(raw, -2) };
+        }
+        frame.pop(1);
+        only_reads
     }
 
     /// Releases a function, so that it can be garbage collected.
@@ -304,6 +323,23 @@ unsafe extern "C" fn allocate(
     let old_len = if block.is_null() { 0 } else { old_len };
     // SAFETY: Lua passes back each block with the length that it requested.
     unsafe { heap.reallocate(block.cast(), old_len, new_len).cast() }
+}
+
+/// The writer of `lua_dump`.
+unsafe extern "C-unwind" fn append_chunk(
+    _raw: *mut ffi::lua_State,
+    bytes: *const c_void,
+    len: usize,
+    chunk: *mut c_void,
+) -> c_int {
+    if len > 0 {
+        // SAFETY: Lua passes `len` bytes, and the `Vec<u8>` that was given to `lua_dump`.
+        unsafe {
+            (*chunk.cast::<Vec<u8>>())
+                .extend_from_slice(std::slice::from_raw_parts(bytes.cast(), len));
+        }
+    }
+    0
 }
 
 /// Handles an error outside any protected call, from which the interpreter cannot recover.
