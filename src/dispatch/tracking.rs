@@ -61,7 +61,7 @@ impl Executor {
     /// held.
     pub fn limit_tracked_keys(&mut self) {
         let max = self.server.config.tracking_table_max_keys.get() as usize;
-        let is_over = max > 0 && self.server.engine.store.tracking.keys() > max;
+        let is_over = max > 0 && self.store().tracking.keys() > max;
         if is_over && !self.is_nested() && self.is_in_batch() {
             self.invalidate_excess_tracked_keys(max);
         }

@@ -418,8 +418,9 @@ impl Conn {
         self.publish_query_buffer_stats();
     }
 
-    /// Halves the reported reply buffer size if less than half was used, and doubles it if it was
-    /// filled.
+    /// Only for compatibility: a connection has no reply buffer, but `CLIENT LIST` and `INFO`
+    /// report the size that Valkey's would have. It halves if less than half was used, and doubles
+    /// if it was filled.
     fn resize_reply_buffer(&mut self, executor: &Executor) {
         let (debug, now_ms) = (&executor.server.debug, executor.now_ms);
         let info = &self.client.info;

@@ -3,13 +3,13 @@
 
 use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_cluster::slot_map::{Access, DownError, Redirect, RedirectError, Route, SlotMap};
-use tsubame_storage::keyspace::{Key, key_slot};
+use tsubame_storage::keyspace::key_slot;
 
 use crate::dispatch::call::Call;
 use crate::dispatch::executor::Executor;
-use crate::server::Client;
 use crate::server::command::{Command, CommandError, Flags, Run};
 use crate::server::replication::Primary;
+use crate::server::{BlockedState, Client};
 use crate::session::ClientFlags;
 
 /// Checks that this node serves the command, whose keys are the current keys, and returns their
@@ -85,12 +85,13 @@ fn check_slot(call: &Call<'_>, is_latched: bool) -> Result<Option<u16>, CommandE
 
 /// Returns the error with which a blocked client must be unblocked if this node no longer serves
 /// its keys.
-pub fn blocked_client_redirect(executor: &Executor, client: &Client) -> Option<CommandError> {
-    let (cluster, blocked) = (executor.server.sharding()?, client.blocked.as_ref()?);
-    let slot = Key::new(blocked.keys.first()?).slot;
-    let access = access_of(client, blocked.command.flags);
-    let map = cluster.map();
-    let redirect = map.redirect_blocked(slot, access)?;
+pub fn blocked_client_redirect(
+    executor: &Executor,
+    client: &Client,
+    blocked: &BlockedState,
+) -> Option<CommandError> {
+    let (map, slot) = (executor.server.sharding()?.map(), key_slot(blocked.keys.first()?));
+    let redirect = map.redirect_blocked(slot, access_of(client, blocked.command.flags))?;
     Some(redirect_error(&map, slot, redirect, client))
 }
 

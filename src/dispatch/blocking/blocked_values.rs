@@ -56,7 +56,7 @@ pub(in crate::dispatch) fn finish_command(Call { executor, client, .. }: &mut Ca
 /// it is likely to need that, cannot become long now, and can be restarted.
 #[inline]
 pub(in crate::dispatch) fn prepare_commit(executor: &mut Executor) -> Result<(), Stop> {
-    let may_read = executor.server.engine.store.tier.is_some()
+    let may_read = executor.store().tier.is_some()
         && !executor.effects.ready.is_empty()
         && executor.transaction.is_on_fiber()
         && !executor.effects.locks.covers_keyspace;
@@ -108,7 +108,7 @@ pub(in crate::dispatch) fn continue_serving(executor: &mut Executor) {
 
 /// Returns `true` if a keyspace-wide operation is waiting for the owners of key locks.
 pub(in crate::dispatch) fn has_keyspace_waiter(executor: &Executor) -> bool {
-    let table = &executor.server.engine.store.lock_table;
+    let table = &executor.store().lock_table;
     let no_keys = LockTarget::Keys { hashes: Vec::new(), is_long: true };
     table.has_waiters() && !table.request().is_next_for(&no_keys)
 }

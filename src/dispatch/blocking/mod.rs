@@ -158,7 +158,7 @@ pub fn unregister_blocked(executor: &mut Executor, blocked: &mut BlockedState) -
 pub(super) fn serve_ready_keys(executor: &mut Executor) {
     executor.read_clock();
     // Replayed commands ignore key locks while the server is loading.
-    let can_lock_keys = executor.server.engine.store.tier.is_some()
+    let can_lock_keys = executor.store().tier.is_some()
         && !executor.effects.locks.covers_keyspace
         && !executor.server.status.is_rejecting(RejectReason::Loading);
     serve_all(executor, if can_lock_keys { ColdPolicy::Stop } else { ColdPolicy::Block });

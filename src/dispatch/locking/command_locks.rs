@@ -25,7 +25,7 @@ impl Call<'_> {
         &mut self,
         f: impl FnOnce(&mut Self) -> Result<R, Stop>,
     ) -> Result<R, Stop> {
-        self.executor.begin_section(&self.executor.shards_of(self.executor.all_keys()))?;
+        self.executor.begin_key_section()?;
         self.run_section(f)
     }
 

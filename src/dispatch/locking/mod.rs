@@ -163,9 +163,31 @@ impl Executor {
             self.latch(set, false)?;
         }
         debug_assert!(set.iter().all(|shard| self.held.contains(shard)));
+        self.enter_section();
+        Ok(())
+    }
+
+    /// Begins a section with the shards of the current keys and of the lock set.
+    #[inline]
+    pub(super) fn begin_key_section(&mut self) -> Result<(), Stop> {
+        // Most commands have one key, whose shard is free and has no blocked client.
+        if let ([key], [], 0) = (&self.keys[..], &self.effects.locks.keys[..], self.locking.depth) {
+            let shards = &self.server.engine.store.shards;
+            if shards.try_lock(&mut self.held, shards.of_slot(key.slot))
+                && !self.shard(key.slot).waiters.has_waiters(key.hash)
+            {
+                self.enter_section();
+                return Ok(());
+            }
+            self.release();
+        }
+        self.begin_section(&self.shards_of(self.all_keys()))
+    }
+
+    #[inline]
+    fn enter_section(&mut self) {
         self.locking.depth += 1;
         fault_injection::maybe_delay();
-        Ok(())
     }
 
     /// Latches all shards of `set` or none, and takes the global barrier after repeated failures.
@@ -227,8 +249,7 @@ impl Executor {
         } else {
             assert!(self.effects.locks.covers_keyspace, "a nested command needs the barrier");
         }
-        self.locking.depth += 1;
-        fault_injection::maybe_delay();
+        self.enter_section();
         Ok(())
     }
 

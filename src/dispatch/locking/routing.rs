@@ -13,7 +13,7 @@ impl Executor {
     /// Returns the shard of the first of the current keys.
     #[inline]
     pub fn first_shard(&self) -> Option<usize> {
-        self.keys.first().map(|key| self.server.engine.store.shards.of_slot(key.slot))
+        self.keys.first().map(|key| self.store().shards.of_slot(key.slot))
     }
 
     /// Returns the shards of `keys`.

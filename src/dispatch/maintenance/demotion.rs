@@ -149,7 +149,7 @@ impl Executor {
         {
             return;
         }
-        let (start, shard_count) = (self.ticks(), self.server.engine.store.shards.count());
+        let (start, shard_count) = (self.ticks(), self.store().shards.count());
         while tiering.pending_bytes.get() < PENDING_BYTES.1
             && self.micros(self.ticks().wrapping_sub(start)) < CRON_BUDGET_US
             && self.run_scan_step(tiering, demoter, true).is_some()
@@ -177,7 +177,7 @@ impl Executor {
         }
         let pending_max =
             (memory_budget(max) / HEADROOM_DIVISOR).clamp(PENDING_BYTES.0, PENDING_BYTES.1);
-        let (start, shard_count) = (self.ticks(), self.server.engine.store.shards.count());
+        let (start, shard_count) = (self.ticks(), self.store().shards.count());
         let has_more = loop {
             let pending_bytes = tiering.pending_bytes.get();
             if used_bytes <= goal_bytes + pending_bytes || pending_bytes >= pending_max {

@@ -530,9 +530,7 @@ impl Executor {
         routing::load_keys(call);
         let executor = &mut *call.executor;
         match command.spec.run {
-            Run::OnShard(_) | Run::Local(_) => {
-                executor.begin_section(&executor.shards_of(executor.all_keys()))?;
-            }
+            Run::OnShard(_) | Run::Local(_) => executor.begin_key_section()?,
             Run::Exclusive(_) => executor.begin_exclusive_section(KeyspaceAccess::Values)?,
             // The other commands take their own locks.
             _ => {

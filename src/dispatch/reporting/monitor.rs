@@ -41,39 +41,16 @@ fn send(executor: &mut Executor, client: &Client, command: Option<&Command>, arg
     } else {
         client.info.addr.clone()
     };
-    let mut line = format!("+{}.{:06} [{} {source}]", now / 1_000_000, now % 1_000_000, client.db);
+    let header = format!("+{}.{:06} [{} {source}]", now / 1_000_000, now % 1_000_000, client.db);
+    let mut line = header.into_bytes();
     for (index, arg) in args.iter().enumerate() {
         let is_redacted = command.is_some_and(|command| command.is_secret(args, index));
-        let shown = if is_redacted { b"(redacted)".as_slice() } else { arg };
-        line.push(' ');
-        line.push_str(&quoted(shown));
+        line.push(b' ');
+        line.extend(tsubame_config::quote(if is_redacted { b"(redacted)" } else { arg }));
     }
-    line.push_str("\r\n");
-    executor.effects.events.push(Event::Monitor(line.into_bytes().into()));
+    line.extend(b"\r\n");
+    executor.effects.events.push(Event::Monitor(line.into()));
     if !executor.is_nested() {
         executor.server.publish_events(&mut executor.effects.events);
     }
-}
-
-/// Returns `bytes` in double quotes, escaped as redis-cli does.
-pub(crate) fn quoted(bytes: &[u8]) -> String {
-    let mut out = String::with_capacity(bytes.len() + 2);
-    out.push('"');
-    for &byte in bytes {
-        match byte {
-            b'\\' | b'"' => {
-                out.push('\\');
-                out.push(char::from(byte));
-            }
-            b'\n' => out.push_str("\\n"),
-            b'\r' => out.push_str("\\r"),
-            b'\t' => out.push_str("\\t"),
-            7 => out.push_str("\\a"),
-            8 => out.push_str("\\b"),
-            0x20..=0x7e => out.push(char::from(byte)),
-            _ => out.push_str(&format!("\\x{byte:02x}")),
-        }
-    }
-    out.push('"');
-    out
 }

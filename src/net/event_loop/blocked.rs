@@ -12,12 +12,13 @@ use tsubame_storage::keyspace::ReadyKey;
 
 use super::EventLoop;
 use crate::dispatch::{
-    TaskProgress, blocked_client_redirect, record_unserved_call, serve_deferred_keys,
+    Executor, TaskProgress, blocked_client_redirect, record_unserved_call, serve_deferred_keys,
     unregister_blocked, unregister_watches,
 };
+use crate::net::conn::Conn;
 use crate::persistence::Persistence;
-use crate::server::command::{CommandError, Flags, WaitReason, write_timeout};
-use crate::server::{Client, UnblockReason};
+use crate::server::command::{CommandError, WaitReason, write_timeout};
+use crate::server::{BlockedState, Client, UnblockReason};
 use crate::session::{ClientFlags, ConnId};
 
 /// Minimum interval between time-based retries of a blocked command.
@@ -61,10 +62,8 @@ impl EventLoop {
     pub(super) fn handle_client_unblock(&mut self, conn: ConnId, error: bool) {
         let Some(slot) = self.find(conn) else { return };
         let info = self.conns[slot].client.info.clone();
-        self.cancel_wait(
-            slot,
-            if error { UnblockReason::Unblocked } else { UnblockReason::TimedOut },
-        );
+        let reason = if error { UnblockReason::Unblocked } else { UnblockReason::TimedOut };
+        self.cancel_wait(slot, reason);
         info.unblock_requested.store(false, Ordering::Release);
     }
 
@@ -86,28 +85,27 @@ impl EventLoop {
         let Some(blocked) = &conn.client.blocked else { return };
         let mut out = Vec::new();
         let mut reply = Reply::new(&mut out, conn.client.resp);
-        let demoted = CommandError::Demoted.to_string();
         let error = match reason {
-            UnblockReason::TimedOut | UnblockReason::OffsetReached => {
-                write_timeout(&mut reply, blocked.on_timeout, &self.executor.server);
-                None
-            }
-            UnblockReason::Unblocked => {
-                reply.error(UNBLOCKED);
-                Some(UNBLOCKED)
-            }
-            UnblockReason::CannotServe(CommandError::Demoted) => {
-                reply.error(&demoted);
-                Some(demoted.as_str())
-            }
-            UnblockReason::CannotServe(error) => {
-                reply.error(&error.to_string());
-                self.executor.server.close_if_misdirected(&mut self.conns[slot].client, &out);
-                // The error reveals no write, and this node may be unable to commit.
-                return self.end_wait(slot, &out, false);
-            }
+            UnblockReason::TimedOut | UnblockReason::OffsetReached => None,
+            UnblockReason::Unblocked => Some(UNBLOCKED.to_owned()),
+            UnblockReason::CannotServe(error) => Some(error.to_string()),
         };
-        record_unserved_call(&self.executor, &conn.client.info, blocked, out.len(), error);
+        match &error {
+            None => write_timeout(&mut reply, blocked.on_timeout, &self.executor.server),
+            Some(text) => reply.error(text),
+        }
+        if matches!(reason, UnblockReason::CannotServe(error) if *error != CommandError::Demoted) {
+            self.executor.server.close_if_misdirected(&mut self.conns[slot].client, &out);
+            // The error reveals no write, and this node may be unable to commit.
+            return self.end_wait(slot, &out, false);
+        }
+        record_unserved_call(
+            &self.executor,
+            &conn.client.info,
+            blocked,
+            out.len(),
+            error.as_deref(),
+        );
         self.unblock(slot, &out, false);
     }
 
@@ -152,11 +150,10 @@ impl EventLoop {
     pub(super) fn run_deferred_work(&mut self) {
         self.stale_watches.append(&mut self.executor.stale_watches);
         let executor = &mut self.executor;
-        let is_done = self.ended_waits.is_empty()
-            && self.stale_watches.is_empty()
-            && executor.effects.ready.is_empty();
-        let is_done = is_done && self.tasks.is_empty();
-        if is_done || !executor.enter_batch() {
+        let has_cleanup = !self.ended_waits.is_empty() || !self.stale_watches.is_empty();
+        if !has_cleanup && executor.effects.ready.is_empty() && self.tasks.is_empty()
+            || !executor.enter_batch()
+        {
             return;
         }
         self.ended_waits.retain_mut(|blocked| !unregister_blocked(executor, blocked));
@@ -169,34 +166,34 @@ impl EventLoop {
     /// Unblocks the clients that wait for keys on a primary that has lost its lease. Another node
     /// may have replaced it.
     pub(super) fn release_blocked_without_lease(&mut self) {
-        if self.executor.server.data_admission() != Admission::Refuse {
-            return;
-        }
-        let waiting: Vec<usize> = (self.conns.iter())
-            .filter(|(_, conn)| conn.client.blocked.as_ref().is_some_and(|it| !it.keys.is_empty()))
-            .map(|(slot, _)| slot)
-            .collect();
-        for slot in waiting {
-            let error = self.executor.server.no_lease_error();
-            self.cancel_wait(slot, UnblockReason::CannotServe(error));
+        if self.executor.server.data_admission() == Admission::Refuse {
+            self.fail_waits(|executor, _, blocked| {
+                (!blocked.keys.is_empty()).then(|| executor.server.no_lease_error())
+            });
         }
     }
 
     /// Unblocks, with a redirect, the clients that wait for keys which this node no longer serves.
     pub(super) fn redirect_blocked_clients(&mut self) {
-        let Some(cluster) = self.executor.server.sharding() else { return };
-        let version = cluster.map().version;
-        if self.slot_map_version.replace(version) == Some(version) {
-            return;
+        let version = self.executor.server.sharding().map(|cluster| cluster.map().version);
+        if std::mem::replace(&mut self.slot_map_version, version) != version {
+            self.fail_waits(blocked_client_redirect);
         }
-        let waiting: Vec<usize> = (self.conns.iter())
-            .filter(|(_, conn)| conn.client.blocked.is_some())
-            .map(|(slot, _)| slot)
-            .collect();
-        for slot in waiting {
-            if let Some(error) = blocked_client_redirect(&self.executor, &self.conns[slot].client) {
-                self.cancel_wait(slot, UnblockReason::CannotServe(error));
+    }
+
+    /// Unblocks the clients for which `error_for` returns an error.
+    fn fail_waits(
+        &mut self,
+        error_for: impl Fn(&Executor, &Client, &BlockedState) -> Option<CommandError>,
+    ) {
+        let errors = self.conns.iter().filter_map(|(slot, Conn { client, .. })| {
+            Some((slot, error_for(&self.executor, client, client.blocked.as_ref()?)?))
+        });
+        for (slot, error) in errors.collect::<Vec<_>>() {
+            if error == CommandError::Demoted {
+                self.conns[slot].client.set_flag(ClientFlags::CLOSE_AFTER_REPLY, true);
             }
+            self.cancel_wait(slot, UnblockReason::CannotServe(error));
         }
     }
 
@@ -208,33 +205,18 @@ impl EventLoop {
     /// - In standalone mode, a client with `CLIENT CAPA REDIRECT` that is blocked on keys is
     ///   redirected to the primary.
     pub(super) fn unblock_after_demotion(&mut self) {
-        let server = self.executor.server.clone();
-        let primary = server.replication.primary().map(|it| format!("{}:{}", it.host, it.port));
-        let error_for = |client: &Client| {
-            let blocked = client.blocked.as_deref()?;
-            let (is_for_keys, is_read_only) = (
-                !blocked.keys.is_empty(),
-                client.flags.intersects(ClientFlags::READONLY)
-                    && !blocked.command.flags.intersects(Flags::WRITE),
-            );
-            match &primary {
-                _ if server.is_cluster && is_for_keys || !server.is_cluster && is_read_only => None,
-                Some(address)
-                    if is_for_keys && client.flags.intersects(ClientFlags::CAPA_REDIRECT) =>
-                {
-                    Some(CommandError::Redirect(address.clone()))
+        let primary = self.executor.server.replication.primary();
+        self.fail_waits(|executor, Client { flags, .. }, blocked| {
+            let is_for_keys = !blocked.keys.is_empty();
+            let is_reader = flags.intersects(ClientFlags::READONLY) && !blocked.command.is_write();
+            match primary.as_ref().filter(|_| flags.intersects(ClientFlags::CAPA_REDIRECT)) {
+                _ if (if executor.server.is_cluster { is_for_keys } else { is_reader }) => None,
+                Some(it) if is_for_keys => {
+                    Some(CommandError::Redirect(format!("{}:{}", it.host, it.port)))
                 }
                 _ => Some(CommandError::Demoted),
             }
-        };
-        let ended: Vec<(usize, CommandError)> = (self.conns.iter())
-            .filter_map(|(slot, conn)| Some((slot, error_for(&conn.client)?)))
-            .collect();
-        for (slot, error) in ended {
-            let must_close = matches!(error, CommandError::Demoted);
-            self.conns[slot].client.set_flag(ClientFlags::CLOSE_AFTER_REPLY, must_close);
-            self.cancel_wait(slot, UnblockReason::CannotServe(error));
-        }
+        });
     }
 
     /// Discards the timers of waits that have ended, which would otherwise stay until they are due.

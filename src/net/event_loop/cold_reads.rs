@@ -34,7 +34,7 @@ impl EventLoop {
         let reads = client.cold_reads.as_mut().expect("the client has requested reads");
         let reader = self.cold_reader.as_mut().expect("tiered storage is enabled");
         let records = reads.fetches.take_unsubmitted();
-        let tier = self.executor.server.engine.store.tier.expect("tiered storage is enabled");
+        let tier = self.executor.store().tier.expect("tiered storage is enabled");
         tier.stats.reads.add(records.len() as u64);
         records.into_iter().for_each(|record| reader.push((slot, client.id), record));
         if reads.fetches.is_complete() {

@@ -162,7 +162,7 @@ impl EventLoop {
             tasks: Vec::new(),
             background_tasks: BackgroundTasks::default(),
             stale_watches: Vec::new(),
-            round: Round::default(),
+            round: Round::new(),
             cold_reader,
             inbox: Vec::new(),
             fences: Vec::new(),
@@ -196,7 +196,7 @@ impl EventLoop {
     pub fn run(mut self) -> io::Result<()> {
         let result = self.serve();
         // A task that has not started may own the keys of a partly applied transaction.
-        if !self.scheduler.is_empty() || self.executor.server.engine.store.lock_table.has_owners() {
+        if !self.scheduler.is_empty() || self.executor.store().lock_table.has_owners() {
             self.executor.server.status.record_abandoned_transactions();
         }
         self.scheduler.abandon_all();
@@ -734,7 +734,7 @@ impl EventLoop {
             conn.client.cold_reads = None;
         } else if let Some(reads) = &mut conn.client.cold_reads
             && matches!(outcome.stopped, Some(WaitReason::Lock | WaitReason::Backpressure))
-            && self.executor.server.engine.store.tier.is_some_and(|tier| !tier.may_keep_fetches())
+            && self.executor.store().tier.is_some_and(|tier| !tier.may_keep_fetches())
         {
             // The wait can be long, and other clients need the budget for reads.
             reads.fetches = Default::default();

@@ -82,6 +82,7 @@ struct Pipeline {
 }
 
 /// The requests and replies of one round. It is reused across rounds to keep its buffers.
+#[derive(Default)]
 pub(super) struct Round {
     input: Vec<u8>,
     input_len: usize,
@@ -119,31 +120,12 @@ pub(super) struct ConnOutcome {
     pub(super) must_close: bool,
 }
 
-impl Default for Round {
-    fn default() -> Self {
-        Self {
-            input: vec![0; INPUT_BUFFER_BYTES],
-            input_len: 0,
-            query_buffers: Vec::new(),
-            spans: Vec::new(),
-            requests: Vec::new(),
-            pipelines: Vec::new(),
-            window: Vec::new(),
-            has_tracking_client: false,
-            out: Vec::with_capacity(OUT_BYTES_SOFT_MAX),
-            reported_out_capacity: OUT_BYTES_SOFT_MAX,
-            spare_capacity: TemporaryMemory::default(),
-            shared: Vec::new(),
-            first_unsent: 0,
-            unsent_since: None,
-            next_request: 0,
-            prefetched_until: 0,
-            script_buffers: None,
-        }
-    }
-}
-
 impl Round {
+    pub(super) fn new() -> Self {
+        let (input, out) = (vec![0; INPUT_BUFFER_BYTES], Vec::with_capacity(OUT_BYTES_SOFT_MAX));
+        Self { input, out, reported_out_capacity: OUT_BYTES_SOFT_MAX, ..Self::default() }
+    }
+
     /// Runs the requests, sends the replies and appends the result for each connection to
     /// `outcomes`.
     ///
@@ -224,29 +206,18 @@ impl Round {
     }
 
     fn check_buffers(&mut self, check: &mut CapacityCheck) {
-        let Self {
-            query_buffers,
-            spans,
-            requests,
-            pipelines,
-            window,
-            out,
-            script_buffers,
-            spare_capacity: spare,
-            ..
-        } = self;
-        check.exclude(spare, |check| {
-            if let Some(buffers) = script_buffers {
+        check.exclude(&self.spare_capacity, |check| {
+            if let Some(buffers) = &mut self.script_buffers {
                 check.visit(&mut buffers.bytes);
                 check.visit(&mut buffers.spans);
                 check.visit(&mut buffers.replies);
             }
-            check.visit(query_buffers);
-            check.visit(spans);
-            check.visit(requests);
-            check.visit(pipelines);
-            check.visit(window);
-            check.visit(out);
+            check.visit(&mut self.query_buffers);
+            check.visit(&mut self.spans);
+            check.visit(&mut self.requests);
+            check.visit(&mut self.pipelines);
+            check.visit(&mut self.window);
+            check.visit(&mut self.out);
         });
     }
 

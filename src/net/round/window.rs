@@ -40,7 +40,7 @@ impl Round {
         }
         executor.evict_if_needed();
         self.has_tracking_client = false;
-        let may_track = executor.server.engine.store.tracking.is_enabled();
+        let may_track = executor.store().tracking.is_enabled();
         if may_track {
             executor.limit_tracked_keys();
         }
@@ -138,9 +138,7 @@ impl Round {
             let request = self.requests[first + index];
             let command = self.window[index];
             let pipeline = &mut self.pipelines[request.pipeline as usize];
-            if pipeline.reply_start == usize::MAX {
-                pipeline.reply_start = out.len();
-            }
+            pipeline.reply_start = pipeline.reply_start.min(out.len());
             let Conn { client, usage, .. } = &mut conns[pipeline.slot];
             let ended = run_fast(executor, client, command, &self.args(request), &mut out, start);
             let Some(end) = ended else {

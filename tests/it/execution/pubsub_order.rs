@@ -331,16 +331,21 @@ fn unsubscribe_all_confirms_in_subscription_order() {
 fn publish_does_not_overtake_a_subscribe_on_a_delayed_worker() {
     let server = start("2", &[]);
     call(&mut server.client(), "SUBSCRIBE other");
-    let transaction = ["MULTI", "PUBLISH b x", "EXEC"];
-    let cases: [(&str, &[&str], &[&str]); 2] =
-        [("a", &["PUBLISH a x"], &[":1"]), ("b", &transaction, &["+OK", "+QUEUED", "[:1]"])];
-    for (channel, lines, expected) in cases {
-        // Consecutive connections belong to different workers.
-        let [subscriber, publishers @ ..] = &mut [(); 3].map(|()| server.client());
+    let cases: [(&str, &str, &[&str]); 2] = [
+        ("a", "PUBLISH a x\r\n", &[":1"]),
+        ("b", "MULTI\r\nPUBLISH b x\r\nEXEC\r\n", &["+OK", "+QUEUED", "[:1]"]),
+    ];
+    for (channel, publish, expected) in cases {
+        // With this many connections, both workers have some.
+        let [subscriber, publishers @ ..] = &mut [(); 8].map(|()| server.client());
+        publishers.iter_mut().for_each(|publisher| _ = call(publisher, "PING"));
         let requests = format!("{}SUBSCRIBE {channel}\r\n", "COMMAND DOCS\r\n".repeat(10));
         subscriber.send_raw(requests.as_bytes()).expect("the server accepts the requests");
         // A reply of this size is sent while the later requests still have to run.
         subscriber.read().expect("the server replies");
-        publishers.iter_mut().for_each(|publisher| assert_pipeline(publisher, lines, expected));
+        for publisher in publishers.iter_mut() {
+            publisher.send_raw(publish.as_bytes()).expect("the server accepts the requests");
+        }
+        publishers.iter_mut().for_each(|publisher| assert_pipeline(publisher, &[], expected));
     }
 }
