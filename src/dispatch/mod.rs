@@ -3,14 +3,14 @@
 //!
 //! There are two paths. The *fast path* ([`fast`]) serves single-key commands of clients in no
 //! special state; `net` runs a window of them under one set of latches. Every other command goes
-//! through [`process`]: lookup, authentication, arity, ACLs, routing, `MULTI` queueing, and then
-//! the locks that the command's [`Run`](crate::server::command::Run) requires.
+//! through [`process`]: admission, `MULTI` queueing, and then the locks that the command's
+//! [`Run`](crate::server::command::Run) requires.
 //!
 //! In this module a *transaction* is a running script, `EXEC` or expensive command. To *park* a
 //! client is to set its connection aside and retry its command from the start later.
 //!
 //! This module knows about clients and commands, but not about sockets or value types. See
-//! `docs/internals/concurrency.md` for the design.
+//! `docs/internals/dispatch.md` for all routes.
 
 mod admission;
 mod blocking;

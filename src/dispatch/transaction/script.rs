@@ -1,8 +1,8 @@
 //! Runs scripts and functions: acquires their locks and checks the commands that they call.
 //!
-//! A script is a restartable transaction (see [`super`]). It starts with the shards of
-//! its declared keys latched. A command on another key adds that key to the lock set if it is free.
-//! Otherwise the script is aborted, rolled back and run again.
+//! A script is a restartable transaction (see [`super`]). It starts with the shards of its declared
+//! keys latched. A command on another key adds that key to the lock set if it is free. Otherwise
+//! the script is aborted, rolled back and run again.
 
 use std::mem::take;
 use std::sync::atomic::Ordering;
