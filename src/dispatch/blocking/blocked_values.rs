@@ -5,7 +5,7 @@
 //! latches are released, and a long transaction serves them.
 //!
 //! That transaction normally runs on the fiber of the writer, whose reply then follows the served
-//! commands. A [long task](crate::dispatch::transaction::long_task) covers all other cases, such as a timer.
+//! commands. A long task covers all other cases, such as a timer.
 
 use std::collections::HashSet;
 use std::sync::Arc;
