@@ -38,7 +38,7 @@ pub struct ReplayCommand {
 
 /// Where replayed commands come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ReplaySource {
+pub enum ReplaySource {
     /// A file. Its commands were counted in the statistics when they first ran.
     File,
     /// Another node, during a slot import.
@@ -178,23 +178,23 @@ impl Executor {
         commands: &[ReplayCommand],
         args: impl Fn(usize) -> Args<'a>,
     ) -> Result<usize, Stop> {
-        // Commands loaded from a file must not be logged again.
-        (self.effects.log.is_loading, self.effects.log.is_enabled) = (true, false);
-        let result =
-            match self.replay_single_key_prefix(client, commands, &args, ReplaySource::File) {
+        let source = ReplaySource::File;
+        self.without_logging(|this| {
+            match this.replay_single_key_prefix(client, commands, &args, source) {
                 0 if commands[0].key.is_some() => Err(Stop::Retry),
-                0 => match self.replay_general(
-                    client,
-                    commands[0],
-                    &args(0),
-                    ReplaySource::File,
-                    false,
-                ) {
+                0 => match this.replay_general(client, commands[0], &args(0), source, false) {
                     Err(ReplayError::Stopped(stop)) => Err(stop),
                     _ => Ok(1),
                 },
                 count => Ok(count),
-            };
+            }
+        })
+    }
+
+    /// Runs commands that were loaded from a file, which must not be logged again.
+    pub(super) fn without_logging<R>(&mut self, run: impl FnOnce(&mut Self) -> R) -> R {
+        (self.effects.log.is_loading, self.effects.log.is_enabled) = (true, false);
+        let result = run(self);
         self.effects.log.is_loading = false;
         self.effects.log.refresh(&self.server.engine.oplog);
         result
@@ -204,7 +204,7 @@ impl Executor {
     /// `first`. Their effects are logged.
     ///
     /// Returns 0 if the first command is expensive, or may need a read from tiered storage. The
-    /// caller must then use [`Executor::start_import_task`].
+    /// caller must then use [`Executor::start_replay_task`].
     pub fn replay_imported(
         &mut self,
         client: &mut Client,

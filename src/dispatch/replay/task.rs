@@ -28,14 +28,15 @@ pub struct ReplayTaskResult {
 }
 
 impl Executor {
-    /// Starts a task that applies some of the imported commands from index `first` on, with the
-    /// permissions of `client`. The result is sent before the task unlocks its keys, but under
+    /// Starts a task that applies some commands of an import or a file from index `first` on, with
+    /// the permissions of `client`. The result is sent before the task unlocks its keys, but under
     /// their latches.
-    pub fn start_import_task(
+    pub fn start_replay_task(
         &mut self,
         client: &Client,
         batch: &Arc<ReplayBatch>,
         first: usize,
+        source: ReplaySource,
     ) -> Result<oneshot::Receiver<ReplayTaskResult>, Stop> {
         let range = first..first + Self::REPLAY_WINDOW_MAX;
         let keys = keys_of(batch, range.clone());
@@ -47,7 +48,7 @@ impl Executor {
             }
             // The import may wait for the end of the log as soon as it has the result.
             let finish = |executor: &mut Executor, _: &_| executor.log_changes();
-            Ok(executor.spawn_replay_task(client, batch, range, ReplaySource::Node, finish))
+            Ok(executor.spawn_replay_task(client, batch, range, source, finish))
         })?
     }
 
@@ -94,7 +95,11 @@ impl Executor {
         proxy.flags = client.flags;
         let ((sender, receiver), batch) = (oneshot::channel(), Arc::clone(batch));
         self.spawn_long_task(move |executor| {
-            let result = apply(executor, &mut proxy, &batch, range, source);
+            let run = |executor: &mut Executor| apply(executor, &mut proxy, &batch, range, source);
+            let result = match source {
+                ReplaySource::File => executor.without_logging(run),
+                ReplaySource::Node | ReplaySource::Primary => run(executor),
+            };
             executor.relatch_owned_keys();
             finish(executor, &result);
             _ = sender.send(result);

@@ -24,7 +24,7 @@ use super::handover::{self, Handover};
 use super::replicas::{ReplicaAckTimeout, ReplicaWait};
 use super::syncslots_command;
 use crate::dispatch::{
-    Executor, ReplayBatch, ReplayCommand, ReplayTaskResult, drop_slots, on_worker,
+    Executor, ReplayBatch, ReplayCommand, ReplaySource, ReplayTaskResult, drop_slots, on_worker,
 };
 use crate::persistence::{is_aof_behind, reply_release_offset};
 use crate::server::command::{Flags, Stop};
@@ -543,7 +543,10 @@ impl Import {
             {
                 let errors = executor.stats.unexpected_error_replies.get();
                 match executor.replay_imported(client, &commands, next)? {
-                    0 => task = Some(executor.start_import_task(client, &commands, next)?),
+                    0 => {
+                        let source = ReplaySource::Node;
+                        task = Some(executor.start_replay_task(client, &commands, next, source)?);
+                    }
                     count => next += count,
                 }
                 if executor.stats.unexpected_error_replies.get() != errors {

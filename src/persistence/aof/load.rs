@@ -16,8 +16,9 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Instant;
 
+use tokio::sync::oneshot::{self, error::TryRecvError};
 use tsubame_acl::Account;
-use tsubame_base::protocol::{Args, RespVersion};
+use tsubame_base::protocol::{Args, RespVersion, Span};
 use tsubame_base::sys::error_text;
 use tsubame_config::Config;
 use tsubame_scripting::functions::Registry;
@@ -26,7 +27,10 @@ use tsubame_storage::aof::manifest::{Manifest, ManifestEntry, ManifestError};
 use tsubame_storage::aof::reader::{Block, BlockItem, CommandReader, ReadError};
 
 use super::files::{AofLocation, open_locked};
-use crate::dispatch::{Executor, ReplayCommand, TASK_SLICE_US, Task, TaskProgress};
+use crate::dispatch::{
+    Executor, ReplayBatch, ReplayCommand, ReplaySource, ReplayTaskResult, TASK_SLICE_US, Task,
+    TaskProgress,
+};
 use crate::persistence::Persistence;
 use crate::persistence::load::{
     LoadError, LoadMode, LoadOptions, LogPosition, load_without_status, receive, replace_all,
@@ -568,7 +572,8 @@ impl<'a> Replayer<'a> {
             partitions.into_iter().enumerate().filter(|(_, pending)| !pending.is_empty())
         {
             let (blocks, done) = (blocks.clone(), self.done.clone());
-            let mut partition = Partition { blocks, pending, next: 0, client: aof_client(), done };
+            let mut partition =
+                Partition { blocks, pending, next: 0, task: None, client: aof_client(), done };
             self.running += 1;
             self.server.post(
                 worker,
@@ -592,6 +597,8 @@ struct Partition {
     blocks: Arc<Vec<Arc<Block>>>,
     pending: Vec<PendingCommand>,
     next: usize,
+    /// The task that is applying the command at `next`.
+    task: Option<oneshot::Receiver<ReplayTaskResult>>,
     client: Client,
     done: Sender<()>,
 }
@@ -600,6 +607,20 @@ impl Partition {
     fn run_slice(&mut self, executor: &mut Executor) -> TaskProgress {
         let started = executor.ticks();
         let mut logged = Vec::new();
+        match self.task.as_mut().map(oneshot::Receiver::try_recv) {
+            None => {}
+            Some(Err(TryRecvError::Empty)) => return TaskProgress::Stopped(Stop::Retry),
+            // The server is shutting down.
+            Some(Err(TryRecvError::Closed)) => return TaskProgress::Done,
+            Some(Ok(ReplayTaskResult { count, failure })) => {
+                // The loader learns of a failure from the server's counters, as for any command.
+                self.next += count + usize::from(failure.is_some());
+                self.task = None;
+            }
+        }
+        // A value may not fit in memory, and its nodes can be demoted only off the worker.
+        let is_tiered = executor.server.tiering.is_some();
+        let needs_task = |it: &ReplayCommand| is_tiered && it.command.full_name == "restore-pieces";
         loop {
             let pending = &self.pending[self.next..];
             if pending.is_empty() {
@@ -610,6 +631,12 @@ impl Partition {
             if executor.must_wait_for_demotion() {
                 return TaskProgress::Stopped(Stop::Retry);
             }
+            if needs_task(&pending[0].logged) {
+                let batch = Arc::new(self.copy_to_batch(pending[0]));
+                let task = executor.start_replay_task(&self.client, &batch, 0, ReplaySource::File);
+                let started = task.map(|task| self.task = Some(task));
+                return TaskProgress::Stopped(started.err().unwrap_or(Stop::Retry));
+            }
             logged.clear();
             let large_command =
                 |command: &PendingCommand| self.blocks[command.block as usize].large_command();
@@ -619,7 +646,8 @@ impl Partition {
             } else {
                 Executor::REPLAY_WINDOW_MAX
             };
-            logged.extend(pending.iter().take(count).map(|command| command.logged));
+            let window = pending.iter().take(count).map(|command| command.logged);
+            logged.extend(window.take_while(|command| !needs_task(command)));
             let args = |index: usize| -> Args<'_> {
                 let PendingCommand { block, item, .. } = pending[index];
                 self.blocks[block as usize].args(item)
@@ -634,6 +662,18 @@ impl Partition {
                 return TaskProgress::More;
             }
         }
+    }
+
+    fn copy_to_batch(&self, PendingCommand { logged, block, item }: PendingCommand) -> ReplayBatch {
+        let (mut bytes, mut spans) = (Vec::new(), Vec::new());
+        for arg in self.blocks[block as usize].args(item).iter() {
+            spans.push(Span::new(bytes.len(), bytes.len() + arg.len()));
+            bytes.extend_from_slice(arg);
+        }
+        let (all, mut batch) = (0..spans.len(), ReplayBatch::new(bytes, spans));
+        // The cached hash of the key belongs to its address in the block.
+        batch.push(ReplayCommand { key: None, ..logged }, all);
+        batch
     }
 }
 

@@ -554,21 +554,27 @@ fn import(source: &Server) -> Server {
     target
 }
 
-/// The series does not fit beside its pieces, which fill the memory.
-#[test]
-#[ignore = "slow"]
-fn series_moves_to_the_device_while_it_is_restored() {
-    let (storage, plain, rng) =
-        (Storage::directory(), &start_plain(), &mut StdRng::seed_from_u64(1));
+/// Starts a server without tiered storage. The samples of its series `s` do not compress.
+fn start_with_random_series(thousands: usize) -> Server {
+    let (plain, rng) = (start_plain(), &mut StdRng::seed_from_u64(1));
     let (client, mut time) = (&mut plain.client(), 0);
     run_all(client, &["TS.CREATE s", "PEXPIRE s 9000000"]);
-    for _ in 0..330 {
+    for _ in 0..thousands {
         let mut sample = |_| {
             time += rng.random_range(1..1u64 << 43);
             format!(" s {time} {}", rng.random::<f64>())
         };
         run_all(client, &[&format!("TS.MADD{}", (0..1000).map(&mut sample).collect::<String>())]);
     }
+    plain
+}
+
+/// The series does not fit beside its pieces, which fill the memory.
+#[test]
+#[ignore = "slow"]
+fn series_moves_to_the_device_while_it_is_restored() {
+    let (storage, plain) = (Storage::directory(), &start_with_random_series(330));
+    let client = &mut plain.client();
     run_all(client, &["SAVE"]);
     let (file, mut restored) = (plain.dir().join("dump.rdb"), start_limited("128mb", &[]));
     storage.succeed(&format!("restore {} --to {}", file.display(), address(&restored)));
@@ -580,6 +586,39 @@ fn series_moves_to_the_device_while_it_is_restored() {
     restored.start_again(&limited_options("128mb", &[]));
     assert_peak_below(&restored, MAXMEMORY + (4 << 20));
     assert_same(&restored, plain, &["DEBUG DIGEST"]);
+}
+
+/// Each value is larger than the memory. The series is in the file as pieces.
+#[test]
+#[ignore = "slow"]
+fn aof_without_a_preamble_is_written_and_loaded_with_bounded_memory() {
+    let plain = &start_with_random_series(600);
+    let client = &mut plain.client();
+    for number in 1..1000 {
+        let element = format!("{number:08000}");
+        run_all(client, &[&format!("RPUSH list {element}")]);
+        run_all(client, &[&format!("XADD stream {number} f {element}")]);
+    }
+    run_all(client, &["SAVE"]);
+    let mut server = start_limited("128mb", &[]);
+    server.kill();
+    std::fs::copy(plain.dir().join("dump.rdb"), server.dir().join("dump.rdb")).expect("a file");
+    let no_preamble = ["--aof-use-rdb-preamble", "no"];
+    server.start_again(&limited_options("128mb", &no_preamble));
+    run_all(&mut server.client(), &["CONFIG SET appendonly yes"]);
+    wait_for_info(&server, "aof_rewrites", "1");
+    wait_for_info(&server, "aof_rewrite_in_progress", "0");
+    assert_peak_below(&server, MAXMEMORY + (4 << 20));
+
+    server.kill();
+    server.start_again(&limited_options("128mb", &[AOF, &no_preamble].concat()));
+    assert!(server.log().contains("DB loaded from append only file"));
+    assert_peak_below(&server, MAXMEMORY + (4 << 20));
+    assert_same(&server, plain, &["DEBUG DIGEST"]);
+    // The log is enabled during this load, which must add nothing to it.
+    let reload = || run_all(&mut server.client(), &["DEBUG LOADAOF", "WAITAOF 1 0 0"]);
+    assert_eq!(growth(&server, ["aof_current_size"], reload), [0]);
+    assert_same(&server, plain, &["DEBUG DIGEST"]);
 }
 
 #[test]
