@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_storage::keyspace::LockSet;
+use tsubame_transport::peer::{Credentials, PeerConnection};
 
 use self::connection::{BatchReplies, MigrateConnection, TransferError};
 pub use self::primaries::ask_other_primaries;
@@ -45,11 +46,10 @@ pub struct MigrateTarget {
 #[derive(Debug)]
 pub struct MigrateBatch {
     pub target: MigrateTarget,
-    /// The serialized AUTH command. Empty if there is none.
-    pub auth_command: Vec<u8>,
+    pub credentials: Option<Credentials>,
     /// The destination database.
     pub target_db: i64,
-    /// The timeout for each I/O step: connecting, writing one chunk, or reading one reply.
+    /// The timeout for connecting, and for each write and read.
     pub timeout: Duration,
     pub source_db: u16,
     pub keys: Vec<Box<[u8]>>,
@@ -188,16 +188,17 @@ impl MigrateJob {
         let (target, time_limit) = (self.batch.target.clone(), self.batch.timeout);
         let mut may_retry = true;
         loop {
-            let connection = match connections.take(&target) {
-                Some(connection) => Ok(connection),
+            let mut connection = match connections.take(&target) {
+                Some(connection) => connection,
                 None => {
-                    match self.server.network.tls.context_if(self.server.config.tls_cluster.get()) {
-                        Ok(tls) => MigrateConnection::open(&target, tls, time_limit).await,
-                        Err(_) => return,
-                    }
+                    let is_tls = self.server.config.tls_cluster.get();
+                    let Ok(tls) = self.server.network.tls.context_if(is_tls) else { return };
+                    let address = (target.host.as_str(), target.port);
+                    let peer = PeerConnection::connect(address, None, tls, time_limit).await;
+                    let Ok(peer) = peer else { return };
+                    MigrateConnection::new(peer)
                 }
             };
-            let Ok(mut connection) = connection else { return };
             let mut replies = BatchReplies::default();
             let error = connection.send_batch(&self.batch, &mut replies).await.err();
             let has_failed_early = replies.count == 0 && replies.first_error.is_none();

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
-use tokio::time::timeout;
 use tsubame_base::protocol::{Args, OwnedArgs};
 use tsubame_storage::oplog::write_command;
+use tsubame_transport::peer::PeerError;
 
-use super::connection::{MigrateConnection, TransferError};
+use super::connection::MigrateConnection;
 use super::{MigrateTarget, Migration};
-use crate::replication::connect;
+use crate::replication::{connect, primary_credentials};
 use crate::server::Server;
 use crate::server::command::CommandError;
 
@@ -61,13 +61,9 @@ struct Request {
 
 impl Request {
     fn new(server: &Server, db: u16, command: &Args<'_>) -> Self {
-        let config = &server.config;
-        let (user, password) = (config.primaryuser.string(), config.primaryauth.string());
         let mut request = Request { bytes: Vec::new(), preamble_count: 1 };
-        if !password.is_empty() {
-            let args = ["AUTH", &user, &password].map(str::as_bytes);
-            let args: Vec<&[u8]> = args.into_iter().filter(|arg| !arg.is_empty()).collect();
-            write_command(&mut request.bytes, args.into_iter());
+        if let Some(credentials) = primary_credentials(server) {
+            credentials.write_auth(&mut request.bytes);
             request.preamble_count += 1;
         }
         write_command(&mut request.bytes, [&b"SELECT"[..], db.to_string().as_bytes()].into_iter());
@@ -105,6 +101,8 @@ async fn ask(
     let MigrateTarget { host, port } = target;
     let unreachable =
         || CommandError::Raw(format!("TRYAGAIN The node {host}:{port} did not answer"));
+    let replied =
+        |text: &str| CommandError::text(format!("the node {host}:{port} replied: {text}"));
     let time_limit = Duration::from_millis(server.config.cluster_node_timeout.get() as u64);
     let bytes_max = usize::try_from(server.config.proto_max_bulk_len.get()).unwrap_or(usize::MAX);
     let cache = &Migration::of(server).primary_connections;
@@ -113,27 +111,27 @@ async fn ask(
         let was_cached = cached.is_some();
         let mut connection = match cached {
             Some(connection) => connection,
-            None => match timeout(time_limit, connect(server, host, *port)).await {
-                Ok(Ok(socket)) => MigrateConnection::new(socket),
-                _ => return Err(unreachable()),
+            None => match connect(server, (host, *port), time_limit).await {
+                Ok(peer) => MigrateConnection::new(peer),
+                Err(_) => return Err(unreachable()),
             },
         };
         match connection.query(&request.bytes, request.preamble_count, bytes_max, time_limit).await
         {
-            Ok(Ok(reply)) => {
+            Ok(reply) => {
                 connection.last_used = Instant::now();
                 cache.put(target, connection);
-                return Ok(reply);
-            }
-            Ok(Err(text)) => {
-                return Err(CommandError::text(format!("the node {host}:{port} replied: {text}")));
+                return Ok(reply.into());
             }
             // The node has probably closed this connection, and the other cached ones too.
-            Err(
-                TransferError::Writing { timed_out: false }
-                | TransferError::Reading { timed_out: false },
-            ) if was_cached => cache.evict(|other, _| other == target),
-            Err(_) => return Err(unreachable()),
+            Err(PeerError::Io(_)) if was_cached => cache.evict(|other, _| other == target),
+            Err(PeerError::Io(_) | PeerError::Timeout) => return Err(unreachable()),
+            Err(PeerError::TooLong(_)) => {
+                return Err(replied("more data than proto-max-bulk-len allows"));
+            }
+            Err(PeerError::Rejected(text) | PeerError::Unexpected(text)) => {
+                return Err(replied(&text));
+            }
         }
     }
 }

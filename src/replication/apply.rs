@@ -9,14 +9,11 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::net::SocketAddr;
-use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tsubame_acl::Account;
@@ -24,16 +21,18 @@ use tsubame_base::protocol::{
     Args, ParseStatus, PartialRequest, RequestLimits, RespVersion, Span, parse_i64, parse_request,
 };
 use tsubame_base::sys::unix_ms;
+use tsubame_transport::peer::{PeerConnection, PeerError};
 
+use super::peer::ClientRegistration;
 use super::plan::{BatchPlan, PlanProgress};
-use super::primary_link::{LinkError, PrimaryConnection, record_received, repl_timeout};
+use super::primary_link::{LinkError, record_received, repl_timeout};
 use crate::dispatch::{Executor, Task, TaskProgress};
 use crate::persistence::{Persistence, is_aof_behind};
 use crate::replication::role::record_repl_id_in_aof;
 use crate::server::command::{CommandTable, Stop};
 use crate::server::replication::{Halt, LinkState};
 use crate::server::{Client, PausePurpose, RejectReason, Server};
-use crate::session::{ClientFlags, ClientInfo, ConnId, Message};
+use crate::session::{ClientFlags, Message};
 
 /// The target size of a batch, per two workers. A single transaction may exceed it.
 const BATCH_BYTES: usize = 64 * 1024;
@@ -390,7 +389,7 @@ impl ApplyQueue {
 pub(super) struct Applier {
     server: Arc<Server>,
     generation: u64,
-    info: Arc<ClientInfo>,
+    registration: ClientRegistration,
     queue: Arc<ApplyQueue>,
 }
 
@@ -399,24 +398,12 @@ impl Applier {
     pub(super) fn new(
         server: Arc<Server>,
         generation: u64,
-        connection: &PrimaryConnection,
+        connection: &PeerConnection,
         db: u16,
     ) -> Self {
-        let conn = ConnId { worker: 0, client: server.clients.next_id() };
-        let format_addr = |address: Option<io::Result<SocketAddr>>| match address {
-            Some(Ok(address)) => address.to_string(),
-            _ => "?:0".to_owned(),
-        };
-        let tcp = connection.socket.tcp();
-        let (peer, local) = (
-            format_addr(tcp.map(TcpStream::peer_addr)),
-            format_addr(tcp.map(TcpStream::local_addr)),
-        );
-        let fd = i64::from(connection.socket.as_raw_fd());
-        let info = Arc::new(ClientInfo::new(conn, peer, local, fd, unix_ms()));
-        info.flags.store(ClientFlags::REPLAY.bits(), Ordering::Relaxed);
-        server.clients.add(info.clone());
-        let mut client = Box::new(Client::proxy(info.clone(), None, db, RespVersion::Resp2));
+        let registration = ClientRegistration::new(&server, connection, ClientFlags::REPLAY);
+        let info = registration.info.clone();
+        let mut client = Box::new(Client::proxy(info, None, db, RespVersion::Resp2));
         client.set_user(Arc::new(Account::superuser()));
         client.flags.set(ClientFlags::REPLAY, true);
         let state = QueueState {
@@ -430,11 +417,11 @@ impl Applier {
         let (state, progressed, stopped) = (Mutex::new(state), Notify::new(), Notify::new());
         let queue =
             Arc::new(ApplyQueue { server: server.clone(), generation, state, progressed, stopped });
-        Self { server, generation, info, queue }
+        Self { server, generation, registration, queue }
     }
 
     /// Applies the primary's stream until the link fails.
-    pub(super) async fn run(self, connection: &mut PrimaryConnection) -> Result<(), LinkError> {
+    pub(super) async fn run(self, connection: &mut PeerConnection) -> Result<(), LinkError> {
         let result = self.receive(connection).await;
         // Drain the queue, because the next link resumes at the end of this server's log.
         let queued_bytes = self.queue.state.lock().queued_bytes;
@@ -442,7 +429,7 @@ impl Applier {
         result
     }
 
-    async fn receive(&self, connection: &mut PrimaryConnection) -> Result<(), LinkError> {
+    async fn receive(&self, connection: &mut PeerConnection) -> Result<(), LinkError> {
         self.server.replication.set_link_state(self.generation, LinkState::Connected);
         let start_offset = self.server.engine.oplog.end();
         let databases = self.server.engine.store.databases();
@@ -452,17 +439,18 @@ impl Applier {
         let (mut next_ack, mut last_received_at) = (Instant::now(), Instant::now());
         // The total bytes queued, and that total at the first and the last unanswered GETACK.
         let (mut queued_bytes, mut pending_getack) = (0, None);
+        let mut input = Vec::new();
         loop {
-            if self.info.killed.load(Ordering::Relaxed) {
-                return Err(io::Error::from(io::ErrorKind::ConnectionAborted).into());
+            if self.registration.info.killed.load(Ordering::Relaxed) {
+                return Err(PeerError::Io(io::ErrorKind::ConnectionAborted.into()).into());
             }
             // CLIENT PAUSE also applies to the primary's writes.
             let is_paused = self.server.pause.client_pause_until(unix_ms()).is_some()
                 || is_aof_behind(&self.server);
-            while !is_paused && let Some(batch) = splitter.next_batch(&mut connection.bytes)? {
+            while !is_paused && let Some(batch) = splitter.next_batch(&mut input)? {
                 queued_bytes = self.queue.push(batch).await?;
             }
-            let received = start_offset + queued_bytes + connection.bytes.len() as u64;
+            let received = start_offset + queued_bytes + input.len() as u64;
             self.server.replication.received.store(received, Ordering::Relaxed);
             if std::mem::take(&mut splitter.wants_ack) {
                 pending_getack =
@@ -478,9 +466,9 @@ impl Applier {
                 next_ack
             };
             // Backpressure: the rest stays with the primary, whose output buffer limit bounds it.
-            let is_full = is_paused && connection.bytes.len() as u64 >= QUEUED_BYTES_MAX;
+            let is_full = is_paused && input.len() as u64 >= QUEUED_BYTES_MAX;
             tokio::select! {
-                received = connection.receive(), if !is_full => {
+                received = connection.read_raw(&mut input), if !is_full => {
                     record_received(&self.server, self.generation, received?);
                     last_received_at = Instant::now();
                 }
@@ -502,7 +490,7 @@ impl Applier {
         }
     }
 
-    async fn acknowledge(&self, connection: &mut PrimaryConnection) -> Result<(), LinkError> {
+    async fn acknowledge(&self, connection: &mut PeerConnection) -> Result<(), LinkError> {
         if self.server.status.is_rejecting(RejectReason::AofWriteFailed) {
             // The stream is not applied, so `min-replicas-to-write` must not count this replica.
             return Ok(());
@@ -524,13 +512,12 @@ impl Applier {
         if let Some([offset, term, incarnation]) = &ack {
             args.extend(["COMMIT", offset, term, incarnation]);
         }
-        connection.send(&args).await
+        Ok(connection.send(&args).await?)
     }
 }
 
 impl Drop for Applier {
     fn drop(&mut self) {
-        self.server.clients.remove(&self.info);
         self.server.replication.received.store(0, Ordering::Relaxed);
     }
 }

@@ -17,6 +17,7 @@ mod direct_feed;
 mod failover;
 mod feed;
 mod filtered;
+mod peer;
 mod plan;
 mod primary_link;
 mod role;
@@ -26,7 +27,7 @@ mod transfer;
 
 pub use direct_feed::{DirectFeeds, publish_log};
 pub use failover::{FailoverError, abort_failover, start_failover};
-pub use primary_link::connect;
+pub use peer::{ClientRegistration, connect, primary_credentials};
 pub use role::{
     become_primary, become_replica, record_repl_id_in_aof, set_backed_up, start_backlog,
 };

@@ -1,21 +1,19 @@
 //! The replica's side of a replication link: handshake, PSYNC, full sync and reconnection.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpSocket, lookup_host};
+use bytes::{Buf, Bytes};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tsubame_config::{UnsupportedCommand, VALKEY_VERSION};
-use tsubame_storage::oplog::write_command;
-use tsubame_transport::stream::Stream;
+use tsubame_transport::peer::{PeerConnection, PeerError, Reply, Transfer};
 
 use super::apply::Applier;
 use super::backoff;
+use super::peer::{connect, primary_credentials};
 use crate::dispatch::{Executor, under_barrier};
 use crate::persistence::Persistence;
 use crate::persistence::full_sync::FullSync;
@@ -32,12 +30,6 @@ const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 /// A link that was up after this long resets the backoff, however it ends.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
 
-/// The length of the marker that ends a snapshot of unknown length.
-const EOF_MARKER_BYTES: usize = 40;
-
-/// The buffer space that is reserved for each read.
-const READ_BYTES: usize = 64 * 1024;
-
 /// The number of snapshot chunks that may be queued for the loader before the replica stops
 /// reading.
 const QUEUED_CHUNKS_MAX: usize = 64;
@@ -52,18 +44,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LinkError {
     #[error(transparent)]
-    Io(#[from] io::Error),
-    #[error("timeout")]
-    Timeout(#[from] tokio::time::error::Elapsed),
+    Peer(#[from] PeerError),
     #[error("no data nor PING received within repl-timeout")]
     Idle,
     #[error("the primary replied to {command} with: {answer}")]
-    Rejected { command: &'static str, answer: String },
+    Rejected { command: &'static str, answer: Reply },
     // Test suites match on this text.
-    #[error("Unable to AUTH to PRIMARY: {0}")]
+    #[error("Unable to AUTH to PRIMARY: -{0}")]
     Auth(String),
-    #[error("unexpected data from the primary: {0}")]
-    Protocol(String),
     #[error("invalid replication stream from the primary: {0}")]
     InvalidStream(String),
     #[error(
@@ -172,7 +160,7 @@ pub(super) async fn run(server: Arc<Server>, generation: u64, host: String, port
 fn is_failed_sync(server: &Server, error: &LinkError) -> bool {
     let link = server.replication.primary().map(|primary| primary.link);
     match error {
-        LinkError::Rejected { command: "PSYNC", answer: reply } => reply.starts_with("-ERR"),
+        LinkError::Rejected { command: "PSYNC", answer: reply } => reply.is_error("ERR"),
         LinkError::InvalidStream(_) => true,
         LinkError::UnknownDatabase(_) | LinkError::Halted if server.strong().is_some() => true,
         _ => matches!(link, Some(LinkState::Sync { .. })),
@@ -243,11 +231,10 @@ impl PrimaryLink {
         }
         self.set_state(LinkState::Connecting);
         tracing::info!("Connecting to PRIMARY {host}:{port}");
-        let time_limit = repl_timeout(&self.server);
-        let socket = timeout(time_limit, connect(&self.server, host, port)).await??;
+        let mut connection =
+            connect(&self.server, (host, port), repl_timeout(&self.server)).await?;
         tracing::info!("PRIMARY <-> REPLICA sync started");
         self.set_state(LinkState::Handshake);
-        let mut connection = PrimaryConnection { socket, bytes: Vec::new(), timeout: time_limit };
         self.handshake(&mut connection).await?;
         match self.send_psync(&mut connection).await? {
             PsyncReply::Continue(id) => {
@@ -277,7 +264,7 @@ impl PrimaryLink {
 
     /// Authenticates and announces this replica's capabilities. Waits for each reply, because Redis
     /// rejects PSYNC while output is pending.
-    async fn handshake(&self, connection: &mut PrimaryConnection) -> Result<(), LinkError> {
+    async fn handshake(&self, connection: &mut PeerConnection) -> Result<(), LinkError> {
         let config = &self.server.config;
         let id = self.server.cluster.as_ref().map(|cluster| cluster.map().my_id().to_string());
         let reply = match id.as_ref().filter(|_| self.server.strong().is_some()) {
@@ -286,24 +273,18 @@ impl PrimaryLink {
             None => connection.request(&["PING"]).await?,
         };
         // An authentication error is expected, since AUTH has not been sent yet.
-        let accepted_prefixes = ["+", "-NOAUTH", "-NOPERM", "-ERR operation not permitted"];
-        if !accepted_prefixes.iter().any(|start| reply.starts_with(start)) {
+        let accepted_errors = ["NOAUTH", "NOPERM", "ERR operation not permitted"];
+        if !matches!(reply, Reply::Status(_))
+            && !accepted_errors.iter().any(|it| reply.is_error(it))
+        {
             return Err(LinkError::Rejected { command: "PING", answer: reply });
         }
         tracing::info!("Primary replied to PING, replication can continue...");
-        let (user, password) = (config.primaryuser.string(), config.primaryauth.string());
-        if !password.is_empty() {
-            let reply = match user.is_empty() {
-                // This form also succeeds before a group has its first password.
-                true if self.server.is_group() => {
-                    connection.request(&["AUTH", "default", &password]).await?
-                }
-                true => connection.request(&["AUTH", &password]).await?,
-                false => connection.request(&["AUTH", &user, &password]).await?,
-            };
-            if !reply.starts_with('+') {
-                return Err(LinkError::Auth(reply));
-            }
+        if let Some(credentials) = primary_credentials(&self.server) {
+            connection.authenticate(&credentials).await.map_err(|error| match error {
+                PeerError::Rejected(text) => LinkError::Auth(text),
+                error => error.into(),
+            })?;
         }
         let port = match config.replica_announce_port.get() {
             0 if config.tls_replication.get() && config.tls_port.get() != 0 => {
@@ -328,7 +309,7 @@ impl PrimaryLink {
 
     /// With strong consistency, waits until the other node acts as the primary of the latest term.
     /// The data of any other node must not replace this copy.
-    async fn wait_for_term(&self, connection: &mut PrimaryConnection) -> Result<(), LinkError> {
+    async fn wait_for_term(&self, connection: &mut PeerConnection) -> Result<(), LinkError> {
         // Commits may be waiting for this replica, so the first retries are quick.
         let mut delay = Duration::from_millis(1);
         while let Some(consensus) = self.server.strong() {
@@ -337,10 +318,10 @@ impl PrimaryLink {
                 Ok(Some(term)) => {
                     let answer =
                         connection.request(&["REPLCONF", "term", &term.to_string()]).await?;
-                    if answer.starts_with('+') {
+                    if matches!(answer, Reply::Status(_)) {
                         break;
                     }
-                    if !answer.starts_with("-TRYAGAIN") {
+                    if !answer.is_error("TRYAGAIN") {
                         return Err(LinkError::Rejected { command: "REPLCONF", answer });
                     }
                 }
@@ -354,13 +335,13 @@ impl PrimaryLink {
 
     async fn send_replconf(
         &self,
-        connection: &mut PrimaryConnection,
+        connection: &mut PeerConnection,
         args: &[&str],
     ) -> Result<(), LinkError> {
         let mut command = vec!["REPLCONF"];
         command.extend(args);
         let reply = connection.request(&command).await?;
-        if reply.starts_with('-') {
+        if matches!(reply, Reply::Error(_)) {
             tracing::info!(
                 "(Non critical) Primary does not understand REPLCONF {}: {reply}",
                 args[0]
@@ -370,7 +351,7 @@ impl PrimaryLink {
     }
 
     /// Applies the replication stream, starting in database `db`.
-    async fn apply(&self, connection: &mut PrimaryConnection, db: u16) -> Result<(), LinkError> {
+    async fn apply(&self, connection: &mut PeerConnection, db: u16) -> Result<(), LinkError> {
         Applier::new(self.server.clone(), self.generation, connection, db).run(connection).await
     }
 
@@ -378,35 +359,27 @@ impl PrimaryLink {
     /// where the stream continues.
     async fn full_sync(
         &mut self,
-        connection: &mut PrimaryConnection,
+        connection: &mut PeerConnection,
         id: ReplId,
         offset: u64,
     ) -> Result<u16, LinkError> {
         self.set_state(LinkState::Sync { received: 0, total: 0 });
-        let header = connection.read_line().await?;
-        let malformed = || LinkError::Protocol(format!("{header:?} instead of a snapshot"));
-        let length = header.strip_prefix('$').ok_or_else(malformed)?;
-        let end = match length.strip_prefix("EOF:") {
-            Some(marker) if marker.len() == EOF_MARKER_BYTES => {
-                SnapshotEnd::Marker(marker.as_bytes().to_vec())
-            }
-            _ => SnapshotEnd::Remaining(length.parse().map_err(|_| malformed())?),
-        };
-        let total = if let SnapshotEnd::Remaining(len) = end { len } else { 0 };
+        let transfer = connection.start_snapshot().await?;
+        let total = transfer.remaining_bytes().unwrap_or(0);
         let (chunks, source) = mpsc::channel(QUEUED_CHUNKS_MAX);
         let (server, generation) = (self.server.clone(), self.generation);
         // A blocking task cannot be aborted, so the load outlives a cancelled link.
         let mut loading = tokio::task::spawn_blocking(move || {
-            let source = SnapshotReader { source, chunk: Vec::new(), read: 0 };
+            let source = SnapshotReader { source, chunk: Bytes::new() };
             load_snapshot(&server, source, total, generation, (id, offset))
         });
-        let forwarded = self.forward_snapshot(connection, end, total, chunks).await;
+        let forwarded = self.forward_snapshot(connection, transfer, total, chunks).await;
         let loaded = loop {
             match timeout(KEEPALIVE_INTERVAL, &mut loading).await {
                 Ok(loaded) => break loaded,
                 // Keep the primary from timing out during a long load. A write error is detected
                 // later.
-                Err(_) if forwarded.is_ok() => _ = connection.socket.write_all(b"\n").await,
+                Err(_) if forwarded.is_ok() => _ = connection.write(b"\n").await,
                 Err(_) => {}
             }
         };
@@ -425,34 +398,27 @@ impl PrimaryLink {
     /// Forwards the snapshot to the loader as it arrives.
     async fn forward_snapshot(
         &self,
-        connection: &mut PrimaryConnection,
-        mut end: SnapshotEnd,
+        connection: &mut PeerConnection,
+        mut transfer: Transfer,
         total: u64,
-        chunks: mpsc::Sender<Vec<u8>>,
+        chunks: mpsc::Sender<Bytes>,
     ) -> Result<(), LinkError> {
-        let (mut received, mut is_complete) = (0, false);
-        while !is_complete {
-            let chunk;
-            (chunk, is_complete) = end.split(&mut connection.bytes);
-            if chunk.is_empty() && !is_complete {
-                connection.receive().await?;
-                continue;
-            }
+        let mut received = 0;
+        while let Some(chunk) = connection.next_chunk(&mut transfer).await? {
             received += chunk.len() as u64;
             self.set_state(LinkState::Sync { received, total });
             self.record_received(chunk.len());
             // If the loader has failed, its result reports the cause.
-            if chunk.is_empty() || chunks.send(chunk).await.is_ok() {
-                continue;
+            if chunks.send(chunk).await.is_err() {
+                break;
             }
-            return Ok(());
         }
         Ok(())
     }
 
     async fn send_psync(
         &mut self,
-        connection: &mut PrimaryConnection,
+        connection: &mut PeerConnection,
     ) -> Result<PsyncReply, LinkError> {
         let history = self.server.replication.history();
         let next = (self.server.engine.oplog.end() + 1).to_string();
@@ -466,14 +432,16 @@ impl PrimaryLink {
             self.has_sent_failover = true;
         }
         connection.send(&request).await?;
-        let reply = connection.read_line().await?;
-        let mut args = reply.split(' ');
+        connection.skip_keepalives().await?;
+        let reply = connection.read_reply(0).await?;
+        let Reply::Status(status) = &reply else {
+            return Err(LinkError::Rejected { command: "PSYNC", answer: reply });
+        };
+        let mut args = status.split(' ');
         match (args.next(), args.next().map(|id| ReplId::parse(id.as_bytes())), args.next()) {
-            (Some("+CONTINUE"), None, _) => Ok(PsyncReply::Continue(None)),
-            (Some("+CONTINUE"), Some(Some(id)), _) => Ok(PsyncReply::Continue(Some(id))),
-            (Some("+FULLRESYNC"), Some(Some(id)), Some(offset))
-                if offset.parse::<u64>().is_ok() =>
-            {
+            (Some("CONTINUE"), None, _) => Ok(PsyncReply::Continue(None)),
+            (Some("CONTINUE"), Some(Some(id)), _) => Ok(PsyncReply::Continue(Some(id))),
+            (Some("FULLRESYNC"), Some(Some(id)), Some(offset)) if offset.parse::<u64>().is_ok() => {
                 Ok(PsyncReply::FullResync { id, offset: offset.parse().unwrap_or_default() })
             }
             _ => Err(LinkError::Rejected { command: "PSYNC", answer: reply }),
@@ -505,126 +473,22 @@ fn load_snapshot(
     Ok(sync.run(source, adopt)?.log)
 }
 
-/// How the end of a snapshot is detected.
-enum SnapshotEnd {
-    /// This many bytes remain.
-    Remaining(u64),
-    /// This marker follows the snapshot. The primary sends nothing after it until the replica
-    /// acknowledges.
-    Marker(Vec<u8>),
-}
-
-impl SnapshotEnd {
-    /// Removes the bytes that certainly belong to the snapshot from `bytes`. Also returns whether
-    /// the snapshot is complete.
-    fn split(&mut self, bytes: &mut Vec<u8>) -> (Vec<u8>, bool) {
-        match self {
-            Self::Remaining(left) => {
-                let len = usize::try_from(*left).unwrap_or(usize::MAX).min(bytes.len());
-                let rest = bytes.split_off(len);
-                *left -= len as u64;
-                (std::mem::replace(bytes, rest), *left == 0)
-            }
-            Self::Marker(marker) if bytes.ends_with(marker) => {
-                bytes.truncate(bytes.len() - marker.len());
-                (std::mem::take(bytes), true)
-            }
-            Self::Marker(marker) => {
-                let rest = bytes.split_off(bytes.len().saturating_sub(marker.len()));
-                (std::mem::replace(bytes, rest), false)
-            }
-        }
-    }
-}
-
 /// Adapts the channel of snapshot chunks to a blocking reader.
 struct SnapshotReader {
-    source: mpsc::Receiver<Vec<u8>>,
-    chunk: Vec<u8>,
-    read: usize,
+    source: mpsc::Receiver<Bytes>,
+    chunk: Bytes,
 }
 
 impl io::Read for SnapshotReader {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        while self.read == self.chunk.len() {
+        while self.chunk.is_empty() {
             match self.source.blocking_recv() {
-                Some(chunk) => (self.chunk, self.read) = (chunk, 0),
+                Some(chunk) => self.chunk = chunk,
                 None => return Ok(0),
             }
         }
-        let len = out.len().min(self.chunk.len() - self.read);
-        out[..len].copy_from_slice(&self.chunk[self.read..self.read + len]);
-        self.read += len;
+        let len = out.len().min(self.chunk.len());
+        self.chunk.copy_to_slice(&mut out[..len]);
         Ok(len)
     }
-}
-
-/// A connection to the primary, with its input buffer.
-pub(super) struct PrimaryConnection {
-    pub(super) socket: Stream,
-    pub(super) bytes: Vec<u8>,
-    pub(super) timeout: Duration,
-}
-
-impl PrimaryConnection {
-    pub(super) async fn send(&mut self, args: &[&str]) -> Result<(), LinkError> {
-        let mut bytes = Vec::new();
-        write_command(&mut bytes, args.iter().map(|arg| arg.as_bytes()));
-        Ok(timeout(self.timeout, self.socket.write_all(&bytes)).await??)
-    }
-
-    async fn request(&mut self, args: &[&str]) -> Result<String, LinkError> {
-        self.send(args).await?;
-        self.read_line().await
-    }
-
-    /// Appends more input to the buffer, and returns the number of bytes read.
-    pub(super) async fn receive(&mut self) -> Result<usize, LinkError> {
-        self.bytes.reserve(READ_BYTES);
-        match timeout(self.timeout, self.socket.read_buf(&mut self.bytes)).await?? {
-            0 => Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
-            len => Ok(len),
-        }
-    }
-
-    /// Reads the next non-empty line. Empty lines are keepalives.
-    pub(super) async fn read_line(&mut self) -> Result<String, LinkError> {
-        loop {
-            while let Some(end) = memchr::memchr(b'\n', &self.bytes) {
-                let line: Vec<u8> = self.bytes.drain(..=end).collect();
-                let line = line.trim_ascii_end();
-                if !line.is_empty() {
-                    return Ok(String::from_utf8_lossy(line).into_owned());
-                }
-            }
-            if self.bytes.len() > 64 * 1024 {
-                return Err(LinkError::Protocol("line too long".into()));
-            }
-            self.receive().await?;
-        }
-    }
-}
-
-/// Connects to another node for replication or slot migration.
-pub async fn connect(server: &Server, host: &str, port: u16) -> io::Result<Stream> {
-    let tls = server.network.tls.context_if(server.config.tls_replication.get())?;
-    let source = server.config.bind_source_addr.string().parse::<IpAddr>().ok();
-    let mut last_error = io::Error::from(io::ErrorKind::AddrNotAvailable);
-    for address in lookup_host((host, port)).await? {
-        let socket = match address {
-            SocketAddr::V4(_) => TcpSocket::new_v4()?,
-            SocketAddr::V6(_) => TcpSocket::new_v6()?,
-        };
-        if let Some(source) = source.filter(|ip| ip.is_ipv4() == address.is_ipv4()) {
-            socket.bind(SocketAddr::new(source, 0))?;
-        }
-        match socket.connect(address).await {
-            Ok(socket) => {
-                socket.set_nodelay(true)?;
-                return Stream::connect(socket, host, tls).await;
-            }
-            Err(error) => last_error = error,
-        }
-    }
-    Err(last_error)
 }

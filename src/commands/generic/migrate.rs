@@ -8,6 +8,7 @@ use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_storage::keyspace::{Key, Keyspace, LockSet};
 use tsubame_storage::oplog::write_command;
 use tsubame_storage::rdb;
+use tsubame_transport::peer::Credentials;
 use tsubame_types::node_tiering::{NodeLoader, ReadMode};
 
 use crate::commands::{
@@ -164,11 +165,9 @@ fn migrate(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     if pending_reply.is_none() {
         let port = std::str::from_utf8(args.at(2)).ok().and_then(|port| port.parse().ok());
         let host = String::from_utf8_lossy(args.at(1)).into_owned();
-        let mut auth = Vec::new();
-        if !options.auth_args.is_empty() {
-            let parts: Vec<&[u8]> = options.auth_args.clone().map(|index| args.at(index)).collect();
-            write_command(&mut auth, [&[&b"AUTH"[..]], &parts[..]].concat().into_iter());
-        }
+        let mut auth_args = options.auth_args.clone().map(|index| args.at(index).to_vec());
+        let credentials =
+            auth_args.next_back().map(|password| Credentials { user: auth_args.next(), password });
         let serialized = serialize_and_lock(cx, args, &options)?;
         let Some((keys, requests, locks)) = serialized else {
             cx.reply.simple("NOKEY");
@@ -176,7 +175,7 @@ fn migrate(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
         };
         batch = Some(MigrateBatch {
             target: MigrateTarget { host, port: port.unwrap_or(0) },
-            auth_command: auth,
+            credentials,
             target_db: to_db,
             timeout: Duration::from_millis(timeout_ms),
             source_db: cx.db,

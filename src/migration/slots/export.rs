@@ -4,25 +4,23 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::io;
 use std::mem::take;
-use std::net::SocketAddr;
-use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::io::{ReadHalf, WriteHalf};
 use tokio::sync::Notify;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::time::{Instant, interval, timeout};
 use tsubame_base::protocol::{Args, ParseStatus, RequestLimits, parse_request};
 use tsubame_base::shard::WakeSet;
 use tsubame_base::shared_bytes::SharedBytes;
-use tsubame_base::sys::{TemporaryMemory, unix_ms};
+use tsubame_base::sys::TemporaryMemory;
 use tsubame_config::ClientClass;
 use tsubame_consensus::ConsensusError;
 use tsubame_storage::oplog::{Reader, write_command};
+use tsubame_transport::peer::{PeerConnection, PeerError};
 use tsubame_transport::stream::Stream;
 
 use super::filter::{FilterError, SlotFilter};
@@ -30,10 +28,10 @@ use super::handover::{self, Handover};
 use super::syncslots_command;
 use crate::dispatch::on_worker;
 use crate::persistence::snapshot::slots::{BatchEvent, QUEUE_BYTES, SlotBatch, SnapshotPoints};
-use crate::replication::connect;
+use crate::replication::{ClientRegistration, connect, primary_credentials};
 use crate::server::slot_migrations::{MigrationState, SlotMigration};
 use crate::server::{PauseKind, PausePurpose, Server};
-use crate::session::{ClientFlags, ClientInfo, ConnId};
+use crate::session::{ClientFlags, ClientInfo};
 
 /// The number of log bytes that are read at a time.
 const LOG_READ_BYTES: usize = 256 * 1024;
@@ -45,8 +43,8 @@ const PAUSE_THRESHOLD_BYTES_MIN: u64 = 64 * 1024;
 /// covers the small buffers, and the error of the accounting for chunks that this thread frees.
 const ALLOWANCE_BYTES: usize = 3 << 20;
 
-/// The buffer space that is reserved for each read from the target.
-const READ_BYTES: usize = 4096;
+/// The maximum size of a command from the target.
+const REQUEST_BYTES_MAX: usize = 4096;
 
 /// The interval between keepalive messages.
 const ACK_INTERVAL: Duration = Duration::from_secs(1);
@@ -73,10 +71,10 @@ enum ExportError {
     #[error("A failover or a timeout has cancelled the change of owner")]
     NotMoved,
     #[error("Unable to connect to target node: {0}")]
-    Connecting(io::Error),
-    #[error("Failed to AUTH to target node: {0}")]
+    Connecting(PeerError),
+    #[error("Failed to AUTH to target node: -{0}")]
     Auth(String),
-    #[error("Received error during handshake to target: {0}")]
+    #[error("Received error during handshake to target: -{0}")]
     Rejected(String),
     #[error(
         "Connection lost to target. Check CLUSTER GETSLOTMIGRATIONS on the target node for more information."
@@ -98,6 +96,17 @@ enum ExportError {
     Unconfirmed,
     #[error("The server is shutting down")]
     ShuttingDown,
+}
+
+impl From<PeerError> for ExportError {
+    fn from(error: PeerError) -> Self {
+        match error {
+            PeerError::Io(error) => Self::ConnectionLost(error),
+            PeerError::Timeout => Self::Timeout,
+            PeerError::Rejected(text) => Self::Rejected(text),
+            PeerError::TooLong(_) | PeerError::Unexpected(_) => Self::Connecting(error),
+        }
+    }
 }
 
 /// Runs an export and records its outcome in `job`.
@@ -202,7 +211,7 @@ impl Changes {
 /// Writes the copy of the slots to the target.
 struct CopySender<'a> {
     server: Arc<Server>,
-    socket: &'a mut Stream,
+    connection: &'a mut PeerConnection,
     acked_at: Instant,
     has_sent_idmp: Arc<AtomicBool>,
     /// See [`Export::has_foreign_receiver`].
@@ -256,12 +265,12 @@ impl Outbox {
 
 /// Writes the contents of an [`Outbox`] to the socket. Returns only on an error.
 async fn write_parts(
-    mut write_half: impl AsyncWrite + Unpin,
+    mut write_half: PeerConnection<WriteHalf<Stream>>,
     mut parts: Receiver<OutboxChunk>,
     unsent: &AtomicU64,
-) -> io::Error {
+) -> PeerError {
     while let Some(chunk) = parts.recv().await {
-        if let Err(error) = write_half.write_all(&chunk.bytes).await {
+        if let Err(error) = write_half.write(&chunk.bytes).await {
             return error;
         }
         if !chunk.is_ack {
@@ -282,8 +291,9 @@ enum TargetRequest {
 impl Export {
     async fn run(&mut self) -> Result<(), ExportError> {
         self.term = handover::current_term(&self.server).await?;
-        let mut socket = self.connect_with_retry().await?;
-        let registration = ClientRegistration::new(&self.server, &socket);
+        let mut connection = self.connect_with_retry().await?;
+        let registration =
+            ClientRegistration::new(&self.server, &connection, ClientFlags::SLOT_EXPORT);
         self.info = Some(registration.info.clone());
         let log_notify = Arc::new(Notify::new());
         let mut reader = self.open_log_reader(&log_notify).await?;
@@ -299,7 +309,7 @@ impl Export {
         let (acked_at, has_sent_idmp) = (Instant::now(), self.has_sent_idmp.clone());
         let is_foreign = self.has_foreign_receiver();
         let sender =
-            CopySender { server, socket: &mut socket, acked_at, has_sent_idmp, is_foreign };
+            CopySender { server, connection: &mut connection, acked_at, has_sent_idmp, is_foreign };
         tokio::select! {
             result = sender.run(slots, &points, &queued, &changes) => result?,
             result = self.collect_changes(&mut reader, &changes, &queued) => match result? {},
@@ -307,7 +317,9 @@ impl Export {
         let changes = changes.into_inner();
         self.job.progress.lock().read_offset = changes.filter.offset();
         self.job.set_state(MigrationState::Replicating);
-        let (read_half, write_half) = tokio::io::split(socket);
+        // `send_log` has its own deadlines.
+        connection.set_timeout(Duration::MAX);
+        let (read_half, write_half) = connection.into_split();
         let (outbox, parts) = Outbox::new(&self.server);
         let unsent = outbox.unsent.clone();
         tokio::select! {
@@ -325,7 +337,7 @@ impl Export {
             Some((node.address.ip.clone(), port))
         });
         let unknown = io::Error::other("target node not found");
-        found.ok_or(ExportError::Connecting(unknown))
+        found.ok_or(ExportError::Connecting(unknown.into()))
     }
 
     /// Returns `true` if the target, or one of its replicas, is not a Tsubame server.
@@ -340,7 +352,7 @@ impl Export {
 
     /// Connects to the target, retrying while its cluster view is out of date. An operator
     /// therefore need not wait after adding a node.
-    async fn connect_with_retry(&self) -> Result<Stream, ExportError> {
+    async fn connect_with_retry(&self) -> Result<PeerConnection, ExportError> {
         let time_limit = self.server.config.cluster_node_timeout.get() as u64;
         let deadline = Instant::now() + Duration::from_millis(time_limit).max(GOSSIP_TIMEOUT_MIN);
         loop {
@@ -356,23 +368,16 @@ impl Export {
         }
     }
 
-    async fn connect(&self) -> Result<Stream, ExportError> {
-        let config = &self.server.config;
-        let time_limit = Duration::from_secs(config.repl_timeout.get() as u64);
+    async fn connect(&self) -> Result<PeerConnection, ExportError> {
         let (host, port) = self.address()?;
-        let connecting = timeout(time_limit, connect(&self.server, &host, port));
-        let connected =
-            connecting.await.map_err(|elapsed| ExportError::Connecting(elapsed.into()))?;
-        let mut socket = connected.map_err(ExportError::Connecting)?;
+        let connecting = connect(&self.server, (&host, port), self.repl_timeout());
+        let mut connection = connecting.await.map_err(ExportError::Connecting)?;
         self.job.set_state(MigrationState::Establishing);
-        let (user, password) = (config.primaryuser.string(), config.primaryauth.string());
-        if !password.is_empty() {
-            let args: Vec<&str> =
-                ["AUTH", &user, &password].into_iter().filter(|arg| !arg.is_empty()).collect();
-            let reply = send_command(&mut socket, &args, time_limit).await?;
-            if !reply.starts_with('+') {
-                return Err(ExportError::Auth(reply));
-            }
+        if let Some(credentials) = primary_credentials(&self.server) {
+            connection.authenticate(&credentials).await.map_err(|error| match error {
+                PeerError::Rejected(text) => ExportError::Auth(text),
+                error => error.into(),
+            })?;
         }
         let SlotMigration { name, source, ranges, .. } = &*self.job;
         let mut args = vec!["CLUSTER", "SYNCSLOTS", "ESTABLISH", "SOURCE", source.as_str()];
@@ -382,12 +387,9 @@ impl Export {
         args.extend(numbers.iter().map(String::as_str));
         args.extend(self.job.forbids_eviction.then_some("NOEVICT"));
         args.extend(self.job.is_requested.then_some("REQUESTED"));
-        let reply = send_command(&mut socket, &args, time_limit).await?;
-        if !reply.starts_with('+') {
-            return Err(ExportError::Rejected(reply));
-        }
-        socket.write_all(&syncslots_command("ACK")).await?;
-        Ok(socket)
+        connection.request(&args).await?.into_status()?;
+        connection.write(&syncslots_command("ACK")).await?;
+        Ok(connection)
     }
 
     /// Enables the operation log and returns a reader at its end.
@@ -474,7 +476,7 @@ impl Export {
     /// Streams the changes and performs the handover. Returns when the target owns the slots.
     async fn send_log(
         &mut self,
-        mut read_half: impl AsyncRead + Unpin,
+        mut read_half: PeerConnection<ReadHalf<Stream>>,
         outbox: Outbox,
         reader: &mut Reader,
         mut changes: Changes,
@@ -523,7 +525,6 @@ impl Export {
             {
                 changes.bytes.extend(syncslots_command("PAUSED"));
             }
-            input.reserve(READ_BYTES);
             let deadline =
                 pause.map_or(last_received_at + self.repl_timeout(), |(_, deadline)| deadline);
             let is_idle = changes.bytes.is_empty() && reader.try_sleep();
@@ -531,10 +532,8 @@ impl Export {
                 sent = outbox.push(&mut changes), if !changes.bytes.is_empty() => sent?,
                 () = log_notify.notified(), if is_idle => {}
                 () = std::future::ready(()), if changes.bytes.is_empty() && !is_idle => {}
-                received = read_half.read_buf(&mut input) => {
-                    if received? == 0 {
-                        return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
-                    }
+                received = read_half.read_raw(&mut input) => {
+                    received?;
                     last_received_at = Instant::now();
                     self.job.record_ack();
                     match parse_requests(&mut input)? {
@@ -730,17 +729,11 @@ impl CopySender<'_> {
     }
 
     /// Writes `bytes`. Fails if the target accepts nothing for `repl-timeout`.
-    async fn send(&mut self, mut bytes: &[u8]) -> Result<(), ExportError> {
+    async fn send(&mut self, bytes: &[u8]) -> Result<(), ExportError> {
         self.server.slot_migrations.add_sent_bytes(bytes.len());
         let limit = Duration::from_secs(self.server.config.repl_timeout.get() as u64);
-        while !bytes.is_empty() {
-            let written = timeout(limit, self.socket.write(bytes)).await;
-            match written.map_err(|_| ExportError::Timeout)?? {
-                0 => return Err(io::Error::from(io::ErrorKind::WriteZero).into()),
-                len => bytes = &bytes[len..],
-            }
-        }
-        Ok(())
+        self.connection.set_timeout(limit);
+        Ok(self.connection.write(bytes).await?)
     }
 }
 
@@ -750,62 +743,9 @@ fn buffer_bytes_min(server: &Server) -> u64 {
     (server.config.repl_backlog_size.get() as u64).max(2 * QUEUE_BYTES)
 }
 
-/// Lists the target's connection in CLIENT LIST until it is dropped.
-struct ClientRegistration {
-    server: Arc<Server>,
-    info: Arc<ClientInfo>,
-}
-
-impl ClientRegistration {
-    fn new(server: &Arc<Server>, socket: &Stream) -> Self {
-        let conn = ConnId { worker: 0, client: server.clients.next_id() };
-        let format_addr = |address: Option<io::Result<SocketAddr>>| match address {
-            Some(Ok(address)) => address.to_string(),
-            _ => "?:0".to_owned(),
-        };
-        let tcp = socket.tcp();
-        let (peer, local) = (
-            format_addr(tcp.map(TcpStream::peer_addr)),
-            format_addr(tcp.map(TcpStream::local_addr)),
-        );
-        let fd = i64::from(socket.as_raw_fd());
-        let info = Arc::new(ClientInfo::new(conn, peer, local, fd, unix_ms()));
-        info.flags.store(ClientFlags::SLOT_EXPORT.bits(), Ordering::Relaxed);
-        server.clients.add(info.clone());
-        Self { server: server.clone(), info }
-    }
-}
-
-impl Drop for ClientRegistration {
-    fn drop(&mut self) {
-        self.server.clients.remove(&self.info);
-    }
-}
-
-/// Sends a command and returns its one-line reply.
-async fn send_command(
-    socket: &mut Stream,
-    args: &[&str],
-    time_limit: Duration,
-) -> Result<String, ExportError> {
-    let (mut request, mut reply) = (Vec::new(), Vec::new());
-    write_command(&mut request, args.iter().map(|arg| arg.as_bytes()));
-    socket.write_all(&request).await?;
-    let reading = async {
-        while !reply.ends_with(b"\n") {
-            if socket.read_buf(&mut reply).await? == 0 {
-                return Err(io::Error::from(io::ErrorKind::UnexpectedEof));
-            }
-        }
-        Ok(())
-    };
-    timeout(time_limit, reading).await.map_err(|_| ExportError::Timeout)??;
-    Ok(String::from_utf8_lossy(reply.trim_ascii_end()).into_owned())
-}
-
 /// Consumes the complete commands in `bytes`, and returns the last request among them.
 fn parse_requests(bytes: &mut Vec<u8>) -> Result<Option<TargetRequest>, ExportError> {
-    let limits = RequestLimits { bulk_bytes_max: 64 * 1024, authenticated: true };
+    let limits = RequestLimits { bulk_bytes_max: REQUEST_BYTES_MAX as i64, authenticated: true };
     let (mut at, mut spans, mut request) = (0, Vec::new(), None);
     loop {
         spans.clear();
@@ -825,5 +765,21 @@ fn parse_requests(bytes: &mut Vec<u8>) -> Result<Option<TargetRequest>, ExportEr
         }
     }
     bytes.drain(..at);
+    if bytes.len() > REQUEST_BYTES_MAX {
+        return Err(io::Error::other("a command of the target is too long").into());
+    }
     Ok(request)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unfinished_command_of_the_target_has_a_limit() {
+        let mut input = [&syncslots_command("REQUEST-PAUSE")[..], b"*1000\r\n"].concat();
+        assert!(matches!(parse_requests(&mut input), Ok(Some(TargetRequest::Pause))));
+        input.extend(b"$1\r\na\r\n".repeat(999));
+        assert!(parse_requests(&mut input).is_err());
+    }
 }

@@ -123,6 +123,27 @@ fn invalid_migrate_calls_are_rejected() {
     assert_eq!(call(client, "GET a"), "\"1\"");
 }
 
+#[test]
+fn key_is_kept_unless_the_target_confirms_it_with_a_status() {
+    let server = Server::start(&[]);
+    let client = &mut server.client();
+    assert_replies(client, &[("SET a 1", "+OK")]);
+    for reply in [":1\r\n", "$-1\r\n", "*0\r\n", "HTTP/1.1 400 Bad Request\r\n"] {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let port = listener.local_addr().expect("the listener is bound").port().to_string();
+        client.send(&["MIGRATE", "127.0.0.1", &port, "a", "0", "60000"]).expect("sent");
+        let (mut target, _) = listener.accept().expect("the source connects");
+        // The first reply is for SELECT. The source tries once more if no key was confirmed.
+        let replies = format!("+OK\r\n{reply}");
+        target.write_all(replies.as_bytes()).expect("sent");
+        let (mut target, _) = listener.accept().expect("the source connects again");
+        target.write_all(replies.as_bytes()).expect("sent");
+        let result = client.read().expect("a reply").to_string();
+        assert_eq!(result, "-IOERR error or timeout reading to target instance", "{reply:?}");
+        assert_replies(client, &[("EXISTS a", ":1")]);
+    }
+}
+
 /// While the target does not respond, only clients that access the migrating key wait.
 #[test]
 fn unresponsive_target_blocks_only_the_migrating_key() {

@@ -14,9 +14,9 @@ use tsubame_storage::aof::commands::{RecordWriter, References};
 use tsubame_storage::keyspace::{FromConfig, Obj, Typed, key_slot};
 use tsubame_storage::rdb::{self, Decoded, Encoder, Format, Item, Parser, RdbError, Record};
 use tsubame_timeseries::Series;
+use tsubame_transport::peer::EOF_MARKER_BYTES;
 use tsubame_types::Limits;
 
-use super::create::MARKER_BYTES;
 use super::file_error;
 use crate::common::{Error, Result};
 
@@ -173,9 +173,9 @@ impl Entries<'_> {
     fn has_trailing_data(&self) -> io::Result<bool> {
         let (mut file, mut rest) = (File::open(&self.file.path)?, Vec::new());
         file.seek(SeekFrom::Start(self.parser.position()))?;
-        file.take(MARKER_BYTES as u64 + 1).read_to_end(&mut rest)?;
+        file.take(EOF_MARKER_BYTES as u64 + 1).read_to_end(&mut rest)?;
         // A snapshot that was saved from a replication stream may end with a marker.
-        let is_marker = rest.len() == MARKER_BYTES && rest.iter().all(u8::is_ascii_hexdigit);
+        let is_marker = rest.len() == EOF_MARKER_BYTES && rest.iter().all(u8::is_ascii_hexdigit);
         Ok(!rest.is_empty() && !is_marker)
     }
 

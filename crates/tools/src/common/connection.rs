@@ -12,6 +12,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tsubame_client::{Client, ClientBuilder, Credentials, FromReply, Mode, Tls};
 use tsubame_config::{Config, SetContext};
+use tsubame_transport::peer::{self, PeerConnection, PeerError};
 
 use super::{Error, Result};
 
@@ -109,17 +110,29 @@ impl Connector {
         })
     }
 
-    /// Opens a connection, with TLS if that is enabled, and sends nothing.
-    pub(crate) async fn connect_raw(&self, address: &str) -> io::Result<RawStream> {
-        let connect = async {
-            let socket = TcpStream::connect(address).await?;
-            let Some(tls) = &self.tls else { return Ok(Box::new(socket) as RawStream) };
-            let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-            let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned());
-            let connector = TlsConnector::from(tls.rustls_config().clone());
-            Ok(Box::new(connector.connect(name.map_err(io::Error::other)?, socket).await?))
-        };
-        tokio::time::timeout(CONNECT_TIMEOUT, connect).await?
+    /// Opens and authenticates a connection for replies that may not fit in memory. Its operations
+    /// fail if they make no progress for `timeout`.
+    pub(crate) async fn connect_peer(
+        &self,
+        address: &str,
+        timeout: Duration,
+    ) -> Result<PeerConnection<RawStream>, PeerError> {
+        let socket = tokio::time::timeout(CONNECT_TIMEOUT, self.connect_raw(address)).await??;
+        let mut connection = PeerConnection::new(socket, timeout);
+        if let Some(password) = &self.password {
+            let (user, password) = (Some(self.user.clone().into()), password.clone().into());
+            connection.authenticate(&peer::Credentials { user, password }).await?;
+        }
+        Ok(connection)
+    }
+
+    async fn connect_raw(&self, address: &str) -> io::Result<RawStream> {
+        let socket = TcpStream::connect(address).await?;
+        let Some(tls) = &self.tls else { return Ok(Box::new(socket)) };
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+        let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned());
+        let connector = TlsConnector::from(tls.rustls_config().clone());
+        Ok(Box::new(connector.connect(name.map_err(io::Error::other)?, socket).await?))
     }
 
     fn builder(&self, address: &str) -> Result<ClientBuilder> {

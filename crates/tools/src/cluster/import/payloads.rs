@@ -11,20 +11,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, ReadHalf, WriteHalf};
-use tokio::time::timeout;
-use tsubame_base::protocol::parse_i64;
+use tokio::io::{ReadHalf, WriteHalf};
 use tsubame_cluster::SlotSet;
 use tsubame_storage::keyspace::key_slot;
 use tsubame_storage::oplog::write_command;
+use tsubame_transport::peer::{PeerConnection, PeerError, Reply, Transfer};
 
 use super::keys::Key;
 use crate::common::{Connector, Deployment, RawStream};
 
 /// The payloads that one read holds in memory have at most this size together.
-const MEMORY_BYTES_MAX: usize = 8 << 20;
+const MEMORY_BYTES_MAX: u64 = 8 << 20;
 const BUFFER_BYTES: usize = 64 << 10;
-const LINE_BYTES_MAX: u64 = 4096;
 /// A transfer fails if it makes no progress for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -50,8 +48,10 @@ impl<T: Read + Seek> Source for T {}
 pub(super) enum TransferError {
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("{0}")]
-    Reply(String),
+    #[error(transparent)]
+    Peer(#[from] PeerError),
+    #[error("a slot has no owner")]
+    NoOwner,
     #[error("cannot write a temporary file in {}: {}. Set TMPDIR", std::env::temp_dir().display(), .0)]
     TemporaryFile(io::Error),
     /// The payloads of several keys do not fit in memory. Each key can be read by itself.
@@ -76,11 +76,11 @@ struct Primary {
 }
 
 struct Connection {
-    reader: Replies,
-    writer: WriteHalf<RawStream>,
+    reader: Reader,
+    writer: PeerConnection<WriteHalf<RawStream>>,
 }
 
-struct Replies(BufReader<ReadHalf<RawStream>>);
+type Reader = PeerConnection<ReadHalf<RawStream>>;
 
 impl Payload {
     pub(super) fn in_memory(bytes: Bytes) -> Self {
@@ -132,7 +132,9 @@ impl PayloadClient {
             let mut connection = self.connect(primary).await?;
             let dumps = match connection.dump(&own, &room, keys.len() == 1).await {
                 // A value in tiered storage is larger than the memory of the source.
-                Err(TransferError::Reply(error)) if error.starts_with("OOM") => {
+                Err(TransferError::Peer(PeerError::Rejected(error)))
+                    if error.starts_with("OOM") =>
+                {
                     let [key] = keys else { return Err(TransferError::TooLarge) };
                     connection = self.connect(primary).await?;
                     vec![connection.dump_pieces(key).await?]
@@ -145,7 +147,7 @@ impl PayloadClient {
         let mut dumps: Vec<(usize, Dumped)> =
             try_join_all(self.primaries.iter().map(read)).await?.into_iter().flatten().collect();
         if dumps.len() != keys.len() {
-            return Err(TransferError::Reply("a slot has no owner".to_owned()));
+            return Err(TransferError::NoOwner);
         }
         dumps.sort_unstable_by_key(|(index, _)| *index);
         Ok(dumps.into_iter().map(|(_, dump)| dump).collect())
@@ -154,7 +156,7 @@ impl PayloadClient {
     /// Creates or replaces a key without a TTL.
     pub(super) async fn restore(&self, key: &[u8], payload: &Payload) -> Result<()> {
         let primary = self.primaries.iter().find(|it| it.slots.contains(key_slot(key)));
-        let primary = primary.ok_or(TransferError::Reply("its slot has no owner".to_owned()))?;
+        let primary = primary.ok_or(TransferError::NoOwner)?;
         // The connection is not kept, because the target may close it before the next use.
         let Connection { mut reader, mut writer } = self.connect(primary).await?;
         let mut source = payload.open();
@@ -165,11 +167,11 @@ impl PayloadClient {
         let mut request = Read::chain(&head[..], source).chain(&b"\r\n$7\r\nREPLACE\r\n"[..]);
         let (mut buffer, mut sent) = (vec![0; BUFFER_BYTES], Ok(()));
         while let (Ok(()), len @ 1..) = (&sent, request.read(&mut buffer)?) {
-            sent = send(&mut writer, &buffer[..len]).await;
+            sent = writer.write(&buffer[..len]).await;
         }
-        match (sent, reader.number().await) {
+        match (sent, reader.read_reply(0).await.and_then(Reply::into_status)) {
             // The target explains why it has closed the connection.
-            (_, Err(error @ TransferError::Reply(_))) | (Ok(()), Err(error)) => Err(error),
+            (_, Err(error @ PeerError::Rejected(_))) | (Ok(()), Err(error)) => Err(error.into()),
             (sent, _) => Ok(sent?),
         }
     }
@@ -178,36 +180,21 @@ impl PayloadClient {
         if let Some(connection) = primary.idle.take() {
             return Ok(connection);
         }
-        let (reader, writer) =
-            tokio::io::split(self.connector.connect_raw(&primary.address).await?);
-        let reader = Replies(BufReader::with_capacity(BUFFER_BYTES, reader));
-        let mut connection = Connection { reader, writer };
-        if let Some(password) = &self.connector.password {
-            connection
-                .call(&[b"AUTH", self.connector.user.as_bytes(), password.as_bytes()])
-                .await?;
-        }
+        let mut connection = self.connector.connect_peer(&primary.address, IDLE_TIMEOUT).await?;
         if self.database != 0 {
-            connection.call(&[b"SELECT", self.database.to_string().as_bytes()]).await?;
+            connection.request(&["SELECT", &self.database.to_string()]).await?.into_status()?;
         }
-        Ok(connection)
+        let (reader, writer) = connection.into_split();
+        Ok(Connection { reader, writer })
     }
 }
 
 impl Connection {
-    /// Sends a command, and returns the [number](Replies::number) that starts its reply.
-    async fn call(&mut self, args: &[&[u8]]) -> Result<i64> {
-        let mut request = Vec::new();
-        write_command(&mut request, args.iter().copied());
-        send(&mut self.writer, &request).await?;
-        self.reader.number().await
-    }
-
     /// `room` is the memory that remains for payloads.
     async fn dump(
         &mut self,
         keys: &[&Key],
-        room: &Cell<usize>,
+        room: &Cell<u64>,
         may_use_file: bool,
     ) -> Result<Vec<Dumped>> {
         let (Self { reader, writer }, mut request) = (self, Vec::new());
@@ -218,98 +205,74 @@ impl Connection {
             let mut dumps = Vec::new();
             for _ in keys {
                 let mut payload = None;
-                if let Ok(len) = usize::try_from(reader.number().await?) {
-                    let (rest, payload) =
-                        (room.get().checked_sub(len), payload.insert(Payload::default()));
-                    if let Some(rest) = rest {
+                if let Some(mut transfer) = reader.start_bulk().await? {
+                    let len = transfer.remaining_bytes().unwrap_or(u64::MAX);
+                    let payload = payload.insert(Payload::default());
+                    if let Some(rest) = room.get().checked_sub(len) {
                         room.set(rest);
-                        let mut bytes = Vec::with_capacity(len);
-                        reader.bulk(len, |part| Write::write_all(&mut bytes, part)).await?;
+                        let mut bytes = Vec::with_capacity(len as usize);
+                        while let Some(chunk) = reader.next_chunk(&mut transfer).await? {
+                            bytes.extend_from_slice(&chunk);
+                        }
                         payload.bytes = bytes.into();
                     } else if may_use_file {
-                        reader.bulk(len, |part| payload.append_to_file(part)).await?;
+                        read_to_file(reader, transfer, payload).await?;
                     } else {
                         return Err(TransferError::TooLarge);
                     }
                 }
-                dumps.push(payload.zip(Some(reader.number().await?)));
+                dumps.push(payload.zip(Some(read_integer(reader).await?)));
             }
             Ok(dumps)
         };
         // The server may stop reading until its replies have been received.
-        let send = async { Ok(writer.write_all(&request).await.and(writer.flush().await)?) };
+        let send = async { Ok(writer.write(&request).await?) };
         tokio::try_join!(send, receive).map(|((), dumps)| dumps)
     }
 
     /// Reads a key of a Tsubame server with `DUMP-PIECES`.
     async fn dump_pieces(&mut self, key: &[u8]) -> Result<Dumped> {
-        let (mut payload, mut offset) = (Payload::default(), 0);
+        let (Self { reader, writer }, mut payload, mut offset) = (self, Payload::default(), 0u64);
         loop {
-            let len = match self.call(&[b"DUMP-PIECES", key, offset.to_string().as_bytes()]).await {
+            writer.send(&[&b"DUMP-PIECES"[..], key, offset.to_string().as_bytes()]).await?;
+            let transfer = match reader.start_bulk().await {
                 // The server reads only a few values in pieces at a time.
-                Err(TransferError::Reply(error)) if error.starts_with("TRYAGAIN") => {
+                Err(PeerError::Rejected(error)) if error.starts_with("TRYAGAIN") => {
                     tokio::time::sleep(RETRY_DELAY).await;
                     continue;
                 }
-                len => len?,
+                transfer => transfer?,
             };
-            let Ok(len) = usize::try_from(len) else { return Ok(None) };
-            self.reader.bulk(len, |part| payload.append_to_file(part)).await?;
-            if len == 0 {
-                return Ok(Some((payload, self.call(&[b"PTTL", key]).await?)));
+            let Some(transfer) = transfer else { return Ok(None) };
+            match read_to_file(reader, transfer, &mut payload).await? {
+                0 => break,
+                len => offset += len,
             }
-            offset += len;
         }
+        writer.send(&[&b"PTTL"[..], key]).await?;
+        Ok(Some((payload, read_integer(reader).await?)))
     }
 }
 
-impl Replies {
-    /// Reads the first line of a reply. Returns an integer, the length of a bulk string, -1 for
-    /// null, or 0 for a status.
-    async fn number(&mut self) -> Result<i64> {
-        let (mut line, mut input) = (Vec::new(), (&mut self.0).take(LINE_BYTES_MAX));
-        timeout(IDLE_TIMEOUT, input.read_until(b'\n', &mut line))
-            .await
-            .map_err(io::Error::from)??;
-        let number = match line.strip_suffix(b"\r\n") {
-            Some([b'-', text @ ..]) => {
-                return Err(TransferError::Reply(String::from_utf8_lossy(text).into_owned()));
-            }
-            Some([b'+', ..]) => Some(0),
-            Some([b':' | b'$', digits @ ..]) => parse_i64(digits),
-            _ => None,
-        };
-        let kind =
-            if line.is_empty() { io::ErrorKind::UnexpectedEof } else { io::ErrorKind::InvalidData };
-        number.ok_or(io::Error::from(kind).into())
-    }
-
-    /// Passes the `len` bytes of a bulk string to `write`, in parts.
-    async fn bulk(
-        &mut self,
-        len: usize,
-        mut write: impl FnMut(&[u8]) -> io::Result<()>,
-    ) -> Result<()> {
-        // The string ends with CRLF.
-        let mut remaining = len + 2;
-        while remaining > 0 {
-            let bytes =
-                timeout(IDLE_TIMEOUT, self.0.fill_buf()).await.map_err(io::Error::from)??;
-            let count = bytes.len().min(remaining);
-            if count == 0 {
-                return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
-            }
-            let part = &bytes[..count.min(remaining.saturating_sub(2))];
-            write(part).map_err(TransferError::TemporaryFile)?;
-            self.0.consume(count);
-            remaining -= count;
-        }
-        Ok(())
+async fn read_integer(reader: &mut Reader) -> Result<i64> {
+    match reader.read_reply(0).await? {
+        Reply::Integer(number) => Ok(number),
+        other => Err(other.unexpected().into()),
     }
 }
 
-async fn send(writer: &mut WriteHalf<RawStream>, bytes: &[u8]) -> io::Result<()> {
-    timeout(IDLE_TIMEOUT, async { writer.write_all(bytes).await.and(writer.flush().await) }).await?
+/// Appends a bulk string to the file of `payload`, and returns its length.
+async fn read_to_file(
+    reader: &mut Reader,
+    mut transfer: Transfer,
+    payload: &mut Payload,
+) -> Result<u64> {
+    let mut len = 0;
+    while let Some(chunk) = reader.next_chunk(&mut transfer).await? {
+        payload.append_to_file(&chunk).map_err(TransferError::TemporaryFile)?;
+        len += chunk.len() as u64;
+    }
+    Ok(len)
 }
 
 fn create_temporary_file() -> io::Result<File> {
