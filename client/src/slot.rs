@@ -5,9 +5,6 @@ use std::fmt;
 /// The number of hash slots in a cluster.
 pub const SLOT_COUNT: usize = 16384;
 
-const CRC: crc::Crc<u16, crc::Table<16>> =
-    crc::Crc::<u16, crc::Table<16>>::new(&crc::CRC_16_XMODEM);
-
 /// A hash slot, from 0 to 16383.
 ///
 /// ```
@@ -27,7 +24,7 @@ impl Slot {
     /// assert_eq!(Slot::of(b"{user1}.name"), Slot::of(b"{user1}.mail"));
     /// ```
     pub fn of(key: &[u8]) -> Self {
-        Self(CRC.checksum(hash_tag(key)) % SLOT_COUNT as u16)
+        Self(crc16::State::<crc16::XMODEM>::calculate(hash_tag(key)) % SLOT_COUNT as u16)
     }
 
     /// Returns the slot with this number, or `None` if the number is greater than 16383.

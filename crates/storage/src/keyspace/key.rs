@@ -71,6 +71,9 @@ impl KeyHint {
 
 /// Returns the hash slot of a key. If there is a non-empty hash tag between the first `{` and the
 /// next `}`, only the tag is hashed.
+///
+/// The `crc16` crate reads one byte at a time, which would add 4% to the instructions of a
+/// pipelined `GET`. It is the reference in the tests.
 #[inline]
 pub fn key_slot(key: &[u8]) -> u16 {
     if key.len() >= 64 {
@@ -117,6 +120,8 @@ fn key_slot_slow(key: &[u8]) -> u16 {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
     #[test]
@@ -137,11 +142,24 @@ mod tests {
         }
     }
 
-    #[test]
-    fn fast_path_matches_slow_path_for_all_lengths() {
-        let bytes: Vec<u8> = (0..64).map(|at: u8| at.wrapping_mul(37)).collect();
-        for len in 0..bytes.len() {
-            assert_eq!(key_slot(&bytes[..len]), key_slot_slow(&bytes[..len]), "{len} bytes");
+    proptest! {
+        /// The lengths are on both sides of the limit of the fast path.
+        #[test]
+        fn slots_match_the_crc16_crate(
+            mut key in prop::collection::vec(any::<u8>(), 1..100),
+            braces in prop::collection::vec((0usize..100, any::<bool>()), 0..4),
+        ) {
+            for (at, is_opening) in braces {
+                let at = at % key.len();
+                key[at] = if is_opening { b'{' } else { b'}' };
+            }
+            let rest = key.splitn(2, |byte| *byte == b'{').nth(1).unwrap_or_default();
+            let hashed = match rest.iter().position(|byte| *byte == b'}') {
+                Some(len @ 1..) => &rest[..len],
+                _ => &key[..],
+            };
+            let expected = crc16::State::<crc16::XMODEM>::calculate(hashed) % SLOTS as u16;
+            prop_assert_eq!(key_slot(&key), expected);
         }
     }
 }

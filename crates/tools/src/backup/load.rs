@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use tsubame_base::protocol::parse_i64;
-use tsubame_client::Client;
-use tsubame_storage::keyspace::{ValueRef, key_slot};
+use tsubame_client::{Client, Slot};
+use tsubame_storage::keyspace::ValueRef;
 use tsubame_storage::rdb::{self, Encoder, Format};
 use tsubame_storage::stats::human_bytes;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
@@ -110,7 +110,7 @@ impl Contents {
     }
 
     fn space_of(&mut self, name: &[u8]) -> &mut Space {
-        self.space_by_slot.entry(key_slot(name)).or_default()
+        self.space_by_slot.entry(Slot::of(name).get()).or_default()
     }
 
     /// Returns the space of the keys in the slots for which `is_included` holds.

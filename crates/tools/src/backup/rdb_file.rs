@@ -7,11 +7,12 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::path::PathBuf;
 
 use tsubame_base::sys::unix_ms;
+use tsubame_client::Slot;
 use tsubame_cluster::{SLOTS, SlotSet};
 use tsubame_config::Config;
 use tsubame_scripting::functions::LibrarySource;
 use tsubame_storage::aof::commands::{RecordWriter, References};
-use tsubame_storage::keyspace::{FromConfig, Obj, Typed, key_slot};
+use tsubame_storage::keyspace::{FromConfig, Obj, Typed};
 use tsubame_storage::rdb::{self, Decoded, Encoder, Format, Item, Parser, RdbError, Record};
 use tsubame_timeseries::Series;
 use tsubame_transport::peer::EOF_MARKER_BYTES;
@@ -182,7 +183,7 @@ impl Entries<'_> {
     /// Returns `None` for a key that is left out, or whose pieces follow.
     fn convert(&mut self, record: Record, position: u64) -> Result<Option<Entry>, Cause> {
         let (name, now_ms, expires_at_ms) = (record.key()?, unix_ms(), record.expires_at_ms);
-        let is_wanted = self.slots.contains(key_slot(&name));
+        let is_wanted = self.slots.contains(Slot::of(&name).get());
         if !is_wanted || expires_at_ms.is_some_and(|time_ms| time_ms <= now_ms) {
             return Ok(is_wanted.then_some(Entry::Expired));
         }
@@ -271,7 +272,7 @@ impl Entries<'_> {
 
 fn has_foreign_link(name: &[u8], value: &Obj) -> bool {
     Series::of(value).is_some_and(|series| {
-        series.links().rules.iter().any(|rule| key_slot(&rule.destination) != key_slot(name))
+        series.links().rules.iter().any(|rule| Slot::of(&rule.destination) != Slot::of(name))
     })
 }
 

@@ -12,8 +12,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use tokio::io::{ReadHalf, WriteHalf};
+use tsubame_client::Slot;
 use tsubame_cluster::SlotSet;
-use tsubame_storage::keyspace::key_slot;
 use tsubame_storage::oplog::write_command;
 use tsubame_transport::peer::{PeerConnection, PeerError, Reply, Transfer};
 
@@ -124,7 +124,8 @@ impl PayloadClient {
     pub(super) async fn dump(&self, keys: &[Key]) -> Result<Vec<Dumped>> {
         let room = Cell::new(MEMORY_BYTES_MAX);
         let read = async |primary: &Primary| {
-            let own = keys.iter().enumerate().filter(|it| primary.slots.contains(key_slot(it.1)));
+            let own =
+                keys.iter().enumerate().filter(|it| primary.slots.contains(Slot::of(it.1).get()));
             let (indexes, own): (Vec<usize>, Vec<&Key>) = own.unzip();
             if own.is_empty() {
                 return Ok(Vec::new());
@@ -155,7 +156,7 @@ impl PayloadClient {
 
     /// Creates or replaces a key without a TTL.
     pub(super) async fn restore(&self, key: &[u8], payload: &Payload) -> Result<()> {
-        let primary = self.primaries.iter().find(|it| it.slots.contains(key_slot(key)));
+        let primary = self.primaries.iter().find(|it| it.slots.contains(Slot::of(key).get()));
         let primary = primary.ok_or(TransferError::NoOwner)?;
         // The connection is not kept, because the target may close it before the next use.
         let Connection { mut reader, mut writer } = self.connect(primary).await?;
