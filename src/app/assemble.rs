@@ -1,0 +1,133 @@
+//! Builds the shared state of the server.
+
+use std::io;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::{Arc, OnceLock};
+
+use mio::{Poll, Registry, Waker};
+use tsubame_acl::Users;
+use tsubame_base::shard::{Barrier, EXECUTORS_PER_WORKER};
+use tsubame_base::sys::LazyFree;
+use tsubame_cluster::ClusterHandle;
+use tsubame_config::{Config, VALKEY_VERSION};
+use tsubame_scripting::{Scripting, ServerIdentity};
+use tsubame_storage::keyspace::Store;
+use tsubame_storage::oplog::DurableOffset;
+use tsubame_storage::stats::{Diagnostics, MemoryAccounting, OverLimitTimer, WorkerStats};
+use tsubame_transport::tls::Tls;
+
+use super::log_sink::AofAndReplicas;
+use crate::backup::Backup;
+use crate::commands::SlotsReplyCache;
+use crate::migration::Migration;
+use crate::net::EventLoop;
+use crate::node::shutdown::Shutdown;
+use crate::persistence::Persistence;
+use crate::pubsub::{Monitors, PubSub, Trackers};
+use crate::replication::DirectFeeds;
+use crate::server::command::CommandTable;
+use crate::server::replication::Replication;
+use crate::server::slot_migrations::SlotMigrations;
+use crate::server::tiering::Tiering;
+use crate::server::{
+    DebugSwitches, Engine, HeldMessages, HotKeyTracker, Listeners, Memory, Messaging, Network,
+    NodeStatus, PauseState, Placement, Server, Services, Workers,
+};
+use crate::session::{ClientRegistry, WorkerMailbox};
+
+/// The parts of a server that have been opened or loaded.
+pub(super) struct Parts {
+    pub(super) config: Arc<Config>,
+    pub(super) commands: &'static CommandTable,
+    pub(super) cluster: Option<Arc<ClusterHandle>>,
+    pub(super) tiering: Option<Tiering>,
+    pub(super) tls: Tls,
+    pub(super) users: Users,
+}
+
+/// Returns a server without data or listeners, with a worker for each of `polls`. Starts only the
+/// `lazy-free` thread.
+pub(super) fn assemble(parts: Parts, polls: &[Poll]) -> io::Result<Server> {
+    let Parts { config, commands, cluster, tiering, tls, users } = parts;
+    let threads = polls.len();
+    let registries = || polls.iter().map(Poll::registry);
+    let mailbox = |registry| Waker::new(registry, EventLoop::wake_token()).map(WorkerMailbox::new);
+    let is_cluster = config.cluster_enabled.get();
+    // One share per worker, plus one for the lazy-free thread.
+    let accounting = Arc::new(MemoryAccounting::new(threads + 1));
+    let freeing = accounting.clone();
+    let publish = move || freeing.share(threads).publish();
+    let lazy_free =
+        LazyFree::start(config.bio_cpulist.string(), accounting.frees.clone(), publish)?;
+    let mut store = Store::new(config.clone(), threads, threads, is_cluster);
+    store.tier = tiering.as_ref().map(|tiering| tiering.tier);
+    if let Some(cluster) = &cluster {
+        store.pending_deletion = cluster.pending_deletion();
+    }
+    Ok(Server {
+        engine: Engine {
+            store,
+            barrier: Barrier::new(EXECUTORS_PER_WORKER * threads),
+            oplog: Arc::default(),
+            durable_offset: DurableOffset::default(),
+            next_wait_number: AtomicU64::new(0),
+        },
+        workers: Workers {
+            mailboxes: registries().map(mailbox).collect::<Result<_, _>>()?,
+            selectors: registries().map(Registry::try_clone).collect::<Result<_, _>>()?,
+            stats: (0..threads).map(|_| Arc::new(WorkerStats::new(commands.all().len()))).collect(),
+            conn_counts: (0..threads).map(|_| AtomicUsize::new(0)).collect(),
+            placement: Placement::new(threads).into(),
+        },
+        clients: ClientRegistry::default(),
+        commands,
+        messaging: Messaging {
+            pubsub: PubSub::default(),
+            monitors: Monitors::default(),
+            trackers: Trackers::default(),
+            held: HeldMessages::default(),
+        },
+        pause: PauseState::default(),
+        is_cluster,
+        cluster,
+        consensus: OnceLock::new(),
+        debug: DebugSwitches::default(),
+        network: Network { listeners: Listeners::default(), tls },
+        memory: Memory {
+            accounting,
+            over_limit_timer: OverLimitTimer::default(),
+            snapshot_backpressure: Default::default(),
+            lazy_free,
+            defrag: Default::default(),
+            huge_pages: Default::default(),
+        },
+        tiering,
+        diagnostics: Diagnostics::default(),
+        hot_keys: HotKeyTracker::new(threads),
+        clock: quanta::Clock::new(),
+        scripting: Scripting::new(threads, identity(&config)),
+        users,
+        replication: Replication::default(),
+        slot_migrations: SlotMigrations::default(),
+        status: NodeStatus::default(),
+        services: Services {
+            log_sink: Box::new(AofAndReplicas),
+            states: vec![
+                Box::new(Persistence::default()),
+                Box::new(Backup::default()),
+                Box::new(DirectFeeds::default()),
+                Box::new(Migration::default()),
+                Box::new(Shutdown::default()),
+                Box::new(SlotsReplyCache::default()),
+            ],
+        },
+        config,
+    })
+}
+
+/// Returns the server name and versions that scripts see.
+fn identity(config: &Config) -> ServerIdentity {
+    // Leaked once per process; the directive is immutable.
+    let redis_version = config.redis_version.string().leak();
+    ServerIdentity { server_name: "valkey", version: VALKEY_VERSION, redis_version }
+}

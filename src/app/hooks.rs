@@ -1,0 +1,64 @@
+//! Connects changes of the configuration to the parts of the server that they affect.
+
+use std::sync::Arc;
+
+use tsubame_config::{Config, quote};
+
+use crate::node::rebind;
+use crate::process::title;
+use crate::server::Server;
+
+pub(super) fn register(server: &Arc<Server>) {
+    rebind::register_config_hooks(server);
+    register_requirepass_hook(server);
+    register_insecure_api_hook(server);
+    register_users_rewrite_hook(server);
+    title::watch_config(&server.config);
+}
+
+/// Makes `CONFIG SET requirepass` change the password of the default user.
+fn register_requirepass_hook(server: &Arc<Server>) {
+    // The server owns the configuration, so a strong reference would form a cycle.
+    let weak_server = Arc::downgrade(server);
+    server.config.on_change(&["requirepass"], move |config| {
+        if let Some(server) = weak_server.upgrade() {
+            server.users.set_default_password(&config.requirepass.get());
+        }
+        Ok(())
+    });
+}
+
+/// Applies `lua-enable-insecure-api` now and whenever it changes.
+fn register_insecure_api_hook(server: &Arc<Server>) {
+    let weak_server = Arc::downgrade(server);
+    let apply = move |config: &Config| {
+        if let Some(server) = weak_server.upgrade() {
+            let flushed =
+                server.scripting.cache.set_insecure_api(config.lua_enable_insecure_api.get());
+            server.scripting.functions.set_insecure_api(config.lua_enable_insecure_api.get());
+            let count = flushed.len();
+            server.memory.lazy_free.free(flushed, count, false);
+        }
+        Ok(())
+    };
+    let _ = apply(&server.config);
+    server.config.on_change(&["lua-enable-insecure-api"], apply);
+}
+
+/// Makes `CONFIG REWRITE` write the users, unless they are stored in an ACL file.
+fn register_users_rewrite_hook(server: &Arc<Server>) {
+    let weak_server = Arc::downgrade(server);
+    server.config.on_rewrite_users(move || {
+        let server = weak_server.upgrade()?;
+        let users =
+            || server.users.all().iter().map(|user| quote_config_line(&user.serialize())).collect();
+        server.config.aclfile.is_empty().then(users)
+    });
+}
+
+/// Quotes the space-separated arguments of `line` where a configuration file requires it.
+fn quote_config_line(line: &[u8]) -> Vec<u8> {
+    let needs_quotes = |arg: &[u8]| arg.is_empty() || arg.iter().any(|b| b"\"'".contains(b));
+    let quoted = |arg: &[u8]| if needs_quotes(arg) { quote(arg) } else { arg.to_vec() };
+    line.split(|byte| *byte == b' ').map(quoted).collect::<Vec<_>>().join(&b' ')
+}
