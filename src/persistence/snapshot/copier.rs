@@ -7,14 +7,15 @@ use std::sync::{Arc, OnceLock};
 
 use tsubame_base::sys::TemporaryMemory;
 use tsubame_base::sys::allocator::thread_balance;
+use tsubame_base::sys::temporary::{ThreadRole, role};
 use tsubame_cluster::SlotSet;
 use tsubame_config::Config;
 use tsubame_storage::keyspace::{Block, Entry, EntrySink, Obj, Usage, ValueRef, key_slot};
 use tsubame_storage::rdb::{Encoder, PartEncoder, Unsupported};
-use tsubame_types::snapshot::IncrementalSnapshot;
+use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart};
 
 use super::cold_nodes::ColdRun;
-use super::large::{LargeValue, LargeValueQueue};
+use super::large::{LargeCopies, Output};
 use super::limit::CopyLimit;
 use super::{MEMORY_BYTES_MAX, SnapshotHandle};
 
@@ -28,6 +29,9 @@ pub(super) const UNREAD_BYTES_MAX: usize = 2 << 20;
 /// A string of at least this length is only cloned under its latch. The sequencer thread encodes
 /// it.
 const LONG_STRING_BYTES: usize = 8 * 1024;
+
+/// The output of a large value is sent to the sequencer thread when it reaches this size.
+const PART_BYTES: usize = 32 * 1024;
 
 /// The state that all threads of one snapshot share.
 #[derive(Default)]
@@ -47,7 +51,7 @@ pub(super) struct SharedState {
     pub(super) handle: Arc<SnapshotHandle>,
     /// Set when the snapshot has failed, which stops the copying.
     pub(super) has_failed: AtomicBool,
-    pub(super) large_values: LargeValueQueue,
+    pub(super) large_values: LargeCopies<RdbOutput>,
     pub(super) limit: CopyLimit,
     /// Accounts for the memory that only the snapshot uses.
     pub(super) temporary: TemporaryMemory,
@@ -166,7 +170,7 @@ impl Copier {
             return self.send(Fragment::LongString(block.db, copy, usage));
         }
         let result = if entry.obj().is_some_and(IncrementalSnapshot::is_large) {
-            LargeValue::start(self, entry, usage, block.db)
+            self.start_large(entry, usage, block.db)
         } else {
             let result = self.encoder.entry(&mut block.bytes, entry, usage);
             result.map(|()| block.keys += 1)
@@ -175,6 +179,22 @@ impl Copier {
             // Only the first error is kept.
             let _ = self.shared.error.set(error);
         }
+    }
+
+    fn start_large(
+        &self,
+        entry: &mut Entry,
+        usage: Option<Usage>,
+        db: u16,
+    ) -> Result<(), Unsupported> {
+        let mut bytes = Vec::new();
+        let Some(encoder) = PartEncoder::start(self.encoder, &mut bytes, entry, usage)? else {
+            unreachable!("strings are not copied incrementally");
+        };
+        let (shared, sender) = (self.shared.clone(), self.sender.clone());
+        let output = |seq| RdbOutput { seq, db, encoder, shared, sender };
+        self.shared.large_values.start(entry, bytes, output);
+        Ok(())
     }
 }
 
@@ -200,5 +220,76 @@ impl EntrySink for Copier {
     fn write_block(&self, block: Block) {
         self.shared.unread_bytes.fetch_add(block.cold_bytes.get(), Ordering::Relaxed);
         self.shared.temporary.measure(|| self.send(Fragment::Block(block)));
+    }
+}
+
+/// Sends a large value to the sequencer thread, as parts of an RDB record.
+pub(super) struct RdbOutput {
+    /// Large values are written in the order of their sequence numbers.
+    seq: u64,
+    /// The database that held the key at the snapshot point.
+    db: u16,
+    encoder: PartEncoder,
+    shared: Arc<SharedState>,
+    sender: Sender<Fragment>,
+}
+
+impl RdbOutput {
+    fn send(&self, buffer: &mut Vec<u8>, cold: ColdRun, is_last: bool) {
+        let bytes = std::mem::take(buffer);
+        self.shared.unsequenced_bytes.fetch_add(bytes.len(), Ordering::Relaxed);
+        self.shared.unread_node_bytes.fetch_add(cold.bytes, Ordering::Relaxed);
+        let (seq, db, cold) = (self.seq, self.db, (cold, self.encoder));
+        // The receiver is gone if the snapshot has failed.
+        let _ = self.sender.send(Fragment::Part { seq, db, bytes, cold, is_last });
+    }
+}
+
+impl Output for RdbOutput {
+    type Buffer = Vec<u8>;
+
+    const STEP_ELEMENTS: usize = 64;
+
+    fn is_cancelled(&self) -> bool {
+        self.shared.is_aborted()
+    }
+
+    fn is_full(&self) -> bool {
+        self.shared.has_backpressure()
+    }
+
+    fn write(&self, buffer: &mut Vec<u8>, part: SnapshotPart<'_>) {
+        self.encoder.write(buffer, part);
+        if buffer.len() >= PART_BYTES {
+            self.send(buffer, ColdRun::default(), false);
+        }
+    }
+
+    fn write_cold(&self, buffer: &mut Vec<u8>, nodes: ColdRun) {
+        self.send(buffer, nodes, false);
+    }
+
+    fn finish(&self, buffer: &mut Vec<u8>) {
+        self.measure(|| self.encoder.finish(buffer));
+        self.send(buffer, ColdRun::default(), true);
+    }
+
+    fn measure(&self, write: impl FnOnce()) {
+        self.shared.temporary.measure(write);
+    }
+
+    fn add_retained(&self, bytes: i64) {
+        self.shared.limit.retained_bytes.fetch_add(bytes, Ordering::Relaxed);
+        // What a scratch thread frees stays counted until its job ends.
+        if bytes > 0 || role() != ThreadRole::Scratch {
+            self.shared.temporary.add(bytes);
+        }
+        if bytes > 0 {
+            self.shared.check_limit();
+        }
+    }
+
+    fn add_owned(&self, bytes: usize) {
+        self.shared.temporary.add(bytes as i64);
     }
 }

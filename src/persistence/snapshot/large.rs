@@ -1,171 +1,222 @@
-//! Copies large values incrementally ([`tsubame_types::snapshot`]), one at a time.
+//! Copies large values incrementally ([`tsubame_types::snapshot`]), one at a time, for RDB
+//! snapshots and for slot migration. This module does not know the format of the [`Output`].
 //!
 //! A value is looked up by its current key, which follows renames. If the key is deleted or
-//! overwritten, the snapshot takes ownership of the value and the sequencer thread finishes the
-//! copy.
+//! overwritten, the copy takes ownership of the value, and continues without a latch.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc::Sender;
 
-use parking_lot::{Mutex, MutexGuard};
-use tsubame_base::sys::temporary::{ThreadRole, role};
-use tsubame_storage::keyspace::{Entry, Usage};
-use tsubame_storage::rdb::{PartEncoder, Unsupported};
+use parking_lot::Mutex;
+use tsubame_storage::keyspace::{Entry, Key};
 use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
 
 use super::cold_nodes::ColdRun;
-use super::copier::{Copier, Fragment, SharedState};
 use super::retained::Retained;
+use crate::dispatch::Executor;
+use crate::server::command::Stop;
 
-/// Encoded output is sent to the sequencer thread when it reaches this size.
-const PART_BYTES: usize = 32 * 1024;
+/// The maximum time in microseconds for which a walker holds one latch.
+pub(super) const LATCH_HOLD_US: u64 = 25;
 
-/// A large value that is being copied into a snapshot.
-pub(super) struct LargeValue {
-    /// Large values are written in the order of their sequence numbers.
-    seq: u64,
-    /// The database that held the key at the snapshot point.
-    db: u16,
-    encoder: PartEncoder,
-    shared: Arc<SharedState>,
-    sender: Sender<Fragment>,
-    state: Mutex<CopyState>,
+/// A value that is no longer in the keyspace.
+pub(super) type OwnedValue = Box<dyn IncrementalSnapshot + Send>;
+
+/// Encodes and queues the parts of one large value.
+pub(super) trait Output: Send + Sync + 'static {
+    /// The output that has not been queued.
+    type Buffer: Send;
+
+    /// The number of elements that a walker copies between two checks of [`Self::is_full`].
+    const STEP_ELEMENTS: usize;
+
+    /// Returns `true` if the output is no longer needed. It must stay `true`.
+    fn is_cancelled(&self) -> bool;
+
+    /// Returns `true` if walkers must pause. Writers continue to add parts.
+    fn is_full(&self) -> bool;
+
+    /// Encodes a part other than a cold node, and queues the buffer if it is large enough.
+    fn write(&self, buffer: &mut Self::Buffer, part: SnapshotPart<'_>);
+
+    /// Queues the buffer, followed by nodes that another thread will read.
+    fn write_cold(&self, buffer: &mut Self::Buffer, nodes: ColdRun);
+
+    /// Queues the end of the value.
+    fn finish(&self, buffer: &mut Self::Buffer);
+
+    /// Calls `write`, and accounts for the memory that it allocates.
+    fn measure(&self, write: impl FnOnce()) {
+        write();
+    }
+
+    /// Accounts for a change of the memory that the value keeps only for this copy.
+    fn add_retained(&self, bytes: i64);
+
+    /// Accounts for the value itself, when the copy becomes its owner.
+    fn add_owned(&self, bytes: usize);
+}
+
+/// The copy of one value.
+pub(super) struct LargeCopy<O: Output> {
+    output: O,
+    state: Mutex<CopyState<O::Buffer>>,
     retained: Retained,
     /// Held by the worker that is advancing the copy.
     copy_lock: Mutex<()>,
     guard: Mutex<Option<Box<dyn Send>>>,
 }
 
-struct CopyState {
+struct CopyState<B> {
     /// The current name of the key.
     key: Box<[u8]>,
-    /// Encoded output that has not been sent.
-    bytes: Vec<u8>,
-    /// The cold nodes that follow `bytes`.
+    buffer: B,
+    /// The cold nodes that follow `buffer`.
     cold: ColdRun,
-    /// The value, once the snapshot owns it.
-    owned_value: Option<Box<dyn IncrementalSnapshot + Send>>,
+    owned_value: Option<OwnedValue>,
 }
 
-/// The large values whose copy has started but not finished.
-#[derive(Default)]
-pub(super) struct LargeValueQueue {
-    queue: Mutex<VecDeque<Arc<LargeValue>>>,
-    next_seq: AtomicUsize,
+/// The copies that have started but not finished, oldest first.
+pub(super) struct LargeCopies<O: Output>(Mutex<CopyQueue<O>>);
+
+struct CopyQueue<O: Output> {
+    copies: VecDeque<Arc<LargeCopy<O>>>,
+    started: u64,
 }
 
-impl LargeValueQueue {
-    /// Returns the value to copy next.
-    pub(super) fn first(&self) -> Option<Arc<LargeValue>> {
-        self.queue.lock().front().cloned()
-    }
-
-    /// Takes the value to copy next, if the snapshot owns it.
-    pub(super) fn take_first_owned(
-        &self,
-    ) -> Option<(Arc<LargeValue>, Box<dyn IncrementalSnapshot + Send>)> {
-        let large = self.first()?;
-        let value = large.state.lock().owned_value.take()?;
-        Some((large, value))
+impl<O: Output> Default for LargeCopies<O> {
+    fn default() -> Self {
+        Self(Mutex::new(CopyQueue { copies: VecDeque::new(), started: 0 }))
     }
 }
 
-impl LargeValue {
-    /// Starts the incremental copy of the large value in `entry`.
+impl<O: Output> LargeCopies<O> {
+    /// Starts to copy the large value in `entry`. `output` receives the number of earlier copies.
     pub(super) fn start(
-        copier: &Copier,
+        &self,
         entry: &mut Entry,
-        usage: Option<Usage>,
-        db: u16,
-    ) -> Result<(), Unsupported> {
-        let mut bytes = Vec::new();
-        let Some(parts) = PartEncoder::start(copier.encoder, &mut bytes, entry, usage)? else {
-            unreachable!("strings are not copied incrementally");
-        };
-        let (shared, sender) = (copier.shared.clone(), copier.sender.clone());
+        buffer: O::Buffer,
+        output: impl FnOnce(u64) -> O,
+    ) {
         let (key, cold) = (entry.key_bytes().into(), ColdRun::default());
-        let state = Mutex::new(CopyState { key, bytes, cold, owned_value: None });
-        let mut queue = copier.shared.large_values.queue.lock();
-        let seq = copier.shared.large_values.next_seq.fetch_add(1, Ordering::Relaxed) as u64;
-        let large = Self {
-            seq,
-            db,
-            encoder: parts,
-            shared,
-            sender,
-            state,
-            retained: Retained::new(entry),
-            copy_lock: Mutex::new(()),
-            guard: Mutex::new(None),
-        };
-        let large = Arc::new(large);
-        queue.push_back(large.clone());
+        let state = Mutex::new(CopyState { key, buffer, cold, owned_value: None });
+        let (retained, copy_lock, guard) = (Retained::new(entry), Mutex::new(()), Mutex::new(None));
+        let mut queue = self.0.lock();
+        let output = output(queue.started);
+        let copy = Arc::new(LargeCopy { output, state, retained, copy_lock, guard });
+        queue.started += 1;
+        queue.copies.push_back(copy.clone());
         drop(queue);
-        if let Some(obj) = entry.obj_mut() {
-            obj.start_snapshot(large);
+        entry.obj_mut().expect("a large value is a collection").start_snapshot(copy);
+    }
+
+    /// Continues the oldest copy under the latch of its key, for up to [`LATCH_HOLD_US`]. Returns
+    /// `false` if there is no copy.
+    ///
+    /// Fails with [`Stop::Retry`] if the output is full, the shard is busy, or the value is not in
+    /// the keyspace. Any other error means that long work owns the key.
+    pub(super) fn advance(&self, executor: &mut Executor) -> Result<bool, Stop> {
+        let Some(copy) = self.first() else { return Ok(false) };
+        let _copy_guard = copy.copy_lock.try_lock().ok_or(Stop::Retry)?;
+        if copy.must_pause() {
+            return Err(Stop::Retry);
         }
-        Ok(())
-    }
-
-    /// Returns the current name of the key.
-    pub(super) fn key(&self) -> Box<[u8]> {
-        self.state.lock().key.clone()
-    }
-
-    /// Acquires the right to advance the copy. Returns `None` if another worker has it.
-    pub(super) fn try_lock_copy(&self) -> Option<MutexGuard<'_, ()>> {
-        self.copy_lock.try_lock()
-    }
-
-    fn send_part(&self, state: &mut CopyState, is_last: bool) {
-        let (bytes, cold) = (std::mem::take(&mut state.bytes), std::mem::take(&mut state.cold));
-        self.shared.unsequenced_bytes.fetch_add(bytes.len(), Ordering::Relaxed);
-        self.shared.unread_node_bytes.fetch_add(cold.bytes, Ordering::Relaxed);
-        let (seq, db, cold) = (self.seq, self.db, (cold, self.encoder));
-        // The receiver is gone if the snapshot has failed.
-        let _ = self.sender.send(Fragment::Part { seq, db, bytes, cold, is_last });
-    }
-
-    fn add_retained(&self, bytes: i64) {
-        self.shared.limit.retained_bytes.fetch_add(bytes, Ordering::Relaxed);
-        // What a scratch thread frees stays counted until its job ends.
-        if bytes > 0 || role() != ThreadRole::Scratch {
-            self.shared.temporary.add(bytes);
+        let (server, name) = (executor.server.clone(), copy.state.lock().key.clone());
+        let (shards, key) = (&server.engine.store.shards, Key::new(&name));
+        let shard = shards.of_slot(key.slot);
+        if !shards.spin_lock(&mut executor.held, shard) {
+            return Err(Stop::Retry);
         }
+        if let Err(stop) = executor.check_key_access(key.id()) {
+            executor.release();
+            return Err(stop);
+        }
+        let (latched_at, sink): (_, Arc<dyn SnapshotSink>) = (server.clock.raw(), copy.clone());
+        let has_time =
+            || server.clock.delta_as_nanos(latched_at, server.clock.raw()) < LATCH_HOLD_US * 1000;
+        let value = shards.data_mut(&mut executor.held, shard).find_snapshot_value(&sink, &key);
+        // The value is missing while it is being moved to another key or handed to the copy.
+        let outcome = value.ok_or(Stop::Retry).map(|value| {
+            while !self.step(&copy, value, O::STEP_ELEMENTS) && has_time() && !copy.must_pause() {}
+            true
+        });
+        executor.release();
+        outcome
     }
 
-    /// Finishes a copy that is complete or cancelled.
-    pub(super) fn finish(&self, value: &mut dyn IncrementalSnapshot) {
+    /// Takes the value of the oldest copy, if that copy owns it. The caller must [step](Self::step)
+    /// until the copy is finished, or [give the value back](LargeCopy::give_back).
+    pub(super) fn take_owned(&self) -> Option<(Arc<LargeCopy<O>>, OwnedValue)> {
+        let copy = self.first()?;
+        let value = copy.state.lock().owned_value.take()?;
+        Some((copy, value))
+    }
+
+    /// Copies some elements of `value`. Finishes the copy and returns `true` if it is complete or
+    /// cancelled.
+    pub(super) fn step(
+        &self,
+        copy: &Arc<LargeCopy<O>>,
+        value: &mut dyn IncrementalSnapshot,
+        elements: usize,
+    ) -> bool {
+        let is_done = copy.output.is_cancelled() || value.snapshot_step(elements);
+        if is_done {
+            self.finish(copy, value);
+        }
+        is_done
+    }
+
+    /// Ends a copy. If it is not complete, the caller must discard the output.
+    pub(super) fn finish(&self, copy: &Arc<LargeCopy<O>>, value: &mut dyn IncrementalSnapshot) {
         value.end_snapshot();
-        self.add_retained(self.retained.clear());
-        let mut state = self.state.lock();
-        if !state.cold.is_empty() {
-            self.send_part(&mut state, false);
-        }
-        self.shared.temporary.measure(|| self.encoder.finish(&mut state.bytes));
-        self.send_part(&mut state, true);
+        copy.output.add_retained(copy.retained.clear());
+        let mut state = copy.state.lock();
+        copy.flush_cold_nodes(&mut state);
+        copy.output.finish(&mut state.buffer);
         drop(state);
-        self.shared.large_values.queue.lock().retain(|large| large.seq != self.seq);
+        let copies = &mut self.0.lock().copies;
+        if let Some(index) = copies.iter().position(|other| Arc::ptr_eq(other, copy)) {
+            copies.remove(index);
+        }
+    }
+
+    fn first(&self) -> Option<Arc<LargeCopy<O>>> {
+        self.0.lock().copies.front().cloned()
     }
 }
 
-impl SnapshotSink for LargeValue {
+impl<O: Output> LargeCopy<O> {
+    /// Returns a value from [`LargeCopies::take_owned`] whose copy is unfinished.
+    pub(super) fn give_back(&self, value: OwnedValue) {
+        self.state.lock().owned_value = Some(value);
+    }
+
+    fn must_pause(&self) -> bool {
+        self.output.is_full() && !self.output.is_cancelled()
+    }
+
+    fn flush_cold_nodes(&self, state: &mut CopyState<O::Buffer>) {
+        if !state.cold.is_empty() {
+            self.output.write_cold(&mut state.buffer, std::mem::take(&mut state.cold));
+        }
+    }
+}
+
+impl<O: Output> SnapshotSink for LargeCopy<O> {
     fn write_part(&self, part: SnapshotPart<'_>) {
+        if self.output.is_cancelled() {
+            return;
+        }
         let state = &mut *self.state.lock();
-        self.shared.temporary.measure(|| {
-            let is_full = if let SnapshotPart::ColdNode(node) = part {
-                state.cold.push(node)
-            } else {
-                if !state.cold.is_empty() {
-                    self.send_part(state, false);
+        self.output.measure(|| {
+            if let SnapshotPart::ColdNode(node) = part {
+                if state.cold.push(node) {
+                    self.flush_cold_nodes(state);
                 }
-                self.encoder.write(&mut state.bytes, part);
-                state.bytes.len() >= PART_BYTES
-            };
-            if is_full {
-                self.send_part(state, false);
+            } else {
+                self.flush_cold_nodes(state);
+                self.output.write(&mut state.buffer, part);
             }
         });
     }
@@ -179,14 +230,11 @@ impl SnapshotSink for LargeValue {
     }
 
     fn record_retained(&self, bytes: i64) {
-        self.add_retained(self.retained.add(bytes));
-        if bytes > 0 {
-            self.shared.check_limit();
-        }
+        self.output.add_retained(self.retained.add(bytes));
     }
 
-    fn take_ownership(&self, value: Box<dyn IncrementalSnapshot + Send>, bytes: usize) {
-        self.shared.temporary.add(bytes as i64);
-        self.state.lock().owned_value = Some(value);
+    fn take_ownership(&self, value: OwnedValue, bytes: usize) {
+        self.output.add_owned(bytes);
+        self.give_back(value);
     }
 }

@@ -231,8 +231,8 @@ fn wait_for_walkers(server: &Server, shared: &SharedState, fragments: &Receiver<
     while !server.is_stopping()
         && !matches!(fragments.recv_timeout(POLL_INTERVAL), Err(RecvTimeoutError::Disconnected))
     {
-        while let Some((large, mut value)) = shared.large_values.take_first_owned() {
-            large.finish(&mut *value);
+        while let Some((copy, mut value)) = shared.large_values.take_owned() {
+            shared.large_values.finish(&copy, &mut *value);
         }
     }
 }

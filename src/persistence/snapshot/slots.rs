@@ -9,19 +9,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 
-use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinHandle;
 use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_base::sys::TemporaryMemory;
 use tsubame_cluster::SLOTS;
 use tsubame_storage::aof::commands::{PartWriter, frame_string, write_entry};
-use tsubame_storage::keyspace::{Block, ColdBytes, Entry, EntrySink, Key, Obj};
+use tsubame_storage::keyspace::{Block, ColdBytes, Entry, EntrySink, Obj};
 use tsubame_storage::tier::{ColdReadError, Tier};
-use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
+use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart};
 
 use super::cold_nodes::ColdRun;
-use super::retained::Retained;
+use super::large::{LargeCopies, Output};
 use super::{POLL_INTERVAL, acquire_permit};
 use crate::dispatch::{Executor, TASK_SLICE_US, Task, TaskProgress};
 use crate::server::Server;
@@ -36,9 +35,6 @@ const BATCH_BYTES: u64 = 4 << 20;
 
 /// The commands of a large collection are queued in chunks of about this size.
 const CHUNK_BYTES: usize = 32 * 1024;
-
-/// Elements of a large collection that are copied in one step.
-const STEP_ELEMENTS: usize = 16;
 
 /// The log offset of each slot's snapshot point. Later changes are not part of the copy.
 #[derive(Debug)]
@@ -171,7 +167,8 @@ impl SlotBatch {
                 return;
             }
             let (_running, ended) = mpsc::channel();
-            let copier = Arc::new(Copier { queue, is_foreign, large_values: Mutex::default() });
+            let copier =
+                Arc::new(Copier { queue, is_foreign, large_values: LargeCopies::default() });
             let block = Block::default();
             let mut walker = Walker { copier, points, slots, shard: None, block, _running };
             server.post(0, Message::from(Task::background(move |executor| walker.run(executor))));
@@ -272,8 +269,21 @@ impl Queue {
 struct Copier {
     queue: Arc<Queue>,
     is_foreign: bool,
-    /// Large collections whose copy has started.
-    large_values: Mutex<VecDeque<Arc<LargeValue>>>,
+    large_values: LargeCopies<CommandOutput>,
+}
+
+impl Copier {
+    /// Copies the next part of a large value. Returns `false` if there is none.
+    fn step_large_value(&self, executor: &mut Executor) -> Result<bool, Stop> {
+        if let Some((copy, mut value)) = self.large_values.take_owned() {
+            match self.large_values.step(&copy, &mut *value, CommandOutput::STEP_ELEMENTS) {
+                true => executor.server.memory.lazy_free.free(value, 1, false),
+                false => copy.give_back(value),
+            }
+            return Ok(true);
+        }
+        self.large_values.advance(executor)
+    }
 }
 
 impl EntrySink for Copier {
@@ -292,20 +302,11 @@ impl EntrySink for Copier {
                 self.queue.push(Chunk { db: block.db, keys: 1, bytes, shared, ..Chunk::default() });
             }
             Some(obj) if obj.is_large() => {
-                let large = Arc::new(LargeValue {
-                    db: block.db,
-                    queue: self.queue.clone(),
-                    writer: Mutex::new(PartWriter::new(entry, self.is_foreign)),
-                    cold: Mutex::default(),
-                    key: Mutex::new(entry.key_bytes().into()),
-                    detached: Mutex::new(None),
-                    guard: Mutex::new(None),
-                    retained: Retained::new(entry),
-                    temporary: TemporaryMemory::default(),
-                    payload_memory: TemporaryMemory::default(),
-                });
-                self.large_values.lock().push_back(large.clone());
-                entry.obj_mut().expect("a large value is a collection").start_snapshot(large);
+                let (db, queue) = (block.db, self.queue.clone());
+                let (temporary, payload_memory) = Default::default();
+                let output = CommandOutput { db, queue, temporary, payload_memory };
+                let writer = PartWriter::new(entry, self.is_foreign);
+                self.large_values.start(entry, writer, |_| output);
             }
             _ => {
                 write_entry(&mut block.bytes, entry);
@@ -323,63 +324,30 @@ fn has_used_idmp(entry: &Entry) -> bool {
     matches!(entry.obj(), Some(Obj::Stream(stream)) if stream.producers().is_some())
 }
 
-/// A large collection that is being copied in steps.
-struct LargeValue {
+/// Queues a large collection as commands.
+struct CommandOutput {
     db: u16,
     queue: Arc<Queue>,
-    writer: Mutex<PartWriter>,
-    /// The cold nodes that follow the output of `writer`.
-    cold: Mutex<ColdRun>,
-    /// The current name of the key.
-    key: Mutex<Box<[u8]>>,
-    /// The value, once it has been deleted from the keyspace.
-    detached: Mutex<Option<Box<dyn IncrementalSnapshot + Send>>>,
-    guard: Mutex<Option<Box<dyn Send>>>,
-    retained: Retained,
     /// Keeps retained memory and a deleted value from causing eviction.
     temporary: TemporaryMemory,
-    /// The same for the items that `writer` buffers.
+    /// The same for the items that the writer buffers.
     payload_memory: TemporaryMemory,
 }
 
-impl LargeValue {
-    /// Copies a few more elements. Returns whether the copy is complete or cancelled.
-    fn step(&self, value: &mut dyn IncrementalSnapshot) -> bool {
-        if !self.queue.is_cancelled() && !value.snapshot_step(STEP_ELEMENTS) {
-            return false;
-        }
-        value.end_snapshot();
-        self.temporary.add(self.retained.clear());
-        let mut writer = self.writer.lock();
-        self.flush_cold_nodes(&mut writer);
-        self.queue.push(Chunk { db: self.db, keys: 1, bytes: writer.finish(), ..Chunk::default() });
-        true
+impl Output for CommandOutput {
+    type Buffer = PartWriter;
+
+    const STEP_ELEMENTS: usize = 16;
+
+    fn is_cancelled(&self) -> bool {
+        self.queue.is_cancelled()
     }
 
-    /// Queues the cold nodes, if there are any, after the commands that precede them.
-    fn flush_cold_nodes(&self, writer: &mut PartWriter) {
-        let cold = std::mem::take(&mut *self.cold.lock());
-        if !cold.is_empty() {
-            let (bytes, cold_nodes) = (writer.flush(), (cold, writer.key().into()));
-            self.payload_memory.set(0);
-            self.queue.push(Chunk { db: self.db, bytes, cold_nodes, ..Chunk::default() });
-        }
+    fn is_full(&self) -> bool {
+        self.queue.is_full()
     }
-}
 
-impl SnapshotSink for LargeValue {
-    fn write_part(&self, part: SnapshotPart<'_>) {
-        if self.queue.is_cancelled() {
-            return;
-        }
-        let mut writer = self.writer.lock();
-        if let SnapshotPart::ColdNode(node) = part {
-            if self.cold.lock().push(node) {
-                self.flush_cold_nodes(&mut writer);
-            }
-            return;
-        }
-        self.flush_cold_nodes(&mut writer);
+    fn write(&self, writer: &mut PartWriter, part: SnapshotPart<'_>) {
         writer.write(part);
         self.payload_memory.set(writer.payload_bytes());
         if let Some(bytes) = writer.take(CHUNK_BYTES) {
@@ -387,21 +355,22 @@ impl SnapshotSink for LargeValue {
         }
     }
 
-    fn on_rename(&self, key: &[u8]) {
-        *self.key.lock() = key.into();
+    fn write_cold(&self, writer: &mut PartWriter, nodes: ColdRun) {
+        let (bytes, cold_nodes) = (writer.flush(), (nodes, writer.key().into()));
+        self.payload_memory.set(0);
+        self.queue.push(Chunk { db: self.db, bytes, cold_nodes, ..Chunk::default() });
     }
 
-    fn hold(&self, guard: Box<dyn Send>) {
-        *self.guard.lock() = Some(guard);
+    fn finish(&self, writer: &mut PartWriter) {
+        self.queue.push(Chunk { db: self.db, keys: 1, bytes: writer.finish(), ..Chunk::default() });
     }
 
-    fn record_retained(&self, bytes: i64) {
-        self.temporary.add(self.retained.add(bytes));
+    fn add_retained(&self, bytes: i64) {
+        self.temporary.add(bytes);
     }
 
-    fn take_ownership(&self, value: Box<dyn IncrementalSnapshot + Send>, bytes: usize) {
+    fn add_owned(&self, bytes: usize) {
         self.temporary.add(bytes as i64);
-        *self.detached.lock() = Some(value);
     }
 }
 
@@ -441,12 +410,10 @@ impl Walker {
         // A table that was flushed finishes its walk on the lazy-free thread, where it may start
         // further large values. Hence this is read before the list of large values.
         let is_walking = Arc::strong_count(&self.copier) > 1;
-        let large = self.copier.large_values.lock().front().cloned();
-        if let Some(large) = large {
-            if step_large(executor, &large)? {
-                self.copier.large_values.lock().pop_front();
-            }
-        } else if let Some(shard) = self.shard {
+        if self.copier.step_large_value(executor)? {
+            return Ok(false);
+        }
+        if let Some(shard) = self.shard {
             let block = &mut self.block;
             if with_shard(executor, shard, |executor| {
                 executor
@@ -494,35 +461,6 @@ impl Walker {
         self.shard = Some(shard);
         Ok(())
     }
-}
-
-/// Copies the next part of a large value, even if its key has been renamed or deleted. Returns
-/// whether it is complete.
-fn step_large(executor: &mut Executor, large: &Arc<LargeValue>) -> Result<bool, Stop> {
-    let server = executor.server.clone();
-    let detached = large.detached.lock().take();
-    if let Some(mut value) = detached {
-        let is_complete = large.step(&mut *value);
-        match is_complete {
-            true => server.memory.lazy_free.free(value, 1, false),
-            false => *large.detached.lock() = Some(value),
-        }
-        return Ok(is_complete);
-    }
-    let name = large.key.lock().clone();
-    let (key, sink): (_, Arc<dyn SnapshotSink>) = (Key::new(&name), large.clone());
-    let shard = server.engine.store.shards.of_slot(key.slot);
-    with_shard(executor, shard, |executor| {
-        executor.check_key_access(key.id())?;
-        // The value is missing while the lazy-free thread has it.
-        let value = server
-            .engine
-            .store
-            .shards
-            .data_mut(&mut executor.held, shard)
-            .find_snapshot_value(&sink, &key);
-        value.map(|value| large.step(value)).ok_or(Stop::Retry)
-    })?
 }
 
 fn with_shard<R>(

@@ -88,15 +88,15 @@ impl SnapshotWriter<'_> {
 
     /// Finishes the copies of large values that the snapshot owns.
     fn copy_owned_values(&mut self, fragments: &Receiver<Fragment>) -> Result<(), SnapshotError> {
-        while let Some((large, mut value)) = self.shared.large_values.take_first_owned() {
-            let mut result = Ok(());
-            while result.is_ok() && !self.shared.is_aborted() && !value.snapshot_step(STEP_ELEMENTS)
-            {
-                result = fragments.try_iter().try_for_each(|fragment| self.add(fragment));
+        let copies = &self.shared.large_values;
+        while let Some((copy, mut value)) = copies.take_owned() {
+            while !copies.step(&copy, &mut *value, STEP_ELEMENTS) {
+                if let Err(error) = fragments.try_iter().try_for_each(|it| self.add(it)) {
+                    // The walkers wait for this value even after an error.
+                    copies.finish(&copy, &mut *value);
+                    return Err(error);
+                }
             }
-            // The walkers wait for this value even after an error.
-            large.finish(&mut *value);
-            result?;
         }
         Ok(())
     }

@@ -3,19 +3,15 @@
 
 use std::sync::Arc;
 
-use tsubame_storage::keyspace::{Block, Key};
-use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotSink};
+use tsubame_storage::keyspace::Block;
 
 use super::copier::Copier;
+use super::large::LATCH_HOLD_US;
 use crate::dispatch::{Executor, TASK_SLICE_US, TaskProgress};
 use crate::server::command::Stop;
 
-/// The number of buckets, or of elements of a large value, that are copied between clock checks.
+/// The number of buckets that are copied between clock checks.
 const STEP_BUCKETS: usize = 4;
-const STEP_ELEMENTS: usize = 64;
-
-/// The maximum time in microseconds for which a walker holds one latch.
-const LATCH_HOLD_US: u64 = 25;
 
 pub(super) struct Walker {
     pub(super) copier: Arc<Copier>,
@@ -68,46 +64,16 @@ impl Walker {
     /// waits for them in the stream.
     fn copy_large_value(&mut self, executor: &mut Executor) -> StepResult {
         let shared = &self.copier.shared;
-        let Some(large) = shared.large_values.first() else { return StepResult::Finished };
-        let Some(_copy_guard) = large.try_lock_copy() else {
-            return StepResult::Blocked(Stop::Retry);
-        };
-        let is_cancelled = shared.is_aborted();
-        if shared.has_backpressure() && !is_cancelled {
-            return StepResult::Blocked(Stop::Retry);
-        }
-        let (server, name) = (executor.server.clone(), large.key());
-        let (store, key) = (&server.engine.store.shards, Key::new(&name));
-        let shard = store.of_slot(key.slot);
-        if !store.try_lock(&mut executor.held, shard) {
-            return StepResult::Blocked(Stop::Retry);
-        }
-        if let Err(stop) = executor.check_key_access(key.id()) {
-            executor.release();
-            // The destination is not to blame for this delay.
-            shared.limit.record_progress();
-            return StepResult::Blocked(stop);
-        }
-        let latched_at = executor.ticks();
-        let is_slice_over =
-            || server.clock.delta_as_nanos(latched_at, server.clock.raw()) >= LATCH_HOLD_US * 1000;
-        let sink: Arc<dyn SnapshotSink> = large.clone();
-        let value = store.data_mut(&mut executor.held, shard).find_snapshot_value(&sink, &key);
-        // The value is missing while it is being moved to another key or handed to the snapshot.
-        let is_found = value.is_some();
-        if let Some(value) = value {
-            loop {
-                if is_cancelled || value.snapshot_step(STEP_ELEMENTS) {
-                    large.finish(value);
-                    break;
-                }
-                if is_slice_over() {
-                    break;
-                }
+        match shared.large_values.advance(executor) {
+            Ok(true) => StepResult::Progressed,
+            Ok(false) => StepResult::Finished,
+            Err(Stop::Retry) => StepResult::Blocked(Stop::Retry),
+            Err(key_is_locked) => {
+                // The destination is not to blame for this delay.
+                shared.limit.record_progress();
+                StepResult::Blocked(key_is_locked)
             }
         }
-        executor.release();
-        if is_found { StepResult::Progressed } else { StepResult::Blocked(Stop::Retry) }
     }
 
     /// Continues the iteration in the next shard that can be latched.
