@@ -204,7 +204,7 @@ impl Cluster {
     pub fn add_slots(&mut self, slots: impl IntoIterator<Item = u16>) -> Result<(), AdminError> {
         let taken = self.check_add_slots(slots)?;
         for slot in taken.iter() {
-            self.importing.remove(&slot);
+            self.transfers.importing.remove(&slot);
             self.add_slot(self.myself, slot);
         }
         self.slots_changed();
@@ -215,7 +215,7 @@ impl Cluster {
     pub fn del_slots(&mut self, slots: impl IntoIterator<Item = u16>) -> Result<(), AdminError> {
         let dropped = self.check_del_slots(slots)?;
         for slot in dropped.iter() {
-            self.importing.remove(&slot);
+            self.transfers.importing.remove(&slot);
             self.delete_slot(slot);
         }
         self.slots_changed();
@@ -243,7 +243,7 @@ impl Cluster {
             self.delete_slot(slot);
             self.add_slot(me, slot);
             let handoff = source.map(|source| SlotHandoff { source, deadline, offset: None });
-            self.handoffs.extend(handoff.map(|handoff| (slot, handoff)));
+            self.transfers.handoffs.extend(handoff.map(|handoff| (slot, handoff)));
         }
         self.request_save(true);
         self.slots_changed();
@@ -253,15 +253,15 @@ impl Cluster {
     /// Allows another node to take these slots. Its claim will no longer be treated as stale.
     pub fn grant_slots(&mut self, slots: impl IntoIterator<Item = u16>) {
         for slot in slots {
-            self.handoffs.remove(&slot);
-            self.granted.insert(slot);
+            self.transfers.handoffs.remove(&slot);
+            self.transfers.granted.insert(slot);
         }
     }
 
     /// Returns `true` if none of these slots is still granted and waiting to be taken. They may
     /// have come back since.
     pub fn grants_completed(&self, mut slots: impl Iterator<Item = u16>) -> bool {
-        slots.all(|slot| !self.granted.contains(slot))
+        slots.all(|slot| !self.transfers.granted.contains(slot))
     }
 
     /// Reconciles slot ownership with the slots that contain keys.
@@ -272,13 +272,13 @@ impl Cluster {
         let (me, mut foreign) = (self.myself, SlotSet::new());
         let populated: Vec<u16> = populated.into_iter().collect();
         let primary = Some(self.primary_of(me));
-        self.has_shard_data = populated.iter().any(|slot| self.owner(*slot) == primary);
+        self.data.has_shard_data = populated.iter().any(|slot| self.owner(*slot) == primary);
         if self.node(me).is_replica() || self.is_standby() {
             return foreign;
         }
         for slot in populated {
             match self.owner(slot) {
-                Some(owner) if owner == me || self.importing.contains_key(&slot) => {}
+                Some(owner) if owner == me || self.transfers.importing.contains_key(&slot) => {}
                 // With consensus, every slot has an owner, even if this node does not know it.
                 None if self.is_managed() => _ = foreign.insert(slot),
                 Some(_) => {
@@ -314,7 +314,7 @@ impl Cluster {
         let source = self.find(source);
         let deadline = self.now + self.settings.manual_failover_timeout;
         for slot in slots {
-            self.incomplete.remove(slot);
+            self.transfers.incomplete.remove(slot);
             if let Some(source) = source.filter(|source| self.owner(slot) == Some(*source)) {
                 self.record_handoff(slot, SlotHandoff { source, deadline, offset: Some(offset) });
             }
@@ -330,7 +330,7 @@ impl Cluster {
         let is_current =
             handoff.offset.is_none_or(|handoff_offset| announced_offset < handoff_offset);
         if is_current {
-            self.handoffs.insert(slot, handoff);
+            self.transfers.handoffs.insert(slot, handoff);
         }
         is_current
     }
@@ -338,7 +338,7 @@ impl Cluster {
     /// Drops the handoffs of slots that have since moved to another shard, given that our primary
     /// claims `slots` at replication offset `offset`.
     pub(super) fn prune_handoffs(&mut self, offset: u64, slots: &SlotSet) {
-        self.handoffs.retain(|slot, handoff| {
+        self.transfers.handoffs.retain(|slot, handoff| {
             handoff.offset.is_none_or(|handoff_offset| offset < handoff_offset)
                 || slots.contains(*slot)
         });
@@ -347,14 +347,14 @@ impl Cluster {
     /// On promotion, claims the slots that the former primary had taken but not yet announced.
     pub(super) fn claim_pending_handoffs(&mut self) {
         let me = self.myself;
-        for (slot, handoff) in std::mem::take(&mut self.handoffs) {
+        for (slot, handoff) in std::mem::take(&mut self.transfers.handoffs) {
             if self.now > handoff.deadline {
                 continue;
             }
-            self.importing.remove(&slot);
+            self.transfers.importing.remove(&slot);
             self.delete_slot(slot);
             self.add_slot(me, slot);
-            self.handoffs.insert(slot, SlotHandoff { offset: None, ..handoff });
+            self.transfers.handoffs.insert(slot, SlotHandoff { offset: None, ..handoff });
         }
     }
 
@@ -367,16 +367,18 @@ impl Cluster {
             return;
         }
         match action {
-            SetSlot::Migrating(_) | SetSlot::Importing(_) => _ = self.incomplete.insert(slot),
-            SetSlot::Stable | SetSlot::Node(_) => _ = self.incomplete.remove(slot),
+            SetSlot::Migrating(_) | SetSlot::Importing(_) => {
+                _ = self.transfers.incomplete.insert(slot)
+            }
+            SetSlot::Stable | SetSlot::Node(_) => _ = self.transfers.incomplete.remove(slot),
         }
         let find = |id: &[u8]| NodeId::parse(id).and_then(|id| self.find(&id));
         match action {
             SetSlot::Migrating(id) => {
-                _ = find(id).map(|target| self.migrating.insert(slot, target));
+                _ = find(id).map(|target| self.transfers.migrating.insert(slot, target));
             }
             SetSlot::Importing(id) => {
-                _ = find(id).map(|source| self.importing.insert(slot, source));
+                _ = find(id).map(|source| self.transfers.importing.insert(slot, source));
             }
             SetSlot::Stable => self.close_slot(slot),
             SetSlot::Node(id) => {
@@ -386,7 +388,7 @@ impl Cluster {
                 let handoff =
                     |source| SlotHandoff { source, deadline: Millis::MAX, offset: Some(offset) };
                 if find(id) != primary {
-                    self.handoffs.remove(&slot);
+                    self.transfers.handoffs.remove(&slot);
                     self.close_slot(slot);
                 } else if !source.is_some_and(|source| self.record_handoff(slot, handoff(source))) {
                     self.close_slot(slot);
@@ -397,8 +399,8 @@ impl Cluster {
     }
 
     fn close_slot(&mut self, slot: u16) {
-        self.importing.remove(&slot);
-        self.migrating.remove(&slot);
+        self.transfers.importing.remove(&slot);
+        self.transfers.migrating.remove(&slot);
     }
 
     pub(super) fn slots_changed(&mut self) {
@@ -444,9 +446,9 @@ impl Cluster {
         }
         self.authority = Authority::Gossip;
         self.set_primary_role(me);
-        self.migrating.clear();
-        self.importing.clear();
-        self.handoffs.clear();
+        self.transfers.migrating.clear();
+        self.transfers.importing.clear();
+        self.transfers.handoffs.clear();
         for slot in 0..SLOTS {
             self.delete_slot(slot);
         }
@@ -510,7 +512,7 @@ impl Cluster {
         if is_mine && matches!(action, SetSlot::Migrating(_) | SetSlot::Node(_)) {
             self.check_can_export()?;
         }
-        let is_importing = self.importing.contains_key(&slot);
+        let is_importing = self.transfers.importing.contains_key(&slot);
         let is_incoming = matches!(action, SetSlot::Importing(_))
             || is_importing && matches!(action, SetSlot::Node(_));
         if is_incoming {
@@ -544,12 +546,12 @@ impl Cluster {
         match (action, self.check_set_slot(slot, action, keys_in_slot)?) {
             (SetSlot::Migrating(_), Some(target)) => {
                 tracing::info!("Migrating slot {slot} to node {}", self.node(target));
-                self.handoffs.remove(&slot);
-                self.migrating.insert(slot, target);
+                self.transfers.handoffs.remove(&slot);
+                self.transfers.migrating.insert(slot, target);
             }
             (SetSlot::Importing(_), Some(source)) => {
                 tracing::info!("Importing slot {slot} from node {}", self.node(source));
-                self.importing.insert(slot, source);
+                self.transfers.importing.insert(slot, source);
             }
             (SetSlot::Node(_), Some(target)) => self.assign_slot(slot, target, keys_in_slot),
             (_, _) => {
@@ -581,7 +583,7 @@ impl Cluster {
         let node = self.node(target);
         tracing::info!("Assigning slot {slot} to node {node} in shard {}", node.shard);
         if keys_in_slot == 0 {
-            self.migrating.remove(&slot);
+            self.transfers.migrating.remove(&slot);
         }
         let was_mine = self.owner(slot) == Some(me);
         self.delete_slot(slot);
@@ -606,10 +608,12 @@ impl Cluster {
             }
         }
         if target == me
-            && let Some(source) = self.importing.remove(&slot)
+            && let Some(source) = self.transfers.importing.remove(&slot)
         {
             // The source has no keys of the slot left, so its stale claim must never win.
-            self.handoffs.insert(slot, SlotHandoff { source, deadline: Millis::MAX, offset: None });
+            self.transfers
+                .handoffs
+                .insert(slot, SlotHandoff { source, deadline: Millis::MAX, offset: None });
             // Other nodes accept the claim only if it has the highest epoch.
             if self.bump_epoch() {
                 tracing::info!("ConfigEpoch updated after importing slot {slot}");
@@ -647,9 +651,9 @@ impl Cluster {
         self.end_manual_failover();
         self.release_shard_channels(self.myself().replica_of);
         self.set_primary_role(self.myself);
-        self.migrating.clear();
-        self.importing.clear();
-        self.handoffs.clear();
+        self.transfers.migrating.clear();
+        self.transfers.importing.clear();
+        self.transfers.handoffs.clear();
         let shard = NodeId::random(&mut self.rng);
         self.set_shard(self.myself, shard);
         self.slots_changed();

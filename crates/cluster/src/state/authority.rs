@@ -39,10 +39,11 @@ impl Cluster {
     pub fn set_authority(&mut self, authority: Authority, is_unavailable: bool) {
         (self.authority, self.health.is_unavailable) = (authority, is_unavailable);
         if matches!(self.authority, Authority::Assigned { .. }) {
-            (self.recovery, self.deferred_recovery, self.promotion_epoch) = (None, None, None);
+            (self.data.recovery, self.data.deferred_recovery, self.failover.promotion_epoch) =
+                (None, None, None);
             (self.health.last_in_minority, self.health.last_isolated) = (None, None);
-            (self.primary_lost_data, self.unclaimed) = (false, SlotSet::new());
-            self.handoffs.clear();
+            (self.primary.has_lost_data, self.slots.unclaimed) = (false, SlotSet::new());
+            self.transfers.handoffs.clear();
         }
         self.apply_assignments();
         self.request_state_update();
@@ -55,9 +56,9 @@ impl Cluster {
 
     /// Returns `true` if this node takes part in no change of roles or slot ownership.
     pub fn is_settled(&self) -> bool {
-        self.migrating.is_empty()
-            && self.importing.is_empty()
-            && self.promotion_epoch.is_none()
+        self.transfers.migrating.is_empty()
+            && self.transfers.importing.is_empty()
+            && self.failover.promotion_epoch.is_none()
             && !self.is_recovering()
     }
 
@@ -106,7 +107,7 @@ impl Cluster {
         let mine = shards.iter().find(|it| it.shard == self.myself().shard);
         let lost = mine.map(|mine| my_slots.difference(&mine.slots));
         if let Some(lost) = lost.filter(|lost| !lost.is_empty()) {
-            self.granted = self.granted.difference(&lost);
+            self.transfers.granted = self.transfers.granted.difference(&lost);
             self.outputs.push(Output::SlotsLost(lost));
         }
     }

@@ -19,14 +19,14 @@ const TICKS_PER_RANDOM_PING: u64 = 10;
 impl Cluster {
     pub fn tick(&mut self, now: Millis) {
         self.now = now;
-        self.ticks += 1;
+        self.pacing.ticks += 1;
         self.check_isolation();
         self.close_links_over_limit();
         let keys: Vec<NodeKey> = self.nodes.keys().copied().collect();
         for &key in &keys {
             self.maintain_link(key);
         }
-        if self.ticks.is_multiple_of(TICKS_PER_RANDOM_PING) && !self.faults.no_random_ping {
+        if self.pacing.ticks.is_multiple_of(TICKS_PER_RANDOM_PING) && !self.faults.no_random_ping {
             self.ping_random_node(&keys);
         }
         for &key in &keys {
@@ -50,8 +50,8 @@ impl Cluster {
     /// Requests a role change if the server's role differs from the cluster's. The server always
     /// starts as a primary, and an earlier request may have failed.
     fn check_repl_role(&mut self) {
-        let should_be_primary =
-            self.myself().is_primary() && !self.is_standby() || self.promotion_epoch.is_some();
+        let should_be_primary = self.myself().is_primary() && !self.is_standby()
+            || self.failover.promotion_epoch.is_some();
         if self.repl.is_primary != should_be_primary {
             self.outputs.push(Output::RoleChanged);
         }

@@ -126,9 +126,9 @@ impl Cluster {
     pub fn set_repl_state(&mut self, repl: ReplState) {
         if repl.is_streaming {
             // This node is in sync with its primary, so it has no additional data.
-            self.primary_lost_data = false;
+            self.primary.has_lost_data = false;
         }
-        self.has_shard_data |= self.is_ok() && self.myself().is_voting();
+        self.data.has_shard_data |= self.is_ok() && self.myself().is_voting();
         self.repl = repl;
         self.record_loaded_offset();
     }
@@ -139,9 +139,9 @@ impl Cluster {
         if self.is_standby() && self.myself().replica_of.is_none() {
             return Some(Role::Standby);
         }
-        let primary = self.myself().replica_of.filter(|_| self.promotion_epoch.is_none());
+        let primary = self.myself().replica_of.filter(|_| self.failover.promotion_epoch.is_none());
         let Some(primary) = primary else {
-            let is_primary = self.myself().is_primary() || self.promotion_epoch.is_some();
+            let is_primary = self.myself().is_primary() || self.failover.promotion_epoch.is_some();
             return is_primary.then_some(Role::Primary);
         };
         let address = &self.node(primary).address;
@@ -153,13 +153,13 @@ impl Cluster {
 
     /// Records that the server has discarded its data for a full sync.
     pub fn on_data_discarded(&mut self) {
-        (self.former_primary_contact, self.handover_offset) = (None, None);
-        (self.has_shard_data, self.primary_lost_data) = (false, false);
+        (self.data.former_primary_contact, self.data.handover_offset) = (None, None);
+        (self.data.has_shard_data, self.primary.has_lost_data) = (false, false);
     }
 
     /// Abandons a won election because the server cannot be promoted.
     pub fn cancel_promotion(&mut self) {
-        if self.promotion_epoch.take().is_some() {
+        if self.failover.promotion_epoch.take().is_some() {
             tracing::warn!("Failover aborted: the data set of this replica is incomplete.");
         }
     }
@@ -169,7 +169,7 @@ impl Cluster {
     pub fn on_promoted(&mut self, now: Millis) {
         self.now = now;
         self.repl.is_primary = true;
-        if let Some(epoch) = self.promotion_epoch.take() {
+        if let Some(epoch) = self.failover.promotion_epoch.take() {
             self.replace_primary(epoch);
         }
     }
@@ -177,30 +177,30 @@ impl Cluster {
     /// Advances the election, if one is needed.
     pub(super) fn run_election(&mut self) {
         let Some(primary) = self.primary_to_replace() else {
-            self.election = None;
-            self.cant_failover_reason = None;
+            self.failover.election = None;
+            self.failover.cant_failover_reason = None;
             return;
         };
-        if self.promotion_epoch.is_some() {
+        if self.failover.promotion_epoch.is_some() {
             return;
         }
         if !self.repl.is_promotable {
-            self.election = None;
+            self.failover.election = None;
             self.log_cant_failover(CantFailoverReason::Incomplete);
             return;
         }
         let (now, timeout) = (self.now, self.election_timeout());
         let is_manual = self.is_manual_failover_ready();
-        if !is_manual && !self.primary_lost_data && self.is_data_too_old() {
+        if !is_manual && !self.primary.has_lost_data && self.is_data_too_old() {
             self.log_cant_failover(CantFailoverReason::DataAge);
             return;
         }
         let should_retry = |election: &Election| now > election.starts_at + 2 * timeout;
-        if self.election.as_ref().is_none_or(should_retry) {
+        if self.failover.election.as_ref().is_none_or(should_retry) {
             self.schedule_election(primary, is_manual);
         }
         let (election_rank, is_best_ranked) = (self.election_rank(), self.is_best_ranked(primary));
-        let Some(election) = &mut self.election else { return };
+        let Some(election) = &mut self.failover.election else { return };
         let Some(epoch) = election.epoch else {
             let previous = std::mem::replace(&mut election.rank, election_rank);
             if election_rank != previous && !is_manual {
@@ -238,16 +238,17 @@ impl Cluster {
             tracing::info!(
                 "Another node has won epoch {epoch}. Retrying the election in a new epoch."
             );
-            self.election = None;
+            self.failover.election = None;
         } else if is_slow && self.votes_may_be_split() {
             tracing::info!(
                 "The votes of epoch {epoch} may be split. Retrying the election in a new epoch."
             );
             self.schedule_election(primary, is_manual);
-            if let Some(election) = &mut self.election {
+            if let Some(election) = &mut self.failover.election {
                 // Back off, because the voters may just be slow. Cap the delay after a primary
                 // restart, when they may return at any moment.
-                let max_timeout = if self.primary_lost_data { TIMEOUT_MIN } else { Millis::MAX };
+                let max_timeout =
+                    if self.primary.has_lost_data { TIMEOUT_MIN } else { Millis::MAX };
                 election.split_vote_timeout = (2 * split_vote_timeout).min(max_timeout);
             }
         } else if is_expired {
@@ -278,7 +279,8 @@ impl Cluster {
     /// Returns the primary that this node should replace, if any.
     fn primary_to_replace(&self) -> Option<NodeKey> {
         let primary = self.myself().replica_of.filter(|_| self.authority == Authority::Gossip)?;
-        let has_failed = (self.node(primary).has_flag(NodeFlags::FAIL) || self.primary_lost_data)
+        let has_failed = (self.node(primary).has_flag(NodeFlags::FAIL)
+            || self.primary.has_lost_data)
             && !self.settings.replica_no_failover;
         (has_failed || self.is_manual_failover_ready()).then_some(primary)
     }
@@ -296,7 +298,7 @@ impl Cluster {
     /// Returns when this node was last up to date with its shard, or `None` if it never was.
     pub(super) fn last_data_contact(&self) -> Option<Millis> {
         let last_contact = self.repl.data_age.map(|age| self.now.saturating_sub(age));
-        last_contact.or(self.former_primary_contact)
+        last_contact.or(self.data.former_primary_contact)
     }
 
     /// Returns the replication offset that this node advertises.
@@ -309,7 +311,7 @@ impl Cluster {
             None => 0,
             // Other replicas must not wait for one that cannot be elected. A restarted primary
             // must: this replica may have the only copy of the data.
-            Some(_) if !self.repl.is_promotable && !self.is_primary_recovering => 0,
+            Some(_) if !self.repl.is_promotable && !self.primary.is_recovering => 0,
             Some(_) if self.repl.is_streaming => self.repl.offset,
             // Trailing PINGs are not data: a primary that restarts from a snapshot lacks them too.
             Some(_) => self.repl.last_change,
@@ -358,14 +360,14 @@ impl Cluster {
             self.now.saturating_sub(node.data_received) < self.settings.node_timeout
         };
         let is_up = |node: &super::Node| {
-            !node.has_flag(unreachable) || self.primary_lost_data && is_responsive(node)
+            !node.has_flag(unreachable) || self.primary.has_lost_data && is_responsive(node)
         };
         let voters = self.nodes.values().filter(|node| node.is_voting() && is_up(node));
         let mine = self.myself().shard;
         // Manual failovers and restarts also affect several shards at once.
         let has_rivals = || {
             self.is_manual_failover_ready()
-                || self.primary_lost_data
+                || self.primary.has_lost_data
                 || self.shards_awaiting_failover().any(|shard| shard != mine)
         };
         voters.count() >= self.quorum() && has_rivals()
@@ -404,7 +406,7 @@ impl Cluster {
         );
         let starts_at = self.now + delay;
         let (split_vote_timeout, votes) = (DELAY, BTreeSet::new());
-        self.election = Some(Election {
+        self.failover.election = Some(Election {
             starts_at,
             rank: election_rank,
             epoch: None,
@@ -418,7 +420,7 @@ impl Cluster {
     fn start_election(&mut self) {
         self.current_epoch += 1;
         let (now, epoch) = (self.now, self.current_epoch);
-        if let Some(election) = &mut self.election {
+        if let Some(election) = &mut self.failover.election {
             election.epoch = Some(epoch);
             election.starts_at = now;
         }
@@ -431,7 +433,7 @@ impl Cluster {
     /// Requests a vote from each voting primary that has not granted one yet.
     fn request_votes(&mut self) {
         let now = self.now;
-        let Some(election) = &mut self.election else { return };
+        let Some(election) = &mut self.failover.election else { return };
         election.requested_at = now;
         let votes = &election.votes;
         let links: Vec<_> = (self.nodes.iter())
@@ -440,7 +442,7 @@ impl Cluster {
             .collect();
         let mut message = self.build_message(Body::FailoverAuthRequest);
         if let Some(header) = &mut message.header
-            && (self.is_manual_failover_ready() || self.primary_lost_data)
+            && (self.is_manual_failover_ready() || self.primary.has_lost_data)
         {
             header.message_flags = header.message_flags.union(MessageFlags::FORCE_ACK);
         }
@@ -452,7 +454,7 @@ impl Cluster {
     /// Handles a FAILOVER_AUTH_ACK.
     pub(super) fn handle_vote(&mut self, voter: NodeKey, header: &Header) {
         let is_voting = self.node(voter).is_voting();
-        let Some(election) = &mut self.election else { return };
+        let Some(election) = &mut self.failover.election else { return };
         if is_voting && election.epoch.is_some_and(|epoch| header.current_epoch >= epoch) {
             election.votes.insert(voter);
         }
@@ -461,8 +463,8 @@ impl Cluster {
     /// Starts to replace the primary, using the unique config epoch `epoch`. The server is promoted
     /// before the slots are claimed.
     pub(super) fn promote(&mut self, epoch: u64) {
-        self.election = None;
-        self.promotion_epoch = Some(epoch);
+        self.failover.election = None;
+        self.failover.promotion_epoch = Some(epoch);
         if self.repl.is_primary {
             self.on_promoted(self.now);
         } else {
@@ -479,7 +481,7 @@ impl Cluster {
         tracing::info!("configEpoch set to {epoch} after successful failover");
         self.inherit_slots(primary);
         self.claim_pending_handoffs();
-        (self.primary_lost_data, self.handover_offset) = (false, None);
+        (self.primary.has_lost_data, self.data.handover_offset) = (false, None);
         self.end_manual_failover();
         self.request_save(true);
         self.request_state_update();
@@ -488,7 +490,7 @@ impl Cluster {
 
     /// Logs why this replica cannot fail over, unless the reason is unchanged.
     fn log_cant_failover(&mut self, reason: CantFailoverReason) {
-        if self.cant_failover_reason.replace(reason) != Some(reason) {
+        if self.failover.cant_failover_reason.replace(reason) != Some(reason) {
             tracing::info!("Currently unable to failover: {}", reason.text());
         }
     }

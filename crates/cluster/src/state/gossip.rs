@@ -27,7 +27,7 @@ impl Cluster {
             config_epoch: source.config_epoch,
             repl_offset: self.data_offset(),
             // A replica requests votes only for the slots that its primary still claims.
-            slots: source.slots.difference(&self.unclaimed),
+            slots: source.slots.difference(&self.slots.unclaimed),
             replica_of: me.replica_of.map(|primary| self.node(primary).id),
             ip: self.settings.announce.ip.clone(),
             ports: me.address.ports(self.settings.tls_cluster),
@@ -98,8 +98,8 @@ impl Cluster {
     /// Picks random nodes to gossip about, plus all PFAIL nodes so that failure reports spread
     /// quickly.
     fn pick_gossip(&mut self, receiver: Option<NodeKey>) -> Vec<Gossip> {
-        self.pings_sent += 1;
-        let serial = self.pings_sent;
+        self.pacing.pings_sent += 1;
+        let serial = self.pacing.pings_sent;
         let hidden = NodeFlags::HANDSHAKE.union(NodeFlags::NOADDR);
         let keys: Vec<NodeKey> = self.nodes.keys().copied().collect();
         // All nodes except this one and the receiver are candidates.

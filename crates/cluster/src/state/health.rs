@@ -156,7 +156,7 @@ impl Cluster {
         };
         // With consensus, each shard decides by its leases whether it can serve.
         let needs_coverage = self.settings.require_full_coverage && !self.is_managed();
-        if needs_coverage && self.owners.iter().any(is_uncovered) {
+        if needs_coverage && self.slots.owners.iter().any(is_uncovered) {
             reason = Some(DownReason::NotFullCoverage);
         }
         if reachable < size / 2 + 1 && !self.is_managed() {

@@ -70,7 +70,7 @@ impl Cluster {
             return Err(AdminError::PrimaryDown);
         }
         self.end_manual_failover();
-        self.election = None;
+        self.failover.election = None;
         let state = match mode {
             FailoverMode::Coordinated => {
                 ManualFailoverState::WaitingForOffset { requested_at: now }
@@ -78,7 +78,7 @@ impl Cluster {
             _ => ManualFailoverState::Ready,
         };
         let deadline = now + self.settings.manual_failover_timeout;
-        self.manual_failover = Some(ManualFailover { deadline, state });
+        self.failover.manual = Some(ManualFailover { deadline, state });
         match mode {
             FailoverMode::Coordinated => {
                 tracing::info!("Manual failover user request accepted.");
@@ -107,14 +107,15 @@ impl Cluster {
 
     /// Returns `true` if a manual failover allows an election although the primary has not failed.
     pub fn is_manual_failover_ready(&self) -> bool {
-        self.manual_failover
+        self.failover
+            .manual
             .as_ref()
             .is_some_and(|failover| failover.state == ManualFailoverState::Ready)
     }
 
     /// Returns `true` if this replica is in a manual failover.
     pub fn is_taking_over(&self) -> bool {
-        self.manual_failover.is_some() && self.myself().is_replica()
+        self.failover.manual.is_some() && self.myself().is_replica()
     }
 
     /// Handles an MFSTART from one of this node's replicas.
@@ -122,7 +123,7 @@ impl Cluster {
         if self.node(replica).replica_of != Some(self.myself) {
             return;
         }
-        let state = self.manual_failover.as_ref().map(|failover| failover.state);
+        let state = self.failover.manual.as_ref().map(|failover| failover.state);
         // A repeated request means that the replica missed the reply. Keep writes paused.
         if !matches!(state, Some(ManualFailoverState::HandingOver { to, .. }) if to == replica) {
             self.end_manual_failover();
@@ -130,7 +131,7 @@ impl Cluster {
         tracing::info!("Manual failover requested by replica {}.", self.node(replica));
         let timeout_ms = self.settings.manual_failover_timeout * PAUSE_FACTOR;
         let state = ManualFailoverState::HandingOver { to: replica, paused_offset: None };
-        self.manual_failover = Some(ManualFailover { deadline: self.now + timeout_ms, state });
+        self.failover.manual = Some(ManualFailover { deadline: self.now + timeout_ms, state });
         self.outputs.push(Output::PauseWrites { timeout_ms });
     }
 
@@ -141,7 +142,7 @@ impl Cluster {
         let Some(ManualFailover {
             state: ManualFailoverState::HandingOver { to, paused_offset },
             ..
-        }) = &mut self.manual_failover
+        }) = &mut self.failover.manual
         else {
             return;
         };
@@ -152,7 +153,7 @@ impl Cluster {
 
     /// Returns `true` if outgoing messages should have the PAUSED flag.
     pub(super) fn has_paused(&self) -> bool {
-        let state = self.manual_failover.as_ref().map(|failover| failover.state);
+        let state = self.failover.manual.as_ref().map(|failover| failover.state);
         matches!(state, Some(ManualFailoverState::HandingOver { paused_offset: Some(_), .. }))
     }
 
@@ -163,7 +164,7 @@ impl Cluster {
     /// and elected the successor with less data.
     pub(super) fn handover_offset_for(&self, successor: NodeKey) -> Option<u64> {
         let reported_offset = self.node(successor).repl_offset;
-        match self.manual_failover.as_ref()?.state {
+        match self.failover.manual.as_ref()?.state {
             ManualFailoverState::HandingOver { to, paused_offset }
                 if to == successor && self.is_ok() =>
             {
@@ -185,7 +186,7 @@ impl Cluster {
         if !is_paused || self.myself().replica_of != Some(sender) {
             return;
         }
-        let (Some(failover), offset) = (&mut self.manual_failover, header.repl_offset) else {
+        let (Some(failover), offset) = (&mut self.failover.manual, header.repl_offset) else {
             return;
         };
         let is_newer = match failover.state {
@@ -207,7 +208,7 @@ impl Cluster {
     /// if needed.
     pub(super) fn check_manual_failover(&mut self) {
         let (now, offset) = (self.now, self.repl.offset);
-        let Some(failover) = &mut self.manual_failover else { return };
+        let Some(failover) = &mut self.failover.manual else { return };
         if now > failover.deadline {
             tracing::warn!("Manual failover timed out.");
             self.end_manual_failover();
@@ -224,14 +225,14 @@ impl Cluster {
 
     /// Repeats the paused offset to the replica, because a ping may be lost.
     pub(super) fn resend_paused_offset(&mut self) {
-        let state = self.manual_failover.as_ref().map(|failover| failover.state);
+        let state = self.failover.manual.as_ref().map(|failover| failover.state);
         if let Some(ManualFailoverState::HandingOver { to, paused_offset: Some(_) }) = state {
             self.send_paused_offset(to);
         }
     }
 
     pub(super) fn end_manual_failover(&mut self) {
-        let ended = self.manual_failover.take();
+        let ended = self.failover.manual.take();
         if ended.is_some_and(|failover| {
             matches!(failover.state, ManualFailoverState::HandingOver { .. })
         }) {

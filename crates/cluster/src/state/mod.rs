@@ -11,7 +11,7 @@
 //! from the initial seed, so runs are reproducible.
 //!
 //! # Invariants
-//! - `owners[slot] == Some(key)` if and only if `nodes[key].slots` contains `slot`.
+//! - `slots.owners[slot] == Some(key)` if and only if `nodes[key].slots` contains `slot`.
 //! - `by_id` has one entry per node, with the ID stored in `nodes`.
 //! - A link refers to a node if and only if it is that node's `link` (outbound) or `inbound`.
 //! - A node's `replica_of` refers to a node in the table, whose `replicas` contains that node.
@@ -123,20 +123,8 @@ struct SlotHandoff {
     offset: Option<u64>,
 }
 
-/// This node's view of the cluster. See the module documentation.
-pub struct Cluster {
-    settings: Arc<ClusterSettings>,
-    rng: StdRng,
-    now: Millis,
-    /// Wall-clock time minus monotonic time.
-    wall_clock_offset: i64,
-    /// The earliest time for the next warning about a node without consensus support.
-    next_refusal_warning: Millis,
-    nodes: BTreeMap<NodeKey, Node>,
-    by_id: HashMap<NodeId, NodeKey>,
-    next_key: u32,
-    myself: NodeKey,
-    authority: Authority,
+/// The owners of the slots.
+struct SlotTable {
     /// The owner of each slot.
     owners: Vec<Option<NodeKey>>,
     /// Slots that their owner no longer claims. A new owner is about to announce itself, so the old
@@ -144,6 +132,11 @@ pub struct Cluster {
     unclaimed: SlotSet,
     /// Slots whose owner has changed since the last flush.
     moved: SlotSet,
+}
+
+/// The slots that are moving to or from this shard.
+#[derive(Default)]
+struct SlotTransfers {
     migrating: BTreeMap<u16, NodeKey>,
     importing: BTreeMap<u16, NodeKey>,
     /// On a replica, the slots that are open at its position in the replication stream, so that it
@@ -156,6 +149,72 @@ pub struct Cluster {
     handoffs: BTreeMap<u16, SlotHandoff>,
     /// Slots that another shard has been allowed to take and has not taken yet.
     granted: SlotSet,
+}
+
+/// What this node knows about its own copy of the shard's data.
+#[derive(Default)]
+struct DataState {
+    /// The server holds keys of this shard, even if they are stale.
+    has_shard_data: bool,
+    /// The last contact with a former primary of this shard, if this node had all of its data.
+    former_primary_contact: Option<Millis>,
+    /// The offset at which this node handed over to its current primary in a manual failover. Used
+    /// until data arrives from that primary.
+    handover_offset: Option<u64>,
+    /// Set while this primary has restarted and may have less data than a replica.
+    recovery: Option<restart::Recovery>,
+    /// The recovery of a restarted primary that knows of no replica yet.
+    deferred_recovery: Option<restart::Recovery>,
+    /// The final replication offset, once the server is shutting down.
+    shutdown_offset: Option<u64>,
+}
+
+/// What a replica knows about its primary.
+#[derive(Default)]
+struct PrimaryState {
+    /// It restarted with less data than this replica has.
+    has_lost_data: bool,
+    /// It reported the cluster state `ok` in its last message.
+    is_serving: bool,
+    /// It has restarted and is waiting to learn whether a replica has more data.
+    is_recovering: bool,
+}
+
+/// The failover in which this node takes part.
+#[derive(Default)]
+struct FailoverState {
+    election: Option<election::Election>,
+    manual: Option<manual::ManualFailover>,
+    /// The config epoch with which this node claims its primary's slots once the server is
+    /// promoted.
+    promotion_epoch: Option<u64>,
+    /// The last logged reason why this node cannot fail over.
+    cant_failover_reason: Option<election::CantFailoverReason>,
+}
+
+/// Counters and times that space out periodic work.
+#[derive(Default)]
+struct Pacing {
+    ticks: u64,
+    pings_sent: u64,
+    /// The earliest time for the next warning about a node without consensus support.
+    next_refusal_warning: Millis,
+}
+
+/// This node's view of the cluster. See the module documentation.
+pub struct Cluster {
+    settings: Arc<ClusterSettings>,
+    rng: StdRng,
+    now: Millis,
+    /// Wall-clock time minus monotonic time.
+    wall_clock_offset: i64,
+    nodes: BTreeMap<NodeKey, Node>,
+    by_id: HashMap<NodeId, NodeKey>,
+    next_key: u32,
+    myself: NodeKey,
+    authority: Authority,
+    slots: SlotTable,
+    transfers: SlotTransfers,
     current_epoch: u64,
     votes: vote::VoteState,
     health: health::Health,
@@ -165,35 +224,11 @@ pub struct Cluster {
     blacklist: BTreeMap<NodeId, u64>,
     stats: BusStats,
     faults: faults::Faults,
-    /// The last contact with a former primary of this shard, if this node had all of its data.
-    former_primary_contact: Option<Millis>,
-    /// The offset at which this node handed over to its current primary in a manual failover. Used
-    /// until data arrives from that primary.
-    handover_offset: Option<u64>,
     repl: ReplState,
-    election: Option<election::Election>,
-    /// Set while this primary has restarted and may have less data than a replica.
-    recovery: Option<restart::Recovery>,
-    /// The recovery of a restarted primary that knows of no replica yet.
-    deferred_recovery: Option<restart::Recovery>,
-    /// The final replication offset, once the server is shutting down.
-    shutdown_offset: Option<u64>,
-    /// Our primary restarted with less data than this replica has.
-    primary_lost_data: bool,
-    /// Our primary reported the cluster state `ok` in its last message.
-    is_primary_serving: bool,
-    /// Our primary has restarted and is waiting to learn whether a replica has more data.
-    is_primary_recovering: bool,
-    /// The server holds keys of this shard, even if they are stale.
-    has_shard_data: bool,
-    /// The config epoch with which this node claims its primary's slots once the server is
-    /// promoted.
-    promotion_epoch: Option<u64>,
-    /// The last logged reason why this node cannot fail over.
-    cant_failover_reason: Option<election::CantFailoverReason>,
-    manual_failover: Option<manual::ManualFailover>,
-    ticks: u64,
-    pings_sent: u64,
+    failover: FailoverState,
+    primary: PrimaryState,
+    data: DataState,
+    pacing: Pacing,
     deferred: DeferredActions,
     outputs: Vec<Output>,
     /// Incremented on every change that is visible to clients.
@@ -222,21 +257,17 @@ impl Cluster {
             rng: StdRng::seed_from_u64(seed),
             now,
             wall_clock_offset: 0,
-            next_refusal_warning: 0,
             nodes: BTreeMap::new(),
             by_id: HashMap::new(),
             next_key: 0,
             myself: NodeKey(0),
             authority: Authority::Gossip,
-            owners: vec![None; SLOTS as usize],
-            unclaimed: SlotSet::new(),
-            moved: SlotSet::new(),
-            migrating: BTreeMap::new(),
-            importing: BTreeMap::new(),
-            incomplete: SlotSet::new(),
-            import_unclaimed_since: BTreeMap::new(),
-            handoffs: BTreeMap::new(),
-            granted: SlotSet::new(),
+            slots: SlotTable {
+                owners: vec![None; SLOTS as usize],
+                unclaimed: SlotSet::new(),
+                moved: SlotSet::new(),
+            },
+            transfers: SlotTransfers::default(),
             current_epoch: 0,
             votes: vote::VoteState::default(),
             health: health::Health::default(),
@@ -245,8 +276,6 @@ impl Cluster {
             blacklist: BTreeMap::new(),
             stats: BusStats::default(),
             faults: faults::Faults::default(),
-            former_primary_contact: None,
-            handover_offset: None,
             repl: ReplState {
                 branch_offset: None,
                 offset: 0,
@@ -258,19 +287,10 @@ impl Cluster {
                 is_promotable: true,
                 has_aof: false,
             },
-            election: None,
-            recovery: None,
-            deferred_recovery: None,
-            shutdown_offset: None,
-            primary_lost_data: false,
-            is_primary_serving: false,
-            is_primary_recovering: false,
-            has_shard_data: false,
-            promotion_epoch: None,
-            cant_failover_reason: None,
-            manual_failover: None,
-            ticks: 0,
-            pings_sent: 0,
+            failover: FailoverState::default(),
+            primary: PrimaryState::default(),
+            data: DataState::default(),
+            pacing: Pacing::default(),
             deferred: DeferredActions::default(),
             outputs: Vec::new(),
             version: 0,
@@ -321,22 +341,22 @@ impl Cluster {
     }
 
     pub fn owner(&self, slot: u16) -> Option<NodeKey> {
-        self.owners[slot as usize]
+        self.slots.owners[slot as usize]
     }
 
     /// Returns the migrating slots and their targets.
     pub fn migrating(&self) -> &BTreeMap<u16, NodeKey> {
-        &self.migrating
+        &self.transfers.migrating
     }
 
     /// Returns the importing slots and their sources.
     pub fn importing(&self) -> &BTreeMap<u16, NodeKey> {
-        &self.importing
+        &self.transfers.importing
     }
 
     /// Returns the slots of which this replica may have only some keys.
     pub(crate) fn incomplete_slots(&self) -> &SlotSet {
-        &self.incomplete
+        &self.transfers.incomplete
     }
 
     pub fn current_epoch(&self) -> u64 {
@@ -421,8 +441,8 @@ impl Cluster {
             outputs.push(Output::Save { fsync: deferred.fsync });
         }
         outputs.append(&mut self.outputs);
-        if !self.moved.is_empty() {
-            outputs.push(Output::SlotsMoved(std::mem::take(&mut self.moved)));
+        if !self.slots.moved.is_empty() {
+            outputs.push(Output::SlotsMoved(std::mem::take(&mut self.slots.moved)));
         }
         outputs
     }

@@ -36,9 +36,9 @@ impl Cluster {
     pub(super) fn delete_node(&mut self, key: NodeKey) {
         assert!(!self.is_myself(key), "cannot delete the local node");
         self.delete_all_slots_of(key);
-        self.importing.retain(|_, source| *source != key);
-        self.migrating.retain(|_, target| *target != key);
-        self.handoffs.retain(|_, handoff| handoff.source != key);
+        self.transfers.importing.retain(|_, source| *source != key);
+        self.transfers.migrating.retain(|_, target| *target != key);
+        self.transfers.handoffs.retain(|_, handoff| handoff.source != key);
         for node in self.nodes.values_mut() {
             node.reports.retain(|report| report.from != key);
         }
@@ -117,13 +117,19 @@ impl Cluster {
         let old = self.node(me).replica_of;
         self.set_replica_role(me, primary);
         if close_slots {
-            self.migrating.clear();
-            self.importing.clear();
+            self.transfers.migrating.clear();
+            self.transfers.importing.clear();
         }
         if close_slots || old.is_none() {
-            self.incomplete = self.importing.keys().chain(self.migrating.keys()).copied().collect();
+            self.transfers.incomplete = self
+                .transfers
+                .importing
+                .keys()
+                .chain(self.transfers.migrating.keys())
+                .copied()
+                .collect();
         }
-        self.handoffs.clear();
+        self.transfers.handoffs.clear();
         let shard = self.node(primary).shard;
         // Within the same shard, the existing data stays valid even before the new primary is
         // connected.
@@ -131,18 +137,18 @@ impl Cluster {
         if !is_same_shard {
             self.release_shard_channels(old);
         }
-        self.handover_offset = self.handover_offset_for(primary);
-        self.former_primary_contact = match self.handover_offset {
+        self.data.handover_offset = self.handover_offset_for(primary);
+        self.data.former_primary_contact = match self.data.handover_offset {
             Some(_) => Some(self.now),
             None => self.last_data_contact().filter(|_| is_same_shard),
         };
         self.repl.data_age = None;
         self.set_shard(me, shard);
-        (self.promotion_epoch, self.primary_lost_data) = (None, false);
-        self.is_primary_recovering = false;
-        self.has_shard_data &= is_same_shard;
+        (self.failover.promotion_epoch, self.primary.has_lost_data) = (None, false);
+        self.primary.is_recovering = false;
+        self.data.has_shard_data &= is_same_shard;
         self.health.last_isolated = None; // This node now knows its successor.
-        self.election = None;
+        self.failover.election = None;
         self.end_manual_failover();
         self.outputs.push(Output::RoleChanged);
         self.request_save(true);
@@ -155,7 +161,7 @@ impl Cluster {
     pub(super) fn release_shard_channels(&mut self, old: Option<NodeKey>) {
         if let Some(old) = old {
             let slots = self.node(old).slots.clone();
-            self.moved.insert_all(&slots);
+            self.slots.moved.insert_all(&slots);
         }
     }
 

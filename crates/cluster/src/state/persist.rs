@@ -72,9 +72,13 @@ impl Cluster {
     fn load_open_slots(&mut self, open: &[OpenSlot]) {
         for OpenSlot { slot, peer, importing } in open {
             let peer = self.find_or_add(*peer);
-            let open = if *importing { &mut self.importing } else { &mut self.migrating };
+            let open = if *importing {
+                &mut self.transfers.importing
+            } else {
+                &mut self.transfers.migrating
+            };
             open.insert(*slot, peer);
-            self.incomplete.insert(*slot);
+            self.transfers.incomplete.insert(*slot);
         }
     }
 
@@ -83,9 +87,9 @@ impl Cluster {
         if self.myself().is_primary() {
             return;
         }
-        self.importing.clear();
-        self.migrating.clear();
-        self.incomplete = SlotSet::new();
+        self.transfers.importing.clear();
+        self.transfers.migrating.clear();
+        self.transfers.incomplete = SlotSet::new();
         self.load_open_slots(open);
         self.slots_changed();
     }
@@ -107,8 +111,9 @@ impl Cluster {
             .map(|(key, node)| self.to_saved_node(key, node))
             .collect();
         let (current_epoch, last_vote_epoch) = (self.current_epoch, self.votes.last_epoch());
-        let shutdown_offset = self.shutdown_offset;
-        let recovery_offset = self.recovery.as_ref().and_then(|recovery| recovery.recovery_offset);
+        let shutdown_offset = self.data.shutdown_offset;
+        let recovery_offset =
+            self.data.recovery.as_ref().and_then(|recovery| recovery.recovery_offset);
         let lost_slots = Default::default();
         NodesConf {
             nodes,
@@ -146,8 +151,8 @@ impl Cluster {
                 importing,
             }
         };
-        let mut slots: Vec<OpenSlot> = self.migrating.iter().map(open(false)).collect();
-        slots.extend(self.importing.iter().map(open(true)));
+        let mut slots: Vec<OpenSlot> = self.transfers.migrating.iter().map(open(false)).collect();
+        slots.extend(self.transfers.importing.iter().map(open(true)));
         slots.sort_by_key(|open| open.slot);
         slots.dedup_by_key(|open| open.slot);
         slots

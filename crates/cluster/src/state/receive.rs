@@ -70,8 +70,8 @@ impl Cluster {
     /// Closes the link of a node that does not support consensus. Such a node keeps reconnecting.
     fn refuse_foreign_node(&mut self, link: LinkId, header: &Header) {
         const WARNING_INTERVAL_MS: u64 = 10_000;
-        if self.now >= self.next_refusal_warning {
-            self.next_refusal_warning = self.now + WARNING_INTERVAL_MS;
+        if self.now >= self.pacing.next_refusal_warning {
+            self.pacing.next_refusal_warning = self.now + WARNING_INTERVAL_MS;
             tracing::warn!(
                 "Refusing node {} at {}: with strong consistency, every node must be a Tsubame \
                  server that supports it. Stop that node, or send it CLUSTER RESET.",
@@ -251,7 +251,7 @@ impl Cluster {
         if !self.update_role_and_slots(sender, header) {
             return;
         }
-        if !self.handoffs.is_empty() && self.myself().replica_of == Some(sender) {
+        if !self.transfers.handoffs.is_empty() && self.myself().replica_of == Some(sender) {
             self.prune_handoffs(header.repl_offset, &header.slots);
         }
         self.process_gossip(sender, message.gossip, message.invalid_gossip);
@@ -445,7 +445,7 @@ impl Cluster {
         } else if claims {
             // An old message without these slots may have arrived after another node told us about
             // them.
-            self.unclaimed = self.unclaimed.difference(&header.slots);
+            self.slots.unclaimed = self.slots.unclaimed.difference(&header.slots);
         }
         if self.myself().is_primary()
             && self.node(sender).is_primary()
@@ -495,7 +495,7 @@ impl Cluster {
                 Some(primary) => {
                     let rest = self.node(sender).slots.clone();
                     self.move_slots(sender, primary);
-                    self.unclaimed.insert_all(&rest);
+                    self.slots.unclaimed.insert_all(&rest);
                 }
                 None => {
                     let slots = self.delete_all_slots_of(sender);
@@ -601,7 +601,7 @@ impl Cluster {
         };
         let node = self.node(key);
         // The target of a migration keeps its epoch if that is already the highest one.
-        let takes_granted = || self.granted.iter().any(|slot| slots.contains(slot));
+        let takes_granted = || self.transfers.granted.iter().any(|slot| slots.contains(slot));
         if node.config_epoch > epoch || node.config_epoch == epoch && !takes_granted() {
             return;
         }

@@ -42,7 +42,7 @@ pub(super) struct Recovery {
 impl Cluster {
     /// Returns `true` if this primary restarted and may have less data than one of its replicas.
     pub fn is_recovering(&self) -> bool {
-        self.recovery.is_some()
+        self.data.recovery.is_some()
     }
 
     /// Called once, after `nodes.conf` is loaded.
@@ -59,7 +59,7 @@ impl Cluster {
         let failed_before = failed.map(|(key, _)| key).collect();
         let recovery =
             Recovery { failed_before, shutdown_offset, recovery_offset, ..Recovery::default() };
-        self.deferred_recovery = Some(recovery);
+        self.data.deferred_recovery = Some(recovery);
         self.start_deferred_recovery();
     }
 
@@ -82,9 +82,9 @@ impl Cluster {
     /// replica that does not send its node ID with `REPLCONF` may be missing from `nodes.conf`.
     fn start_deferred_recovery(&mut self) {
         if self.health.ok {
-            self.deferred_recovery = None;
-        } else if self.deferred_recovery.is_some() && self.shard_peers().next().is_some() {
-            self.recovery = self.deferred_recovery.take();
+            self.data.deferred_recovery = None;
+        } else if self.data.deferred_recovery.is_some() && self.shard_peers().next().is_some() {
+            self.data.recovery = self.data.deferred_recovery.take();
         }
     }
 
@@ -92,14 +92,14 @@ impl Cluster {
     pub fn record_shutdown(&mut self, offset: u64) {
         // A recovering primary may be behind its replicas.
         if self.myself().is_voting() && !self.is_recovering() {
-            self.shutdown_offset = Some(offset);
+            self.data.shutdown_offset = Some(offset);
             self.request_save(true);
         }
     }
 
     /// Records the offset of the loaded data as soon as the server knows it.
     pub(super) fn record_loaded_offset(&mut self) {
-        if let Some(recovery) = self.recovery.as_mut().filter(|_| !self.repl.is_loading)
+        if let Some(recovery) = self.data.recovery.as_mut().filter(|_| !self.repl.is_loading)
             && recovery.loaded.is_none()
         {
             let offset = self.repl.branch_offset.unwrap_or(self.repl.offset);
@@ -111,12 +111,12 @@ impl Cluster {
 
     /// Returns the offset of the loaded data, while this node is recovering.
     pub(super) fn recovered_offset(&self) -> Option<u64> {
-        Some(self.recovery.as_ref()?.loaded?.1)
+        Some(self.data.recovery.as_ref()?.loaded?.1)
     }
 
     /// Returns the flags that announce the recovery in bus messages.
     pub(super) fn recovery_flags(&self) -> Option<MessageFlags> {
-        Some(match self.recovery.as_ref()?.loaded {
+        Some(match self.data.recovery.as_ref()?.loaded {
             None => MessageFlags::LOADING,
             Some(_) if self.restarted_empty() => {
                 MessageFlags::RECOVERING.union(MessageFlags::EMPTY)
@@ -128,7 +128,7 @@ impl Cluster {
     /// Records a PONG. The peer saw our offset before it replied, so its own offset is comparable.
     pub(super) fn record_recovery_pong(&mut self, peer: NodeKey, header: &Header) {
         let ping_sent = self.node(peer).ping_sent;
-        let Some(recovery) = &mut self.recovery else { return };
+        let Some(recovery) = &mut self.data.recovery else { return };
         if header.message_flags.intersects(MessageFlags::LOADING) {
             recovery.replied.remove(&peer);
         } else if recovery.loaded.is_some_and(|(at, _)| ping_sent > at) {
@@ -150,9 +150,9 @@ impl Cluster {
     /// Ends the recovery once no other node of the shard can have more data.
     pub(super) fn check_recovery(&mut self) {
         self.start_deferred_recovery();
-        let Some(recovery) = &self.recovery else { return };
+        let Some(recovery) = &self.data.recovery else { return };
         if !self.myself().is_voting() {
-            self.recovery = None;
+            self.data.recovery = None;
             self.request_save(true);
             return;
         }
@@ -178,12 +178,12 @@ impl Cluster {
         if is_behind {
             self.report_own_failure();
         } else if !is_waiting {
-            self.recovery = None;
+            self.data.recovery = None;
             self.request_save(true);
             self.request_state_update();
         } else if elapsed > self.settings.node_timeout
             && !self.is_managed()
-            && let Some(recovery) = &mut self.recovery
+            && let Some(recovery) = &mut self.data.recovery
             && !std::mem::replace(&mut recovery.has_logged_wait, true)
         {
             tracing::warn!(
@@ -196,7 +196,7 @@ impl Cluster {
     fn report_own_failure(&mut self) {
         // With consensus, the other nodes learn from its heartbeats that this one has restarted.
         let is_managed = self.is_managed();
-        let Some(recovery) = self.recovery.as_mut().filter(|_| !is_managed) else { return };
+        let Some(recovery) = self.data.recovery.as_mut().filter(|_| !is_managed) else { return };
         if recovery.report_at.is_some_and(|at| self.now < at) {
             return;
         }
@@ -211,7 +211,7 @@ impl Cluster {
     }
 
     fn restarted_empty(&self) -> bool {
-        self.recovered_offset() == Some(0) && !self.has_shard_data
+        self.recovered_offset() == Some(0) && !self.data.has_shard_data
     }
 
     /// Iterates over the replicas of this node, including former primaries that do not replicate it
@@ -235,10 +235,10 @@ impl Cluster {
         last_change: Option<u64>,
     ) -> bool {
         self.now = now;
-        if last_change.or(self.handover_offset).is_some_and(|own| offset < own) {
+        if last_change.or(self.data.handover_offset).is_some_and(|own| offset < own) {
             self.mark_primary_behind();
         }
-        self.primary_lost_data
+        self.primary.has_lost_data
     }
 
     /// Compares the offset in a message from our primary with our own.
@@ -247,34 +247,34 @@ impl Cluster {
         if self.myself().replica_of != Some(sender) || flags.intersects(MessageFlags::LOADING) {
             return;
         }
-        self.is_primary_serving = header.cluster_ok;
-        self.is_primary_recovering = flags.intersects(MessageFlags::RECOVERING);
-        if self.primary_lost_data && self.is_data_obsolete() {
-            (self.primary_lost_data, self.election) = (false, None);
+        self.primary.is_serving = header.cluster_ok;
+        self.primary.is_recovering = flags.intersects(MessageFlags::RECOVERING);
+        if self.primary.has_lost_data && self.is_data_obsolete() {
+            (self.primary.has_lost_data, self.failover.election) = (false, None);
         }
         if self.repl.is_streaming || self.repl.is_loading {
             return;
         }
         if flags.intersects(MessageFlags::RECOVERING) {
             if flags.intersects(MessageFlags::EMPTY)
-                && self.has_shard_data
+                && self.data.has_shard_data
                 && self.last_data_contact().is_none()
             {
                 // Data of unknown age, from our own files for example, is better than none.
-                self.former_primary_contact = Some(self.now);
+                self.data.former_primary_contact = Some(self.now);
             }
             // The same comparison as on the primary, so that the primary never waits for a failover
             // that this replica does not start.
             if offset < self.data_offset() {
                 self.mark_primary_behind();
             } else {
-                self.primary_lost_data = false;
+                self.primary.has_lost_data = false;
             }
             return;
         }
         // Redis and Valkey do not announce a restart. A lower offset shows it, unless the message
         // is an old one: the connection must be newer than the last data that we received.
-        let own = self.repl.data_age.map(|_| self.repl.last_change).or(self.handover_offset);
+        let own = self.repl.data_age.map(|_| self.repl.last_change).or(self.data.handover_offset);
         let (Some(own), Some(last_contact)) = (own, self.last_data_contact()) else { return };
         if offset < own && self.links.get(&link).is_some_and(|link| link.created > last_contact) {
             self.mark_primary_behind();
@@ -284,19 +284,19 @@ impl Cluster {
     /// Returns `true` if this replica's data is too old for a failover and the primary is serving
     /// clients again. Such data must not replace the primary's.
     fn is_data_obsolete(&self) -> bool {
-        self.is_primary_serving && !self.is_primary_recovering && self.is_data_too_old()
+        self.primary.is_serving && !self.primary.is_recovering && self.is_data_too_old()
     }
 
     fn mark_primary_behind(&mut self) {
-        if self.primary_lost_data
+        if self.primary.has_lost_data
             || self.is_managed()
             || self.myself().is_primary()
             || self.is_data_obsolete()
         {
             return;
         }
-        self.primary_lost_data = true;
-        self.election = None;
+        self.primary.has_lost_data = true;
+        self.failover.election = None;
         let remedy = match self.settings.replica_no_failover {
             true => "cluster-replica-no-failover is set: promote it with CLUSTER FAILOVER FORCE",
             false => "starting a failover",

@@ -9,12 +9,12 @@ use crate::{NodeId, SLOTS, SlotSet};
 impl Cluster {
     /// Assigns an unassigned slot to a node. Returns `false` if the slot already has an owner.
     pub(super) fn add_slot(&mut self, key: NodeKey, slot: u16) -> bool {
-        if self.owners[slot as usize].is_some() {
+        if self.slots.owners[slot as usize].is_some() {
             return false;
         }
-        self.owners[slot as usize] = Some(key);
-        self.unclaimed.remove(slot);
-        self.handoffs.remove(&slot);
+        self.slots.owners[slot as usize] = Some(key);
+        self.slots.unclaimed.remove(slot);
+        self.transfers.handoffs.remove(&slot);
         let with_replicas = |node: &super::Node| !node.replicas.is_empty();
         let migration_target =
             self.node(key).slots.is_empty() && self.nodes.values().any(with_replicas);
@@ -31,12 +31,12 @@ impl Cluster {
 
     /// Unassigns a slot. Returns `false` if it had no owner.
     pub(super) fn delete_slot(&mut self, slot: u16) -> bool {
-        let Some(owner) = self.owners[slot as usize].take() else {
+        let Some(owner) = self.slots.owners[slot as usize].take() else {
             return false;
         };
         self.node_mut(owner).slots.remove(slot);
-        self.unclaimed.remove(slot);
-        self.moved.insert(slot);
+        self.slots.unclaimed.remove(slot);
+        self.slots.moved.insert(slot);
         self.version += 1;
         true
     }
@@ -51,14 +51,14 @@ impl Cluster {
 
     /// Returns `true` if the slot has no owner or its owner no longer claims it.
     pub(super) fn is_unclaimed(&self, slot: u16) -> bool {
-        self.owners[slot as usize].is_none() || self.unclaimed.contains(slot)
+        self.slots.owners[slot as usize].is_none() || self.slots.unclaimed.contains(slot)
     }
 
     /// Takes the slots of `primary` after a failover, except those that it had given up, even if
     /// their new owner is not known yet.
     pub(super) fn inherit_slots(&mut self, primary: NodeKey) {
         for slot in self.node(primary).slots.clone().iter() {
-            if self.unclaimed.contains(slot) {
+            if self.slots.unclaimed.contains(slot) {
                 self.delete_slot(slot);
             }
         }
@@ -73,15 +73,17 @@ impl Cluster {
             self.delete_slot(slot);
             self.add_slot(to, slot);
         }
-        for other in self.importing.values_mut().chain(self.migrating.values_mut()) {
+        for other in
+            self.transfers.importing.values_mut().chain(self.transfers.migrating.values_mut())
+        {
             if *other == from {
                 *other = to;
             }
         }
         // A migration to or from this node itself has nothing left to do.
         let me = self.myself;
-        self.importing.retain(|_, other| *other != me);
-        self.migrating.retain(|_, other| *other != me);
+        self.transfers.importing.retain(|_, other| *other != me);
+        self.transfers.migrating.retain(|_, other| *other != me);
         slots.len().into()
     }
 
@@ -184,8 +186,8 @@ impl Cluster {
         let (mut lost, mut taken_from_primary) = (SlotSet::new(), 0u16);
         let mut moved: Vec<(u16, u16, NodeKey)> = Vec::new();
         let mut needs_higher_epoch = false;
-        let importing = &self.importing;
-        self.import_unclaimed_since.retain(|slot, _| {
+        let importing = &self.transfers.importing;
+        self.transfers.import_unclaimed_since.retain(|slot, _| {
             importing.get(slot).is_some_and(|source| *source != sender || !claimed.contains(*slot))
         });
         // The former primary of the sender's shard, and the number of slots that it loses to the
@@ -193,13 +195,13 @@ impl Cluster {
         let mut taken_over: Option<(NodeKey, u16)> = None;
 
         for slot in 0..SLOTS {
-            let owner = self.owners[slot as usize];
+            let owner = self.slots.owners[slot as usize];
             if !claimed.contains(slot) {
                 self.handle_unclaimed_slot(sender, epoch, slot);
                 continue;
             }
             if owner == Some(sender) {
-                self.unclaimed.remove(slot);
+                self.slots.unclaimed.remove(slot);
                 continue;
             }
             let newer = owner.is_none_or(|owner| self.node(owner).config_epoch < epoch);
@@ -226,7 +228,7 @@ impl Cluster {
                 taken_from_primary += 1;
                 if !same_shard {
                     lost.insert(slot);
-                    self.granted.remove(slot);
+                    self.transfers.granted.remove(slot);
                 }
             }
             self.update_open_slot(sender, slot, same_shard);
@@ -266,7 +268,7 @@ impl Cluster {
     /// Returns `true` if `source` has recently handed `slot` to this node. Its claim is then stale
     /// even with a higher epoch, which it may have taken for an unrelated reason.
     fn is_handed_off_by(&self, slot: u16, source: NodeKey) -> bool {
-        let handoff = self.handoffs.get(&slot);
+        let handoff = self.transfers.handoffs.get(&slot);
         handoff.is_some_and(|handoff| handoff.source == source && self.now <= handoff.deadline)
     }
 
@@ -274,10 +276,12 @@ impl Cluster {
     fn update_open_slot(&mut self, sender: NodeKey, slot: u16, same_shard: bool) {
         // A claim from another shard comes from an operator's action and ends the migration. A
         // claim from our shard is a failover, after which the migration continues.
-        if !same_shard && self.migrating.remove(&slot).is_some() {
+        if !same_shard && self.transfers.migrating.remove(&slot).is_some() {
             tracing::info!("Slot {slot} is no longer being migrated");
         }
-        if let Some(&source) = self.importing.get(&slot).filter(|source| **source != sender) {
+        if let Some(&source) =
+            self.transfers.importing.get(&slot).filter(|source| **source != sender)
+        {
             if self.same_shard(sender, source) {
                 let node = self.node(sender);
                 tracing::info!(
@@ -285,24 +289,30 @@ impl Cluster {
                      in shard {}.",
                     node.shard
                 );
-                self.importing.insert(slot, sender);
+                self.transfers.importing.insert(slot, sender);
             } else {
                 tracing::info!("Slot {slot} is no longer being imported");
-                self.importing.remove(&slot);
+                self.transfers.importing.remove(&slot);
             }
         }
     }
 
     /// Handles a slot that `sender` does not claim.
     fn handle_unclaimed_slot(&mut self, sender: NodeKey, epoch: u64, slot: u16) {
-        if self.owners[slot as usize] == Some(self.myself) && self.is_handed_off_by(slot, sender) {
-            self.handoffs.remove(&slot); // The source has learned of the handoff.
+        if self.slots.owners[slot as usize] == Some(self.myself)
+            && self.is_handed_off_by(slot, sender)
+        {
+            self.transfers.handoffs.remove(&slot); // The source has learned of the handoff.
         }
-        if self.owners[slot as usize] == Some(sender) && epoch >= self.node(sender).config_epoch {
+        if self.slots.owners[slot as usize] == Some(sender)
+            && epoch >= self.node(sender).config_epoch
+        {
             // Keep the slot assigned, so that clients get one more redirect instead of an error.
-            self.unclaimed.insert(slot);
+            self.slots.unclaimed.insert(slot);
         }
-        if let Some(&target) = self.migrating.get(&slot).filter(|target| **target != sender) {
+        if let Some(&target) =
+            self.transfers.migrating.get(&slot).filter(|target| **target != sender)
+        {
             let node = self.node(target);
             let outdated = node.config_epoch < epoch || node.is_replica();
             if outdated && self.same_shard(target, sender) {
@@ -312,7 +322,7 @@ impl Cluster {
                      shard {}.",
                     node.shard
                 );
-                self.migrating.insert(slot, sender);
+                self.transfers.migrating.insert(slot, sender);
                 self.request_save(true);
             }
         }
@@ -320,16 +330,16 @@ impl Cluster {
         // the import, so finish it here. Wait for a node timeout first: the import may have been
         // abandoned long ago, and another node that took the slot announces it within that time.
         if self.myself().is_primary()
-            && self.importing.get(&slot) == Some(&sender)
+            && self.transfers.importing.get(&slot) == Some(&sender)
             && !self.may_be_replaced()
         {
-            let since = *self.import_unclaimed_since.entry(slot).or_insert(self.now);
+            let since = *self.transfers.import_unclaimed_since.entry(slot).or_insert(self.now);
             if self.now.saturating_sub(since) < self.settings.node_timeout {
                 return;
             }
             tracing::info!("Slot {slot} is no longer being imported from {}", self.node(sender));
-            self.importing.remove(&slot);
-            if self.owners[slot as usize] != Some(self.myself) {
+            self.transfers.importing.remove(&slot);
+            if self.slots.owners[slot as usize] != Some(self.myself) {
                 self.delete_slot(slot);
                 self.add_slot(self.myself, slot);
                 self.bump_epoch();
