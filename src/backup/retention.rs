@@ -33,7 +33,7 @@ pub(super) async fn run(timeline: &Timeline) -> Infallible {
     let (mut oldest, mut last_pass) = (Oldest::default(), Instant::now());
     loop {
         sleep(INTERVAL_MIN).await;
-        let retention = Duration::from_secs(timeline.server.config.backup_retention.get() as u64);
+        let retention = timeline.server.config.backup_retention.get();
         if retention.is_zero() || last_pass.elapsed() < INTERVAL_MAX.min(retention / 10) {
             continue;
         }

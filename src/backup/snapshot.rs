@@ -78,7 +78,7 @@ async fn wait_until_due(timeline: &Timeline, last: &Snapshot) {
     let (uploaded_at, mut checked_at) = (Instant::now(), Instant::now());
     loop {
         sleep(TICK).await;
-        let interval = Duration::from_secs(server.config.backup_snapshot_interval.get() as u64);
+        let interval = server.config.backup_snapshot_interval.get();
         if uploaded_at.elapsed() >= interval && server.engine.oplog.end() != last.offset {
             return;
         }

@@ -182,14 +182,14 @@ impl Timeline {
         }
         self.marks.close();
         self.upload_now.notify_one();
-        sleep(Duration::from_secs(self.server.config.shutdown_timeout.get().max(1) as u64)).await;
+        sleep(self.server.config.shutdown_timeout.get().max(Duration::from_secs(1))).await;
         TimelineError::Unfinished
     }
 
     /// The replication cron spills the oldest part of the log to disk. That part is limited by the
     /// size of the data set, beyond which a new snapshot is cheaper.
     fn exceeds_buffer_limit(&self, lag_bytes: u64) -> bool {
-        let limit = self.server.config.backup_buffer_limit.get() as u64;
+        let limit = self.server.config.backup_buffer_limit.get();
         let in_memory = lag_bytes.min(self.server.engine.oplog.sizes().0);
         in_memory + self.marks.heap_bytes() > limit
             || lag_bytes > limit && lag_bytes > snapshot_size_estimate(&self.server)

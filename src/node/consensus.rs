@@ -30,7 +30,7 @@ pub(super) fn start(
         path: std::path::absolute(config.cluster_config_file.path())?,
         starts_strong: config.cluster_consistency.get() == ClusterConsistency::Strong
             || config.is_group(),
-        copies_min: config.cluster_copies_min.get() as usize,
+        copies_min: config.cluster_copies_min.get(),
         group: super::group::options(config),
         starts_async_group: config.is_group()
             && config.group_consistency.get() == ClusterConsistency::Async,

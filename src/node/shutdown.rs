@@ -144,7 +144,7 @@ pub fn shut_down(
             return ShutdownStatus::Refused;
         }
     }
-    let timeout_ms = server.config.shutdown_timeout.get() as u64 * 1000;
+    let timeout_ms = server.config.shutdown_timeout.get_ms();
     let has_replicas = !server.replication.replicas().is_empty();
     if flags.has(ShutdownFlags::NOW) || timeout_ms == 0 || !has_replicas {
         drop(pending);

@@ -9,7 +9,7 @@ use crate::server::Server;
 /// `spill-disk-reserve`. They stop growing while another `spill-disk-reserve` is still free, so
 /// that a file is not discarded as soon as it has been written.
 pub fn spill_area(server: &Server) -> SpillArea {
-    let reserve = server.config.spill_disk_reserve.get() as u64;
+    let reserve = server.config.spill_disk_reserve.get();
     let keep_reserve_bytes = snapshot_size_estimate(server).saturating_add(reserve);
     SpillArea {
         dir: server.config.dir.get(),
@@ -24,7 +24,7 @@ pub fn sync_file_area(server: &Server) -> SpillArea {
     let dir = server.config.dir.get();
     let mut area = SpillArea { dir, write_reserve_bytes: 0, keep_reserve_bytes: 0 };
     if Persistence::of(server).aof.is_on() {
-        let reserve = server.config.spill_disk_reserve.get() as u64;
+        let reserve = server.config.spill_disk_reserve.get();
         area.keep_reserve_bytes = reserve.min(area.capacity_bytes() / 8);
         area.write_reserve_bytes = 2 * area.keep_reserve_bytes;
     }

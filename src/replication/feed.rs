@@ -390,7 +390,7 @@ impl ReplicaFeed {
         let SyncRequest::Psync { id, offset, .. } = request else { return None };
         let server = &self.server;
         // Writes since the last trim may have moved the start of the backlog.
-        let backlog_bytes = server.config.repl_backlog_size.get() as u64;
+        let backlog_bytes = server.config.repl_backlog_size.get();
         server
             .memory
             .accounting

@@ -83,7 +83,7 @@ pub(super) fn record_received(server: &Server, generation: u64, bytes: usize) {
 
 /// Returns `repl-timeout`: how long the primary may be silent.
 pub(super) fn repl_timeout(server: &Server) -> Duration {
-    Duration::from_secs(server.config.repl_timeout.get() as u64)
+    server.config.repl_timeout.get()
 }
 
 /// Replicates a primary, reconnecting as needed, until the primary changes.

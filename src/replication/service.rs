@@ -226,10 +226,10 @@ impl ReplicationService {
     /// Disconnects replicas that were killed, timed out or exceeded their output buffer limit.
     fn disconnect_failed_replicas(&mut self, now_ms: u64) {
         let server = &self.server;
-        let timeout_ms = server.config.repl_timeout.get() as u64 * 1000;
+        let timeout_ms = server.config.repl_timeout.get_ms();
         let limit = server.config.client_output_buffer_limit.get(ClientClass::Replica);
         // A lag within the backlog needs no additional memory.
-        let limit_min = server.config.repl_backlog_size.get() as u64;
+        let limit_min = server.config.repl_backlog_size.get();
         let (end, (in_memory, _)) = (server.engine.oplog.end(), server.engine.oplog.sizes());
         let data_bytes = snapshot_size_estimate(server);
         self.feeds.retain_mut(|ReplicaTask { replica, task, behind_since_ms }| {
@@ -299,7 +299,7 @@ impl ReplicationService {
 
     /// Sends a PING to the replicas every `repl-ping-replica-period`.
     fn ping(&mut self, now_ms: u64) {
-        let period_ms = self.server.config.repl_ping_replica_period.get() as u64 * 1000;
+        let period_ms = self.server.config.repl_ping_replica_period.get_ms();
         let is_silent = self.server.replication.suppresses_pings.load(Ordering::Relaxed)
             || self.server.pause.purpose().is_some();
         if !is_silent && now_ms.saturating_sub(self.last_ping_ms) >= period_ms {
@@ -312,7 +312,7 @@ impl ReplicationService {
     /// `repl-backlog-ttl`.
     fn expire_backlog(&mut self, now_ms: u64) {
         let (server, replication) = (&self.server, &self.server.replication);
-        let timeout_ms = server.config.repl_timeout.get() as u64 * 1000;
+        let timeout_ms = server.config.repl_timeout.get_ms();
         let (end, (in_memory, _)) = (server.engine.oplog.end(), server.engine.oplog.sizes());
         // Beyond these sizes a full sync is cheaper, or a connected replica would be disconnected.
         let bytes_max = snapshot_size_estimate(server).max(SPILL_THRESHOLD_BYTES);
@@ -326,7 +326,7 @@ impl ReplicationService {
         if !self.feeds.is_empty() || replication.is_replica() || server.strong().is_some() {
             self.no_replicas_since_ms = now_ms;
         }
-        let ttl_ms = server.config.repl_backlog_ttl.get() as u64 * 1000;
+        let ttl_ms = server.config.repl_backlog_ttl.get_ms();
         let is_backlog_expired =
             ttl_ms > 0 && now_ms.saturating_sub(self.no_replicas_since_ms) > ttl_ms;
         if is_backlog_expired && replication.keeps_backlog() {
@@ -362,7 +362,7 @@ impl ReplicationService {
                 Err(error) => tracing::error!("{error}"),
             }
         }
-        let memory_max = self.server.config.repl_backlog_size.get() as u64 + SPILL_THRESHOLD_BYTES;
+        let memory_max = self.server.config.repl_backlog_size.get() + SPILL_THRESHOLD_BYTES;
         let may_spill = self.spill_task.is_none() && monotonic_ms() >= self.spill_retry_at_ms;
         if may_spill && self.server.engine.oplog.sizes().0 > memory_max {
             let server = self.server.clone();

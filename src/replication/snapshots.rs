@@ -86,7 +86,7 @@ impl SnapshotScheduler {
     ) -> SnapshotReceiver {
         let (reply, receiver) = oneshot::channel();
         let waiter = Waiter { replica, log_notify, reply };
-        let replicas_max = self.server.config.repl_diskless_sync_max_replicas.get() as usize;
+        let replicas_max = self.server.config.repl_diskless_sync_max_replicas.get();
         let mut pending = self.pending.lock();
         if let Some(pending) = pending.iter_mut().find(|pending| pending.kind == kind) {
             pending.waiters.retain(|waiter| !waiter.reply.is_closed());
@@ -120,8 +120,8 @@ impl SnapshotScheduler {
     async fn wait_for_more_replicas(&self, is_due: &Notify) {
         let (started, mut has_logged) = (Instant::now(), false);
         loop {
-            let delay = self.server.config.repl_diskless_sync_delay.get().max(0) as u64;
-            let left = Duration::from_secs(delay).saturating_sub(started.elapsed());
+            let delay = self.server.config.repl_diskless_sync_delay.get();
+            let left = delay.saturating_sub(started.elapsed());
             // With strong consistency, the shard lacks a copy until the synchronization is complete.
             if left.is_zero() || self.server.strong().is_some() {
                 return;

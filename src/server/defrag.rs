@@ -72,16 +72,16 @@ impl Fragmentation {
 
     /// Returns `true` if both thresholds, divided by `divisor`, are reached.
     fn exceeds(self, config: &Config, divisor: u64) -> bool {
-        self.bytes * divisor >= config.active_defrag_ignore_bytes.get() as u64
-            && self.percent * divisor >= config.active_defrag_threshold_lower.get() as u64
+        self.bytes * divisor >= config.active_defrag_ignore_bytes.get()
+            && self.percent * divisor >= config.active_defrag_threshold_lower.get()
     }
 
     /// Interpolates the CPU percentage between the lower and the upper threshold.
     fn cpu_percent(self, config: &Config) -> u64 {
-        let lower = config.active_defrag_threshold_lower.get() as u64;
-        let upper = config.active_defrag_threshold_upper.get() as u64;
-        let max = config.active_defrag_cycle_max.get() as u64;
-        let min = max.min(config.active_defrag_cycle_min.get() as u64);
+        let lower = config.active_defrag_threshold_lower.get();
+        let upper = config.active_defrag_threshold_upper.get();
+        let max = config.active_defrag_cycle_max.get();
+        let min = max.min(config.active_defrag_cycle_min.get());
         match self.percent {
             percent if percent >= upper => max,
             percent if percent <= lower => min,
@@ -125,7 +125,7 @@ impl Controller {
         self.purge_if_needed(
             server.tiering.as_ref().map_or(maxmemory, |_| memory_budget(maxmemory)),
         );
-        let max = config.active_defrag_cycle_max.get() as u64;
+        let max = config.active_defrag_cycle_max.get();
         let effort = |it: Fragmentation| if is_forced { max } else { it.cpu_percent(config) };
         // A part is locked while its worker runs a slice.
         let is_complete = |part: &Arc<Mutex<WorkerPass>>| {

@@ -79,7 +79,7 @@ pub fn bind_all(config: &Config) -> Result<Vec<Listener>, ListenError> {
     if !path.is_empty() {
         let group = config.unixsocketgroup.string();
         let group = if group.is_empty() { None } else { Some(group_id(&group)?) };
-        let mode = config.unixsocketperm.get() as u32;
+        let mode = config.unixsocketperm.get();
         let listener = bind_unix(&path, group, mode)
             .map_err(|error| ListenError::Unix { reason: error_text(&error) })?;
         listeners.push(listener);
@@ -93,7 +93,7 @@ pub fn bind_all(config: &Config) -> Result<Vec<Listener>, ListenError> {
 
 /// Binds `port` and `tls-port` on each address in `bind`.
 fn bind_addresses(config: &Config) -> Result<Vec<Listener>, ListenError> {
-    let (hosts, backlog) = (config.bind.get(), config.tcp_backlog.get() as i32);
+    let (hosts, backlog) = (config.bind.get(), config.tcp_backlog.get());
     let tcp = bind_port(&hosts, config.port.get() as u16, "tcp", backlog)?;
     let tls = bind_port(&hosts, config.tls_port.get() as u16, "tls", backlog)?;
     Ok(tcp.into_iter().map(Listener::Tcp).chain(tls.into_iter().map(Listener::Tls)).collect())
@@ -101,8 +101,8 @@ fn bind_addresses(config: &Config) -> Result<Vec<Listener>, ListenError> {
 
 /// Binds `admin-port` on each address in `admin-bind`.
 pub fn bind_admin(config: &Config) -> Result<Vec<std::net::TcpListener>, ListenError> {
-    let (hosts, backlog) = (config.admin_bind.get(), config.tcp_backlog.get() as i32);
-    let listeners = bind_port(&hosts, config.admin_port.get() as u16, "admin", backlog)?;
+    let (hosts, backlog) = (config.admin_bind.get(), config.tcp_backlog.get());
+    let listeners = bind_port(&hosts, config.admin_port.get(), "admin", backlog)?;
     Ok(listeners.into_iter().map(Into::into).collect())
 }
 

@@ -323,7 +323,7 @@ impl Server {
 
     fn backlog_bytes_max(&self) -> u64 {
         let keeps = self.replication.keeps_backlog();
-        if keeps { self.config.repl_backlog_size.get() as u64 } else { 0 }
+        if keeps { self.config.repl_backlog_size.get() } else { 0 }
     }
 
     /// Returns the number of values that could not be read from tiered storage. If it grows during

@@ -3,6 +3,7 @@
 use std::marker::PhantomData;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 
@@ -68,22 +69,67 @@ fn yes_no_word(value: bool) -> &'static str {
     if value { "yes" } else { "no" }
 }
 
-/// A signed integer, or a size that fits in 63 bits.
+/// An integer, or a size that fits in 63 bits. `T` is the type in which the server uses it: an
+/// integer type, [`Seconds`] or [`Millis`].
 #[derive(Debug)]
-pub struct Int(AtomicI64);
+pub struct Int<T = i64>(AtomicI64, PhantomData<T>);
 
-impl Int {
+/// The meaning of an [`Int`]. A directive whose bounds exceed `MIN` or `MAX` does not compile.
+pub trait Quantity: Send + Sync + 'static {
+    type Value;
+    const MIN: i64;
+    const MAX: i64;
+
+    fn from_number(number: i64) -> Self::Value;
+}
+
+macro_rules! integer_quantities {
+    ($($ty:ty),+) => {$(
+        impl Quantity for $ty {
+            type Value = Self;
+            const MIN: i64 = Self::MIN as i64;
+            const MAX: i64 = if Self::BITS < 64 { Self::MAX as i64 } else { i64::MAX };
+
+            #[inline]
+            fn from_number(number: i64) -> Self {
+                number as Self
+            }
+        }
+    )+};
+}
+
+integer_quantities!(i32, i64, u8, u16, u32, u64, usize);
+
+/// A duration that is written in units of `MS` milliseconds.
+#[derive(Debug)]
+pub struct Time<const MS: u64>;
+
+pub type Seconds = Time<1000>;
+pub type Millis = Time<1>;
+
+impl<const MS: u64> Quantity for Time<MS> {
+    type Value = Duration;
+    const MIN: i64 = 0;
+    const MAX: i64 = i64::MAX;
+
+    fn from_number(number: i64) -> Duration {
+        Duration::from_millis((number as u64).saturating_mul(MS))
+    }
+}
+
+impl<const MS: u64> Int<Time<MS>> {
+    /// Returns the duration in milliseconds, or `u64::MAX` if it is longer.
+    pub fn get_ms(&self) -> u64 {
+        self.get().as_millis() as u64
+    }
+}
+
+impl<T: Quantity> Int<T> {
     /// Returns the current value. A percentage (only in `maxmemory-clients`) is stored as a
     /// negative number.
     #[inline]
-    pub fn get(&self) -> i64 {
-        self.0.load(Relaxed)
-    }
-
-    /// Returns the value as a `usize`, or 0 if it is negative.
-    #[inline]
-    pub fn get_usize(&self) -> usize {
-        usize::try_from(self.get()).unwrap_or(0)
+    pub fn get(&self) -> T::Value {
+        T::from_number(self.0.load(Relaxed))
     }
 
     /// Sets the value from within the server, without validation or hooks.
@@ -152,11 +198,11 @@ impl IntSpec {
     }
 }
 
-impl Cell for Int {
+impl<T: Quantity> Cell for Int<T> {
     type Spec = IntSpec;
 
     fn new(spec: &IntSpec) -> Self {
-        Self(AtomicI64::new(spec.default))
+        Self(AtomicI64::new(spec.default), PhantomData)
     }
 
     fn set(&self, spec: &IntSpec, words: &[&[u8]], _: Source) -> Result<bool, String> {
@@ -169,7 +215,7 @@ impl Cell for Int {
     }
 
     fn show(&self, spec: &IntSpec) -> Vec<u8> {
-        let value = self.get();
+        let value = self.0.load(Relaxed);
         match spec.unit {
             Unit::MemoryOrPercent if value < 0 => format!("{}%", -value),
             Unit::Memory | Unit::MemoryOrPercent => (value as u64).to_string(),
@@ -180,7 +226,7 @@ impl Cell for Int {
     }
 
     fn rewrite(&self, spec: &IntSpec) -> Rewrite {
-        let value = self.get();
+        let value = self.0.load(Relaxed);
         let text = match spec.unit {
             Unit::MemoryOrPercent if value < 0 => format!("{}%", -value),
             Unit::MemoryOrNone if value < 0 => value.to_string(),
@@ -459,5 +505,20 @@ impl<B: FlagSet> Cell for Flags<B> {
 
     fn syntax(_: &FlagsSpec) -> Syntax {
         Syntax::some_of(B::WORDS.iter().map(|(word, _)| *word).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Config;
+
+    #[test]
+    fn durations_are_converted_without_overflow() {
+        let config = Config::default();
+        assert_eq!(config.repl_timeout.get(), Duration::from_secs(60));
+        assert_eq!(config.cluster_manual_failover_timeout.get(), Duration::from_secs(5));
+        config.repl_backlog_ttl.store(i64::MAX);
+        assert_eq!(config.repl_backlog_ttl.get_ms(), u64::MAX);
     }
 }

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use super::cell::{
-    Bool, BoolSpec, Enum, Flags, FlagsSpec, Int, IntSpec, Size, Text, TextSpec, Unit,
+    Bool, BoolSpec, Enum, Flags, FlagsSpec, Int, IntSpec, Quantity, Size, Text, TextSpec, Unit,
 };
 use super::check::{Check, TextCheck};
 use super::enums::{Choice, FlagSet};
@@ -174,7 +174,7 @@ impl<C: Cell> Declaration<C> {
     }
 }
 
-impl Declaration<Int> {
+impl<T: Quantity> Declaration<Int<T>> {
     pub(super) const fn multiple_of(mut self, step: i64) -> Self {
         self.spec.step = step;
         self
@@ -192,53 +192,59 @@ pub(super) const fn yes_no(name: &'static str, default: bool) -> Declaration<Boo
     Declaration::new(name, BoolSpec { default })
 }
 
-pub(super) const fn int(name: &'static str, default: i64, min: i64, max: i64) -> Declaration<Int> {
+pub(super) const fn int<T: Quantity>(
+    name: &'static str,
+    default: i64,
+    min: i64,
+    max: i64,
+) -> Declaration<Int<T>> {
     number(name, default, min, max, Unit::Plain)
 }
 
-pub(super) const fn memory(
+pub(super) const fn memory<T: Quantity>(
     name: &'static str,
     default: i64,
     min: i64,
     max: i64,
-) -> Declaration<Int> {
+) -> Declaration<Int<T>> {
     number(name, default, min, max, Unit::Memory)
 }
 
-pub(super) const fn memory_or_percent(
+pub(super) const fn memory_or_percent<T: Quantity>(
     name: &'static str,
     default: i64,
     min: i64,
     max: i64,
-) -> Declaration<Int> {
+) -> Declaration<Int<T>> {
     number(name, default, min, max, Unit::MemoryOrPercent)
 }
 
-pub(super) const fn memory_or_none(
+pub(super) const fn memory_or_none<T: Quantity>(
     name: &'static str,
     default: i64,
     min: i64,
     max: i64,
-) -> Declaration<Int> {
+) -> Declaration<Int<T>> {
     number(name, default, min, max, Unit::MemoryOrNone)
 }
 
-pub(super) const fn octal(
+pub(super) const fn octal<T: Quantity>(
     name: &'static str,
     default: i64,
     min: i64,
     max: i64,
-) -> Declaration<Int> {
+) -> Declaration<Int<T>> {
     number(name, default, min, max, Unit::Octal)
 }
 
-const fn number(
+const fn number<T: Quantity>(
     name: &'static str,
     default: i64,
     min: i64,
     max: i64,
     unit: Unit,
-) -> Declaration<Int> {
+) -> Declaration<Int<T>> {
+    assert!(T::MIN <= min && max <= T::MAX, "the bounds exceed the type of the directive");
     Declaration::new(name, IntSpec { default, min, max, unit, step: 1 })
 }
 

@@ -24,7 +24,7 @@ mod table;
 mod words;
 
 pub use args::{ConfigSource, Invocation};
-pub use cell::{Bool, Enum, Flags, Int, Size, Text};
+pub use cell::{Bool, Enum, Flags, Int, Millis, Quantity, Seconds, Size, Text, Time};
 pub use check::{BackupUrl, JoinAddress};
 pub use enums::*;
 pub use load::{Declarations, LoadError, ModuleDeclaration};

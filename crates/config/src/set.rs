@@ -172,7 +172,9 @@ impl Config {
     /// Clamps the directives that accept out-of-range values.
     pub(super) fn normalize(&self) {
         self.hz.store(self.hz.get().clamp(1, 500));
-        self.repl_backlog_size.store(self.repl_backlog_size.get().max(16 << 10));
+        if self.repl_backlog_size.get() < 16 << 10 {
+            self.repl_backlog_size.store(16 << 10);
+        }
     }
 
     /// Returns `port`, or `tls-port` if the plain port is disabled.
@@ -186,7 +188,7 @@ impl Config {
     /// Returns the number of workers: `threads`, or the CPUs available to the process according to
     /// its affinity and cgroup quota.
     pub fn thread_count(&self) -> usize {
-        match self.threads.get_usize() {
+        match self.threads.get() {
             0 => std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
             count => count,
         }

@@ -6,7 +6,7 @@
 //! implemented is marked `without_effect`, and setting it logs a warning. The doc comment of a
 //! directive is its text in the man page, and its first sentence appears in shell completions.
 
-use super::cell::{Bool, Enum, Flags, Int, Size, Text};
+use super::cell::{Bool, Enum, Flags, Int, Millis, Seconds, Size, Text};
 use super::check;
 use super::directive::{
     Bound, Cell, Declaration, Directive, addresses, choice, flags, int, memory, memory_or_none,
@@ -74,19 +74,20 @@ directives! {
     /// Maximum number of entries in `ACL LOG`.
     acllog_max_len: Int = int("acllog-max-len", 128, 0, i64::MAX),
     /// Maximum CPU percentage for active defragmentation.
-    active_defrag_cycle_max: Int = int("active-defrag-cycle-max", 25, 1, 99),
+    active_defrag_cycle_max: Int<u64> = int("active-defrag-cycle-max", 25, 1, 99),
     /// Minimum CPU percentage for active defragmentation.
-    active_defrag_cycle_min: Int = int("active-defrag-cycle-min", 1, 1, 99),
+    active_defrag_cycle_min: Int<u64> = int("active-defrag-cycle-min", 1, 1, 99),
     /// Maximum duration of a defragmentation time slice, in microseconds. Capped at 100.
     active_defrag_cycle_us: Int = int("active-defrag-cycle-us", 500, 0, 100000),
     /// Minimum amount of fragmented memory that starts defragmentation.
-    active_defrag_ignore_bytes: Int = memory("active-defrag-ignore-bytes", 8 * MB, 1, i64::MAX),
+    active_defrag_ignore_bytes: Int<u64> =
+        memory("active-defrag-ignore-bytes", 8 * MB, 1, i64::MAX),
     /// Maximum number of allocations that a defragmentation step examines. Capped at 64.
     active_defrag_max_scan_fields: Int = int("active-defrag-max-scan-fields", 1000, 1, i64::MAX),
     /// Fragmentation percentage at which defragmentation starts.
-    active_defrag_threshold_lower: Int = int("active-defrag-threshold-lower", 5, 0, 1000),
+    active_defrag_threshold_lower: Int<u64> = int("active-defrag-threshold-lower", 5, 0, 1000),
     /// Fragmentation percentage at which defragmentation uses its maximum CPU.
-    active_defrag_threshold_upper: Int = int("active-defrag-threshold-upper", 20, 0, 1000),
+    active_defrag_threshold_upper: Int<u64> = int("active-defrag-threshold-upper", 20, 0, 1000),
     /// Effort spent on deleting expired keys in the background. Higher values use more CPU.
     active_expire_effort: Int = int("active-expire-effort", 1, 1, 10),
     /// Enables active memory defragmentation.
@@ -97,7 +98,7 @@ directives! {
     /// Listen addresses for `admin-port`.
     admin_bind: Bind = addresses("admin-bind", ["127.0.0.1", "-::1"]).immutable(),
     /// HTTP port for health probes, metrics and the dashboard. 0 disables it.
-    admin_port: Int = int("admin-port", 0, 0, 65535).immutable(),
+    admin_port: Int<u16> = int("admin-port", 0, 0, 65535).immutable(),
     /// Serves the admin port over HTTPS, using the server certificate.
     admin_tls: Bool = yes_no("admin-tls", false).immutable(),
     /// Prints the startup logo even if the log is not a terminal.
@@ -140,22 +141,22 @@ directives! {
     /// A dense array slice with fewer elements than this becomes sparse.
     array_sparse_kmin: Int = int("array-sparse-kmin", 5, 0, 256).hidden().without_effect(),
     /// Minimum size of the append-only file for an automatic rewrite.
-    auto_aof_rewrite_min_size: Int = memory("auto-aof-rewrite-min-size", 64 * MB, 0, i64::MAX),
+    auto_aof_rewrite_min_size: Int<u64> = memory("auto-aof-rewrite-min-size", 64 * MB, 0, i64::MAX),
     /// Growth of the append-only file, in percent, that triggers a rewrite. 0 disables automatic
     /// rewrites.
-    auto_aof_rewrite_percentage: Int = int("auto-aof-rewrite-percentage", 100, 0, INT_MAX),
+    auto_aof_rewrite_percentage: Int<u64> = int("auto-aof-rewrite-percentage", 100, 0, INT_MAX),
     /// Availability zone reported to clients, so that they can prefer nearby servers.
     availability_zone: Text = text_or("availability-zone", ""),
     // Specific to Tsubame.
     /// Memory for the log that has not been uploaded to `backup-url`. Beyond it, the backup has a
     /// gap until the next snapshot.
-    backup_buffer_limit: Int = memory("backup-buffer-limit", 256 * MB, MB, i64::MAX),
+    backup_buffer_limit: Int<u64> = memory("backup-buffer-limit", 256 * MB, MB, i64::MAX),
     // Specific to Tsubame.
     /// Seconds for which the continuous backup can be restored. 0 keeps it forever.
-    backup_retention: Int = int("backup-retention", 7 * 86400, 0, INT_MAX),
+    backup_retention: Int<Seconds> = int("backup-retention", 7 * 86400, 0, INT_MAX),
     // Specific to Tsubame.
     /// Seconds between the snapshots of the continuous backup.
-    backup_snapshot_interval: Int = int("backup-snapshot-interval", 6 * 3600, 1, INT_MAX),
+    backup_snapshot_interval: Int<Seconds> = int("backup-snapshot-interval", 6 * 3600, 1, INT_MAX),
     // Specific to Tsubame.
     /// Where a primary continuously uploads snapshots and its log: `s3://BUCKET/PREFIX` or
     /// `file:///DIRECTORY`.
@@ -165,10 +166,10 @@ directives! {
     bf_error_rate: ErrorRate = special("bf-error-rate"),
     // From Redis 8.
     /// Default growth factor of a Bloom filter. 0 creates filters that do not grow.
-    bf_expansion_factor: Int = int("bf-expansion-factor", 2, 0, 32768),
+    bf_expansion_factor: Int<u32> = int("bf-expansion-factor", 2, 0, 32768),
     // From Redis 8.
     /// Capacity of a Bloom filter that is created implicitly.
-    bf_initial_size: Int = int("bf-initial-size", 100, 1, 1 << 30),
+    bf_initial_size: Int<u64> = int("bf-initial-size", 100, 1, 1 << 30),
     /// CPU affinity for background saves.
     bgsave_cpulist: Text = text("bgsave-cpulist").alias("bgsave_cpulist").immutable().without_effect(),
     /// Addresses to listen on. An address prefixed with `-` is skipped if it is unavailable.
@@ -182,19 +183,19 @@ directives! {
         int("busy-reply-threshold", 5000, 0, i64::MAX).alias("lua-time-limit"),
     // From Redis 8.
     /// Default number of items per bucket of a cuckoo filter.
-    cf_bucket_size: Int = int("cf-bucket-size", 2, 1, 255),
+    cf_bucket_size: Int<u8> = int("cf-bucket-size", 2, 1, 255),
     // From Redis 8.
     /// Default growth factor of a cuckoo filter. 0 creates filters that do not grow.
-    cf_expansion_factor: Int = int("cf-expansion-factor", 1, 0, 32768),
+    cf_expansion_factor: Int<u16> = int("cf-expansion-factor", 1, 0, 32768),
     // From Redis 8.
     /// Capacity of a cuckoo filter that is created implicitly.
     cf_initial_size: Int = int("cf-initial-size", 1024, 2, 1 << 30),
     // From Redis 8.
     /// Number of sub-filters at which a cuckoo filter refuses new items.
-    cf_max_expansions: Int = int("cf-max-expansions", 32, 1, 65536),
+    cf_max_expansions: Int<usize> = int("cf-max-expansions", 32, 1, 65536),
     // From Redis 8.
     /// Default number of evictions after which an insertion grows a cuckoo filter.
-    cf_max_iterations: Int = int("cf-max-iterations", 20, 1, 65535),
+    cf_max_iterations: Int<u16> = int("cf-max-iterations", 20, 1, 65535),
     /// Output buffer limits per client class. A client is disconnected when it exceeds the first
     /// size, or stays above the second size for the given number of seconds.
     client_output_buffer_limit: OutputBufferLimits = special("client-output-buffer-limit").multi(),
@@ -258,7 +259,7 @@ directives! {
     // Specific to Tsubame.
     /// With strong consistency, the initial number of in-sync nodes, including the primary, that a
     /// shard needs to accept writes. Use `CLUSTER CONSISTENCY COPIES` to change it later.
-    cluster_copies_min: Int = int("cluster-copies-min", 2, 1, 16).immutable(),
+    cluster_copies_min: Int<usize> = int("cluster-copies-min", 2, 1, 16).immutable(),
     /// Number of databases in cluster mode. At most 65,535 are available.
     cluster_databases: Int = int("cluster-databases", 1, 1, INT_MAX).immutable(),
     /// Enables cluster mode.
@@ -274,15 +275,16 @@ directives! {
     /// Maximum send buffer of a cluster bus link, above which the link is closed. 0 means no limit.
     cluster_link_sendbuf_limit: Size = size("cluster-link-sendbuf-limit", 0),
     /// Timeout for `CLUSTER FAILOVER`, in milliseconds.
-    cluster_manual_failover_timeout: Int = int("cluster-manual-failover-timeout", 5000, 1, INT_MAX),
+    cluster_manual_failover_timeout: Int<Millis> =
+        int("cluster-manual-failover-timeout", 5000, 1, INT_MAX),
     /// Percentage of the nodes that are included in each gossip message.
-    cluster_message_gossip_perc: Int = int("cluster-message-gossip-perc", 10, 1, 100).hidden(),
+    cluster_message_gossip_perc: Int<u32> = int("cluster-message-gossip-perc", 10, 1, 100).hidden(),
     /// Minimum number of replicas that a primary keeps when one migrates to another primary.
-    cluster_migration_barrier: Int = int("cluster-migration-barrier", 1, 0, INT_MAX),
+    cluster_migration_barrier: Int<usize> = int("cluster-migration-barrier", 1, 0, INT_MAX),
     /// Milliseconds after which an unreachable node is considered failing.
     cluster_node_timeout: Int = int("cluster-node-timeout", 15000, 0, i64::MAX),
     /// Milliseconds between pings to a node. 0 means half of `cluster-node-timeout`.
-    cluster_ping_interval: Int = int("cluster-ping-interval", 0, 0, i64::MAX).hidden(),
+    cluster_ping_interval: Int<Millis> = int("cluster-ping-interval", 0, 0, i64::MAX).hidden(),
     /// Port of the cluster bus. 0 means the client port plus 10000.
     cluster_port: Int = int("cluster-port", 0, 0, 65535).immutable(),
     /// How redirections identify a node. `unknown-endpoint` tells clients to reuse the host that
@@ -294,7 +296,7 @@ directives! {
         yes_no("cluster-replica-no-failover", false).alias("cluster-slave-no-failover"),
     /// Number of node timeouts without contact to its primary after which a replica no longer fails
     /// over. 0 disables the check.
-    cluster_replica_validity_factor: Int =
+    cluster_replica_validity_factor: Int<u64> =
         int("cluster-replica-validity-factor", 10, 0, INT_MAX)
             .alias("cluster-slave-validity-factor"),
     /// Stops serving requests while any slot is not covered by a node.
@@ -333,16 +335,17 @@ directives! {
         int("commandlog-execution-slower-than", 10000, -1, i64::MAX)
             .alias("slowlog-log-slower-than"),
     /// Maximum number of entries in the log of large replies.
-    commandlog_large_reply_max_len: Int = int("commandlog-large-reply-max-len", 128, 0, i64::MAX),
+    commandlog_large_reply_max_len: Int<usize> =
+        int("commandlog-large-reply-max-len", 128, 0, i64::MAX),
     /// Maximum number of entries in the log of large requests.
-    commandlog_large_request_max_len: Int =
+    commandlog_large_request_max_len: Int<usize> =
         int("commandlog-large-request-max-len", 128, 0, i64::MAX),
     /// Reply size in bytes at which a command is logged. -1 disables the log.
     commandlog_reply_larger_than: Int = int("commandlog-reply-larger-than", MB, -1, i64::MAX),
     /// Request size in bytes at which a command is logged. -1 disables the log.
     commandlog_request_larger_than: Int = int("commandlog-request-larger-than", MB, -1, i64::MAX),
     /// Maximum number of entries in the slow log.
-    commandlog_slow_execution_max_len: Int =
+    commandlog_slow_execution_max_len: Int<usize> =
         int("commandlog-slow-execution-max-len", 128, 0, i64::MAX).alias("slowlog-max-len"),
     // Specific to Tsubame.
     /// Moves connections between worker threads, to avoid lock contention and to even out load.
@@ -394,10 +397,10 @@ directives! {
     /// Makes this server a member of a replication group. Sentinel clients ask for this name.
     group_name: Text = text("group-name").check(check::group_name).immutable(),
     /// Maximum number of fields in a hash with the compact listpack encoding.
-    hash_max_listpack_entries: Int =
+    hash_max_listpack_entries: Int<usize> =
         int("hash-max-listpack-entries", 512, 0, i64::MAX).alias("hash-max-ziplist-entries"),
     /// Maximum length of a field or value in a hash with the compact listpack encoding.
-    hash_max_listpack_value: Int =
+    hash_max_listpack_value: Int<usize> =
         memory("hash-max-listpack-value", 64, 0, i64::MAX).alias("hash-max-ziplist-value"),
     /// Seed of the hash function, random by default. A `SCAN` cursor is valid on all servers that
     /// have the same seed.
@@ -454,7 +457,7 @@ directives! {
     lfu_log_factor: Int = int("lfu-log-factor", 10, 0, INT_MAX),
     /// Number of uncompressed nodes at each end of a list. 0 disables compression. A list keeps the
     /// value that applied when it outgrew a single node.
-    list_compress_depth: Int = int("list-compress-depth", 0, 0, INT_MAX),
+    list_compress_depth: Int<usize> = int("list-compress-depth", 0, 0, INT_MAX),
     /// Maximum size of a list node. A positive value is a number of elements, and -1 to -5 select 4
     /// to 64 KB.
     list_max_listpack_size: Int =
@@ -589,9 +592,9 @@ directives! {
         text_or("redis-version", "8.8.0").immutable().check(check::redis_version),
     /// Size of the replication backlog, which lets a disconnected replica resume without a full
     /// sync.
-    repl_backlog_size: Int = memory("repl-backlog-size", 10 * MB, 1, i64::MAX),
+    repl_backlog_size: Int<u64> = memory("repl-backlog-size", 10 * MB, 1, i64::MAX),
     /// Seconds without replicas after which the backlog is freed. 0 keeps it forever.
-    repl_backlog_ttl: Int = int("repl-backlog-ttl", 3600, 0, i64::MAX),
+    repl_backlog_ttl: Int<Seconds> = int("repl-backlog-ttl", 3600, 0, i64::MAX),
     /// Disables TCP_NODELAY on replica connections, to send fewer packets.
     repl_disable_tcp_nodelay: Bool = yes_no("repl-disable-tcp-nodelay", false).without_effect(),
     /// Whether a replica loads a full sync from a file or directly from the socket.
@@ -600,20 +603,21 @@ directives! {
     /// Sends snapshots to replicas without writing them to disk.
     repl_diskless_sync: Bool = yes_no("repl-diskless-sync", true),
     /// Seconds to wait for more replicas before a diskless sync.
-    repl_diskless_sync_delay: Int = int("repl-diskless-sync-delay", 5, 0, INT_MAX),
+    repl_diskless_sync_delay: Int<Seconds> = int("repl-diskless-sync-delay", 5, 0, INT_MAX),
     /// Number of waiting replicas that starts a diskless sync before the delay ends. 0 always
     /// waits.
-    repl_diskless_sync_max_replicas: Int = int("repl-diskless-sync-max-replicas", 0, 0, INT_MAX),
+    repl_diskless_sync_max_replicas: Int<usize> =
+        int("repl-diskless-sync-max-replicas", 0, 0, INT_MAX),
     /// Enables Multipath TCP for replication.
     repl_mptcp: Bool = yes_no("repl-mptcp", false).immutable().without_effect(),
     /// Seconds between pings to replicas.
-    repl_ping_replica_period: Int =
+    repl_ping_replica_period: Int<Seconds> =
         int("repl-ping-replica-period", 10, 1, INT_MAX).alias("repl-ping-slave-period"),
     // From Redis 8.
     /// Sends the snapshot of a full sync on a separate connection.
     repl_rdb_channel: Bool = yes_no("repl-rdb-channel", true).hidden().without_effect(),
     /// Seconds without traffic after which a replication link is closed.
-    repl_timeout: Int = int("repl-timeout", 60, 1, INT_MAX),
+    repl_timeout: Int<Seconds> = int("repl-timeout", 60, 1, INT_MAX),
     /// IP address that this replica announces to its primary.
     replica_announce_ip: Text = text("replica-announce-ip").alias("slave-announce-ip"),
     /// Port that this replica announces to its primary.
@@ -667,11 +671,11 @@ directives! {
     /// CPU affinity for the worker threads, such as `0-7:2`.
     server_cpulist: Text = text("server-cpulist").alias("server_cpulist").immutable(),
     /// Maximum number of members in a set with the compact intset encoding.
-    set_max_intset_entries: Int = int("set-max-intset-entries", 512, 0, i64::MAX),
+    set_max_intset_entries: Int<usize> = int("set-max-intset-entries", 512, 0, i64::MAX),
     /// Maximum number of members in a set with the compact listpack encoding.
-    set_max_listpack_entries: Int = int("set-max-listpack-entries", 128, 0, i64::MAX),
+    set_max_listpack_entries: Int<usize> = int("set-max-listpack-entries", 128, 0, i64::MAX),
     /// Maximum length of a member in a set with the compact listpack encoding.
-    set_max_listpack_value: Int = int("set-max-listpack-value", 64, 0, i64::MAX),
+    set_max_listpack_value: Int<usize> = int("set-max-listpack-value", 64, 0, i64::MAX),
     /// Sets the process title according to `proc-title-template`.
     set_proc_title: Bool = yes_no("set-proc-title", true).immutable(),
     /// `SHUTDOWN` options to use on SIGINT.
@@ -679,31 +683,31 @@ directives! {
     /// `SHUTDOWN` options to use on SIGTERM. `failover` promotes a replica first.
     shutdown_on_sigterm: Flags<ShutdownFlags> = flags("shutdown-on-sigterm", check::shutdown_flags),
     /// Maximum seconds that a shutdown waits for replicas to catch up.
-    shutdown_timeout: Int = int("shutdown-timeout", 10, 0, INT_MAX),
+    shutdown_timeout: Int<Seconds> = int("shutdown-timeout", 10, 0, INT_MAX),
     /// Maximum amount of unsent data at which a slot migration transfers ownership.
     slot_migration_max_failover_repl_bytes: Int =
         memory_or_none("slot-migration-max-failover-repl-bytes", 0, -1, i64::MAX),
     // From Redis 8.
     /// Maximum number of arguments in a command log entry.
-    slowlog_entry_max_argc: Int = int("slowlog-entry-max-argc", 32, 2, INT_MAX).hidden(),
+    slowlog_entry_max_argc: Int<usize> = int("slowlog-entry-max-argc", 32, 2, INT_MAX).hidden(),
     // From Redis 8.
     /// Maximum bytes of each argument in a command log entry.
-    slowlog_entry_max_string_len: Int =
+    slowlog_entry_max_string_len: Int<usize> =
         int("slowlog-entry-max-string-len", 128, 1, i64::MAX).hidden(),
     /// Mark set on sockets, for routing and firewall rules.
     socket_mark_id: Int = int("socket-mark-id", 0, 0, UINT_MAX).immutable().without_effect(),
     // Specific to Tsubame.
     /// Free disk space that spill files leave for the append-only file, in addition to the space
     /// for a snapshot.
-    spill_disk_reserve: Int = memory("spill-disk-reserve", 128 * MB, 0, i64::MAX),
+    spill_disk_reserve: Int<u64> = memory("spill-disk-reserve", 128 * MB, 0, i64::MAX),
     /// Rejects writes after a background save has failed.
     stop_writes_on_bgsave_error: Bool = yes_no("stop-writes-on-bgsave-error", true),
     // From Redis 8.
     /// Default number of seconds for which a stream keeps idempotent IDs. `XCFGSET` overrides it.
-    stream_idmp_duration: Int = int("stream-idmp-duration", 100, 1, 86400).hidden(),
+    stream_idmp_duration: Int<u64> = int("stream-idmp-duration", 100, 1, 86400).hidden(),
     // From Redis 8.
     /// Default number of idempotent IDs that a stream keeps per producer. `XCFGSET` overrides it.
-    stream_idmp_maxsize: Int = int("stream-idmp-maxsize", 100, 1, 10000).hidden(),
+    stream_idmp_maxsize: Int<u64> = int("stream-idmp-maxsize", 100, 1, 10000).hidden(),
     /// Maximum size of a stream node. 0 means no limit.
     stream_node_max_bytes: Int = memory("stream-node-max-bytes", 4 * KB, 0, i64::MAX),
     /// Maximum number of entries in a stream node. 0 means no limit.
@@ -718,12 +722,12 @@ directives! {
     /// Program name in syslog messages.
     syslog_ident: Text = text_or("syslog-ident", "valkey").immutable(),
     /// Maximum number of connections waiting to be accepted.
-    tcp_backlog: Int = int("tcp-backlog", 511, 0, INT_MAX).immutable(),
+    tcp_backlog: Int<i32> = int("tcp-backlog", 511, 0, INT_MAX).immutable(),
     /// Idle seconds before TCP keepalive probes are sent to a client. 0 disables them.
     tcp_keepalive: Int = int("tcp-keepalive", 300, 0, INT_MAX),
     // Specific to Tsubame.
     /// Number of worker threads. 0 starts one per available CPU.
-    threads: Int = int("threads", 0, 0, 1024).immutable(),
+    threads: Int<usize> = int("threads", 0, 0, 1024).immutable(),
     // Specific to Tsubame.
     /// For tests: moves every value to tiered storage after every command.
     tiered_storage_demote_all: Bool = yes_no("tiered-storage-demote-all", false).hidden().immutable(),
@@ -742,7 +746,7 @@ directives! {
     tls_auth_clients_user: Enum<TlsAuthClientsUser> =
         choice("tls-auth-clients-user", TlsAuthClientsUser::Off),
     /// Seconds between checks for changed certificate files. 0 disables automatic reloading.
-    tls_auto_reload_interval: Int = int("tls-auto-reload-interval", 0, 0, INT_MAX),
+    tls_auto_reload_interval: Int<u64> = int("tls-auto-reload-interval", 0, 0, INT_MAX),
     /// Directory of trusted CA certificates.
     tls_ca_cert_dir: Text = text("tls-ca-cert-dir").volatile(),
     /// File of trusted CA certificates.
@@ -776,9 +780,9 @@ directives! {
     /// Enables TLS for the connection to the primary.
     tls_replication: Bool = yes_no("tls-replication", false),
     /// Maximum number of cached TLS sessions. 0 means no limit.
-    tls_session_cache_size: Int = int("tls-session-cache-size", 20 * KB, 0, INT_MAX),
+    tls_session_cache_size: Int<usize> = int("tls-session-cache-size", 20 * KB, 0, INT_MAX),
     /// Seconds for which a cached TLS session can be resumed.
-    tls_session_cache_timeout: Int = int("tls-session-cache-timeout", 300, 0, INT_MAX),
+    tls_session_cache_timeout: Int<u64> = int("tls-session-cache-timeout", 300, 0, INT_MAX),
     /// Enables TLS session resumption.
     tls_session_caching: Bool = yes_no("tls-session-caching", true),
     /// Maximum number of keys tracked for client-side caching. 0 means no limit.
@@ -792,7 +796,7 @@ directives! {
     ts_archive_url: Text = text("ts-archive-url").immutable().check(check::backup_url),
     // From Redis 8.
     /// Default `CHUNK_SIZE` of a new time series.
-    ts_chunk_size_bytes: Int = int("ts-chunk-size-bytes", 4096, 48, MB).multiple_of(8),
+    ts_chunk_size_bytes: Int<u32> = int("ts-chunk-size-bytes", 4096, 48, MB).multiple_of(8),
     // From Redis 8.
     /// Default compaction rules of a new time series. Only the empty value is supported.
     ts_compaction_policy: Text =
@@ -807,7 +811,7 @@ directives! {
         choice("ts-encoding", TsEncoding::Compressed).hidden().without_effect(),
     // From Redis 8.
     /// Default time in milliseconds for the `IGNORE` option of a new time series.
-    ts_ignore_max_time_diff: Int = int("ts-ignore-max-time-diff", 0, 0, i64::MAX),
+    ts_ignore_max_time_diff: Int<u64> = int("ts-ignore-max-time-diff", 0, 0, i64::MAX),
     // From Redis 8.
     /// Default difference of values for the `IGNORE` option of a new time series.
     ts_ignore_max_val_diff: Distance = special("ts-ignore-max-val-diff"),
@@ -816,7 +820,7 @@ directives! {
     ts_num_threads: Int = int("ts-num-threads", 3, 1, 16).immutable().hidden().without_effect(),
     // From Redis 8.
     /// Default `RETENTION` of a new time series in milliseconds. 0 keeps all samples.
-    ts_retention_policy: Int = int("ts-retention-policy", 0, 0, i64::MAX),
+    ts_retention_policy: Int<u64> = int("ts-retention-policy", 0, 0, i64::MAX),
     // Specific to Tsubame.
     /// Age in seconds at which samples of time series move to `tiered-storage-path`. With 0, they
     /// move only when memory is short or when they are due for `ts-archive-url`.
@@ -829,7 +833,7 @@ directives! {
     /// Group that owns the Unix socket.
     unixsocketgroup: Text = text("unixsocketgroup").immutable(),
     /// File permissions of the Unix socket.
-    unixsocketperm: Int = octal("unixsocketperm", 0, 0, 0o777).immutable(),
+    unixsocketperm: Int<u32> = octal("unixsocketperm", 0, 0, 0o777).immutable(),
     /// Exits instead of aborting on a panic.
     use_exit_on_panic: Bool = yes_no("use-exit-on-panic", false).hidden().without_effect(),
     // From Redis 8.
@@ -839,9 +843,9 @@ directives! {
     /// Milliseconds after which the state of a slow command is logged.
     watchdog_period: Int = int("watchdog-period", 0, 0, INT_MAX).hidden().without_effect(),
     /// Maximum number of members in a sorted set with the compact listpack encoding.
-    zset_max_listpack_entries: Int =
+    zset_max_listpack_entries: Int<usize> =
         int("zset-max-listpack-entries", 128, 0, i64::MAX).alias("zset-max-ziplist-entries"),
     /// Maximum length of a member in a sorted set with the compact listpack encoding.
-    zset_max_listpack_value: Int =
+    zset_max_listpack_value: Int<usize> =
         memory("zset-max-listpack-value", 64, 0, i64::MAX).alias("zset-max-ziplist-value"),
 }

@@ -439,8 +439,8 @@ fn loadchunk(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 fn default_params(config: &Config) -> Params {
     Params {
         error_rate: config.bf_error_rate.get(),
-        capacity: config.bf_initial_size.get() as u64,
-        expansion: config.bf_expansion_factor.get() as u32,
+        capacity: config.bf_initial_size.get(),
+        expansion: config.bf_expansion_factor.get(),
     }
 }
 

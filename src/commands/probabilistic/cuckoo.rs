@@ -194,9 +194,9 @@ impl Options {
     fn defaults(config: &Config) -> Self {
         Self {
             capacity: config.cf_initial_size.get(),
-            bucket_size: config.cf_bucket_size.get() as u8,
-            iterations_max: config.cf_max_iterations.get() as u16,
-            expansion: config.cf_expansion_factor.get() as u16,
+            bucket_size: config.cf_bucket_size.get(),
+            iterations_max: config.cf_max_iterations.get(),
+            expansion: config.cf_expansion_factor.get(),
         }
     }
 
@@ -321,7 +321,7 @@ fn add_items(
     let (key, limit) = (cx.ks.key(name), MemoryLimit::of(cx));
     let sub_filters_max = match limit.is_replay {
         true => usize::MAX,
-        false => cx.server.config.cf_max_expansions.get() as usize,
+        false => cx.server.config.cf_max_expansions.get(),
     };
     let eviction_probes =
         |params: Params| usize::from(params.iterations_max) * usize::from(params.bucket_size);

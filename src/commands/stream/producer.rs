@@ -77,8 +77,8 @@ fn parse_limit(
 pub(super) fn configured_limits(cx: &Cx<'_>) -> Option<IdmpLimits> {
     let config = &cx.server.config;
     let limits = IdmpLimits {
-        duration_s: config.stream_idmp_duration.get() as u64,
-        max_size: config.stream_idmp_maxsize.get() as u64,
+        duration_s: config.stream_idmp_duration.get(),
+        max_size: config.stream_idmp_maxsize.get(),
     };
     (limits != IdmpLimits::default() && !cx.client.flags.intersects(ClientFlags::REPLAY))
         .then_some(limits)

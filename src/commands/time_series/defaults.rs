@@ -7,8 +7,8 @@ use tsubame_types::double::format_double;
 
 pub(super) fn default_settings(config: &Config) -> Settings {
     Settings {
-        retention_ms: config.ts_retention_policy.get() as u64,
-        chunk_bytes: config.ts_chunk_size_bytes.get() as u32,
+        retention_ms: config.ts_retention_policy.get(),
+        chunk_bytes: config.ts_chunk_size_bytes.get(),
         duplicate_policy: Some(match config.ts_duplicate_policy.get() {
             TsDuplicatePolicy::Block => DuplicatePolicy::Block,
             TsDuplicatePolicy::First => DuplicatePolicy::First,
@@ -17,7 +17,7 @@ pub(super) fn default_settings(config: &Config) -> Settings {
             TsDuplicatePolicy::Max => DuplicatePolicy::Max,
             TsDuplicatePolicy::Sum => DuplicatePolicy::Sum,
         }),
-        ignore_ms: config.ts_ignore_max_time_diff.get() as u64,
+        ignore_ms: config.ts_ignore_max_time_diff.get(),
         ignore_value: config.ts_ignore_max_val_diff.get(),
         ..Settings::default()
     }

@@ -438,7 +438,7 @@ impl Export {
 
     /// Returns how long the target may be silent.
     fn repl_timeout(&self) -> Duration {
-        Duration::from_secs(self.server.config.repl_timeout.get() as u64)
+        self.server.config.repl_timeout.get()
     }
 
     /// Fails if the export cannot succeed or exceeds its limits. `unread` bytes of the log are yet
@@ -575,8 +575,8 @@ impl Export {
         });
         let end = end.await.ok_or(ExportError::ShuttingDown)?;
         self.job.set_state(MigrationState::FailoverPaused);
-        let time_limit = self.server.config.cluster_manual_failover_timeout.get() as u64;
-        Ok((end, Instant::now() + Duration::from_millis(time_limit)))
+        let time_limit = self.server.config.cluster_manual_failover_timeout.get();
+        Ok((end, Instant::now() + time_limit))
     }
 
     /// Grants the slots to the target. Manual failovers are refused from now until the slots have
@@ -605,8 +605,8 @@ impl Export {
 
     /// Waits until this node learns that the target owns the slots.
     async fn wait_for_new_owner(&self) -> Result<(), ExportError> {
-        let time_limit = self.server.config.cluster_manual_failover_timeout.get() as u64;
-        let deadline = Instant::now() + Duration::from_millis(time_limit).max(GOSSIP_TIMEOUT_MIN);
+        let time_limit = self.server.config.cluster_manual_failover_timeout.get();
+        let deadline = Instant::now() + time_limit.max(GOSSIP_TIMEOUT_MIN);
         while !self.have_slots_moved() {
             if Instant::now() > deadline {
                 return Err(ExportError::Unconfirmed);
@@ -731,7 +731,7 @@ impl CopySender<'_> {
     /// Writes `bytes`. Fails if the target accepts nothing for `repl-timeout`.
     async fn send(&mut self, bytes: &[u8]) -> Result<(), ExportError> {
         self.server.slot_migrations.add_sent_bytes(bytes.len());
-        let limit = Duration::from_secs(self.server.config.repl_timeout.get() as u64);
+        let limit = self.server.config.repl_timeout.get();
         self.connection.set_timeout(limit);
         Ok(self.connection.write(bytes).await?)
     }
@@ -740,7 +740,7 @@ impl CopySender<'_> {
 /// Returns the lower bound of the output buffer limits. The snapshot queue and the backlog use this
 /// much memory anyway.
 fn buffer_bytes_min(server: &Server) -> u64 {
-    (server.config.repl_backlog_size.get() as u64).max(2 * QUEUE_BYTES)
+    server.config.repl_backlog_size.get().max(2 * QUEUE_BYTES)
 }
 
 /// Consumes the complete commands in `bytes`, and returns the last request among them.

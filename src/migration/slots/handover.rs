@@ -28,7 +28,7 @@ pub(super) async fn current_term(server: &Server) -> Result<Option<u64>, Consens
 
 /// Returns how long each step of a handover may take.
 pub(super) fn time_limit(server: &Server) -> Duration {
-    Duration::from_millis(server.config.cluster_manual_failover_timeout.get().max(0) as u64)
+    server.config.cluster_manual_failover_timeout.get()
 }
 
 impl Handover {

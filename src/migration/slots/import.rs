@@ -285,7 +285,7 @@ impl Import {
         }
         self.prepare().await?;
         write_half.write_all(b"+OK\r\n").await?;
-        let idle_timeout = Duration::from_secs(self.server.config.repl_timeout.get() as u64);
+        let idle_timeout = self.server.config.repl_timeout.get();
         let (mut bytes, mut last_received_at) = (Vec::new(), Instant::now());
         let (mut ticks, mut checks) = (interval(ACK_INTERVAL), interval(CHECK_INTERVAL));
         loop {
@@ -602,7 +602,7 @@ impl Import {
     async fn wait_for_durability(&mut self) -> Result<(), ImportError> {
         let server = self.server.clone();
         let end = server.engine.oplog.end();
-        let timeout_ms = server.config.cluster_manual_failover_timeout.get().max(0) as u64;
+        let timeout_ms = server.config.cluster_manual_failover_timeout.get_ms();
         let deadline = Instant::now() + Duration::from_millis(timeout_ms);
         server.replication.request_acks();
         loop {
@@ -662,7 +662,7 @@ impl Import {
     /// Takes ownership of the slots and announces it to the cluster.
     async fn claim_slots(&self) -> Result<(), ImportError> {
         let job = self.job.clone();
-        let timeout_ms = self.server.config.cluster_manual_failover_timeout.get().max(0) as u64;
+        let timeout_ms = self.server.config.cluster_manual_failover_timeout.get_ms();
         let deadline = self.granted_at.map(|at| at + Duration::from_millis(timeout_ms / 2));
         let claimed = on_worker(&self.server, move |executor| {
             // An unsuccessful manual failover may have delayed this node.

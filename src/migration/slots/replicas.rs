@@ -72,7 +72,7 @@ impl ReplicaWait {
         }
         let config = &server.config;
         let timeout = match online().count() < links.len() {
-            true => Duration::from_secs(config.repl_timeout.get() as u64),
+            true => config.repl_timeout.get(),
             false => Duration::from_millis(config.cluster_node_timeout.get().max(0) as u64),
         };
         if since.elapsed() > timeout.max(TIMEOUT_MIN) { Err(ReplicaAckTimeout) } else { Ok(false) }

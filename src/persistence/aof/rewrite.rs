@@ -197,8 +197,8 @@ pub fn check_auto_rewrite(server: &Server) {
     }
     let sizes = aof.sizes();
     let growth = (sizes.current * 100 / sizes.base.max(1)).saturating_sub(100);
-    let threshold = config.auto_aof_rewrite_percentage.get() as u64;
-    let is_large = sizes.current > config.auto_aof_rewrite_min_size.get() as u64;
+    let threshold = config.auto_aof_rewrite_percentage.get();
+    let is_large = sizes.current > config.auto_aof_rewrite_min_size.get();
     if threshold > 0 && is_large && growth >= threshold {
         tracing::info!("Starting automatic rewriting of AOF on {growth}% growth");
         let _ = start_rewrite(server);

@@ -26,16 +26,16 @@ impl FromConfig for Limits {
 impl FromConfig for NodeLimit {
     fn from_config(config: &Config) -> Self {
         Self::new(config.list_max_listpack_size.get())
-            .with_compress_depth(config.list_compress_depth.get_usize())
+            .with_compress_depth(config.list_compress_depth.get())
     }
 }
 
 impl FromConfig for SetLimits {
     fn from_config(config: &Config) -> Self {
         Self {
-            intset_entries: config.set_max_intset_entries.get_usize(),
-            listpack_entries: config.set_max_listpack_entries.get_usize(),
-            listpack_value: config.set_max_listpack_value.get_usize(),
+            intset_entries: config.set_max_intset_entries.get(),
+            listpack_entries: config.set_max_listpack_entries.get(),
+            listpack_value: config.set_max_listpack_value.get(),
         }
     }
 }
@@ -43,8 +43,8 @@ impl FromConfig for SetLimits {
 impl FromConfig for zset::Limits {
     fn from_config(config: &Config) -> Self {
         Self {
-            entries: config.zset_max_listpack_entries.get_usize(),
-            value_bytes: config.zset_max_listpack_value.get_usize(),
+            entries: config.zset_max_listpack_entries.get(),
+            value_bytes: config.zset_max_listpack_value.get(),
         }
     }
 }
@@ -52,8 +52,8 @@ impl FromConfig for zset::Limits {
 impl FromConfig for HashLimits {
     fn from_config(config: &Config) -> Self {
         Self {
-            listpack_entries: config.hash_max_listpack_entries.get_usize(),
-            listpack_value: config.hash_max_listpack_value.get_usize(),
+            listpack_entries: config.hash_max_listpack_entries.get(),
+            listpack_value: config.hash_max_listpack_value.get(),
         }
     }
 }

@@ -55,9 +55,9 @@ impl CommandLog {
 
     fn len_max(config: &Config, kind: CommandLogKind) -> usize {
         match kind {
-            CommandLogKind::Slow => config.commandlog_slow_execution_max_len.get_usize(),
-            CommandLogKind::LargeRequest => config.commandlog_large_request_max_len.get_usize(),
-            CommandLogKind::LargeReply => config.commandlog_large_reply_max_len.get_usize(),
+            CommandLogKind::Slow => config.commandlog_slow_execution_max_len.get(),
+            CommandLogKind::LargeRequest => config.commandlog_large_request_max_len.get(),
+            CommandLogKind::LargeReply => config.commandlog_large_reply_max_len.get(),
         }
     }
 
@@ -96,8 +96,8 @@ pub fn truncate_args(
     args: &Args<'_>,
     redacted: impl Fn(usize) -> bool,
 ) -> Vec<Vec<u8>> {
-    let args_max = config.slowlog_entry_max_argc.get_usize();
-    let arg_bytes_max = config.slowlog_entry_max_string_len.get_usize();
+    let args_max = config.slowlog_entry_max_argc.get();
+    let arg_bytes_max = config.slowlog_entry_max_string_len.get();
     let kept = if args.len() > args_max { args_max - 1 } else { args.len() };
     let mut truncated: Vec<Vec<u8>> = (0..kept)
         .map(|index| match args.at(index) {

@@ -174,8 +174,8 @@ impl TlsContext {
                 builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(server_pair.clone())));
             settings.ignore_client_order = config.tls_prefer_server_ciphers.get();
             if config.tls_session_caching.get() {
-                let lifetime = config.tls_session_cache_timeout.get() as u64;
-                let len_max = config.tls_session_cache_size.get_usize();
+                let lifetime = config.tls_session_cache_timeout.get();
+                let len_max = config.tls_session_cache_size.get();
                 settings.session_storage = Arc::new(SessionCache::new(len_max, lifetime));
             } else {
                 settings.session_storage = Arc::new(NoServerSessionStorage {});
@@ -289,7 +289,7 @@ impl Tls {
 
     /// Returns `true` if it is time to check the files for changes. Must be called once per second.
     pub fn is_reload_due(&self, config: &Config) -> bool {
-        let interval = config.tls_auto_reload_interval.get() as u64;
+        let interval = config.tls_auto_reload_interval.get();
         let elapsed = self.seconds_since_check.fetch_add(1, Ordering::Relaxed) + 1;
         let is_due = interval > 0 && elapsed >= interval;
         if is_due {
