@@ -15,7 +15,7 @@ use std::sync::{Arc, LazyLock};
 
 use crate::document::{Document, Sink, TEXT_BYTES_MAX, emit};
 use crate::relocate::{Relocator, Walk};
-use crate::text::{Name, Run};
+use crate::text::{Name, RunCursor};
 use crate::tree::{ARC_BYTES, Item, Size, Tree};
 use crate::value::{Entry, Value};
 
@@ -245,7 +245,7 @@ impl Builder {
 /// The entries of one piece.
 #[derive(Debug, Clone)]
 pub(crate) struct PieceEntries<'a> {
-    pub(crate) run: Run<'a>,
+    pub(crate) run: RunCursor<'a>,
     pub(crate) long: Option<Entry<'a>>,
 }
 
@@ -268,7 +268,7 @@ impl Piece {
             Body::Run { text, .. } => (text, None),
             Body::Long(long) => (&[], Some(long.entry())),
         };
-        PieceEntries { run: Run { rest, is_object }, long }
+        PieceEntries { run: RunCursor { rest, is_object }, long }
     }
 
     fn index_items(&self) -> impl Iterator<Item = IndexItem> {
@@ -286,7 +286,7 @@ impl Piece {
             && added_bytes <= TEXT_BYTES_MAX
         {
             let mut new = Vec::with_capacity(text.len() + added_bytes);
-            Run { rest: text, is_object }.write_spliced(&mut new, range.clone(), entries);
+            RunCursor { rest: text, is_object }.write_spliced(&mut new, range.clone(), entries);
             if new.len() <= TEXT_BYTES_MAX {
                 let body = Body::Run { text: new.into(), count: count as u32 };
                 return vec![Self { id: self.id, body }];

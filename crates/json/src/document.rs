@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::container::{Builder, Container};
 use crate::relocate::{Relocator, Walk};
-use crate::text::Run;
+use crate::text::RunCursor;
 use crate::tree::ARC_BYTES;
 use crate::value::{Entry, Value};
 use crate::{Error, Number, parse, scan};
@@ -114,7 +114,8 @@ impl Document {
         let mut container = match &self.0 {
             Repr::Large(container) => Container::clone(container),
             Repr::Text(text) => {
-                let (run, added) = (Run::inside(text), entries.iter().map(|it| it.text_len() + 1));
+                let (run, added) =
+                    (RunCursor::inside(text), entries.iter().map(|it| it.text_len() + 1));
                 let added_bytes: usize = added.sum();
                 if added_bytes <= TEXT_BYTES_MAX {
                     let mut new = Vec::with_capacity(text.len() + added_bytes);
@@ -162,7 +163,7 @@ impl Document {
         if !matches!(text[0], b'[' | b'{') {
             return Self::from_text(&text[..scan::value_len(text)]);
         }
-        let mut run = Run::inside(text);
+        let mut run = RunCursor::inside(text);
         let mut builder = Builder::new(run.is_object);
         while let Some((name, value)) = run.peek() {
             let long;

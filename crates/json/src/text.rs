@@ -76,13 +76,13 @@ pub(crate) fn unescape(mut escaped: &[u8]) -> Cow<'_, [u8]> {
 /// A position in a *run*: the elements of an array or the members of an object, separated by
 /// commas. The run ends at a closing bracket or at the end of the text.
 #[derive(Debug, Clone)]
-pub(crate) struct Run<'a> {
+pub(crate) struct RunCursor<'a> {
     /// The text from the next entry on.
     pub(crate) rest: &'a [u8],
     pub(crate) is_object: bool,
 }
 
-impl<'a> Run<'a> {
+impl<'a> RunCursor<'a> {
     /// Returns the entries of the container at the start of `text`. A scalar has none.
     #[inline]
     pub(crate) fn inside(text: &'a [u8]) -> Self {
@@ -156,7 +156,7 @@ impl<'a> Run<'a> {
     }
 }
 
-impl<'a> Iterator for Run<'a> {
+impl<'a> Iterator for RunCursor<'a> {
     type Item = Entry<'a>;
 
     #[inline]

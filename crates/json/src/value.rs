@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 
 use crate::container::{Container, PieceEntries};
 use crate::document::{Document, Repr, TEXT_BYTES_MAX};
-use crate::text::{self, Name, Run};
+use crate::text::{self, Name, RunCursor};
 use crate::{Budget, Error, Number, scan};
 
 /// The type of a value.
@@ -85,7 +85,7 @@ impl<'a> Value<'a> {
 
     /// Returns the number of entries, which is 0 for a scalar.
     pub fn count(self) -> usize {
-        self.parts().map_or_else(Container::count, |text| Run::inside(text).count())
+        self.parts().map_or_else(Container::count, |text| RunCursor::inside(text).count())
     }
 
     /// Returns the entries in order. A scalar has none.
@@ -97,7 +97,7 @@ impl<'a> Value<'a> {
     /// Returns the entries from `position` on.
     #[inline]
     pub fn entries_from(self, position: usize) -> Entries<'a> {
-        let run = Run::inside(self.parts().unwrap_or_default()).after(position);
+        let run = RunCursor::inside(self.parts().unwrap_or_default()).after(position);
         let large = self.parts().err().map(|container| (container, position));
         Entries { piece: PieceEntries { run, long: None }, large }
     }
@@ -105,7 +105,7 @@ impl<'a> Value<'a> {
     pub fn entry(self, position: usize) -> Option<Entry<'a>> {
         match self.parts() {
             Ok(text) => {
-                let (name, value) = Run::inside(text).after(position).peek()?;
+                let (name, value) = RunCursor::inside(text).after(position).peek()?;
                 Some(Entry { name, value: Self::starting(value) })
             }
             Err(container) => container.entries_from(position)?.next(),
@@ -116,9 +116,9 @@ impl<'a> Value<'a> {
     #[inline]
     pub fn member(self, name: Name<'_>) -> Option<(usize, Self)> {
         match self.parts() {
-            Ok(text) => {
-                Run::inside(text).find_member(name).map(|(at, text)| (at, Self::starting(text)))
-            }
+            Ok(text) => RunCursor::inside(text)
+                .find_member(name)
+                .map(|(at, text)| (at, Self::starting(text))),
             Err(container) => container.find_member(name),
         }
     }
