@@ -279,7 +279,7 @@ fn scan_table(
             }
         }
         if ks.expiry_policy == ExpiryPolicy::Delete {
-            expired.iter().for_each(|name| remove_expired(ks, name));
+            expired.iter().for_each(|name| ks.delete_if_expired(&Key::new(name)));
         }
         position
     })
@@ -348,7 +348,7 @@ fn random_live_key(ks: &mut Keyspace<'_>) -> Option<Vec<u8>> {
             return Some(name);
         }
         if ks.expiry_policy == ExpiryPolicy::Delete && !ks.is_locked(Key::new(&name).id()) {
-            remove_expired(ks, &name);
+            ks.delete_if_expired(&Key::new(&name));
             continue;
         }
         expired_tries += 1;
@@ -388,11 +388,6 @@ fn random_key(ks: &Keyspace<'_>, rng: &mut impl Rng) -> Option<(Vec<u8>, bool)> 
         rank -= table.len();
     }
     None
-}
-
-/// Removes an expired key. The caller must hold the latch of its shard.
-fn remove_expired(ks: &mut Keyspace<'_>, name: &[u8]) {
-    ks.peek(&Key::new(name));
 }
 
 /// Returns the tables of the selected database in a shard, except those of slots that are hidden

@@ -418,6 +418,11 @@ impl<'a> Keyspace<'a> {
         self.find_live(key, false)
     }
 
+    /// Deletes the key if it has expired and the expiry policy allows that, as any lookup would.
+    pub fn delete_if_expired(&mut self, key: &Key<'_>) {
+        self.find_live(key, false);
+    }
+
     /// Like [`Keyspace::peek`], but counts as an access. For write commands that may not reach the
     /// value, such as `EXPIRE` or a `SET` whose condition fails.
     pub fn touch(&mut self, key: &Key<'_>) -> Option<KeyRef<'_>> {
