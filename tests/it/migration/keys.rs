@@ -131,16 +131,19 @@ fn key_is_kept_unless_the_target_confirms_it_with_a_status() {
     for reply in [":1\r\n", "$-1\r\n", "*0\r\n", "HTTP/1.1 400 Bad Request\r\n"] {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let port = listener.local_addr().expect("the listener is bound").port().to_string();
-        client.send(&["MIGRATE", "127.0.0.1", &port, "a", "0", "60000"]).expect("sent");
-        let (mut target, _) = listener.accept().expect("the source connects");
-        // The first reply is for SELECT. The source tries once more if no key was confirmed.
-        let replies = format!("+OK\r\n{reply}");
-        target.write_all(replies.as_bytes()).expect("sent");
-        let (mut target, _) = listener.accept().expect("the source connects again");
-        target.write_all(replies.as_bytes()).expect("sent");
-        let result = client.read().expect("a reply").to_string();
+        // The source connects a second time, because no key was confirmed.
+        let target = std::thread::spawn(move || {
+            [(); 2].map(|()| {
+                let (mut socket, _) = listener.accept().expect("the source connects");
+                // The first reply is for SELECT.
+                socket.write_all(format!("+OK\r\n{reply}").as_bytes()).expect("sent");
+                socket
+            })
+        });
+        let result = call(client, &format!("MIGRATE 127.0.0.1 {port} a 0 60000"));
         assert_eq!(result, "-IOERR error or timeout reading to target instance", "{reply:?}");
         assert_replies(client, &[("EXISTS a", ":1")]);
+        target.join().expect("the target has replied");
     }
 }
 
