@@ -24,7 +24,7 @@ use super::handover::{self, Handover};
 use super::replicas::{ReplicaAckTimeout, ReplicaWait};
 use super::syncslots_command;
 use crate::dispatch::{
-    Executor, ReplayBatch, ReplayCommand, ReplayTaskResult, drop_slots, on_worker,
+    Executor, ReplayBatch, ReplayCommand, ReplaySource, ReplayTaskResult, drop_slots, on_worker,
 };
 use crate::persistence::{is_aof_behind, reply_release_offset};
 use crate::server::command::{Flags, Stop};
@@ -285,7 +285,7 @@ impl Import {
         }
         self.prepare().await?;
         write_half.write_all(b"+OK\r\n").await?;
-        let idle_timeout = Duration::from_secs(self.server.config.repl_timeout.get() as u64);
+        let idle_timeout = self.server.config.repl_timeout.get();
         let (mut bytes, mut last_received_at) = (Vec::new(), Instant::now());
         let (mut ticks, mut checks) = (interval(ACK_INTERVAL), interval(CHECK_INTERVAL));
         loop {
@@ -543,7 +543,10 @@ impl Import {
             {
                 let errors = executor.stats.unexpected_error_replies.get();
                 match executor.replay_imported(client, &commands, next)? {
-                    0 => task = Some(executor.start_import_task(client, &commands, next)?),
+                    0 => {
+                        let source = ReplaySource::Node;
+                        task = Some(executor.start_replay_task(client, &commands, next, source)?);
+                    }
                     count => next += count,
                 }
                 if executor.stats.unexpected_error_replies.get() != errors {
@@ -599,7 +602,7 @@ impl Import {
     async fn wait_for_durability(&mut self) -> Result<(), ImportError> {
         let server = self.server.clone();
         let end = server.engine.oplog.end();
-        let timeout_ms = server.config.cluster_manual_failover_timeout.get().max(0) as u64;
+        let timeout_ms = server.config.cluster_manual_failover_timeout.get_ms();
         let deadline = Instant::now() + Duration::from_millis(timeout_ms);
         server.replication.request_acks();
         loop {
@@ -659,7 +662,7 @@ impl Import {
     /// Takes ownership of the slots and announces it to the cluster.
     async fn claim_slots(&self) -> Result<(), ImportError> {
         let job = self.job.clone();
-        let timeout_ms = self.server.config.cluster_manual_failover_timeout.get().max(0) as u64;
+        let timeout_ms = self.server.config.cluster_manual_failover_timeout.get_ms();
         let deadline = self.granted_at.map(|at| at + Duration::from_millis(timeout_ms / 2));
         let claimed = on_worker(&self.server, move |executor| {
             // An unsuccessful manual failover may have delayed this node.
