@@ -1,13 +1,22 @@
-//! Fuzzes the AOF reader. However many bytes were buffered in advance, it must return the same
-//! commands at ascending offsets and end with the same error.
+//! Fuzzes the log decoder in each format, and the AOF reader on top of it. However the input is
+//! divided, they must return the same records at ascending offsets and end with the same error.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use tsubame_fuzz::aof::read;
+use tsubame_fuzz::aof::{decode, read};
+use tsubame_storage::oplog::LogFormat;
 
 fuzz_target!(|input: (u16, &[u8])| {
-    let (ahead, file) = input;
-    let whole = read(file, 0);
-    assert!(whole.items.is_sorted_by(|a, b| a.0 < b.0));
-    assert_eq!(read(file, ahead.into()), whole);
+    let (cut, log) = (usize::from(input.0), input.1);
+    for format in [LogFormat::File, LogFormat::Stream, LogFormat::Migration] {
+        let whole = decode(log, format, usize::MAX, usize::MAX);
+        assert!(whole.items.is_sorted_by(|a, b| a.0 < b.0));
+        // The length limit of a line applies only while it is incomplete.
+        if log.len() < 64 * 1024 {
+            assert_eq!(decode(log, format, cut / 4 + 1, cut % 4), whole);
+        }
+        if format == LogFormat::File {
+            assert_eq!(read(log, cut), whole);
+        }
+    }
 });

@@ -42,9 +42,9 @@ pub use maintenance::cron::{drop_slots, repeat_slot_drops, ticks_per_second};
 pub use maintenance::demotion::demotion_target_bytes;
 pub use maintenance::watch::unregister_watches;
 pub use process::process;
-pub use replay::task::ReplayTaskResult;
 pub use replay::{
-    ParallelReplay, ReplayBatch, ReplayCommand, ReplayError, ReplayResult, ReplaySource,
+    ParallelReplay, ReplayBatch, ReplayCommand, ReplayError, ReplayProgress, ReplayResult,
+    ReplaySource,
 };
 pub use reporting::monitor::feed_always as feed_monitors;
 pub use task::{TASK_SLICE_US, Task, TaskProgress, on_worker, under_barrier};

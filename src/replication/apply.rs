@@ -17,10 +17,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tsubame_acl::Account;
-use tsubame_base::protocol::{
-    Args, ParseStatus, PartialRequest, RequestLimits, RespVersion, Span, parse_i64, parse_request,
-};
+use tsubame_base::protocol::RespVersion;
 use tsubame_base::sys::unix_ms;
+use tsubame_storage::oplog::{LogDecoder, LogFormat, RecordBatch, RecordKind};
 use tsubame_transport::peer::{PeerConnection, PeerError};
 
 use super::peer::ClientRegistration;
@@ -52,17 +51,9 @@ const ACK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the link checks whether a pause has ended.
 const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Commands that are applied under one acquisition of the barrier.
-pub(super) struct Batch {
-    pub(super) bytes: Vec<u8>,
-    pub(super) spans: Vec<Span>,
-    /// The number of spans of each command.
-    pub(super) lens: Vec<u32>,
-}
-
 /// A batch that is being applied.
 enum Work {
-    Received(Batch),
+    Received(RecordBatch),
     /// The plan has been interrupted, usually for a task.
     Started(Box<BatchPlan>),
 }
@@ -76,17 +67,14 @@ impl Work {
     }
 }
 
-/// Splits the replication stream into batches.
-#[derive(Default)]
+/// Splits the replication stream into batches, each for one acquisition of the barrier.
 struct BatchSplitter {
-    /// The parsed commands that are not in a batch yet, and their end offset.
-    spans: Vec<Span>,
-    lens: Vec<u32>,
-    end: usize,
-    /// The last position outside a transaction, at which a batch may end: commands, spans, bytes.
-    boundary: (usize, usize, usize),
+    decoder: LogDecoder,
+    /// The last position outside a transaction, at which a batch may end: records and bytes.
+    boundary: (usize, usize),
     in_transaction: bool,
-    resume: Option<Box<PartialRequest>>,
+    /// The stream has selected this database, which does not exist.
+    unknown_db: Option<i32>,
     /// The primary has sent REPLCONF GETACK.
     wants_ack: bool,
     /// The batch must end after a CLUSTER command. Its log offset orders it relative to slot
@@ -99,92 +87,59 @@ struct BatchSplitter {
 }
 
 impl BatchSplitter {
-    /// Removes a batch from the start of `bytes`. Returns `None` if no complete command or
-    /// transaction is available.
-    fn next_batch(&mut self, bytes: &mut Vec<u8>) -> Result<Option<Batch>, LinkError> {
-        while self.boundary.2 < self.batch_bytes && (!self.must_end_batch || self.in_transaction) {
-            let (first, start) = (self.spans.len(), self.end);
-            match self.parse(bytes) {
-                Ok(true) => {}
-                Ok(false) => break,
-                // Apply the valid commands before the error first.
-                Err(_) if self.boundary.2 > 0 => {
-                    self.spans.truncate(first);
-                    (self.end, self.resume) = (start, None);
-                    break;
-                }
-                Err(error) => return Err(error),
-            }
+    fn new(databases: u16, batch_bytes: usize) -> Self {
+        Self {
+            decoder: LogDecoder::new(LogFormat::Stream),
+            boundary: (0, 0),
+            in_transaction: false,
+            unknown_db: None,
+            wants_ack: false,
+            must_end_batch: false,
+            databases,
+            batch_bytes,
         }
-        let (commands, spans, len) = std::mem::take(&mut self.boundary);
-        if len == 0 {
-            return Ok(None);
-        }
-        self.must_end_batch &= self.in_transaction;
-        // The queue limits the length of its batches, so a short one must not take a large buffer.
-        let batch_bytes = if len < bytes.capacity() / 2 {
-            let copy = bytes[..len].to_vec();
-            bytes.drain(..len);
-            bytes.shrink_to(BATCH_BYTES_MAX);
-            copy
-        } else {
-            let rest = bytes.split_off(len);
-            std::mem::replace(bytes, rest)
-        };
-        let batch = Batch {
-            bytes: batch_bytes,
-            spans: self.spans.drain(..spans).collect(),
-            lens: self.lens.drain(..commands).collect(),
-        };
-        for span in &mut self.spans {
-            *span = Span::new(span.start as usize - len, span.end as usize - len);
-        }
-        self.end -= len;
-        Ok(Some(batch))
     }
 
-    /// Parses the next command. Returns `false` if it is incomplete.
-    fn parse(&mut self, bytes: &mut [u8]) -> Result<bool, LinkError> {
-        let limits = RequestLimits { bulk_bytes_max: i64::MAX, authenticated: true };
-        let (first, start) = (self.spans.len(), self.end);
-        if bytes.get(start).is_some_and(|byte| *byte != b'*') {
-            let preview = &bytes[start..bytes.len().min(start + 32)];
-            return Err(LinkError::InvalidStream(format!(
-                "expected a command, got '{}'",
-                preview.escape_ascii()
-            )));
-        }
-        // The parser state of an incomplete command is relative to the start of that command.
-        let mut at = 0;
-        let rest = &mut bytes[start..];
-        let progress = parse_request(rest, &mut at, &mut self.spans, limits, &mut self.resume)
-            .map_err(|error| LinkError::InvalidStream(error.to_string()))?;
-        if progress == ParseStatus::Incomplete {
-            return Ok(false);
-        }
-        if start + at > Span::OFFSET_MAX {
-            return Err(LinkError::InvalidStream("a transaction exceeds 4 GiB".to_owned()));
-        }
-        for span in &mut self.spans[first..] {
-            *span = Span::new(span.start as usize + start, span.end as usize + start);
-        }
-        let args = Args::new(bytes, &self.spans[first..]);
-        if !args.is_empty() {
-            if args.is(0, "select") {
-                let db = args.get(1).and_then(parse_i64).unwrap_or(-1);
-                if !(0..i64::from(self.databases)).contains(&db) {
-                    return Err(LinkError::UnknownDatabase(db));
-                }
+    /// Removes a batch from the input of the decoder. Returns `None` if no complete command or
+    /// transaction is available.
+    fn next_batch(&mut self) -> Result<Option<RecordBatch>, LinkError> {
+        while self.boundary.1 < self.batch_bytes && (!self.must_end_batch || self.in_transaction) {
+            match self.decode() {
+                Ok(true) => {}
+                // The valid commands before an error are applied first.
+                Err(error) if self.boundary.0 == 0 => return Err(error),
+                Ok(false) | Err(_) => break,
             }
-            self.in_transaction =
-                (self.in_transaction || args.is(0, "multi")) && !args.is(0, "exec");
-            self.must_end_batch |= CommandTable::get().is_cluster(args.at(0));
-            self.wants_ack |= args.is(0, "replconf") && args.len() > 1 && args.is(1, "getack");
         }
-        self.end += at;
-        self.lens.push((self.spans.len() - first) as u32);
+        let (count, _) = std::mem::take(&mut self.boundary);
+        self.must_end_batch &= self.in_transaction;
+        Ok((count > 0).then(|| self.decoder.take(count)))
+    }
+
+    /// Decodes the next record. Returns `false` if it is incomplete. An error is permanent.
+    fn decode(&mut self) -> Result<bool, LinkError> {
+        if let Some(db) = self.unknown_db {
+            return Err(LinkError::UnknownDatabase(db.into()));
+        }
+        let decoded = self.decoder.decode();
+        let decoded = decoded.map_err(|error| LinkError::InvalidStream(error.to_string()))?;
+        let Some(record) = decoded else { return Ok(false) };
+        match record.kind {
+            RecordKind::Select(db) if !(0..i32::from(self.databases)).contains(&db) => {
+                self.unknown_db = Some(db);
+                return Err(LinkError::UnknownDatabase(db.into()));
+            }
+            RecordKind::Multi => self.in_transaction = true,
+            RecordKind::Exec => self.in_transaction = false,
+            RecordKind::ReplConf { wants_ack } => self.wants_ack |= wants_ack,
+            RecordKind::Command => {
+                let name = self.decoder.args(record).at(0);
+                self.must_end_batch |= CommandTable::get().is_cluster(name);
+            }
+            _ => {}
+        }
         if !self.in_transaction {
-            self.boundary = (self.lens.len(), self.spans.len(), self.end);
+            self.boundary = (self.decoder.records().len(), record.bytes().end);
         }
         Ok(true)
     }
@@ -213,7 +168,7 @@ enum QueueEnd {
 }
 
 struct QueueState {
-    batches: VecDeque<Batch>,
+    batches: VecDeque<RecordBatch>,
     /// The total bytes queued, and the total bytes applied.
     queued_bytes: u64,
     applied_bytes: u64,
@@ -227,7 +182,7 @@ struct QueueState {
 
 impl ApplyQueue {
     /// Queues a batch, waiting while the queue is full. Returns the total number of bytes queued.
-    async fn push(self: &Arc<Self>, batch: Batch) -> Result<u64, LinkError> {
+    async fn push(self: &Arc<Self>, batch: RecordBatch) -> Result<u64, LinkError> {
         let queued_bytes = self.state.lock().queued_bytes;
         self.wait_until_applied(queued_bytes.saturating_sub(QUEUED_BYTES_MAX)).await?;
         let mut state = self.state.lock();
@@ -283,7 +238,7 @@ impl ApplyQueue {
 
     /// Returns the next batch. If there is none, stores the client so that the next push schedules
     /// a task.
-    fn pop(&self, client: &mut Option<Box<Client>>) -> Option<Batch> {
+    fn pop(&self, client: &mut Option<Box<Client>>) -> Option<RecordBatch> {
         let mut state = self.state.lock();
         let batch = state.batches.pop_front();
         if batch.is_none() {
@@ -333,20 +288,18 @@ impl ApplyQueue {
             }
             Some(Work::Started(plan)) => plan,
         };
-        let read_errors = self.server.cold_read_errors();
         let progress = plan.run(executor, client);
         replication.set_selected_db(client.db);
         replication.record_applied(self.server.engine.oplog.end());
-        let has_lost_value = matches!(progress, PlanProgress::Unreadable)
-            || self.server.cold_read_errors() != read_errors;
+        let has_lost_value = matches!(progress, PlanProgress::Unreadable);
         let halt = match progress {
-            PlanProgress::Interrupted if !has_lost_value => {
+            PlanProgress::Interrupted => {
                 *work = Some(Work::Started(plan));
                 return Ok(());
             }
-            PlanProgress::Ended(None) if !has_lost_value => return Ok(()),
-            PlanProgress::Ended(Some(halt)) if !has_lost_value => halt,
-            _ => {
+            PlanProgress::Ended(None) => return Ok(()),
+            PlanProgress::Ended(Some(halt)) => halt,
+            PlanProgress::Unreadable => {
                 // Only a full synchronization can restore the value.
                 let command = "(tiered storage)".to_owned();
                 let offset = self.server.engine.oplog.end();
@@ -435,11 +388,10 @@ impl Applier {
         let databases = self.server.engine.store.databases();
         let batch_bytes =
             (BATCH_BYTES * self.server.worker_count().div_ceil(2)).min(BATCH_BYTES_MAX);
-        let mut splitter = BatchSplitter { databases, batch_bytes, ..BatchSplitter::default() };
+        let mut splitter = BatchSplitter::new(databases, batch_bytes);
         let (mut next_ack, mut last_received_at) = (Instant::now(), Instant::now());
         // The total bytes queued, and that total at the first and the last unanswered GETACK.
         let (mut queued_bytes, mut pending_getack) = (0, None);
-        let mut input = Vec::new();
         loop {
             if self.registration.info.killed.load(Ordering::Relaxed) {
                 return Err(PeerError::Io(io::ErrorKind::ConnectionAborted.into()).into());
@@ -447,10 +399,11 @@ impl Applier {
             // CLIENT PAUSE also applies to the primary's writes.
             let is_paused = self.server.pause.client_pause_until(unix_ms()).is_some()
                 || is_aof_behind(&self.server);
-            while !is_paused && let Some(batch) = splitter.next_batch(&mut input)? {
+            while !is_paused && let Some(batch) = splitter.next_batch()? {
                 queued_bytes = self.queue.push(batch).await?;
             }
-            let received = start_offset + queued_bytes + input.len() as u64;
+            let buffered_bytes = splitter.decoder.bytes().len() as u64;
+            let received = start_offset + queued_bytes + buffered_bytes;
             self.server.replication.received.store(received, Ordering::Relaxed);
             if std::mem::take(&mut splitter.wants_ack) {
                 pending_getack =
@@ -466,9 +419,9 @@ impl Applier {
                 next_ack
             };
             // Backpressure: the rest stays with the primary, whose output buffer limit bounds it.
-            let is_full = is_paused && input.len() as u64 >= QUEUED_BYTES_MAX;
+            let is_full = is_paused && buffered_bytes >= QUEUED_BYTES_MAX;
             tokio::select! {
-                received = connection.read_raw(&mut input), if !is_full => {
+                received = connection.read_raw(splitter.decoder.input()), if !is_full => {
                     record_received(&self.server, self.generation, received?);
                     last_received_at = Instant::now();
                 }
@@ -524,6 +477,7 @@ impl Drop for Applier {
 
 #[cfg(test)]
 mod tests {
+    use tsubame_base::protocol::Args;
     use tsubame_storage::oplog::write_command;
 
     use super::*;
@@ -542,10 +496,10 @@ mod tests {
     /// Regression test: each queued command of a lagging replica kept a whole receive buffer.
     #[test]
     fn short_batch_has_a_short_buffer() {
-        let mut splitter = BatchSplitter { batch_bytes: BATCH_BYTES, ..BatchSplitter::default() };
-        let mut bytes = commands(&["INCR a"]);
-        bytes.reserve(BATCH_BYTES);
-        let batch = splitter.next_batch(&mut bytes).expect("a valid stream").expect("a batch");
+        let mut splitter = BatchSplitter::new(16, BATCH_BYTES);
+        splitter.decoder.input().extend(commands(&["INCR a"]));
+        splitter.decoder.input().reserve(BATCH_BYTES);
+        let batch = splitter.next_batch().expect("a valid stream").expect("a batch");
         assert!(batch.bytes.capacity() <= 2 * batch.bytes.len());
     }
 
@@ -556,30 +510,18 @@ mod tests {
             ["SET a 1", "MULTI", "SET b 1", "SET c 1", "EXEC", "PING", "MULTI", "DEL a", "EXEC"];
         let stream = commands(&lines);
         for piece in 1..stream.len() {
-            let mut splitter = BatchSplitter {
-                databases: 16,
-                batch_bytes: BATCH_BYTES,
-                ..BatchSplitter::default()
-            };
-            let mut bytes = Vec::new();
+            let mut splitter = BatchSplitter::new(16, BATCH_BYTES);
             let (mut seen, mut raw) = (Vec::new(), Vec::new());
             for part in stream.chunks(piece) {
-                bytes.extend_from_slice(part);
-                while let Some(batch) =
-                    splitter.next_batch(&mut bytes).expect("the log is well formed")
-                {
+                splitter.decoder.input().extend_from_slice(part);
+                while let Some(batch) = splitter.next_batch().expect("the log is well formed") {
                     let words = |args: Args<'_>| {
                         let words: Vec<_> = args.iter().map(String::from_utf8_lossy).collect();
                         words.join(" ")
                     };
-                    let mut spans = batch.spans.as_slice();
-                    let mut next = |len: &u32| {
-                        let (command, rest) = spans.split_at(*len as usize);
-                        spans = rest;
-                        Args::new(&batch.bytes, command)
-                    };
+                    let spans = batch.records.iter().map(|it| &batch.spans[it.spans()]);
                     let batch_lines: Vec<_> =
-                        batch.lens.iter().map(|len| words(next(len))).collect();
+                        spans.map(|spans| words(Args::new(&batch.bytes, spans))).collect();
                     let count = |arg: &str| batch_lines.iter().filter(|l| *l == arg).count();
                     assert_eq!(count("MULTI"), count("EXEC"), "{batch_lines:?}");
                     seen.extend(batch_lines);
@@ -605,15 +547,10 @@ mod tests {
             "EXEC",
             "SET d 1",
         ];
-        let mut splitter =
-            BatchSplitter { databases: 16, batch_bytes: BATCH_BYTES, ..BatchSplitter::default() };
-        let mut bytes = commands(&lines);
-        let next_len = || {
-            splitter
-                .next_batch(&mut bytes)
-                .expect("the stream is valid")
-                .map(|batch| batch.lens.len())
-        };
+        let mut splitter = BatchSplitter::new(16, BATCH_BYTES);
+        splitter.decoder.input().extend(commands(&lines));
+        let next_len =
+            || splitter.next_batch().expect("the stream is valid").map(|batch| batch.records.len());
         assert_eq!(std::iter::from_fn(next_len).collect::<Vec<_>>(), [2, 5, 1]);
     }
 
@@ -622,15 +559,11 @@ mod tests {
     #[test]
     fn invalid_stream_is_rejected() {
         let error_of = |text: &[u8]| {
-            let mut splitter = BatchSplitter {
-                databases: 16,
-                batch_bytes: BATCH_BYTES,
-                ..BatchSplitter::default()
-            };
-            let mut bytes = [&commands(&["SET a 1"]), text].concat();
-            let before = splitter.next_batch(&mut bytes).expect("the first command is valid");
-            assert_eq!(before.expect("a complete command").lens, [3], "{text:?}");
-            splitter.next_batch(&mut bytes).err()
+            let mut splitter = BatchSplitter::new(16, BATCH_BYTES);
+            splitter.decoder.input().extend([&commands(&["SET a 1"]), text].concat());
+            let before = splitter.next_batch().expect("the first command is valid");
+            assert_eq!(before.expect("a complete command").records.len(), 1, "{text:?}");
+            splitter.next_batch().err()
         };
         for text in [&b"hello\r\n"[..], b"\0\0", b"*1\r\n+OK\r\n", b"\r\n"] {
             assert!(matches!(error_of(text), Some(LinkError::InvalidStream(_))), "{text:?}");

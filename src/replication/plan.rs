@@ -10,14 +10,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tokio::sync::oneshot;
-use tsubame_base::protocol::{Args, parse_i64};
-use tsubame_storage::keyspace::dropped_slot;
-use tsubame_storage::oplog::UNLOGGED_MESSAGE;
+use tsubame_base::protocol::Args;
+use tsubame_storage::oplog::{RecordBatch, RecordKind};
 
-use super::apply::Batch;
 use crate::dispatch::{
-    Executor, ReplayBatch, ReplayCommand, ReplayError, ReplayResult, ReplayTaskResult,
-    feed_monitors,
+    Executor, ReplayBatch, ReplayCommand, ReplayError, ReplayProgress, ReplayResult, feed_monitors,
 };
 use crate::persistence::Persistence;
 use crate::server::Client;
@@ -71,7 +68,7 @@ pub(super) struct BatchPlan {
     next_command: usize,
     logged_bytes: usize,
     /// The result of the task that runs the next commands, and the end of its bytes.
-    task: Option<(oneshot::Receiver<ReplayTaskResult>, usize)>,
+    task: Option<(oneshot::Receiver<ReplayProgress>, usize)>,
 }
 
 /// How far [`BatchPlan::run`] has come.
@@ -89,69 +86,61 @@ impl BatchPlan {
     pub(super) fn new(
         executor: &mut Executor,
         client: &mut Client,
-        batch: Batch,
+        batch: RecordBatch,
         generation: u64,
     ) -> Self {
         let server = executor.server.clone();
         let mut commands = ReplayBatch::new(batch.bytes, batch.spans);
         let mut unit = Boundary { command_index: 0, byte: 0, db: client.db, allows_task: false };
-        let mut boundaries = Vec::with_capacity(batch.lens.len() + 1);
+        let mut boundaries = Vec::with_capacity(batch.records.len() + 1);
         boundaries.push(unit);
         let (mut cluster_unit, mut unsupported, mut skipped) = (None, None, Vec::new());
-        let (mut next_span, mut byte, mut last_write_end, mut in_transaction) = (0, 0, 0, false);
+        let (mut last_write_end, mut in_transaction) = (0, false);
         let (mut steps, mut may_stop) = (VecDeque::new(), Vec::new());
         let (mut allows_task, mut has_undeclared_keys) = (true, false);
-        for len in batch.lens.into_iter().filter(|len| *len > 0) {
-            let spans = next_span..next_span + len as usize;
-            let bytes = byte..commands.end_of(spans.end - 1);
-            (next_span, byte) = (spans.end, bytes.end);
-            let args = commands.args(spans.clone());
-            if !args.is(0, "replconf") {
+        for record in batch.records {
+            let (args, byte) = (commands.args(record.spans()), record.bytes().end);
+            if !args.is_empty() && !matches!(record.kind, RecordKind::ReplConf { .. }) {
                 feed_monitors(executor, client, &args);
             }
-            match ReplayCommand::parse(&server, client.db, &args) {
-                Ok(logged) => match logged.command.full_name.as_str() {
-                    // The barrier is held for the whole batch, so these only delimit units.
-                    "multi" => in_transaction = true,
-                    "exec" => in_transaction = false,
-                    "replconf" => {}
-                    "ping" => {
-                        if let Some(slot) =
-                            dropped_slot(&args).filter(|_| server.engine.store.is_per_slot())
-                        {
-                            steps.push_back((commands.len(), Step::DropSlot(slot)));
-                            allows_task = false;
-                        } else if args.get(1) == Some(UNLOGGED_MESSAGE) {
-                            server.status.has_unlogged_writes.store(true, Ordering::Relaxed);
-                        }
-                    }
-                    "select" => {
-                        // The batch splitter has checked that the database exists.
-                        let db =
-                            parse_i64(args.at(1)).and_then(|db| server.engine.store.select_db(db));
-                        client.db = db.unwrap_or(client.db);
-                    }
-                    name => {
-                        if name.starts_with("cluster|") {
+            match record.kind {
+                // The barrier is held for the whole batch, so these only delimit units.
+                RecordKind::Multi => in_transaction = true,
+                RecordKind::Exec => in_transaction = false,
+                RecordKind::Select(db) => {
+                    // The batch splitter has checked that the database exists.
+                    client.db = server.engine.store.select_db(db.into()).unwrap_or(client.db);
+                }
+                RecordKind::DropSlot(slot) if server.engine.store.is_per_slot() => {
+                    steps.push_back((commands.len(), Step::DropSlot(slot)));
+                    allows_task = false;
+                }
+                RecordKind::UnloggedWrites => {
+                    server.status.has_unlogged_writes.store(true, Ordering::Relaxed);
+                }
+                RecordKind::Command => match ReplayCommand::parse(&server, client.db, &args) {
+                    Ok(logged) => {
+                        if logged.command.full_name.starts_with("cluster|") {
                             cluster_unit.get_or_insert(unit);
                             allows_task = false;
                         }
                         allows_task &= logged.locks_only_keys();
                         has_undeclared_keys |= matches!(logged.command.spec.run, Run::Extending(_));
                         last_write_end = byte;
-                        commands.push(logged, spans);
+                        commands.push(logged, record.spans());
+                    }
+                    Err(error) => {
+                        let skips = server.skips_unsupported_commands();
+                        let name = report_unsupported(executor, &args, &error, skips);
+                        if !skips {
+                            unsupported = Some(name);
+                            break;
+                        }
+                        skipped.push(record.bytes());
+                        allows_task = false;
                     }
                 },
-                Err(error) => {
-                    let skips = server.skips_unsupported_commands();
-                    let name = report_unsupported(executor, &args, &error, skips);
-                    if !skips {
-                        unsupported = Some(name);
-                        break;
-                    }
-                    skipped.push(bytes);
-                    allows_task = false;
-                }
+                _ => {}
             }
             if !in_transaction {
                 if allows_task && has_undeclared_keys && commands.len() > unit.command_index + 1 {
@@ -163,11 +152,6 @@ impl BatchPlan {
                 boundaries.push(unit);
                 (allows_task, has_undeclared_keys) = (cluster_unit.is_none(), false);
             }
-        }
-        if unsupported.is_none() && unit.byte < commands.bytes().len() {
-            // Empty commands count for the offset too.
-            let byte = commands.bytes().len();
-            boundaries.push(Boundary { byte, allows_task: false, ..unit });
         }
         Self {
             commands: Arc::new(commands),
@@ -240,7 +224,7 @@ impl BatchPlan {
         let commands = (units[0].command_index, first..last.command_index);
         let (batch, units, generation) =
             (Arc::clone(&self.commands), units.to_vec(), self.generation);
-        let finish = move |executor: &mut Executor, ReplayTaskResult { count, failure }: &_| {
+        let finish = move |executor: &mut Executor, ReplayProgress { count, failure }: &_| {
             let end = units[units.partition_point(|it| it.command_index <= first + count) - 1];
             append_to_log(executor, &batch.bytes()[units[0].byte..end.byte]);
             let server = &executor.server;
@@ -262,8 +246,8 @@ impl BatchPlan {
     fn finish_task(&mut self) -> ReplayResult {
         let Some((mut task, end)) = self.task.take() else { return Ok(()) };
         let diverged = ReplayError::Failed { has_changed_data: true };
-        let ReplayTaskResult { count, failure } =
-            task.try_recv().unwrap_or(ReplayTaskResult { count: 0, failure: Some(diverged) });
+        let ReplayProgress { count, failure } =
+            task.try_recv().unwrap_or(ReplayProgress { count: 0, failure: Some(diverged) });
         let index = self.next_command + count;
         (self.next_command, self.logged_bytes) = (index, self.unit_of(index).byte.min(end));
         failure.map_or(Ok(()), |failure| Err((index, failure)))

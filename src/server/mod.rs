@@ -326,14 +326,6 @@ impl Server {
         if keeps { self.config.repl_backlog_size.get() } else { 0 }
     }
 
-    /// Returns the number of values that could not be read from tiered storage. If it grows during
-    /// a replay, a command may have been skipped. It omits the archive reads of snapshots and
-    /// offloaded queries, so that an outage alone does not cause a full synchronization.
-    pub fn cold_read_errors(&self) -> u64 {
-        let Some(tier) = self.engine.store.tier else { return 0 };
-        tier.stats.read_errors.get() + tier.archive.stats.blocking_read_errors.get()
-    }
-
     /// Returns the sum of a counter over all workers.
     pub fn total(&self, counter: impl Fn(&WorkerStats) -> u64) -> u64 {
         self.workers.stats.iter().map(|stats| counter(stats)).sum()

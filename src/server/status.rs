@@ -26,8 +26,6 @@ pub struct NodeStatus {
     has_abandoned_transactions: AtomicBool,
     /// The message of the current AOF write or fsync error. Empty if there is none.
     aof_failure: Mutex<String>,
-    /// The writes that have failed in the AOF file that is being loaded.
-    pub(crate) lost_aof_writes: Mutex<LostWrites>,
     /// A script, here or on the primary, has kept writes from the log with `redis.set_repl`. A
     /// replayed write may then fail because it depends on them.
     pub(crate) has_unlogged_writes: AtomicBool,
@@ -35,14 +33,6 @@ pub struct NodeStatus {
     pub(crate) has_used_replay_time: AtomicBool,
     /// The Unix time for the commands of the replayed batch that were logged without their time.
     pub(crate) replay_time_ms: Mutex<Option<u64>>,
-}
-
-/// Writes that failed during replay, although the server that logged them had applied them.
-#[derive(Debug, Default)]
-pub(crate) struct LostWrites {
-    pub(crate) count: u64,
-    /// The name and the error of the first one.
-    pub(crate) first: Option<(String, String)>,
 }
 
 /// A persistence condition that causes commands to be rejected. Each variant is a bit of
@@ -68,7 +58,6 @@ impl Default for NodeStatus {
             has_abandoned_transactions: AtomicBool::new(false),
             shutdown_signal: AtomicI32::new(NO_SIGNAL),
             reject_reasons: AtomicU8::new(0),
-            lost_aof_writes: Mutex::default(),
             has_unlogged_writes: AtomicBool::new(false),
             has_used_replay_time: AtomicBool::new(false),
             replay_time_ms: Mutex::default(),

@@ -303,7 +303,7 @@ fn restore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let entry = match rdb::restore(&payload, key.bytes, expires_at_ms, &limits, 0, accepts_newer) {
         Ok(Decoded::Entry(entry)) => entry,
         Ok(Decoded::Empty | Decoded::Expired) => {
-            return Err(CommandError::err("Bad data format"));
+            return Err(CommandError::InvalidPayload("Bad data format".to_owned()));
         }
         Err(error) => {
             if let PayloadError::Content { encoding, error } = &error {
@@ -312,7 +312,7 @@ fn restore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
                      {error}"
                 );
             }
-            return Err(CommandError::text(error.to_string()));
+            return Err(CommandError::InvalidPayload(error.to_string()));
         }
     };
     if expires_at_ms.is_some_and(|at| cx.ks.is_already_expired(at)) {
@@ -382,7 +382,7 @@ fn restore_pieces(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             // Some pieces are gone, so the replicas must lose the list too.
             cx.ks.delete(&key);
             cx.ks.propagate_as_delete(&key);
-            let invalid = || CommandError::text(format!("Bad data format: {error}"));
+            let invalid = || CommandError::InvalidPayload(format!("Bad data format: {error}"));
             Err(read_error.map_or_else(invalid, CommandError::from))
         }
     }

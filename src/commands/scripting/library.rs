@@ -233,7 +233,8 @@ fn load_payload(
     payload: &[u8],
     timeout: Duration,
 ) -> Result<Registry, CommandError> {
-    let payload_error = |error: rdb::FunctionsError| CommandError::text(error.to_string());
+    let payload_error =
+        |error: rdb::FunctionsError| CommandError::InvalidPayload(error.to_string());
     let (payload, mut restored) = (server.debug.prepare_payload(payload), Registry::default());
     for code in
         rdb::restore_functions(&payload, accepts_newer_rdb(server)).map_err(payload_error)?

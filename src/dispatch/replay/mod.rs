@@ -13,16 +13,16 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use tsubame_acl::Account;
-use tsubame_base::protocol::{Args, Reply, RespVersion, Span};
+use tsubame_base::protocol::{Args, RespVersion, Span};
 use tsubame_base::shard::{KeyspaceAccess, spin_wait};
-use tsubame_storage::keyspace::{Key, KeyHint, ReadyKey, dropped_slot};
+use tsubame_storage::keyspace::{Key, KeyHint, ReadyKey};
 use tsubame_types::snapshot::IncrementalSnapshot;
 
 use super::call::{Call, Cost, Origin, record_call};
 use super::executor::Executor;
 use super::locking::routing;
 use super::{admission, cold_values};
-use crate::server::command::{Command, CommandError, Flags, Group, Run, Stop};
+use crate::server::command::{Command, CommandError, CommandResult, Flags, Group, Run, Stop};
 use crate::server::{Client, Server};
 use crate::session::{ClientFlags, ClientInfo, Message};
 
@@ -52,15 +52,26 @@ pub enum ReplaySource {
 pub enum ReplayError {
     /// The command has had no effect.
     Stopped(Stop),
+    /// A command from a file or another node has returned this error.
+    Rejected(CommandError),
     /// The command has failed in a way that stops replication. `has_changed_data` means that it
     /// was partly applied, or that other workers were running later commands.
     Failed { has_changed_data: bool },
-    /// A task could not read the command's value from tiered storage.
+    /// The command could not read its value from tiered storage.
     Unreadable,
 }
 
 /// An error holds the index of the command at which the replay has ended.
 pub type ReplayResult = Result<(), (usize, ReplayError)>;
+
+/// How far a replay has come that may apply fewer commands than it is given.
+#[derive(Debug, Clone)]
+pub struct ReplayProgress {
+    /// The number of commands that it has applied. It can be 0 if a task has a lock conflict.
+    pub count: usize,
+    /// Set if the next command has stopped or failed.
+    pub failure: Option<ReplayError>,
+}
 
 impl ReplayCommand {
     /// Looks up a command and checks its arity. The bytes of `args` must not move until it has run.
@@ -105,12 +116,6 @@ impl ReplayBatch {
         Args::new(&self.bytes, &self.spans[spans])
     }
 
-    /// Returns the offset after the command whose last argument is `span`, including the final
-    /// CRLF.
-    pub fn end_of(&self, span: usize) -> usize {
-        self.spans[span].end as usize + 2
-    }
-
     /// Appends a command whose arguments are at `spans`.
     pub fn push(&mut self, entry: ReplayCommand, spans: Range<usize>) {
         self.commands.push((entry, spans));
@@ -122,11 +127,6 @@ impl ReplayBatch {
 
     pub fn is_empty(&self) -> bool {
         self.commands.is_empty()
-    }
-
-    /// Returns `true` if `predicate` holds for any command.
-    pub fn any(&self, predicate: impl Fn(&Command) -> bool) -> bool {
-        self.commands.iter().any(|(entry, _)| predicate(entry.command))
     }
 
     /// Returns the commands from index `first` on, with their arguments.
@@ -170,63 +170,44 @@ impl Executor {
     /// together.
     pub const REPLAY_WINDOW_MAX: usize = 32;
 
-    /// Replays up to one window of commands from a file, in order, on behalf of `client`. Returns
-    /// how many ran. Fails if the first command cannot get its locks.
+    /// Replays up to one window of commands from a file or another node, in order, on behalf of
+    /// `client`. An imported command that is expensive or may need a read from tiered storage stops
+    /// with [`Stop::Offload`] or [`Stop::LoadValues`], and must be left to a [task](self::task).
     pub fn replay<'a>(
         &mut self,
         client: &mut Client,
         commands: &[ReplayCommand],
         args: impl Fn(usize) -> Args<'a>,
-    ) -> Result<usize, Stop> {
-        let source = ReplaySource::File;
-        self.without_logging(|this| {
-            match this.replay_single_key_prefix(client, commands, &args, source) {
-                0 if commands[0].key.is_some() => Err(Stop::Retry),
-                0 => match this.replay_general(client, commands[0], &args(0), source, false) {
-                    Err(ReplayError::Stopped(stop)) => Err(stop),
-                    _ => Ok(1),
-                },
-                count => Ok(count),
+        source: ReplaySource,
+    ) -> ReplayProgress {
+        let is_import = source == ReplaySource::Node;
+        let avoids_reads = is_import && self.store().tier.is_some();
+        let window = &commands[..self.latch_window(commands, avoids_reads)];
+        let result = self.replay_window(client, window, &args, source, |_| is_import);
+        self.commit();
+        let (count, first) =
+            (result.as_ref().map_or_else(|it| it.0, |()| window.len()), commands[0]);
+        let failure = match result {
+            Err((_, error)) if !matches!(error, ReplayError::Stopped(_)) => Some(error),
+            _ if count > 0 => None,
+            _ if !is_import && first.key.is_some() => Some(Stop::Retry.into()),
+            _ if avoids_reads && first.locks_only_keys() => Some(Stop::LoadValues.into()),
+            _ => {
+                let may_stop = is_import && matches!(first.command.spec.run, Run::OnShard(_));
+                let failure = self.replay_general(client, first, &args(0), source, may_stop).err();
+                return ReplayProgress { count: failure.is_none().into(), failure };
             }
-        })
+        };
+        ReplayProgress { count, failure }
     }
 
     /// Runs commands that were loaded from a file, which must not be logged again.
-    pub(super) fn without_logging<R>(&mut self, run: impl FnOnce(&mut Self) -> R) -> R {
+    pub fn without_logging<R>(&mut self, run: impl FnOnce(&mut Self) -> R) -> R {
         (self.effects.log.is_loading, self.effects.log.is_enabled) = (true, false);
         let result = run(self);
         self.effects.log.is_loading = false;
         self.effects.log.refresh(&self.server.engine.oplog);
         result
-    }
-
-    /// Like [`Executor::replay`], for commands imported from another node, starting at index
-    /// `first`. Their effects are logged.
-    ///
-    /// Returns 0 if the first command is expensive, or may need a read from tiered storage. The
-    /// caller must then use [`Executor::start_replay_task`].
-    pub fn replay_imported(
-        &mut self,
-        client: &mut Client,
-        batch: &ReplayBatch,
-        first: usize,
-    ) -> Result<usize, Stop> {
-        let window = batch.commands[first..].iter().take(Self::REPLAY_WINDOW_MAX);
-        let commands: Vec<ReplayCommand> = window.map(|(entry, _)| *entry).collect();
-        let args = |index| batch.args_of(first + index);
-        match self.replay_single_key_prefix(client, &commands, &args, ReplaySource::Node) {
-            0 if self.server.engine.store.tier.is_some() && commands[0].locks_only_keys() => Ok(0),
-            0 => {
-                let (entry, source) = (commands[0], ReplaySource::Node);
-                let may_stop = matches!(entry.command.spec.run, Run::OnShard(_));
-                match self.replay_general(client, entry, &args(0), source, may_stop) {
-                    Err(ReplayError::Stopped(Stop::Offload)) => Ok(0),
-                    Err(ReplayError::Stopped(stop)) => Err(stop),
-                    _ => Ok(1),
-                }
-            }
-            count => Ok(count),
-        }
     }
 
     /// Checks that `client` has permission to run the commands from `first` on. A denial is
@@ -254,17 +235,10 @@ impl Executor {
         result
     }
 
-    /// Replays the leading single-key commands whose shards can be latched. Returns how many ran.
-    fn replay_single_key_prefix<'a>(
-        &mut self,
-        client: &mut Client,
-        commands: &[ReplayCommand],
-        args: &impl Fn(usize) -> Args<'a>,
-        source: ReplaySource,
-    ) -> usize {
+    /// Latches the shards of as many leading single-key commands as it can. Returns their number.
+    fn latch_window(&mut self, commands: &[ReplayCommand], avoids_reads: bool) -> usize {
         let server = self.server.clone();
         let shards = &server.engine.store.shards;
-        let avoids_reads = source == ReplaySource::Node && server.engine.store.tier.is_some();
         let mut count = 0;
         for entry in commands.iter().take(Self::REPLAY_WINDOW_MAX) {
             let Some((shard, key)) = entry.key else { break };
@@ -282,10 +256,7 @@ impl Executor {
             }
             count += 1;
         }
-        let may_stop = |_| source == ReplaySource::Node;
-        let result = self.replay_window(client, &commands[..count], args, source, may_stop);
-        self.commit();
-        result.map_or_else(|(index, _)| index, |()| count)
+        count
     }
 
     /// Replays single-key commands whose shards are latched and whose tables are being prefetched.
@@ -517,11 +488,6 @@ impl Executor {
         source: ReplaySource,
         may_stop: bool,
     ) -> Result<(), ReplayError> {
-        if command.spec.is_health_check
-            && let Some(slot) = dropped_slot(args).filter(|_| self.store().is_per_slot())
-        {
-            return Ok(self.with_barrier(|it| it.keyspace(0).replay_slot_drop(slot))?);
-        }
         client.db = db;
         self.refresh_clock(self.ticks());
         let out = &mut Vec::new();
@@ -553,70 +519,56 @@ impl From<Stop> for ReplayError {
 
 /// Replays a command whose declared locks are held, records the call and discards the reply.
 fn replay_locked(call: &mut Call<'_>, source: ReplaySource) -> Result<(), ReplayError> {
-    let (command, args) = (call.command, call.args);
     if call.cost != Cost::Ignored
-        && cold_values::is_needed(&call.executor.keyspace(call.client.db), command, args)
+        && cold_values::is_needed(&call.executor.keyspace(call.client.db), call.command, call.args)
     {
         return Err(Stop::LoadValues.into());
     }
     let (start, changes) = (call.executor.ticks(), call.executor.stats.dirty.get());
-    match call.run_handler(start) {
-        Ok(()) | Err(CommandError::Replied) => {}
+    let result = match call.run_handler(start) {
         // The barrier does not wait for `MIGRATE`.
         Err(CommandError::Stop(Stop::Lock(_))) if source == ReplaySource::Primary => {
-            Reply::new(call.out, RespVersion::Resp2).error("ERR its keys are locked");
+            Err(CommandError::err("its keys are locked"))
         }
-        Err(CommandError::Stop(stop)) => return Err(stop.into()),
-        Err(error) => Reply::new(call.out, RespVersion::Resp2).error(&error.to_string()),
-    }
-    let has_failed = call.out.starts_with(b"-");
-    if source != ReplaySource::File {
-        let ticks = call.executor.ticks().wrapping_sub(start);
-        record_call(call.executor, &call.client.info, command, args, (ticks, 0));
-        call.stats().failed.add(has_failed.into());
-    }
-    let result = if has_failed { check_error(call, source, changes) } else { Ok(()) };
-    call.executor.drop_reply(call.out, 0);
-    result
+        result => result,
+    };
+    finish(call, source, (result, call.executor.ticks().wrapping_sub(start)), changes)
 }
 
-/// Counts and logs the error reply to a replayed command. Fails if replication must stop. `changes`
-/// is this worker's count of changes before the command.
-#[cold]
-pub(super) fn check_error(
-    call: &Call<'_>,
+/// Records a call with its result and duration, and discards its reply. `changes` is this worker's
+/// count of changes before the call.
+fn finish(
+    call: &mut Call<'_>,
     source: ReplaySource,
+    (result, ticks): (CommandResult, u64),
     changes: u64,
 ) -> Result<(), ReplayError> {
-    let (server, command, error) = (call.server(), call.command, String::from_utf8_lossy(call.out));
-    let (error, stats) = (error.trim_end(), &call.executor.stats);
+    let error = match result {
+        Err(CommandError::Stop(stop)) => return Err(stop.into()),
+        Ok(()) | Err(CommandError::Replied) => CommandError::from_reply(call.out),
+        Err(error) => Some(error),
+    };
+    call.executor.drop_reply(call.out, 0);
+    if source != ReplaySource::File {
+        record_call(call.executor, &call.client.info, call.command, call.args, (ticks, 0));
+        call.stats().failed.add(error.is_some().into());
+    }
+    let Some(error) = error else { return Ok(()) };
+    let (server, stats) = (call.server(), &call.executor.stats);
     stats.unexpected_error_replies.add(1);
     let (me, other) = match server.replication.is_replica() {
         true => ("replica", "primary"),
         false => ("server", "AOF-loading-client"),
     };
     tracing::warn!(
-        "== CRITICAL == This {me} is sending an error to its {other}: '{error}' after processing the \
-         command '{}'",
-        command.full_name
+        "== CRITICAL == This {me} is sending an error to its {other}: '-{error}' after processing \
+         the command '{}'",
+        call.command.full_name
     );
-    if source == ReplaySource::File && is_lost_write(command, error) {
-        let mut lost = server.status.lost_aof_writes.lock();
-        lost.count += 1;
-        lost.first.get_or_insert_with(|| (command.full_name.clone(), error.to_owned()));
+    match source {
+        _ if error.is_unreadable() => Err(ReplayError::Unreadable),
+        ReplaySource::File | ReplaySource::Node => Err(ReplayError::Rejected(error)),
+        ReplaySource::Primary if !server.halts_on_error(call.command, &error) => Ok(()),
+        _ => Err(ReplayError::Failed { has_changed_data: stats.dirty.get() != changes }),
     }
-    if source == ReplaySource::Primary && server.halts_on_error(command, error) {
-        return Err(ReplayError::Failed { has_changed_data: stats.dirty.get() != changes });
-    }
-    Ok(())
-}
-
-/// Returns `true` if a replayed command has failed although the server that logged it has applied
-/// it: any write of a module, and a write whose number or payload this server cannot parse.
-fn is_lost_write(command: &Command, error: &str) -> bool {
-    const UNPARSABLE: &[&str] =
-        &["-ERR value is not a valid float", "-ERR Bad data format", "-ERR DUMP payload version"];
-    command.is_write()
-        && (command.flags.intersects(Flags::MODULE)
-            || UNPARSABLE.iter().any(|prefix| error.starts_with(prefix)))
 }

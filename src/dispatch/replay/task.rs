@@ -1,5 +1,5 @@
-//! Replays commands in a [long task](crate::dispatch::transaction::long_task), like the commands of an `EXEC`. That serves
-//! expensive commands, and those that need reads from tiered storage.
+//! Replays commands in a [long task](crate::dispatch::transaction::long_task), like the commands of
+//! an `EXEC`. That serves expensive commands, and those that need reads from tiered storage.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -9,23 +9,14 @@ use tsubame_base::protocol::Args;
 use tsubame_base::shard::{LockTarget, OwnerKind};
 use tsubame_storage::keyspace::KeyId;
 
-use super::{ReplayBatch, ReplayCommand, ReplayError, ReplaySource, check_error};
+use super::{ReplayBatch, ReplayCommand, ReplayError, ReplayProgress, ReplaySource, finish};
 use crate::dispatch::call::{Call, Origin};
 use crate::dispatch::executor::Executor;
 use crate::dispatch::transaction::fiber::ResumePolicy;
 use crate::dispatch::transaction::offload;
 use crate::dispatch::{blocking, cold_values};
 use crate::server::Client;
-use crate::server::command::Stop;
-
-/// How far a task has come.
-#[derive(Debug, Clone)]
-pub struct ReplayTaskResult {
-    /// The number of commands that it has applied, which can be 0 if an import has a lock conflict.
-    pub count: usize,
-    /// Set if the next command has failed.
-    pub failure: Option<ReplayError>,
-}
+use crate::server::command::{CommandError, Stop};
 
 impl Executor {
     /// Starts a task that applies some commands of an import or a file from index `first` on, with
@@ -37,7 +28,7 @@ impl Executor {
         batch: &Arc<ReplayBatch>,
         first: usize,
         source: ReplaySource,
-    ) -> Result<oneshot::Receiver<ReplayTaskResult>, Stop> {
+    ) -> Result<oneshot::Receiver<ReplayProgress>, Stop> {
         let range = first..first + Self::REPLAY_WINDOW_MAX;
         let keys = keys_of(batch, range.clone());
         self.keys.clear();
@@ -56,14 +47,15 @@ impl Executor {
     /// before it unlocks its keys. The caller holds the barrier.
     ///
     /// The task owns the keys of all commands from index `unit_start` on, and the undeclared keys
-    /// that they have found so far, so that no client sees a part of a transaction. Returns `None` if `MIGRATE` owns one of them.
+    /// that they have found so far, so that no client sees a part of a transaction. Returns `None`
+    /// if `MIGRATE` owns one of them.
     pub fn start_primary_task(
         &mut self,
         client: &Client,
         batch: &Arc<ReplayBatch>,
         (unit_start, range): (usize, Range<usize>),
-        finish: impl FnOnce(&mut Executor, &ReplayTaskResult) + Send + 'static,
-    ) -> Option<oneshot::Receiver<ReplayTaskResult>> {
+        finish: impl FnOnce(&mut Executor, &ReplayProgress) + Send + 'static,
+    ) -> Option<oneshot::Receiver<ReplayProgress>> {
         let mut keys = keys_of(batch, unit_start..range.end);
         keys.extend(self.effects.locks.found.iter().flatten());
         // This gives up the position in the lock table, so that overlapping tasks starve no one.
@@ -89,8 +81,8 @@ impl Executor {
         batch: &Arc<ReplayBatch>,
         range: Range<usize>,
         source: ReplaySource,
-        finish: impl FnOnce(&mut Executor, &ReplayTaskResult) + Send + 'static,
-    ) -> oneshot::Receiver<ReplayTaskResult> {
+        finish: impl FnOnce(&mut Executor, &ReplayProgress) + Send + 'static,
+    ) -> oneshot::Receiver<ReplayProgress> {
         let mut proxy = Client::proxy(client.info.clone(), client.user.clone(), 0, client.resp);
         proxy.flags = client.flags;
         let ((sender, receiver), batch) = (oneshot::channel(), Arc::clone(batch));
@@ -131,7 +123,7 @@ fn apply(
     batch: &ReplayBatch,
     range: Range<usize>,
     source: ReplaySource,
-) -> ReplayTaskResult {
+) -> ReplayProgress {
     // The first command with a cold value reads all these records concurrently.
     for (ReplayCommand { command, db, .. }, args) in window(batch, range.clone()) {
         let Some(tier) = executor.store().tier else { break };
@@ -140,33 +132,42 @@ fn apply(
     let (mut count, mut out) = (0, Vec::new());
     for (ReplayCommand { command, db, .. }, args) in window(batch, range) {
         client.db = db;
-        out.clear();
-        let changes = executor.stats.dirty.get();
         let call = &mut Call::new(executor, client, command, &args, &mut out, Origin::Transaction);
         // A command locks all its keys before it writes, so it can be repeated after a conflict.
-        while call.acquire_keys().and_then(|()| offload::call_or_offload(call)).is_err() {
-            if source != ReplaySource::Primary {
-                return ReplayTaskResult { count, failure: None };
-            }
-            wait_for_added_keys(call.executor);
-        }
-        call.executor.effects.log.end_transaction();
-        if call.out.starts_with(b"-") {
-            let failure = match check_error(call, source, changes) {
-                _ if out.starts_with(b"-IOERR") => Some(ReplayError::Unreadable),
-                // Any error ends a slot import.
-                _ if source == ReplaySource::Node => {
-                    Some(ReplayError::Failed { has_changed_data: true })
+        while let Err(error) = run(call, source) {
+            match error {
+                ReplayError::Stopped(_) if source == ReplaySource::Primary => {
+                    wait_for_added_keys(call.executor);
                 }
-                checked => checked.err(),
-            };
-            if failure.is_some() {
-                return ReplayTaskResult { count, failure };
+                ReplayError::Stopped(_) => return ReplayProgress { count, failure: None },
+                error => return ReplayProgress { count, failure: Some(error) },
             }
         }
         count += 1;
     }
-    ReplayTaskResult { count, failure: None }
+    ReplayProgress { count, failure: None }
+}
+
+/// Runs one command. Offloads it if it is expensive, and repeats it after its values have been read.
+fn run(call: &mut Call<'_>, source: ReplaySource) -> Result<(), ReplayError> {
+    let (tier, changes) = (call.executor.store().tier, call.executor.stats.dirty.get());
+    let node_bytes = || tier.map_or(0, |tier| tier.stats.read_node_bytes.get());
+    let (node_bytes_before, mut was_cold) = (node_bytes(), false);
+    call.acquire_keys()?;
+    call.allow_offload(true);
+    let outcome = loop {
+        let start = call.executor.ticks();
+        match call.run_handler(start) {
+            Err(CommandError::Stop(Stop::Offload)) => break offload::execute(call)?,
+            Err(CommandError::Stop(Stop::LoadValues)) => cold_values::fetch_nested(call)?,
+            Err(CommandError::Stop(stop)) => return Err(stop.into()),
+            result => break (result, call.executor.ticks().wrapping_sub(start)),
+        }
+        was_cold = true;
+    };
+    cold_values::finish_nested(call, was_cold, node_bytes() - node_bytes_before);
+    call.executor.effects.log.end_transaction();
+    finish(call, source, outcome, changes)
 }
 
 /// Locks the undeclared keys that have caused a conflict, because the primary's transaction cannot

@@ -13,13 +13,12 @@ use tokio::io::{ReadHalf, WriteHalf};
 use tokio::sync::Notify;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::time::{Instant, interval, timeout};
-use tsubame_base::protocol::{Args, ParseStatus, RequestLimits, parse_request};
 use tsubame_base::shard::WakeSet;
 use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_base::sys::TemporaryMemory;
 use tsubame_config::ClientClass;
 use tsubame_consensus::ConsensusError;
-use tsubame_storage::oplog::{Reader, write_command};
+use tsubame_storage::oplog::{LogDecoder, LogFormat, Reader, RecordKind, write_command};
 use tsubame_transport::peer::{PeerConnection, PeerError};
 use tsubame_transport::stream::Stream;
 
@@ -483,7 +482,8 @@ impl Export {
         log_notify: &Notify,
     ) -> Result<(), ExportError> {
         let config = self.server.config.clone();
-        let (mut input, mut last_received_at) = (Vec::new(), Instant::now());
+        let (mut requests, mut last_received_at) =
+            (LogDecoder::new(LogFormat::Migration), Instant::now());
         let (mut ticks, mut checks) = (interval(ACK_INTERVAL), interval(POLL_INTERVAL));
         // Once writes are paused: the final log offset and the deadline for the handover.
         let mut pause: Option<(u64, Instant)> = None;
@@ -532,11 +532,11 @@ impl Export {
                 sent = outbox.push(&mut changes), if !changes.bytes.is_empty() => sent?,
                 () = log_notify.notified(), if is_idle => {}
                 () = std::future::ready(()), if changes.bytes.is_empty() && !is_idle => {}
-                received = read_half.read_raw(&mut input) => {
+                received = read_half.read_raw(requests.input()) => {
                     received?;
                     last_received_at = Instant::now();
                     self.job.record_ack();
-                    match parse_requests(&mut input)? {
+                    match parse_requests(&mut requests)? {
                         Some(TargetRequest::Pause) => {
                             wants_pause = true;
                             self.job.set_state(MigrationState::WaitingToPause);
@@ -743,29 +743,23 @@ fn buffer_bytes_min(server: &Server) -> u64 {
     server.config.repl_backlog_size.get().max(2 * QUEUE_BYTES)
 }
 
-/// Consumes the complete commands in `bytes`, and returns the last request among them.
-fn parse_requests(bytes: &mut Vec<u8>) -> Result<Option<TargetRequest>, ExportError> {
-    let limits = RequestLimits { bulk_bytes_max: REQUEST_BYTES_MAX as i64, authenticated: true };
-    let (mut at, mut spans, mut request) = (0, Vec::new(), None);
-    loop {
-        spans.clear();
-        match parse_request(bytes, &mut at, &mut spans, limits, &mut None) {
-            Ok(ParseStatus::Request) => {
-                let args = Args::new(bytes, &spans);
-                if args.len() == 3 && args.is(1, "syncslots") {
-                    request = match () {
-                        () if args.is(2, "request-pause") => Some(TargetRequest::Pause),
-                        () if args.is(2, "request-failover") => Some(TargetRequest::Failover),
-                        () => request,
-                    };
-                }
+/// Consumes the complete commands of the target, and returns the last request among them.
+fn parse_requests(decoder: &mut LogDecoder) -> Result<Option<TargetRequest>, ExportError> {
+    let mut request = None;
+    while let Some(record) = decoder.decode().map_err(io::Error::other)? {
+        let args = decoder.args(record);
+        match record.kind {
+            RecordKind::SyncSlots if args.is(2, "request-pause") => {
+                request = Some(TargetRequest::Pause);
             }
-            Ok(ParseStatus::Incomplete) => break,
-            Err(error) => return Err(io::Error::other(error).into()),
+            RecordKind::SyncSlots if args.is(2, "request-failover") => {
+                request = Some(TargetRequest::Failover);
+            }
+            _ => {}
         }
     }
-    bytes.drain(..at);
-    if bytes.len() > REQUEST_BYTES_MAX {
+    decoder.discard();
+    if decoder.bytes().len() > REQUEST_BYTES_MAX {
         return Err(io::Error::other("a command of the target is too long").into());
     }
     Ok(request)
@@ -777,9 +771,10 @@ mod tests {
 
     #[test]
     fn an_unfinished_command_of_the_target_has_a_limit() {
-        let mut input = [&syncslots_command("REQUEST-PAUSE")[..], b"*1000\r\n"].concat();
+        let mut input = LogDecoder::new(LogFormat::Migration);
+        input.input().extend([&syncslots_command("REQUEST-PAUSE")[..], b"*1000\r\n"].concat());
         assert!(matches!(parse_requests(&mut input), Ok(Some(TargetRequest::Pause))));
-        input.extend(b"$1\r\na\r\n".repeat(999));
+        input.input().extend(b"$1\r\na\r\n".repeat(999));
         assert!(parse_requests(&mut input).is_err());
     }
 }

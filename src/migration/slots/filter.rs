@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use tsubame_base::protocol::{Args, ParseStatus, RequestLimits, parse_i64, parse_request};
+use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_storage::keyspace::Key;
-use tsubame_storage::oplog::write_command;
+use tsubame_storage::oplog::{LogDecoder, LogFormat, RecordKind, write_command};
 
 use crate::persistence::snapshot::slots::SnapshotPoints;
 use crate::server::command::{Command, CommandTable};
@@ -24,16 +24,15 @@ pub(super) struct SlotFilter {
     points: Arc<SnapshotPoints>,
     /// The log offset after the last processed command.
     offset: u64,
-    /// The received part of the next command.
-    buffer: Vec<u8>,
+    decoder: LogDecoder,
     /// The database that is selected in the log, and the one that is selected in the output.
-    db: i64,
-    output_db: Option<i64>,
+    db: i32,
+    output_db: Option<i32>,
 }
 
 impl SlotFilter {
     pub(super) fn new(points: Arc<SnapshotPoints>, offset: u64) -> Self {
-        Self { points, offset, buffer: Vec::new(), db: 0, output_db: None }
+        Self { points, offset, decoder: LogDecoder::new(LogFormat::Stream), db: 0, output_db: None }
     }
 
     /// Makes the next output start with SELECT, because other commands are sent before it.
@@ -47,45 +46,29 @@ impl SlotFilter {
 
     /// Processes the next part of the log, and appends the matching commands to `out`.
     pub(super) fn process(&mut self, part: &[u8], out: &mut Vec<u8>) -> Result<(), FilterError> {
-        self.buffer.extend_from_slice(part);
-        let mut bytes = std::mem::take(&mut self.buffer);
-        let limits = RequestLimits { bulk_bytes_max: i64::MAX, authenticated: true };
-        let (mut at, mut spans) = (0, Vec::new());
-        loop {
-            let start = at;
-            spans.clear();
-            match parse_request(&mut bytes, &mut at, &mut spans, limits, &mut None) {
-                Ok(ParseStatus::Request) => {
-                    let args = Args::new(&bytes, &spans);
-                    let offset = self.offset + start as u64;
-                    if self.should_forward(&args, offset)? {
-                        if self.output_db != Some(self.db) {
-                            let db = self.db.to_string();
-                            write_command(out, [&b"SELECT"[..], db.as_bytes()].into_iter());
-                            self.output_db = Some(self.db);
-                        }
-                        out.extend_from_slice(&bytes[start..at]);
+        self.decoder.input().extend_from_slice(part);
+        while let Some(record) = self.decoder.decode().map_err(|_| FilterError::Unreadable)? {
+            match record.kind {
+                RecordKind::Select(db) => self.db = db,
+                RecordKind::Command if self.should_forward(&self.decoder.args(record))? => {
+                    if self.output_db.replace(self.db) != Some(self.db) {
+                        let db = self.db.to_string();
+                        write_command(out, [&b"SELECT"[..], db.as_bytes()].into_iter());
                     }
+                    out.extend_from_slice(&self.decoder.bytes()[record.bytes()]);
                 }
-                Ok(ParseStatus::Incomplete) => break,
-                Err(_) => return Err(FilterError::Unreadable),
+                // MULTI and EXEC can be dropped, because the slots stay hidden until the import is
+                // complete.
+                _ => {}
             }
+            self.offset += record.bytes().len() as u64;
+            self.decoder.discard();
         }
-        self.offset += at as u64;
-        bytes.drain(..at);
-        self.buffer = bytes;
         Ok(())
     }
 
-    /// Returns `true` if the command at log offset `offset` must be sent to the target.
-    fn should_forward(&mut self, args: &Args<'_>, offset: u64) -> Result<bool, FilterError> {
-        if args.is_empty() {
-            return Ok(false);
-        }
-        if args.is(0, "select") {
-            self.db = args.get(1).and_then(parse_i64).unwrap_or(0);
-            return Ok(false);
-        }
+    /// Returns `true` if the command at `self.offset` must be sent to the target.
+    fn should_forward(&self, args: &Args<'_>) -> Result<bool, FilterError> {
         // The log has the name that the client used, which `rename-command` may have changed.
         let command = CommandTable::get().resolve_logged(args);
         let name = command.map_or("", |command| &command.full_name);
@@ -94,13 +77,11 @@ impl SlotFilter {
         }
         if args.len() > 2 && name == "cluster|flushslot" {
             let slot = parse_i64(args.at(2)).and_then(|slot| u16::try_from(slot).ok());
-            let is_copied = slot.is_some_and(|slot| self.points.precedes(slot, offset));
+            let is_copied = slot.is_some_and(|slot| self.points.precedes(slot, self.offset));
             return if is_copied { Err(FilterError::Flushed) } else { Ok(false) };
         }
-        // MULTI and EXEC can be dropped, because the slots stay hidden until the import is
-        // complete.
         let slot = command.and_then(|command| slot_of(command, args));
-        Ok(slot.is_some_and(|slot| self.points.precedes(slot, offset)))
+        Ok(slot.is_some_and(|slot| self.points.precedes(slot, self.offset)))
     }
 }
 

@@ -9,14 +9,13 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, interval, timeout};
 use tsubame_acl::Account;
-use tsubame_base::protocol::{
-    Args, ParseStatus, RequestLimits, RespVersion, parse_i64, parse_request,
-};
+use tsubame_base::protocol::RespVersion;
 use tsubame_base::sys::lazy_free::LARGE_BYTES;
 use tsubame_base::sys::unix_ms;
 use tsubame_cluster::SlotSet;
 use tsubame_cluster::import_limit::{NO_ROOM_FOR_IMPORT, import_memory_max};
 use tsubame_consensus::ConsensusError;
+use tsubame_storage::oplog::{LogDecoder, LogFormat, RecordBatch, RecordKind};
 use tsubame_transport::socket::Socket;
 use tsubame_transport::stream::Stream;
 
@@ -24,7 +23,8 @@ use super::handover::{self, Handover};
 use super::replicas::{ReplicaAckTimeout, ReplicaWait};
 use super::syncslots_command;
 use crate::dispatch::{
-    Executor, ReplayBatch, ReplayCommand, ReplaySource, ReplayTaskResult, drop_slots, on_worker,
+    Executor, ReplayBatch, ReplayCommand, ReplayError, ReplayProgress, ReplaySource, drop_slots,
+    on_worker,
 };
 use crate::persistence::{is_aof_behind, reply_release_offset};
 use crate::server::command::{Flags, Stop};
@@ -286,17 +286,19 @@ impl Import {
         self.prepare().await?;
         write_half.write_all(b"+OK\r\n").await?;
         let idle_timeout = self.server.config.repl_timeout.get();
-        let (mut bytes, mut last_received_at) = (Vec::new(), Instant::now());
+        let (mut decoder, mut last_received_at) =
+            (LogDecoder::new(LogFormat::Migration), Instant::now());
         let (mut ticks, mut checks) = (interval(ACK_INTERVAL), interval(CHECK_INTERVAL));
         loop {
             self.check()?;
+            let bytes = decoder.input();
             bytes.reserve(READ_BYTES);
             if self.granted_at.is_some()
                 && !self.server.debug.prevents_migration_failover.load(Ordering::Relaxed)
             {
                 // This process may have stalled for so long that the source has revoked the grant
                 // and disconnected.
-                match timeout(FINAL_READ_TIMEOUT, read_half.read_buf(&mut bytes)).await {
+                match timeout(FINAL_READ_TIMEOUT, read_half.read_buf(bytes)).await {
                     Ok(Ok(0)) => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
                     Ok(Err(error)) => return Err(error.into()),
                     _ => return self.claim_slots().await,
@@ -307,7 +309,7 @@ impl Import {
             let reads = !is_aof_behind(&self.server);
             let is_catching_up = reads && self.catch_up.is_some();
             tokio::select! {
-                received = read_half.read_buf(&mut bytes), if reads => match received? {
+                received = read_half.read_buf(bytes), if reads => match received? {
                     0 => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
                     len => {
                         (last_received_at, received_len) = (Instant::now(), len as u64);
@@ -327,8 +329,7 @@ impl Import {
                 }
                 () = tokio::time::sleep(POLL_INTERVAL), if is_catching_up => received_len = 0,
             }
-            while let Some((subcommand, len)) = self.apply(&mut bytes).await? {
-                bytes.drain(..len);
+            while let Some(subcommand) = self.apply(&mut decoder).await? {
                 if let Some(reply) = self.handle_control(&subcommand).await? {
                     let sent = write_half.write_all(&syncslots_command(reply)).await;
                     if let Some(handover) = self.handover.take() {
@@ -414,69 +415,44 @@ impl Import {
         prepared.await.ok_or(ImportError::ShuttingDown)?
     }
 
-    /// Applies the received commands up to the next SYNCSLOTS message. Returns the subcommand and
-    /// the length of that message, if there is one.
-    async fn apply(&mut self, bytes: &mut Vec<u8>) -> Result<Option<(String, usize)>, ImportError> {
-        let limits = RequestLimits { bulk_bytes_max: i64::MAX, authenticated: true };
-        let (mut done, mut control) = (0, None);
-        loop {
-            let (mut at, mut spans, mut ends) = (0, Vec::new(), Vec::new());
-            let rest = &mut bytes[done..];
-            while ends.len() < BATCH_COMMANDS && at < BATCH_BYTES {
-                let (start, first) = (at, spans.len());
-                match parse_request(rest, &mut at, &mut spans, limits, &mut None) {
-                    Ok(ParseStatus::Request) => {}
-                    Ok(ParseStatus::Incomplete) => break,
-                    Err(error) => return Err(io::Error::other(error).into()),
-                }
-                let args = Args::new(rest, &spans[first..]);
-                if args.len() > 2 && args.is(0, "cluster") && args.is(1, "syncslots") {
-                    let subcommand = String::from_utf8_lossy(args.at(2)).to_ascii_lowercase();
-                    control = Some((subcommand, at - start));
-                    at = start;
-                    spans.truncate(first);
-                    break;
-                }
-                ends.push(spans.len());
+    /// Applies the received commands up to the next SYNCSLOTS message. Returns the subcommand of
+    /// that message, if there is one.
+    async fn apply(&mut self, decoder: &mut LogDecoder) -> Result<Option<String>, ImportError> {
+        let mut control = None;
+        while control.is_none() {
+            while control.is_none()
+                && decoder.records().len() < BATCH_COMMANDS
+                && decoder.decoded_len() < BATCH_BYTES
+                && let Some(record) = decoder.decode().map_err(io::Error::other)?
+            {
+                let subcommand = || String::from_utf8_lossy(decoder.args(record).at(2));
+                control =
+                    (record.kind == RecordKind::SyncSlots).then(|| subcommand().to_lowercase());
             }
-            if ends.is_empty() {
-                bytes.drain(..done);
-                return Ok(control);
+            if decoder.records().is_empty() {
+                break;
             }
-            let commands =
-                self.resolve_commands(ReplayBatch::new(rest[..at].to_vec(), spans), &ends)?;
-            done += at;
+            let commands = self.resolve_commands(decoder.take(decoder.records().len()))?;
             self.replay(commands).await?;
-            if control.is_some() {
-                bytes.drain(..done);
-                return Ok(control);
-            }
         }
+        Ok(control)
     }
 
-    /// Looks up the commands of a batch. `ends` holds the end of each command's argument spans.
-    fn resolve_commands(
-        &mut self,
-        mut commands: ReplayBatch,
-        ends: &[usize],
-    ) -> Result<ReplayBatch, ImportError> {
-        let mut first = 0;
-        for &end in ends {
-            let spans = std::mem::replace(&mut first, end)..end;
-            let args = commands.args(spans.clone());
-            if args.is_empty() || ["multi", "exec", "ping"].iter().any(|arg| args.is(0, arg)) {
-                continue;
-            }
-            if args.is(0, "select") {
-                let store = &self.server.engine.store;
-                let selected = args.get(1).and_then(parse_i64).and_then(|db| store.select_db(db));
+    /// Looks up the commands of a batch. Transactions need no isolation, because the slots are
+    /// hidden.
+    fn resolve_commands(&mut self, batch: RecordBatch) -> Result<ReplayBatch, ImportError> {
+        let mut commands = ReplayBatch::new(batch.bytes, batch.spans);
+        for record in batch.records {
+            if let RecordKind::Select(db) = record.kind {
                 let unknown =
                     || ImportError::Command("SELECT: DB index is out of range".to_owned());
-                self.db = selected.ok_or_else(unknown)?;
-                continue;
+                self.db = self.server.engine.store.select_db(db.into()).ok_or_else(unknown)?;
+            } else if record.kind == RecordKind::Command {
+                let args = commands.args(record.spans());
+                let logged = ReplayCommand::parse(&self.server, self.db, &args);
+                let logged = logged.map_err(|error| ImportError::Command(error.to_string()))?;
+                commands.push(logged, record.spans());
             }
-            let logged = ReplayCommand::parse(&self.server, self.db, &args);
-            commands.push(logged.map_err(|error| ImportError::Command(error.to_string()))?, spans);
         }
         Ok(commands)
     }
@@ -505,7 +481,7 @@ impl Import {
         &mut self,
         commands: Arc<ReplayBatch>,
         first: usize,
-    ) -> Result<(usize, Option<oneshot::Receiver<ReplayTaskResult>>), ImportError> {
+    ) -> Result<(usize, Option<oneshot::Receiver<ReplayProgress>>), ImportError> {
         let (mut client, job) = (self.client.take(), self.job.clone());
         let (mut next, bytes) = (first, commands.bytes().len() as u64);
         // Role changes require the barrier, so the role is stable while this runs.
@@ -522,7 +498,7 @@ impl Import {
                 return Ok(Err(error));
             }
             if executor.check_oom()
-                && commands.any(|command| command.flags.intersects(Flags::DENYOOM))
+                && commands.iter_from(0).any(|(it, _)| it.command.flags.intersects(Flags::DENYOOM))
             {
                 return Ok(Err(ImportError::OutOfMemory));
             }
@@ -541,16 +517,18 @@ impl Import {
                 && task.is_none()
                 && let Some(client) = &mut client
             {
-                let errors = executor.stats.unexpected_error_replies.get();
-                match executor.replay_imported(client, &commands, next)? {
-                    0 => {
-                        let source = ReplaySource::Node;
+                let window = commands.iter_from(next).take(Executor::REPLAY_WINDOW_MAX);
+                let (window, args): (Vec<_>, Vec<_>) = window.unzip();
+                let source = ReplaySource::Node;
+                let progress = executor.replay(client, &window, |at| args[at], source);
+                next += progress.count;
+                match progress.failure {
+                    None => {}
+                    Some(ReplayError::Stopped(Stop::Offload | Stop::LoadValues)) => {
                         task = Some(executor.start_replay_task(client, &commands, next, source)?);
                     }
-                    count => next += count,
-                }
-                if executor.stats.unexpected_error_replies.get() != errors {
-                    return Ok(Err(ImportError::CommandFailed));
+                    Some(ReplayError::Stopped(stop)) => return Err(stop),
+                    Some(_) => return Ok(Err(ImportError::CommandFailed)),
                 }
             }
             Ok(Ok((client.take(), next, task)))

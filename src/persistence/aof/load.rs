@@ -16,6 +16,7 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Instant;
 
+use smallvec::SmallVec;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tsubame_acl::Account;
 use tsubame_base::protocol::{Args, RespVersion, Span};
@@ -24,18 +25,19 @@ use tsubame_config::Config;
 use tsubame_scripting::functions::Registry;
 use tsubame_storage::aof::check::has_rdb_magic;
 use tsubame_storage::aof::manifest::{Manifest, ManifestEntry, ManifestError};
-use tsubame_storage::aof::reader::{Block, BlockItem, CommandReader, ReadError};
+use tsubame_storage::aof::reader::{Annotation, Block, CommandReader, ReadError};
+use tsubame_storage::oplog::{Record, RecordKind};
 
 use super::files::{AofLocation, open_locked};
 use crate::dispatch::{
-    Executor, ReplayBatch, ReplayCommand, ReplaySource, ReplayTaskResult, TASK_SLICE_US, Task,
-    TaskProgress,
+    Executor, ReplayBatch, ReplayCommand, ReplayError, ReplayProgress, ReplaySource, TASK_SLICE_US,
+    Task, TaskProgress,
 };
 use crate::persistence::Persistence;
 use crate::persistence::load::{
     LoadError, LoadMode, LoadOptions, LogPosition, load_without_status, receive, replace_all,
 };
-use crate::server::command::{CommandError, Stop};
+use crate::server::command::{Command, CommandError, Flags, Stop};
 use crate::server::replication::ReplId;
 use crate::server::{Client, Server};
 use crate::session::{ClientFlags, ClientInfo, ConnId, Message};
@@ -281,12 +283,10 @@ impl FileLoader<'_> {
         let result = source.seek(SeekFrom::Start(offset));
         result.map_err(|error| AofError::Read { file: file(), error })?;
         let mut replayer = Replayer::new(self.server, self.name);
-        let read_errors = self.server.cold_read_errors();
         let result = replayer.replay(CommandReader::new(source, offset, Vec::new()));
         *self.server.status.replay_time_ms.lock() = None;
-        let lost = std::mem::take(&mut *self.server.status.lost_aof_writes.lock());
-        // A command that could not read its value has been skipped.
-        if self.server.cold_read_errors() != read_errors {
+        let lost = std::mem::take(&mut replayer.lost);
+        if lost.has_unreadable_value {
             return Err(AofError::ColdRead { file: file() });
         }
         if replayer.has_unlogged_writes && replayer.log.id.is_some() {
@@ -306,6 +306,7 @@ impl FileLoader<'_> {
                 lost.count
             ),
             Some((command, error)) => {
+                let (command, error) = (command.full_name.clone(), format!("-{error}"));
                 return Err(AofError::LostWrite { file: file(), command, error });
             }
             None => {}
@@ -313,18 +314,18 @@ impl FileLoader<'_> {
         let part = LoadedPart { start: replayer.first_offset, end: replayer.log, base_end };
         match result {
             Ok(()) => Ok(Some(part)),
-            Err(ReplayError::Command(error)) => Err(AofError::Command { file: file(), error }),
-            Err(ReplayError::UnknownCommand(name)) => {
+            Err(FileError::Command(error)) => Err(AofError::Command { file: file(), error }),
+            Err(FileError::UnknownCommand(name)) => {
                 Err(AofError::UnknownCommand { file: file(), name })
             }
-            Err(ReplayError::ShuttingDown(error)) => Err(AofError::ShuttingDown(error)),
-            Err(ReplayError::Read(ReadError::Io(error))) => {
+            Err(FileError::ShuttingDown(error)) => Err(AofError::ShuttingDown(error)),
+            Err(FileError::Read(ReadError::Io(error))) => {
                 Err(AofError::Read { file: file(), error })
             }
-            Err(ReplayError::Read(ReadError::Malformed { .. })) => {
+            Err(FileError::Read(ReadError::Malformed { .. })) => {
                 Err(AofError::Malformed { file: file() })
             }
-            Err(ReplayError::Read(ReadError::Truncated { at })) => {
+            Err(FileError::Read(ReadError::Truncated { at })) => {
                 self.truncate(at, is_last).map(|()| Some(part))
             }
         }
@@ -354,7 +355,7 @@ impl FileLoader<'_> {
 }
 
 #[derive(Debug)]
-enum ReplayError {
+enum FileError {
     Read(ReadError),
     Command(CommandError),
     /// No command has this name.
@@ -362,13 +363,64 @@ enum ReplayError {
     ShuttingDown(LoadError),
 }
 
-/// A parsed command that has not been replayed yet.
+/// A record that has not been replayed yet.
 #[derive(Debug, Clone, Copy)]
 struct PendingCommand {
-    logged: ReplayCommand,
+    action: Action,
     /// The index of its block in the batch.
     block: u32,
-    item: BlockItem,
+    record: Record,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Action {
+    Run(ReplayCommand),
+    DropSlot(u16),
+}
+
+impl Action {
+    fn command(self) -> Option<ReplayCommand> {
+        match self {
+            Self::Run(logged) => Some(logged),
+            Self::DropSlot(_) => None,
+        }
+    }
+
+    /// Returns the shard of a single-key command.
+    fn shard(self) -> Option<usize> {
+        Some(self.command()?.key?.0)
+    }
+}
+
+/// Writes that failed during replay, although the server that logged them had applied them.
+#[derive(Debug, Default)]
+struct LostWrites {
+    count: u64,
+    first: Option<(&'static Command, CommandError)>,
+    /// A command could not read its value from tiered storage.
+    has_unreadable_value: bool,
+}
+
+impl LostWrites {
+    /// Counts any write of a module, and a write whose number or payload this server cannot parse.
+    fn record(&mut self, command: &'static Command, failure: ReplayError) {
+        let ReplayError::Rejected(error) = failure else {
+            self.has_unreadable_value = true;
+            return;
+        };
+        let is_lost = command.flags.intersects(Flags::MODULE)
+            || matches!(error, CommandError::NotFloat | CommandError::InvalidPayload(_));
+        if command.is_write() && is_lost {
+            self.count += 1;
+            self.first.get_or_insert((command, error));
+        }
+    }
+
+    fn add(&mut self, other: Self) {
+        self.count += other.count;
+        self.first = self.first.take().or(other.first);
+        self.has_unreadable_value |= other.has_unreadable_value;
+    }
 }
 
 /// Reads the commands of one file and distributes them to the workers.
@@ -391,10 +443,11 @@ struct Replayer<'a> {
     log: LogPosition,
     /// The offset in the first of them.
     first_offset: Option<u64>,
-    /// The file has an `#UNLOGGED` annotation.
+    /// The file says that commands can depend on writes that it lacks.
     has_unlogged_writes: bool,
-    done: Sender<()>,
-    completions: Receiver<()>,
+    lost: LostWrites,
+    done: Sender<LostWrites>,
+    completions: Receiver<LostWrites>,
     /// The number of partitions that workers are replaying.
     running: usize,
 }
@@ -418,6 +471,7 @@ impl<'a> Replayer<'a> {
             log,
             first_offset: None,
             has_unlogged_writes: false,
+            lost: LostWrites::default(),
             done,
             completions,
             running,
@@ -425,7 +479,7 @@ impl<'a> Replayer<'a> {
     }
 
     /// Replays all commands up to the end of the file or the first error.
-    fn replay(&mut self, mut commands: CommandReader<File>) -> Result<(), ReplayError> {
+    fn replay(&mut self, mut commands: CommandReader<File>) -> Result<(), FileError> {
         let mut result = loop {
             match commands.next_block() {
                 Ok(Some(block)) => {
@@ -437,16 +491,16 @@ impl<'a> Replayer<'a> {
                     }
                 }
                 Ok(None) => break Ok(()),
-                Err(error) => break Err(ReplayError::Read(error)),
+                Err(error) => break Err(FileError::Read(error)),
             }
         };
         if let Some((at, first, log)) = self.multi.take() {
             self.pending.truncate(first);
             self.log = log;
-            if matches!(result, Ok(()) | Err(ReplayError::Read(ReadError::Truncated { .. }))) {
+            if matches!(result, Ok(()) | Err(FileError::Read(ReadError::Truncated { .. }))) {
                 let name = self.name;
                 tracing::warn!("Revert incomplete MULTI/EXEC transaction in AOF file {name}");
-                result = Err(ReplayError::Read(ReadError::Truncated { at }));
+                result = Err(FileError::Read(ReadError::Truncated { at }));
             }
         }
         self.dispatch_batch()?;
@@ -463,66 +517,79 @@ impl<'a> Replayer<'a> {
         }
     }
 
-    fn add(&mut self, block: Arc<Block>) -> Result<(), ReplayError> {
+    fn add(&mut self, block: Arc<Block>) -> Result<(), FileError> {
         if self.multi.is_none() && self.bytes >= self.batch_bytes_max() {
             self.dispatch_batch()?;
         }
         self.bytes += block.end() - block.offset;
         self.blocks.push(block.clone());
-        for (index, item) in block.items.iter().enumerate() {
-            let args = block.args(*item);
-            if args.is_empty() {
-                if let Some((name, offset)) = block.log_position(*item)
-                    && let Some(id) = ReplId::parse(name)
-                {
-                    self.log = LogPosition { id: Some(id), offset: Some(offset), db: self.db };
-                    self.first_offset.get_or_insert(offset);
-                }
-                self.has_unlogged_writes |= block.marks_unlogged_writes(*item);
-                if let Some(time_ms) = block.replay_time(*item)
-                    && self.multi.is_none()
-                {
-                    // The earlier commands need the earlier time.
-                    self.dispatch_batch()?;
-                    self.wait_for_partitions()?;
-                    *self.server.status.replay_time_ms.lock() = Some(time_ms);
-                }
-                continue;
-            }
+        for record in block.records.iter().copied() {
             let log = self.log;
-            if let Some(offset) = &mut self.log.offset {
-                *offset += block.len_of(index);
+            if let Some(offset) = &mut self.log.offset
+                && record.kind != RecordKind::Annotation
+            {
+                *offset += record.bytes().len() as u64;
             }
-            let logged = match ReplayCommand::parse(self.server, self.db, &args) {
-                Ok(logged) => logged,
-                Err(_) if self.server.commands.find(args.at(0)).is_none() => {
-                    return Err(ReplayError::UnknownCommand(args.at(0).escape_ascii().to_string()));
+            match record.kind {
+                RecordKind::Command => {
+                    self.push(Action::Run(self.look_up(&block.args(record))?), record)?;
                 }
-                Err(error) => return Err(ReplayError::Command(error)),
-            };
-            match logged.command.full_name.as_str() {
-                "select" => {
-                    let number = tsubame_base::protocol::parse_i64(args.at(1)).unwrap_or(-1);
-                    let db = self.server.engine.store.select_db(number);
-                    self.db = db.ok_or(ReplayError::Command(CommandError::err(
-                        "DB index is out of range",
-                    )))?;
+                RecordKind::Select(number) => {
+                    let db = self.server.engine.store.select_db(number.into());
+                    let unknown = CommandError::err("DB index is out of range");
+                    self.db = db.ok_or(FileError::Command(unknown))?;
                     self.log.db = self.db;
                 }
-                "multi" => self.multi = Some((block.start_of(*item), self.pending.len(), log)),
-                "exec" => self.multi = None,
-                _ => self.push(logged, *item)?,
+                RecordKind::Multi => {
+                    self.multi = Some((block.start_of(record), self.pending.len(), log));
+                }
+                RecordKind::Exec => self.multi = None,
+                RecordKind::DropSlot(slot) if self.server.engine.store.is_per_slot() => {
+                    self.push(Action::DropSlot(slot), record)?;
+                }
+                RecordKind::UnloggedWrites => self.has_unlogged_writes = true,
+                RecordKind::Annotation => self.annotate(&block, record)?,
+                _ => {}
             }
         }
         Ok(())
     }
 
-    /// Adds a command from the last block to the batch.
-    fn push(&mut self, logged: ReplayCommand, item: BlockItem) -> Result<(), ReplayError> {
+    fn look_up(&self, args: &Args<'_>) -> Result<ReplayCommand, FileError> {
+        ReplayCommand::parse(self.server, self.db, args).map_err(|error| {
+            match self.server.commands.find(args.at(0)) {
+                None => FileError::UnknownCommand(args.at(0).escape_ascii().to_string()),
+                Some(_) => FileError::Command(error),
+            }
+        })
+    }
+
+    fn annotate(&mut self, block: &Block, record: Record) -> Result<(), FileError> {
+        match block.annotation(record) {
+            Some(Annotation::LogPosition(name, offset)) => {
+                if let Some(id) = ReplId::parse(name) {
+                    self.log = LogPosition { id: Some(id), offset: Some(offset), db: self.db };
+                    self.first_offset.get_or_insert(offset);
+                }
+            }
+            Some(Annotation::ReplayTime(time_ms)) if self.multi.is_none() => {
+                // The earlier commands need the earlier time.
+                self.dispatch_batch()?;
+                self.wait_for_partitions()?;
+                *self.server.status.replay_time_ms.lock() = Some(time_ms);
+            }
+            Some(Annotation::UnloggedWrites) => self.has_unlogged_writes = true,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Adds a record from the last block to the batch.
+    fn push(&mut self, action: Action, record: Record) -> Result<(), FileError> {
         // A transaction is dispatched only when it is complete, since the file may end before its
         // EXEC.
         let may_dispatch = self.multi.is_none();
-        if logged.key.is_none() {
+        if action.shard().is_none() {
             if may_dispatch
                 && self.since_multi_key.is_none()
                 && self.pending.len() >= PARALLEL_COMMANDS_MIN
@@ -537,7 +604,7 @@ impl<'a> Replayer<'a> {
             }
         }
         let block = self.blocks.len() as u32 - 1;
-        self.pending.push(PendingCommand { logged, block, item });
+        self.pending.push(PendingCommand { action, block, record });
         if may_dispatch && self.pending.len() >= BATCH_COMMANDS {
             self.dispatch_batch()
         } else {
@@ -546,7 +613,7 @@ impl<'a> Replayer<'a> {
     }
 
     /// Waits for the previous batch, then sends the current one to the workers.
-    fn dispatch_batch(&mut self) -> Result<(), ReplayError> {
+    fn dispatch_batch(&mut self) -> Result<(), FileError> {
         self.wait_for_partitions()?;
         let blocks = Arc::new(std::mem::take(&mut self.blocks));
         self.bytes = 0;
@@ -563,7 +630,7 @@ impl<'a> Replayer<'a> {
                     worker_count
                 ];
             for command in pending {
-                let worker = command.logged.key.map_or(0, |(shard, _)| shard % worker_count);
+                let worker = command.action.shard().map_or(0, |shard| shard % worker_count);
                 partitions[worker].push(command);
             }
             partitions
@@ -572,8 +639,9 @@ impl<'a> Replayer<'a> {
             partitions.into_iter().enumerate().filter(|(_, pending)| !pending.is_empty())
         {
             let (blocks, done) = (blocks.clone(), self.done.clone());
+            let (client, lost) = (aof_client(), LostWrites::default());
             let mut partition =
-                Partition { blocks, pending, next: 0, task: None, client: aof_client(), done };
+                Partition { blocks, pending, next: 0, task: None, client, lost, done };
             self.running += 1;
             self.server.post(
                 worker,
@@ -583,9 +651,10 @@ impl<'a> Replayer<'a> {
         Ok(())
     }
 
-    fn wait_for_partitions(&mut self) -> Result<(), ReplayError> {
+    fn wait_for_partitions(&mut self) -> Result<(), FileError> {
         while self.running > 0 {
-            receive(self.server, &self.completions).map_err(ReplayError::ShuttingDown)?;
+            self.lost
+                .add(receive(self.server, &self.completions).map_err(FileError::ShuttingDown)?);
             self.running -= 1;
         }
         Ok(())
@@ -598,75 +667,89 @@ struct Partition {
     pending: Vec<PendingCommand>,
     next: usize,
     /// The task that is applying the command at `next`.
-    task: Option<oneshot::Receiver<ReplayTaskResult>>,
+    task: Option<oneshot::Receiver<ReplayProgress>>,
     client: Client,
-    done: Sender<()>,
+    lost: LostWrites,
+    done: Sender<LostWrites>,
 }
 
 impl Partition {
     fn run_slice(&mut self, executor: &mut Executor) -> TaskProgress {
         let started = executor.ticks();
-        let mut logged = Vec::new();
         match self.task.as_mut().map(oneshot::Receiver::try_recv) {
             None => {}
             Some(Err(TryRecvError::Empty)) => return TaskProgress::Stopped(Stop::Retry),
             // The server is shutting down.
             Some(Err(TryRecvError::Closed)) => return TaskProgress::Done,
-            Some(Ok(ReplayTaskResult { count, failure })) => {
-                // The loader learns of a failure from the server's counters, as for any command.
-                self.next += count + usize::from(failure.is_some());
+            Some(Ok(progress)) => {
                 self.task = None;
+                self.advance(progress).expect("a task waits instead of stopping");
             }
         }
-        // A value may not fit in memory, and its nodes can be demoted only off the worker.
-        let is_tiered = executor.server.tiering.is_some();
-        let needs_task = |it: &ReplayCommand| is_tiered && it.command.full_name == "restore-pieces";
-        loop {
-            let pending = &self.pending[self.next..];
-            if pending.is_empty() {
-                // The receiver is gone during shutdown.
-                let _ = self.done.send(());
-                return TaskProgress::Done;
-            }
+        while self.next < self.pending.len() {
             if executor.must_wait_for_demotion() {
                 return TaskProgress::Stopped(Stop::Retry);
             }
-            if needs_task(&pending[0].logged) {
-                let batch = Arc::new(self.copy_to_batch(pending[0]));
-                let task = executor.start_replay_task(&self.client, &batch, 0, ReplaySource::File);
-                let started = task.map(|task| self.task = Some(task));
-                return TaskProgress::Stopped(started.err().unwrap_or(Stop::Retry));
-            }
-            logged.clear();
-            let large_command =
-                |command: &PendingCommand| self.blocks[command.block as usize].large_command();
-            executor.buffers.request_buffer = large_command(&pending[0]).cloned();
-            let count = if executor.buffers.request_buffer.is_some() {
-                1
-            } else {
-                Executor::REPLAY_WINDOW_MAX
-            };
-            let window = pending.iter().take(count).map(|command| command.logged);
-            logged.extend(window.take_while(|command| !needs_task(command)));
-            let args = |index: usize| -> Args<'_> {
-                let PendingCommand { block, item, .. } = pending[index];
-                self.blocks[block as usize].args(item)
-            };
-            let replayed = executor.replay(&mut self.client, &logged, args);
-            executor.buffers.request_buffer = None;
-            match replayed {
-                Ok(count) => self.next += count,
-                Err(stop) => return TaskProgress::Stopped(stop),
+            if let Err(stop) = executor.without_logging(|executor| self.replay_window(executor)) {
+                return TaskProgress::Stopped(stop);
             }
             if executor.micros(executor.ticks().wrapping_sub(started)) >= TASK_SLICE_US {
                 return TaskProgress::More;
             }
         }
+        // The receiver is gone during shutdown.
+        let _ = self.done.send(std::mem::take(&mut self.lost));
+        TaskProgress::Done
     }
 
-    fn copy_to_batch(&self, PendingCommand { logged, block, item }: PendingCommand) -> ReplayBatch {
+    /// Replays at least one record, unless it has to wait.
+    fn replay_window(&mut self, executor: &mut Executor) -> Result<(), Stop> {
+        let pending = &self.pending[self.next..];
+        if let Action::DropSlot(slot) = pending[0].action {
+            executor.with_barrier(|executor| executor.keyspace(0).replay_slot_drop(slot))?;
+            self.next += 1;
+            return Ok(());
+        }
+        // A value may not fit in memory, and its nodes can be demoted only off the worker.
+        let is_tiered = executor.server.tiering.is_some();
+        let needs_task = |it: &ReplayCommand| is_tiered && it.command.full_name == "restore-pieces";
+        if let Some(logged) = pending[0].action.command().filter(needs_task) {
+            let (batch, source) =
+                (Arc::new(self.copy_to_batch(logged, pending[0])), ReplaySource::File);
+            self.task = Some(executor.start_replay_task(&self.client, &batch, 0, source)?);
+            return Err(Stop::Retry);
+        }
+        let command_of = |it: &PendingCommand| it.action.command().filter(|it| !needs_task(it));
+        let block = |index: usize| &self.blocks[pending[index].block as usize];
+        let large_command = block(0).large_command().cloned();
+        let count = if large_command.is_some() { 1 } else { Executor::REPLAY_WINDOW_MAX };
+        let window = pending.iter().take(count).map_while(command_of);
+        let window: SmallVec<[_; Executor::REPLAY_WINDOW_MAX]> = window.collect();
+        let args = |index: usize| block(index).args(pending[index].record);
+        executor.buffers.request_buffer = large_command;
+        let progress = executor.replay(&mut self.client, &window, args, ReplaySource::File);
+        executor.buffers.request_buffer = None;
+        self.advance(progress)
+    }
+
+    /// Moves past the commands that have been applied, and past one that has failed.
+    fn advance(&mut self, ReplayProgress { count, failure }: ReplayProgress) -> Result<(), Stop> {
+        self.next += count;
+        match failure {
+            None => {}
+            Some(ReplayError::Stopped(stop)) => return Err(stop),
+            Some(failure) => {
+                let failed = self.pending[self.next].action.command().expect("a command has run");
+                self.lost.record(failed.command, failure);
+                self.next += 1;
+            }
+        }
+        Ok(())
+    }
+
+    fn copy_to_batch(&self, logged: ReplayCommand, pending: PendingCommand) -> ReplayBatch {
         let (mut bytes, mut spans) = (Vec::new(), Vec::new());
-        for arg in self.blocks[block as usize].args(item).iter() {
+        for arg in self.blocks[pending.block as usize].args(pending.record).iter() {
             spans.push(Span::new(bytes.len(), bytes.len() + arg.len()));
             bytes.extend_from_slice(arg);
         }

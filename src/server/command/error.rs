@@ -102,6 +102,9 @@ pub enum CommandError {
     CrossSlot,
     #[error("CLUSTERDOWN {0}")]
     ClusterDown(&'static str),
+    /// The payload of `RESTORE` or a similar command cannot be decoded.
+    #[error("ERR {0}")]
+    InvalidPayload(String),
     #[error("ERR {0}")]
     Err(Cow<'static, str>),
     /// A complete error line including its code, such as an error raised by a script.
@@ -152,6 +155,23 @@ impl CommandError {
         use CommandError::*;
         matches!(self, Moved { .. } | Ask { .. } | Redirect(_) | TryAgain | CrossSlot)
             || matches!(self, ClusterDown(_) | NotInSync)
+    }
+
+    /// Returns the error in an encoded reply, such as that of a script, if it is one.
+    pub fn from_reply(reply: &[u8]) -> Option<Self> {
+        let text = reply.strip_prefix(b"-")?.trim_ascii_end();
+        Some(Self::Raw(String::from_utf8_lossy(text).into_owned()))
+    }
+
+    /// Returns `true` if a read from tiered storage has failed.
+    pub fn is_unreadable(&self) -> bool {
+        // The error of a script has only its code.
+        matches!(self, Self::ColdRead(_) | Self::Raw(_)) && self.has_code("IOERR")
+    }
+
+    /// Returns `true` if the first word of the reply is `code`.
+    pub fn has_code(&self, code: &str) -> bool {
+        self.to_string().split(' ').next() == Some(code)
     }
 
     /// Creates an `ERR` error with a formatted message.

@@ -381,8 +381,7 @@ impl CommandTable {
                 // `CLUSTER RESET` logs `FLUSHALL`. Commands such as `CONFIG` stay disabled.
                 let has_target = !command.spec.keys.is_empty() || command.parent.is_some();
                 command.is_write() && has_target
-                    || ["multi", "exec", "select", "ping", "flushall", "cluster|syncslots"]
-                        .contains(&&*command.full_name)
+                    || ["flushall", "cluster|syncslots"].contains(&&*command.full_name)
             })
         })
     }

@@ -149,8 +149,8 @@ impl Server {
             && self.strong().is_none()
     }
 
-    /// Returns true if replication must stop because a command of the primary failed with `reply`.
-    pub fn halts_on_error(&self, command: &Command, reply: &str) -> bool {
+    /// Returns true if replication must stop because a command of the primary failed with `error`.
+    pub fn halts_on_error(&self, command: &Command, error: &CommandError) -> bool {
         // Scripts may fail on the primary too, and other commands carry no data.
         if !command.is_write() {
             return false;
@@ -160,7 +160,6 @@ impl Server {
             return true;
         }
         let is_read_only = self.config.replica_read_only.get();
-        let error = reply.strip_prefix('-').unwrap_or(reply);
         let is_lost = match command.flags.intersects(Flags::MODULE) {
             // The errors of modules have no regular codes. The primary has applied the write, so
             // only a local write to the key can justify a failure.
@@ -178,7 +177,7 @@ impl Server {
 
 /// Returns `true` if the `error` of a module command means that a key or path is missing, already
 /// exists or has another type, or that the result depends on the local value.
-fn is_module_key_conflict(error: &str) -> bool {
+fn is_module_key_conflict(error: &CommandError) -> bool {
     const PHRASES: &[&str] = &[
         "wrongtype",
         "exist",
@@ -187,22 +186,21 @@ fn is_module_key_conflict(error: &str) -> bool {
         "must be created at the root",
         "another result",
     ];
-    let error = error.to_ascii_lowercase();
+    let error = error.to_string().to_ascii_lowercase();
     PHRASES.iter().any(|phrase| error.contains(phrase))
 }
 
 /// Returns `true` if `error` means that this server rejects an option or payload, as opposed to a
 /// conflict with the stored data.
-fn is_unsupported(error: &str, is_read_only: bool) -> bool {
-    use CommandError::{IndexOutOfRange, NoSuchKey, NotInteger, Syntax};
-    let is = |known: &CommandError| known.to_string() == error;
-    if is(&Syntax) || error.starts_with("ERR wrong number of arguments") {
-        return true;
+fn is_unsupported(error: &CommandError, is_read_only: bool) -> bool {
+    use CommandError::{IndexOutOfRange, NoSuchKey, NotInteger, Syntax, WrongArity};
+    match error {
+        Syntax | WrongArity(_) => true,
+        NotInteger | NoSuchKey | IndexOutOfRange => false,
+        // Errors with a code of their own, such as WRONGTYPE and NOGROUP, are about the data. On a
+        // writable replica a local write may be the cause of any other error.
+        _ => is_read_only && error.has_code("ERR"),
     }
-    // Errors with a code of their own, such as WRONGTYPE and NOGROUP, are about the data. On a
-    // writable replica a local write may be the cause of any other error.
-    let is_about_data = [NotInteger, NoSuchKey, IndexOutOfRange].iter().any(is);
-    is_read_only && error.starts_with("ERR ") && !is_about_data
 }
 
 #[cfg(test)]
@@ -212,15 +210,15 @@ mod tests {
     #[test]
     fn distinguishes_unsupported_commands_from_data_conflicts() {
         for (error, on_read_only, on_writable) in [
-            ("ERR syntax error", true, true),
-            ("ERR wrong number of arguments for 'mset' command", true, true),
-            ("ERR Bad data format", true, false),
-            ("ERR DB index is out of range", true, false),
-            ("ERR value is not an integer or out of range", false, false),
-            ("ERR no such key", false, false),
-            ("WRONGTYPE Operation against a key holding the wrong kind of value", false, false),
+            (CommandError::Syntax, true, true),
+            (CommandError::WrongArity("mset".to_owned()), true, true),
+            (CommandError::InvalidPayload("Bad data format".to_owned()), true, false),
+            (CommandError::err("DB index is out of range"), true, false),
+            (CommandError::NotInteger, false, false),
+            (CommandError::NoSuchKey, false, false),
+            (CommandError::WrongType, false, false),
         ] {
-            let found = [true, false].map(|is_read_only| is_unsupported(error, is_read_only));
+            let found = [true, false].map(|is_read_only| is_unsupported(&error, is_read_only));
             assert_eq!(found, [on_read_only, on_writable], "{error}");
         }
     }

@@ -108,6 +108,14 @@ fn skipping_continues_the_stream_and_writes_an_aof_that_loads() {
 }
 
 #[test]
+fn replica_that_has_renamed_replconf_answers_getack() {
+    let (primary, replica) = (start(""), start("--rename-command replconf hidden"));
+    link(&replica, &primary);
+    send_together(&primary, &replica, &["DEBUG REPLICATE REPLCONF GETACK *", "SET after 1"]);
+    wait_for(&replica, &primary);
+}
+
+#[test]
 fn resync_recovers_with_a_snapshot() {
     let (primary, replica) = (start(""), start("--replica-on-unsupported-command resync"));
     link(&replica, &primary);

@@ -6,11 +6,11 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::Path;
 
-use tsubame_base::protocol::Args;
 use tsubame_base::sys::error_text;
 
 use super::manifest::{Manifest, ManifestError};
-use super::reader::{CommandReader, ReadError};
+use super::reader::{Annotation, CommandReader, ReadError};
+use crate::oplog::RecordKind;
 use crate::rdb;
 use crate::rdb::Item;
 
@@ -219,28 +219,26 @@ impl Checker<'_> {
                 }
             };
             let lines = scan.lines;
-            for item in &block.items {
-                let (start, args) = (block.start_of(*item), block.args(*item));
-                if block.timestamp(*item).is_some_and(|timestamp| timestamp > limit) {
+            for record in &block.records {
+                let start = block.start_of(*record);
+                if let Some(Annotation::Timestamp(timestamp)) = block.annotation(*record)
+                    && timestamp > limit
+                {
                     scan.cutoff_offset = Some(start);
                     return Ok(scan);
                 }
-                let is = |args: &Args<'_>, word| !args.is_empty() && args.is(0, word);
-                let line = || lines + block.lines_before(Some(*item));
-                let problem = match multi {
-                    Some(_) if is(&args, "multi") => "Unexpected MULTI",
-                    None if is(&args, "exec") => "Unexpected EXEC",
-                    _ => "",
-                };
-                if !problem.is_empty() {
-                    scan.error = Some(format!("{start:#18x}: {problem} in AOF {}", path.display()));
-                    (scan.valid_bytes, scan.lines) = multi.unwrap_or_else(|| (start, line()));
-                    return Ok(scan);
-                }
-                if is(&args, "multi") {
-                    multi = Some((start, line()));
-                } else if is(&args, "exec") {
-                    multi = None;
+                let position = || (start, lines + block.lines_before(Some(*record)));
+                match (record.kind, multi) {
+                    (RecordKind::Multi, None) => multi = Some(position()),
+                    (RecordKind::Exec, Some(_)) => multi = None,
+                    (RecordKind::Multi | RecordKind::Exec, _) => {
+                        let name = if multi.is_some() { "MULTI" } else { "EXEC" };
+                        let path = path.display();
+                        scan.error = Some(format!("{start:#18x}: Unexpected {name} in AOF {path}"));
+                        (scan.valid_bytes, scan.lines) = multi.unwrap_or_else(position);
+                        return Ok(scan);
+                    }
+                    _ => {}
                 }
             }
             scan.valid_bytes = block.end();

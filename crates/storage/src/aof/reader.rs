@@ -1,17 +1,12 @@
-//! Parses the commands of an AOF in blocks.
-//!
-//! Annotation lines, which start with `#`, may appear between commands. `#TS:` gives the Unix time
-//! at which the following commands were written, and `#LOG:` gives their replication ID and offset.
-//! `#TIME:` gives the time that a replica has used for commands that its primary sent without one.
-//! `#UNLOGGED` means that later commands can depend on writes that are not in the file.
+//! Reads an AOF in blocks of records.
 
 use std::io::{self, Read};
 use std::mem;
 
-use tsubame_base::protocol::{
-    Args, ParseStatus, PartialRequest, ProtocolError, RequestLimits, Span, parse_request, parse_u64,
-};
+use tsubame_base::protocol::{Args, Span, parse_i64, parse_u64};
 use tsubame_base::shared_bytes::{LONG_BYTES, SharedBytes};
+
+use crate::oplog::{LogDecoder, LogFormat, Record, RecordBatch};
 
 /// The read size, unless a command is longer.
 const BLOCK_BYTES: usize = 1 << 20;
@@ -20,15 +15,18 @@ const BLOCK_BYTES: usize = 1 << 20;
 /// then has a block to itself, which the stored value can share without a copy.
 const TAIL_BYTES: usize = 64;
 
-/// The protocol limits for clients do not apply to a file.
-const LIMITS: RequestLimits = RequestLimits { bulk_bytes_max: i64::MAX, authenticated: true };
-
-/// A command, or an annotation, which has no spans.
-#[derive(Debug, Clone, Copy)]
-pub struct BlockItem {
-    start: u32,
-    first_span: u32,
-    span_count: u32,
+/// A line that starts with `#`. It may appear between any two commands.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Annotation<'a> {
+    /// `#TS:` gives the Unix time in seconds at which the following commands were written.
+    Timestamp(i64),
+    /// `#LOG:` gives the replication ID and offset of the following commands.
+    LogPosition(&'a [u8], u64),
+    /// `#TIME:` gives the Unix time in milliseconds that a replica has used for commands that its
+    /// primary sent without one.
+    ReplayTime(u64),
+    /// `#UNLOGGED` means that later commands can depend on writes that are not in the file.
+    UnloggedWrites,
 }
 
 /// A contiguous range of complete commands from the file.
@@ -36,7 +34,7 @@ pub struct BlockItem {
 pub struct Block {
     /// The file offset of the block.
     pub offset: u64,
-    pub items: Vec<BlockItem>,
+    pub records: Vec<Record>,
     bytes: Vec<u8>,
     /// Used instead of `bytes` if the block consists of one large command.
     large_command: Option<SharedBytes>,
@@ -55,14 +53,13 @@ impl Block {
     }
 
     /// Returns the arguments of a command. They are empty for an annotation.
-    pub fn args(&self, item: BlockItem) -> Args<'_> {
-        let first = item.first_span as usize;
-        Args::new(self.bytes(), &self.spans[first..first + item.span_count as usize])
+    pub fn args(&self, record: Record) -> Args<'_> {
+        Args::new(self.bytes(), &self.spans[record.spans()])
     }
 
-    /// Returns the file offset of `item`.
-    pub fn start_of(&self, item: BlockItem) -> u64 {
-        self.offset + u64::from(item.start)
+    /// Returns the file offset of `record`.
+    pub fn start_of(&self, record: Record) -> u64 {
+        self.offset + record.bytes().start as u64
     }
 
     /// Returns the file offset of the end of the block.
@@ -70,41 +67,25 @@ impl Block {
         self.offset + self.bytes().len() as u64
     }
 
-    /// Returns the Unix time in seconds if `item` is a `#TS:` annotation.
-    pub fn timestamp(&self, item: BlockItem) -> Option<i64> {
-        std::str::from_utf8(self.annotation(item, b"#TS:")?).ok()?.parse().ok()
+    /// Returns `None` if `record` is a command, or an unknown or invalid annotation.
+    pub fn annotation(&self, record: Record) -> Option<Annotation<'_>> {
+        let line = self.bytes()[record.bytes()].strip_prefix(b"#")?;
+        let mut parts = line.splitn(2, |byte| *byte == b':').map(<[u8]>::trim_ascii);
+        match (parts.next()?, parts.next().unwrap_or_default()) {
+            (b"TS", value) => parse_i64(value).map(Annotation::Timestamp),
+            (b"LOG", value) => {
+                let (id, offset) = value.split_at_checked(40)?;
+                Some(Annotation::LogPosition(id, parse_u64(offset.trim_ascii())?))
+            }
+            (b"TIME", value) => parse_u64(value).map(Annotation::ReplayTime),
+            (b"UNLOGGED", _) => Some(Annotation::UnloggedWrites),
+            _ => None,
+        }
     }
 
-    /// Returns the replication ID and offset if `item` is a `#LOG:` annotation.
-    pub fn log_position(&self, item: BlockItem) -> Option<(&[u8], u64)> {
-        let (id, offset) = self.annotation(item, b"#LOG:")?.split_at_checked(40)?;
-        Some((id, parse_u64(offset.trim_ascii())?))
-    }
-
-    /// Returns the Unix time in milliseconds if `item` is a `#TIME:` annotation.
-    pub fn replay_time(&self, item: BlockItem) -> Option<u64> {
-        parse_u64(self.annotation(item, b"#TIME:")?)
-    }
-
-    pub fn marks_unlogged_writes(&self, item: BlockItem) -> bool {
-        self.annotation(item, b"#UNLOGGED").is_some()
-    }
-
-    /// Returns the rest of the line of `item` if it starts with `prefix`.
-    fn annotation(&self, item: BlockItem, prefix: &[u8]) -> Option<&[u8]> {
-        let line = self.bytes()[item.start as usize..].strip_prefix(prefix)?;
-        Some(line[..memchr::memchr(b'\n', line)?].trim_ascii())
-    }
-
-    /// Returns the length in bytes of the item at `index`.
-    pub fn len_of(&self, index: usize) -> u64 {
-        let end = self.items.get(index + 1).map_or(self.bytes().len(), |next| next.start as usize);
-        end as u64 - u64::from(self.items[index].start)
-    }
-
-    /// Counts the lines before `item`, or in the whole block for `None`.
-    pub fn lines_before(&self, item: Option<BlockItem>) -> usize {
-        let end = item.map_or(self.bytes().len(), |item| item.start as usize);
+    /// Counts the lines before `record`, or in the whole block for `None`.
+    pub fn lines_before(&self, record: Option<Record>) -> usize {
+        let end = record.map_or(self.bytes().len(), |record| record.bytes().start);
         memchr::memchr_iter(b'\n', &self.bytes()[..end]).count()
     }
 }
@@ -125,14 +106,11 @@ pub enum ReadError {
 #[derive(Debug)]
 pub struct CommandReader<R> {
     source: R,
-    /// The file offset of `buffer`.
+    /// The file offset of the next block.
     offset: u64,
-    /// Bytes that have been read but not returned in a block.
-    buffer: Vec<u8>,
-    /// The parser state of the incomplete command at the start of `buffer`.
-    resume: Option<Box<PartialRequest>>,
+    decoder: LogDecoder,
     pending_error: Option<ReadError>,
-    /// The length to which the next read fills `buffer`.
+    /// The length to which the next read fills the input of `decoder`.
     target_len: usize,
 }
 
@@ -140,7 +118,9 @@ impl<R: Read> CommandReader<R> {
     /// Creates a reader. `buffer` holds the bytes already read from `source`, starting at file
     /// offset `offset`.
     pub fn new(source: R, offset: u64, buffer: Vec<u8>) -> Self {
-        Self { source, offset, buffer, resume: None, pending_error: None, target_len: BLOCK_BYTES }
+        let mut decoder = LogDecoder::new(LogFormat::File);
+        *decoder.input() = buffer;
+        Self { source, offset, decoder, pending_error: None, target_len: BLOCK_BYTES }
     }
 
     /// Returns the next block, or `None` at the end of the file.
@@ -149,98 +129,57 @@ impl<R: Read> CommandReader<R> {
             if let Some(error) = self.pending_error.take() {
                 return Err(error);
             }
-            let missing = self.target_len.saturating_sub(self.buffer.len());
-            if missing > self.buffer.len() {
-                self.buffer.reserve_exact(missing);
+            let buffer = self.decoder.input();
+            let missing = self.target_len.saturating_sub(buffer.len());
+            if missing > buffer.len() {
+                buffer.reserve_exact(missing);
             }
-            let missing = missing as u64;
-            let read_bytes = self.source.by_ref().take(missing).read_to_end(&mut self.buffer)?;
-            if self.buffer.is_empty() {
+            let is_eof = self.source.by_ref().take(missing as u64).read_to_end(buffer)? < missing;
+            if buffer.is_empty() {
                 return Ok(None);
             }
-            let is_eof = (read_bytes as u64) < missing;
-            let (block, is_exhausted) = self.parse_block();
-            let left = self.buffer.len();
+            let is_exhausted = self.decode_block();
+            let block = self.take_block();
+            let left = self.decoder.bytes().len();
             if is_eof && left > 0 && is_exhausted && self.pending_error.is_none() {
                 self.pending_error = Some(ReadError::Truncated { at: self.offset });
             }
-            self.target_len = match self.resume.as_ref().map(|resume| resume.bytes_needed()) {
+            self.target_len = match self.decoder.bytes_needed() {
                 Some(wanted) if wanted >= left + LONG_BYTES => wanted + TAIL_BYTES,
                 _ => left + BLOCK_BYTES,
             };
-            if !block.items.is_empty() {
+            if !block.records.is_empty() {
                 return Ok(Some(block));
             }
         }
     }
 
-    /// Removes the complete commands from the buffer. Stops early after a large command, and
-    /// returns `false` with the block in that case.
-    fn parse_block(&mut self) -> (Block, bool) {
-        let mut bytes = mem::take(&mut self.buffer);
-        let mut is_exhausted = true;
-        let (mut items, mut spans, mut at) = (Vec::new(), Vec::new(), 0);
-        while at < bytes.len() {
-            let (start, first_span) = (at as u32, spans.len() as u32);
-            match next_item(&mut bytes, &mut at, &mut spans, &mut self.resume) {
-                Ok(true) => {
-                    let spans = spans.len() as u32 - first_span;
-                    items.push(BlockItem { start, first_span, span_count: spans });
-                    if at >= LONG_BYTES && at + TAIL_BYTES >= bytes.len() {
-                        is_exhausted = false;
-                        break;
-                    }
-                }
-                Ok(false) => break,
-                Err(reason) => {
+    /// Decodes the complete records. Stops early after a large command, and then returns `false`.
+    fn decode_block(&mut self) -> bool {
+        let len = self.decoder.bytes().len();
+        loop {
+            match self.decoder.decode().map(|record| record.map(|it| it.bytes().end)) {
+                Ok(Some(end)) if end >= LONG_BYTES && end + TAIL_BYTES >= len => return false,
+                Ok(Some(_)) => {}
+                Ok(None) => return true,
+                Err(error) => {
+                    let at = self.offset + self.decoder.decoded_len() as u64;
                     self.pending_error =
-                        Some(ReadError::Malformed { at: self.offset + at as u64, reason });
-                    break;
+                        Some(ReadError::Malformed { at, reason: error.to_string() });
+                    return true;
                 }
             }
         }
-        self.buffer = if at > 0 { bytes.split_off(at) } else { mem::take(&mut bytes) };
-        let offset = self.offset;
-        self.offset += at as u64;
-        let is_large = items.len() == 1 && bytes.len() >= LONG_BYTES;
-        let large_command = is_large.then(|| SharedBytes::from(mem::take(&mut bytes)));
-        (Block { offset, items, bytes, large_command, spans }, is_exhausted)
     }
-}
 
-/// Parses the command or annotation at `at` and advances `at` past it. Returns `false` if it is
-/// incomplete.
-fn next_item(
-    bytes: &mut [u8],
-    at: &mut usize,
-    spans: &mut Vec<Span>,
-    resume: &mut Option<Box<PartialRequest>>,
-) -> Result<bool, String> {
-    match bytes[*at] {
-        b'#' => {
-            let end = memchr::memchr(b'\n', &bytes[*at..]);
-            *at += end.map_or(0, |end| end + 1);
-            return Ok(end.is_some());
-        }
-        b'*' => {}
-        other => return Err(format!("Expected prefix '*', got: '{}'", other.escape_ascii())),
-    }
-    let (start, first_span) = (*at, spans.len());
-    match parse_request(bytes, at, spans, LIMITS, resume) {
-        Ok(ParseStatus::Request) if spans.len() > first_span => Ok(true),
-        Ok(ParseStatus::Request) => {
-            *at = start;
-            Err("Expected a command, got nothing".to_owned())
-        }
-        Ok(ParseStatus::Incomplete) => Ok(false),
-        Err(error) => {
-            spans.truncate(first_span);
-            *at = start;
-            Err(match error {
-                ProtocolError::InvalidLineEnd => "Expected \\r\\n".to_owned(),
-                other => other.to_string(),
-            })
-        }
+    fn take_block(&mut self) -> Block {
+        let RecordBatch { mut bytes, spans, records } =
+            self.decoder.take(self.decoder.records().len());
+        let offset = self.offset;
+        self.offset += bytes.len() as u64;
+        let is_large = records.len() == 1 && bytes.len() >= LONG_BYTES;
+        let large_command = is_large.then(|| SharedBytes::from(mem::take(&mut bytes)));
+        Block { offset, records, bytes, large_command, spans }
     }
 }
 
@@ -262,11 +201,11 @@ mod tests {
                 }
                 Err(ReadError::Io(error)) => panic!("{error}"),
             };
-            for item in &block.items {
+            for item in &block.records {
                 let args = block.args(*item);
-                match block.timestamp(*item) {
-                    Some(timestamp) => output.push_str(&format!("@{timestamp}")),
-                    None => args.iter().for_each(|arg| {
+                match block.annotation(*item) {
+                    Some(Annotation::Timestamp(time)) => output.push_str(&format!("@{time}")),
+                    _ => args.iter().for_each(|arg| {
                         let arg = &arg[..arg.len().min(5)];
                         output.push_str(&String::from_utf8_lossy(arg));
                         output.push(' ');
@@ -314,7 +253,7 @@ mod tests {
         let mut commands = CommandReader::new(text.as_bytes(), 0, Vec::new());
         let mut shared_lens = Vec::new();
         while let Some(block) = commands.next_block().expect("the input is valid") {
-            for item in &block.items {
+            for item in &block.records {
                 let value = block.args(*item).iter().nth(2);
                 let part = value.and_then(|value| block.large_command()?.try_share(value));
                 shared_lens.push(part.map_or(0, |part| part.len()));

@@ -4,7 +4,6 @@
 use std::ops::RangeInclusive;
 
 use smallvec::SmallVec;
-use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_base::shard::SLOTS;
 use tsubame_types::table::Table;
 
@@ -13,26 +12,11 @@ use super::key::{Key, key_slot};
 use super::shard_data::ShardData;
 use super::view::{FlushedTables, Keyspace};
 use super::watch::Presence;
-use crate::oplog::ChangeScope;
+use crate::oplog::{ChangeScope, DROP_SLOT_MESSAGE};
 
 /// A slot with more keys than this is dropped incrementally, `DROP_STEP_BUCKETS` buckets at a time.
 const DROP_SLOT_KEYS_MAX: usize = 256;
 const DROP_STEP_BUCKETS: usize = 8;
-
-/// The prefix of the `PING` message that precedes the deletions of a lost slot in the log. The slot
-/// number follows.
-///
-/// The keys are propagated one by one, and a replica may receive them before it learns that the
-/// slot has moved. A Tsubame replica drops the whole slot at this message, so that its readers
-/// never see a part of it. Loading an AOF does the same, because the remaining deletions are never
-/// logged if that replica is promoted. Redis and Valkey ignore the message.
-const DROP_SLOT_MESSAGE: &str = "tsubame-drop-slot:";
-
-/// Returns the slot that a logged `PING` announces as dropped, if it does.
-pub fn dropped_slot(ping: &Args<'_>) -> Option<u16> {
-    let slot = parse_i64(ping.get(1)?.strip_prefix(DROP_SLOT_MESSAGE.as_bytes())?)?;
-    u16::try_from(slot).ok().filter(|slot| usize::from(*slot) < SLOTS)
-}
 
 impl Keyspace<'_> {
     /// Empties a database and adds its key count to the dirty counter. The tables are freed after

@@ -56,7 +56,6 @@ pub use entry::{EMBEDDED_BYTES_MAX, Entry, KeyRef, ValueRef};
 pub use events::{Event, Invalidation, NotifyClass, Subkeys};
 pub use evict::{CandidateState, EvictableCounts, EvictionCandidate, EvictionOrder, EvictionPool};
 pub use expire::{ExpiryPolicy, VolatileCounts};
-pub use flush::dropped_slot;
 pub use immovable::{ImmovableValue, ImmovableValues};
 pub use key::{Key, KeyHint, KeyId, key_slot};
 pub use labels::{Labels, take_label_removal};

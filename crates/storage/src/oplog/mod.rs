@@ -13,6 +13,7 @@
 //! a slow reader still needs can be moved to disk ([`spill`]). This module does not know about
 //! replication links or commands.
 
+mod decoder;
 mod durable;
 mod pending;
 mod reader;
@@ -24,10 +25,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 
 use parking_lot::Mutex;
 
+pub(crate) use decoder::DROP_SLOT_MESSAGE;
+pub use decoder::{DecodeError, LogDecoder, LogFormat, Record, RecordBatch, RecordKind};
 pub use durable::DurableOffset;
-pub use pending::{
-    ChangeScope, CommandBuilder, PendingWrites, Savepoint, UNLOGGED_MESSAGE, write_command,
-};
+pub use pending::{ChangeScope, CommandBuilder, PendingWrites, Savepoint, write_command};
 pub use reader::Reader;
 
 use reader::ReaderState;

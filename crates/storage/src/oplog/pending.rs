@@ -4,13 +4,10 @@ use tsubame_base::protocol::Args;
 use tsubame_base::sys::CapacityCheck;
 
 use super::Oplog;
+use super::decoder::UNLOGGED_MESSAGE;
 
 const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
 const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
-
-/// The message of a `PING` that stands for writes that a script has kept from the log. Later writes
-/// can depend on them, and so may fail on a replica. Redis and Valkey ignore the message.
-pub const UNLOGGED_MESSAGE: &[u8] = b"tsubame-unlogged";
 
 /// Commands to propagate, encoded as RESP. If one command, transaction or script produces several,
 /// they are wrapped in `MULTI` and `EXEC`.

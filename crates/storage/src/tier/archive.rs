@@ -86,8 +86,6 @@ pub struct ArchiveStats {
     pub read_errors: SharedCounter,
     /// The part of `read_errors` that was caused by a missing or corrupt segment.
     pub damage_errors: SharedCounter,
-    /// The failed blocking reads, which include those of replayed commands.
-    pub blocking_read_errors: SharedCounter,
     pub write_errors: SharedCounter,
 }
 
@@ -342,16 +340,15 @@ impl Archive {
                 let bytes = bytes.as_ref().map_err(Clone::clone);
                 let record =
                     bytes.and_then(|it| extent.verify(it.get(start..).unwrap_or_default()));
-                on_read(*index, record.map_err(|error| self.report(extent, &error, mode)));
+                on_read(*index, record.map_err(|error| self.report(extent, &error)));
             }
         }
     }
 
-    fn report(&self, extent: &Extent, error: &SegmentError, mode: ReadMode) -> Box<str> {
+    fn report(&self, extent: &Extent, error: &SegmentError) -> Box<str> {
         let (count, SegmentError { cause, is_damage }) =
             (self.stats.read_errors.increment(), error);
         self.stats.damage_errors.add(u64::from(*is_damage));
-        self.stats.blocking_read_errors.add(u64::from(mode == ReadMode::OnWorker));
         if count.is_power_of_two() {
             let id = extent.segment.id;
             tracing::warn!("Failed to read a time series chunk from segment {id:016x}: {cause}");

@@ -1,0 +1,380 @@
+//! Decodes a log into typed records. The replica, the AOF loader, `check-aof` and both ends of a
+//! slot migration read their input with [`LogDecoder`].
+//!
+//! The decoder recognizes the commands that structure a log. Servers write these by their declared
+//! names, regardless of `rename-command`. It does not look up any other command.
+
+use std::mem;
+use std::ops::Range;
+
+use tsubame_base::protocol::{
+    Args, ParseStatus, PartialRequest, ProtocolError, RequestLimits, Span, parse_i64, parse_request,
+};
+use tsubame_base::shard::SLOTS;
+
+/// The message of a `PING` that stands for writes that a script has kept from the log. Later writes
+/// can depend on them, and so may fail on a replica. Redis and Valkey ignore the message.
+pub(super) const UNLOGGED_MESSAGE: &[u8] = b"tsubame-unlogged";
+
+/// The prefix of the `PING` message that precedes the deletions of a lost slot in the log. The slot
+/// number follows.
+///
+/// The keys are propagated one by one, and a replica may receive them before it learns that the
+/// slot has moved. A Tsubame replica drops the whole slot at this message, so that its readers
+/// never see a part of it. Loading an AOF does the same, because the remaining deletions are never
+/// logged if that replica is promoted. Redis and Valkey ignore the message.
+pub(crate) const DROP_SLOT_MESSAGE: &str = "tsubame-drop-slot:";
+
+/// The protocol limits for clients do not apply to a log.
+const LIMITS: RequestLimits = RequestLimits { bulk_bytes_max: i64::MAX, authenticated: true };
+
+/// The capacity that the input buffer keeps after a large command.
+const RETAINED_BYTES_MAX: usize = 512 * 1024;
+
+/// What a log may contain besides RESP arrays.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LogFormat {
+    /// An AOF. It has annotations, and no empty commands.
+    File,
+    /// The operation log or a replication stream.
+    Stream,
+    /// The connection of a slot migration. It has control messages, and may have inline commands.
+    Migration,
+}
+
+/// The meaning of a [`Record`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RecordKind {
+    /// A command to look up and run.
+    Command,
+    /// `SELECT`. The number is -1 if the argument is invalid. The database may not exist.
+    Select(i32),
+    Multi,
+    Exec,
+    /// `PING` or an empty command.
+    Keepalive,
+    /// `PING` with the number of a slot that the primary no longer owns.
+    DropSlot(u16),
+    /// `PING` in the place of writes that a script has kept from the log.
+    UnloggedWrites,
+    /// `REPLCONF`. `wants_ack` is set for `GETACK`.
+    ReplConf {
+        wants_ack: bool,
+    },
+    /// `CLUSTER SYNCSLOTS` with a subcommand. Only in [`LogFormat::Migration`].
+    SyncSlots,
+    /// A line that starts with `#`. Only in [`LogFormat::File`].
+    Annotation,
+}
+
+/// One command or annotation. Its positions are relative to the start of its batch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Record {
+    pub kind: RecordKind,
+    bytes: (u32, u32),
+    spans: (u32, u32),
+}
+
+impl Record {
+    /// Returns the position of the encoded record.
+    pub fn bytes(self) -> Range<usize> {
+        self.bytes.0 as usize..self.bytes.1 as usize
+    }
+
+    /// Returns the indexes of the spans of its arguments.
+    pub fn spans(self) -> Range<usize> {
+        self.spans.0 as usize..self.spans.1 as usize
+    }
+}
+
+/// Consecutive records, with their bytes and the spans of their arguments.
+#[derive(Debug, Default)]
+pub struct RecordBatch {
+    pub bytes: Vec<u8>,
+    pub spans: Vec<Span>,
+    pub records: Vec<Record>,
+}
+
+/// The reason that the next record is invalid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum DecodeError {
+    #[error("Expected prefix '*', got: '{}'", .0.escape_ascii())]
+    Prefix(u8),
+    #[error("Expected a command, got nothing")]
+    Empty,
+    #[error("Expected \\r\\n")]
+    LineEnd,
+    #[error("Unexpected argument of MULTI or EXEC")]
+    TransactionArgument,
+    #[error("A transaction exceeds 4 GiB")]
+    TooLong,
+    #[error(transparent)]
+    Protocol(ProtocolError),
+}
+
+/// An incremental decoder. It takes linear time however the input is divided.
+///
+/// Append to [`LogDecoder::input`] and call [`LogDecoder::decode`] for each record. Decoded records
+/// accumulate until [`LogDecoder::take`] or [`LogDecoder::discard`] removes them.
+#[derive(Debug)]
+pub struct LogDecoder {
+    format: LogFormat,
+    buffer: Vec<u8>,
+    /// The number of bytes at the start of `buffer` whose records have been removed. All other
+    /// positions are relative to this one.
+    removed: usize,
+    records: Vec<Record>,
+    spans: Vec<Span>,
+    /// The parser state of the incomplete command after `records`.
+    partial: Option<Box<PartialRequest>>,
+}
+
+impl LogDecoder {
+    pub fn new(format: LogFormat) -> Self {
+        let (buffer, records, spans) = (Vec::new(), Vec::new(), Vec::new());
+        Self { format, buffer, removed: 0, records, spans, partial: None }
+    }
+
+    /// Returns the bytes that have not been removed. The caller may only append to them.
+    pub fn input(&mut self) -> &mut Vec<u8> {
+        if self.removed > 0 {
+            self.buffer.drain(..mem::take(&mut self.removed));
+            self.buffer.shrink_to(RETAINED_BYTES_MAX);
+        }
+        &mut self.buffer
+    }
+
+    /// Returns the bytes that have not been removed, whether they are decoded or not.
+    pub fn bytes(&self) -> &[u8] {
+        &self.buffer[self.removed..]
+    }
+
+    /// Returns the records that have been decoded and not removed.
+    pub fn records(&self) -> &[Record] {
+        &self.records
+    }
+
+    /// Returns the length of [`LogDecoder::records`] in bytes.
+    pub fn decoded_len(&self) -> usize {
+        self.records.last().map_or(0, |last| last.bytes().end)
+    }
+
+    /// Returns the least length that the incomplete command can have, if it is known.
+    pub fn bytes_needed(&self) -> Option<usize> {
+        self.partial.as_deref().map(PartialRequest::bytes_needed)
+    }
+
+    /// Returns the arguments of one of [`LogDecoder::records`].
+    pub fn args(&self, record: Record) -> Args<'_> {
+        Args::new(self.bytes(), &self.spans[record.spans()])
+    }
+
+    /// Decodes the next record. Returns `None` if it is incomplete. After an error the earlier
+    /// records can still be taken, and each further call fails again.
+    pub fn decode(&mut self) -> Result<Option<Record>, DecodeError> {
+        let (start, first) = (self.decoded_len(), self.spans.len());
+        let parsed = self.parse(start).inspect_err(|_| self.spans.truncate(first))?;
+        let Some((kind, end)) = parsed else { return Ok(None) };
+        let spans = (first as u32, self.spans.len() as u32);
+        let record = Record { kind, bytes: (start as u32, end as u32), spans };
+        self.records.push(record);
+        Ok(Some(record))
+    }
+
+    /// Removes and returns the first `count` records.
+    pub fn take(&mut self, count: usize) -> RecordBatch {
+        let Some(last) = self.records[..count].last() else { return RecordBatch::default() };
+        let (len, span_count) = (last.bytes.1, last.spans.1);
+        // Queues limit the length of their batches, so a short one must not take a large buffer.
+        let bytes = if (len as usize) < self.buffer.capacity() / 2 {
+            let copy = self.bytes()[..len as usize].to_vec();
+            self.removed += len as usize;
+            copy
+        } else {
+            self.buffer.drain(..mem::take(&mut self.removed));
+            split_front(&mut self.buffer, len as usize)
+        };
+        let spans = split_front(&mut self.spans, span_count as usize);
+        let records = split_front(&mut self.records, count);
+        for span in &mut self.spans {
+            *span = Span { start: span.start - len, end: span.end - len };
+        }
+        for Record { bytes, spans, .. } in &mut self.records {
+            *bytes = (bytes.0 - len, bytes.1 - len);
+            *spans = (spans.0 - span_count, spans.1 - span_count);
+        }
+        RecordBatch { bytes, spans, records }
+    }
+
+    /// Removes all decoded records.
+    pub fn discard(&mut self) {
+        self.removed += self.decoded_len();
+        self.records.clear();
+        self.spans.clear();
+    }
+
+    /// Parses the record at `start` and appends its spans. Returns its kind and its end.
+    fn parse(&mut self, start: usize) -> Result<Option<(RecordKind, usize)>, DecodeError> {
+        let (rest, first) = (&mut self.buffer[self.removed + start..], self.spans.len());
+        let (kind, len) = match (rest.first(), self.format) {
+            (None, _) => return Ok(None),
+            (Some(b'#'), LogFormat::File) => match memchr::memchr(b'\n', rest) {
+                Some(at) => (RecordKind::Annotation, at + 1),
+                None => return Ok(None),
+            },
+            (Some(b'*'), _) | (_, LogFormat::Migration) => {
+                let mut len = 0;
+                match parse_request(rest, &mut len, &mut self.spans, LIMITS, &mut self.partial) {
+                    Ok(ParseStatus::Request) => {}
+                    Ok(ParseStatus::Incomplete) => return Ok(None),
+                    Err(ProtocolError::InvalidLineEnd) => return Err(DecodeError::LineEnd),
+                    Err(error) => return Err(DecodeError::Protocol(error)),
+                }
+                (classify(&Args::new(rest, &self.spans[first..]), self.format)?, len)
+            }
+            (Some(other), _) => return Err(DecodeError::Prefix(*other)),
+        };
+        if start + len > Span::OFFSET_MAX {
+            return Err(DecodeError::TooLong);
+        }
+        for span in &mut self.spans[first..] {
+            *span = Span::new(start + span.start as usize, start + span.end as usize);
+        }
+        Ok(Some((kind, start + len)))
+    }
+}
+
+/// Removes and returns the first `len` items, which keep the allocation.
+fn split_front<T>(items: &mut Vec<T>, len: usize) -> Vec<T> {
+    let rest = items.split_off(len);
+    mem::replace(items, rest)
+}
+
+fn classify(args: &Args<'_>, format: LogFormat) -> Result<RecordKind, DecodeError> {
+    let Some(name) = args.get(0) else {
+        let is_valid = format != LogFormat::File;
+        return is_valid.then_some(RecordKind::Keepalive).ok_or(DecodeError::Empty);
+    };
+    let is = |expected: &str| name.eq_ignore_ascii_case(expected.as_bytes());
+    let is_migration = format == LogFormat::Migration;
+    Ok(match () {
+        () if (is("multi") || is("exec")) && args.len() > 1 => {
+            return Err(DecodeError::TransactionArgument);
+        }
+        () if is("multi") => RecordKind::Multi,
+        () if is("exec") => RecordKind::Exec,
+        () if is("select") => {
+            let number = args.get(1).filter(|_| args.len() == 2).and_then(parse_i64);
+            RecordKind::Select(number.and_then(|it| it.try_into().ok()).unwrap_or(-1))
+        }
+        () if is("ping") => match args.get(1) {
+            Some(UNLOGGED_MESSAGE) => RecordKind::UnloggedWrites,
+            text => text.and_then(dropped_slot).map_or(RecordKind::Keepalive, RecordKind::DropSlot),
+        },
+        () if is("replconf") => RecordKind::ReplConf { wants_ack: args.is(1, "getack") },
+        () if is_migration && is("cluster") && args.len() > 2 && args.is(1, "syncslots") => {
+            RecordKind::SyncSlots
+        }
+        () => RecordKind::Command,
+    })
+}
+
+fn dropped_slot(message: &[u8]) -> Option<u16> {
+    let slot = parse_i64(message.strip_prefix(DROP_SLOT_MESSAGE.as_bytes())?)?;
+    u16::try_from(slot).ok().filter(|slot| usize::from(*slot) < SLOTS)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::RecordKind::*;
+    use super::*;
+    use crate::oplog::write_command;
+
+    const CASES: &[(&str, RecordKind)] = &[
+        ("SET select multi", Command),
+        ("select 3", Select(3)),
+        ("SELECT", Select(-1)),
+        ("SELECT 1 2", Select(-1)),
+        ("SELECT 4294967296", Select(-1)),
+        ("MULTI", Multi),
+        ("Exec", Exec),
+        ("PING", Keepalive),
+        ("PING tsubame-unlogged", UnloggedWrites),
+        ("PING tsubame-drop-slot:16383", DropSlot(16383)),
+        ("PING tsubame-drop-slot:16384", Keepalive),
+        ("REPLCONF GETACK *", ReplConf { wants_ack: true }),
+        ("REPLCONF", ReplConf { wants_ack: false }),
+        ("CLUSTER SYNCSLOTS FINISH", Command),
+    ];
+
+    fn encode(line: &str) -> Vec<u8> {
+        let (mut out, args) = (Vec::new(), line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
+        write_command(&mut out, args.into_iter());
+        out
+    }
+
+    proptest! {
+        #[test]
+        fn records_do_not_depend_on_reads_and_batches(
+            cases in proptest::collection::vec(proptest::sample::select(CASES), 0..20),
+            read_bytes in 1usize..200,
+            kept in 0usize..3,
+        ) {
+            let log: Vec<u8> = cases.iter().flat_map(|case| encode(case.0)).collect();
+            let (mut decoder, mut batches) = (LogDecoder::new(LogFormat::Stream), Vec::new());
+            for part in log.chunks(read_bytes) {
+                decoder.input().extend_from_slice(part);
+                while decoder.decode()?.is_some() {
+                    batches.push(decoder.take(decoder.records().len().saturating_sub(kept)));
+                }
+            }
+            batches.push(decoder.take(decoder.records().len()));
+            let mut expected = cases.iter();
+            for RecordBatch { bytes, spans, records } in &batches {
+                for record in records {
+                    let (line, kind) = expected.next().expect("no more records than commands");
+                    let args = Args::new(bytes, &spans[record.spans()]);
+                    prop_assert!(args.iter().eq(line.split(' ').map(str::as_bytes)));
+                    prop_assert_eq!((&bytes[record.bytes()], record.kind), (&*encode(line), *kind));
+                }
+            }
+            prop_assert!(expected.next().is_none() && decoder.bytes().is_empty());
+        }
+    }
+
+    #[test]
+    fn format_decides_what_is_accepted() {
+        let prefix = |byte| Err(DecodeError::Prefix(byte));
+        let argument = || Err(DecodeError::TransactionArgument);
+        for (bytes, expected) in [
+            (&b"#TS:1\r\n"[..], [Ok(Annotation), prefix(b'#'), Ok(Command)]),
+            (b"PING\r\n", [prefix(b'P'), prefix(b'P'), Ok(Keepalive)]),
+            (b"*0\r\n", [Err(DecodeError::Empty), Ok(Keepalive), Ok(Keepalive)]),
+            (&encode("CLUSTER SYNCSLOTS ACK"), [Ok(Command), Ok(Command), Ok(SyncSlots)]),
+            (&encode("EXEC now"), [argument(), argument(), argument()]),
+        ] {
+            let found = [LogFormat::File, LogFormat::Stream, LogFormat::Migration].map(|format| {
+                let mut decoder = LogDecoder::new(format);
+                decoder.input().extend_from_slice(bytes);
+                decoder.decode().map(|record| record.expect("the record is complete").kind)
+            });
+            assert_eq!(found, expected, "{}", bytes.escape_ascii());
+        }
+    }
+
+    /// Regression test: a slot migration parsed a long command from its start after every read.
+    #[test]
+    fn parsed_arguments_are_not_parsed_again() {
+        let (bytes, mut decoder) =
+            (encode("SADD key a b c"), LogDecoder::new(LogFormat::Migration));
+        let (head, tail) = bytes.split_at(bytes.len() - 3);
+        decoder.input().extend_from_slice(head);
+        assert_eq!(decoder.decode(), Ok(None));
+        // A second pass would reject this length line.
+        decoder.buffer[4] = b'?';
+        decoder.input().extend_from_slice(tail);
+        assert_eq!(decoder.decode().map(|it| it.map(Record::spans)), Ok(Some(0..5)));
+    }
+}
