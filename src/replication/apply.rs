@@ -373,8 +373,13 @@ impl Applier {
         Self { server, generation, registration, queue }
     }
 
-    /// Applies the primary's stream until the link fails.
-    pub(super) async fn run(self, connection: &mut PeerConnection) -> Result<(), LinkError> {
+    /// Applies the primary's stream until the link fails. `is_tsubame` describes the primary.
+    pub(super) async fn run(
+        self,
+        connection: &mut PeerConnection,
+        is_tsubame: bool,
+    ) -> Result<(), LinkError> {
+        self.registration.info.is_tsubame.store(is_tsubame, Ordering::Relaxed);
         let result = self.receive(connection).await;
         // Drain the queue, because the next link resumes at the end of this server's log.
         let queued_bytes = self.queue.state.lock().queued_bytes;

@@ -22,7 +22,7 @@ use crate::replication::abort_failover;
 use crate::replication::failover::complete_failover;
 use crate::replication::role::{record_repl_id_in_aof, should_replace_restarted_primary};
 use crate::server::Server;
-use crate::server::replication::{Halt, LinkState, ReplId};
+use crate::server::replication::{Halt, LinkState, ReplId, TSUBAME_CAPA};
 
 /// The delay before reconnecting after a failure.
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
@@ -235,7 +235,7 @@ impl PrimaryLink {
             connect(&self.server, (host, port), repl_timeout(&self.server)).await?;
         tracing::info!("PRIMARY <-> REPLICA sync started");
         self.set_state(LinkState::Handshake);
-        self.handshake(&mut connection).await?;
+        let is_tsubame = self.handshake(&mut connection).await?;
         match self.send_psync(&mut connection).await? {
             PsyncReply::Continue(id) => {
                 complete_failover(&self.server);
@@ -244,7 +244,7 @@ impl PrimaryLink {
                     record_repl_id_in_aof(&self.server);
                 }
                 tracing::info!("Successful partial resynchronization with primary.");
-                self.apply(&mut connection, self.server.replication.selected_db()).await
+                self.apply(&mut connection, self.server.replication.selected_db(), is_tsubame).await
             }
             PsyncReply::FullResync { offset, .. }
                 if !self.needs_full_sync
@@ -257,14 +257,14 @@ impl PrimaryLink {
                 complete_failover(&self.server);
                 tracing::info!("Full resync from primary: {id}:{offset}");
                 let db = self.full_sync(&mut connection, id, offset).await?;
-                self.apply(&mut connection, db).await
+                self.apply(&mut connection, db, is_tsubame).await
             }
         }
     }
 
     /// Authenticates and announces this replica's capabilities. Waits for each reply, because Redis
-    /// rejects PSYNC while output is pending.
-    async fn handshake(&self, connection: &mut PeerConnection) -> Result<(), LinkError> {
+    /// rejects PSYNC while output is pending. Returns `true` if the primary is Tsubame.
+    async fn handshake(&self, connection: &mut PeerConnection) -> Result<bool, LinkError> {
         let config = &self.server.config;
         let id = self.server.cluster.as_ref().map(|cluster| cluster.map().my_id().to_string());
         let reply = match id.as_ref().filter(|_| self.server.strong().is_some()) {
@@ -299,12 +299,14 @@ impl PrimaryLink {
         if !ip.is_empty() {
             self.send_replconf(connection, &["ip-address", &ip]).await?;
         }
-        self.send_replconf(connection, &["capa", "eof", "capa", "psync2"]).await?;
+        let capabilities = ["capa", "eof", "capa", "psync2", "capa", TSUBAME_CAPA];
+        let reply = self.send_replconf(connection, &capabilities).await?;
+        let is_tsubame = matches!(reply, Reply::Status(text) if text == TSUBAME_CAPA);
         self.send_replconf(connection, &["version", VALKEY_VERSION]).await?;
         if let Some(id) = id {
             self.send_replconf(connection, &["set-cluster-node-id", &id]).await?;
         }
-        self.wait_for_term(connection).await
+        self.wait_for_term(connection).await.map(|()| is_tsubame)
     }
 
     /// With strong consistency, waits until the other node acts as the primary of the latest term.
@@ -337,7 +339,7 @@ impl PrimaryLink {
         &self,
         connection: &mut PeerConnection,
         args: &[&str],
-    ) -> Result<(), LinkError> {
+    ) -> Result<Reply, LinkError> {
         let mut command = vec!["REPLCONF"];
         command.extend(args);
         let reply = connection.request(&command).await?;
@@ -347,12 +349,18 @@ impl PrimaryLink {
                 args[0]
             );
         }
-        Ok(())
+        Ok(reply)
     }
 
     /// Applies the replication stream, starting in database `db`.
-    async fn apply(&self, connection: &mut PeerConnection, db: u16) -> Result<(), LinkError> {
-        Applier::new(self.server.clone(), self.generation, connection, db).run(connection).await
+    async fn apply(
+        &self,
+        connection: &mut PeerConnection,
+        db: u16,
+        is_tsubame: bool,
+    ) -> Result<(), LinkError> {
+        let applier = Applier::new(self.server.clone(), self.generation, connection, db);
+        applier.run(connection, is_tsubame).await
     }
 
     /// Replaces the data set with the primary's snapshot. Returns the database that is selected

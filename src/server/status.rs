@@ -29,6 +29,8 @@ pub struct NodeStatus {
     /// A script, here or on the primary, has kept writes from the log with `redis.set_repl`. A
     /// replayed write may then fail because it depends on them.
     pub(crate) has_unlogged_writes: AtomicBool,
+    /// A write has had a result that Redis would not have, so the AOF must name its writer.
+    pub(crate) has_diverging_writes: AtomicBool,
     /// This replica has used `replay_time_ms`, so other replicas can have other timestamps.
     pub(crate) has_used_replay_time: AtomicBool,
     /// The Unix time for the commands of the replayed batch that were logged without their time.
@@ -59,6 +61,7 @@ impl Default for NodeStatus {
             shutdown_signal: AtomicI32::new(NO_SIGNAL),
             reject_reasons: AtomicU8::new(0),
             has_unlogged_writes: AtomicBool::new(false),
+            has_diverging_writes: AtomicBool::new(false),
             has_used_replay_time: AtomicBool::new(false),
             replay_time_ms: Mutex::default(),
             aof_failure: Mutex::default(),

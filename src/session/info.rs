@@ -167,6 +167,8 @@ pub struct ClientInfo {
     pub commands: AtomicU64,
     /// The client was killed. Its worker closes the connection at the next opportunity.
     pub killed: AtomicBool,
+    /// The client replays a log that is known to come from Tsubame, not from Redis or Valkey.
+    pub is_tsubame: AtomicBool,
     /// `CLIENT UNBLOCK` was called. The client's worker ends the wait at the next opportunity.
     pub unblock_requested: AtomicBool,
     /// The size of its push messages in its worker's mailbox.
@@ -263,6 +265,7 @@ impl ClientInfo {
             net_out: AtomicU64::new(0),
             commands: AtomicU64::new(0),
             killed: AtomicBool::new(false),
+            is_tsubame: AtomicBool::new(false),
             unblock_requested: AtomicBool::new(false),
             pending_push_bytes: AtomicU64::new(0),
             is_over_push_limit: AtomicBool::new(false),

@@ -46,10 +46,10 @@ pub(super) fn run(
     } else {
         Budget::proportional()
     };
-    let (reply_start, changes) = (cx.reply.len(), cx.ks.stats.dirty.get());
+    let reply_start = cx.reply.len();
     let mut result = handler(cx, args, &mut budget);
     if budget.differs_from_redis && result.is_ok() && cx.spec.flags.intersects(Flags::WRITE) {
-        result = divergence::finish_write(cx, args, cx.ks.stats.dirty.get() != changes);
+        result = divergence::finish_write(cx, args);
     }
     result.map_err(|error| {
         cx.reply.truncate(reply_start);

@@ -1,11 +1,10 @@
 //! Detects replayed writes that have another result in Redis Stack 7.4.
 //!
-//! Both servers propagate commands, not results, and a log does not name the server that wrote it.
-//! Tsubame therefore marks each such write of its own by the case of the command name, as in
-//! `jSON.DEL`. Every server accepts that name, and it is preserved in AOFs, backups and chains of
-//! replicas. A replayed write without the mark is applied, and then reported as failed.
+//! Both servers propagate commands, not results. Such a write is therefore applied and then reported
+//! as failed, unless the log is known to come from Tsubame. See `docs/internals/json.md`.
 
 use std::iter::successors;
+use std::sync::atomic::Ordering;
 
 use tsubame_base::protocol::Args;
 use tsubame_json::{Budget, Error, Kind, Location, Name, Number, Value};
@@ -15,14 +14,14 @@ use crate::commands::{CommandError, CommandResult, Cx};
 
 /// Completes a write that has set [`Budget::differs_from_redis`].
 #[cold]
-pub(super) fn finish_write(cx: &mut Cx<'_>, args: &Args<'_>, has_changed: bool) -> CommandResult {
-    let mut marked = args.at(0).to_ascii_uppercase();
-    marked.iter_mut().take(1).for_each(u8::make_ascii_lowercase);
-    if cx.is_replay() && args.at(0) != marked {
+pub(super) fn finish_write(cx: &Cx<'_>, args: &Args<'_>) -> CommandResult {
+    cx.server.status.has_diverging_writes.store(true, Ordering::Relaxed);
+    let is_foreign = cx.is_replay() && !cx.client.info.is_tsubame.load(Ordering::Relaxed);
+    // Earlier builds did not identify themselves, and logged such a write as in `jSON.DEL`.
+    let has_old_mark = matches!(args.at(0), [b'a'..=b'z', rest @ ..]
+        if !rest.iter().any(u8::is_ascii_lowercase));
+    if is_foreign && !has_old_mark {
         return Err(CommandError::err("this write may have had another result in Redis"));
-    }
-    if has_changed {
-        cx.ks.propagate_as(|command| command.arg(&marked).args(args.from(1).iter()));
     }
     Ok(())
 }

@@ -11,7 +11,9 @@ use crate::commands::{
 use crate::replication::{
     FailoverError, abort_failover, become_primary, become_replica, start_failover,
 };
-use crate::server::replication::{Failover, FailoverState, RdbFilter, ReplicaState, SyncRequest};
+use crate::server::replication::{
+    Failover, FailoverState, RdbFilter, ReplicaState, SyncRequest, TSUBAME_CAPA,
+};
 use crate::session::ClientFlags;
 
 const REPLICAOF_FLAGS: Flags =
@@ -257,6 +259,7 @@ fn replconf(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if args.len().is_multiple_of(2) {
         return Err(CommandError::Syntax);
     }
+    let mut status = "OK";
     for index in (1..args.len()).step_by(2) {
         let value = args.at(index + 1);
         let handshake = cx.client.replica_handshake.get_or_insert_default();
@@ -275,6 +278,7 @@ fn replconf(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
                 }
                 handshake.ip = (!ip.is_empty()).then_some(ip);
             }
+            b"capa" if args.is(index + 1, TSUBAME_CAPA) => status = TSUBAME_CAPA,
             // Unknown capabilities are ignored. The replica does not expect a confirmation.
             b"capa" => match value.to_ascii_lowercase().as_slice() {
                 b"eof" => handshake.supports_eof = true,
@@ -336,7 +340,7 @@ fn replconf(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             }
         }
     }
-    cx.reply.ok();
+    cx.reply.simple(status);
     Ok(())
 }
 

@@ -28,6 +28,7 @@ use super::syncslots_command;
 use crate::dispatch::on_worker;
 use crate::persistence::snapshot::slots::{BatchEvent, QUEUE_BYTES, SlotBatch, SnapshotPoints};
 use crate::replication::{ClientRegistration, connect, primary_credentials};
+use crate::server::replication::TSUBAME_CAPA;
 use crate::server::slot_migrations::{MigrationState, SlotMigration};
 use crate::server::{PauseKind, PausePurpose, Server};
 use crate::session::{ClientFlags, ClientInfo};
@@ -387,6 +388,7 @@ impl Export {
         args.extend(self.job.forbids_eviction.then_some("NOEVICT"));
         args.extend(self.job.is_requested.then_some("REQUESTED"));
         connection.request(&args).await?.into_status()?;
+        connection.write(&syncslots_command(&format!("CAPA {TSUBAME_CAPA}"))).await?;
         connection.write(&syncslots_command("ACK")).await?;
         Ok(connection)
     }

@@ -28,6 +28,7 @@ use crate::dispatch::{
 };
 use crate::persistence::{is_aof_behind, reply_release_offset};
 use crate::server::command::{Flags, Stop};
+use crate::server::replication::TSUBAME_CAPA;
 use crate::server::slot_migrations::{
     DUPLICATE_IMPORT, MigrationState, SlotMigration, propagate_finish,
 };
@@ -425,9 +426,13 @@ impl Import {
                 && decoder.decoded_len() < BATCH_BYTES
                 && let Some(record) = decoder.decode().map_err(io::Error::other)?
             {
-                let subcommand = || String::from_utf8_lossy(decoder.args(record).at(2));
-                control =
-                    (record.kind == RecordKind::SyncSlots).then(|| subcommand().to_lowercase());
+                if record.kind == RecordKind::SyncSlots {
+                    let args = decoder.args(record);
+                    if args.is(2, "capa") && args.is(3, TSUBAME_CAPA) {
+                        self.info.is_tsubame.store(true, Ordering::Relaxed);
+                    }
+                    control = Some(String::from_utf8_lossy(args.at(2)).to_ascii_lowercase());
+                }
             }
             if decoder.records().is_empty() {
                 break;

@@ -58,10 +58,12 @@ pub fn start_slot_import(
     }
 }
 
-/// Encodes `CLUSTER SYNCSLOTS <subcommand>`, the control message that both ends send.
+/// Encodes `CLUSTER SYNCSLOTS <subcommand>`, the control message that both ends send. Spaces
+/// separate the subcommand from its arguments.
 fn syncslots_command(subcommand: &str) -> Vec<u8> {
     let mut out = Vec::new();
-    let args = [b"CLUSTER", &b"SYNCSLOTS"[..], subcommand.as_bytes()];
-    tsubame_storage::oplog::write_command(&mut out, args.into_iter());
+    let args: Vec<&str> =
+        ["CLUSTER", "SYNCSLOTS"].into_iter().chain(subcommand.split(' ')).collect();
+    tsubame_storage::oplog::write_command(&mut out, args.iter().map(|arg| arg.as_bytes()));
     out
 }

@@ -370,6 +370,8 @@ struct PendingCommand {
     /// The index of its block in the batch.
     block: u32,
     record: Record,
+    /// A `#TSUBAME` header covers it.
+    is_own: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -443,6 +445,8 @@ struct Replayer<'a> {
     log: LogPosition,
     /// The offset in the first of them.
     first_offset: Option<u64>,
+    /// The file offset up to which the last `#TSUBAME` header applies.
+    own_end: u64,
     /// The file says that commands can depend on writes that it lacks.
     has_unlogged_writes: bool,
     lost: LostWrites,
@@ -470,6 +474,7 @@ impl<'a> Replayer<'a> {
             multi,
             log,
             first_offset: None,
+            own_end: 0,
             has_unlogged_writes: false,
             lost: LostWrites::default(),
             done,
@@ -578,6 +583,9 @@ impl<'a> Replayer<'a> {
                 self.wait_for_partitions()?;
                 *self.server.status.replay_time_ms.lock() = Some(time_ms);
             }
+            Some(Annotation::OwnBytes(len)) => {
+                self.own_end = len.saturating_add(block.offset + record.bytes().end as u64);
+            }
             Some(Annotation::UnloggedWrites) => self.has_unlogged_writes = true,
             _ => {}
         }
@@ -604,7 +612,8 @@ impl<'a> Replayer<'a> {
             }
         }
         let block = self.blocks.len() as u32 - 1;
-        self.pending.push(PendingCommand { action, block, record });
+        let is_own = self.blocks[block as usize].start_of(record) < self.own_end;
+        self.pending.push(PendingCommand { action, block, record, is_own });
         if may_dispatch && self.pending.len() >= BATCH_COMMANDS {
             self.dispatch_batch()
         } else {
@@ -723,8 +732,10 @@ impl Partition {
         let block = |index: usize| &self.blocks[pending[index].block as usize];
         let large_command = block(0).large_command().cloned();
         let count = if large_command.is_some() { 1 } else { Executor::REPLAY_WINDOW_MAX };
-        let window = pending.iter().take(count).map_while(command_of);
-        let window: SmallVec<[_; Executor::REPLAY_WINDOW_MAX]> = window.collect();
+        let window = pending.iter().take(count).take_while(|it| it.is_own == pending[0].is_own);
+        let window: SmallVec<[_; Executor::REPLAY_WINDOW_MAX]> =
+            window.map_while(command_of).collect();
+        self.client.info.is_tsubame.store(pending[0].is_own, Ordering::Relaxed);
         let args = |index: usize| block(index).args(pending[index].record);
         executor.buffers.request_buffer = large_command;
         let progress = executor.replay(&mut self.client, &window, args, ReplaySource::File);

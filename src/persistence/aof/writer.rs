@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_base::sys::{error_text, unix_ms};
 use tsubame_config::AppendFsync;
+use tsubame_storage::aof::reader::own_bytes_header;
 use tsubame_storage::oplog::{Reader, write_command};
 
 use super::append::{Appender, WriteFailure};
@@ -240,15 +241,20 @@ impl AofWriter {
         if !self.pending.is_empty() {
             self.mark_unlogged_writes(server);
         }
-        let mut is_first = true;
-        while let Some(part) = self.take_part(limit) {
-            if std::mem::take(&mut is_first) && server.config.aof_timestamp_enabled.get() {
-                let timestamp = unix_ms() / 1000;
-                if timestamp > self.last_timestamp {
-                    self.last_timestamp = timestamp;
-                    self.file.push(format!("#TS:{timestamp}\r\n").into_bytes().into());
-                }
+        let pending_bytes: u64 = self.pending.iter().map(|part| part.len() as u64).sum();
+        let len = pending_bytes.min(limit.saturating_sub(self.offset));
+        if len > 0 && server.config.aof_timestamp_enabled.get() {
+            let timestamp = unix_ms() / 1000;
+            if timestamp > self.last_timestamp {
+                self.last_timestamp = timestamp;
+                self.file.push(format!("#TS:{timestamp}\r\n").into_bytes().into());
             }
+        }
+        // A command sets the flag before it is logged.
+        if len > 0 && server.status.has_diverging_writes.load(Ordering::Relaxed) {
+            self.file.push(own_bytes_header(len).into_bytes().into());
+        }
+        while let Some(part) = self.take_part(limit) {
             self.file.push(part);
         }
     }

@@ -33,6 +33,10 @@ use tsubame_transport::socket::Socket;
 /// The host of the primary while a cluster node is a replica without one.
 pub const NO_PRIMARY_HOST: &str = "?";
 
+/// The capability by which Tsubame identifies itself to a primary or to the target of a slot
+/// migration. A Tsubame primary replies with the same word. Redis and Valkey ignore it.
+pub const TSUBAME_CAPA: &str = "tsubame";
+
 /// The options that a replica announced with REPLCONF before it requested a sync.
 #[derive(Debug, Clone, Default)]
 pub struct ReplicaHandshake {

@@ -44,6 +44,10 @@ fn restore_at_a_time_undoes_flushall() {
     for line in ["MULTI", "SET brief 1 PX 500", "PERSIST brief", "EXEC", "PREPEND late:list z"] {
         run(&mut client, line);
     }
+    // This write has another result in Redis, so the replay must know who logged it.
+    for line in ["JSON.SET number $ 2", "JSON.NUMPOWBY number $ -1"] {
+        run(&mut client, line);
+    }
     // A command that spans several segments.
     client.call(&["SET", "large", &"x".repeat(9 << 20)]);
     let (before, time_ms) = (data(&[&server]), mark_time(&[&server]));

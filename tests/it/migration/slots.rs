@@ -98,6 +98,19 @@ pub(crate) fn await_state(node: &Server, state: &str) {
 }
 
 #[test]
+fn import_from_tsubame_accepts_a_json_write_that_has_another_result_in_redis() {
+    let [source, target] = &start_two_nodes();
+    ok(source, "JSON.SET {b}number $ 2");
+    ok(source, "DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
+    migrate(source, target);
+    await_state(source, "waiting-to-pause");
+    run(&mut source.client(), "JSON.NUMPOWBY {b}number $ -1");
+    ok(source, "DEBUG SLOTMIGRATION PREVENT-PAUSE 0");
+    await_state(target, "success");
+    assert_eq!(call_node(target, "JSON.GET {b}number"), r#""0.5""#);
+}
+
+#[test]
 fn slots_move_only_after_the_target_replica_has_them() {
     let [source, target] = &start_two_nodes();
     let replica = &replica_of(target, OPTIONS);

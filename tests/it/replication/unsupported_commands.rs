@@ -1,12 +1,16 @@
 //! Tests for a replica whose primary sends a command that it cannot apply. `DEBUG REPLICATE`
 //! simulates a newer primary.
 
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::{fs, thread};
+
 use crate::admin::http::AdminServer;
 use crate::migration::slots::rewrite_aof;
 use crate::replication::full_sync::{crash_and_restart, expect_ok, info_field, start};
 use crate::replication::links::{OPTIONS, digest, replicaof, wait_for};
 use crate::support::commands::{assert_replies, call};
-use crate::support::{Server, wait_until};
+use crate::support::{Server, encode, wait_until};
 
 const AOF: &str = "--appendonly yes";
 
@@ -367,42 +371,100 @@ const DIVERGING_WRITES: &[&str] = &[
     r#"JSON.MSET j $.o {"p":1} j $.o.* 2"#,
 ];
 
+/// Links a replica through a relay that hides its `capa tsubame`. The primary then replies like
+/// Redis. The relay serves two connections, so that the replica can resynchronize once.
+fn link_as_foreign(replica: &Server, primary: &Server) {
+    let (listener, port) =
+        (TcpListener::bind("127.0.0.1:0").expect("a loopback port is free"), primary.port);
+    let relay_port = listener.local_addr().expect("a loopback port is free").port();
+    let relay = move |mut caller: TcpStream| -> io::Result<()> {
+        let mut callee = TcpStream::connect(("127.0.0.1", port))?;
+        caller.set_nodelay(true).and(callee.set_nodelay(true))?;
+        let (mut from, mut to) = (callee.try_clone()?, caller.try_clone()?);
+        thread::spawn(move || io::copy(&mut from, &mut to));
+        let mut bytes = [0; 4096];
+        // The replica writes each request of the handshake at once, and waits for its reply.
+        while let Ok(len @ 1..) = caller.read(&mut bytes) {
+            let text = String::from_utf8_lossy(&bytes[..len]).replace("tsubame", "unknown");
+            callee.write_all(text.as_bytes())?;
+        }
+        callee.shutdown(Shutdown::Both)
+    };
+    thread::spawn(move || listener.incoming().take(2).flatten().for_each(|it| _ = relay(it)));
+    expect_ok(replica, &format!("REPLICAOF 127.0.0.1 {relay_port}"));
+    wait_for(replica, primary);
+}
+
 #[test]
 fn json_write_with_another_result_in_redis_is_reported_unless_tsubame_logged_it() {
-    let primary = start("");
-    let mut replica = start(&format!("{AOF} --replica-on-unsupported-command skip"));
-    link(&replica, &primary);
+    let (primary, own, chained) = (start(""), start(""), start(""));
+    let mut foreign = start(&format!("{AOF} --replica-on-unsupported-command skip"));
+    link(&own, &primary);
+    link_as_foreign(&foreign, &primary);
+    link(&chained, &foreign);
     let mut client = primary.client();
+    let errors = |server: &Server| info_field(server, "unexpected_error_replies");
     let mut replay = |line: &str| {
-        for line in [DOCUMENT, line, "SET last 1", "WAIT 1 0"] {
+        for line in [DOCUMENT, line, "SET last 1", "WAIT 2 0"] {
             let reply = client.call(&line.split(' ').collect::<Vec<_>>()).to_string();
             assert!(!reply.starts_with('-'), "{line}: {reply}");
         }
-        (info_field(&replica, "unexpected_error_replies"), digest(&replica))
+        (errors(&foreign), digest(&foreign))
     };
     for line in ["JSON.DEL j $.a[*][-1]", "JSON.DEL j $..o", r#"JSON.MSET j $ {"ab":0} j $.ab 1"#] {
-        assert_eq!(replay(&format!("DEBUG REPLICATE {line}")).0, "0", "{line}");
+        assert_eq!(replay(line).0, "0", "{line}");
     }
-    for (errors, line) in DIVERGING_WRITES.iter().enumerate() {
-        let (own, expected) = (replay(line), digest(&primary));
-        assert_eq!(own, (errors.to_string(), expected.clone()), "{line}");
-        let foreign = replay(&format!("DEBUG REPLICATE {line}"));
-        assert_eq!(foreign, ((errors + 1).to_string(), expected), "{line}");
+    for (count, line) in (1..).zip(DIVERGING_WRITES) {
+        // Some of these writes change nothing here, and so are not logged.
+        let unmarked = replay(&format!("DEBUG REPLICATE {line}"));
+        assert_eq!(unmarked, (count.to_string(), digest(&own)), "{line}");
+        // An earlier build does not identify itself either, but marks the write.
+        assert_eq!(replay(&format!("DEBUG REPLICATE j{}", &line[1..])), unmarked, "{line}");
     }
-    let before = digest(&replica);
-    expect_ok(&replica, "CONFIG SET appendonly no");
-    crash_and_restart(&mut replica, AOF);
-    assert_eq!(digest(&replica), before);
+    wait_for(&chained, &foreign);
+    let before = digest(&foreign);
+    assert_eq!([errors(&own), errors(&chained)], ["0", "0"]);
+    assert_eq!(digest(&chained), before);
+    expect_ok(&foreign, "CONFIG SET appendonly no");
+    crash_and_restart(&mut foreign, AOF);
+    assert_eq!((errors(&foreign), digest(&foreign)), ("0".to_owned(), before));
 }
 
 #[test]
 fn replica_halts_at_a_diverging_json_write_and_discards_its_result() {
     let (primary, replica) = (start(""), start(""));
-    link(&replica, &primary);
-    send_together(&primary, &replica, &["JSON.SET j $ 2", "DEBUG REPLICATE JSON.NUMPOWBY j $ -1"]);
+    link_as_foreign(&replica, &primary);
+    send_together(&primary, &replica, &["JSON.SET j $ 2", "JSON.NUMPOWBY j $ -1"]);
     await_halt(&replica, "json.numpowby");
     assert!(call(&mut replica.client(), "JSON.GET j").starts_with("-MASTERDOWN"));
     expect_ok(&replica, "CONFIG SET replica-on-unsupported-command resync");
     wait_for(&replica, &primary);
     assert_eq!(digest(&replica), digest(&primary));
+}
+
+#[test]
+fn diverging_json_write_stops_the_load_only_if_another_server_has_appended_it() {
+    let mut server = start(AOF);
+    let lines = [("JSON.SET j $ 2", "+OK"), ("JSON.NUMPOWBY j $ -1", r#""[0.5]""#)];
+    assert_replies(&mut server.client(), &lines);
+    crash_and_restart(&mut server, AOF);
+    assert_replies(&mut server.client(), &[("JSON.GET j", r#""0.5""#)]);
+    server.kill();
+    let path = server.dir().join("appendonlydir/appendonly.aof.1.incr.aof");
+    let file = fs::read(&path).unwrap();
+    assert!(String::from_utf8_lossy(&file).contains("JSON.NUMPOWBY"));
+    let append = |name: &str| {
+        let mut bytes = file.clone();
+        encode(&mut bytes, &["JSON.SET", "j", "$", "4"]);
+        encode(&mut bytes, &[name, "j", "$", "-1"]);
+        fs::write(&path, bytes).unwrap();
+    };
+    append("JSON.NUMPOWBY");
+    let dir = server.dir().to_str().unwrap();
+    let error = Server::startup_error(&["--appendonly", "yes", "--dir", dir]);
+    assert!(error.contains("another result in Redis"), "{error}");
+    // The mark of an earlier build.
+    append("jSON.NUMPOWBY");
+    server.start_again(&["--appendonly", "yes"]);
+    assert_replies(&mut server.client(), &[("JSON.GET j", r#""0.25""#)]);
 }

@@ -27,6 +27,14 @@ pub enum Annotation<'a> {
     ReplayTime(u64),
     /// `#UNLOGGED` means that later commands can depend on writes that are not in the file.
     UnloggedWrites,
+    /// `#TSUBAME:` gives the number of following bytes that Tsubame has written. Another server may
+    /// have appended the rest of the file.
+    OwnBytes(u64),
+}
+
+/// Encodes an [`Annotation::OwnBytes`].
+pub fn own_bytes_header(len: u64) -> String {
+    format!("#TSUBAME:{len}\r\n")
 }
 
 /// A contiguous range of complete commands from the file.
@@ -79,6 +87,7 @@ impl Block {
             }
             (b"TIME", value) => parse_u64(value).map(Annotation::ReplayTime),
             (b"UNLOGGED", _) => Some(Annotation::UnloggedWrites),
+            (b"TSUBAME", value) => parse_u64(value).map(Annotation::OwnBytes),
             _ => None,
         }
     }

@@ -14,6 +14,7 @@ use tsubame_backup::format::{
     segment_name, shard_name, snapshot_name,
 };
 use tsubame_backup::{Store, StoreError};
+use tsubame_storage::aof::reader::own_bytes_header;
 
 use super::rdb_file::RdbFile;
 use super::{file_error, replay};
@@ -179,6 +180,9 @@ async fn download_log(
 ) -> Result<u64> {
     let mut log = LogReader::new(store, source.timeline);
     let mut file = File::create(path).map_err(file_error(path))?;
+    // No other server appends to this file, so the header can cover any length.
+    let own_header = own_bytes_header(i64::MAX as u64);
+    file.write_all(own_header.as_bytes()).map_err(file_error(path))?;
     let (mut written_offset, mut cut_offset) = (snapshot.offset, snapshot.offset);
     let mut segments = pin!(segments(store, source.timeline, snapshot.first_segment));
     while let Some((number, object)) = segments.next().await {
@@ -196,6 +200,7 @@ async fn download_log(
             break;
         }
     }
-    file.set_len(cut_offset - snapshot.offset).map_err(file_error(path))?;
+    file.set_len(own_header.len() as u64 + cut_offset - snapshot.offset)
+        .map_err(file_error(path))?;
     Ok(cut_offset - snapshot.offset)
 }
