@@ -54,7 +54,6 @@ fn alter(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let loader = &mut cx.node_loader();
     existing(cx.ks.peek(&key))?.load_for_retention(loader)?;
     existing_mut(&mut cx.ks, &key)?.set_settings(new);
-    cx.ks.index_labels(&key);
     cx.ks.changed(&key, TYPE.event_class, "ts.alter", 1);
     cx.reply.ok();
     Ok(())

@@ -6,7 +6,6 @@
 use smallvec::SmallVec;
 use tsubame_base::protocol::{Args, SharedPart, Span, parse_i64};
 use tsubame_base::shared_bytes::{LONG_BYTES, SharedBytes};
-use tsubame_storage::keyspace::take_label_removal;
 use tsubame_storage::keyspace::{Key, KeyId, prefetch_keys};
 
 use super::{
@@ -60,7 +59,6 @@ impl TransactionRequest {
                 bytes,
                 &spans[(first_span - requests[0].first_span) as usize..][..count as usize],
             );
-            take_label_removal();
             let result = process(executor, &mut self.conn.client, command, args, replies);
             if result.is_err()
                 || self.last + 1 == requests.len()

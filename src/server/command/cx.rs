@@ -67,7 +67,7 @@ impl<'a> Cx<'a> {
     pub fn run(&mut self, handler: RunFn, args: &Args<'_>) -> CommandResult {
         let (reply_start, balance) = (self.reply.len(), counted_balance());
         let result = handler(self, args);
-        self.ks.finish_measured_writes(balance);
+        self.ks.finish_writes(balance);
         if result.as_ref().is_err_and(|error| !matches!(error, CommandError::Replied)) {
             self.reply.truncate(reply_start);
         }

@@ -506,6 +506,20 @@ fn offloaded_alter_updates_the_label_index() {
     assert_eq!(call(client, "TS.QUERYINDEX a=b"), "[]");
 }
 
+/// A debug build also asserts that the index has no entry for the string.
+#[test]
+fn replacing_a_cold_series_removes_it_from_the_label_index() {
+    let server = &start_demoting_all(&[]);
+    let client = &mut server.client();
+    for value in ["short".to_owned(), "x".repeat(1 << 20)] {
+        run_all(client, &["DEL s", "TS.CREATE s LABELS a b", "TS.ADD s 1 1"]);
+        wait_until("the series is cold", || info(server, "tiered_cold_keys") == 1);
+        assert_eq!(call(client, "TS.QUERYINDEX a=b"), r#"["s"]"#);
+        assert_eq!(client.call(&["SET", "s", &value]).to_string(), "+OK");
+        assert_eq!(call(client, "TS.QUERYINDEX a=b"), "[]");
+    }
+}
+
 #[test]
 fn age_limit_without_a_device_does_not_prevent_a_start() {
     let server = Server::start_with_file("ts-tier-after 5\n");

@@ -5,6 +5,7 @@
 //! * adds changes made by commands to `rdb_changes_since_last_save`;
 //! * marks the running command for propagation, verbatim unless the handler rewrites it;
 //! * queues the keyspace event if `notify-keyspace-events` enables its class;
+//! * updates the secondary indexes (`indexes.rs`);
 //! * fails the transactions that `WATCH` the key;
 //! * invalidates client-side caches;
 //! * signals clients that are blocked on the key.
@@ -164,10 +165,13 @@ impl Keyspace<'_> {
         self.wake_blocked(key);
     }
 
-    /// Fails the transactions that watch the key and invalidates client-side caches.
+    /// Updates the indexes, fails the transactions that watch the key and invalidates client-side caches.
     #[inline]
     pub(super) fn invalidate_key(&mut self, key: &Key<'_>) {
         self.effects.log.record_key(ChangeScope::Key(key.hash));
+        if !self.effects.indexed_writes.is_empty() {
+            self.index_writes();
+        }
         if !self.shard_for_key_mut(key).watchers.is_empty() {
             self.touch_watchers(key);
         }

@@ -124,7 +124,7 @@ impl Keyspace<'_> {
             None => tier.load_blocking(&mut stub)?,
         }
         drop(stub);
-        self.index_labels(key);
+        self.db_for_key_mut(db, key).index_change(key.id());
         let is_promoted = match self.effects.cold_values.promotion {
             Promotion::Always => true,
             Promotion::OnSecondRead => was_read,

@@ -8,9 +8,8 @@ use tsubame_types::table::{Pointer, Ref, RefMut, Table, prefetch_line};
 
 use super::counts::{KeyCounts, ShardCount};
 use super::entry::Entry;
-use super::fields::FieldExpiryIndex;
+use super::indexes::DbIndexes;
 use super::key::{Key, KeyId};
-use super::labels::LabelIndex;
 use super::listing::Listing;
 use super::snapshot::{CopiedMark, RemovedTables, SnapshotIter};
 
@@ -67,8 +66,7 @@ pub struct Db {
     /// Counts of all keys and of keys with an expiry time, by table and for the whole shard. Used
     /// by eviction.
     pub(super) counts: KeyCounts,
-    pub(super) field_expiries: FieldExpiryIndex,
-    pub(super) label_index: LabelIndex,
+    pub(super) indexes: DbIndexes,
     /// The value of the snapshot bit in entries that the latest snapshot has copied or that were
     /// created after it started.
     pub(super) copied_mark: CopiedMark,
@@ -93,8 +91,7 @@ impl Db {
             keys: 0,
             expiry_stats: ExpiryStats::default(),
             counts: KeyCounts::new(shard),
-            field_expiries: FieldExpiryIndex::default(),
-            label_index: LabelIndex::default(),
+            indexes: DbIndexes::default(),
             copied_mark: CopiedMark::default(),
             snapshot: None,
             listings: Vec::new(),
@@ -132,7 +129,7 @@ impl Db {
             0 => None,
             _ => self.tables.iter().filter_map(Table::min_expiry_ms).min(),
         };
-        key_expiry.into_iter().chain(self.field_expiries.min_expiry()).min()
+        key_expiry.into_iter().chain(self.indexes.field_expiries.min_expiry()).min()
     }
 
     pub fn table_count(&self) -> usize {
@@ -230,8 +227,7 @@ impl Db {
         let expiry = entry.expires_at_ms();
         self.expiry_stats.add(expiry);
         self.counts.add(self.table_id(key.slot), 1, expiry.is_some().into());
-        let field_expiry = self.field_expiries.on_insert(key, &entry);
-        self.label_index.on_insert(key, &entry);
+        let field_expiry = self.indexes.on_insert(key, &entry);
         let table = self.table_for_slot_mut(key.slot).expect("tables were just allocated");
         table.insert_unique(key.hash, entry);
         if !self.listings.is_empty() {
@@ -266,9 +262,16 @@ impl Db {
         self.keys -= 1;
         self.counts.add(self.table_id(key.slot), -1, -i64::from(entry.expires_at_ms().is_some()));
         self.expiry_stats.remove(entry.expires_at_ms());
-        self.field_expiries.on_remove(&entry);
-        self.label_index.on_remove(|| key.hash);
+        self.indexes.on_remove(&entry);
         Some(entry)
+    }
+
+    /// Updates the indexes for a value that has changed in place, or has been loaded.
+    pub(super) fn index_change(&mut self, key: KeyId) {
+        let table = self.tables.get(self.table_id(key.slot));
+        if let Some(entry) = table.and_then(|table| table.find_by_hash(key.hash)) {
+            self.indexes.on_change(key.hash, &entry);
+        }
     }
 
     /// Finds an entry by the hash of its key.
@@ -301,8 +304,7 @@ impl Db {
         self.keys = 0;
         self.counts.reset(0);
         self.expiry_stats = ExpiryStats::default();
-        self.field_expiries.clear();
-        self.label_index = LabelIndex::default();
+        self.indexes = DbIndexes::default();
         self.listings.clear();
         RemovedTables { tables: std::mem::take(&mut self.tables), snapshot: self.snapshot.take() }
     }
@@ -314,14 +316,10 @@ impl Db {
         let id = self.table_id(slot);
         self.keys -= table.len();
         self.counts.clear_table(id);
-        if self.expiry_stats.count > 0
-            || self.field_expiries.len() > 0
-            || !self.label_index.is_empty()
-        {
+        if self.expiry_stats.count > 0 || !self.indexes.is_empty() {
             for entry in table.iter() {
                 self.expiry_stats.remove(entry.expires_at_ms());
-                self.field_expiries.on_remove(&entry);
-                self.label_index.on_remove(|| entry.hash());
+                self.indexes.on_remove(&entry);
             }
         }
         let snapshot = self.snapshot.as_ref().and_then(|snapshot| snapshot.for_table(id));
@@ -349,8 +347,7 @@ impl Db {
             listings.iter_mut().for_each(|listing| listing.on_remove(id, entry.hash(), &entry));
             removed_count += 1;
             self.expiry_stats.remove(entry.expires_at_ms());
-            self.field_expiries.on_remove(&entry);
-            self.label_index.on_remove(|| entry.hash());
+            self.indexes.on_remove(&entry);
             on_removed(entry);
         });
         self.keys -= removed_count;

@@ -52,7 +52,7 @@ impl ShardDefrag {
                     *self = Self { db: self.db, table: self.table + 1, ..Self::default() };
                     defrag.charge(1);
                 }
-            } else if db.field_expiries.defragment(defrag, &mut self.cursor) {
+            } else if db.indexes.field_expiries.defragment(defrag, &mut self.cursor) {
                 *self = Self { db: self.db + 1, ..Self::default() };
             }
         }

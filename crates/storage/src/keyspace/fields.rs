@@ -59,10 +59,6 @@ impl FieldExpiryIndex {
         }
     }
 
-    pub(super) fn clear(&mut self) {
-        self.0 = Table::new();
-    }
-
     pub(super) fn len(&self) -> usize {
         self.0.len()
     }
@@ -94,13 +90,13 @@ fn as_hash(entry: &Entry) -> Option<&Hash> {
 impl Db {
     /// Returns the number of hashes with expiring fields.
     pub fn volatile_hashes(&self) -> usize {
-        self.field_expiries.len()
+        self.indexes.field_expiries.len()
     }
 
     /// Returns `true` if any hash field has a TTL. Unlike the count, this ignores stale index
     /// entries.
     pub fn has_field_ttls(&self) -> bool {
-        self.field_expiries.0.iter().any(|indexed| {
+        self.indexes.field_expiries.0.iter().any(|indexed| {
             let entry = self.find(&Key::new(indexed.name()));
             entry.is_some_and(|entry| as_hash(&entry).is_some_and(|hash| hash.volatile_len() > 0))
         })
@@ -111,21 +107,22 @@ impl Keyspace<'_> {
     /// Records that a field of the hash at `key` expires at `at`.
     pub fn record_field_expiry(&mut self, key: &Key<'_>, at: u64) {
         let db = self.db;
-        self.db_for_key_mut(db, key).field_expiries.record(key, at);
+        self.db_for_key_mut(db, key).indexes.field_expiries.record(key, at);
         self.record_expiry(key, at);
     }
 
     /// Records that the hash at `key` has no expiring fields left.
     pub fn clear_field_expiry(&mut self, key: &Key<'_>) {
         let db = self.db;
-        self.db_for_key_mut(db, key).field_expiries.remove(key);
+        self.db_for_key_mut(db, key).indexes.field_expiries.remove(key);
     }
 
     /// Deletes some expired fields in a latched shard. Returns the number of hashes processed, or 0
     /// if none is due.
     pub(super) fn sweep_fields_step(&mut self, shard: usize) -> usize {
         let now_ms = self.now_ms;
-        let is_due = |db: &Db| db.field_expiries.min_expiry().is_some_and(|at| at <= now_ms);
+        let is_due =
+            |db: &Db| db.indexes.field_expiries.min_expiry().is_some_and(|at| at <= now_ms);
         loop {
             let data = self.shard_mut(shard);
             let next = data.dbs().iter_from(data.expire_cursor.fields_db).find(|db| is_due(db.1));
@@ -133,7 +130,7 @@ impl Keyspace<'_> {
                 data.expire_cursor.fields_db = 0;
                 return 0;
             };
-            let due = data.db_mut(db).field_expiries.take_due(now_ms);
+            let due = data.db_mut(db).indexes.field_expiries.take_due(now_ms);
             data.expire_cursor.fields_db = db + u16::from(due.is_empty());
             for key in &due {
                 self.expire_fields(db, &Key::new(key.name()));
@@ -157,11 +154,11 @@ impl Keyspace<'_> {
         let (now_ms, is_logged) = (self.now_ms, self.effects.log.is_enabled);
         if self.store.importing.contains(key.slot) {
             // The source node of an importing slot expires its fields. Check again later.
-            self.db_for_key_mut(db, key).field_expiries.record(key, now_ms + 1000);
+            self.db_for_key_mut(db, key).indexes.field_expiries.record(key, now_ms + 1000);
             return;
         }
         if self.is_in_other_transaction(key.id()) {
-            self.db_for_key_mut(db, key).field_expiries.record(key, now_ms + 1);
+            self.db_for_key_mut(db, key).indexes.field_expiries.record(key, now_ms + 1);
             return;
         }
         let mut subkeys = self.subkeys();
@@ -186,7 +183,7 @@ impl Keyspace<'_> {
             }
         }
         if let Some(at) = earliest {
-            self.db_for_key_mut(db, key).field_expiries.record(key, at);
+            self.db_for_key_mut(db, key).indexes.field_expiries.record(key, at);
         }
     }
 }

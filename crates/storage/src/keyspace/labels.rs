@@ -1,18 +1,16 @@
 //! Labels of values, and the index that finds keys by them.
 //!
-//! Each [`Db`](super::Db) has its own index, which it updates when it inserts or removes an entry.
-//! The index therefore follows expiry, eviction, renaming, rollback, loading and `SWAPDB` without
-//! code of its own. It keeps the labels of a value that moves to the SSD tier.
+//! Each [`Db`](super::Db) has its own index, which `indexes.rs` keeps up to date. It keeps the
+//! labels of a value that moves to the SSD tier.
 //!
 //! A value that is already cold when its entry is inserted, by `MOVE` or from a checkpoint, has
 //! unknown labels. They are indexed when the value is loaded, at the latest by the next search.
 
-use std::cell::Cell;
 use std::collections::{BTreeSet, HashMap};
 use std::hash::BuildHasherDefault;
 use std::sync::Arc;
 
-use tsubame_types::table::hash_bytes;
+use tsubame_types::table::{Pointer, hash_bytes};
 
 use super::blocked::IdentityHasher;
 use super::entry::Entry;
@@ -89,42 +87,27 @@ struct Postings {
 /// Stands for the hash of a label in the postings of keys whose labels are unknown.
 const UNKNOWN: u64 = 0;
 
-thread_local! {
-    static HAS_REMOVED: Cell<bool> = const { Cell::new(false) };
-}
-
-/// Returns `true` if this thread has removed a key from an index since the last call. A transaction
-/// calls it when it starts.
-#[inline]
-pub fn take_label_removal() -> bool {
-    HAS_REMOVED.replace(false)
-}
-
 impl ShardData {
-    /// Returns `true` if an index has the key, or its value has a type with labels.
-    pub(super) fn may_have_labels(&self, key: KeyId) -> bool {
-        self.dbs().values().any(|db| {
-            db.label_index.0.as_ref().is_some_and(|postings| postings.keys.contains_key(&key.hash))
-                || db
-                    .find_hash(key.slot, key.hash)
-                    .is_some_and(|it| it.kind().descriptor().has_labels)
-        })
+    /// Returns `true` if the key has a type with labels in any database.
+    pub(super) fn has_labeled_type(&self, key: KeyId) -> bool {
+        let mut entries = self.dbs().values().filter_map(|db| db.find_hash(key.slot, key.hash));
+        entries.any(|entry| has_labeled_type(&entry))
     }
 }
 
 impl LabelIndex {
+    /// Indexes an entry, or updates its postings.
     #[inline]
-    pub(super) fn on_insert(&mut self, key: &Key<'_>, entry: &Entry) {
-        if matches!(entry.kind(), ObjType::Extension(descriptor) if descriptor.has_labels) {
-            self.update(key, labels_of(entry));
+    pub(super) fn on_insert(&mut self, hash: u64, entry: &Entry) {
+        if has_labeled_type(entry) {
+            self.update(hash, entry);
         }
     }
 
-    /// Removes a key, whose hash is computed only if the index has keys.
     #[inline]
-    pub(super) fn on_remove(&mut self, hash: impl FnOnce() -> u64) {
-        if self.0.is_some() {
-            self.remove(hash());
+    pub(super) fn on_remove(&mut self, entry: &Entry) {
+        if self.0.is_some() && has_labeled_type(entry) {
+            self.remove(entry.hash());
         }
     }
 
@@ -132,9 +115,9 @@ impl LabelIndex {
         self.0.is_none()
     }
 
-    /// Sets the labels of a key. `None` means that they are unknown.
-    fn update(&mut self, key: &Key<'_>, labels: Option<Labels>) {
-        let indexed = self.0.as_mut().and_then(|postings| postings.keys.get_mut(&key.hash));
+    fn update(&mut self, hash: u64, entry: &Entry) {
+        let labels = labels_of(entry);
+        let indexed = self.0.as_mut().and_then(|postings| postings.keys.get_mut(&hash));
         if let (Some((_, old)), Some(new)) = (indexed, &labels)
             && !new.is_empty()
             && old == new
@@ -142,21 +125,20 @@ impl LabelIndex {
             // Share the bytes with the value again after it has been loaded.
             return old.clone_from(new);
         }
-        self.remove(key.hash);
+        self.remove(hash);
         if labels.as_ref().is_none_or(|labels| !labels.is_empty()) {
             let (postings, labels) = (self.0.get_or_insert_default(), labels.unwrap_or_default());
             for label in label_hashes(&labels) {
-                let is_new = postings.by_label.insert((label, key.hash));
+                let is_new = postings.by_label.insert((label, hash));
                 *postings.counts.entry(label).or_default() += usize::from(is_new);
             }
-            postings.keys.insert(key.hash, (key.bytes.into(), labels));
+            postings.keys.insert(hash, (entry.key_bytes().into(), labels));
         }
     }
 
     fn remove(&mut self, hash: u64) {
         let Some(postings) = &mut self.0 else { return };
         let Some((_, labels)) = postings.keys.remove(&hash) else { return };
-        HAS_REMOVED.set(true);
         for label in label_hashes(&labels) {
             if postings.by_label.remove(&(label, hash))
                 && let Some(count @ 2..) = postings.counts.remove(&label)
@@ -198,16 +180,6 @@ impl Postings {
 }
 
 impl Keyspace<'_> {
-    /// Updates the index after the labels of a value have changed, or the value has been loaded.
-    pub fn index_labels(&mut self, key: &Key<'_>) {
-        let db = self.db_for_key_mut(self.db, key);
-        let has_labels = |kind: ObjType| kind.descriptor().has_labels;
-        let entry = db.find(key).filter(|entry| has_labels(entry.kind()));
-        if let Some(labels) = entry.and_then(|entry| labels_of(&entry)) {
-            db.label_index.update(key, Some(labels));
-        }
-    }
-
     /// Returns the visible keys whose labels satisfy `matches`, ordered by name. The caller holds
     /// the global barrier, and [`Keyspace::has_locked_series`] is `false`.
     ///
@@ -226,24 +198,26 @@ impl Keyspace<'_> {
         for postings in self.all_postings() {
             let candidates = postings.candidates(&clauses);
             let candidates = candidates.iter().map(|hash| &postings.keys[hash]);
-            let is_match = |(name, labels): &&LabeledKey| {
-                matches(labels) && self.is_labeled_and_visible(&Key::new(name))
-            };
+            let is_match =
+                |(name, labels): &&LabeledKey| matches(labels) && self.is_visible(&Key::new(name));
             found.extend(candidates.filter(is_match).cloned());
         }
         found.sort_unstable_by(|a, b| a.0.cmp(&b.0));
         Ok(found)
     }
 
-    /// A command such as `SET` can replace a value within its entry, which the index does not see.
-    fn is_labeled_and_visible(&self, key: &Key<'_>) -> bool {
-        self.peek_shared(key).is_some_and(|found| found.kind().descriptor().has_labels)
-            && !self.store.is_slot_hidden(key.slot)
+    /// Returns `false` for a key that has expired or belongs to a hidden slot.
+    fn is_visible(&self, key: &Key<'_>) -> bool {
+        debug_assert!(
+            self.db_for_key(self.db, key).find(key).is_some_and(|it| has_labeled_type(&it)),
+            "the label index has a stale entry"
+        );
+        self.peek_shared(key).is_some() && !self.store.is_slot_hidden(key.slot)
     }
 
     fn all_postings(&self) -> impl Iterator<Item = &Postings> {
         let shards = (0..self.store.shards.count()).map(|index| self.shard(index));
-        shards.filter_map(|shard| shard.db(self.db).label_index.0.as_deref())
+        shards.filter_map(|shard| shard.db(self.db).indexes.labels.0.as_deref())
     }
 
     fn load_unknown_labels(&mut self) -> Result<(), ColdReadError> {
@@ -254,13 +228,25 @@ impl Keyspace<'_> {
         for postings in self.all_postings().filter(|it| it.counts.contains_key(&UNKNOWN)) {
             names.extend(postings.keys_with(UNKNOWN).map(|hash| postings.keys[&hash].0.clone()));
         }
-        names.retain(|name| self.is_labeled_and_visible(&Key::new(name)));
+        names.retain(|name| self.is_visible(&Key::new(name)));
         for batch in names.chunks(LOAD_BATCH_KEYS) {
             self.load_values(false, |load| batch.iter().for_each(|name| load(name)))?;
             batch.iter().for_each(|name| self.unload_value(&Key::new(name)));
         }
         Ok(())
     }
+}
+
+#[inline]
+pub(super) fn has_labeled_type(entry: &Entry) -> bool {
+    matches!(entry.kind(), ObjType::Extension(descriptor) if descriptor.has_labels)
+}
+
+/// Returns a number that changes with the labels of a resident value, or `None` if its type has
+/// none. It is their address, which cannot be reused while the index shares them.
+pub(super) fn label_version(entry: &Entry) -> Option<usize> {
+    let Some(Obj::Extension(value)) = entry.obj() else { return None };
+    Some(value.labels()?.0.as_ref().map_or(0, |bytes| bytes.as_ptr().addr()))
 }
 
 /// Returns the labels of an entry, or `None` if its value is cold.

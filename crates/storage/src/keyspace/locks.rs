@@ -15,7 +15,7 @@ use tsubame_base::sys::Buffer;
 
 use super::blocked::IdentityHasher;
 use super::key::{Key, KeyId};
-use super::labels::take_label_removal;
+use super::labels::has_labeled_type;
 use super::store::Store;
 use super::view::Keyspace;
 
@@ -161,7 +161,8 @@ impl Keyspace<'_> {
         self.store.lock_table.has_owners()
             && shards.any(|shard| {
                 shard.locked.0.iter().filter(|(_, lock)| !lock.is_migration).any(|(hash, lock)| {
-                    lock.had_labels || shard.may_have_labels(KeyId { hash: *hash, slot: lock.slot })
+                    lock.had_labels
+                        || shard.has_labeled_type(KeyId { hash: *hash, slot: lock.slot })
                 })
             })
     }
@@ -226,8 +227,11 @@ impl Keyspace<'_> {
             return false;
         }
         locks.locked_len = locks.keys.len();
-        // As short work, the transaction may already have removed such a value.
-        let had_labels = locks.owned.is_empty() && take_label_removal();
+        // As short work, the transaction may already have removed such a value. It is not freed
+        // before the commit.
+        let is_first_lock = locks.owned.is_empty();
+        let removed = || self.effects.garbage.iter().chain(self.effects.undo.saved_entries());
+        let had_labels = is_first_lock && removed().any(has_labeled_type);
         keys.into_iter().for_each(|key| self.record_lock(key, kind, had_labels));
         true
     }
@@ -284,7 +288,7 @@ impl Keyspace<'_> {
             (existed, was_volatile) = (true, was_volatile || entry.expires_at_ms().is_some());
         }
         let is_migration = kind == OwnerKind::Migration;
-        let had_labels = had_labels || shard.may_have_labels(key);
+        let had_labels = had_labels || shard.has_labeled_type(key);
         let lock =
             KeyLock { owner, slot: key.slot, is_migration, existed, was_volatile, had_labels };
         shard.locked.0.insert(key.hash, lock);

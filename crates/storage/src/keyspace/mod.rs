@@ -21,6 +21,7 @@ mod expire;
 mod fields;
 mod flush;
 mod immovable;
+mod indexes;
 mod key;
 mod labels;
 mod limits;
@@ -58,7 +59,7 @@ pub use evict::{CandidateState, EvictableCounts, EvictionCandidate, EvictionOrde
 pub use expire::{ExpiryPolicy, VolatileCounts};
 pub use immovable::{ImmovableValue, ImmovableValues};
 pub use key::{Key, KeyHint, KeyId, key_slot};
-pub use labels::{Labels, take_label_removal};
+pub use labels::Labels;
 pub use limits::FromConfig;
 pub use listing::{KeyCollector, KeyNames};
 pub use loading::DuplicateKey;

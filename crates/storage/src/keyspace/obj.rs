@@ -124,11 +124,6 @@ impl Obj {
         }
     }
 
-    #[inline]
-    pub(super) fn is_string(&self) -> bool {
-        matches!(self, Self::Int(_) | Self::Raw(_) | Self::Long(_))
-    }
-
     /// See [`Value::encoding`].
     pub fn encoding(&self) -> &'static str {
         dispatch!(&*self, value => Value::encoding(value), Self::Int(_) => "int", _ => "raw")

@@ -10,6 +10,7 @@ use tsubame_base::sys::temporary::counted_balance;
 use tsubame_types::snapshot::SnapshotSink;
 
 use super::entry::Entry;
+use super::indexes::IndexedWrite;
 use super::key::Key;
 use super::obj::Obj;
 use super::view::Keyspace;
@@ -64,11 +65,15 @@ impl std::fmt::Debug for MeasuredWrite {
 impl Keyspace<'_> {
     /// Must be called before a command changes a value of an extension type.
     #[inline(never)]
-    pub(super) fn start_measured_write(&mut self, key: &Key<'_>) {
+    pub(super) fn start_extension_write(&mut self, key: &Key<'_>) {
         // This lookup starts the copy of a value that the snapshot has not reached.
         let db = self.db;
-        let entry = self.db_for_key_mut(db, key).find_mut(key);
-        let Some(measurement) = entry.and_then(|entry| Measurement::start(&entry)) else { return };
+        let Some(entry) = self.db_for_key_mut(db, key).find_mut(key) else { return };
+        let (indexed, measurement) =
+            (IndexedWrite::start(db, key, &entry), Measurement::start(&entry));
+        drop(entry);
+        self.effects.indexed_writes.extend(indexed);
+        let Some(measurement) = measurement else { return };
         let writes = &mut self.effects.measured_writes;
         if !writes.iter().any(|write| Arc::ptr_eq(&write.measurement.sink, &measurement.sink)) {
             writes.push(MeasuredWrite { db, key: key.bytes.into(), measurement });
@@ -79,7 +84,11 @@ impl Keyspace<'_> {
     /// result of `counted_balance` before the handler, which may build a new version of a value
     /// before it stores that.
     #[inline]
-    pub fn finish_measured_writes(&mut self, start_balance: i64) {
+    pub fn finish_writes(&mut self, start_balance: i64) {
+        if !self.effects.indexed_writes.is_empty() {
+            let has_changed = self.index_writes();
+            debug_assert!(!has_changed, "a command has not reported a change of an indexed value");
+        }
         if !self.effects.measured_writes.is_empty() {
             self.report_measured_writes(start_balance);
         }

@@ -41,20 +41,18 @@ impl Keyspace<'_> {
             false => Entry::string(key.bytes, value, expiry),
         };
         let modify = |entry: &mut Entry| {
-            let (old_kind, is_string) = (entry.kind(), entry.obj().is_none_or(Obj::is_string));
+            let is_string = matches!(entry.kind(), ObjType::String);
             match (is_string, is_text) {
                 (true, true) => entry.set_text(value),
                 (true, false) => entry.set_string(value),
                 (false, _) => {}
             }
-            (is_string.then_some(old_kind), entry.expires_at_ms())
+            (is_string, entry.expires_at_ms())
         };
         match self.modify_entry(key, modify) {
             None => self.insert_entry(key, new_entry(None)),
-            Some((Some(old_kind), expiry)) => {
-                self.replaced_in_place(key, old_kind, expiry.is_some() && !keep_ttl);
-            }
-            Some((None, expiry)) => {
+            Some((true, expiry)) => self.replaced_in_place(key, expiry.is_some() && !keep_ttl),
+            Some((false, expiry)) => {
                 let expiry = expiry.filter(|_| keep_ttl);
                 self.without_touch(|ks| ks.put_entry(key, new_entry(expiry)));
             }
@@ -69,10 +67,9 @@ impl Keyspace<'_> {
             Some(shared) => Obj::Long(Box::new(shared)),
             None => Obj::text(value.to_vec()),
         };
-        let (mut obj, mut old_kind) = (Some(obj), ObjType::String);
+        let mut obj = Some(obj);
         let found = self.modify_entry(key, |entry| {
-            old_kind = entry.kind();
-            let is_string = entry.obj().is_none_or(Obj::is_string);
+            let is_string = matches!(entry.kind(), ObjType::String);
             if let Some(obj) = obj.take_if(|_| is_string) {
                 entry.set_obj(obj);
             }
@@ -84,19 +81,17 @@ impl Keyspace<'_> {
                 let expiry = expiry.filter(|_| keep_ttl);
                 self.without_touch(|ks| ks.put_entry(key, Entry::object(key.bytes, obj, expiry)));
             }
-            (expiry, None) => {
-                self.replaced_in_place(key, old_kind, expiry.flatten().is_some() && !keep_ttl)
-            }
+            (expiry, None) => self.replaced_in_place(key, expiry.flatten().is_some() && !keep_ttl),
         }
     }
 
-    /// Completes the replacement of a string, or of a cold value of any type.
+    /// Completes the replacement of a string.
     #[inline]
-    fn replaced_in_place(&mut self, key: &Key<'_>, old_kind: ObjType, clears_expiry: bool) {
+    fn replaced_in_place(&mut self, key: &Key<'_>, clears_expiry: bool) {
         if clears_expiry {
             self.set_expiry(key, None);
         }
-        self.notify_overwritten(key, old_kind);
+        self.notify_overwritten(key, ObjType::String);
     }
 
     /// Sets a key to computed bytes, replacing a value of any type. They are never encoded as an

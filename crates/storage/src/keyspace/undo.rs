@@ -104,6 +104,14 @@ impl UndoState {
         self.saved.contains(&(db, hash))
     }
 
+    /// Returns the entries that a rollback would put back.
+    pub(super) fn saved_entries(&self) -> impl Iterator<Item = &Entry> {
+        self.records.iter().filter_map(|record| match record {
+            UndoRecord::Saved { entry, .. } | UndoRecord::Copied { entry, .. } => Some(entry),
+            _ => None,
+        })
+    }
+
     /// Marks a key as saved. Returns `false` if an earlier state of it is already saved.
     fn mark_saved(&mut self, db: u16, key: &Key<'_>) -> bool {
         self.saved.insert((db, key.hash))

@@ -16,6 +16,7 @@ use super::db::Db;
 use super::entry::{Entry, KeyRef, into_typed_mut};
 use super::events::{Event, NotifyClass};
 use super::expire::ExpiryPolicy;
+use super::indexes::IndexedWrite;
 use super::key::{Key, KeyHint};
 use super::locks::LockSet;
 use super::obj::{Obj, ObjType, Typed, WrongType};
@@ -67,6 +68,7 @@ pub struct Effects {
     pub locks: LockSet,
     pub cold_values: LoadedValues,
     pub(super) measured_writes: Vec<MeasuredWrite>,
+    pub(super) indexed_writes: Vec<IndexedWrite>,
 }
 
 /// The hits, misses and events of an executor before a command.
@@ -101,7 +103,9 @@ impl Effects {
             locks,
             cold_values,
             measured_writes: _,
+            indexed_writes,
         } = self;
+        check.visit(indexed_writes);
         check.visit(&mut cold_values.to_unload);
         check.visit(ready);
         check.visit(events);
@@ -502,7 +506,7 @@ impl<'a> Keyspace<'a> {
         key: &Key<'_>,
     ) -> Result<Option<&mut T>, WrongType> {
         if T::IS_EXTENSION {
-            self.start_measured_write(key);
+            self.start_extension_write(key);
         }
         let Some(mut entry) = self.find_live_mut(key) else { return Ok(None) };
         touch(access, &mut entry);
@@ -535,7 +539,7 @@ impl<'a> Keyspace<'a> {
         key: &Key<'_>,
     ) -> Result<&mut T, WrongType> {
         if T::IS_EXTENSION {
-            self.start_measured_write(key);
+            self.start_extension_write(key);
         }
         // SAFETY: the result is tied to the borrow of `self`, as in `find_live_mut`. The borrow
         // checker rejects this only because of the branch that creates the entry.
@@ -607,7 +611,7 @@ impl<'a> Keyspace<'a> {
         self.notify_overwritten(key, old_kind);
     }
 
-    /// Modifies an entry in place. Returns `None` if the key does not exist.
+    /// Modifies an entry in place, keeping its type. Returns `None` if the key does not exist.
     pub fn modify_entry<R>(
         &mut self,
         key: &Key<'_>,
@@ -616,7 +620,10 @@ impl<'a> Keyspace<'a> {
         let access = self.access_clock();
         let mut entry = self.find_live_mut(key)?;
         touch(access, &mut entry);
-        Some(modify(&mut entry))
+        let kind = cfg!(debug_assertions).then(|| entry.kind());
+        let result = modify(&mut entry);
+        debug_assert!(kind == Some(entry.kind()), "the indexes would miss a change of the type");
+        Some(result)
     }
 
     /// Modifies a string that must exist. `modify` may write only within `ranges`, which can extend

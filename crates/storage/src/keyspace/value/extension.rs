@@ -20,8 +20,7 @@ pub trait Extension: Value + Sync + DefragmentBox {
     /// incremental snapshot must produce items that the same decoder accepts.
     fn save(&self, write: &mut dyn FnMut(ModuleItem<'_>));
 
-    /// Returns the labels of the value. See [`TypeDescriptor::with_labels`]. A command that changes
-    /// them must call `Keyspace::index_labels`.
+    /// Returns the labels of the value. See [`TypeDescriptor::with_labels`].
     fn labels(&self) -> Option<&Labels> {
         None
     }
