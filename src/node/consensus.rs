@@ -153,6 +153,8 @@ impl ServerRole for UnderBarrier<'_> {
 
     fn apply_cluster_role(&mut self) {
         apply_cluster_role(&self.0.server, &mut self.0.effects.log);
+        // The AOF gets its guard when the strong mode begins.
+        Persistence::of(&self.0.server).aof.wake();
     }
 
     fn start_term(&mut self) -> u64 {

@@ -153,7 +153,7 @@ fn is_legacy_file_current(location: &AofLocation, manifest: Option<&Manifest>) -
 }
 
 fn upgrade_legacy_file(location: &AofLocation, legacy_path: &Path) -> Result<Manifest, AofError> {
-    let manifest = Manifest::for_legacy_file(location.prefix.clone());
+    let mut manifest = Manifest::for_legacy_file(location.prefix.clone());
     let result = fs::create_dir_all(&location.dir)
         .and_then(|()| manifest.write(&location.manifest_path()))
         .and_then(|()| fs::rename(legacy_path, location.dir.join(&location.prefix)));
@@ -197,6 +197,7 @@ impl AofFiles {
         };
         let (mut log, mut last_end) = (LogPosition::default(), None);
         let mut has_gap = self.manifest.base.as_ref().is_none_or(is_empty_rdb);
+        has_gap |= self.manifest.is_damaged;
         for (index, part) in parts.into_iter().enumerate() {
             let (name, file_started) = (part.name.display().to_string(), Instant::now());
             let kind = if index == 0 && self.manifest.base.is_some() { "base" } else { "incr" };

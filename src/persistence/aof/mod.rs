@@ -257,7 +257,7 @@ impl Aof {
     }
 
     /// Wakes the syncer thread.
-    fn wake(&self) {
+    pub fn wake(&self) {
         if let Some(SyncerHandle { thread, .. }) = &*self.syncer.lock() {
             thread.thread().unpark();
         }

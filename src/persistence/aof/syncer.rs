@@ -93,6 +93,9 @@ impl AofSyncer {
                 server
                     .post_to(server.engine.durable_offset.take_waiters(), || Message::LogAdvanced);
             }
+            if let Err(error) = self.add_guard() {
+                tracing::debug!("Could not add a guard to the AOF, will retry: {error}");
+            }
             if should_stop {
                 return self.shutdown();
             }
@@ -278,6 +281,18 @@ impl AofSyncer {
     }
 
     // Files
+
+    /// With strong consistency, makes later changes to the files detectable. See [`Manifest`].
+    fn add_guard(&mut self) -> io::Result<()> {
+        let has_base = self.temp_incr_name.is_none();
+        if has_base && !self.manifest.has_guard() && self.server.strong().is_some() {
+            let mut manifest = self.manifest.clone();
+            manifest.add_guard(&self.location.prefix);
+            manifest.write(&self.location.manifest_path())?;
+            self.manifest = manifest;
+        }
+        Ok(())
+    }
 
     /// Creates the next incremental file and adds it to the manifest while it is still empty.
     /// Returns its sequence number.

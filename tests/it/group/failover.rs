@@ -1,7 +1,5 @@
 //! What ordinary clients see of a group, before and after a failover.
 
-use std::path::PathBuf;
-
 use rustix::process::Signal;
 
 use super::{Group, send};
@@ -125,19 +123,27 @@ fn sigterm_hands_over_to_a_replica_that_may_be_promoted() {
 #[test]
 #[ignore = "slow"]
 fn writes_that_another_program_has_appended_do_not_win_an_election() {
-    let mut group = Group::start("--appendonly yes --appendfsync always");
-    assert_eq!(group.call(0, "SET key value"), "+OK");
-    for node in [2, 1, 0] {
-        group.nodes[node].signal(Signal::TERM);
-        wait_until("the member has exited", || group.nodes[node].has_exited());
+    for (options, signal) in [
+        ("--appendfsync always", Signal::KILL),
+        ("--appendfsync always", Signal::TERM),
+        ("--appendfsync everysec", Signal::TERM),
+    ] {
+        let mut group = Group::start(&format!("--appendonly yes {options}"));
+        assert_eq!(group.call(0, "SET key value"), "+OK");
+        for node in [2, 1, 0] {
+            group.nodes[node].signal(signal);
+            wait_until("the member has exited", || group.nodes[node].has_exited());
+        }
+        // Redis and Valkey append to the last file of the manifest.
+        let dir = group.nodes[1].dir().join("appendonlydir");
+        let manifest = std::fs::read_to_string(dir.join("appendonly.aof.manifest")).expect("text");
+        let name = manifest.lines().last().and_then(|line| line.split(' ').nth(1));
+        let path = dir.join(name.expect("a file name"));
+        let mut bytes = std::fs::read(&path).expect("the file exists");
+        bytes.extend(b"*1\r\n$8\r\nFLUSHALL\r\n".repeat(10));
+        std::fs::write(path, bytes).expect("the file is writable");
+        (0..3).for_each(|node| group.start_again(node));
+        group.wait_until_in_sync();
+        (0..3).for_each(|node| assert_eq!(group.call(node, "GET key"), "\"value\"", "{options}"));
     }
-    let files = std::fs::read_dir(group.nodes[1].dir().join("appendonlydir")).expect("an AOF");
-    let is_incr = |path: &PathBuf| path.to_string_lossy().ends_with(".incr.aof");
-    let path = files.flatten().map(|it| it.path()).filter(is_incr).max().expect("a file");
-    let mut bytes = std::fs::read(&path).expect("the file exists");
-    bytes.extend(b"*1\r\n$8\r\nFLUSHALL\r\n".repeat(100));
-    std::fs::write(path, bytes).expect("the file is writable");
-    (0..3).for_each(|node| group.start_again(node));
-    group.wait_until_in_sync();
-    (0..3).for_each(|node| assert_eq!(group.call(node, "GET key"), "\"value\""));
 }

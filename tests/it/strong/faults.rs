@@ -37,6 +37,18 @@ impl Cluster {
         network.set(state, |from, to| is_between(from, to) || is_between(to, from));
     }
 
+    /// Rewrites the AOF, and waits until that has ended with `status`.
+    fn rewrite(&self, node: usize, status: &str) {
+        assert!(self.call(node, "BGREWRITEAOF").starts_with('+'));
+        let status = format!("bgrewrite_status:{status}");
+        wait_until("the rewrite has ended", || {
+            let info = self.call(node, "INFO persistence");
+            ["aof_rewrite_in_progress:0", "aof_rewrite_scheduled:0", &status]
+                .iter()
+                .all(|it| info.contains(it))
+        });
+    }
+
     fn problems(&self, node: usize) -> String {
         finish(spawn(&format!("status {}", address(&self.nodes[node]))))["problems"].to_string()
     }
@@ -111,20 +123,40 @@ fn copy_that_was_changed_before_its_end_or_outside_the_cluster_is_not_elected() 
 
 #[test]
 #[ignore = "slow"]
+fn copy_whose_base_is_cut_between_two_commands_is_not_elected() {
+    let mut cluster = Cluster::start(1, 3, DURABLE);
+    assert_eq!(cluster.call(0, "SET key value"), "+OK");
+    for node in [1, 2] {
+        assert_eq!(cluster.call(node, "CONFIG SET aof-use-rdb-preamble no"), "+OK");
+        cluster.rewrite(node, "ok");
+    }
+    (0..3).for_each(|node| cluster.nodes[node].kill());
+    for node in [1, 2] {
+        let files = std::fs::read_dir(cluster.file(node, "appendonlydir")).expect("an AOF");
+        let is_base = |path: &PathBuf| path.to_string_lossy().ends_with(".base.aof");
+        let path = files.flatten().map(|it| it.path()).find(is_base).expect("a base file");
+        let text = std::fs::read_to_string(&path).expect("the file exists");
+        let end = text.find("*3\r\n$3\r\nSET").expect("the base has the key");
+        std::fs::write(path, &text[..end]).expect("the file is writable");
+        cluster.start_again(node);
+    }
+    [1, 2].into_iter().for_each(|node| cluster.wait_for_info(node, "shard_state", "out-of-sync"));
+    cluster.start_again(0);
+    assert_eq!(cluster.call(cluster.wait_for_primary(&[0, 1, 2]), "GET key"), "\"value\"");
+}
+
+#[test]
+#[ignore = "slow"]
 fn copy_that_lacks_an_earlier_incremental_file_is_not_elected() {
-    let mut cluster = Cluster::start(2, 6, DURABLE);
+    for preamble in ["yes", "no"] {
+        check_missing_incremental_file(&format!("{DURABLE} --aof-use-rdb-preamble {preamble}"));
+    }
+}
+
+fn check_missing_incremental_file(options: &str) {
+    let mut cluster = Cluster::start(2, 6, options);
     cluster.set_voters([1, 3, 5]);
-    // A rewrite that fails leaves two incremental files.
-    let rewrite = |cluster: &Cluster, node: usize, status: &str| {
-        assert!(cluster.call(node, "BGREWRITEAOF").starts_with('+'));
-        wait_until("the rewrite has ended", || {
-            let info = cluster.call(node, "INFO persistence");
-            ["aof_rewrite_in_progress:0", "aof_rewrite_scheduled:0", status]
-                .iter()
-                .all(|it| info.contains(it))
-        });
-    };
-    [2, 4].into_iter().for_each(|node| rewrite(&cluster, node, "bgrewrite_status:ok"));
+    [2, 4].into_iter().for_each(|node| cluster.rewrite(node, "ok"));
     assert_eq!(cluster.call(0, "SET b first"), "+OK");
     let first_files = [2, 4].map(|node| {
         let files = std::fs::read_dir(cluster.file(node, "appendonlydir")).expect("an AOF");
@@ -132,7 +164,8 @@ fn copy_that_lacks_an_earlier_incremental_file_is_not_elected() {
         let first = files.flatten().map(|it| it.path()).filter(is_incr).max().expect("a file");
         let blocked = format!("appendonlydir/temp-rewriteaof-bg-{}.aof", cluster.nodes[node].pid());
         std::fs::create_dir(cluster.file(node, &blocked)).expect("the directory is writable");
-        rewrite(&cluster, node, "bgrewrite_status:err");
+        // A rewrite that fails leaves two incremental files.
+        cluster.rewrite(node, "err");
         first
     });
     assert_eq!(cluster.call(0, "SET {b}other second"), "+OK");

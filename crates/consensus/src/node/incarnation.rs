@@ -60,9 +60,6 @@ struct Saved {
     /// Not set by the builds that had no `nodes.conf.synced`.
     #[serde(default)]
     has_synced_file: bool,
-    /// The offset at a clean shutdown. A longer log has been appended to by another program.
-    #[serde(default)]
-    final_offset: Option<u64>,
     #[serde(default)]
     local: Local,
 }
@@ -118,7 +115,7 @@ impl NodeFile {
 
     fn save_incarnation(&mut self, incarnation: Option<(u64, Condition)>) -> io::Result<()> {
         let saved = self.saved.clone();
-        self.save(Saved { incarnation, has_synced_file: true, final_offset: None, ..saved })
+        self.save(Saved { incarnation, has_synced_file: true, ..saved })
     }
 
     fn save(&mut self, saved: Saved) -> io::Result<()> {
@@ -135,13 +132,11 @@ impl Consensus {
     /// Chooses the incarnation, after the server has loaded its data.
     pub fn data_loaded(&self, loaded: &LoadedData) {
         let (id, offset) = &loaded.position;
-        let Saved { incarnation: saved, has_synced_file, final_offset, .. } =
-            self.file.lock().saved.clone();
+        let Saved { incarnation: saved, has_synced_file, .. } = self.file.lock().saved.clone();
         let kept = saved.filter(|(incarnation, condition)| match condition {
             Condition::LoadsAof => {
                 let is_complete = !has_synced_file
-                    || self.synced.lock().is_continued_by(*incarnation, &loaded.position)
-                        && final_offset.is_none_or(|end| *offset <= end);
+                    || self.synced.lock().is_continued_by(*incarnation, &loaded.position);
                 if !is_complete {
                     tracing::warn!(
                         "The append-only file does not continue the log that was synced"
@@ -201,14 +196,12 @@ impl Consensus {
         let incarnation = state.incarnation.filter(|_| state.mode() != Mode::Async);
         let mark = std::mem::replace(&mut state.mark, Mark::Outdated);
         drop(state);
-        let saved = incarnation.map(|incarnation| match mark {
-            Mark::Synced => {
-                let saved = Saved { final_offset: Some(offset), ..file.saved.clone() };
-                file.save(saved)
-            }
-            _ => file.save_incarnation(Some((incarnation, Condition::LoadsPosition(id, offset)))),
-        });
-        if let Some(Err(error)) = saved {
+        let condition = match mark {
+            Mark::Synced => Condition::LoadsAof,
+            _ => Condition::LoadsPosition(id, offset),
+        };
+        if let Some(Err(error)) = incarnation.map(|it| file.save_incarnation(Some((it, condition))))
+        {
             tracing::warn!("Could not record the clean shutdown for strong consistency: {error}");
         }
         file.is_closed = true;

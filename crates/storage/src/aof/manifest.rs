@@ -9,6 +9,15 @@
 //! The *base* file holds a snapshot. The *incremental* files hold the later writes, in sequence
 //! order. *History* files have been superseded by a newer base. Unknown keys are ignored for
 //! forward compatibility.
+//!
+//! With strong consistency, the last line names a *guard*, an incremental file that stays empty:
+//!
+//! ```text
+//! file appendonly.aof.3.guard.aof seq 3 type i base-bytes 4711 incr-files 1
+//! ```
+//!
+//! Redis and Valkey append to the last file, so their writes cannot pass for those of this server.
+//! The line also records the size of the base and the number of the other incremental files.
 
 use std::ffi::{OsStr, OsString};
 use std::fs;
@@ -35,10 +44,21 @@ pub struct Manifest {
     pub base: Option<ManifestEntry>,
     /// Newest first.
     pub history: Vec<ManifestEntry>,
+    /// Without the guard, unless another program has written to it.
     pub incr_files: Vec<ManifestEntry>,
+    /// When the manifest was read, the files did not match the line of the guard.
+    pub is_damaged: bool,
+    guard: Option<Guard>,
     /// The last sequence numbers assigned.
     base_seq: u64,
     incr_seq: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Guard {
+    name: OsString,
+    /// `None` until a manifest with the current base is written.
+    base_bytes: Option<u64>,
 }
 
 /// The reason that a manifest is unusable. The messages match Valkey's log.
@@ -54,7 +74,7 @@ impl Manifest {
     /// Reads the manifest at `path`. Returns `None` if it does not exist.
     pub fn read(path: &Path) -> Result<Option<Self>, ManifestError> {
         match fs::read(path) {
-            Ok(text) => Self::parse(&text).map(Some),
+            Ok(text) => Self::parse(&text).map(|it| Some(it.check_guard(path))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(ManifestError::Open { path: path.display().to_string(), error }),
         }
@@ -77,6 +97,23 @@ impl Manifest {
         Ok(manifest)
     }
 
+    /// Compares the files with the line of the guard, and takes an empty guard off the list.
+    fn check_guard(mut self, path: &Path) -> Self {
+        let Some(guard) = self.guard.take() else { return self };
+        self.is_damaged |= guard.base_bytes != Some(self.base_len(path));
+        let is_unused = |last: &mut ManifestEntry| {
+            last.name == guard.name && file_len(&path.with_file_name(&last.name)) == 0
+        };
+        if let Some(last) = self.incr_files.pop_if(is_unused) {
+            (self.incr_seq, self.guard) = (last.seq - 1, Some(guard));
+        }
+        self
+    }
+
+    fn base_len(&self, path: &Path) -> u64 {
+        self.base.as_ref().map_or(0, |base| file_len(&path.with_file_name(&base.name)))
+    }
+
     fn add_line(&mut self, line: &[u8]) -> Result<(), &'static str> {
         const INVALID: &str = "Invalid AOF manifest file format";
         if line.starts_with(b"#") {
@@ -90,16 +127,18 @@ impl Manifest {
             return Err(INVALID);
         }
         let (mut name, mut seq, mut kind) = (None, 0, None);
+        let (mut base_bytes, mut incr_count) = (None, None);
         for pair in tokens.chunks(2) {
             let value = &pair[1];
+            let number = || std::str::from_utf8(value).ok().and_then(|n| n.parse::<u64>().ok());
             match pair[0].to_ascii_lowercase().as_slice() {
                 b"file" if value.contains(&b'/') => {
                     return Err("File can't be a path, just a filename");
                 }
                 b"file" => name = Some(OsString::from_vec(value.clone())),
-                b"seq" => {
-                    seq = std::str::from_utf8(value).ok().and_then(|n| n.parse().ok()).unwrap_or(0);
-                }
+                b"seq" => seq = number().unwrap_or(0),
+                b"base-bytes" => base_bytes = number(),
+                b"incr-files" => incr_count = number(),
                 b"type" => kind = value.first().copied(),
                 _ => {}
             }
@@ -122,6 +161,10 @@ impl Manifest {
                 return Err("Found a non-monotonic sequence number");
             }
             b'i' => {
+                if let Some(count) = incr_count {
+                    self.is_damaged |= count != self.incr_files.len() as u64;
+                    self.guard = Some(Guard { name: entry.name.clone(), base_bytes });
+                }
                 self.incr_seq = seq;
                 self.incr_files.push(entry);
             }
@@ -136,20 +179,23 @@ impl Manifest {
         let incr_files = self.incr_files.iter().map(|entry| (entry, 'i'));
         let mut text = Vec::new();
         for (ManifestEntry { name, seq }, kind) in base.chain(history).chain(incr_files) {
-            let is_plain = |byte: &u8| byte.is_ascii_graphic() && !b"\"'\\".contains(byte);
-            let name = match name.as_bytes().iter().all(is_plain) {
-                true => name.as_bytes().to_vec(),
-                false => quote(name.as_bytes()),
-            };
-            text.extend_from_slice(b"file ");
-            text.extend_from_slice(&name);
-            text.extend_from_slice(format!(" seq {seq} type {kind}\n").as_bytes());
+            push_line(&mut text, name, &format!("seq {seq} type {kind}"));
+        }
+        if let Some(Guard { name, base_bytes: Some(bytes) }) = &self.guard {
+            let (seq, count) = (self.incr_seq + 1, self.incr_files.len());
+            let fields = format!("seq {seq} type i base-bytes {bytes} incr-files {count}");
+            push_line(&mut text, name, &fields);
         }
         text
     }
 
-    /// Atomically replaces the file at `path`.
-    pub fn write(&self, path: &Path) -> io::Result<()> {
+    /// Atomically replaces the file at `path`. The base must be complete and have its final name.
+    pub fn write(&mut self, path: &Path) -> io::Result<()> {
+        let base_len = self.base_len(path);
+        if let Some(guard) = &mut self.guard {
+            guard.base_bytes.get_or_insert(base_len);
+            fs::File::create(path.with_file_name(&guard.name))?;
+        }
         replace_file(path, &self.to_text())
     }
 
@@ -166,6 +212,16 @@ impl Manifest {
         name
     }
 
+    pub fn has_guard(&self) -> bool {
+        self.guard.is_some()
+    }
+
+    /// Adds a guard, which [`Manifest::write`] creates. `prefix` is `appendfilename`.
+    pub fn add_guard(&mut self, prefix: &OsStr) {
+        let name = file_name(prefix, self.incr_seq + 1, "guard.aof");
+        self.guard = Some(Guard { name, base_bytes: None });
+    }
+
     /// Returns the entry for the next base file. `suffix` is its format: `rdb` or `aof`.
     pub fn next_base(&self, prefix: &OsStr, suffix: &str) -> ManifestEntry {
         let seq = self.base_seq + 1;
@@ -177,6 +233,7 @@ impl Manifest {
     pub fn replace_base(&mut self, base: ManifestEntry, first_incr_seq: u64) {
         let kept = self.incr_files.partition_point(|entry| entry.seq < first_incr_seq);
         self.base_seq = base.seq;
+        self.guard.iter_mut().for_each(|guard| guard.base_bytes = None);
         let old = self.base.replace(base).into_iter().chain(self.incr_files.drain(..kept));
         old.for_each(|entry| self.history.insert(0, entry));
     }
@@ -192,6 +249,20 @@ pub fn manifest_path(dir: &Path, prefix: &OsStr) -> PathBuf {
     let mut name = prefix.to_owned();
     name.push(".manifest");
     dir.join(name)
+}
+
+/// Returns 0 if the file is missing.
+fn file_len(path: &Path) -> u64 {
+    fs::metadata(path).map_or(0, |metadata| metadata.len())
+}
+
+fn push_line(text: &mut Vec<u8>, name: &OsStr, fields: &str) {
+    let is_plain = |byte: &u8| byte.is_ascii_graphic() && !b"\"'\\".contains(byte);
+    let name = match name.as_bytes().iter().all(is_plain) {
+        true => name.as_bytes().to_vec(),
+        false => quote(name.as_bytes()),
+    };
+    text.extend([b"file ", &name[..], b" ", fields.as_bytes(), b"\n"].concat());
 }
 
 fn file_name(prefix: &OsStr, seq: u64, suffix: &str) -> OsString {
