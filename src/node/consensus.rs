@@ -15,7 +15,7 @@ use tsubame_consensus::{
 use super::cluster::{Host, apply_cluster_role};
 use crate::dispatch::{Executor, STACK_BYTES, under_barrier};
 use crate::persistence::{Persistence, reconcile_slots_with_keys};
-use crate::replication::start_backlog;
+use crate::replication::{record_repl_id_in_aof, start_backlog};
 use crate::server::Server;
 use crate::server::replication::ReplicaState;
 use crate::session::Message;
@@ -157,12 +157,15 @@ impl ServerRole for UnderBarrier<'_> {
         Persistence::of(&self.0.server).aof.wake();
     }
 
-    fn start_term(&mut self) -> u64 {
+    fn start_term(&mut self, term: u64) -> u64 {
         let server = self.0.server.clone();
         // The shard may have lost slots while this node was down.
         reconcile_slots_with_keys(self.0);
         let log = &mut self.0.effects.log;
         start_backlog(&server, log);
+        if server.replication.start_term(server.engine.oplog.end(), term) {
+            record_repl_id_in_aof(&server);
+        }
         server.engine.durable_offset.set_waits_for_commit(true);
         log.set_tracks_keys(true);
         // After a restart, an offset of 0 then always means that the files are missing.

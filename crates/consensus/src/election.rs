@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tsubame_cluster::NodeId;
+use tsubame_cluster::{NodeId, TermStart};
 
 use crate::message::Status;
 use crate::metadata::{Member, Shard, Update};
@@ -96,7 +96,7 @@ impl Election {
             // A shard without slots has no data to lose, and an asynchronous one may lose some.
             let is_best_remnant = cx.copies_min == 0
                 && record.members.iter().all(|member| cx.is_lost(member))
-                && !cx.peers_since(started_ms).any(|it| cx.rank(it) > cx.rank(own));
+                && cx.has_best_history(started_ms);
             let is_due = (record.slots.is_empty() || is_best_remnant) && waited_ms >= RANK_DELAY_MS;
             return own.candidate().filter(|_| is_due).map(Update::AcceptLoss);
         }
@@ -208,8 +208,19 @@ impl Context<'_> {
         })
     }
 
+    /// Compares logs that need not be prefixes of each other. A log that was continued outside the
+    /// cluster ranks last, and then one that ends before the last term with writes.
+    fn has_best_history(&self, since_ms: u64) -> bool {
+        let start = |status: &Status| TermStart::from_id(&status.replication_id);
+        let all = || self.peers_since(since_ms).chain([self.own]);
+        let written = all().filter_map(|it| start(it).filter(|start| it.offset > start.offset));
+        let last_term = written.map(|start| start.term).max().unwrap_or(0);
+        let rank = |it: &Status| (start(it).map(|start| start.term >= last_term), self.rank(it));
+        all().all(|it| rank(it) <= rank(self.own))
+    }
+
     /// A restarted primary ranks lower, because it has to wait for a lease period.
-    fn rank(&self, status: &Status) -> impl Ord {
+    fn rank(&self, status: &Status) -> (u64, bool, NodeId) {
         (status.offset, status.node != self.record.primary.member.node, status.node)
     }
 }

@@ -67,6 +67,9 @@ pub(crate) struct Status {
     /// The revision of its metadata, or 0 if it has none.
     pub(crate) revision: u64,
     pub(crate) offset: u64,
+    /// Its replication ID, which names the term of its log.
+    #[serde(default)]
+    pub(crate) replication_id: String,
     pub(crate) is_electable: bool,
     /// It has restarted, and no other node has confirmed yet that its log is complete.
     #[serde(default)]

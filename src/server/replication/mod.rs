@@ -24,7 +24,7 @@ pub use log::UNLOGGED_AUX_FIELD;
 use crate::server::command::{Completion, WaitTarget};
 use crate::session::ClientInfo;
 use tsubame_base::sys::monotonic_ms;
-use tsubame_cluster::NodeId;
+use tsubame_cluster::{NodeId, TermStart};
 use tsubame_config::Config;
 use tsubame_storage::oplog::Reader;
 use tsubame_storage::rdb::Format;
@@ -662,6 +662,19 @@ impl Replication {
         drop(role);
         self.disconnect_replicas();
         self.send_request(ServiceRequest::PrimaryChanged);
+        true
+    }
+
+    /// Gives a server that was already a primary the replication ID of `term`, from `offset` on.
+    /// Returns `false` if a promotion has done that. The caller holds the global barrier.
+    pub fn start_term(&self, offset: u64, term: u64) -> bool {
+        let mut role = self.role.lock();
+        if TermStart::from_id(role.history.id.as_str()).is_some_and(|start| start.term == term) {
+            return false;
+        }
+        role.history.branch(offset, Some(term));
+        drop(role);
+        self.disconnect_replicas();
         true
     }
 

@@ -147,3 +147,39 @@ fn writes_that_another_program_has_appended_do_not_win_an_election() {
         (0..3).for_each(|node| assert_eq!(group.call(node, "GET key"), "\"value\"", "{options}"));
     }
 }
+
+/// Crashes all members in their first term, and lets node 1 log more writes as a standalone server.
+fn crash_and_change_one_copy(options: &str) -> Group {
+    let mut group = Group::start(&format!("--appendonly yes {options}"));
+    assert_eq!(group.call(0, "SET key value"), "+OK");
+    wait_until("all files have the key", || (0..3).all(|node| has_in_aof(&group, node, "value")));
+    group.nodes.iter_mut().for_each(|node| node.kill());
+    group.nodes[1].start_again(&["--appendonly", "yes", "--cluster-config-file", "other.conf"]);
+    assert_eq!(group.call(1, &format!("SET key {}", "x".repeat(10_000))), "+OK");
+    group.nodes[1].kill();
+    (0..3).for_each(|node| group.start_again(node));
+    group
+}
+
+fn has_in_aof(group: &Group, node: usize, text: &str) -> bool {
+    let files = std::fs::read_dir(group.nodes[node].dir().join("appendonlydir")).expect("an AOF");
+    let mut contents = files.flatten().filter_map(|it| std::fs::read(it.path()).ok());
+    contents.any(|bytes| String::from_utf8_lossy(&bytes).contains(text))
+}
+
+#[test]
+#[ignore = "slow"]
+fn recovery_discards_a_copy_that_was_changed_outside_the_group() {
+    let group = crash_and_change_one_copy("");
+    let report = succeed(&format!("recover {} --yes", address(&group.nodes[1])));
+    let loss = format!("1 key(s) on {}, whose history is unknown", address(&group.nodes[1]));
+    assert!(report["losses"].to_string().contains(&loss), "{report:#}");
+    assert_eq!(group.call(group.wait_for_primary(&[0, 1, 2]), "GET key"), "\"value\"");
+}
+
+#[test]
+#[ignore = "slow"]
+fn asynchronous_group_discards_a_copy_that_was_changed_outside_it() {
+    let group = crash_and_change_one_copy("--group-consistency async");
+    assert_eq!(group.call(group.wait_for_primary(&[0, 1, 2]), "GET key"), "\"value\"");
+}

@@ -54,11 +54,11 @@ impl Consensus {
             state.term = Some(Term::new(&record, copies_min, monotonic_ms()));
             tracing::info!("Starting term {} as the primary of this shard", record.term);
         }
-        let plan = self.plan(&state);
+        let (plan, term) = (self.plan(&state), state.started_term);
         drop(state);
         self.execute(plan);
         server.apply_cluster_role();
-        let start_offset = starts_term.then(|| server.start_term());
+        let start_offset = starts_term.then(|| server.start_term(term));
         self.refresh_view();
         let mut state = self.state.lock();
         if let Some((term, offset)) = state.term.as_mut().zip(start_offset) {

@@ -93,5 +93,5 @@ pub trait ServerRole {
     fn apply_cluster_role(&mut self);
 
     /// Starts holding replies for commits. Returns the end of the log, which is not 0.
-    fn start_term(&mut self) -> u64;
+    fn start_term(&mut self, term: u64) -> u64;
 }

@@ -188,7 +188,8 @@ impl Consensus {
 
     pub(super) fn status(&self, state: &State) -> Status {
         let status = state.status(self.host.log_end(), self.raft.lock().incarnation());
-        Status { group: self.group_status(state), ..status }
+        let replication_id = self.host.replication_id();
+        Status { group: self.group_status(state), replication_id, ..status }
     }
 
     /// Sends heartbeats, and proposes the changes that this node's shard needs.

@@ -254,6 +254,7 @@ impl State {
             voter,
             revision: self.revision(),
             offset,
+            replication_id: String::new(),
             is_electable: repl.is_promotable && self.incarnation.is_some(),
             is_unconfirmed: self.unconfirmed.is_some(),
             allows_failover: self.view.allows_failover || self.view.is_primary,

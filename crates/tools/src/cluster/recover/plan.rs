@@ -97,11 +97,14 @@ impl Recovery {
         let history = |at: usize| History::new(&members[at].info);
         let is_complete = |at: usize| is_complete(&survey.states[at]);
         let keys = |at: usize| members[at].info.key_count();
+        // Every primary of a strongly consistent shard has the replication ID of a term.
+        let is_of_term = |at: usize| survey.is_strong && history(at).start.is_some();
         let is_usable =
             |at: &usize| matches!(members[*at].info.text("replica_promotion_blocker"), "" | "none");
         let best = nodes.iter().copied().filter(is_usable).max_by(|&a, &b| {
             is_complete(a)
                 .cmp(&is_complete(b))
+                .then(is_of_term(a).cmp(&is_of_term(b)))
                 .then_with(|| history(a).compare(&history(b)))
                 .then(keys(a).cmp(&keys(b)))
         });
@@ -138,12 +141,14 @@ impl Recovery {
         }
         for &other in nodes.iter().filter(|_| !is_complete(chosen)) {
             let (address, count) = (&members[other].address, keys(other));
-            if let bytes @ 1.. = history(other).bytes_beyond(&kept) {
+            let is_unrelated =
+                history(other).offset == 0 || is_of_term(chosen) && !is_of_term(other);
+            if other != chosen && count > 0 && is_unrelated {
+                self.losses.push(format!("{count} key(s) on {address}, whose history is unknown"));
+            } else if let bytes @ 1.. = history(other).bytes_beyond(&kept) {
                 self.losses.push(format!(
                     "{bytes} byte(s) of writes on {address}, which has {count} key(s)"
                 ));
-            } else if other != chosen && count > 0 && history(other).offset == 0 {
-                self.losses.push(format!("{count} key(s) on {address}, whose history is unknown"));
             } else if count > keys(chosen) {
                 self.losses.push(format!("The older copy on {address}, which has {count} key(s)"));
             }
