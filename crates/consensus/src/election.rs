@@ -89,9 +89,11 @@ impl Election {
             return None;
         }
         let started_ms = *self.started_ms.get_or_insert(now_ms);
-        let me =
-            own.member().filter(|_| own.is_electable && (own.allows_failover || cx.is_manual))?;
         let waited_ms = now_ms - started_ms;
+        let may_run = own.allows_failover
+            || cx.is_manual
+            || waited_ms >= RANK_DELAY_MS && cx.needs_interim_primary(started_ms);
+        let me = own.member().filter(|_| own.is_electable && may_run)?;
         if own.is_unconfirmed || !record.has_all_writes(&me) {
             // A shard without slots has no data to lose, and an asynchronous one may lose some.
             let is_best_remnant = cx.copies_min == 0
@@ -206,6 +208,17 @@ impl Context<'_> {
         self.answer_of(&member.node).is_some_and(|(status, _)| {
             status.revision >= self.record.version && status.has_replaced(member)
         })
+    }
+
+    /// Returns `true` if there are nodes that allow a failover, but all of them first need data
+    /// that only a primary can send them.
+    fn needs_interim_primary(&self, since_ms: u64) -> bool {
+        let mut candidates = self.peers_since(since_ms).filter(|it| it.allows_failover).peekable();
+        let lacks_data = |it: &Status| {
+            it.member().is_some_and(|member| !self.record.has_all_writes(&member))
+                || it.is_unconfirmed && it.offset < self.own.offset
+        };
+        candidates.peek().is_some() && candidates.all(lacks_data)
     }
 
     /// Compares logs that need not be prefixes of each other. A log that was continued outside the

@@ -183,3 +183,19 @@ fn asynchronous_group_discards_a_copy_that_was_changed_outside_it() {
     let group = crash_and_change_one_copy("--group-consistency async");
     assert_eq!(group.call(group.wait_for_primary(&[0, 1, 2]), "GET key"), "\"value\"");
 }
+
+#[test]
+#[ignore = "slow"]
+fn member_with_priority_0_passes_on_its_longer_log_and_hands_over() {
+    let mut group = Group::start("--appendonly yes --appendfsync always");
+    assert_eq!(group.call(0, "SET key value"), "+OK");
+    let mut writer = group.nodes[0].client();
+    group.nodes[1].signal(Signal::STOP);
+    writer.send(&["SET", "other", "uncommitted"]).expect("sent");
+    wait_until("node 2 has the write", || has_in_aof(&group, 2, "uncommitted"));
+    group.nodes.iter_mut().for_each(|node| node.kill());
+    group.options[2] += " --replica-priority 0";
+    (1..3).for_each(|node| group.start_again(node));
+    let values = group.call(group.wait_for_primary(&[1]), "MGET key other");
+    assert_eq!(values, r#"["value", "uncommitted"]"#);
+}

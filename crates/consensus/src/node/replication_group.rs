@@ -2,6 +2,7 @@
 //! primary as they would with Sentinel. See `docs/internals/replication-groups.md`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use tsubame_base::sys::monotonic_ms;
@@ -13,6 +14,9 @@ use super::{Admission, Consensus};
 use crate::ConsensusError::{self, Refused};
 use crate::message::{GroupStatus, Origin, Request, Status};
 use crate::metadata::{Mode, Shard};
+
+/// The interval between the attempts of an interim primary to hand over.
+const HANDOVER_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The group as one node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -179,6 +183,18 @@ impl Consensus {
         let is_forced = !primary.iter().any(|it| it.active_term == Some(record.term));
         let node = best.ok_or(ConsensusError::NoReplica)?.node;
         self.call(node, Request::Failover { is_forced }, self.request_timeout()).await
+    }
+
+    /// Makes an interim primary hand over as soon as a replica can take its place.
+    pub(super) async fn run_interim_handover(self: Arc<Self>) {
+        loop {
+            let is_due = |state: &State| state.is_interim && state.active_term().is_some();
+            self.wait_for(|state| is_due(state).then_some(())).await;
+            if self.fail_over().await.is_ok() {
+                tracing::info!("Handing over to a replica, because this node allows no failover");
+            }
+            tokio::time::sleep(HANDOVER_INTERVAL).await;
+        }
     }
 
     pub(super) fn start_failover(&self, is_forced: bool) -> Result<(), ConsensusError> {

@@ -102,6 +102,7 @@ impl Consensus {
             runtime.spawn(service.clone().run_group());
             runtime.spawn(service.clone().run_leader());
             runtime.spawn(service.clone().run_voter_lease());
+            runtime.spawn(service.clone().run_interim_handover());
             runtime.block_on(service.run_shard());
         })?;
         Ok(this)
@@ -272,7 +273,9 @@ impl Consensus {
             if unconfirmed.take_if(|it| it.poll(&cx, |id| view.nodes.contains_key(id))).is_some() {
                 self.notify();
             }
-            election.poll(&cx)
+            let update = election.poll(&cx)?;
+            state.is_interim = !own.allows_failover && !cx.is_manual;
+            Some(update)
         };
         Some(record.change(shard, update?))
     }

@@ -47,6 +47,8 @@ pub(super) struct State {
     pub(super) promise_ms_max: u64,
     pub(super) clock: ShardClock,
     pub(super) election: Election,
+    /// This node last ran for election only because no node that allows a failover could.
+    pub(super) is_interim: bool,
     pub(super) answers: Answers,
     /// The nodes that refused the connection for the last heartbeat.
     pub(super) not_running: BTreeSet<NodeId>,
@@ -146,6 +148,7 @@ impl State {
             term_learned_ms: now_ms,
             clock: ShardClock::new(local.clock_offset_ms, system_ms(), now_ms),
             election: Election::default(),
+            is_interim: false,
             answers: Answers::new(),
             not_running: BTreeSet::new(),
             fences: BTreeMap::new(),
