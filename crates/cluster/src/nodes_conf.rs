@@ -55,6 +55,8 @@ pub struct NodesConf {
     pub recovery_offset: Option<u64>,
     /// The slots that a replica's shard has lost. The replica deletes their keys if it is promoted.
     pub lost_slots: SlotSet,
+    /// The nodes that were forgotten under strong consistency, oldest first.
+    pub removed: Vec<NodeId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -164,6 +166,10 @@ impl NodesConf {
             push_slots(&mut ranges, &self.lost_slots);
             out.push_str(&format!(" lostSlots {}", ranges.trim_start().replace(' ', ",")));
         }
+        if !self.removed.is_empty() {
+            let ids: Vec<_> = self.removed.iter().map(NodeId::as_str).collect();
+            out.push_str(&format!(" removedNodes {}", ids.join(",")));
+        }
         out.push('\n');
         out
     }
@@ -215,6 +221,9 @@ impl NodesConf {
                 pair[1]
                     .split(',')
                     .try_for_each(|range| insert_range(&mut self.lost_slots, range))?;
+            } else if pair[0].eq_ignore_ascii_case("removedNodes") {
+                let ids = pair[1].split(',').map(|id| NodeId::parse(id.as_bytes()));
+                self.removed = ids.collect::<Option<_>>()?;
             } else {
                 tracing::info!("Skipping unknown cluster config variable '{}'", pair[0]);
             }

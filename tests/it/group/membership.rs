@@ -80,12 +80,51 @@ fn members_are_added_removed_and_replaced_with_the_tools() {
     }
     group.start_again(2);
     group.wait_until("the new node is in sync", || group.info(2, "shard_state") == "in-sync");
-    wait_until("the old ID is removed", || {
-        finish(spawn(&format!("remove-node {second} {lost}")))["error"].is_null()
+    group.wait_until("the old ID is removed", || {
+        (1..4).all(|node| !group.call(node, "CLUSTER MEMBERS").contains(&lost))
     });
     wait_until("the group is healthy", || {
         finish(spawn(&format!("status {second}")))["error"].is_null()
     });
+}
+
+#[test]
+#[ignore = "slow"]
+fn old_id_of_a_member_with_a_hostname_is_removed() {
+    let mut group = Group::start("--cluster-announce-hostname localhost");
+    let lost = group.id(2);
+    group.nodes[2].kill();
+    for file in std::fs::read_dir(group.nodes[2].dir()).expect("a directory") {
+        std::fs::remove_file(file.expect("a file").path()).expect("the directory is writable");
+    }
+    group.start_again(2);
+    group.wait_until("the old ID is removed", || {
+        (0..3).all(|node| !group.call(node, "CLUSTER MEMBERS").contains(&lost))
+    });
+    group.wait_until_in_sync();
+}
+
+#[test]
+#[ignore = "slow"]
+fn removed_member_stays_out_after_the_blacklist_and_a_restart() {
+    let mut group = Group::start("--appendonly yes --appendfsync always");
+    let (new, removed) = (group.add_node(), group.id(2));
+    let first = address(&group.nodes[0]);
+    succeed(&format!("add-node {first} {}", address(&group.nodes[new])));
+    group.nodes[2].kill();
+    wait_until("the member is removed", || {
+        finish(spawn(&format!("remove-node {first} {removed}")))["error"].is_null()
+    });
+    // A restart empties the blacklist.
+    [0, 1, 3].into_iter().for_each(|node| group.nodes[node].kill());
+    (0..4).for_each(|node| group.start_again(node));
+    group.wait_for_primary(&[0, 1, 3]);
+    wait_until("the removed member has introduced itself twice to each node", || {
+        let is_known = |node| group.call(node, "CLUSTER MEMBERS").contains(&removed);
+        assert!(![0, 1, 3].into_iter().any(is_known));
+        group.nodes[2].log().matches("Sending MEET packet").count() >= 6
+    });
+    assert!(group.call(2, "GET key").starts_with("-MASTERDOWN "));
 }
 
 #[test]

@@ -143,7 +143,8 @@ impl Cluster {
         let known = NodeId::parse(id);
         let Some(key) = known.and_then(|id| self.find(&id)) else {
             // The node may already have been forgotten through gossip.
-            let forgotten = known.is_some_and(|id| self.is_blacklisted(&id));
+            let forgotten =
+                known.is_some_and(|id| self.is_blacklisted(&id) || self.is_removed(&id));
             let unknown = || AdminError::UnknownNode(String::from_utf8_lossy(id).into_owned());
             return if forgotten { Ok(()) } else { Err(unknown()) };
         };
@@ -442,6 +443,8 @@ impl Cluster {
         if self.is_managed() && self.node(me).is_voting() {
             return Err(AdminError::NeedsConsensus);
         }
+        // With strong consistency, the other nodes never accept a removed ID again.
+        let hard = hard || self.is_managed();
         self.authority = Authority::Gossip;
         self.set_primary_role(me);
         self.migrating.clear();
@@ -455,6 +458,7 @@ impl Cluster {
             self.delete_node(key);
         }
         self.blacklist.clear();
+        self.removed.clear();
         if hard {
             self.current_epoch = 0;
             self.votes = super::vote::VoteState::default();

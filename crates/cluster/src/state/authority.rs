@@ -7,8 +7,11 @@ use std::sync::Arc;
 
 use super::{AdminError, Cluster, Output};
 use crate::message::{Header, NodeFlags};
-use crate::node::NodeKey;
+use crate::node::{Node, NodeKey};
 use crate::{NodeId, SlotSet};
+
+/// The number of removed nodes that a node remembers.
+const REMOVED_MAX: usize = 256;
 
 /// The source of roles and slot ownership.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,6 +70,39 @@ impl Cluster {
             Authority::Gossip => Ok(()),
             _ => Err(AdminError::NeedsConsensus),
         }
+    }
+
+    /// Keeps a forgotten node out for longer than the blacklist does. If it was down at the time,
+    /// it would otherwise introduce itself at its next start, and enter the in-sync set.
+    pub(super) fn record_removal(&mut self, id: NodeId) {
+        if self.is_managed() && !self.removed.contains(&id) {
+            self.removed.push(id);
+            self.removed.drain(..self.removed.len().saturating_sub(REMOVED_MAX));
+        }
+    }
+
+    /// Returns `true` if an unknown node may not join under this ID. A primary that still has its
+    /// slots was forgotten by mistake, and may return when it is no longer blacklisted.
+    pub(super) fn is_removed(&mut self, id: &NodeId) -> bool {
+        let has_slots = |it: &Assignment| it.primary == *id && !it.slots.is_empty();
+        match &self.authority {
+            Authority::Gossip | Authority::Frozen => false,
+            Authority::Assigned { shards, .. } if shards.iter().any(has_slots) => {
+                self.is_blacklisted(id)
+            }
+            _ => self.removed.contains(id),
+        }
+    }
+
+    /// Returns `true` if another node answers at the address of this one.
+    pub fn is_replaced(&self, node: &Node) -> bool {
+        let name = &node.announce.hostname;
+        let has_its_name = |other: &Node| {
+            (&other.announce.hostname, other.address.bus_port) == (name, node.address.bus_port)
+                && !other.is_failing()
+        };
+        node.has_flag(NodeFlags::NOADDR)
+            || node.is_failing() && !name.is_empty() && self.nodes.values().any(has_its_name)
     }
 
     /// Returns `true` if the server must not act as a primary, even if this node is listed as one.

@@ -2,7 +2,7 @@
 
 use rand::Rng;
 
-use super::Cluster;
+use super::{Authority, Cluster};
 use crate::NodeId;
 use crate::message::{
     Body, Extension, Gossip, Header, HeartbeatKind, Message, MessageFlags, NodeFlags,
@@ -245,7 +245,18 @@ impl Cluster {
     }
 
     fn process_unknown_node_gossip(&mut self, entry: &Gossip) {
-        if entry.flags.intersects(NodeFlags::NOADDR) || self.is_blacklisted(&entry.node) {
+        if self.is_blacklisted(&entry.node) {
+            return;
+        }
+        if self.is_removed(&entry.node) {
+            // The sender has missed the removal, which the blacklist announces again.
+            if self.authority != Authority::Unknown {
+                let expire = self.now_seconds().saturating_add(self.settings.blacklist_ttl);
+                self.blacklist.insert(entry.node, expire);
+            }
+            return;
+        }
+        if entry.flags.intersects(NodeFlags::NOADDR) {
             return;
         }
         let local = NodeFlags::MYSELF.union(NodeFlags::HANDSHAKE).union(NodeFlags::MEET);

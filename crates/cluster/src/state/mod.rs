@@ -163,6 +163,8 @@ pub struct Cluster {
     next_link: u64,
     /// Forgotten nodes, and the time in seconds until which gossip about them is ignored.
     blacklist: BTreeMap<NodeId, u64>,
+    /// The nodes that were forgotten under strong consistency, oldest first.
+    removed: Vec<NodeId>,
     stats: BusStats,
     faults: faults::Faults,
     /// The last contact with a former primary of this shard, if this node had all of its data.
@@ -243,6 +245,7 @@ impl Cluster {
             links: BTreeMap::new(),
             next_link: 0,
             blacklist: BTreeMap::new(),
+            removed: Vec::new(),
             stats: BusStats::default(),
             faults: faults::Faults::default(),
             former_primary_contact: None,

@@ -205,6 +205,7 @@ impl Cluster {
         self.drop_expired_blacklist();
         let id = self.node(key).id;
         self.blacklist.insert(id, self.now_seconds().saturating_add(ttl));
+        self.record_removal(id);
         let was_isolated = self.is_isolated();
         self.delete_node(key);
         self.recheck_isolation_after_forget(was_isolated);

@@ -19,6 +19,7 @@ impl Cluster {
     ) -> Cluster {
         let mut cluster = Cluster::empty(settings, seed, now);
         cluster.current_epoch = conf.current_epoch;
+        cluster.removed.clone_from(&conf.removed);
         for saved in &conf.nodes {
             let key = cluster.load_node(saved);
             if saved.flags.intersects(NodeFlags::MYSELF) {
@@ -117,6 +118,7 @@ impl Cluster {
             shutdown_offset,
             recovery_offset,
             lost_slots,
+            removed: self.removed.clone(),
         }
     }
 

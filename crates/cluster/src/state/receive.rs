@@ -279,6 +279,9 @@ impl Cluster {
 
     fn handle_meet(&mut self, sender: Option<NodeKey>, message: &Heartbeat<'_>) {
         let &Heartbeat { link, header, .. } = message;
+        if sender.is_none() && self.is_removed(&header.sender) {
+            return;
+        }
         let Some(state) = self.links.get(&link) else {
             return;
         };
@@ -337,8 +340,7 @@ impl Cluster {
                 self.delete_node(peer); // The handshake reached this node itself.
                 return false;
             }
-            if self.is_managed() && self.is_blacklisted(&header.sender) {
-                // A removed node that has been started again would enter the in-sync set.
+            if sender.is_none() && self.is_removed(&header.sender) {
                 self.delete_node(peer);
                 return false;
             }

@@ -180,6 +180,7 @@ impl Consensus {
         loop {
             self.next_tick(&mut changes, 2 * TICK).await;
             self.transport.close_idle_connections();
+            self.forget_replaced_member();
             if let Err(error) = self.supervise_voter().await {
                 tracing::warn!("The consensus voter has stopped, will retry: {error}");
                 sleep(RESTART_DELAY).await;

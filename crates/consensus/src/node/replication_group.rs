@@ -9,6 +9,7 @@ use tsubame_base::sys::monotonic_ms;
 use tsubame_cluster::state::FailoverMode;
 use tsubame_cluster::{NodeId, SLOTS};
 
+use super::leader::VOTERS_MIN;
 use super::state::State;
 use super::{Admission, Consensus};
 use crate::ConsensusError::{self, Refused};
@@ -166,6 +167,28 @@ impl Consensus {
             "Several members have data, and none is known to have all of it. Keep the files of the \
              former primary, and start the other members with empty directories",
         ))
+    }
+
+    /// On the primary, forgets a member whose address another node has taken, as after the loss of
+    /// its disk. Waits until the group has all of its copies without it.
+    pub(super) fn forget_replaced_member(&self) {
+        let Some(group) = &self.options.group else { return };
+        let state = self.state.lock();
+        let is_complete = |record: &&Shard| record.members.len() >= group.size.max(VOTERS_MIN);
+        let record = state.active_term().and(state.record()).filter(is_complete);
+        let Some(holders) = record.map(|it| Vec::from_iter(it.holders().map(|it| it.node))) else {
+            return;
+        };
+        drop(state);
+        let replaced = self.cluster.read(|cluster| {
+            let mut nodes = cluster.nodes().map(|(_, node)| node);
+            nodes.find(|it| cluster.is_replaced(it) && !holders.contains(&it.id)).map(|it| it.id)
+        });
+        if let Some(id) = replaced
+            && self.cluster.with(|cluster, now| cluster.forget(now, id.as_bytes())).is_ok()
+        {
+            tracing::info!("Removed the member {id}, because another node has its address");
+        }
     }
 
     /// Asks the in-sync replica with the longest log to take over.

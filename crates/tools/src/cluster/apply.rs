@@ -348,7 +348,7 @@ async fn reset(session: &Session, cluster: &Cluster, member: &Member) -> Result<
         && own.primary.is_none()
         && node.info("keyspace").await?.key_count() > 0
     {
-        let warning = "has data of its own. Stop it, or it will introduce itself again";
+        let warning = "has data of its own, which it keeps. It can now be stopped";
         session.report.say(&format!("{} {warning}.", member.address));
         return Ok(());
     }
