@@ -2,11 +2,8 @@
 
 use std::sync::Arc;
 
-use tsubame_acl::{DEFAULT_USER, User};
 use tsubame_base::protocol::{OwnedArgs, Reply};
-use tsubame_consensus::{
-    Consensus, ConsensusError, Entries, SHARED_BYTES_MAX, Section, SharedConfig,
-};
+use tsubame_consensus::{Consensus, ConsensusError, SHARED_BYTES_MAX, Section, SharedConfig};
 
 use super::call::{Call, Origin};
 use crate::server::Server;
@@ -24,25 +21,6 @@ pub(super) struct SharedCall {
     consensus: Arc<Consensus>,
     section: Section,
     run: SharedFn,
-}
-
-const LOCKS_OUT_REPLICAS: CommandError = CommandError::err(
-    "The members of the group could no longer replicate. Set primaryauth on every member before \
-     you set the first password or remove the one in use",
-);
-
-/// Returns `false` if this member of a replication group could not log in with these users.
-fn admits_replicas(server: &Server, entries: &Entries) -> bool {
-    let (name, password) = (server.config.primaryuser.get(), server.config.primaryauth.get());
-    let name = if name.is_empty() { DEFAULT_USER.as_bytes() } else { &name };
-    let user =
-        entries.get(name).and_then(|it| User::from_lines(name, it, server.acl_context()).ok());
-    !server.is_group()
-        || user.is_some_and(|it| {
-            it.accepts_password(&password)
-                && server.may_run(&it, 0, &["replconf", "ack", "0"])
-                && server.may_run(&it, 0, &["psync", "?", "-1"])
-        })
 }
 
 impl SharedCall {
@@ -80,15 +58,9 @@ impl SharedCall {
             request.authorize(base)?;
             // If the section is no longer shared, the command starts again as a local one.
             let entries = entries.as_mut().ok_or(Stop::Retry)?;
-            let admits_replicas = |entries: &Entries| {
-                section != Section::Users || admits_replicas(&request.server, entries)
-            };
-            let (mut out, admitted_replicas) = (Vec::new(), admits_replicas(entries));
+            let mut out = Vec::new();
             let reply = Reply::new(&mut out, resp);
             run(&mut SharedCx { server: &request.server, entries, reply }, &request.args.view())?;
-            if admitted_replicas && !admits_replicas(entries) {
-                return Err(LOCKS_OUT_REPLICAS);
-            }
             Ok(out)
         };
         PendingReply::start_or_poll(&mut client.pending_reply, executor.worker_id, |completion| {

@@ -3,17 +3,17 @@
 use std::sync::Arc;
 
 use tokio::sync::watch;
-use tsubame_cluster::bus::{AuthPolicy, PolicyWatch};
-use tsubame_config::Config;
+use tsubame_cluster::bus::PolicyWatch;
 
 use crate::server::Server;
+use crate::server::member_auth::bus_policy;
 
 /// A shorter secret can be guessed offline from recorded bus traffic.
 const SECRET_BYTES_ADVISED: usize = 16;
 
 /// Returns a watch channel with the current policy, which `CONFIG SET` updates.
 pub(super) fn watch_policy(server: &Arc<Server>) -> PolicyWatch {
-    let (sender, receiver) = watch::channel(Arc::new(policy(&server.config)));
+    let (sender, receiver) = watch::channel(Arc::new(bus_policy(&server.config)));
     warn_if_weak(server);
     let names = [
         "cluster-bus-auth-required",
@@ -29,21 +29,16 @@ pub(super) fn watch_policy(server: &Arc<Server>) -> PolicyWatch {
         let Some(server) = weak_server.upgrade() else { return Ok(()) };
         let has_shared =
             server.consensus.get().is_some_and(|it| it.shared_config().has_been_used());
-        if has_shared && !policy(config).is_required() {
+        if has_shared && !bus_policy(config).is_required() {
             return Err(
                 "a cluster that has shared its configuration needs an authenticated bus".into()
             );
         }
-        sender.send_replace(Arc::new(policy(config)));
+        sender.send_replace(Arc::new(bus_policy(config)));
         warn_if_weak(&server);
         Ok(())
     });
     receiver
-}
-
-fn policy(config: &Config) -> AuthPolicy {
-    let secrets = [config.cluster_bus_secret.get(), config.cluster_bus_previous_secret.get()];
-    AuthPolicy::new([&secrets[0], &secrets[1]], config.cluster_bus_auth_required.get())
 }
 
 fn warn_if_weak(server: &Server) {
@@ -54,7 +49,7 @@ fn warn_if_weak(server: &Server) {
              value, such as the output of `openssl rand -hex 24`."
         );
     }
-    let policy = policy(config);
+    let policy = bus_policy(config);
     if policy.is_required() || config.tls_cluster.get() {
         return;
     }

@@ -24,6 +24,7 @@ use crate::replication::abort_failover;
 use crate::replication::failover::complete_failover;
 use crate::replication::role::{record_repl_id_in_aof, should_replace_restarted_primary};
 use crate::server::Server;
+use crate::server::member_auth::{self, CHALLENGE_REQUEST, MEMBER_USER};
 use crate::server::replication::{Halt, LinkState, ReplId};
 
 /// The delay before reconnecting after a failure.
@@ -291,20 +292,7 @@ impl PrimaryLink {
             return Err(LinkError::Rejected { command: "PING", answer: reply });
         }
         tracing::info!("Primary replied to PING, replication can continue...");
-        let (user, password) = (config.primaryuser.string(), config.primaryauth.string());
-        if !password.is_empty() {
-            let reply = match user.is_empty() {
-                // This form also succeeds before a group has its first password.
-                true if self.server.is_group() => {
-                    connection.request(&["AUTH", "default", &password]).await?
-                }
-                true => connection.request(&["AUTH", &password]).await?,
-                false => connection.request(&["AUTH", &user, &password]).await?,
-            };
-            if !reply.starts_with('+') {
-                return Err(LinkError::Auth(reply));
-            }
-        }
+        self.authenticate(connection).await?;
         let port = match config.replica_announce_port.get() {
             0 if config.tls_replication.get() && config.tls_port.get() != 0 => {
                 config.tls_port.get()
@@ -324,6 +312,25 @@ impl PrimaryLink {
             self.send_replconf(connection, &["set-cluster-node-id", &id]).await?;
         }
         self.wait_for_term(connection).await
+    }
+
+    async fn authenticate(&self, connection: &mut PrimaryConnection) -> Result<(), LinkError> {
+        let config = &self.server.config;
+        let (user, mut password) = (config.primaryuser.string(), config.primaryauth.string());
+        let mut user = user.as_str();
+        if self.server.is_group() {
+            let reply = connection.request(&["AUTH", MEMBER_USER, CHALLENGE_REQUEST]).await?;
+            // A primary of an earlier version sends no challenge.
+            if let Some(challenge) = reply.strip_prefix('+') {
+                (user, password) = (MEMBER_USER, member_auth::prove(config, challenge));
+            }
+        }
+        let reply = match (user, password.as_str()) {
+            (_, "") => return Ok(()),
+            ("", password) => connection.request(&["AUTH", password]).await?,
+            (user, password) => connection.request(&["AUTH", user, password]).await?,
+        };
+        if reply.starts_with('+') { Ok(()) } else { Err(LinkError::Auth(reply)) }
     }
 
     /// With strong consistency, waits until the other node acts as the primary of the latest term.

@@ -525,8 +525,11 @@ impl Client {
 
     /// Sets the user of an internal client, which has no credential that could be revoked.
     pub fn set_user(&mut self, account: Arc<Account>) {
-        self.info.names.lock().user.clone_from(&account.user().name);
+        let mut names = self.info.names.lock();
+        (names.user, names.credential) = (account.user().name.clone(), None);
+        drop(names);
         self.user = Some(account);
+        self.set_flag(ClientFlags::UNAUTHENTICATED, false);
     }
 
     /// Switches the client to another user. An anonymous client may still have to authenticate.

@@ -12,6 +12,7 @@ mod describe_client;
 mod held_messages;
 mod hot_keys;
 mod listen;
+pub mod member_auth;
 mod notify;
 mod pause;
 mod placement;

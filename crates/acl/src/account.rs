@@ -25,7 +25,8 @@ pub struct Account {
 }
 
 impl Account {
-    pub(super) fn new(user: User) -> Self {
+    /// Creates an account that no ACL command can find or change.
+    pub fn new(user: User) -> Self {
         let status = AtomicU8::new(status_of(&user));
         Self { status, user: ArcSwap::from_pointee(user) }
     }

@@ -7,6 +7,7 @@ use tsubame_config::{TSUBAME_VERSION, VALKEY_VERSION};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
 };
+use crate::server::member_auth::{self, CHALLENGE_REQUEST, MEMBER_USER};
 use crate::server::{Server, describe_client, truncate_at_nul};
 use crate::session::ClientFlags;
 
@@ -85,7 +86,15 @@ fn auth(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             (DEFAULT_USER.as_bytes(), password)
         }
     };
-    authenticate(cx, args.at(0), user, password)?;
+    if user != MEMBER_USER.as_bytes() || !cx.server.is_group() {
+        authenticate(cx, args.at(0), user, password)?;
+    } else if password == CHALLENGE_REQUEST.as_bytes() {
+        cx.reply.simple(&member_auth::challenge(cx.client));
+        return Ok(());
+    } else if member_auth::log_in(cx.server, cx.client, password).is_none() {
+        log_auth_failure(cx, user, args.at(0));
+        return Err(CommandError::WrongPass);
+    }
     cx.reply.ok();
     Ok(())
 }

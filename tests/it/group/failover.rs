@@ -1,10 +1,11 @@
 //! What ordinary clients see of a group, before and after a failover.
 
 use rustix::process::Signal;
+use tsubame_cluster::bus::AuthPolicy;
 
-use super::{Group, send};
+use super::{Group, SECRET, send};
 use crate::admin::http::http_request;
-use crate::support::{free_port, wait_until};
+use crate::support::{Client, free_port, wait_until};
 use crate::tools::cluster::{address, succeed};
 
 #[test]
@@ -106,8 +107,7 @@ fn asynchronous_group_waits_for_no_replica_and_restarts_by_itself() {
 #[test]
 #[ignore = "slow"]
 fn sigterm_hands_over_to_a_replica_that_may_be_promoted() {
-    // The group has no password yet, as before its first one is added.
-    let mut group = Group::start("--primaryauth future");
+    let mut group = Group::start("");
     assert_eq!(group.call(1, "CONFIG SET replica-priority 0"), "+OK");
     group.wait_until("the primary knows the priority", || {
         group.ask(0, "SENTINEL REPLICAS mymaster").contains(r#""slave-priority", "0""#)
@@ -198,4 +198,40 @@ fn member_with_priority_0_passes_on_its_longer_log_and_hands_over() {
     (1..3).for_each(|node| group.start_again(node));
     let values = group.call(group.wait_for_primary(&[1]), "MGET key other");
     assert_eq!(values, r#"["value", "uncommitted"]"#);
+}
+
+#[test]
+fn members_replicate_whatever_the_users_are() {
+    let group = Group::start("");
+    let mut client = group.nodes[0].client();
+    for (line, expected) in [
+        ("ACL SETUSER admin on >secret ~* +@all", "+OK"),
+        ("AUTH admin secret", "+OK"),
+        ("ACL SETUSER default off -@all", "+OK"),
+        ("CLIENT KILL TYPE replica", ":2"),
+    ] {
+        assert_eq!(send(&mut client, line), expected, "{line}");
+    }
+    wait_until("a write commits", || send(&mut client, "SET key value") == "+OK");
+}
+
+#[test]
+fn proof_of_the_bus_secret_is_valid_once_and_only_for_replication() {
+    let group = Group::start("--requirepass data");
+    let log_in = |client: &mut Client, password: &str| {
+        client.call(&["AUTH", "group member", password]).to_string()
+    };
+    let prove = |client: &mut Client, secret: &str| {
+        let policy = AuthPolicy::new([secret.as_bytes(), b""], true);
+        hex::encode(policy.prove(&log_in(client, "?").as_bytes()[1..]))
+    };
+    let (member, stranger) = (&mut group.nodes[0].client(), &mut group.nodes[0].client());
+    let (proof, wrong) = (prove(member, SECRET), prove(stranger, "another secret"));
+    assert!(log_in(stranger, &wrong).starts_with("-WRONGPASS "));
+    log_in(stranger, "?");
+    assert!(log_in(stranger, &proof).starts_with("-WRONGPASS "));
+    assert!(send(stranger, "REPLCONF capa eof").starts_with("-NOAUTH "));
+    assert_eq!([log_in(member, &proof), send(member, "REPLCONF capa eof")], ["+OK", "+OK"]);
+    assert!(send(member, "GET key").starts_with("-NOPERM "));
+    assert!(log_in(member, &proof).starts_with("-WRONGPASS "));
 }

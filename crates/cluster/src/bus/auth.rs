@@ -23,6 +23,9 @@ pub(super) const PAYLOAD_BYTES_MAX: usize = 64 << 10;
 /// The first bytes of an authenticated connection. An unauthenticated one starts with `RCmb`.
 pub(super) const MAGIC: [u8; 8] = *b"TSBAUTH1";
 
+/// Differs from [`MAGIC`], so that the answer to a challenge is never the tag of a record.
+const PROOF_PREFIX: &[u8] = b"TSBLINK1";
+
 const NONCE_BYTES: usize = 32;
 const HEADER_BYTES: usize = 5;
 const TAG_BYTES: usize = 32;
@@ -51,6 +54,23 @@ impl AuthPolicy {
     /// Returns `true` if this node rejects unauthenticated connections.
     pub fn is_required(&self) -> bool {
         self.is_required
+    }
+
+    /// Answers the challenge of a node on another kind of connection, with a tag for each secret.
+    pub fn prove(&self, challenge: &[u8]) -> Vec<u8> {
+        let input = [PROOF_PREFIX, challenge].concat();
+        self.keys.iter().flat_map(|key| hmac::sign(key, &input).as_ref().to_vec()).collect()
+    }
+
+    /// Returns `true` if `proof` answers `challenge` with one of the secrets.
+    pub fn accepts(&self, challenge: &[u8], proof: &[u8]) -> bool {
+        self.has_valid_tag(&[PROOF_PREFIX, challenge].concat(), proof)
+    }
+
+    fn has_valid_tag(&self, input: &[u8], tags: &[u8]) -> bool {
+        // `hmac::verify` compares in constant time.
+        let is_valid = |tag| self.keys.iter().any(|key| hmac::verify(key, input, tag).is_ok());
+        tags.chunks(TAG_BYTES).take(TAGS_MAX).any(is_valid)
     }
 }
 
@@ -183,9 +203,7 @@ impl Direction {
     ) -> Result<Vec<u8>, AuthError> {
         let (payload, tags) = record.body.split_at(record.payload_len);
         let input = self.next_tag_input(&record.header, payload);
-        // `hmac::verify` compares in constant time.
-        let is_valid = |tag| policy.keys.iter().any(|key| hmac::verify(key, &input, tag).is_ok());
-        if !tags.chunks(TAG_BYTES).any(is_valid) {
+        if !policy.has_valid_tag(&input, tags) {
             return Err(AuthError::BadTag);
         }
         record.body.truncate(record.payload_len);
@@ -258,6 +276,15 @@ mod tests {
         assert_eq!(handshake(["a", ""], ["b", ""]), (false, false));
         assert_eq!(handshake(["a", "b"], ["c", "d"]), (false, false));
         assert_eq!(handshake(["", ""], ["a", ""]), (false, false));
+    }
+
+    #[test]
+    fn proof_needs_one_common_secret_and_the_same_challenge() {
+        let proof = policy(["b", "a"]).prove(b"one");
+        assert!(policy(["a", ""]).accepts(b"one", &proof));
+        assert!(!policy(["a", ""]).accepts(b"two", &proof));
+        assert!(!policy(["c", ""]).accepts(b"one", &proof));
+        assert!(!policy(["", ""]).accepts(b"one", &policy(["", ""]).prove(b"one")));
     }
 
     #[test]
