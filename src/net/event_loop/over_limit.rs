@@ -16,7 +16,7 @@ use crate::server::Server;
 /// The first request of a replica, up to its node ID.
 const GREETING: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n$19\r\nset-cluster-node-id\r\n$40\r\n";
 
-/// The number of candidates of one worker. A new one replaces the oldest.
+/// The number of waiting, and of admitted, candidates of one worker. A new one replaces the oldest.
 const CANDIDATES_MAX: usize = 32;
 
 /// The number of connections by which replicas and candidates can exceed `maxclients`.
@@ -47,13 +47,18 @@ pub(super) fn has_room_for_candidate(server: &Server) -> bool {
         && server.clients.len() < server.config.maxclients.get() as usize + EXCESS_MAX
 }
 
+/// Returns the length of each list of [`Candidates`]. Together they take half of the excess.
+fn candidates_max(server: &Server) -> usize {
+    (EXCESS_MAX / 4 / server.worker_count()).clamp(1, CANDIDATES_MAX)
+}
+
 impl EventLoop {
     /// Keeps a new connection in its handshake until it has sent a request.
     pub(super) fn add_candidate(&mut self, slot: usize) {
         let (client, deadline_ms) =
             (self.conns[slot].client.id, monotonic_ms() + GREETING_TIMEOUT_MS);
         self.candidates.waiting.push_back(Candidate { slot, client, deadline_ms });
-        if self.candidates.waiting.len() > CANDIDATES_MAX {
+        if self.candidates.waiting.len() > candidates_max(&self.executor.server) {
             self.reject_candidate(0);
         }
     }
@@ -76,6 +81,7 @@ impl EventLoop {
                 let Candidates { waiting, admitted } = &mut self.candidates;
                 let deadline_ms = monotonic_ms() + HANDSHAKE_TIMEOUT_MS;
                 admitted.extend(waiting.remove(index).map(|it| Candidate { deadline_ms, ..it }));
+                self.limit_admitted_candidates();
                 return true;
             }
             _ => self.reject_candidate(index),
@@ -90,6 +96,20 @@ impl EventLoop {
         }
         while self.candidates.admitted.front().is_some_and(is_due) {
             self.candidates.admitted.pop_front().into_iter().for_each(|it| self.reject(it));
+        }
+    }
+
+    /// Node IDs are public, so clients without a password must not crowd out a replica.
+    fn limit_admitted_candidates(&mut self) {
+        let (server, admitted) = (&self.executor.server, &mut self.candidates.admitted);
+        if admitted.len() > candidates_max(server) {
+            let is_expendable = |it: &Candidate| {
+                let conn = self.conns.get(it.slot).filter(|conn| conn.client.id == it.client);
+                conn.is_none_or(|conn| server.is_unauthenticated(&conn.client))
+            };
+            // The last one has had no time to authenticate.
+            let index = admitted.iter().take(admitted.len() - 1).position(is_expendable);
+            admitted.remove(index.unwrap_or(0)).into_iter().for_each(|it| self.reject(it));
         }
     }
 

@@ -235,3 +235,23 @@ fn proof_of_the_bus_secret_is_valid_once_and_only_for_replication() {
     assert!(send(member, "GET key").starts_with("-NOPERM "));
     assert!(log_in(member, &proof).starts_with("-WRONGPASS "));
 }
+
+#[test]
+#[ignore = "slow"]
+fn clients_without_a_password_cannot_fill_the_reserve_for_replicas() {
+    let group = Group::start("--requirepass data");
+    let mut admin = group.nodes[0].client();
+    assert_eq!(send(&mut admin, "AUTH data"), "+OK");
+    let id = send(&mut admin, "CLUSTER MYID").replace('"', "");
+    assert_eq!(send(&mut admin, "CONFIG SET maxclients 1"), "+OK");
+    let greet = |_| {
+        let mut client = Client::connect(group.nodes[0].port).expect("the server accepts");
+        let reply = send(&mut client, &format!("REPLCONF set-cluster-node-id {id}"));
+        assert!(reply.starts_with("-NOAUTH "), "{reply}");
+        client
+    };
+    // Each of these is admitted as far as a replica is before it authenticates.
+    let _strangers: Vec<Client> = (0..600).map(greet).collect();
+    assert_eq!(send(&mut admin, "CLIENT KILL TYPE replica"), ":2");
+    wait_until("a write commits", || send(&mut admin, "SET key value") == "+OK");
+}
