@@ -50,6 +50,8 @@ fn unrelated_data_is_never_replaced() {
         group.nodes[0].log().contains("Several members have data")
     });
     assert!(group.call(1, "SET key other").starts_with("-MASTERDOWN "));
+    let status = finish(spawn(&format!("status {}", address(&group.nodes[0]))));
+    assert_eq!(status["problems"].to_string(), r#"["the group has not formed yet"]"#);
     group.nodes[1].kill();
     std::fs::remove_file(group.nodes[1].dir().join("dump.rdb")).expect("the file exists");
     group.start_again(1);
@@ -159,6 +161,12 @@ fn last_member_is_recovered() {
     assert_eq!(group.call(0, "SET key value"), "+OK");
     (0..2).for_each(|node| group.nodes[node].kill());
     let survivor = address(&group.nodes[2]);
+    let status = finish(spawn(&format!("status {survivor}")));
+    let text = format!("{} {}", status["problems"], status["remedies"]);
+    assert!(
+        text.contains("recover") && !text.contains("shard") && !text.contains("slot"),
+        "{text}"
+    );
     succeed(&format!("recover {survivor} --yes"));
     let new = [(); 2].map(|()| group.add_node()).map(|node| address(&group.nodes[node]));
     succeed(&format!("add-node {survivor} {}", new.join(" ")));

@@ -63,6 +63,16 @@ fn last_node_is_recovered_after_a_confirmation() {
 
 #[test]
 #[ignore = "slow"]
+fn recovery_says_what_it_waits_for() {
+    let mut cluster = Cluster::start(1, 3, "--appendonly yes");
+    (0..3).for_each(|node| cluster.nodes[node].kill());
+    (0..3).for_each(|node| cluster.start_again(node));
+    let (_, output) = cluster.recover_with_answer(0, "n\n");
+    assert!(output.starts_with("Waiting ") && output.contains("Plan:"), "{output}");
+}
+
+#[test]
+#[ignore = "slow"]
 fn interrupted_recovery_does_not_discard_the_slots_of_a_forgotten_primary() {
     let mut cluster = Cluster::start(2, 4, "");
     cluster.set_voters([0, 1, 3]);

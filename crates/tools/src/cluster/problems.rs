@@ -28,19 +28,28 @@ struct Diagnosis<'a> {
     states: &'a [NodeState<'a>],
     /// The address of a reachable node, for the commands in remedies.
     seed: &'a str,
+    is_group: bool,
     problems: Vec<Problem>,
 }
 
 pub(super) async fn find(cluster: &Cluster, states: &[NodeState<'_>]) -> Result<Vec<Problem>> {
     let seed = states.first().map_or("CLUSTER", |(member, _)| &member.address);
-    let mut it = Diagnosis { cluster, states, seed, problems: Vec::new() };
+    let is_group = !cluster.group_name().is_empty();
+    let mut it = Diagnosis { cluster, states, seed, is_group, problems: Vec::new() };
+    if is_forming(cluster, states.iter().map(|(_, state)| state)) {
+        let remedy = "Start all of its group-members. If this lasts, their logs have the reason";
+        it.add("the group has not formed yet".to_owned(), remedy);
+        return Ok(it.problems);
+    }
     if let count @ 1.. = unassigned_slots(&cluster.members).len() {
-        let creation = match cluster.group_name() {
-            "" => "`create` for a new cluster",
-            _ => "start all members of a new group and see their logs",
-        };
-        let remedy = format!("Run {}, or {creation}", it.command("recover", ""));
-        it.add(format!("{count} slot(s) have no owner"), remedy);
+        let recover = it.command("recover", "");
+        match is_group {
+            true => it.add("the group has no primary".to_owned(), format!("Run {recover}")),
+            false => it.add(
+                format!("{count} slot(s) have no owner"),
+                format!("Run {recover}, or `create` for a new cluster"),
+            ),
+        }
     }
     cluster.members.iter().filter(|member| has_slots(member)).for_each(|own| it.check_shard(own));
     cluster.members.iter().for_each(|member| it.check_reachable(member));
@@ -49,7 +58,8 @@ pub(super) async fn find(cluster: &Cluster, states: &[NodeState<'_>]) -> Result<
         it.check_resources(member, state);
     }
     if let Some(member) = cluster.find_disagreeing().await? {
-        let cause = format!("{} reports other owners for some slots", member.address);
+        let subject = it.pick("other owners for some slots", "another primary");
+        let cause = format!("{} reports {subject}", member.address);
         it.add(cause, "If this lasts, check that the node reaches the bus ports of the others");
     }
     if let Some(info) = consistency::newest_if_voting(states) {
@@ -59,7 +69,27 @@ pub(super) async fn find(cluster: &Cluster, states: &[NodeState<'_>]) -> Result<
     Ok(it.problems)
 }
 
+/// Returns `true` for a replication group that has never had a primary. `states` are the replies to
+/// `CLUSTER INFO`, which are empty for unreachable nodes.
+pub(super) fn is_forming<'a>(
+    cluster: &Cluster,
+    mut states: impl Iterator<Item = &'a Info>,
+) -> bool {
+    !cluster.group_name().is_empty()
+        && states.all(|it| matches!(it.text("cluster_consistency"), "enabling" | ""))
+}
+
 impl Diagnosis<'_> {
+    /// Chooses the text for a cluster or for a replication group, which has no shards or slots.
+    fn pick<'t>(&self, for_cluster: &'t str, for_group: &'t str) -> &'t str {
+        if self.is_group { for_group } else { for_cluster }
+    }
+
+    /// Returns the command that adds a replica.
+    fn add_node_command(&self) -> String {
+        self.command("add-node", self.pick("NEW --shards 0", "NEW"))
+    }
+
     fn add(&mut self, cause: String, remedy: impl Into<String>) {
         self.problems.push(Problem { cause, remedy: remedy.into() });
     }
@@ -76,8 +106,8 @@ impl Diagnosis<'_> {
         let nodes = self.cluster.members.iter().filter(|it| it.shard() == primary.id);
         let (address, running) = (&primary.address, nodes.filter(|it| it.is_up()).count());
         let state = self.state_of(primary).map_or("", |it| it.text("cluster_shard_state"));
-        let add_replica =
-            format!("add a replica with {}", self.command("add-node", "NEW --shards 0"));
+        let add_replica = format!("add a replica with {}", self.add_node_command());
+        let unit = self.pick("shard", "group");
         let (problem, remedy) = match state {
             _ if !primary.is_up() => ("its primary is unreachable", None),
             "down" => ("its primary has restarted, and no node has been elected", None),
@@ -103,11 +133,11 @@ impl Diagnosis<'_> {
         };
         let remedy = remedy.unwrap_or_else(|| {
             format!(
-                "If no failover follows, start the nodes of the shard. If they are lost, run {}",
+                "If no failover follows, start the nodes of the {unit}. If they are lost, run {}",
                 self.command("recover", "")
             )
         });
-        self.add(format!("the shard of {address} is degraded: {problem}"), remedy);
+        self.add(format!("the {unit} of {address} is degraded: {problem}"), remedy);
     }
 
     fn is_strong(&self) -> bool {
@@ -118,16 +148,23 @@ impl Diagnosis<'_> {
         let Err(cause) = &member.node else { return };
         if member.ip.is_empty() {
             let remove = self.command("remove-node", member.id.as_str());
-            let remedy = format!("If that node has replaced it, remove it with {remove}");
+            let remedy = match self.is_group {
+                true => format!(
+                    "The group removes it once all other members are in sync. If one is lost, \
+                     run {remove}"
+                ),
+                false => format!("If that node has replaced it, remove it with {remove}"),
+            };
             return self
                 .add(format!("the address of node {} belongs to another node", member.id), remedy);
         }
         let remedy = match cause.contains("max number of clients") {
             true => "Close idle connections to it, or raise maxclients".to_owned(),
-            false => format!(
-                "Start it. If it is lost, remove it with {} once its shard has another primary",
-                self.command("remove-node", member.id.as_str())
-            ),
+            false => {
+                let remove = self.command("remove-node", member.id.as_str());
+                let when = if has_slots(member) { " once it is no longer the primary" } else { "" };
+                format!("Start it. If it is lost, remove it with {remove}{when}")
+            }
         };
         self.add(format!("{} is unreachable ({cause})", member.address), remedy);
     }
@@ -143,17 +180,12 @@ impl Diagnosis<'_> {
             _ if info.number("loading") == 1 => {
                 ("is loading its data", "Wait until it has finished")
             }
-            _ if !info.text("group_name").is_empty()
-                && info.text("role") == "master"
-                && !has_slots(member) =>
-            {
-                (
-                    "has not joined its group",
-                    "If this lasts, its log has the reason. A node with other data must start empty",
-                )
-            }
+            _ if self.is_group && info.text("role") == "master" && !has_slots(member) => (
+                "has not joined its group",
+                "If this lasts, its log has the reason. A node with other data must start empty",
+            ),
             _ if state.text("cluster_state") != "ok" => (
-                "does not serve requests (CLUSTERDOWN)",
+                self.pick("does not serve requests (CLUSTERDOWN)", "does not serve requests"),
                 "Solve the other problems. A node that has just started needs a few seconds",
             ),
             _ if blocker == "halted" => (
@@ -166,8 +198,12 @@ impl Diagnosis<'_> {
             // With strong consistency, a restarted primary also reports a link that is down.
             _ if member.primary.is_some() && !member.is_replicating() => (
                 "is not replicating",
-                "Check that its primary is running, that it reaches the client port of that node, \
-                 and that primaryauth is correct. Its log has the error",
+                self.pick(
+                    "Check that its primary is running, that it reaches the client port of that \
+                     node, and that primaryauth is correct. Its log has the error",
+                    "Check that its primary is running, and that it reaches the client port of \
+                     that node. Its log has the error",
+                ),
             ),
             "out-of-sync" | "eligible" => (
                 "is not in the in-sync set",
@@ -176,7 +212,7 @@ impl Diagnosis<'_> {
             ),
             "unconfirmed" => (
                 "has restarted, and no other node has confirmed its data",
-                "Start another node of its shard. If all are lost, run `tsubame cluster recover`",
+                "Start another node with its data. If all are lost, run `tsubame cluster recover`",
             ),
             _ if member.has_open_slots => {
                 ("has importing or migrating slots", "Close them with `redis-cli --cluster fix`")
@@ -192,6 +228,10 @@ impl Diagnosis<'_> {
         let reaches = |field, limit| (1..=info.number(field)).contains(&info.number(limit));
         let available = info.text("dir_available_bytes").parse::<u64>();
         let check_disk = "Free or repair its disk. Its log has the error";
+        let add_memory = self.pick(
+            "Raise maxmemory, delete keys, or add a shard with `tsubame cluster add-node`",
+            "Raise maxmemory on every member, or delete keys",
+        );
         let findings = [
             (
                 available.is_ok_and(|bytes| bytes < AVAILABLE_BYTES_MIN),
@@ -219,12 +259,12 @@ impl Diagnosis<'_> {
                     && !member.is_tiered()
                     && reaches("used_memory", "maxmemory"),
                 "has reached maxmemory and refuses writes",
-                "Raise maxmemory, delete keys, or add a shard with `tsubame cluster add-node`",
+                add_memory,
             ),
             (
                 info.number("tiered_exhausted") == 1,
                 "has no room left in memory or in tiered storage",
-                "Raise maxmemory, delete keys, or add a shard with `tsubame cluster add-node`",
+                add_memory,
             ),
             (info.text("tiered_status") == "failing", "cannot write to tiered storage", check_disk),
             (
@@ -250,7 +290,7 @@ impl Diagnosis<'_> {
 
     fn check_voters(&mut self, newest: &Info) {
         let (states, voters) = (self.states, newest.text("cluster_voters"));
-        if !self.cluster.group_name().is_empty() && newest.number("cluster_shared_version") == 0 {
+        if self.is_group && newest.number("cluster_shared_version") == 0 {
             let remedy = "If this lasts, the log of the primary has the reason";
             self.add("the members do not share their users yet".to_owned(), remedy);
         }
@@ -274,14 +314,15 @@ impl Diagnosis<'_> {
         let is_running = |id: &&str| states.iter().any(|(member, _)| member.id.as_str() == *id);
         for id in voters.split_terminator(',').filter(|id| !is_running(id)) {
             let remedy = match has_leader {
-                true => "Start it, or remove it. The cluster then replaces it with another node",
+                true => "Start it, or remove it. Another node then takes its place",
                 false => "Start it",
             };
             self.add(format!("the voter {id} is unavailable"), remedy);
         }
         if let count @ 1..3 = voters.split_terminator(',').count() {
-            let remedy = format!("Add nodes with {}", self.command("add-node", "NEW --shards 0"));
-            self.add(format!("the cluster has only {count} voter(s) instead of three"), remedy);
+            let remedy = format!("Add nodes with {}", self.add_node_command());
+            let unit = self.pick("cluster", "group");
+            self.add(format!("the {unit} has only {count} voter(s) instead of three"), remedy);
         }
     }
 
@@ -292,9 +333,10 @@ impl Diagnosis<'_> {
             let offset_ms: i64 = state.text("cluster_clock_offset_ms").parse().unwrap_or(0);
             if offset_ms.unsigned_abs() > CLOCK_OFFSET_MS_MAX {
                 let cause = format!(
-                    "the system clock of {} is {} the clock of its shard",
+                    "the system clock of {} is {} the clock of its {}",
                     member.address,
-                    describe_offset(offset_ms)
+                    describe_offset(offset_ms),
+                    self.pick("shard", "group")
                 );
                 self.add(
                     cause,

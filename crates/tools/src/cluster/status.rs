@@ -29,7 +29,8 @@ pub(super) async fn run(session: &Session, address: &str) -> Result<()> {
     report.say(&table(members.iter().map(|member| to_row(member, lag(member)))));
 
     let states = consistency::read_states(&cluster).await?;
-    if consistency::newest_if_voting(&states).is_some() {
+    let is_forming = problems::is_forming(&cluster, states.iter().map(|(_, state)| state));
+    if consistency::newest_if_voting(&states).is_some() && !is_forming {
         consistency::show(report, &cluster, &states);
     }
     placement::shared_locations(&cluster.members).for_each(|warning| report.warn(warning));
@@ -46,15 +47,16 @@ pub(super) async fn run(session: &Session, address: &str) -> Result<()> {
     report.set("remedies", problems.iter().map(|it| it.remedy.as_str()).collect());
     let owners = members.iter().filter(|member| !member.slots.is_empty());
     let keys: u64 = owners.clone().map(|member| member.info.key_count()).sum();
-    report.say(&format!(
-        "The cluster is {}: {} shard(s), {} node(s), {keys} key(s).",
-        if problems.is_empty() { "healthy" } else { "degraded" },
-        owners.count(),
-        members.len()
-    ));
+    let (unit, shards) = match cluster.group_name() {
+        "" => ("cluster", format!("{} shard(s), ", owners.count())),
+        _ => ("group", String::new()),
+    };
+    let health = if problems.is_empty() { "healthy" } else { "degraded" };
+    report
+        .say(&format!("The {unit} is {health}: {shards}{} node(s), {keys} key(s).", members.len()));
     match problems.len() {
         0 => Ok(()),
-        count => Err(Error::Other(format!("the cluster has {count} problem(s)"))),
+        count => Err(Error::Other(format!("the {unit} has {count} problem(s)"))),
     }
 }
 

@@ -7,6 +7,7 @@
 mod history;
 mod plan;
 
+use std::collections::BTreeSet;
 use std::io::{self, BufRead};
 use std::time::{Duration, Instant};
 
@@ -30,9 +31,7 @@ pub(super) async fn run(session: &Session, address: &str, is_confirmed: bool) ->
     let report = &session.report;
     for _ in 0..ROUNDS_MAX {
         let (mut cluster, survey) = survey(session, address).await?;
-        if !cluster.group_name().is_empty()
-            && survey.states.iter().all(|it| it.text("cluster_consistency") == "enabling")
-        {
+        if problems::is_forming(&cluster, survey.states.iter()) {
             return refuse("the group has not formed yet; see the logs of its members".to_owned());
         }
         let recovery = plan::plan(&mut cluster.members, &survey)?;
@@ -62,6 +61,7 @@ pub(super) async fn run(session: &Session, address: &str, is_confirmed: bool) ->
 /// Reads the cluster once its state is no longer changing by itself.
 async fn survey(session: &Session, address: &str) -> Result<(Cluster, Survey)> {
     let (started, mut address, mut result) = (Instant::now(), address.to_owned(), None);
+    let mut announced = BTreeSet::new();
     let goal =
         "the nodes to load their data, and to mark those that this tool cannot reach as failed";
     wait_for(goal, session.timeout, async || {
@@ -87,11 +87,24 @@ async fn survey(session: &Session, address: &str) -> Result<(Cluster, Survey)> {
         let may_fail_over = is_strong
             && !has_lost_voters
             && states.iter().any(|(_, it)| !leads(it) && !is_complete(it));
-        if cluster.members.iter().any(|it| !it.is_up() && !it.is_failed)
-            || cluster.members.iter().any(|it| it.info.number("loading") == 1)
-            || has_lost_voters && has_majority && started.elapsed() < ELECTION_TIME
-            || may_fail_over && started.elapsed() < FAILOVER_TIME
-        {
+        let awaited = if cluster.members.iter().any(|it| !it.is_up() && !it.is_failed) {
+            Some(
+                "for the unreachable nodes to be marked as failed, which takes the node timeout"
+                    .into(),
+            )
+        } else if cluster.members.iter().any(|it| it.info.number("loading") == 1) {
+            Some("for the nodes to load their data".into())
+        } else if has_lost_voters && has_majority && started.elapsed() < ELECTION_TIME {
+            Some(format!("up to {} s for the voters to elect a leader", ELECTION_TIME.as_secs()))
+        } else if may_fail_over && started.elapsed() < FAILOVER_TIME {
+            Some(format!("up to {} s for an automatic failover", FAILOVER_TIME.as_secs()))
+        } else {
+            None
+        };
+        if let Some(awaited) = awaited {
+            if announced.insert(awaited.clone()) {
+                session.report.say(&format!("Waiting {awaited}."));
+            }
             return Ok(false);
         }
         let state_of = |member: &Member| {
@@ -229,10 +242,9 @@ async fn take_over_by_consensus(session: &Session, cluster: &Cluster, it: &Takeo
 /// Says what remains to be done.
 async fn summarize(session: &Session, cluster: &Cluster) -> Result<()> {
     let report = &session.report;
-    report.say(match report.has_steps() {
-        true => "The recovery is complete: every slot has a primary.",
-        false => "Nothing to recover: every slot has a primary.",
-    });
+    let result = if report.has_steps() { "The recovery is complete" } else { "Nothing to recover" };
+    let unit = if cluster.group_name().is_empty() { "every slot" } else { "the group" };
+    report.say(&format!("{result}: {unit} has a primary."));
     let states = consistency::read_states(cluster).await?;
     for problem in problems::find(cluster, &states).await? {
         report.warn(format!("{}. {}", problem.cause, problem.remedy));

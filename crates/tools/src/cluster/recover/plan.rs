@@ -190,7 +190,7 @@ impl Recovery {
             step(text, json!({ "action": "reset-voters" }));
         }
         for node in self.takeovers.iter().map(|it| &members[it.chosen].address) {
-            let text = format!("Promote {node}, which has the best copy of its shard");
+            let text = format!("Promote {node}, which has the best copy");
             step(text, json!({ "action": "promote", "node": node }));
         }
         for (node, slots) in self.assignments.iter().map(|it| (&members[it.0].address, &it.1)) {
