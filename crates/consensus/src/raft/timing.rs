@@ -1,7 +1,8 @@
 //! Chooses the election timeout of a voter.
 //!
-//! A candidate and a voter each save their vote before the timeout ends, so a fixed timeout elects
-//! nobody if the disks are slow. `openraft` reads it only at startup, so a change restarts the voter.
+//! A candidate and a voter must each save their vote before the timeout ends, so with a fixed
+//! timeout, every election fails if the disks are slow. `openraft` reads the timeout only at
+//! startup, so a change restarts the voter.
 
 /// The longest election timeout.
 const ELECTION_MS_MAX: u64 = 16_000;
