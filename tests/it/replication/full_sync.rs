@@ -123,22 +123,28 @@ fn a_synchronized_data_set_survives_a_crash_in_every_mode() {
 #[test]
 fn replacing_a_foreign_snapshot_is_retried_after_a_failure() {
     let primary = primary_with(100);
-    for (files, blocked, status) in [
-        (SAVE_POINT, "temp-PID.rdb", "rdb_last_bgsave_status"),
-        (AOF, "appendonlydir/temp-rewriteaof-bg-PID.aof", "aof_last_bgrewrite_status"),
+    for (files, blocked, failure, success) in [
+        (SAVE_POINT, "temp-PID.rdb", "Background saving error", "saving terminated with success"),
+        (
+            AOF,
+            "appendonlydir/temp-rewriteaof-bg-PID.aof",
+            "AOF rewrite terminated with error",
+            "AOF rewrite finished successfully",
+        ),
     ] {
         let replica = start(files);
         expect_ok(&replica, "CONFIG SET rdb-skip-module-aux yes");
-        // A directory in the place of the temporary file makes the replacement fail.
+        // A broken link in the place of the temporary file makes the replacement fail. A failed
+        // rewrite deletes it, so it cannot reach the three failures after which retries pause.
         let blocked = replica.dir().join(blocked.replace("PID", &replica.pid().to_string()));
-        std::fs::create_dir_all(&blocked).expect("the directory can be created");
+        std::os::unix::fs::symlink("missing/file", &blocked).expect("the directory is writable");
         replicaof(&replica, &primary);
-        wait_until("the replacement fails", || info_field(&replica, status) == "err");
-        std::fs::remove_dir(&blocked).expect("the directory is empty");
-        // If the first two retries of a rewrite have also failed, the next is a minute away.
+        wait_until("the replacement fails", || replica.log().contains(failure));
+        if blocked.is_symlink() {
+            std::fs::remove_file(&blocked).expect("the directory is writable");
+        }
         wait_until("the replacement is retried", || {
-            info_field(&replica, status) == "ok"
-                || info_field(&replica, "aof_rewrites_consecutive_failures") == "3"
+            replica.log().split_once(failure).is_some_and(|(_, rest)| rest.contains(success))
         });
     }
 }
