@@ -66,6 +66,7 @@ impl Cluster {
         state.connected = true;
         if let Some(key) = state.node {
             self.send_first_ping(key, link);
+            self.send_mf_start(Some(link));
         }
     }
 

@@ -7,7 +7,7 @@
 
 use super::{AdminError, Cluster, Output};
 use crate::message::{Body, Header, HeartbeatKind, MessageFlags, NodeFlags};
-use crate::node::NodeKey;
+use crate::node::{LinkId, NodeKey};
 use crate::settings::Millis;
 
 /// Writes are paused for this multiple of the failover timeout. The replica may win at the last
@@ -82,7 +82,7 @@ impl Cluster {
         match mode {
             FailoverMode::Coordinated => {
                 tracing::info!("Manual failover user request accepted.");
-                self.send_mf_start();
+                self.send_mf_start(self.primary_link());
             }
             FailoverMode::Force => tracing::info!("Forced failover user request accepted."),
             FailoverMode::PrimaryShutdown => {
@@ -97,11 +97,31 @@ impl Cluster {
         Ok(())
     }
 
-    fn send_mf_start(&mut self) {
-        let primary = self.myself().replica_of;
-        if let Some(link) = primary.and_then(|primary| self.node(primary).link) {
+    /// Sends MFSTART on the link to the primary, if this replica waits for the answer to one.
+    pub(super) fn send_mf_start(&mut self, link: Option<LinkId>) {
+        let state = self.manual_failover.as_ref().map(|failover| failover.state);
+        if let Some(link) = link.filter(|_| link == self.primary_link())
+            && matches!(state, Some(ManualFailoverState::WaitingForOffset { .. }))
+        {
             let message = self.build_message(Body::MfStart);
             self.send(link, &message);
+        }
+    }
+
+    fn primary_link(&self) -> Option<LinkId> {
+        self.node(self.myself().replica_of?).link
+    }
+
+    /// Repeats MFSTART. A link from before `started` is replaced first: after a partition, TCP can
+    /// delay its next retransmission for seconds, although new connections succeed.
+    fn repeat_mf_start(&mut self, started: Millis) {
+        let is_old = |link: &LinkId| self.link(*link).is_some_and(|it| it.created <= started);
+        match self.primary_link().filter(is_old).zip(self.myself().replica_of) {
+            Some((link, primary)) => {
+                self.close_link(link);
+                self.connect(primary);
+            }
+            None => self.send_mf_start(self.primary_link()),
         }
     }
 
@@ -177,6 +197,10 @@ impl Cluster {
         if let Some(link) = self.node(replica).link {
             self.send_heartbeat(link, HeartbeatKind::Ping);
         }
+        // Only the link on which the request has arrived is known to work.
+        if let Some(link) = self.node(replica).inbound {
+            self.send_heartbeat(link, HeartbeatKind::Pong);
+        }
     }
 
     /// Records the offset that our primary reports in every message while its writes are paused.
@@ -218,7 +242,8 @@ impl Cluster {
             && now - *requested_at >= MFSTART_RETRY_INTERVAL
         {
             *requested_at = now;
-            self.send_mf_start();
+            let started = failover.deadline.saturating_sub(self.settings.manual_failover_timeout);
+            self.repeat_mf_start(started);
         }
     }
 

@@ -404,6 +404,19 @@ fn manual_failover_survives_a_lost_mfstart() {
     });
 }
 
+#[test]
+fn manual_failover_does_not_wait_for_links_that_stall_after_a_partition() {
+    with_seeds(5, |sim| {
+        let mut sim = with_replicas(sim, 1);
+        sim.stall_links(0, 3, 10_000);
+        let now = sim.now;
+        let result = sim.nodes[3].cluster.start_manual_failover(now, FailoverMode::Coordinated);
+        result.expect("node is a replica");
+        sim.flush(3);
+        sim.run_until(1000, |sim| is_primary(sim, 3));
+    });
+}
+
 /// The primaries keep writes paused until they finish.
 #[test]
 fn concurrent_manual_failovers_finish_quickly() {

@@ -378,6 +378,15 @@ impl Simulation {
             || self.blocked_pairs.contains(&(a.min(b), a.max(b)))
     }
 
+    /// Delays all data on the existing connections between two nodes, as TCP does after losses.
+    pub(super) fn stall_links(&mut self, a: usize, b: usize, duration: Millis) {
+        for (from, to) in &self.ends {
+            if [(a, b), (b, a)].contains(&(from.0, to.0)) {
+                self.last_arrival.insert(*from, self.now + duration);
+            }
+        }
+    }
+
     /// Changes the IP address of a node. Its connections are not closed, so restart it too.
     pub(super) fn set_ip(&mut self, node: usize, ip: &str) {
         ip.clone_into(&mut self.nodes[node].ip);
