@@ -148,13 +148,12 @@ fn copy_whose_base_is_cut_between_two_commands_is_not_elected() {
 #[test]
 #[ignore = "slow"]
 fn copy_that_lacks_an_earlier_incremental_file_is_not_elected() {
-    for preamble in ["yes", "no"] {
-        check_missing_incremental_file(&format!("{DURABLE} --aof-use-rdb-preamble {preamble}"));
-    }
+    check_missing_incremental_file("yes", "rdb");
+    check_missing_incremental_file("no", "aof");
 }
 
-fn check_missing_incremental_file(options: &str) {
-    let mut cluster = Cluster::start(2, 6, options);
+fn check_missing_incremental_file(preamble: &str, suffix: &str) {
+    let mut cluster = Cluster::start(2, 6, &format!("{DURABLE} --aof-use-rdb-preamble {preamble}"));
     cluster.set_voters([1, 3, 5]);
     [2, 4].into_iter().for_each(|node| cluster.rewrite(node, "ok"));
     assert_eq!(cluster.call(0, "SET b first"), "+OK");
@@ -162,10 +161,13 @@ fn check_missing_incremental_file(options: &str) {
         let files = std::fs::read_dir(cluster.file(node, "appendonlydir")).expect("an AOF");
         let is_incr = |path: &PathBuf| path.to_string_lossy().ends_with(".incr.aof");
         let first = files.flatten().map(|it| it.path()).filter(is_incr).max().expect("a file");
-        let blocked = format!("appendonlydir/temp-rewriteaof-bg-{}.aof", cluster.nodes[node].pid());
-        std::fs::create_dir(cluster.file(node, &blocked)).expect("the directory is writable");
-        // A rewrite that fails leaves two incremental files.
+        // A rewrite that cannot install its base leaves two incremental files with writes.
+        let name = |seq: u32| format!("appendonlydir/appendonly.aof.{seq}.base.{suffix}");
+        let seq = (1..20).rfind(|seq| cluster.file(node, &name(*seq)).exists()).expect("a base");
+        let blocked = cluster.file(node, &name(seq + 1));
+        std::fs::create_dir(&blocked).expect("the directory is writable");
         cluster.rewrite(node, "err");
+        std::fs::remove_dir(blocked).expect("the directory is empty");
         first
     });
     assert_eq!(cluster.call(0, "SET {b}other second"), "+OK");
@@ -177,7 +179,10 @@ fn check_missing_incremental_file(options: &str) {
     let rest: String = text.split_inclusive('\n').filter(|line| !line.contains(&*name)).collect();
     std::fs::write(manifest, rest).expect("the file is writable");
     [2, 4].into_iter().for_each(|node| cluster.start_again(node));
-    [2, 4].into_iter().for_each(|node| cluster.wait_for_info(node, "shard_state", "out-of-sync"));
+    for node in [2, 4] {
+        cluster.wait_for_info(node, "shard_state", "out-of-sync");
+        assert!(cluster.nodes[node].log().contains("lacks its base or the end of an earlier part"));
+    }
     cluster.start_again(0);
     assert_eq!(cluster.call(cluster.wait_for_primary(&[0, 2, 4]), "GET b"), "\"first\"");
 }
