@@ -29,12 +29,7 @@ pub async fn connect(
 /// Returns `primaryuser` and `primaryauth`, or `None` if there is no password.
 pub fn primary_credentials(server: &Server) -> Option<Credentials> {
     let (user, password) = (server.config.primaryuser.string(), server.config.primaryauth.string());
-    let user = match user.is_empty() {
-        // This form also succeeds before a group has its first password.
-        true if server.is_group() => Some(b"default".to_vec()),
-        true => None,
-        false => Some(user.into_bytes()),
-    };
+    let user = (!user.is_empty()).then(|| user.into_bytes());
     (!password.is_empty()).then(|| Credentials { user, password: password.into_bytes() })
 }
 

@@ -9,7 +9,7 @@ use bytes::{Buf, Bytes};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tsubame_config::{UnsupportedCommand, VALKEY_VERSION};
-use tsubame_transport::peer::{PeerConnection, PeerError, Reply, Transfer};
+use tsubame_transport::peer::{Credentials, PeerConnection, PeerError, Reply, Transfer};
 
 use super::apply::Applier;
 use super::backoff;
@@ -22,6 +22,7 @@ use crate::replication::abort_failover;
 use crate::replication::failover::complete_failover;
 use crate::replication::role::{record_repl_id_in_aof, should_replace_restarted_primary};
 use crate::server::Server;
+use crate::server::member_auth::{self, CHALLENGE_REQUEST, MEMBER_USER};
 use crate::server::replication::{Halt, LinkState, ReplId, TSUBAME_CAPA};
 
 /// The delay before reconnecting after a failure.
@@ -280,12 +281,7 @@ impl PrimaryLink {
             return Err(LinkError::Rejected { command: "PING", answer: reply });
         }
         tracing::info!("Primary replied to PING, replication can continue...");
-        if let Some(credentials) = primary_credentials(&self.server) {
-            connection.authenticate(&credentials).await.map_err(|error| match error {
-                PeerError::Rejected(text) => LinkError::Auth(text),
-                error => error.into(),
-            })?;
-        }
+        self.authenticate(connection).await?;
         let port = match config.replica_announce_port.get() {
             0 if config.tls_replication.get() && config.tls_port.get() != 0 => {
                 config.tls_port.get()
@@ -307,6 +303,23 @@ impl PrimaryLink {
             self.send_replconf(connection, &["set-cluster-node-id", &id]).await?;
         }
         self.wait_for_term(connection).await.map(|()| is_tsubame)
+    }
+
+    async fn authenticate(&self, connection: &mut PeerConnection) -> Result<(), LinkError> {
+        let mut credentials = primary_credentials(&self.server);
+        if self.server.is_group() {
+            let reply = connection.request(&["AUTH", MEMBER_USER, CHALLENGE_REQUEST]).await?;
+            // A primary of an earlier version sends no challenge.
+            if let Reply::Status(challenge) = reply {
+                let password = member_auth::prove(&self.server.config, &challenge).into_bytes();
+                credentials = Some(Credentials { user: Some(MEMBER_USER.into()), password });
+            }
+        }
+        let Some(credentials) = credentials else { return Ok(()) };
+        connection.authenticate(&credentials).await.map_err(|error| match error {
+            PeerError::Rejected(text) => LinkError::Auth(text),
+            error => error.into(),
+        })
     }
 
     /// With strong consistency, waits until the other node acts as the primary of the latest term.

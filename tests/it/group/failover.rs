@@ -1,12 +1,11 @@
 //! What ordinary clients see of a group, before and after a failover.
 
-use std::path::PathBuf;
-
 use rustix::process::Signal;
+use tsubame_cluster::bus::AuthPolicy;
 
-use super::{Group, send};
+use super::{Group, SECRET, send};
 use crate::admin::http::http_request;
-use crate::support::{free_port, wait_until};
+use crate::support::{Client, free_port, wait_until};
 use crate::tools::cluster::{address, succeed};
 
 #[test]
@@ -108,8 +107,7 @@ fn asynchronous_group_waits_for_no_replica_and_restarts_by_itself() {
 #[test]
 #[ignore = "slow"]
 fn sigterm_hands_over_to_a_replica_that_may_be_promoted() {
-    // The group has no password yet, as before its first one is added.
-    let mut group = Group::start("--primaryauth future");
+    let mut group = Group::start("");
     assert_eq!(group.call(1, "CONFIG SET replica-priority 0"), "+OK");
     group.wait_until("the primary knows the priority", || {
         group.ask(0, "SENTINEL REPLICAS mymaster").contains(r#""slave-priority", "0""#)
@@ -125,19 +123,135 @@ fn sigterm_hands_over_to_a_replica_that_may_be_promoted() {
 #[test]
 #[ignore = "slow"]
 fn writes_that_another_program_has_appended_do_not_win_an_election() {
+    for (options, signal) in [
+        ("--appendfsync always", Signal::KILL),
+        ("--appendfsync always", Signal::TERM),
+        ("--appendfsync everysec", Signal::TERM),
+    ] {
+        let mut group = Group::start(&format!("--appendonly yes {options}"));
+        assert_eq!(group.call(0, "SET key value"), "+OK");
+        for node in [2, 1, 0] {
+            group.nodes[node].signal(signal);
+            wait_until("the member has exited", || group.nodes[node].has_exited());
+        }
+        // Redis and Valkey append to the last file of the manifest.
+        let dir = group.nodes[1].dir().join("appendonlydir");
+        let manifest = std::fs::read_to_string(dir.join("appendonly.aof.manifest")).expect("text");
+        let name = manifest.lines().last().and_then(|line| line.split(' ').nth(1));
+        let path = dir.join(name.expect("a file name"));
+        let mut bytes = std::fs::read(&path).expect("the file exists");
+        bytes.extend(b"*1\r\n$8\r\nFLUSHALL\r\n".repeat(10));
+        std::fs::write(path, bytes).expect("the file is writable");
+        (0..3).for_each(|node| group.start_again(node));
+        group.wait_until_in_sync();
+        (0..3).for_each(|node| assert_eq!(group.call(node, "GET key"), "\"value\"", "{options}"));
+    }
+}
+
+/// Crashes all members in their first term, and lets node 1 log more writes as a standalone server.
+fn crash_and_change_one_copy(options: &str) -> Group {
+    let mut group = Group::start(&format!("--appendonly yes {options}"));
+    assert_eq!(group.call(0, "SET key value"), "+OK");
+    wait_until("all files have the key", || (0..3).all(|node| has_in_aof(&group, node, "value")));
+    group.nodes.iter_mut().for_each(|node| node.kill());
+    group.nodes[1].start_again(&["--appendonly", "yes", "--cluster-config-file", "other.conf"]);
+    assert_eq!(group.call(1, &format!("SET key {}", "x".repeat(10_000))), "+OK");
+    group.nodes[1].kill();
+    (0..3).for_each(|node| group.start_again(node));
+    group
+}
+
+fn has_in_aof(group: &Group, node: usize, text: &str) -> bool {
+    let files = std::fs::read_dir(group.nodes[node].dir().join("appendonlydir")).expect("an AOF");
+    let mut contents = files.flatten().filter_map(|it| std::fs::read(it.path()).ok());
+    contents.any(|bytes| String::from_utf8_lossy(&bytes).contains(text))
+}
+
+#[test]
+#[ignore = "slow"]
+fn recovery_discards_a_copy_that_was_changed_outside_the_group() {
+    let group = crash_and_change_one_copy("");
+    let report = succeed(&format!("recover {} --yes", address(&group.nodes[1])));
+    let loss = format!("1 key(s) on {}, whose history is unknown", address(&group.nodes[1]));
+    assert!(report["losses"].to_string().contains(&loss), "{report:#}");
+    assert_eq!(group.call(group.wait_for_primary(&[0, 1, 2]), "GET key"), "\"value\"");
+}
+
+#[test]
+#[ignore = "slow"]
+fn asynchronous_group_discards_a_copy_that_was_changed_outside_it() {
+    let group = crash_and_change_one_copy("--group-consistency async");
+    assert_eq!(group.call(group.wait_for_primary(&[0, 1, 2]), "GET key"), "\"value\"");
+}
+
+#[test]
+#[ignore = "slow"]
+fn member_with_priority_0_passes_on_its_longer_log_and_hands_over() {
     let mut group = Group::start("--appendonly yes --appendfsync always");
     assert_eq!(group.call(0, "SET key value"), "+OK");
-    for node in [2, 1, 0] {
-        group.nodes[node].signal(Signal::TERM);
-        wait_until("the member has exited", || group.nodes[node].has_exited());
+    let mut writer = group.nodes[0].client();
+    group.nodes[1].signal(Signal::STOP);
+    writer.send(&["SET", "other", "uncommitted"]).expect("sent");
+    wait_until("node 2 has the write", || has_in_aof(&group, 2, "uncommitted"));
+    group.nodes.iter_mut().for_each(|node| node.kill());
+    group.options[2] += " --replica-priority 0";
+    (1..3).for_each(|node| group.start_again(node));
+    let values = group.call(group.wait_for_primary(&[1]), "MGET key other");
+    assert_eq!(values, r#"["value", "uncommitted"]"#);
+}
+
+#[test]
+fn members_replicate_whatever_the_users_are() {
+    let group = Group::start("");
+    let mut client = group.nodes[0].client();
+    for (line, expected) in [
+        ("ACL SETUSER admin on >secret ~* +@all", "+OK"),
+        ("AUTH admin secret", "+OK"),
+        ("ACL SETUSER default off -@all", "+OK"),
+        ("CLIENT KILL TYPE replica", ":2"),
+    ] {
+        assert_eq!(send(&mut client, line), expected, "{line}");
     }
-    let files = std::fs::read_dir(group.nodes[1].dir().join("appendonlydir")).expect("an AOF");
-    let is_incr = |path: &PathBuf| path.to_string_lossy().ends_with(".incr.aof");
-    let path = files.flatten().map(|it| it.path()).filter(is_incr).max().expect("a file");
-    let mut bytes = std::fs::read(&path).expect("the file exists");
-    bytes.extend(b"*1\r\n$8\r\nFLUSHALL\r\n".repeat(100));
-    std::fs::write(path, bytes).expect("the file is writable");
-    (0..3).for_each(|node| group.start_again(node));
-    group.wait_until_in_sync();
-    (0..3).for_each(|node| assert_eq!(group.call(node, "GET key"), "\"value\""));
+    wait_until("a write commits", || send(&mut client, "SET key value") == "+OK");
+}
+
+#[test]
+fn proof_of_the_bus_secret_is_valid_once_and_only_for_replication() {
+    let group = Group::start("--requirepass data");
+    let log_in = |client: &mut Client, password: &str| {
+        client.call(&["AUTH", "group member", password]).to_string()
+    };
+    let prove = |client: &mut Client, secret: &str| {
+        let policy = AuthPolicy::new([secret.as_bytes(), b""], true);
+        hex::encode(policy.prove(&log_in(client, "?").as_bytes()[1..]))
+    };
+    let (member, stranger) = (&mut group.nodes[0].client(), &mut group.nodes[0].client());
+    let (proof, wrong) = (prove(member, SECRET), prove(stranger, "another secret"));
+    assert!(log_in(stranger, &wrong).starts_with("-WRONGPASS "));
+    log_in(stranger, "?");
+    assert!(log_in(stranger, &proof).starts_with("-WRONGPASS "));
+    assert!(send(stranger, "REPLCONF capa eof").starts_with("-NOAUTH "));
+    assert_eq!([log_in(member, &proof), send(member, "REPLCONF capa eof")], ["+OK", "+OK"]);
+    assert!(send(member, "GET key").starts_with("-NOPERM "));
+    assert!(log_in(member, &proof).starts_with("-WRONGPASS "));
+}
+
+#[test]
+#[ignore = "slow"]
+fn clients_without_a_password_cannot_fill_the_reserve_for_replicas() {
+    let group = Group::start("--requirepass data");
+    let mut admin = group.nodes[0].client();
+    assert_eq!(send(&mut admin, "AUTH data"), "+OK");
+    let id = send(&mut admin, "CLUSTER MYID").replace('"', "");
+    assert_eq!(send(&mut admin, "CONFIG SET maxclients 1"), "+OK");
+    let greet = |_| {
+        let mut client = Client::connect(group.nodes[0].port).expect("the server accepts");
+        let reply = send(&mut client, &format!("REPLCONF set-cluster-node-id {id}"));
+        assert!(reply.starts_with("-NOAUTH "), "{reply}");
+        client
+    };
+    // Each of these is admitted as far as a replica is before it authenticates.
+    let _strangers: Vec<Client> = (0..600).map(greet).collect();
+    assert_eq!(send(&mut admin, "CLIENT KILL TYPE replica"), ":2");
+    wait_until("a write commits", || send(&mut admin, "SET key value") == "+OK");
 }

@@ -50,6 +50,8 @@ fn unrelated_data_is_never_replaced() {
         group.nodes[0].log().contains("Several members have data")
     });
     assert!(group.call(1, "SET key other").starts_with("-MASTERDOWN "));
+    let status = finish(spawn(&format!("status {}", address(&group.nodes[0]))));
+    assert_eq!(status["problems"].to_string(), r#"["the group has not formed yet"]"#);
     group.nodes[1].kill();
     std::fs::remove_file(group.nodes[1].dir().join("dump.rdb")).expect("the file exists");
     group.start_again(1);
@@ -80,12 +82,51 @@ fn members_are_added_removed_and_replaced_with_the_tools() {
     }
     group.start_again(2);
     group.wait_until("the new node is in sync", || group.info(2, "shard_state") == "in-sync");
-    wait_until("the old ID is removed", || {
-        finish(spawn(&format!("remove-node {second} {lost}")))["error"].is_null()
+    group.wait_until("the old ID is removed", || {
+        (1..4).all(|node| !group.call(node, "CLUSTER MEMBERS").contains(&lost))
     });
     wait_until("the group is healthy", || {
         finish(spawn(&format!("status {second}")))["error"].is_null()
     });
+}
+
+#[test]
+#[ignore = "slow"]
+fn old_id_of_a_member_with_a_hostname_is_removed() {
+    let mut group = Group::start("--cluster-announce-hostname localhost");
+    let lost = group.id(2);
+    group.nodes[2].kill();
+    for file in std::fs::read_dir(group.nodes[2].dir()).expect("a directory") {
+        std::fs::remove_file(file.expect("a file").path()).expect("the directory is writable");
+    }
+    group.start_again(2);
+    group.wait_until("the old ID is removed", || {
+        (0..3).all(|node| !group.call(node, "CLUSTER MEMBERS").contains(&lost))
+    });
+    group.wait_until_in_sync();
+}
+
+#[test]
+#[ignore = "slow"]
+fn removed_member_stays_out_after_the_blacklist_and_a_restart() {
+    let mut group = Group::start("--appendonly yes --appendfsync always");
+    let (new, removed) = (group.add_node(), group.id(2));
+    let first = address(&group.nodes[0]);
+    succeed(&format!("add-node {first} {}", address(&group.nodes[new])));
+    group.nodes[2].kill();
+    wait_until("the member is removed", || {
+        finish(spawn(&format!("remove-node {first} {removed}")))["error"].is_null()
+    });
+    // A restart empties the blacklist.
+    [0, 1, 3].into_iter().for_each(|node| group.nodes[node].kill());
+    (0..4).for_each(|node| group.start_again(node));
+    group.wait_for_primary(&[0, 1, 3]);
+    wait_until("the removed member has introduced itself twice to each node", || {
+        let is_known = |node| group.call(node, "CLUSTER MEMBERS").contains(&removed);
+        assert!(![0, 1, 3].into_iter().any(is_known));
+        group.nodes[2].log().matches("Sending MEET packet").count() >= 6
+    });
+    assert!(group.call(2, "GET key").starts_with("-MASTERDOWN "));
 }
 
 #[test]
@@ -120,6 +161,12 @@ fn last_member_is_recovered() {
     assert_eq!(group.call(0, "SET key value"), "+OK");
     (0..2).for_each(|node| group.nodes[node].kill());
     let survivor = address(&group.nodes[2]);
+    let status = finish(spawn(&format!("status {survivor}")));
+    let text = format!("{} {}", status["problems"], status["remedies"]);
+    assert!(
+        text.contains("recover") && !text.contains("shard") && !text.contains("slot"),
+        "{text}"
+    );
     succeed(&format!("recover {survivor} --yes"));
     let new = [(); 2].map(|()| group.add_node()).map(|node| address(&group.nodes[node]));
     succeed(&format!("add-node {survivor} {}", new.join(" ")));

@@ -2,17 +2,22 @@
 //! primary as they would with Sentinel. See `docs/internals/replication-groups.md`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use tsubame_base::sys::monotonic_ms;
 use tsubame_cluster::state::FailoverMode;
 use tsubame_cluster::{NodeId, SLOTS};
 
+use super::leader::VOTERS_MIN;
 use super::state::State;
 use super::{Admission, Consensus};
 use crate::ConsensusError::{self, Refused};
 use crate::message::{GroupStatus, Origin, Request, Status};
 use crate::metadata::{Mode, Shard};
+
+/// The interval between the attempts of an interim primary to hand over.
+const HANDOVER_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The group as one node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -164,6 +169,28 @@ impl Consensus {
         ))
     }
 
+    /// On the primary, forgets a member whose address another node has taken, as after the loss of
+    /// its disk. Waits until the group has all of its copies without it.
+    pub(super) fn forget_replaced_member(&self) {
+        let Some(group) = &self.options.group else { return };
+        let state = self.state.lock();
+        let is_complete = |record: &&Shard| record.members.len() >= group.size.max(VOTERS_MIN);
+        let record = state.active_term().and(state.record()).filter(is_complete);
+        let Some(holders) = record.map(|it| Vec::from_iter(it.holders().map(|it| it.node))) else {
+            return;
+        };
+        drop(state);
+        let replaced = self.cluster.read(|cluster| {
+            let mut nodes = cluster.nodes().map(|(_, node)| node);
+            nodes.find(|it| cluster.is_replaced(it) && !holders.contains(&it.id)).map(|it| it.id)
+        });
+        if let Some(id) = replaced
+            && self.cluster.with(|cluster, now| cluster.forget(now, id.as_bytes())).is_ok()
+        {
+            tracing::info!("Removed the member {id}, because another node has its address");
+        }
+    }
+
     /// Asks the in-sync replica with the longest log to take over.
     pub(super) async fn fail_over(self: &Arc<Self>) -> Result<(), ConsensusError> {
         self.await_leader().await?;
@@ -179,6 +206,18 @@ impl Consensus {
         let is_forced = !primary.iter().any(|it| it.active_term == Some(record.term));
         let node = best.ok_or(ConsensusError::NoReplica)?.node;
         self.call(node, Request::Failover { is_forced }, self.request_timeout()).await
+    }
+
+    /// Makes an interim primary hand over as soon as a replica can take its place.
+    pub(super) async fn run_interim_handover(self: Arc<Self>) {
+        loop {
+            let is_due = |state: &State| state.is_interim && state.active_term().is_some();
+            self.wait_for(|state| is_due(state).then_some(())).await;
+            if self.fail_over().await.is_ok() {
+                tracing::info!("Handing over to a replica, because this node allows no failover");
+            }
+            tokio::time::sleep(HANDOVER_INTERVAL).await;
+        }
     }
 
     pub(super) fn start_failover(&self, is_forced: bool) -> Result<(), ConsensusError> {

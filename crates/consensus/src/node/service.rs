@@ -102,6 +102,7 @@ impl Consensus {
             runtime.spawn(service.clone().run_group());
             runtime.spawn(service.clone().run_leader());
             runtime.spawn(service.clone().run_voter_lease());
+            runtime.spawn(service.clone().run_interim_handover());
             runtime.block_on(service.run_shard());
         })?;
         Ok(this)
@@ -188,7 +189,8 @@ impl Consensus {
 
     pub(super) fn status(&self, state: &State) -> Status {
         let status = state.status(self.host.log_end(), self.raft.lock().incarnation());
-        Status { group: self.group_status(state), ..status }
+        let replication_id = self.host.replication_id();
+        Status { group: self.group_status(state), replication_id, ..status }
     }
 
     /// Sends heartbeats, and proposes the changes that this node's shard needs.
@@ -271,7 +273,9 @@ impl Consensus {
             if unconfirmed.take_if(|it| it.poll(&cx, |id| view.nodes.contains_key(id))).is_some() {
                 self.notify();
             }
-            election.poll(&cx)
+            let update = election.poll(&cx)?;
+            state.is_interim = !own.allows_failover && !cx.is_manual;
+            Some(update)
         };
         Some(record.change(shard, update?))
     }
