@@ -187,6 +187,11 @@ impl Interpreter {
             // EVAL passes its keys and arguments as globals, not as parameters.
             self.keys.set(frame, call.keys);
             self.args.set(frame, call.args);
+            if self.has_insecure_api {
+                // `setfenv` lets a script keep the tables.
+                self.keys.forget(frame);
+                self.args.forget(frame);
+            }
             0
         };
         self.state.call(function, host, push_arguments, |frame, result| {

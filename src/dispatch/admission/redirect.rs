@@ -65,6 +65,7 @@ fn check_slot(call: &Call<'_>, is_latched: bool) -> Result<Option<u16>, CommandE
     access.readonly &= !executor.store().importing.contains(slot);
     let route = map.route(slot, access);
     if map.is_open(slot)
+        && !call.is_queued()
         && (map.is_primary() || access.readonly)
         && call.commands().any(|(db, command, args)| uses_two_databases(command, &args, db))
     {

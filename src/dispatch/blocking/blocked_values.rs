@@ -100,7 +100,7 @@ pub(in crate::dispatch) fn continue_serving(executor: &mut Executor) {
         serve(executor);
         executor.unlock_owned_keys(false);
     } else {
-        executor.spawn_long_task(serve);
+        executor.spawn_long_task(Vec::new(), serve);
     }
     executor.effects.ready.append(&mut deferred);
     executor.effects.locks = writer_locks;

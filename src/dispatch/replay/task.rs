@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 use tsubame_base::protocol::Args;
 use tsubame_base::shard::{LockTarget, OwnerKind};
-use tsubame_storage::keyspace::KeyId;
+use tsubame_storage::keyspace::{Event, KeyId};
 
 use super::{ReplayBatch, ReplayCommand, ReplayError, ReplayProgress, ReplaySource, finish};
 use crate::dispatch::call::{Call, Origin};
@@ -39,7 +39,7 @@ impl Executor {
             }
             // The import may wait for the end of the log as soon as it has the result.
             let finish = |executor: &mut Executor, _: &_| executor.log_changes();
-            Ok(executor.spawn_replay_task(client, batch, range, source, finish))
+            Ok(executor.spawn_replay_task(client, batch, range, source, Vec::new(), finish))
         })?
     }
 
@@ -69,7 +69,13 @@ impl Executor {
         }
         self.effects.locks.covers_keyspace = false;
         self.keyspace(0).lock_keys(&keys, OwnerKind::Writer, true);
-        let result = self.spawn_replay_task(client, batch, range, ReplaySource::Primary, finish);
+        // A subscriber must not hear of a transaction whose later keys are not locked yet.
+        let events = match unit_start < range.start {
+            true => std::mem::take(&mut self.effects.events),
+            false => Vec::new(),
+        };
+        let source = ReplaySource::Primary;
+        let result = self.spawn_replay_task(client, batch, range, source, events, finish);
         self.effects.locks.covers_keyspace = true;
         Some(result)
     }
@@ -81,12 +87,13 @@ impl Executor {
         batch: &Arc<ReplayBatch>,
         range: Range<usize>,
         source: ReplaySource,
+        events: Vec<Event>,
         finish: impl FnOnce(&mut Executor, &ReplayProgress) + Send + 'static,
     ) -> oneshot::Receiver<ReplayProgress> {
         let mut proxy = Client::proxy(client.info.clone(), client.user.clone(), 0, client.resp);
         proxy.flags = client.flags;
         let ((sender, receiver), batch) = (oneshot::channel(), Arc::clone(batch));
-        self.spawn_long_task(move |executor| {
+        self.spawn_long_task(events, move |executor| {
             let run = |executor: &mut Executor| apply(executor, &mut proxy, &batch, range, source);
             let result = match source {
                 ReplaySource::File => executor.without_logging(run),

@@ -164,7 +164,7 @@ fn run_locked(
     lookups().for_each(|(db, key)| db.prefetch_entry(key.slot, key.hash));
     // The client acts as a proxy, and is restored afterwards: `SELECT` in a script must not last.
     let Client { flags: client_flags, db, resp, commands, .. } = **client;
-    let cold_reads = client.cold_reads.take();
+    let (cold_reads, dump) = (client.cold_reads.take(), client.dump.take());
     client.flags = client_flags & INHERITED_FLAGS | ClientFlags::PROXY;
     let script = Script {
         callee,
@@ -195,8 +195,8 @@ fn run_locked(
     if *is_in_function_stats {
         *server.scripting.slow_functions[executor.executor_id()].lock() = None;
     }
-    (client.flags, client.db, client.resp, client.cold_reads) =
-        (client_flags, db, resp, cold_reads);
+    (client.flags, client.db, client.resp) = (client_flags, db, resp);
+    (client.cold_reads, client.dump) = (cold_reads, dump);
     executor.buffers.script_keys = take(&mut script.command_keys);
     executor.effects.log.is_muted = false;
     if executor.effects.log.has_unlogged_message {

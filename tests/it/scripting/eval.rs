@@ -466,6 +466,26 @@ fn insecure_api_is_available_only_when_enabled() {
 }
 
 #[test]
+fn a_script_cannot_observe_or_reorder_the_arguments_of_another() {
+    let args = ["1", "2", "3", "4", "5", "6"];
+    let server = start("1", &[]);
+    let client = &mut server.client();
+    let rehash = "for i = 1, #ARGV do ARGV[ARGV[i]] = true ARGV[i] = nil end
+        for k in pairs(ARGV) do ARGV[k] = nil end";
+    let join = "local all = '' for _, v in pairs(ARGV) do all = all .. v end return all";
+    eval(client, rehash, &[], &["a", "b", "c", "d", "e", "f"]);
+    assert_eq!(eval(client, join, &[], &args), r#""123456""#);
+
+    let server = start("1", &["--lua-enable-insecure-api", "yes"]);
+    let client = &mut server.client();
+    let keep = "if not ARGV[1] then return kept end
+        setfenv(1, setmetatable({kept = ARGV}, {__index = getfenv(1)}))";
+    eval(client, keep, &[], &["own"]);
+    eval(client, "return 1", &[], &["secret"]);
+    assert_eq!(eval(client, keep, &[], &[]), r#"["own"]"#);
+}
+
+#[test]
 fn newproxy_has_metamethods_but_no_finalizer() {
     let server = start("1", &["--lua-enable-insecure-api", "yes"]);
     let client = &mut server.client();

@@ -150,7 +150,7 @@ fn a_replica_that_reads_cold_values_does_not_delay_other_clients() {
 }
 
 /// The replica stalls in the read for `INCR n`. The commands before it have changed an undeclared
-/// key and unblocked a client, and the command after it needs an undeclared key.
+/// key, unblocked a client and published a message. The command after it needs an undeclared key.
 #[test]
 fn a_stalled_transaction_with_undeclared_keys_is_atomic_on_a_replica() {
     let [primary, replica] = &[(); 2].map(|()| start_demoting_all(&[]));
@@ -160,20 +160,25 @@ fn a_stalled_transaction_with_undeclared_keys_is_atomic_on_a_replica() {
     run_all(client, &["SET n 1", "TS.CREATE late", "TS.CREATE late:sum"]);
     run_all(client, &["TS.CREATERULE late late:sum AGGREGATION sum 10", "TS.ADD late 1 5"]);
     wait_for(replica, primary);
-    let [blocked, reader] = &mut [(); 2].map(|()| replica.client());
+    let [blocked, reader, subscriber] = &mut [(); 3].map(|()| replica.client());
+    call(subscriber, "SUBSCRIBE channel");
     send_all(blocked, &["XREAD BLOCK 0 STREAMS stream 0"]);
     wait_until("the client blocks", || info(replica, "blocked_clients") == 1);
     let reads = info(replica, "tiered_reads");
     set_faults(replica, "read-stall 100");
-    run_all(client, &["MULTI", "TS.CREATE early", "TS.CREATE early:sum"]);
+    run_all(
+        client,
+        &["MULTI", "PUBLISH channel message", "TS.CREATE early", "TS.CREATE early:sum"],
+    );
     run_all(client, &["TS.CREATERULE early early:sum AGGREGATION sum 10", "TS.ADD early 1 5"]);
     run_all(client, &["XADD stream 1 a 1", "INCR n", "XADD stream 2 a 2", "TS.ADD late 11 1"]);
     run_all(client, &["EXEC"]);
     wait_until("the replica requests a read", || info(replica, "tiered_reads") > reads);
     send_all(reader, &["EXISTS early:sum"]);
     assert_eq!(call(&mut replica.client(), "EXISTS other"), ":0");
-    assert!(!reader.has_reply() && !blocked.has_reply());
+    assert!(!reader.has_reply() && !blocked.has_reply() && !subscriber.has_reply());
     set_faults(replica, "");
+    assert!(read(subscriber).contains("channel"));
     assert_eq!(read(reader), ":1");
     assert!(read(blocked).contains("2-0"));
     assert_eq!(call(reader, "TS.GET late:sum"), "[:0, +5]");

@@ -527,7 +527,7 @@ impl<'l> Frame<'l> {
     }
 
     /// Stores `items` in the table at a slot of the registry, at the indexes from 1 on. Returns
-    /// `true` if the table then has no other entry and no metatable.
+    /// `true` if the table then has no other entry and no metatable, and is traversed in order.
     pub(crate) fn overwrite_list(&self, slot: i32, items: &[&[u8]]) -> bool {
         self.push_registry(slot);
         // SAFETY: `push_registry` has reserved room for three values. The first is checked to be a
@@ -539,13 +539,17 @@ impl<'l> Frame<'l> {
                 ffi::lua_pushlstring_(raw, item.as_ptr().cast(), item.len());
                 ffi::lua_rawseti_(raw, table, n);
             }
-            let mut count = 0;
+            // A string key that converts to the right number would be one entry too many.
+            let is_next = |n: usize| {
+                ffi::lua_next(raw, table) != 0 && {
+                    ffi::lua_settop(raw, table + 1);
+                    ffi::lua_tonumber(raw, table + 1) == n as f64
+                }
+            };
             ffi::lua_pushnil(raw);
-            while count <= items.len() && ffi::lua_next(raw, table) != 0 {
-                ffi::lua_settop(raw, table + 1);
-                count += 1;
-            }
-            let is_plain = count == items.len() && ffi::lua_getmetatable(raw, table) == 0;
+            let is_plain = (1..=items.len()).all(is_next)
+                && ffi::lua_next(raw, table) == 0
+                && ffi::lua_getmetatable(raw, table) == 0;
             ffi::lua_settop(raw, table - 1);
             is_plain
         }
@@ -556,8 +560,8 @@ impl<'l> Frame<'l> {
     pub(crate) fn scalar_arg(&self, n: usize) -> Option<Scalar<'l>> {
         match self.kind(n as c_int) {
             LuaType::String => self.arg_bytes(n).map(Scalar::String),
-            // SAFETY: `kind` has checked the position.
             LuaType::Number => {
+                // SAFETY: `kind` has checked the position.
                 Some(Scalar::Number(unsafe { ffi::lua_tonumber(self.raw, n as c_int) }))
             }
             _ => None,
