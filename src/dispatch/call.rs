@@ -10,8 +10,9 @@ use super::locking::command_locks;
 use super::reporting::command_log::{CommandCost, record_command};
 use super::reporting::{hot_keys, reply_check};
 use super::shared_edit::SharedCall;
+use super::tiering::cold_values;
 use super::transaction::{exec, script};
-use super::{blocking, cold_values, tracking};
+use super::{blocking, tracking};
 use crate::server::command::{
     BlockRequest, Command, CommandError, CommandResult, Cx, Flags, Outcome, PendingReply, Run,
     RunFn, Stop, WaitReason,

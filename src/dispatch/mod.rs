@@ -15,7 +15,6 @@
 mod admission;
 mod blocking;
 mod call;
-mod cold_values;
 mod commit;
 mod executor;
 mod fast;
@@ -28,6 +27,7 @@ mod replay;
 mod reporting;
 mod shared_edit;
 mod task;
+mod tiering;
 mod tracking;
 mod transaction;
 
@@ -39,7 +39,6 @@ pub use call::record_unserved_call;
 pub use fast::{FastCommand, check_fast_path, run_fast};
 pub use locking::key_locks::{MigrateResult, finish_migrate};
 pub use maintenance::cron::{drop_slots, repeat_slot_drops, ticks_per_second};
-pub use maintenance::demotion::demotion_target_bytes;
 pub use maintenance::watch::unregister_watches;
 pub use process::process;
 pub use replay::{
@@ -48,6 +47,7 @@ pub use replay::{
 };
 pub use reporting::monitor::feed_always as feed_monitors;
 pub use task::{TASK_SLICE_US, Task, TaskProgress, on_worker, under_barrier};
+pub use tiering::demotion::demotion_target_bytes;
 pub use transaction::fiber::{
     BUSY_SLICE_US_MAX, Context, Fiber, ResumePolicy, STACK_BYTES, SliceOutcome, StackPool,
     Suspension, TimeSlice,

@@ -7,11 +7,11 @@ use tsubame_base::protocol::{Args, OwnedArgs, Reply, parse_i64};
 use tsubame_base::shard::KeyspaceAccess;
 
 use super::admission::redirect;
-use super::blocking::blocked_values;
 use super::call::{Call, Cost, Origin, write_error};
 use super::executor::Executor;
 use super::locking::routing;
 use super::reporting::{monitor, slot_stats};
+use super::tiering::blocked_values;
 use super::transaction::offload;
 use super::{admission, key_listing, push_delivery};
 use crate::server::command::{Command, CommandError, Flags, Run, Stop, WaitReason};

@@ -15,8 +15,6 @@
 //! The lock set of a writer includes all keys of the clients that are blocked on its keys
 //! ([`add_blocked_client_keys`]), so it can always serve them when it commits.
 
-pub(super) mod blocked_values;
-
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,11 +24,11 @@ use tsubame_base::protocol::{OwnedArgs, RespVersion};
 use tsubame_base::shard::BlockHandle;
 use tsubame_storage::keyspace::{Key, KeyHint, KeyId, ReadyKey, Waiter};
 
-use self::blocked_values::has_keyspace_waiter;
 use super::admission::access;
 use super::call::{Call, Origin, write_error};
-use super::cold_values;
 use super::executor::Executor;
+use super::tiering::blocked_values::{self, has_keyspace_waiter};
+use super::tiering::cold_values;
 use super::transaction::offload;
 use crate::pubsub::Tracker;
 use crate::server::command::{BlockRequest, Command, CommandError, Stop};

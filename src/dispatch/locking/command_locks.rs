@@ -7,11 +7,12 @@ use tsubame_storage::keyspace::Keyspace;
 
 use super::{key_locks, routing};
 use crate::dispatch::admission::redirect;
-use crate::dispatch::blocking::blocked_values;
 use crate::dispatch::call::{Call, Cost, Origin, apply_client_settings, propagate};
+use crate::dispatch::push_delivery;
+use crate::dispatch::tiering::blocked_values;
+use crate::dispatch::tiering::cold_values;
 use crate::dispatch::transaction::ClusterAccess;
 use crate::dispatch::transaction::offload;
-use crate::dispatch::{cold_values, push_delivery};
 use crate::server::command::{
     CommandError, CommandResult, Flags, LockProvider, LockScope, ManualCx, Run, RunFn, Stop,
     WaitReason, reply_bytes_max,

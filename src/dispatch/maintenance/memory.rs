@@ -20,9 +20,9 @@ use tsubame_storage::keyspace::{
 use tsubame_types::node_tiering::TieredNodes;
 use tsubame_types::snapshot::IncrementalSnapshot;
 
-use super::demotion::DemotionOutlook;
 use crate::dispatch::call::{Call, effective_flags};
 use crate::dispatch::executor::Executor;
+use crate::dispatch::tiering::demotion::DemotionOutlook;
 use crate::server::RejectReason;
 use crate::server::command::{Flags, Run, Stop, WaitReason};
 use crate::server::tiering::{DeviceStatus, Tiering};

@@ -1,7 +1,6 @@
-//! The work of a worker between commands: expiry, eviction, demotion and defragmentation.
+//! The work of a worker between commands: expiry, eviction and defragmentation.
 
 pub(super) mod cron;
 pub(super) mod defrag;
-pub(super) mod demotion;
 pub(super) mod memory;
 pub(super) mod watch;

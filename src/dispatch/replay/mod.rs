@@ -18,10 +18,11 @@ use tsubame_base::shard::{KeyspaceAccess, spin_wait};
 use tsubame_storage::keyspace::{Key, KeyHint, ReadyKey};
 use tsubame_types::snapshot::IncrementalSnapshot;
 
+use super::admission;
 use super::call::{Call, Cost, Origin, record_call};
 use super::executor::Executor;
 use super::locking::routing;
-use super::{admission, cold_values};
+use super::tiering::cold_values;
 use crate::server::command::{Command, CommandError, CommandResult, Flags, Group, Run, Stop};
 use crate::server::{Client, Server};
 use crate::session::{ClientFlags, ClientInfo, Message};

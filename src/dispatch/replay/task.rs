@@ -10,11 +10,12 @@ use tsubame_base::shard::{LockTarget, OwnerKind};
 use tsubame_storage::keyspace::{Event, KeyId};
 
 use super::{ReplayBatch, ReplayCommand, ReplayError, ReplayProgress, ReplaySource, finish};
+use crate::dispatch::blocking;
 use crate::dispatch::call::{Call, Origin};
 use crate::dispatch::executor::Executor;
+use crate::dispatch::tiering::cold_values;
 use crate::dispatch::transaction::fiber::ResumePolicy;
 use crate::dispatch::transaction::offload;
-use crate::dispatch::{blocking, cold_values};
 use crate::server::Client;
 use crate::server::command::{CommandError, Stop};
 

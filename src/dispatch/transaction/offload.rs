@@ -17,9 +17,10 @@ use tsubame_storage::stats::WorkerStats;
 
 use super::Writes;
 use super::fiber::ResumePolicy;
+use crate::dispatch::blocking;
 use crate::dispatch::call::{Call, apply_client_settings, run_in_context};
 use crate::dispatch::executor::Executor;
-use crate::dispatch::{blocking, cold_values};
+use crate::dispatch::tiering::cold_values;
 use crate::server::Server;
 use crate::server::command::{CommandResult, Cx, Flags, Run, Stop};
 use crate::session::Message;

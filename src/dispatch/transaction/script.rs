@@ -23,11 +23,11 @@ use super::fiber::BUSY_SLICE_US_MAX;
 use super::offload;
 use crate::dispatch::admission;
 use crate::dispatch::admission::{access, redirect};
-use crate::dispatch::blocking::blocked_values;
 use crate::dispatch::call::{Call, Origin, write_error};
 use crate::dispatch::executor::Executor;
 use crate::dispatch::locking::routing;
 use crate::dispatch::reporting::monitor;
+use crate::dispatch::tiering::blocked_values;
 use crate::server::Client;
 use crate::server::command::{
     CommandError, CommandResult, CommandTable, FindScriptFn, Flags, Group, Run, Stop,
@@ -443,7 +443,7 @@ impl Script<'_> {
         let needs_memory = || {
             let changes_value = command.is_write() && command.value_keys(args).next().is_some();
             command.flags.intersects(Flags::DENYOOM)
-                || changes_value && crate::dispatch::cold_values::is_overdrawn(server)
+                || changes_value && crate::dispatch::tiering::cold_values::is_overdrawn(server)
         };
         if is_first_write && self.was_oom_at_start && needs_memory() {
             return Err(CommandError::OutOfMemory);

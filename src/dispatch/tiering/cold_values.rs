@@ -5,7 +5,7 @@
 //! | A client's command, `EXEC` or script | [`check`] parks the client while the event loop reads. |
 //! | A command within a transaction | [`fetch_nested`] makes the transaction long, and suspends it. |
 //! | The command of a blocked client | The writer that serves it loads it: [`blocked_values`]. |
-//! | A command of a slot import or a primary | It runs in a task: [`super::replay::task`]. |
+//! | A command of a slot import or a primary | It runs in a task: [`crate::dispatch::replay::task`]. |
 //! | A command from a file | [`load`] blocks the worker. |
 //!
 //! See `docs/internals/tiered-storage.md`.
@@ -19,11 +19,11 @@ use tsubame_storage::keyspace::{Key, KeyHint, Keyspace, Promotion};
 use tsubame_storage::tier::{Fetches, Tier};
 use tsubame_types::node_tiering::{NodeLoader, ReadMode};
 
-use super::admission;
-use super::blocking::blocked_values;
-use super::call::{Call, Origin};
-use super::executor::Executor;
-use super::transaction::offload;
+use super::blocked_values;
+use crate::dispatch::admission;
+use crate::dispatch::call::{Call, Origin};
+use crate::dispatch::executor::Executor;
+use crate::dispatch::transaction::offload;
 use crate::server::command::{
     Command, CommandError, CommandResult, Flags, ReadsValues, Run, Stop, WaitReason,
 };
@@ -52,7 +52,7 @@ type ColdKeys<'a> = SmallVec<[ColdKey<'a>; 4]>;
 
 /// Loads the values of a client's top-level command, or of the commands that its `EXEC` runs. Their
 /// shards must be latched. Stops the command if it has to wait for reads, or if one has failed.
-pub(super) fn check(call: &mut Call<'_>, tier: &Tier) -> Result<(), Stop> {
+pub(in crate::dispatch) fn check(call: &mut Call<'_>, tier: &Tier) -> Result<(), Stop> {
     if call.client.flags.intersects(ClientFlags::REPLAY) {
         return Ok(());
     }
@@ -183,7 +183,7 @@ fn request_or_load(call: &mut Call<'_>, tier: &Tier) -> Result<bool, Stop> {
 }
 
 /// Returns `true` if writes may not load further values, unless memory can be freed.
-pub(super) fn is_overdrawn(server: &Server) -> bool {
+pub(in crate::dispatch) fn is_overdrawn(server: &Server) -> bool {
     let max = server.config.maxmemory.get();
     server.tiering.is_some() && server.memory_above(max + max / OVERDRAFT_DIVISOR) > 0
 }
@@ -191,7 +191,7 @@ pub(super) fn is_overdrawn(server: &Server) -> bool {
 /// Loads the values of a command that is about to run. Fails with [`Stop::LoadValues`] if a
 /// record has not been read yet and the caller can wait for it.
 #[inline]
-pub(super) fn load(
+pub(in crate::dispatch) fn load(
     ks: &mut Keyspace<'_>,
     tier: &Tier,
     client: &mut Client,
@@ -235,7 +235,7 @@ fn load_cold(
 /// Reads the records that a command within a transaction needs, including those that its handler
 /// has requested. The shards of its keys are latched before and afterwards.
 #[cold]
-pub(super) fn fetch_nested(call: &mut Call<'_>) -> Result<(), Stop> {
+pub(in crate::dispatch) fn fetch_nested(call: &mut Call<'_>) -> Result<(), Stop> {
     let Call { executor, client, command, args, .. } = call;
     let tier = executor.store().tier.expect("a value is cold");
     let is_long = executor.can_become_long()
@@ -257,7 +257,7 @@ pub(super) fn fetch_nested(call: &mut Call<'_>) -> Result<(), Stop> {
 /// Unloads what a command within a transaction has loaded, if the transaction has loaded much. A
 /// script can then read more data than fits into memory. `node_bytes` is the size of the nodes that
 /// the whole server has read during the command.
-pub(super) fn finish_nested(call: &mut Call<'_>, was_cold: bool, node_bytes: u64) {
+pub(in crate::dispatch) fn finish_nested(call: &mut Call<'_>, was_cold: bool, node_bytes: u64) {
     let Call { executor, client, command, args, .. } = call;
     let bytes_max = match executor.effects.cold_values.promotion {
         Promotion::Always | Promotion::OnSecondRead => TRANSACTION_BYTES.0,
@@ -310,7 +310,7 @@ impl Executor {
 
 /// Requests the records of the cold values of a command whose shards are latched. Returns `true` if
 /// one of them has not been read yet.
-pub(super) fn request(
+pub(in crate::dispatch) fn request(
     ks: &mut Keyspace<'_>,
     tier: &Tier,
     client: &mut Client,
@@ -325,7 +325,11 @@ pub(super) fn request(
 
 /// Returns `true` if a command whose shards are latched needs a value that is cold.
 #[inline]
-pub(super) fn is_needed(ks: &Keyspace<'_>, command: &Command, args: &Args<'_>) -> bool {
+pub(in crate::dispatch) fn is_needed(
+    ks: &Keyspace<'_>,
+    command: &Command,
+    args: &Args<'_>,
+) -> bool {
     ks.store.tier.is_some()
         && command
             .value_keys(args)
