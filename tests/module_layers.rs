@@ -92,3 +92,26 @@ fn server_methods_are_defined_in_the_server_module() {
         }
     }
 }
+
+/// Other code uses the methods of `Store` and the hooks of `dispatch::tiering`. See
+/// `docs/internals/tiered-storage.md`.
+#[test]
+fn only_tiered_storage_accesses_the_tier() {
+    let owners = [
+        "app/assemble.rs",
+        "archive",
+        "commands/server/debug/tier_faults.rs",
+        "commands/server/info/tiered.rs",
+        "dispatch/tiering",
+        "net/event_loop/cold_reads.rs",
+        "persistence/checkpoint.rs",
+        "server/tiering.rs",
+        "tiering",
+    ];
+    for (file, line) in LAYERS.iter().flat_map(|module| code_lines(module)) {
+        let is_owner = owners.iter().any(|owner| file.starts_with(source_dir().join(owner)));
+        let accesses = ["store.tier", "store().tier", ".tiering", "&Tier", "'static Tier"];
+        let has_access = accesses.iter().any(|access| line.contains(access));
+        assert!(is_owner || !has_access, "{} accesses the tier: {line}", file.display());
+    }
+}

@@ -97,6 +97,7 @@ pub(super) fn assemble(parts: Parts, polls: &[Poll]) -> io::Result<Server> {
             accounting,
             over_limit_timer: OverLimitTimer::default(),
             snapshot_backpressure: Default::default(),
+            open_dumps: Default::default(),
             lazy_free,
             defrag: Default::default(),
             huge_pages: Default::default(),

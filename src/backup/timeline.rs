@@ -296,10 +296,8 @@ impl Timeline {
     }
 
     async fn commit(&self) -> Result<(), StoreError> {
-        if let (Some(limits), Some(tiering)) =
-            (&mut self.manifest.borrow_mut().tier, &self.server.tiering)
-        {
-            limits.used_bytes_max = limits.used_bytes_max.max(tiering.tier.log.usage().live_bytes);
+        if let Some(TierLimits { used_bytes_max, .. }) = &mut self.manifest.borrow_mut().tier {
+            *used_bytes_max = self.server.engine.store.device_bytes().max(*used_bytes_max);
         }
         let manifest = self.manifest.borrow().clone();
         let object = encode_manifest(&manifest);
@@ -392,7 +390,7 @@ fn new_manifest(server: &Server) -> TimelineManifest {
         node_id: server.cluster.as_ref().map(|cluster| cluster.map().my_id().to_string()),
         databases: server.engine.store.databases(),
         renamed_commands: renamed_commands.collect(),
-        tier: server.tiering.as_ref().map(|_| TierLimits {
+        tier: server.engine.store.is_tiered().then(|| TierLimits {
             memory_bytes: server.config.maxmemory.get(),
             device_bytes: server.config.tiered_storage_size.get(),
             used_bytes_max: 0,

@@ -10,7 +10,7 @@ use super::locking::command_locks;
 use super::reporting::command_log::{CommandCost, record_command};
 use super::reporting::{hot_keys, reply_check};
 use super::shared_edit::SharedCall;
-use super::tiering::cold_values;
+use super::tiering;
 use super::transaction::{exec, script};
 use super::{blocking, tracking};
 use crate::server::command::{
@@ -286,9 +286,7 @@ impl<'a> Call<'a> {
                 }
             }
         }
-        if let Some(tier) = server.engine.store.tier
-            && let Err(error) = cold_values::load(&mut ks, tier, client, (command, args), origin)
-        {
+        if let Err(error) = tiering::load(server, &mut ks, client, (command, args), origin) {
             return (Err(error), None);
         }
         let can_block = !origin.is_nested() && origin != Origin::Replay;

@@ -11,7 +11,7 @@ use super::call::{Call, Cost, Origin, write_error};
 use super::executor::Executor;
 use super::locking::routing;
 use super::reporting::{monitor, slot_stats};
-use super::tiering::blocked_values;
+use super::tiering;
 use super::transaction::offload;
 use super::{admission, key_listing, push_delivery};
 use crate::server::command::{Command, CommandError, Flags, Run, Stop, WaitReason};
@@ -222,7 +222,7 @@ fn run_or_offload(call: &mut Call<'_>) -> Result<(), Stop> {
     if call.cost != Cost::Expensive || call.command.flags.intersects(Flags::BLOCKING) {
         match run_inline(call) {
             Err(Stop::Offload) => {}
-            result => return result.map(|()| blocked_values::finish_command(call)),
+            result => return result.map(|()| tiering::finish_command(call)),
         }
     }
     if matches!(call.command.spec.run, Run::Exclusive(_)) {
@@ -233,7 +233,7 @@ fn run_or_offload(call: &mut Call<'_>) -> Result<(), Stop> {
         return Err(Stop::Offload);
     }
     offload::run(call).map_err(|stop| call.executor.wait_instead_of_restart(stop))?;
-    blocked_values::finish_command(call);
+    tiering::finish_command(call);
     monitor::feed(call);
     Ok(())
 }

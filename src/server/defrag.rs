@@ -122,9 +122,8 @@ impl Controller {
             return 0;
         }
         let maxmemory = config.maxmemory.get();
-        self.purge_if_needed(
-            server.tiering.as_ref().map_or(maxmemory, |_| memory_budget(maxmemory)),
-        );
+        let is_tiered = server.engine.store.is_tiered();
+        self.purge_if_needed(if is_tiered { memory_budget(maxmemory) } else { maxmemory });
         let max = config.active_defrag_cycle_max.get();
         let effort = |it: Fragmentation| if is_forced { max } else { it.cpu_percent(config) };
         // A part is locked while its worker runs a slice.

@@ -26,7 +26,7 @@ mod users;
 mod watchdog;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use crate::pubsub::{Monitors, PubSub, PushBatch, Trackers};
 use crate::session::{
@@ -41,6 +41,7 @@ use tsubame_config::{AclPubsubDefault, ClientClass, Config};
 use tsubame_scripting::Scripting;
 use tsubame_storage::keyspace::{ExpiryPolicy, Store};
 use tsubame_storage::oplog::{DurableOffset, Oplog};
+use tsubame_storage::rdb::PayloadWriter;
 use tsubame_storage::stats::{
     CommandStats, Counter, Diagnostics, MemoryAccounting, OverLimitTimer, RateMetric, WorkerStats,
 };
@@ -164,6 +165,8 @@ pub struct Memory {
     /// Tracks for how long `maxmemory` has been exceeded.
     pub over_limit_timer: OverLimitTimer,
     pub snapshot_backpressure: Arc<SnapshotBackpressure>,
+    /// The cold values that clients are reading with `DUMP-PIECES`.
+    pub open_dumps: parking_lot::Mutex<Vec<Weak<parking_lot::Mutex<PayloadWriter>>>>,
     pub lazy_free: tsubame_base::sys::LazyFree,
     pub defrag: DefragState,
     pub huge_pages: parking_lot::Mutex<HugePagePolicy>,

@@ -1,16 +1,17 @@
 //! The state of tiered storage that the workers share with the `tier` thread. See
 //! `docs/internals/tiered-storage.md`.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
-use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use parking_lot::Mutex;
 use tsubame_blocklog::device::FaultyDevice;
 use tsubame_storage::keyspace::{ClockHand, ImmovableValues, WriteBatch};
-use tsubame_storage::rdb::PayloadWriter;
 use tsubame_storage::tier::{SharedCounter, Tier};
+
+use super::Server;
 
 /// The encodings of [`Pressure`]. Any other number is the limit of `Exhausted`.
 const PRESSURE_NONE: u64 = 0;
@@ -37,6 +38,13 @@ const BUDGET_BYTES_MIN: u64 = 64 << 20;
 /// Returns the part of `maxmemory` that the heap should use while values can be demoted.
 pub fn memory_budget(maxmemory: u64) -> u64 {
     maxmemory.saturating_sub(PROCESS_BYTES).max(BUDGET_BYTES_MIN).min(maxmemory)
+}
+
+impl Server {
+    /// Discards what the demotion scan has found so far, because the data set has been replaced.
+    pub fn restart_demotion_scan(&self) {
+        self.tiering.iter().for_each(Tiering::restart_scan);
+    }
 }
 
 /// Whether the device accepts writes.
@@ -126,8 +134,6 @@ pub struct Tiering {
     pub age_demoter: Mutex<(Demoter, Option<Instant>)>,
     /// What the last revolution of the scan has found.
     pub immovable: Mutex<ImmovableValues>,
-    /// The values that clients are reading with `DUMP-PIECES`.
-    pub open_dumps: Mutex<Vec<Weak<Mutex<PayloadWriter>>>>,
     /// The highest number of evictable keys in the current [`DISPLACEMENT_PERIOD_MS`], and the
     /// start of that period.
     keys_max: Mutex<(u64, u64)>,
@@ -158,7 +164,6 @@ impl Tiering {
             is_direct,
             faults,
             age_demoter: Mutex::default(),
-            open_dumps: Mutex::default(),
             demoter: Mutex::default(),
             immovable: Mutex::default(),
             keys_max: Mutex::default(),

@@ -192,7 +192,7 @@ fn start_pieces(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     };
     offload_if_expensive(copy_steps(found), cx.can_offload)?;
     // Without tiered storage, the first piece is the whole payload.
-    let mut open = cx.server.tiering.as_ref().map(|it| it.open_dumps.lock());
+    let mut open = cx.server.engine.store.is_tiered().then(|| cx.server.memory.open_dumps.lock());
     if let Some(open) = &mut open {
         // A locked writer is reading a piece.
         let holds_copy = |it: &Mutex<PayloadWriter>| it.try_lock().is_none_or(|it| it.holds_copy());

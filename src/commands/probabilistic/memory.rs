@@ -38,7 +38,7 @@ impl GrowthLimit for MemoryLimit<'_> {
         }
         let config = &self.server.config;
         let can_make_room = config.maxmemory_policy.get() != MaxmemoryPolicy::NoEviction
-            || self.server.tiering.is_some();
+            || self.server.engine.store.is_tiered();
         let fits_beside_others = |max: u64| {
             max.checked_sub(extra_bytes).is_some_and(|rest| self.server.memory_above(rest) == 0)
         };

@@ -55,13 +55,13 @@ pub(super) fn load_for_delete(
 }
 
 pub(super) fn has_archive(server: &Server) -> bool {
-    server.engine.store.tier.is_some_and(|tier| tier.archive.is_enabled())
+    server.engine.store.has_archive()
 }
 
 /// The store of an offloaded command has no tier, so this asks the server.
 #[inline]
 pub(super) fn may_be_cold(cx: &Cx<'_>) -> bool {
-    cx.server.engine.store.tier.is_some_and(|tier| tier.nodes.has_been_used())
+    cx.server.engine.store.may_have_cold_nodes()
 }
 
 fn load_destinations(

@@ -242,7 +242,7 @@ impl Search {
     ) -> CommandResult {
         let request = self.call.parse(args)?;
         let mut rows =
-            std::mem::take(&mut self.matches).evaluate(&request, server.engine.store.tier, mode)?;
+            std::mem::take(&mut self.matches).evaluate(&request, &server.engine.store, mode)?;
         if let Some(slots) = self.slots.take() {
             rows.retain(|row| slots.contains(key_slot(&row.key)));
             let part = Part { slots, rows };

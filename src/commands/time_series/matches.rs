@@ -1,8 +1,8 @@
 //! Finds the series of a label query under the global barrier, and evaluates it without the
 //! barrier.
 
-use tsubame_storage::keyspace::{Entry, Key, Keyspace, Labels, Typed};
-use tsubame_storage::tier::{ColdReadError, Tier};
+use tsubame_storage::keyspace::{Entry, Key, Keyspace, Labels, Store, Typed};
+use tsubame_storage::tier::ColdReadError;
 use tsubame_timeseries::{Row, Sample, Series, View};
 use tsubame_types::node_tiering::{NodeLoader, ReadMode};
 
@@ -35,7 +35,7 @@ impl Matches {
         let (filter, mut matches) = (&request.filter, Self::default());
         let mut found = ks.find_by_labels(filter.required(), |labels| filter.matches(labels))?;
         found.retain(|(name, _)| is_served(Key::new(name).slot));
-        if request.has_latest && ks.store.tier.is_some() {
+        if request.has_latest && ks.store.is_tiered() {
             load_with_sources(ks, &found)?;
         }
         let loader = &mut NodeLoader::unlimited(ReadMode::OnWorker);
@@ -79,7 +79,7 @@ impl Matches {
     pub(super) fn evaluate(
         self,
         request: &LabelQuery<'_>,
-        tier: Option<&Tier>,
+        store: &Store,
         mode: ReadMode,
     ) -> Result<Vec<Row>, CommandError> {
         let (Self { mut rows, views, mut stubs }, mut budget) = (self, ResultBudget::new());
@@ -90,10 +90,10 @@ impl Matches {
         for (index, view) in views {
             rows[index].samples = run(view)?;
         }
-        while let Some(tier) = tier.filter(|_| !stubs.is_empty()) {
+        while !stubs.is_empty() {
             let batch = stubs.drain(stubs.len().saturating_sub(LOAD_BATCH_KEYS)..);
             let (indexes, mut entries): (Vec<usize>, Vec<Entry>) = batch.unzip();
-            tier.load_all(&mut entries)?;
+            store.load_stubs(&mut entries)?;
             for (index, entry) in indexes.into_iter().zip(&entries) {
                 let series = entry.obj().and_then(Series::of).ok_or(super::WRONG_TYPE)?;
                 rows[index].samples = match request.query {

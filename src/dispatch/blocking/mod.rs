@@ -27,8 +27,7 @@ use tsubame_storage::keyspace::{Key, KeyHint, KeyId, ReadyKey, Waiter};
 use super::admission::access;
 use super::call::{Call, Origin, write_error};
 use super::executor::Executor;
-use super::tiering::blocked_values::{self, has_keyspace_waiter};
-use super::tiering::cold_values;
+use super::tiering;
 use super::transaction::offload;
 use crate::pubsub::Tracker;
 use crate::server::command::{BlockRequest, Command, CommandError, Stop};
@@ -70,7 +69,7 @@ impl BlockedCall {
 pub(super) enum ColdPolicy {
     /// The worker reads with blocking calls.
     Block,
-    /// [`blocked_values::continue_serving`] takes over.
+    /// [`tiering::continue_serving`] takes over.
     Stop,
     /// The running transaction, which is long, is suspended during the read.
     Suspend,
@@ -156,7 +155,7 @@ pub fn unregister_blocked(executor: &mut Executor, blocked: &mut BlockedState) -
 pub(super) fn serve_ready_keys(executor: &mut Executor) {
     executor.read_clock();
     // Replayed commands ignore key locks while the server is loading.
-    let can_lock_keys = executor.store().tier.is_some()
+    let can_lock_keys = executor.store().is_tiered()
         && !executor.effects.locks.covers_keyspace
         && !executor.server.status.is_rejecting(RejectReason::Loading);
     serve_all(executor, if can_lock_keys { ColdPolicy::Stop } else { ColdPolicy::Block });
@@ -171,10 +170,11 @@ pub(super) fn serve_all(executor: &mut Executor, policy: ColdPolicy) {
             match serve_key(executor, &ready, policy) {
                 Ok(()) => {}
                 // The timer fires again.
-                Err(Stop::LoadValues) if ready.is_from_timer && has_keyspace_waiter(executor) => {}
+                Err(Stop::LoadValues)
+                    if ready.is_from_timer && tiering::has_keyspace_waiter(executor) => {}
                 Err(Stop::LoadValues) => {
                     executor.effects.ready.splice(0..0, std::iter::once(ready).chain(keys));
-                    blocked_values::continue_serving(executor);
+                    tiering::continue_serving(executor);
                     deferred.append(&mut executor.effects.ready);
                     break 'serving;
                 }
@@ -327,14 +327,12 @@ fn serve_blocked_client(
 /// Reads the records of the cold values of a blocked command, unless the command itself may.
 fn read_values(call: &mut Call<'_>, policy: ColdPolicy) -> Result<(), Stop> {
     let Call { executor, client, command, args, .. } = call;
-    let Some(tier) = executor.store().tier.filter(|_| policy != ColdPolicy::Block) else {
-        return Ok(());
-    };
     // Defragmentation can move a record during the read.
-    while cold_values::request(&mut executor.keyspace(client.db), tier, client, (command, args)) {
+    while policy != ColdPolicy::Block
+        && tiering::request(&mut executor.keyspace(client.db), client, (command, args))
+    {
         prepare_to_suspend(executor, policy)?;
-        let fetches = &mut client.cold_reads.get_or_insert_default().fetches;
-        offload::run_unlatched(executor, || fetches.read(tier));
+        tiering::read_suspended(executor, client);
     }
     Ok(())
 }

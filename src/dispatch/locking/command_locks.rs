@@ -9,8 +9,7 @@ use super::{key_locks, routing};
 use crate::dispatch::admission::redirect;
 use crate::dispatch::call::{Call, Cost, Origin, apply_client_settings, propagate};
 use crate::dispatch::push_delivery;
-use crate::dispatch::tiering::blocked_values;
-use crate::dispatch::tiering::cold_values;
+use crate::dispatch::tiering;
 use crate::dispatch::transaction::ClusterAccess;
 use crate::dispatch::transaction::offload;
 use crate::server::command::{
@@ -71,9 +70,7 @@ impl Call<'_> {
             Some(_) => ClusterAccess::Read,
             None => ClusterAccess::None,
         };
-        if let Some(tier) = self.executor.store().tier {
-            cold_values::check(self, tier)?;
-        }
+        tiering::prepare_command(self)?;
         push_delivery::take_pushes_before_reply(self.executor, self.client);
         Ok(())
     }
@@ -217,8 +214,7 @@ fn attempt_extending(call: &mut Call<'_>, handler: RunFn) -> Result<CommandResul
         call.cost = Cost::Ignored;
     };
     if call.origin == Origin::Client {
-        blocked_values::prepare_commit(call.executor)
-            .inspect_err(|_| call.out.truncate(reply_start))?;
+        tiering::prepare_commit(call.executor).inspect_err(|_| call.out.truncate(reply_start))?;
     }
     Ok(result)
 }

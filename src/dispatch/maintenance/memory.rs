@@ -14,18 +14,13 @@ use tsubame_base::sys::lazy_free::{FreeSequence, LARGE_BYTES};
 use tsubame_base::sys::{CapacityCheck, monotonic_ms, temporary};
 use tsubame_config::MaxmemoryPolicy;
 use tsubame_storage::keyspace::{
-    CandidateState, ColdBytes, Entry, EvictableCounts, EvictionCandidate, EvictionPool, KeyId, Obj,
-    Promotion,
+    CandidateState, Entry, EvictableCounts, EvictionCandidate, EvictionPool, KeyId, Promotion,
 };
-use tsubame_types::node_tiering::TieredNodes;
-use tsubame_types::snapshot::IncrementalSnapshot;
 
 use crate::dispatch::call::{Call, effective_flags};
 use crate::dispatch::executor::Executor;
-use crate::dispatch::tiering::demotion::DemotionOutlook;
 use crate::server::RejectReason;
 use crate::server::command::{Flags, Run, Stop, WaitReason};
-use crate::server::tiering::{DeviceStatus, Tiering};
 
 /// Eviction attempts between two readings of the clock.
 const ATTEMPTS_PER_CLOCK_CHECK: usize = 16;
@@ -34,11 +29,8 @@ const ATTEMPTS_PER_CLOCK_CHECK: usize = 16;
 /// This happens when the remaining keys are locked.
 const EMPTY_ATTEMPTS_MAX: usize = 8;
 
-/// Eviction for the fill level gives up after this many attempts that find only resident values.
-const RESIDENT_ATTEMPTS_MAX: usize = 64;
-
 /// While eviction is blocked, writes may exceed `maxmemory` by 1/N before they wait.
-const SLACK_DIVISOR: u64 = 64;
+pub(in crate::dispatch) const SLACK_DIVISOR: u64 = 64;
 
 /// Keys that are locked or in a busy shard are skipped while they make up at most 1/N of the
 /// eligible keys. Skipping more would evict other keys in their place.
@@ -61,16 +53,6 @@ const CORRECTIONS_MAX: usize = 8;
 /// minus bytes freed) has changed by more than this.
 const GROWTH_BYTES: u64 = 64 << 10;
 
-/// About how much memory the eviction of a cold key frees.
-const COLD_KEY_BYTES: u64 = 48;
-
-/// The policy alone chooses the keys until 1/N of them have made room for something other than
-/// keys.
-const DISPLACED_DIVISOR: u64 = 256;
-
-/// The same, before a value that cannot move is evicted although it is in use.
-const IN_USE_DIVISOR: u64 = 32;
-
 /// A worker's view of the memory limit.
 #[derive(Debug, Default)]
 pub struct EvictionState {
@@ -81,9 +63,9 @@ pub struct EvictionState {
     /// The limit is exceeded and eviction waits for a lock, or for memory that is being freed.
     pub is_blocked: bool,
     /// Eviction is blocked and the slack is used up: commands that need memory wait.
-    is_stalled: bool,
+    pub(in crate::dispatch) is_stalled: bool,
     /// The flags above describe demotion to tiered storage instead of eviction.
-    is_demoting: bool,
+    pub(in crate::dispatch) is_demoting: bool,
     pub(in crate::dispatch) has_parked_clients: bool,
     /// When a client was parked because the copies of a snapshot, or the loads from tiered storage,
     /// are at their limit. It is retried in the next millisecond.
@@ -96,11 +78,11 @@ pub struct EvictionState {
 }
 
 #[derive(Debug)]
-struct Sampler {
+pub(in crate::dispatch) struct Sampler {
     /// The policy that the other fields belong to.
     policy: MaxmemoryPolicy,
     pool: EvictionPool,
-    census: EvictableCounts,
+    pub(in crate::dispatch) census: EvictableCounts,
     census_ms: u64,
     /// The number of attempts for which the census remains valid.
     census_attempts: u64,
@@ -110,12 +92,12 @@ struct Sampler {
     /// Number of keys in the busy shards that this eviction cycle has skipped.
     skipped: u64,
     /// This eviction cycle frees space on the device of tiered storage.
-    needs_records: bool,
+    pub(in crate::dispatch) needs_records: bool,
 }
 
 /// Why eviction stops although the limit is exceeded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum EvictionStop {
+pub(in crate::dispatch) enum EvictionStop {
     NothingEligible,
     Blocked,
     TimedOut,
@@ -143,7 +125,7 @@ impl EvictionState {
     }
 
     #[inline]
-    fn reset(&mut self) {
+    pub(in crate::dispatch) fn reset(&mut self) {
         (self.is_oom, self.is_behind) = (false, false);
         (self.is_blocked, self.is_stalled, self.is_demoting) = (false, false, false);
         if self.lock_request.is_some() {
@@ -276,27 +258,9 @@ impl Executor {
 
     fn enforce_maxmemory(&mut self, max: u64) {
         let server = self.server.clone();
-        // Demotion changes no data, so it also runs on a replica, during a pause and while loading.
-        if let Some(tiering) = &server.tiering
-            && self.is_in_batch()
-            && !self.is_nested()
-            && let DemotionOutlook::Sufficient { used_bytes, limit_bytes, has_more } =
-                self.demote_if_needed(tiering, max)
-        {
-            self.eviction.reset();
-            (self.eviction.is_demoting, self.eviction.is_behind) = (true, has_more);
-            self.eviction.is_blocked = used_bytes > limit_bytes;
-            self.eviction.is_stalled = used_bytes > limit_bytes + max / SLACK_DIVISOR;
-            if tiering.exceeds_fill_level() {
-                match self.evict_for_fill_level(tiering) {
-                    Err(EvictionStop::TimedOut) => self.eviction.is_behind = true,
-                    Err(EvictionStop::NothingEligible) => tiering.discard_fill_level(),
-                    Ok(()) | Err(EvictionStop::Blocked) => {}
-                }
-            }
-            return server.memory.over_limit_timer.update(used_bytes > max, self.now_ms);
-        }
-        if self.ignores_maxmemory() {
+        if self.demote_instead_of_evicting(&server, max) {
+            return;
+        } else if self.ignores_maxmemory() {
             return self.eviction.reset();
         }
         if self.is_eviction_paused() {
@@ -333,7 +297,7 @@ impl Executor {
         server.memory.over_limit_timer.update(stop.is_some(), self.now_ms);
     }
 
-    fn ignores_maxmemory(&self) -> bool {
+    pub(in crate::dispatch) fn ignores_maxmemory(&self) -> bool {
         let server = &self.server;
         // The primary decides which keys are evicted.
         server.replication.is_replica()
@@ -344,54 +308,19 @@ impl Executor {
 
     /// Returns `true` during a pause, and while loading: later commands in the file may change any
     /// key.
-    fn is_eviction_paused(&self) -> bool {
+    pub(in crate::dispatch) fn is_eviction_paused(&self) -> bool {
         self.server.pause.until(self.now_ms).is_some()
             || self.server.status.is_rejecting(RejectReason::Loading)
     }
 
-    /// Evicts keys that take space on the device, until it is at its fill level. If that is not
-    /// possible, the device fills up further.
-    #[cold]
-    fn evict_for_fill_level(&mut self, tiering: &Tiering) -> Result<(), EvictionStop> {
-        let server = self.server.clone();
-        let (store, frees) = (&server.engine.store, &server.memory.accounting.frees);
-        let free_sequence = frees.sequence();
-        let is_forbidden = self.ignores_maxmemory()
-            || self.is_eviction_paused()
-            // The measurement may include records that are about to be released.
-            || frees.any_since(free_sequence)
-            || store.pending_deletion.has_any()
-            || store.importing.has_any();
-        let policy = self.eviction_policy().filter(|_| !is_forbidden);
-        self.with_sampler(
-            policy.ok_or(EvictionStop::NothingEligible)?,
-            |executor, sampler, start| {
-                let budget_us = budget_us(server.config.maxmemory_eviction_tenacity.get());
-                let mut empty_attempts = 0;
-                sampler.needs_records = true;
-                while tiering.exceeds_fill_level() {
-                    executor.refresh_census(sampler)?;
-                    let has_evicted = executor.evict_sampled(sampler, free_sequence)?;
-                    empty_attempts = if has_evicted { 0 } else { empty_attempts + 1 };
-                    if empty_attempts == RESIDENT_ATTEMPTS_MAX {
-                        return Err(EvictionStop::NothingEligible);
-                    } else if executor.micros(executor.ticks().wrapping_sub(start)) > budget_us {
-                        return Err(EvictionStop::TimedOut);
-                    }
-                }
-                Ok(())
-            },
-        )
-    }
-
     /// Returns the eviction policy, or `None` if keys may not be evicted now.
-    fn eviction_policy(&self) -> Option<MaxmemoryPolicy> {
+    pub(in crate::dispatch) fn eviction_policy(&self) -> Option<MaxmemoryPolicy> {
         let config = &self.server.config;
         let policy = config.maxmemory_policy.get();
-        // Making room for one value would take thousands of cold keys.
-        let is_tier_failing = self.server.tiering.as_ref().is_some_and(Tiering::has_outage);
-        (policy != MaxmemoryPolicy::NoEviction && !config.import_mode.get() && !is_tier_failing)
-            .then_some(policy)
+        (policy != MaxmemoryPolicy::NoEviction
+            && !config.import_mode.get()
+            && !self.has_tier_outage())
+        .then_some(policy)
     }
 
     fn invalidate_census(&mut self) {
@@ -405,21 +334,14 @@ impl Executor {
                 .check_memory_limit(max)?
                 .map_or(Ok(()), |_| Err(EvictionStop::NothingEligible));
         };
-        // A cold key frees so little memory that a few large replies would evict all of them. The
-        // same is true of the replication backlog, and of the records that clients have read from
-        // the device and not used yet.
-        let buffer_bytes = |it: &Tiering| {
-            let backlog = self.server.log_memory().backlog;
-            self.server.clients.memory() + backlog + it.tier.stats.fetched_bytes.get()
-        };
-        let max = max + self.server.tiering.as_ref().map_or(0, buffer_bytes);
+        let max = max + self.tiered_buffer_bytes();
         self.with_sampler(policy, |executor, sampler, start| {
             executor.evict_with(sampler, max, start)
         })
     }
 
     /// Runs an eviction cycle, which receives the tick of its start.
-    fn with_sampler(
+    pub(in crate::dispatch) fn with_sampler(
         &mut self,
         policy: MaxmemoryPolicy,
         cycle: impl FnOnce(&mut Self, &mut Sampler, u64) -> Result<(), EvictionStop>,
@@ -443,7 +365,7 @@ impl Executor {
         let budget_us = budget_us(self.server.config.maxmemory_eviction_tenacity.get());
         let (mut attempts, mut empty_attempts) = (0, 0);
         while let Some(free_sequence) = self.check_memory_limit(max)? {
-            if self.server.tiering.as_ref().is_some_and(Tiering::pauses_eviction) {
+            if self.waits_for_device() {
                 return Err(EvictionStop::Blocked);
             }
             attempts += 1;
@@ -466,7 +388,7 @@ impl Executor {
     }
 
     /// Samples keys and evicts the best candidate. Returns `false` if there is none.
-    fn evict_sampled(
+    pub(in crate::dispatch) fn evict_sampled(
         &mut self,
         sampler: &mut Sampler,
         free_sequence: FreeSequence,
@@ -474,37 +396,6 @@ impl Executor {
         self.sample_keys(sampler)?;
         while let Some(candidate) = sampler.pool.pop() {
             if self.evict(sampler, candidate, free_sequence)? {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
-    /// Evicts a value that cannot move to tiered storage, if that loses less data than to free
-    /// the memory by evicting cold keys. Returns `false` if there is none.
-    fn evict_immovable(
-        &mut self,
-        sampler: &mut Sampler,
-        max: u64,
-        free_sequence: FreeSequence,
-    ) -> Result<bool, EvictionStop> {
-        let server = self.server.clone();
-        let Some(tiering) = server.tiering.as_ref().filter(|it| it.status() == DeviceStatus::Ok)
-        else {
-            return Ok(false);
-        };
-        let keys = sampler.census.total();
-        let lost_keys =
-            tiering.displaced_keys(keys, self.now_ms) + server.memory_above(max) / COLD_KEY_BYTES;
-        if lost_keys <= keys / DISPLACED_DIVISOR {
-            return Ok(false);
-        }
-        let take = || tiering.immovable.lock().take(lost_keys, lost_keys > keys / IN_USE_DIVISOR);
-        while let Some(value) = take() {
-            if self
-                .evict(sampler, value.candidate, free_sequence)
-                .inspect_err(|_| tiering.immovable.lock().put_back(value))?
-            {
                 return Ok(true);
             }
         }
@@ -548,22 +439,14 @@ impl Executor {
     /// unless memory is being freed.
     pub fn has_room_for_import(&mut self, max: u64) -> bool {
         self.publish_memory();
-        let server = self.server.clone();
-        if let Some(tiering) = server.tiering.as_ref().filter(|it| it.status() == DeviceStatus::Ok)
-        {
-            // Demotion makes room, so the import only has to wait for it.
-            let maxmemory = server.config.maxmemory.get();
-            self.demote_if_needed(tiering, maxmemory);
-            let used_bytes = server.memory_above(0);
-            if !tiering.is_exhausted(used_bytes) {
-                return used_bytes <= maxmemory;
-            }
-        }
-        matches!(self.check_memory_limit(max), Ok(None))
+        self.demote_for_import().unwrap_or_else(|| matches!(self.check_memory_limit(max), Ok(None)))
     }
 
     /// Takes a new census if the last one is stale. Fails if there are no keys to sample.
-    fn refresh_census(&mut self, sampler: &mut Sampler) -> Result<(), EvictionStop> {
+    pub(in crate::dispatch) fn refresh_census(
+        &mut self,
+        sampler: &mut Sampler,
+    ) -> Result<(), EvictionStop> {
         let server = self.server.clone();
         if sampler.census_attempts == 0 || sampler.census_ms != self.now_ms {
             let volatile = sampler.policy.is_volatile();
@@ -618,7 +501,7 @@ impl Executor {
     }
 
     /// Evicts a candidate. Returns `false` if it is stale or was skipped.
-    fn evict(
+    pub(in crate::dispatch) fn evict(
         &mut self,
         sampler: &mut Sampler,
         candidate: EvictionCandidate,
@@ -653,16 +536,7 @@ impl Executor {
         let entry = self.keyspace(0).evict(candidate);
         self.commit();
         if let Some(entry) = entry {
-            if let Some(tiering) = &server.tiering {
-                let nodes = entry.obj().and_then(Obj::tiered_nodes);
-                let node_bytes = nodes.map_or(0, TieredNodes::stored_bytes);
-                if let Some(sink) = entry.obj().and_then(IncrementalSnapshot::snapshot_sink) {
-                    // The nodes keep their space until the snapshot has read them.
-                    sink.hold(Box::new(ColdBytes::new(node_bytes)));
-                }
-                let record_bytes = entry.record().map_or(node_bytes, |record| record.size());
-                tiering.record_eviction((entry.size() + bytes) as u64, record_bytes as u64);
-            }
+            self.record_evicted_records(&entry, bytes);
             self.free_evicted(entry, is_large);
         }
         self.publish_memory();
@@ -690,7 +564,7 @@ impl Executor {
 
 /// Returns the time budget of one eviction cycle: 500 µs at the default tenacity of 10, 15% more
 /// for each level above it, and unlimited at 100.
-fn budget_us(tenacity: i64) -> u64 {
+pub(in crate::dispatch) fn budget_us(tenacity: i64) -> u64 {
     match tenacity {
         ..=10 => 50 * tenacity.max(0) as u64,
         11..100 => (500.0 * 1.15f64.powi(tenacity as i32 - 10)) as u64,

@@ -22,7 +22,7 @@ use super::admission;
 use super::call::{Call, Cost, Origin, record_call};
 use super::executor::Executor;
 use super::locking::routing;
-use super::tiering::cold_values;
+use super::tiering;
 use crate::server::command::{Command, CommandError, CommandResult, Flags, Group, Run, Stop};
 use crate::server::{Client, Server};
 use crate::session::{ClientFlags, ClientInfo, Message};
@@ -182,7 +182,7 @@ impl Executor {
         source: ReplaySource,
     ) -> ReplayProgress {
         let is_import = source == ReplaySource::Node;
-        let avoids_reads = is_import && self.store().tier.is_some();
+        let avoids_reads = is_import && self.store().is_tiered();
         let window = &commands[..self.latch_window(commands, avoids_reads)];
         let result = self.replay_window(client, window, &args, source, |_| is_import);
         self.commit();
@@ -276,14 +276,14 @@ impl Executor {
         };
         parts().for_each(|(db, key)| db.prefetch_bucket(key.slot, key.hash));
         parts().for_each(|(db, key)| db.prefetch_entry(key.slot, key.hash));
-        if let Some(tier) = self.server.engine.store.tier {
+        if self.store().is_tiered() {
             for (index, entry) in window.iter().enumerate() {
                 if !may_stop(index) {
                     let ks = &mut self.keyspace(entry.db);
-                    cold_values::request(ks, tier, client, (entry.command, &args(index)));
+                    tiering::request(ks, client, (entry.command, &args(index)));
                 }
             }
-            client.cold_reads.iter_mut().for_each(|reads| reads.fetches.read_on_worker(tier));
+            tiering::read_on_worker(self, client);
         }
         let mut out = Vec::new();
         let result = window.iter().enumerate().try_for_each(|(index, entry)| {
@@ -352,7 +352,7 @@ impl Executor {
         if self.server.worker_count() == 1 || range.len() < 2 * COMMANDS_PER_HELPER_MIN {
             return 0;
         }
-        let has_tier = self.server.engine.store.tier.is_some();
+        let has_tier = self.server.engine.store.is_tiered();
         let is_cheap = |index: &usize| {
             let ReplayCommand { command, db, key } = batch.commands[*index].0;
             let Some((shard, key)) = key.filter(|_| !command.spec.is_bulk) else { return false };
@@ -364,7 +364,7 @@ impl Executor {
             let data = self.server.engine.store.shards.data(&self.held, shard);
             match data.db(db).find_hash(key.slot, key.hash) {
                 Some(entry) if entry.is_stub() => {
-                    !cold_values::is_needed(&self.keyspace(db), command, &batch.args_of(*index))
+                    !tiering::is_needed(&self.keyspace(db), command, &batch.args_of(*index))
                 }
                 entry => {
                     !entry.is_some_and(|it| it.obj().is_some_and(IncrementalSnapshot::is_large))
@@ -521,7 +521,7 @@ impl From<Stop> for ReplayError {
 /// Replays a command whose declared locks are held, records the call and discards the reply.
 fn replay_locked(call: &mut Call<'_>, source: ReplaySource) -> Result<(), ReplayError> {
     if call.cost != Cost::Ignored
-        && cold_values::is_needed(&call.executor.keyspace(call.client.db), call.command, call.args)
+        && tiering::is_needed(&call.executor.keyspace(call.client.db), call.command, call.args)
     {
         return Err(Stop::LoadValues.into());
     }

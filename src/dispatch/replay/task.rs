@@ -13,7 +13,7 @@ use super::{ReplayBatch, ReplayCommand, ReplayError, ReplayProgress, ReplaySourc
 use crate::dispatch::blocking;
 use crate::dispatch::call::{Call, Origin};
 use crate::dispatch::executor::Executor;
-use crate::dispatch::tiering::cold_values;
+use crate::dispatch::tiering;
 use crate::dispatch::transaction::fiber::ResumePolicy;
 use crate::dispatch::transaction::offload;
 use crate::server::Client;
@@ -134,8 +134,7 @@ fn apply(
 ) -> ReplayProgress {
     // The first command with a cold value reads all these records concurrently.
     for (ReplayCommand { command, db, .. }, args) in window(batch, range.clone()) {
-        let Some(tier) = executor.store().tier else { break };
-        cold_values::request(&mut executor.keyspace(db), tier, client, (command, &args));
+        tiering::request(&mut executor.keyspace(db), client, (command, &args));
     }
     let (mut count, mut out) = (0, Vec::new());
     for (ReplayCommand { command, db, .. }, args) in window(batch, range) {
@@ -158,22 +157,20 @@ fn apply(
 
 /// Runs one command. Offloads it if it is expensive, and repeats it after its values have been read.
 fn run(call: &mut Call<'_>, source: ReplaySource) -> Result<(), ReplayError> {
-    let (tier, changes) = (call.executor.store().tier, call.executor.stats.dirty.get());
-    let node_bytes = || tier.map_or(0, |tier| tier.stats.read_node_bytes.get());
-    let (node_bytes_before, mut was_cold) = (node_bytes(), false);
+    let changes = call.executor.stats.dirty.get();
+    let mut reads = tiering::NestedReads::start(call.executor);
     call.acquire_keys()?;
     call.allow_offload(true);
     let outcome = loop {
         let start = call.executor.ticks();
         match call.run_handler(start) {
             Err(CommandError::Stop(Stop::Offload)) => break offload::execute(call)?,
-            Err(CommandError::Stop(Stop::LoadValues)) => cold_values::fetch_nested(call)?,
+            Err(CommandError::Stop(Stop::LoadValues)) => reads.fetch(call)?,
             Err(CommandError::Stop(stop)) => return Err(stop.into()),
             result => break (result, call.executor.ticks().wrapping_sub(start)),
         }
-        was_cold = true;
     };
-    cold_values::finish_nested(call, was_cold, node_bytes() - node_bytes_before);
+    reads.finish(call);
     call.executor.effects.log.end_transaction();
     finish(call, source, outcome, changes)
 }

@@ -22,7 +22,7 @@ use crate::server::command::Stop;
 
 /// Stops a top-level write until it can become long, if it is likely to serve a client that needs a
 /// read. The shards of its keys must be latched.
-pub(in crate::dispatch) fn check(
+pub(super) fn check(
     Call { executor, client, command, args, .. }: &mut Call<'_>,
 ) -> Result<(), Stop> {
     if !command.is_write()

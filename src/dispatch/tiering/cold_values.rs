@@ -2,8 +2,8 @@
 //!
 //! | Caller | If a value is cold |
 //! | --- | --- |
-//! | A client's command, `EXEC` or script | [`check`] parks the client while the event loop reads. |
-//! | A command within a transaction | [`fetch_nested`] makes the transaction long, and suspends it. |
+//! | A client's command, `EXEC` or script | [`prepare_command`] parks the client while the event loop reads. |
+//! | A command within a transaction | [`NestedReads`] makes the transaction long, and suspends it. |
 //! | The command of a blocked client | The writer that serves it loads it: [`blocked_values`]. |
 //! | A command of a slot import or a primary | It runs in a task: [`crate::dispatch::replay::task`]. |
 //! | A command from a file | [`load`] blocks the worker. |
@@ -52,7 +52,12 @@ type ColdKeys<'a> = SmallVec<[ColdKey<'a>; 4]>;
 
 /// Loads the values of a client's top-level command, or of the commands that its `EXEC` runs. Their
 /// shards must be latched. Stops the command if it has to wait for reads, or if one has failed.
-pub(in crate::dispatch) fn check(call: &mut Call<'_>, tier: &Tier) -> Result<(), Stop> {
+#[inline]
+pub(in crate::dispatch) fn prepare_command(call: &mut Call<'_>) -> Result<(), Stop> {
+    call.executor.store().tier.map_or(Ok(()), |tier| check(call, tier))
+}
+
+fn check(call: &mut Call<'_>, tier: &Tier) -> Result<(), Stop> {
     if call.client.flags.intersects(ClientFlags::REPLAY) {
         return Ok(());
     }
@@ -192,12 +197,13 @@ pub(in crate::dispatch) fn is_overdrawn(server: &Server) -> bool {
 /// record has not been read yet and the caller can wait for it.
 #[inline]
 pub(in crate::dispatch) fn load(
+    server: &Server,
     ks: &mut Keyspace<'_>,
-    tier: &Tier,
     client: &mut Client,
     (command, args): (&Command, &Args<'_>),
     origin: Origin,
 ) -> CommandResult {
+    let Some(tier) = server.engine.store.tier else { return Ok(()) };
     let is_resident = |index| ks.cold_location(&ks.key(args.at(index))).is_none();
     let is_loaded = origin == Origin::Client
         || !tier.demotes_all() && command.single_key(args.len()).is_some_and(is_resident);
@@ -232,10 +238,39 @@ fn load_cold(
     cold.iter().try_for_each(|cold| Ok(ks.load_value(&cold.key, fetches.as_deref_mut())?))
 }
 
+/// The reads of one command within a transaction.
+pub(in crate::dispatch) struct NestedReads {
+    /// The server's counter of node bytes before the command, if it has a tier.
+    node_bytes_before: Option<u64>,
+    was_cold: bool,
+}
+
+impl NestedReads {
+    #[inline]
+    pub(in crate::dispatch) fn start(executor: &Executor) -> Self {
+        let node_bytes_before = executor.store().tier.map(|tier| tier.stats.read_node_bytes.get());
+        Self { node_bytes_before, was_cold: false }
+    }
+
+    /// Handles [`Stop::LoadValues`]. The command must then be called again.
+    pub(in crate::dispatch) fn fetch(&mut self, call: &mut Call<'_>) -> Result<(), Stop> {
+        self.was_cold = true;
+        fetch_nested(call)
+    }
+
+    /// Must be called after the command has run.
+    #[inline]
+    pub(in crate::dispatch) fn finish(self, call: &mut Call<'_>) {
+        if let Some((before, tier)) = self.node_bytes_before.zip(call.executor.store().tier) {
+            unload_excess(call, self.was_cold, tier.stats.read_node_bytes.get() - before);
+        }
+    }
+}
+
 /// Reads the records that a command within a transaction needs, including those that its handler
 /// has requested. The shards of its keys are latched before and afterwards.
 #[cold]
-pub(in crate::dispatch) fn fetch_nested(call: &mut Call<'_>) -> Result<(), Stop> {
+fn fetch_nested(call: &mut Call<'_>) -> Result<(), Stop> {
     let Call { executor, client, command, args, .. } = call;
     let tier = executor.store().tier.expect("a value is cold");
     let is_long = executor.can_become_long()
@@ -243,7 +278,7 @@ pub(in crate::dispatch) fn fetch_nested(call: &mut Call<'_>) -> Result<(), Stop>
             Err(_) if executor.transaction.must_not_restart() => false,
             result => result.map(|()| true)?,
         };
-    request(&mut executor.keyspace(client.db), tier, client, (command, args));
+    request(&mut executor.keyspace(client.db), client, (command, args));
     let fetches = &mut client.cold_reads.get_or_insert_default().fetches;
     if !is_long {
         fetches.read_on_worker(tier);
@@ -257,7 +292,7 @@ pub(in crate::dispatch) fn fetch_nested(call: &mut Call<'_>) -> Result<(), Stop>
 /// Unloads what a command within a transaction has loaded, if the transaction has loaded much. A
 /// script can then read more data than fits into memory. `node_bytes` is the size of the nodes that
 /// the whole server has read during the command.
-pub(in crate::dispatch) fn finish_nested(call: &mut Call<'_>, was_cold: bool, node_bytes: u64) {
+fn unload_excess(call: &mut Call<'_>, was_cold: bool, node_bytes: u64) {
     let Call { executor, client, command, args, .. } = call;
     let bytes_max = match executor.effects.cold_values.promotion {
         Promotion::Always | Promotion::OnSecondRead => TRANSACTION_BYTES.0,
@@ -285,6 +320,15 @@ pub(in crate::dispatch) fn finish_nested(call: &mut Call<'_>, was_cold: bool, no
 }
 
 impl Executor {
+    /// Drops the records of a client that may wait for long, if others need the budget for reads.
+    pub fn release_records(&self, client: &mut Client) {
+        if let Some(reads) = &mut client.cold_reads
+            && self.store().tier.is_some_and(|tier| !tier.may_keep_fetches())
+        {
+            reads.fetches = Fetches::default();
+        }
+    }
+
     /// Requests the cold values of a request that follows a parked one, so that they are read
     /// together. Returns `false` if no more should be requested. No latch may be held.
     pub fn read_ahead(&mut self, client: &mut Client, command: &Command, args: &Args<'_>) -> bool {
@@ -312,15 +356,29 @@ impl Executor {
 /// one of them has not been read yet.
 pub(in crate::dispatch) fn request(
     ks: &mut Keyspace<'_>,
-    tier: &Tier,
     client: &mut Client,
     (command, args): (&Command, &Args<'_>),
 ) -> bool {
+    let Some(tier) = ks.store.tier else { return false };
     cold_keys(ks, tier, command, args).iter().fold(false, |is_missing, cold| {
         let fetches = &mut client.cold_reads.get_or_insert_default().fetches;
         fetches.request(tier, cold.location);
         is_missing || !fetches.has(cold.location)
     })
+}
+
+/// Reads the records that the client has requested. It blocks the worker.
+pub(in crate::dispatch) fn read_on_worker(executor: &Executor, client: &mut Client) {
+    if let Some((tier, reads)) = executor.store().tier.zip(client.cold_reads.as_mut()) {
+        reads.fetches.read_on_worker(tier);
+    }
+}
+
+/// Reads the records that the client has requested, while a long transaction is suspended.
+pub(in crate::dispatch) fn read_suspended(executor: &mut Executor, client: &mut Client) {
+    if let Some((tier, reads)) = executor.store().tier.zip(client.cold_reads.as_mut()) {
+        offload::run_unlatched(executor, || reads.fetches.read(tier));
+    }
 }
 
 /// Returns `true` if a command whose shards are latched needs a value that is cold.

@@ -44,7 +44,7 @@ const CORRECTION_AGE_MS: u64 = 2;
 
 /// What demotion can do about the memory in use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::dispatch) enum DemotionOutlook {
+pub(super) enum DemotionOutlook {
     /// It keeps up, or will catch up. `has_more` means that the scan can continue at once.
     Sufficient {
         used_bytes: u64,
@@ -67,11 +67,7 @@ struct ScanRequest {
 
 impl Executor {
     /// Demotes values if the memory in use is close to `max`. No latch may be held.
-    pub(in crate::dispatch) fn demote_if_needed(
-        &mut self,
-        tiering: &Tiering,
-        max: u64,
-    ) -> DemotionOutlook {
+    pub(super) fn demote_if_needed(&mut self, tiering: &Tiering, max: u64) -> DemotionOutlook {
         self.publish_memory();
         let limit = demotion_limit_bytes(max);
         let (mut used_bytes, mut has_more) = (self.server.memory_above(0), false);

@@ -1,5 +1,27 @@
-//! Tiered storage in dispatch.
+//! The interface between dispatch and tiered storage. Each hook does nothing without a tier, so the
+//! rest of dispatch does not know of devices or records.
+//!
+//! | When | Hooks |
+//! | --- | --- |
+//! | A client's command has its latches | [`prepare_command`] |
+//! | A handler is about to run | [`load`] |
+//! | A command runs in a transaction | [`NestedReads`] |
+//! | Replay and blocked commands read in advance | [`is_needed`], [`request`], [`read_on_worker`], [`read_suspended`] |
+//! | A write serves blocked clients | [`prepare_commit`], [`finish_command`], [`continue_serving`] |
+//! | `maxmemory` is enforced | [`is_overdrawn`], and the methods in [`eviction`] and [`demotion`] |
+//!
+//! See `docs/internals/tiered-storage.md`.
 
-pub(super) mod blocked_values;
-pub(super) mod cold_values;
-pub(super) mod demotion;
+mod blocked_values;
+mod cold_values;
+mod demotion;
+mod eviction;
+
+pub(super) use blocked_values::{
+    continue_serving, finish_command, has_keyspace_waiter, prepare_commit,
+};
+pub(super) use cold_values::{
+    NestedReads, is_needed, is_overdrawn, load, prepare_command, read_on_worker, read_suspended,
+    request,
+};
+pub use demotion::demotion_target_bytes;

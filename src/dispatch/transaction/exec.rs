@@ -13,7 +13,7 @@ use crate::dispatch::call::{Call, Origin, write_error};
 use crate::dispatch::executor::Executor;
 use crate::dispatch::locking::key_locks;
 use crate::dispatch::reporting::monitor;
-use crate::dispatch::tiering::blocked_values;
+use crate::dispatch::tiering;
 use crate::dispatch::{admission, push_delivery};
 use crate::server::command::{Command, CommandError, CommandResult, Flags, Group, Run, Stop};
 use crate::server::{Client, QueuedCommand};
@@ -67,19 +67,19 @@ pub(in crate::dispatch) fn exec(call: &mut Call<'_>) -> CommandResult {
     let keys = multi.queue.iter().flat_map(|it| it.command.key_names(it.args.view()));
     let watched = client.watched.iter().map(|watched| Key::new(&watched.key));
     keys.chain(watched).for_each(|key| executor.keys.push(KeyHint::new(&key)));
-    let tier = executor.store().tier;
+    let is_tiered = executor.store().is_tiered();
     // Each command reads its own nodes, which would block the worker in a short transaction.
     let may_wait = executor.store().lock_table.has_waiters()
         || executor.transaction.context.check_room().is_err()
-        || tier.is_some_and(|tier| tier.nodes.has_been_used());
+        || executor.store().may_have_cold_nodes();
     Ok(match plan(multi.queue.iter().map(|queued| queued.command), may_wait) {
         Plan::Barrier => call.with_whole_keyspace(|call| match call.server().cluster.clone() {
-            Some(cluster) => cluster.with_batched_save(|| run_queue_once(call, tier.is_some())),
-            None => run_queue_once(call, tier.is_some()),
+            Some(cluster) => cluster.with_batched_save(|| run_queue_once(call, is_tiered)),
+            None => run_queue_once(call, is_tiered),
         }),
         Plan::Restartable => call.run_restartable(run_queue),
         plan => call.with_keys(|call| {
-            let may_read = tier.is_some() && may_need_reads(call.executor);
+            let may_read = is_tiered && may_need_reads(call.executor);
             match plan {
                 Plan::OnceWithSideEffects if may_read => {
                     call.executor.check_turn_to_become_long()?
@@ -210,7 +210,7 @@ fn run_commands(exec: &mut Call<'_>, queue: &[QueuedCommand]) -> Result<(), Stop
             call.executor.yield_if_due(call.executor.time.last_end)?;
         }
     }
-    blocked_values::prepare_commit(exec.executor)
+    tiering::prepare_commit(exec.executor)
 }
 
 /// Returns `true` if a watched key was modified or has expired since `WATCH`.

@@ -254,7 +254,7 @@ impl Call<'_> {
         body: &mut impl FnMut(&mut Self) -> Result<R, Stop>,
     ) -> Result<R, Stop> {
         if self.executor.effects.locks.covers_keyspace {
-            return self.run_once(self.executor.store().tier.is_some(), body);
+            return self.run_once(self.executor.store().is_tiered(), body);
         }
         match self.client.was_long {
             _ if !self.executor.can_become_long() => {}

@@ -20,7 +20,7 @@ use super::fiber::ResumePolicy;
 use crate::dispatch::blocking;
 use crate::dispatch::call::{Call, apply_client_settings, run_in_context};
 use crate::dispatch::executor::Executor;
-use crate::dispatch::tiering::cold_values;
+use crate::dispatch::tiering;
 use crate::server::Server;
 use crate::server::command::{CommandResult, Cx, Flags, Run, Stop};
 use crate::session::Message;
@@ -40,8 +40,7 @@ pub(in crate::dispatch) fn call_nested(call: &mut Call<'_>) -> Result<(), Stop> 
 /// values have been read.
 #[inline]
 pub(in crate::dispatch) fn call_or_offload(call: &mut Call<'_>) -> Result<(), Stop> {
-    let (mut was_cold, tier) = (false, call.executor.store().tier);
-    let node_bytes_before = tier.map(|tier| tier.stats.read_node_bytes.get());
+    let mut reads = tiering::NestedReads::start(call.executor);
     if call.command.spec.is_irreversible {
         debug_assert!(!call.executor.can_restart(), "an irreversible command needs the barrier");
         call.executor.keyspace(0).commit_changes();
@@ -55,13 +54,11 @@ pub(in crate::dispatch) fn call_or_offload(call: &mut Call<'_>) -> Result<(), St
                 }
                 locked => break locked.and_then(|()| run(call))?,
             },
-            Err(Stop::LoadValues) => was_cold = cold_values::fetch_nested(call).map(|()| true)?,
+            Err(Stop::LoadValues) => reads.fetch(call)?,
             result => break result?,
         }
     }
-    if let Some((tier, before)) = tier.zip(node_bytes_before) {
-        cold_values::finish_nested(call, was_cold, tier.stats.read_node_bytes.get() - before);
-    }
+    reads.finish(call);
     Ok(())
 }
 

@@ -27,7 +27,7 @@ use crate::dispatch::call::{Call, Origin, write_error};
 use crate::dispatch::executor::Executor;
 use crate::dispatch::locking::routing;
 use crate::dispatch::reporting::monitor;
-use crate::dispatch::tiering::blocked_values;
+use crate::dispatch::tiering;
 use crate::server::Client;
 use crate::server::command::{
     CommandError, CommandResult, CommandTable, FindScriptFn, Flags, Group, Run, Stop,
@@ -116,7 +116,7 @@ pub(in crate::dispatch) fn eval(
         let reply_start = call.out.len();
         let mut result = run_locked(call, &callee, &script_call, &keys, read_only);
         if call.origin.is_top_level() && result.is_ok() {
-            result = blocked_values::prepare_commit(call.executor).and(result);
+            result = tiering::prepare_commit(call.executor).and(result);
         }
         if result.is_err() {
             call.out.truncate(reply_start);
@@ -443,7 +443,7 @@ impl Script<'_> {
         let needs_memory = || {
             let changes_value = command.is_write() && command.value_keys(args).next().is_some();
             command.flags.intersects(Flags::DENYOOM)
-                || changes_value && crate::dispatch::tiering::cold_values::is_overdrawn(server)
+                || changes_value && crate::dispatch::tiering::is_overdrawn(server)
         };
         if is_first_write && self.was_oom_at_start && needs_memory() {
             return Err(CommandError::OutOfMemory);

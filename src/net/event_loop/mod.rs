@@ -732,12 +732,8 @@ impl EventLoop {
         if outcome.stopped.is_none_or(|it| matches!(it, WaitReason::Blocked | WaitReason::Pause)) {
             // Unused records would keep their blocks pinned.
             conn.client.cold_reads = None;
-        } else if let Some(reads) = &mut conn.client.cold_reads
-            && matches!(outcome.stopped, Some(WaitReason::Lock | WaitReason::Backpressure))
-            && self.executor.store().tier.is_some_and(|tier| !tier.may_keep_fetches())
-        {
-            // The wait can be long, and other clients need the budget for reads.
-            reads.fetches = Default::default();
+        } else if matches!(outcome.stopped, Some(WaitReason::Lock | WaitReason::Backpressure)) {
+            self.executor.release_records(&mut conn.client);
         }
         let Some(reason) = outcome.stopped else {
             if std::mem::take(&mut conn.awaits_auth) && conn.state == ConnState::Idle {

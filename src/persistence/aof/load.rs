@@ -516,7 +516,7 @@ impl<'a> Replayer<'a> {
 
     fn batch_bytes_max(&self) -> u64 {
         match self.server.config.maxmemory.get() {
-            max @ 1.. if self.server.tiering.is_some() => {
+            max @ 1.. if self.server.engine.store.is_tiered() => {
                 (max / TIERED_BATCH_DIVISOR).clamp(1, BATCH_BYTES)
             }
             _ => BATCH_BYTES,
@@ -721,7 +721,7 @@ impl Partition {
             return Ok(());
         }
         // A value may not fit in memory, and its nodes can be demoted only off the worker.
-        let is_tiered = executor.server.tiering.is_some();
+        let is_tiered = executor.server.engine.store.is_tiered();
         let needs_task = |it: &ReplayCommand| is_tiered && it.command.full_name == "restore-pieces";
         if let Some(logged) = pending[0].action.command().filter(needs_task) {
             let (batch, source) =

@@ -343,7 +343,7 @@ fn write_base(
         let timestamp = config.aof_timestamp_enabled.get().then(|| unix_ms() / 1000);
         let result = rdb_to_commands(
             &File::open(&rdb_path)?,
-            server.tiering.is_some(),
+            server.engine.store.is_tiered(),
             timestamp,
             &Limits::from_config(config),
             &mut out,

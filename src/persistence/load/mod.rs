@@ -281,7 +281,7 @@ fn new_parser<R: Read>(server: &Server, source: R) -> Parser<R> {
     if accepts_newer_rdb(server) {
         parser = parser.accepting_newer();
     }
-    if server.tiering.is_some() {
+    if server.engine.store.is_tiered() {
         parser = parser.splitting_long_values();
     }
     parser

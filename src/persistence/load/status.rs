@@ -7,7 +7,6 @@ use tsubame_base::sys::unix_ms;
 
 use super::LoadStats;
 use crate::persistence::Persistence;
-use crate::server::tiering::Tiering;
 use crate::server::{RejectReason, Server};
 
 /// The loading state that INFO reports.
@@ -72,7 +71,7 @@ pub(in crate::persistence) fn start_loading(
 /// INFO reports loading for as long as they are rejected.
 pub(in crate::persistence) fn end_loading(server: &Server) {
     // The scan cannot see a value while it is decoded, and may have counted as exhausted.
-    server.tiering.iter().for_each(Tiering::restart_scan);
+    server.restart_demotion_scan();
     server.status.set_rejecting(RejectReason::Loading, false);
     *Persistence::of(server).loading.running.lock() = None;
 }

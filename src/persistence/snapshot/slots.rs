@@ -15,8 +15,8 @@ use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_base::sys::TemporaryMemory;
 use tsubame_cluster::SLOTS;
 use tsubame_storage::aof::commands::{PartWriter, frame_string, write_entry};
-use tsubame_storage::keyspace::{Block, ColdBytes, Entry, EntrySink, Obj};
-use tsubame_storage::tier::{ColdReadError, Tier};
+use tsubame_storage::keyspace::{Block, ColdBytes, Entry, EntrySink, Obj, Store};
+use tsubame_storage::tier::ColdReadError;
 use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart};
 
 use super::cold_nodes::ColdRun;
@@ -102,13 +102,13 @@ impl Chunk {
 
     /// Reads the cold nodes and the values of the stubs, and appends their commands. Returns `true`
     /// if one of the values is a stream that has used IDMP.
-    fn encode_cold_data(&mut self, tier: &Tier) -> Result<bool, ColdReadError> {
+    fn encode_cold_data(&mut self, store: &Store) -> Result<bool, ColdReadError> {
         let (cold, key) = std::mem::take(&mut self.cold_nodes);
         let mut writer = PartWriter::for_key(&key);
         cold.visit(|part| writer.write(part))?;
         self.bytes.append(&mut writer.flush());
         let mut entries = std::mem::take(&mut self.stubs);
-        tier.load_all(&mut entries)?;
+        store.load_stubs(&mut entries)?;
         entries.iter().for_each(|entry| write_entry(&mut self.bytes, entry));
         self.temporary.set(self.bytes.capacity());
         Ok(entries.iter().any(has_used_idmp))
@@ -133,7 +133,7 @@ pub enum BatchEvent {
 pub struct SlotBatch {
     receiver: UnboundedReceiver<BatchEvent>,
     queued: Arc<AtomicU64>,
-    tier: Option<&'static Tier>,
+    server: Arc<Server>,
     /// The job that reads the cold values of the next chunk.
     reading: Option<JoinHandle<VecDeque<BatchEvent>>>,
     /// Events that have been received and not returned.
@@ -152,7 +152,7 @@ impl SlotBatch {
         bytes_max: u64,
         is_foreign: bool,
     ) -> Self {
-        let ((sender, receiver), tier) = (unbounded_channel(), server.engine.store.tier);
+        let (sender, receiver) = unbounded_channel();
         let queue = Arc::new(Queue {
             sender,
             queued: queued.clone(),
@@ -160,6 +160,13 @@ impl SlotBatch {
             total: AtomicU64::new(0),
             has_overflowed: AtomicBool::new(false),
         });
+        let batch = Self {
+            receiver,
+            queued,
+            server: server.clone(),
+            reading: None,
+            ready: VecDeque::new(),
+        };
         tokio::task::spawn_blocking(move || {
             let _permit = acquire_permit(&server);
             if server.is_stopping() {
@@ -176,7 +183,7 @@ impl SlotBatch {
                 && ended.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout)
             {}
         });
-        Self { receiver, queued, tier, reading: None, ready: VecDeque::new() }
+        batch
     }
 
     /// Returns `None` if the server is shutting down. Cancel safe.
@@ -207,7 +214,7 @@ impl SlotBatch {
     /// Starts a job that completes the first of the ready events, and returns them all. It also
     /// reads the cold nodes of the later ones.
     fn start_reading(&mut self) -> JoinHandle<VecDeque<BatchEvent>> {
-        let (mut events, tier) = (std::mem::take(&mut self.ready), self.tier);
+        let (mut events, server) = (std::mem::take(&mut self.ready), self.server.clone());
         tokio::task::spawn_blocking(move || {
             let chunks = events.iter_mut().filter_map(|event| match event {
                 BatchEvent::Chunk(chunk) => Some(chunk),
@@ -219,8 +226,8 @@ impl SlotBatch {
                 bytes - chunk.cost < QUEUE_BYTES
             }));
             let read = ColdRun::read_all(chunks.iter_mut().map(|chunk| &mut chunk.cold_nodes.0));
-            let tier = tier.expect("only tiered storage has cold data");
-            match read.map_err(Into::into).and_then(|()| chunks[0].encode_cold_data(tier)) {
+            let store = &server.engine.store;
+            match read.map_err(Into::into).and_then(|()| chunks[0].encode_cold_data(store)) {
                 Ok(false) => {}
                 Ok(true) => events.push_front(BatchEvent::IdmpStream),
                 Err(error) => events.push_front(BatchEvent::ReadError(error)),

@@ -217,11 +217,11 @@ impl SnapshotWriter<'_> {
 
     /// Reads the values of a block's stubs from tiered storage, and appends them to its bytes.
     fn encode_stubs(&self, block: &mut Block) -> Result<(), SnapshotError> {
-        let Some(tier) = self.server.engine.store.tier.filter(|_| !block.stubs.is_empty()) else {
+        if block.stubs.is_empty() {
             return Ok(());
-        };
+        }
         self.wait_for_spool()?;
-        tier.load_all(&mut block.stubs)?;
+        self.server.engine.store.load_stubs(&mut block.stubs)?;
         let (now_ms, config) = (unix_ms(), &self.server.config);
         for entry in block.stubs.drain(..) {
             let usage = Usage::from_access_bits(entry.access(), now_ms, config);

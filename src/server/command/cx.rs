@@ -130,7 +130,7 @@ impl<'a> Cx<'a> {
     /// The handler is run again after the reads. Meanwhile, the client of a top-level command is
     /// parked, and a transaction is suspended.
     pub fn load_values(&mut self, visit_keys: impl FnOnce(&mut dyn FnMut(&[u8]))) -> CommandResult {
-        if self.ks.store.tier.is_none() {
+        if !self.ks.store.is_tiered() {
             return Ok(());
         }
         let result = match self.can_offload && !self.ks.effects.locks.covers_keyspace {

@@ -47,7 +47,7 @@ pub struct Store {
     /// Keys that this server must expire itself while it is a replica.
     pub replica_keys: ReplicaKeys,
     pub tracking: TrackingState,
-    /// The SSD tier, if tiered storage is enabled.
+    /// The SSD tier, if tiered storage is enabled. Other code uses the methods in `tier/queries.rs`.
     pub tier: Option<&'static Tier>,
     /// In a scratch store, the hashes and databases of the modified keys. `None` in the main store.
     pub(super) changed_keys: Option<Mutex<BTreeSet<(u64, u16)>>>,

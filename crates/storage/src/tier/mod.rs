@@ -7,6 +7,7 @@
 mod archive;
 mod fetches;
 mod nodes;
+mod queries;
 mod stats;
 
 use std::fmt::Display;

@@ -72,7 +72,7 @@ fn mix_entry(
     expiry_cutoff_ms: u64,
 ) -> Result<(), ColdReadError> {
     let mut copy = found.copy_of_stub();
-    ks.store.tier.iter().try_for_each(|tier| tier.load_all(copy.as_mut_slice()))?;
+    ks.store.load_stubs(copy.as_mut_slice())?;
     mix_value(digest, copy.as_ref().map_or(found, KeyRef::from), expiry_cutoff_ms)
 }
 

@@ -5,6 +5,7 @@ mod key_sizes;
 mod memory;
 mod sections;
 mod stats;
+mod tiered;
 
 use std::fmt::{Display, Write as _};
 
@@ -60,7 +61,7 @@ static SECTIONS: &[Section] = &[
     section("memory", true, memory::memory),
     section("persistence", true, sections::persistence),
     section("backup", false, sections::backup),
-    section("tiered", false, memory::tiered),
+    section("tiered", false, tiered::tiered),
     section("threads", false, sections::threads),
     section("stats", true, stats::stats),
     section("replication", true, sections::replication),
