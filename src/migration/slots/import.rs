@@ -24,7 +24,7 @@ use super::replicas::{ReplicaAckTimeout, ReplicaWait};
 use super::syncslots_command;
 use crate::dispatch::{
     Executor, ReplayBatch, ReplayCommand, ReplayError, ReplayProgress, ReplaySource, drop_slots,
-    on_worker,
+    on_worker, under_barrier,
 };
 use crate::persistence::{is_aof_behind, reply_release_offset};
 use crate::server::command::{Flags, Stop};
@@ -139,7 +139,7 @@ pub(super) async fn run(
     let Err(error) = result else { return };
     tracing::warn!("Slot migration {} failed: {error}", job.name);
     // Mark the keys for deletion before another import of the slots can start.
-    mark_for_deletion(&server, &job);
+    mark_for_deletion(&server, &job).await;
     job.set_state(MigrationState::CleaningUp);
     clean_up(&server, &job, &error.to_string()).await;
     // Eviction may resume next, and must not count the buffers of this import.
@@ -158,7 +158,16 @@ pub(super) async fn reject_duplicate(socket: Socket) {
 
 /// Marks the job's slots for deletion, except those whose keys this shard serves. Any other import
 /// of a marked slot fails.
-fn mark_for_deletion(server: &Server, job: &SlotMigration) {
+async fn mark_for_deletion(server: &Server, job: &Arc<SlotMigration>) {
+    // The barrier waits for an EXEC that removes a slot and adds it again.
+    let shared = job.clone();
+    let mark = move |executor: &mut Executor| mark_foreign_slots(&executor.server, &shared);
+    if under_barrier(server, mark).await.is_none() {
+        mark_foreign_slots(server, job);
+    }
+}
+
+fn mark_foreign_slots(server: &Server, job: &SlotMigration) {
     let Some(handle) = &server.cluster else { return };
     // Under the cluster lock, so that no slot changes its owner between the check and the mark.
     handle.with_deferred_save(|cluster, _| {
@@ -398,7 +407,7 @@ impl Import {
         if job.is_requested && !is_expected {
             return Err(ImportError::Unexpected);
         }
-        mark_for_deletion(&self.server, &job);
+        mark_for_deletion(&self.server, &job).await;
         delete_pending_slots(&self.server, &job).await;
         let prepared = on_worker(&self.server, move |executor| {
             executor.with_barrier(|executor| {
