@@ -4,13 +4,12 @@
 //! they cause the message. A single thread handles requests in about their order of arrival, so
 //! that works on Redis. Here, a message without receivers waits for every worker that is behind.
 
-use std::os::fd::AsFd;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use smallvec::SmallVec;
 use tsubame_base::protocol::Args;
+use tsubame_base::sys::os::have_events;
 
 use super::command::Command;
 use super::{Client, Server};
@@ -70,13 +69,9 @@ impl Server {
         if self.worker_count() == 1 {
             return SmallVec::new();
         }
-        let selectors = self.workers.selectors.iter();
-        let mut fds: SmallVec<[_; 16]> =
-            selectors.map(|it| PollFd::from_borrowed_fd(it.as_fd(), PollFlags::IN)).collect();
-        // After an error, no input is reported.
-        let _ = poll(&mut fds, Some(&Timespec::default()));
+        let has_input = have_events(&self.workers.selectors);
         let is_behind = |other: &usize| match self.workers.stats[*other].busy_since.get() {
-            0 => !fds[*other].revents().is_empty(),
+            0 => has_input[*other],
             since => self.clock.delta_as_nanos(since, self.clock.raw()) >= BEHIND_US * 1000,
         };
         (0..self.worker_count()).filter(|other| *other != me).filter(is_behind).collect()

@@ -162,7 +162,7 @@ impl EventLoop {
             tasks: Vec::new(),
             background_tasks: BackgroundTasks::default(),
             stale_watches: Vec::new(),
-            round: Round::new(),
+            round: Round::with_buffers(),
             cold_reader,
             inbox: Vec::new(),
             fences: Vec::new(),

@@ -249,7 +249,7 @@ impl EventLoop {
             }
             SliceOutcome::Suspended(fiber, suspension) => {
                 self.executor.stats.busy_ticks.add(self.executor.ticks().wrapping_sub(started_at));
-                let round = self.scheduler.spare_rounds.pop().unwrap_or_else(Round::new);
+                let round = self.scheduler.spare_rounds.pop().unwrap_or_else(Round::with_buffers);
                 let client = Box::new(SuspendedConn {
                     conn,
                     slot,

@@ -121,7 +121,7 @@ pub(super) struct ConnOutcome {
 }
 
 impl Round {
-    pub(super) fn new() -> Self {
+    pub(super) fn with_buffers() -> Self {
         let (input, out) = (vec![0; INPUT_BUFFER_BYTES], Vec::with_capacity(OUT_BYTES_SOFT_MAX));
         Self { input, out, reported_out_capacity: OUT_BYTES_SOFT_MAX, ..Self::default() }
     }

@@ -10,10 +10,24 @@ pub mod portable;
 #[cfg(test)]
 mod tests;
 
+use std::os::fd::AsFd;
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use smallvec::SmallVec;
+
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 pub use linux::*;
 #[cfg(any(not(target_os = "linux"), feature = "portable"))]
 pub use portable::*;
+
+/// Returns for each selector whether it has events, without consuming them or waiting. After an
+/// error, none has any.
+pub fn have_events(selectors: &[mio::Registry]) -> SmallVec<[bool; 16]> {
+    let fds = selectors.iter().map(|it| PollFd::from_borrowed_fd(it.as_fd(), PollFlags::IN));
+    let mut fds: SmallVec<[_; 16]> = fds.collect();
+    _ = poll(&mut fds, Some(&Timespec::default()));
+    fds.iter().map(|fd| !fd.revents().is_empty()).collect()
+}
 
 /// A readiness event for one socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
