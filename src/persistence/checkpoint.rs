@@ -138,7 +138,7 @@ pub(super) fn watch_config(server: &Arc<Server>) {
     let weak_server = Arc::downgrade(server);
     let record = move |config: &Config| {
         if let Some(server) = weak_server.upgrade().filter(|_| !config.replica_read_only.get()) {
-            Persistence::of(&server).may_have_unlogged_writes.store(true, Ordering::Relaxed);
+            Persistence::of(&server).may_have_incomplete_aof.store(true, Ordering::Relaxed);
         }
         Ok(())
     };
@@ -155,7 +155,7 @@ pub fn close_files(server: &Server) {
     let Some(tier) = server.engine.store.tier else { return };
     let are_files_current = if server.config.appendonly.get() {
         had_complete_aof
-            && !persistence.may_have_unlogged_writes.load(Ordering::Relaxed)
+            && !persistence.may_have_incomplete_aof.load(Ordering::Relaxed)
             && persistence.aof.written_offset() == server.engine.oplog.end()
             && !server.status.is_rejecting(RejectReason::AofWriteFailed)
     } else {

@@ -65,8 +65,9 @@ pub struct Persistence {
     needs_file_rewrite: AtomicBool,
     /// The RDB file that the shutdown has saved. Writes stay paused afterwards.
     final_save: Mutex<Option<PathBuf>>,
-    /// `replica-read-only` has been off. The writes of a replica's clients are not in the AOF.
-    may_have_unlogged_writes: AtomicBool,
+    /// The AOF was loaded with a gap, or `replica-read-only` has been off: the writes of a
+    /// replica's clients are not logged. A promotion then rewrites it.
+    may_have_incomplete_aof: AtomicBool,
 }
 
 impl Default for Persistence {
@@ -84,7 +85,7 @@ impl Default for Persistence {
             aof: Aof::default(),
             needs_file_rewrite: AtomicBool::new(false),
             final_save: Mutex::new(None),
-            may_have_unlogged_writes: AtomicBool::new(false),
+            may_have_incomplete_aof: AtomicBool::new(false),
         }
     }
 }

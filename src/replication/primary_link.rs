@@ -309,10 +309,12 @@ impl PrimaryLink {
         let mut credentials = primary_credentials(&self.server);
         if self.server.is_group() {
             let reply = connection.request(&["AUTH", MEMBER_USER, CHALLENGE_REQUEST]).await?;
-            // A primary of an earlier version sends no challenge.
             if let Reply::Status(challenge) = reply {
                 let password = member_auth::prove(&self.server.config, &challenge).into_bytes();
                 credentials = Some(Credentials { user: Some(MEMBER_USER.into()), password });
+            } else if let Some(credentials) = &mut credentials {
+                // An earlier build sends no challenge. This form succeeds if it has no password.
+                credentials.user.get_or_insert_with(|| b"default".to_vec());
             }
         }
         let Some(credentials) = credentials else { return Ok(()) };

@@ -228,7 +228,10 @@ impl Context<'_> {
         let all = || self.peers_since(since_ms).chain([self.own]);
         let written = all().filter_map(|it| start(it).filter(|start| it.offset > start.offset));
         let last_term = written.map(|start| start.term).max().unwrap_or(0);
-        let rank = |it: &Status| (start(it).map(|start| start.term >= last_term), self.rank(it));
+        // An earlier build reports no ID.
+        let has_ids = all().all(|it| !it.replication_id.is_empty());
+        let history = |it| start(it).filter(|_| has_ids).map(|start| start.term >= last_term);
+        let rank = |it| (history(it), self.rank(it));
         all().all(|it| rank(it) <= rank(self.own))
     }
 

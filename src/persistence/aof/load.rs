@@ -226,6 +226,7 @@ impl AofFiles {
         if has_gap && log.id.is_some() {
             // The position would let this copy pass for complete in a resynchronization or election.
             tracing::warn!("The append only file lacks its base or the end of an earlier part");
+            Persistence::of(server).may_have_incomplete_aof.store(true, Ordering::Relaxed);
             return Ok(LogPosition::default());
         }
         Ok(log)

@@ -165,12 +165,11 @@ pub fn start_rewrite(server: &Server) -> Result<RewriteStart, InProgress> {
     Ok(start)
 }
 
-/// Rewrites the AOF of a promoted replica if it may lack changes: the writes of the replica's own
-/// clients, or others if `has_diverged`. The cron retries until a rewrite succeeds.
+/// Rewrites the AOF of a promoted replica if it may lack changes: after a gap, the writes of the
+/// replica's own clients, or if it `has_diverged`. The cron retries until a rewrite succeeds.
 pub fn rewrite_after_promotion(server: &Server, has_diverged: bool) {
     let persistence = Persistence::of(server);
-    let is_incomplete =
-        has_diverged || persistence.may_have_unlogged_writes.load(Ordering::Relaxed);
+    let is_incomplete = has_diverged || persistence.may_have_incomplete_aof.load(Ordering::Relaxed);
     if is_incomplete && server.config.appendonly.get() {
         persistence.needs_file_rewrite.store(true, Ordering::Relaxed);
         let _ = start_rewrite(server);

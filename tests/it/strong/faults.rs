@@ -147,6 +147,30 @@ fn copy_whose_base_is_cut_between_two_commands_is_not_elected() {
 
 #[test]
 #[ignore = "slow"]
+fn damaged_copy_that_a_recovery_has_promoted_is_intact_after_the_next_crash() {
+    let mut cluster = Cluster::start(1, 3, DURABLE);
+    assert_eq!(cluster.call(0, "SET lost value"), "+OK");
+    cluster.rewrite(0, "ok");
+    assert_eq!(cluster.call(0, "SET key value"), "+OK");
+    (0..3).for_each(|node| cluster.nodes[node].kill());
+    let files = std::fs::read_dir(cluster.file(0, "appendonlydir")).expect("an AOF");
+    let is_base = |path: &PathBuf| path.to_string_lossy().contains(".base.");
+    let base = files.flatten().map(|it| it.path()).find(is_base).expect("a base file");
+    std::fs::write(base, "").expect("the file is writable");
+    for node in [1, 2] {
+        std::fs::remove_dir_all(cluster.file(node, "appendonlydir")).expect("an AOF");
+    }
+    (0..3).for_each(|node| cluster.start_again(node));
+    cluster.tool("recover", 0, "--yes");
+    assert_eq!(cluster.wait_for_primary(&[0, 1, 2]), 0);
+    wait_until("the AOF is rewritten", || cluster.nodes[0].log().contains("rewrite finished"));
+    cluster.nodes[0].kill();
+    cluster.start_again(0);
+    assert!(!cluster.nodes[0].log().contains("lacks its base"));
+}
+
+#[test]
+#[ignore = "slow"]
 fn copy_that_lacks_an_earlier_incremental_file_is_not_elected() {
     check_missing_incremental_file("yes", "rdb");
     check_missing_incremental_file("no", "aof");

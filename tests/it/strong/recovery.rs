@@ -10,7 +10,7 @@ use crate::support::{Server, wait_until};
 use crate::tools::cluster::{address, addresses, finish, spawn, succeed};
 
 impl Cluster {
-    fn tool(&self, name: &str, node: usize, args: &str) -> Value {
+    pub(super) fn tool(&self, name: &str, node: usize, args: &str) -> Value {
         succeed(format!("{name} {} {args}", address(&self.nodes[node])).trim_end())
     }
 

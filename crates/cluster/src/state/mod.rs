@@ -224,6 +224,8 @@ pub struct Cluster {
     blacklist: BTreeMap<NodeId, u64>,
     /// The nodes that were forgotten under strong consistency, oldest first.
     removed: Vec<NodeId>,
+    /// The last of them whose attempt to return was logged.
+    last_refused: Option<NodeId>,
     stats: BusStats,
     faults: faults::Faults,
     repl: ReplState,
@@ -277,6 +279,7 @@ impl Cluster {
             next_link: 0,
             blacklist: BTreeMap::new(),
             removed: Vec::new(),
+            last_refused: None,
             stats: BusStats::default(),
             faults: faults::Faults::default(),
             repl: ReplState {

@@ -280,6 +280,12 @@ impl Cluster {
     fn handle_meet(&mut self, sender: Option<NodeKey>, message: &Heartbeat<'_>) {
         let &Heartbeat { link, header, .. } = message;
         if sender.is_none() && self.is_removed(&header.sender) {
+            if self.last_refused.replace(header.sender) != Some(header.sender) {
+                tracing::warn!(
+                    "Refusing the removed node {}. It can join again with an empty directory",
+                    header.sender
+                );
+            }
             return;
         }
         let Some(state) = self.links.get(&link) else {

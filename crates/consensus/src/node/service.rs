@@ -274,7 +274,7 @@ impl Consensus {
                 self.notify();
             }
             let update = election.poll(&cx)?;
-            state.is_interim = !own.allows_failover && !cx.is_manual;
+            state.is_interim = !view.allows_failover && !cx.is_manual;
             Some(update)
         };
         Some(record.change(shard, update?))

@@ -186,7 +186,8 @@ impl Diagnosis<'_> {
             ),
             _ if state.text("cluster_state") != "ok" => (
                 self.pick("does not serve requests (CLUSTERDOWN)", "does not serve requests"),
-                "Solve the other problems. A node that has just started needs a few seconds",
+                "Solve the other problems. A node that has just started needs a few seconds, and \
+                 one that the others have removed needs an empty directory",
             ),
             _ if blocker == "halted" => (
                 "has stopped replicating at a command that it cannot apply",
