@@ -567,7 +567,9 @@ fn finish(
         call.command.full_name
     );
     match source {
-        _ if error.is_unreadable() => Err(ReplayError::Unreadable),
+        _ if error.is_unreadable() && server.engine.store.is_tiered() => {
+            Err(ReplayError::Unreadable)
+        }
         ReplaySource::File | ReplaySource::Node => Err(ReplayError::Rejected(error)),
         ReplaySource::Primary if !server.halts_on_error(call.command, &error) => Ok(()),
         _ => Err(ReplayError::Failed { has_changed_data: stats.dirty.get() != changes }),

@@ -9,7 +9,7 @@
 
 use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Seek, SeekFrom};
+use std::io::{self, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -25,7 +25,7 @@ use tsubame_config::Config;
 use tsubame_scripting::functions::Registry;
 use tsubame_storage::aof::check::has_rdb_magic;
 use tsubame_storage::aof::manifest::{Manifest, ManifestEntry, ManifestError};
-use tsubame_storage::aof::reader::{Annotation, Block, CommandReader, ReadError};
+use tsubame_storage::aof::reader::{Annotation, Block, CommandReader, ReadError, own_bytes_header};
 use tsubame_storage::oplog::{Record, RecordKind};
 
 use super::files::{AofLocation, open_locked};
@@ -314,7 +314,7 @@ impl FileLoader<'_> {
             None => {}
         }
         let part = LoadedPart { start: replayer.first_offset, end: replayer.log, base_end };
-        match result {
+        let loaded = match result {
             Ok(()) => Ok(Some(part)),
             Err(FileError::Command(error)) => Err(AofError::Command { file: file(), error }),
             Err(FileError::UnknownCommand(name)) => {
@@ -330,7 +330,22 @@ impl FileLoader<'_> {
             Err(FileError::Read(ReadError::Truncated { at })) => {
                 self.truncate(at, is_last).map(|()| Some(part))
             }
+        }?;
+        if !is_base && let Err(error) = self.end_own_bytes(replayer.own_end) {
+            tracing::warn!("Error appending to the AOF file {}: {}", self.name, error_text(&error));
         }
+        Ok(loaded)
+    }
+
+    /// Cancels a header that reaches beyond the end of the file, up to the offset `own_end`. It
+    /// would cover what another server appends.
+    fn end_own_bytes(&self, own_end: u64) -> io::Result<()> {
+        let len = fs::metadata(self.path)?.len();
+        if own_end <= len {
+            return Ok(());
+        }
+        let mut file = OpenOptions::new().append(true).open(self.path)?;
+        file.write_all(own_bytes_header(0).as_bytes()).inspect_err(|_| _ = file.set_len(len))
     }
 
     /// Truncates the file after the last complete command or transaction, if `aof-load-truncated`

@@ -24,6 +24,9 @@ use crate::persistence::Persistence;
 use crate::server::Server;
 use crate::server::replication::ReplId;
 
+/// Writes up to this size are copied into one buffer with their header.
+const JOINED_BYTES_MAX: u64 = 64 << 10;
+
 /// The minimum interval between log messages about write errors.
 const ERROR_LOG_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -252,7 +255,14 @@ impl AofWriter {
         }
         // A command sets the flag before it is logged.
         if len > 0 && server.status.has_diverging_writes.load(Ordering::Relaxed) {
-            self.file.push(own_bytes_header(len).into_bytes().into());
+            let mut bytes = own_bytes_header(len).into_bytes();
+            // Each buffer takes a system call.
+            while len <= JOINED_BYTES_MAX
+                && let Some(part) = self.take_part(limit)
+            {
+                bytes.extend_from_slice(&part);
+            }
+            self.file.push(bytes.into());
         }
         while let Some(part) = self.take_part(limit) {
             self.file.push(part);

@@ -467,4 +467,18 @@ fn diverging_json_write_stops_the_load_only_if_another_server_has_appended_it() 
     append("jSON.NUMPOWBY");
     server.start_again(&["--appendonly", "yes"]);
     assert_replies(&mut server.client(), &[("JSON.GET j", r#""0.25""#)]);
+    // The header of a torn write does not cover what is appended after the repair.
+    assert_replies(&mut server.client(), &[(&format!("SET long {}", "x".repeat(5000)), "+OK")]);
+    server.kill();
+    let file = fs::read(&path).unwrap();
+    fs::write(&path, &file[..file.len() - 3000]).unwrap();
+    server.start_again(&["--appendonly", "yes"]);
+    server.kill();
+    let mut bytes = fs::read(&path).unwrap();
+    encode(&mut bytes, &["JSON.SET", "j", "$", "4"]);
+    encode(&mut bytes, &["JSON.NUMPOWBY", "j", "$", "-1"]);
+    fs::write(&path, bytes).unwrap();
+    let dir = server.dir().to_str().unwrap();
+    let error = Server::startup_error(&["--appendonly", "yes", "--dir", dir]);
+    assert!(error.contains("another result in Redis"), "{error}");
 }
