@@ -37,7 +37,7 @@ pub struct Affinity {
 #[derive(Debug, Clone, Copy)]
 pub struct ConnLoad {
     /// The index of the connection in its worker's table.
-    pub slot: usize,
+    pub token: usize,
     pub affinity: Option<u16>,
     pub command_load: f64,
     pub io_load: f64,
@@ -89,7 +89,7 @@ impl Placement {
     }
 
     /// Records the `load` of `worker`, and returns the connections that it should migrate, as pairs
-    /// of slot and target worker. `is_available` is `false` for a stalled worker.
+    /// of token and target worker. `is_available` is `false` for a stalled worker.
     pub fn plan(
         &mut self,
         (worker, load): (usize, f64),
@@ -173,7 +173,7 @@ impl Placement {
     ) {
         self.loads[from].load -= unit.load;
         self.loads[to] = LoadReport { load: self.load(to, now_ms) + unit.load, at_ms: now_ms };
-        moves.extend(unit.conns.iter().map(|conn| (conn.slot, to)));
+        moves.extend(unit.conns.iter().map(|conn| (conn.token, to)));
     }
 
     fn load(&self, worker: usize, now_ms: u64) -> f64 {
@@ -201,7 +201,7 @@ mod tests {
         let (command_load, io_load) = (each * share, each * (1.0 - share));
         let first = usize::from(affinity.unwrap_or(0)) * 100;
         (first..first + count)
-            .map(|slot| ConnLoad { slot, affinity, command_load, io_load })
+            .map(|token| ConnLoad { token, affinity, command_load, io_load })
             .collect()
     }
 

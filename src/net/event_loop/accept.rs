@@ -80,9 +80,9 @@ impl EventLoop {
         }
         if is_over_limit {
             server.workers.conn_counts[self.executor.worker_id].fetch_add(1, Ordering::Relaxed);
-            if let Some(slot) = self.insert_conn(socket, None) {
-                self.conns[slot].state = ConnState::Handshaking { is_queued: false };
-                self.add_candidate(slot);
+            if let Some(token) = self.insert_conn(socket, None) {
+                self.conns[token].state = ConnState::Handshaking { is_queued: false };
+                self.add_candidate(token);
             }
             return;
         }
@@ -120,15 +120,15 @@ impl EventLoop {
         let is_tls = matches!(socket, Socket::Tls(_));
         match self.insert_conn(socket, relayed) {
             // The peer sends the first handshake message, which triggers a readiness event.
-            Some(slot) if is_tls => {
-                self.conns[slot].state = ConnState::Handshaking { is_queued: false };
+            Some(token) if is_tls => {
+                self.conns[token].state = ConnState::Handshaking { is_queued: false };
             }
-            Some(slot) => self.enqueue(slot),
+            Some(token) => self.enqueue(token),
             None => {}
         }
     }
 
-    /// Returns the slot of the new connection.
+    /// Returns the token of the new connection.
     fn insert_conn(
         &mut self,
         mut socket: Socket,
@@ -137,8 +137,8 @@ impl EventLoop {
         let (origin, relay) = relayed.unzip();
         let Self { executor, conns, .. } = self;
         let server = &executor.server;
-        let slot = conns.vacant_slot();
-        if let Err(error) = socket.register(self.poll.registry(), Token(slot)) {
+        let token = conns.vacant_token();
+        if let Err(error) = socket.register(self.poll.registry(), Token(token)) {
             tracing::warn!("Failed to register a client connection: {error}");
             server.workers.conn_counts[executor.worker_id].fetch_sub(1, Ordering::Relaxed);
             return None;
@@ -165,12 +165,12 @@ impl EventLoop {
             client.log_in(server.users.default_account(), Credential::Anonymous);
         }
         conns.insert(Box::new(Conn::new(socket, client)));
-        Some(slot)
+        Some(token)
     }
 
     /// Closes a connection and removes its client from all registries.
-    pub(super) fn close(&mut self, slot: usize) {
-        let Some(mut conn) = self.conns.remove(slot) else { return };
+    pub(super) fn close(&mut self, token: usize) {
+        let Some(mut conn) = self.conns.remove(token) else { return };
         let server = self.executor.server.clone();
         if let Some(blocked) = conn.client.blocked.take() {
             // A concurrent attempt to serve the client may still succeed. It is then ordered before
@@ -199,13 +199,13 @@ impl EventLoop {
     }
 
     /// Hands the connection of a replica or of a slot import over to its service thread.
-    pub(super) fn hand_off_link(&mut self, slot: usize) {
-        let conn = &mut self.conns[slot];
+    pub(super) fn hand_off_link(&mut self, token: usize) {
+        let conn = &mut self.conns[token];
         let (handshake, request) =
             (conn.client.replica_handshake.take(), conn.client.sync_request.take());
         let is_deregistered = conn.socket.deregister(self.poll.registry()).is_ok();
         if let Some(slots) = conn.client.slot_import.take().filter(|_| is_deregistered)
-            && let Some(conn) = self.conns.remove(slot)
+            && let Some(conn) = self.conns.remove(token)
         {
             let server = &self.executor.server;
             server.workers.conn_counts[self.executor.worker_id].fetch_sub(1, Ordering::Relaxed);
@@ -217,8 +217,8 @@ impl EventLoop {
                 conn.client.user,
             );
         }
-        let Some(request) = request.filter(|_| is_deregistered) else { return self.close(slot) };
-        let Some(mut conn) = self.conns.remove(slot) else { return };
+        let Some(request) = request.filter(|_| is_deregistered) else { return self.close(token) };
+        let Some(mut conn) = self.conns.remove(token) else { return };
         let server = &self.executor.server;
         crate::commands::connection::end_tracking(server, &mut conn.client);
         server.workers.conn_counts[self.executor.worker_id].fetch_sub(1, Ordering::Relaxed);
@@ -232,10 +232,10 @@ impl EventLoop {
 
     pub(super) fn close_all(&mut self) {
         self.listeners.clear();
-        let all: Vec<usize> = self.conns.iter().map(|(slot, _)| slot).collect();
-        for slot in all {
-            let _ = self.conns[slot].send_pending();
-            self.close(slot);
+        let all: Vec<usize> = self.conns.iter().map(|(token, _)| token).collect();
+        for token in all {
+            let _ = self.conns[token].send_pending();
+            self.close(token);
         }
     }
 }

@@ -38,8 +38,8 @@ impl EventLoop {
         handle: &Arc<BlockHandle>,
         served: Option<(Vec<u8>, u64)>,
     ) {
-        let Some(slot) = self.find(conn) else { return };
-        let client = &mut self.conns[slot].client;
+        let Some(token) = self.find(conn) else { return };
+        let client = &mut self.conns[token].client;
         let blocked = client.blocked.as_mut();
         let Some(blocked) = blocked.filter(|b| Arc::ptr_eq(&b.handle, handle)) else { return };
         match (served, blocked.cancel_reason.take()) {
@@ -49,10 +49,10 @@ impl EventLoop {
                 if !server.engine.durable_offset.waits_for_fsync() {
                     Persistence::of(server).aof.write_through(server, write_offset);
                 }
-                self.hold_until(slot, write_offset);
-                self.unblock(slot, &reply, true);
+                self.hold_until(token, write_offset);
+                self.unblock(token, &reply, true);
             }
-            (None, Some(reason)) => self.reply_to_unserved(slot, &reason),
+            (None, Some(reason)) => self.reply_to_unserved(token, &reason),
             (None, None) => {}
         }
     }
@@ -60,19 +60,19 @@ impl EventLoop {
     /// Carries out a `CLIENT UNBLOCK`, whose caller has already been told that the client is
     /// unblocked.
     pub(super) fn handle_client_unblock(&mut self, conn: ConnId, error: bool) {
-        let Some(slot) = self.find(conn) else { return };
-        let info = self.conns[slot].client.info.clone();
+        let Some(token) = self.find(conn) else { return };
+        let info = self.conns[token].client.info.clone();
         let reason = if error { UnblockReason::Unblocked } else { UnblockReason::TimedOut };
-        self.cancel_wait(slot, reason);
+        self.cancel_wait(token, reason);
         info.unblock_requested.store(false, Ordering::Release);
     }
 
     /// Cancels a client's wait. If a worker is trying to serve it right now, the wait is cancelled
     /// only if that attempt fails.
-    pub(super) fn cancel_wait(&mut self, slot: usize, reason: UnblockReason) {
-        let Some(blocked) = &mut self.conns[slot].client.blocked else { return };
+    pub(super) fn cancel_wait(&mut self, token: usize, reason: UnblockReason) {
+        let Some(blocked) = &mut self.conns[token].client.blocked else { return };
         match blocked.handle.cancel() {
-            CancelOutcome::Cancelled => self.reply_to_unserved(slot, &reason),
+            CancelOutcome::Cancelled => self.reply_to_unserved(token, &reason),
             CancelOutcome::Deferred => blocked.cancel_reason = Some(reason),
             // The client was served, and the reply is on its way.
             CancelOutcome::AlreadyEnded => {}
@@ -80,8 +80,8 @@ impl EventLoop {
     }
 
     /// Replies to a client whose wait has ended without it being served.
-    fn reply_to_unserved(&mut self, slot: usize, reason: &UnblockReason) {
-        let conn = &self.conns[slot];
+    fn reply_to_unserved(&mut self, token: usize, reason: &UnblockReason) {
+        let conn = &self.conns[token];
         let Some(blocked) = &conn.client.blocked else { return };
         let mut out = Vec::new();
         let mut reply = Reply::new(&mut out, conn.client.resp);
@@ -95,9 +95,9 @@ impl EventLoop {
             Some(text) => reply.error(text),
         }
         if matches!(reason, UnblockReason::CannotServe(error) if *error != CommandError::Demoted) {
-            self.executor.server.close_if_misdirected(&mut self.conns[slot].client, &out);
+            self.executor.server.close_if_misdirected(&mut self.conns[token].client, &out);
             // The error reveals no write, and this node may be unable to commit.
-            return self.end_wait(slot, &out, false);
+            return self.end_wait(token, &out, false);
         }
         record_unserved_call(
             &self.executor,
@@ -106,22 +106,22 @@ impl EventLoop {
             out.len(),
             error.as_deref(),
         );
-        self.unblock(slot, &out, false);
+        self.unblock(token, &out, false);
     }
 
     /// Sends the reply to a blocked client and resumes its connection.
-    fn unblock(&mut self, slot: usize, reply: &[u8], served: bool) {
+    fn unblock(&mut self, token: usize, reply: &[u8], served: bool) {
         // Even a timeout reveals that a key is empty.
         let has_keys =
-            self.conns[slot].client.blocked.as_ref().is_some_and(|it| !it.keys.is_empty());
-        if has_keys && self.executor.server.strong().is_some() && !self.hold_for_all_writes(slot) {
-            return self.close(slot);
+            self.conns[token].client.blocked.as_ref().is_some_and(|it| !it.keys.is_empty());
+        if has_keys && self.executor.server.strong().is_some() && !self.hold_for_all_writes(token) {
+            return self.close(token);
         }
-        self.end_wait(slot, reply, served);
+        self.end_wait(token, reply, served);
     }
 
-    fn end_wait(&mut self, slot: usize, reply: &[u8], served: bool) {
-        let conn = &mut self.conns[slot];
+    fn end_wait(&mut self, token: usize, reply: &[u8], served: bool) {
+        let conn = &mut self.conns[token];
         let Some(blocked) = conn.client.blocked.take() else { return };
         let blocked_flags = ClientFlags::BLOCKED | ClientFlags::HAS_DEADLINE;
         conn.client.set_flag(blocked_flags, false);
@@ -136,13 +136,13 @@ impl EventLoop {
             self.executor.stats.net_output_bytes.add(reply.len() as u64);
             conn.client.info.record_reply_bytes(reply.len());
             if conn.send(reply).is_err() {
-                return self.close(slot);
+                return self.close(token);
             }
         }
         if conn.is_ready_to_close() {
-            return self.close(slot);
+            return self.close(token);
         }
-        self.resume(slot, WaitReason::Blocked);
+        self.resume(token, WaitReason::Blocked);
     }
 
     /// Runs the deferred work that needs latches: unregisters finished waits and dropped watches,
@@ -186,14 +186,14 @@ impl EventLoop {
         &mut self,
         error_for: impl Fn(&Executor, &Client, &BlockedState) -> Option<CommandError>,
     ) {
-        let errors = self.conns.iter().filter_map(|(slot, Conn { client, .. })| {
-            Some((slot, error_for(&self.executor, client, client.blocked.as_ref()?)?))
+        let errors = self.conns.iter().filter_map(|(token, Conn { client, .. })| {
+            Some((token, error_for(&self.executor, client, client.blocked.as_ref()?)?))
         });
-        for (slot, error) in errors.collect::<Vec<_>>() {
+        for (token, error) in errors.collect::<Vec<_>>() {
             if error == CommandError::Demoted {
-                self.conns[slot].client.set_flag(ClientFlags::CLOSE_AFTER_REPLY, true);
+                self.conns[token].client.set_flag(ClientFlags::CLOSE_AFTER_REPLY, true);
             }
-            self.cancel_wait(slot, UnblockReason::CannotServe(error));
+            self.cancel_wait(token, UnblockReason::CannotServe(error));
         }
     }
 
@@ -222,9 +222,9 @@ impl EventLoop {
     /// Discards the timers of waits that have ended, which would otherwise stay until they are due.
     #[cold]
     fn rebuild_timers(&mut self) {
-        let timers = self.conns.iter().filter_map(|(slot, conn)| {
+        let timers = self.conns.iter().filter_map(|(token, conn)| {
             let at = conn.client.blocked.as_ref()?.next_timer_ms()?;
-            Some(Reverse((at, slot, conn.client.id)))
+            Some(Reverse((at, token, conn.client.id)))
         });
         self.timers = timers.collect();
     }
@@ -235,17 +235,17 @@ impl EventLoop {
             self.rebuild_timers();
         }
         let (now, ready_len) = (self.executor.now_ms, self.executor.effects.ready.len());
-        while let Some(Reverse((at, slot, client))) = self.timers.peek().copied() {
+        while let Some(Reverse((at, token, client))) = self.timers.peek().copied() {
             if at > now {
                 break;
             }
             self.timers.pop();
-            let conn = self.conns.get(slot).filter(|conn| conn.client.id == client);
+            let conn = self.conns.get(token).filter(|conn| conn.client.id == client);
             let Some(blocked) = conn.and_then(|conn| conn.client.blocked.as_ref()) else {
                 continue;
             };
             if blocked.deadline_ms.is_some_and(|deadline| deadline <= now) {
-                self.cancel_wait(slot, UnblockReason::TimedOut);
+                self.cancel_wait(token, UnblockReason::TimedOut);
             } else if let (Some(_), Some(next)) = (&blocked.retry_at_ms, blocked.next_timer_ms()) {
                 if next <= now {
                     let ready = blocked.keys.iter().map(|key| ReadyKey {
@@ -257,7 +257,7 @@ impl EventLoop {
                 }
                 // If the retry blocks again, it has set the next retry time before this timer
                 // fires.
-                self.timers.push(Reverse((next.max(now + RETRY_INTERVAL_MS_MIN), slot, client)));
+                self.timers.push(Reverse((next.max(now + RETRY_INTERVAL_MS_MIN), token, client)));
             }
         }
         if self.executor.effects.ready.len() > ready_len {

@@ -125,16 +125,16 @@ impl EventLoop {
 
     /// Runs the maintenance for some of the clients, so that each is visited about once a second.
     pub(super) fn clients_cron(&mut self, ticks_per_second: usize) {
-        let slot_count = self.conns.iter().next_back().map_or(0, |(last, _)| last + 1);
+        let token_count = self.conns.iter().next_back().map_or(0, |(last, _)| last + 1);
         let mut remaining = (self.conns.len() / ticks_per_second).max(CLIENTS_PER_TICK_MIN);
-        for _ in 0..slot_count {
-            let slot = self.client_cron_cursor % slot_count;
-            self.client_cron_cursor = slot + 1;
-            let Some(conn) = self.conns.get_mut(slot) else { continue };
+        for _ in 0..token_count {
+            let token = self.client_cron_cursor % token_count;
+            self.client_cron_cursor = token + 1;
+            let Some(conn) = self.conns.get_mut(token) else { continue };
             conn.cron(&self.executor);
             conn.update_memory_usage(&self.executor.server.clients);
             if conn.pending_bytes() > 0 && conn.is_over_limits(&self.executor) {
-                self.close(slot);
+                self.close(token);
             }
             remaining -= 1;
             if remaining == 0 {
@@ -152,13 +152,13 @@ impl EventLoop {
         }
         let now = self.executor.now_ms;
         let exempt = ClientFlags::PUBSUB.union(ClientFlags::MONITOR);
-        let mut idle: Vec<usize> = self.conns.iter().map(|(slot, _)| slot).collect();
-        idle.retain(|slot| {
-            let conn = &mut self.conns[*slot];
+        let mut idle: Vec<usize> = self.conns.iter().map(|(token, _)| token).collect();
+        idle.retain(|token| {
+            let conn = &mut self.conns[*token];
             conn.idle_ms(now) >= timeout_ms && !conn.client.flags.intersects(exempt)
         });
-        for slot in idle {
-            self.close(slot);
+        for token in idle {
+            self.close(token);
         }
     }
 
@@ -187,7 +187,7 @@ impl EventLoop {
             }
             self.executor.stats.evicted_clients.add(1);
             match self.find(info.conn()) {
-                Some(slot) => self.close(slot),
+                Some(token) => self.close(token),
                 None => {
                     server.post_to_client(&info, |conn| Message::Kill { conn, after_reply: false })
                 }

@@ -13,21 +13,21 @@ const COMMIT_MARGIN_SECONDS: u64 = 10;
 
 impl EventLoop {
     /// Holds the following output of a connection until the log is durable up to `offset`.
-    pub(super) fn hold_until(&mut self, slot: usize, offset: u64) {
-        let conn = &mut self.conns[slot];
+    pub(super) fn hold_until(&mut self, token: usize, offset: u64) {
+        let conn = &mut self.conns[token];
         let was_held = conn.is_held();
         conn.hold_until(offset, &self.executor.server);
         if conn.is_held() && !was_held {
-            self.log_waiters.push(slot);
+            self.log_waiters.push(token);
         }
     }
 
     /// Holds output that may reveal any write. Returns `false` if it must never be sent, because
     /// the end of a term has killed the client.
-    pub(super) fn hold_for_all_writes(&mut self, slot: usize) -> bool {
-        self.hold_until(slot, self.executor.server.offset_of_all_writes());
+    pub(super) fn hold_for_all_writes(&mut self, token: usize) -> bool {
+        self.hold_until(token, self.executor.server.offset_of_all_writes());
         self.executor.server.strong().is_none()
-            || !self.conns[slot].client.info.killed.load(Ordering::Acquire)
+            || !self.conns[token].client.info.killed.load(Ordering::Acquire)
     }
 
     /// Closes the connections that have waited too long for a commit, or whose client has left.
@@ -39,11 +39,11 @@ impl EventLoop {
         }
         let limit = server.config.cluster_node_timeout.get() as u64 / 1000 + COMMIT_MARGIN_SECONDS;
         let held = self.conns.iter().filter(|(_, conn)| conn.is_held());
-        for slot in held.map(|(slot, _)| slot).collect::<Vec<_>>() {
-            let conn = &mut self.conns[slot];
+        for token in held.map(|(token, _)| token).collect::<Vec<_>>() {
+            let conn = &mut self.conns[token];
             conn.hold.seconds += 1;
             if u64::from(conn.hold.seconds) > if conn.read_closed { 1 } else { limit } {
-                self.close(slot);
+                self.close(token);
             }
         }
     }
@@ -59,7 +59,7 @@ impl EventLoop {
         // A connection that is read while it is held is added again.
         waiters.sort_unstable();
         waiters.dedup();
-        waiters.retain(|&slot| self.check_log_waiter(slot, durable_offset));
+        waiters.retain(|&token| self.check_log_waiter(token, durable_offset));
         // Resuming a client may have added new waiters, so append instead of assigning.
         self.log_waiters.append(&mut waiters);
         self.reported_log_waiters = self.log_waiters.len();
@@ -71,26 +71,26 @@ impl EventLoop {
 
     /// Sends a client's held replies if `durable_offset` covers them, and ends its `WAIT` or
     /// `WAITAOF` if that is satisfied. Returns `true` if it must keep waiting.
-    fn check_log_waiter(&mut self, slot: usize, durable_offset: u64) -> bool {
-        let Some(conn) = self.conns.get_mut(slot) else { return false };
+    fn check_log_waiter(&mut self, token: usize, durable_offset: u64) -> bool {
+        let Some(conn) = self.conns.get_mut(token) else { return false };
         if conn.is_held() {
             if !conn.release_if_durable(durable_offset) {
                 if conn.hold.has_released_prefix {
-                    self.resume(slot, WaitReason::Durability);
+                    self.resume(token, WaitReason::Durability);
                 }
                 return true;
             }
-            if !self.send_more(slot) {
+            if !self.send_more(token) {
                 return false;
             }
-            self.resume(slot, WaitReason::Durability);
+            self.resume(token, WaitReason::Durability);
         }
         let target =
-            self.conns[slot].client.blocked.as_ref().and_then(|blocked| blocked.wait_target());
+            self.conns[token].client.blocked.as_ref().and_then(|blocked| blocked.wait_target());
         match target.map(|target| target.is_reached(&self.executor.server)) {
-            Some(Ok(true)) => self.cancel_wait(slot, UnblockReason::OffsetReached),
+            Some(Ok(true)) => self.cancel_wait(token, UnblockReason::OffsetReached),
             Some(Ok(false)) => return true,
-            Some(Err(error)) => self.cancel_wait(slot, UnblockReason::CannotServe(error)),
+            Some(Err(error)) => self.cancel_wait(token, UnblockReason::CannotServe(error)),
             None => {}
         }
         false

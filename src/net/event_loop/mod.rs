@@ -51,7 +51,7 @@ use crate::server::{BlockedState, Server, WatchedKey};
 use crate::session::{ClientFlags, ConnId, Message, PushMessage};
 
 const WAKE: Token = Token(usize::MAX);
-/// The token of the first listener. Lower tokens are connection slots.
+/// The token of the first listener. Lower tokens belong to connections.
 const FIRST_LISTENER_TOKEN: usize = usize::MAX / 2;
 
 /// Maximum size of one read. A connection with more input continues in a later round. A request
@@ -71,7 +71,7 @@ pub struct EventLoop {
     executor: Box<Executor>,
     poll: Poll,
     conns: ConnTable,
-    /// Connections that have input to process, by their slot in `conns`.
+    /// Connections that have input to process, by their token in `conns`.
     ready: VecDeque<usize>,
     /// Connections that reached the limit for one send and may accept more output.
     sending: Vec<usize>,
@@ -86,7 +86,7 @@ pub struct EventLoop {
     log_waiters: Vec<usize>,
     /// The number of log waiters last reported to other threads.
     reported_log_waiters: usize,
-    /// Timeouts and retry times of blocked clients, as (Unix time in ms, slot, client ID).
+    /// Timeouts and retry times of blocked clients, as (Unix time in ms, token, client ID).
     timers: BinaryHeap<Reverse<(u64, usize, u64)>>,
     /// Finished waits that are still registered in their shards.
     ended_waits: Vec<BlockedState>,
@@ -112,7 +112,7 @@ pub struct EventLoop {
     scheduler: Scheduler,
     rebalancer: Rebalancer,
     next_tick_ms: u64,
-    /// The slot at which the client cron continues.
+    /// The token at which the client cron continues.
     client_cron_cursor: usize,
     /// When the once-per-second maintenance, such as closing idle clients, is next due.
     next_second_ms: u64,
@@ -131,7 +131,7 @@ pub struct EventLoop {
 /// The result of one read from a connection.
 #[derive(Debug)]
 struct Received {
-    slot: usize,
+    token: usize,
     /// The range in the round's input buffer. Empty if the data went to the connection's query
     /// buffer.
     bytes: Range<usize>,
@@ -289,8 +289,8 @@ impl EventLoop {
         if !self.handshakes.is_empty() {
             self.run_handshakes();
         }
-        for slot in std::mem::take(&mut self.sending) {
-            self.send_more(slot);
+        for token in std::mem::take(&mut self.sending) {
+            self.send_more(token);
         }
         self.drain_mailbox();
         if !self.executor.effects.ready.is_empty() {
@@ -338,36 +338,36 @@ impl EventLoop {
 
     fn handle_events(&mut self, readiness: &Readiness) {
         for ready in readiness.iter() {
-            let slot = ready.token.0;
+            let token = ready.token.0;
             if ready.token == WAKE || ready.token == READS {
                 continue;
             }
-            if slot >= FIRST_LISTENER_TOKEN {
-                self.accept(slot - FIRST_LISTENER_TOKEN);
+            if token >= FIRST_LISTENER_TOKEN {
+                self.accept(token - FIRST_LISTENER_TOKEN);
                 continue;
             }
-            let Some(conn) = self.conns.get_mut(slot) else {
-                self.scheduler.record_missed_event(slot, ready);
+            let Some(conn) = self.conns.get_mut(token) else {
+                self.scheduler.record_missed_event(token, ready);
                 continue;
             };
             if let ConnState::Handshaking { is_queued } = conn.state {
-                self.handle_handshake_event(slot, ready, is_queued);
+                self.handle_handshake_event(token, ready, is_queued);
                 continue;
             }
-            if ready.writable && conn.pending_bytes() > 0 && !self.send_more(slot) {
+            if ready.writable && conn.pending_bytes() > 0 && !self.send_more(token) {
                 continue;
             }
             if ready.readable {
-                let conn = &mut self.conns[slot];
+                let conn = &mut self.conns[token];
                 conn.readable = true;
                 conn.read_closed |= ready.read_closed;
                 match conn.state {
-                    ConnState::Idle => self.enqueue(slot),
+                    ConnState::Idle => self.enqueue(token),
                     // The peer has disconnected, so cancel its blocked or paused command.
                     ConnState::Waiting(WaitReason::Blocked | WaitReason::Pause)
                         if ready.read_closed =>
                     {
-                        self.close(slot)
+                        self.close(token)
                     }
                     _ => {}
                 }
@@ -376,21 +376,21 @@ impl EventLoop {
     }
 
     /// Sends queued output. Returns `false` if the connection is closed.
-    fn send_more(&mut self, slot: usize) -> bool {
-        let Some(conn) = self.conns.get_mut(slot) else { return false };
+    fn send_more(&mut self, token: usize) -> bool {
+        let Some(conn) = self.conns.get_mut(token) else { return false };
         if conn.send_pending().is_err() || conn.is_ready_to_close() {
-            self.close(slot);
+            self.close(token);
             return false;
         }
         if conn.can_send_more {
-            self.sending.push(slot);
+            self.sending.push(token);
         }
         true
     }
 
-    fn enqueue(&mut self, slot: usize) {
-        self.conns[slot].state = ConnState::Queued;
-        self.ready.push_back(slot);
+    fn enqueue(&mut self, token: usize) {
+        self.conns[token].state = ConnState::Queued;
+        self.ready.push_back(token);
     }
 
     fn drain_mailbox(&mut self) {
@@ -413,7 +413,7 @@ impl EventLoop {
             Message::Wake(conn) => {
                 self.find(conn)
                     .into_iter()
-                    .for_each(|slot| _ = self.resume(slot, WaitReason::Lock));
+                    .for_each(|token| _ = self.resume(token, WaitReason::Lock));
             }
             Message::HelpReplay(replay) => {
                 self.executor.help_replay(replay.downcast_ref().expect("the message has a replay"))
@@ -426,11 +426,11 @@ impl EventLoop {
                 to.into_iter().for_each(|conn| self.deliver_push(conn, &push));
             }
             Message::Kill { conn, after_reply } => {
-                let Some(slot) = self.find(conn) else { return };
-                if after_reply && self.conns[slot].pending_bytes() > 0 {
-                    self.conns[slot].client.set_flag(ClientFlags::CLOSE_AFTER_REPLY, true);
+                let Some(token) = self.find(conn) else { return };
+                if after_reply && self.conns[token].pending_bytes() > 0 {
+                    self.conns[token].client.set_flag(ClientFlags::CLOSE_AFTER_REPLY, true);
                 } else {
-                    self.close(slot);
+                    self.close(token);
                 }
             }
             Message::LogAdvanced => self.check_log_waiters(),
@@ -467,45 +467,46 @@ impl EventLoop {
     }
 
     fn retry_parked(&mut self) {
-        for slot in std::mem::take(&mut self.parked) {
+        for token in std::mem::take(&mut self.parked) {
             for reason in [WaitReason::Latch, WaitReason::Completion, WaitReason::Backpressure] {
-                self.resume(slot, reason);
+                self.resume(token, reason);
             }
         }
         let server = &self.executor.server;
         if server.pause.until(self.executor.now_ms).is_none() || server.scripting.running.is_busy()
         {
-            for slot in std::mem::take(&mut self.paused) {
-                self.resume(slot, WaitReason::Pause);
+            for token in std::mem::take(&mut self.paused) {
+                self.resume(token, WaitReason::Pause);
             }
         }
     }
 
     /// Queues a connection if it is waiting for `reason`. Returns `false` if it is not.
-    fn resume(&mut self, slot: usize, reason: WaitReason) -> bool {
-        let conn = self.conns.get_mut(slot).filter(|conn| conn.state == ConnState::Waiting(reason));
+    fn resume(&mut self, token: usize, reason: WaitReason) -> bool {
+        let conn =
+            self.conns.get_mut(token).filter(|conn| conn.state == ConnState::Waiting(reason));
         let Some(conn) = conn else { return false };
         conn.client.set_flag(ClientFlags::POSTPONED, false);
-        self.enqueue(slot);
+        self.enqueue(token);
         true
     }
 
     /// Queues a push message for a connection. It is sent after the mailbox has been drained.
     fn deliver_push(&mut self, conn: ConnId, push: &PushMessage) {
-        let Some(slot) = self.find(conn) else { return };
-        let conn = &mut self.conns[slot];
+        let Some(token) = self.find(conn) else { return };
+        let conn = &mut self.conns[token];
         if conn.client.info.is_over_push_limit() {
             conn.report_over_limit(&self.executor);
-            return self.close(slot);
+            return self.close(token);
         }
         // Nothing may follow the client's final reply.
         if conn.client.flags.intersects(ClientFlags::CLOSE_AFTER_REPLY) {
             return conn.client.info.release_push(push.accounted_bytes());
         }
-        if !self.hold_for_all_writes(slot) {
-            return self.close(slot);
+        if !self.hold_for_all_writes(token) {
+            return self.close(token);
         }
-        let conn = &mut self.conns[slot];
+        let conn = &mut self.conns[token];
         let bytes = push.encoded_for(conn.client.push_mode());
         self.executor.stats.net_output_bytes.add(bytes.len() as u64);
         // Count the bytes as output before subtracting them from the pending pushes, so that a
@@ -514,14 +515,14 @@ impl EventLoop {
         let info = &conn.client.info;
         info.release_push(push.accounted_bytes());
         if queued.is_err() {
-            return self.close(slot);
+            return self.close(token);
         }
         if bytes.is_empty() {
             return;
         }
         info.record_reply_bytes(bytes.len());
         if !std::mem::replace(&mut conn.has_unsent_pushes, true) {
-            self.push_recipients.push(slot);
+            self.push_recipients.push(token);
         }
         if self.push_recipients.len() == PUSH_RECIPIENTS_MAX {
             self.flush_pushes();
@@ -531,25 +532,25 @@ impl EventLoop {
     /// Sends the queued push messages.
     fn flush_pushes(&mut self) {
         let mut recipients = std::mem::take(&mut self.push_recipients);
-        for slot in recipients.drain(..) {
-            let Some(conn) = self.conns.get_mut(slot) else { continue };
+        for token in recipients.drain(..) {
+            let Some(conn) = self.conns.get_mut(token) else { continue };
             conn.has_unsent_pushes = false;
             let was_sending = conn.can_send_more;
             let is_lost = conn.send_pending().is_err();
             conn.update_memory_usage(&self.executor.server.clients);
             if is_lost || conn.is_ready_to_close() || conn.is_over_limits(&self.executor) {
-                self.close(slot);
+                self.close(token);
             } else if conn.can_send_more && !was_sending {
                 // The socket is still writable, so no further event would resume the output.
-                self.sending.push(slot);
+                self.sending.push(token);
             }
         }
         self.push_recipients = recipients;
     }
 
     fn force_sunsubscribe(&mut self, conn: ConnId, channel: &[u8]) {
-        let Some(slot) = self.find(conn) else { return };
-        let client = &mut self.conns[slot].client;
+        let Some(token) = self.find(conn) else { return };
+        let client = &mut self.conns[token].client;
         let info = client.info.clone();
         let mut out = Vec::new();
         let mut reply = Reply::new(&mut out, client.resp);
@@ -573,9 +574,9 @@ impl EventLoop {
     fn read_ready_conns(&mut self, max: usize) -> usize {
         let mut count = 0;
         while count < max.min(CONNS_PER_ROUND_MAX) && self.round.spare_input().len() >= READ_BYTES {
-            let Some(slot) = self.ready.pop_front() else { break };
+            let Some(token) = self.ready.pop_front() else { break };
             count += 1;
-            match self.conns.get_mut(slot) {
+            match self.conns.get_mut(token) {
                 Some(conn) if conn.state == ConnState::Queued => {
                     if conn.is_held() && !std::mem::take(&mut conn.hold.has_released_prefix) {
                         // The wait can be long, so it must not hold up the queue of a key.
@@ -583,7 +584,7 @@ impl EventLoop {
                         conn.client.cold_reads = None;
                         conn.state = ConnState::Waiting(WaitReason::Durability);
                     } else {
-                        self.read(slot);
+                        self.read(token);
                     }
                 }
                 // Stale queue entry: the connection is closed or in another state.
@@ -607,8 +608,8 @@ impl EventLoop {
         }
         self.executor.leave_batch();
         self.apply_outcomes();
-        for slot in std::mem::take(&mut self.to_close) {
-            self.close(slot);
+        for token in std::mem::take(&mut self.to_close) {
+            self.close(token);
         }
         self.evict_clients();
     }
@@ -624,15 +625,15 @@ impl EventLoop {
 
     /// Reads once from a connection. Parsing is deferred until all connections have been read,
     /// because the kernel's work and the parser would evict each other from the CPU caches.
-    fn read(&mut self, slot: usize) {
-        let conn = &mut self.conns[slot];
+    fn read(&mut self, token: usize) {
+        let conn = &mut self.conns[token];
         conn.state = ConnState::Idle;
         if conn.usage.rounds == 0 {
-            self.rebalancer.active.push(slot);
+            self.rebalancer.active.push(token);
         }
         conn.usage.rounds += 1;
         let has_buffered_input = !conn.query_buffer.is_empty();
-        let mut received = Received { slot, bytes: 0..0, is_eof: false };
+        let mut received = Received { token, bytes: 0..0, is_eof: false };
         // Each attempt of a waiting command parses the whole buffer again, so it must not grow.
         // The input of a writer that waits for memory would also fill that memory.
         let is_retrying = std::mem::take(&mut conn.has_backpressure)
@@ -648,7 +649,7 @@ impl EventLoop {
             };
             self.executor.stats.reads.add(1);
             match result {
-                Ok(0) if !has_buffered_input => return self.to_close.push(slot),
+                Ok(0) if !has_buffered_input => return self.to_close.push(token),
                 Ok(0) => (conn.readable, received.is_eof) = (true, true),
                 Ok(len) => {
                     self.executor.stats.net_input_bytes.add(len as u64);
@@ -659,7 +660,7 @@ impl EventLoop {
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => conn.readable = false,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(_) => return self.to_close.push(slot),
+                Err(_) => return self.to_close.push(token),
             }
         }
         self.received.push(received);
@@ -667,8 +668,8 @@ impl EventLoop {
 
     /// Adds a connection's new and buffered input to the round, after checking the query buffer
     /// limit.
-    fn add_to_round(&mut self, Received { slot, bytes, is_eof }: Received) {
-        let conn = &mut self.conns[slot];
+    fn add_to_round(&mut self, Received { token, bytes, is_eof }: Received) {
+        let conn = &mut self.conns[token];
         let limits = conn.limits(&self.executor.server);
         let limit = self.executor.server.config.client_query_buffer_limit.get() as usize;
         let limit = limit.min(tsubame_base::protocol::REQUEST_BYTES_MAX);
@@ -681,18 +682,18 @@ impl EventLoop {
                 conn.client.id,
                 conn.client.info.addr
             );
-            return self.to_close.push(slot);
+            return self.to_close.push(token);
         }
         let pipeline_count = self.round.pipeline_count();
         let has_buffered_input = !conn.query_buffer.is_empty();
         if has_buffered_input {
-            self.round.add_query_buffer(slot, conn, limits);
+            self.round.add_query_buffer(token, conn, limits);
         } else if !bytes.is_empty() {
-            self.round.add_read(slot, conn, bytes, limits);
+            self.round.add_read(token, conn, bytes, limits);
         }
         if is_eof && self.round.pipeline_count() == pipeline_count {
             // EOF, and no complete request is left in the query buffer.
-            return self.to_close.push(slot);
+            return self.to_close.push(token);
         }
         if has_buffered_input || !conn.query_buffer.is_empty() {
             conn.publish_query_buffer_stats();
@@ -700,33 +701,33 @@ impl EventLoop {
         }
         if conn.readable {
             // Read the rest after this round, behind the other ready connections.
-            self.enqueue(slot);
+            self.enqueue(token);
         }
     }
 
     /// Moves a connection to its next state after a round, or closes it.
     fn apply_outcome(&mut self, outcome: ConnOutcome) {
-        let slot = outcome.slot;
-        let Some(conn) = self.conns.get_mut(slot) else { return };
+        let token = outcome.token;
+        let Some(conn) = self.conns.get_mut(token) else { return };
         let drained = conn.pending_bytes() == 0;
         if conn.client.flags.intersects(ClientFlags::REPLICA) {
-            return self.hand_off_link(slot);
+            return self.hand_off_link(token);
         }
         let close = outcome.must_close
             || conn.client.info.killed.load(Ordering::Relaxed)
             || conn.is_ready_to_close();
         if close {
-            return self.close(slot);
+            return self.close(token);
         }
         conn.update_memory_usage(&self.executor.server.clients);
         if !drained && conn.is_over_limits(&self.executor) {
-            return self.close(slot);
+            return self.close(token);
         }
         if conn.can_send_more {
-            self.sending.push(slot);
+            self.sending.push(token);
         }
         if conn.waits_for_log() {
-            self.log_waiters.push(slot);
+            self.log_waiters.push(token);
         }
         let had_fiber_turn = std::mem::take(&mut conn.has_fiber_turn);
         if outcome.stopped.is_none_or(|it| matches!(it, WaitReason::Blocked | WaitReason::Pause)) {
@@ -737,7 +738,7 @@ impl EventLoop {
         }
         let Some(reason) = outcome.stopped else {
             if std::mem::take(&mut conn.awaits_auth) && conn.state == ConnState::Idle {
-                self.enqueue(slot);
+                self.enqueue(token);
             }
             return;
         };
@@ -752,17 +753,17 @@ impl EventLoop {
         }
         match reason {
             WaitReason::Latch | WaitReason::Completion | WaitReason::Backpressure => {
-                self.parked.push(slot);
+                self.parked.push(token);
             }
             WaitReason::Lock | WaitReason::Durability => {}
-            WaitReason::Read => self.queue_reads(slot),
-            WaitReason::Fiber => self.scheduler.add_waiter(slot, had_fiber_turn),
-            WaitReason::Pause => self.paused.push(slot),
-            WaitReason::Blocked if conn.read_closed => self.close(slot),
+            WaitReason::Read => self.queue_reads(token),
+            WaitReason::Fiber => self.scheduler.add_waiter(token, had_fiber_turn),
+            WaitReason::Pause => self.paused.push(token),
+            WaitReason::Blocked if conn.read_closed => self.close(token),
             WaitReason::Blocked => {
                 let at = conn.client.blocked.as_ref().and_then(|blocked| blocked.next_timer_ms());
                 if let Some(at) = at {
-                    self.timers.push(Reverse((at, slot, conn.client.id)));
+                    self.timers.push(Reverse((at, token, conn.client.id)));
                 }
             }
         }

@@ -36,7 +36,7 @@ pub(super) struct Candidates {
 }
 
 struct Candidate {
-    slot: usize,
+    token: usize,
     client: u64,
     deadline_ms: u64,
 }
@@ -54,18 +54,18 @@ fn candidates_max(server: &Server) -> usize {
 
 impl EventLoop {
     /// Keeps a new connection in its handshake until it has sent a request.
-    pub(super) fn add_candidate(&mut self, slot: usize) {
+    pub(super) fn add_candidate(&mut self, token: usize) {
         let (client, deadline_ms) =
-            (self.conns[slot].client.id, monotonic_ms() + GREETING_TIMEOUT_MS);
-        self.candidates.waiting.push_back(Candidate { slot, client, deadline_ms });
+            (self.conns[token].client.id, monotonic_ms() + GREETING_TIMEOUT_MS);
+        self.candidates.waiting.push_back(Candidate { token, client, deadline_ms });
         if self.candidates.waiting.len() > candidates_max(&self.executor.server) {
             self.reject_candidate(0);
         }
     }
 
     /// Returns `true` if a connection may leave its handshake. Closes a candidate that never may.
-    pub(super) fn screen(&mut self, slot: usize) -> bool {
-        let conn = &self.conns[slot];
+    pub(super) fn screen(&mut self, token: usize) -> bool {
+        let conn = &self.conns[token];
         let Some(index) = self.candidates.waiting.iter().position(|it| it.client == conn.client.id)
         else {
             return true;
@@ -104,7 +104,7 @@ impl EventLoop {
         let (server, admitted) = (&self.executor.server, &mut self.candidates.admitted);
         if admitted.len() > candidates_max(server) {
             let is_expendable = |it: &Candidate| {
-                let conn = self.conns.get(it.slot).filter(|conn| conn.client.id == it.client);
+                let conn = self.conns.get(it.token).filter(|conn| conn.client.id == it.client);
                 conn.is_none_or(|conn| server.is_unauthenticated(&conn.client))
             };
             // The last one has had no time to authenticate.
@@ -117,13 +117,13 @@ impl EventLoop {
         self.candidates.waiting.remove(index).into_iter().for_each(|it| self.reject(it));
     }
 
-    fn reject(&mut self, Candidate { slot, client, .. }: Candidate) {
+    fn reject(&mut self, Candidate { token, client, .. }: Candidate) {
         // The connection may have closed, or moved to the replication thread.
-        if let Some(conn) = self.conns.get_mut(slot).filter(|conn| conn.client.id == client) {
+        if let Some(conn) = self.conns.get_mut(token).filter(|conn| conn.client.id == client) {
             self.executor.stats.connections_rejected.add(1);
             // The connection is closed whether or not this succeeds.
             let _ = conn.send(MAX_CLIENTS_ERROR);
-            self.close(slot);
+            self.close(token);
         }
     }
 }

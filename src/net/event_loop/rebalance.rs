@@ -25,7 +25,7 @@ const STALLED_US: u64 = 100_000;
 /// The state of connection migration on one worker.
 #[derive(Debug, Default)]
 pub(super) struct Rebalancer {
-    /// The slots of the connections that have had a round in this interval.
+    /// The tokens of the connections that have had a round in this interval.
     pub(super) active: Vec<usize>,
     /// The time that the worker has spent on rounds in this interval.
     pub(super) round_ticks: u64,
@@ -66,15 +66,15 @@ impl EventLoop {
     /// Takes over a connection from another worker.
     pub(super) fn adopt(&mut self, mut conn: Box<Conn>) {
         conn.client.conn = conn.client.info.conn();
-        let token = Token(self.conns.vacant_slot());
+        let token = Token(self.conns.vacant_token());
         let registered = conn.socket.register(self.poll.registry(), token);
-        let slot = self.conns.insert(conn);
+        let token = self.conns.insert(conn);
         match registered {
             // It may have buffered requests. Registration reports any input in the socket.
-            Ok(()) => self.enqueue(slot),
+            Ok(()) => self.enqueue(token),
             Err(error) => {
                 tracing::warn!("Failed to register a migrated client connection: {error}");
-                self.close(slot);
+                self.close(token);
             }
         }
     }
@@ -99,8 +99,8 @@ impl EventLoop {
             placement.plan((worker, load), &mut conns, self.executor.now_ms, is_available);
         drop(placement);
         let other = (worker + rand::random_range(1..server.worker_count())) % server.worker_count();
-        moves.extend(conns.iter().filter(|_| fault_injection::fires()).map(|it| (it.slot, other)));
-        let with_id = |(slot, to): (usize, usize)| (self.conns[slot].client.conn, to);
+        moves.extend(conns.iter().filter(|_| fault_injection::fires()).map(|it| (it.token, other)));
+        let with_id = |(token, to): (usize, usize)| (self.conns[token].client.conn, to);
         self.rebalancer.pending.extend(moves.into_iter().map(with_id));
         self.rebalancer.loads = conns;
     }
@@ -108,19 +108,19 @@ impl EventLoop {
     /// Computes the loads of the active connections that may migrate, and resets the measurements.
     fn measure_conns(&mut self, interval: f64) {
         let Rebalancer { active, round_ticks, loads, .. } = &mut self.rebalancer;
-        let usages = || active.iter().filter_map(|slot| Some(self.conns.get(*slot)?.usage));
+        let usages = || active.iter().filter_map(|token| Some(self.conns.get(*token)?.usage));
         let rounds: u64 = usages().map(|usage| usage.rounds).sum();
         let command_ticks = usages().map(|usage| usage.command_ticks).sum();
         // The cost of I/O is mostly that of its system calls, so divide it by rounds.
         let io_ticks = std::mem::take(round_ticks).saturating_sub(command_ticks);
         let io_load_per_round = io_ticks as f64 / interval / rounds as f64;
         loads.clear();
-        for slot in active.drain(..) {
-            let Some(conn) = self.conns.get_mut(slot) else { continue };
+        for token in active.drain(..) {
+            let Some(conn) = self.conns.get_mut(token) else { continue };
             let usage = conn.usage.take();
             if usage.rounds > 0 && !conn.client.info.is_pinned() {
                 loads.push(ConnLoad {
-                    slot,
+                    token,
                     affinity: usage.affinity.shard(),
                     command_load: usage.command_ticks as f64 / interval,
                     io_load: usage.rounds as f64 * io_load_per_round,
@@ -130,17 +130,17 @@ impl EventLoop {
     }
 
     /// Passes a connection to the worker `to`. Returns `false` if it cannot migrate now.
-    fn migrate(&mut self, slot: usize, to: usize) -> bool {
-        if !can_migrate(&self.conns[slot]) {
+    fn migrate(&mut self, token: usize, to: usize) -> bool {
+        if !can_migrate(&self.conns[token]) {
             return false;
         }
-        let (info, server) = (self.conns[slot].client.info.clone(), self.executor.server.clone());
+        let (info, server) = (self.conns[token].client.info.clone(), self.executor.server.clone());
         let Some(migration) = info.begin_migration() else { return true };
-        if let Err(error) = self.conns[slot].socket.deregister(self.poll.registry()) {
+        if let Err(error) = self.conns[token].socket.deregister(self.poll.registry()) {
             tracing::warn!("Failed to deregister a client connection for migration: {error}");
             return true;
         }
-        let mut conn = self.conns.remove(slot).expect("the connection is in the table");
+        let mut conn = self.conns.remove(token).expect("the connection is in the table");
         conn.usage.take();
         server.workers.conn_counts[self.executor.worker_id].fetch_sub(1, Ordering::Relaxed);
         server.workers.conn_counts[to].fetch_add(1, Ordering::Relaxed);

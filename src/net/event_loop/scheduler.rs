@@ -63,7 +63,7 @@ struct SuspendedTransaction {
 /// The state kept for the connection of a suspended transaction.
 struct SuspendedConn {
     conn: ConnId,
-    slot: usize,
+    token: usize,
     /// Holds the connection's remaining requests.
     round: Round,
     /// The socket events received during the suspension, merged into one.
@@ -106,8 +106,8 @@ impl Scheduler {
     }
 
     /// Queues a connection that needs a fiber. One that has already had its turn stays in front.
-    pub(super) fn add_waiter(&mut self, slot: usize, had_turn: bool) {
-        if had_turn { self.waiters.push_front(slot) } else { self.waiters.push_back(slot) }
+    pub(super) fn add_waiter(&mut self, token: usize, had_turn: bool) {
+        if had_turn { self.waiters.push_front(token) } else { self.waiters.push_back(token) }
     }
 
     pub(super) fn add_task(&mut self, task: LongTask) {
@@ -126,9 +126,9 @@ impl Scheduler {
     }
 
     /// Saves a socket event if its connection belongs to a suspended transaction.
-    pub(super) fn record_missed_event(&mut self, slot: usize, ready: Ready) {
+    pub(super) fn record_missed_event(&mut self, token: usize, ready: Ready) {
         let mut conns = self.suspended.iter_mut().flat_map(|it| &mut it.client);
-        if let Some(suspended) = conns.find(|it| it.slot == slot) {
+        if let Some(suspended) = conns.find(|it| it.token == token) {
             let missed = suspended.missed_events.get_or_insert(ready);
             missed.readable |= ready.readable;
             missed.writable |= ready.writable;
@@ -216,10 +216,10 @@ impl EventLoop {
     pub(super) fn wake_fiber_waiters(&mut self) {
         let mut room = SUSPENDED_MAX - self.scheduler.suspended.len();
         while (room > 0 || self.executor.server.scripting.running.is_busy())
-            && let Some(slot) = self.scheduler.waiters.pop_front()
+            && let Some(token) = self.scheduler.waiters.pop_front()
         {
-            if self.resume(slot, WaitReason::Fiber) {
-                self.conns[slot].has_fiber_turn = true;
+            if self.resume(token, WaitReason::Fiber) {
+                self.conns[token].has_fiber_turn = true;
                 room = room.saturating_sub(1);
             }
         }
@@ -233,7 +233,7 @@ impl EventLoop {
         let context = if has_room { Context::Fiber } else { Context::FiberWithoutRoom };
         let spare = self.scheduler.spare_executor.take().expect("transactions do not nest");
         let executor = std::mem::replace(&mut self.executor, spare);
-        let (conn, slot) = (request.conn.client.conn, request.slot);
+        let (conn, token) = (request.conn.client.conn, request.token);
         let (executor_id, started_at) = (executor.executor_id(), request.started_at);
         let time_slice = TimeSlice { started_at, duration_us: FIRST_SLICE_US };
         let body = move |executor: &mut Executor| {
@@ -252,7 +252,7 @@ impl EventLoop {
                 let round = self.scheduler.spare_rounds.pop().unwrap_or_else(Round::with_buffers);
                 let client = Box::new(SuspendedConn {
                     conn,
-                    slot,
+                    token,
                     round,
                     missed_events: None,
                     deferred: Vec::new(),
@@ -278,19 +278,19 @@ impl EventLoop {
         let all = || scheduler.suspended.iter().chain([&transaction]);
         executor.assign_executor_id(|id| all().all(|other| other.executor_id != id));
         let mut requeued = Vec::new();
-        round.release_other_conns(executor, conns, outcomes, |slot| requeued.push(slot));
+        round.release_other_conns(executor, conns, outcomes, |token| requeued.push(token));
         std::mem::swap(round, &mut client.round);
         transaction.client = Some(client);
         scheduler.suspended.push(transaction);
         self.apply_outcomes();
         // Requeue them at the front. Otherwise a client that keeps sending long transactions could
         // starve them.
-        for slot in requeued.into_iter().rev() {
-            if let Some(conn) = self.conns.get_mut(slot)
+        for token in requeued.into_iter().rev() {
+            if let Some(conn) = self.conns.get_mut(token)
                 && conn.state != ConnState::Queued
             {
                 conn.state = ConnState::Queued;
-                self.ready.push_front(slot);
+                self.ready.push_front(token);
             }
         }
     }
@@ -383,7 +383,7 @@ impl EventLoop {
         // If it was queued, its entry may have been skipped while it was out of the table.
         if conn.readable || conn.state == ConnState::Queued {
             conn.state = ConnState::Queued;
-            self.ready.push_back(request.slot);
+            self.ready.push_back(request.token);
         }
         if conn.client.info.killed.load(Ordering::Relaxed) {
             conn.client.set_flag(ClientFlags::CLOSE_AFTER_REPLY, true);

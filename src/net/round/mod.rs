@@ -65,7 +65,7 @@ impl Request {
 /// The requests and replies of one connection in a round.
 #[derive(Debug, Default)]
 struct Pipeline {
-    slot: usize,
+    token: usize,
     /// 0 for the input buffer, otherwise 1 plus an index into `query_buffers`.
     buffer: usize,
     /// The offset in the buffer at which its parsed requests end.
@@ -114,7 +114,7 @@ pub(super) struct Round {
 /// The state in which a round leaves a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ConnOutcome {
-    pub(super) slot: usize,
+    pub(super) token: usize,
     pub(super) stopped: Option<WaitReason>,
     /// The connection is lost or must be closed.
     pub(super) must_close: bool,
@@ -176,12 +176,12 @@ impl Round {
     /// Returns `true` if the request should still run in this round.
     fn is_runnable(&self, conns: &ConnTable, request: Request) -> bool {
         let pipeline = &self.pipelines[request.pipeline as usize];
-        pipeline.stopped.is_none() && !conns[pipeline.slot].is_closing()
+        pipeline.stopped.is_none() && !conns[pipeline.token].is_closing()
     }
 
     /// Returns `true` if an earlier attempt has found that the request must run as a transaction.
     fn needs_fiber(&self, conns: &ConnTable, request: Request) -> bool {
-        let client = &conns[self.pipelines[request.pipeline as usize].slot].client;
+        let client = &conns[self.pipelines[request.pipeline as usize].token].client;
         client.needs_fiber() && request.spans > 0 && self.is_runnable(conns, request)
     }
 
@@ -242,7 +242,7 @@ impl Round {
         }
         let pipeline = &mut self.pipelines[request.pipeline as usize];
         pipeline.reply_start = pipeline.reply_start.min(self.out.len());
-        let conn = &mut conns[pipeline.slot];
+        let conn = &mut conns[pipeline.token];
         if request.spans == 0 {
             if let Some(error) = &pipeline.error {
                 tracing::debug!("Protocol error from client {}: {error}", conn.client.id);
@@ -285,7 +285,7 @@ impl Round {
     #[cold]
     fn read_ahead(&self, executor: &mut Executor, conns: &mut ConnTable, at: usize) {
         let pipeline = self.requests[at].pipeline;
-        let client = &mut conns[self.pipelines[pipeline as usize].slot].client;
+        let client = &mut conns[self.pipelines[pipeline as usize].token].client;
         for &request in self.requests[at + 1..].iter().take(READ_AHEAD_REQUESTS) {
             let command = request.command.filter(|_| request.pipeline == pipeline);
             if !command.is_some_and(|it| executor.read_ahead(client, it, &self.args(request))) {

@@ -27,7 +27,7 @@ impl Round {
         for index in self.first_unsent..end {
             let range = self.replies_of(index);
             let pipeline = &self.pipelines[index];
-            let conn = &mut conns[pipeline.slot];
+            let conn = &mut conns[pipeline.token];
             // Publish the count first: a client may query it as soon as it has the reply.
             conn.client.info.commands.store(conn.client.commands, Ordering::Relaxed);
             let replies = ConnReplies { out: &self.out, shared: &self.shared, range };
@@ -44,7 +44,7 @@ impl Round {
                 conn.publish_query_buffer_stats();
             }
             outcomes.push(ConnOutcome {
-                slot: pipeline.slot,
+                token: pipeline.token,
                 stopped: pipeline.stopped,
                 must_close,
             });
@@ -76,7 +76,7 @@ impl Round {
         }
         let hold_offset = pipeline.hold_offset.max(executor.write_aof());
         let (from, sent_bytes) = (pipeline.reply_start, (pipeline.sent_bytes, hold_offset));
-        let conn = &mut conns[pipeline.slot];
+        let conn = &mut conns[pipeline.token];
         let replies =
             ConnReplies { out: &self.out, shared: &self.shared, range: from..self.out.len() };
         let len = replies.len();

@@ -37,13 +37,13 @@ impl Round {
     /// connection's query buffer.
     pub(in crate::net) fn add_read(
         &mut self,
-        slot: usize,
+        token: usize,
         conn: &mut Conn,
         Range { start, end }: Range<usize>,
         limits: RequestLimits,
     ) {
         let mut input = std::mem::take(&mut self.input);
-        let stop = self.parse(slot, 0, conn, &mut input[..end], start, limits);
+        let stop = self.parse(token, 0, conn, &mut input[..end], start, limits);
         if stop < end {
             conn.buffer_query(&input[stop..end]);
         }
@@ -53,14 +53,14 @@ impl Round {
     /// Adds the requests in a connection's query buffer.
     pub(in crate::net) fn add_query_buffer(
         &mut self,
-        slot: usize,
+        token: usize,
         conn: &mut Conn,
         limits: RequestLimits,
     ) {
         let mut query_buffer = std::mem::take(&mut conn.query_buffer);
         let buffer = self.query_buffers.len() + 1;
         let end = query_buffer.len();
-        let stop = self.parse(slot, buffer, conn, &mut query_buffer, 0, limits);
+        let stop = self.parse(token, buffer, conn, &mut query_buffer, 0, limits);
         if stop == 0 {
             // No complete request: give the buffer back and keep the parser state.
             conn.query_buffer = query_buffer;
@@ -81,7 +81,7 @@ impl Round {
     /// first byte that was not consumed.
     fn parse(
         &mut self,
-        slot: usize,
+        token: usize,
         buffer: usize,
         conn: &mut Conn,
         bytes: &mut [u8],
@@ -136,7 +136,7 @@ impl Round {
         }
         let reply_start = usize::MAX;
         self.pipelines.push(Pipeline {
-            slot,
+            token,
             buffer,
             end: pos,
             reply_start,
@@ -217,7 +217,7 @@ impl Round {
                 }
             }
         }
-        let conn = &mut conns[self.pipelines[index].slot];
+        let conn = &mut conns[self.pipelines[index].token];
         bytes.append(&mut conn.query_buffer);
         conn.query_buffer = bytes;
         conn.resume = None;

@@ -25,7 +25,7 @@ const PREFETCH_SCRIPT_KEYS_MAX: i64 = 4;
 /// Consecutive requests of one connection that may run for a long time. They are taken out of
 /// their round together with that connection, and share a fiber.
 pub(in crate::net) struct TransactionRequest {
-    pub(in crate::net) slot: usize,
+    pub(in crate::net) token: usize,
     pub(in crate::net) conn: Box<Conn>,
     /// Boxed, because the request is moved into a fiber and back.
     buffers: Box<ScriptBuffers>,
@@ -125,10 +125,10 @@ impl Round {
                 .iter()
                 .map(|it| Span::new(it.start as usize - start, it.end as usize - start)),
         );
-        let slot = pipeline.slot;
-        let conn = conns.take(slot).expect("the connection is in the table");
+        let token = pipeline.token;
+        let conn = conns.take(token).expect("the connection is in the table");
         TransactionRequest {
-            slot,
+            token,
             conn,
             buffers,
             last: 0,
@@ -151,12 +151,13 @@ impl Round {
         let mut keys = SmallVec::<[(u16, KeyId); 2 * PREFETCH_SCRIPTS_MAX]>::new();
         let shards = &executor.server.engine.store.shards;
         for &request in &self.requests[self.next_request..self.prefetched_until] {
-            let (args, slot) = (self.args(request), self.pipelines[request.pipeline as usize].slot);
+            let (args, token) =
+                (self.args(request), self.pipelines[request.pipeline as usize].token);
             let count =
                 args.get(2).and_then(parse_i64).unwrap_or(0).clamp(0, PREFETCH_SCRIPT_KEYS_MAX);
             for key in (3..args.len().min(3 + count as usize)).map(|at| Key::new(args.at(at))) {
                 if shards.try_lock(&mut executor.held, shards.of_slot(key.slot)) {
-                    keys.push((conns[slot].client.db, key.id()));
+                    keys.push((conns[token].client.db, key.id()));
                 }
             }
         }
@@ -175,12 +176,12 @@ impl Round {
         transaction: TransactionRequest,
         result: Result<(), WaitReason>,
     ) {
-        let TransactionRequest { slot, mut conn, mut buffers, large_reply, .. } = transaction;
+        let TransactionRequest { token, mut conn, mut buffers, large_reply, .. } = transaction;
         let ScriptBuffers { bytes, spans, requests, replies } = &mut *buffers;
         let ticks = executor.ticks().saturating_sub(transaction.started_at);
         executor.stats.busy_ticks.add(ticks);
         conn.usage.record(ticks, None);
-        conns.put_back(slot, conn);
+        conns.put_back(token, conn);
         if let Some(reply) = large_reply {
             SharedPart::append(vec![reply], &mut self.out, &mut self.shared);
         } else if self.out.is_empty() {
@@ -205,7 +206,7 @@ impl Round {
 
     /// Ends the round for all other connections while a transaction is suspended. Completed replies
     /// are sent. Requests that have not started go back to their query buffers, and `on_requeue` is
-    /// called with the slot of each such connection.
+    /// called with the token of each such connection.
     pub(in crate::net) fn release_other_conns(
         &mut self,
         executor: &mut Executor,
@@ -220,7 +221,7 @@ impl Round {
         let mut next = self.next_request + after;
         while let Some(&request) = self.requests.get(next) {
             self.stop_pipeline(conns, request.pipeline, next, WaitReason::Latch);
-            on_requeue(self.pipelines[request.pipeline as usize].slot);
+            on_requeue(self.pipelines[request.pipeline as usize].token);
             next +=
                 self.requests[next..].partition_point(|other| other.pipeline <= request.pipeline);
         }

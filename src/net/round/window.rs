@@ -52,7 +52,7 @@ impl Round {
         let max = if is_single_worker { WINDOW_MAX } else { MULTI_WORKER_WINDOW_MAX };
         for &request in self.requests[first..].iter().take(max) {
             let pipeline = &self.pipelines[request.pipeline as usize];
-            let client = &conns[pipeline.slot].client;
+            let client = &conns[pipeline.token].client;
             let command = request.command.filter(|command| {
                 pipeline.stopped.is_none()
                     && !request.is_large
@@ -96,7 +96,7 @@ impl Round {
             // Check slot ownership under the latches, so that it cannot change before the commands
             // run.
             let map = cluster.map();
-            let is_unstable = |slot| server.is_cluster && !map.is_stable(slot);
+            let is_unstable = |token| server.is_cluster && !map.is_stable(token);
             let first_unstable = self.window.iter().position(|c| is_unstable(c.key.slot));
             self.window.truncate(first_unstable.unwrap_or(self.window.len()));
             if server.data_admission() != Admission::Run {
@@ -139,7 +139,7 @@ impl Round {
             let command = self.window[index];
             let pipeline = &mut self.pipelines[request.pipeline as usize];
             pipeline.reply_start = pipeline.reply_start.min(out.len());
-            let Conn { client, usage, .. } = &mut conns[pipeline.slot];
+            let Conn { client, usage, .. } = &mut conns[pipeline.token];
             let ended = run_fast(executor, client, command, &self.args(request), &mut out, start);
             let Some(end) = ended else {
                 self.window.truncate(index);
@@ -178,7 +178,7 @@ impl Round {
     fn record_write_offsets(&self, write_offset: u64, conns: &mut ConnTable, first: usize) {
         for (request, command) in self.requests[first..].iter().zip(&self.window) {
             if command.command.is_write() {
-                conns[self.pipelines[request.pipeline as usize].slot].client.write_offset =
+                conns[self.pipelines[request.pipeline as usize].token].client.write_offset =
                     write_offset;
             }
         }
