@@ -75,7 +75,7 @@ impl<'a> FullSync<'a> {
             return Err(LoadError::Cancelled);
         }
         if let Some(consensus) = self.server.consensus.get() {
-            consensus.renew_incarnation()?;
+            consensus.prepare_full_sync()?;
         }
         let bytes_total = received.as_ref().map_or(self.bytes_total, |file| file.len);
         let load = || {

@@ -30,6 +30,8 @@ pub(crate) enum Request {
     Read,
     /// For the leader. Returns whether the change had an effect, and the [`Metadata`] after it.
     Propose(Change),
+    /// For any voter, which sends it on as `Propose`. Returns the [`Metadata`] after it.
+    Relay(Change),
     /// For the leader. Returns `()`.
     SetVoters(BTreeSet<NodeId>),
     /// For a node that is to become a voter. Returns the [`Member`] for its Raft log.
@@ -154,7 +156,7 @@ impl Payload for Request {
         match self {
             Self::Heartbeat(heartbeat) => heartbeat.needs_authentication(),
             Self::Raft(_, request) => request.needs_authentication(),
-            Self::Propose(change) => change.needs_authentication(),
+            Self::Propose(change) | Self::Relay(change) => change.needs_authentication(),
             Self::PrepareVoter(metadata) => metadata.needs_authentication(),
             Self::EntryNames(_) => true,
             Self::Read | Self::SetVoters(_) | Self::CreateGroup { .. } | Self::Failover { .. } => {

@@ -68,7 +68,13 @@ pub(super) fn read(plan: &Plan, router: &mut Router, group: usize) -> Vec<Reply>
         );
     }
     let found = call(command!["TS.QUERYINDEX", format!("group={group}")]);
-    assert_eq!(items(found).iter().map(text).collect::<Vec<_>>(), [&*series], "the label index");
+    // A restored copy of the series has its labels too.
+    let restored = plan.key(group, "restored");
+    let is_copy = call(command!["TYPE", restored]).to_string().contains("TSDB")
+        && call(command!["TS.INFO", restored]).to_string().contains("\"group\"");
+    let expected: Vec<_> =
+        is_copy.then_some(restored).into_iter().chain([series.clone()]).collect();
+    assert_eq!(items(found).iter().map(text).collect::<Vec<_>>(), expected, "the label index");
     let id = |sample| {
         let sample = items(sample);
         let Reply::Int(id) = sample[0] else { panic!("{series} has no timestamp: {sample:?}") };

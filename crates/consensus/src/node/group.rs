@@ -68,6 +68,27 @@ impl Consensus {
         self.adopt(metadata).await.map(|()| has_effect)
     }
 
+    /// Asks the other voters to propose a change, without waiting. The leader may be a primary that
+    /// only its replicas cannot reach.
+    pub(super) fn relay(self: &Arc<Self>, change: &Change) {
+        let (me, time_limit) = (*self.cluster.map().my_id(), 3 * self.request_timeout());
+        let Some(metadata) = self.metadata() else { return };
+        for voter in metadata.voters.iter().map(|voter| voter.node).filter(|node| *node != me) {
+            let (this, request) = (self.clone(), Request::Relay(change.clone()));
+            self.runtime.spawn(async move {
+                this.adopt(this.transport.call(voter, &request, time_limit).await?).await
+            });
+        }
+    }
+
+    pub(super) async fn propose_for_other(
+        self: &Arc<Self>,
+        change: Change,
+    ) -> Result<Metadata, ConsensusError> {
+        self.propose(change).await?;
+        self.metadata().map(Arc::unwrap_or_clone).ok_or(NoQuorum)
+    }
+
     /// Returns the leader, and adopts every change that committed before the call.
     pub(super) async fn find_leader(self: &Arc<Self>) -> Result<NodeId, ConsensusError> {
         let metadata = self.metadata().filter(|it| !it.voters.is_empty()).ok_or(NoQuorum)?;

@@ -11,7 +11,7 @@ use tsubame_base::sys::monotonic_ms;
 use tsubame_cluster::NodeId;
 
 use super::service::TICK;
-use super::state::State;
+use super::state::{Candidacy, State};
 use super::{Consensus, Fsync};
 use crate::election::Confirmation;
 use crate::message::Origin;
@@ -179,12 +179,40 @@ impl Consensus {
 
     /// Starts a new incarnation. Must succeed before a replica discards its data. May block.
     pub fn renew_incarnation(&self) -> Result<(), ConsensusError> {
+        self.renew_incarnation_if(|_| Ok(()))
+    }
+
+    /// Starts a new incarnation for a full synchronization. May block.
+    ///
+    /// # Errors
+    ///
+    /// Fails while this node can still be elected with its present data, because the shard would
+    /// then have a primary that no longer exists. The proposal is withdrawn, so a retry succeeds.
+    pub fn prepare_full_sync(&self) -> Result<(), ConsensusError> {
+        self.renew_incarnation_if(|state| {
+            let record = state.metadata.as_ref().and_then(|it| it.shard(&state.view.shard));
+            if let Candidacy::Proposed(version) | Candidacy::Withdrawn(version) = state.candidacy
+                && record.is_some_and(|record| record.version == version)
+            {
+                state.candidacy = Candidacy::Withdrawn(version);
+            } else if record.is_none_or(|record| Some(record.primary) != state.candidate()) {
+                return Ok(());
+            }
+            Err(ConsensusError::refused("This node is a candidate in an election"))
+        })
+    }
+
+    fn renew_incarnation_if(
+        &self,
+        check: impl Fn(&mut State) -> Result<(), ConsensusError>,
+    ) -> Result<(), ConsensusError> {
         let mut file = self.file.lock();
         self.write_mark(&mut file, |_| Some(Mark::Volatile))?;
         let mut state = self.state.lock();
         if state.term.is_some() {
             return Err(ConsensusError::refused("This node has been elected as the primary"));
         }
+        check(&mut state)?;
         (state.incarnation, state.acked, state.unconfirmed) = (Some(rand::random()), 0, None);
         Ok(())
     }

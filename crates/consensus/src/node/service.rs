@@ -19,7 +19,7 @@ use super::group::RaftNode;
 use super::heartbeat::Contacts;
 use super::incarnation::NodeFile;
 use super::shared::EditQueue;
-use super::state::{State, View};
+use super::state::{Candidacy, State, View};
 use super::synced::SyncedFile;
 use super::{Host, Options};
 use crate::ConsensusError;
@@ -141,6 +141,7 @@ impl Consensus {
             },
             Request::Read => encode(&async { self.voter()?.read().await }.await),
             Request::Propose(change) => encode(&self.commit_change(change).await),
+            Request::Relay(change) => encode(&self.propose_for_other(change).await),
             Request::SetVoters(nodes) => encode(&self.set_voters(nodes).await),
             Request::PrepareVoter(metadata) => encode(&self.prepare_voter(*metadata).await),
             Request::Failover { is_forced } => encode(&self.start_failover(is_forced)),
@@ -223,7 +224,11 @@ impl Consensus {
             {
                 let this = self.clone();
                 proposal = Some(tokio::spawn(async move {
-                    if this.propose(change).await != Ok(true) {
+                    let result = this.propose(change.clone()).await;
+                    if result.is_err() {
+                        this.relay(&change);
+                    }
+                    if result != Ok(true) {
                         sleep(TICK).await;
                     }
                 }));
@@ -273,7 +278,12 @@ impl Consensus {
             if unconfirmed.take_if(|it| it.poll(&cx, |id| view.nodes.contains_key(id))).is_some() {
                 self.notify();
             }
-            let update = election.poll(&cx)?;
+            let Some(update) = election.poll(&cx) else {
+                // Any new version of the record cancels the proposal.
+                let is_withdrawn = state.candidacy == Candidacy::Withdrawn(record.version);
+                return is_withdrawn.then(|| record.change(shard, Update::CancelImport(own.node)));
+            };
+            state.candidacy = Candidacy::Proposed(record.version);
             state.is_interim = !view.allows_failover && !cx.is_manual;
             Some(update)
         };

@@ -47,6 +47,7 @@ pub(super) struct State {
     pub(super) promise_ms_max: u64,
     pub(super) clock: ShardClock,
     pub(super) election: Election,
+    pub(super) candidacy: Candidacy,
     /// This node last ran for election only because no node that allows a failover could.
     pub(super) is_interim: bool,
     pub(super) answers: Answers,
@@ -59,6 +60,16 @@ pub(super) struct State {
     pub(super) admitted_ms: u64,
     /// For each section, the version of the shared configuration that the server uses.
     pub(super) shared_applied: [u64; 3],
+}
+
+/// This node's last proposal to elect itself. It can commit for as long as the record of the shard
+/// has the given version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Candidacy {
+    None,
+    Proposed(u64),
+    /// The node waits to discard its data.
+    Withdrawn(u64),
 }
 
 /// This node does not act as a primary before `until_ms`.
@@ -148,6 +159,7 @@ impl State {
             term_learned_ms: now_ms,
             clock: ShardClock::new(local.clock_offset_ms, system_ms(), now_ms),
             election: Election::default(),
+            candidacy: Candidacy::None,
             is_interim: false,
             answers: Answers::new(),
             not_running: BTreeSet::new(),
