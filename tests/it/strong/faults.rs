@@ -247,7 +247,9 @@ fn failover_keeps_ttls_whatever_the_clocks_say() {
         cluster.wait_until_in_sync();
     }
     assert_eq!(cluster.call(1, "CLUSTER CONSISTENCY RESET-CLOCK"), "+OK");
-    assert_eq!([cluster.info(1, "clock_offset_ms"), cluster.call(1, "GET lock")], ["0", "$-1"]);
+    assert_eq!(cluster.info(1, "clock_offset_ms"), "0");
+    // A worker reads the clock once per millisecond.
+    cluster.wait_for_reply(1, "GET lock", "$-1");
 }
 
 #[test]
@@ -287,6 +289,23 @@ fn replicas_take_over_from_a_primary_that_has_removed_them() {
         assert_eq!(cluster.call(node, "CONFIG SET cluster-node-timeout 3000"), "+OK");
     }
     assert_eq!(cluster.call(cluster.wait_for_primary(&[2, 4]), "GET b"), "\"acknowledged\"");
+}
+
+#[test]
+#[ignore = "slow"]
+fn replicas_that_cannot_reach_the_raft_leader_elect_a_successor() {
+    let cluster = start_with_network();
+    let leader = || [1, 3, 5].into_iter().find(|it| cluster.info(*it, "metadata_leader") == "1");
+    let mut found = None;
+    wait_until("the voters have a leader", || {
+        found = leader();
+        found.is_some()
+    });
+    for node in [2, 4] {
+        cluster.set_links(LinkState::Held, node, &[0, found.expect("a leader")]);
+    }
+    let successor = cluster.wait_for_primary(&[2, 4]);
+    assert_eq!(cluster.call(successor, "SET b new GET"), "\"acknowledged\"");
 }
 
 #[test]
