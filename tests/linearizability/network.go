@@ -112,7 +112,8 @@ func setListening(listener *net.TCPListener, listens bool) (result error) {
 		if listens {
 			result = errors.Join(setReuse(1), syscall.Listen(fd, syscall.SOMAXCONN))
 		} else {
-			result = errors.Join(setReuse(0), syscall.Shutdown(fd, syscall.SHUT_RD))
+			// In the other order, a new connection could inherit the option and block the next listen.
+			result = errors.Join(syscall.Shutdown(fd, syscall.SHUT_RD), setReuse(0))
 		}
 	})
 	return errors.Join(err, result)
