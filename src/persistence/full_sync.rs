@@ -63,6 +63,9 @@ impl<'a> FullSync<'a> {
         let persistence = Persistence::of(self.server);
         let mode = config.repl_diskless_load.get();
         let is_empty = self.is_data_set_empty()?;
+        if let Some(consensus) = self.server.consensus.get() {
+            consensus.withdraw_candidacy();
+        }
         let received = match mode {
             DisklessLoad::Swapdb | DisklessLoad::FlushBeforeLoad => None,
             DisklessLoad::OnEmptyDb if is_empty => None,

@@ -223,10 +223,10 @@ impl AofFiles {
         }
         let seconds = started.elapsed().as_secs_f64();
         tracing::info!("DB loaded from append only file: {seconds:.3} seconds");
+        Persistence::of(server).may_have_incomplete_aof.fetch_or(has_gap, Ordering::Relaxed);
         if has_gap && log.id.is_some() {
             // The position would let this copy pass for complete in a resynchronization or election.
             tracing::warn!("The append only file lacks its base or the end of an earlier part");
-            Persistence::of(server).may_have_incomplete_aof.store(true, Ordering::Relaxed);
             return Ok(LogPosition::default());
         }
         Ok(log)

@@ -182,29 +182,37 @@ impl Consensus {
         self.renew_incarnation_if(|_| Ok(()))
     }
 
+    /// Cancels this node's proposal to elect itself, before it receives a snapshot.
+    pub fn withdraw_candidacy(&self) {
+        let candidacy = &mut self.state.lock().candidacy;
+        if let Candidacy::Proposed(version) = *candidacy {
+            *candidacy = Candidacy::Withdrawn(version);
+        }
+    }
+
     /// Starts a new incarnation for a full synchronization. May block.
     ///
     /// # Errors
     ///
     /// Fails while this node can still be elected with its present data, because the shard would
-    /// then have a primary that no longer exists. The proposal is withdrawn, so a retry succeeds.
+    /// then have a primary that no longer exists. An asynchronous group elects another one then.
     pub fn prepare_full_sync(&self) -> Result<(), ConsensusError> {
         self.renew_incarnation_if(|state| {
-            let record = state.metadata.as_ref().and_then(|it| it.shard(&state.view.shard));
-            if let Candidacy::Proposed(version) | Candidacy::Withdrawn(version) = state.candidacy
-                && record.is_some_and(|record| record.version == version)
-            {
-                state.candidacy = Candidacy::Withdrawn(version);
-            } else if record.is_none_or(|record| Some(record.primary) != state.candidate()) {
+            let metadata = state.metadata.as_ref().filter(|it| it.copies_min > 0);
+            let Some(record) = metadata.and_then(|it| it.shard(&state.view.shard)) else {
                 return Ok(());
+            };
+            let pending = [Candidacy::Proposed, Candidacy::Withdrawn].map(|it| it(record.version));
+            match pending.contains(&state.candidacy) || Some(record.primary) == state.candidate() {
+                true => Err(ConsensusError::refused("This node is a candidate in an election")),
+                false => Ok(()),
             }
-            Err(ConsensusError::refused("This node is a candidate in an election"))
         })
     }
 
     fn renew_incarnation_if(
         &self,
-        check: impl Fn(&mut State) -> Result<(), ConsensusError>,
+        check: impl Fn(&State) -> Result<(), ConsensusError>,
     ) -> Result<(), ConsensusError> {
         let mut file = self.file.lock();
         self.write_mark(&mut file, |_| Some(Mark::Volatile))?;
@@ -212,7 +220,7 @@ impl Consensus {
         if state.term.is_some() {
             return Err(ConsensusError::refused("This node has been elected as the primary"));
         }
-        check(&mut state)?;
+        check(&state)?;
         (state.incarnation, state.acked, state.unconfirmed) = (Some(rand::random()), 0, None);
         Ok(())
     }
