@@ -66,6 +66,8 @@ pub fn run_fast(
     let (result, _) = call.execute(handler);
     if let Err(CommandError::Stop(stop)) = result {
         let is_expensive = stop == Stop::Offload;
+        // Every move to a fiber for an offload counts, although this one needs no further round.
+        executor.stats.parked.add(is_expensive.into());
         let locks = Default::default();
         client.set_retry_state(RetryState { locks, is_expensive, needs_fiber: is_expensive });
         return None;
