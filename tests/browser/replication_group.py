@@ -33,7 +33,8 @@ class Member:
         self.process.wait()
 
     def stop_replicating(self):
-        self("CONFIG", "SET", "primaryuser", "nobody", "primaryauth", "wrong")
+        """Cuts only the replication link. The bus and the dashboard still reach the primary."""
+        (self.directory / "primary-refuses").touch()
         self("CLIENT", "KILL", "TYPE", "master")
 
 
@@ -46,13 +47,11 @@ def group(binary, *options):
             ports.add(free_port())
         members = [Member(list(ports)[number::3], Path(directory, str(number))) for number in range(3)]
         addresses = ",".join(f"{member.address}@{member.bus_port}" for member in members)
+        environment = dict(os.environ, LD_PRELOAD=f"{directory}/preload.so")
+        subprocess.run(["cc", "-shared", "-fPIC", "-o", environment["LD_PRELOAD"], PRELOAD, "-ldl"], check=True)
 
         def start(member, clock_offset_ms=0):
-            environment = dict(os.environ)
-            if clock_offset_ms:
-                environment["LD_PRELOAD"] = f"{directory}/preload.so"
-                subprocess.run(["cc", "-shared", "-fPIC", "-o", environment["LD_PRELOAD"], PRELOAD, "-ldl"], check=True)
-                (member.directory / "clock-offset").write_text(str(clock_offset_ms))
+            (member.directory / "clock-offset").write_text(str(clock_offset_ms))
             args = ["--port", member.port, "--cluster-port", member.bus_port, "--admin-port", member.admin_port,
                     "--sentinel-port", member.sentinel_port, "--group-name", "shop", "--group-members", addresses,
                     "--cluster-bus-secret", secret, "--cluster-node-timeout", 3000, "--appendonly", "yes", "--save", "",

@@ -1,8 +1,14 @@
-/* Gives one server a slow disk or a wrong clock. Each file in its working directory holds a number
- * of milliseconds: `fsync-delay` is read at every fsync, and `clock-offset` at startup. */
+/* Injects faults into one server, according to files in its working directory:
+ *
+ *   fsync-delay       milliseconds, read at every fsync
+ *   clock-offset      milliseconds, read at startup
+ *   primary-refuses   if it exists, the replication thread cannot connect */
 #define _GNU_SOURCE
 #include <dlfcn.h>
+#include <errno.h>
 #include <stdio.h>
+#include <string.h>
+#include <sys/prctl.h>
 #include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
@@ -44,4 +50,14 @@ int fsync(int fd) {
 int fdatasync(int fd) {
     usleep(read_number("fsync-delay") * 1000);
     return syscall(SYS_fdatasync, fd);
+}
+
+int connect(int fd, const void *address, socklen_t length) {
+    char thread[16] = "";
+    prctl(PR_GET_NAME, thread);
+    if (strcmp(thread, "replication") == 0 && access("primary-refuses", F_OK) == 0) {
+        errno = ECONNREFUSED;
+        return -1;
+    }
+    return syscall(SYS_connect, fd, address, length);
 }
