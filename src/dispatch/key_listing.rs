@@ -14,15 +14,13 @@ use tsubame_storage::keyspace::{KeyCollector, KeyNames, key_slot};
 
 use super::call::Call;
 use super::executor::Executor;
+use super::shard_walk::{LATCH_HOLD_US, ShardWalk};
 use super::task::{TASK_SLICE_US, Task, TaskProgress};
 use crate::server::command::{Completion, Outcome, PendingReply, Stop};
 use crate::session::Message;
 
 /// Number of buckets scanned between two readings of the clock.
 const BUCKETS_PER_STEP: usize = 8;
-
-/// Maximum time for which a scanner keeps a shard latched.
-const LATCH_HOLD_US_MAX: u64 = 25;
 
 /// A scanner moves its names to the shared result when they reach this size.
 const CHUNK_BYTES: usize = 512 * 1024;
@@ -67,9 +65,7 @@ struct ShardScanner {
     request: Arc<KeysRequest>,
     collector: Arc<dyn KeyCollector>,
     resp: RespVersion,
-    /// The unfinished shards. `next` is an index into this list.
-    shards: Vec<usize>,
-    next: usize,
+    walk: ShardWalk,
     names: KeyNames,
     /// Accounts for the capacity of `names`.
     temporary: TemporaryMemory,
@@ -118,8 +114,7 @@ pub(super) fn start(Call { executor, client, args, .. }: &mut Call<'_>) {
             request: request.clone(),
             collector: collector.clone(),
             resp: client.resp,
-            shards,
-            next: 0,
+            walk: ShardWalk::new(shards),
             names: KeyNames::default(),
             temporary: TemporaryMemory::default(),
             ticks: 0,
@@ -136,14 +131,14 @@ impl ShardScanner {
     fn run_slice(&mut self, executor: &mut Executor) -> TaskProgress {
         let start = executor.ticks();
         let progress = loop {
-            if self.shards.is_empty() {
+            if self.walk.is_finished() {
                 break TaskProgress::Done;
             }
             if !self.scan_next_shard(executor) {
                 break TaskProgress::Stopped(Stop::Retry);
             }
             if executor.micros(executor.ticks().wrapping_sub(start))
-                >= TASK_SLICE_US - LATCH_HOLD_US_MAX
+                >= TASK_SLICE_US - LATCH_HOLD_US
             {
                 break TaskProgress::More;
             }
@@ -159,42 +154,17 @@ impl ShardScanner {
     /// Scans part of the next shard that can be latched. Returns `false` if all remaining shards
     /// are busy.
     fn scan_next_shard(&mut self, executor: &mut Executor) -> bool {
-        let server = executor.server.clone();
-        let store = &server.engine.store.shards;
-        for _ in 0..self.shards.len() {
-            self.next %= self.shards.len();
-            let shard = self.shards[self.next];
-            if !store.try_lock(&mut executor.held, shard) {
-                self.next += 1;
-                continue;
-            }
-            let latched_at = executor.ticks();
-            let is_done = loop {
-                let data = store.data_mut(&mut executor.held, shard);
-                match data.advance_listing(&self.collector, BUCKETS_PER_STEP, &mut self.names) {
-                    Some(false) => {}
-                    Some(true) => break true,
-                    None => {
-                        self.request.state.lock().is_aborted = true;
-                        break true;
-                    }
-                }
-                if executor.micros(executor.ticks().wrapping_sub(latched_at)) >= LATCH_HOLD_US_MAX {
-                    break false;
-                }
-            };
-            executor.release();
-            if is_done {
-                self.shards.swap_remove(self.next);
-            } else {
-                self.next += 1;
-            }
-            if self.names.bytes.len() >= CHUNK_BYTES {
-                self.flush_names();
-            }
-            return true;
+        let has_scanned = self.walk.step(executor, |shard| {
+            let is_done = shard.advance_listing(&self.collector, BUCKETS_PER_STEP, &mut self.names);
+            is_done.unwrap_or_else(|| {
+                self.request.state.lock().is_aborted = true;
+                true
+            })
+        });
+        if self.names.bytes.len() >= CHUNK_BYTES {
+            self.flush_names();
         }
-        false
+        has_scanned
     }
 
     fn flush_names(&mut self) {

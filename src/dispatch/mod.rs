@@ -25,6 +25,7 @@ mod process;
 mod push_delivery;
 mod replay;
 mod reporting;
+mod shard_walk;
 mod shared_edit;
 mod task;
 mod tiering;
@@ -46,6 +47,7 @@ pub use replay::{
     ReplaySource,
 };
 pub use reporting::monitor::feed_always as feed_monitors;
+pub use shard_walk::{LATCH_HOLD_US, ShardWalk};
 pub use task::{TASK_SLICE_US, Task, TaskProgress, on_worker, under_barrier};
 pub use tiering::demotion_target_bytes;
 pub use transaction::fiber::{

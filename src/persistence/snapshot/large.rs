@@ -13,11 +13,8 @@ use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
 
 use super::cold_nodes::ColdRun;
 use super::retained::Retained;
-use crate::dispatch::Executor;
+use crate::dispatch::{Executor, LATCH_HOLD_US};
 use crate::server::command::Stop;
-
-/// The maximum time in microseconds for which a walker holds one latch.
-pub(super) const LATCH_HOLD_US: u64 = 25;
 
 /// A value that is no longer in the keyspace.
 pub(super) type OwnedValue = Box<dyn IncrementalSnapshot + Send>;

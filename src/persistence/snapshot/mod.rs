@@ -41,7 +41,7 @@ use self::limit::{CopyLimit, STALL_TIMEOUT};
 use self::spool::Spool;
 use self::stream::{Sequencer, SnapshotWriter};
 use self::walker::Walker;
-use crate::dispatch::{Executor, Task, under_barrier};
+use crate::dispatch::{Executor, ShardWalk, Task, under_barrier};
 use crate::persistence::{Persistence, spill_area};
 use crate::server::Server;
 use crate::server::slot_migrations::SlotMigration;
@@ -271,7 +271,7 @@ fn create_snapshot_point(
     for worker in 0..worker_count {
         let shards = (worker..shards.count()).step_by(worker_count).collect();
         let block = Block::default();
-        let mut walker = Walker { copier: copier.clone(), shards, next: 0, block };
+        let mut walker = Walker { copier: copier.clone(), walk: ShardWalk::new(shards), block };
         server.post(
             worker,
             Message::from(Task::background(move |executor| walker.run_slice(executor))),

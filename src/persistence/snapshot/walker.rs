@@ -6,8 +6,7 @@ use std::sync::Arc;
 use tsubame_storage::keyspace::Block;
 
 use super::copier::Copier;
-use super::large::LATCH_HOLD_US;
-use crate::dispatch::{Executor, TASK_SLICE_US, TaskProgress};
+use crate::dispatch::{Executor, LATCH_HOLD_US, ShardWalk, TASK_SLICE_US, TaskProgress};
 use crate::server::command::Stop;
 
 /// The number of buckets that are copied between clock checks.
@@ -15,9 +14,7 @@ const STEP_BUCKETS: usize = 4;
 
 pub(super) struct Walker {
     pub(super) copier: Arc<Copier>,
-    /// The unfinished shards and the index of the next one. They are latched briefly, round-robin.
-    pub(super) shards: Vec<usize>,
-    pub(super) next: usize,
+    pub(super) walk: ShardWalk,
     pub(super) block: Block,
 }
 
@@ -79,7 +76,7 @@ impl Walker {
     /// Continues the iteration in the next shard that can be latched.
     fn walk(&mut self, executor: &mut Executor) -> StepResult {
         let shared = &self.copier.shared;
-        if self.shards.is_empty() {
+        if self.walk.is_finished() {
             self.block.flush(&*self.copier, 0);
             return StepResult::Finished;
         }
@@ -87,33 +84,12 @@ impl Walker {
             self.block.flush_stubs(&*self.copier);
             return StepResult::Blocked(Stop::Retry);
         }
-        let server = executor.server.clone();
-        let store = &server.engine.store.shards;
-        for _ in 0..self.shards.len() {
-            self.next %= self.shards.len();
-            let shard = self.shards[self.next];
-            if !store.try_lock(&mut executor.held, shard) {
-                self.next += 1;
-                continue;
-            }
-            let latched_at = executor.ticks();
-            let is_done = loop {
-                let data = store.data_mut(&mut executor.held, shard);
-                if data.advance_snapshot(STEP_BUCKETS, &mut self.block) {
-                    break true;
-                }
-                if executor.micros(executor.ticks().wrapping_sub(latched_at)) >= LATCH_HOLD_US {
-                    break false;
-                }
-            };
-            executor.release();
-            if is_done {
-                self.shards.swap_remove(self.next);
-            } else {
-                self.next += 1;
-            }
-            return StepResult::Progressed;
+        match self
+            .walk
+            .step(executor, |shard| shard.advance_snapshot(STEP_BUCKETS, &mut self.block))
+        {
+            true => StepResult::Progressed,
+            false => StepResult::Blocked(Stop::Retry),
         }
-        StepResult::Blocked(Stop::Retry)
     }
 }
