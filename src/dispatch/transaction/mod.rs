@@ -71,6 +71,8 @@ pub(super) struct Attempt {
 /// What keeps other commands away from the keys of a transaction that is not under the barrier.
 ///
 /// ```text
+///   ┌──────────────────────────┐
+///   │                          ▼
 /// Short ──► SecondSlice ──► Long ──► Committing ──► Short (commits or rolls back)
 ///   └───────────┴──► Pinned
 /// ```
