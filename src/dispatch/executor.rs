@@ -177,11 +177,10 @@ impl Executor {
         }
     }
 
-    /// Accounts for, and possibly shrinks, the unused capacity of all buffers. Call only between
-    /// commands.
+    /// Accounts for, and possibly shrinks, the unused capacity of all buffers.
     pub fn check_capacity(&mut self, check: &mut CapacityCheck) {
         check.exclude(&self.buffers.spare_capacity, |check| {
-            self.keys.clear();
+            // The current keys stay: admission may get here before its command has latched them.
             check.visit(&mut self.keys);
             check.visit(&mut self.stale_watches);
             self.buffers.script_keys.clear();

@@ -16,6 +16,11 @@ impl Executor {
         self.keys.first().map(|key| self.store().shards.of_slot(key.slot))
     }
 
+    /// Forgets the keys of the last command, so that their buffer can shrink.
+    pub fn clear_current_keys(&mut self) {
+        self.keys.clear();
+    }
+
     /// Returns the shards of `keys`.
     pub(in crate::dispatch) fn shards_of(
         &self,

@@ -246,7 +246,7 @@ impl Executor {
             | (!state.is_stalled && std::mem::take(&mut state.has_parked_clients))
     }
 
-    /// Publishes this worker's memory balance. Call only between commands.
+    /// Publishes this worker's memory balance.
     #[inline]
     pub fn publish_memory(&mut self) {
         if temporary::counted_balance().abs_diff(self.eviction.measured_balance) > GROWTH_BYTES {

@@ -102,6 +102,7 @@ impl EventLoop {
         });
         self.round.check_capacity(&mut check);
         self.scheduler.check_capacity(&mut check);
+        self.executor.clear_current_keys();
         self.executor.check_capacity(&mut check);
         let server = &self.executor.server;
         server.scripting.maintain(

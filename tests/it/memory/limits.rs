@@ -359,6 +359,25 @@ fn volatile_policy_spares_keys_without_a_ttl() {
     assert_eq!(call(&mut client, "DEL stays"), ":1");
 }
 
+/// Admission evicts the key that has just become eligible. That used to discard the keys of the
+/// admitted command, which then ran without their latches.
+#[test]
+fn command_keeps_its_keys_if_its_admission_evicts() {
+    let options = "--threads 2 --maxmemory-policy volatile-lru --lazyfree-lazy-eviction no";
+    for write in ["MSET a 1 b 2", "EVAL \"return redis.call('SET', KEYS[1], 1)\" 1 a"] {
+        let server = Server::start(&Vec::from_iter(options.split(' ')));
+        let client = &mut server.client();
+        (0..4).for_each(|key| _ = call(client, &format!("SETRANGE large{key} 8000000 x")));
+        let limit = info(client, "used_memory") - 4_000_000;
+        assert_eq!(call(client, &format!("CONFIG SET maxmemory {limit}")), "+OK");
+        assert!(call(client, "MSET a 1 b 2").starts_with("-OOM"));
+        client.send_raw(format!("EXPIRE large0 1000\r\n{write}\r\n").as_bytes()).unwrap();
+        assert_eq!(client.read().unwrap(), Reply::Int(1));
+        assert_eq!(client.read().unwrap().to_string(), "+OK", "{write}");
+        assert_eq!(info(client, "evicted_keys"), 1);
+    }
+}
+
 fn send_signal(server: &Server, name: &str) {
     let status = Command::new("kill").args(["-s", name, &server.pid().to_string()]).status();
     assert!(status.expect("kill should run").success());
