@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs real client libraries against Tsubame and Valkey 9.1 and compares the results.
+"""Runs real client libraries against Tsubame and Redis 8.8 or Valkey 9.1, and compares the results.
 
 Each directory in `clients/` is a program that uses a client's published package. It is invoked as:
     PROGRAM single|cluster HOST PORT          prints its transcript, one JSON object per line
@@ -364,9 +364,15 @@ def install_all(clients: list[Client], cache: Path, results: Results) -> list[tu
     return ready
 
 
+def candidate_options(reference: Path) -> tuple[str, ...]:
+    """Returns the candidate's options, with the identity of Valkey if that is the reference."""
+    version = subprocess.run([reference, "--version"], capture_output=True, text=True, check=True).stdout
+    return CANDIDATE_OPTIONS + (("--extended-redis-compatibility", "no") if "Valkey" in version else ())
+
+
 def run_single(ready, candidate_path: Path, reference_path: Path, results: Results) -> None:
     try:
-        candidate = topology.single(candidate_path, CANDIDATE_OPTIONS)
+        candidate = topology.single(candidate_path, candidate_options(reference_path))
     except topology.TopologyError as problem:
         results.report("FAILED", "candidate startup", reason=str(problem))
         return
@@ -384,7 +390,7 @@ def run_single(ready, candidate_path: Path, reference_path: Path, results: Resul
 
 def run_cluster(ready, candidate_path: Path, reference_path: Path, redis_cli: str, modes, results: Results) -> None:
     try:
-        candidate = topology.cluster(candidate_path, redis_cli, options=CANDIDATE_OPTIONS)
+        candidate = topology.cluster(candidate_path, redis_cli, options=candidate_options(reference_path))
     except (topology.TopologyError, subprocess.TimeoutExpired) as problem:
         results.report("FAILED", "candidate cluster startup", reason=str(problem))
         return

@@ -81,7 +81,7 @@ fn differences(command: &Command, row: &Row) -> Vec<String> {
                 .push(format!("{column}: got {ours:?}, expected {:?}", split_list(row[column])));
         }
     };
-    check_set("flags", command.flags.names().collect());
+    check_set("flags", command.flags.names(tsubame_base::Identity::Valkey).collect());
     let categories = spec.acl_categories().names().map(|name| format!("@{name}"));
     check_set("acl_categories", categories.collect());
     check_set("command_tips", to_set(spec.tips.iter().copied()));

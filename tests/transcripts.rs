@@ -1,6 +1,6 @@
 //! Replays transcripts against the server over a socket, in RESP2 and RESP3.
 //!
-//! A transcript lists commands with the replies and keyspace events that Valkey produces. See the
+//! A transcript lists commands with the replies and keyspace events that a peer produces. See the
 //! files in `transcripts/` for the format. To validate a transcript against another server, set
 //! `TSUBAME_TEST_SERVER`.
 //!
@@ -18,16 +18,17 @@ use std::time::{SystemTime, UNIX_EPOCH};
 #[path = "it/support/mod.rs"]
 mod support;
 
-use support::{Server, TEST_TIMEOUT};
+use support::{AS_VALKEY, Server, TEST_TIMEOUT};
 use tsubame::commands::value_types;
 
-fn start() -> Server {
+/// `identity` has the options that select it; none are needed for Redis.
+fn start(identity: &[&str]) -> Server {
     // A connection that moves to another worker gets other variables of a function library.
     let options =
         ["--notify-keyspace-events", "KEA", "--threads", "2", "--connection-migration", "no"];
     // Other servers have only the first option.
     let is_ours = std::env::var_os("TSUBAME_TEST_SERVER").is_none();
-    Server::start(if is_ours { &options } else { &options[..2] })
+    Server::start(&if is_ours { [&options, identity].concat() } else { options[..2].to_vec() })
 }
 
 struct Client(BufReader<TcpStream>);
@@ -146,8 +147,8 @@ struct Session {
 }
 
 impl Session {
-    fn start(protocol: usize) -> Self {
-        let server = start();
+    fn start(protocol: usize, identity: &[&str]) -> Self {
+        let server = start(identity);
         let (mut client, mut events) = (Client::connect(&server), Client::connect(&server));
         client.call(&split_args(&format!("HELLO {protocol}")), false);
         events.call(&split_args("PSUBSCRIBE __keyevent@0__:* end"), false);
@@ -179,9 +180,9 @@ impl Session {
     }
 }
 
-fn replay(transcript: &str) {
+fn replay(transcript: &str, identity: &[&str]) {
     for protocol in [2, 3] {
-        let mut session = Session::start(protocol);
+        let mut session = Session::start(protocol, identity);
         for Exchange { command, replies, events, .. } in parse_transcript(transcript) {
             let (reply, emitted) = session.run(&command);
             assert_eq!(reply, replies[protocol - 2], "RESP{protocol}: {command}");
@@ -195,9 +196,10 @@ fn check_recorded(file: &str) {
     let path = format!("{}/tests/transcripts/{file}", env!("CARGO_MANIFEST_DIR"));
     let transcript = std::fs::read_to_string(&path).unwrap();
     if std::env::var_os("TSUBAME_BLESS").is_none() {
-        return replay(&transcript);
+        return replay(&transcript, &[]);
     }
-    let (mut sessions, mut output) = ([2, 3].map(Session::start), String::new());
+    let (mut sessions, mut output) =
+        ([2, 3].map(|protocol| Session::start(protocol, &[])), String::new());
     for Exchange { comments, command, mut replies, mut events } in parse_transcript(&transcript) {
         let [resp2, resp3] = sessions.each_mut().map(|session| session.run(&command));
         if !command.starts_with('=') {
@@ -221,53 +223,53 @@ fn array_commands_match_redis_8() {
 
 #[test]
 fn hash_commands_match_valkey() {
-    replay(include_str!("transcripts/hash.txt"));
+    replay(include_str!("transcripts/hash.txt"), AS_VALKEY);
 }
 
 #[test]
 fn set_commands_match_valkey() {
-    replay(include_str!("transcripts/set.txt"));
+    replay(include_str!("transcripts/set.txt"), AS_VALKEY);
 }
 
 #[test]
 fn bitmap_commands_match_valkey() {
-    replay(include_str!("transcripts/bitmap.txt"));
+    replay(include_str!("transcripts/bitmap.txt"), AS_VALKEY);
 }
 
 #[test]
 fn hyperloglog_commands_match_valkey() {
-    replay(include_str!("transcripts/hyperloglog.txt"));
+    replay(include_str!("transcripts/hyperloglog.txt"), AS_VALKEY);
 }
 
 #[test]
 fn geo_commands_match_valkey() {
-    replay(include_str!("transcripts/geo.txt"));
+    replay(include_str!("transcripts/geo.txt"), AS_VALKEY);
 }
 
 #[test]
 fn scripts_match_valkey() {
-    replay(include_str!("transcripts/scripts.txt"));
+    replay(include_str!("transcripts/scripts.txt"), AS_VALKEY);
 }
 
 #[test]
 fn scripts_cannot_escape_the_sandbox() {
-    replay(include_str!("transcripts/sandbox.txt"));
+    replay(include_str!("transcripts/sandbox.txt"), AS_VALKEY);
 }
 
 #[test]
 fn functions_match_valkey() {
-    replay(include_str!("transcripts/functions.txt"));
+    replay(include_str!("transcripts/functions.txt"), AS_VALKEY);
 }
 
 #[test]
 fn acl_matches_valkey() {
-    replay(include_str!("transcripts/acl.txt"));
+    replay(include_str!("transcripts/acl.txt"), AS_VALKEY);
 }
 
 /// Fields expire without being accessed, and the hash is deleted with its last field.
 #[test]
 fn hash_fields_expire_actively() {
-    let server = start();
+    let server = start(&[]);
     let (mut client, mut events) = (Client::connect(&server), Client::connect(&server));
     events.call(&split_args("PSUBSCRIBE *:hexpired *:del"), false);
     events.reply(false);
@@ -300,12 +302,12 @@ fn probabilistic_commands_match_redis_stack() {
 
 #[test]
 fn redis_only_commands_match_redis() {
-    replay(include_str!("transcripts/redis.txt"));
+    replay(include_str!("transcripts/redis.txt"), &[]);
 }
 
 #[test]
 fn newer_redis_commands_match_their_documentation() {
-    replay(include_str!("transcripts/redis-later.txt"));
+    replay(include_str!("transcripts/redis-later.txt"), &[]);
 }
 
 #[test]

@@ -9,8 +9,8 @@ use tsubame_acl::Users;
 use tsubame_base::shard::{Barrier, EXECUTORS_PER_WORKER};
 use tsubame_base::sys::LazyFree;
 use tsubame_cluster::ClusterHandle;
-use tsubame_config::{Config, VALKEY_VERSION};
-use tsubame_scripting::{Scripting, ServerIdentity};
+use tsubame_config::Config;
+use tsubame_scripting::Scripting;
 use tsubame_storage::keyspace::Store;
 use tsubame_storage::oplog::DurableOffset;
 use tsubame_storage::stats::{Diagnostics, MemoryAccounting, OverLimitTimer, WorkerStats};
@@ -106,7 +106,7 @@ pub(super) fn assemble(parts: Parts, polls: &[Poll]) -> io::Result<Server> {
         diagnostics: Diagnostics::default(),
         hot_keys: HotKeyTracker::new(threads),
         clock: quanta::Clock::new(),
-        scripting: Scripting::new(threads, identity(&config)),
+        scripting: Scripting::new(threads),
         users,
         replication: Replication::default(),
         slot_migrations: SlotMigrations::default(),
@@ -124,11 +124,4 @@ pub(super) fn assemble(parts: Parts, polls: &[Poll]) -> io::Result<Server> {
         },
         config,
     })
-}
-
-/// Returns the server name and versions that scripts see.
-fn identity(config: &Config) -> ServerIdentity {
-    // Leaked once per process; the directive is immutable.
-    let redis_version = config.redis_version.string().leak();
-    ServerIdentity { server_name: "valkey", version: VALKEY_VERSION, redis_version }
 }

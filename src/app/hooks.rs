@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use tsubame_config::VALKEY_VERSION;
 use tsubame_config::{Config, quote};
+use tsubame_scripting::Environment;
 
 use crate::node::rebind;
 use crate::process::title;
@@ -11,7 +13,7 @@ use crate::server::Server;
 pub(super) fn register(server: &Arc<Server>) {
     rebind::register_config_hooks(server);
     register_requirepass_hook(server);
-    register_insecure_api_hook(server);
+    register_scripting_hook(server);
     register_users_rewrite_hook(server);
     title::watch_config(&server.config);
 }
@@ -28,21 +30,24 @@ fn register_requirepass_hook(server: &Arc<Server>) {
     });
 }
 
-/// Applies `lua-enable-insecure-api` now and whenever it changes.
-fn register_insecure_api_hook(server: &Arc<Server>) {
+/// Applies the settings of the Lua interpreters, now and whenever they change.
+fn register_scripting_hook(server: &Arc<Server>) {
     let weak_server = Arc::downgrade(server);
     let apply = move |config: &Config| {
         if let Some(server) = weak_server.upgrade() {
-            let flushed =
-                server.scripting.cache.set_insecure_api(config.lua_enable_insecure_api.get());
-            server.scripting.functions.set_insecure_api(config.lua_enable_insecure_api.get());
+            let flushed = server.scripting.set_environment(Environment {
+                identity: config.identity(),
+                redis_version: config.reported_redis_version(),
+                valkey_version: VALKEY_VERSION,
+                has_insecure_api: config.lua_enable_insecure_api.get(),
+            });
             let count = flushed.len();
             server.memory.lazy_free.free(flushed, count, false);
         }
         Ok(())
     };
     let _ = apply(&server.config);
-    server.config.on_change(&["lua-enable-insecure-api"], apply);
+    server.config.on_change(&["lua-enable-insecure-api", "extended-redis-compatibility"], apply);
 }
 
 /// Makes `CONFIG REWRITE` write the users, unless they are stored in an ACL file.

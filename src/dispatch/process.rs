@@ -300,7 +300,11 @@ fn reject_unknown(executor: &Executor, client: &mut Client, args: &Args<'_>, out
     }
     // Do not reveal to an unauthenticated client which commands exist.
     let is_hidden = executor.server.is_unauthenticated(client);
-    let error = if is_hidden { CommandError::NoAuth } else { admission::lookup_error(args) };
+    let error = if is_hidden {
+        CommandError::NoAuth
+    } else {
+        admission::lookup_error(executor.server.config.identity(), args)
+    };
     write_rejection(executor, client, None, &error, out);
 }
 

@@ -299,6 +299,7 @@ impl Conn {
     pub(super) fn record_received(&mut self, len: usize, now_ms: u64) {
         let info = &self.client.info;
         info.net_in.store(info.net_in.load(Ordering::Relaxed) + len as u64, Ordering::Relaxed);
+        info.reads.store(info.reads.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
         info.last_active_ms.store(now_ms, Ordering::Relaxed);
         self.query_peak = self.query_peak.max(self.query_buffer.len().max(len));
     }

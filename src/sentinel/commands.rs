@@ -175,7 +175,7 @@ impl Call<'_> {
         let reply = &mut self.reply;
         reply.set_version(resp);
         reply.map(6);
-        let version = self.sentinel.server.config.redis_version.string();
+        let version = self.sentinel.server.config.reported_redis_version();
         ["server", "redis", "version", &version, "proto"].iter().for_each(|it| reply.bulk_str(it));
         reply.int(if resp == RespVersion::Resp3 { 3 } else { 2 });
         reply.bulk_str("id");
@@ -258,7 +258,7 @@ impl Call<'_> {
                 format!(
                     "redis_version:{}\r\ntsubame_version:{}\r\nredis_mode:sentinel\r\n\
                      server_mode:sentinel\r\nprocess_id:{}\r\nrun_id:{}\r\ntcp_port:{port}\r\n",
-                    server.config.redis_version.string(),
+                    server.config.reported_redis_version(),
                     env!("CARGO_PKG_VERSION"),
                     std::process::id(),
                     server.status.run_id,

@@ -2,6 +2,8 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use tsubame_base::Identity;
+
 use crate::pubsub::Tracker;
 use crate::server::Server;
 use crate::session::{ClientFlags, ClientInfo, REPLY_BUFFER_BYTES_MAX};
@@ -66,12 +68,29 @@ pub fn describe_client(server: &Server, info: &ClientInfo, now_ms: u64) -> Strin
         0 => "NULL",
         id => server.commands.all()[id as usize - 1].full_name.as_str(),
     };
+    // Some clients fail on a field that their server does not have.
+    let (capa, output_parts, thread, reads) = match server.config.identity() {
+        Identity::Redis => {
+            let (reads, commands) = (info.reads.load(Relaxed), info.commands.load(Relaxed));
+            (
+                String::new(),
+                format!(" omem-shared=0 omem-unshared={in_list}"),
+                " io-thread=0",
+                format!(
+                    " read-events={reads} avg-pipeline-len-sum={commands} avg-pipeline-len-cnt={reads}"
+                ),
+            )
+        }
+        Identity::Valkey => {
+            (format!(" capa={}", capabilities(flags)), String::new(), "", String::new())
+        }
+    };
     format!(
-        "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} capa={} db={} sub={} psub={} \
+        "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={}{capa} db={} sub={} psub={} \
          ssub={} multi={} watch={} qbuf={query} qbuf-free={free} argv-mem={args} \
-         multi-mem={multi} rbs={buffer_capacity} rbp={peak} obl={in_buffer} oll={list_len} omem={in_list} \
-         tot-mem={total} events={} cmd={command} user={} redir={} resp={} lib-name={} lib-ver={} \
-         tot-net-in={} tot-net-out={} tot-cmds={}",
+         multi-mem={multi} rbs={buffer_capacity} rbp={peak} obl={in_buffer} oll={list_len} omem={in_list}{output_parts} \
+         tot-mem={total} events={} cmd={command} user={} redir={} resp={} lib-name={} lib-ver={}{thread} \
+         tot-net-in={} tot-net-out={} tot-cmds={}{reads}",
         info.id,
         info.addr,
         info.laddr,
@@ -80,7 +99,6 @@ pub fn describe_client(server: &Server, info: &ClientInfo, now_ms: u64) -> Strin
         seconds_since(info.created_ms),
         seconds_since(info.last_active_ms.load(Relaxed)),
         flag_letters(flags),
-        capabilities(flags),
         info.db.load(Relaxed),
         info.channels.load(Relaxed),
         info.patterns.load(Relaxed),

@@ -163,6 +163,8 @@ pub struct ClientInfo {
     /// Its memory usage when it was killed, until its connection is closed.
     pub(super) closing_bytes: AtomicU64,
     pub net_in: AtomicU64,
+    /// The number of reads that have returned data.
+    pub reads: AtomicU64,
     pub net_out: AtomicU64,
     pub commands: AtomicU64,
     /// The client was killed. Its worker closes the connection at the next opportunity.
@@ -262,6 +264,7 @@ impl ClientInfo {
             reply_peak: AtomicU32::new(0),
             memory: AtomicU64::new(0),
             net_in: AtomicU64::new(0),
+            reads: AtomicU64::new(0),
             net_out: AtomicU64::new(0),
             commands: AtomicU64::new(0),
             killed: AtomicBool::new(false),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
 use subtle::{Choice, ConstantTimeEq};
+use tsubame_base::Identity;
 
 use super::access::{AccessRequest, Denial};
 use super::permissions::Permissions;
@@ -35,6 +36,8 @@ pub struct User {
     pub creation_id: u64,
     is_enabled: bool,
     is_nopass: bool,
+    /// The flag `skip-sanitize-payload` of Redis. It has no effect: payloads are always validated.
+    skips_sanitization: bool,
     hashes: Vec<PasswordHash>,
     /// Each selector is checked on its own. The first is the root selector, from the rules outside
     /// parentheses.
@@ -51,6 +54,7 @@ impl User {
             creation_id: 0,
             is_enabled: true,
             is_nopass: true,
+            skips_sanitization: false,
             hashes: Vec::new(),
             selectors,
         }
@@ -63,6 +67,7 @@ impl User {
             creation_id: 0,
             is_enabled: false,
             is_nopass: false,
+            skips_sanitization: false,
             hashes: Vec::new(),
             selectors: vec![Permissions::new(context.all_channels)],
         }
@@ -86,6 +91,7 @@ impl User {
             creation_id: self.creation_id,
             is_enabled: false,
             is_nopass: false,
+            skips_sanitization: false,
             hashes: Vec::new(),
             selectors: vec![Permissions::new(false)],
         }
@@ -134,8 +140,8 @@ impl User {
                 *self = Self { creation_id: self.creation_id, ..Self::new(&self.name, context) }
             }
             b"clearselectors" => self.selectors.truncate(1),
-            // Accepted for compatibility with older files. Payloads are always validated.
-            b"sanitize-payload" | b"skip-sanitize-payload" => {}
+            b"sanitize-payload" => self.skips_sanitization = false,
+            b"skip-sanitize-payload" => self.skips_sanitization = true,
             _ => match rule {
                 [b'>', password @ ..] => self.add_password(Sha256::digest(password).into()),
                 [b'#', hash @ ..] => self.add_password(parse_hash(hash)?),
@@ -257,9 +263,12 @@ impl User {
     // Formatting
 
     /// Returns the flags that ACL GETUSER reports.
-    pub fn flags(&self) -> impl Iterator<Item = &'static str> {
+    pub fn flags(&self, identity: Identity) -> impl Iterator<Item = &'static str> {
         let nopass = self.is_nopass.then_some("nopass");
-        [if self.is_enabled { "on" } else { "off" }].into_iter().chain(nopass)
+        let payload =
+            if self.skips_sanitization { "skip-sanitize-payload" } else { "sanitize-payload" };
+        let payload = identity.is_redis().then_some(payload);
+        [if self.is_enabled { "on" } else { "off" }].into_iter().chain(nopass).chain(payload)
     }
 
     /// Returns the password hashes in hexadecimal.
@@ -275,7 +284,7 @@ impl User {
     /// Returns the creation ID and the rules of this user, one per line. Omits repeated selectors.
     pub fn to_lines(&self) -> Vec<u8> {
         let mut lines = vec![self.creation_id.to_string().into_bytes()];
-        lines.extend(self.flags().map(Vec::from));
+        lines.extend(self.flags(self.stored_identity()).map(Vec::from));
         lines.extend(self.passwords().map(|hash| format!("#{hash}").into_bytes()));
         lines.extend(self.selectors[0].serialize().split(|byte| *byte == b' ').map(Vec::from));
         for selector in &self.selectors[1..] {
@@ -301,19 +310,25 @@ impl User {
         Ok(user)
     }
 
-    /// Formats the name and rules as Valkey 9.1 does.
-    pub fn describe(&self) -> Vec<u8> {
-        self.format_with(Permissions::describe)
+    /// Formats the name and rules for ACL LIST.
+    pub fn describe(&self, identity: Identity) -> Vec<u8> {
+        self.format_with(identity, Permissions::describe)
     }
 
     /// Formats the name and rules for a file.
     pub fn serialize(&self) -> Vec<u8> {
-        self.format_with(Permissions::serialize)
+        self.format_with(self.stored_identity(), Permissions::serialize)
     }
 
-    fn format_with(&self, format: fn(&Permissions) -> Vec<u8>) -> Vec<u8> {
+    /// Returns the identity whose flags are stored. The default flag of Redis is implied, and
+    /// Valkey ignores the other one.
+    fn stored_identity(&self) -> Identity {
+        if self.skips_sanitization { Identity::Redis } else { Identity::Valkey }
+    }
+
+    fn format_with(&self, identity: Identity, format: fn(&Permissions) -> Vec<u8>) -> Vec<u8> {
         let mut tokens = vec![self.name.clone()];
-        tokens.extend(self.flags().map(|flag| flag.as_bytes().to_vec()));
+        tokens.extend(self.flags(identity).map(|flag| flag.as_bytes().to_vec()));
         tokens.extend(self.passwords().map(|hash| format!("#{hash}").into_bytes()));
         for (index, selector) in self.selectors.iter().enumerate() {
             let rules = format(selector);

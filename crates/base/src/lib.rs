@@ -4,7 +4,10 @@
 //! layers.
 
 pub mod glob;
+mod identity;
 pub mod protocol;
 pub mod shard;
 pub mod shared_bytes;
 pub mod sys;
+
+pub use identity::Identity;

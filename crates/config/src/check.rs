@@ -17,7 +17,7 @@ pub(super) fn redis_version(value: &[u8]) -> Result<(), CheckError> {
     let parts: Vec<&[u8]> = value.split(|byte| *byte == b'.').collect();
     let is_number =
         |part: &&[u8]| part.first().is_some_and(u8::is_ascii_digit) && parse::<u8>(part);
-    match parts.len() == 3 && parts.iter().all(is_number) {
+    match value.is_empty() || parts.len() == 3 && parts.iter().all(is_number) {
         true => Ok(()),
         false => Err("redis-version must be three numbers from 0 to 255, such as 7.4.0"),
     }

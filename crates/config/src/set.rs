@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use parking_lot::{Mutex, RwLock};
+use tsubame_base::Identity;
 use tsubame_base::glob;
 
 use super::directive::{Directive, Source, lookup};
@@ -82,9 +83,18 @@ impl Config {
         }
     }
 
-    /// Returns the server name for error messages that clients match on.
-    pub fn product_name(&self) -> &'static str {
-        if self.extended_redis_compatibility.get() { "Redis" } else { "Valkey" }
+    /// Returns the server that this one presents itself as.
+    #[inline]
+    pub fn identity(&self) -> Identity {
+        if self.extended_redis_compatibility.get() { Identity::Redis } else { Identity::Valkey }
+    }
+
+    /// Returns the Redis version that the server reports, as `major.minor.patch`.
+    pub fn reported_redis_version(&self) -> String {
+        match self.redis_version.is_empty() {
+            true => self.identity().select("8.8.0", "7.2.4").to_owned(),
+            false => self.redis_version.string(),
+        }
     }
 
     /// `CONFIG GET`: returns the names and values that match any pattern, sorted by name. A pattern

@@ -383,9 +383,9 @@ directives! {
     /// local connections.
     enable_protected_configs: Enum<ProtectedAction> =
         choice("enable-protected-configs", ProtectedAction::No).immutable(),
-    /// Makes the server identify itself to clients as Redis, and follow Redis 8.8 in `XINFO`
-    /// and `XGROUP ... ENTRIESREAD`.
-    extended_redis_compatibility: Bool = yes_no("extended-redis-compatibility", false),
+    /// With `yes`, the server presents itself as Redis 8.8 and has its replies and error messages.
+    /// With `no`, it presents itself as Valkey 9.1.
+    extended_redis_compatibility: Bool = yes_no("extended-redis-compatibility", true),
     // The next three directives are specific to Tsubame.
     /// The mode of a new replication group. With `async`, the primary replies before its replicas
     /// have a write. Use `tsubame cluster consistency` to change the mode of an existing group.
@@ -588,8 +588,9 @@ directives! {
     rdma_rx_size: Int = int("rdma-rx-size", MB, 64 * KB, 16 * MB).immutable().without_effect(),
     // Specific to Tsubame.
     /// Redis version that the server reports as `redis_version`. Clients use it to detect features.
+    /// If empty, it is 8.8.0, or 7.2.4 with `extended-redis-compatibility no`.
     redis_version: Text =
-        text_or("redis-version", "8.8.0").immutable().check(check::redis_version),
+        text_or("redis-version", "").immutable().check(check::redis_version),
     /// Size of the replication backlog, which lets a disconnected replica resume without a full
     /// sync.
     repl_backlog_size: Int<u64> = memory("repl-backlog-size", 10 * MB, 1, i64::MAX),

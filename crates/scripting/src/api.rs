@@ -6,7 +6,7 @@ use tsubame_base::protocol::OwnedArgs;
 use super::context::ScriptResp;
 use super::convert::{self, TooDeep};
 use super::errors::{push_error, raise_error, with_code};
-use super::host::{CallOutcome, LogLevel, ReplicationTargets, UnknownCommand};
+use super::host::{CallOutcome, InvalidCommand, LogLevel, ReplicationTargets};
 use super::lua::{Frame, LuaResult, LuaType, NESTING_STACK_SLOTS, Raised, Scalar};
 use super::number;
 use super::sandbox::{add_function, add_library};
@@ -17,19 +17,46 @@ const REPLY_BUFFER_RETAINED_MAX: usize = 64 * 1024;
 const REPL_AOF: u8 = 1;
 const REPL_REPLICA: u8 = 2;
 
-/// Adds the API for EVAL scripts, as both `server` and `redis`, to the globals on top of the stack.
+/// Adds the API for EVAL scripts to the globals on top of the stack.
 pub(super) fn register_for_scripts(frame: &mut Frame<'_>) {
-    frame.push_table(0, 32);
-    add_function(frame, "replicate_commands", replicate_commands);
-    add_function(frame, "breakpoint", breakpoint);
-    add_function(frame, "debug", debug);
-    register_common(frame);
+    add_tables(frame, |frame| {
+        add_function(frame, "replicate_commands", replicate_commands);
+        add_function(frame, "breakpoint", breakpoint);
+        add_function(frame, "debug", debug);
+        register_common(frame);
+    });
 }
 
 /// Adds the API for functions, which omits the deprecated and debugger functions.
 pub(super) fn register_for_functions(frame: &mut Frame<'_>) {
-    frame.push_table(0, 32);
-    register_common(frame);
+    add_tables(frame, register_common);
+}
+
+/// Adds `server` and `redis` to the globals on top of the stack. Both have logging, the versions,
+/// and whatever `fill` adds to the table on top.
+///
+/// In Valkey, they are one table. With the identity of Redis, `redis` lacks the constants by which
+/// scripts recognize Valkey, and `server` remains for the scripts that were written for Valkey.
+pub(super) fn add_tables(frame: &mut Frame<'_>, fill: fn(&mut Frame<'_>)) {
+    let environment = &frame.context().environment;
+    let tables: &[&[&str]] =
+        environment.identity.select(&[&["server"], &["redis"]], &[&["server", "redis"]]);
+    for names in tables {
+        frame.push_table(0, 32);
+        add_function(frame, "log", log);
+        add_numbers(
+            frame,
+            &[("LOG_DEBUG", 0), ("LOG_VERBOSE", 1), ("LOG_NOTICE", 2), ("LOG_WARNING", 3)],
+        );
+        add_version(frame, "REDIS", &environment.redis_version);
+        if names.contains(&"server") {
+            add_version(frame, "VALKEY", environment.valkey_version);
+            frame.push_bytes(b"valkey");
+            frame.raw_set_field(-2, b"SERVER_NAME");
+        }
+        fill(frame);
+        add_library(frame, names);
+    }
 }
 
 fn register_common(frame: &mut Frame<'_>) {
@@ -51,8 +78,6 @@ fn register_common(frame: &mut Frame<'_>) {
             ("REPL_ALL", REPL_AOF | REPL_REPLICA),
         ],
     );
-    register_log_and_version(frame);
-    add_library(frame, &["server", "redis"]);
 }
 
 fn add_numbers(frame: &mut Frame<'_>, numbers: &[(&str, u8)]) {
@@ -62,27 +87,15 @@ fn add_numbers(frame: &mut Frame<'_>, numbers: &[(&str, u8)]) {
     }
 }
 
-/// Adds logging and the server's name and versions to the table on top. These are also available
-/// while a library is loading.
-pub(super) fn register_log_and_version(frame: &mut Frame<'_>) {
-    add_function(frame, "log", log);
-    add_numbers(
-        frame,
-        &[("LOG_DEBUG", 0), ("LOG_VERBOSE", 1), ("LOG_NOTICE", 2), ("LOG_WARNING", 3)],
-    );
-    let identity = &frame.context().identity;
-    frame.push_bytes(identity.server_name.as_bytes());
-    frame.raw_set_field(-2, b"SERVER_NAME");
-    for (prefix, version) in [("VALKEY", identity.version), ("REDIS", identity.redis_version)] {
-        frame.push_bytes(version.as_bytes());
-        frame.raw_set_field(-2, format!("{prefix}_VERSION").as_bytes());
-        // One byte per version component.
-        let number = version
-            .split('.')
-            .fold(0, |number: u32, part| number << 8 | part.parse::<u32>().unwrap_or_default());
-        frame.push_number(number.into());
-        frame.raw_set_field(-2, format!("{prefix}_VERSION_NUM").as_bytes());
-    }
+fn add_version(frame: &mut Frame<'_>, prefix: &str, version: &str) {
+    frame.push_bytes(version.as_bytes());
+    frame.raw_set_field(-2, format!("{prefix}_VERSION").as_bytes());
+    // One byte per version component.
+    let number = version
+        .split('.')
+        .fold(0, |number: u32, part| number << 8 | part.parse::<u32>().unwrap_or_default());
+    frame.push_number(number.into());
+    frame.raw_set_field(-2, format!("{prefix}_VERSION_NUM").as_bytes());
 }
 
 // Commands ----------------------------------------------------------------------------------------
@@ -165,12 +178,22 @@ fn push_reply_in_frame(frame: &mut Frame<'_>) -> LuaResult {
 
 /// Copies the arguments into `args`, or returns an error message.
 fn collect_command_args(frame: &Frame<'_>, args: &mut OwnedArgs) -> Result<(), &'static str> {
+    let select = |redis, valkey| frame.context().environment.identity.select(redis, valkey);
     if frame.arg_count() == 0 {
-        return Err("Please specify at least one argument for this call");
+        return Err(select(
+            "Please specify at least one argument for this redis lib call",
+            "Please specify at least one argument for this call",
+        ));
     }
     args.clear();
     for n in 1..=frame.arg_count() {
-        match frame.scalar_arg(n).ok_or("Command arguments must be strings or integers")? {
+        let error = || {
+            select(
+                "Lua redis lib command arguments must be strings or integers",
+                "Command arguments must be strings or integers",
+            )
+        };
+        match frame.scalar_arg(n).ok_or_else(error)? {
             Scalar::String(bytes) => args.push(bytes),
             Scalar::Number(value) => args.push_with(|out| number::format_argument(out, value)),
         }
@@ -187,7 +210,10 @@ fn acl_check_cmd(frame: &mut Frame<'_>) -> LuaResult {
             frame.push_boolean(allowed);
             Ok(1)
         }
-        Some(Err(UnknownCommand)) | None => {
+        Some(Err(InvalidCommand::WrongArity)) => {
+            Err(raise_error(frame, "Wrong number of args for server.acl_check_cmd()"))
+        }
+        Some(Err(InvalidCommand::Unknown)) | None => {
             Err(raise_error(frame, "Invalid command passed to server.acl_check_cmd()"))
         }
     }

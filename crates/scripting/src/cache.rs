@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::Mutex;
 use sha1::{Digest, Sha1};
 
+use super::context::Environment;
 use super::shebang::{self, ScriptFlags, ShebangError};
 
 /// Maximum number of cached EVAL scripts, as in Valkey.
@@ -117,8 +118,8 @@ pub struct ScriptCache {
     /// Incremented by every flush. An interpreter from an earlier epoch is discarded before its
     /// next use.
     epoch: AtomicU64,
-    /// Whether interpreters of this epoch expose the functions of `lua-enable-insecure-api`.
-    insecure_api: AtomicBool,
+    /// The environment of the interpreters of this epoch.
+    environment: Mutex<Environment>,
     evicted_count: AtomicU64,
 }
 
@@ -242,17 +243,18 @@ impl ScriptCache {
         flushed
     }
 
-    /// Applies `lua-enable-insecure-api`, which exposes `getfenv`, `setfenv` and `newproxy`. With
-    /// those, a script can affect the environment of other scripts.
-    ///
-    /// Flushes the cache and returns the removed scripts.
-    pub fn set_insecure_api(&self, is_enabled: bool) -> Vec<Arc<Script>> {
-        self.insecure_api.store(is_enabled, Ordering::Relaxed);
-        self.flush()
+    pub(super) fn set_environment(&self, environment: Environment) -> Vec<Arc<Script>> {
+        let has_insecure_api = environment.has_insecure_api;
+        let previous = std::mem::replace(&mut *self.environment.lock(), environment);
+        if previous.has_insecure_api != has_insecure_api {
+            return self.flush();
+        }
+        self.epoch.fetch_add(1, Ordering::Release);
+        Vec::new()
     }
 
-    pub(super) fn has_insecure_api(&self) -> bool {
-        self.insecure_api.load(Ordering::Relaxed)
+    pub(super) fn environment(&self) -> Environment {
+        self.environment.lock().clone()
     }
 
     pub(super) fn epoch(&self) -> u64 {

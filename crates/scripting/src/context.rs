@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 
+use tsubame_base::Identity;
 use tsubame_base::protocol::OwnedArgs;
 use tsubame_base::sys::{CapacityCheck, TemporaryMemory};
 
@@ -16,21 +17,23 @@ pub enum ScriptResp {
     Resp3,
 }
 
-/// The server name and versions that scripts see, such as `server.SERVER_NAME`.
-#[derive(Debug, Clone)]
-pub struct ServerIdentity {
-    /// `SERVER_NAME`.
-    pub server_name: &'static str,
-    /// `VALKEY_VERSION`, in the form `major.minor.patch`.
-    pub version: &'static str,
-    /// `REDIS_VERSION`: the version of Redis that scripts may assume.
-    pub redis_version: &'static str,
+/// The settings of the server that an interpreter is created with.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Environment {
+    pub identity: Identity,
+    /// `REDIS_VERSION`, in the form `major.minor.patch`.
+    pub redis_version: String,
+    /// `VALKEY_VERSION`, in the same form.
+    pub valkey_version: &'static str,
+    /// `lua-enable-insecure-api`: exposes `getfenv`, `setfenv` and `newproxy`. With those, a script
+    /// can affect the globals of other scripts.
+    pub has_insecure_api: bool,
 }
 
 /// The Rust-side state of one interpreter.
 #[derive(Debug)]
 pub(crate) struct LuaContext {
-    pub(crate) identity: ServerIdentity,
+    pub(crate) environment: Environment,
     /// The state of `math.random`.
     pub(crate) random: ScriptRandom,
     /// Set by `redis.setresp`; every script starts with RESP2.
@@ -52,9 +55,9 @@ pub(crate) struct LuaContext {
 }
 
 impl LuaContext {
-    pub(crate) fn new(identity: ServerIdentity) -> LuaContext {
+    pub(crate) fn new(environment: Environment) -> LuaContext {
         LuaContext {
-            identity,
+            environment,
             random: ScriptRandom::default(),
             resp: Cell::default(),
             proxy_targets: Cell::default(),

@@ -13,8 +13,11 @@ pub(super) fn push_error(frame: &mut Frame<'_>, message: &[u8]) {
     frame.raw_set_field(-2, b"err");
 }
 
-/// Pushes an error table with the code `ERR`, for the caller to raise.
+/// Pushes an error table with the code `ERR`, for the caller to raise. `server.` in `message` stands
+/// for the table of the API, which Redis calls `redis`.
 pub(super) fn raise_error(frame: &mut Frame<'_>, message: &str) -> Raised {
+    let table = frame.context().environment.identity.select("redis.", "server.");
+    let message = message.replace("server.", table);
     push_error(frame, format!("ERR {message}").as_bytes());
     Raised
 }
@@ -84,7 +87,8 @@ pub(super) fn error_message(frame: &mut Frame<'_>) -> Vec<u8> {
 }
 
 /// Returns the reply for the error on top of the stack, without the leading `-` and the CRLF.
-pub(super) fn format_error_reply(frame: &mut Frame<'_>) -> Vec<u8> {
+/// `name` is the digest of the script or the name of the function.
+pub(super) fn format_error_reply(frame: &mut Frame<'_>, name: &str) -> Vec<u8> {
     if frame.kind(-1) != LuaType::Table {
         // The error handler itself failed, so there is no table and no position.
         let message = frame.bytes(-1).unwrap_or(b"execution failure");
@@ -96,7 +100,11 @@ pub(super) fn format_error_reply(frame: &mut Frame<'_>) -> Vec<u8> {
     let source = field_text(frame, b"source");
     let line = field_text(frame, b"line");
     if let (Some(source), Some(line)) = (source, line) {
-        text.extend_from_slice(b" script: on ");
+        text.extend_from_slice(b" script: ");
+        if frame.context().environment.identity.is_redis() {
+            text.extend_from_slice(format!("{name}, ").as_bytes());
+        }
+        text.extend_from_slice(b"on ");
         text.extend_from_slice(&source);
         text.push(b':');
         text.extend_from_slice(&line);

@@ -52,9 +52,12 @@ pub struct ReplicationTargets {
     pub replicas: bool,
 }
 
-/// `server.acl_check_cmd` was called with an unknown command.
+/// The reason why `server.acl_check_cmd` cannot check a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct UnknownCommand;
+pub enum InvalidCommand {
+    Unknown,
+    WrongArity,
+}
 
 /// The server operations that are available to a script.
 pub trait ScriptHost {
@@ -63,7 +66,7 @@ pub trait ScriptHost {
     fn call(&mut self, args: &Args<'_>, resp: ScriptResp, reply: &mut Vec<u8>) -> CallOutcome;
 
     /// Returns whether the script's user is permitted to run this command with these arguments.
-    fn check_acl(&mut self, args: &Args<'_>) -> Result<bool, UnknownCommand>;
+    fn check_acl(&mut self, args: &Args<'_>) -> Result<bool, InvalidCommand>;
 
     fn log(&mut self, level: LogLevel, message: &[u8]);
 

@@ -8,11 +8,12 @@ use tsubame_base::sys::CapacityCheck;
 use tsubame_types::table::hash_bytes;
 
 use super::cache::{LocalScript, ScriptCache, ScriptDigest, ScriptOrigin};
-use super::context::{LuaContext, ScriptResp, ServerIdentity};
+use super::context::{Environment, LuaContext, ScriptResp};
 use super::convert::NestedErrors;
 use super::host::ScriptHost;
 use super::libraries::{bit, cjson, cmsgpack, structs};
 use super::lua::{Frame, FunctionRef, LuaState, LuaType, Raised};
+use super::shebang;
 use super::{api, convert, errors, sandbox};
 
 /// Number of recent EVAL scripts that are recognized without computing their SHA-1.
@@ -25,7 +26,7 @@ const PRUNE_THRESHOLD_MIN: usize = 1024;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ScriptLoadError {
     #[error("ERR {0}")]
-    Shebang(#[from] super::shebang::ShebangError),
+    Shebang(#[from] shebang::ShebangError),
     #[error("ERR Error compiling script (new function): {0}")]
     Compile(String),
 }
@@ -54,7 +55,6 @@ pub enum ScriptOutcome {
 
 /// A sandboxed Lua interpreter for EVAL scripts. It never leaves its thread.
 pub struct Interpreter {
-    identity: ServerIdentity,
     state: LuaState,
     has_insecure_api: bool,
     /// The cache epoch in which this interpreter was created.
@@ -105,13 +105,12 @@ struct CompiledScript {
 }
 
 impl Interpreter {
-    pub fn new(identity: ServerIdentity, cache: &ScriptCache) -> Interpreter {
-        // Read the epoch first: a change of the insecure API setting increments it afterwards.
-        let (epoch, has_insecure_api) = (cache.epoch(), cache.has_insecure_api());
+    pub fn new(cache: &ScriptCache) -> Interpreter {
+        // Read the epoch first: a change of the environment increments it afterwards.
+        let (epoch, environment) = (cache.epoch(), cache.environment());
         Interpreter {
-            state: new_state(&identity, has_insecure_api),
-            has_insecure_api,
-            identity,
+            has_insecure_api: environment.has_insecure_api,
+            state: new_state(environment),
             epoch,
             compiled: HashMap::with_hasher(ahash::RandomState::new()),
             prune_threshold: PRUNE_THRESHOLD_MIN,
@@ -139,6 +138,9 @@ impl Interpreter {
                 cache.pin(script);
             }
             return Ok(Rc::clone(script));
+        }
+        if self.state.context().environment.identity.is_redis() {
+            shebang::check_engine(source)?;
         }
         let digest = ScriptDigest::from_source(source);
         let script = match cache.get(digest) {
@@ -195,7 +197,7 @@ impl Interpreter {
             0
         };
         self.state.call(function, host, push_arguments, |frame, result| {
-            write_outcome(frame, result, call.resp, out)
+            write_outcome(frame, result, || script.digest.to_hex(), call.resp, out)
         })
     }
 
@@ -254,15 +256,15 @@ impl Interpreter {
     /// Recreates the interpreter after a SCRIPT FLUSH.
     fn reset_if_flushed(&mut self, cache: &ScriptCache) {
         if self.is_flushed(cache) {
-            *self = Interpreter::new(self.identity.clone(), cache);
+            *self = Interpreter::new(cache);
         }
     }
 }
 
-fn new_state(identity: &ServerIdentity, has_insecure_api: bool) -> LuaState {
-    let mut state = LuaState::new(LuaContext::new(identity.clone()));
+fn new_state(environment: Environment) -> LuaState {
+    let mut state = LuaState::new(LuaContext::new(environment));
     state.configure(|frame| {
-        sandbox::install(frame, has_insecure_api, |frame| {
+        sandbox::install(frame, |frame| {
             api::register_for_scripts(frame);
             add_libraries(frame);
             // The handler is a global in Valkey too.
@@ -287,11 +289,12 @@ pub(super) fn add_libraries(frame: &mut Frame<'_>) {
 pub(super) fn write_outcome(
     frame: &mut Frame<'_>,
     result: Result<(), Raised>,
+    name: impl FnOnce() -> String,
     resp: ScriptResp,
     out: &mut Vec<u8>,
 ) -> ScriptOutcome {
     if result.is_err() {
-        let text = errors::format_error_reply(frame);
+        let text = errors::format_error_reply(frame, &name());
         write_error(out, &text);
         return ScriptOutcome::Failed { counted: errors::was_counted(frame) };
     }

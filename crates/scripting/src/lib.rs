@@ -7,10 +7,12 @@
 //!
 //! This module does not know about connections, shards or the keyspace.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use parking_lot::Mutex;
+use tsubame_base::Identity;
 use tsubame_base::shard::EXECUTORS_PER_WORKER;
 
 mod api;
@@ -36,9 +38,9 @@ mod tests;
 
 pub use cache::{LocalScript, Script, ScriptCache, ScriptCacheStats, ScriptDigest, ScriptOrigin};
 pub use callee::Callee;
-pub use context::{ScriptResp, ServerIdentity};
+pub use context::{Environment, ScriptResp};
 use functions::SharedRegistry;
-pub use host::{CallOutcome, Interrupt, LogLevel, ReplicationTargets, ScriptHost, UnknownCommand};
+pub use host::{CallOutcome, Interrupt, InvalidCommand, LogLevel, ReplicationTargets, ScriptHost};
 pub use interpreter::{Interpreter, ScriptCall, ScriptLoadError, ScriptOutcome};
 pub use running::{KillOutcome, RunningScripts};
 pub use shebang::{ScriptFlags, ShebangError};
@@ -46,7 +48,6 @@ pub use shebang::{ScriptFlags, ShebangError};
 /// The scripting state that all workers share.
 #[derive(Debug)]
 pub struct Scripting {
-    identity: ServerIdentity,
     pub cache: ScriptCache,
     pub functions: SharedRegistry,
     pub running: RunningScripts,
@@ -68,11 +69,10 @@ pub struct SlowFunction {
 }
 
 impl Scripting {
-    pub fn new(worker_count: usize, identity: ServerIdentity) -> Scripting {
+    pub fn new(worker_count: usize) -> Scripting {
         let executor_count = worker_count * EXECUTORS_PER_WORKER;
         let counters = || (0..executor_count).map(|_| AtomicUsize::new(0)).collect();
         Scripting {
-            identity,
             cache: ScriptCache::default(),
             functions: SharedRegistry::default(),
             running: RunningScripts::new(executor_count),
@@ -80,6 +80,18 @@ impl Scripting {
             interpreter_bytes: counters(),
             engine_bytes: counters(),
         }
+    }
+
+    /// Makes the interpreters use `environment` from their next call on. Returns the scripts that
+    /// were flushed, which happens if `has_insecure_api` has changed.
+    pub fn set_environment(&self, environment: Environment) -> Vec<Arc<Script>> {
+        self.functions.set_environment(environment.clone());
+        self.cache.set_environment(environment)
+    }
+
+    /// Returns the server that this one presents itself as.
+    pub fn identity(&self) -> Identity {
+        self.cache.environment().identity
     }
 
     /// Returns the memory used by the script cache, the libraries and all interpreters, in bytes.

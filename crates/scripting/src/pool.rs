@@ -80,7 +80,7 @@ impl<T> Drop for Pool<T> {
 impl Scripting {
     /// Calls `f` with an idle script interpreter of this thread.
     pub fn with_interpreter<R>(&self, f: impl FnOnce(&mut Interpreter) -> R) -> R {
-        let create = || Interpreter::new(self.identity.clone(), &self.cache);
+        let create = || Interpreter::new(&self.cache);
         INTERPRETERS.with(|pool| pool.with_idle(create, f))
     }
 
@@ -91,7 +91,7 @@ impl Scripting {
 
     /// Creates a function interpreter outside the pool, for threads that do not run functions.
     pub fn new_engine(&self) -> FunctionEngine {
-        FunctionEngine::new(self.identity.clone(), &self.functions)
+        FunctionEngine::new(&self.functions)
     }
 
     /// Returns the script with this source, adding it to the shared cache if it is new.

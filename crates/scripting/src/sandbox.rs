@@ -39,17 +39,14 @@ const READ_ONLY: &str = "Attempt to modify a readonly table";
 
 /// Replaces the globals of a new interpreter with the sandbox. `add_libraries` adds the
 /// non-standard libraries, using [`add_library`], to the table on top of the stack.
-pub(super) fn install(
-    frame: &mut Frame<'_>,
-    has_insecure_api: bool,
-    add_libraries: impl FnOnce(&mut Frame<'_>),
-) {
+pub(super) fn install(frame: &mut Frame<'_>, add_libraries: impl FnOnce(&mut Frame<'_>)) {
     frame.push_table(0, 32);
     frame.context().proxy_targets.set(frame.pop_to_registry());
     frame.push_table(0, 4);
     frame.context().visible_metatables.set(frame.pop_to_registry());
 
     frame.push_table(0, 64); // the backing table of the globals
+    let has_insecure_api = frame.context().environment.has_insecure_api;
     let insecure = if has_insecure_api { INSECURE_FUNCTIONS } else { &[] };
     for name in BASE_FUNCTIONS.iter().chain(insecure) {
         copy_field(frame, name);

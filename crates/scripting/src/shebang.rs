@@ -24,6 +24,8 @@ pub enum ShebangError {
     InvalidEngine,
     #[error("Could not find scripting engine '{0}'")]
     UnknownEngine(String),
+    #[error("Unexpected engine in script shebang: {0}")]
+    UnexpectedEngine(String),
     #[error("Unknown lua shebang option: {0}")]
     UnknownOption(String),
     #[error("Unexpected flag in script shebang: {0}")]
@@ -86,6 +88,16 @@ pub(super) fn parse(source: &[u8]) -> Result<(ScriptFlags, &[u8]), ShebangError>
         return Err(ShebangError::UnknownEngine(lossy(engine)));
     }
     Ok((flags, &source[end..]))
+}
+
+/// Checks the engine as Redis does: before the options, and only in lowercase.
+pub(super) fn check_engine(source: &[u8]) -> Result<(), ShebangError> {
+    let end = source.starts_with(b"#!").then(|| memchr::memchr(b'\n', source)).flatten();
+    let args = end.and_then(|end| split_quoted(&source[..end])).unwrap_or_default();
+    match args.first() {
+        Some(engine) if engine != b"#!lua" => Err(ShebangError::UnexpectedEngine(lossy(engine))),
+        _ => Ok(()),
+    }
 }
 
 fn set_flags(flags: &mut ScriptFlags, list: &[u8]) -> Result<(), ShebangError> {

@@ -74,11 +74,11 @@ impl ScriptHost for TestHost {
         CallOutcome::Replied
     }
 
-    fn check_acl(&mut self, args: &Args<'_>) -> Result<bool, UnknownCommand> {
+    fn check_acl(&mut self, args: &Args<'_>) -> Result<bool, InvalidCommand> {
         match args.at(0) {
             b"get" => Ok(true),
             b"set" => Ok(false),
-            _ => Err(UnknownCommand),
+            _ => Err(InvalidCommand::Unknown),
         }
     }
 
@@ -109,8 +109,15 @@ impl ScriptHost for TestHost {
     }
 }
 
-const IDENTITY: ServerIdentity =
-    ServerIdentity { server_name: "valkey", version: "9.1.2", redis_version: "7.2.4" };
+/// Returns the environment of Valkey 9.1, on which the expected replies were recorded.
+pub(crate) fn valkey_environment() -> Environment {
+    Environment {
+        identity: tsubame_base::Identity::Valkey,
+        redis_version: "7.2.4".to_owned(),
+        valkey_version: "9.1.2",
+        has_insecure_api: false,
+    }
+}
 
 struct TestServer {
     cache: ScriptCache,
@@ -121,11 +128,8 @@ struct TestServer {
 impl TestServer {
     fn new() -> TestServer {
         let cache = ScriptCache::default();
-        TestServer {
-            interpreter: Interpreter::new(IDENTITY, &cache),
-            cache,
-            host: TestHost::default(),
-        }
+        cache.set_environment(valkey_environment());
+        TestServer { interpreter: Interpreter::new(&cache), cache, host: TestHost::default() }
     }
 
     fn eval(&mut self, source: &[u8], resp: ScriptResp) -> Vec<u8> {
@@ -372,7 +376,7 @@ fn assignment_to_a_global_fails_in_any_inner_function() {
 
 #[test]
 fn only_a_script_without_assignments_bypasses_the_read_only_globals() {
-    let mut state = LuaState::new(LuaContext::new(IDENTITY));
+    let mut state = LuaState::new(LuaContext::new(valkey_environment()));
     let mut slot = 0;
     state.configure(|frame| {
         frame.push_table(0, 0);

@@ -9,6 +9,10 @@
 //!
 //! The 80-bit numbers of `INCRBYFLOAT` are in [`super::long_double`].
 
+use tsubame_base::Identity;
+
+use crate::long_double::LongDouble;
+
 /// A sign, 17 digits and 7 zeros take 25 bytes. The rest is slack.
 const TEXT_MAX: usize = 32;
 
@@ -369,12 +373,31 @@ pub fn parse_double(text: &[u8]) -> Option<f64> {
     Some(value)
 }
 
-/// Parses the bound of a score range, after any `(`. Valkey is more lenient here than for a score:
-/// an empty string is zero, the text ends at a NUL, and an out-of-range number becomes infinity or
-/// zero.
-pub fn parse_bound(text: &[u8]) -> Option<f64> {
-    let end = memchr::memchr(0, text).unwrap_or(text.len());
-    if end == 0 { Some(0.0) } else { parse_unchecked(&text[..end]) }
+/// Like [`parse_double`], but also accepts hexadecimal notation if `syntax` is that of Redis.
+#[inline]
+pub fn parse_double_as(syntax: Identity, text: &[u8]) -> Option<f64> {
+    parse_double(text)
+        .or_else(|| parse_hexadecimal(text).filter(|value| syntax.is_redis() && value.is_finite()))
+}
+
+/// Parses the bound of a score range, after any `(`. This is more lenient than for a score: an
+/// empty string is zero, the text ends at a NUL, and an out-of-range number becomes infinity or
+/// zero. Redis also accepts leading spaces and hexadecimal notation.
+pub fn parse_bound(syntax: Identity, text: &[u8]) -> Option<f64> {
+    let text = &text[..memchr::memchr(0, text).unwrap_or(text.len())];
+    if text.is_empty() {
+        return Some(0.0);
+    }
+    parse_unchecked(text).or_else(|| {
+        let text = syntax.is_redis().then(|| text.trim_ascii_start())?;
+        parse_unchecked(text).or_else(|| parse_hexadecimal(text))
+    })
+}
+
+#[cold]
+fn parse_hexadecimal(text: &[u8]) -> Option<f64> {
+    let is_hexadecimal = text.iter().take(3).any(|byte| byte.eq_ignore_ascii_case(&b'x'));
+    Some(is_hexadecimal.then(|| LongDouble::parse(text))??.to_f64())
 }
 
 fn parse_unchecked(text: &[u8]) -> Option<f64> {
@@ -572,7 +595,7 @@ mod tests {
             (b"0x10", None),
             (b"nan", None),
         ] {
-            assert_eq!(parse_bound(text), value, "{text:?}");
+            assert_eq!(parse_bound(Identity::Valkey, text), value, "{text:?}");
         }
     }
 }

@@ -237,6 +237,7 @@ fn write_databases(page: &mut Exposition, server: &Server, fields: &Fields<'_>) 
             family.sample(&[("db", db)], value);
         }
     }
+    let volatile = server.config.identity().select("subexpiry", "keys_with_volatile_items");
     let name = "redis_db_keys_with_expiring_items";
     let mut family = page.family(
         name,
@@ -245,7 +246,7 @@ fn write_databases(page: &mut Exposition, server: &Server, fields: &Fields<'_>) 
     );
     for db in &databases {
         if let Some(value) = fields.get(db.as_str()) {
-            family.sample(&[("db", db)], subfield(value, "keys_with_volatile_items"));
+            family.sample(&[("db", db)], subfield(value, volatile));
         }
     }
     let help = "Average remaining TTL of the keys with an expiry time.";

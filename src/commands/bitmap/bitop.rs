@@ -26,8 +26,6 @@ static BITOP: CommandSpec = CommandSpec {
         KeySpec::at(2).with(KeyFlags::OW.union(KeyFlags::UPDATE)),
         KeySpec::range(3, -1, 1).read_only(),
     ],
-    // The operations added in Redis 8.2 are omitted, so that clients see the same argument list as
-    // in Valkey.
     args: &[
         Arg::one_of(
             "operation",
@@ -36,6 +34,10 @@ static BITOP: CommandSpec = CommandSpec {
                 Arg::pure_token("or", "OR"),
                 Arg::pure_token("xor", "XOR"),
                 Arg::pure_token("not", "NOT"),
+                Arg::pure_token("diff", "DIFF").since("8.2.0"),
+                Arg::pure_token("diff1", "DIFF1").since("8.2.0"),
+                Arg::pure_token("andor", "ANDOR").since("8.2.0"),
+                Arg::pure_token("one", "ONE").since("8.2.0"),
             ],
         ),
         Arg::key("destkey"),

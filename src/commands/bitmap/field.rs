@@ -254,6 +254,10 @@ fn bitfield(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let changes = if has_grown { written } else { changed };
     if changes > 0 {
         cx.ks.changed(&key, NotifyClass::STRING, "setbit", changes);
+    } else if has_grown {
+        // Every write has failed, but the string was created or extended for them. Redis and
+        // Valkey do not propagate that, so their replicas diverge.
+        cx.ks.propagate_as(|cmd| cmd.args(args.iter()));
     }
     Ok(())
 }

@@ -108,6 +108,10 @@ fn scan_cost(bits: &Range<u64>) -> usize {
 }
 
 fn bitcount(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    if args.len() == 5 && cx.identity().is_redis() {
+        // Valkey checks the unit before the end.
+        int_arg(args, 3)?;
+    }
     let range_args = RangeArgs::parse(&args.from(2))?;
     let key = cx.ks.key(args.at(1));
     let value = cx.ks.read_string(&key)?;

@@ -11,6 +11,7 @@
 use std::ops::Range;
 use std::sync::OnceLock;
 
+use tsubame_base::Identity;
 use tsubame_base::protocol::Args;
 use tsubame_cluster::SLOTS;
 use tsubame_storage::keyspace::key_slot;
@@ -130,7 +131,7 @@ fn slot_tags() -> &'static [String] {
 fn clusterscan(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     let cluster = cluster(cx.server)?;
     let mut only_slot = None;
-    let options = ScanOptions::parse_with(args, 2, |index| {
+    let options = ScanOptions::parse_with(Identity::Valkey, args, 2, |index| {
         if !args.is(index, "slot") || index + 1 >= args.len() {
             return Err(CommandError::Syntax);
         }

@@ -3,7 +3,9 @@
 use tsubame_base::protocol::Args;
 
 use super::cluster;
-use crate::commands::{Acl, Arity, CommandResult, CommandSpec, Cx, Flags, Group, Run};
+use crate::commands::{
+    Acl, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
+};
 use crate::session::ClientFlags;
 
 static ASKING: CommandSpec = CommandSpec {
@@ -54,13 +56,22 @@ fn asking(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 }
 
 fn readonly(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    cx.client.set_flag(ClientFlags::READONLY, true);
-    cx.reply.ok();
-    Ok(())
+    set_readonly(cx, true)
 }
 
 fn readwrite(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    cx.client.set_flag(ClientFlags::READONLY, false);
+    set_readonly(cx, false)
+}
+
+fn set_readonly(cx: &mut Cx<'_>, is_readonly: bool) -> CommandResult {
+    // Redis accepts these commands only in a cluster. Elsewhere, they have an effect only for the
+    // clients of a replication group, and for those that have asked for redirections.
+    let has_effect =
+        cx.server.cluster.is_some() || cx.client.flags.intersects(ClientFlags::CAPA_REDIRECT);
+    if cx.identity().is_redis() && !has_effect {
+        return Err(CommandError::err("This instance has cluster support disabled"));
+    }
+    cx.client.set_flag(ClientFlags::READONLY, is_readonly);
     cx.reply.ok();
     Ok(())
 }

@@ -192,11 +192,11 @@ fn write_hello_reply(reply: &mut Reply<'_>, server: &Server, id: u64) {
     let mode = if server.is_cluster { "cluster" } else { "standalone" };
     let zone = server.config.availability_zone.get();
     reply.map(if zone.is_empty() { 7 } else { 8 });
-    let redis_version = server.config.redis_version.string();
-    let (name, version) = match server.config.extended_redis_compatibility.get() {
-        true => ("redis", redis_version.as_str()),
-        false => ("valkey", VALKEY_VERSION),
-    };
+    let redis_version = server.config.reported_redis_version();
+    let (name, version) = server
+        .config
+        .identity()
+        .select(("redis", redis_version.as_str()), ("valkey", VALKEY_VERSION));
     for (field, value) in [("server", name), ("version", version)] {
         reply.bulk_str(field);
         reply.bulk_str(value);

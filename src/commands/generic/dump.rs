@@ -319,6 +319,7 @@ fn restore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         if cx.ks.delete(&key) {
             cx.ks.propagate_as_delete(&key);
         }
+        cx.ks.stats.expired_keys.add(cx.identity().select(1, 0));
     } else {
         if let Some(at) = expires_at_ms.filter(|_| !options.is_absolute) {
             cx.ks.propagate_as(|cmd| {

@@ -304,7 +304,7 @@ fn expire_generic(cx: &mut Cx<'_>, args: &Args<'_>, format: TimeFormat) -> Comma
     // Clamp times at or before the epoch to 1 ms, which is equally in the past.
     let expires_at_ms = expires_at_ms.max(1) as u64;
     if cx.ks.is_already_expired(expires_at_ms) {
-        cx.ks.expire_now(&key);
+        cx.ks.delete_for_past_expiry(&key);
     } else {
         cx.ks.set_expiry(&key, Some(expires_at_ms));
         cx.ks.changed(&key, NotifyClass::GENERIC, "expire", 1);

@@ -1,5 +1,6 @@
 //! OBJECT: inspects the encoding and access statistics of a value.
 
+use tsubame_base::Identity;
 use tsubame_base::protocol::Args;
 use tsubame_storage::keyspace::{KeyRef, ValueRef};
 
@@ -107,16 +108,17 @@ static OBJECT_REFCOUNT: CommandSpec = CommandSpec {
 };
 
 /// Returns the encoding name of a value, for OBJECT ENCODING and DEBUG OBJECT.
-pub(crate) fn encoding_of(found: KeyRef<'_>) -> &'static str {
+pub(crate) fn encoding_of(found: KeyRef<'_>, identity: Identity) -> &'static str {
     match found.value() {
         ValueRef::Int(_) => "int",
         ValueRef::Bytes(bytes) => {
-            // Report `embstr` where Valkey would embed the key and value in one object of up to 128
-            // bytes.
+            // Report `embstr` where the peer would embed the key and value in one object. That has
+            // up to 64 bytes in Redis, and 128 in Valkey.
             let key_len = found.key_bytes().len();
             let header = if key_len < 32 { 15 } else { 17 };
             let expiry_bytes = if found.expires_at_ms().is_some() { 8 } else { 0 };
-            let is_embedded = header + expiry_bytes + key_len + bytes.len() <= 128;
+            let room = identity.select(41, 128 - header - expiry_bytes);
+            let is_embedded = key_len + bytes.len() <= room;
             if is_embedded && !found.is_raw_encoded() { "embstr" } else { "raw" }
         }
         ValueRef::Obj(obj) => obj.encoding(),
@@ -126,7 +128,7 @@ pub(crate) fn encoding_of(found: KeyRef<'_>) -> &'static str {
 fn object_encoding(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(2));
     match cx.ks.inspect(&key, false) {
-        Some(found) => cx.reply.bulk_str(encoding_of(found)),
+        Some(found) => cx.reply.bulk_str(encoding_of(found, cx.server.config.identity())),
         None => cx.reply.null(),
     }
     Ok(())

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use rand::Rng;
+use tsubame_base::Identity;
 use tsubame_base::glob;
 use tsubame_base::protocol::{Args, escape_arg};
 use tsubame_base::shard::{SLOTS, ShardSet};
@@ -90,13 +91,14 @@ pub(in crate::commands) struct ScanOptions<'a> {
 
 impl<'a> ScanOptions<'a> {
     /// Parses the options starting at `index`.
-    fn parse(args: &Args<'a>, index: usize) -> Result<Self, CommandError> {
-        Self::parse_with(args, index, |_| Err(CommandError::Syntax))
+    fn parse(identity: Identity, args: &Args<'a>, index: usize) -> Result<Self, CommandError> {
+        Self::parse_with(identity, args, index, |_| Err(CommandError::Syntax))
     }
 
     /// Like [`ScanOptions::parse`], but passes the index of an unknown option to `parse_other`,
     /// which returns the number of arguments that it consumed.
     pub(in crate::commands) fn parse_with(
+        identity: Identity,
         args: &Args<'a>,
         mut index: usize,
         mut parse_other: impl FnMut(usize) -> Result<usize, CommandError>,
@@ -114,7 +116,7 @@ impl<'a> ScanOptions<'a> {
                 options.pattern = Some(args.at(index + 1)).filter(|pattern| *pattern != b"*");
                 index += 2;
             } else if args.is(index, "type") && has_more {
-                options.kind = Some(parse_type_name(args.at(index + 1))?);
+                options.kind = Some(parse_type_name(identity, args.at(index + 1))?);
                 index += 2;
             } else {
                 index += parse_other(index)?;
@@ -128,15 +130,18 @@ impl<'a> ScanOptions<'a> {
     }
 }
 
-fn parse_type_name(name: &[u8]) -> Result<&'static str, CommandError> {
+/// An unknown name is an error in Valkey. In Redis, it matches no key.
+fn parse_type_name(identity: Identity, name: &[u8]) -> Result<&'static str, CommandError> {
     let mut names = value_types::all().map(|kind| kind.descriptor.name);
     let known = names.find(|known| known.as_bytes().eq_ignore_ascii_case(name));
-    known.ok_or_else(|| CommandError::text(format!("unknown type name '{}'", escape_arg(name))))
+    known
+        .or(identity.is_redis().then_some(""))
+        .ok_or_else(|| CommandError::text(format!("unknown type name '{}'", escape_arg(name))))
 }
 
 fn scan(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     let cursor = scan_args::parse_cursor(args.at(1))?;
-    let options = ScanOptions::parse(args, 2)?;
+    let options = ScanOptions::parse(cx.server.config.identity(), args, 2)?;
     let store = &cx.server.engine.store;
     // All keys that match a pattern with a literal hash tag are in one slot.
     let only_slot = options.pattern.and_then(pattern_slot).filter(|_| store.is_per_slot());

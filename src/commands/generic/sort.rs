@@ -9,9 +9,10 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 use smallvec::SmallVec;
+use tsubame_base::Identity;
 use tsubame_base::protocol::Args;
 use tsubame_storage::keyspace::{Keyspace, NotifyClass, Obj, StrRef};
-use tsubame_types::double::parse_double;
+use tsubame_types::double::parse_double_as;
 use tsubame_types::hash::Hash;
 use tsubame_types::list::{End, List, NodeCopies};
 use tsubame_types::listpack::Value;
@@ -196,11 +197,12 @@ struct SortOptions<'a> {
     limit: Option<(i64, i64)>,
     get: SmallVec<[Pattern<'a>; 4]>,
     store: Option<&'a [u8]>,
+    float_syntax: Identity,
 }
 
 impl<'a> SortOptions<'a> {
     fn parse(cx: &Cx<'_>, args: &Args<'a>) -> Result<Self, CommandError> {
-        let mut options = Self::default();
+        let mut options = Self { float_syntax: cx.float_syntax(), ..Self::default() };
         let mut index = 2;
         while index < args.len() {
             let remaining = args.len() - index - 1;
@@ -269,7 +271,7 @@ impl<'a> SortOptions<'a> {
             let sort_key = if self.is_alpha {
                 text_sort_key(self.collation_bytes(element.bytes(&mut itoa::Buffer::new())))
             } else {
-                order_key(to_number(*element).ok_or(INVALID_SCORE)?)
+                order_key(to_number(self.float_syntax, *element).ok_or(INVALID_SCORE)?)
             };
             items.push(SortItem { sort_key, index });
         }
@@ -346,10 +348,10 @@ fn text_sort_key(text: &[u8]) -> u64 {
     u64::from_be_bytes(first)
 }
 
-fn to_number(value: Value<'_>) -> Option<f64> {
+fn to_number(syntax: Identity, value: Value<'_>) -> Option<f64> {
     match value {
         Value::Int(int) => Some(int as f64),
-        Value::Str(text) => parse_double(before_nul(text)),
+        Value::Str(text) => parse_double_as(syntax, before_nul(text)),
     }
 }
 
@@ -556,7 +558,7 @@ fn sort_by_pattern(
             let number = match value {
                 None => Some(0.0),
                 Some(StrRef::Int(int)) => Some(int as f64),
-                Some(text) => text.with(|text| to_number(Value::Str(text))),
+                Some(text) => text.with(|text| to_number(options.float_syntax, Value::Str(text))),
             };
             are_numbers &= number.is_some();
             order_key(number.unwrap_or_default())

@@ -42,10 +42,12 @@ static WAITAOF: CommandSpec = CommandSpec {
 
 fn wait(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if cx.server.replication.is_replica() {
-        return Err(CommandError::err(
-            "WAIT cannot be used with replica instances. Please also note that if a replica is configured to be writable \
-             (which is not the default) writes to replicas are just local and are not propagated.",
-        ));
+        return Err(CommandError::text(format!(
+            "WAIT cannot be used with replica instances. Please also note that {}if a replica is \
+             configured to be writable (which is not the default) writes to replicas are just \
+             local and are not propagated.",
+            cx.identity().select("since Redis 4.0 ", "")
+        )));
     }
     let replicas = int_arg(args, 1)?;
     let deadline_ms = parse_timeout_ms(cx, args.at(2))?;

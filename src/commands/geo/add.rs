@@ -55,7 +55,7 @@ fn geoadd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     let entries = (0..members.len())
         .step_by(3)
-        .map(|at| Ok((parse_point(&members, at)?.score(), members.at(at + 2))))
+        .map(|at| Ok((parse_point(cx.float_syntax(), &members, at)?.score(), members.at(at + 2))))
         .collect::<Result<_, CommandError>>()?;
     add_entries(cx, args, AddRequest { flags, count_changes, entries, geo_items_at: Some(index) })
 }

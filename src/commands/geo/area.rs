@@ -1,7 +1,8 @@
 //! Parses the search area of a geospatial query.
 
+use tsubame_base::Identity;
 use tsubame_base::protocol::{Args, escape_arg, parse_i64};
-use tsubame_types::double::parse_double;
+use tsubame_types::double::parse_double_as;
 use tsubame_types::geo::{GeoPoint, SearchArea, Shape};
 use tsubame_types::zset::Zset;
 
@@ -19,6 +20,7 @@ enum Center {
 /// The area arguments that have been parsed so far.
 #[derive(Debug)]
 pub(super) struct AreaArgs {
+    identity: Identity,
     center: Option<Center>,
     shape: Option<Shape>,
     /// Length in meters of the unit for distances in the arguments and the reply.
@@ -26,13 +28,13 @@ pub(super) struct AreaArgs {
 }
 
 impl AreaArgs {
-    pub(super) fn new() -> Self {
-        Self { center: None, shape: None, unit_m: 1.0 }
+    pub(super) fn new(identity: Identity) -> Self {
+        Self { identity, center: None, shape: None, unit_m: 1.0 }
     }
 
     /// Parses `longitude latitude`.
     pub(super) fn parse_center_point(&mut self, args: &Args<'_>, index: usize) -> CommandResult {
-        self.center = Some(Center::Point(parse_point(args, index)?));
+        self.center = Some(Center::Point(parse_point(self.identity, args, index)?));
         Ok(())
     }
 
@@ -43,7 +45,10 @@ impl AreaArgs {
         set: Option<&Zset>,
     ) -> CommandResult {
         let point_in = |set: &Zset| {
-            let missing = || format!("member {} does not exist", escape_arg(member));
+            let missing = || match self.identity {
+                Identity::Redis => "could not decode requested zset member".to_owned(),
+                Identity::Valkey => format!("member {} does not exist", escape_arg(member)),
+            };
             set.score(member).map(GeoPoint::from_score).ok_or_else(|| CommandError::text(missing()))
         };
         self.center = Some(Center::Member(set.map(point_in).transpose()?));
@@ -52,7 +57,7 @@ impl AreaArgs {
 
     /// Parses `radius unit`.
     pub(super) fn parse_circle(&mut self, args: &Args<'_>, index: usize) -> CommandResult {
-        let radius = parse_number(args, index, "need numeric radius")?;
+        let radius = parse_number(self.identity, args, index, "need numeric radius")?;
         if radius < 0.0 {
             return Err(CommandError::err("radius cannot be negative"));
         }
@@ -63,8 +68,8 @@ impl AreaArgs {
 
     /// Parses `width height unit`.
     fn parse_rectangle(&mut self, args: &Args<'_>, index: usize) -> CommandResult {
-        let width = parse_number(args, index, "need numeric width")?;
-        let height = parse_number(args, index + 1, "need numeric height")?;
+        let width = parse_number(self.identity, args, index, "need numeric width")?;
+        let height = parse_number(self.identity, args, index + 1, "need numeric height")?;
         if width < 0.0 || height < 0.0 {
             return Err(CommandError::err("height or width cannot be negative"));
         }
@@ -86,7 +91,8 @@ impl AreaArgs {
         else {
             return Err(CommandError::err("GEOSEARCH BYPOLYGON must have at least 3 vertices"));
         };
-        let points = (0..vertices).map(|vertex| parse_point(args, index + 1 + 2 * vertex));
+        let points =
+            (0..vertices).map(|vertex| parse_point(self.identity, args, index + 1 + 2 * vertex));
         self.shape = Some(Shape::Polygon(points.collect::<Result<_, _>>()?));
         self.unit_m = 1.0;
         Ok(1 + 2 * vertices)
@@ -149,7 +155,9 @@ impl AreaArgs {
         let missing = match (&self.center, &self.shape) {
             (_, Some(Shape::Polygon(_))) | (Some(_), Some(_)) => return Ok(()),
             (None, _) => "FROMMEMBER or FROMLONLAT",
-            (Some(_), None) => "BYRADIUS, BYBOX and BYPOLYGON",
+            (Some(_), None) => {
+                self.identity.select("BYRADIUS and BYBOX", "BYRADIUS, BYBOX and BYPOLYGON")
+            }
         };
         let command = escape_arg(command);
         let text = format!("exactly one of {missing} can be specified for {command}");
@@ -169,9 +177,10 @@ impl AreaArgs {
 }
 
 fn parse_number(
+    syntax: Identity,
     args: &Args<'_>,
     index: usize,
     error_message: &'static str,
 ) -> Result<f64, CommandError> {
-    parse_double(args.at(index)).ok_or(CommandError::err(error_message))
+    parse_double_as(syntax, args.at(index)).ok_or(CommandError::err(error_message))
 }

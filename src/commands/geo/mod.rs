@@ -7,8 +7,9 @@ mod radius;
 mod read;
 mod search;
 
+use tsubame_base::Identity;
 use tsubame_base::protocol::{Args, Reply};
-use tsubame_types::double::parse_double;
+use tsubame_types::double::{format_double, parse_double_as};
 use tsubame_types::geo::GeoPoint;
 use tsubame_types::long_double::LongDouble;
 
@@ -39,8 +40,8 @@ fn parse_unit(text: &[u8]) -> Result<f64, CommandError> {
 }
 
 /// Parses the longitude and latitude at `index` and `index + 1`.
-fn parse_point(args: &Args<'_>, index: usize) -> Result<GeoPoint, CommandError> {
-    let degrees = |at| parse_double(args.at(at)).ok_or(CommandError::NotFloat);
+fn parse_point(syntax: Identity, args: &Args<'_>, index: usize) -> Result<GeoPoint, CommandError> {
+    let degrees = |at| parse_double_as(syntax, args.at(at)).ok_or(CommandError::NotFloat);
     let point = GeoPoint { longitude: degrees(index)?, latitude: degrees(index + 1)? };
     if !point.is_valid() {
         let GeoPoint { longitude, latitude } = point;
@@ -50,10 +51,16 @@ fn parse_point(args: &Args<'_>, index: usize) -> Result<GeoPoint, CommandError> 
     Ok(point)
 }
 
-fn write_point(reply: &mut Reply<'_>, point: GeoPoint) {
+/// Writes a position. Redis uses the shortest form of a double, and Valkey up to 17 decimals.
+fn write_point(reply: &mut Reply<'_>, identity: Identity, point: GeoPoint) {
     reply.array(2);
     for degrees in [point.longitude, point.latitude] {
-        reply.double_text(LongDouble::from_f64(degrees).to_text().as_bytes());
+        match identity {
+            Identity::Redis => reply.double_text(format_double(degrees).as_bytes()),
+            Identity::Valkey => {
+                reply.double_text(LongDouble::from_f64(degrees).to_text().as_bytes())
+            }
+        }
     }
 }
 

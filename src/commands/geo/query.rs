@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 
 use smallvec::SmallVec;
+use tsubame_base::Identity;
 use tsubame_base::protocol::{Args, Reply};
 use tsubame_storage::keyspace::{NotifyClass, Obj};
 use tsubame_types::geo::{GeoPoint, SearchArea};
@@ -135,7 +136,13 @@ impl<'a> SearchOptions<'a> {
         Ok(found)
     }
 
-    fn write_reply(&self, reply: &mut Reply<'_>, found: &[GeoMatch<'_>], unit_m: f64) {
+    fn write_reply(
+        &self,
+        reply: &mut Reply<'_>,
+        identity: Identity,
+        found: &[GeoMatch<'_>],
+        unit_m: f64,
+    ) {
         let details = [self.with_distance, self.with_hash, self.with_coord];
         let details = details.into_iter().filter(|is_requested| *is_requested).count();
         reply.array(found.len());
@@ -151,7 +158,7 @@ impl<'a> SearchOptions<'a> {
                 reply.int(found.score as i64);
             }
             if self.with_coord {
-                write_point(reply, found.point);
+                write_point(reply, identity, found.point);
             }
         }
     }
@@ -195,10 +202,11 @@ impl GeoMatch<'_> {
 /// type of the key is checked first, and a center member is looked up while the options are parsed.
 pub(super) fn search(cx: &mut Cx<'_>, args: &Args<'_>, form: SearchForm) -> CommandResult {
     let (can_store, limits) = (cx.spec.is_write(), limits(cx));
+    let (identity, syntax) = (cx.identity(), cx.float_syntax());
     let source = if can_store && form == SearchForm::GeoSearch { 2 } else { 1 };
     let key = cx.ks.key(args.at(source));
     let set = cx.ks.read::<Zset>(&key)?;
-    let (mut area_args, mut options) = (AreaArgs::new(), SearchOptions::default());
+    let (mut area_args, mut options) = (AreaArgs::new(syntax), SearchOptions::default());
     let mut index = match form {
         SearchForm::Radius => {
             area_args.parse_center_point(args, 2)?;
@@ -250,7 +258,7 @@ pub(super) fn search(cx: &mut Cx<'_>, args: &Args<'_>, form: SearchForm) -> Comm
         _ => Vec::new(),
     };
     let Some(destination) = options.store else {
-        options.write_reply(&mut cx.reply, &found, unit_m);
+        options.write_reply(&mut cx.reply, identity, &found, unit_m);
         return Ok(());
     };
     let (result, len) = (options.to_zset(&found, unit_m, limits), found.len());

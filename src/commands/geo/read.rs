@@ -78,8 +78,9 @@ fn geohash(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn geopos(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let identity = cx.identity();
     reply_per_member(cx, args, |reply, point| match point {
-        Some(point) => write_point(reply, point),
+        Some(point) => write_point(reply, identity, point),
         None => reply.null_array(),
     })
 }

@@ -1,10 +1,11 @@
 //! Commands that set the expiry time of hash fields: HEXPIRE, HEXPIREAT, HPEXPIRE and HPEXPIREAT.
 
+use tsubame_base::Identity;
 use tsubame_base::protocol::{Args, escape_arg};
 use tsubame_types::hash::Hash;
 
 use super::FieldChanges;
-use super::fields::{self, TimeFormat};
+use super::fields::{self, FieldsBlock, TimeFormat};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
@@ -168,19 +169,50 @@ struct Condition {
 }
 
 impl Condition {
-    fn parse(args: &Args<'_>) -> Result<Self, CommandError> {
+    /// Records an option. Returns `false` if it is unknown.
+    fn set(&mut self, option: &[u8]) -> bool {
+        match option.to_ascii_lowercase().as_slice() {
+            b"nx" => self.nx = true,
+            b"xx" => self.xx = true,
+            b"gt" => self.gt = true,
+            b"lt" => self.lt = true,
+            _ => return false,
+        }
+        true
+    }
+
+    fn names(self) -> impl Iterator<Item = &'static str> {
+        let options = [(self.nx, "NX"), (self.xx, "XX"), (self.gt, "GT"), (self.lt, "LT")];
+        options.into_iter().filter_map(|(is_set, name)| is_set.then_some(name))
+    }
+
+    /// Returns the condition and the fields of a command in the syntax of Redis.
+    fn parse_for_redis<'a>(
+        cx: &Cx<'_>,
+        args: &Args<'a>,
+        format: TimeFormat,
+    ) -> Result<(Self, Args<'a>), CommandError> {
+        const BLOCK: FieldsBlock = FieldsBlock {
+            width: 1,
+            too_short: Some("FIELDS requires at least numfields and one field argument"),
+            invalid_count: "Parameter `numFields` should be greater than 0",
+        };
+        format.check_for_redis(cx, args.at(2))?;
         let mut condition = Self::default();
-        for arg in args.iter() {
-            match arg.to_ascii_lowercase().as_slice() {
-                b"nx" => condition.nx = true,
-                b"xx" => condition.xx = true,
-                b"gt" => condition.gt = true,
-                b"lt" => condition.lt = true,
-                _ => {
-                    let arg = escape_arg(arg);
-                    return Err(CommandError::text(format!("Unsupported option {arg}")));
-                }
-            }
+        let names = BLOCK.parse_with_options(cx, args, 3, |index| {
+            Ok(condition.set(args.at(index)).then_some(1))
+        })?;
+        if condition.names().count() > 1 {
+            return Err(CommandError::err("Multiple condition flags specified"));
+        }
+        Ok((condition, names))
+    }
+
+    /// Returns the condition and the fields of a command in Valkey's syntax.
+    fn parse_for_valkey<'a>(args: &Args<'a>) -> Result<(Self, Args<'a>), CommandError> {
+        let (fields_at, mut condition) = (fields::find_keyword(args, 3)?, Self::default());
+        if let Some(option) = args.first(fields_at).from(3).iter().find(|arg| !condition.set(arg)) {
+            return Err(CommandError::text(format!("Unsupported option {}", escape_arg(option))));
         }
         if condition.nx && (condition.xx || condition.gt || condition.lt) {
             let text = "NX and XX, GT or LT options at the same time are not compatible";
@@ -190,7 +222,7 @@ impl Condition {
             let text = "GT and LT options at the same time are not compatible";
             return Err(CommandError::err(text));
         }
-        Ok(condition)
+        Ok((condition, fields::parse_counted(args, fields_at, 1, fields::numfields_error)?))
     }
 
     /// Returns `true` if a field's expiry time may change from `old` to `new`. No expiry counts as
@@ -209,9 +241,10 @@ fn expire_fields(cx: &mut Cx<'_>, args: &Args<'_>, format: TimeFormat) -> Comman
     const SET: i64 = 1;
     const DELETED: i64 = 2;
 
-    let fields_at = fields::find_keyword(args, 3)?;
-    let condition = Condition::parse(&args.first(fields_at).from(3))?;
-    let names = fields::parse_counted(args, fields_at, 1, fields::numfields_error())?;
+    let (condition, names) = fields::parse_after_key(cx, args, |cx, identity| match identity {
+        Identity::Redis => Condition::parse_for_redis(cx, args, format),
+        Identity::Valkey => Condition::parse_for_valkey(args),
+    })?;
     let expires_at_ms = format.parse_expiry_ms(cx, args.at(2))?;
     let (key, expiry_cutoff_ms) = (cx.ks.key(args.at(1)), cx.ks.expiry_cutoff_ms());
     let is_logged = cx.ks.is_logged();
@@ -247,19 +280,22 @@ fn expire_fields(cx: &mut Cx<'_>, args: &Args<'_>, format: TimeFormat) -> Comman
     }
     hash.as_deref().inspect(|hash| changes.finish(hash));
     if changes.count > 0 {
-        let event = if is_past { "hexpired" } else { "hexpire" };
-        if is_past {
-            cx.ks.stats.expired_fields.add(changes.count as u64);
+        let event = if is_past {
+            fields::record_past_expiry(cx, changes.count)
         } else {
             cx.ks.record_field_expiry(&key, expires_at_ms);
-        }
+            "hexpire"
+        };
         super::notify_changes(cx, &key, (event, subkeys), changes);
         if is_past {
             cx.ks.propagate_as(|cmd| cmd.arg("HDEL").arg(key.bytes).args(deleted));
         } else {
             cx.ks.propagate_as(|cmd| {
                 let cmd = cmd.arg("HPEXPIREAT").arg(key.bytes).number(expires_at_ms);
-                cmd.args(args.from(3).iter())
+                cmd.args(condition.names().map(str::as_bytes))
+                    .arg("FIELDS")
+                    .number(names.len())
+                    .args(names.iter())
             });
         }
     }

@@ -4,11 +4,10 @@ use tsubame_base::protocol::Args;
 use tsubame_types::hash::Hash;
 
 use super::FieldChanges;
-use super::fields::{self, TimeFormat};
+use super::fields::{self, Expiry};
 use super::read::bulk_or_null;
 use crate::commands::{
-    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
-    Run,
+    Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec, Run,
 };
 
 static HGETEX: CommandSpec = CommandSpec {
@@ -44,49 +43,20 @@ static HGETEX: CommandSpec = CommandSpec {
     ..CommandSpec::DEFAULT
 };
 
-/// The requested change to the expiry of the fields.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Expiry<'a> {
-    Unspecified,
-    Persist,
-    Time(TimeFormat, &'a [u8]),
-}
-
-impl<'a> Expiry<'a> {
-    fn parse(args: &Args<'a>) -> Result<Self, CommandError> {
-        let mut expiry = Self::Unspecified;
-        let mut index = 0;
-        while index < args.len() {
-            let next = match TimeFormat::from_option(args.at(index)) {
-                _ if args.is(index, "persist") => Self::Persist,
-                Some(format) => {
-                    index += 1;
-                    Self::Time(format, args.get(index).ok_or(CommandError::Syntax)?)
-                }
-                None => return Err(CommandError::Syntax),
-            };
-            index += 1;
-            // An option may be repeated. The last value wins.
-            let is_compatible = match (expiry, next) {
-                (Self::Time(first, _), Self::Time(second, _)) => first == second,
-                (before, next) => before == Self::Unspecified || before == next,
-            };
-            if !is_compatible {
-                return Err(CommandError::Syntax);
-            }
-            expiry = next;
-        }
-        Ok(expiry)
-    }
-}
-
 fn hgetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let at = fields::find_keyword(args, 2)?;
-    let expiry = Expiry::parse(&args.first(at).from(2))?;
-    let names = fields::parse_counted(args, at, 1, fields::numfields_error())?;
+    let (expiry, names) = fields::parse_after_key(cx, args, |cx, identity| {
+        let mut expiry = Expiry::Unspecified;
+        let names = fields::parse_with_options(cx, identity, args, 1, |args, index| {
+            expiry.parse_option(cx, identity, (args, index), "persist")
+        })?;
+        Ok((expiry, names))
+    })?;
     let (key, expiry_cutoff_ms) = (cx.ks.key(args.at(1)), cx.ks.expiry_cutoff_ms());
-    // WRONGTYPE takes precedence over an invalid time.
-    cx.ks.read::<Hash>(&key)?;
+    // WRONGTYPE takes precedence over an invalid time. Only Valkey counts the lookup as a read.
+    match cx.identity().is_redis() {
+        true => _ = cx.ks.write::<Hash>(&key)?,
+        false => _ = cx.ks.read::<Hash>(&key)?,
+    }
     let expires_at_ms = match expiry {
         Expiry::Time(format, time) => Some(format.parse_expiry_ms(cx, time)?),
         _ => None,
@@ -105,7 +75,7 @@ fn hgetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         let is_changed = match expires_at_ms {
             Some(_) if is_past => hash.remove(name, expiry_cutoff_ms),
             Some(at) => hash.set_expiry(name, Some(at), expiry_cutoff_ms).is_some(),
-            None if expiry == Expiry::Persist => {
+            None if expiry == Expiry::Keyword => {
                 matches!(hash.set_expiry(name, None, expiry_cutoff_ms), Some(Some(_)))
             }
             None => false,
@@ -119,10 +89,7 @@ fn hgetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     hash.as_deref().inspect(|hash| changes.finish(hash));
     if changes.count > 0 {
         let event = match expires_at_ms {
-            Some(_) if is_past => {
-                cx.ks.stats.expired_fields.add(changes.count as u64);
-                "hexpired"
-            }
+            Some(_) if is_past => fields::record_past_expiry(cx, changes.count),
             Some(at) => {
                 cx.ks.record_field_expiry(&key, at);
                 "hexpire"

@@ -1,11 +1,12 @@
 //! HSETEX: conditionally sets hash fields and their expiry.
 
+use tsubame_base::Identity;
 use tsubame_base::protocol::Args;
 use tsubame_storage::keyspace::NotifyClass;
 use tsubame_types::hash::{Hash, SetOutcome, Ttl};
 
 use super::FieldChanges;
-use super::fields::{self, TimeFormat};
+use super::fields::{self, Expiry};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
@@ -54,14 +55,6 @@ static HSETEX: CommandSpec = CommandSpec {
     ..CommandSpec::DEFAULT
 };
 
-/// An expiry option whose time argument has not been parsed yet.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Expiry<'a> {
-    Unspecified,
-    Keep,
-    Time(TimeFormat, &'a [u8]),
-}
-
 /// The options of HSETEX. A condition is `Some(true)` for XX or FXX, and `Some(false)` for NX or
 /// FNX.
 #[derive(Debug, Clone, Copy)]
@@ -72,56 +65,40 @@ struct HsetexOptions<'a> {
 }
 
 impl<'a> HsetexOptions<'a> {
-    fn parse(args: &Args<'a>) -> Result<Self, CommandError> {
+    /// Returns the options and the field-value pairs.
+    fn parse(
+        cx: &Cx<'_>,
+        identity: Identity,
+        args: &Args<'a>,
+    ) -> Result<(Self, Args<'a>), CommandError> {
         let mut options =
             Self { key_must_exist: None, fields_must_exist: None, expiry: Expiry::Unspecified };
-        let mut index = 0;
-        while index < args.len() {
-            let option = args.at(index).to_ascii_lowercase();
-            index += 1;
-            let is_valid = match option.as_slice() {
-                b"nx" => set_condition(&mut options.key_must_exist, false),
-                b"xx" => set_condition(&mut options.key_must_exist, true),
-                b"fnx" => set_condition(&mut options.fields_must_exist, false),
-                b"fxx" => set_condition(&mut options.fields_must_exist, true),
-                b"keepttl" => {
-                    !matches!(options.expiry, Expiry::Time(..)) && {
-                        options.expiry = Expiry::Keep;
-                        true
-                    }
+        let pairs = fields::parse_with_options(cx, identity, args, 2, |args, index| {
+            let is = |name| args.is(index, name);
+            let (condition, must_exist) = if is("nx") || is("xx") {
+                (&mut options.key_must_exist, is("xx"))
+            } else if is("fnx") || is("fxx") {
+                if identity.is_redis() && options.fields_must_exist.is_some() {
+                    return Err(CommandError::err(
+                        "Only one of FXX or FNX arguments can be specified",
+                    ));
                 }
-                option => {
-                    match (TimeFormat::from_option(option), args.get(index), options.expiry) {
-                        (Some(_), _, Expiry::Keep) => false,
-                        // An option may be repeated, and the last value wins. Different options
-                        // conflict.
-                        (Some(format), _, Expiry::Time(first, _)) if format != first => false,
-                        (Some(format), Some(time), _) => {
-                            options.expiry = Expiry::Time(format, time);
-                            index += 1;
-                            true
-                        }
-                        _ => false,
-                    }
-                }
+                (&mut options.fields_must_exist, is("fxx"))
+            } else {
+                return options.expiry.parse_option(cx, identity, (args, index), "keepttl");
             };
-            if !is_valid {
-                return Err(CommandError::Syntax);
+            match condition.replace(must_exist) {
+                Some(before) if before != must_exist => Err(CommandError::Syntax),
+                _ => Ok(Some(1)),
             }
-        }
-        Ok(options)
+        })?;
+        Ok((options, pairs))
     }
 }
 
-/// Records a condition. Returns `false` if the opposite one was given before.
-fn set_condition(slot: &mut Option<bool>, must_exist: bool) -> bool {
-    slot.replace(must_exist).is_none_or(|before| before == must_exist)
-}
-
 fn hsetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let at = fields::find_keyword(args, 2)?;
-    let options = HsetexOptions::parse(&args.first(at).from(2))?;
-    let pairs = fields::parse_counted(args, at, 2, fields::numfields_error())?;
+    let (options, pairs) =
+        fields::parse_as(cx, |cx, identity| HsetexOptions::parse(cx, identity, args))?;
     let (key, limits, expiry_cutoff_ms) =
         (cx.ks.key(args.at(1)), super::limits(cx), cx.ks.expiry_cutoff_ms());
     // Look up the key before parsing the time, because WRONGTYPE takes precedence.
@@ -132,7 +109,7 @@ fn hsetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     let (ttl, expires_at_ms) = match options.expiry {
         Expiry::Unspecified => (Ttl::Clear, None),
-        Expiry::Keep => (Ttl::Keep, None),
+        Expiry::Keyword => (Ttl::Keep, None),
         Expiry::Time(format, time) => {
             let at = format.parse_expiry_ms(cx, time)?;
             (Ttl::At(at), Some(at))
@@ -163,12 +140,12 @@ fn hsetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         }
         changes.finish(hash);
         // Fields that did not exist before also count as expired.
-        cx.ks.stats.expired_fields.add((pairs.len() / 2) as u64);
-        for event in ["hset", "hexpire"] {
+        let removal = fields::record_past_expiry(cx, pairs.len() / 2);
+        for event in cx.identity().select(&["hset"][..], &["hset", "hexpire"]) {
             cx.ks.notify(NotifyClass::HASH, event, &key);
             cx.ks.attach_subkeys(&key, event, subkeys.clone());
         }
-        super::notify_changes(cx, &key, ("hexpired", subkeys), changes);
+        super::notify_changes(cx, &key, (removal, subkeys), changes);
         if changes.count > 0 {
             cx.ks.propagate_as(|cmd| cmd.arg("HDEL").arg(key.bytes).args(deleted));
         }
@@ -199,7 +176,7 @@ fn hsetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             Ttl::Keep => cmd.arg("KEEPTTL"),
             Ttl::At(at) => cmd.arg("PXAT").number(at),
         };
-        cmd.args(args.from(at).iter())
+        cmd.arg("FIELDS").number(pairs.len() / 2).args(pairs.iter())
     });
     if let Some(at) = expires_at_ms {
         cx.ks.record_field_expiry(&key, at);

@@ -1,6 +1,7 @@
 //! Commands that read or remove the expiry of hash fields: HTTL, HPTTL, HEXPIRETIME, HPEXPIRETIME
 //! and HPERSIST.
 
+use tsubame_base::Identity;
 use tsubame_base::protocol::Args;
 use tsubame_types::hash::Hash;
 
@@ -121,7 +122,8 @@ static HPERSIST: CommandSpec = CommandSpec {
 };
 
 fn httl(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    reply_expiries(cx, args, |at, now_ms| rounded_seconds(at.saturating_sub(now_ms)))
+    let identity = cx.identity();
+    reply_expiries(cx, args, |at, now_ms| rounded_seconds(identity, at.saturating_sub(now_ms)))
 }
 
 fn hpttl(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
@@ -129,15 +131,17 @@ fn hpttl(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn hexpiretime(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    reply_expiries(cx, args, |at, _| rounded_seconds(at))
+    let identity = cx.identity();
+    reply_expiries(cx, args, |at, _| rounded_seconds(identity, at))
 }
 
 fn hpexpiretime(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     reply_expiries(cx, args, |at, _| at)
 }
 
-fn rounded_seconds(millis: u64) -> u64 {
-    (millis + 500) / 1000
+/// Redis rounds up, and Valkey to the nearest second.
+fn rounded_seconds(identity: Identity, millis: u64) -> u64 {
+    (millis + identity.select(999, 500)) / 1000
 }
 
 const MISSING: i64 = -2;
@@ -145,8 +149,12 @@ const NO_EXPIRY: i64 = -1;
 
 /// Replies with `convert(expires_at_ms, now_ms)` for each field that has an expiry, and a negative
 /// code for the others.
-fn reply_expiries(cx: &mut Cx<'_>, args: &Args<'_>, convert: fn(u64, u64) -> u64) -> CommandResult {
-    let names = fields::parse_at(args, 2, CommandError::Syntax)?;
+fn reply_expiries(
+    cx: &mut Cx<'_>,
+    args: &Args<'_>,
+    convert: impl Fn(u64, u64) -> u64,
+) -> CommandResult {
+    let names = fields::parse_without_options(cx, args, || CommandError::Syntax)?;
     let (key, now_ms, expiry_cutoff_ms) =
         (cx.ks.key(args.at(1)), cx.ks.now_ms, cx.ks.expiry_cutoff_ms());
     let hash = cx.ks.read::<Hash>(&key)?;
@@ -163,7 +171,7 @@ fn reply_expiries(cx: &mut Cx<'_>, args: &Args<'_>, convert: fn(u64, u64) -> u64
 }
 
 fn hpersist(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let names = fields::parse_at(args, 2, fields::numfields_error())?;
+    let names = fields::parse_without_options(cx, args, fields::numfields_error)?;
     let (key, expiry_cutoff_ms) = (cx.ks.key(args.at(1)), cx.ks.expiry_cutoff_ms());
     let mut subkeys = cx.ks.subkeys();
     let mut hash = cx.ks.write::<Hash>(&key)?;

@@ -181,7 +181,7 @@ fn hdel(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn hgetdel(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let names = fields::parse_at(args, 2, fields::numfields_error())?;
+    let names = fields::parse_without_options(cx, args, fields::numfields_error)?;
     let (key, expiry_cutoff_ms) = (cx.ks.key(args.at(1)), cx.ks.expiry_cutoff_ms());
     let mut subkeys = cx.ks.subkeys();
     let mut hash = cx.ks.write::<Hash>(&key)?;

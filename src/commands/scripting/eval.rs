@@ -101,13 +101,14 @@ fn eval(scripting: &Scripting, args: &Args<'_>) -> Result<(Callee, usize), Comma
 
 /// Looks up the script of an EVALSHA. Returns it with the number of keys.
 fn evalsha(scripting: &Scripting, args: &Args<'_>) -> Result<(Callee, usize), CommandError> {
+    let no_script = || CommandError::NoScript(scripting.identity());
     // A digest of the wrong length is reported before any other argument is checked.
     if args.at(1).len() != 40 {
-        return Err(CommandError::NoScript);
+        return Err(no_script());
     }
     let key_count = parse_key_count(args)?;
-    let digest = ScriptDigest::parse(args.at(1)).ok_or(CommandError::NoScript)?;
-    Ok((Callee::Script(scripting.find(digest).ok_or(CommandError::NoScript)?), key_count))
+    let digest = ScriptDigest::parse(args.at(1)).ok_or_else(no_script)?;
+    Ok((Callee::Script(scripting.find(digest).ok_or_else(no_script)?), key_count))
 }
 
 fn flags_from_source(_: &Scripting, args: &Args<'_>) -> Option<ScriptFlags> {

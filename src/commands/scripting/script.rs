@@ -200,7 +200,7 @@ fn load(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 fn show(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let script = ScriptDigest::parse(args.at(2))
         .and_then(|digest| cx.server.scripting.cache.get(digest))
-        .ok_or(CommandError::NoScript)?;
+        .ok_or(CommandError::NoScript(cx.identity()))?;
     let script = Arc::as_ref(&script);
     cx.reply.bulk(&script.source);
     Ok(())

@@ -30,8 +30,8 @@ fn lolwut(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         int_arg(args, 2)?;
     }
     let mut picture = draw(&mut rand::rng());
-    let (name, version) = match cx.server.config.extended_redis_compatibility.get() {
-        true => ("Redis", cx.server.config.redis_version.string()),
+    let (name, version) = match cx.identity().is_redis() {
+        true => ("Redis", cx.server.config.reported_redis_version()),
         false => ("Valkey", VALKEY_VERSION.to_owned()),
     };
     picture.push_str(&format!(

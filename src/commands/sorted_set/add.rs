@@ -1,9 +1,10 @@
 //! Commands that add members or change scores: ZADD, ZINCRBY.
 
 use smallvec::SmallVec;
+use tsubame_base::Identity;
 use tsubame_base::protocol::Args;
 use tsubame_storage::keyspace::NotifyClass;
-use tsubame_types::double::parse_double;
+use tsubame_types::double::parse_double_as;
 use tsubame_types::zset::{AddFlags, AddOutcome, Zset};
 
 use super::{limits, write_score};
@@ -78,7 +79,7 @@ pub(in crate::commands) struct Request<'a> {
 }
 
 impl<'a> Request<'a> {
-    fn parse(args: &Args<'a>, mut flags: AddFlags) -> Result<Self, CommandError> {
+    fn parse(syntax: Identity, args: &Args<'a>, mut flags: AddFlags) -> Result<Self, CommandError> {
         let mut count_changes = false;
         let mut index = 2;
         while index < args.len() {
@@ -112,7 +113,7 @@ impl<'a> Request<'a> {
         }
         let mut entries = SmallVec::with_capacity(pairs.len() / 2);
         for at in (0..pairs.len()).step_by(2) {
-            let score = parse_double(pairs.at(at)).ok_or(CommandError::NotFloat)?;
+            let score = parse_double_as(syntax, pairs.at(at)).ok_or(CommandError::NotFloat)?;
             entries.push((score, pairs.at(at + 1)));
         }
         Ok(Self { flags, count_changes, entries, geo_items_at: None })
@@ -120,7 +121,7 @@ impl<'a> Request<'a> {
 }
 
 fn add(cx: &mut Cx<'_>, args: &Args<'_>, flags: AddFlags) -> CommandResult {
-    let request = Request::parse(args, flags)?;
+    let request = Request::parse(cx.float_syntax(), args, flags)?;
     add_entries(cx, args, request)
 }
 

@@ -4,9 +4,10 @@
 
 use std::collections::HashMap;
 
+use tsubame_base::Identity;
 use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_storage::keyspace::{Key, Keyspace, ObjType};
-use tsubame_types::double::{format_double, parse_double};
+use tsubame_types::double::{format_double, parse_double_as};
 use tsubame_types::listpack::Value;
 use tsubame_types::set::Set;
 use tsubame_types::zset::Zset;
@@ -275,6 +276,7 @@ enum Output {
 
 impl CombineOptions {
     fn parse(
+        syntax: Identity,
         args: &Args<'_>,
         set_count: usize,
         operation: Operation,
@@ -293,7 +295,7 @@ impl CombineOptions {
             let remaining = args.len() - index;
             if allows_aggregate && remaining > set_count && args.is(index, "weights") {
                 for (weight, text) in options.weights.iter_mut().zip(args.from(index + 1).iter()) {
-                    *weight = parse_double(text)
+                    *weight = parse_double_as(syntax, text)
                         .ok_or(CommandError::err("weight value is not a float"))?;
                 }
                 index += 1 + set_count;
@@ -372,7 +374,13 @@ fn combine(
     // As in Valkey and Redis, WRONGTYPE takes precedence over invalid options.
     let sources: Vec<Source<'_>> =
         keys.iter().map(|key| Source::lookup(&cx.ks, key)).collect::<Result<_, _>>()?;
-    let options = CombineOptions::parse(&args.from(first + count), count, operation, output)?;
+    let options = CombineOptions::parse(
+        cx.float_syntax(),
+        &args.from(first + count),
+        count,
+        operation,
+        output,
+    )?;
     let counted = |source| match source {
         Source::Zset(set) if options.is_count => Source::Counted(set),
         other => other,

@@ -10,12 +10,14 @@ mod remove;
 mod scan;
 
 pub(super) use self::add::{Request as AddRequest, add_entries};
-use super::{CommandError, CommandSpec, Cx};
+use tsubame_base::Identity;
 use tsubame_base::protocol::Reply;
 use tsubame_storage::keyspace::FromConfig;
 use tsubame_types::double::{format_double, parse_bound};
 use tsubame_types::listpack::Value;
 use tsubame_types::zset::{LexBound, Limits, ScoreBound};
+
+use super::{CommandError, CommandSpec, Cx};
 
 pub(super) static COMMANDS: &[&[&CommandSpec]] = &[
     add::COMMANDS,
@@ -60,17 +62,21 @@ fn write_entry(reply: &mut Reply<'_>, (member, score): (Value<'_>, f64), with_sc
 }
 
 /// Parses an inclusive (`1.5`) or exclusive (`(1.5`) score bound.
-fn parse_score_bound(text: &[u8]) -> Option<ScoreBound> {
+fn parse_score_bound(syntax: Identity, text: &[u8]) -> Option<ScoreBound> {
     let (text, exclusive) = match text {
         [b'(', rest @ ..] => (rest, true),
         _ => (text, false),
     };
-    parse_bound(text).map(|score| ScoreBound { score, exclusive })
+    parse_bound(syntax, text).map(|score| ScoreBound { score, exclusive })
 }
 
-fn parse_score_range(min: &[u8], max: &[u8]) -> Result<(ScoreBound, ScoreBound), CommandError> {
-    parse_score_bound(min)
-        .zip(parse_score_bound(max))
+fn parse_score_range(
+    syntax: Identity,
+    min: &[u8],
+    max: &[u8],
+) -> Result<(ScoreBound, ScoreBound), CommandError> {
+    parse_score_bound(syntax, min)
+        .zip(parse_score_bound(syntax, max))
         .ok_or(CommandError::err("min or max is not a float"))
 }
 

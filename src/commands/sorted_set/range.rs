@@ -240,6 +240,7 @@ impl<'a> RangeQuery<'a> {
     /// Parses the arguments after the source key at `source_at`. The legacy commands fix the kind
     /// and the direction, and do not accept BYSCORE, BYLEX or REV.
     fn parse(
+        cx: &Cx<'_>,
         args: &Args<'a>,
         source_at: usize,
         fixed_kind: Option<RangeKind>,
@@ -278,6 +279,10 @@ impl<'a> RangeQuery<'a> {
                 "syntax error, WITHSCORES not supported in combination with BYLEX",
             ));
         }
+        if offset < 0 && cx.identity().is_redis() && !cx.is_replay() {
+            // In Redis, a negative offset never selects anything.
+            offset = i64::MAX;
+        }
         let (first, second) = (args.at(source_at + 1), args.at(source_at + 2));
         // In a reverse query the upper bound comes first, except for ranks.
         let (min, max) = if reverse { (second, first) } else { (first, second) };
@@ -287,7 +292,7 @@ impl<'a> RangeQuery<'a> {
                 Bounds::Ranks(rank(first)?, rank(second)?)
             }
             RangeKind::Score => {
-                let (min, max) = parse_score_range(min, max)?;
+                let (min, max) = parse_score_range(cx.float_syntax(), min, max)?;
                 Bounds::Scores(min, max)
             }
             RangeKind::Lex => {
@@ -312,8 +317,8 @@ impl<'a> RangeQuery<'a> {
         };
         let skip = match usize::try_from(self.offset) {
             Ok(offset) => offset,
-            // As in Valkey and Redis, a negative offset selects nothing in a listpack, but counts
-            // from the end in a skiplist.
+            // As in Valkey, a negative offset selects nothing in a listpack, but counts from the
+            // end in a skiplist.
             Err(_) if set.as_listpack().is_some() => range.len(),
             Err(_) => {
                 let back = usize::try_from(self.offset.unsigned_abs()).unwrap_or(usize::MAX);
@@ -346,7 +351,7 @@ fn reply_range(
     kind: Option<RangeKind>,
     reverse: Option<bool>,
 ) -> CommandResult {
-    let query = RangeQuery::parse(args, 1, kind, reverse, false)?;
+    let query = RangeQuery::parse(cx, args, 1, kind, reverse, false)?;
     let key = cx.ks.key(args.at(1));
     let Some(set) = cx.ks.read::<Zset>(&key)? else {
         cx.reply.array(0);
@@ -363,7 +368,7 @@ fn reply_range(
 }
 
 fn zrangestore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let query = RangeQuery::parse(args, 2, None, None, true)?;
+    let query = RangeQuery::parse(cx, args, 2, None, None, true)?;
     let limits = limits(cx);
     let (destination, source) = (cx.ks.key(args.at(1)), cx.ks.key(args.at(2)));
     let mut result = Zset::new();
@@ -374,6 +379,10 @@ fn zrangestore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         for (member, score) in entries {
             result.insert(score, member.bytes(&mut itoa::Buffer::new()), limits);
         }
+    }
+    if query.offset == i64::MAX && result.is_empty() && cx.identity().is_redis() {
+        // A negative offset has another meaning when it is replayed.
+        cx.ks.propagate_as(|cmd| cmd.arg("DEL").arg(destination.bytes));
     }
     store_result(cx, &destination, result, "zrangestore");
     Ok(())

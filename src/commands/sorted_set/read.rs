@@ -194,7 +194,7 @@ fn rank(cx: &mut Cx<'_>, args: &Args<'_>, from_highest: bool) -> CommandResult {
 }
 
 fn zcount(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let (min, max) = parse_score_range(args.at(2), args.at(3))?;
+    let (min, max) = parse_score_range(cx.float_syntax(), args.at(2), args.at(3))?;
     let key = cx.ks.key(args.at(1));
     let count = cx.ks.read::<Zset>(&key)?.map_or(0, |set| set.score_range(min, max).len());
     cx.reply.len_int(count);

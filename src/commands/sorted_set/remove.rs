@@ -87,7 +87,7 @@ fn zremrangebyrank(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn zremrangebyscore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let (min, max) = parse_score_range(args.at(2), args.at(3))?;
+    let (min, max) = parse_score_range(cx.float_syntax(), args.at(2), args.at(3))?;
     remove_ranks(cx, args, "zremrangebyscore", |set| set.score_range(min, max))
 }
 

@@ -2,7 +2,7 @@
 
 use tsubame_base::protocol::Args;
 use tsubame_storage::keyspace::NotifyClass;
-use tsubame_types::stream::{DeleteOutcome, Stream};
+use tsubame_types::stream::DeleteOutcome;
 
 use super::delete::{DeleteArgs, IDS, write_deletion};
 use super::ids::parse_ids;
@@ -60,7 +60,7 @@ fn xack(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 fn xackdel(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let loader = &mut cx.node_loader();
     let (key, group) = (cx.ks.key(args.at(1)), args.at(2));
-    let stream = cx.ks.write::<Stream>(&key)?;
+    let stream = read_for_update(&mut cx.ks, &key)?;
     let selection = DeleteArgs::parse(args, 3)?;
     let Some(stream) = stream.filter(|stream| stream.groups.get(group).is_some()) else {
         selection.write_all_missing(&mut cx.reply);

@@ -15,7 +15,6 @@ use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
 };
-use crate::session::ClientFlags;
 
 static XADD: CommandSpec = CommandSpec {
     name: "xadd",
@@ -86,17 +85,11 @@ fn xadd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if parts.total_bytes() > listpack::BYTES_MAX {
         return Err(CommandError::err("Elements are too large to be stored"));
     }
-    if options.idmp.is_some() && cx.client.flags.intersects(ClientFlags::REPLAY) {
+    if options.idmp.is_some() && requested_id == NewId::Auto && cx.is_replay() {
         // Redis 8.6 propagates an added entry with its explicit ID, and a rejected duplicate
         // verbatim.
-        if requested_id == NewId::Auto {
-            cx.reply.null();
-            return Ok(());
-        }
-    } else if options.idmp.is_some() && requested_id != NewId::Auto {
-        return Err(CommandError::err(
-            "syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
-        ));
+        cx.reply.null();
+        return Ok(());
     }
     let fields: SmallVec<[Field<'_>; 8]> =
         (0..parts.len() / 2).map(|pair| (parts.at(2 * pair), parts.at(2 * pair + 1))).collect();

@@ -170,9 +170,7 @@ impl GroupOptions {
 /// Limits `ENTRIESREAD` to the number of entries ever added, as Redis does since 8.2.2. Valkey
 /// accepts a higher value and then reports a negative lag. Call this after the group has changed.
 fn limit_entries_read(cx: &mut Cx<'_>, key: &Key<'_>, args: &Args<'_>) -> CommandResult {
-    if !cx.server.config.extended_redis_compatibility.get()
-        || cx.client.flags.intersects(ClientFlags::REPLAY)
-    {
+    if !cx.identity().is_redis() || cx.client.flags.intersects(ClientFlags::REPLAY) {
         return Ok(());
     }
     let stream = cx.ks.write_no_touch::<Stream>(key)?.ok_or(CommandError::NoSuchKey)?;

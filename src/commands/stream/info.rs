@@ -122,23 +122,18 @@ fn write_optional_field(reply: &mut Reply<'_>, name: &str, value: Option<i64>) {
 
 /// Redis reports the length of the stream for a group that has read none of its entries, whatever
 /// `ENTRIESREAD` was.
-fn lag(group: &stream::Group, stream: &Stream, is_redis_compatible: bool) -> Option<i64> {
+fn lag(group: &stream::Group, stream: &Stream, is_redis: bool) -> Option<i64> {
     let summary = stream.entries.metadata();
     let is_unread =
         summary.len == 0 || group.last_id.max(summary.max_deleted_id) < summary.first_id;
-    if is_redis_compatible && is_unread {
-        Some(summary.len as i64)
-    } else {
-        group.lag(&stream.entries)
-    }
+    if is_redis && is_unread { Some(summary.len as i64) } else { group.lag(&stream.entries) }
 }
 
 fn stream(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let loader = &mut cx.node_loader();
     let (key, now_ms) = (cx.ks.key(args.at(2)), cx.ks.now_ms);
-    let is_redis_compatible = cx.server.config.extended_redis_compatibility.get();
-    let no_producers =
-        is_redis_compatible.then(|| Producers::new(configured_limits(cx).unwrap_or_default()));
+    let is_redis = cx.identity().is_redis();
+    let no_producers = is_redis.then(|| Producers::new(configured_limits(cx).unwrap_or_default()));
     let stream = cx.ks.read::<Stream>(&key)?.ok_or(CommandError::NoSuchKey)?;
     let full = match args.len() {
         3 => None,
@@ -182,7 +177,7 @@ fn stream(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         write_int_field(reply, "iids-duplicates", producers.duplicates as i64);
     }
     match full {
-        Some(count) => write_full(reply, stream, count, is_redis_compatible),
+        Some(count) => write_full(reply, stream, count, is_redis),
         None => {
             write_int_field(reply, "groups", stream.groups.len() as i64);
             let mut write_edge = |name: &str, entry: Option<Entry<'_>>| {
@@ -200,21 +195,22 @@ fn stream(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 /// Writes the FULL part of the reply. `count` limits the entries and each pending entries list.
-fn write_full(reply: &mut Reply<'_>, stream: &Stream, count: usize, is_redis_compatible: bool) {
+fn write_full(reply: &mut Reply<'_>, stream: &Stream, count: usize, is_redis: bool) {
     reply.bulk_str("entries");
     write_entries(reply, stream.entries.iter().take(count));
     reply.bulk_str("groups");
     reply.array(stream.groups.len());
     for (name, group) in stream.groups.iter() {
         let nacked = group.consumer(UNOWNED).pending().len();
-        reply.map(7 + usize::from(nacked > 0));
+        let has_nacked_count = is_redis || nacked > 0;
+        reply.map(7 + usize::from(has_nacked_count));
         reply.bulk_str("name");
         reply.bulk(name);
         write_id_field(reply, "last-delivered-id", group.last_id);
         write_optional_field(reply, "entries-read", group.entries_read);
-        write_optional_field(reply, "lag", lag(group, stream, is_redis_compatible));
+        write_optional_field(reply, "lag", lag(group, stream, is_redis));
         write_int_field(reply, "pel-count", group.pending().len() as i64);
-        if nacked > 0 {
+        if has_nacked_count {
             write_int_field(reply, "nacked-count", nacked as i64);
         }
         reply.bulk_str("pending");
@@ -255,7 +251,7 @@ fn write_consumer(reply: &mut Reply<'_>, group: &stream::Group, consumer: &Consu
 }
 
 fn groups(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let is_redis_compatible = cx.server.config.extended_redis_compatibility.get();
+    let is_redis = cx.identity().is_redis();
     let key = cx.ks.key(args.at(2));
     let stream = cx.ks.read::<Stream>(&key)?.ok_or(CommandError::NoSuchKey)?;
     let reply = &mut cx.reply;
@@ -268,7 +264,7 @@ fn groups(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         write_int_field(reply, "pending", group.pending().len() as i64);
         write_id_field(reply, "last-delivered-id", group.last_id);
         write_optional_field(reply, "entries-read", group.entries_read);
-        write_optional_field(reply, "lag", lag(group, stream, is_redis_compatible));
+        write_optional_field(reply, "lag", lag(group, stream, is_redis));
     }
     Ok(())
 }

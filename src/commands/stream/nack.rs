@@ -5,8 +5,8 @@ use tsubame_base::protocol::{Args, escape_arg, parse_i64};
 use tsubame_types::stream::{PendingEntry, Stream, UNOWNED};
 
 use super::ids::parse_ids;
+use super::no_key_or_group_error;
 use super::propagate::{GroupProgress, GroupPropagator, PelChanges};
-use super::{no_key_or_group_error, read_for_update};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
@@ -68,7 +68,7 @@ fn xnack(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(1));
     let no_group_error = || no_key_or_group_error(args.at(1), args.at(2));
     // NOGROUP takes precedence over argument errors.
-    let stream = read_for_update(&mut cx.ks, &key)?.ok_or_else(no_group_error)?;
+    let stream = cx.ks.write::<Stream>(&key)?.ok_or_else(no_group_error)?;
     stream.groups.get_mut(args.at(2)).ok_or_else(no_group_error)?;
     let mut count = match args.at(3).to_ascii_lowercase().as_slice() {
         b"silent" => CountUpdate::Decrement,
@@ -76,19 +76,20 @@ fn xnack(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         b"fatal" => CountUpdate::Max,
         _ => return Err(CommandError::err("mode must be SILENT, FAIL, or FATAL")),
     };
-    if !args.is(4, "ids") {
-        return Err(unrecognized_option_error(args.at(4)));
-    }
-    let len = parse_i64(args.at(5)).and_then(|len| usize::try_from(len).ok());
-    let len =
-        len.filter(|len| *len > 0).ok_or(CommandError::err("numids must be a positive integer"))?;
-    if len > args.len() - 6 {
-        return Err(CommandError::err("number of IDs doesn't match numids"));
-    }
-    let (mut index, mut force) = (6 + len, false);
+    let (mut index, mut force, mut ids) = (4, false, None);
     while index < args.len() {
         if args.is(index, "force") {
             force = true;
+        } else if args.is(index, "ids") && index + 1 < args.len() {
+            let len = parse_i64(args.at(index + 1)).and_then(|len| usize::try_from(len).ok());
+            let len = len
+                .filter(|len| *len > 0)
+                .ok_or(CommandError::err("numids must be a positive integer"))?;
+            if len > args.len() - index - 2 {
+                return Err(CommandError::err("number of IDs doesn't match numids"));
+            }
+            ids = Some(args.from(index + 2).first(len));
+            index += 1 + len;
         } else if args.is(index, "retrycount") && index + 1 < args.len() {
             index += 1;
             let retries = parse_i64(args.at(index)).ok_or(CommandError::NotInteger)?;
@@ -100,11 +101,10 @@ fn xnack(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         }
         index += 1;
     }
-    let ids = parse_ids(&args.from(6).first(len))?;
+    let ids = parse_ids(&ids.ok_or(CommandError::err("syntax error, expected IDS keyword"))?)?;
 
     let mut changes = PelChanges::new(&cx.ks);
-    let Stream { entries, groups, .. } =
-        read_for_update(&mut cx.ks, &key)?.ok_or_else(no_group_error)?;
+    let Stream { entries, groups, .. } = cx.ks.write_no_touch(&key)?.ok_or_else(no_group_error)?;
     let group = groups.get_mut(args.at(2)).ok_or_else(no_group_error)?;
     entries.load_ids(ids.iter().copied().filter(|_| force), loader)?;
     let mut nacked = 0;

@@ -104,6 +104,8 @@ pub(super) fn propagate_limits(cx: &mut Cx<'_>, key: &[u8], limits: IdmpLimits) 
 }
 
 fn xcfgset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let (key, configured) = (cx.ks.key(args.at(1)), configured_limits(cx));
+    let stream = cx.ks.write::<Stream>(&key)?.ok_or(CommandError::NoSuchKey)?;
     let (mut duration_s, mut max_size) = (None, None);
     let mut index = 2;
     while index < args.len() {
@@ -121,8 +123,6 @@ fn xcfgset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if duration_s.is_none() && max_size.is_none() {
         return Err(CommandError::err("At least one parameter must be specified"));
     }
-    let (key, configured) = (cx.ks.key(args.at(1)), configured_limits(cx));
-    let stream = cx.ks.write::<Stream>(&key)?.ok_or(CommandError::NoSuchKey)?;
     let adopted = adopt_limits(stream, configured);
     let producers = stream.producers_mut();
     let mut limits = producers.limits;
@@ -140,6 +140,12 @@ fn xcfgset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 fn xidmprecord(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let loader = &mut cx.node_loader();
     let id = parse_id(args.at(4))?;
+    if args.at(2).is_empty() && !cx.is_replay() {
+        return Err(CommandError::err("producer ID must be non-empty"));
+    }
+    if args.at(3).is_empty() && !cx.is_replay() {
+        return Err(CommandError::err("idempotent ID must be non-empty"));
+    }
     let (key, now_ms) = (cx.ks.key(args.at(1)), cx.ks.now_ms);
     // A replayed record may refer to an entry that was trimmed by the XADD that added it.
     let must_exist = !cx.client.flags.intersects(ClientFlags::REPLAY);

@@ -223,9 +223,12 @@ impl<'a> ReadRequest<'a> {
         }
         let streams = args.from(index + 1);
         if streams.len() % 2 == 1 {
-            let (name, id) = if is_xreadgroup { ("xreadgroup", '>') } else { ("xread", '$') };
+            let (name, ids) = match is_xreadgroup {
+                true => ("xreadgroup", " or '>'"),
+                false => ("xread", cx.identity().select(", '+', or '$'", " or '$'")),
+            };
             return Err(CommandError::text(format!(
-                "Unbalanced '{name}' list of streams: for each stream key an ID or '{id}' must be specified."
+                "Unbalanced '{name}' list of streams: for each stream key an ID{ids} must be specified."
             )));
         }
         if is_xreadgroup && group.is_none() {
@@ -256,6 +259,7 @@ impl<'a> ReadRequest<'a> {
     /// does not exist. Loads the entries that are going to be read.
     fn positions(&self, cx: &mut Cx<'_>) -> Result<Vec<Position>, CommandError> {
         let mut may_have_stored_nodes = false;
+        let (is_redis, loader) = (cx.identity().is_redis(), &mut cx.node_loader());
         let find = |(name, id): (&[u8], &[u8])| {
             let key = cx.ks.key(name);
             let stream = cx.ks.read::<Stream>(&key)?;
@@ -267,7 +271,10 @@ impl<'a> ReadRequest<'a> {
                     }
                     parse_group_position(id)
                 }
-                None => parse_position(id, stream),
+                None => match stream.filter(|_| is_redis && id == b"+") {
+                    Some(stream) => last_entry_position(stream, loader),
+                    None => parse_position(id, stream),
+                },
             }
         };
         let positions: Result<Vec<_>, _> =
@@ -383,6 +390,14 @@ fn parse_position(id: &[u8], stream: Option<&Stream>) -> Result<Position, Comman
         )),
         _ => parse_id(id).map(Position::After),
     }
+}
+
+/// Resolves `+` as Redis does. Valkey returns nothing if the entry with the last ID was deleted.
+fn last_entry_position(stream: &Stream, loader: &mut NodeLoader) -> Result<Position, CommandError> {
+    let (start, end) = (StreamId::ZERO, StreamId::MAX);
+    stream.entries.load_range((start, end), 1, ReadOrder::Descending, loader)?;
+    let last_id = stream.entries.range_rev(start, end).next().map_or(start, |entry| entry.id);
+    Ok(Position::After(last_id.previous().unwrap_or(start)))
 }
 
 fn xread(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {

@@ -135,7 +135,13 @@ impl AddTrimOptions {
             {
                 references_given = Some(policy);
             } else if is_xadd {
-                options.id = Some((NewId::parse(args.at(index))?, index + 1));
+                let id = NewId::parse(args.at(index))?;
+                if options.idmp.is_some() && id != NewId::Auto && !cx.is_replay() {
+                    return Err(CommandError::err(
+                        "syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
+                    ));
+                }
+                options.id = Some((id, index + 1));
                 break;
             } else {
                 return Err(CommandError::Syntax);

@@ -139,7 +139,7 @@ fn delex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Err(CommandError::WrongArity(cx.spec.name.to_owned()));
     }
     let key = cx.ks.key(args.at(1));
-    match cx.ks.touch(&key).map(|entry| entry.string().is_ok()) {
+    match cx.ks.read_entry(&key).map(|entry| entry.string().is_ok()) {
         None => {
             cx.reply.int(0);
             return Ok(());

@@ -271,7 +271,7 @@ fn store_and_propagate(
         other => other,
     };
     if matches!(expiry, Expiry::At(at) if cx.ks.is_already_expired(at)) {
-        cx.ks.expire_now(key);
+        cx.ks.delete_for_past_expiry(key);
         return;
     }
     set(cx);

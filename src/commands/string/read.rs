@@ -162,7 +162,11 @@ fn getex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             return Err(CommandError::Syntax);
         }
     }
-    let expiry = expiry.resolve(cx, args)?;
+    // Valkey checks the time before the key, and Redis after it.
+    let expiry = match expiry.resolve(cx, args) {
+        Err(error) if !cx.identity().is_redis() => return Err(error),
+        expiry => expiry,
+    };
     let key = cx.ks.key(args.at(1));
     match cx.ks.read_string(&key)? {
         Some(value) => Cx::bulk_str_ref(&mut cx.reply, value),
@@ -171,8 +175,8 @@ fn getex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             return Ok(());
         }
     }
-    match expiry {
-        Expiry::At(at) if cx.ks.is_already_expired(at) => cx.ks.expire_now(&key),
+    match expiry? {
+        Expiry::At(at) if cx.ks.is_already_expired(at) => cx.ks.delete_for_past_expiry(&key),
         Expiry::At(at) => {
             cx.ks.set_expiry(&key, Some(at));
             cx.ks.changed(&key, NotifyClass::GENERIC, "expire", 1);

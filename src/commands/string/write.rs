@@ -336,6 +336,12 @@ fn set_if(
             None => cx.reply.null(),
         }
     }
+    let is_comparison =
+        !matches!(condition, Condition::Always | Condition::Absent | Condition::Present);
+    if is_comparison && cx.identity().is_redis() && cx.ks.exists(key) {
+        // Only Redis counts the comparison as a read.
+        cx.ks.stats.keyspace_hits.add(1);
+    }
     let is_met = condition.is_met(cx, key);
     if !matches!(is_met, Ok(true)) {
         // Count the access, which storing the value would otherwise have done.
@@ -356,8 +362,9 @@ fn set_if(
 /// Sets a key and its expiry, and emits the events. Returns `false` if the key expired immediately.
 fn store(cx: &mut Cx<'_>, key: &Key<'_>, value: &[u8], expiry: Expiry) -> bool {
     if matches!(expiry, Expiry::At(at) if cx.ks.is_already_expired(at)) {
-        // The value would expire immediately. Like Valkey, skip storing it and only expire the key.
-        cx.ks.expire_now(key);
+        // The value would expire immediately, so only delete the key. Redis counts the new value.
+        cx.ks.stats.expired_keys.add(cx.identity().select(1, 0));
+        cx.ks.delete_for_past_expiry(key);
         return false;
     }
     store_even_if_expired(cx, key, value, expiry);
@@ -445,15 +452,19 @@ fn parse_pairs<'a>(cx: &Cx<'_>, args: &Args<'a>) -> Result<Vec<Pair<'a>>, Comman
 }
 
 fn msetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let identity = cx.identity();
     let count = parse_i64(args.at(1))
         .and_then(|count| i32::try_from(count).ok())
         .and_then(|count| usize::try_from(count).ok())
         .filter(|count| *count > 0)
-        .ok_or(CommandError::err("invalid numkeys value or out of range"))?;
+        .ok_or(CommandError::err(
+            identity.select("invalid numkeys value", "invalid numkeys value or out of range"),
+        ))?;
     let Some(mut index) =
         count.checked_mul(2).and_then(|n| n.checked_add(2)).filter(|n| *n <= args.len())
     else {
-        return Err(CommandError::Syntax);
+        let redis_error = CommandError::err("wrong number of key-value pairs");
+        return Err(identity.select(redis_error, CommandError::Syntax));
     };
     let options_at = index;
     let (mut condition, mut expiry) = (Condition::Always, Expiry::Unspecified);
@@ -483,7 +494,16 @@ fn msetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if is_met {
         for (name, value) in keys() {
             let key = cx.ks.key(name);
-            store_even_if_expired(cx, &key, value, expiry);
+            match expiry {
+                // Only in this command does Redis send `expire` before `set`.
+                Expiry::At(at) if identity.is_redis() => {
+                    cx.ks.set_string(&key, value, false);
+                    cx.ks.set_expiry(&key, Some(at));
+                    cx.ks.notify(NotifyClass::GENERIC, "expire", &key);
+                    cx.ks.changed(&key, NotifyClass::STRING, "set", 1);
+                }
+                _ => store_even_if_expired(cx, &key, value, expiry),
+            }
         }
         if let (Expiry::Unparsed { index, .. }, Expiry::At(at)) = (option_given, expiry) {
             // Keep the argument order: PXAT replaces the last expiry option, and NX or XX stay in

@@ -25,7 +25,6 @@ static VRANDMEMBER: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the absolute value of the count.",
     arity: Arity::AtLeast(2),
     args: &[KEY, COUNT],
-    tips: &["nondeterministic_output"],
     run: Run::OnShard(vrandmember),
     ..READ
 };

@@ -5,6 +5,7 @@ pub(super) mod redirect;
 
 use bitflags::bitflags;
 use tsubame_acl::DenialContext;
+use tsubame_base::Identity;
 use tsubame_base::protocol::{Args, escape_arg};
 use tsubame_consensus::Admission;
 
@@ -130,9 +131,15 @@ pub(super) fn check_request(call: &mut Call<'_>) -> CommandResult {
     }
     let mut context = DenialContext::Toplevel;
     if client.multi.is_some() {
-        if command.flags.intersects(Flags::NO_MULTI) {
-            let text = format!("Command '{}' not allowed inside a transaction", command.full_name);
-            return Err(CommandError::text(text));
+        // In Redis, the handlers of MULTI and WATCH reply, and the transaction stays valid.
+        let identity = server.config.identity();
+        if command.flags.intersects(Flags::NO_MULTI)
+            && !(identity.is_redis() && command.spec.runs_in_multi)
+        {
+            let name = identity.select(String::new(), format!(" '{}'", command.full_name));
+            return Err(CommandError::text(format!(
+                "Command{name} not allowed inside a transaction"
+            )));
         } else if SharedCall::find(call).is_some() {
             return Err(IN_TRANSACTION);
         }
@@ -251,7 +258,7 @@ fn check_persistence(call: &Call<'_>) -> CommandResult {
             || pause.is_active_for(PausePurpose::ShortLoad, call.executor.now_ms);
         return Err(match may_be_short && is_paused(call) {
             true => WaitReason::Pause.into(),
-            false => CommandError::Loading(server.config.product_name()),
+            false => CommandError::Loading(server.config.identity().name()),
         });
     }
     let needs_disk = call.command.spec.is_health_check || call.has_flag(Flags::WRITE);
@@ -304,7 +311,7 @@ pub(super) fn write_settings(server: &Server) -> impl PartialEq + use<> {
 /// Returns a `MISCONF` error if writes must be refused because RDB saves or AOF writes are failing.
 fn check_disk(Server { status, config, .. }: &Server) -> CommandResult {
     if status.is_rejecting(RejectReason::SaveFailed) {
-        return Err(CommandError::RdbSaveFailed(config.product_name()));
+        return Err(CommandError::RdbSaveFailed(config.identity().name()));
     }
     if status.is_rejecting(RejectReason::AofWriteFailed) {
         return Err(CommandError::AofWriteFailed(status.aof_failure()));
@@ -319,7 +326,7 @@ pub(super) fn is_http(args: &Args<'_>) -> bool {
 
 /// Returns the error for a request that names no command or subcommand.
 #[cold]
-pub(super) fn lookup_error(args: &Args<'_>) -> CommandError {
+pub(super) fn lookup_error(identity: Identity, args: &Args<'_>) -> CommandError {
     // At most `max` bytes, and only up to the first NUL, as in Valkey. The reply writer replaces
     // line breaks with spaces.
     let printable = |bytes: &[u8], max: usize| escape_arg(&bytes[..bytes.len().min(max)]);
@@ -329,8 +336,10 @@ pub(super) fn lookup_error(args: &Args<'_>) -> CommandError {
         let subcommand = printable(args.at(1), 128);
         return CommandError::text(format!("unknown subcommand '{subcommand}'. Try {name} HELP."));
     }
-    let mut text =
-        format!("unknown command '{}', with args beginning with: ", printable(name, 128));
+    let mut text = format!("unknown command '{}'", printable(name, 128));
+    if args.len() > 1 || !identity.is_redis() {
+        text.push_str(", with args beginning with: ");
+    }
     let mut shown_bytes = 0;
     for arg in args.from(1).iter() {
         if shown_bytes >= 128 {

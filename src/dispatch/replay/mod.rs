@@ -78,7 +78,8 @@ impl ReplayCommand {
     /// Looks up a command and checks its arity. The bytes of `args` must not move until it has run.
     pub fn parse(server: &Server, db: u16, args: &Args<'_>) -> Result<Self, CommandError> {
         let command = server.commands.resolve_logged(args);
-        let command = command.ok_or_else(|| admission::lookup_error(args))?;
+        let command =
+            command.ok_or_else(|| admission::lookup_error(server.config.identity(), args))?;
         if !command.accepts(args) {
             return Err(CommandError::WrongArity(command.full_name.clone()));
         }

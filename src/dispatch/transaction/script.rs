@@ -13,8 +13,8 @@ use tsubame_acl::DenialContext;
 use tsubame_base::protocol::{Args, RespVersion};
 use tsubame_base::shard::WakeSet;
 use tsubame_scripting::{
-    CallOutcome, Callee, Interrupt, LogLevel, ReplicationTargets, ScriptCall, ScriptFlags,
-    ScriptHost, ScriptOutcome, ScriptResp, SlowFunction, UnknownCommand,
+    CallOutcome, Callee, Interrupt, InvalidCommand, LogLevel, ReplicationTargets, ScriptCall,
+    ScriptFlags, ScriptHost, ScriptOutcome, ScriptResp, SlowFunction,
 };
 use tsubame_storage::keyspace::{Key, KeyHint, key_slot};
 
@@ -258,8 +258,12 @@ impl ScriptHost for Host<'_> {
             ScriptResp::Resp3 => RespVersion::Resp3,
         };
         let Some(command) = CommandTable::get().resolve(args) else {
+            let identity = executor.server.config.identity();
             let error = match CommandTable::get().find(args.at(0)) {
-                Some(_) => admission::lookup_error(args),
+                _ if identity.is_redis() => {
+                    CommandError::err("Unknown Redis command called from script")
+                }
+                Some(_) => admission::lookup_error(identity, args),
                 None => CommandError::err("Unknown command called from script"),
             };
             write_error(executor, reply, client, &error);
@@ -277,8 +281,11 @@ impl ScriptHost for Host<'_> {
         if is_due { CallOutcome::RepliedTickDue } else { CallOutcome::Replied }
     }
 
-    fn check_acl(&mut self, args: &Args<'_>) -> Result<bool, UnknownCommand> {
-        let command = CommandTable::get().resolve(args).ok_or(UnknownCommand)?;
+    fn check_acl(&mut self, args: &Args<'_>) -> Result<bool, InvalidCommand> {
+        let command = CommandTable::get().resolve(args).ok_or(InvalidCommand::Unknown)?;
+        if !command.accepts(args) && self.executor.server.config.identity().is_redis() {
+            return Err(InvalidCommand::WrongArity);
+        }
         let Some(account) = &self.client.user else { return Ok(false) };
         let (server, db) = (&self.executor.server, self.client.db);
         Ok(account.is_unrestricted()
@@ -425,7 +432,10 @@ impl Script<'_> {
     fn check_command(&mut self, call: &mut Call<'_>) -> CommandResult {
         let (command, args) = (call.command, call.args);
         if !command.accepts(args) {
-            return Err(CommandError::err("Wrong number of args calling command from script"));
+            let name = call.server().config.identity().select("Redis ", "");
+            return Err(CommandError::text(format!(
+                "Wrong number of args calling {name}command from script"
+            )));
         }
         // Scripting commands stay forbidden even with the debug switch, because the Lua state is in
         // use.
@@ -433,7 +443,10 @@ impl Script<'_> {
             && (command.spec.group == Group::Scripting
                 || !call.server().debug.scripts_allow_all_commands.load(Ordering::Relaxed))
         {
-            return Err(CommandError::err("This Valkey command is not allowed from script"));
+            let name = call.server().config.identity().name();
+            return Err(CommandError::text(format!(
+                "This {name} command is not allowed from script"
+            )));
         }
         access::check(call, DenialContext::Script)
             .map_err(|it| CommandError::text(format!("ACL failure in script: {}", it.message())))?;

@@ -276,7 +276,7 @@ impl SnapshotWriter<'_> {
     fn write_header(&mut self) -> io::Result<()> {
         let version = match self.encoder.format {
             Format::Valkey80 => ("valkey-ver", VALKEY_VERSION.to_owned()),
-            _ => ("redis-ver", self.server.config.redis_version.string()),
+            _ => ("redis-ver", self.server.config.reported_redis_version()),
         };
         let mut header = Vec::new();
         self.encoder.header(&mut header);

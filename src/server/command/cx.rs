@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use tsubame_base::Identity;
 use tsubame_base::protocol::{Args, OwnedArgs, Reply, parse_i64};
 use tsubame_base::sys::temporary::counted_balance;
 use tsubame_storage::keyspace::{BlockedKind, Key, Keyspace, StrRef};
@@ -77,6 +78,19 @@ impl<'a> Cx<'a> {
     /// Returns `true` if the command comes from the AOF, a primary or a slot migration.
     pub fn is_replay(&self) -> bool {
         self.client.flags.intersects(ClientFlags::REPLAY)
+    }
+
+    /// Returns the server that this one presents itself as.
+    #[inline]
+    pub fn identity(&self) -> Identity {
+        self.server.config.identity()
+    }
+
+    /// Returns the server whose syntax for floats applies. That of Redis includes that of Valkey,
+    /// so a replayed command always has it.
+    #[inline]
+    pub fn float_syntax(&self) -> Identity {
+        if self.is_replay() { Identity::Redis } else { self.identity() }
     }
 
     /// Runs `f` without updating the LRU/LFU data of the keys that it accesses. Like

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use tsubame_base::Identity;
 use tsubame_base::protocol::{Args, escape_arg};
 use tsubame_config::Config;
 use tsubame_storage::keyspace::WrongType;
@@ -74,8 +75,8 @@ pub enum CommandError {
     WrongPass,
     #[error("NOPERM {0}")]
     NoPerm(String),
-    #[error("NOSCRIPT No matching script.")]
-    NoScript,
+    #[error("NOSCRIPT No matching script.{}", .0.select(" Please use EVAL.", ""))]
+    NoScript(Identity),
     #[error("NOPROTO unsupported protocol version")]
     NoProto,
     #[error("EXECABORT Transaction discarded because of previous errors.")]
@@ -131,7 +132,7 @@ impl CommandError {
     /// Creates the `BUSY` error for a script or function that has been running for too long.
     pub fn busy(config: &Config, is_function: bool) -> Self {
         let (name, container) =
-            (config.product_name(), if is_function { "FUNCTION" } else { "SCRIPT" });
+            (config.identity().name(), if is_function { "FUNCTION" } else { "SCRIPT" });
         Self::Busy(
             format!(
                 "{name} is busy running a script. You can only call {container} KILL or SHUTDOWN NOSAVE."

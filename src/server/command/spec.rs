@@ -3,6 +3,7 @@
 
 use bitflags::bitflags;
 use smallvec::SmallVec;
+use tsubame_base::Identity;
 use tsubame_base::protocol::Args;
 use tsubame_config::{Config, ProtectedAction};
 use tsubame_scripting::{Callee, ScriptFlags, Scripting};
@@ -123,9 +124,10 @@ bitflags! {
 
 impl Flags {
     /// Returns the names of the flags that COMMAND shows.
-    pub fn names(self) -> impl Iterator<Item = String> {
+    pub fn names(self, identity: Identity) -> impl Iterator<Item = String> {
         let shown = self.difference(Self::MAY_REPLICATE | Self::ALL_DBS);
-        shown.iter_names().map(|(name, flag)| match flag {
+        shown.iter_names().map(move |(name, flag)| match flag {
+            Self::SKIP_COMMANDLOG if identity.is_redis() => "skip_slowlog".to_owned(),
             Self::MOVABLE_KEYS => "movablekeys".to_owned(),
             _ => name.to_ascii_lowercase(),
         })

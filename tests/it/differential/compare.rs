@@ -15,6 +15,11 @@ pub(crate) fn agree(rule: Rule, ours: &Reply, theirs: &Reply) -> bool {
         Rule::Multiset => sorted(ours) == sorted(theirs) && is_collection(ours),
         Rule::Pairs => sorted_pairs(ours).is_some() && sorted_pairs(ours) == sorted_pairs(theirs),
         Rule::EncodingAfterScript => is_short_string(ours) && is_short_string(theirs),
+        Rule::EncodingInRedis { has_scripts } => {
+            let is = |reply: &Reply, name: &str| *reply == Reply::Bulk(name.into());
+            is(theirs, "listpackex") && (is(ours, "listpack") || is(ours, "hashtable"))
+                || has_scripts && agree(Rule::EncodingAfterScript, ours, theirs)
+        }
         Rule::Scan => same_scan_page(ours, theirs, Rule::Multiset),
         Rule::ScanPairs => same_scan_page(ours, theirs, Rule::Pairs),
         Rule::CommandTable => normalize_command_info(ours) == normalize_command_info(theirs),

@@ -231,6 +231,11 @@ impl<'a> Generator<'a> {
                 templates::GEO,
             ],
         };
+        Case { resp3, commands: self.commands(families, length) }
+    }
+
+    /// Returns at least `length` commands from these templates.
+    pub(crate) fn commands(&mut self, families: &[&[Template]], length: usize) -> Vec<Command> {
         let with_transactions = self.rng.random_bool(0.3);
         self.with_scripts = self.rng.random_bool(0.3);
         let mut commands = Vec::with_capacity(length);
@@ -246,7 +251,7 @@ impl<'a> Generator<'a> {
                 commands.push(self.command(families));
             }
         }
-        Case { resp3, commands }
+        commands
     }
 
     fn command(&mut self, families: &[&[Template]]) -> Command {
@@ -272,6 +277,7 @@ impl<'a> Generator<'a> {
         // - SETBIT and BITFIELD could create strings of hundreds of megabytes.
         // - PFDEBUG SIMD gets two replies from Valkey.
         let is_fragile = std::ptr::eq(family.as_ptr(), templates::BLOCKING.as_ptr())
+            || template.text.contains("#wait")
             || matches!(
                 args[0].as_slice(),
                 b"HELLO"
@@ -421,6 +427,7 @@ impl<'a> Generator<'a> {
                     _ => id,
                 }
             }
+            "#wait" => "0.001".to_owned(),
             "#group" => format!("g{}", rng.random_range(0..12) / 5),
             "#consumer" => format!("c{}", rng.random_range(0..4)),
             "#offset" => match rng.random_range(0..12) {

@@ -5,7 +5,7 @@
 
 use super::generate::{Case, Command};
 use super::templates::Rule;
-use super::{Mismatch, OPTIONS, ServerPair, run_case, run_cases};
+use super::{Mismatch, ServerPair, run_case, run_cases};
 use crate::support::Server;
 
 const STEPS_DEFAULT: usize = 6_000;
@@ -55,7 +55,7 @@ fn idle_times_agree_against_reference() {
 fn check(policy: &str, probe: &str) {
     let mut pair = ServerPair::start(&[]);
     // KEYS visits every shard, and one thread has the fewest.
-    pair.candidate = Server::start(&[OPTIONS, &["--threads", "1"]].concat());
+    pair.candidate = Server::start(&[&pair.candidate_options[..], &["--threads", "1"]].concat());
     let settings = ["maxmemory-policy", policy, "lfu-log-factor", "0", "lfu-decay-time", "0"];
     for server in [&pair.candidate, &pair.reference] {
         let reply = server.client().call(&[&["CONFIG", "SET"], &settings[..]].concat());

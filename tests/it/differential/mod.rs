@@ -1,9 +1,10 @@
 //! The differential test: sends the same random commands to two servers and compares their replies,
 //! keyspace events and counters.
 //!
-//! The candidate is the server under test. `TSUBAME_REFERENCE` names the reference binary (Valkey
-//! 9.1). The `propagation` module compares what both servers write to replicas and the AOF. A
-//! failing case is shrunk to the few commands that still show the difference.
+//! The candidate is the server under test. The reference is Valkey 9.1, which `TSUBAME_REFERENCE`
+//! names, or Redis 8.8 in the `redis` module. The `propagation` module compares what both servers
+//! write to replicas and the AOF. A failing case is shrunk to the few commands that still show the
+//! difference.
 //!
 //! * `TSUBAME_DIFF_STEPS`: the number of commands.
 //! * `TSUBAME_DIFF_SEED`: the first seed, a number or `random`.
@@ -16,6 +17,7 @@ mod hit_ratio;
 mod key_access;
 mod observe;
 mod propagation;
+mod redis;
 mod shrink;
 mod templates;
 
@@ -27,7 +29,7 @@ use std::time::{Duration, Instant};
 use self::generate::{Case, Command, Generator, KnownCommand};
 use self::observe::Observer;
 use self::templates::Rule;
-use crate::support::{Client, DEMOTE_ALL, Reply, Server, encode, valkey};
+use crate::support::{AS_VALKEY, Client, DEMOTE_ALL, Reply, Server, encode, valkey};
 
 const CASE_COMMANDS: usize = 150;
 /// Number of requests in flight. They are far smaller than the socket buffers, so neither side
@@ -85,7 +87,7 @@ const GROUPS: &[&str] = &[
 
 fn known_commands() -> Vec<KnownCommand> {
     let table = include_str!("../../data/commands-valkey-9.1.2.tsv");
-    table
+    let known: Vec<_> = table
         .lines()
         .skip(1)
         .filter_map(|line| {
@@ -99,43 +101,50 @@ fn known_commands() -> Vec<KnownCommand> {
             (GROUPS.contains(&group) && !excluded)
                 .then(|| KnownCommand { name: name.to_uppercase(), arity })
         })
-        .collect()
+        .collect();
+    assert!(known.len() > 150, "the command table is incomplete");
+    known
 }
 
 /// The two servers. A server that exits is restarted, so that a crash counts as a single mismatch.
 struct ServerPair {
     reference_binary: PathBuf,
-    /// Options for each server in addition to `OPTIONS`.
-    candidate_options: &'static [&'static str],
-    reference_options: &'static [&'static str],
+    candidate_options: Vec<&'static str>,
+    reference_options: Vec<&'static str>,
     candidate: Server,
     reference: Server,
 }
 
 impl ServerPair {
-    fn start(reference_options: &'static [&'static str]) -> Self {
+    fn start(reference_options: &[&'static str]) -> Self {
         Self::start_with(&[], reference_options)
     }
 
-    fn start_with(
-        candidate_options: &'static [&'static str],
-        reference_options: &'static [&'static str],
+    /// Starts Valkey, and a candidate with its identity.
+    fn start_with(candidate_options: &[&'static str], reference_options: &[&'static str]) -> Self {
+        Self::start_binary(valkey(), &[AS_VALKEY, candidate_options].concat(), reference_options)
+    }
+
+    /// Starts both servers with these options in addition to `OPTIONS`.
+    fn start_binary(
+        reference_binary: PathBuf,
+        candidate_options: &[&'static str],
+        reference_options: &[&'static str],
     ) -> Self {
-        let reference_binary = valkey();
-        let candidate = Server::start(&[OPTIONS, candidate_options].concat());
-        let options = [OPTIONS, reference_options].concat();
-        let reference = Server::start_binary(&reference_binary, &options);
+        let candidate_options = [OPTIONS, candidate_options].concat();
+        let reference_options = [OPTIONS, reference_options].concat();
+        let candidate = Server::start(&candidate_options);
+        let reference = Server::start_binary(&reference_binary, &reference_options);
         ServerPair { reference_binary, candidate_options, reference_options, candidate, reference }
     }
 
     fn restart_if_exited(&mut self) {
         if self.candidate.has_exited() {
             println!("the candidate exited; its log:\n{}", self.candidate.log());
-            self.candidate = Server::start(&[OPTIONS, self.candidate_options].concat());
+            self.candidate = Server::start(&self.candidate_options);
         }
         if self.reference.has_exited() {
-            let options = [OPTIONS, self.reference_options].concat();
-            self.reference = Server::start_binary(&self.reference_binary, &options);
+            self.reference = Server::start_binary(&self.reference_binary, &self.reference_options);
         }
     }
 }
@@ -239,7 +248,9 @@ fn run_case(pair: &mut ServerPair, case: &Case) -> Option<Mismatch> {
             let ours = ours.get(position).cloned().unwrap_or_else(missing);
             let theirs = theirs.get(position).cloned().unwrap_or_else(missing);
             let Some(offset) = step else {
-                table_encoded = theirs == Ok(Reply::Bulk(b"hashtable".to_vec()));
+                // Redis sorts a `listpackex` by expiry time. The candidate has a table there.
+                let encodings = ["hashtable", "listpackex"].map(|it| Ok(Reply::Bulk(it.into())));
+                table_encoded = encodings.contains(&theirs);
                 continue;
             };
             let command = &chunk[*offset];
@@ -372,18 +383,26 @@ fn cold_nodes_agree_against_reference() {
     run_cases(pair, STEPS_DEFAULT / 10, &mut run_case);
 }
 
+fn run_cases(pair: ServerPair, steps: usize, run: &mut RunCase<'_>) {
+    let known = known_commands();
+    run_generated_cases(pair, steps, run, |seed| Generator::new(seed, &known).case(CASE_COMMANDS));
+}
+
 /// Runs cases on both servers until enough commands were sent or the failure limit is reached.
-fn run_cases(mut pair: ServerPair, steps: usize, run: &mut RunCase<'_>) {
+fn run_generated_cases(
+    mut pair: ServerPair,
+    steps: usize,
+    run: &mut RunCase<'_>,
+    generate: impl Fn(u64) -> Case,
+) {
     let steps = env_number("TSUBAME_DIFF_STEPS", steps);
     let failures_max = env_number("TSUBAME_DIFF_FAILURES", 1);
     let first_seed = first_seed();
-    let known = known_commands();
-    assert!(known.len() > 150, "the command table is incomplete");
     let started = Instant::now();
     let (mut sent, mut seed) = (0, first_seed);
     let mut failures = BTreeSet::new();
     while sent < steps && failures.len() < failures_max {
-        let case = Generator::new(seed, &known).case(CASE_COMMANDS);
+        let case = generate(seed);
         if let Some(mismatch) = run(&mut pair, &case) {
             report(&mut pair, run, seed, &case, &mismatch, &mut failures);
         }

@@ -9,11 +9,11 @@ const END_CHANNEL: &str = "__keyevent@end__";
 
 /// The INFO counters that are compared.
 const COUNTERS: [&str; 5] = [
-    "rdb_changes_since_last_save",
     "keyspace_hits",
     "keyspace_misses",
     "expired_keys",
     "total_error_replies",
+    "rdb_changes_since_last_save",
 ];
 
 /// Observes one server during a case.

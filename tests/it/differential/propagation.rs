@@ -65,7 +65,17 @@ const STREAM_COMMAND_PREFIX: &[u8] = b"X";
 fn difference(case: &Case, ours: &[Request], theirs: &[Request]) -> Option<Mismatch> {
     let is_stream_command =
         |request: &Request| request[0].to_ascii_uppercase().starts_with(STREAM_COMMAND_PREFIX);
-    if theirs.iter().chain(ours).any(is_stream_command) {
+    // Valkey omits a BITFIELD that only extends its string; see `findings/`. That can also decide
+    // whether a transaction needs MULTI. The replicas of the `redis` module check the result.
+    let failing_writes = |requests: &[Request]| {
+        requests
+            .iter()
+            .filter(|it| it[0].eq_ignore_ascii_case(b"BITFIELD") && it.contains(&b"FAIL".to_vec()))
+            .count()
+    };
+    if theirs.iter().chain(ours).any(is_stream_command)
+        || failing_writes(ours) > failing_writes(theirs)
+    {
         return None;
     }
     let position = (0..ours.len().max(theirs.len())).find(|&position| {

@@ -21,6 +21,11 @@ pub(crate) enum Rule {
     /// OBJECT ENCODING in a case with scripts. Valkey stores a number from a script as `int` or
     /// `embstr`, depending on which cached argument object it reuses.
     EncodingAfterScript,
+    /// OBJECT ENCODING in Redis, which has its own encoding for a small hash once a command has
+    /// tried to set the expiry of a field.
+    EncodingInRedis {
+        has_scripts: bool,
+    },
     /// A cursor, followed by elements (or pairs) in unspecified order.
     Scan,
     ScanPairs,

@@ -262,6 +262,14 @@ pub(crate) fn valkey() -> PathBuf {
     std::env::var_os("TSUBAME_REFERENCE").map_or_else(|| program("valkey-server"), PathBuf::from)
 }
 
+/// Returns Redis 8.8, the server whose identity is the default.
+pub(crate) fn redis() -> PathBuf {
+    program("redis-server-8.8")
+}
+
+/// The options that select the identity of Valkey.
+pub(crate) const AS_VALKEY: &[&str] = &["--extended-redis-compatibility", "no"];
+
 /// Finds a program in `PATH`, and panics if it is missing. A test that needs a program must be
 /// marked `#[ignore]`, so that it cannot pass without running.
 pub(crate) fn program(name: &str) -> PathBuf {

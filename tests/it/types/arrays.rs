@@ -2,8 +2,6 @@
 //! `tests/transcripts/array.txt` has the replies and events, and `tests/value_types` covers
 //! persistence, migration and rollback.
 
-use std::path::PathBuf;
-
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
@@ -146,9 +144,9 @@ fn subkey_notifications_name_the_affected_fields() {
 
 /// After each write, the peer also restores Tsubame's `DUMP` payload, and the reverse.
 #[test]
-#[ignore = "needs Redis 8.8 in TSUBAME_REDIS_8"]
+#[ignore = "needs Redis 8.8"]
 fn random_commands_agree_with_redis_8() {
-    let peer = PathBuf::from(std::env::var_os("TSUBAME_REDIS_8").expect("the peer is named"));
+    let peer = crate::support::redis();
     let servers = [Server::start(&[]), Server::start_binary(&peer, &[])];
     let [ours, theirs] = &mut servers.each_ref().map(Server::client);
     let seed = std::env::var("TSUBAME_DIFF_SEED").map_or(1, |it| it.parse().expect("a number"));

@@ -99,7 +99,7 @@ fn rules_are_formatted_like_valkey() {
         ("on (~a) clearselectors ()", "on resetchannels -@all (resetchannels -@all)"),
         ("on skip-sanitize-payload", "on resetchannels -@all"),
     ] {
-        let line = parse(rules).expect("valid rules").describe();
+        let line = parse(rules).expect("valid rules").describe(tsubame_base::Identity::Valkey);
         assert_eq!(String::from_utf8_lossy(&line), format!("bob {written}"), "{rules}");
     }
 }

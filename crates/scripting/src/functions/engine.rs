@@ -14,9 +14,9 @@ use super::error::LibraryError;
 use super::library::{Library, LibrarySource};
 use super::register::RegisteredFunction;
 use super::registry::{Registry, SharedRegistry};
-use crate::context::{LuaContext, ScriptResp, ServerIdentity};
+use crate::context::{LuaContext, ScriptResp};
 use crate::host::{
-    CallOutcome, Interrupt, LogLevel, ReplicationTargets, ScriptHost, UnknownCommand,
+    CallOutcome, Interrupt, InvalidCommand, LogLevel, ReplicationTargets, ScriptHost,
 };
 use crate::interpreter::{ScriptCall, ScriptOutcome};
 use crate::lua::{Frame, FunctionRef, LuaState};
@@ -64,13 +64,13 @@ pub struct FunctionEngine {
 }
 
 impl FunctionEngine {
-    pub fn new(identity: ServerIdentity, functions: &SharedRegistry) -> Self {
+    pub fn new(functions: &SharedRegistry) -> Self {
         // Read the counters first, so that any later change is detected at the next call.
         let (epoch, generation) = (functions.epoch(), functions.generation());
-        let mut state = LuaState::new(LuaContext::new(identity));
+        let mut state = LuaState::new(LuaContext::new(functions.environment()));
         let mut load_globals = 0;
         state.configure(|frame| {
-            sandbox::install(frame, functions.has_insecure_api(), |frame| {
+            sandbox::install(frame, |frame| {
                 api::register_for_functions(frame);
                 interpreter::add_libraries(frame);
             });
@@ -155,7 +155,7 @@ impl FunctionEngine {
             2
         };
         self.state.call(callback, host, push_arguments, |frame, result| {
-            interpreter::write_outcome(frame, result, call.resp, out)
+            interpreter::write_outcome(frame, result, || function.name.to_string(), call.resp, out)
         })
     }
 
@@ -166,7 +166,7 @@ impl FunctionEngine {
             return;
         }
         if self.is_flushed(functions) {
-            *self = Self::new(self.state.context().identity.clone(), functions);
+            *self = Self::new(functions);
             return;
         }
         let previous = std::mem::replace(&mut self.registry, functions.get());
@@ -288,8 +288,8 @@ impl ScriptHost for LoadHost {
         CallOutcome::Replied
     }
 
-    fn check_acl(&mut self, _: &Args<'_>) -> Result<bool, UnknownCommand> {
-        Err(UnknownCommand)
+    fn check_acl(&mut self, _: &Args<'_>) -> Result<bool, InvalidCommand> {
+        Err(InvalidCommand::Unknown)
     }
 
     fn log(&mut self, level: LogLevel, message: &[u8]) {

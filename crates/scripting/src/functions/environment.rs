@@ -10,11 +10,10 @@ use crate::{api, sandbox};
 /// Creates the load-time globals and returns their slot in the Lua registry.
 pub(super) fn create_load_globals(frame: &mut Frame<'_>) -> i32 {
     frame.push_table(0, 2);
-    frame.push_table(0, 16);
-    sandbox::add_function(frame, "register_function", register_function);
-    api::register_log_and_version(frame);
-    sandbox::forbid_undefined_reads(frame);
-    sandbox::add_library(frame, &["server", "redis"]);
+    api::add_tables(frame, |frame| {
+        sandbox::add_function(frame, "register_function", register_function);
+        sandbox::forbid_undefined_reads(frame);
+    });
     sandbox::forbid_undefined_reads(frame);
     frame.pop_to_registry()
 }

@@ -1,15 +1,17 @@
 //! The registry of all function libraries.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use rpds::{HashTrieMapSync, RedBlackTreeMapSync};
 
 use super::engine::FunctionEngine;
 use super::error::LibraryError;
 use super::library::{Function, Library, LibrarySource};
+use crate::context::Environment;
 
 /// An immutable snapshot of all libraries. Functions are indexed by lowercase name, because FCALL
 /// ignores case. Cloning is O(1).
@@ -149,8 +151,8 @@ pub struct SharedRegistry {
     epoch: AtomicU64,
     /// Incremented by changes that require the engines to be recreated.
     generation: AtomicU64,
-    /// Whether engines expose the functions of `lua-enable-insecure-api`.
-    insecure_api: AtomicBool,
+    /// The environment of the engines of this generation.
+    environment: Mutex<Environment>,
 }
 
 impl SharedRegistry {
@@ -180,15 +182,15 @@ impl SharedRegistry {
         self.replace(Registry::default())
     }
 
-    /// Applies `lua-enable-insecure-api`. The engines are recreated with the same libraries.
-    pub fn set_insecure_api(&self, is_enabled: bool) {
-        self.insecure_api.store(is_enabled, Ordering::Relaxed);
+    /// The engines are recreated with the same libraries.
+    pub(crate) fn set_environment(&self, environment: Environment) {
+        *self.environment.lock() = environment;
         self.generation.fetch_add(1, Ordering::Release);
         self.epoch.fetch_add(1, Ordering::Release);
     }
 
-    pub(super) fn has_insecure_api(&self) -> bool {
-        self.insecure_api.load(Ordering::Relaxed)
+    pub(super) fn environment(&self) -> Environment {
+        self.environment.lock().clone()
     }
 
     #[inline]

@@ -3,14 +3,11 @@
 use std::time::Duration;
 
 use super::*;
-use crate::context::ServerIdentity;
 
-const IDENTITY: ServerIdentity =
-    ServerIdentity { server_name: "valkey", version: "9.1.2", redis_version: "7.2.4" };
 const TIMEOUT: Duration = Duration::from_millis(50);
 
 fn engine(functions: &SharedRegistry) -> FunctionEngine {
-    FunctionEngine::new(IDENTITY, functions)
+    FunctionEngine::new(functions)
 }
 
 /// Loads a library in an engine, like FUNCTION LOAD REPLACE.

@@ -354,14 +354,20 @@ impl<'a> Keyspace<'a> {
             && !self.store.config.import_mode.get()
     }
 
-    /// Deletes a key that a command gave an expiry time in the past. This is handled like a normal
-    /// expiry, but also adds to the dirty counter.
-    pub fn expire_now(&mut self, key: &Key<'_>) {
-        if self.exists(key) {
+    /// Deletes a key because a command has given it an expiry time in the past. Valkey reports
+    /// that as an expiry, and Redis as a deletion.
+    pub fn delete_for_past_expiry(&mut self, key: &Key<'_>) {
+        if !self.exists(key) {
+            return;
+        }
+        if self.store.config.identity().is_redis() {
+            self.delete(key);
+            self.propagate_deletion(self.db, key, self.store.config.lazyfree_lazy_expire.get());
+        } else {
             self.delete_expired(self.db, key, self.writer_id);
             self.add_dirty(1);
-            self.effects.log.mark_rewritten();
         }
+        self.effects.log.mark_rewritten();
     }
 
     /// Looks up a key for reading. Applies lazy expiry, counts a hit or a miss, and updates the

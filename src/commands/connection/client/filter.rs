@@ -107,6 +107,12 @@ impl Filter {
         Ok(filter)
     }
 
+    /// Returns a filter for these client IDs, or `None` if one of them is not an integer.
+    pub(super) fn from_ids(ids: &Args<'_>) -> Option<Self> {
+        let ids = ids.iter().map(|id| Some(parse_i64(id)?.max(0) as u64)).collect::<Option<_>>()?;
+        Some(Self { conditions: vec![(false, Condition::Id(ids))], skip_me: None })
+    }
+
     fn add(&mut self, negated: bool, condition: Condition) {
         let existing = self.conditions.iter_mut().find(|(is_negated, other)| {
             *is_negated == negated

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use tsubame_base::protocol::Args;
+use tsubame_base::protocol::{Args, parse_i64};
 
 use super::filter::Filter;
 use crate::commands::{CommandError, CommandResult, Cx};
@@ -23,7 +23,14 @@ fn connected_clients(cx: &Cx<'_>) -> Vec<Arc<ClientInfo>> {
 }
 
 pub(super) fn list(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let filter = parse_filter(cx, args)?;
+    let filter = match cx.identity().is_redis() && args.len() > 3 && args.is(2, "id") {
+        // Redis accepts any integers here. Valkey's other filters may follow them.
+        true => Filter::from_ids(&args.from(3)).map_or_else(
+            || parse_filter(cx, args).map_err(|_| CommandError::err("Invalid client ID")),
+            Ok,
+        )?,
+        false => parse_filter(cx, args)?,
+    };
     let mut text = String::new();
     for info in connected_clients(cx) {
         let is_skipped = info.id == cx.client.id && filter.skip_me == Some(true);
@@ -47,6 +54,9 @@ pub(super) fn kill(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         close_client(cx, info);
         cx.reply.ok();
         return Ok(());
+    }
+    if cx.identity().is_redis() && args.is(2, "id") && parse_i64(args.at(3)).is_none() {
+        return Err(CommandError::err("client-id should be greater than 0"));
     }
     let filter = parse_filter(cx, args)?;
     let mut closed = 0;

@@ -13,11 +13,14 @@ use crate::node::shared_config::users as shared;
 use crate::server::Server;
 use crate::session::ClientFlags;
 
-const NO_ACL_FILE: CommandError = CommandError::err(
-    "This instance is not configured to use an ACL file. You may want to specify users via the ACL SETUSER \
-     command and then issue a CONFIG REWRITE (assuming you have a configuration file set) in order to store \
-     users in the configuration.",
-);
+fn no_acl_file_error(server: &Server) -> CommandError {
+    let name = server.config.identity().select("Redis ", "");
+    CommandError::text(format!(
+        "This {name}instance is not configured to use an ACL file. You may want to specify users via \
+         the ACL SETUSER command and then issue a CONFIG REWRITE (assuming you have a \
+         {name}configuration file set) in order to store users in the {name}configuration."
+    ))
+}
 
 pub(super) fn setuser(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let revocations = set_user(cx.server, &cx.server.users, args)?.into_iter().collect();
@@ -72,7 +75,7 @@ pub(super) fn load_shared(cx: &mut SharedCx<'_>, _args: &Args<'_>) -> CommandRes
 pub(super) fn save(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     let file = &cx.server.config.aclfile;
     if file.is_empty() {
-        return Err(NO_ACL_FILE);
+        return Err(no_acl_file_error(cx.server));
     }
     let users = cx.server.users.all();
     write_file(&file.path(), users.iter().map(Arc::as_ref)).map_err(|error| {
@@ -115,7 +118,7 @@ fn delete_users(
 fn read_users(server: &Server) -> Result<Vec<User>, CommandError> {
     let file = &server.config.aclfile;
     if file.is_empty() {
-        return Err(NO_ACL_FILE);
+        return Err(no_acl_file_error(server));
     }
     read_file(&file.path(), &file.string(), server.acl_context())
         .map_err(|error| CommandError::text(error.to_string()))

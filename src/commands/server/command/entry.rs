@@ -3,6 +3,7 @@
 
 use std::sync::OnceLock;
 
+use tsubame_base::Identity;
 use tsubame_base::protocol::{Args, Reply, RespVersion};
 
 use super::super::reply::{find_command, write_flag_set};
@@ -10,7 +11,7 @@ use crate::commands::{BeginSearch, Command, CommandResult, CommandTable, Cx, Fin
 
 /// Handles COMMAND without a subcommand, which describes every command.
 pub(super) fn all(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    write_all(&mut cx.reply);
+    write_all(&mut cx.reply, cx.server.config.identity());
     Ok(())
 }
 
@@ -18,13 +19,13 @@ pub(super) fn all(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 /// yields null.
 pub(super) fn info(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if args.len() == 2 {
-        write_all(&mut cx.reply);
+        write_all(&mut cx.reply, cx.server.config.identity());
         return Ok(());
     }
     cx.reply.array(args.len() - 2);
     for name in args.from(2).iter() {
         match find_command(name) {
-            Some(command) => write_entry(&mut cx.reply, command),
+            Some(command) => write_entry(&mut cx.reply, cx.server.config.identity(), command),
             None => cx.reply.null(),
         }
     }
@@ -33,32 +34,28 @@ pub(super) fn info(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 /// Writes the entries of all commands. The reply is cached, because it never changes and some
 /// clients request it before every command.
-fn write_all(reply: &mut Reply<'_>) {
-    static RESP2: OnceLock<Vec<u8>> = OnceLock::new();
-    static RESP3: OnceLock<Vec<u8>> = OnceLock::new();
+fn write_all(reply: &mut Reply<'_>, identity: Identity) {
+    static REPLIES: [[OnceLock<Vec<u8>>; 2]; 2] = [const { [const { OnceLock::new() }; 2] }; 2];
     let version = reply.version();
-    let cached = match version {
-        RespVersion::Resp2 => &RESP2,
-        RespVersion::Resp3 => &RESP3,
-    };
+    let cached = &REPLIES[identity as usize][usize::from(version == RespVersion::Resp3)];
     reply.raw(cached.get_or_init(|| {
         let mut out = Vec::new();
         let mut reply = Reply::new(&mut out, version);
         let table = CommandTable::get();
         reply.array(table.top_level().count());
-        table.top_level().for_each(|command| write_entry(&mut reply, command));
+        table.top_level().for_each(|command| write_entry(&mut reply, identity, command));
         out.shrink_to_fit();
         out
     }));
 }
 
-fn write_entry(reply: &mut Reply<'_>, command: &Command) {
+fn write_entry(reply: &mut Reply<'_>, identity: Identity, command: &Command) {
     let spec = command.spec;
     let (first, last, step) = spec.legacy_key_range();
     reply.array(10);
     reply.bulk_str(&command.full_name);
     reply.int(spec.arity.to_signed());
-    write_flag_set(reply, command.flags.names());
+    write_flag_set(reply, command.flags.names(identity));
     reply.int(first);
     reply.int(last);
     reply.int(step);
@@ -75,7 +72,7 @@ fn write_entry(reply: &mut Reply<'_>, command: &Command) {
     let table = CommandTable::get();
     reply.array(spec.subcommands.len());
     for sub in table.subcommands(command) {
-        write_entry(reply, sub);
+        write_entry(reply, identity, sub);
     }
 }
 

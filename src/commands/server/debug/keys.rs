@@ -74,8 +74,9 @@ fn serialized_string_len(len: usize) -> usize {
 }
 
 pub(super) fn object(cx: &mut ManualCx<'_>, name: &[u8]) -> CommandResult {
+    let identity = cx.server.config.identity();
     describe_key(cx, name, |found| {
-        let encoding = encoding_of(found);
+        let encoding = encoding_of(found, identity);
         let mut text = format!(
             "Value at:{:#x} refcount:1 encoding:{encoding} serializedlength:{} lru:{} \
              lru_seconds_idle:0",
@@ -102,7 +103,7 @@ pub(super) fn object(cx: &mut ManualCx<'_>, name: &[u8]) -> CommandResult {
 }
 
 pub(super) fn listpack(cx: &mut ManualCx<'_>, name: &[u8]) -> CommandResult {
-    describe_key(cx, name, |found| match encoding_of(found) {
+    describe_key(cx, name, |found| match encoding_of(found, Default::default()) {
         "listpack" => Ok(format!(
             "{{total bytes {}}} {{num entries {}}}",
             super::super::memory::value_bytes(found, usize::MAX),
@@ -114,7 +115,8 @@ pub(super) fn listpack(cx: &mut ManualCx<'_>, name: &[u8]) -> CommandResult {
 
 pub(super) fn sdslen(cx: &mut ManualCx<'_>, name: &[u8]) -> CommandResult {
     describe_key(cx, name, |found| {
-        if found.kind() != tsubame_storage::keyspace::ObjType::String || encoding_of(found) == "int"
+        if found.kind() != tsubame_storage::keyspace::ObjType::String
+            || encoding_of(found, Default::default()) == "int"
         {
             return Err(CommandError::err("Not an sds encoded string."));
         }
@@ -133,7 +135,7 @@ pub(super) fn htstats_key(cx: &mut ManualCx<'_>, name: &[u8]) -> CommandResult {
     let text = with_keyspace(cx, |ks| {
         ks.load_value(&key, None)?;
         let found = ks.peek_shared(&key).ok_or(CommandError::NoSuchKey)?;
-        match encoding_of(found) {
+        match encoding_of(found, Default::default()) {
             "hashtable" | "skiplist" => {
                 let count = super::super::memory::element_count(found);
                 Ok(format!("Hash table 0 stats (main hash table):\n number of elements: {count}\n"))

@@ -31,22 +31,28 @@ pub(super) fn server(out: &mut InfoWriter<'_>) {
     let config = &server.config;
     let uptime = out.now_ms.saturating_sub(server.status.started_ms) / 1000;
     out.section("Server");
-    out.field("redis_version", config.redis_version.string());
-    out.field("server_name", "valkey");
-    out.field("valkey_version", VALKEY_VERSION);
-    out.field("valkey_release_stage", "ga");
+    out.field("redis_version", config.reported_redis_version());
+    let identity = config.identity();
+    // Clients take any of these fields as a sign of Valkey.
+    if !identity.is_redis() {
+        out.field("server_name", "valkey");
+        out.field("valkey_version", VALKEY_VERSION);
+        out.field("valkey_release_stage", "ga");
+    }
     out.field("tsubame_version", TSUBAME_VERSION);
     out.field("redis_git_sha1", "00000000");
     out.field("redis_git_dirty", 0);
     out.field("redis_build_id", "0");
-    let is_redis_compatible = config.extended_redis_compatibility.get();
     let mode = if server.is_cluster { "cluster" } else { "standalone" };
-    out.field(if is_redis_compatible { "redis_mode" } else { "server_mode" }, mode);
+    out.field(identity.select("redis_mode", "server_mode"), mode);
     out.field("os", &*OS);
     out.field("arch_bits", usize::BITS);
     out.field("monotonic_clock", "quanta");
     out.field("multiplexing_api", tsubame_base::sys::os::MULTIPLEXING_API);
-    // Tools expect this field, although the server is not built with GCC.
+    // Tools expect these fields, although the server is not written in C.
+    if identity.is_redis() {
+        out.field("atomicvar_api", "rust-std");
+    }
     out.field("gcc_version", "0.0.0");
     out.field("process_id", std::process::id());
     let supervised = match config.supervised.get() {
@@ -427,10 +433,11 @@ pub(super) fn tls(out: &mut InfoWriter<'_>) {
 
 pub(super) fn keyspace(out: &mut InfoWriter<'_>) {
     out.section("Keyspace");
+    let volatile = out.server.config.identity().select("subexpiry", "keys_with_volatile_items");
     let counts = out.keys.iter().filter(|(_, count)| count.keys > 0);
     for (db, count) in counts {
         let line = format!(
-            "keys={},expires={},avg_ttl={},keys_with_volatile_items={}",
+            "keys={},expires={},avg_ttl={},{volatile}={}",
             count.keys,
             count.expires,
             count.average_ttl_ms(out.now_ms),

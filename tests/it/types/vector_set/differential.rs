@@ -1,11 +1,8 @@
 //! Sends the same random vector set commands to Tsubame and Redis 8.8, and compares the replies.
 //! The servers exchange their `DUMP` payloads regularly, and continue with each other's graph.
 //!
-//! `TSUBAME_REDIS_8` names the peer's program. `TSUBAME_DIFF_STEPS` and `TSUBAME_DIFF_SEED` set the
-//! number of commands and the seed. The generator avoids the differences that
-//! `docs/compatibility.md` lists.
-
-use std::path::PathBuf;
+//! `TSUBAME_DIFF_STEPS` and `TSUBAME_DIFF_SEED` set the number of commands and the seed. The
+//! generator avoids the differences that `docs/compatibility.md` lists.
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -134,11 +131,11 @@ fn exchange(mut clients: [&mut Client; 2]) {
 }
 
 #[test]
-#[ignore = "needs Redis 8.8 in TSUBAME_REDIS_8"]
+#[ignore = "needs Redis 8.8"]
 fn random_commands_agree_with_redis_8() {
     let number =
         |name, default| std::env::var(name).map_or(default, |it| it.parse().expect("a number"));
-    let peer = PathBuf::from(std::env::var_os("TSUBAME_REDIS_8").expect("the peer is named"));
+    let peer = crate::support::redis();
     let servers = [Server::start(&[]), Server::start_binary(&peer, &[])];
     let [ours, theirs] = &mut servers.each_ref().map(Server::client);
     let seed = number("TSUBAME_DIFF_SEED", 1);

@@ -139,6 +139,12 @@ impl Decoder<'_> {
     fn array(&mut self, frame: &mut Frame<'_>, depth: i32) -> Result<(), Raised> {
         self.check_depth(frame, depth)?;
         frame.push_table(0, 0);
+        if self.settings.marks_arrays {
+            frame.push_table(0, 1);
+            frame.push_boolean(true);
+            frame.raw_set_field(-2, super::ARRAY_MARK);
+            frame.pop_metatable(-2);
+        }
         let mut token = self.next_token();
         if token.kind == TokenKind::ArrayEnd {
             return Ok(());

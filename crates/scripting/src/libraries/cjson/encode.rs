@@ -79,6 +79,9 @@ impl Encoder {
         if depth > depth_max || !frame.check_stack(NESTING_STACK_SLOTS) {
             return Err(frame.raise(format!("Cannot serialise, excessive nesting ({depth})")));
         }
+        if is_marked_array(frame) {
+            return self.array(frame, frame.len(-1) as i32, depth);
+        }
         match self.array_len(frame)? {
             Some(len) => self.array(frame, len, depth),
             None => self.object(frame, depth),
@@ -194,6 +197,16 @@ impl Encoder {
 }
 
 /// Raises an error about the value on top of the stack.
+fn is_marked_array(frame: &mut Frame<'_>) -> bool {
+    if !frame.push_metatable(-1) {
+        return false;
+    }
+    frame.raw_get_field(-1, super::ARRAY_MARK);
+    let is_marked = frame.boolean(-1);
+    frame.pop(2);
+    is_marked
+}
+
 fn encode_error(frame: &Frame<'_>, reason: &str) -> Raised {
     let kind = frame.kind(-1).name();
     frame.raise(format!("Cannot serialise {kind}: {reason}"))

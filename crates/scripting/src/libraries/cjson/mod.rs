@@ -9,6 +9,9 @@ mod encode;
 use super::super::lua::{Frame, LuaResult, LuaType, Raised};
 use super::super::sandbox::{add_function, add_library};
 
+/// A table is encoded as an array, even if it is empty, if this field of its metatable is true.
+const ARRAY_MARK: &[u8] = b"__is_cjson_array";
+
 /// The settings of one module table.
 #[derive(Debug, Clone, Copy)]
 struct Settings {
@@ -20,6 +23,8 @@ struct Settings {
     sparse: SparseArraySettings,
     decode_max_depth: i32,
     decode_invalid_numbers: bool,
+    /// Whether decoded arrays get a metatable with [`ARRAY_MARK`].
+    marks_arrays: bool,
 }
 
 /// Determines when a table with gaps is too sparse to be encoded as an array.
@@ -52,6 +57,7 @@ impl Default for Settings {
             sparse: SparseArraySettings { convert: false, ratio: 2, safe: 10 },
             decode_max_depth: 1000,
             decode_invalid_numbers: true,
+            marks_arrays: false,
         }
     }
 }
@@ -74,6 +80,7 @@ fn push_module(frame: &mut Frame<'_>) {
     add_with_settings(frame, "encode_keep_buffer", encode_keep_buffer);
     add_with_settings(frame, "encode_invalid_numbers", encode_invalid_numbers);
     add_with_settings(frame, "decode_invalid_numbers", decode_invalid_numbers);
+    add_with_settings(frame, "decode_array_with_array_mt", decode_array_with_array_mt);
     frame.pop(1);
     add_function(frame, "new", |frame| {
         push_module(frame);
@@ -228,5 +235,15 @@ fn decode_invalid_numbers(frame: &mut Frame<'_>) -> LuaResult {
         update_settings(frame, |settings| settings.decode_invalid_numbers = allow == 1);
     }
     frame.push_boolean(settings(frame).decode_invalid_numbers);
+    Ok(1)
+}
+
+/// An addition of Redis 8. With this setting, an empty array is still an array after a round trip.
+fn decode_array_with_array_mt(frame: &mut Frame<'_>) -> LuaResult {
+    check_max_args(frame, 1)?;
+    if let Some(marks) = enum_option(frame, 1, OFF_ON)? {
+        update_settings(frame, |settings| settings.marks_arrays = marks == 1);
+    }
+    frame.push_boolean(settings(frame).marks_arrays);
     Ok(1)
 }

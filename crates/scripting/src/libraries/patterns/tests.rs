@@ -25,8 +25,8 @@ impl ScriptHost for TickCounter {
         unreachable!("there is no redis.call")
     }
 
-    fn check_acl(&mut self, _: &tsubame_base::protocol::Args<'_>) -> Result<bool, UnknownCommand> {
-        Err(UnknownCommand)
+    fn check_acl(&mut self, _: &tsubame_base::protocol::Args<'_>) -> Result<bool, InvalidCommand> {
+        Err(InvalidCommand::Unknown)
     }
 
     fn log(&mut self, _: LogLevel, _: &[u8]) {}
@@ -47,8 +47,7 @@ struct BareLua {
 
 impl BareLua {
     fn new() -> BareLua {
-        let identity = ServerIdentity { server_name: "", version: "", redis_version: "" };
-        let mut state = LuaState::new(LuaContext::new(identity));
+        let mut state = LuaState::new(LuaContext::new(Environment::default()));
         state.configure(|frame| {
             frame.push_globals();
             frame.push_table(0, 5);
