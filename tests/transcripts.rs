@@ -143,6 +143,7 @@ fn parse_transcript(transcript: &str) -> Vec<Exchange> {
 struct Session {
     client: Client,
     events: Client,
+    is_in_multi: bool,
     _server: Server,
 }
 
@@ -153,7 +154,7 @@ impl Session {
         client.call(&split_args(&format!("HELLO {protocol}")), false);
         events.call(&split_args("PSUBSCRIBE __keyevent@0__:* end"), false);
         events.reply(false);
-        Self { client, events, _server: server }
+        Self { client, events, is_in_multi: false, _server: server }
     }
 
     /// Runs a command of a transcript. Returns its reply and its events, each as `event key`.
@@ -166,6 +167,10 @@ impl Session {
             for kind in value_types::extensions() {
                 reply = reply.replace(&format!(", \"{}\"", kind.category_name), "");
             }
+        }
+        self.is_in_multi = line == "MULTI" || self.is_in_multi && line != "EXEC";
+        if self.is_in_multi {
+            return (reply, Vec::new());
         }
         self.client.call(&split_args("PUBLISH end x"), false);
         let mut events = Vec::new();
@@ -308,6 +313,11 @@ fn redis_only_commands_match_redis() {
 #[test]
 fn newer_redis_commands_match_their_documentation() {
     replay(include_str!("transcripts/redis-later.txt"), &[]);
+}
+
+#[test]
+fn default_identity_matches_redis() {
+    check_recorded("identity.txt");
 }
 
 #[test]

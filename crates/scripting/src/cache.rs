@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use sha1::{Digest, Sha1};
 
 use super::context::Environment;
+use super::libraries::cjson::SharedSettings;
 use super::shebang::{self, ScriptFlags, ShebangError};
 
 /// Maximum number of cached EVAL scripts, as in Valkey.
@@ -120,6 +121,7 @@ pub struct ScriptCache {
     epoch: AtomicU64,
     /// The environment of the interpreters of this epoch.
     environment: Mutex<Environment>,
+    pub(super) cjson: SharedSettings,
     evicted_count: AtomicU64,
 }
 
@@ -233,6 +235,7 @@ impl ScriptCache {
 
     /// SCRIPT FLUSH. Returns the removed scripts, so that the caller can choose where to free them.
     pub fn flush(&self) -> Vec<Arc<Script>> {
+        self.cjson.store(Arc::default());
         let mut scripts = self.scripts.lock();
         self.epoch.fetch_add(1, Ordering::Release);
         let flushed = std::mem::take(&mut *scripts);

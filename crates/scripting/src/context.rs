@@ -7,6 +7,7 @@ use tsubame_base::protocol::OwnedArgs;
 use tsubame_base::sys::{CapacityCheck, TemporaryMemory};
 
 use super::functions::RegisteredFunction;
+use super::libraries::cjson::{GlobalSettings, SharedSettings};
 use super::random::ScriptRandom;
 
 /// The RESP version in which a script receives replies and returns values.
@@ -34,6 +35,7 @@ pub struct Environment {
 #[derive(Debug)]
 pub(crate) struct LuaContext {
     pub(crate) environment: Environment,
+    pub(crate) cjson: GlobalSettings,
     /// The state of `math.random`.
     pub(crate) random: ScriptRandom,
     /// Set by `redis.setresp`; every script starts with RESP2.
@@ -55,9 +57,10 @@ pub(crate) struct LuaContext {
 }
 
 impl LuaContext {
-    pub(crate) fn new(environment: Environment) -> LuaContext {
+    pub(crate) fn new(environment: Environment, cjson: SharedSettings) -> LuaContext {
         LuaContext {
             environment,
+            cjson: GlobalSettings::new(cjson),
             random: ScriptRandom::default(),
             resp: Cell::default(),
             proxy_targets: Cell::default(),

@@ -8,7 +8,7 @@ use tsubame_base::sys::CapacityCheck;
 use tsubame_types::table::hash_bytes;
 
 use super::cache::{LocalScript, ScriptCache, ScriptDigest, ScriptOrigin};
-use super::context::{Environment, LuaContext, ScriptResp};
+use super::context::{LuaContext, ScriptResp};
 use super::convert::NestedErrors;
 use super::host::ScriptHost;
 use super::libraries::{bit, cjson, cmsgpack, structs};
@@ -110,7 +110,7 @@ impl Interpreter {
         let (epoch, environment) = (cache.epoch(), cache.environment());
         Interpreter {
             has_insecure_api: environment.has_insecure_api,
-            state: new_state(environment),
+            state: new_state(LuaContext::new(environment, cache.cjson.clone())),
             epoch,
             compiled: HashMap::with_hasher(ahash::RandomState::new()),
             prune_threshold: PRUNE_THRESHOLD_MIN,
@@ -261,8 +261,8 @@ impl Interpreter {
     }
 }
 
-fn new_state(environment: Environment) -> LuaState {
-    let mut state = LuaState::new(LuaContext::new(environment));
+fn new_state(context: LuaContext) -> LuaState {
+    let mut state = LuaState::new(context);
     state.configure(|frame| {
         sandbox::install(frame, |frame| {
             api::register_for_scripts(frame);
@@ -293,6 +293,7 @@ pub(super) fn write_outcome(
     resp: ScriptResp,
     out: &mut Vec<u8>,
 ) -> ScriptOutcome {
+    frame.context().cjson.end_script();
     if result.is_err() {
         let text = errors::format_error_reply(frame, &name());
         write_error(out, &text);

@@ -376,7 +376,7 @@ fn assignment_to_a_global_fails_in_any_inner_function() {
 
 #[test]
 fn only_a_script_without_assignments_bypasses_the_read_only_globals() {
-    let mut state = LuaState::new(LuaContext::new(valkey_environment()));
+    let mut state = LuaState::new(LuaContext::new(valkey_environment(), Default::default()));
     let mut slot = 0;
     state.configure(|frame| {
         frame.push_table(0, 0);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tsubame_base::protocol::{Args, parse_i64};
+use tsubame_base::protocol::{Args, OwnedArgs, parse_i64};
 use tsubame_cluster::state::{AdminError, SetSlot};
 use tsubame_storage::keyspace::Keyspace;
 
@@ -230,6 +230,22 @@ fn set_slot(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
         }
         return Ok(());
     }
+    // Redis accepts a node as its own peer. Here, that migrates nothing, and imports from the owner.
+    let (myself, owner) =
+        (cluster.with(|it, _| it.myself().id), cluster.map().owner(slot).copied());
+    match (action, owner.filter(|_| server.config.identity().is_redis())) {
+        (SetSlot::Migrating(id), Some(owner)) if owner == myself && id == myself.as_bytes() => {
+            cx.reply.ok();
+            return Ok(());
+        }
+        (SetSlot::Importing(id), Some(owner)) if owner != myself && id == myself.as_bytes() => {
+            let mut from_owner = OwnedArgs::copy(&args.first(4));
+            from_owner.push(owner.as_bytes());
+            args.from(5).iter().for_each(|option| from_owner.push(option));
+            return set_slot(cx, &from_owner.view());
+        }
+        _ => {}
+    }
     // With an atomic migration in progress, it would be unclear which mechanism moved a slot.
     let migrations = &server.slot_migrations;
     match () {
@@ -267,7 +283,7 @@ fn set_slot(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
         }
         if result.is_ok() && !is_replicated {
             // Propagate the command, so that a promoted replica can continue the migration.
-            ks.effects.log.mark_dirty();
+            ks.propagate_as(|cmd| cmd.args(args.iter()));
         }
         result
     })??;

@@ -221,8 +221,10 @@ fn shards(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     let kind = cx.client.address_kind();
     let shards = cluster(cx.server)?.with(|cluster, _| describe::shards(cluster, kind));
     cx.reply.array(shards.len());
+    // Only Valkey reports the ID of a shard here.
+    let has_id = !cx.identity().is_redis();
     for Shard { id, slots, nodes } in shards {
-        cx.reply.map(3);
+        cx.reply.map(2 + usize::from(has_id));
         cx.reply.bulk_str("slots");
         cx.reply.array(slots.len() * 2);
         for (first, last) in slots {
@@ -234,8 +236,10 @@ fn shards(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
         for node in &nodes {
             write_shard_node(&mut cx.reply, node);
         }
-        cx.reply.bulk_str("id");
-        cx.reply.bulk(id.as_bytes());
+        if has_id {
+            cx.reply.bulk_str("id");
+            cx.reply.bulk(id.as_bytes());
+        }
     }
     Ok(())
 }

@@ -157,7 +157,7 @@ fn reset(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 fn select(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let db = db_arg(args, 1)?;
     let Some(db) = cx.server.engine.store.select_db(db) else {
-        return Err(CommandError::err("DB index is out of range"));
+        return Err(cx.no_database_error());
     };
     cx.client.select(db);
     cx.reply.ok();

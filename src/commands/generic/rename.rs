@@ -180,7 +180,8 @@ fn copy(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn move_key(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let db = checked_db(cx, db_arg(args, 2)?)?;
+    let db =
+        cx.server.engine.store.select_db(db_arg(args, 2)?).ok_or_else(|| cx.no_database_error())?;
     if db == cx.ks.db {
         return Err(same_object_error());
     }

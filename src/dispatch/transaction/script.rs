@@ -553,7 +553,7 @@ impl Script<'_> {
         // A long script latches nothing for a command without keys, such as `SPUBLISH`.
         let checked = redirect::check(call, call.executor.is_in_batch());
         std::mem::swap(&mut call.executor.keys, &mut self.command_keys);
-        let name = &call.command.full_name;
+        let (name, identity) = (&call.command.full_name, call.server().config.identity());
         Err(match checked {
             Ok(_) => return Ok(()),
             Err(error) if self.may_continue_despite(&error, call) => return Ok(()),
@@ -571,7 +571,13 @@ impl Script<'_> {
             Err(CommandError::ClusterDown(DOWN_FOR_WRITES)) => CommandError::text(format!(
                 "Can not execute a write command '{name}' while the cluster is down and readonly"
             )),
-            Err(_) => CommandError::err("Attempted to access a non local key in a cluster node"),
+            Err(CommandError::CrossSlot) if identity.is_redis() => CommandError::text(format!(
+                "Command '{name}' in script attempted to access keys that don't hash to the same slot"
+            )),
+            Err(_) => CommandError::text(format!(
+                "{} to access a non local key in a cluster node",
+                identity.select("Script attempted", "Attempted")
+            )),
         })
     }
 

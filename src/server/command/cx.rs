@@ -93,6 +93,17 @@ impl<'a> Cx<'a> {
         if self.is_replay() { Identity::Redis } else { self.identity() }
     }
 
+    /// Returns the error of SELECT or MOVE for a database that does not exist. A cluster of Redis
+    /// has only one, and clients recognize its error.
+    pub fn no_database_error(&self) -> CommandError {
+        let has_one = self.server.is_cluster && self.server.engine.store.databases() == 1;
+        if !(has_one && self.identity().is_redis()) {
+            return CommandError::err("DB index is out of range");
+        }
+        let name = self.spec.name.to_ascii_uppercase();
+        CommandError::text(format!("{name} is not allowed in cluster mode"))
+    }
+
     /// Runs `f` without updating the LRU/LFU data of the keys that it accesses. Like
     /// [`Keyspace::without_touch`], for code that needs the whole context.
     pub fn without_touch<R>(&mut self, f: impl FnOnce(&mut Self) -> R) -> R {

@@ -156,7 +156,7 @@ fn stalled_node_delays_publishers_only_temporarily() {
     });
 }
 
-const UNKNOWN_COMMAND_ERROR: &str = r"-ERR unknown command 'NOSUCH', with args beginning with: ";
+const UNKNOWN_COMMAND_ERROR: &str = r"-ERR unknown command 'NOSUCH'";
 
 #[test]
 fn migrating_slot_is_routed_per_key() {

@@ -7,6 +7,7 @@ use std::net::TcpStream;
 use crate::cluster::nodes::{
     call_node, form_cluster, node_text, start_cluster_node, wait_for_cluster,
 };
+use crate::support::commands::without_script_name;
 use crate::support::{Reply, Server, wait_until};
 
 /// Returns the cursor and the keys from `CLUSTERSCAN`, or its error.
@@ -134,7 +135,7 @@ fn clusterscan_rejects_invalid_arguments() {
 #[test]
 fn script_cannot_access_keys_of_other_nodes() {
     let nodes = two_node_cluster();
-    let error = |line: &str| format!("-ERR Attempted to access a non local key {line}");
+    let error = |line: &str| format!("-ERR Script attempted to access a non local key {line}");
     for script in [
         "return redis.call('get', '{6ZJ}')",
         "return redis.call('set', '{6ZJ}', 'x')",
@@ -144,7 +145,7 @@ fn script_cannot_access_keys_of_other_nodes() {
     ] {
         for keys in [&["0"][..], &["1", "{06S}"]] {
             let args = [&["EVAL", script], keys].concat();
-            let reply = nodes[0].client().call(&args).to_string();
+            let reply = without_script_name(nodes[0].client().call(&args));
             let expected = error("in a cluster node script: on @user_script:1.");
             assert!(reply.starts_with(&expected), "{script}: {reply}");
         }
@@ -220,4 +221,25 @@ fn bus_counters_include_malformed_messages_and_can_be_reset() {
     wait_for_cluster("the message is counted", &[&standalone], || {
         field(&node_text(&standalone, "CLUSTER INFO"), "cluster_stats_messages_received") == 1
     });
+}
+
+#[test]
+fn cluster_commands_follow_redis_by_default() {
+    let nodes = two_node_cluster();
+    let [source, target] = &mut nodes.each_ref().map(Server::client);
+    let call = crate::support::commands::call;
+    assert_eq!(call(source, "SELECT 1"), "-ERR SELECT is not allowed in cluster mode");
+    let Reply::Array(shards) = source.call(&["CLUSTER", "SHARDS"]) else { panic!("not an array") };
+    assert!(shards.iter().all(|shard| matches!(shard, Reply::Array(parts) if parts.len() == 4)));
+
+    // The tests of ioredis move a slot with each node as its own peer.
+    let [source_id, target_id] =
+        [call(source, "CLUSTER MYID"), call(target, "CLUSTER MYID")].map(|id| id.replace('"', ""));
+    assert_eq!(call(target, &format!("CLUSTER SETSLOT 0 IMPORTING {target_id}")), "+OK");
+    assert!(call(target, "CLUSTER NODES").contains(&format!("[0-<-{source_id}]")));
+    assert_eq!(call(source, &format!("CLUSTER SETSLOT 0 MIGRATING {source_id}")), "+OK");
+    for node in [&mut *target, &mut *source] {
+        assert_eq!(call(node, &format!("CLUSTER SETSLOT 0 NODE {target_id}")), "+OK");
+    }
+    assert_eq!(call(target, "SET {06S} 1"), "+OK");
 }

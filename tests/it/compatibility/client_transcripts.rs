@@ -145,7 +145,7 @@ fn replay(server: &Server, transcript: &str) -> String {
 fn check_transcript(file: &str) {
     let path = format!("{}/tests/transcripts/{file}", env!("CARGO_MANIFEST_DIR"));
     let transcript = std::fs::read_to_string(&path).expect("the file should exist");
-    let output = replay(&Server::start(&[]), &transcript);
+    let output = replay(&Server::start(crate::support::AS_VALKEY), &transcript);
     if std::env::var_os("TSUBAME_BLESS").is_some() {
         std::fs::write(&path, &output).expect("the transcript can be written");
     }

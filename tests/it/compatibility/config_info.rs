@@ -13,6 +13,7 @@ const OWN_DEFAULTS: &[(&str, &str)] = &[
     ("active-defrag-ignore-bytes", "8388608"),
     ("active-defrag-threshold-lower", "5"),
     ("active-defrag-threshold-upper", "20"),
+    ("extended-redis-compatibility", "yes"),
 ];
 
 #[test]
@@ -41,7 +42,7 @@ fn every_valkey_directive_exists_with_its_default() {
 
 #[test]
 fn every_valkey_info_field_exists() {
-    let server = Server::start(&["--cluster-enabled", "yes", "--threads", "2"]);
+    let server = Server::start_as_valkey(&["--cluster-enabled", "yes", "--threads", "2"]);
     let page = node_text(&server, "INFO everything");
     let (mut section, mut fields) = ("", Vec::new());
     for line in page.lines() {

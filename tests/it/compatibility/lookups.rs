@@ -30,7 +30,7 @@ fn check(client: &mut Client, line: &str, hits: u64, misses: u64) {
 
 #[test]
 fn only_reads_count_as_keyspace_hits_and_misses() {
-    let server = Server::start(&[]);
+    let server = Server::start_as_valkey(&[]);
     let client = &mut server.client();
     for line in ["SET s text", "SET t text", "HSET h f v"] {
         call(client, line);
@@ -78,7 +78,7 @@ fn metadata_reads_keep_the_idle_time_and_touch_always_resets_it() {
 
 #[test]
 fn keymiss_fires_for_reads_but_not_for_object_rename_or_move() {
-    let server = Server::start(&["--notify-keyspace-events", "Em"]);
+    let server = Server::start_as_valkey(&["--notify-keyspace-events", "Em"]);
     let (client, subscriber) = (&mut server.client(), &mut server.client());
     call(subscriber, "PSUBSCRIBE *");
     let lines = [

@@ -1,4 +1,4 @@
-//! Replies, settings and side effects that must match Valkey's.
+//! Replies, settings and side effects that must match those of Redis and Valkey.
 
 mod client_libraries;
 mod client_transcripts;

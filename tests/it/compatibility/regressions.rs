@@ -544,7 +544,7 @@ fn script_flush_frees_the_lua_states_of_all_workers() {
 
 #[test]
 fn past_expiry_deletes_a_key_immediately_except_with_msetex() {
-    let server = start(&["--notify-keyspace-events", "EA"]);
+    let server = Server::start_as_valkey(&["--notify-keyspace-events", "EA"]);
     let (client, subscriber) = (&mut server.client(), &mut server.client());
     assert_replies(client, &[("DEBUG SET-ACTIVE-EXPIRE 0", "+OK"), ("GET none", "$-1")]);
     subscriber.call(&["PSUBSCRIBE", "*"]);
@@ -688,7 +688,7 @@ fn scripts_that_may_write_wait_during_a_write_pause() {
 /// Found by the differential test, which sometimes repeats an option.
 #[test]
 fn last_of_a_repeated_expiry_option_wins() {
-    let server = start(&[]);
+    let server = Server::start_as_valkey(&[]);
     let client = &mut server.client();
     for (line, reply) in [
         ("SET k v EXAT 9000000000 EXAT 8000000000", "+OK"),
@@ -808,7 +808,7 @@ fn resetstat_clears_eviction_stats_but_not_the_dirty_counter() {
 
 #[test]
 fn fields_deleted_by_a_past_expiry_count_as_expired() {
-    let server = start(&[]);
+    let server = Server::start_as_valkey(&[]);
     let client = &mut server.client();
     assert_replies(client, &[("HSET h a 1 b 2 c 3 d 4 e 5 f 6 g 7 i 8 j 9 stays 1", ":10")]);
     for (line, reply, count) in [
@@ -828,7 +828,7 @@ fn fields_deleted_by_a_past_expiry_count_as_expired() {
 
 #[test]
 fn hash_is_volatile_until_its_last_field_expiry_is_removed() {
-    let server = start(&[]);
+    let server = Server::start_as_valkey(&[]);
     let client = &mut server.client();
     let has_volatile = |client: &mut Client| {
         let line = info(client, "keyspace", "db0");
@@ -862,7 +862,7 @@ fn hash_is_volatile_until_its_last_field_expiry_is_removed() {
 
 #[test]
 fn hash_is_not_volatile_after_its_expired_field_is_overwritten() {
-    let server = start(&[]);
+    let server = Server::start_as_valkey(&[]);
     let client = &mut server.client();
     assert_replies(client, &[("DEBUG SET-ACTIVE-EXPIRE 0", "+OK")]);
     for line in ["HINCRBY h a 1", "HINCRBYFLOAT h a 1", "HSETNX h a 1"] {
@@ -877,29 +877,39 @@ fn hash_is_not_volatile_after_its_expired_field_is_overwritten() {
 }
 
 #[test]
-fn extended_compatibility_identifies_the_server_as_redis() {
+fn one_setting_selects_the_identity_everywhere() {
     let server = start(&["--busy-reply-threshold", "10"]);
     let (client, other) = (&mut server.client(), &mut server.client());
-    let mut check = |value: &str, [name, version, mode_field, absent_field]: [&str; 4]| {
-        let set = format!("CONFIG SET extended-redis-compatibility {value}");
-        assert_eq!(call(client, &set), "+OK");
-        let hello = call(client, "HELLO 2");
-        let start =
-            format!("[\"server\", \"{}\", \"version\", \"{version}\",", name.to_lowercase());
-        assert!(hello.starts_with(&start), "{hello}");
-        let lolwut = call(client, "LOLWUT");
-        assert!(lolwut.contains(&format!("{name} ver. {version}")), "{lolwut}");
-        assert_eq!(info(client, "server", mode_field), "standalone");
-        assert_eq!(info(client, "server", absent_field), "");
-        assert_eq!(info(client, "server", "redis_version"), "8.8.0");
-        other.send(&["EVAL", "while true do end", "0"]).expect("the server accepts the request");
-        let busy = format!("-BUSY {name} is busy running a script.");
-        wait_until("the script is busy", || call(client, "PING").starts_with(&busy));
-        assert_eq!(call(client, "SCRIPT KILL"), "+OK");
-        other.read().expect("the killed script replies");
-    };
-    check("no", ["Valkey", "9.1.2", "server_mode", "redis_mode"]);
-    check("yes", ["Redis", "8.8.0", "redis_mode", "server_mode"]);
+    let mut check =
+        |value: &str, [name, version, redis_version, mode_field, absent_field]: [&str; 5]| {
+            let set = format!("CONFIG SET extended-redis-compatibility {value}");
+            assert_eq!(call(client, &set), "+OK");
+            let hello = call(client, "HELLO 2");
+            let start =
+                format!("[\"server\", \"{}\", \"version\", \"{version}\",", name.to_lowercase());
+            assert!(hello.starts_with(&start), "{hello}");
+            let lolwut = call(client, "LOLWUT");
+            assert!(lolwut.contains(&format!("{name} ver. {version}")), "{lolwut}");
+            assert_eq!(info(client, "server", mode_field), "standalone");
+            assert_eq!(info(client, "server", absent_field), "");
+            assert_eq!(info(client, "server", "redis_version"), redis_version);
+            assert_eq!(info(client, "server", "tsubame_version"), env!("CARGO_PKG_VERSION"));
+            let valkey_version = if name == "Valkey" { version } else { "" };
+            assert_eq!(info(client, "server", "valkey_version"), valkey_version);
+            let script =
+                "return {redis.REDIS_VERSION, redis.VALKEY_VERSION or '', server.VALKEY_VERSION}";
+            let expected = format!("[{redis_version:?}, {valkey_version:?}, \"9.1.2\"]");
+            assert_eq!(client.call(&["EVAL", script, "0"]).to_string(), expected);
+            other
+                .send(&["EVAL", "while true do end", "0"])
+                .expect("the server accepts the request");
+            let busy = format!("-BUSY {name} is busy running a script.");
+            wait_until("the script is busy", || call(client, "PING").starts_with(&busy));
+            assert_eq!(call(client, "SCRIPT KILL"), "+OK");
+            other.read().expect("the killed script replies");
+        };
+    check("no", ["Valkey", "9.1.2", "7.2.4", "server_mode", "redis_mode"]);
+    check("yes", ["Redis", "8.8.0", "8.8.0", "redis_mode", "server_mode"]);
 }
 
 #[test]

@@ -223,7 +223,7 @@ fn streams_follow_redis_with_extended_compatibility() {
         "{groups}"
     );
 
-    server.restart(&["--appendonly", "yes"]);
+    server.restart(&["--extended-redis-compatibility", "no", "--appendonly", "yes"]);
     let client = &mut server.client();
     assert_eq!(call(client, "XINFO GROUPS s"), groups);
     assert!(!call(client, "XINFO STREAM s").contains("idmp-duration"));
@@ -232,7 +232,7 @@ fn streams_follow_redis_with_extended_compatibility() {
 #[test]
 fn redis_version_is_8_8_unless_configured() {
     let check = |options: &[&str], version: &str, number: u32| {
-        let server = Server::start(&[options, &["--extended-redis-compatibility", "yes"]].concat());
+        let server = Server::start(options);
         let client = &mut server.client();
         assert_eq!(info(client, "server", "redis_version"), version);
         let script = ["EVAL", "return {redis.REDIS_VERSION, redis.REDIS_VERSION_NUM}", "0"];

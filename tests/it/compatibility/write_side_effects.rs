@@ -2,7 +2,8 @@
 //! keyspace events. All expectations also hold for Valkey 9.1 (run with `TSUBAME_TEST_SERVER`).
 
 use crate::support::Client;
-use crate::support::commands::{assert_replies, call, info, start};
+use crate::support::Server;
+use crate::support::commands::{assert_replies, call, info};
 
 /// One row per command, in execution order. The columns are the command, the increase of
 /// `rdb_changes_since_last_save`, which of the watched keys `k` and `d` are invalidated, and the
@@ -82,7 +83,7 @@ fn dirty_count(client: &mut Client) -> u64 {
 
 #[test]
 fn each_write_updates_dirty_count_watchers_and_events_once() {
-    let server = start(&["--notify-keyspace-events", "EAn"]);
+    let server = Server::start_as_valkey(&["--notify-keyspace-events", "EAn"]);
     let (client, subscriber) = (&mut server.client(), &mut server.client());
     let mut watchers = ["k", "d"].map(|key| (key, server.client()));
     assert_replies(client, &[("DEBUG SET-ACTIVE-EXPIRE 0", "+OK")]);

@@ -545,7 +545,7 @@ fn hello_works_on_every_worker_while_a_script_is_busy() {
     wait_until("the script is busy", || call(&mut others[0], "GET k").starts_with("-BUSY"));
     for (other, name) in others.iter_mut().zip(["a", "b", "c", "last"]) {
         let reply = call(other, &format!("HELLO 2 SETNAME {name}"));
-        assert!(reply.starts_with(r#"["server", "valkey""#), "{reply}");
+        assert!(reply.starts_with(r#"["server", "redis""#), "{reply}");
     }
     assert_eq!(client.read().expect("the script ends").to_string(), "$-1");
 }

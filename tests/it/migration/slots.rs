@@ -320,7 +320,7 @@ fn slot_is_streamed_while_its_keys_change() {
     add(client, "ZADD {b}zset", "#.5 m#", 1500);
     add(client, "HSET {b}hash", "f# #", 1500);
     add(client, "RPUSH {b}list", &format!("# {}#", "x".repeat(100)), 1500);
-    run(client, "HPEXPIREAT {b}hash 99999999999999 FIELDS 2 f1 f2");
+    run(client, "HPEXPIREAT {b}hash 9999999999999 FIELDS 2 f1 f2");
     run(client, "SETRANGE {b}long 400000 x");
     for id in 1..=150 {
         run(client, &format!("XADD {{b}}stream {id}-1 field {}", "v".repeat(1000)));

@@ -339,10 +339,10 @@ fn save_points_trigger_a_save() {
     wait_until("the old file is replaced", || read_integers(&data_dir.rdb_path()).is_empty());
 }
 
-const MISCONF: &str = "-MISCONF Valkey is configured to save RDB snapshots, but it's currently unable to \
+const MISCONF: &str = "-MISCONF Redis is configured to save RDB snapshots, but it's currently unable to \
     persist to disk. Commands that may modify the data set are disabled, because this instance is configured \
     to report errors during writes if RDB snapshotting fails (stop-writes-on-bgsave-error option). Please \
-    check the Valkey logs for details about the RDB error.";
+    check the Redis logs for details about the RDB error.";
 
 /// Makes saves fail with `fault`, and checks the server's behavior before and after `repair`.
 fn check_save_failure(fault: impl Fn(&DataDir, &Server), repair: impl Fn(&DataDir, &Server)) {
@@ -540,7 +540,7 @@ fn clients_get_a_loading_error_during_a_long_load() {
         client.is_some()
     });
     let client = &mut client.expect("the server listens");
-    assert_replies(client, &[("GET key:1", "-LOADING Valkey is loading the dataset in memory")]);
+    assert_replies(client, &[("GET key:1", "-LOADING Redis is loading the dataset in memory")]);
     assert_eq!(info(client, "persistence", "loading"), "1");
     assert_ne!(info(client, "persistence", "loading_total_bytes"), "");
     assert_replies(client, &[("CONFIG SET key-load-delay 0", "+OK")]);

@@ -111,7 +111,7 @@ fn blocked_writers_are_unblocked_on_demotion() {
 /// On a replica, a script has the same restrictions as its client.
 #[test]
 fn scripts_cannot_write_on_a_replica() {
-    let [primary, replica] = start_pair(&[], &[]);
+    let [primary, replica] = start_pair(&[], crate::support::AS_VALKEY);
     let mut client = replica.client();
     let mut check = |script: &str, expected: &str| {
         assert_eq!(client.call(&["EVAL", script, "0"]).to_string(), expected, "{script}");

@@ -9,11 +9,11 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use crate::memory::limits::is_closed;
-use crate::support::commands::{assert_replies, call, info};
+use crate::support::commands::{assert_replies, call, info, without_script_name};
 use crate::support::{Client, Reply, Server, wait_until};
 
 const BUSY: &str =
-    "-BUSY Valkey is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";
+    "-BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";
 const KILLED: &str = "-ERR Script killed by user with SCRIPT KILL. script: on @user_script:1.";
 
 /// Starts a server. Passes `--threads` only if it is Tsubame.
@@ -103,7 +103,7 @@ fn check_busy_and_kill(threads: &str) {
             );
         }
         assert_eq!(idle.call(&["SCRIPT", "KILL"]).to_string(), "+OK");
-        assert_eq!(runner.join().expect("no panic"), KILLED);
+        assert_eq!(without_script_name(runner.join().expect("no panic")), KILLED);
     });
     assert_eq!(idle.call(&["EXISTS", "x"]).to_string(), ":0");
 }
@@ -167,7 +167,7 @@ fn check_commands_allowed_while_busy(threads: &str) {
         &[("PUBLISH ch x", SUBSCRIBED_ERROR), ("SUBSCRIBE two", "[\"subscribe\", \"two\", :2]")],
     );
     assert_replies(fresh, &[("SHUTDOWN", BUSY), ("DBSIZE", BUSY), ("SCRIPT KILL", "+OK")]);
-    assert_eq!(runner.read().expect("a reply").to_string(), KILLED);
+    assert_eq!(without_script_name(runner.read().expect("a reply")), KILLED);
     // `_` is the RESP3 null.
     assert_replies(fresh, &[("CLIENT GETNAME", "\"fresh\""), ("GET x", "_")]);
     assert_replies(watcher_client, &[("MULTI", "+OK"), ("SET x 1", "+QUEUED"), ("EXEC", "[+OK]")]);
@@ -227,7 +227,7 @@ fn reply_does_not_wait_for_another_clients_script() {
     assert_eq!(early.read().expect("a reply").to_string(), "+PONG");
     // The kernel may deliver the two requests in either order, so the script may not have started.
     wait_until("the script is killed", || early.call(&["SCRIPT", "KILL"]).to_string() == "+OK");
-    assert_eq!(runner.read().expect("a reply").to_string(), KILLED);
+    assert_eq!(without_script_name(runner.read().expect("a reply")), KILLED);
 }
 
 /// Concurrent pipelines mix small and large replies, plain commands, and scripts of different
@@ -308,7 +308,7 @@ fn scripts_work_inside_a_transaction() {
     assert_eq!(eval(&mut client, "return redis.call('INCR', KEYS[1])", &["a"], &[]), "+QUEUED");
     assert_eq!(eval(&mut client, "return nosuch", &[], &[]), "+QUEUED");
     assert_eq!(
-        client.call(&["EXEC"]).to_string(),
+        without_script_name(client.call(&["EXEC"])),
         "[+OK, :2, -ERR user_script:1: Script attempted to access nonexistent global variable \
          'nosuch' script: on @user_script:1.]"
     );
@@ -341,7 +341,7 @@ fn script_cache_is_shared_by_all_workers() {
     assert_eq!(client.call(&["SCRIPT", "FLUSH"]).to_string(), "+OK");
     for _ in 0..4 {
         let reply = server.client().call(&["EVALSHA", digest, "0"]).to_string();
-        assert_eq!(reply, "-NOSCRIPT No matching script.");
+        assert_eq!(reply, "-NOSCRIPT No matching script. Please use EVAL.");
     }
 }
 
@@ -453,7 +453,7 @@ fn insecure_api_is_available_only_when_enabled() {
     // The environments that it exposes are still read-only.
     let error = eval(client, "getfenv(0).x = 1", &[], &[]);
     assert_eq!(
-        error,
+        without_script_name(error),
         "-ERR user_script:1: Attempt to modify a readonly table script: on @user_script:1."
     );
     let digest = call(client, "SCRIPT LOAD return");
@@ -551,4 +551,22 @@ fn raising_a_read_only_table_does_not_modify_it() {
     let client = &mut server.client();
     assert!(eval(client, "error(redis)", &[], &[]).starts_with('-'));
     assert_eq!(eval(client, "return type(rawget(redis, 'line'))", &[], &[]), "\"nil\"");
+}
+
+/// Regression test: a setting applied only to the Lua state in which it was made.
+#[test]
+fn cjson_settings_apply_on_every_worker_until_a_flush() {
+    let server = start("2", &[]);
+    let mut clients: Vec<Client> = (0..4).map(|_| server.client()).collect();
+    let check = |clients: &mut [Client], expected: &str| {
+        for client in clients {
+            assert_eq!(eval(client, "return cjson.encode(cjson.decode('[]'))", &[], &[]), expected);
+        }
+    };
+    eval(&mut clients[0], "cjson.new().decode_array_with_array_mt(true)", &[], &[]);
+    check(&mut clients, "\"{}\"");
+    eval(&mut clients[0], "cjson.decode_array_with_array_mt(true)", &[], &[]);
+    check(&mut clients, "\"[]\"");
+    assert_eq!(call(&mut clients[1], "SCRIPT FLUSH"), "+OK");
+    check(&mut clients, "\"{}\"");
 }

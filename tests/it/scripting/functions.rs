@@ -10,7 +10,7 @@ use std::thread;
 use tsubame_storage::rdb::{Item, Parser};
 
 use crate::scripting::eval::start;
-use crate::support::commands::{assert_replies, call, info};
+use crate::support::commands::{assert_replies, call, info, without_script_name};
 use crate::support::{Client, Reply, Server, TEST_TIMEOUT, valkey, wait_until};
 
 /// Returns the code of a library with one function of the same name, which writes `value` to its
@@ -275,7 +275,8 @@ fn libraries_are_interchangeable_with_valkey() {
 /// does not.
 #[test]
 fn a_busy_function_is_shown_and_can_be_killed() {
-    let busy = "-BUSY Valkey is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE.";
+    let busy =
+        "-BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE.";
     for threads in ["1", "2"] {
         let server = start(threads, &["--busy-reply-threshold", "50"]);
         let (runner, client) = (&mut server.client(), &mut server.client());
@@ -295,7 +296,7 @@ fn a_busy_function_is_shown_and_can_be_killed() {
         assert!(stats.starts_with(shown), "{stats}");
         assert_replies(client, &[("FUNCTION KILL", "+OK")]);
         let killed = "-ERR Script killed by user with FUNCTION KILL. script: on @user_function:2.";
-        assert_eq!(runner.read().expect("a reply").to_string(), killed);
+        assert_eq!(without_script_name(runner.read().expect("a reply")), killed);
         wait_until("no function is running", || {
             call(client, "FUNCTION STATS").starts_with("[\"running_script\", $-1")
         });
@@ -362,7 +363,7 @@ fn script_cannot_write_on_a_read_only_replica() {
     let eval = |client: &mut Client, script: &str| client.call(&["EVAL", script, "0"]).to_string();
     let read_only =
         "-READONLY You can't write against a read only replica. script: on @user_script:1.";
-    assert_eq!(eval(client, "return redis.call('SET', 'k', 'w')"), read_only);
+    assert_eq!(without_script_name(eval(client, "return redis.call('SET', 'k', 'w')")), read_only);
     assert_eq!(eval(client, "return redis.call('GET', 'k')"), "\"v\"");
     assert_replies(client, &[("REPLICAOF NO ONE", "+OK"), ("GET k", "\"v\"")]);
 }

@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Instant;
 
-use crate::support::commands::{assert_replies, call, info, wait_for_blocked};
+use crate::support::commands::{assert_replies, call, info, wait_for_blocked, without_script_name};
 use crate::support::lock_holder::{Form, Holder, read};
 use crate::support::{Client, Reply, Server, encode, wait_until};
 
@@ -23,7 +23,7 @@ fn start(threads: &str) -> Server {
 /// Kills a busy script from a separate connection.
 fn kill_busy_script(server: &Server, runner: &mut Client) {
     assert_replies(&mut server.client(), &[("SCRIPT KILL", "+OK")]);
-    assert_eq!(read(runner), KILLED);
+    assert_eq!(without_script_name(read(runner)), KILLED);
 }
 
 /// Connects enough clients that every worker has some.

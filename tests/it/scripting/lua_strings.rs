@@ -2,7 +2,7 @@
 //! matching.
 
 use crate::scripting::eval::start;
-use crate::support::commands::{assert_replies, call};
+use crate::support::commands::{assert_replies, call, without_script_name};
 use crate::support::wait_until;
 
 const KILLED: &str = "-ERR Script killed by user with SCRIPT KILL. script: on @user_script:1.";
@@ -26,7 +26,7 @@ fn check_can_be_killed(script: &str) {
     runner.send(&["EVAL", script, "0"]).expect("sent");
     wait_until("the script is busy", || call(&mut killer, "PING").starts_with("-BUSY"));
     assert_replies(&mut killer, &[("SCRIPT KILL", "+OK")]);
-    assert_eq!(runner.read().expect("a reply").to_string(), KILLED);
+    assert_eq!(without_script_name(runner.read().expect("a reply")), KILLED);
     assert_replies(&mut killer, &[("PING", "+PONG")]);
 }
 
@@ -36,6 +36,6 @@ fn string_too_large_for_memory_is_an_error() {
     let mut client = server.client();
     let script = "return string.rep(string.rep('x', 1000000), 2000000000)";
     let reply = client.call(&["EVAL", script, "0"]).to_string();
-    assert_eq!(reply, "-ERR not enough memory script: on @user_script:1.");
+    assert_eq!(without_script_name(reply), "-ERR not enough memory script: on @user_script:1.");
     assert_replies(&mut client, &[("PING", "+PONG")]);
 }

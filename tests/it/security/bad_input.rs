@@ -192,7 +192,7 @@ fn http_request_is_dropped_without_a_reply() {
 
 #[test]
 fn unknown_command_errors_are_sanitized_and_truncated() {
-    let server = Server::start(&[]);
+    let server = Server::start_as_valkey(&[]);
     let unknown = |name: &str, args: &str| {
         format!("-ERR unknown command '{name}', with args beginning with: {args}\r\n")
     };
@@ -442,7 +442,7 @@ fn text(reply: &Reply) -> String {
 
 #[test]
 fn errors_show_the_bytes_that_were_sent() {
-    let server = Server::start(&[]);
+    let server = Server::start_as_valkey(&[]);
     let mut client = server.client();
     for (request, reply) in [
         (&b"EXPIRE k 1 \"\\xc1\\xff\\n\"\r\n"[..], &b"ERR Unsupported option \xc1\xff"[..]),
@@ -456,7 +456,7 @@ fn errors_show_the_bytes_that_were_sent() {
 
 #[test]
 fn name_after_a_nul_byte_is_stored_but_not_validated_or_listed() {
-    let server = Server::start(&[]);
+    let server = Server::start_as_valkey(&[]);
     let mut client = server.client();
     for args in [
         ["CLIENT", "SETNAME", "seen\0 of it"].as_slice(),

@@ -37,3 +37,13 @@ pub(crate) fn wait_for_blocked(client: &mut Client, count: &str) {
         info(client, "clients", "blocked_clients") == count
     });
 }
+
+/// Removes the digest or the function name from the error of a script. Panics if it has none.
+pub(crate) fn without_script_name(reply: impl ToString) -> String {
+    let reply = reply.to_string();
+    let parts = reply
+        .split_once(" script: ")
+        .and_then(|(text, rest)| Some((text, rest.split_once(", ")?.1)));
+    let (text, position) = parts.unwrap_or_else(|| panic!("the reply names no script: {reply}"));
+    format!("{text} script: {position}")
+}

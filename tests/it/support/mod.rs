@@ -50,6 +50,11 @@ impl Server {
         Self::start_binary(&Self::binary(), options)
     }
 
+    /// Starts a server with the identity of Valkey that accepts `DEBUG`.
+    pub(crate) fn start_as_valkey(options: &[&str]) -> Self {
+        commands::start(&[AS_VALKEY, options].concat())
+    }
+
     pub(crate) fn start_binary(binary: &Path, options: &[&str]) -> Self {
         // Another process may take the port between the probe and the server's bind.
         for _ in 0..5 {

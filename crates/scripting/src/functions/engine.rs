@@ -67,7 +67,8 @@ impl FunctionEngine {
     pub fn new(functions: &SharedRegistry) -> Self {
         // Read the counters first, so that any later change is detected at the next call.
         let (epoch, generation) = (functions.epoch(), functions.generation());
-        let mut state = LuaState::new(LuaContext::new(functions.environment()));
+        let mut state =
+            LuaState::new(LuaContext::new(functions.environment(), functions.cjson.clone()));
         let mut load_globals = 0;
         state.configure(|frame| {
             sandbox::install(frame, |frame| {

@@ -12,6 +12,7 @@ use super::engine::FunctionEngine;
 use super::error::LibraryError;
 use super::library::{Function, Library, LibrarySource};
 use crate::context::Environment;
+use crate::libraries::cjson::SharedSettings;
 
 /// An immutable snapshot of all libraries. Functions are indexed by lowercase name, because FCALL
 /// ignores case. Cloning is O(1).
@@ -153,6 +154,7 @@ pub struct SharedRegistry {
     generation: AtomicU64,
     /// The environment of the engines of this generation.
     environment: Mutex<Environment>,
+    pub(super) cjson: SharedSettings,
 }
 
 impl SharedRegistry {
@@ -178,6 +180,7 @@ impl SharedRegistry {
 
     /// FUNCTION FLUSH: removes all libraries and discards all state in the engines.
     pub fn flush(&self) -> Arc<Registry> {
+        self.cjson.store(Arc::default());
         self.generation.fetch_add(1, Ordering::Release);
         self.replace(Registry::default())
     }

@@ -1,10 +1,16 @@
 //! `cjson`: JSON, compatible with Mark Pulford's lua-cjson 2.1.0.
 //!
 //! JSON's null is the light userdata `cjson.null`. Each module table, including those from
-//! `cjson.new`, has its own settings. As in Valkey, they persist after a script ends.
+//! `cjson.new`, has its own settings. Those of the global table persist until the scripts or functions
+//! are flushed, and apply to all interpreters.
 
 mod decode;
 mod encode;
+
+use std::cell::Cell;
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
 
 use super::super::lua::{Frame, LuaResult, LuaType, Raised};
 use super::super::sandbox::{add_function, add_library};
@@ -13,8 +19,8 @@ use super::super::sandbox::{add_function, add_library};
 const ARRAY_MARK: &[u8] = b"__is_cjson_array";
 
 /// The settings of one module table.
-#[derive(Debug, Clone, Copy)]
-struct Settings {
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Settings {
     encode_max_depth: i32,
     encode_invalid_numbers: InvalidNumbers,
     /// Significant digits.
@@ -28,7 +34,7 @@ struct Settings {
 }
 
 /// Determines when a table with gaps is too sparse to be encoded as an array.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct SparseArraySettings {
     /// Encode an excessively sparse array as an object instead of failing.
     convert: bool,
@@ -62,15 +68,53 @@ impl Default for Settings {
     }
 }
 
+/// The settings of the global table, shared by the interpreters of one kind.
+pub(crate) type SharedSettings = Arc<ArcSwap<Settings>>;
+
+/// One interpreter's view of the shared settings. A script works on a copy and publishes it when it
+/// ends, so no other script sees a temporary change.
+#[derive(Debug, Default)]
+pub(crate) struct GlobalSettings {
+    shared: SharedSettings,
+    /// The settings that the running script has found, and its current ones.
+    in_use: Cell<Option<(Settings, Settings)>>,
+}
+
+impl GlobalSettings {
+    pub(crate) fn new(shared: SharedSettings) -> Self {
+        Self { shared, in_use: Cell::default() }
+    }
+
+    #[inline]
+    pub(crate) fn end_script(&self) {
+        if let Some((found, current)) = self.in_use.take()
+            && current != found
+        {
+            self.shared.store(Arc::new(current));
+        }
+    }
+
+    fn edit(&self, edit: impl FnOnce(&mut Settings)) -> Settings {
+        let (found, mut current) = self.in_use.get().unwrap_or_else(|| {
+            let found = **self.shared.load();
+            (found, found)
+        });
+        edit(&mut current);
+        self.in_use.set(Some((found, current)));
+        current
+    }
+}
+
 /// Adds the library to the globals on top of the stack.
 pub(crate) fn register(frame: &mut Frame<'_>) {
-    push_module(frame);
+    push_module(frame, None);
     add_library(frame, &["cjson"]);
 }
 
-fn push_module(frame: &mut Frame<'_>) {
+/// Pushes a module table. `None` stands for the global settings.
+fn push_module(frame: &mut Frame<'_>, settings: Option<Settings>) {
     frame.push_table(0, 16);
-    frame.push_userdata(Settings::default());
+    frame.push_userdata(settings);
     add_with_settings(frame, "encode", encode::encode);
     add_with_settings(frame, "decode", decode::decode);
     add_with_settings(frame, "encode_sparse_array", encode_sparse_array);
@@ -83,7 +127,7 @@ fn push_module(frame: &mut Frame<'_>) {
     add_with_settings(frame, "decode_array_with_array_mt", decode_array_with_array_mt);
     frame.pop(1);
     add_function(frame, "new", |frame| {
-        push_module(frame);
+        push_module(frame, Some(Settings::default()));
         Ok(1)
     });
     frame.push_light_userdata(0);
@@ -105,14 +149,18 @@ where
 }
 
 fn settings(frame: &Frame<'_>) -> Settings {
-    frame.upvalue::<Settings>(1).get()
+    frame.upvalue::<Option<Settings>>(1).get().unwrap_or_else(|| frame.context().cjson.edit(|_| ()))
 }
 
 fn update_settings(frame: &Frame<'_>, edit: impl FnOnce(&mut Settings)) {
-    let cell = frame.upvalue::<Settings>(1);
-    let mut settings = cell.get();
-    edit(&mut settings);
-    cell.set(settings);
+    let cell = frame.upvalue::<Option<Settings>>(1);
+    match cell.get() {
+        Some(mut settings) => {
+            edit(&mut settings);
+            cell.set(Some(settings));
+        }
+        None => _ = frame.context().cjson.edit(edit),
+    }
 }
 
 // Settings ----------------------------------------------------------------------------------------

@@ -47,7 +47,7 @@ struct BareLua {
 
 impl BareLua {
     fn new() -> BareLua {
-        let mut state = LuaState::new(LuaContext::new(Environment::default()));
+        let mut state = LuaState::new(LuaContext::new(Environment::default(), Default::default()));
         state.configure(|frame| {
             frame.push_globals();
             frame.push_table(0, 5);
