@@ -11,8 +11,8 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use tsubame_config::{
-    Config, ConfigSource, Declarations, Invocation, LoadError, ModuleDeclaration, TSUBAME_VERSION,
-    VALKEY_VERSION,
+    Config, ConfigSource, Declarations, Invocation, LoadError, ModuleDeclaration, REDIS_VERSION,
+    TSUBAME_VERSION, VALKEY_VERSION,
 };
 use tsubame_tools::{ServerCommands, print};
 
@@ -126,9 +126,12 @@ pub fn start(args: &[Vec<u8>], is_command: &dyn Fn(&[u8]) -> bool) -> Result<Sta
     match Invocation::parse(args) {
         Invocation::Version => {
             // Tools detect features from the version in the third word, between `v=` and `sha=`,
-            // so that is the Valkey version. The other fields match `INFO`.
+            // so that is the version of the server that they asked. The other fields match `INFO`.
+            let is_valkey = |arg| Path::new(&arg).ends_with("valkey-server");
+            let is_valkey = std::env::args_os().take(2).any(is_valkey);
+            let version = if is_valkey { VALKEY_VERSION } else { REDIS_VERSION };
             print(&format!(
-                "Tsubame {TSUBAME_VERSION} v={VALKEY_VERSION} sha=00000000:0 malloc={} bits={} \
+                "Tsubame {TSUBAME_VERSION} v={version} sha=00000000:0 malloc={} bits={} \
                  build=0\n",
                 tsubame_base::sys::allocator::NAME,
                 usize::BITS

@@ -44,5 +44,7 @@ pub use words::{quote, split_args};
 /// The Valkey version that the server is compatible with, used in `valkey_version` and error
 /// messages.
 pub const VALKEY_VERSION: &str = "9.1.2";
+/// The Redis version that the server is compatible with.
+pub const REDIS_VERSION: &str = "8.8.0";
 /// The version of Tsubame.
 pub const TSUBAME_VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -92,7 +92,7 @@ impl Config {
     /// Returns the Redis version that the server reports, as `major.minor.patch`.
     pub fn reported_redis_version(&self) -> String {
         match self.redis_version.is_empty() {
-            true => self.identity().select("8.8.0", "7.2.4").to_owned(),
+            true => self.identity().select(crate::REDIS_VERSION, "7.2.4").to_owned(),
             false => self.redis_version.string(),
         }
     }

@@ -97,7 +97,7 @@ fn version_output_can_be_parsed_by_tools() {
         assert!(output.status.success(), "{option}");
         let line = String::from_utf8(output.stdout).expect("valid UTF-8");
         let version = line.split_once(" v=").expect("a version").1;
-        assert!(version.starts_with("9.1.2 sha="), "{line}");
+        assert!(version.starts_with("8.8.0 sha="), "{line}");
         assert_eq!(line.matches('\n').count(), 1, "{line}");
     }
 }
