@@ -134,8 +134,10 @@ fn write_identity(page: &mut Exposition, server: &Server, fields: &Fields<'_>) {
         let value = if name == "redis_mode" { Some(&mode) } else { fields.get(name) };
         (name, value.copied().unwrap_or_default())
     });
+    // The last two exist only with the identity of Valkey.
+    let len = labels.len() - server.config.identity().select(2, 0);
     page.family("redis_instance_info", MetricType::Gauge, "Information about the server instance.")
-        .sample(&labels, 1);
+        .sample(&labels[..len], 1);
     let started = server.status.started_ms / 1000;
     page.single(
         "redis_start_time_seconds",

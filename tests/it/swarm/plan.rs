@@ -135,7 +135,7 @@ impl Plan {
         }
         let is_cluster = features.iter().any(|feature| feature.needs_cluster());
         let kinds = [Persistence::Aof("always"), Persistence::Aof("everysec"), Persistence::Rdb];
-        let choices: [(&str, &[&str]); 11] = [
+        let choices: [(&str, &[&str]); 12] = [
             ("threads", &["1", "2", "2", "4", "4"]),
             ("repl-backlog-size", &["16kb", "10mb"]),
             ("repl-diskless-sync", &["yes", "no"]),
@@ -149,6 +149,7 @@ impl Plan {
             ("maxmemory-policy", &["volatile-lru", "volatile-lfu", "volatile-ttl"]),
             // With fault injection, connections also migrate at random.
             ("connection-migration", &["yes", "yes", "yes", "no"]),
+            ("extended-redis-compatibility", &["yes", "yes", "no"]),
         ];
         let settings = choices.map(|(name, values)| (name, *values.choose(rng).expect("some")));
         let mut plan = Self {

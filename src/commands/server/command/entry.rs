@@ -70,7 +70,10 @@ fn write_entry(reply: &mut Reply<'_>, identity: Identity, command: &Command) {
         write_key_spec(reply, keys);
     }
     let table = CommandTable::get();
-    reply.array(spec.subcommands.len());
+    match spec.subcommands.len() {
+        0 if identity.is_redis() => reply.set(0),
+        len => reply.array(len),
+    }
     for sub in table.subcommands(command) {
         write_entry(reply, identity, sub);
     }
