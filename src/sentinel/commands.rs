@@ -175,8 +175,12 @@ impl Call<'_> {
         let reply = &mut self.reply;
         reply.set_version(resp);
         reply.map(6);
-        let version = self.sentinel.server.config.reported_redis_version();
-        ["server", "redis", "version", &version, "proto"].iter().for_each(|it| reply.bulk_str(it));
+        let config = &self.sentinel.server.config;
+        let redis_version = config.reported_redis_version();
+        let (name, version) = config
+            .identity()
+            .select(("redis", &*redis_version), ("valkey", tsubame_config::VALKEY_VERSION));
+        ["server", name, "version", version, "proto"].iter().for_each(|it| reply.bulk_str(it));
         reply.int(if resp == RespVersion::Resp3 { 3 } else { 2 });
         reply.bulk_str("id");
         reply.int(self.session.id);
@@ -256,10 +260,11 @@ impl Call<'_> {
             (
                 "Server",
                 format!(
-                    "redis_version:{}\r\ntsubame_version:{}\r\nredis_mode:sentinel\r\n\
-                     server_mode:sentinel\r\nprocess_id:{}\r\nrun_id:{}\r\ntcp_port:{port}\r\n",
+                    "redis_version:{}\r\ntsubame_version:{}\r\n{}:sentinel\r\n\
+                     process_id:{}\r\nrun_id:{}\r\ntcp_port:{port}\r\n",
                     server.config.reported_redis_version(),
                     env!("CARGO_PKG_VERSION"),
+                    server.config.identity().select("redis_mode", "server_mode"),
                     std::process::id(),
                     server.status.run_id,
                 ),

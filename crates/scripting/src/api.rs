@@ -1,6 +1,7 @@
 //! The `redis` (alias `server`) table: the API through which scripts call the server.
 
 use sha1::{Digest, Sha1};
+use tsubame_base::Identity;
 use tsubame_base::protocol::OwnedArgs;
 
 use super::context::ScriptResp;
@@ -19,7 +20,7 @@ const REPL_REPLICA: u8 = 2;
 
 /// Adds the API for EVAL scripts to the globals on top of the stack.
 pub(super) fn register_for_scripts(frame: &mut Frame<'_>) {
-    add_tables(frame, |frame| {
+    add_tables(frame, frame.context().environment.identity, |frame| {
         add_function(frame, "replicate_commands", replicate_commands);
         add_function(frame, "breakpoint", breakpoint);
         add_function(frame, "debug", debug);
@@ -29,18 +30,17 @@ pub(super) fn register_for_scripts(frame: &mut Frame<'_>) {
 
 /// Adds the API for functions, which omits the deprecated and debugger functions.
 pub(super) fn register_for_functions(frame: &mut Frame<'_>) {
-    add_tables(frame, register_common);
+    add_tables(frame, frame.context().environment.identity, register_common);
 }
 
 /// Adds `server` and `redis` to the globals on top of the stack. Both have logging, the versions,
 /// and whatever `fill` adds to the table on top.
 ///
-/// In Valkey, they are one table. With the identity of Redis, `redis` lacks the constants by which
+/// In Valkey, they are one table. With the `identity` of Redis, `redis` lacks the constants by which
 /// scripts recognize Valkey, and `server` remains for the scripts that were written for Valkey.
-pub(super) fn add_tables(frame: &mut Frame<'_>, fill: fn(&mut Frame<'_>)) {
+pub(super) fn add_tables(frame: &mut Frame<'_>, identity: Identity, fill: fn(&mut Frame<'_>)) {
     let environment = &frame.context().environment;
-    let tables: &[&[&str]] =
-        environment.identity.select(&[&["server"], &["redis"]], &[&["server", "redis"]]);
+    let tables: &[&[&str]] = identity.select(&[&["server"], &["redis"]], &[&["server", "redis"]]);
     for names in tables {
         frame.push_table(0, 32);
         add_function(frame, "log", log);

@@ -21,6 +21,7 @@ enum Center {
 #[derive(Debug)]
 pub(super) struct AreaArgs {
     identity: Identity,
+    float_syntax: Identity,
     center: Option<Center>,
     shape: Option<Shape>,
     /// Length in meters of the unit for distances in the arguments and the reply.
@@ -28,13 +29,13 @@ pub(super) struct AreaArgs {
 }
 
 impl AreaArgs {
-    pub(super) fn new(identity: Identity) -> Self {
-        Self { identity, center: None, shape: None, unit_m: 1.0 }
+    pub(super) fn new(identity: Identity, float_syntax: Identity) -> Self {
+        Self { identity, float_syntax, center: None, shape: None, unit_m: 1.0 }
     }
 
     /// Parses `longitude latitude`.
     pub(super) fn parse_center_point(&mut self, args: &Args<'_>, index: usize) -> CommandResult {
-        self.center = Some(Center::Point(parse_point(self.identity, args, index)?));
+        self.center = Some(Center::Point(parse_point(self.float_syntax, args, index)?));
         Ok(())
     }
 
@@ -57,7 +58,7 @@ impl AreaArgs {
 
     /// Parses `radius unit`.
     pub(super) fn parse_circle(&mut self, args: &Args<'_>, index: usize) -> CommandResult {
-        let radius = parse_number(self.identity, args, index, "need numeric radius")?;
+        let radius = parse_number(self.float_syntax, args, index, "need numeric radius")?;
         if radius < 0.0 {
             return Err(CommandError::err("radius cannot be negative"));
         }
@@ -68,8 +69,8 @@ impl AreaArgs {
 
     /// Parses `width height unit`.
     fn parse_rectangle(&mut self, args: &Args<'_>, index: usize) -> CommandResult {
-        let width = parse_number(self.identity, args, index, "need numeric width")?;
-        let height = parse_number(self.identity, args, index + 1, "need numeric height")?;
+        let width = parse_number(self.float_syntax, args, index, "need numeric width")?;
+        let height = parse_number(self.float_syntax, args, index + 1, "need numeric height")?;
         if width < 0.0 || height < 0.0 {
             return Err(CommandError::err("height or width cannot be negative"));
         }
@@ -91,8 +92,8 @@ impl AreaArgs {
         else {
             return Err(CommandError::err("GEOSEARCH BYPOLYGON must have at least 3 vertices"));
         };
-        let points =
-            (0..vertices).map(|vertex| parse_point(self.identity, args, index + 1 + 2 * vertex));
+        let points = (0..vertices)
+            .map(|vertex| parse_point(self.float_syntax, args, index + 1 + 2 * vertex));
         self.shape = Some(Shape::Polygon(points.collect::<Result<_, _>>()?));
         self.unit_m = 1.0;
         Ok(1 + 2 * vertices)

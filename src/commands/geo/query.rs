@@ -206,7 +206,7 @@ pub(super) fn search(cx: &mut Cx<'_>, args: &Args<'_>, form: SearchForm) -> Comm
     let source = if can_store && form == SearchForm::GeoSearch { 2 } else { 1 };
     let key = cx.ks.key(args.at(source));
     let set = cx.ks.read::<Zset>(&key)?;
-    let (mut area_args, mut options) = (AreaArgs::new(syntax), SearchOptions::default());
+    let (mut area_args, mut options) = (AreaArgs::new(identity, syntax), SearchOptions::default());
     let mut index = match form {
         SearchForm::Radius => {
             area_args.parse_center_point(args, 2)?;

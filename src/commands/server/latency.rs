@@ -125,16 +125,19 @@ pub(super) static COMMANDS: &[&CommandSpec] = &[&LATENCY];
 
 fn latest(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     let events = cx.server.diagnostics.events.list();
+    let has_totals = !cx.identity().is_redis();
     cx.reply.array(events.len());
     for (name, series) in events {
         let last = series.samples.back().copied();
-        cx.reply.array(6);
+        cx.reply.array(if has_totals { 6 } else { 4 });
         cx.reply.bulk_str(name);
         cx.reply.int(last.map_or(0, |sample| sample.time as i64));
         cx.reply.int(last.map_or(0, |sample| sample.millis as i64));
         cx.reply.int(series.max as i64);
-        cx.reply.int(series.sum as i64);
-        cx.reply.int(series.count as i64);
+        if has_totals {
+            cx.reply.int(series.sum as i64);
+            cx.reply.int(series.count as i64);
+        }
     }
     Ok(())
 }

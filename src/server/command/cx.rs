@@ -86,11 +86,15 @@ impl<'a> Cx<'a> {
         self.server.config.identity()
     }
 
-    /// Returns the server whose syntax for floats applies. That of Redis includes that of Valkey,
-    /// so a replayed command always has it.
+    /// Returns the server whose syntax for floats applies. That of Redis includes that of Valkey.
+    /// A write is propagated as it is, so it may use only what every replica understands.
     #[inline]
     pub fn float_syntax(&self) -> Identity {
-        if self.is_replay() { Identity::Redis } else { self.identity() }
+        match self.spec.is_write() {
+            true if self.is_replay() => Identity::Redis,
+            true => Identity::Valkey,
+            false => self.identity(),
+        }
     }
 
     /// Returns the error of SELECT or MOVE for a database that does not exist. A cluster of Redis

@@ -249,3 +249,29 @@ fn redis_version_is_8_8_unless_configured() {
         );
     }
 }
+
+#[test]
+fn aof_loads_with_either_identity() {
+    let library = "#!lua name=l\nlocal name = redis.SERVER_NAME \
+        redis.register_function('name', function() return name end)";
+    let commands: [&[&str]; 5] = [
+        &["FUNCTION", "LOAD", library],
+        // Only Redis accepts the next two, and only Valkey the last two.
+        &["ZADD", "z", "0x10", "a"],
+        &["HSETEX", "h", "FIELDS", "1", "a", "1", "PXAT", "5000000000000"],
+        &["HPEXPIREAT", "h", "6000000000000", "XX", "GT", "FIELDS", "1", "a"],
+        &["HPEXPIREAT", "h", "99999999999999", "GT", "FIELDS", "1", "a"],
+    ];
+    let mut aof = Vec::new();
+    commands.iter().for_each(|command| crate::support::encode(&mut aof, command));
+    for identity in ["yes", "no"] {
+        let mut server = Server::start(&[]);
+        std::fs::write(server.dir().join("appendonly.aof"), &aof).expect("the directory exists");
+        server.restart(&["--extended-redis-compatibility", identity, "--appendonly", "yes"]);
+        let client = &mut server.client();
+        assert_eq!(call(client, "FCALL name 0"), "\"valkey\"");
+        assert_eq!(call(client, "ZSCORE z a"), "\"16\"");
+        assert_eq!(call(client, "HPEXPIRETIME h FIELDS 1 a"), "[:99999999999999]");
+        assert_eq!(call(client, "ZADD z 0x10 b"), "-ERR value is not a valid float");
+    }
+}

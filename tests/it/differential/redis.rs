@@ -180,6 +180,12 @@ fn adapt(command: &mut Command) -> bool {
         return false;
     }
     let start = if is_script && words.len() > 3 && words[2] == "0" { 3 } else { 0 };
+    // A write takes only the floats that Valkey's replicas can parse. SORT may read any value.
+    let is_read =
+        ["ZCOUNT", "ZRANGE", "ZRANGEBYSCORE", "ZUNION", "GEOSEARCH"].contains(&&*words[start]);
+    if !is_read && words.iter().any(|word| word.starts_with("0X") || word == " 1") {
+        return false;
+    }
     if words[start] == "RESTORE" {
         return command.args.iter_mut().all(adapt_payload);
     }

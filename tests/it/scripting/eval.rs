@@ -570,3 +570,14 @@ fn cjson_settings_apply_on_every_worker_until_a_flush() {
     assert_eq!(call(&mut clients[1], "SCRIPT FLUSH"), "+OK");
     check(&mut clients, "\"{}\"");
 }
+
+/// `DBSIZE` restarts the script under the barrier, between the change and its reversal.
+#[test]
+fn abandoned_attempt_leaves_the_cjson_settings_unchanged() {
+    let server = start("2", &[]);
+    let client = &mut server.client();
+    let script = "local old = cjson.encode_number_precision() cjson.encode_number_precision(3) \
+        redis.call('dbsize') cjson.encode_number_precision(old) return old";
+    assert_eq!(eval(client, script, &[], &[]), ":14");
+    assert_eq!(eval(client, "return cjson.encode(3.14159)", &[], &[]), "\"3.14159\"");
+}

@@ -3,6 +3,8 @@
 //! A function resolves its globals at run time through a proxy that never changes. Loading and
 //! calling use different backing tables, which are swapped behind that proxy.
 
+use tsubame_base::Identity;
+
 use super::register::register_function;
 use crate::lua::Frame;
 use crate::{api, sandbox};
@@ -10,7 +12,9 @@ use crate::{api, sandbox};
 /// Creates the load-time globals and returns their slot in the Lua registry.
 pub(super) fn create_load_globals(frame: &mut Frame<'_>) -> i32 {
     frame.push_table(0, 2);
-    api::add_tables(frame, |frame| {
+    // A library from a file or a primary must load with either identity, and here it is an error to
+    // read a missing constant.
+    api::add_tables(frame, Identity::Valkey, |frame| {
         sandbox::add_function(frame, "register_function", register_function);
         sandbox::forbid_undefined_reads(frame);
     });

@@ -305,6 +305,7 @@ impl Frame<'_> {
     }
 
     fn stop(&self, message: &str) -> Raised {
+        self.context().cjson.discard();
         // SAFETY: a live state.
         unsafe { ffi::lua_sethook(self.raw(), Some(count_hook), ffi::LUA_MASKLINE, 0) };
         self.raise_plain(message)

@@ -10,8 +10,8 @@ use super::plan::refuse;
 use crate::common::topology::{Cluster, View};
 use crate::common::{Node, Result, Session};
 
-/// Default rules that only some servers and versions list.
-const IMPLIED_RULES: [&str; 2] = ["sanitize-payload", "alldbs"];
+/// Rules that grant nothing, and that only some servers and versions list.
+const IMPLIED_RULES: [&str; 3] = ["sanitize-payload", "skip-sanitize-payload", "alldbs"];
 
 /// The lines of `ACL LIST` by user name.
 type Users = BTreeMap<String, String>;

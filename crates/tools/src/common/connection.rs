@@ -100,7 +100,9 @@ impl Connector {
     pub(crate) async fn connect_to_keys(&self, address: &str, database: u32) -> Result<Client> {
         let builder = self.builder(address)?.database(database);
         builder.connect().await.map_err(|error| {
-            let is_missing = error.to_string().contains("out of range");
+            let is_missing = ["out of range", "not allowed in cluster mode"]
+                .iter()
+                .any(|text| error.to_string().contains(text));
             let hint = if is_missing {
                 ". Raise `databases`, or `cluster-databases` in a cluster"
             } else {

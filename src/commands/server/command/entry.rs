@@ -55,7 +55,11 @@ fn write_entry(reply: &mut Reply<'_>, identity: Identity, command: &Command) {
     reply.array(10);
     reply.bulk_str(&command.full_name);
     reply.int(spec.arity.to_signed());
-    write_flag_set(reply, command.flags.names(identity));
+    let mut flags = command.flags;
+    if identity.is_redis() && spec.runs_in_multi {
+        flags.remove(crate::commands::Flags::NO_MULTI);
+    }
+    write_flag_set(reply, flags.names(identity));
     reply.int(first);
     reply.int(last);
     reply.int(step);

@@ -94,6 +94,11 @@ impl GlobalSettings {
         }
     }
 
+    /// Forgets the changes of a script that was stopped, and so could not undo them.
+    pub(crate) fn discard(&self) {
+        self.in_use.take();
+    }
+
     fn edit(&self, edit: impl FnOnce(&mut Settings)) -> Settings {
         let (found, mut current) = self.in_use.get().unwrap_or_else(|| {
             let found = **self.shared.load();
