@@ -393,3 +393,26 @@ fn commands_reset_the_idle_time_according_to_lru_and_lrm() {
         }
     }
 }
+
+/// Each of the 1,024 shards allocates a table for its first key of a database. If these tables
+/// outlived their keys, they would use up the limit.
+#[test]
+fn eviction_and_flushes_free_the_tables_of_empty_shards() {
+    const FREE_BYTES: u64 = 64 << 10;
+    let keys = key_names("key", 4000);
+    for db in ["0", "9"] {
+        let server = start("2", "allkeys-random", &["--latency-tracking", "no"]);
+        let client = &mut server.client();
+        client.call(&["SELECT", db]);
+        set_all(client, &keys[..100], 1, &[]);
+        let max = set_maxmemory(client, FREE_BYTES);
+        set_all(client, &keys, 1, &[]);
+        assert!(count_existing(client, &keys) > 100, "database {db} has room for few keys");
+
+        call(client, "CONFIG SET maxmemory 0");
+        set_all(client, &keys, 1, &[]);
+        pipeline(client, keys.iter().map(|key| vec!["DEL", key]));
+        call(client, "FLUSHALL SYNC");
+        assert!(counted_memory(client) < max, "database {db} retains memory after a flush");
+    }
+}

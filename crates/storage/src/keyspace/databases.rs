@@ -6,7 +6,8 @@
 //! # Invariant
 //! Of the other databases, only the one that was last borrowed mutably can be unused. It is removed
 //! when another one is borrowed. Code that deletes keys therefore needs no cleanup, and a database
-//! that is repeatedly emptied and refilled is not reallocated.
+//! that is repeatedly emptied and refilled is not reallocated. Eviction and flushes, which are
+//! meant to free memory, call [`Databases::free_unused`].
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -70,6 +71,20 @@ impl Databases {
         }
         let create = || Box::new(Db::new(self.layout, self.count.clone()));
         self.others.entry(number).or_insert_with(create)
+    }
+
+    /// Frees the few hundred bytes that an unused database retains. Over all shards, they could
+    /// otherwise keep a server without keys above `maxmemory`.
+    pub(super) fn free_unused(&mut self) {
+        if self.zero.is_unused() && !self.zero.tables.is_empty() {
+            drop(self.zero.take());
+        }
+        if self.others.get(&self.last_borrowed).is_some_and(|db| db.is_unused()) {
+            self.others.remove(&self.last_borrowed);
+            if self.others.is_empty() {
+                self.others.clear(); // Frees the root node.
+            }
+        }
     }
 
     /// Returns the existing databases in ascending order. All others are empty.

@@ -261,6 +261,7 @@ impl Keyspace<'_> {
         self.with_db(db).changed(&key, NotifyClass::EVICTED, "evicted", 0);
         self.propagate_deletion(db, &key, self.store.config.lazyfree_lazy_eviction.get());
         self.effects.log.end_transaction();
+        self.shard_mut(self.store.shards.of_slot(slot)).dbs.free_unused();
         Some(entry)
     }
 

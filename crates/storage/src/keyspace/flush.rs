@@ -51,6 +51,7 @@ impl Keyspace<'_> {
                     self.effects.flushed.push(FlushedTables { tables, counts_in_stats: is_async });
                 }
             }
+            self.shard_mut(shard).dbs.free_unused();
             self.wake_all(shard, |db| range.contains(&db));
         }
         self.stats.dirty.add(removed as u64);
