@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use super::{Authority, Cluster, SlotHandoff};
-use crate::message::NodeFlags;
+use crate::message::{Body, NodeFlags};
 use crate::node::{Address, NodeKey};
 use crate::settings::{EndpointType, Millis};
 use crate::{NodeId, SLOTS, SlotSet};
@@ -582,14 +582,47 @@ impl Cluster {
         Ok(key)
     }
 
+    /// Tells the target of a migration that `slot` is now its own. Until it knows that, the two
+    /// nodes redirect clients to each other. A heartbeat shows only that the slot was given up.
+    ///
+    /// The message is an UPDATE about its receiver, which Redis and Valkey never send. They ignore
+    /// it, because its epoch is not newer than theirs.
+    fn send_handoff(&mut self, target: NodeKey, slot: u16) {
+        let Some(link) = self.node(target).link else { return };
+        let mut slots = SlotSet::new();
+        slots.insert(slot);
+        let body = Body::Update { node: self.node(target).id, config_epoch: 0, slots };
+        let message = self.build_message(body);
+        self.send(link, &message);
+    }
+
+    /// Finishes the imports of those `slots` that `source` has assigned to this node. `epoch` is
+    /// the current epoch of `source` when it sent the message.
+    pub(super) fn handle_handoff(&mut self, source: NodeKey, epoch: u64, slots: &SlotSet) {
+        // A source that has since taken the slot back has announced a higher epoch.
+        if epoch < self.node(source).max_seen_epoch {
+            return;
+        }
+        let id = self.myself().id;
+        for slot in slots.iter() {
+            if self.importing().get(&slot) == Some(&source) && self.owner(slot) == Some(source) {
+                // If this node may not take slots now, `handle_unclaimed_slot` does so later.
+                _ = self.set_slot(slot, SetSlot::Node(id.as_str().as_bytes()), 0);
+            }
+        }
+    }
+
     fn assign_slot(&mut self, slot: u16, target: NodeKey, keys_in_slot: usize) {
         let me = self.myself;
         let node = self.node(target);
         tracing::info!("Assigning slot {slot} to node {node} in shard {}", node.shard);
+        let was_mine = self.owner(slot) == Some(me);
+        if was_mine && self.transfers.migrating.get(&slot) == Some(&target) {
+            self.send_handoff(target, slot);
+        }
         if keys_in_slot == 0 {
             self.transfers.migrating.remove(&slot);
         }
-        let was_mine = self.owner(slot) == Some(me);
         self.delete_slot(slot);
         self.add_slot(target, slot);
         // Tell our replicas at once, so that they do not claim the slot after a failover.

@@ -106,6 +106,11 @@ impl Cluster {
                 self.handle_heartbeat(sender, &heartbeat);
             }
             Body::Fail { node } => self.handle_fail(sender, header, node),
+            Body::Update { node, slots, .. } if *node == self.myself().id => {
+                if let Some(sender) = sender {
+                    self.handle_handoff(sender, header.current_epoch, slots);
+                }
+            }
             Body::Update { node, config_epoch, slots } => {
                 self.handle_update(sender, node, *config_epoch, slots);
             }

@@ -517,6 +517,63 @@ fn a_stale_claim_of_the_source_loses_after_a_long_partition() {
     });
 }
 
+/// Sends CLUSTER SETSLOT to each node in turn.
+fn set_slot(sim: &mut Simulation, slot: u16, steps: &[(usize, SetSlot<'_>)]) {
+    for &(node, action) in steps {
+        sim.nodes[node].cluster.set_slot(slot, action, 0).expect("the action is valid");
+        sim.flush(node);
+    }
+}
+
+/// The operator finalizes the migration only on the source. Node 2 has an abandoned import.
+#[test]
+fn target_takes_a_slot_as_soon_as_the_source_assigns_it() {
+    with_seeds(3, |sim| {
+        let mut sim = sim.form_cluster(3);
+        sim.run(3000);
+        let ids = [0, 1].map(|node| sim.nodes[node].cluster.myself().id);
+        let [target, source] = [&ids[0], &ids[1]].map(|id| id.as_str().as_bytes());
+        let (importing, migrating) = (SetSlot::Importing(source), SetSlot::Migrating(target));
+        let steps = [(2, importing), (0, importing), (1, migrating), (1, SetSlot::Node(target))];
+        set_slot(&mut sim, 6000, &steps);
+        sim.run(50);
+        assert!(sim.nodes[0].cluster.myself().slots.contains(6000));
+        sim.run(5000);
+        sim.assert_converged();
+        assert!(sim.nodes[0].cluster.myself().slots.contains(6000));
+        assert!(sim.nodes.iter().all(|node| node.cluster.importing().is_empty()));
+    });
+}
+
+/// The slot has moved to node 0 and back, and is being imported again.
+#[test]
+fn late_handoff_does_not_finish_a_later_import() {
+    with_seeds(3, |sim| {
+        let mut sim = sim.form_cluster(3);
+        sim.run(3000);
+        let ids = [0, 1].map(|node| sim.nodes[node].cluster.myself().id);
+        let [first, second] = [&ids[0], &ids[1]].map(|id| id.as_str().as_bytes());
+        let open = [(0, SetSlot::Importing(second)), (1, SetSlot::Migrating(first))];
+        set_slot(&mut sim, 6000, &open);
+        set_slot(&mut sim, 6000, &[(1, SetSlot::Node(first))]);
+        while !sim.nodes[0].cluster.myself().slots.contains(6000) {
+            sim.step();
+        }
+        let handoff = sim.last_message(0, 1);
+        sim.run(1000);
+        set_slot(
+            &mut sim,
+            6000,
+            &[(1, SetSlot::Importing(first)), (0, SetSlot::Migrating(second))],
+        );
+        set_slot(&mut sim, 6000, &[(1, SetSlot::Node(second))]);
+        sim.run(1000);
+        set_slot(&mut sim, 6000, &open);
+        sim.redeliver(handoff);
+        assert!(!sim.nodes[0].cluster.myself().slots.contains(6000));
+    });
+}
+
 /// The source stops claiming the slot before the new owner announces it.
 #[test]
 fn abandoned_import_does_not_claim_a_slot_that_moved_elsewhere() {

@@ -182,15 +182,17 @@ impl Simulation {
 
     pub(super) fn run(&mut self, duration: Millis) {
         let end = self.now + duration;
-        while let Some(std::cmp::Reverse((at, ..))) = self.queue.peek() {
-            if *at > end {
-                break;
-            }
-            let std::cmp::Reverse((at, _, event)) = self.queue.pop().expect("queue is not empty");
-            self.now = at;
-            self.handle_event(event);
+        while self.queue.peek().is_some_and(|std::cmp::Reverse((at, ..))| *at <= end) {
+            self.step();
         }
         self.now = end;
+    }
+
+    /// Advances to the next event and handles it.
+    pub(super) fn step(&mut self) {
+        let std::cmp::Reverse((at, _, event)) = self.queue.pop().expect("queue is not empty");
+        self.now = at;
+        self.handle_event(event);
     }
 
     /// Runs until `done` returns `true`. Panics if that takes longer than `duration`.
