@@ -61,7 +61,7 @@ pub fn run_fast(
     let Run::OnShard(handler) = command.spec.run else {
         unreachable!("only OnShard commands take the fast path")
     };
-    let reply_start = out.len();
+    let (reply_start, log_meter) = (out.len(), executor.effects.log.meter());
     let mut call = Call::new(executor, client, command, args, out, Origin::Window(key));
     let (result, _) = call.execute(handler);
     if let Err(CommandError::Stop(stop)) = result {
@@ -76,7 +76,7 @@ pub fn run_fast(
     hot_keys::sample_if_due(&mut call, reply_start);
     if executor.has_slot_stats() {
         let reply_bytes = executor.reply_bytes(out, reply_start);
-        slot_stats::record_command(executor, key.slot, args, 0, reply_bytes);
+        slot_stats::record_command(executor, key.slot, args, 0, reply_bytes, log_meter);
     }
     Some(start.wrapping_add(ticks))
 }

@@ -115,6 +115,7 @@ fn start_or_resume(call: &mut Call<'_>) -> Result<(), Stop> {
     }
     let queued_bytes = call.client.multi.as_ref().map_or(0, |multi| multi.wire_bytes);
     let (reply_start, offset_before) = (call.out.len(), call.executor.log.write_offset);
+    let log_meter = call.executor.effects.log.meter();
     call.executor.script_slot = None;
     let spec = call.command.spec;
     // Other commands poll their pending reply in their handler.
@@ -136,7 +137,7 @@ fn start_or_resume(call: &mut Call<'_>) -> Result<(), Stop> {
     }
     if let Some(slot) = slot.or(executor.script_slot).filter(|_| executor.has_slot_stats()) {
         let reply_bytes = executor.reply_bytes(out, reply_start);
-        slot_stats::record_command(executor, slot, args, queued_bytes, reply_bytes);
+        slot_stats::record_command(executor, slot, args, queued_bytes, reply_bytes, log_meter);
     }
     Ok(())
 }

@@ -59,6 +59,7 @@ pub(super) fn spawn(
     let sends_acks = request != SyncRequest::Sync;
     let replica = Arc::new(Replica::new(info, ip, handshake.port, handshake.node, sends_acks));
     server.replication.replicas.lock().push(replica.clone());
+    server.replication.replica_count.fetch_add(1, Ordering::Relaxed);
     let registration = ReplicaRegistration { server: server.clone(), replica: replica.clone() };
     let feed = ReplicaFeed {
         server: server.clone(),
@@ -103,6 +104,7 @@ impl Drop for ReplicaRegistration {
         // Trim first, so that the replica's memory is free by the time it disappears from INFO.
         server.trim_log();
         replication.replicas.lock().retain(|other| !Arc::ptr_eq(other, replica));
+        replication.replica_count.fetch_sub(1, Ordering::Relaxed);
         replication.refresh_good_replicas(&server.config);
         server.clients.remove(&replica.info);
     }

@@ -290,7 +290,8 @@ fn serve_blocked_client(
     if !blocked.try_claim() {
         return Ok(false);
     }
-    let writer_ticks = call.executor.time.last_ticks;
+    let (writer_ticks, log_meter) =
+        (call.executor.time.last_ticks, call.executor.effects.log.meter());
     let mut has_run = run_inline(call);
     if !has_run && blocked.handle.unclaim() {
         prepare_to_suspend(call.executor, policy)?;
@@ -312,8 +313,9 @@ fn serve_blocked_client(
         blocked.handle.complete();
         blocked.info.mark_served();
         if let Some(key) = blocked.keys.first().filter(|_| executor.has_slot_stats()) {
-            // The client's own worker counts the time spent before blocking.
-            executor.stats.slots.add(key.slot, ticks.saturating_sub(blocked.spent_ticks), 0, 0);
+            let sent = executor.claim_replicated_bytes(log_meter);
+            // The client's own worker counts the reply, and the time spent before blocking.
+            executor.stats.slots.add(key.slot, ticks.saturating_sub(blocked.spent_ticks), 0, sent);
         }
     }
     // Log the changes before the reply can reach the client.

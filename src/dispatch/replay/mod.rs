@@ -554,6 +554,11 @@ fn finish(
     if source != ReplaySource::File {
         record_call(call.executor, &call.client.info, call.command, call.args, (ticks, 0));
         call.stats().failed.add(error.is_some().into());
+        if call.executor.has_slot_stats()
+            && let Some(key) = call.command.key_names(*call.args).next()
+        {
+            call.executor.stats.slots.add(key.slot, ticks, call.args.wire_bytes(), 0);
+        }
     }
     let Some(error) = error else { return Ok(()) };
     let (server, stats) = (call.server(), &call.executor.stats);

@@ -1,6 +1,8 @@
 //! Records per-slot usage for `CLUSTER SLOT-STATS`.
 //!
-//! Only client commands that have a slot are counted. `EXEC` and scripts count as a whole.
+//! Only commands that have a slot are counted. `EXEC` and scripts count as a whole.
+
+use std::sync::atomic::Ordering;
 
 use tsubame_base::protocol::Args;
 use tsubame_storage::keyspace::Key;
@@ -13,6 +15,12 @@ impl Executor {
     #[inline]
     pub(in crate::dispatch) fn has_slot_stats(&self) -> bool {
         self.server.config.cluster_slot_stats_enabled.get() && self.server.is_cluster
+    }
+
+    /// Returns the bytes that all replicas receive for the writes since the log's meter reading.
+    pub(in crate::dispatch) fn claim_replicated_bytes(&mut self, log_meter: i64) -> u64 {
+        let replicas = self.server.replication.replica_count.load(Ordering::Relaxed);
+        self.effects.log.claim_bytes_since(log_meter) * replicas as u64
     }
 
     /// Records a blocking command on the client's worker when its wait ends; it was not recorded
@@ -32,12 +40,14 @@ impl Executor {
 /// Records the client command that has just run.
 #[inline]
 pub(in crate::dispatch) fn record_command(
-    executor: &Executor,
+    executor: &mut Executor,
     slot: u16,
     args: &Args<'_>,
     multi_bytes: u64,
     reply_bytes: usize,
+    log_meter: i64,
 ) {
+    let sent = reply_bytes as u64 + executor.claim_replicated_bytes(log_meter);
     let received = args.wire_bytes() + multi_bytes;
-    executor.stats.slots.add(slot, executor.time.last_ticks, received, reply_bytes as u64);
+    executor.stats.slots.add(slot, executor.time.last_ticks, received, sent);
 }

@@ -329,6 +329,8 @@ pub struct Replication {
     is_replica: AtomicBool,
     is_link_up: AtomicBool,
     pub(crate) replicas: Mutex<Vec<Arc<Replica>>>,
+    /// The length of `replicas`, for readers that must not take its lock.
+    pub(crate) replica_count: AtomicUsize,
     /// The number of online replicas within `min-replicas-max-lag`.
     good_replicas: AtomicUsize,
     /// The offset up to which the primary's stream has been received, or 0 without a link.
@@ -393,6 +395,7 @@ impl Default for Replication {
             is_replica: AtomicBool::new(false),
             is_link_up: AtomicBool::new(false),
             replicas: Mutex::default(),
+            replica_count: AtomicUsize::new(0),
             good_replicas: AtomicUsize::new(0),
             received: AtomicU64::new(0),
             is_async_loading: AtomicBool::new(false),

@@ -136,6 +136,63 @@ fn blocking_command_is_counted_when_it_unblocks() {
 }
 
 #[test]
+fn slot_stats_count_the_replication_stream_once_per_replica() {
+    let options = ["--cluster-slot-stats-enabled", "yes", "--repl-diskless-sync-delay", "0"];
+    let server = single_node_cluster(&options);
+    let mut replicas = vec![server.client(), server.client()];
+    for replica in &mut replicas {
+        replica.send(&["SYNC"]).expect("the request should be sent");
+    }
+    wait_until("the replicas are online", || {
+        node_text(&server, "INFO replication").matches("state=online").count() == 2
+    });
+    let mut client = server.client();
+    client.call(&["SET", "foo", "value"]);
+    client.call(&["GET", "foo"]);
+    check_traffic_and_reset(&server, 33 + 22, 5 + 11 + 2 * 33);
+
+    // The propagated command counts, which is `PERSIST foo`.
+    client.call(&["EXPIRE", "foo", "1000"]);
+    client.call(&["CONFIG", "RESETSTAT"]);
+    client.call(&["GETEX", "foo", "PERSIST"]);
+    check_traffic_and_reset(&server, 37, 11 + 2 * 26);
+    client.call(&["FLUSHALL"]);
+
+    // A served client adds an LPOP, whether or not its writer takes the fast path.
+    for is_script in [false, true] {
+        let mut blocked = server.client();
+        blocked.send(&["BLPOP", "foo", "0"]).expect("the request should be sent");
+        wait_until("the client is blocked", || info(&server, "blocked_clients") == 1);
+        match is_script {
+            true => {
+                client.call(&["EVAL", "return redis.call('LPUSH', 'foo', 'value')", "1", "foo"])
+            }
+            false => client.call(&["LPUSH", "foo", "value"]),
+        };
+        blocked.read().expect("a reply");
+        assert_eq!(slot_stats(&server).2, 4 + 24 + 2 * (35 + 23), "script: {is_script}");
+        client.call(&["CONFIG", "RESETSTAT"]);
+    }
+
+    replicas.pop();
+    wait_until("a replica is gone", || info(&server, "connected_slaves") == 1);
+    client.call(&["SET", "foo", "value"]);
+    check_traffic_and_reset(&server, 33, 5 + 33);
+}
+
+#[test]
+fn slot_stats_of_a_replica_count_the_writes_of_its_primary() {
+    let options = [OPTIONS, &["--cluster-slot-stats-enabled", "yes"]].concat();
+    let primary = single_node_cluster(&options);
+    let replica = replica_of(&primary, &options);
+    let mut client = primary.client();
+    client.call(&["SET", "foo", "value"]);
+    client.call(&["MSET", "foo", "1", "{foo}2", "2"]);
+    assert_eq!(client.call(&["WAIT", "1", "0"]), Reply::Int(1));
+    assert_eq!(slot_stats(&replica), (2, 33 + 49, 0, true));
+}
+
+#[test]
 fn slot_stats_can_be_ordered_by_every_enabled_metric() {
     let server = single_node_cluster(&["--cluster-slot-stats-enabled", "yes"]);
     let mut client = server.client();

@@ -32,6 +32,8 @@ pub struct PendingWrites {
     tracks_keys: bool,
     keys: Vec<ChangeScope>,
     bytes: Vec<u8>,
+    /// The [`PendingWrites::meter`] reading at the start of `bytes`.
+    meter_base: i64,
     /// The database and byte offset of the first command. The log may have to insert a `SELECT`
     /// there.
     first: Option<(u16, usize)>,
@@ -83,6 +85,20 @@ impl PendingWrites {
 
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
+    }
+
+    /// Returns a reading of the bytes buffered so far, for [`PendingWrites::claim_bytes_since`].
+    #[inline]
+    pub fn meter(&self) -> i64 {
+        self.meter_base + self.bytes.len() as i64
+    }
+
+    /// Returns the number of bytes buffered since `reading`, and deducts them from the meter. An
+    /// enclosing measurement therefore does not count them again.
+    pub fn claim_bytes_since(&mut self, reading: i64) -> u64 {
+        let bytes = (self.meter() - reading).max(0);
+        self.meter_base -= bytes;
+        bytes as u64
     }
 
     /// Sets whether modified keys are collected, and clears the collected ones.
@@ -260,13 +276,14 @@ impl PendingWrites {
     /// Appends the bytes starting at `from` to `out`, and clears the buffer.
     pub(super) fn write_rest(&mut self, out: &mut Vec<u8>, from: usize) {
         out.extend_from_slice(&self.bytes[from..]);
+        self.meter_base = self.meter();
         self.bytes.clear();
         self.transaction_start = 0;
     }
 
     /// Takes all bytes, leaving the buffer empty.
     pub(super) fn take(&mut self) -> Vec<u8> {
-        self.transaction_start = 0;
+        (self.transaction_start, self.meter_base) = (0, self.meter());
         std::mem::take(&mut self.bytes)
     }
 
