@@ -117,7 +117,7 @@ impl Marks {
         if state.is_closed {
             return None;
         }
-        let node_timeout_ms = self.server.config.cluster_node_timeout.get() as u64;
+        let node_timeout_ms = self.server.config.node_timeout_ms();
         let stall_ms = node_timeout_ms.clamp(1000, STALL_MS_MAX);
         state.push(mark, unix_ms(), monotonic_ms(), stall_ms)
     }

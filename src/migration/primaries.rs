@@ -103,7 +103,7 @@ async fn ask(
         || CommandError::Raw(format!("TRYAGAIN The node {host}:{port} did not answer"));
     let replied =
         |text: &str| CommandError::text(format!("the node {host}:{port} replied: {text}"));
-    let time_limit = Duration::from_millis(server.config.cluster_node_timeout.get() as u64);
+    let time_limit = Duration::from_millis(server.config.node_timeout_ms());
     let bytes_max = usize::try_from(server.config.proto_max_bulk_len.get()).unwrap_or(usize::MAX);
     let cache = &Migration::of(server).primary_connections;
     loop {

@@ -186,7 +186,7 @@ fn settings(config: &Config) -> ClusterSettings {
             config::EndpointType::Hostname => EndpointType::Hostname,
             config::EndpointType::UnknownEndpoint => EndpointType::Unknown,
         },
-        node_timeout: config.cluster_node_timeout.get().max(0) as u64,
+        node_timeout: config.node_timeout_ms(),
         ping_interval: config.cluster_ping_interval.get_ms(),
         gossip_percent: config.cluster_message_gossip_perc.get(),
         require_full_coverage: config.cluster_require_full_coverage.get(),
@@ -251,7 +251,7 @@ impl BusHost for Host {
     }
 
     fn is_stalled(&self) -> bool {
-        let timeout_ms = self.server.config.cluster_node_timeout.get().max(0) as u64;
+        let timeout_ms = self.server.config.node_timeout_ms();
         self.watchdog.is_stalled(&self.server, timeout_ms)
     }
 

@@ -331,7 +331,7 @@ impl ReplicaFeed {
         let (Some(cluster), Some(id)) = (&self.server.cluster, self.handshake.node) else {
             return Ok(());
         };
-        let deadline_ms = monotonic_ms() + self.server.config.cluster_node_timeout.get() as u64;
+        let deadline_ms = monotonic_ms() + self.server.config.node_timeout_ms();
         while !cluster.with_deferred_save(|cluster, now| cluster.confirm_replica(now, &id)) {
             if monotonic_ms() > deadline_ms {
                 let problem = format!("the cluster bus has not confirmed node {id} as a replica");

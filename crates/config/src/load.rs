@@ -351,6 +351,14 @@ impl Config {
         self.cluster_enabled.get() || self.is_group()
     }
 
+    /// Returns the effective `cluster-node-timeout` in milliseconds.
+    ///
+    /// The cluster cron sends pings only every 100 ms. With a timeout below three such ticks, a
+    /// primary would lose contact with a healthy majority between two pings.
+    pub fn node_timeout_ms(&self) -> u64 {
+        self.cluster_node_timeout.get().max(300) as u64
+    }
+
     fn group_problem(&self) -> Option<&'static str> {
         Some(match () {
             () if !self.is_group() && self.group_members.is_empty() => return None,

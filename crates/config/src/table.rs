@@ -281,7 +281,8 @@ directives! {
     cluster_message_gossip_perc: Int<u32> = int("cluster-message-gossip-perc", 10, 1, 100).hidden(),
     /// Minimum number of replicas that a primary keeps when one migrates to another primary.
     cluster_migration_barrier: Int<usize> = int("cluster-migration-barrier", 1, 0, INT_MAX),
-    /// Milliseconds after which an unreachable node is considered failing.
+    /// Milliseconds after which an unreachable node is considered failing. Values below 300 act as
+    /// 300.
     cluster_node_timeout: Int = int("cluster-node-timeout", 15000, 0, i64::MAX),
     /// Milliseconds between pings to a node. 0 means half of `cluster-node-timeout`.
     cluster_ping_interval: Int<Millis> = int("cluster-ping-interval", 0, 0, i64::MAX).hidden(),

@@ -353,7 +353,7 @@ impl Export {
     /// Connects to the target, retrying while its cluster view is out of date. An operator
     /// therefore need not wait after adding a node.
     async fn connect_with_retry(&self) -> Result<PeerConnection, ExportError> {
-        let time_limit = self.server.config.cluster_node_timeout.get() as u64;
+        let time_limit = self.server.config.node_timeout_ms();
         let deadline = Instant::now() + Duration::from_millis(time_limit).max(GOSSIP_TIMEOUT_MIN);
         loop {
             match self.connect().await {

@@ -73,7 +73,7 @@ impl ReplicaWait {
         let config = &server.config;
         let timeout = match online().count() < links.len() {
             true => config.repl_timeout.get(),
-            false => Duration::from_millis(config.cluster_node_timeout.get().max(0) as u64),
+            false => Duration::from_millis(config.node_timeout_ms()),
         };
         if since.elapsed() > timeout.max(TIMEOUT_MIN) { Err(ReplicaAckTimeout) } else { Ok(false) }
     }

@@ -27,7 +27,7 @@ async fn run(server: Arc<Server>, request: Arc<SlotMigration>) {
         return;
     }
     // The import ends the request when it begins, and the timeout then has no effect.
-    let time_limit = Duration::from_millis(server.config.cluster_node_timeout.get() as u64);
+    let time_limit = Duration::from_millis(server.config.node_timeout_ms());
     tokio::time::sleep(time_limit).await;
     request.end_request(MigrationState::Failed, "The source node has not connected");
 }

@@ -37,7 +37,7 @@ impl EventLoop {
         if !server.engine.durable_offset.waits_for_commit() {
             return;
         }
-        let limit = server.config.cluster_node_timeout.get() as u64 / 1000 + COMMIT_MARGIN_SECONDS;
+        let limit = server.config.node_timeout_ms() / 1000 + COMMIT_MARGIN_SECONDS;
         let held = self.conns.iter().filter(|(_, conn)| conn.is_held());
         for token in held.map(|(token, _)| token).collect::<Vec<_>>() {
             let conn = &mut self.conns[token];

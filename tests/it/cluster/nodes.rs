@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::{Reply, Server, TEST_TIMEOUT, valkey};
+use crate::support::{Reply, Server, TEST_TIMEOUT, valkey, wait_until};
 
 /// The node timeout is long, so that an overloaded machine causes no false failure detection.
 const OPTIONS: &[&str] = &["--cluster-enabled", "yes", "--cluster-node-timeout", "15000"];
@@ -79,6 +79,15 @@ pub(crate) fn form_cluster(nodes: &[&Server]) {
         nodes.iter().all(up)
             && nodes.windows(2).all(|pair| slot_view(pair[0]) == slot_view(pair[1]))
     });
+}
+
+/// Nodes ping each other at most every 100 ms, which must not count as a loss of contact.
+#[test]
+fn cluster_forms_with_a_node_timeout_of_one_millisecond() {
+    let options = ["--cluster-enabled", "yes", "--cluster-node-timeout", "1"];
+    let [first, second] = [(); 2].map(|()| Server::start(&options));
+    form_cluster(&[&first, &second]);
+    wait_until("a write is accepted", || call_node(&second, "SET foo bar") == "+OK");
 }
 
 /// `foo` is in slot 12182, which belongs to the last node in a cluster of two or three.
