@@ -234,6 +234,8 @@ impl PrimaryLink {
         tracing::info!("Connecting to PRIMARY {host}:{port}");
         let mut connection =
             connect(&self.server, (host, port), repl_timeout(&self.server)).await?;
+        let server = self.server.clone();
+        connection.follow_timeout(move || repl_timeout(&server));
         tracing::info!("PRIMARY <-> REPLICA sync started");
         self.set_state(LinkState::Handshake);
         let is_tsubame = self.handshake(&mut connection).await?;

@@ -74,6 +74,20 @@ fn link_to_a_silent_primary_times_out() {
     wait_for(&replica, &primary);
 }
 
+/// The primary stops while the replica waits for its snapshot. A new timeout applies at once.
+#[test]
+fn handshake_with_a_silent_primary_times_out() {
+    let primary = Server::start(&[OPTIONS, &["--repl-diskless-sync-delay", "1000"]].concat());
+    let replica = Server::start(&["--repl-timeout", "3600"]);
+    replicaof(&replica, &primary);
+    let mut client = primary.client();
+    wait_until("the replica waits", || info(&mut client, "slave0").contains("wait_bgsave"));
+    replica.client().call(&["CONFIG", "SET", "repl-timeout", "1"]);
+    primary.while_stopped(|| {
+        wait_until("the replica gives up", || replica.log().contains("SYNC: timeout"));
+    });
+}
+
 /// A replica that exceeds `maxmemory` leaves eviction to its primary.
 #[test]
 fn replica_does_not_evict() {

@@ -20,7 +20,7 @@ use redis_protocol::resp2::encode::encode_borrowed;
 use redis_protocol::resp2::types::BorrowedFrame;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::net::{TcpSocket, TcpStream, lookup_host};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 pub use self::reply::{LINE_BYTES_MAX, Reply};
 pub use self::transfer::{EOF_MARKER_BYTES, Transfer};
@@ -32,6 +32,9 @@ const READ_BYTES: usize = 64 * 1024;
 
 /// The size of one write, which limits how much TLS encrypts in advance.
 const WRITE_BYTES_MAX: usize = 256 * 1024;
+
+/// How often a waiting operation checks whether its timeout has changed.
+const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why an exchange has failed. The connection is unusable afterwards, except after `Rejected`.
 #[derive(Debug, thiserror::Error)]
@@ -85,7 +88,38 @@ pub struct PeerConnection<S = Stream> {
     socket: S,
     /// Bytes that have been received, but not returned.
     input: BytesMut,
-    timeout: Duration,
+    timeout: Timeout,
+}
+
+/// The source of a connection's timeout, which may change while an operation waits.
+#[derive(Clone)]
+struct Timeout(Arc<dyn Fn() -> Duration + Send + Sync>);
+
+impl Timeout {
+    fn fixed(limit: Duration) -> Self {
+        Self(Arc::new(move || limit))
+    }
+
+    async fn run<T>(&self, operation: impl Future<Output = io::Result<T>>) -> Result<T, PeerError> {
+        let (started, mut operation) = (Instant::now(), std::pin::pin!(operation));
+        let mut remaining = self.0();
+        loop {
+            let waited = timeout(remaining.min(TIMEOUT_CHECK_INTERVAL), &mut operation).await;
+            if let Ok(result) = waited {
+                return Ok(result?);
+            }
+            remaining = self.0().saturating_sub(started.elapsed());
+            if remaining.is_zero() {
+                return Err(PeerError::Timeout);
+            }
+        }
+    }
+}
+
+impl fmt::Debug for Timeout {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0().fmt(f)
+    }
 }
 
 impl PeerConnection {
@@ -105,7 +139,7 @@ impl PeerConnection {
 
 impl<S> PeerConnection<S> {
     pub fn new(socket: S, timeout: Duration) -> Self {
-        Self { socket, input: BytesMut::new(), timeout }
+        Self { socket, input: BytesMut::new(), timeout: Timeout::fixed(timeout) }
     }
 
     pub fn socket(&self) -> &S {
@@ -114,7 +148,12 @@ impl<S> PeerConnection<S> {
 
     /// [`Duration::MAX`] disables the timeout.
     pub fn set_timeout(&mut self, timeout: Duration) {
-        self.timeout = timeout;
+        self.timeout = Timeout::fixed(timeout);
+    }
+
+    /// Takes the timeout from a setting. A change applies to a waiting operation within a second.
+    pub fn follow_timeout(&mut self, setting: impl Fn() -> Duration + Send + Sync + 'static) {
+        self.timeout = Timeout(Arc::new(setting));
     }
 }
 
@@ -137,7 +176,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> PeerConnection<S> {
     pub fn into_split(self) -> (PeerConnection<ReadHalf<S>>, PeerConnection<WriteHalf<S>>) {
         let Self { socket, input, timeout } = self;
         let (reader, writer) = tokio::io::split(socket);
-        (PeerConnection { socket: reader, input, timeout }, PeerConnection::new(writer, timeout))
+        let reader = PeerConnection { socket: reader, input, timeout: timeout.clone() };
+        (reader, PeerConnection { socket: writer, input: BytesMut::new(), timeout })
     }
 }
 
@@ -153,12 +193,12 @@ impl<S: AsyncWrite + Unpin> PeerConnection<S> {
     pub async fn write(&mut self, mut bytes: &[u8]) -> Result<(), PeerError> {
         while !bytes.is_empty() {
             let part = &bytes[..bytes.len().min(WRITE_BYTES_MAX)];
-            match timeout(self.timeout, self.socket.write(part)).await?? {
+            match self.timeout.run(self.socket.write(part)).await? {
                 0 => return Err(io::Error::from(io::ErrorKind::WriteZero).into()),
                 len => bytes = &bytes[len..],
             }
         }
-        Ok(timeout(self.timeout, self.socket.flush()).await??)
+        self.timeout.run(self.socket.flush()).await
     }
 }
 
@@ -172,22 +212,22 @@ impl<S: AsyncRead + Unpin> PeerConnection<S> {
             return Ok(buffered.len());
         }
         out.reserve(READ_BYTES);
-        read_some(&mut self.socket, out, self.timeout).await
+        read_some(&mut self.socket, out, &self.timeout).await
     }
 
     /// Appends to the input buffer, with space for at least `room` bytes.
     async fn receive(&mut self, room: usize) -> Result<(), PeerError> {
         self.input.reserve(room);
-        read_some(&mut self.socket, &mut self.input, self.timeout).await.map(drop)
+        read_some(&mut self.socket, &mut self.input, &self.timeout).await.map(drop)
     }
 }
 
 async fn read_some(
     socket: &mut (impl AsyncRead + Unpin),
     out: &mut impl BufMut,
-    time_limit: Duration,
+    timeout: &Timeout,
 ) -> Result<usize, PeerError> {
-    match timeout(time_limit, socket.read_buf(out)).await?? {
+    match timeout.run(socket.read_buf(out)).await? {
         0 => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "connection closed by peer").into()),
         len => Ok(len),
     }
