@@ -129,6 +129,8 @@ class Suite:
             # With `--durable`, an exception fails one test instead of aborting the run.
             command = [self.tclsh, "tests/test_helper.tcl", "--single", unit, "--clients", "1", "--durable",
                        "--timeout", str(SILENT_SECONDS_MAX), "--skipfile", str(SKIPS), "--baseport", str(self.first_port + job * PORTS_PER_JOB), "--portcount", str(PORTS_PER_JOB - 50)]
+            # The suite expects Valkey's identity. A test's own overrides take precedence.
+            command += ["--config", "extended-redis-compatibility", "no"]
             if address:
                 host, _, port = address.rpartition(":")
                 command += ["--host", host, "--port", port]
@@ -227,14 +229,16 @@ def main() -> int:
     for directory in logs.values():
         directory.mkdir(parents=True, exist_ok=True)
     suites = {name: Suite(options.suite.resolve(), directory, options.seconds, options.first_port) for name, directory in logs.items()}
+    skips = [line for line in SKIPS.read_text().splitlines() if line and not line.startswith("#")]
     units = suites["candidate"].units()
     if options.units:
         wanted = [name if name.startswith(("unit/", "integration/")) else f"unit/{name}" for name in options.units.split(",")]
         if unknown := set(wanted) - set(units):
             parser.error(f"no such unit: {', '.join(sorted(unknown))}")
         units = wanted
+    else:
+        units = [unit for unit in units if unit not in skips]
     free_jobs = list(range(options.jobs))
-    skips = [line for line in SKIPS.read_text().splitlines() if line and not line.startswith("#")]
 
     def run_unit(unit: str) -> Row:
         job = free_jobs.pop()
