@@ -37,7 +37,7 @@ pub enum ClusterStartError {
     PortTooHigh,
     #[error(
         "This directory belongs to a cluster with several shards. To move its data to a replication \
-         group, use `tsubame cluster import`."
+         group, use `tsubame import`."
     )]
     Sharded,
     #[error(

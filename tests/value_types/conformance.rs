@@ -417,7 +417,7 @@ fn huge_values_move_in_pieces() {
     assert_eq!(state(last), before, "AOF rewrite");
 
     run(middle, "FLUSHALL");
-    run_tool(format!("cluster import 127.0.0.1:{} --from 127.0.0.1:{}", second.port, third.port));
+    run_tool(format!("import 127.0.0.1:{} --from 127.0.0.1:{}", second.port, third.port));
     assert_eq!(state(middle), before, "import");
 }
 

@@ -9,6 +9,7 @@ mod check_aof;
 mod check_rdb;
 mod cluster;
 mod common;
+mod import;
 mod local_cluster;
 mod manual;
 mod merge_acl;
@@ -39,8 +40,10 @@ pub struct ServerCommands {
 enum Tool {
     /// Runs a cluster on this machine until you press Ctrl-C.
     LocalCluster(local_cluster::Args),
-    /// Creates, inspects and resizes a cluster, and imports data into it.
+    /// Creates, inspects and resizes a cluster.
     Cluster(cluster::Args),
+    /// Copies and verifies the data of a running Redis, Valkey or Tsubame deployment.
+    Import(import::Args),
     /// Creates, verifies and restores backups, in a directory or in S3-compatible storage.
     Backup(backup::Args),
     /// Exits with status 0 if a server answers PING, and otherwise with 1.
@@ -95,7 +98,8 @@ pub fn run(program: &str, args: &[Vec<u8>], commands: ServerCommands) -> Option<
     };
     let result = match tool {
         Tool::LocalCluster(args) => local_cluster::run(args),
-        Tool::Cluster(args) => cluster::run(args, commands),
+        Tool::Cluster(args) => cluster::run(args),
+        Tool::Import(args) => import::run(&args, commands),
         Tool::Backup(args) => backup::run(args),
         Tool::Ping(args) => ping::run(&args),
         Tool::MergeAcl(args) => merge_acl::run(&args, (commands.acl_catalog)()),

@@ -155,7 +155,7 @@ fn dump(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// `tsubame cluster import` verifies large values with this command.
+/// `tsubame import` verifies large values with this command.
 fn dump_digest(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (key, cutoff_ms) = (cx.ks.key(args.at(1)), int_arg(args, 2)?.max(0) as u64);
     let Some(found) = cx.ks.read_entry(&key) else {
@@ -169,7 +169,7 @@ fn dump_digest(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// `tsubame cluster import` reads a value that is larger than memory with this command. The offset
+/// `tsubame import` reads a value that is larger than memory with this command. The offset
 /// 0 takes a copy of the value for the connection. An empty piece ends the payload.
 fn dump_pieces(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if let Some(pending) = &cx.client.pending_reply {

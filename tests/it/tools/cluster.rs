@@ -44,7 +44,8 @@ pub(crate) fn address(node: &Server) -> String {
 
 pub(crate) fn spawn(line: &str) -> Child {
     let mut command = Command::new(Server::binary());
-    command.args(["cluster", "--json", "--timeout", "60"]).args(line.split(' '));
+    command.args((!line.starts_with("import ")).then_some("cluster"));
+    command.args(line.split(' ')).args(["--json", "--timeout", "60"]);
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the tool starts")
 }
 

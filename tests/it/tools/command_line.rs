@@ -25,7 +25,8 @@ fn run(line: &str) -> (Option<i32>, String, String) {
 fn every_tool_has_help_and_is_listed() {
     let (overview, script) = (run("--help").1, run("completions bash").1);
     for tool in
-        "local-cluster cluster backup ping merge-acl check-rdb check-aof man completions".split(' ')
+        "local-cluster cluster import backup ping merge-acl check-rdb check-aof man completions"
+            .split(' ')
     {
         let (code, help, _) = run(&format!("{tool} --help"));
         assert_eq!(code, Some(0), "{tool}");

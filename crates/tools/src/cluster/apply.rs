@@ -222,7 +222,7 @@ pub(super) async fn copy_functions(source: &Node, target: &Node, policy: &str) -
 }
 
 /// Loads a reply of `FUNCTION DUMP` on `target`.
-pub(super) async fn restore_functions(target: &Node, payload: &[u8], policy: &str) -> Result<()> {
+pub(crate) async fn restore_functions(target: &Node, payload: &[u8], policy: &str) -> Result<()> {
     let request = target.client.cmd("FUNCTION RESTORE").arg(payload).arg(policy);
     request.as_().await.map_err(|error| target.error("FUNCTION RESTORE", error))
 }

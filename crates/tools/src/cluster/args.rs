@@ -1,7 +1,7 @@
 //! The command line of `tsubame cluster`.
 
+use super::resize;
 use super::weights::Metric;
-use super::{import, resize};
 use crate::common::CommonArgs;
 
 const DETAILS: &str = "\
@@ -11,8 +11,7 @@ NODE is a HOST:PORT, a node ID, or at least eight characters of one.
 Set the password in the environment variable REDISCLI_AUTH. If the nodes require a password, also
 set primaryauth on every node.
 
-Every subcommand can be interrupted. Run the same command again to continue; for import, add
---replace.";
+Every subcommand can be interrupted. Run the same command again to continue.";
 
 #[derive(clap::Args)]
 #[command(after_help = DETAILS)]
@@ -127,6 +126,4 @@ pub(super) enum Action {
         #[arg(value_name = "NODE")]
         nodes: Vec<String>,
     },
-    /// Copies and verifies the data of a running Redis, Valkey or Tsubame server or cluster.
-    Import(import::Args),
 }

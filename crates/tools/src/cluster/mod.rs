@@ -1,4 +1,4 @@
-//! `tsubame cluster`: creates, inspects and resizes a cluster, and imports data into it.
+//! `tsubame cluster`: creates, inspects and resizes a cluster.
 //!
 //! A subcommand reads the current state ([`topology`]), computes the remaining changes ([`plan`])
 //! and performs them ([`apply`]). The tool keeps no state of its own, so an interrupted command
@@ -10,7 +10,6 @@ mod balance;
 mod capacity;
 mod consistency;
 mod describe;
-mod import;
 mod migrate;
 mod placement;
 mod plan;
@@ -26,30 +25,23 @@ use std::io;
 use std::time::Duration;
 
 use self::args::Action;
+pub(super) use self::apply::restore_functions;
 pub(super) use self::args::Args;
 use self::plan::Plan;
 use super::common::topology::{self, Cluster};
 use super::common::{Connector, Error, Interrupt, Report, Result, Session, block_on};
-use crate::ServerCommands;
 
-pub(super) fn run(args: Args, commands: ServerCommands) -> io::Result<()> {
+pub(super) fn run(args: Args) -> io::Result<()> {
     let Args { common, action } = args;
     let session = Session::new(&common)?;
     let interrupt = Interrupt::register()?;
-    let result = block_on(async {
-        match action {
-            // An import needs to undo its changes to the source after a signal.
-            Action::Import(args) => import::run(&session, &args, commands, &interrupt).await,
-            action => interrupt.or(run_action(&session, action)).await,
-        }
-    })?;
+    let result = block_on(interrupt.or(run_action(&session, action)))?;
     session.report.finish(result.as_ref().err());
     Ok(result?)
 }
 
 async fn run_action(session: &Session, action: Action) -> Result<()> {
     let (cluster, plan) = match action {
-        Action::Import(_) => unreachable!("the caller runs imports"),
         Action::Status { cluster } => return status::run(session, &cluster).await,
         Action::Recover { cluster, yes } => return recover::run(session, &cluster, yes).await,
         Action::Create { replicas, nodes } => return create_with(session, &nodes, replicas).await,

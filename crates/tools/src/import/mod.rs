@@ -1,4 +1,4 @@
-//! `tsubame cluster import`: copies the keys of another server or cluster while it is in use.
+//! `tsubame import`: copies the keys of another server or cluster while it is in use.
 //!
 //! The tool copies values, not commands, so it works for multi-key commands across slots. Keyspace
 //! notifications ([`feed`]) name the keys that must be copied again ([`keys`]). See
@@ -22,8 +22,8 @@ use self::feed::Feed;
 use self::keys::{BATCH_KEYS, Database, Key};
 use self::payloads::PayloadClient;
 use self::rules::LinkedSeries;
-use super::apply::restore_functions;
 use crate::ServerCommands;
+use crate::cluster::restore_functions;
 use crate::common::{
     Connector, Deployment, Error, Interrupt, POLL_INTERVAL, Result, Session, TlsFiles,
 };
@@ -61,7 +61,9 @@ const STREAM_COMMANDS: &[&str] = &[
 
 #[derive(clap::Args)]
 #[command(after_help = DETAILS)]
-pub(in crate::cluster) struct Args {
+pub(crate) struct Args {
+    #[command(flatten)]
+    common: crate::common::CommonArgs,
     cluster: String,
     /// The source server, or any node of the source cluster.
     #[arg(long, value_name = "HOST:PORT")]
@@ -104,7 +106,14 @@ impl Args {
     }
 }
 
-pub(super) async fn run(
+pub(super) fn run(args: &Args, commands: ServerCommands) -> std::io::Result<()> {
+    let (session, interrupt) = (Session::new(&args.common)?, Interrupt::register()?);
+    let result = crate::common::block_on(import(&session, args, commands, &interrupt))?;
+    session.report.finish(result.as_ref().err());
+    Ok(result?)
+}
+
+async fn import(
     session: &Session,
     args: &Args,
     commands: ServerCommands,
