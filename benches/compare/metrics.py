@@ -39,6 +39,8 @@ METRICS = {
     "fill_percent": Metric("Part of the device in use", "%", is_compared=False),
     "peak_percent": Metric("Peak resident memory, relative to `maxmemory`", "%"),
     "seconds": Metric("Duration", "s"),
+    "cpu_seconds": Metric("CPU time", "s"),
+    "tool_mb": Metric("Peak resident memory of the tool", "MB", is_compared=False),
     "outage_ms": Metric("Write outage", "ms"),
     "lost_writes": Metric("Acknowledged writes lost in all rounds together", "writes",
                           is_compared=False, is_total=True),

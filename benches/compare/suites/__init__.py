@@ -1,7 +1,7 @@
 """The suites, in the order of the report."""
 
-from . import (bullmq, cache, closed_loop, cluster, json, latency, memory, probabilistic, sentinel,
-               strong, tiered, time_series, vector_set)
+from . import (bullmq, cache, closed_loop, cluster, importing, json, latency, memory,
+               probabilistic, sentinel, strong, tiered, time_series, vector_set)
 
 SUITES = {
     "commands": closed_loop.COMMANDS,
@@ -14,6 +14,7 @@ SUITES = {
     "cluster": cluster.SUITE,
     "strong": strong.SUITE,
     "sentinel": sentinel.SUITE,
+    "import": importing.SUITE,
     "memory": memory.PER_ITEM,
     "memory-cases": memory.CASES,
     "json": json.SUITE,

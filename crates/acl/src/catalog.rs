@@ -46,6 +46,11 @@ impl Catalog {
         self.ids.get(name).copied()
     }
 
+    /// Returns the categories of a command or subcommand as a bit mask, by its lowercase name.
+    pub fn categories_of(&self, name: &str) -> Option<u32> {
+        self.find(name.as_bytes()).map(|id| self.commands[id].categories)
+    }
+
     pub(super) fn is_subcommand(&self, id: usize) -> bool {
         self.commands[id].parent.is_some()
     }

@@ -180,8 +180,9 @@ fn running_server_is_imported_with_all_databases() {
     for line in ["MSET a 1 b 2", "MOVE b 15"] {
         call_node(&source, line);
     }
-    let import =
-        |node: usize| format!("import {} --from {}", address(&group.nodes[node]), address(&source));
-    succeed(&import(1));
+    crate::tools::import::succeed(&group.nodes[1], &source, "");
+    let copy = Server::start(&[]);
+    crate::tools::import::succeed(&copy, &group.nodes[2], "");
+    assert_eq!(call_node(&copy, "INFO keyspace"), call_node(&source, "INFO keyspace"));
     assert_eq!(group.call(1, "INFO keyspace"), call_node(&source, "INFO keyspace"));
 }

@@ -564,7 +564,7 @@ fn range_of_a_tracking_client_lets_writers_continue_and_is_invalidated_afterward
 fn import(source: &Server) -> Server {
     let target = start_limited("128mb", slots::OPTIONS);
     succeed(&format!("create --replicas 0 {}", address(&target)));
-    succeed(&format!("import {} --from {}", address(&target), address(source)));
+    crate::tools::import::succeed(&target, source, "");
     target
 }
 

@@ -1,7 +1,5 @@
-//! Tests of `tsubame cluster` and `cluster-join`. The guides `cluster.md` and `importing.md` cover
-//! their basic use.
+//! Tests of `tsubame cluster` and `cluster-join`. The guide `cluster.md` covers their basic use.
 
-use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -29,7 +27,7 @@ pub(crate) const OPTIONS: &[&str] = &[
     "yes",
 ];
 
-fn start_nodes<const N: usize>() -> [Server; N] {
+pub(super) fn start_nodes<const N: usize>() -> [Server; N] {
     [(); N].map(|()| Server::start(OPTIONS))
 }
 
@@ -44,8 +42,7 @@ pub(crate) fn address(node: &Server) -> String {
 
 pub(crate) fn spawn(line: &str) -> Child {
     let mut command = Command::new(Server::binary());
-    command.args((!line.starts_with("import ")).then_some("cluster"));
-    command.args(line.split(' ')).args(["--json", "--timeout", "60"]);
+    command.args(["cluster", "--json", "--timeout", "60"]).args(line.split(' '));
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the tool starts")
 }
 
@@ -57,7 +54,7 @@ pub(crate) fn finish(tool: Child) -> Value {
     report
 }
 
-fn terminate(tool: Child) -> Value {
+pub(super) fn terminate(tool: Child) -> Value {
     let pid = Pid::from_raw(tool.id() as i32).expect("a process ID");
     kill_process(pid, Signal::TERM).expect("the signal is sent");
     finish(tool)
@@ -501,246 +498,4 @@ fn node_joins_by_itself_and_receives_heavy_slots() {
     }
     let report = finish(tool);
     assert_ne!(owner(&hot[0]).port, owner(&hot[1]).port, "{report}");
-}
-
-/// Returns the digest of each key of one database of a standalone server or a cluster.
-fn digests(nodes: &[Server], database: &str) -> Vec<String> {
-    let mut all = Vec::new();
-    for node in nodes {
-        let mut client = node.client();
-        run(&mut client, &format!("SELECT {database}"));
-        let keys = run(&mut client, "KEYS *");
-        for key in keys.split('"').skip(1).step_by(2) {
-            all.push(format!("{key} {}", run(&mut client, &format!("DEBUG DIGEST-VALUE {key}"))));
-        }
-    }
-    all.sort();
-    all
-}
-
-fn spawn_until_in_sync(line: &str) -> Child {
-    let mut tool = spawn(line);
-    let mut prompt = String::new();
-    _ = BufReader::new(tool.stderr.as_mut().expect("a pipe")).read_line(&mut prompt);
-    assert!(prompt.contains("in sync"), "{prompt}");
-    tool
-}
-
-#[test]
-#[ignore = "slow"]
-fn import_follows_changes_that_have_no_notification_or_span_slots() {
-    let mut source = [Server::start(&["--enable-debug-command", "yes"])];
-    let target: [Server; 2] = start_nodes();
-    succeed(&format!("create --replicas 0 {}", addresses(&target)));
-    let mut writer = source[0].client();
-    let mut write = |lines: &[&str]| lines.iter().for_each(|line| _ = run(&mut writer, line));
-    write(&[
-        "DEBUG POPULATE 600",
-        "SADD set a b",
-        "HSET hash a 1",
-        "ZADD zset 1 a",
-        "RPUSH list a",
-    ]);
-    write(&["SET ttl 1 EX 1000", "XADD stream 1-1 a 1", "XGROUP CREATE stream group 0"]);
-    write(&["XGROUP CREATECONSUMER stream group reader", "SELECT 1", "SET old 1", "SELECT 0"]);
-    let line = format!("import {} --from {}", address(&target[0]), address(&source[0]));
-    let follow = |options: &str| spawn_until_in_sync(&format!("{line} --follow{options}"));
-    let assert_equal = |report: Value| {
-        assert!(report["error"].is_null(), "{report:#}");
-        ["0", "1"].iter().for_each(|db| assert_eq!(digests(&target, db), digests(&source, db)));
-    };
-
-    let tool = follow(" --quick-finish");
-    write(&["RENAME key:1 renamed", "SUNIONSTORE union set", "DEL key:2 key:3", "PERSIST ttl"]);
-    write(&["XREADGROUP GROUP group reader STREAMS stream >", "MOVE key:4 1"]);
-    assert_equal(terminate(tool));
-    let pending = |node: &Server| call_node(node, "XPENDING stream group");
-    assert!(target.iter().any(|node| pending(node) == pending(&source[0])));
-    assert!(call_node(&source[0], "CONFIG GET notify-keyspace-events").ends_with("\"\"]"));
-
-    fail(&line, "--replace");
-    write(&["DEL key:5", "SET key:6 changed"]);
-    let tool = follow(" --replace --quick-finish");
-    write(&["SELECT 1", "FLUSHDB", "SELECT 0"]);
-    assert_equal(terminate(tool));
-
-    // These types have no keyspace events.
-    write(&["VADD vectors VALUES 2 1 0 a", "BF.ADD filter a"]);
-    for silent_write in ["VADD vectors VALUES 2 0 1 b", "BF.ADD filter b"] {
-        let tool = follow(" --replace --quick-finish");
-        write(&[silent_write]);
-        assert_equal(terminate(tool));
-    }
-
-    // These commands change a key for which they emit no event.
-    write(&[
-        "TS.CREATE {t}sums",
-        "TS.ADD {t}raw 1 1",
-        "TS.CREATERULE {t}raw {t}sums AGGREGATION sum 10",
-    ]);
-    write(&["TS.MADD {t}raw 2 1 {t}raw 15 1 {t}raw 25 1"]);
-    let tool = follow(" --replace --quick-finish");
-    write(&["TS.DEL {t}raw 0 5", "XCFGSET stream IDMP-DURATION 77"]);
-    let report = terminate(tool);
-    assert!(!report.to_string().contains("compaction rule"), "{report:#}");
-    assert_equal(report);
-    assert!(target.iter().any(|node| call_node(node, "XINFO STREAM stream").contains(":77")));
-
-    // A rule between two slots has no effect in a cluster.
-    let tool = follow(" --replace --quick-finish");
-    write(&["TS.CREATE other", "TS.CREATERULE {t}raw other AGGREGATION sum 10"]);
-    let report = terminate(tool).to_string();
-    assert!(report.contains(r#"\"other\" in database 0 lacks a compaction rule"#), "{report}");
-    write(&["TS.DELETERULE {t}raw other"]);
-
-    // A deleted series no longer names the destination that it has changed. Renaming both ends of a
-    // rule can move them to different slots.
-    write(&["TS.CREATE {u}a", "TS.CREATE {u}b", "TS.CREATERULE {u}a {u}b AGGREGATION sum 10"]);
-    let tool = follow(" --replace --quick-finish");
-    write(&[
-        "MULTI",
-        "TS.DEL {t}raw 10 19",
-        "DEL {t}raw",
-        "EXEC",
-        "RENAME {u}a a",
-        "RENAME {u}b b",
-    ]);
-    let report = terminate(tool);
-    assert!(report.to_string().contains(r#"\"b\" in database 0 lacks"#), "{report:#}");
-    assert_equal(report);
-
-    // Only the second verification finds changes that were made without notifications.
-    write(&["HEXPIRE hash 1000 FIELDS 1 a"]);
-    let tool = follow(" --replace");
-    write(&["CONFIG SET notify-keyspace-events K", "HPERSIST hash FIELDS 1 a", "DEL key:7"]);
-    write(&["CONFIG SET notify-keyspace-events EA"]);
-    assert_equal(terminate(tool));
-    assert!(target.iter().any(|node| call_node(node, "HTTL hash FIELDS 1 a") == "[:-1]"));
-
-    let mut tool = spawn(&format!("{line} --replace"));
-    while tool.try_wait().expect("a status").is_none() {
-        write(&["INCR counter"]);
-    }
-    assert!(finish(tool)["error"].as_str().is_some_and(|it| it.contains("still receiving")));
-    write(&["SELECT 2", "SET beyond 1"]);
-    fail(&format!("{line} --replace"), "cannot use database 2");
-    write(&["DEL beyond"]);
-
-    // The target has the only copy after the source has restarted empty.
-    let tool = follow(" --replace");
-    let copy = digests(&target, "0");
-    source[0].kill();
-    source[0].start_again(&[]);
-    assert!(finish(tool)["error"].is_string());
-    fail(&format!("{line} --replace"), "the source is empty");
-    let swapped = format!("import {} --from {}", address(&source[0]), address(&target[0]));
-    fail(&swapped, "not a Tsubame cluster");
-    assert_eq!(digests(&target, "0"), copy);
-}
-
-/// Restarts the source while the tool waits for the paused target to accept a batch, so that the
-/// next batch is read from the new process. The import must fail without changing the target.
-#[track_caller]
-fn check_restart_between_batches(tool: Child, source: &mut Server, target: &[Server; 1]) {
-    wait_until("a write of the tool is paused", || {
-        !node_text(&target[0], "INFO clients").contains("blocked_clients:0")
-    });
-    let digest = call_node(&target[0], "DEBUG DIGEST");
-    source.kill();
-    source.start_again(&[]);
-    ok(&target[0], "CLIENT UNPAUSE");
-    let report = finish(tool);
-    assert_eq!(call_node(&target[0], "DEBUG DIGEST"), digest, "the target has changed");
-    assert!(report["error"].as_str().is_some_and(|it| it.contains("has restarted")), "{report:#}");
-}
-
-#[test]
-fn import_does_not_copy_from_a_source_that_restarted_with_an_old_snapshot() {
-    let (mut source, target) = (Server::start(&[]), start_nodes());
-    succeed(&format!("create --replicas 0 {}", addresses(&target)));
-    // These are two batches of keys. The snapshot has all of them, with older values.
-    let set_all = |value| (0..300).fold("MSET".to_owned(), |line, n| format!("{line} {n} {value}"));
-    for line in [&set_all("old"), "SAVE", &set_all("new")] {
-        ok(&source, line);
-    }
-    let line = format!("import {} --from {} --replace", address(&target[0]), address(&source));
-    succeed(&line);
-    ok(&target[0], "CLIENT PAUSE 600000 WRITE");
-    check_restart_between_batches(spawn(&line), &mut source, &target);
-}
-
-#[test]
-fn import_does_not_delete_changed_keys_after_the_source_restarted_empty() {
-    let (mut source, target) = (Server::start(&[]), start_nodes());
-    succeed(&format!("create --replicas 0 {}", addresses(&target)));
-    // The tool receives both changes together, and copies one batch for each database.
-    let mut writer = source.client();
-    let lines = ["MULTI", "SELECT 0", "SET key value", "SELECT 1", "SET key value", "EXEC"];
-    let mut write = || lines.iter().for_each(|line| _ = run(&mut writer, line));
-    write();
-    let line = format!("import {} --from {} --follow", address(&target[0]), address(&source));
-    let tool = spawn_until_in_sync(&line);
-    ok(&target[0], "CLIENT PAUSE 600000 WRITE");
-    write();
-    check_restart_between_batches(tool, &mut source, &target);
-}
-
-/// Returns the peak resident memory of a process, in bytes.
-#[cfg(target_os = "linux")]
-fn peak_memory(process: &Child) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", process.id()));
-    let status = status.expect("the process is running");
-    let mut words = status.split_whitespace().skip_while(|word| *word != "VmHWM:");
-    words.nth(1).and_then(|kib| kib.parse::<u64>().ok()).expect("a peak") << 10
-}
-
-/// The tool used to hold several copies of each value. The largest have 64 MB, and the source does
-/// not reveal their sizes.
-#[test]
-#[ignore = "slow"]
-#[cfg(target_os = "linux")]
-fn import_needs_less_memory_than_its_largest_value() {
-    let source = Server::start(&["--rdbcompression", "no", "--enable-debug-command", "yes"]);
-    let (target, client) = (start_nodes::<1>(), &mut source.client());
-    succeed(&format!("create --replicas 0 {}", addresses(&target)));
-    ok(&source, "ACL SETUSER default -memory");
-    ok(&source, "SET small 1");
-    let line = format!(
-        "import {} --from {} --follow --quick-finish --replace",
-        address(&target[0]),
-        address(&source)
-    );
-    let import = || {
-        let tool = spawn_until_in_sync(&line);
-        let peak = peak_memory(&tool);
-        assert!(terminate(tool)["error"].is_null());
-        peak
-    };
-    let baseline = import();
-    let script = "local value = string.rep('x', 16000) for n = 1, 4000 do \
-        redis.call('APPEND', 'string', value) redis.call('ARINSERT', 'array', value) \
-        redis.call('HSETEX', 'hash', 'EX', 9999, 'FIELDS', 1, n, n % 4 == 0 and value or n) end \
-        redis.call('BF.RESERVE', 'filter', 0.01, 48000000) return redis.call('EXPIRE', 'string', 9999)";
-    assert_eq!(client.call(&["EVAL", script, "0"]).to_string(), ":1");
-    let growth = import().saturating_sub(baseline);
-    assert!(growth < 48 << 20, "{growth}");
-    assert_eq!(call_node(&target[0], "DEBUG DIGEST"), call_node(&source, "DEBUG DIGEST"));
-}
-
-#[test]
-fn import_reads_all_shards_of_a_cluster() {
-    let nodes: [Server; 3] = start_nodes();
-    let (target, source) = nodes.split_at(1);
-    for cluster in [target, source] {
-        succeed(&format!("create --replicas 0 {}", addresses(cluster)));
-    }
-    with_client(&source[0], async |client| {
-        for n in 0..300 {
-            client.set(format!("key:{n}"), n).await.expect("no error");
-        }
-    });
-    let [to, from, other] = nodes.each_ref().map(address);
-    fail(&format!("import {other} --from {from} --replace"), "the source is the target");
-    assert_eq!(succeed(&format!("import {to} --from {from}"))["import"]["verified_keys"], 300);
-    assert_eq!(digests(target, "0"), digests(source, "0"));
 }

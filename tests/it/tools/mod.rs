@@ -2,4 +2,5 @@
 
 pub(crate) mod cluster;
 mod command_line;
+pub(crate) mod import;
 mod local_cluster;

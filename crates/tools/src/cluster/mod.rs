@@ -24,8 +24,8 @@ mod weights;
 use std::io;
 use std::time::Duration;
 
-use self::args::Action;
 pub(super) use self::apply::restore_functions;
+use self::args::Action;
 pub(super) use self::args::Args;
 use self::plan::Plan;
 use super::common::topology::{self, Cluster};

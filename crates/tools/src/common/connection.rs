@@ -146,6 +146,7 @@ impl Connector {
             .unresponsive_after(COMMAND_TIMEOUT)
             // The tool limits the size of its batches itself.
             .bytes_per_connection_max(usize::MAX / 2)
+            .requests_per_connection_max(usize::MAX / 4)
             .client_name("tsubame-cluster");
         if let Some(password) = &self.password {
             builder = builder.credentials(Credentials::new(&self.user, password));
@@ -238,6 +239,19 @@ impl Info {
     /// Returns the numbers of the databases that have keys.
     pub(crate) fn databases(&self) -> impl Iterator<Item = u32> {
         self.0.keys().filter_map(|name| u32::from_str(name.strip_prefix("db")?).ok())
+    }
+
+    /// Returns the lowercase name and the number of calls of each command in the statistics.
+    pub(crate) fn calls(&self) -> impl Iterator<Item = (String, u64)> {
+        self.0.keys().filter_map(|field| {
+            Some((field.strip_prefix("cmdstat_")?.to_lowercase(), self.part(field, "calls")))
+        })
+    }
+
+    /// Returns the number of keys without a TTL in all databases.
+    pub(crate) fn lasting_key_count(&self) -> u64 {
+        let expiring = self.databases().map(|it| self.part(&format!("db{it}"), "expires"));
+        self.key_count().saturating_sub(expiring.sum())
     }
 
     /// Returns the number of keys in all databases.

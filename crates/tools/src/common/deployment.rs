@@ -1,6 +1,6 @@
 //! The primaries that a tool copies data from or to, and their state.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::try_join_all;
 use tsubame_cluster::{SLOTS, SlotSet};
@@ -63,13 +63,15 @@ impl Deployment {
         self.sum("keyspace", Info::key_count).await
     }
 
-    pub(crate) async fn calls(&self, commands: &[&str]) -> Result<u64> {
-        self.sum("commandstats", |info| {
-            // Redis reports the commands of some modules in uppercase.
-            let names = commands.iter().flat_map(|name| [name.to_string(), name.to_uppercase()]);
-            names.map(|name| info.part(&format!("cmdstat_{name}"), "calls")).sum()
-        })
-        .await
+    /// Returns how often the primaries have run each command, by its lowercase name.
+    pub(crate) async fn calls(&self) -> Result<BTreeMap<String, u64>> {
+        let mut calls = BTreeMap::new();
+        for node in &self.primaries {
+            for (name, count) in node.info("commandstats").await?.calls() {
+                *calls.entry(name).or_default() += count;
+            }
+        }
+        Ok(calls)
     }
 
     pub(crate) async fn databases(&self) -> Result<BTreeSet<u32>> {

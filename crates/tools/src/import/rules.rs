@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::keys::Key;
+use tsubame_client::{Client, Error, Value};
 
-/// The memory limit for names. Beyond it, the tool finds the series with a scan.
+use super::Key;
+
+/// The memory limit for names. Beyond it, the import cannot finish quickly.
 const BYTES_MAX: usize = 16 << 20;
 /// The approximate memory of a name in the set, without its bytes.
 const NAME_OVERHEAD_BYTES: usize = 64;
@@ -19,15 +21,17 @@ pub(super) struct LinkedSeries {
 }
 
 impl LinkedSeries {
-    /// Records that `keys` were read. `linked` has both ends of each of their rules.
-    pub(super) fn update(&mut self, database: u32, keys: &[Key], linked: &BTreeSet<Key>) {
-        if self.is_over_limit() {
+    /// Records that `key` was read. `links` are the other ends of its rules.
+    pub(super) fn update(&mut self, database: u32, key: &Key, links: &BTreeSet<Key>) {
+        if links.is_empty() {
+            self.has_unlinked_series |=
+                self.names.get(&database).is_some_and(|it| it.contains(key));
+        }
+        if links.is_empty() || self.is_over_limit() {
             return;
         }
         let names = self.names.entry(database).or_default();
-        self.has_unlinked_series |=
-            keys.iter().any(|key| names.contains(key) && !linked.contains(key));
-        for name in linked {
+        for name in links.iter().chain([key]) {
             // A clone would keep the buffer of the whole reply alive.
             if names.insert(Key::copy_from_slice(name)) {
                 self.bytes += name.len() + NAME_OVERHEAD_BYTES;
@@ -38,20 +42,56 @@ impl LinkedSeries {
         }
     }
 
-    /// Returns `true` if a series may have been deleted or renamed. Its last writes may have changed
-    /// a destination without an event, and its rules no longer lead to that destination.
+    /// Returns `true` if a series may have been deleted or renamed. Its last writes may have
+    /// changed a destination without an event, and its rules no longer lead to that destination.
     pub(super) fn needs_verification(&self) -> bool {
         self.has_unlinked_series || self.is_over_limit()
-    }
-
-    /// Returns the names by database, or `None` if they have exceeded the limit.
-    pub(super) fn into_names(self) -> Option<BTreeMap<u32, BTreeSet<Key>>> {
-        (!self.is_over_limit()).then_some(self.names)
     }
 
     fn is_over_limit(&self) -> bool {
         self.bytes > BYTES_MAX
     }
+}
+
+/// Returns the keys at the other ends of the rules of a time series, or `None` if `TS.INFO` is
+/// denied.
+pub(super) async fn read_links(
+    client: &Client,
+    key: &[u8],
+) -> Result<Option<BTreeSet<Key>>, Error> {
+    match client.cmd("TS.INFO").arg(key).as_::<Value>().await {
+        Ok(info) => Ok(Some(linked_keys(&info))),
+        // The key has been deleted or replaced meanwhile.
+        Err(error) if ["TSDB", "WRONGTYPE"].iter().any(|it| error.to_string().contains(it)) => {
+            Ok(Some(BTreeSet::new()))
+        }
+        Err(Error::Server(reply)) if super::is_refusal(reply.text()) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns the source and the destinations in a reply to `TS.INFO`.
+fn linked_keys(info: &Value) -> BTreeSet<Key> {
+    let fields: Vec<(&Value, &Value)> = match info {
+        Value::Map(fields) => fields.iter().map(|(name, value)| (name, value)).collect(),
+        Value::Array(items) => items.chunks_exact(2).map(|pair| (&pair[0], &pair[1])).collect(),
+        _ => Vec::new(),
+    };
+    let mut names = Vec::new();
+    for (name, value) in fields {
+        match (name.as_bytes().map(|name| &name[..]), value) {
+            (Some(b"sourceKey"), source) => names.push(source),
+            (Some(b"rules"), Value::Map(rules)) => names.extend(rules.iter().map(|rule| &rule.0)),
+            (Some(b"rules"), Value::Array(rules)) => {
+                names.extend(rules.iter().filter_map(|rule| match rule {
+                    Value::Array(parts) => parts.first(),
+                    _ => None,
+                }));
+            }
+            _ => {}
+        }
+    }
+    names.into_iter().filter_map(Value::as_bytes).cloned().collect()
 }
 
 #[cfg(test)]
@@ -62,11 +102,10 @@ mod tests {
     fn names_beyond_the_limit_are_dropped() {
         let mut series = LinkedSeries::default();
         let linked = BTreeSet::from([Key::from(vec![0; BYTES_MAX / 2])]);
-        series.update(0, &[], &linked);
-        series.update(0, &[], &linked);
+        series.update(0, &Key::new(), &linked);
+        series.update(0, &Key::new(), &linked);
         assert!(!series.needs_verification());
-        series.update(1, &[], &linked);
+        series.update(1, &Key::new(), &linked);
         assert!(series.needs_verification() && series.names.is_empty());
-        assert!(series.into_names().is_none());
     }
 }

@@ -275,6 +275,17 @@ impl PartWriter {
         }
     }
 
+    /// Creates a writer for a stream whose entries the caller encodes. The commands keep the
+    /// `references` to deleted entries.
+    pub fn for_stream(key: &[u8], references: References) -> Self {
+        Self { placeholders: Placeholders::new(references), ..Self::for_key(key) }
+    }
+
+    /// Writes the commands that must precede the caller's `XADD` for the entry `id`.
+    pub fn start_stream_entry(&mut self, id: StreamId) {
+        self.placeholders.add_before(&mut self.out, &self.key, Some(id));
+    }
+
     pub fn write(&mut self, part: SnapshotPart<'_>) {
         let Self { key, out, stream, placeholders, .. } = self;
         match part {

@@ -1,0 +1,373 @@
+//! The steps of an import after its preflight: the passes over all keys, the changes, and the check
+//! that the source has stopped changing.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use serde_json::json;
+use tokio::sync::mpsc;
+
+use super::activity::Activity;
+use super::feed::{Feed, SETTING};
+use super::losses::Losses;
+use super::rules::LinkedSeries;
+use super::source::{BATCH_KEYS, Source, SourceKey, SourceSide, State, scan};
+use super::target::Target;
+use super::{Args, Key, functions};
+use crate::ServerCommands;
+use crate::common::{Deployment, Error, Info, Interrupt, POLL_INTERVAL, Result, Session};
+
+/// The source must receive no write for this long before the import is complete.
+const QUIET_TIME: Duration = Duration::from_secs(1);
+/// How often both sides are checked while the tool follows changes.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+const IN_SYNC: &str = "The target is in sync and follows the source. Stop the writers, then press \
+    Ctrl-C to complete the import.";
+const CANNOT_FOLLOW: &str = "The tool cannot follow the source. Stop the writers, then press \
+    Ctrl-C to copy the changes and complete the import.";
+
+pub(super) struct Transfer<'a> {
+    session: &'a Session,
+    args: &'a Args,
+    commands: ServerCommands,
+    source: &'a SourceSide,
+    target: &'a Deployment,
+    losses: &'a Losses<'a>,
+    feed: Feed,
+    targets: RefCell<BTreeMap<u32, Rc<Target>>>,
+    linked_series: RefCell<LinkedSeries>,
+    /// The target's `evicted_keys` at the start.
+    evictions: u64,
+    /// The number of keys that the last pass has verified.
+    verified: Cell<u64>,
+    /// A key has been in [`State::Replaced`] since the last pass began.
+    has_skipped_keys: Cell<bool>,
+    /// The source has changed without a notification.
+    has_missed_changes: bool,
+}
+
+/// Keys that have been read, on their way to the target.
+struct Job<'a> {
+    source: Source<'a>,
+    keys: Vec<SourceKey>,
+    compares_first: bool,
+}
+
+type Jobs<'a> = mpsc::Sender<Job<'a>>;
+
+impl<'a> Transfer<'a> {
+    pub(super) fn new(
+        session: &'a Session,
+        args: &'a Args,
+        commands: ServerCommands,
+        source: &'a SourceSide,
+        target: &'a Deployment,
+        losses: &'a Losses<'a>,
+    ) -> Self {
+        Self {
+            session,
+            args,
+            commands,
+            source,
+            target,
+            losses,
+            feed: Feed::new(&source.deployment.primaries, (commands.acl_catalog)()),
+            targets: RefCell::default(),
+            linked_series: RefCell::default(),
+            evictions: 0,
+            verified: Cell::new(0),
+            has_skipped_keys: Cell::new(false),
+            has_missed_changes: false,
+        }
+    }
+
+    pub(super) async fn run(mut self, interrupt: &Interrupt) -> Result<()> {
+        let report = &self.session.report;
+        self.evictions = interrupt.or(self.count_evictions()).await?;
+        let result = match self.args.follow {
+            true => self.follow(interrupt).await,
+            false => interrupt.or(self.copy_once()).await,
+        };
+        if let Err(error) = self.feed.restore_settings().await {
+            report.warn(format!("could not restore {SETTING}: {error}"));
+        }
+        if let Err(Error::Interrupted) = result {
+            return result;
+        }
+        match interrupt.or(self.check_sides()).await {
+            // A failover or an eviction is the cause of any other failure.
+            Err(cause @ Error::Other(_)) => return Err(cause),
+            check => result.and(check)?,
+        }
+        let (keys, verified) = (self.target.key_count().await?, self.verified.get());
+        report.set("import", json!({ "keys": keys, "verified_keys": verified }));
+        self.losses.summary().into_iter().for_each(|summary| report.warn(summary));
+        report.say(&format!("The import is complete. The target has {keys} key(s)."));
+        Ok(())
+    }
+
+    /// Imports a source that is expected to be idle.
+    async fn copy_once(&self) -> Result<()> {
+        let before = self.copy_all().await?;
+        // Another client may have changed the target behind the pass.
+        let lasting = async |side: &Deployment| side.sum("keyspace", Info::lasting_key_count).await;
+        if self.complete(&before).await?
+            && lasting(&self.source.deployment).await? == lasting(self.target).await?
+        {
+            return Ok(());
+        }
+        let before = self.copy_all().await?;
+        self.complete(&before).await?.then_some(()).ok_or_else(still_writing)
+    }
+
+    async fn follow(&mut self, interrupt: &Interrupt) -> Result<()> {
+        let mut baseline = interrupt.or(self.start_following()).await?;
+        let mut last_check = interrupt.or(self.check_feed(&baseline)).await?;
+        if !self.has_missed_changes {
+            self.session.report.prompt(IN_SYNC);
+        }
+        // A batch is never abandoned here, because the import continues after the signal.
+        while !interrupt.take() {
+            if self.feed.has_gap() {
+                baseline = interrupt.or(self.start_following()).await?;
+                last_check = self.activity().await?;
+            } else if last_check.time.elapsed() >= CHECK_INTERVAL {
+                self.check_sides().await?;
+                last_check = self.check_feed(&last_check).await?;
+                self.copy_changes().await?;
+            } else if !self.copy_changes().await? {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        }
+        interrupt.or(self.finish(&baseline, &last_check)).await
+    }
+
+    async fn start_following(&mut self) -> Result<Activity> {
+        self.source.deployment.check_unchanged().await?;
+        self.feed.start().await?;
+        self.copy_all().await
+    }
+
+    /// Tells the operator if the source has been written since `before` without a notification.
+    async fn check_feed(&mut self, before: &Activity) -> Result<Activity> {
+        let now = self.activity().await?;
+        if now.since(before, self.commands).lacks_events
+            && !self.feed.has_gap()
+            && !std::mem::replace(&mut self.has_missed_changes, true)
+        {
+            let cause = "the source has changed without a keyspace notification";
+            self.session.report.warn(format!("{cause}. Set {SETTING} to EA on it"));
+            self.session.report.prompt(CANNOT_FOLLOW);
+        }
+        Ok(now)
+    }
+
+    /// Copies the changes since `baseline`, after the operator has stopped the writers.
+    async fn finish(&mut self, baseline: &Activity, last_check: &Activity) -> Result<()> {
+        self.source.deployment.check_unchanged().await?;
+        let before = self.check_feed(last_check).await?;
+        self.copy_changes().await?;
+        let changes = before.since(baseline, self.commands);
+        let is_quick = self.args.quick_finish
+            && !(self.has_missed_changes
+                || self.has_skipped_keys.get()
+                || changes.needs_verification)
+            && !self.linked_series.borrow().needs_verification()
+            && self.feed.is_complete(changes.categories).await?;
+        if !is_quick {
+            if self.args.quick_finish {
+                self.session.report.say("Some changes may have had no notification.");
+            }
+            self.copy_all().await?;
+        } else if changes.has_stream_writes {
+            self.pipeline(async |jobs| {
+                self.scan_source(jobs, Some("stream"), true).await.map(drop)
+            })
+            .await?;
+        }
+        self.session.report.set("quick_finish", is_quick.into());
+        self.complete(&before).await?.then_some(()).ok_or_else(still_writing)
+    }
+
+    /// Copies the functions. Returns `true` if the source has received no write since `before`.
+    async fn complete(&self, before: &Activity) -> Result<bool> {
+        let source = &self.source.deployment;
+        functions::copy(source, self.target, self.args.replace, self.losses).await?;
+        tokio::time::sleep(QUIET_TIME.saturating_sub(before.time.elapsed())).await;
+        let now = self.activity().await?;
+        if now.is_blind() {
+            let warning = "the INFO of the source does not show whether its writers have stopped";
+            self.session.report.warn(warning.to_owned());
+        }
+        Ok(!now.since(before, self.commands).has_writes && !self.has_skipped_keys.get())
+    }
+
+    /// Makes a pass over all keys. Returns the activity before it.
+    async fn copy_all(&self) -> Result<Activity> {
+        let (before, had_keys) = (self.activity().await?, self.target.key_count().await? > 0);
+        // Another client may have written to the target since the preflight.
+        if had_keys && !self.args.replace && self.targets.borrow().is_empty() {
+            return Err(Error::Other("the target is no longer empty".to_owned()));
+        }
+        self.linked_series.take();
+        self.has_skipped_keys.set(false);
+        self.pipeline(async |jobs| {
+            self.verified.set(self.scan_source(jobs, None, had_keys).await?);
+            Ok(())
+        })
+        .await?;
+        if had_keys {
+            self.pipeline(async |jobs| self.scan_target(jobs).await).await?;
+        }
+        self.copy_changes().await?;
+        self.session.report.say(&format!("Verified {} key(s).", self.verified.get()));
+        Ok(before)
+    }
+
+    /// Copies the keys that have changed so far. Returns `false` if there are none.
+    async fn copy_changes(&self) -> Result<bool> {
+        let has_changes = self.feed.has_changes();
+        self.pipeline(async |jobs| self.send_changes(jobs).await).await.map(|()| has_changes)
+    }
+
+    /// Writes the jobs of `read` to the target in their order, while it reads the next one.
+    async fn pipeline(&self, read: impl AsyncFnOnce(&Jobs<'a>) -> Result<()>) -> Result<()> {
+        let (sender, mut receiver) = mpsc::channel::<Job<'a>>(1);
+        let read = async move { read(&sender).await };
+        let write = async move {
+            while let Some(Job { source, keys, compares_first }) = receiver.recv().await {
+                self.database(source.number).await?.update(&source, &keys, compares_first).await?;
+            }
+            Ok(())
+        };
+        // A failed read must not abandon a value that is partly written. It may be the only copy.
+        let (read, written): (_, Result<()>) = tokio::join!(read, write);
+        written.and(read)
+    }
+
+    /// Sends all keys of the source, or those of one type. Returns the number that could be read.
+    async fn scan_source(
+        &self,
+        jobs: &Jobs<'a>,
+        type_name: Option<&str>,
+        compares_first: bool,
+    ) -> Result<u64> {
+        let (side, mut count) = (&self.source.deployment, 0);
+        let progress = self.session.report.progress("Copying keys", side.key_count().await?);
+        for number in side.databases().await? {
+            scan(self.source.database(number).await?.client(), type_name, async |batch| {
+                progress.inc(batch.len() as u64);
+                count += self.send(jobs, number, batch, compares_first).await?.0;
+                self.keep_up(jobs).await
+            })
+            .await?;
+        }
+        progress.finish();
+        Ok(count)
+    }
+
+    /// Sends the keys of the target that the source lacks, which deletes them.
+    async fn scan_target(&self, jobs: &Jobs<'a>) -> Result<()> {
+        let total = self.target.key_count().await?;
+        let progress = self.session.report.progress("Checking for extra keys", total);
+        for number in self.target.databases().await? {
+            let source = self.source.database(number).await?;
+            scan(&self.database(number).await?.client, None, async |batch| {
+                progress.inc(batch.len() as u64);
+                self.send(jobs, number, source.find_missing(batch).await, false).await?;
+                self.keep_up(jobs).await
+            })
+            .await?;
+        }
+        progress.finish();
+        Ok(())
+    }
+
+    /// During a scan, changes wait until many have accumulated, so that the scan keeps its pace.
+    async fn keep_up(&self, jobs: &Jobs<'a>) -> Result<()> {
+        if self.feed.is_filling() { self.send_changes(jobs).await } else { Ok(()) }
+    }
+
+    async fn send_changes(&self, jobs: &Jobs<'a>) -> Result<()> {
+        for (number, keys) in self.feed.take_changes() {
+            let mut keys = keys.into_iter().peekable();
+            while keys.peek().is_some() {
+                let batch: Vec<Key> = keys.by_ref().take(BATCH_KEYS).collect();
+                // A write to a time series can change the other ends of its rules without an event.
+                let mut linked = self.send(jobs, number, batch.clone(), false).await?.1;
+                batch.iter().for_each(|key| _ = linked.remove(key));
+                self.send(jobs, number, linked.into_iter().collect(), false).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads keys and passes them on. Returns the number of those that exist and can be read, and
+    /// the other ends of their compaction rules.
+    async fn send(
+        &self,
+        jobs: &Jobs<'a>,
+        number: u32,
+        keys: Vec<Key>,
+        compares_first: bool,
+    ) -> Result<(u64, BTreeSet<Key>)> {
+        let (mut count, mut linked) = (0, BTreeSet::new());
+        let mut parts = self.source.database(number).await?.divide(keys).await;
+        while !parts.is_empty() {
+            // The writer ends early only after an error, which takes precedence over this one.
+            let permit = jobs.reserve().await.map_err(|_| Error::Interrupted)?;
+            let source = self.source.database(number).await?;
+            let keys = source.read(&mut parts).await?;
+            self.losses.update(number, &keys)?;
+            for key in &keys {
+                self.linked_series.borrow_mut().update(number, &key.name, &key.links);
+                linked.extend(key.links.iter().cloned());
+                match key.state {
+                    State::Present(_) => count += 1,
+                    State::Replaced => self.has_skipped_keys.set(true),
+                    State::Absent | State::Unreadable => {}
+                }
+            }
+            permit.send(Job { source, keys, compares_first });
+        }
+        Ok((count, linked))
+    }
+
+    async fn database(&self, number: u32) -> Result<Rc<Target>> {
+        if let Some(target) = self.targets.borrow().get(&number) {
+            return Ok(target.clone());
+        }
+        let target = Target::connect(self.target, number, self.source.has_expiry_times).await?;
+        Ok(self.targets.borrow_mut().entry(number).or_insert(target.into()).clone())
+    }
+
+    async fn activity(&self) -> Result<Activity> {
+        Activity::read(&self.source.deployment, &self.feed, self.session.timeout).await
+    }
+
+    async fn count_evictions(&self) -> Result<u64> {
+        self.target.sum("stats", |info| info.number("evicted_keys")).await
+    }
+
+    /// Fails if either side may have lost keys.
+    async fn check_sides(&self) -> Result<()> {
+        self.source.deployment.check_unchanged().await?;
+        self.target.check_unchanged().await?;
+        if self.count_evictions().await? != self.evictions {
+            let text = "the target has evicted keys; raise its maxmemory";
+            return Err(Error::Other(text.to_owned()));
+        }
+        Ok(())
+    }
+}
+
+fn still_writing() -> Error {
+    Error::Other(
+        "the source is still receiving writes, so the target is incomplete. Run the import again \
+         with --replace, and stop the writers before it ends. With --follow, you choose that time"
+            .to_owned(),
+    )
+}

@@ -1,0 +1,139 @@
+//! Imports during which a server fails or the tool is interrupted.
+
+use std::process::Child;
+use std::slice::from_ref;
+
+use super::{
+    DEBUG, USER, digests, eval, failed, follow, restrict, spawn, start_cluster, succeed, succeeded,
+    write,
+};
+use crate::cluster::nodes::{call_node, node_text};
+use crate::migration::slots::{info, ok};
+use crate::support::{Server, wait_until};
+use crate::tools::cluster::{self, address, finish, start_nodes, terminate};
+
+fn pause(target: &Server) {
+    ok(target, "CLIENT PAUSE 600000 WRITE");
+}
+
+fn wait_for_paused_write(target: &Server) {
+    wait_until("a write of the tool is paused", || {
+        !node_text(target, "INFO clients").contains("blocked_clients:0")
+    });
+}
+
+/// Restarts the source while the tool waits for the paused target, so that later batches are read
+/// from the new process.
+#[track_caller]
+fn check_restart_between_batches(tool: Child, source: &mut Server, target: &Server) {
+    wait_for_paused_write(target);
+    source.kill();
+    source.start_again(&[]);
+    ok(target, "CLIENT UNPAUSE");
+    failed(finish(tool), "has restarted");
+}
+
+#[test]
+fn source_that_restarted_with_an_old_snapshot_is_not_copied() {
+    let (mut source, target) = (Server::start(&[]), Server::start(&[]));
+    // The tool reads two of these three batches before the first write ends.
+    let set_all =
+        |value| (0..2500).fold("MSET".to_owned(), |line, n| format!("{line} {n} {value}"));
+    write(&source, &[&set_all("old"), "SAVE", &set_all("new")]);
+    pause(&target);
+    check_restart_between_batches(spawn(&target, &source, ""), &mut source, &target);
+    let values =
+        call_node(&target, &(0..2500).fold("MGET".to_owned(), |it, n| format!("{it} {n}")));
+    assert!(values.contains("new") && !values.contains("old"));
+}
+
+#[test]
+fn changed_keys_are_not_deleted_after_the_source_restarted_empty() {
+    let (mut source, target) = (Server::start(&[]), Server::start(DEBUG));
+    // The tool receives all changes together, and copies one batch for each database.
+    let set_all = "MULTI,SET key 1,SELECT 1,SET key 1,SELECT 2,SET key 1,EXEC";
+    let set_all: Vec<&str> = set_all.split(',').collect();
+    write(&source, &set_all);
+    let tool = follow(&target, &source, "");
+    let digest = call_node(&target, "DEBUG DIGEST");
+    pause(&target);
+    write(&source, &set_all);
+    check_restart_between_batches(tool, &mut source, &target);
+    assert_eq!(call_node(&target, "DEBUG DIGEST"), digest);
+}
+
+#[test]
+fn failover_of_the_source_fails_the_import() {
+    let (source, other, target) = (Server::start(&[]), Server::start(&[]), Server::start(&[]));
+    write(&source, &["SET key 1"]);
+    let tool = follow(&target, &source, "");
+    write(&source, &[&format!("REPLICAOF 127.0.0.1 {}", other.port)]);
+    failed(finish(tool), "is not a primary");
+    assert_eq!(call_node(&target, "GET key"), "\"1\"");
+}
+
+#[test]
+#[ignore = "slow"]
+fn import_continues_with_replace_after_the_source_has_resharded() {
+    let ([first], [second], target) = (start_cluster(), start_nodes(), Server::start(DEBUG));
+    (0..100).for_each(|n| ok(&first, &format!("SET key:{n} {n}")));
+    let tool = follow(&target, &first, "");
+    cluster::succeed(&format!("add-node {} {}", address(&first), address(&second)));
+    failed(finish(tool), "moved slots");
+    assert_eq!(call_node(&target, "DBSIZE"), ":100");
+    assert_eq!(succeed(&target, &first, "--replace")["import"]["verified_keys"], 100);
+    assert_eq!(digests(from_ref(&target), "0"), digests(&[first, second], "0"));
+}
+
+#[test]
+fn second_run_repairs_what_an_interrupted_one_has_left() {
+    let (source, target) = (Server::start(DEBUG), Server::start(DEBUG));
+    write(&source, &["RPUSH partial a b c", "SET ttl 1 EX 999", "SET type 1", "SADD same a b"]);
+    restrict(&source, "-dump");
+    pause(&target);
+    let tool = spawn(&target, &source, "");
+    wait_for_paused_write(&target);
+    failed(terminate(tool), "interrupted");
+    wait_until("the tool is disconnected", || info(&target, "blocked_clients") == 0);
+    ok(&target, "CLIENT UNPAUSE");
+    for options in ["--replace".to_owned(), format!("--replace {USER}")] {
+        write(&target, &["FLUSHALL", "RPUSH partial a b", "SET ttl 1 EX 998", "SADD type 1"]);
+        write(&target, &["SADD same b a", "SET extra 1", "SELECT 3", "SET extra 1"]);
+        let changes = info(&target, "rdb_changes_since_last_save");
+        succeed(&target, &source, &options);
+        for line in ["DEBUG DIGEST", "PEXPIRETIME ttl"] {
+            assert_eq!(call_node(&target, line), call_node(&source, line), "{options}: {line}");
+        }
+        let repaired = info(&target, "rdb_changes_since_last_save");
+        succeed(&target, &source, &options);
+        // The only write of a run that finds no difference is FUNCTION RESTORE.
+        assert!(info(&target, "rdb_changes_since_last_save") <= repaired + 1 && repaired > changes);
+    }
+}
+
+/// A TTL that was read before the pause would be too long, and would revive `brief`.
+#[test]
+fn slow_target_changes_no_expiry_time() {
+    let (source, target) = (Server::start(&[]), Server::start(&[]));
+    write(&source, &["SET long 1 EX 999", "SET brief 1 PX 1500", "SET lasting 1"]);
+    pause(&target);
+    let tool = spawn(&target, &source, "");
+    wait_for_paused_write(&target);
+    wait_until("the key expires", || call_node(&source, "EXISTS brief") == ":0");
+    ok(&target, "CLIENT UNPAUSE");
+    succeeded(finish(tool));
+    for line in ["PEXPIRETIME long", "EXISTS brief"] {
+        assert_eq!(call_node(&target, line), call_node(&source, line), "{line}");
+    }
+}
+
+#[test]
+fn target_that_fills_up_fails_the_import() {
+    for (policy, cause) in [("noeviction", "OOM"), ("allkeys-random", "has evicted keys")] {
+        let (source, target) = (Server::start(&[]), Server::start(&["--maxmemory-policy", policy]));
+        let tool = follow(&target, &source, "");
+        ok(&target, &format!("CONFIG SET maxmemory {}", info(&target, "used_memory") + 500_000));
+        eval(&source, "for n = 1, 400 do redis.call('SETRANGE', n, 20000, 'x') end");
+        failed(finish(tool), cause);
+    }
+}
