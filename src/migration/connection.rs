@@ -1,5 +1,6 @@
 //! A connection to the target of MIGRATE, or to a primary that answers a query.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -7,6 +8,9 @@ use tsubame_storage::oplog::write_command;
 use tsubame_transport::peer::{PeerConnection, PeerError, Reply};
 
 use super::MigrateBatch;
+
+/// The replies of RESTORE to a format that the target does not know.
+const FORMAT_ERRORS: [&str; 2] = ["ERR DUMP payload version", "ERR Bad data format"];
 
 /// An I/O failure during MIGRATE. The target may still have received the keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -26,8 +30,23 @@ pub(super) struct BatchReplies {
     pub(super) migrated: Vec<usize>,
     /// The number of keys for which a reply was received.
     pub(super) count: usize,
-    /// The first error reply.
+    /// The first error reply, other than those in `refused`.
     pub(super) first_error: Option<String>,
+    /// The keys whose payload the target could not read, with its first reply to each.
+    pub(super) refused: BTreeMap<usize, String>,
+}
+
+impl BatchReplies {
+    fn record(&mut self, index: usize, error: Option<String>) {
+        let first_refusal = self.refused.remove(&index);
+        match error {
+            None => self.migrated.push(index),
+            Some(error) if FORMAT_ERRORS.iter().any(|it| error.starts_with(it)) => {
+                self.refused.insert(index, first_refusal.unwrap_or(error));
+            }
+            error => self.first_error = self.first_error.take().or(error),
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -82,11 +101,8 @@ impl MigrateConnection {
             preamble_count += 1;
         }
         self.peer.set_timeout(*timeout);
-        for bytes in [&preamble[..], requests] {
-            self.peer.write(bytes).await.map_err(|error| TransferError::Writing {
-                timed_out: matches!(error, PeerError::Timeout),
-            })?;
-        }
+        self.write(&preamble).await?;
+        self.write(requests).await?;
         for _ in 0..preamble_count {
             let error = self.read_status().await?;
             replies.first_error = replies.first_error.take().or(error);
@@ -95,15 +111,35 @@ impl MigrateConnection {
         for index in 0..keys.len() {
             let error = self.read_status().await?;
             replies.count += 1;
-            if error.is_none() && is_preamble_ok {
-                replies.migrated.push(index);
+            if is_preamble_ok {
+                replies.record(index, error);
             }
-            replies.first_error = replies.first_error.take().or(error);
         }
         if replies.first_error.is_none() {
             self.db = Some(*target_db);
         }
         Ok(())
+    }
+
+    /// Sends other requests for some keys of the last batch, given with their indexes.
+    pub(super) async fn resend(
+        &mut self,
+        requests: Vec<(usize, Vec<u8>)>,
+        replies: &mut BatchReplies,
+    ) -> Result<(), TransferError> {
+        for (_, request) in &requests {
+            self.write(request).await?;
+        }
+        for (index, _) in requests {
+            replies.record(index, self.read_status().await?);
+        }
+        Ok(())
+    }
+
+    async fn write(&mut self, bytes: &[u8]) -> Result<(), TransferError> {
+        self.peer.write(bytes).await.map_err(|error| TransferError::Writing {
+            timed_out: matches!(error, PeerError::Timeout),
+        })
     }
 
     /// Returns `None` for a status, and the message of an error reply. Any other reply fails the

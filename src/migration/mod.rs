@@ -1,8 +1,9 @@
 //! Moves data between servers: keys for MIGRATE, and whole slots for CLUSTER MIGRATESLOTS.
 //!
 //! The connections run on the `migration` thread, which is started on first use. MIGRATE
-//! connections are cached, because resharding sends many batches to the same target. This module
-//! does not depend on value types: a [`MigrateBatch`] contains serialized commands.
+//! connections are cached, because resharding sends many batches to the same target. A
+//! [`MigrateBatch`] contains serialized commands. The server does not ask what the target is, because
+//! its user may be allowed only RESTORE. It sends a refused payload again in other formats.
 
 mod connection;
 mod primaries;
@@ -19,8 +20,11 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tsubame_base::shared_bytes::SharedBytes;
-use tsubame_storage::keyspace::LockSet;
+use tsubame_storage::keyspace::{FromConfig, LockSet};
+use tsubame_storage::oplog::{LogDecoder, LogFormat, write_command};
+use tsubame_storage::rdb::{self, Encoder, Format};
 use tsubame_transport::peer::{Credentials, PeerConnection};
+use tsubame_types::Limits;
 
 use self::connection::{BatchReplies, MigrateConnection, TransferError};
 pub use self::primaries::ask_other_primaries;
@@ -200,7 +204,13 @@ impl MigrateJob {
                 }
             };
             let mut replies = BatchReplies::default();
-            let error = connection.send_batch(&self.batch, &mut replies).await.err();
+            let mut error = connection.send_batch(&self.batch, &mut replies).await.err();
+            for format in rdb::FALLBACK_FORMATS {
+                if error.is_none() && !replies.refused.is_empty() {
+                    let requests = self.convert(&replies, format).await;
+                    error = connection.resend(requests, &mut replies).await.err();
+                }
+            }
             let has_failed_early = replies.count == 0 && replies.first_error.is_none();
             match error {
                 None => {
@@ -223,11 +233,37 @@ impl MigrateJob {
         }
     }
 
+    /// Returns the index and a request in `format` for each refused key that it may help.
+    async fn convert(&self, replies: &BatchReplies, format: Format) -> Vec<(usize, Vec<u8>)> {
+        let encoder = Encoder { format, compress: self.server.config.rdbcompression.get() };
+        let limits = Limits::from_config(&self.server.config);
+        let (requests, refused) = (self.batch.requests.clone(), replies.refused.clone());
+        let convert = move || {
+            let (mut decoder, mut converted) = (LogDecoder::new(LogFormat::Stream), Vec::new());
+            decoder.input().extend_from_slice(&requests);
+            for index in 0.. {
+                let Ok(Some(record)) = decoder.decode() else { break };
+                let (args, mut request) = (decoder.args(record), Vec::new());
+                if refused.contains_key(&index)
+                    && let Some(payload) = rdb::convert(args.at(3), &encoder, &limits)
+                {
+                    let mut parts: Vec<&[u8]> = args.iter().collect();
+                    parts[3] = &payload;
+                    write_command(&mut request, parts.into_iter());
+                    converted.push((index, request));
+                }
+            }
+            converted
+        };
+        tokio::task::spawn_blocking(convert).await.unwrap_or_default()
+    }
+
     /// Asks the worker to delete the migrated keys and reply to the client.
     fn finish(&mut self, replies: &BatchReplies, error: Option<TransferError>) {
         let Some(completion) = self.completion.take() else { return };
         let MigrateBatch { source_db, keys, locks, is_copy, .. } = &mut self.batch;
-        let result: CommandResult = match (&replies.first_error, error) {
+        let message = replies.first_error.as_ref().or(replies.refused.values().next());
+        let result: CommandResult = match (message, error) {
             (Some(message), _) => {
                 Err(CommandError::text(format!("Target instance replied with error: {message}")))
             }

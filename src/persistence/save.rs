@@ -5,6 +5,7 @@
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,10 +14,14 @@ use std::time::Instant;
 use parking_lot::Mutex;
 use tsubame_base::shard::WakeSet;
 use tsubame_base::sys::{create_temp_file, error_text, unix_ms};
+use tsubame_config::RdbFormat;
 use tsubame_config::{Config, SavePoint};
+use tsubame_storage::keyspace::ValueRef;
 use tsubame_storage::rdb::{Encoder, Format};
 
-use super::snapshot::{self, SnapshotError, SnapshotHandle, SnapshotOptions, SnapshotPoint};
+use super::snapshot::{
+    self, Header, SnapshotError, SnapshotHandle, SnapshotOptions, SnapshotPoint,
+};
 use crate::persistence::Persistence;
 use crate::server::{PauseKind, PausePurpose, RejectReason, Server};
 
@@ -336,6 +341,7 @@ fn write_file(
         create_temp_file(&temp_path).map_err(|error| SaveError::Open(temp_path.clone(), error))?;
     let options = SnapshotOptions {
         encoder: rdb_encoder(server),
+        header: Header::Oldest,
         has_checksum: config.rdbchecksum.get(),
         at_snapshot_point: Box::new(move |executor| {
             // This runs under the barrier, so any write after the callback follows the snapshot
@@ -351,7 +357,7 @@ fn write_file(
     let mut out =
         BufWriter::with_capacity(BUFFER_BYTES, IncrementalFsyncFile::new(file, incremental_fsync));
     let result = snapshot::take(server, options, &mut out)
-        .and_then(|point| Ok(out.get_ref().file.sync_all().map(|()| point)?))
+        .and_then(|point| Ok(out.get_ref().finish_rdb(&point).map(|()| point)?))
         .map_err(SaveError::Snapshot)
         .and_then(|point| match std::fs::rename(&temp_path, &path) {
             Ok(()) => Ok(point),
@@ -381,6 +387,12 @@ pub(super) struct IncrementalFsyncFile {
 }
 
 impl IncrementalFsyncFile {
+    /// Completes a snapshot with [`Header::Oldest`], and syncs the file.
+    pub(super) fn finish_rdb(&self, point: &SnapshotPoint) -> io::Result<()> {
+        self.file.write_all_at(point.format.magic(), 0)?;
+        self.file.sync_all()
+    }
+
     /// Without `incremental_fsync`, the file is fsynced only by [`Self::sync`].
     pub(super) fn new(file: File, incremental_fsync: bool) -> Self {
         Self { file, unsynced_bytes: 0, incremental_fsync }
@@ -414,12 +426,31 @@ impl Write for IncrementalFsyncFile {
 /// Returns an encoder for the configured RDB format and compression.
 pub fn rdb_encoder(server: &Server) -> Encoder {
     let format = match server.config.rdb_format.get() {
-        tsubame_config::RdbFormat::Valkey80 => Format::Valkey80,
-        tsubame_config::RdbFormat::Redis12 => Format::Redis12,
-        tsubame_config::RdbFormat::Redis11 => Format::Redis11,
-        tsubame_config::RdbFormat::Redis10 => Format::Redis10,
+        RdbFormat::Auto => identity_format(server),
+        RdbFormat::Valkey80 => Format::Valkey80Plain,
+        RdbFormat::Redis14 => Format::Redis14,
+        RdbFormat::Redis12 => Format::Redis12,
+        RdbFormat::Redis11 => Format::Redis11,
+        RdbFormat::Redis10 => Format::Redis10,
     };
     Encoder { format, compress: server.config.rdbcompression.get() }
+}
+
+/// Like [`rdb_encoder`], but selects another format if the configured one cannot represent `value`.
+pub fn payload_encoder(server: &Server, value: ValueRef<'_>) -> Encoder {
+    match rdb_encoder(server) {
+        encoder if encoder.format.represents(value) => encoder,
+        encoder => Encoder { format: identity_format(server), ..encoder },
+    }
+}
+
+/// Returns the complete format of the server that this one presents itself as.
+fn identity_format(server: &Server) -> Format {
+    if server.config.extended_redis_compatibility.get() {
+        Format::Redis14
+    } else {
+        Format::Valkey80
+    }
 }
 
 /// Returns `true` if snapshots and DUMP payloads of unknown, newer RDB versions are accepted.

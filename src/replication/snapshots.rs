@@ -18,7 +18,7 @@ use tsubame_storage::rdb::{Encoder, Format, Unsupported};
 use super::backoff::SyncFailures;
 use super::transfer::{Transfer, TransferReader};
 use crate::dispatch::{Executor, under_barrier};
-use crate::persistence::snapshot::{self, SnapshotError, SnapshotOptions};
+use crate::persistence::snapshot::{self, Header, SnapshotError, SnapshotOptions};
 use crate::replication::role::start_backlog;
 use crate::server::Server;
 use crate::server::replication::{RdbFormats, ReplId, Replica};
@@ -182,7 +182,11 @@ impl SnapshotScheduler {
         self.transfers.lock().push(Arc::downgrade(&transfer));
         let (this, key, started) = (self.clone(), key.clone(), transfer.clone());
         let options = SnapshotOptions {
-            encoder: Encoder { format, compress: server.config.rdbcompression.get() },
+            encoder: Encoder {
+                format: kind.formats.values.unwrap_or(format),
+                compress: server.config.rdbcompression.get(),
+            },
+            header: Header::Of(format),
             has_checksum: server.config.rdbchecksum.get(),
             at_snapshot_point: Box::new(move |executor| {
                 on_snapshot_point(executor, &started, this.take_waiters(&key))
@@ -199,7 +203,7 @@ impl SnapshotScheduler {
 }
 
 /// Chooses the format from the current data. If the first hash field TTL is set between this check
-/// and the snapshot point, the snapshot fails and the replica's retry gets the newer format.
+/// and the snapshot point, the snapshot may fail, and the replica's retry gets the newer format.
 fn choose_format(server: &Server, formats: RdbFormats) -> Result<Format, SnapshotError> {
     if formats.with_field_ttls == Some(formats.default) {
         return Ok(formats.default);

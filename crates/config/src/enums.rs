@@ -58,7 +58,14 @@ choices! {
     /// The service manager to notify when the server is ready.
     Supervised { Upstart = "upstart", Systemd = "systemd", Auto = "auto", No = "no" }
     /// The RDB format to write, named after the server and RDB version.
-    RdbFormat { Valkey80 = "valkey80", Redis12 = "redis12", Redis11 = "redis11", Redis10 = "redis10" }
+    RdbFormat {
+        Auto = "auto",
+        Valkey80 = "valkey80",
+        Redis14 = "redis14",
+        Redis12 = "redis12",
+        Redis11 = "redis11",
+        Redis10 = "redis10",
+    }
     /// When the append-only file is fsynced.
     AppendFsync { EverySec = "everysec", Always = "always", No = "no" }
     /// How a replica loads a snapshot that it receives from its primary.

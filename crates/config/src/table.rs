@@ -562,9 +562,10 @@ directives! {
     /// Deletes the RDB file received in a full sync on a replica without persistence.
     rdb_del_sync_files: Bool = yes_no("rdb-del-sync-files", false),
     // Specific to Tsubame.
-    /// RDB format of snapshots. The values are readable from Valkey 9, Redis 7.4, Redis 7.2 and
-    /// Redis 7.0, respectively.
-    rdb_format: Enum<RdbFormat> = choice("rdb-format", RdbFormat::Valkey80),
+    /// RDB format of files and `DUMP`. `auto` serves both Redis and Valkey if the data allows it,
+    /// and otherwise follows `extended-redis-compatibility`. The other values are for Valkey 9,
+    /// Redis 8.8, Redis 7.4, Redis 7.2 and Redis 7.0, respectively.
+    rdb_format: Enum<RdbFormat> = choice("rdb-format", RdbFormat::Auto),
     /// Delay in microseconds after saving each key, for tests.
     rdb_key_save_delay: Int = int("rdb-key-save-delay", 0, INT_MIN, INT_MAX).hidden(),
     /// Syncs a snapshot incrementally instead of once at the end.

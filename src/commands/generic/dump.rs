@@ -6,9 +6,9 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tsubame_base::protocol::{Args, Reply};
 use tsubame_storage::keyspace::value::Digest;
-use tsubame_storage::keyspace::{Entry, FromConfig, NotifyClass, Obj, Usage};
+use tsubame_storage::keyspace::{Entry, FromConfig, NotifyClass, Obj, Usage, ValueRef};
 use tsubame_storage::rdb;
-use tsubame_storage::rdb::{Decoded, Encoder, Format, PayloadError, PayloadWriter};
+use tsubame_storage::rdb::{Decoded, PayloadError, PayloadWriter};
 use tsubame_types::Limits;
 use tsubame_types::list::{End, List};
 use tsubame_types::listpack::Value;
@@ -20,7 +20,8 @@ use crate::commands::{
     Outcome, PendingReply, Run, WaitReason, int_arg,
 };
 use crate::dispatch::{Pool, spawn_on_pool};
-use crate::persistence::save::accepts_newer_rdb;
+use crate::persistence::save::{accepts_newer_rdb, payload_encoder, rdb_encoder};
+use crate::server::Server;
 use crate::session::ClientFlags;
 use crate::tiering::LoadDemoter;
 
@@ -139,20 +140,20 @@ const RESTORE_HISTORY: &[(&str, &str)] = &[
 ];
 
 fn dump(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let compress = cx.server.config.rdbcompression.get();
     let (key, loader) = (cx.ks.key(args.at(1)), &mut cx.node_loader());
     match cx.ks.read_entry(&key) {
         None => cx.reply.null(),
         Some(found) => {
             offload_if_expensive(copy_steps(found), cx.can_offload)?;
             found.obj().map_or(Ok(()), |obj| obj.load_nodes(loader))?;
-            let encoder = Encoder { format: Format::Valkey80, compress };
-            let payload = rdb::dump(&encoder, found.value())
-                .map_err(|error| CommandError::text(error.to_string()))?;
-            cx.reply.bulk(&payload);
+            cx.reply.bulk(&serialize(cx.server, found.value()));
         }
     }
     Ok(())
+}
+
+fn serialize(server: &Server, value: ValueRef<'_>) -> Vec<u8> {
+    rdb::dump(&payload_encoder(server, value), value).expect("the format represents the value")
 }
 
 /// `tsubame import` verifies large values with this command.
@@ -321,12 +322,8 @@ fn restore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         }
         cx.ks.stats.expired_keys.add(cx.identity().select(1, 0));
     } else {
-        if let Some(at) = expires_at_ms.filter(|_| !options.is_absolute) {
-            cx.ks.propagate_as(|cmd| {
-                let cmd = cmd.args(args.first(2).iter()).number(at);
-                cmd.args(args.from(3).iter()).arg("ABSTTL")
-            });
-        }
+        let is_portable = rdb::is_portable(args.at(3)) && *payload == *args.at(3);
+        propagate_restore(cx, args, &entry, (is_portable, options.is_absolute));
         let old_kind = cx.ks.peek(&key).map(|old| old.kind());
         cx.ks.remove_silently(&key);
         cx.ks.insert_entry(&key, entry);
@@ -340,6 +337,41 @@ fn restore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     cx.reply.ok();
     Ok(())
+}
+
+/// Propagates RESTORE with an absolute time, and with a payload that both Redis and Valkey read if
+/// there is one. A replica of either would otherwise miss the key.
+fn propagate_restore(
+    cx: &mut Cx<'_>,
+    args: &Args<'_>,
+    entry: &Entry,
+    (is_portable, is_absolute): (bool, bool),
+) {
+    let (server, expires_at_ms) = (cx.server, entry.expires_at_ms());
+    let needs_option = expires_at_ms.is_some() && !is_absolute;
+    if is_portable && !needs_option {
+        return;
+    }
+    let volatile = match entry.obj() {
+        Some(Obj::Hash(hash)) if hash.volatile_len() > 0 => Some(hash),
+        _ => None,
+    };
+    cx.ks.propagate_as(|cmd| {
+        let cmd = cmd.args(args.first(2).iter()).number(expires_at_ms.unwrap_or(0));
+        let cmd = match volatile {
+            Some(hash) => cmd.arg(rdb::dump_without_field_ttls(&rdb_encoder(server), hash)),
+            None if is_portable => cmd.arg(args.at(3)),
+            None => cmd.arg(serialize(server, entry.value())),
+        };
+        cmd.args(args.from(4).iter()).args(needs_option.then_some(&b"ABSTTL"[..]))
+    });
+    for (name, _, expires_at_ms) in volatile.into_iter().flat_map(|hash| hash.iter_all()) {
+        let Some(at) = expires_at_ms else { continue };
+        cx.ks.propagate_as(|cmd| {
+            let cmd = cmd.arg("HPEXPIREAT").arg(args.at(1)).number(at).arg("FIELDS").arg("1");
+            cmd.arg(name.bytes(&mut itoa::Buffer::new()))
+        });
+    }
 }
 
 /// The pieces wait in an ordinary list, so snapshots, replicas and tiered storage need no support

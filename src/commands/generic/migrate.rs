@@ -16,7 +16,7 @@ use crate::commands::{
     KeyPosition, KeyPositions, KeySpec, ManualCx, PendingReply, Run, Stop, int_arg,
 };
 use crate::migration::{MigrateBatch, MigrateTarget, migrate_keys};
-use crate::persistence::save::rdb_encoder;
+use crate::persistence::save::payload_encoder;
 use crate::server::Server;
 
 const KEY_FLAGS: KeyFlags = KeyFlags::RW.union(KeyFlags::ACCESS).union(KeyFlags::DELETE);
@@ -273,8 +273,7 @@ fn write_restore(
     let loader = &mut NodeLoader::new(ReadMode::OnWorker, true);
     found.obj().map_or(Ok(()), |obj| obj.load_nodes(loader))?;
     let ttl_ms = found.expires_at_ms().map_or(0, |at| at.saturating_sub(now_ms).max(1));
-    // Use the format set by `rdb-format`, so that an older target can read the payload.
-    let payload = rdb::dump(&rdb_encoder(server), found.value())
+    let payload = rdb::dump_for_migration(&payload_encoder(server, found.value()), found.value())
         .map_err(|error| CommandError::text(error.to_string()))?;
     let name: &[u8] = if server.is_cluster { b"RESTORE-ASKING" } else { b"RESTORE" };
     let mut digits = itoa::Buffer::new();

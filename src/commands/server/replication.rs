@@ -278,7 +278,9 @@ fn replconf(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
                 }
                 handshake.ip = (!ip.is_empty()).then_some(ip);
             }
-            b"capa" if args.is(index + 1, TSUBAME_CAPA) => status = TSUBAME_CAPA,
+            b"capa" if args.is(index + 1, TSUBAME_CAPA) => {
+                (handshake.is_tsubame, status) = (true, TSUBAME_CAPA);
+            }
             // Unknown capabilities are ignored. The replica does not expect a confirmation.
             b"capa" => match value.to_ascii_lowercase().as_slice() {
                 b"eof" => handshake.supports_eof = true,

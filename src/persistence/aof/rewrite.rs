@@ -322,6 +322,11 @@ fn write_base(
     };
     let options = snapshot::SnapshotOptions {
         encoder,
+        header: if is_rdb {
+            snapshot::Header::Oldest
+        } else {
+            snapshot::Header::Of(encoder.format)
+        },
         has_checksum: is_rdb && config.rdbchecksum.get(),
         at_snapshot_point,
         handle: handle.clone(),
@@ -332,9 +337,9 @@ fn write_base(
         io::Result::Ok(BufWriter::with_capacity(BUFFER_BYTES, file))
     };
     let mut out = create(path)?;
-    snapshot::take_with_permit(server, permit, options, &mut out)?;
+    let point = snapshot::take_with_permit(server, permit, options, &mut out)?;
     if is_rdb {
-        out.get_ref().sync()?;
+        out.get_ref().finish_rdb(&point)?;
     } else {
         let rdb_path = path.with_extension("rdb");
         fs::rename(path, &rdb_path)?;

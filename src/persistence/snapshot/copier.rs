@@ -5,13 +5,14 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use tsubame_base::sys::TemporaryMemory;
 use tsubame_base::sys::allocator::thread_balance;
 use tsubame_base::sys::temporary::{ThreadRole, role};
 use tsubame_cluster::SlotSet;
 use tsubame_config::Config;
 use tsubame_storage::keyspace::{Block, Entry, EntrySink, Obj, Usage, ValueRef, key_slot};
-use tsubame_storage::rdb::{Encoder, PartEncoder, Unsupported};
+use tsubame_storage::rdb::{Encoder, Format, PartEncoder, Unsupported};
 use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart};
 
 use super::cold_nodes::ColdRun;
@@ -48,6 +49,10 @@ pub(super) struct SharedState {
     pub(super) unread_node_bytes: AtomicUsize,
     /// Set if the RDB format cannot represent a key.
     pub(super) error: OnceLock<Unsupported>,
+    /// Set if it has left out a part of a value.
+    pub(super) has_omitted_data: AtomicBool,
+    /// The newest format that a value has needed, if that is after [`Format::Redis11`].
+    pub(super) required_format: Mutex<Option<Format>>,
     pub(super) handle: Arc<SnapshotHandle>,
     /// Set when the snapshot has failed, which stops the copying.
     pub(super) has_failed: AtomicBool,
@@ -60,6 +65,19 @@ pub(super) struct SharedState {
 impl SharedState {
     pub(super) fn abort(&self) {
         self.has_failed.store(true, Ordering::Relaxed);
+    }
+
+    /// Records what a value that `encoder` writes means for the snapshot as a whole.
+    #[inline]
+    pub(super) fn note_value(&self, encoder: &Encoder, value: ValueRef<'_>) {
+        let required = encoder.required_format(value);
+        if required > Format::Redis11 {
+            let mut newest = self.required_format.lock();
+            *newest = newest.max(Some(required));
+        }
+        if !encoder.format.represents(value) {
+            self.has_omitted_data.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Drops the copy of a long string that has been encoded.
@@ -169,6 +187,7 @@ impl Copier {
             let copy = Entry::object(entry.key_bytes(), obj.clone(), entry.expires_at_ms());
             return self.send(Fragment::LongString(block.db, copy, usage));
         }
+        self.shared.note_value(&self.encoder, entry.value());
         let result = if entry.obj().is_some_and(IncrementalSnapshot::is_large) {
             self.start_large(entry, usage, block.db)
         } else {

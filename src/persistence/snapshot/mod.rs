@@ -32,7 +32,7 @@ use tsubame_base::sys::unix_ms;
 use tsubame_cluster::nodes_conf::push_slots;
 use tsubame_scripting::functions::Registry;
 use tsubame_storage::keyspace::{Block, EntrySink};
-use tsubame_storage::rdb::{Checksum, Encoder, Unsupported};
+use tsubame_storage::rdb::{Checksum, Encoder, Format, Unsupported};
 use tsubame_storage::stats::ScratchThread;
 use tsubame_storage::tier::ColdReadError;
 
@@ -60,6 +60,7 @@ pub type SnapshotPointHook = Box<dyn FnOnce(&mut Executor) -> Vec<(&'static str,
 /// The options of a snapshot.
 pub struct SnapshotOptions {
     pub encoder: Encoder,
+    pub header: Header,
     /// Whether to write a checksum at the end.
     pub has_checksum: bool,
     /// Called at the snapshot point, under the global barrier. Returns the names and values of aux
@@ -67,6 +68,16 @@ pub struct SnapshotOptions {
     pub at_snapshot_point: SnapshotPointHook,
     /// The handle for progress and cancellation.
     pub handle: Arc<SnapshotHandle>,
+}
+
+/// Selects the RDB version that a snapshot declares.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Header {
+    Of(Format),
+    /// With a [complete](Format::is_complete) format, the oldest version that has the types of all
+    /// values. It is known only at the end, so the caller must then overwrite the start of the
+    /// output with the magic string of [`SnapshotPoint::format`]. The checksum anticipates that.
+    Oldest,
 }
 
 /// Reports the progress of a snapshot and allows it to be cancelled.
@@ -119,8 +130,10 @@ pub enum SnapshotError {
 pub(super) const LOST_SLOTS_AUX_FIELD: &str = "tsubame-lost-slots";
 
 /// The server state that was captured at the snapshot point.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub struct SnapshotPoint {
+    /// The format that the finished snapshot declares.
+    pub format: Format,
     /// The number of changes since startup.
     pub changes: u64,
     libraries: Arc<Registry>,
@@ -159,7 +172,7 @@ pub(crate) fn take_with_permit(
     options: SnapshotOptions,
     out: &mut dyn Write,
 ) -> Result<SnapshotPoint, SnapshotError> {
-    let SnapshotOptions { encoder, has_checksum, at_snapshot_point, handle } = options;
+    let SnapshotOptions { encoder, header, has_checksum, at_snapshot_point, handle } = options;
     let (sender, fragments) = channel();
     let limit = CopyLimit::new(server.memory.snapshot_backpressure.clone());
     let shared = Arc::new(SharedState { handle, limit, ..SharedState::default() });
@@ -187,8 +200,8 @@ pub(crate) fn take_with_permit(
             let mut producer = producer;
             let (out, sequencer) = (&mut producer, Sequencer::default());
             let result =
-                SnapshotWriter { out, server, shared, point, encoder, checksum, sequencer }
-                    .run(&fragments);
+                SnapshotWriter { out, server, shared, point, encoder, checksum, len: 0, sequencer }
+                    .run(header, &fragments);
             (result, fragments)
         });
         let written = spool.drain(out).and_then(|()| out.flush()).inspect_err(|_| shared.abort());
@@ -205,7 +218,13 @@ pub(crate) fn take_with_permit(
     if result.is_err() && shared.limit.has_stalled.load(Ordering::Relaxed) {
         return Err(SnapshotError::Stalled);
     }
-    result.map(|()| point)
+    if result.is_ok() && shared.has_omitted_data.load(Ordering::Relaxed) {
+        tracing::warn!(
+            "The snapshot omits the IDMP state of streams, because RDB version {} cannot hold it",
+            encoder.format.version()
+        );
+    }
+    result.map(|format| SnapshotPoint { format, ..point })
 }
 
 /// Wraps the destination so that its allocations are not accounted to the snapshot. It may pass
@@ -286,5 +305,6 @@ fn create_snapshot_point(
         push_slots(&mut ranges, slots);
         aux_fields.push((LOST_SLOTS_AUX_FIELD, ranges));
     }
-    Ok(SnapshotPoint { changes, libraries, db_sizes: sizes, aux_fields, importing })
+    let format = copier.encoder.format;
+    Ok(SnapshotPoint { format, changes, libraries, db_sizes: sizes, aux_fields, importing })
 }

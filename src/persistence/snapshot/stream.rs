@@ -16,7 +16,9 @@ use tsubame_storage::tier::ColdReadError;
 
 use super::cold_nodes::ColdRun;
 use super::copier::{Fragment, SharedState, UNREAD_BYTES_MAX};
-use super::{MEMORY_BYTES_MAX, POLL_INTERVAL, SnapshotError, SnapshotHandle, SnapshotPoint};
+use super::{
+    Header, MEMORY_BYTES_MAX, POLL_INTERVAL, SnapshotError, SnapshotHandle, SnapshotPoint,
+};
 use crate::server::Server;
 
 /// The number of elements of an owned value that are copied between polls of the channel.
@@ -32,6 +34,8 @@ pub(super) struct SnapshotWriter<'a> {
     pub(super) point: &'a SnapshotPoint,
     pub(super) encoder: Encoder,
     pub(super) checksum: Option<Checksum>,
+    /// The number of bytes written.
+    pub(super) len: u64,
     pub(super) sequencer: Sequencer,
 }
 
@@ -55,12 +59,22 @@ impl SnapshotWriter<'_> {
         if let Some(checksum) = &mut self.checksum {
             checksum.update(bytes);
         }
+        self.len += bytes.len() as u64;
         self.out.write_all(bytes)
     }
 
-    /// Writes the complete RDB stream from the fragments that the workers send.
-    pub(super) fn run(&mut self, fragments: &Receiver<Fragment>) -> Result<(), SnapshotError> {
-        self.write_header()?;
+    /// Writes the complete RDB stream from the fragments that the workers send. Returns the format
+    /// that it declares.
+    pub(super) fn run(
+        &mut self,
+        header: Header,
+        fragments: &Receiver<Fragment>,
+    ) -> Result<Format, SnapshotError> {
+        let written = match header {
+            Header::Of(format) => format,
+            Header::Oldest => self.encoder.format,
+        };
+        self.write_header(written)?;
         loop {
             let fragment = fragments.recv_timeout(POLL_INTERVAL);
             // Check this even if the channel is closed, because aborted walkers finish without
@@ -81,9 +95,17 @@ impl SnapshotWriter<'_> {
         let mut end = Vec::new();
         self.encoder.eof(&mut end);
         self.write(&end)?;
-        let checksum = self.checksum.as_ref().map_or(0, Checksum::value);
-        self.out.write_all(&checksum.to_le_bytes())?;
-        Ok(self.out.flush()?)
+        // Only Valkey's format has the opcode of a slot import.
+        let has_opcode = written.is_valkey() && !self.point.importing.is_empty();
+        let format = match header == Header::Oldest && written.is_complete() && !has_opcode {
+            true => self.shared.required_format.lock().unwrap_or(Format::Redis11),
+            false => written,
+        };
+        let checksum = self.checksum.as_ref();
+        let checksum = checksum.map(|it| it.with_start(self.len, written.magic(), format.magic()));
+        self.out.write_all(&checksum.unwrap_or(0).to_le_bytes())?;
+        self.out.flush()?;
+        Ok(format)
     }
 
     /// Finishes the copies of large values that the snapshot owns.
@@ -225,6 +247,7 @@ impl SnapshotWriter<'_> {
         let (now_ms, config) = (unix_ms(), &self.server.config);
         for entry in block.stubs.drain(..) {
             let usage = Usage::from_access_bits(entry.access(), now_ms, config);
+            self.shared.note_value(&self.encoder, entry.value());
             self.encoder.entry(&mut block.bytes, &entry, usage)?;
         }
         let cold_bytes = std::mem::take(&mut block.cold_bytes);
@@ -273,13 +296,14 @@ impl SnapshotWriter<'_> {
         self.write(&header)
     }
 
-    fn write_header(&mut self) -> io::Result<()> {
-        let version = match self.encoder.format {
-            Format::Valkey80 => ("valkey-ver", VALKEY_VERSION.to_owned()),
-            _ => ("redis-ver", self.server.config.reported_redis_version()),
+    fn write_header(&mut self, format: Format) -> io::Result<()> {
+        let encoder = Encoder { format, ..self.encoder };
+        let version = match format.is_valkey() {
+            true => ("valkey-ver", VALKEY_VERSION.to_owned()),
+            false => ("redis-ver", self.server.config.reported_redis_version()),
         };
         let mut header = Vec::new();
-        self.encoder.header(&mut header);
+        encoder.header(&mut header);
         let aux_fields = [
             (version.0, version.1),
             ("redis-bits", usize::BITS.to_string()),
@@ -287,13 +311,13 @@ impl SnapshotWriter<'_> {
             ("used-mem", self.server.memory.accounting.used().to_string()),
         ];
         for (name, value) in aux_fields.iter().chain(&self.point.aux_fields) {
-            self.encoder.aux(&mut header, name, value);
+            encoder.aux(&mut header, name, value);
         }
         for import in &self.point.importing {
-            self.encoder.slot_import(&mut header, import.name.as_str(), &import.ranges);
+            encoder.slot_import(&mut header, import.name.as_str(), &import.ranges);
         }
         let libraries = self.point.libraries.libraries();
-        libraries.for_each(|it| self.encoder.function(&mut header, &it.code));
+        libraries.for_each(|it| encoder.function(&mut header, &it.code));
         self.write(&header)
     }
 }

@@ -59,7 +59,10 @@ impl Server {
     /// knows must then not be propagated as commands that it does not know.
     pub fn propagates_for_redis_7(&self) -> bool {
         self.replication.has_seen_redis_7_replica()
-            || self.config.rdb_format.get() != RdbFormat::Valkey80
+            || matches!(
+                self.config.rdb_format.get(),
+                RdbFormat::Redis12 | RdbFormat::Redis11 | RdbFormat::Redis10
+            )
     }
 
     /// Enables the log if anything needs it, and disables it otherwise.

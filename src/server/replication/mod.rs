@@ -53,6 +53,8 @@ pub struct ReplicaHandshake {
     pub node: Option<NodeId>,
     /// The replica's Valkey version: major and minor.
     pub version: Option<(u32, u32)>,
+    /// The replica has announced [`TSUBAME_CAPA`].
+    pub is_tsubame: bool,
     /// Redis 8 and later offer a second connection for the snapshot.
     pub offers_rdb_channel: bool,
     /// The replica wants only the snapshot, without the replication stream.
@@ -73,13 +75,17 @@ pub(crate) struct RdbFormats {
     pub(crate) default: Format,
     /// The format if the data has hash field TTLs. `None` if the replica cannot read them.
     pub(crate) with_field_ttls: Option<Format>,
+    /// The complete format in which the values are written, whatever the header declares. A reader
+    /// that is too old for a value then fails at its type, and does not miss a part of it.
+    pub(crate) values: Option<Format>,
 }
 
 impl ReplicaHandshake {
     /// Returns the newest RDB format that the replica is known to read.
     pub fn format(&self) -> Format {
         match self.version {
-            Some(version) if version >= (9, 0) => Format::Valkey80,
+            _ if self.is_tsubame => Format::Valkey80,
+            Some(version) if version >= (9, 0) => Format::Valkey80Plain,
             Some(_) => Format::Redis11,
             None if self.offers_rdb_channel => Format::Redis12,
             // The tools of Valkey and Redis announce no version, and can read this format.
@@ -92,8 +98,17 @@ impl ReplicaHandshake {
     /// handshake does not identify the peer.
     pub(crate) fn formats(&self, configured: Format) -> RdbFormats {
         let default = self.format();
+        let values = Some(configured).filter(|it| it.is_complete());
+        // These keep the snapshot as a file, which should be like those of this server.
+        if values.is_some() && (self.is_tsubame || self.rdb_only && self.version.is_none()) {
+            let with_field_ttls = if configured.is_valkey() { configured } else { Format::Redis12 };
+            let (default, with_field_ttls) = (Format::Redis11, Some(with_field_ttls));
+            return RdbFormats { default, with_field_ttls, values };
+        }
+        // Redis 8.8 has the same handshake as Redis 8.0, which refuses a later version.
+        let is_redis_8_8 = default == Format::Redis12 && configured >= Format::Redis14;
         let with_field_ttls = match (default, configured) {
-            (Format::Valkey80 | Format::Redis12, _) => Some(default),
+            _ if default >= Format::Redis12 => Some(default),
             // Valkey before 9 has no field TTLs.
             _ if self.version.is_some() => None,
             (_, Format::Redis11 | Format::Redis10) => None,
@@ -102,7 +117,7 @@ impl ReplicaHandshake {
             // Redis 7.4 has the same handshake as older versions, which cannot load this data.
             _ => Some(Format::Redis12),
         };
-        RdbFormats { default, with_field_ttls }
+        RdbFormats { default, with_field_ttls, values: is_redis_8_8.then_some(Format::Redis14) }
     }
 }
 

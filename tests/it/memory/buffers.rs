@@ -363,6 +363,8 @@ fn hash_field_ttls_select_a_format_that_can_hold_them() {
     };
     let (redis, tool) = (&[][..], &["rdb-only", "1"][..]);
     assert_replies(client, &[("HSET h f v g w", ":2"), ("HEXPIRE h 1000 FIELDS 1 f", "[:1]")]);
+    assert_eq!([magic(redis), magic(tool)], ["REDIS0012", "REDIS0012"]);
+    assert_replies(client, &[("CONFIG SET extended-redis-compatibility no", "+OK")]);
     assert_eq!([magic(redis), magic(tool)], ["REDIS0012", "VALKEY080"]);
     assert_replies(client, &[("CONFIG SET rdb-format redis12", "+OK")]);
     assert_eq!([magic(redis), magic(tool)], ["REDIS0012", "REDIS0012"]);

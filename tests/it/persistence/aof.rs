@@ -12,7 +12,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use crate::support::commands::{assert_replies, call, info, start};
-use crate::support::{Client, Reply, Server, valkey, wait_until};
+use crate::support::{AS_VALKEY, Client, Reply, Server, valkey, wait_until};
 
 /// A temporary data directory that outlives the servers that use it.
 struct AofDir(PathBuf);
@@ -664,7 +664,7 @@ fn aof_files_are_interchangeable_with_valkey() {
         for round in 0..4 {
             let server = match round % 2 {
                 0 => aof_dir.start_valkey(&valkey, &options),
-                _ => aof_dir.start(&options),
+                _ => aof_dir.start(&[&options[..], AS_VALKEY].concat()),
             };
             let client = &mut server.client();
             if round > 0 {

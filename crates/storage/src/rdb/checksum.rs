@@ -25,6 +25,13 @@ impl Checksum {
         crc_fast::checksum(ALGORITHM, bytes)
     }
 
+    /// Returns the checksum of `len` bytes after their `old` start has been replaced by `new`.
+    pub fn with_start<const N: usize>(&self, len: u64, old: &[u8; N], new: &[u8; N]) -> u64 {
+        // This CRC is linear, and that of zeros is zero.
+        let difference = Self::compute(old) ^ Self::compute(new);
+        self.value() ^ crc_fast::checksum_combine(ALGORITHM, difference, 0, len - N as u64)
+    }
+
     pub fn update(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
     }
@@ -56,5 +63,7 @@ mod tests {
         let mut sum = Checksum::new();
         bytes.chunks(777).for_each(|chunk| sum.update(chunk));
         assert_eq!(sum.value(), Checksum::compute(&bytes));
+        let changed = Checksum::compute(&[b"abc", &bytes[3..]].concat());
+        assert_eq!(sum.with_start(10_000, &[0, 0, 0], b"abc"), changed);
     }
 }

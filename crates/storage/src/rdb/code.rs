@@ -1,22 +1,29 @@
 //! RDB constants: versions, opcodes and value types.
 
-/// The RDB format to write, named after its magic string.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+use crate::keyspace::{Obj, ValueRef};
+
+/// The RDB format to write, named after its magic string. The order is that of the versions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Format {
-    /// Valkey 9.
-    Valkey80,
-    /// Redis 7.4 to 8.2.
-    Redis12,
-    /// Redis 7.2, Valkey 7.2 and 8.
-    Redis11,
     /// Redis 7.0.
     Redis10,
+    /// Redis 7.2, Valkey 7.2 and 8. Every later server reads it too.
+    Redis11,
+    /// Redis 7.4 to 8.2.
+    Redis12,
+    /// Redis 8.8.
+    Redis14,
+    /// Valkey 9.
+    Valkey80Plain,
+    /// Valkey 9, extended by the idempotent producers of Redis.
+    Valkey80,
 }
 
 impl Format {
     pub fn magic(self) -> &'static [u8; 9] {
         match self {
-            Self::Valkey80 => b"VALKEY080",
+            Self::Valkey80 | Self::Valkey80Plain => b"VALKEY080",
+            Self::Redis14 => b"REDIS0014",
             Self::Redis12 => b"REDIS0012",
             Self::Redis11 => b"REDIS0011",
             Self::Redis10 => b"REDIS0010",
@@ -26,10 +33,31 @@ impl Format {
     /// Returns the version number for the footer of a DUMP payload.
     pub fn version(self) -> u16 {
         match self {
-            Self::Valkey80 => 80,
+            Self::Valkey80 | Self::Valkey80Plain => 80,
+            Self::Redis14 => 14,
             Self::Redis12 => 12,
             Self::Redis11 => 11,
             Self::Redis10 => 10,
+        }
+    }
+
+    pub fn is_valkey(self) -> bool {
+        self >= Self::Valkey80Plain
+    }
+
+    /// Returns `true` if the format can represent every value. Such output declares the oldest
+    /// version that its values allow.
+    pub fn is_complete(self) -> bool {
+        matches!(self, Self::Redis14 | Self::Valkey80)
+    }
+
+    /// Returns `true` if the format keeps all of `value`. Otherwise, a hash is
+    /// [refused](super::Unsupported), and a stream loses its idempotent producers.
+    pub fn represents(self, value: ValueRef<'_>) -> bool {
+        match value {
+            ValueRef::Obj(Obj::Hash(hash)) => self >= Self::Redis12 || hash.volatile_len() == 0,
+            ValueRef::Obj(Obj::Stream(it)) => self.is_complete() || it.producers().is_none(),
+            _ => true,
         }
     }
 }
@@ -55,6 +83,9 @@ impl Dialect {
         }
     }
 }
+
+/// The aux field that stands for [`op::SLOT_IMPORT`] in a file of Redis. Its value is the operands.
+pub(super) const SLOT_IMPORT_AUX_FIELD: &[u8] = b"tsubame-slot-import";
 
 /// Opcodes, which can appear in place of a value type.
 pub(super) mod op {

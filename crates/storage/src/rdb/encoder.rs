@@ -7,7 +7,8 @@ use tsubame_types::lzf;
 use tsubame_types::set::Set;
 use tsubame_types::zset::Zset;
 
-use super::code::{Format, NODE_PACKED, NODE_PLAIN, RdbType, op};
+use super::code::{Format, NODE_PACKED, NODE_PLAIN, RdbType, SLOT_IMPORT_AUX_FIELD, op};
+use super::module::extension_type;
 use crate::keyspace::{Entry, Obj, Usage, ValueRef};
 
 /// Shorter strings are not worth compressing.
@@ -61,16 +62,21 @@ impl Encoder {
         write_length(out, expires);
     }
 
-    /// Writes a slot import job that is in progress. Does nothing for formats other than
-    /// [`Format::Valkey80`], which lack the opcode.
+    /// Writes a slot import job that is in progress.
     pub fn slot_import(&self, out: &mut Vec<u8>, job: &str, ranges: &[(u16, u16)]) {
-        if self.format == Format::Valkey80 {
+        let mut operands = Vec::new();
+        self.string(&mut operands, job.as_bytes());
+        write_length(&mut operands, ranges.len() as u64);
+        for slot in ranges.iter().flat_map(|(first, last)| [*first, *last]) {
+            write_length(&mut operands, slot.into());
+        }
+        if self.format.is_valkey() {
             out.push(op::SLOT_IMPORT);
-            self.string(out, job.as_bytes());
-            write_length(out, ranges.len() as u64);
-            for slot in ranges.iter().flat_map(|(first, last)| [*first, *last]) {
-                write_length(out, slot.into());
-            }
+            out.append(&mut operands);
+        } else {
+            out.push(op::AUX);
+            self.string(out, SLOT_IMPORT_AUX_FIELD);
+            self.string(out, &operands);
         }
     }
 
@@ -106,6 +112,23 @@ impl Encoder {
                 write_length(out, seconds);
             }
             Some(Usage::Frequency(counter)) => out.extend_from_slice(&[op::FREQ, counter]),
+        }
+    }
+
+    /// Returns the oldest format that has the type with which this encoder writes `value`.
+    pub fn required_format(&self, value: ValueRef<'_>) -> Format {
+        let kind = match value {
+            ValueRef::Obj(Obj::Hash(hash)) => self.hash_type(hash).ok(),
+            ValueRef::Obj(Obj::Stream(stream)) => Some(self.stream_type(stream)),
+            ValueRef::Obj(Obj::Extension(value)) => Some(extension_type(&**value)),
+            _ => None,
+        };
+        match kind {
+            Some(RdbType::HashExpiry) => Format::Valkey80,
+            Some(RdbType::Stream4 | RdbType::Stream5 | RdbType::Array) => Format::Redis14,
+            Some(RdbType::HashTtls) => Format::Redis12,
+            Some(RdbType::Module) => Format::Redis10,
+            _ => Format::Redis11.min(self.format),
         }
     }
 
@@ -227,8 +250,8 @@ impl Encoder {
     pub(super) fn hash_type(&self, hash: &Hash) -> Result<RdbType, Unsupported> {
         Ok(match self.format {
             _ if hash.volatile_len() == 0 => RdbType::Hash,
-            Format::Valkey80 => RdbType::HashExpiry,
-            Format::Redis12 => RdbType::HashTtls,
+            Format::Valkey80 | Format::Valkey80Plain => RdbType::HashExpiry,
+            Format::Redis12 | Format::Redis14 => RdbType::HashTtls,
             Format::Redis11 | Format::Redis10 => return Err(Unsupported),
         })
     }
@@ -289,7 +312,7 @@ impl Encoder {
 
     /// Writes a listpack, with the backlen encoding that the target format expects.
     pub(super) fn listpack(&self, out: &mut Vec<u8>, bytes: &[u8]) {
-        let wider = if self.format == Format::Valkey80 { None } else { with_wider_backlens(bytes) };
+        let wider = if self.format >= Format::Redis14 { None } else { with_wider_backlens(bytes) };
         self.raw_string(out, wider.as_deref().unwrap_or(bytes));
     }
 

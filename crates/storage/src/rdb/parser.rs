@@ -13,7 +13,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use tsubame_types::Limits;
 
 use super::checksum::Checksum;
-use super::code::{Dialect, RdbType, op};
+use super::code::{Dialect, RdbType, SLOT_IMPORT_AUX_FIELD, op};
 use super::decode::{self, Decoded};
 use super::error::RdbError;
 use super::layout::{ElementLayout, Part, Scanner, are_items_empty, opcode_layout, value_layout};
@@ -513,7 +513,11 @@ fn parse_opcode(
     Ok(match code {
         op::AUX => {
             let name = reader.string()?.into_owned();
-            Item::Aux { name, value: reader.string()?.into_owned() }
+            let value = reader.string()?.into_owned();
+            if name == SLOT_IMPORT_AUX_FIELD {
+                return parse_opcode(op::SLOT_IMPORT, &mut Reader::new(&value), None);
+            }
+            Item::Aux { name, value }
         }
         op::SELECTDB => Item::SelectDb(reader.length()?),
         op::RESIZEDB => Item::ResizeDb { keys: reader.length()?, expires: reader.length()? },

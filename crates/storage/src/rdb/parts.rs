@@ -21,6 +21,7 @@ pub struct PartEncoder {
     kind: RdbType,
     /// No field of the hash expires before this time.
     min_expiry_ms: u64,
+    has_producers: bool,
 }
 
 impl PartEncoder {
@@ -69,7 +70,8 @@ impl PartEncoder {
             Obj::Extension(value) => write_module_id(out, &**value),
             _ => unreachable!("strings have no parts"),
         }
-        Ok(Some(Self { encoder, kind, min_expiry_ms }))
+        let has_producers = matches!(obj, Obj::Stream(stream) if stream.producers().is_some());
+        Ok(Some(Self { encoder, kind, min_expiry_ms, has_producers }))
     }
 
     pub fn write(&self, out: &mut Vec<u8>, part: SnapshotPart<'_>) {
@@ -107,6 +109,7 @@ impl PartEncoder {
         if self.kind == RdbType::Module {
             out.push(item::END);
         }
+        self.encoder.end_stream(out, self.kind, self.has_producers);
     }
 }
 

@@ -7,6 +7,10 @@
 use std::io::{self, Read, Seek, SeekFrom};
 
 use tsubame_types::Limits;
+use tsubame_types::hash::Hash;
+use tsubame_types::list::NodeRef;
+use tsubame_types::listpack::with_wider_backlens;
+use tsubame_types::set::Set;
 
 use super::checksum::Checksum;
 use super::code::{Dialect, Format, RdbType};
@@ -38,9 +42,84 @@ pub fn dump(encoder: &Encoder, value: ValueRef<'_>) -> Result<Vec<u8>, Unsupport
     Ok(out)
 }
 
-/// Module values are the same in every format, and Redis accepts only its own versions.
+/// Like [`dump`], but without the expiry times of the fields, so that every server reads it.
+pub fn dump_without_field_ttls(encoder: &Encoder, hash: &Hash) -> Vec<u8> {
+    let mut out = vec![RdbType::Hash.code()];
+    encoder.hash_header(&mut out, RdbType::Hash, hash, 0);
+    for (name, value, _) in hash.iter_all() {
+        encoder.field(&mut out, (RdbType::Hash, 0), name, value, None);
+    }
+    append_footer(&mut out, Format::Redis10);
+    out
+}
+
+/// Like [`dump`], for a receiver of unknown age. It either reads the payload correctly or refuses
+/// it, and can then be sent [another format](convert).
+pub fn dump_for_migration(encoder: &Encoder, value: ValueRef<'_>) -> Result<Vec<u8>, Unsupported> {
+    let mut payload = dump(encoder, value)?;
+    if has_disputed_backlen(value) {
+        payload.truncate(payload.len() - FOOTER_BYTES);
+        append_footer(&mut payload, encoder.format);
+    }
+    Ok(payload)
+}
+
+/// The formats that [`convert`] should try, in this order. The older ones come last, because a
+/// current server would accept their version and misread their listpacks.
+pub const FALLBACK_FORMATS: [Format; 4] =
+    [Format::Redis14, Format::Valkey80Plain, Format::Redis12, Format::Redis10];
+
+/// Encodes a refused payload in another format. Returns `None` if that would lose data or cannot
+/// help.
+pub fn convert(payload: &[u8], encoder: &Encoder, limits: &Limits) -> Option<Vec<u8>> {
+    if is_portable(payload) && encoder.format != Format::Redis10 {
+        return None;
+    }
+    let Ok(Decoded::Entry(entry)) = restore(payload, b"", None, limits, 0, false) else {
+        return None;
+    };
+    let value = Some(entry.value()).filter(|value| encoder.format.represents(*value))?;
+    dump_for_migration(encoder, value).ok().filter(|converted| converted != payload)
+}
+
+/// Returns `true` if both Redis and Valkey accept the type and the version of a valid payload.
+pub fn is_portable(payload: &[u8]) -> bool {
+    match payload {
+        [code, .., low, high, _, _, _, _, _, _, _, _] => {
+            *code <= RdbType::Stream3.code()
+                && (1..=Format::Redis11.version()).contains(&u16::from_le_bytes([*low, *high]))
+        }
+        _ => false,
+    }
+}
+
+/// Returns `true` if servers before Redis 8.8 and Valkey 9.1 encode a listpack of `value`
+/// differently.
+fn has_disputed_backlen(value: ValueRef<'_>) -> bool {
+    let differs = |bytes: &[u8]| with_wider_backlens(bytes).is_some();
+    match value {
+        ValueRef::Obj(Obj::Hash(Hash::Listpack(pack)) | Obj::Set(Set::Listpack(pack))) => {
+            differs(pack.as_bytes())
+        }
+        ValueRef::Obj(Obj::Zset(it)) => it.as_listpack().is_some_and(|it| differs(it.as_bytes())),
+        ValueRef::Obj(Obj::Stream(it)) => it.entries.nodes().any(|it| differs(&it.1.to_listpack())),
+        ValueRef::Obj(Obj::List(list)) => {
+            let mut is_found = false;
+            list.for_each_node(|node| {
+                is_found |= matches!(node, NodeRef::Packed(pack) if differs(pack.as_bytes()));
+            });
+            is_found
+        }
+        _ => false,
+    }
+}
+
+/// Returns the version for the footer. That of an extension type does not depend on the format.
 pub(super) fn footer_format(encoder: &Encoder, value: ValueRef<'_>) -> Format {
-    if matches!(value, ValueRef::Obj(Obj::Extension(_))) { Format::Redis10 } else { encoder.format }
+    match encoder.format.is_complete() || matches!(value, ValueRef::Obj(Obj::Extension(_))) {
+        true => encoder.required_format(value),
+        false => encoder.format,
+    }
 }
 
 /// Appends the RDB version and the checksum.

@@ -168,8 +168,10 @@ fn decode_group(
     if kind == RdbType::Stream5 {
         for _ in 0..reader.length()? {
             let id = read_raw_id(reader)?;
-            let (_, count) = pending.remove(&id).ok_or(INCONSISTENT_PEL)?;
-            let delivery = group.nacked_entry(count);
+            let (position, count) = pending.remove(&id).ok_or(INCONSISTENT_PEL)?;
+            let mut delivery = group.nacked_entry(count);
+            // Redis stores 0, and this server the position in the queue.
+            delivery.delivered_at_ms = delivery.delivered_at_ms.max(position);
             group.set_pending(id, delivery);
         }
     }
@@ -184,16 +186,27 @@ impl Encoder {
             self.stream_node(out, first, &node.to_listpack());
         }
         stream.for_each_part(|part| self.stream_part(out, kind, part));
+        self.end_stream(out, kind, stream.producers().is_some());
         kind
     }
 
-    /// Returns the RDB type for a stream. Producer state is written only in the Valkey format,
-    /// which older servers cannot read anyway.
+    /// Returns the oldest RDB type that keeps as much of a stream as the format allows.
     pub(super) fn stream_type(&self, stream: &Stream) -> RdbType {
+        let has_released = |(_, group): (_, &Group)| !group.consumer(UNOWNED).pending().is_empty();
         match self.format {
             Format::Redis10 => RdbType::Stream2,
-            Format::Valkey80 if stream.producers().is_some() => RdbType::Stream4,
+            Format::Redis14 if stream.groups.iter().any(has_released) => RdbType::Stream5,
+            format if format.is_complete() && stream.producers().is_some() => RdbType::Stream4,
             _ => RdbType::Stream3,
+        }
+    }
+
+    /// Writes the section of the producers if the type needs one and the parts had none.
+    pub(super) fn end_stream(&self, out: &mut Vec<u8>, kind: RdbType, has_producers: bool) {
+        if kind == RdbType::Stream5 && !has_producers {
+            let none = Producers::default();
+            self.stream_part(out, kind, StreamPart::Producers(&none));
+            self.stream_part(out, kind, StreamPart::ProducersEnd(&none));
         }
     }
 
@@ -204,6 +217,8 @@ impl Encoder {
 
     /// Writes one of the parts that follow the nodes.
     pub(super) fn stream_part(&self, out: &mut Vec<u8>, kind: RdbType, part: StreamPart<'_>) {
+        // The other types store released entries under a consumer.
+        let has_queue = kind == RdbType::Stream5;
         match part {
             StreamPart::Metadata(summary, groups) => {
                 write_length(out, summary.len);
@@ -224,19 +239,28 @@ impl Encoder {
                 out.extend_from_slice(&at_ms.to_le_bytes());
                 write_length(out, count);
             }
-            StreamPart::Consumers(count) => write_length(out, count as u64),
-            StreamPart::Consumer { name, seen_ms, active_ms, pending } => {
+            StreamPart::Consumers(count, has_placeholder) => {
+                write_length(out, count as u64 - u64::from(has_queue && has_placeholder));
+            }
+            StreamPart::Consumer { is_placeholder: true, .. }
+            | StreamPart::ConsumerPending(_, true)
+                if has_queue => {}
+            StreamPart::Consumer { name, seen_ms, active_ms, pending, released, .. } => {
                 self.string(out, name);
                 out.extend_from_slice(&seen_ms.to_le_bytes());
                 if kind.has_active_time() {
                     let active_ms = active_ms.map_or(-1, |at| at as i64);
                     out.extend_from_slice(&active_ms.to_le_bytes());
                 }
-                write_length(out, pending as u64);
+                write_length(out, (pending - if has_queue { released } else { 0 }) as u64);
             }
-            StreamPart::ConsumerPending(id) => out.extend_from_slice(&raw_id(id)),
+            StreamPart::ReleasedQueue(_) | StreamPart::Released(_) if !has_queue => {}
+            StreamPart::ReleasedQueue(count) => write_length(out, count as u64),
+            StreamPart::ConsumerPending(id, _) | StreamPart::Released(id) => {
+                out.extend_from_slice(&raw_id(id));
+            }
             StreamPart::Producers(_) | StreamPart::Producer(..) | StreamPart::ProducersEnd(_)
-                if kind != RdbType::Stream4 => {}
+                if !matches!(kind, RdbType::Stream4 | RdbType::Stream5) => {}
             StreamPart::Producers(producers) => {
                 write_length(out, producers.limits.duration_s);
                 write_length(out, producers.limits.max_size);

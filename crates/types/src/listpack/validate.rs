@@ -14,9 +14,9 @@ pub struct ListpackError {
 
 /// Checks the header, the terminator, and the encoding, bounds and backlen of every entry.
 ///
-/// Redis uses an extra backlen byte for an entry whose length just fits (16383, 2097151 and so on),
-/// as did Valkey until 9.0. Such input is accepted, and `Some` is returned with the listpack
-/// rewritten to minimal backlens.
+/// Redis 8.2 and Valkey 9.0 use an extra backlen byte for an entry whose length just fits (16383,
+/// 2097151 and so on). Redis 8.8 and Valkey 9.1 do not. Such input is accepted, and `Some` is
+/// returned with the listpack rewritten to minimal backlens.
 pub(super) fn validate(bytes: &[u8]) -> Result<Option<Listpack>, ListpackError> {
     let fail = |at| Err(ListpackError { at });
     if bytes.len() < HEADER + 1 || u32_at(bytes, 0) as usize != bytes.len() {
@@ -67,7 +67,7 @@ pub(super) fn validate(bytes: &[u8]) -> Result<Option<Listpack>, ListpackError> 
     Ok(rewritten.map(Builder::finish))
 }
 
-/// Converts a listpack to the backlen encoding of Redis (see [`validate`]). Returns `None` if no
+/// Converts a listpack to the backlen encoding of older servers (see [`validate`]). Returns `None` if no
 /// entry differs.
 pub fn with_wider_backlens(bytes: &[u8]) -> Option<Vec<u8>> {
     // Almost all listpacks are too short to contain an affected entry.

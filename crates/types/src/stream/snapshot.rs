@@ -30,17 +30,24 @@ pub enum StreamPart<'a> {
     },
     /// A pending entry: its ID, delivery time, delivery count and consumer name.
     Pending(StreamId, u64, u64, &'a [u8]),
-    /// The number of consumers that follow.
-    Consumers(usize),
+    /// The number of consumers that follow, and whether the first one is a placeholder.
+    Consumers(usize, bool),
     /// A consumer, and the number of its pending IDs that follow. Entries released with `XNACK`
-    /// belong to a consumer with an empty name.
+    /// belong to a consumer with an empty name, and are the last `released` of those IDs.
     Consumer {
         name: &'a [u8],
         seen_ms: u64,
         active_ms: Option<u64>,
         pending: usize,
+        released: usize,
+        /// The consumer exists only to hold the released entries.
+        is_placeholder: bool,
     },
-    ConsumerPending(StreamId),
+    /// A pending ID of the consumer, and whether it has been released.
+    ConsumerPending(StreamId, bool),
+    /// Ends a group with the number of its released IDs. They follow again, in queue order.
+    ReleasedQueue(usize),
+    Released(StreamId),
     /// The state of the producers other than their IIDs. All producers follow.
     Producers(&'a Producers),
     Producer(&'a [u8], &'a ProducerIids),
@@ -87,17 +94,32 @@ impl Stream {
             let has_placeholder =
                 !released.pending().is_empty() && group.find_consumer(b"").is_none();
             let placeholder = has_placeholder.then_some(released);
-            visit(StreamPart::Consumers(group.consumers().len() + usize::from(has_placeholder)));
+            let count = group.consumers().len() + usize::from(has_placeholder);
+            visit(StreamPart::Consumers(count, has_placeholder));
             for consumer in placeholder.into_iter().chain(group.consumers()) {
-                let unowned_ids =
-                    (!has_placeholder && consumer.name.is_empty()).then(|| released.pending());
-                let unowned_ids = unowned_ids.into_iter().flatten();
-                let pending = consumer.pending().len() + unowned_ids.clone().count();
+                let is_placeholder = std::ptr::eq(consumer, released);
+                let own = (!is_placeholder).then(|| consumer.pending()).into_iter().flatten();
+                let held = consumer.name.is_empty().then(|| released.pending());
+                let released = held.map_or(0, |ids| ids.len());
+                let pending = released + if is_placeholder { 0 } else { consumer.pending().len() };
                 let &Consumer { ref name, seen_ms, active_ms, .. } = consumer;
-                visit(StreamPart::Consumer { name, seen_ms, active_ms, pending });
-                let ids = consumer.pending().iter().chain(unowned_ids);
-                ids.for_each(|id| visit(StreamPart::ConsumerPending(*id)));
+                visit(StreamPart::Consumer {
+                    name,
+                    seen_ms,
+                    active_ms,
+                    pending,
+                    released,
+                    is_placeholder,
+                });
+                own.for_each(|id| visit(StreamPart::ConsumerPending(*id, false)));
+                let held = held.into_iter().flatten();
+                held.for_each(|id| visit(StreamPart::ConsumerPending(*id, true)));
             }
+            let position = |id: &StreamId| (group.pending()[id].delivered_at_ms, *id);
+            let mut queue: Vec<_> = released.pending().iter().map(position).collect();
+            queue.sort_unstable();
+            visit(StreamPart::ReleasedQueue(queue.len()));
+            queue.into_iter().for_each(|(_, id)| visit(StreamPart::Released(id)));
         }
         if let Some(producers) = self.producers() {
             visit(StreamPart::Producers(producers));

@@ -6,7 +6,7 @@
 //! are then written in ID order. The IDs of each consumer are collected along the way, because the
 //! consumers are written last.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -138,6 +138,9 @@ pub(super) struct GroupSnapshot {
     pending_by_consumer: HashMap<ConsumerId, DeltaIds>,
     /// The IDs of the consumer that is being written: its own, and the unowned ones that it holds.
     current: [DeltaIds; 2],
+    /// The released IDs that have been copied so far, by their position in the queue.
+    released: BTreeSet<(u64, StreamId)>,
+    is_writing_released: bool,
 }
 
 impl ChangeObserver<group::UndoRecord> for GroupSnapshot {
@@ -174,6 +177,8 @@ impl GroupSnapshot {
             unowned_holder,
             pending_by_consumer: HashMap::new(),
             current: Default::default(),
+            released: BTreeSet::new(),
+            is_writing_released: false,
         }
     }
 
@@ -220,27 +225,55 @@ impl GroupSnapshot {
                 ));
                 let ids = self.pending_by_consumer.entry(pending_entry.consumer).or_default();
                 self.sink.measure_retained(|| ids.push(id));
-            }
-            self.next = None;
-            write(StreamPart::Consumers(self.consumers.len()));
-        }
-        loop {
-            while let Some(id) = self.current.iter_mut().find_map(DeltaIds::pop) {
-                write(StreamPart::ConsumerPending(id));
-                *budget = budget.saturating_sub(1);
-                if *budget == 0 {
-                    return false;
+                if pending_entry.consumer == UNOWNED {
+                    let position = (pending_entry.delivered_at_ms, id);
+                    self.sink.measure_retained(|| _ = self.released.insert(position));
                 }
             }
-            let Some((id, consumer)) = self.consumers.pop_front() else { return true };
-            let inherited = (id == self.unowned_holder).then_some(UNOWNED);
-            let mut take_ids =
-                |id: ConsumerId| self.pending_by_consumer.remove(&id).unwrap_or_default();
-            self.current = [take_ids(id), inherited.map(take_ids).unwrap_or_default()];
-            let pending = self.current.iter().map(|ids| ids.len).sum();
-            let Consumer { ref name, seen_ms, active_ms, .. } = consumer;
-            write(StreamPart::Consumer { name, seen_ms, active_ms, pending });
+            self.next = None;
+            let has_placeholder = self.consumers.front().is_some_and(|(id, _)| *id == UNOWNED);
+            write(StreamPart::Consumers(self.consumers.len(), has_placeholder));
         }
+        loop {
+            for (ids, is_released) in self.current.iter_mut().zip([false, true]) {
+                while let Some(id) = ids.pop() {
+                    write(StreamPart::ConsumerPending(id, is_released));
+                    *budget = budget.saturating_sub(1);
+                    if *budget == 0 {
+                        return false;
+                    }
+                }
+            }
+            let Some((id, consumer)) = self.consumers.pop_front() else { break };
+            let is_placeholder = id == UNOWNED;
+            let owners =
+                [(!is_placeholder).then_some(id), (id == self.unowned_holder).then_some(UNOWNED)];
+            self.current = owners
+                .map(|id| id.and_then(|id| self.pending_by_consumer.remove(&id)))
+                .map(Option::unwrap_or_default);
+            let (pending, released) =
+                (self.current[0].len + self.current[1].len, self.current[1].len);
+            let Consumer { ref name, seen_ms, active_ms, .. } = consumer;
+            write(StreamPart::Consumer {
+                name,
+                seen_ms,
+                active_ms,
+                pending,
+                released,
+                is_placeholder,
+            });
+        }
+        if !std::mem::replace(&mut self.is_writing_released, true) {
+            write(StreamPart::ReleasedQueue(self.released.len()));
+        }
+        while let Some((_, id)) = self.released.pop_first() {
+            write(StreamPart::Released(id));
+            *budget = budget.saturating_sub(1);
+            if *budget == 0 {
+                return false;
+            }
+        }
+        true
     }
 }
 

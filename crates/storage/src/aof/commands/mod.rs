@@ -493,8 +493,10 @@ impl StreamWriter {
                     write_command(out, &[b"XIDMPRECORD", key, name, idmp_id, &id.to_text()]);
                 }
             }
-            StreamPart::Consumers(_)
-            | StreamPart::ConsumerPending(_)
+            StreamPart::Consumers(..)
+            | StreamPart::ConsumerPending(..)
+            | StreamPart::ReleasedQueue(_)
+            | StreamPart::Released(_)
             | StreamPart::ProducersEnd(_) => {}
         }
     }
