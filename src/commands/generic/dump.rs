@@ -297,7 +297,9 @@ fn restore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     // Expired hash fields are restored too, and then expire as they would have on the source.
     let mut payload = cx.server.debug.prepare_payload(args.at(3));
     // Redis 8.8 omits the checksum when it migrates slots, and replicates these commands unchanged.
-    if cx.client.flags.intersects(ClientFlags::REPLAY) && payload.ends_with(&[0; 8]) {
+    // Unlike Valkey, it also accepts that from a client.
+    let is_redis = cx.server.config.extended_redis_compatibility.get();
+    if (is_redis || cx.client.flags.intersects(ClientFlags::REPLAY)) && payload.ends_with(&[0; 8]) {
         payload = rdb::with_checksum(&payload).into();
     }
     let accepts_newer = accepts_newer_rdb(cx.server);

@@ -3,6 +3,7 @@
 mod aof;
 mod dump_restore;
 mod formats;
+mod interchange;
 mod large_values;
 pub(crate) mod module_data;
 mod oplog;

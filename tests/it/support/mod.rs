@@ -136,6 +136,12 @@ impl Server {
         assert!(self.wait_until_ready(), "the server did not restart");
     }
 
+    /// Like [`Server::start_again`], with another server binary.
+    pub(crate) fn start_again_as(&mut self, binary: PathBuf, options: &[&str]) {
+        self.binary = binary;
+        self.start_again(options);
+    }
+
     /// Like [`Server::start_again`], but does not wait until the server is ready.
     pub(crate) fn spawn_again(&mut self, options: &[&str]) {
         self.child = spawn(&self.binary, &self.dir, self.port, options, &self.env);

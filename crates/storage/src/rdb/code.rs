@@ -62,6 +62,9 @@ impl Format {
     }
 }
 
+/// The newest version of Redis whose types are all known.
+pub(super) const REDIS_VERSION_MAX: u16 = 14;
+
 /// Selects the meaning of the codes on which Redis and Valkey disagree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Dialect {
@@ -230,6 +233,17 @@ impl RdbType {
             Dialect::Valkey => &VALKEY_TYPES,
         };
         *table.get(usize::from(code))?
+    }
+
+    /// Returns the type in a DUMP payload. Migration tools rewrite the version in the footer, so it
+    /// is only a hint: a code that has one meaning is accepted with any known version.
+    pub(super) fn in_payload(code: u8, version: u16) -> Option<Self> {
+        match code {
+            // Only the release candidates of Redis 7.4 gave these another meaning than Valkey.
+            22 | 23 if version != 12 => Self::from_code(code, Dialect::Valkey),
+            _ if version > 80 => Self::from_code(code, Dialect::Valkey),
+            _ => Self::from_code(code, Dialect::Redis),
+        }
     }
 
     /// Returns `true` if stream consumers are stored with their active time.

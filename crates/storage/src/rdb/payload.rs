@@ -13,7 +13,7 @@ use tsubame_types::listpack::with_wider_backlens;
 use tsubame_types::set::Set;
 
 use super::checksum::Checksum;
-use super::code::{Dialect, Format, RdbType};
+use super::code::{Dialect, Format, REDIS_VERSION_MAX, RdbType};
 use super::decode::{self, Decoded};
 use super::encoder::{Encoder, Unsupported};
 use super::error::RdbError;
@@ -56,6 +56,14 @@ pub fn dump_without_field_ttls(encoder: &Encoder, hash: &Hash) -> Vec<u8> {
 /// Like [`dump`], for a receiver of unknown age. It either reads the payload correctly or refuses
 /// it, and can then be sent [another format](convert).
 pub fn dump_for_migration(encoder: &Encoder, value: ValueRef<'_>) -> Result<Vec<u8>, Unsupported> {
+    // Redis would accept the placeholder for released entries as a consumer, so its own form of a
+    // stream comes first.
+    let encoder = &match (encoder.format, value) {
+        (Format::Valkey80, ValueRef::Obj(Obj::Stream(_))) => {
+            Encoder { format: Format::Redis14, ..*encoder }
+        }
+        _ => *encoder,
+    };
     let mut payload = dump(encoder, value)?;
     if has_disputed_backlen(value) {
         payload.truncate(payload.len() - FOOTER_BYTES);
@@ -147,13 +155,18 @@ pub fn parse_payload(mut payload: impl Read + Seek) -> Result<Parser<impl Read>,
     payload.read_exact(&mut footer)?;
     checksum.update(&footer[..2]);
     let version = u16::from_le_bytes([footer[0], footer[1]]);
-    let dialect = Dialect::from_version(version, false);
-    let dialect =
-        dialect.filter(|_| checksum.value().to_le_bytes() == footer[2..]).ok_or(INVALID)?;
+    if !is_accepted(version, false) || checksum.value().to_le_bytes() != footer[2..] {
+        return Err(INVALID);
+    }
     payload.rewind()?;
     payload.read_exact(&mut code)?;
+    let kind = RdbType::in_payload(code[0], version).ok_or(RdbError::UnknownType(code[0]))?;
+    let header = match kind {
+        RdbType::HashExpiry => (Format::Valkey80.version(), Dialect::Valkey),
+        _ => (REDIS_VERSION_MAX, Dialect::Redis),
+    };
     let source = io::Cursor::new([code[0], 0]).chain(payload.take(len));
-    Ok(Parser::resume(source, (version, dialect)).splitting_all_values())
+    Ok(Parser::resume(source, header).splitting_all_values())
 }
 
 /// Returns about the size of a payload without compression. The payload is not verified.
@@ -178,13 +191,18 @@ pub fn with_checksum(payload: &[u8]) -> Vec<u8> {
     payload
 }
 
-/// Verifies the footer and returns the content and its dialect. Returns `None` if the checksum is
+/// Verifies the footer and returns the content and its version. Returns `None` if the checksum is
 /// wrong or the version is unknown. `accept_newer` allows newer versions.
-pub(super) fn verify_footer(payload: &[u8], accept_newer: bool) -> Option<(&[u8], Dialect)> {
+pub(super) fn verify_footer(payload: &[u8], accept_newer: bool) -> Option<(&[u8], u16)> {
     let (content, footer) = payload.split_at(payload.len().checked_sub(FOOTER_BYTES)?);
-    let dialect = Dialect::from_version(u16::from_le_bytes([footer[0], footer[1]]), accept_newer)?;
-    let is_valid = Checksum::compute(&payload[..content.len() + 2]).to_le_bytes() == footer[2..];
-    is_valid.then_some((content, dialect))
+    let version = u16::from_le_bytes([footer[0], footer[1]]);
+    let is_valid = is_accepted(version, accept_newer)
+        && Checksum::compute(&payload[..content.len() + 2]).to_le_bytes() == footer[2..];
+    is_valid.then_some((content, version))
+}
+
+fn is_accepted(version: u16, accept_newer: bool) -> bool {
+    accept_newer || version <= REDIS_VERSION_MAX || version == Format::Valkey80.version()
 }
 
 /// Decodes a payload into an entry for `key`. Hash fields that expire before `expiry_cutoff_ms` are
@@ -197,12 +215,27 @@ pub fn restore(
     expiry_cutoff_ms: u64,
     accept_newer: bool,
 ) -> Result<Decoded, PayloadError> {
-    let (content, dialect) = verify_footer(payload, accept_newer).ok_or(PayloadError::Footer)?;
+    let (content, version) = verify_footer(payload, accept_newer).ok_or(PayloadError::Footer)?;
     let mut reader = Reader::new(content);
     let content_error = |encoding| move |error| PayloadError::Content { encoding, error };
     let code = reader.byte().map_err(RdbError::from).map_err(content_error("Type"))?;
-    let kind = RdbType::from_code(code, dialect).ok_or(RdbError::UnknownType(code));
-    let kind = kind.map_err(content_error("Type"))?;
+    let kind = RdbType::in_payload(code, version).ok_or(RdbError::UnknownType(code));
+    let mut kind = kind.map_err(content_error("Type"))?;
+    if code == RdbType::HashExpiry.code() {
+        // The two layouts of this code differ enough to tell them apart.
+        let candidates = [kind, RdbType::HashExpiry, RdbType::HashTtlsPreGa];
+        kind = candidates
+            .into_iter()
+            .find(|it| has_layout(reader, *it, content.len()))
+            .unwrap_or(kind);
+    }
     decode::decode_entry(kind, key, expires_at_ms, &mut reader, limits, expiry_cutoff_ms)
         .map_err(content_error(kind.encoding_name()))
+}
+
+/// Returns `true` if a value of type `kind` would end exactly at `end`.
+fn has_layout(mut reader: Reader<'_>, kind: RdbType, end: usize) -> bool {
+    let mut scanner = Scanner::new();
+    scanner.push(value_layout(kind).unwrap_or_default());
+    scanner.advance(&mut reader).is_ok() && reader.position == end
 }

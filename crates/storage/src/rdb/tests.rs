@@ -13,7 +13,8 @@ use tsubame_types::{Limits, zset};
 use super::*;
 use crate::keyspace::{Entry, Obj, Usage, ValueRef};
 
-const FORMATS: [Format; 4] = [Format::Valkey80, Format::Redis12, Format::Redis11, Format::Redis10];
+const FORMATS: [Format; 5] =
+    [Format::Valkey80, Format::Redis14, Format::Redis12, Format::Redis11, Format::Redis10];
 
 fn limits(entries: usize) -> Limits {
     Limits {
@@ -167,7 +168,7 @@ proptest! {
     #[test]
     fn files_round_trip(
         values in vec((text(), value(), proptest::option::of(0u64..1 << 62)), 0..6),
-        format in 0usize..4,
+        format in 0..FORMATS.len(),
         compress in any::<bool>(),
         entries_max in prop_oneof![1usize..3, 1usize..40],
         step in prop_oneof![1usize..50, 1000usize..100_000],
@@ -456,7 +457,7 @@ fn field_expiry_is_encoded_per_format() {
         }
         let Ok(Item::Key(record)) = Parser::new(&out[..]).next() else { panic!("{format:?}") };
         let Ok(Decoded::Entry(found)) = record.decode(&limits(9), 0) else { panic!("{format:?}") };
-        let last: u64 = if format == Format::Redis12 { (1 << 48) - 3 } else { 1 << 50 };
+        let last: u64 = if format.is_valkey() { 1 << 50 } else { (1 << 48) - 3 };
         let expected = format!("k Some(5) hashtable a=x@Some(70000) b=x@None c=x@Some({last})");
         assert_eq!(describe(&found), expected);
     }
@@ -468,7 +469,7 @@ proptest! {
     fn corrupt_files_do_not_panic(
         values in vec((text(), value()), 1..4),
         damage in vec((any::<prop::sample::Index>(), any::<u8>()), 1..5),
-        format in 0usize..4,
+        format in 0..FORMATS.len(),
     ) {
         let (encoder, limits) = (Encoder { format: FORMATS[format], compress: true }, limits(9));
         let entries: Vec<Entry> = values
@@ -489,6 +490,18 @@ proptest! {
             }
         }
         prop_assert!(parser.position() <= bytes.len() as u64);
+    }
+}
+
+#[test]
+fn slot_imports_are_kept_in_every_format() {
+    for format in FORMATS {
+        let (encoder, mut file) = (Encoder { format, compress: true }, Vec::new());
+        encoder.header(&mut file);
+        encoder.slot_import(&mut file, &"a".repeat(40), &[(1, 2), (300, 16383)]);
+        let item = Parser::new(&file[..]).next();
+        let Ok(Item::SlotImport { job, ranges }) = item else { panic!("{format:?}: {item:?}") };
+        assert_eq!((job, ranges), (vec![b'a'; 40], vec![(1, 2), (300, 16383)]));
     }
 }
 

@@ -1,0 +1,260 @@
+//! The formats in which data leaves for Redis and Valkey: files, DUMP, MIGRATE and replication.
+
+use std::path::PathBuf;
+
+use tsubame_storage::rdb::Checksum;
+
+use crate::support::commands::{assert_replies, call, info};
+use crate::support::{Client, Reply, Server, program, valkey, wait_until};
+
+/// Keys that every server can hold, keys that need Redis 7.4 or Valkey 9, and keys of Redis 8.8.
+/// `LONG` has a listpack entry whose length older servers encode differently.
+const COMMON: &str = "SET string a; RPUSH list a b; SADD set a b; ZADD zset 1 a; HSET hash a 1; \
+    XADD stream 1-1 a LONG b c; XGROUP CREATE stream g 0; XREADGROUP GROUP g c STREAMS stream >";
+const FIELD_TTLS: &str = "HSET cart a 1 b 2; HPEXPIREAT cart 4102444800000 FIELDS 1 a";
+const PRODUCERS: &str = "XADD once IDMP p i * a 1";
+const RELEASED: &str = "XADD jobs 1-1 a 1; XADD jobs 2-1 a 1; XADD jobs 3-1 a 1; \
+    XGROUP CREATE jobs g 0; XREADGROUP GROUP g c STREAMS jobs >; XNACK jobs g FAIL IDS 1 3-1; \
+    XNACK jobs g FAIL IDS 1 1-1";
+const ARRAY: &str = "ARSET array 5 a";
+
+/// Returns the options for the identity of Redis or that of Valkey.
+fn options(is_redis: bool) -> Vec<&'static str> {
+    let identity = ["--extended-redis-compatibility", if is_redis { "yes" } else { "no" }];
+    [&identity[..], PEER_OPTIONS].concat()
+}
+
+const PEER_OPTIONS: &[&str] = &[
+    "--enable-debug-command",
+    "yes",
+    "--repl-diskless-sync-delay",
+    "0",
+    "--sanitize-dump-payload",
+    "yes",
+];
+
+fn redis() -> PathBuf {
+    program("redis-server-8.8")
+}
+
+fn run(client: &mut Client, scripts: &[&str]) {
+    for line in scripts.iter().flat_map(|script| script.split("; ")) {
+        let reply = call(client, &line.replace("LONG", &"x".repeat(16378)));
+        assert!(!reply.starts_with('-'), "{line}: {reply}");
+    }
+}
+
+fn start_with(is_redis: bool, scripts: &[&str]) -> Server {
+    let server = Server::start(&options(is_redis));
+    run(&mut server.client(), scripts);
+    server
+}
+
+fn keys(client: &mut Client) -> Vec<String> {
+    let Reply::Array(keys) = client.call(&["KEYS", "*"]) else { panic!("KEYS returns an array") };
+    let mut keys: Vec<_> = keys.iter().map(|key| key.to_string().replace('"', "")).collect();
+    keys.sort();
+    keys
+}
+
+/// Describes the data of the scripts in replies that are the same in every server.
+fn contents(server: &Server) -> Vec<String> {
+    let client = &mut server.client();
+    let reads = |key: String| match key.as_str() {
+        "string" => "GET string",
+        "list" => "LRANGE list 0 -1",
+        "set" => "SORT_RO set ALPHA",
+        "zset" => "ZRANGE zset 0 -1 WITHSCORES",
+        "hash" => "HGETALL hash",
+        "stream" => "XREVRANGE stream + -; XPENDING stream g",
+        "cart" => "HMGET cart a b; HPEXPIRETIME cart FIELDS 2 a b",
+        "once" => "XRANGE once - +; XADD once IDMP p i * a 1",
+        "jobs" => "XPENDING jobs g - + 1; XINFO GROUPS jobs",
+        "array" => "ARGET array 5",
+        _ => panic!("{key}"),
+    };
+    let reads: Vec<_> = keys(client).into_iter().flat_map(|key| reads(key).split("; ")).collect();
+    reads.into_iter().map(|line| call(client, line)).collect()
+}
+
+fn dump(client: &mut Client, key: &str) -> Vec<u8> {
+    let Reply::Bulk(payload) = client.call(&["DUMP", key]) else { panic!("{key} does not exist") };
+    payload
+}
+
+fn restore(client: &mut Client, key: &str, payload: &[u8]) -> String {
+    client.call(&[b"RESTORE", key.as_bytes(), b"0", payload, b"REPLACE"]).to_string()
+}
+
+fn version(payload: &[u8]) -> u8 {
+    payload[payload.len() - 10]
+}
+
+fn with_version(payload: &[u8], version: u8) -> Vec<u8> {
+    let content = [&payload[..payload.len() - 10], &[version, 0]].concat();
+    [&content[..], &Checksum::compute(&content).to_le_bytes()].concat()
+}
+
+fn follow(replica: &Server, primary: &Server) {
+    let client = &mut replica.client();
+    run(client, &[&format!("REPLICAOF 127.0.0.1 {}", primary.port)]);
+    wait_until("the link is up", || info(client, "replication", "master_link_status") == "up");
+}
+
+fn promote(replica: &Server, primary: &Server) {
+    let offset = |it: &Server| info(&mut it.client(), "replication", "master_repl_offset");
+    wait_until("the replica has caught up", || offset(replica) == offset(primary));
+    run(&mut replica.client(), &["REPLICAOF NO ONE"]);
+}
+
+#[test]
+fn files_and_payloads_declare_the_oldest_version_that_holds_their_data() {
+    let cases = [
+        (COMMON, "stream", [11, 11]),
+        (FIELD_TTLS, "cart", [12, 80]),
+        (PRODUCERS, "once", [14, 14]),
+        (RELEASED, "jobs", [14, 11]),
+        (ARRAY, "array", [14, 14]),
+    ];
+    for (index, is_redis) in [true, false].into_iter().enumerate() {
+        let server = start_with(is_redis, &[]);
+        let client = &mut server.client();
+        for (script, key, versions) in cases {
+            run(client, &["FLUSHALL", script]);
+            let (before, payload) = (contents(&server), dump(client, key));
+            assert_eq!(version(&payload), versions[index], "{key}");
+            // The reload verifies the checksum.
+            run(client, &["DEBUG RELOAD"]);
+            let file = std::fs::read(server.dir().join("dump.rdb")).expect("the file was saved");
+            assert_eq!(file[7..9], *versions[index].to_string().as_bytes(), "{key}");
+            assert_eq!(file[0] == b'V', versions[index] == 80, "{key}");
+            assert_eq!(contents(&server), before);
+            assert_eq!(restore(client, key, &payload), "+OK");
+            assert_eq!(contents(&server), before);
+        }
+    }
+}
+
+#[test]
+fn a_large_stream_keeps_the_order_of_its_released_entries() {
+    let script = "for i = 1, 3000 do redis.call('XADD', KEYS[1], i .. '-1', 'a', i) end \
+        redis.call('XGROUP', 'CREATE', KEYS[1], 'g', 0) \
+        redis.call('XREADGROUP', 'GROUP', 'g', ARGV[1], 'STREAMS', KEYS[1], '>') \
+        for i = 3000, 1, -2 do redis.call('XNACK', KEYS[1], 'g', 'FAIL', 'IDS', 1, i .. '-1') end";
+    for (is_redis, consumer) in [(true, "c"), (true, ""), (false, "c")] {
+        let server = start_with(is_redis, &[]);
+        let client = &mut server.client();
+        assert_eq!(client.call(&["EVAL", script, "1", "jobs", consumer]), Reply::NullBulk);
+        let before = dump(client, "jobs");
+        run(client, &["DEBUG RELOAD"]);
+        assert!(dump(client, "jobs") == before);
+        let claimed = call(client, "XREADGROUP GROUP g d COUNT 1 CLAIM 999999 STREAMS jobs >");
+        assert!(claimed.contains("\"3000-1\""), "{claimed}");
+    }
+}
+
+#[test]
+fn a_selected_format_never_loses_data_silently() {
+    let server = start_with(true, &[COMMON, PRODUCERS, "CONFIG SET rdb-format redis10; SAVE"]);
+    assert!(server.log().contains("omits the IDMP state"), "{}", server.log());
+    let client = &mut server.client();
+    run(client, &[FIELD_TTLS]);
+    assert!(call(client, "SAVE").starts_with('-'));
+    let versions = ["string", "cart", "once"].map(|key| version(&dump(client, key)));
+    assert_eq!(versions, [10, 12, 14]);
+}
+
+#[test]
+fn a_replica_keeps_a_complete_snapshot_in_the_common_format() {
+    for (scripts, magic) in [(&[COMMON][..], "REDIS0011"), (&[FIELD_TTLS, PRODUCERS], "REDIS0012")]
+    {
+        let (primary, replica) = (start_with(true, scripts), start_with(true, &[]));
+        follow(&replica, &primary);
+        let file = || std::fs::read(replica.dir().join("dump.rdb"));
+        wait_until("the snapshot is installed", || file().is_ok());
+        assert!(file().is_ok_and(|file| file.starts_with(magic.as_bytes())));
+        promote(&replica, &primary);
+        assert_eq!(contents(&replica), contents(&primary));
+    }
+}
+
+/// RedisShake ends every payload with version 6.
+#[test]
+fn restore_accepts_any_known_version_in_the_footer() {
+    for is_redis in [true, false] {
+        let source = start_with(is_redis, &[COMMON, FIELD_TTLS, PRODUCERS, RELEASED, ARRAY]);
+        let (target, client) = (start_with(is_redis, &[]), &mut source.client());
+        for version in [6, 12, 14, 80] {
+            for key in keys(client) {
+                let payload = with_version(&dump(client, &key), version);
+                assert_eq!(restore(&mut target.client(), &key, &payload), "+OK", "{key} {version}");
+            }
+            assert_eq!(contents(&target), contents(&source), "{version}");
+        }
+        // Redis 8.8 accepts a payload without a checksum, and Valkey does not.
+        let reply = restore(client, "k", b"\x00\x01a\x06\0\0\0\0\0\0\0\0\0");
+        assert_eq!(reply == "+OK", is_redis, "{reply}");
+    }
+}
+
+/// Sends data to `peer` in every way, from a server with either identity.
+fn check_peer(peer: PathBuf, is_redis: bool, own_scripts: &[&str]) {
+    let start_peer = |extra: &[&str]| Server::start_binary(&peer, &[PEER_OPTIONS, extra].concat());
+    for identity in [true, false] {
+        // A file and DUMP do not know their reader.
+        let scripts = if identity == is_redis { own_scripts } else { &[COMMON] };
+        let server = start_with(identity, &[scripts, &["SAVE"]].concat());
+        let target = start_peer(&["--dir", &server.dir().to_string_lossy()]);
+        assert_eq!(contents(&target), contents(&server), "file");
+        let client = &mut server.client();
+        for key in keys(client) {
+            assert_eq!(restore(&mut target.client(), &key, &dump(client, &key)), "+OK", "{key}");
+        }
+        assert_eq!(contents(&target), contents(&server), "DUMP");
+
+        let (server, target) = (start_with(identity, own_scripts), start_peer(&[]));
+        let client = &mut server.client();
+        follow(&target, &server);
+        promote(&target, &server);
+        assert_eq!(contents(&target), contents(&server), "full sync");
+
+        follow(&target, &server);
+        for key in keys(client).into_iter().filter(|key| identity || key != "jobs") {
+            let payload = with_version(&dump(client, &key), if is_redis { 80 } else { 14 });
+            run(client, &[&format!("DEL {key}")]);
+            assert_eq!(restore(client, &key, &payload), "+OK");
+        }
+        promote(&target, &server);
+        assert_eq!(contents(&target), contents(&server), "propagated RESTORE");
+
+        run(&mut target.client(), &["FLUSHALL"]);
+        let (expected, keys) = (contents(&server), keys(client).join(" "));
+        run(client, &[&format!("MIGRATE 127.0.0.1 {}  0 60000 KEYS {keys}", target.port)]);
+        assert_eq!(contents(&target), expected, "MIGRATE");
+        assert_replies(client, &[("DBSIZE", ":0")]);
+    }
+}
+
+#[test]
+#[ignore = "needs redis-server-8.8"]
+fn redis_8_8_reads_what_is_written() {
+    check_peer(redis(), true, &[COMMON, FIELD_TTLS, PRODUCERS, RELEASED, ARRAY]);
+}
+
+#[test]
+#[ignore = "needs valkey-server"]
+fn valkey_reads_what_is_written() {
+    check_peer(valkey(), false, &[COMMON, FIELD_TTLS]);
+}
+
+#[test]
+#[ignore = "needs valkey-server"]
+fn valkey_gets_a_stream_without_its_producers_only_as_a_replica() {
+    let (server, peer) = (start_with(true, &[PRODUCERS]), Server::start_binary(&valkey(), &[]));
+    let client = &mut server.client();
+    let reply = call(client, &format!("MIGRATE 127.0.0.1 {} once 0 60000", peer.port));
+    assert!(reply.contains("DUMP payload version"), "{reply}");
+    follow(&peer, &server);
+    assert_replies(&mut peer.client(), &[("XLEN once", ":1")]);
+    wait_until("the loss is logged", || server.log().contains("omits the IDMP state"));
+}
