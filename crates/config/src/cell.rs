@@ -436,6 +436,10 @@ impl<E: Choice> Cell for Enum<E> {
         Rewrite::line(self.get().word(), self.get() != *default)
     }
 
+    fn keywords(&self) -> Vec<&'static str> {
+        E::WORDS.iter().filter(|(_, value)| *value == self.get()).map(|(word, _)| *word).collect()
+    }
+
     fn syntax(_: &E) -> Syntax {
         Syntax::one_of(E::WORDS.iter().map(|(word, _)| *word).collect())
     }

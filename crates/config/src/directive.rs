@@ -54,6 +54,12 @@ pub(super) trait Cell: Send + Sync + Sized + 'static {
     /// Describes the accepted syntax.
     fn syntax(spec: &Self::Spec) -> Syntax;
 
+    /// Returns the keywords that stand for the current value. The first is that of Valkey, and the
+    /// last that of Redis.
+    fn keywords(&self) -> Vec<&'static str> {
+        Vec::new()
+    }
+
     /// Returns the default value in the syntax of the configuration file.
     fn default_text(spec: &Self::Spec) -> String {
         let cell = Self::new(spec);
@@ -92,6 +98,8 @@ pub(super) struct Properties {
     pub(super) volatile: bool,
     /// The directive is accepted but not implemented. Changing it logs a warning.
     pub(super) without_effect: bool,
+    /// Redis knows the directive only by its alias.
+    pub(super) is_alias_in_redis: bool,
 }
 
 /// The declaration of a directive whose value is a `C`.
@@ -116,6 +124,7 @@ impl<C: Cell> Declaration<C> {
             deny_loading: false,
             volatile: false,
             without_effect: false,
+            is_alias_in_redis: false,
         };
         Self { name, alias: None, properties, spec, ignored_part: |_| None }
     }
@@ -123,6 +132,12 @@ impl<C: Cell> Declaration<C> {
     pub(super) const fn alias(mut self, alias: &'static str) -> Self {
         self.alias = Some(alias);
         self
+    }
+
+    /// Declares an alias that is the only name in Redis.
+    pub(super) const fn in_redis(mut self, alias: &'static str) -> Self {
+        self.properties.is_alias_in_redis = true;
+        self.alias(alias)
     }
 
     pub(super) const fn immutable(mut self) -> Self {
@@ -300,6 +315,8 @@ pub(super) trait Directive: Sync {
     fn set(&self, config: &Config, words: &[&[u8]], source: Source) -> Result<bool, String>;
     fn show(&self, config: &Config) -> Vec<u8>;
     fn rewrite(&self, config: &Config) -> Rewrite;
+    /// See [`Cell::keywords`].
+    fn keywords(&self, config: &Config) -> Vec<&'static str>;
     /// Returns `true` if the directive has no effect and is set to a non-default value.
     fn is_set_without_effect(&self, config: &Config) -> bool;
     /// Returns the part of the value that has no effect, for a partly implemented directive.
@@ -331,6 +348,10 @@ impl<C: Cell> Directive for Bound<C> {
 
     fn rewrite(&self, config: &Config) -> Rewrite {
         (self.cell)(config).rewrite(&self.declaration.spec)
+    }
+
+    fn keywords(&self, config: &Config) -> Vec<&'static str> {
+        (self.cell)(config).keywords()
     }
 
     fn is_set_without_effect(&self, config: &Config) -> bool {

@@ -3,6 +3,9 @@
 //! Comments and the order of lines are preserved, and unknown lines are commented out. A directive
 //! replaces its existing lines in place: the first one if it has one value, or all of them in order
 //! if it has several. A non-default value that is not in the file is appended below [`SIGNATURE`].
+//!
+//! The file may have to start Redis or Valkey again. A line therefore keeps the name that it has,
+//! and a new line gets a name that the server of `extended-redis-compatibility` knows.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::io;
@@ -71,17 +74,27 @@ impl Config {
     fn rewritten(&self, old: &[u8], all: bool) -> Vec<u8> {
         let mut file = ConfigFile::parse(old);
         file.writes_defaults = all;
+        let is_redis = self.extended_redis_compatibility.get();
         for directive in DIRECTIVES {
             let in_cluster = self.has_cluster_bus() && directive.name() == "replicaof";
-            match directive.rewrite(self) {
-                _ if in_cluster => file.put(directive.name(), Vec::new()),
-                Rewrite::Absent => file.put(directive.name(), Vec::new()),
-                Rewrite::Lines(values) => file.put(directive.name(), values),
+            let mut values = match directive.rewrite(self) {
+                Rewrite::Lines(values) if !in_cluster => values,
+                _ => Vec::new(),
+            };
+            let keywords = directive.keywords(self);
+            let written = keywords.iter().find(|word| file.has_value(directive.name(), word));
+            if let (Some(word), [(value, _)]) =
+                (written.or(keywords.last().filter(|_| is_redis)), &mut values[..])
+            {
+                *value = word.as_bytes().to_vec();
             }
+            let needs_alias = is_redis && directive.properties().is_alias_in_redis;
+            let new_name = directive.alias().filter(|_| needs_alias).unwrap_or(directive.name());
+            file.put(directive.name(), new_name, values);
         }
         if let Some(describe) = &*self.runtime.users.read() {
             let users = describe().unwrap_or_default();
-            file.put("user", users.into_iter().map(|user| (user, true)).collect());
+            file.put("user", "user", users.into_iter().map(|user| (user, true)).collect());
         }
         file.finish()
     }
@@ -129,21 +142,30 @@ impl ConfigFile {
         this
     }
 
+    /// Returns `true` if a line sets the directive `name` to `word`.
+    fn has_value(&self, name: &str, word: &str) -> bool {
+        let lines = self.unused_lines.get(name).into_iter().flatten();
+        let mut values = lines.filter_map(|index| split_args(&self.lines[*index])?.pop());
+        values.any(|value| value.eq_ignore_ascii_case(word.as_bytes()))
+    }
+
     /// Writes the values of one directive. Each replaces an existing line if one is left, and is
-    /// otherwise appended if it is forced.
-    fn put(&mut self, name: &str, values: Vec<(Vec<u8>, bool)>) {
+    /// otherwise appended under `new_name` if it is forced.
+    fn put(&mut self, name: &str, new_name: &str, values: Vec<(Vec<u8>, bool)>) {
         self.handled.insert(name.to_owned());
         for (value, force) in values {
-            let line = [name.as_bytes(), b" ", &value].concat();
             if let Some(line_index) = self.unused_lines.get_mut(name).and_then(VecDeque::pop_front)
             {
-                self.lines[line_index] = line;
+                let line = &mut self.lines[line_index];
+                line.truncate(line.iter().take_while(|byte| !byte.is_ascii_whitespace()).count());
+                line.push(b' ');
+                line.extend(value);
             } else if force || self.writes_defaults {
                 if !self.has_signature {
                     self.lines.push(SIGNATURE.to_vec());
                     self.has_signature = true;
                 }
-                self.lines.push(line);
+                self.lines.push([new_name.as_bytes(), b" ", &value].concat());
             }
         }
     }
@@ -225,8 +247,24 @@ mod tests {
     }
 
     #[test]
-    fn alias_is_replaced_by_the_canonical_name() {
-        check("slave-priority 3", &[("slave-priority", "7")], "replica-priority 7");
+    fn a_line_keeps_its_spelling() {
+        check("slave-priority 3", &[("replica-priority", "7")], "slave-priority 7");
+        check("MasterAuth\ta", &[("primaryauth", "b")], "MasterAuth \"b\"");
+        for line in ["repl-diskless-load flushdb", "repl-diskless-load flush-before-load"] {
+            check(line, &[("repl-diskless-load", "flushdb")], line);
+        }
+    }
+
+    #[test]
+    fn a_new_line_has_a_name_that_the_identity_knows() {
+        for (is_redis, name) in [("yes", "masteruser"), ("no", "primaryuser")] {
+            let identity = format!("extended-redis-compatibility {is_redis}");
+            check(
+                &identity,
+                &[("extended-redis-compatibility", is_redis), ("masteruser", "u")],
+                &format!("{identity}\n# Generated by CONFIG REWRITE\n{name} \"u\""),
+            );
+        }
     }
 
     #[test]

@@ -334,7 +334,7 @@ directives! {
     /// log.
     commandlog_execution_slower_than: Int =
         int("commandlog-execution-slower-than", 10000, -1, i64::MAX)
-            .alias("slowlog-log-slower-than"),
+            .in_redis("slowlog-log-slower-than"),
     /// Maximum number of entries in the log of large replies.
     commandlog_large_reply_max_len: Int<usize> =
         int("commandlog-large-reply-max-len", 128, 0, i64::MAX),
@@ -347,7 +347,7 @@ directives! {
     commandlog_request_larger_than: Int = int("commandlog-request-larger-than", MB, -1, i64::MAX),
     /// Maximum number of entries in the slow log.
     commandlog_slow_execution_max_len: Int<usize> =
-        int("commandlog-slow-execution-max-len", 128, 0, i64::MAX).alias("slowlog-max-len"),
+        int("commandlog-slow-execution-max-len", 128, 0, i64::MAX).in_redis("slowlog-max-len"),
     // Specific to Tsubame.
     /// Moves connections between worker threads, to avoid lock contention and to even out load.
     connection_migration: Bool = yes_no("connection-migration", true),
@@ -484,7 +484,7 @@ directives! {
     /// Exposes insecure Lua functions to scripts.
     lua_enable_insecure_api: Bool =
         yes_no("lua-enable-insecure-api", false)
-            .alias("lua-enable-deprecated-api")
+            .in_redis("lua-enable-deprecated-api")
             .hidden()
             .protected(),
     /// Maximum number of connections accepted per event loop iteration.
@@ -544,9 +544,9 @@ directives! {
     /// Number of commands whose keys are prefetched together.
     prefetch_batch_max_size: Int = int("prefetch-batch-max-size", 16, 0, 128).without_effect(),
     /// Password with which a replica authenticates to its primary.
-    primaryauth: Text = text("primaryauth").alias("masterauth").sensitive(),
+    primaryauth: Text = text("primaryauth").in_redis("masterauth").sensitive(),
     /// User name with which a replica authenticates to its primary.
-    primaryuser: Text = text("primaryuser").alias("masteruser").sensitive(),
+    primaryuser: Text = text("primaryuser").in_redis("masteruser").sensitive(),
     /// Template for the process title shown by `ps`.
     proc_title_template: Text =
         text_or("proc-title-template", "{title} {listen-addr} {server-mode}")

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use tsubame_storage::rdb::Checksum;
 
 use crate::support::commands::{assert_replies, call, info};
-use crate::support::{Client, Reply, Server, program, valkey, wait_until};
+use crate::support::{Client, Reply, Server, redis, valkey, wait_until};
 
 /// Keys that every server can hold, keys that need Redis 7.4 or Valkey 9, and keys of Redis 8.8.
 /// `LONG` has a listpack entry whose length older servers encode differently.
@@ -32,10 +32,6 @@ const PEER_OPTIONS: &[&str] = &[
     "--sanitize-dump-payload",
     "yes",
 ];
-
-fn redis() -> PathBuf {
-    program("redis-server-8.8")
-}
 
 fn run(client: &mut Client, scripts: &[&str]) {
     for line in scripts.iter().flat_map(|script| script.split("; ")) {
@@ -257,4 +253,42 @@ fn valkey_gets_a_stream_without_its_producers_only_as_a_replica() {
     follow(&peer, &server);
     assert_replies(&mut peer.client(), &[("XLEN once", ":1")]);
     wait_until("the loss is logged", || server.log().contains("omits the IDMP state"));
+}
+
+/// Takes over the directory and the configuration file of `peer`, and hands them back.
+fn check_rollback(peer: PathBuf, identity: &str) {
+    let file = "masterauth a\nslowlog-max-len 7\nslave-read-only yes\nappendonly yes\n\
+        user app on >secret ~app:* +@read\n";
+    let mut server = Server::start_with_file(&format!("{file}{identity}"));
+    let settings = "CONFIG SET masteruser b slowlog-log-slower-than 5 repl-diskless-load flushdb";
+    run(&mut server.client(), &[COMMON, settings, "CONFIG REWRITE", FIELD_TTLS, "BGREWRITEAOF"]);
+    let client = &mut server.client();
+    wait_until("the rewrite ends", || {
+        info(client, "persistence", "aof_rewrite_in_progress") == "0"
+    });
+    run(client, &["HINCRBY cart a 1"]);
+    let expected = contents(&server);
+    client.send(&["SHUTDOWN"]).expect("the server is running");
+    wait_until("the server exits", || server.has_exited());
+    // The guide says to remove the directives that the old server lacks.
+    let path = server.dir().join("test.conf");
+    let rewritten = std::fs::read_to_string(&path).expect("the file exists");
+    let is_known = |line: &&str| !line.starts_with("extended-") && !line.starts_with("tiered-");
+    let lines: Vec<_> = rewritten.lines().filter(is_known).collect();
+    std::fs::write(&path, lines.join("\n")).expect("the file is writable");
+    server.start_again_as(peer, &[]);
+    assert_eq!(contents(&server), expected);
+    assert_replies(&mut server.client(), &[("CONFIG GET masteruser", r#"["masteruser", "b"]"#)]);
+}
+
+#[test]
+#[ignore = "needs redis-server-8.8"]
+fn redis_8_8_starts_again_after_a_rollback() {
+    check_rollback(redis(), "extended-redis-compatibility yes");
+}
+
+#[test]
+#[ignore = "needs valkey-server"]
+fn valkey_starts_again_after_a_rollback() {
+    check_rollback(valkey(), "extended-redis-compatibility no");
 }
