@@ -20,11 +20,13 @@ use tsubame_scripting::functions::Registry;
 use super::aof;
 use super::load::{self, LoadError, LoadMode, LoadOptions, LoadStats, RdbInfo, StagedLoad};
 use super::save::{IncrementalFsyncFile, SaveKind};
+use tsubame_config::RdbVersionCheck;
+
 use crate::dispatch::{Executor, under_barrier};
 use crate::persistence::Persistence;
 use crate::persistence::aof::rewrite::start_rewrite;
 use crate::persistence::load::{end_loading, start_loading};
-use crate::persistence::save::{accepts_newer_rdb, cancel_save, start_save};
+use crate::persistence::save::{cancel_save, start_save};
 use crate::server::{PauseKind, PausePurpose, Server};
 
 /// How often a waiting synchronization checks its condition and for shutdown.
@@ -249,7 +251,8 @@ impl<'a> FullSync<'a> {
         let is_installed = matches!(result, Some(Ok(())));
         // With these settings, the snapshot may contain data that a restart with the defaults would
         // reject. Replace it with a file that this server writes.
-        let may_be_foreign = config.rdb_skip_module_aux.get() || accepts_newer_rdb(server);
+        let may_be_foreign = config.rdb_skip_module_aux.get()
+            || config.rdb_version_check.get() == RdbVersionCheck::Relaxed;
         let is_foreign = may_be_foreign && (uses_aof || self.dump_path().exists());
         Persistence::of(server).needs_file_rewrite.store(is_foreign, Ordering::Relaxed);
         if uses_aof && !(is_installed && config.aof_use_rdb_preamble.get() && !may_be_foreign) {

@@ -14,8 +14,8 @@ use std::time::Instant;
 use parking_lot::Mutex;
 use tsubame_base::shard::WakeSet;
 use tsubame_base::sys::{create_temp_file, error_text, unix_ms};
-use tsubame_config::RdbFormat;
 use tsubame_config::{Config, SavePoint};
+use tsubame_config::{RdbFormat, RdbVersionCheck};
 use tsubame_storage::keyspace::ValueRef;
 use tsubame_storage::rdb::{Encoder, Format};
 
@@ -455,7 +455,10 @@ fn identity_format(server: &Server) -> Format {
 
 /// Returns `true` if snapshots and DUMP payloads of unknown, newer RDB versions are accepted.
 pub fn accepts_newer_rdb(server: &Server) -> bool {
-    server.config.rdb_version_check.get() == tsubame_config::RdbVersionCheck::Relaxed
+    match server.config.rdb_version_check.get() {
+        RdbVersionCheck::Auto => server.config.extended_redis_compatibility.get(),
+        check => check == RdbVersionCheck::Relaxed,
+    }
 }
 
 /// Removes the temporary file of a running save before the process exits.

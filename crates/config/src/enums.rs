@@ -98,7 +98,7 @@ choices! {
     /// The format of log timestamps.
     LogTimestampFormat { Legacy = "legacy", Iso8601 = "iso8601", Milliseconds = "milliseconds" }
     /// Whether an RDB file with an unknown, newer version may be loaded.
-    RdbVersionCheck { Strict = "strict", Relaxed = "relaxed" }
+    RdbVersionCheck { Auto = "auto", Strict = "strict", Relaxed = "relaxed" }
     /// What a new time series does with a sample whose timestamp exists.
     TsDuplicatePolicy {
         Block = "block", First = "first", Last = "last", Min = "min", Max = "max", Sum = "sum",

@@ -574,8 +574,9 @@ directives! {
     /// Skips module data outside keys, such as search indexes, when loading a snapshot.
     rdb_skip_module_aux: Bool = yes_no("rdb-skip-module-aux", false),
     /// How snapshots and `RESTORE` payloads with an unknown RDB version are handled. `strict`
-    /// rejects them, and `relaxed` accepts them if all their contents are supported.
-    rdb_version_check: Enum<RdbVersionCheck> = choice("rdb-version-check", RdbVersionCheck::Strict),
+    /// rejects them, and `relaxed` accepts them if all their contents are supported. `auto` is
+    /// `relaxed`, unless `extended-redis-compatibility` is `no`.
+    rdb_version_check: Enum<RdbVersionCheck> = choice("rdb-version-check", RdbVersionCheck::Auto),
     /// Adds a checksum to snapshots.
     rdbchecksum: Bool = yes_no("rdbchecksum", true).immutable(),
     /// Compresses strings in snapshots.

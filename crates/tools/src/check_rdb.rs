@@ -55,7 +55,7 @@ pub(super) fn run(args: &Args) -> ExitCode {
         }
     };
     let len = file.metadata().map_or(0, |metadata| metadata.len());
-    let mut parser = Parser::new(file);
+    let mut parser = Parser::new(file).accepting_newer();
     let mut offset = 0;
     let result = check(&mut parser, len, &mut offset, &mut summary, &mut out);
     // Ignore write errors: the reader may have closed the pipe.
@@ -79,7 +79,12 @@ fn check(
     let mut last_report = Instant::now();
     loop {
         *offset = parser.position();
-        match parser.next()? {
+        let item = parser.next().inspect_err(|error| {
+            if let RdbError::UnknownKeyType { key, .. } = error {
+                report(out, *offset, &format!("unknown value for key '{}'", key.escape_ascii()));
+            }
+        });
+        match item? {
             Item::Aux { name, value } => {
                 let (name, value) = (name.escape_ascii(), value.escape_ascii());
                 report(out, *offset, &format!("{name} = {value}"));
@@ -105,7 +110,9 @@ fn check(
                 summary.add(&record, now_ms);
                 match record.decode(&limits, 0) {
                     Ok(decoded) => summary.empty += u64::from(!decoded.is_entry()),
-                    Err(RdbError::Module(_)) => summary.unreadable += 1,
+                    Err(RdbError::Module(_) | RdbError::ModuleVersion { .. }) => {
+                        summary.unreadable += 1
+                    }
                     Err(error) => {
                         let key = record.key().unwrap_or_default();
                         report(

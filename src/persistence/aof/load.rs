@@ -278,6 +278,11 @@ impl FileLoader<'_> {
                 let loaded = load_without_status(self.server, open()?, options);
                 let loaded = loaded.map_err(|error| AofError::Base { file: file(), error })?;
                 (offset, base_end) = (loaded.bytes, loaded.log.offset);
+                if loaded.is_compressed {
+                    // No commands follow compressed data.
+                    let end = source.seek(SeekFrom::End(0));
+                    offset = end.map_err(|error| AofError::Read { file: file(), error })?;
+                }
             } else {
                 clear_data_set(self.server)?;
             }

@@ -47,6 +47,9 @@ impl LoadContext {
         let key = record.key().map_or(String::new(), |key| self.key_suffix(&key));
         match error {
             RdbError::Module(module) => LoadError::ModuleKey { module, key },
+            RdbError::ModuleVersion { .. } => {
+                LoadError::for_newer_key(&record.key().unwrap_or_default(), error)
+            }
             error => LoadError::Record { encoding: record.encoding_name(), error, key },
         }
     }

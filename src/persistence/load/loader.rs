@@ -113,15 +113,32 @@ impl<'a> Loader<'a> {
         parser: &mut Parser<R>,
         decoders: &mut DecoderPool<'_, '_>,
     ) -> Result<(), LoadError> {
+        let mut has_key_metadata = false;
+        let (version, dialect) =
+            parser.version().map_err(|error| LoadError::Corrupt { error, at: 0 })?;
+        if !dialect.knows(version) {
+            tracing::warn!(
+                "RDB version {version} is newer than this server. The load stops at any data that \
+                 it does not know"
+            );
+        }
         loop {
             let item = parser.next().map_err(|error| match error {
                 RdbError::Checksum { .. } => LoadError::Checksum(error),
+                RdbError::UnknownKeyType { code, key } => {
+                    LoadError::for_newer_key(&key, RdbError::UnknownType(code))
+                }
                 error => LoadError::Corrupt { error, at: parser.position() },
             })?;
             if self.may_resume_log && !matches!(item, Item::Aux { .. }) {
                 // The aux fields come first, so the position is known by now.
                 self.may_resume_log = false;
                 self.resume_log()?;
+            }
+            if matches!(&item, Item::Key(record) if record.has_module_data)
+                && !std::mem::replace(&mut has_key_metadata, true)
+            {
+                self.skip_module_aux("key metadata".to_owned(), false)?;
             }
             match item {
                 Item::Key(record) if parser.is_split(&record) && record.has_nodes() => {

@@ -56,8 +56,10 @@ pub struct LoadStats {
     pub expired_hashes: u64,
     /// Collections that were skipped because they were empty.
     pub empty: u64,
-    /// The length of the stream.
+    /// The length of the stream, without compression.
     pub bytes: u64,
+    /// The stream is compressed as a whole.
+    pub is_compressed: bool,
     /// The replication position that the snapshot records.
     pub log: LogPosition,
     /// The snapshot has the field `tsubame-unlogged`.
@@ -124,6 +126,12 @@ pub enum LoadError {
          Delete or convert such keys on the source{key}"
     )]
     ModuleKey { module: String, key: String },
+    #[error(
+        "The key '{key}' has a value that this server cannot read: {error}. It comes from a newer \
+         server, or the file is corrupt. Delete or convert that key on the source and save again, \
+         or copy the data with 'tsubame import'"
+    )]
+    NewerKey { key: String, error: RdbError },
     #[error("Failed loading library, {0}")]
     Library(#[from] LibraryError),
     #[error("Failed to write the temporary RDB file: {}", error_text(.0))]
@@ -132,6 +140,14 @@ pub enum LoadError {
     Cancelled,
     #[error("The server is shutting down")]
     ShuttingDown,
+}
+
+impl LoadError {
+    /// Names the key even with `hide-user-data-from-log`: no other message tells which one it is,
+    /// and the server does not start without it.
+    fn for_newer_key(key: &[u8], error: RdbError) -> Self {
+        Self::NewerKey { key: key.escape_ascii().to_string(), error }
+    }
 }
 
 /// The options of a load.
@@ -268,7 +284,8 @@ fn run(mut loader: Loader<'_>, source: impl Read) -> Result<StagedLoad, LoadErro
     std::thread::scope(|scope| {
         let mut decoders = DecoderPool { scope, server, records: None };
         let result = loader.read(&mut parser, &mut decoders).and_then(|()| loader.dispatch_batch());
-        loader.stats.bytes = parser.position();
+        (loader.stats.bytes, loader.stats.is_compressed) =
+            (parser.position(), parser.is_compressed());
         loader.finish(result)
     })
 }

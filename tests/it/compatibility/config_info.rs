@@ -9,6 +9,7 @@ const OVERRIDDEN_DIRECTIVES: &[&str] =
 
 /// Directives whose default deliberately differs from Valkey's.
 const OWN_DEFAULTS: &[(&str, &str)] = &[
+    ("rdb-version-check", "auto"),
     ("activedefrag", "yes"),
     ("active-defrag-ignore-bytes", "8388608"),
     ("active-defrag-threshold-lower", "5"),

@@ -34,7 +34,7 @@ fn restore(client: &mut Client, key: &str, payload: &[u8], options: &str) -> Str
 
 #[test]
 fn restore_validates_in_the_same_order_as_valkey() {
-    let server = Server::start(&[]);
+    let server = Server::start(&["--extended-redis-compatibility", "no"]);
     let client = &mut server.client();
     let one = payload(b"\x00\xC0\x01", 80);
     let range_error = "-ERR value is not an integer or out of range";

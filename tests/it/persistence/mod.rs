@@ -6,6 +6,7 @@ mod formats;
 mod interchange;
 mod large_values;
 pub(crate) mod module_data;
+mod newer_files;
 mod oplog;
 mod rdb;
 mod temp_files;

@@ -28,7 +28,7 @@ pub(crate) fn stopped_server_with_rdb(records: &[&[u8]]) -> Server {
     server
 }
 
-fn load_error(server: &Server, options: &[&str]) -> String {
+pub(super) fn load_error(server: &Server, options: &[&str]) -> String {
     let dir = server.dir().to_string_lossy();
     Server::startup_error(&[&["--dir", &dir], options].concat())
 }

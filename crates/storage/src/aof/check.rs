@@ -3,7 +3,7 @@
 //! The report matches the output of `valkey-check-aof`.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::path::Path;
 
 use tsubame_base::sys::error_text;
@@ -257,8 +257,8 @@ impl Checker<'_> {
 
     /// Checks the RDB preamble. Returns the file, the bytes already read beyond the preamble, and
     /// their offset.
-    fn check_preamble(&mut self, file: File) -> Result<(File, Vec<u8>, u64), CheckError> {
-        let mut parser = rdb::Parser::new(file);
+    fn check_preamble(&mut self, mut file: File) -> Result<(File, Vec<u8>, u64), CheckError> {
+        let mut parser = rdb::Parser::new(&mut file).accepting_newer();
         let mut keys = 0;
         loop {
             match parser.next() {
@@ -277,8 +277,11 @@ impl Checker<'_> {
         let at = parser.position();
         writeln!(self.out, "[offset {at}] \\o/ RDB looks OK! \\o/\n[info] {keys} keys read")?;
         writeln!(self.out, "RDB preamble is OK, proceeding with AOF tail...")?;
-        let (file, rest) = parser.into_rest();
-        Ok((file, rest.to_vec(), at))
+        match parser.into_rest() {
+            Some((_, rest)) => Ok((file, rest.to_vec(), at)),
+            // No commands follow compressed data.
+            None => Ok(file.seek(SeekFrom::End(0)).map(|end| (file, Vec::new(), end))?),
+        }
     }
 }
 
@@ -297,7 +300,7 @@ fn truncate(path: &Path, len: u64) -> io::Result<()> {
 pub fn has_rdb_magic(file: &mut impl Read) -> io::Result<bool> {
     let mut head = Vec::new();
     file.take(6).read_to_end(&mut head)?;
-    Ok(head.starts_with(b"REDIS") || head == b"VALKEY")
+    Ok(head.starts_with(b"REDIS") || head == b"VALKEY" || head.starts_with(rdb::COMPRESSED_MAGIC))
 }
 
 /// Returns `true` if the first non-comment line is a manifest entry.

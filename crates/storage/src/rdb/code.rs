@@ -63,7 +63,7 @@ impl Format {
 }
 
 /// The newest version of Redis whose types are all known.
-pub(super) const REDIS_VERSION_MAX: u16 = 14;
+pub(super) const REDIS_VERSION_MAX: u16 = 15;
 
 /// Selects the meaning of the codes on which Redis and Valkey disagree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,17 +73,9 @@ pub enum Dialect {
 }
 
 impl Dialect {
-    /// Returns the dialect of an RDB version. Returns `None` for an unknown version, unless it is
-    /// newer and `accept_newer` is set.
-    pub fn from_version(version: u16, accept_newer: bool) -> Option<Self> {
-        match version {
-            1..=14 => Some(Self::Redis),
-            // Valkey leaves the versions below 80 to Redis.
-            80 => Some(Self::Valkey),
-            15..=79 if accept_newer => Some(Self::Redis),
-            81.. if accept_newer => Some(Self::Valkey),
-            _ => None,
-        }
+    /// Returns `true` if all types of this version are known.
+    pub fn knows(self, version: u16) -> bool {
+        version <= if self == Self::Redis { REDIS_VERSION_MAX } else { Format::Valkey80.version() }
     }
 }
 
@@ -92,7 +84,15 @@ pub(super) const SLOT_IMPORT_AUX_FIELD: &[u8] = b"tsubame-slot-import";
 
 /// Opcodes, which can appear in place of a value type.
 pub(super) mod op {
-    /// A slot import that was in progress when the file was written.
+    /// The access time of a key in Redis Enterprise with flash storage.
+    pub(in crate::rdb) const RAM_LRU: u8 = 107;
+    /// The slot of the following keys in Redis Enterprise.
+    pub(in crate::rdb) const SLOT_NUMBER: u8 = 121;
+    /// Field names that hashes of Redis 8.10 share.
+    pub(in crate::rdb) const HASH_TEMPLATE: u8 = 242;
+    /// In Redis: data that modules have attached to the next key.
+    pub(in crate::rdb) const KEY_METADATA: u8 = 243;
+    /// In Valkey: a slot import that was in progress when the file was written.
     pub(in crate::rdb) const SLOT_IMPORT: u8 = 243;
     pub(in crate::rdb) const SLOT_INFO: u8 = 244;
     pub(in crate::rdb) const FUNCTION: u8 = 245;
@@ -176,9 +176,15 @@ pub(super) enum RdbType {
     Stream5 = REDIS | 27,
     /// An array of Redis 8.8. Valkey does not use this code, so both dialects accept it.
     Array = 28,
+    /// The hashes of Redis 8.10 whose field names are in a [template](super::template). The values
+    /// are in a listpack or in strings. The names precede them, unless the type refers to a file.
+    HashTemplateListpack = REDIS | 29,
+    HashTemplateListpackRef = REDIS | 30,
+    HashTemplateArray = REDIS | 31,
+    HashTemplateArrayRef = REDIS | 32,
 }
 
-const TYPES: [RdbType; 29] = [
+const TYPES: [RdbType; 33] = [
     RdbType::String,
     RdbType::List,
     RdbType::Set,
@@ -208,14 +214,18 @@ const TYPES: [RdbType; 29] = [
     RdbType::Stream4,
     RdbType::Stream5,
     RdbType::Array,
+    RdbType::HashTemplateListpack,
+    RdbType::HashTemplateListpackRef,
+    RdbType::HashTemplateArray,
+    RdbType::HashTemplateArrayRef,
 ];
 
-static REDIS_TYPES: [Option<RdbType>; 29] = build_type_table(VALKEY);
-static VALKEY_TYPES: [Option<RdbType>; 29] = build_type_table(REDIS);
+static REDIS_TYPES: [Option<RdbType>; 33] = build_type_table(VALKEY);
+static VALKEY_TYPES: [Option<RdbType>; 33] = build_type_table(REDIS);
 
 /// Builds a table of types by code, without the types flagged with `excluded_dialect`.
-const fn build_type_table(excluded_dialect: u16) -> [Option<RdbType>; 29] {
-    let (mut table, mut index) = ([None; 29], 0);
+const fn build_type_table(excluded_dialect: u16) -> [Option<RdbType>; 33] {
+    let (mut table, mut index) = ([None; 33], 0);
     while index < TYPES.len() {
         let rdb_type = TYPES[index];
         if rdb_type as u16 & excluded_dialect == 0 {
@@ -235,13 +245,30 @@ impl RdbType {
         *table.get(usize::from(code))?
     }
 
+    /// Returns the type in a file with this version and dialect.
+    #[inline]
+    pub(super) fn in_file(code: u8, (version, dialect): (u16, Dialect)) -> Option<Self> {
+        match (code, dialect) {
+            (..22, _) => Self::from_code(code, dialect),
+            // Redis has had this code only since version 12.
+            (22, Dialect::Redis) if version < 12 => Some(Self::HashExpiry),
+            // A later Valkey may assign the codes that this server has borrowed from Redis.
+            (23.., Dialect::Valkey) if version > 80 => None,
+            _ => Self::from_code(code, dialect),
+        }
+    }
+
+    pub(super) fn has_template(self) -> bool {
+        self.code() >= Self::HashTemplateListpack.code()
+    }
+
     /// Returns the type in a DUMP payload. Migration tools rewrite the version in the footer, so it
     /// is only a hint: a code that has one meaning is accepted with any known version.
     pub(super) fn in_payload(code: u8, version: u16) -> Option<Self> {
         match code {
             // Only the release candidates of Redis 7.4 gave these another meaning than Valkey.
             22 | 23 if version != 12 => Self::from_code(code, Dialect::Valkey),
-            _ if version > 80 => Self::from_code(code, Dialect::Valkey),
+            _ if version > 80 => Self::in_file(code, (version, Dialect::Valkey)),
             _ => Self::from_code(code, Dialect::Redis),
         }
     }
@@ -294,7 +321,11 @@ impl RdbType {
             | Self::HashTtlsPreGa
             | Self::HashListpackTtlsPreGa
             | Self::HashTtls
-            | Self::HashListpackTtls => "hash",
+            | Self::HashListpackTtls
+            | Self::HashTemplateListpack
+            | Self::HashTemplateListpackRef
+            | Self::HashTemplateArray
+            | Self::HashTemplateArrayRef => "hash",
             Self::Stream1 | Self::Stream2 | Self::Stream3 | Self::Stream4 | Self::Stream5 => {
                 "stream"
             }

@@ -19,6 +19,7 @@ use tsubame_types::{Limits, zset};
 use super::code::{NODE_PACKED, NODE_PLAIN, RdbType};
 use super::error::RdbError;
 use super::reader::{EncodedString, Reader};
+use super::template::Templates;
 use super::{module, stream, ziplist, zipmap};
 use crate::keyspace::value::module_name;
 use crate::keyspace::{EMBEDDED_BYTES_MAX, Entry, Obj};
@@ -101,6 +102,15 @@ pub(super) fn decode_entry(
                 return Ok(Decoded::Expired);
             }
             Obj::Hash(fields.hash)
+        }
+        RdbType::HashTemplateListpack
+        | RdbType::HashTemplateListpackRef
+        | RdbType::HashTemplateArray
+        | RdbType::HashTemplateArrayRef => {
+            let mut hash = Vec::new();
+            Templates::default().expand(kind, reader, &mut hash)?;
+            let reader = &mut Reader::new(&hash);
+            return decode_entry(RdbType::Hash, key, expires_at_ms, reader, limits, 0);
         }
         RdbType::Stream1
         | RdbType::Stream2

@@ -4,8 +4,11 @@
 //! A [`Scanner`] can pause between any two parts to wait for more input. A value of several
 //! gigabytes that arrives in pieces is therefore scanned only once.
 
-use super::code::{RdbType, item, op};
+use std::collections::HashMap;
+
+use super::code::{Dialect, RdbType, item, op};
 use super::reader::{EncodedString, ReadError, Reader};
+use super::template::{self, NAMES_IN_LISTPACK, NAMES_IN_STRINGS};
 
 /// An element of a value's layout.
 #[derive(Debug)]
@@ -24,10 +27,19 @@ pub(super) enum Part {
     ArrayCursor,
     /// The index, the tag and the contents of an element of an array.
     ArrayElement,
+    /// The ID of a hash template and its field names.
+    Template,
+    /// The ID of a hash template, and a value for each of its fields.
+    TemplateValues,
+    /// Field names in either form, and with `has_values` a string for each of them.
+    FieldNames {
+        has_values: bool,
+    },
 }
 
 use Part::{
-    Array, ArrayCursor, ArrayElement, Bytes, Length, ModuleItems, Repeated, ScoreText, String,
+    Array, ArrayCursor, ArrayElement, Bytes, FieldNames, Length, ModuleItems, Repeated, ScoreText,
+    String, Template, TemplateValues,
 };
 
 /// The layout of a stream: nodes, length and last ID. Version 2 adds the first ID, the maximum
@@ -64,7 +76,7 @@ const PRODUCERS: Part = Repeated(&[String, Repeated(&[String, Length, Length])])
 
 /// Returns the layout of an opcode's operands. A key's expiry time and LRU or LFU data are separate
 /// opcodes.
-pub(super) fn opcode_layout(code: u8) -> Option<&'static [Part]> {
+pub(super) fn opcode_layout(code: u8, dialect: Dialect) -> Option<&'static [Part]> {
     Some(match code {
         op::AUX => &[String, String],
         op::SELECTDB | op::IDLE => &[Length],
@@ -73,6 +85,9 @@ pub(super) fn opcode_layout(code: u8) -> Option<&'static [Part]> {
         op::EXPIRETIME => &[Bytes(4)],
         op::RESIZEDB => &[Length, Length],
         op::SLOT_INFO => &[Length, Length, Length],
+        op::RAM_LRU | op::SLOT_NUMBER if dialect == Dialect::Redis => &[Length],
+        op::HASH_TEMPLATE if dialect == Dialect::Redis => &[Template],
+        op::KEY_METADATA if dialect == Dialect::Redis => &[Repeated(&[Bytes(4), ModuleItems])],
         op::SLOT_IMPORT => &[String, Repeated(&[Length, Length])],
         op::FUNCTION => &[String],
         op::MODULE_AUX => &[Length, Length, Length, ModuleItems],
@@ -92,7 +107,11 @@ pub(super) fn value_layout(kind: RdbType) -> Option<&'static [Part]> {
         | RdbType::HashListpack
         | RdbType::ZsetListpack
         | RdbType::SetListpack
-        | RdbType::HashListpackTtlsPreGa => &[String],
+        | RdbType::HashListpackTtlsPreGa
+        | RdbType::HashTemplateListpackRef => &[String],
+        RdbType::HashTemplateListpack => &[FieldNames { has_values: false }, String],
+        RdbType::HashTemplateArray => &[FieldNames { has_values: true }],
+        RdbType::HashTemplateArrayRef => &[TemplateValues],
         RdbType::HashListpackTtls => &[Bytes(8), String],
         RdbType::List | RdbType::Set | RdbType::ListQuicklist => &[Repeated(&[String])],
         RdbType::ListQuicklist2 => &[Repeated(&[Length, String])],
@@ -155,13 +174,15 @@ struct Frame {
 #[derive(Debug)]
 pub(super) struct Scanner {
     stack: Vec<Frame>,
+    /// The number of fields of each hash template so far.
+    template_lens: HashMap<u64, u64>,
     /// The declared size of the compressed strings so far.
     pub(super) decompressed_bytes: u64,
 }
 
 impl Scanner {
     pub(super) fn new() -> Self {
-        Self { stack: Vec::new(), decompressed_bytes: 0 }
+        Self { stack: Vec::new(), template_lens: HashMap::new(), decompressed_bytes: 0 }
     }
 
     /// Schedules `parts` to be scanned before the parts already pending.
@@ -188,6 +209,9 @@ impl Scanner {
             let mut ahead = *reader;
             let mut is_done = true;
             let (mut inner, mut string) = (None, None);
+            let strings = |remaining| {
+                (remaining > 0).then_some(Frame { parts: &[String], next: 0, remaining })
+            };
             match part {
                 String => string = Some(ahead.encoded_string()?),
                 Length => _ = ahead.length()?,
@@ -207,6 +231,25 @@ impl Scanner {
                         parts: &[ArrayElement],
                         next: 0,
                         remaining,
+                    });
+                }
+                Template => {
+                    let (id, count) = (ahead.length()?, ahead.length()?);
+                    self.template_lens.insert(id, count);
+                    inner = strings(count);
+                }
+                TemplateValues => {
+                    let count = self.template_lens.get(&ahead.length()?);
+                    inner = strings(*count.ok_or(template::UNKNOWN)?);
+                }
+                FieldNames { has_values } => {
+                    let values = u64::from(*has_values);
+                    inner = strings(match ahead.length()? {
+                        NAMES_IN_LISTPACK => {
+                            template::read_listpack(&mut ahead)?.len() as u64 * values
+                        }
+                        NAMES_IN_STRINGS => ahead.length()?.saturating_mul(1 + values),
+                        _ => return Err(template::INVALID),
                     });
                 }
                 ArrayCursor => skip_array_cursor(&mut ahead)?,
@@ -254,15 +297,13 @@ fn skip_array_cursor(reader: &mut Reader<'_>) -> Result<(), ReadError> {
     if reader.length()? == 0 { Ok(()) } else { reader.length().map(drop) }
 }
 
-/// Returns `true` if all remaining items of a module are zero or an empty string.
+/// Reads the remaining items of a module. Returns `true` if each is zero or an empty string.
 pub(super) fn are_items_empty(reader: &mut Reader<'_>) -> Result<bool, ReadError> {
-    loop {
-        match read_item(reader)? {
-            Some(true) => {}
-            Some(false) => return Ok(false),
-            None => return Ok(true),
-        }
+    let mut are_empty = true;
+    while let Some(is_empty) = read_item(reader)? {
+        are_empty &= is_empty;
     }
+    Ok(are_empty)
 }
 
 /// Reads one item of a module. Returns whether it is zero or an empty string, or `None` at the end.

@@ -18,6 +18,7 @@
 
 mod checksum;
 mod code;
+mod compressed;
 mod decode;
 mod encoder;
 mod error;
@@ -33,6 +34,7 @@ mod pieces;
 mod reader;
 mod split;
 mod stream;
+mod template;
 pub(crate) mod tier_value;
 mod ziplist;
 mod zipmap;
@@ -42,6 +44,7 @@ mod tests;
 
 pub use checksum::Checksum;
 pub use code::{Dialect, Format};
+pub(crate) use compressed::MAGIC as COMPRESSED_MAGIC;
 pub use decode::Decoded;
 pub use encoder::{Encoder, Unsupported};
 pub use error::RdbError;

@@ -16,7 +16,7 @@ use super::error::RdbError;
 use super::payload::append_footer;
 use super::reader::{ReadError, Reader};
 use crate::keyspace::value::{
-    CorruptValue, Extension, ItemReader, ModuleItem, find_array_type, find_module_type, module_name,
+    CorruptValue, Extension, ItemReader, ModuleItem, find_array_type, find_module_type,
 };
 
 /// Serializes a value of a module type item by item.
@@ -119,8 +119,7 @@ fn write_tag(out: &mut Vec<u8>, kind: RdbType, tag: u8) {
 /// Decodes a value of a registered type. The decoder of the type must consume every item.
 pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Box<dyn Extension>, RdbError> {
     let id = reader.length()?;
-    let (_, load, version) =
-        find_module_type(id).ok_or_else(|| RdbError::Module(module_name(id)))?;
+    let (_, load, version) = find_module_type(id).ok_or_else(|| RdbError::for_module(id))?;
     let mut items = Items(reader, RdbType::Module);
     let value = load(&mut items, version).and_then(|value| items.tag(item::END).map(|()| value));
     value.map_err(|CorruptValue(reason)| RdbError::Malformed(reason))

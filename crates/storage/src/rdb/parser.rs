@@ -14,10 +14,12 @@ use tsubame_types::Limits;
 
 use super::checksum::Checksum;
 use super::code::{Dialect, RdbType, SLOT_IMPORT_AUX_FIELD, op};
+use super::compressed::{self, Source};
 use super::decode::{self, Decoded};
 use super::error::RdbError;
 use super::layout::{ElementLayout, Part, Scanner, are_items_empty, opcode_layout, value_layout};
 use super::reader::{ReadError, Reader};
+use super::template::Templates;
 use crate::keyspace::Usage;
 use crate::keyspace::value::{find_module_type, module_name};
 
@@ -25,6 +27,8 @@ const MAGIC_BYTES: usize = 9;
 const CHECKSUM_BYTES: usize = 8;
 /// The length of the job name in a slot import record.
 const JOB_NAME_LEN: usize = 40;
+/// An error does not name a longer key.
+const REPORTED_KEY_BYTES_MAX: usize = 4096;
 /// The maximum size of one read.
 const READ_BYTES: usize = 256 * 1024;
 /// The allocation size of a block, which its records share.
@@ -79,6 +83,8 @@ pub struct Record {
     /// The expiry time in Unix milliseconds.
     pub expires_at_ms: Option<u64>,
     pub usage: Option<Usage>,
+    /// Modules have attached data to the key, which is not loaded.
+    pub has_module_data: bool,
     pub(super) kind: RdbType,
     /// The serialized key, followed by the value.
     bytes: Bytes,
@@ -152,8 +158,9 @@ impl Record {
 }
 
 /// A streaming RDB parser.
-pub struct Parser<R> {
-    source: R,
+pub struct Parser<R: Read> {
+    source: Source<R>,
+    templates: Templates,
     /// The version and dialect, once the header has been read.
     header: Option<(u16, Dialect)>,
     /// The bytes after the last complete item, and how far `scanner` has advanced in them.
@@ -185,7 +192,8 @@ pub struct Parser<R> {
 impl<R: Read> Parser<R> {
     pub fn new(source: R) -> Self {
         Self {
-            source,
+            source: Source::Plain(source),
+            templates: Templates::default(),
             header: None,
             buffer: BytesMut::new(),
             scanned: 0,
@@ -285,6 +293,9 @@ impl<R: Read> Parser<R> {
         }
         while self.buffer.len() < MAGIC_BYTES {
             self.fill()?;
+            if self.buffer.len() >= MAGIC_BYTES && self.buffer.starts_with(compressed::MAGIC) {
+                self.source.decompress(self.buffer.split().freeze())?;
+            }
         }
         let magic = self.buffer.split_to(MAGIC_BYTES);
         let header = parse_magic(&magic, self.accept_newer)?;
@@ -297,14 +308,21 @@ impl<R: Read> Parser<R> {
     }
 
     /// Returns the offset after the last returned item. After an error, this is the start of the
-    /// corrupt item.
+    /// corrupt item. In a compressed file, it is an offset in the decompressed data.
     pub fn position(&self) -> u64 {
         self.position
     }
 
-    /// Returns the source and the bytes that were read beyond the end of the RDB data.
-    pub fn into_rest(self) -> (R, Bytes) {
-        (self.source, self.buffer.freeze())
+    /// Returns `true` if the header has shown that the file is compressed as a whole.
+    pub fn is_compressed(&self) -> bool {
+        !matches!(self.source, Source::Plain(_))
+    }
+
+    /// Returns the source and the bytes that were read beyond the end of the RDB data, or `None`
+    /// for a compressed file.
+    pub fn into_rest(self) -> Option<(R, Bytes)> {
+        let Source::Plain(source) = self.source else { return None };
+        Some((source, self.buffer.freeze()))
     }
 
     /// Returns the next item. After the last item, every call returns [`Item::End`].
@@ -313,11 +331,36 @@ impl<R: Read> Parser<R> {
         reason = "parsing is fallible and never yields `None`"
     )]
     pub fn next(&mut self) -> Result<Item, RdbError> {
-        let (_, dialect) = self.version()?;
+        let header = self.version()?;
         self.skip_split()?;
-        let position = self.position;
-        let Some(bytes) = self.next_bytes()? else { return Ok(Item::End) };
-        parse_item(bytes, dialect, self.checksum.as_ref()).inspect_err(|_| self.position = position)
+        loop {
+            let position = self.position;
+            let Some(bytes) = self.next_bytes()? else { return Ok(Item::End) };
+            let item = parse_item(bytes, header, &mut self.templates, self.checksum.as_ref());
+            match item.inspect_err(|_| self.position = position)? {
+                Some(Item::End) => return self.source.finish().map(|()| Item::End),
+                Some(item) => return Ok(item),
+                None => {}
+            }
+        }
+    }
+
+    /// Adds the name of the key to the error for the unknown type that the scanner has just read.
+    #[cold]
+    fn name_key(&mut self, error: RdbError) -> RdbError {
+        // The higher codes are opcodes.
+        let RdbError::UnknownType(code @ ..100) = error else { return error };
+        loop {
+            let rest = &self.buffer[self.scanned..];
+            let may_read = rest.len() < REPORTED_KEY_BYTES_MAX;
+            match Reader::new(rest).string().map(|key| key.into_owned()) {
+                Ok(key) if key.len() <= REPORTED_KEY_BYTES_MAX => {
+                    return RdbError::UnknownKeyType { code, key };
+                }
+                Err(ReadError::Incomplete) if may_read && self.fill().is_ok() => {}
+                _ => return error,
+            }
+        }
     }
 
     /// Returns the next item or chunk, or `None` at the end.
@@ -326,7 +369,7 @@ impl<R: Read> Parser<R> {
         let (version, dialect) = self.version()?;
         while self.lens.is_empty() {
             if let Some(error) = self.pending_error.take() {
-                return Err(error);
+                return Err(self.name_key(error));
             }
             if self.is_fully_scanned() {
                 return Ok(None);
@@ -372,10 +415,10 @@ impl<R: Read> Parser<R> {
                 Ok(code) if !self.has_reached_eof => code,
                 _ => break Ok(()),
             };
-            self.may_split_item = self
-                .splits
-                .is_some_and(|splits| RdbType::from_code(code, dialect).is_some_and(splits));
-            self.ends_item = !is_prefix(code);
+            self.may_split_item = self.splits.is_some_and(|splits| {
+                RdbType::in_file(code, (version, dialect)).is_some_and(splits)
+            });
+            self.ends_item = !is_prefix(code, dialect);
             self.has_reached_eof = code == op::EOF;
             if let Err(error) = start_item(&mut self.scanner, code, version, dialect) {
                 break Err(error);
@@ -424,7 +467,9 @@ fn parse_magic(magic: &[u8], accept_newer: bool) -> Result<(u16, Dialect), RdbEr
     };
     let digits = std::str::from_utf8(digits).map_err(|_| RdbError::Magic)?;
     let version: u16 = digits.parse().map_err(|_| RdbError::Magic)?;
-    if Dialect::from_version(version, accept_newer) != Some(dialect) {
+    // Valkey leaves the versions below 80 to Redis.
+    let first = if dialect == Dialect::Valkey { 80 } else { 1 };
+    if version < first || !(accept_newer || dialect.knows(version)) {
         return Err(RdbError::Version(String::from_utf8_lossy(magic).into_owned()));
     }
     Ok((version, dialect))
@@ -435,8 +480,10 @@ fn has_checksum(version: u16) -> bool {
 }
 
 /// Returns `true` if the opcode is metadata for the following key, such as its expiry time.
-fn is_prefix(code: u8) -> bool {
+fn is_prefix(code: u8, dialect: Dialect) -> bool {
     matches!(code, op::EXPIRETIME_MS | op::EXPIRETIME | op::IDLE | op::FREQ)
+        || dialect == Dialect::Redis
+            && matches!(code, op::RAM_LRU | op::SLOT_NUMBER | op::KEY_METADATA)
 }
 
 /// Prepares the scanner for the data that follows `code`.
@@ -452,14 +499,14 @@ fn start_item(
         } else {
             &[]
         });
-    } else if let Some(parts) = opcode_layout(code) {
+    } else if let Some(parts) = opcode_layout(code, dialect) {
         scanner.push(parts);
     } else if code == op::FUNCTION_PRE_GA {
         return Err(RdbError::Malformed(
             "the function format of Redis 7.0 release candidates is not supported",
         ));
     } else {
-        let Some(kind) = RdbType::from_code(code, dialect) else {
+        let Some(kind) = RdbType::in_file(code, (version, dialect)) else {
             return Err(RdbError::UnknownType(code));
         };
         let Some(parts) = value_layout(kind) else {
@@ -472,15 +519,16 @@ fn start_item(
     Ok(())
 }
 
-/// Parses an item that is known to be complete.
+/// Parses an item that is known to be complete. Returns `None` for a hash template.
 fn parse_item(
     mut bytes: Bytes,
-    dialect: Dialect,
+    header: (u16, Dialect),
+    templates: &mut Templates,
     checksum: Option<&Checksum>,
-) -> Result<Item, RdbError> {
-    let (mut expires_at_ms, mut usage) = (None, None);
+) -> Result<Option<Item>, RdbError> {
+    let (mut expires_at_ms, mut usage, mut has_module_data) = (None, None, false);
     let mut reader = Reader::new(&bytes);
-    let kind = loop {
+    let mut kind = loop {
         let code = reader.byte()?;
         match code {
             // A negative time is treated as expired.
@@ -494,15 +542,31 @@ fn parse_item(
             }
             op::IDLE => usage = Some(Usage::Idle(reader.length()?)),
             op::FREQ => usage = Some(Usage::Frequency(reader.byte()?)),
-            _ => match RdbType::from_code(code, dialect) {
+            op::RAM_LRU | op::SLOT_NUMBER => _ = reader.length()?,
+            op::KEY_METADATA if header.1 == Dialect::Redis => {
+                for _ in 0..reader.length()? {
+                    let _class = reader.take(4)?;
+                    has_module_data |= !are_items_empty(&mut reader)?;
+                }
+            }
+            op::HASH_TEMPLATE => return Ok(templates.add(&mut reader).map(|()| None)?),
+            _ => match RdbType::in_file(code, header) {
                 Some(kind) => break kind,
-                None => return parse_opcode(code, &mut reader, checksum),
+                None => return parse_opcode(code, &mut reader, checksum).map(Some),
             },
         }
     };
     let at = reader.position;
-    bytes.advance(at);
-    Ok(Item::Key(Record { expires_at_ms, usage, kind, bytes }))
+    if kind.has_template() {
+        // The decoders run on other threads, which do not have the templates.
+        let _key = reader.encoded_string()?;
+        let mut plain = bytes[at..reader.position].to_vec();
+        templates.expand(kind, &mut reader, &mut plain)?;
+        (kind, bytes) = (RdbType::Hash, plain.into());
+    } else {
+        bytes.advance(at);
+    }
+    Ok(Some(Item::Key(Record { expires_at_ms, usage, has_module_data, kind, bytes })))
 }
 
 fn parse_opcode(

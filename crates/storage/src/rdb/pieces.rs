@@ -12,7 +12,7 @@ use super::code::{RdbType, item};
 use super::error::RdbError;
 use super::module::check_tag;
 use super::reader::{ReadError, Reader};
-use crate::keyspace::value::{CorruptValue, Extension, ItemReader, find_module_type, module_name};
+use crate::keyspace::value::{CorruptValue, Extension, ItemReader, find_module_type};
 
 /// Distinguishes a list of pieces from the lists of users.
 pub const PIECES_MARKER: &[u8] = b"tsubame-pieces-1";
@@ -37,8 +37,7 @@ pub fn restore_pieces(
         code => return Err(RdbError::UnknownType(code)),
     }
     let id = input.read(|reader| reader.length())?;
-    let (_, load, version) =
-        find_module_type(id).ok_or_else(|| RdbError::Module(module_name(id)))?;
+    let (_, load, version) = find_module_type(id).ok_or_else(|| RdbError::for_module(id))?;
     let value = load(&mut input, version).and_then(|value| input.tag(item::END).map(|()| value));
     let value = value.map_err(|CorruptValue(reason)| RdbError::Malformed(reason))?;
     match input.read(|reader| reader.byte()) {

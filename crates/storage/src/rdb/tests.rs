@@ -208,7 +208,7 @@ proptest! {
         let shown_all = |entries: &[Entry]| entries.iter().map(describe).collect::<Vec<_>>();
         prop_assert_eq!(shown_all(&found), shown_all(&entries));
         prop_assert_eq!(parser.position() + 4, bytes.len() as u64);
-        let (mut source, rest) = parser.into_rest();
+        let (mut source, rest) = parser.into_rest().expect("the file is not compressed");
         let mut behind = rest.to_vec();
         source.read_to_end(&mut behind)?;
         prop_assert_eq!(behind, b"rest");
@@ -387,7 +387,7 @@ fn detects_truncation_and_bad_checksums() {
     let len = changed.len();
     changed[len - 8..].fill(0);
     assert_eq!(end_of(&changed), "whole", "no checksum");
-    assert_eq!(end_of(b"REDIS0015"), "Can't handle RDB format version REDIS0015");
+    assert_eq!(end_of(b"REDIS0016"), "Can't handle RDB format version REDIS0016");
     assert_eq!(end_of(b"VALKEY012"), "Can't handle RDB format version VALKEY012");
     assert_eq!(end_of(b"RUBBISH00"), "invalid RDB signature");
 }
@@ -502,6 +502,86 @@ fn slot_imports_are_kept_in_every_format() {
         let item = Parser::new(&file[..]).next();
         let Ok(Item::SlotImport { job, ranges }) = item else { panic!("{format:?}: {item:?}") };
         assert_eq!((job, ranges), (vec![b'a'; 40], vec![(1, 2), (300, 16383)]));
+    }
+}
+
+fn listpack(elements: &[&str]) -> Vec<u8> {
+    blob(tsubame_types::listpack::Listpack::from_iter(elements.iter().copied()).as_bytes())
+}
+
+#[test]
+fn hashes_with_templates_are_read_as_ordinary_hashes() {
+    let templates = b"\xF2\x00\x01\x01z\xF2\x07\x02\xC0\x05\x02ab";
+    let (names, values) = (listpack(&["5", "ab"]), listpack(&["7", "x", "12"]));
+    let (names, strings) = ([&[0], &names[..]].concat(), b"\x01\x02\xC0\x05\x02ab");
+    let expected = Ok("k None listpack 5=x@None ab=12@None".to_owned());
+    for (kind, value) in [
+        (29, [&names[..], &values].concat()),
+        (29, [&strings[..], &values].concat()),
+        (30, values.clone()),
+        (31, [&names[..], b"\x01x\xC0\x0C"].concat()),
+        (31, [&strings[..], b"\x01x\xC0\x0C"].concat()),
+        (32, b"\x07\x01x\xC0\x0C".to_vec()),
+    ] {
+        assert_eq!(read_one(b"REDIS0015", templates, kind, &value), expected, "{kind}");
+        let file = [b"REDIS0015", &templates[..], &[kind], b"\x01k", &value, b"\xFF", &[0; 8]];
+        let file = file.concat();
+        let mut parser = Parser::new(SlowReader(&file, 1)).splitting_all_values();
+        assert!(matches!((parser.next(), parser.next()), (Ok(Item::Key(_)), Ok(Item::End))));
+        let payload = with_checksum(&[&[kind], &value[..], &[15, 0], &[0; 8]].concat());
+        match restore(&payload, b"k", None, &limits(9), 0, false) {
+            Ok(Decoded::Entry(entry)) => assert_eq!(Ok(describe(&entry)), expected),
+            _ => assert!(kind == 30 || kind == 32, "{kind}"),
+        }
+    }
+    for (before, kind, value, error) in [
+        (&templates[..], 32, b"\x01\x01x".to_vec(), "unknown hash template"),
+        (templates, 30, listpack(&["1", "x"]), "unknown hash template"),
+        (templates, 30, listpack(&["7", "x"]), "invalid hash template"),
+        (b"\xF2\x00\x00", 32, vec![0], "invalid hash template"),
+        (b"\xF2\x00\x01\x01a\xF2\x00\x01\x01b", 32, b"\0\x01x".to_vec(), "invalid hash template"),
+        (b"\xF2\x00\x02\x01a\x01a", 32, b"\0\x01x\x01y".to_vec(), "duplicate element"),
+        (b"", 31, vec![2], "invalid hash template"),
+    ] {
+        assert_eq!(read_one(b"REDIS0015", before, kind, &value), Err(error.to_owned()));
+    }
+}
+
+#[test]
+fn opcodes_of_redis_enterprise_keep_the_expiry_time() {
+    let found = read_one(b"REDIS0012", b"\x79\x05\xFD\x02\0\0\0\x6B\x09", 0, b"\x01x");
+    assert_eq!(found, Ok("k Some(2000) string x".to_owned()));
+}
+
+#[test]
+fn compressed_files_are_read_and_verified() {
+    use lz4_flex::frame::{BlockMode, FrameEncoder, FrameInfo};
+    let entry = |n: u32| Entry::string(&n.to_le_bytes(), &[b'a'; 300], None);
+    let entries: Vec<_> = (0..1000).map(entry).collect();
+    let mut plain = encode_file(Encoder { format: Format::Valkey80, compress: false }, &entries);
+    plain.splice(plain.len() - 8.., [0; 8]);
+    let info = FrameInfo::new().block_mode(BlockMode::Linked).content_checksum(true);
+    let mut lz4 = FrameEncoder::with_frame_info(info, b"VCS\x01\x01\x00\x01".to_vec());
+    std::io::Write::write_all(&mut lz4, &plain).expect("a vector has room");
+    let level = ruzstd::encoding::CompressionLevel::Fastest;
+    let zstd = [b"VCS\x01\x02\x00\x01", &ruzstd::encoding::compress_to_vec(&plain[..], level)[..]];
+    let count = |file: &[u8], step| {
+        let (mut parser, mut keys) = (Parser::new(SlowReader(file, step)), 0);
+        loop {
+            match parser.next().ok()? {
+                Item::End => return Some(keys),
+                item => keys += usize::from(matches!(item, Item::Key(_))),
+            }
+        }
+    };
+    for file in [lz4.finish().expect("a vector has room"), zstd.concat()] {
+        assert_eq!([count(&file, 3), count(&file, 1 << 20)], [Some(1000); 2]);
+        for at in [3, 4, 5, 6, file.len() / 2, file.len() - 1] {
+            let mut damaged = file.clone();
+            damaged[at] ^= 3;
+            assert_eq!((count(&damaged, 999), count(&file[..at], 999)), (None, None), "{at}");
+        }
+        assert_eq!(count(&file[..file.len() - 8], 999), None);
     }
 }
 

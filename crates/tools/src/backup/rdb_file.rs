@@ -99,6 +99,9 @@ pub(super) struct Entries<'a> {
     database: u32,
     large_values: Option<&'a LargeValues>,
     open: Option<OpenValue>,
+    /// Data of modules in a key has been reported, and `pending` is that key until it is returned.
+    has_key_metadata: bool,
+    pending: Option<Entry>,
 }
 
 impl RdbFile {
@@ -111,9 +114,11 @@ impl RdbFile {
         let file = File::open(&self.path).map_err(file_error(&self.path))?;
         Ok(Entries {
             file: self,
-            parser: Parser::new(file).splitting_all_values(),
+            parser: Parser::new(file).accepting_newer().splitting_all_values(),
             large_values,
             open: None,
+            has_key_metadata: false,
+            pending: None,
             limits: Limits::from_config(&Config::default()),
             slots: self.slots.clone().unwrap_or_else(|| (0..SLOTS).collect()),
             database: 0,
@@ -131,13 +136,25 @@ impl Entries<'_> {
     }
 
     fn read(&mut self) -> Result<Option<Entry>, Cause> {
+        if let Some(entry) = self.pending.take() {
+            return Ok(Some(entry));
+        }
         loop {
             if let Some(open) = self.open.take() {
                 return Ok(Some(Entry::Piece(self.read_piece(open)?)));
             }
             self.parser.skip_split()?;
             let position = self.parser.position();
-            match self.parser.next()? {
+            let item = self.parser.next().map_err(|error| match &error {
+                RdbError::UnknownKeyType { key, .. } => in_key(&error, key).into(),
+                _ => Cause::from(error),
+            });
+            match item? {
+                Item::Key(record) if record.has_module_data && !self.has_key_metadata => {
+                    self.has_key_metadata = true;
+                    self.pending = self.convert(record, position)?;
+                    return Ok(Some(Entry::ModuleData("key metadata".to_owned())));
+                }
                 Item::Key(record) => match self.convert(record, position)? {
                     None => {}
                     entry => return Ok(entry),
@@ -158,7 +175,7 @@ impl Entries<'_> {
                 Item::ModuleAux { module, is_empty: false } => {
                     return Ok(Some(Entry::ModuleData(module)));
                 }
-                Item::End if self.has_trailing_data()? => {
+                Item::End if !self.parser.is_compressed() && self.has_trailing_data()? => {
                     return Err("it continues after the snapshot, as an AOF does".into());
                 }
                 Item::End => return Ok(None),
@@ -256,8 +273,19 @@ impl Entries<'_> {
     /// A value with nodes may not fit in memory, and is returned without them.
     fn decode_module(&mut self, position: u64) -> Result<Obj, RdbError> {
         let mut file = File::open(&self.file.path)?;
-        file.seek(SeekFrom::Start(position))?;
-        let mut parser = Parser::resume(file, self.parser.version()?).splitting_all_values();
+        let (parser, start) = if self.parser.is_compressed() {
+            // Such a file can be read only from its start.
+            (Parser::new(file).accepting_newer(), position)
+        } else {
+            file.seek(SeekFrom::Start(position))?;
+            (Parser::resume(file, self.parser.version()?), 0)
+        };
+        let mut parser = parser.splitting_all_values();
+        parser.version()?;
+        while parser.position() < start {
+            parser.next()?;
+            parser.skip_split()?;
+        }
         let Item::Key(record) = parser.next()? else { return Err(RdbError::Truncated) };
         parser.decode_module(
             &record,

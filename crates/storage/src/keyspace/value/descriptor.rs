@@ -135,7 +135,7 @@ pub(crate) fn find_module_type(id: u64) -> Option<(&'static TypeDescriptor, Load
     extension_types().iter().find_map(|descriptor| {
         let (own_id, (_, load)) = (descriptor.module_id()?, descriptor.extension?);
         let is_match = id >> VERSION_BITS == own_id >> VERSION_BITS && id <= own_id;
-        is_match.then_some((*descriptor, load, (id % (1 << VERSION_BITS)) as u16))
+        is_match.then_some((*descriptor, load, module_version(id)))
     })
 }
 
@@ -148,6 +148,11 @@ pub(crate) fn find_array_type() -> Option<LoadFn> {
 /// Returns the name in a module type ID.
 pub(crate) fn module_name(id: u64) -> String {
     (0..NAME_LEN).map(|at| char::from(LETTERS[(id >> (58 - 6 * at) & 0x3F) as usize])).collect()
+}
+
+/// Returns the encoding version in a module type ID.
+pub(crate) fn module_version(id: u64) -> u16 {
+    (id % (1 << VERSION_BITS)) as u16
 }
 
 const fn module_id(name: &str, version: u16) -> u64 {

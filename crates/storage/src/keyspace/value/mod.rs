@@ -15,7 +15,7 @@ use std::fmt::Debug;
 pub use built_in::{HASH, LIST, SET, STREAM, STRING, ZSET};
 pub(super) use built_in::{digest_list, digest_stream};
 pub use descriptor::{LoadFn, TypeDescriptor, extension_types, register_extension_types};
-pub(crate) use descriptor::{find_array_type, find_module_type, module_name};
+pub(crate) use descriptor::{find_array_type, find_module_type, module_name, module_version};
 pub use digest::Digest;
 pub(super) use extension::Placeholder;
 pub use extension::{CorruptValue, DefragmentBox, Extension, ItemReader};

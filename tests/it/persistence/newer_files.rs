@@ -1,0 +1,85 @@
+//! Files of servers that are newer than those against which the other tests run. They are built
+//! from public descriptions of the formats.
+
+use std::process::Command;
+
+use super::module_data::{STRING_KEY, load_error, stopped_server_with_rdb};
+use crate::support::Server;
+use crate::support::commands::assert_replies;
+
+const REDIS: &[&str] = &["--extended-redis-compatibility", "yes"];
+
+fn stopped_server(magic: &str, records: &[&[u8]]) -> Server {
+    let server = stopped_server_with_rdb(&[]);
+    let file = [magic.as_bytes(), &records.concat(), b"\xFF", &[0; 8]].concat();
+    std::fs::write(server.dir().join("dump.rdb"), file).expect("the directory exists");
+    server
+}
+
+#[test]
+fn a_newer_version_loads_if_its_types_are_known() {
+    for magic in ["REDIS0016", "REDIS0099", "VALKEY081"] {
+        let mut server = stopped_server(magic, &[STRING_KEY]);
+        let log = load_error(&server, &["--rdb-version-check", "strict"]);
+        assert!(log.contains("Can't handle RDB format version"), "{log}");
+        server.start_again(REDIS);
+        assert_replies(&mut server.client(), &[("GET a", "\"1\"")]);
+    }
+}
+
+#[test]
+fn an_unknown_value_stops_the_load_and_names_its_key() {
+    let json_9 = b"\x07\x04next\x81\x45\xE2\x52\x38\xDF\x91\x2C\x09\x05\x02{}\x00";
+    for (magic, record, cause) in [
+        ("REDIS0016", &b"\x21\x04next?"[..], "unknown type 33"),
+        ("VALKEY081", b"\x17\x04next?", "unknown type 23"),
+        ("VALKEY081", b"\x1C\x04next?", "unknown type 28"),
+        ("REDIS0015", json_9, "encoding version 9 of module type 'ReJSON-RL'"),
+    ] {
+        let log = load_error(&stopped_server(magic, &[STRING_KEY, record]), REDIS);
+        assert!(["'next'", cause, "tsubame import"].iter().all(|it| log.contains(it)), "{log}");
+    }
+}
+
+#[test]
+fn metadata_of_modules_in_keys_is_dropped_only_on_request() {
+    let key = b"\xFC\x00\xD8\xC3\x2C\xBB\x03\0\0\xF3\x01spec\x02\x07\x00\x00\x01a\x01x";
+    let mut server = stopped_server("REDIS0014", &[key]);
+    assert!(load_error(&server, &[]).contains("rdb-skip-module-aux"));
+    server.start_again(&["--rdb-skip-module-aux", "yes"]);
+    assert_replies(&mut server.client(), &[("PEXPIRETIME a", ":4102444800000")]);
+}
+
+/// The frames are from the `lz4` and `zstd` programs.
+#[test]
+fn compressed_files_load_as_snapshots_and_as_the_base_of_an_aof() {
+    let lz4 = "56435301010001\
+        04224d187440bd1b00008052454449533030313100016b0576616c7565ff00000000000000007747\
+        357a000000007747357a";
+    let zstd = "56435301020001\
+        28b52ffd0458d9000052454449533030313100016b0576616c7565ff0000000000000000fa199d92";
+    for file in [lz4, zstd].map(|it| hex::decode(it).expect("hexadecimal digits")) {
+        let mut server = stopped_server_with_rdb(&[]);
+        let dir = server.dir().to_owned();
+        std::fs::create_dir(dir.join("appendonlydir")).expect("the directory is writable");
+        let manifest = b"file b.rdb seq 1 type b\nfile i.aof seq 1 type i\n";
+        for (name, bytes) in [
+            ("dump.rdb", &file[..]),
+            ("appendonlydir/b.rdb", &file),
+            ("appendonlydir/i.aof", b"*3\r\n$6\r\nAPPEND\r\n$1\r\nk\r\n$1\r\ns\r\n"),
+            ("appendonlydir/appendonly.aof.manifest", manifest),
+        ] {
+            std::fs::write(dir.join(name), bytes).expect("the directory is writable");
+        }
+        let manifest = "appendonlydir/appendonly.aof.manifest";
+        for args in [["check-rdb", "dump.rdb"], ["check-aof", manifest]] {
+            let output = Command::new(Server::binary()).args(args).current_dir(&dir).output();
+            assert!(output.as_ref().is_ok_and(|it| it.status.success()), "{output:?}");
+        }
+        for (uses_aof, expected) in [("no", "\"value\""), ("yes", "\"values\"")] {
+            server.start_again(&["--appendonly", uses_aof]);
+            assert_replies(&mut server.client(), &[("GET k", expected)]);
+            server.kill();
+        }
+    }
+}
