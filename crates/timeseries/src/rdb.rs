@@ -10,6 +10,19 @@
 //!         compressed: size, samples, bits, first value, first time, last time, last delta,
 //!                     last value, leading zeros, trailing zeros, S data
 //! ```
+//!
+//! The earlier versions are loaded too. Their differences were derived from files of each release.
+//!
+//! | Version | Release | Change |
+//! | --- | --- | --- |
+//! | 0 | 1.0 | S key, retention, samples per chunk, labels, rules, n × (time, D value) |
+//! | 1 | 1.2 | The encoding |
+//! | 2 | 1.4 | Chunks, their size in bytes, the last sample and the source |
+//! | 3 | 1.6.3 | The policy. The states of `count`, `sum`, `first` and `last` end with a flag. |
+//! | 4 | 1.6.8 | The state of `avg` ends with a flag. |
+//! | 6 | 1.8.0 | The alignment. The states of `min`, `max` and `range` lose a final S flag. |
+//! | 7 | 1.8.4 | The states of `count`, `sum` and `last` lose their flag. |
+//! | 8 | 1.12 | The ignore time and value |
 
 use std::collections::HashSet;
 use std::ops::{Range, RangeInclusive};
@@ -28,6 +41,7 @@ pub(crate) const VERSION: u16 = 8;
 
 const UNCOMPRESSED: u64 = 1;
 const COMPRESSED: u64 = 2;
+const SAMPLE_BYTES: u64 = 16;
 const NO_OPEN_BUCKET: u64 = u64::MAX;
 
 /// Redis appends to the last chunk, and needs room for at least one sample in an empty one.
@@ -91,12 +105,14 @@ impl Series {
     }
 
     pub(crate) fn load(input: &mut dyn ItemReader, version: u16) -> Result<Self, CorruptValue> {
-        if version != VERSION {
-            return Err(CorruptValue("unsupported encoding version of a time series"));
-        }
-        let mut series = Self { meta: load_meta(input)?, ..Self::default() };
+        let mut series = Self { meta: load_meta(input, version)?, ..Self::default() };
         for _ in 0..input.unsigned()? {
-            series.load_chunk(input)?;
+            if version < 2 {
+                let sample = Sample { timestamp: input.unsigned()?, value: input.double()? };
+                series.load_sample(sample).ok_or(INVALID_CHUNK)?;
+            } else {
+                series.load_chunk(input)?;
+            }
             input.offer_nodes(&mut series.samples)?;
         }
         // Redis leaves a bucket open when its samples are deleted.
@@ -107,14 +123,18 @@ impl Series {
         Ok(series)
     }
 
-    fn load_chunk(&mut self, input: &mut dyn ItemReader) -> Result<(), CorruptValue> {
+    /// Returns `None` if the sample is out of order.
+    fn load_sample(&mut self, sample: Sample) -> Option<()> {
         let (capacity, samples) = (self.meta.settings.chunk_capacity(), &mut self.samples);
-        let mut push = |sample: Sample| {
-            let is_later = samples.last().is_none_or(|last| last.timestamp < sample.timestamp);
-            (is_later && sample.timestamp <= TIMESTAMP_MAX).then(|| samples.push(sample, capacity))
-        };
+        let is_later = samples.last().is_none_or(|last| last.timestamp < sample.timestamp);
+        (is_later && sample.timestamp <= TIMESTAMP_MAX).then(|| samples.push(sample, capacity))
+    }
+
+    fn load_chunk(&mut self, input: &mut dyn ItemReader) -> Result<(), CorruptValue> {
+        let is_uncompressed = self.meta.settings.is_uncompressed;
+        let mut push = |sample| self.load_sample(sample);
         let sample = |timestamp, bits| Sample { timestamp, value: f64::from_bits(bits) };
-        if self.meta.settings.is_uncompressed {
+        if is_uncompressed {
             let [_, count, _] = integers(input)?;
             let bytes = input.bytes()?;
             let pairs = bytes.as_chunks::<16>().0.get(..count as usize).ok_or(INVALID_CHUNK)?;
@@ -150,19 +170,26 @@ pub(crate) fn save_samples(samples: &[Sample], is_uncompressed: bool, write: Wri
     write_all([Unsigned(leading.into()), Unsigned(trailing.into()), Bytes(&bytes)], write);
 }
 
-fn load_meta(input: &mut dyn ItemReader) -> Result<Meta, CorruptValue> {
+fn load_meta(input: &mut dyn ItemReader, version: u16) -> Result<Meta, CorruptValue> {
     let key = input.bytes()?.into();
-    // The last sample and the number of samples follow from the chunks.
-    let [retention_ms, chunk_bytes, encoding, _] = integers(input)?;
-    input.double()?;
-    let [_, policy, has_source] = integers(input)?;
-    let mut source = if has_source != 0 { Some(input.bytes()?.into()) } else { None };
-    let (ignore_ms, ignore_value) = (input.unsigned()?, input.double()?);
+    let [retention_ms, mut chunk_bytes] = integers(input)?;
+    let encoding = if version >= 1 { input.unsigned()? } else { UNCOMPRESSED };
+    let (mut policy, mut source) = (0, Some(Links::UNKNOWN_SOURCE.into()));
+    if version >= 2 {
+        // The last sample and the number of samples follow from the chunks.
+        let _last = (input.unsigned()?, input.double()?, input.unsigned()?);
+        policy = if version >= 3 { input.unsigned()? } else { 0 };
+        source = if input.unsigned()? != 0 { Some(input.bytes()?.into()) } else { None };
+    } else {
+        chunk_bytes = chunk_bytes.saturating_mul(SAMPLE_BYTES);
+    }
+    let (ignore_ms, ignore_value) =
+        if version >= 8 { (input.unsigned()?, input.double()?) } else { (0, 0.0) };
     let mut labels = Vec::new();
     for _ in 0..input.unsigned()? {
         labels.push((input.bytes()?.into_owned(), input.bytes()?.into_owned()));
     }
-    let rules = (0..input.unsigned()?).map(|_| load_rule(input));
+    let rules = (0..input.unsigned()?).map(|_| load_rule(input, version));
     let mut rules: Vec<Rule> = rules.collect::<Result<_, _>>()?;
     // A command locks and loads what its writes need before it applies any of them. That requires
     // that rules form no chains, and that a destination has one rule.
@@ -223,9 +250,11 @@ fn save_rule(rule: &Rule, write: Write<'_>) {
     }
 }
 
-fn load_rule(input: &mut dyn ItemReader) -> Result<Rule, CorruptValue> {
+fn load_rule(input: &mut dyn ItemReader, version: u16) -> Result<Rule, CorruptValue> {
     let destination = input.bytes()?.into();
-    let [duration, alignment, code, start] = integers(input)?;
+    let duration = input.unsigned()?;
+    let alignment = if version >= 6 { input.unsigned()? } else { 0 };
+    let [code, start] = integers(input)?;
     let aggregator =
         Aggregator::ALL.into_iter().find(|it| *it as u64 == code).ok_or(INVALID_RULE)?;
     if duration == 0 || duration.max(alignment) > TIMESTAMP_MAX {
@@ -241,14 +270,8 @@ fn load_rule(input: &mut dyn ItemReader) -> Result<Rule, CorruptValue> {
         Aggregator::Count | Aggregator::CountAll => summary.count = input.double()? as u64,
         Aggregator::CountNan => nan_count = input.double()? as u64,
         Aggregator::Last => summary.last.value = input.double()?,
-        Aggregator::Avg => {
-            (summary.sum, summary.count) = (input.double()?, input.double()? as u64);
-            input.unsigned()?;
-        }
-        Aggregator::First => {
-            (summary.first.value, summary.count) =
-                (input.double()?, (input.unsigned()? == 0).into());
-        }
+        Aggregator::Avg => (summary.sum, summary.count) = (input.double()?, input.double()? as u64),
+        Aggregator::First => summary.first.value = input.double()?,
         Aggregator::StdP | Aggregator::StdS | Aggregator::VarP | Aggregator::VarS => {
             (summary.sum, squares) = (input.double()?, input.double()?);
             summary.count = input.unsigned()?;
@@ -258,6 +281,14 @@ fn load_rule(input: &mut dyn ItemReader) -> Result<Rule, CorruptValue> {
             area.last = Sample { timestamp: input.unsigned()?, value: input.double()? };
             [_, _, area.start, _, _, summary.count, _] = integers(input)?;
         }
+    }
+    match (aggregator, version) {
+        (Aggregator::Min | Aggregator::Max | Aggregator::Range, ..6) => _ = input.bytes()?,
+        (Aggregator::Count | Aggregator::Sum | Aggregator::Last, 3..7) | (Aggregator::Avg, 4..) => {
+            input.unsigned()?;
+        }
+        (Aggregator::First, 3..) => summary.count = (input.unsigned()? == 0).into(),
+        _ => {}
     }
     let buckets = Buckets { duration, alignment };
     let open = (start <= TIMESTAMP_MAX && summary.count > 0).then(|| OpenBucket {

@@ -86,6 +86,17 @@ pub enum AddError {
     NanWithNumber,
 }
 
+impl Links {
+    /// The source of a series from a format that does not record it. The first rule that writes to
+    /// the series becomes its source.
+    pub const UNKNOWN_SOURCE: &[u8] = b"\0unknown source";
+
+    /// Returns the source, unless there is none or it is unknown.
+    pub fn known_source(&self) -> Option<&Arc<[u8]>> {
+        self.source.as_ref().filter(|source| ***source != *Self::UNKNOWN_SOURCE)
+    }
+}
+
 impl Default for Settings {
     fn default() -> Self {
         Self {

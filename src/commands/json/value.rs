@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use tsubame_json::{DEPTH_MAX, Document, IncrementalParser, Relocator};
+use tsubame_json::{DEPTH_MAX, Document, IncrementalParser, Relocator, write_string};
 use tsubame_storage::keyspace::NotifyClass;
 use tsubame_storage::keyspace::value::{
     CorruptValue, Defrag, DefragCursor, Digest, Extension, ItemReader, ModuleItem, TypeDescriptor,
@@ -43,18 +43,64 @@ impl Json {
     }
 
     fn load(input: &mut dyn ItemReader, version: u16) -> Result<Box<dyn Extension>, CorruptValue> {
-        if version != ENCODING_VERSION {
-            return Err(CorruptValue("unsupported encoding version of a JSON value"));
-        }
         let (mut whole, mut parser) = (None, IncrementalParser::new(DEPTH_MAX));
-        input.bytes_in_parts(&mut |len, part| match part.len() == len {
-            true => whole = Some(Document::parse(part, DEPTH_MAX)),
-            false => parser.push(part),
-        })?;
+        match version {
+            0 => whole = Some(Document::parse(&tree_to_text(input)?, DEPTH_MAX)),
+            1 => return Err(CorruptValue("unsupported encoding version 1 of a JSON value")),
+            _ => input.bytes_in_parts(&mut |len, part| match part.len() == len {
+                true => whole = Some(Document::parse(part, DEPTH_MAX)),
+                false => parser.push(part),
+            })?,
+        }
+        // Previews of RedisJSON 2.0 could add a document to a search index of their own.
+        if version == 2 && input.unsigned()? != 0 {
+            return Err(CorruptValue("a JSON value belongs to an index of a RedisJSON preview"));
+        }
         match whole.unwrap_or_else(|| parser.finish()) {
             Ok(document) => Ok(Box::new(Self::new(document))),
             Err(_) => Err(CorruptValue("a JSON value is invalid or nested too deeply")),
         }
+    }
+}
+
+/// Converts the nodes that RedisJSON 1.0 saves, in preorder. Each starts with its type.
+fn tree_to_text(input: &mut dyn ItemReader) -> Result<Vec<u8>, CorruptValue> {
+    const INVALID: CorruptValue = CorruptValue("invalid node in a JSON value");
+    const MEMBER: u64 = 128;
+    // The closing bracket of each open container, and the number of its unread children.
+    let (mut text, mut open) = (Vec::new(), Vec::<(u8, u64)>::new());
+    loop {
+        if let Some((bracket, unread)) = open.last_mut() {
+            *unread -= 1;
+            if *bracket == b'}' {
+                (input.unsigned()? == MEMBER).then_some(()).ok_or(INVALID)?;
+                write_string(&mut text, &input.bytes()?);
+                text.push(b':');
+            }
+        }
+        match input.unsigned()? {
+            1 => text.extend(b"null"),
+            2 => write_string(&mut text, &input.bytes()?),
+            4 => text.extend(format!("{:?}", input.double()?).bytes()),
+            8 => text.extend((input.unsigned()? as i64).to_string().bytes()),
+            16 => text.extend(if *input.bytes()? == *b"1" { "true" } else { "false" }.bytes()),
+            kind @ (32 | 64) => {
+                let [first, last] = *if kind == 32 { b"{}" } else { b"[]" };
+                text.push(first);
+                open.push((last, input.unsigned()?));
+                if open.last().is_some_and(|(_, unread)| *unread > 0) {
+                    continue;
+                }
+            }
+            _ => return Err(INVALID),
+        }
+        while let Some((bracket, _)) = open.pop_if(|(_, unread)| *unread == 0) {
+            text.push(bracket);
+        }
+        if open.is_empty() {
+            return Ok(text);
+        }
+        text.push(b',');
     }
 }
 

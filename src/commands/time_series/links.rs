@@ -57,7 +57,7 @@ pub(super) fn offload_write(cx: &mut Cx<'_>, samples: usize, names: &[Name]) -> 
 /// Returns the keys at the other ends of the rules.
 pub(super) fn names(links: &Links) -> Vec<Name> {
     let destinations = links.rules.iter().map(|rule| &rule.destination);
-    links.source.iter().chain(destinations).cloned().collect()
+    links.known_source().into_iter().chain(destinations).cloned().collect()
 }
 
 /// Returns `true` if a key is missing while its slot moves key by key. Treating it as deleted would
@@ -73,6 +73,7 @@ fn may_be_on_other_node(cx: &Cx<'_>, key: &Key<'_>) -> bool {
 pub(super) fn lock_all(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<Links, CommandError> {
     let Some(series) = as_series(cx.ks.peek_shared(key)) else { return Ok(Links::default()) };
     let mut links = series.links().clone();
+    links.source = links.known_source().cloned();
     let names = names(&links);
     lock(cx, &names)?;
     if cx.spec.is_write() {
@@ -112,7 +113,7 @@ pub(super) fn latest(
 
 /// Returns the name of the key that a series considers its source.
 pub(super) fn source_name(ks: &Keyspace<'_>, key: &Key<'_>) -> Option<Name> {
-    as_series(ks.peek_shared(key))?.links().source.clone()
+    as_series(ks.peek_shared(key))?.links().known_source().cloned()
 }
 
 /// Applies the writes of the rules of `source`. Their destinations must be locked.
@@ -127,11 +128,15 @@ pub(super) fn apply(
         if ks.exists(&key)
             && is_destination(ks, source, &key)
             && let Ok(Some(series)) = ks.write::<Series>(&key)
-            && series.apply(write)
         {
-            match event {
-                Some(event) => ks.changed_without_wake(&key, TYPE.event_class, event, 0),
-                None => ks.signal_modified(&key),
+            if series.links().known_source().is_none() {
+                series
+                    .restore_links(Links { source: Some(source.bytes.into()), rules: Vec::new() });
+            }
+            match (series.apply(write), event) {
+                (true, Some(event)) => ks.changed_without_wake(&key, TYPE.event_class, event, 0),
+                (true, None) => ks.signal_modified(&key),
+                (false, _) => {}
             }
         }
     }
@@ -201,7 +206,8 @@ fn source_of<'a>(ks: &'a Keyspace<'_>, destination: &Key<'_>, source: &[u8]) -> 
 
 pub(super) fn is_destination(ks: &Keyspace<'_>, source: &Key<'_>, destination: &Key<'_>) -> bool {
     let series = linked_series(ks, source, destination);
-    series.is_some_and(|series| series.links().source.as_deref() == Some(source.bytes))
+    let named = series.and_then(|series| series.links().source.as_deref());
+    named.is_some_and(|named| named == source.bytes || named == Links::UNKNOWN_SOURCE)
 }
 
 /// Data from a standalone server can have a rule between two slots. In a cluster it has no effect,

@@ -7,6 +7,7 @@ mod interchange;
 mod large_values;
 pub(crate) mod module_data;
 mod newer_files;
+mod older_encodings;
 mod oplog;
 mod rdb;
 mod temp_files;
