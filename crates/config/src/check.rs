@@ -3,6 +3,7 @@
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use super::cell::Text;
+use super::compaction::DefaultRule;
 use super::enums::ShutdownFlags;
 
 /// The reason why a value is invalid.
@@ -246,11 +247,10 @@ fn is_c_locale(value: &[u8]) -> bool {
     matches!(value, b"" | b"C" | b"POSIX" | b"C.UTF-8" | b"C.utf8")
 }
 
-/// Ignoring `ts-compaction-policy` would lose the history that its rules are meant to keep.
-pub(super) fn no_compaction_policy(value: &[u8]) -> Result<(), CheckError> {
-    match value {
-        [] => Ok(()),
-        _ => Err("default compaction rules are not supported, create rules with TS.CREATERULE"),
+pub(super) fn compaction_policy(value: &[u8]) -> Result<(), CheckError> {
+    match DefaultRule::parse_policy(value) {
+        Some(_) => Ok(()),
+        None => Err("expected rules such as avg:1h:30d;max:1M:1d, with the units m, s, M, h and d"),
     }
 }
 

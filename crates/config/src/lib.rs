@@ -11,6 +11,7 @@
 mod args;
 mod cell;
 mod check;
+mod compaction;
 mod directive;
 mod enums;
 mod load;
@@ -26,6 +27,7 @@ mod words;
 pub use args::{ConfigSource, Invocation};
 pub use cell::{Bool, Enum, Flags, Int, Millis, Quantity, Seconds, Size, Text, Time};
 pub use check::{BackupUrl, JoinAddress};
+pub use compaction::DefaultRule;
 pub use enums::*;
 pub use load::{Declarations, LoadError, ModuleDeclaration};
 pub use manual::{Description, Syntax, describe};

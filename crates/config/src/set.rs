@@ -481,7 +481,7 @@ mod tests {
             sources(&workspace.join(dir), &mut text);
         }
         // These take effect, or are refused, when they are set.
-        const APPLIED_ON_SET: [&str; 3] = ["dir", "locale-collate", "ts-compaction-policy"];
+        const APPLIED_ON_SET: [&str; 2] = ["dir", "locale-collate"];
         for directive in DIRECTIVES.iter().filter(|d| !APPLIED_ON_SET.contains(&d.name())) {
             let is_read = text.contains(&format!(".{}.", directive.name().replace('-', "_")));
             let is_marked = directive.properties().without_effect;

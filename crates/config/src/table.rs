@@ -802,9 +802,9 @@ directives! {
     /// Default `CHUNK_SIZE` of a new time series.
     ts_chunk_size_bytes: Int<u32> = int("ts-chunk-size-bytes", 4096, 48, MB).multiple_of(8),
     // From Redis 8.
-    /// Default compaction rules of a new time series. Only the empty value is supported.
+    /// Default compaction rules of a time series that a sample creates, such as `avg:1h:30d`.
     ts_compaction_policy: Text =
-        text_or("ts-compaction-policy", "").check(check::no_compaction_policy).hidden(),
+        text_or("ts-compaction-policy", "").check(check::compaction_policy),
     // From Redis 8.
     /// Default `DUPLICATE_POLICY` of a new time series.
     ts_duplicate_policy: Enum<TsDuplicatePolicy> =
@@ -812,7 +812,7 @@ directives! {
     // From Redis 8.
     /// Encoding of the time series that `ts-compaction-policy` creates.
     ts_encoding: Enum<TsEncoding> =
-        choice("ts-encoding", TsEncoding::Compressed).hidden().without_effect(),
+        choice("ts-encoding", TsEncoding::Compressed),
     // From Redis 8.
     /// Default time in milliseconds for the `IGNORE` option of a new time series.
     ts_ignore_max_time_diff: Int<u64> = int("ts-ignore-max-time-diff", 0, 0, i64::MAX),

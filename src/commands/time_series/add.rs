@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::{Key, Keyspace, NotifyClass, Typed};
-use tsubame_timeseries::{Added, DuplicatePolicy, Sample, Series, Settings, TYPE};
+use tsubame_storage::keyspace::{Key, Keyspace, NotifyClass};
+use tsubame_timeseries::{Added, DuplicatePolicy, Sample, Series, TYPE};
 
-use super::defaults::{default_settings, with_settings};
+use super::defaults::{create_implicitly, default_settings, replayed_policy};
 use super::links::{self, Name};
 use super::options::{
     CHUNK_SIZE, DUPLICATE_POLICY, ENCODING, IGNORE, LABELS, RETENTION, after, parse_policy,
@@ -112,7 +112,7 @@ const NOT_A_SERIES: CommandError = CommandError::err("TSDB: the key is not a TSD
 fn add(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (key, options) = (cx.ks.key(args.at(1)), args.from(4));
     let sample = parse_sample(cx, &args.from(2))?;
-    let (mut policy, mut created) = (None, None);
+    let (mut policy, mut is_new) = (None, false);
     if let Some(found) = cx.ks.peek(&key) {
         let series = found.typed().map_err(|_| NOT_A_SERIES)?;
         policy = parse_policy(&options, "on_duplicate")?;
@@ -121,14 +121,16 @@ fn add(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         links::lock(cx, &destinations)?;
         links::offload_write(cx, cost, &destinations)?;
         chunks::load_for_add(cx, [(&key, sample)].into_iter())?;
+        policy = policy.or_else(|| replayed_policy(cx, &key, sample));
     } else {
-        created = Some(create(cx, &key, &options)?);
+        create(cx, &key, &options)?;
+        is_new = true;
     }
     let added = add_sample(&mut cx.ks, &key, sample, policy, (TYPE.event_class, "ts.add"))?;
-    if added == Added::Stored && (args.at(2) == b"*" || created.is_some()) {
+    if added == Added::Stored && (args.at(2) == b"*" || is_new) {
         cx.ks.propagate_as(|command| {
             let command = command.args(args.first(2).iter()).number(sample.timestamp);
-            with_settings(command.arg(args.at(3)), created.as_ref()).args(options.iter())
+            command.args(args.from(3).iter())
         });
     }
     cx.reply.int(reported_timestamp(added, sample));
@@ -159,8 +161,10 @@ fn madd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     cx.reply.array(samples.len());
     let (mut stored, mut is_verbatim) = (Vec::with_capacity(samples.len()), true);
     for (at, parsed) in (1..).step_by(3).zip(samples) {
-        let result =
-            parsed.and_then(|(key, sample)| Ok((late.add(&mut cx.ks, key, sample)?, sample)));
+        let result = parsed.and_then(|(key, sample)| {
+            let policy = replayed_policy(cx, &key, sample);
+            Ok((late.add(&mut cx.ks, key, sample, policy)?, sample))
+        });
         match &result {
             Ok((added, sample)) => cx.reply.int(reported_timestamp(*added, *sample)),
             Err(error) => cx.reply.error(&error.to_string()),
@@ -198,10 +202,12 @@ impl<'a> LateSamples<'a> {
         ks: &mut Keyspace<'_>,
         key: Key<'a>,
         sample: Sample,
+        policy: Option<DuplicatePolicy>,
     ) -> Result<Added, CommandError> {
-        if !links::as_series(ks.peek_shared(&key)).is_some_and(|series| series.is_late(sample)) {
+        let series = links::as_series(ks.peek_shared(&key));
+        if policy.is_some() || !series.is_some_and(|series| series.is_late(sample)) {
             self.finish(ks);
-            return add_sample(ks, &key, sample, None, (TYPE.event_class, "ts.add"));
+            return add_sample(ks, &key, sample, policy, (TYPE.event_class, "ts.add"));
         }
         let added = existing_mut(ks, &key)?.add_late(sample).map_err(error)?;
         if added == Added::Stored {
@@ -247,13 +253,13 @@ fn increment(cx: &mut Cx<'_>, args: &Args<'_>, sign: f64) -> CommandResult {
         return Err(error("cannot increment or decrement a NaN value"));
     }
     let cost = series.map_or(0, |series| series.write_cost(timestamp));
-    let created = match series.map(|series| destinations(series, timestamp).collect::<Vec<_>>()) {
+    match series.map(|series| destinations(series, timestamp).collect::<Vec<_>>()) {
         Some(destinations) => {
             links::lock(cx, &destinations)?;
-            links::offload_write(cx, cost, &destinations).map(|()| None)?
+            links::offload_write(cx, cost, &destinations)?;
         }
-        None => Some(create(cx, &key, &options)?),
-    };
+        None => create(cx, &key, &options)?,
+    }
     let sample = Sample { timestamp, value: last.value + sign * amount };
     chunks::load_for_add(cx, [(&key, sample)].into_iter())?;
     let event = (NotifyClass::GENERIC, cx.spec.name);
@@ -262,7 +268,7 @@ fn increment(cx: &mut Cx<'_>, args: &Args<'_>, sign: f64) -> CommandResult {
         // The first `TIMESTAMP` takes effect.
         cx.ks.propagate_as(|command| {
             let command = command.args(args.first(3).iter()).arg("TIMESTAMP").number(timestamp);
-            with_settings(command, created.as_ref()).args(options.iter())
+            command.args(options.iter())
         });
     }
     if time_ms.is_none() {
@@ -327,11 +333,10 @@ fn parse_sample(cx: &Cx<'_>, args: &Args<'_>) -> Result<Sample, CommandError> {
     Ok(Sample { timestamp: parse_timestamp(args.at(0), cx.ks.now_ms)?, value })
 }
 
-/// Creates a series and returns its settings. Its first sample cannot fail, and reports the change.
-fn create(cx: &mut Cx<'_>, key: &Key<'_>, options: &Args<'_>) -> Result<Settings, CommandError> {
+/// Creates a series. Its first sample cannot fail, and reports the change.
+fn create(cx: &mut Cx<'_>, key: &Key<'_>, options: &Args<'_>) -> CommandResult {
     let settings = parse_settings(cx.spec, options, default_settings(&cx.ks.store.config))?;
-    cx.ks.set_obj(key, Series::new(settings.clone()).into_obj());
-    Ok(settings)
+    create_implicitly(cx, key, settings)
 }
 
 /// Returns the keys that a sample may change. Most samples fall into the open buckets, and so need

@@ -39,7 +39,7 @@ fn create(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     cx.ks.set_obj(&key, Series::new(settings.clone()).into_obj());
     cx.ks.changed(&key, TYPE.event_class, "ts.create", 1);
     cx.ks.propagate_as(|command| {
-        with_settings(command.args(args.first(2).iter()), Some(&settings)).args(options.iter())
+        with_settings(command.args(args.first(2).iter()), &settings).args(options.iter())
     });
     cx.reply.ok();
     Ok(())

@@ -1,7 +1,7 @@
 //! The `ts-*` settings, which are the defaults of a new series.
 
 use super::{OPTIONS, call, check};
-use crate::support::Server;
+use crate::support::{Server, wait_until};
 
 const SETTINGS: &str = "CONFIG SET ts-retention-policy 900 ts-duplicate-policy LAST \
     ts-chunk-size-bytes 64 ts-ignore-max-time-diff 5 ts-ignore-max-val-diff 0.1";
@@ -56,13 +56,60 @@ fn a_log_replays_identically_with_other_settings() {
     }
 }
 
+const POLICY: &str = "CONFIG SET ts-compaction-policy avg:10m:1d;STD.P:2M:0:5s;sum:1s:2h";
+
+/// The names, labels and settings are those that Redis Stack 7.4 gives.
+#[test]
+fn the_compaction_policy_applies_to_series_that_a_sample_creates() {
+    let (server, other) = (Server::start(OPTIONS), Server::start(OPTIONS));
+    let (client, replayer) = (&mut server.client(), &mut other.client());
+    server.take_oplog();
+    check(
+        client,
+        &format!(
+            "TS.ADD before 1 1
+            {POLICY} ts-encoding uncompressed
+            SET a_SUM_1000 taken
+            TS.ADD a 1 1 RETENTION 500 LABELS l v
+            TS.MADD a 2 2 a 10 9
+            TS.RANGE a_AVG_10 - + => [[:0, +1.5]]
+            TS.INCRBY b 1
+            TS.CREATE c
+            TS.ADD c 1 1
+            EXISTS a_STD.P_120000_5000 b_AVG_10 b_STD.P_120000_5000 b_SUM_1000 => :4
+            DBSIZE => :10"
+        ),
+    );
+    let info = call(client, "TS.INFO a_AVG_10");
+    let labels = r#"[["l", "v"], ["aggregation", "AVG"], ["time_bucket", "10"]]"#;
+    for part in ["+retentionTime, :86400000", "+uncompressed", labels, "+sourceKey, \"a\""] {
+        assert!(info.contains(part), "{info}");
+    }
+    check(client, "TS.QUERYINDEX l=v time_bucket=10 => [\"a_AVG_10\"]");
+    check(replayer, "CONFIG SET ts-compaction-policy max:1h:0");
+    for command in server.take_oplog() {
+        assert!(!replayer.call(&command).to_string().starts_with('-'));
+    }
+    assert_eq!(call(replayer, "DEBUG DIGEST"), call(client, "DEBUG DIGEST"));
+}
+
+#[test]
+fn the_compaction_policy_needs_a_hash_tag_in_a_cluster() {
+    let server = Server::start(&["--cluster-enabled", "yes", "--threads", "2"]);
+    let client = &mut server.client();
+    check(client, &format!("{POLICY}\nCLUSTER ADDSLOTSRANGE 0 16383"));
+    wait_until("the cluster is up", || call(client, "CLUSTER INFO").contains("state:ok"));
+    check(client, "TS.ADD a 1 1 => -ERR TSDB: ts-compaction-policy requires a hash tag*");
+    check(client, "DBSIZE => :0\nTS.ADD {a} 1 1\nDBSIZE => :4");
+}
+
 #[test]
 fn settings_that_cannot_be_honored_are_refused() {
     let server = Server::start_with_file(
         "ts-compaction-policy \"\"\nts-encoding UNCOMPRESSED\nts-num-threads 8\n",
     );
     for (setting, error) in [
-        ("ts-compaction-policy max:1M:1h", "TS.CREATERULE"),
+        ("ts-compaction-policy max:1M", "expected rules"),
         ("ts-chunk-size-bytes 50", "multiple of 8"),
         ("ts-ignore-max-val-diff nan", "finite"),
         ("ts-ignore-max-val-diff -1", "not negative"),
@@ -70,8 +117,8 @@ fn settings_that_cannot_be_honored_are_refused() {
         let reply = call(&mut server.client(), &format!("CONFIG SET {setting}"));
         assert!(reply.starts_with("-ERR") && reply.contains(error), "{setting}: {reply}");
     }
-    let refusal = Server::startup_error(&["--ts-compaction-policy", "max:1M:1h"]);
-    assert!(refusal.contains("TS.CREATERULE"), "{refusal}");
+    let refusal = Server::startup_error(&["--ts-compaction-policy", "max:1x:1h"]);
+    assert!(refusal.contains("expected rules"), "{refusal}");
     let module = ["--loadmodule", "redistimeseries.so", "RETENTION_POLICY", "5"];
     let refusal = Server::startup_error(&module);
     assert!(refusal.contains("takes no arguments"), "{refusal}");
