@@ -20,6 +20,7 @@ mod filtered;
 mod peer;
 mod plan;
 mod primary_link;
+mod primary_settings;
 mod role;
 mod service;
 mod snapshots;

@@ -12,8 +12,8 @@ use tsubame_config::{UnsupportedCommand, VALKEY_VERSION};
 use tsubame_transport::peer::{Credentials, PeerConnection, PeerError, Reply, Transfer};
 
 use super::apply::Applier;
-use super::backoff;
 use super::peer::{connect, primary_credentials};
+use super::{backoff, primary_settings};
 use crate::dispatch::{Executor, under_barrier};
 use crate::persistence::Persistence;
 use crate::persistence::full_sync::FullSync;
@@ -71,6 +71,11 @@ pub(super) enum LinkError {
         take over"
     )]
     PrimaryLostData,
+    #[error(
+        "the primary has settings that change the effect of its commands; to replicate it, add \
+         these to the configuration of this server: {0}"
+    )]
+    Settings(String),
     #[error("the primary has changed")]
     Replaced,
 }
@@ -127,6 +132,11 @@ pub(super) async fn run(server: Arc<Server>, generation: u64, host: String, port
             LinkError::InvalidStream(_) => {
                 // The corruption may also have affected earlier commands, so do a full sync.
                 tracing::warn!("Closing the connection with the primary: {error}");
+                link.needs_full_sync = true;
+            }
+            LinkError::Settings(_) => {
+                // The AOF may have been replayed with the wrong settings.
+                tracing::error!("Not replicating: {error}");
                 link.needs_full_sync = true;
             }
             LinkError::ColdRead => {
@@ -239,6 +249,7 @@ impl PrimaryLink {
         tracing::info!("PRIMARY <-> REPLICA sync started");
         self.set_state(LinkState::Handshake);
         let is_tsubame = self.handshake(&mut connection).await?;
+        primary_settings::check(&self.server, &mut connection, is_tsubame).await?;
         match self.send_psync(&mut connection).await? {
             PsyncReply::Continue(id) => {
                 complete_failover(&self.server);

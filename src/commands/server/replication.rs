@@ -12,7 +12,7 @@ use crate::replication::{
     FailoverError, abort_failover, become_primary, become_replica, start_failover,
 };
 use crate::server::replication::{
-    Failover, FailoverState, RdbFilter, ReplicaState, SyncRequest, TSUBAME_CAPA,
+    Failover, FailoverState, REPLAY_SETTINGS, RdbFilter, ReplicaState, SyncRequest, TSUBAME_CAPA,
 };
 use crate::session::ClientFlags;
 
@@ -317,6 +317,15 @@ fn replconf(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
                 {
                     return Err(CommandError::Raw("TRYAGAIN Not the primary of this term".into()));
                 }
+            }
+            // Specific to Tsubame: the settings that a replica needs to apply this server's stream.
+            b"settings" => {
+                let names = REPLAY_SETTINGS.iter().map(|setting| setting.name);
+                let names = names.filter(|name| cx.server.replication.depends_on_setting(name));
+                let settings = cx.server.config.get(&names.map(str::as_bytes).collect::<Vec<_>>());
+                cx.reply.array(2 * settings.len());
+                settings.into_iter().flat_map(<[_; 2]>::from).for_each(|it| cx.reply.bulk(&it));
+                return Ok(());
             }
             b"rdb-only" => handshake.rdb_only = parse_i64(value) == Some(1),
             b"rdb-filter-only" => {

@@ -5,6 +5,7 @@ mod eligibility;
 mod failover;
 mod history;
 mod log;
+mod settings;
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, AtomicUsize, Ordering};
@@ -21,6 +22,7 @@ pub use failover::{Failover, FailoverState};
 pub use history::{ReplHistory, ReplId};
 pub use log::UNLOGGED_AUX_FIELD;
 
+pub(crate) use self::settings::REPLAY_SETTINGS;
 use crate::server::command::{Completion, WaitTarget};
 use crate::session::ClientInfo;
 use tsubame_base::sys::monotonic_ms;
@@ -357,6 +359,8 @@ pub struct Replication {
     pub snapshots: AtomicUsize,
     /// A replica with the handshake of Redis 7 has connected since the start.
     pub(crate) has_seen_redis_7_replica: AtomicBool,
+    /// The [`REPLAY_SETTINGS`] on which the stream of the last primary depends.
+    pub(crate) stream_settings: Mutex<Vec<&'static str>>,
     pub(crate) requests: OnceLock<UnboundedSender<ServiceRequest>>,
     pub(crate) failover: Mutex<Option<Failover>>,
     /// Set once the initial data set is loaded. No link starts before then.
@@ -416,6 +420,7 @@ impl Default for Replication {
             is_async_loading: AtomicBool::new(false),
             snapshots: AtomicUsize::new(0),
             has_seen_redis_7_replica: AtomicBool::new(false),
+            stream_settings: Mutex::default(),
             requests: OnceLock::new(),
             failover: Mutex::default(),
             is_enabled: AtomicBool::new(false),
@@ -437,6 +442,11 @@ impl Replication {
     #[inline]
     pub fn is_replica(&self) -> bool {
         self.is_replica.load(Ordering::Relaxed)
+    }
+
+    /// Returns `true` if this is a replica whose stream depends on the setting `name`.
+    pub fn depends_on_setting(&self, name: &str) -> bool {
+        self.is_replica() && self.stream_settings.lock().contains(&name)
     }
 
     /// Returns `true` if a replica with the handshake of Redis 7 has connected since startup.

@@ -81,7 +81,9 @@ impl FakePrimary {
         let mut lines = BufReader::new(socket.try_clone().expect("a socket")).lines();
         loop {
             match lines.next().expect("the handshake continues").expect("valid UTF-8").as_str() {
-                "PING" | "REPLCONF" => socket.write_all(b"+OK\r\n").expect("the replica reads"),
+                "PING" | "REPLCONF" | "HELLO" | "CONFIG" => {
+                    socket.write_all(b"+OK\r\n").expect("the replica reads");
+                }
                 "PSYNC" => break,
                 _ => {}
             }

@@ -3,5 +3,6 @@
 mod faults;
 pub(crate) mod full_sync;
 pub(crate) mod links;
+mod primary_settings;
 mod sentinel;
 mod unsupported_commands;

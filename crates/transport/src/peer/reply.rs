@@ -1,8 +1,8 @@
 //! Replies that are read as a whole.
 //!
 //! The decoder of `redis-protocol` has no limits, keeps no state between calls, and is recursive.
-//! It therefore receives each reply once, when it is complete, and never an array. No command that
-//! is sent to a peer has an array as its reply.
+//! It therefore receives each reply once, when it is complete, and never an array. An array is read
+//! element by element.
 
 use std::fmt;
 
@@ -16,6 +16,9 @@ use super::{PeerConnection, PeerError, READ_BYTES};
 
 /// The maximum length of a status, an error, or the header of a bulk string.
 pub const LINE_BYTES_MAX: usize = 64 * 1024;
+
+/// The maximum number of elements in the nested arrays of a reply.
+const ELEMENTS_MAX: usize = 1024;
 
 /// The buffer space that is reserved for a read of a line. Idle connections keep it.
 const LINE_READ_BYTES: usize = 4096;
@@ -91,6 +94,31 @@ impl<S: AsyncRead + Unpin> PeerConnection<S> {
             self.input = BytesMut::from(&self.input[..]);
         }
         decode(&frame).ok_or_else(|| unexpected(&frame))
+    }
+
+    /// Reads the next reply, and returns the elements of its nested arrays in order, each with its
+    /// depth. Any other reply is one element of depth 0. Fails with [`PeerError::TooLong`] above
+    /// [`ELEMENTS_MAX`] elements and arrays.
+    pub async fn read_flattened(&mut self) -> Result<Vec<(usize, Reply)>, PeerError> {
+        // The number of unread elements at each depth.
+        let (mut elements, mut unread) = (Vec::new(), vec![1]);
+        for _ in 0..ELEMENTS_MAX {
+            let (len, depth) = (self.receive_line().await?, unread.len() - 1);
+            unread[depth] -= 1;
+            let header = self.input[..len].strip_prefix(b"*");
+            match header.and_then(|count| parse_i64(count.trim_ascii_end())) {
+                Some(count) => {
+                    self.input.advance(len);
+                    unread.push(count);
+                }
+                None => elements.push((depth, self.read_reply(LINE_BYTES_MAX).await?)),
+            }
+            while unread.pop_if(|count| *count <= 0).is_some() {}
+            if unread.is_empty() {
+                return Ok(elements);
+            }
+        }
+        Err(PeerError::TooLong(ELEMENTS_MAX))
     }
 
     /// Discards the newlines that a primary sends while it prepares a snapshot, and waits for the
