@@ -446,17 +446,13 @@ pub fn payload_encoder(server: &Server, value: ValueRef<'_>) -> Encoder {
 
 /// Returns the complete format of the server that this one presents itself as.
 fn identity_format(server: &Server) -> Format {
-    if server.config.extended_redis_compatibility.get() {
-        Format::Redis14
-    } else {
-        Format::Valkey80
-    }
+    if server.config.identity().is_redis() { Format::Redis14 } else { Format::Valkey80 }
 }
 
 /// Returns `true` if snapshots and DUMP payloads of unknown, newer RDB versions are accepted.
 pub fn accepts_newer_rdb(server: &Server) -> bool {
     match server.config.rdb_version_check.get() {
-        RdbVersionCheck::Auto => server.config.extended_redis_compatibility.get(),
+        RdbVersionCheck::Auto => server.config.identity().is_redis(),
         check => check == RdbVersionCheck::Relaxed,
     }
 }

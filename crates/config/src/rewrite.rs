@@ -74,7 +74,7 @@ impl Config {
     fn rewritten(&self, old: &[u8], all: bool) -> Vec<u8> {
         let mut file = ConfigFile::parse(old);
         file.writes_defaults = all;
-        let is_redis = self.extended_redis_compatibility.get();
+        let is_redis = self.identity().is_redis();
         for directive in DIRECTIVES {
             let in_cluster = self.has_cluster_bus() && directive.name() == "replicaof";
             let mut values = match directive.rewrite(self) {

@@ -480,9 +480,10 @@ mod tests {
         for dir in ["src", "crates"] {
             sources(&workspace.join(dir), &mut text);
         }
-        // These take effect, or are refused, when they are set.
-        const APPLIED_ON_SET: [&str; 2] = ["dir", "locale-collate"];
-        for directive in DIRECTIVES.iter().filter(|d| !APPLIED_ON_SET.contains(&d.name())) {
+        // The first two take effect when they are set. The others are read through methods.
+        const INDIRECT: [&str; 4] =
+            ["dir", "locale-collate", "extended-redis-compatibility", "redis-version"];
+        for directive in DIRECTIVES.iter().filter(|d| !INDIRECT.contains(&d.name())) {
             let is_read = text.contains(&format!(".{}.", directive.name().replace('-', "_")));
             let is_marked = directive.properties().without_effect;
             assert!(is_read || is_marked, "nothing reads {}", directive.name());

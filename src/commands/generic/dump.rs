@@ -298,7 +298,7 @@ fn restore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let mut payload = cx.server.debug.prepare_payload(args.at(3));
     // Redis 8.8 omits the checksum when it migrates slots, and replicates these commands unchanged.
     // Unlike Valkey, it also accepts that from a client.
-    let is_redis = cx.server.config.extended_redis_compatibility.get();
+    let is_redis = cx.server.config.identity().is_redis();
     if (is_redis || cx.client.flags.intersects(ClientFlags::REPLAY)) && payload.ends_with(&[0; 8]) {
         payload = rdb::with_checksum(&payload).into();
     }

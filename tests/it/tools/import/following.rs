@@ -10,7 +10,7 @@ use super::{
 };
 use crate::cluster::nodes::call_node;
 use crate::migration::slots::run;
-use crate::support::{Server, program, valkey, wait_until};
+use crate::support::{Server, redis, valkey, wait_until};
 use crate::tools::cluster::{finish, terminate};
 
 #[test]
@@ -181,7 +181,7 @@ fn valkey_is_followed_without_config() {
 #[test]
 #[ignore = "needs redis-server-8.8"]
 fn redis_8_8_is_followed_without_config() {
-    check_all_notification_settings(&Server::start_binary(&program("redis-server-8.8"), DEBUG));
+    check_all_notification_settings(&Server::start_binary(&redis(), DEBUG));
 }
 
 /// Each key changes its type, grows, shrinks or expires while the tool reads it in several pages.

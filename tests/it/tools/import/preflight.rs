@@ -8,7 +8,7 @@ use super::{
 };
 use crate::cluster::nodes::call_node;
 use crate::migration::slots::info;
-use crate::support::{Server, program};
+use crate::support::{Server, redis};
 use crate::tools::cluster::{address, finish};
 
 #[test]
@@ -96,7 +96,7 @@ fn check_estimates_the_memory_and_changes_nothing() {
 #[test]
 #[ignore = "needs redis-server-8.8"]
 fn check_accepts_redis_8_8() {
-    let source = Server::start_binary(&program("redis-server-8.8"), &[]);
+    let source = Server::start_binary(&redis(), &[]);
     let report = succeeded(finish(spawn_line(&format!("--check --from {}", address(&source)))));
     assert_eq!(report["source"]["modules"], json!(["vectorset"]));
     assert_eq!(report["notifications"], "disabled");

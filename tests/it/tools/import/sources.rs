@@ -12,7 +12,7 @@ use super::{
 };
 use crate::cluster::nodes::{call_node, node_text};
 use crate::migration::slots::{ok, run};
-use crate::support::{Server, program, valkey};
+use crate::support::{Server, redis, valkey};
 use crate::tools::cluster::{self, address, addresses, finish, terminate, with_client};
 
 /// Commands that create keys, commands that must then have equal replies on both sides, and the
@@ -123,7 +123,7 @@ fn valkey_is_imported_under_acl_rules() {
 #[test]
 #[ignore = "needs redis-server-8.8"]
 fn redis_8_8_is_imported_under_acl_rules() {
-    let source = Server::start_binary(&program("redis-server-8.8"), DEBUG);
+    let source = Server::start_binary(&redis(), DEBUG);
     for rules in ["", "-dump +vinfo +vrange +vemb +vgetattr", "+@all -@admin -dump -vrange"] {
         check_managed_source(&source, &[BASIC, REDIS_8], rules);
     }
@@ -232,7 +232,7 @@ fn all_shards_of_a_cluster_are_read() {
 #[ignore = "needs redis-server-8.8"]
 fn redis_8_8_cluster_is_imported_under_acl_rules() {
     let options = [DEBUG, &["--cluster-enabled", "yes"]].concat();
-    let source = [(); 2].map(|()| Server::start_binary(&program("redis-server-8.8"), &options));
+    let source = [(); 2].map(|()| Server::start_binary(&redis(), &options));
     cluster::succeed(&format!("create --replicas 0 {}", addresses(&source)));
     ["", "-dump"].iter().for_each(|rules| check_cluster_source(&source, rules));
 }

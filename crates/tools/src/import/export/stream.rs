@@ -127,8 +127,14 @@ impl Exporter<'_> {
             if !consumer.is_empty() {
                 self.note(&[b"consumer", name, consumer]);
             }
-            let part =
-                StreamPart::Consumer { name: consumer, seen_ms: 1, active_ms: None, pending: 0 };
+            let part = StreamPart::Consumer {
+                name: consumer,
+                seen_ms: 1,
+                active_ms: None,
+                pending: 0,
+                released: 0,
+                is_placeholder: false,
+            };
             self.write_part(SnapshotPart::Stream(part));
         }
         Ok(())
