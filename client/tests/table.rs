@@ -78,14 +78,15 @@ const CONNECTION: &[&str] = &[
 const IDEMPOTENT: &[&str] = &["PING", "ECHO", "TIME", "SCRIPT LOAD", "SCRIPT EXISTS", "PUBSUB"];
 
 /// Reads that must not be cached although they have no `nondeterministic_output` tip. Their replies
-/// change without an invalidation (remaining time, consumer group state, memory usage), or they are
-/// sent for their side effect (`TOUCH`).
+/// change without an invalidation (remaining time, consumer group state, memory usage, random
+/// members), or they are sent for their side effect (`TOUCH`).
 const VOLATILE_READS: &[&str] = &[
     "HPTTL",
     "HTTL",
     "JSON.DEBUG MEMORY",
     "MEMORY USAGE",
     "TOUCH",
+    "VRANDMEMBER",
     "XINFO GROUPS",
     "XINFO STREAM",
 ];

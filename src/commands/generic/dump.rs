@@ -1,5 +1,6 @@
 //! DUMP and RESTORE: serialize and deserialize a value in RDB format.
 
+use std::collections::BTreeMap;
 use std::iter::from_fn;
 use std::sync::Arc;
 
@@ -24,6 +25,9 @@ use crate::persistence::save::{accepts_newer_rdb, payload_encoder, rdb_encoder};
 use crate::server::Server;
 use crate::session::ClientFlags;
 use crate::tiering::LoadDemoter;
+
+/// Limits the copies of the key name in the HPEXPIREAT commands that follow a propagated RESTORE.
+const REPEATED_KEY_BYTES_MAX: usize = 64 << 20;
 
 static DUMP: CommandSpec = CommandSpec {
     name: "dump",
@@ -354,26 +358,45 @@ fn propagate_restore(
     if is_portable && !needs_option {
         return;
     }
-    let volatile = match entry.obj() {
-        Some(Obj::Hash(hash)) if hash.volatile_len() > 0 => Some(hash),
-        _ => None,
-    };
+    let (mut volatile, mut fields_by_time) = (None, BTreeMap::<_, Vec<_>>::new());
+    if let Some(Obj::Hash(hash)) = entry.obj()
+        && hash.volatile_len() > 0
+    {
+        for (name, _, expires_at_ms) in hash.iter_all() {
+            expires_at_ms.inspect(|at| fields_by_time.entry(*at).or_default().push(name));
+        }
+        if fields_by_time.len() * args.at(1).len() <= REPEATED_KEY_BYTES_MAX {
+            volatile = Some(hash);
+        } else {
+            fields_by_time.clear();
+        }
+    }
     cx.ks.propagate_as(|cmd| {
         let cmd = cmd.args(args.first(2).iter()).number(expires_at_ms.unwrap_or(0));
         let cmd = match volatile {
             Some(hash) => cmd.arg(rdb::dump_without_field_ttls(&rdb_encoder(server), hash)),
             None if is_portable => cmd.arg(args.at(3)),
-            None => cmd.arg(serialize(server, entry.value())),
+            None => cmd.arg(serialize_portably(server, entry.value())),
         };
         cmd.args(args.from(4).iter()).args(needs_option.then_some(&b"ABSTTL"[..]))
     });
-    for (name, _, expires_at_ms) in volatile.into_iter().flat_map(|hash| hash.iter_all()) {
-        let Some(at) = expires_at_ms else { continue };
+    for (at, names) in fields_by_time {
         cx.ks.propagate_as(|cmd| {
-            let cmd = cmd.arg("HPEXPIREAT").arg(args.at(1)).number(at).arg("FIELDS").arg("1");
-            cmd.arg(name.bytes(&mut itoa::Buffer::new()))
+            let cmd = cmd.arg("HPEXPIREAT").arg(args.at(1)).number(at).arg("FIELDS");
+            let cmd = cmd.number(names.len());
+            names.iter().fold(cmd, |cmd, name| cmd.arg(name.bytes(&mut itoa::Buffer::new())))
         });
     }
+}
+
+/// Like [`serialize`], but writes the released entries of a stream so that Valkey reads them too.
+fn serialize_portably(server: &Server, value: ValueRef<'_>) -> Vec<u8> {
+    let payload = serialize(server, value);
+    if rdb::is_portable(&payload) || !matches!(value, ValueRef::Obj(Obj::Stream(_))) {
+        return payload;
+    }
+    let encoder = rdb::Encoder { format: rdb::Format::Valkey80, ..rdb_encoder(server) };
+    rdb::dump(&encoder, value).ok().filter(|it| rdb::is_portable(it)).unwrap_or(payload)
 }
 
 /// The pieces wait in an ordinary list, so snapshots, replicas and tiered storage need no support

@@ -8,7 +8,7 @@ use tsubame_types::stream::{Entries, Field, Stream, StreamId};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::ids::{NewId, parse_id};
-use super::producer::{adopt_limits, configured_limits, propagate_limits};
+use super::producer::{adopt_limits, default_limits, propagate_limits};
 use super::trim::{AddTrimOptions, REFERENCES, TRIM_ARGS};
 use super::{node_limits, write_id};
 use crate::commands::{
@@ -99,7 +99,9 @@ fn xadd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         (args.at(producer), name)
     });
     let (limits, now_ms) = (node_limits(cx), cx.ks.now_ms);
-    let configured = idempotency_key.as_ref().and_then(|_| configured_limits(cx));
+    // Only Redis logs XADD with an idempotent ID, and it logs no limits.
+    let configured = idempotency_key.as_ref().and_then(|_| default_limits(cx));
+    let is_replay = cx.is_replay();
     let key = cx.ks.key(args.at(1));
     let stream = if options.must_exist {
         let Some(stream) = cx.ks.write::<Stream>(&key)? else {
@@ -112,7 +114,9 @@ fn xadd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         // stream.
         cx.ks.write_or_create::<Stream>(&key)?
     };
+    // The primary may have forgotten an idempotent ID earlier than this server.
     if let Some((producer, name)) = &idempotency_key
+        && !is_replay
         && let Some(id) = stream.find_duplicate(producer, name, now_ms)
     {
         write_id(&mut cx.reply, id);

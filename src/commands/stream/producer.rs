@@ -72,20 +72,24 @@ fn parse_limit(
     }
 }
 
-/// Returns the limits set by `stream-idmp-duration` and `stream-idmp-maxsize`. Returns `None` if
-/// they are the defaults, or for a replayed command, whose limits come from a logged XCFGSET. Redis
-/// logs none, and its replica has the same settings.
-pub(super) fn configured_limits(cx: &Cx<'_>) -> Option<IdmpLimits> {
+/// Returns the limits set by `stream-idmp-duration` and `stream-idmp-maxsize`, unless they are the
+/// built-in ones.
+pub(super) fn default_limits(cx: &Cx<'_>) -> Option<IdmpLimits> {
     let config = &cx.server.config;
     let limits = IdmpLimits {
         duration_s: config.stream_idmp_duration.get(),
         max_size: config.stream_idmp_maxsize.get(),
     };
-    let is_logged = || {
-        cx.client.flags.intersects(ClientFlags::REPLAY)
-            && !cx.server.replication.depends_on_setting("stream-idmp-duration")
-    };
-    (limits != IdmpLimits::default() && !is_logged()).then_some(limits)
+    (limits != IdmpLimits::default()).then_some(limits)
+}
+
+/// Like [`default_limits`], but `None` for a replayed command, whose limits come from a logged
+/// XCFGSET. Redis logs none, and its replica has the same settings.
+pub(super) fn configured_limits(cx: &Cx<'_>) -> Option<IdmpLimits> {
+    default_limits(cx).filter(|_| {
+        !cx.client.flags.intersects(ClientFlags::REPLAY)
+            || cx.server.replication.depends_on_setting("stream-idmp-duration")
+    })
 }
 
 /// Applies the configured limits to a stream that does not track producers yet. Returns them if

@@ -130,7 +130,8 @@ fn add(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if added == Added::Stored && (args.at(2) == b"*" || is_new) {
         cx.ks.propagate_as(|command| {
             let command = command.args(args.first(2).iter()).number(sample.timestamp);
-            command.args(args.from(3).iter())
+            // `create` has propagated the options, which mean something else for an existing key.
+            command.arg(args.at(3)).args(options.iter().filter(|_| !is_new))
         });
     }
     cx.reply.int(reported_timestamp(added, sample));

@@ -92,6 +92,10 @@ impl SnapshotWriter<'_> {
             }
             self.copy_owned_values(fragments)?;
         }
+        // The first field TTL may have been set after the header was chosen.
+        if !written.is_valkey() && *self.shared.required_format.lock() == Some(Format::Valkey80) {
+            return Err(tsubame_storage::rdb::Unsupported.into());
+        }
         let mut end = Vec::new();
         self.encoder.eof(&mut end);
         self.write(&end)?;

@@ -407,10 +407,7 @@ fn hung_node_is_replaced_but_busy_node_is_not() {
 fn partition_rejects_new_scripts_but_lets_running_ones_finish() {
     let nodes = [start_node(), start_node()];
     form_cluster(&[&nodes[0], &nodes[1]]);
-    let signal = |signal| {
-        let pid = Pid::from_raw(nodes[0].pid() as i32).expect("a valid pid");
-        kill_process(pid, signal).expect("the signal should be delivered");
-    };
+    let signal = |signal| nodes[0].signal(signal);
     let script = "redis.call('INCR', KEYS[1]) local last = redis.call('TIME')[1] + ARGV[1] \
         while redis.call('TIME')[1] + 0 < last do end return redis.call('INCR', KEYS[1])";
     let mut client = nodes[1].client();

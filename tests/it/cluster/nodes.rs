@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
 use crate::support::{Reply, Server, TEST_TIMEOUT, valkey, wait_until};
 
@@ -137,8 +137,7 @@ fn stalled_node_delays_publishers_only_temporarily() {
     let [first, second] = &nodes;
     form_cluster(&[first, second]);
     assert_eq!(call_node(first, "CONFIG SET cluster-node-timeout 2000"), "+OK");
-    let pid = Pid::from_raw(second.pid() as i32).expect("a valid pid");
-    kill_process(pid, Signal::STOP).expect("the signal should be delivered");
+    second.signal(Signal::STOP);
     let mut client = first.client();
     let (message, started) = ("x".repeat(8 << 20), Instant::now());
     for _ in 0..40 {
@@ -146,7 +145,7 @@ fn stalled_node_delays_publishers_only_temporarily() {
     }
     // It would take longer if every PUBLISH were delayed by a node timeout.
     assert!(started.elapsed() < TEST_TIMEOUT, "{:?}", started.elapsed());
-    kill_process(pid, Signal::CONT).expect("the signal should be delivered");
+    second.signal(Signal::CONT);
     let info = node_text(first, "CLUSTER INFO");
     let dropped =
         info.lines().find_map(|line| line.strip_prefix("cluster_stats_messages_publish_dropped:"));

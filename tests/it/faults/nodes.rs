@@ -4,7 +4,7 @@ use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
 use super::network::{NODES, Network};
 use super::writers::connect;
@@ -306,8 +306,7 @@ impl Nodes {
     }
 
     pub(super) fn signal(&self, node: usize, signal: Signal) {
-        let pid = Pid::from_raw(self.servers[node].pid() as i32).expect("a valid PID");
-        kill_process(pid, signal).expect("the server is a child process");
+        self.servers[node].signal(signal);
     }
 
     pub(super) fn start_again(&mut self, node: usize) {

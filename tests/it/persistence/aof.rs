@@ -705,7 +705,7 @@ fn aof_of_another_server_with_a_rejected_write_loads_only_on_request() {
     for (line, name) in [
         ("JSON.SET b $ {}}", "json.set"),
         ("TS.MADD b 1 1", "ts.madd"),
-        ("ZADD b 0x10 member", "zadd"),
+        ("ZADD b 1_0 member", "zadd"),
         ("RESTORE b 0 payload-of-a-newer-version", "restore"),
     ] {
         let aof_dir = AofDir::new();

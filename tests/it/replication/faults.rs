@@ -2,9 +2,10 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
+
+use rustix::process::Signal;
 
 use crate::memory::limits::is_closed;
 use crate::replication::links::{
@@ -23,11 +24,6 @@ fn start_pair(primary: &[&str], replica: &[&str]) -> [Server; 2] {
 
 fn sync_counts(server: &Server) -> [String; 2] {
     ["sync_full", "sync_partial_ok"].map(|field| info(&mut server.client(), field))
-}
-
-fn signal(server: &Server, name: &str) {
-    let sent = Command::new("kill").args([name, &server.pid().to_string()]).status();
-    assert!(sent.is_ok_and(|status| status.success()));
 }
 
 /// The replicas of a promoted server learn its new replication ID. Otherwise they could partially
@@ -67,10 +63,10 @@ fn promoted_replica_keeps_its_backlog() {
 fn link_to_a_silent_primary_times_out() {
     let [primary, replica] =
         start_pair(&["--repl-ping-replica-period", "1"], &["--repl-timeout", "2"]);
-    signal(&primary, "-STOP");
+    primary.signal(Signal::STOP);
     let mut client = replica.client();
     wait_until("the link is down", || info(&mut client, "master_link_status") == "down");
-    signal(&primary, "-CONT");
+    primary.signal(Signal::CONT);
     wait_for(&replica, &primary);
 }
 
@@ -151,7 +147,7 @@ fn scripts_cannot_write_on_a_replica() {
 #[test]
 fn backlog_survives_disabling_the_aof() {
     let [primary, replica] = start_pair(&["--appendonly", "yes"], &[]);
-    signal(&replica, "-STOP");
+    replica.signal(Signal::STOP);
     let mut client = primary.client();
     client.call(&["CLIENT", "KILL", "TYPE", "replica"]);
     wait_until("the replica is disconnected", || info(&mut client, "connected_slaves") == "0");
@@ -159,7 +155,7 @@ fn backlog_survives_disabling_the_aof() {
     wait_until("the AOF is disabled", || info(&mut client, "aof_enabled") == "0");
     sleep(Duration::from_millis(200));
     fill(&primary, 0);
-    signal(&replica, "-CONT");
+    replica.signal(Signal::CONT);
     wait_until("the replica reconnects", || sync_counts(&primary)[1] == "1");
     wait_for(&replica, &primary);
     assert_same_data(&replica, &primary);
@@ -201,7 +197,7 @@ fn shutdown_waits_for_replicas() {
         client.send(&args).expect("the server accepts the request");
         client
     };
-    signal(&replica, "-STOP");
+    replica.signal(Signal::STOP);
     let mut client = primary.client();
     client.call(&["SET", "last", "1"]);
     let mut waiters = [send_shutdown(&primary, ""), send_shutdown(&primary, "")];
@@ -215,7 +211,7 @@ fn shutdown_waits_for_replicas() {
     client.call(&["SET", "last", "2"]);
     send_shutdown(&primary, "");
     wait_until("the shutdown waits again", || is_waiting(&mut client));
-    signal(&replica, "-CONT");
+    replica.signal(Signal::CONT);
     wait_until("the primary exits", || primary.has_exited());
     assert_eq!(replica.client().call(&["GET", "last"]), Reply::Bulk(b"2".to_vec()));
 }
@@ -231,7 +227,7 @@ fn buffer_of_a_slow_replica_spills_to_disk() {
     let timeout = &["--repl-timeout", "3600"];
     let reserve = &["--spill-disk-reserve", "1mb"];
     let [primary, replica] = start_pair(&[&limits[..], timeout, reserve].concat(), timeout);
-    signal(&replica, "-STOP");
+    replica.signal(Signal::STOP);
     let mut client = primary.client();
     let before: u64 = info(&mut client, "used_memory").parse().expect("a number");
     let value = "v".repeat(100_000);
@@ -246,7 +242,7 @@ fn buffer_of_a_slow_replica_spills_to_disk() {
         let used: u64 = info(&mut client, "used_memory").parse().expect("a number");
         used < before + (50 << 20)
     });
-    signal(&replica, "-CONT");
+    replica.signal(Signal::CONT);
     wait_for(&replica, &primary);
     assert_same_data(&replica, &primary);
     assert_eq!(sync_counts(&primary)[0], "1");
@@ -333,7 +329,7 @@ fn writes_acknowledged_by_a_replica_survive_its_crash() {
         client.call(&["SET", "a", &n.to_string()]);
     }
     assert_eq!(client.call(&["WAIT", "1", "60000"]), Reply::Int(1));
-    signal(&replica, "-9");
+    replica.signal(Signal::KILL);
     wait_until("the replica exits", || replica.has_exited());
     let dir = replica.dir().to_string_lossy().into_owned();
     let restarted = Server::start(&[OPTIONS, aof_options, &["--dir", &dir]].concat());

@@ -50,7 +50,7 @@ fn replica_halts_before_a_command_that_it_cannot_apply() {
         ("INCR key extra", "incr"),
         ("SET key 1 NEWOPTION", "set"),
         ("RESTORE key 0 payload-of-a-newer-version", "restore"),
-        ("ZADD key 0x10 member", "zadd"),
+        ("ZADD key 1_0 member", "zadd"),
         ("JSON.SET key $ {}}", "json.set"),
         ("JSON.MSET key $ [{}] key $[-9].a 1", "json.mset"),
         ("TS.MADD key 1 1", "ts.madd"),
@@ -249,6 +249,31 @@ fn replica_applies_the_irregular_forms_that_redis_modules_propagate() {
     assert_eq!(digest(&replica), digest(&expected));
     crash_and_restart(&mut replica, AOF);
     assert_eq!(digest(&replica), digest(&expected));
+}
+
+#[test]
+fn options_that_create_a_series_are_not_replayed_with_its_first_sample() {
+    let (primary, replica) = (start(""), start(""));
+    link(&replica, &primary);
+    let lines = ["TS.ADD a 1 1 ON_DUPLICATE unknown", "TS.ADD b 1 1 LABELS on_duplicate x"];
+    send_together(&primary, &replica, &lines);
+    wait_for(&replica, &primary);
+    assert_eq!(digest(&replica), digest(&primary));
+}
+
+#[test]
+fn entry_of_redis_is_added_even_if_its_idempotent_id_is_known() {
+    let options = "--appendonly yes --stream-idmp-maxsize 2";
+    let (primary, mut replica) = (start(""), start(options));
+    link(&replica, &primary);
+    for id in ["9999999999999-1", "9999999999999-2"] {
+        expect_ok(&primary, &format!("DEBUG REPLICATE XADD s IDMP producer a {id} f v"));
+    }
+    wait_for(&replica, &primary);
+    let info = call(&mut replica.client(), "XINFO STREAM s");
+    assert!(info.contains("\"length\", :2") && info.contains("\"idmp-maxsize\", :2"), "{info}");
+    crash_and_restart(&mut replica, options);
+    assert_eq!(call(&mut replica.client(), "XINFO STREAM s"), info);
 }
 
 #[test]

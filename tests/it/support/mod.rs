@@ -18,7 +18,7 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 /// Timeout that ends a test that hangs. It is long so that no test fails on a loaded machine.
 pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -81,9 +81,12 @@ impl Server {
     /// Returns the output of a server that must refuse to start with these options.
     pub(crate) fn startup_error(options: &[&str]) -> String {
         let port = free_port().to_string();
-        let output = Command::new(Self::binary()).args(["--port", &port]).args(options).output();
+        let mut command = Command::new("timeout");
+        command.arg(TEST_TIMEOUT.as_secs().to_string()).arg(Self::binary());
+        let output = command.args(["--port", &port]).args(options).output();
         let output = output.expect("the server under test runs");
-        assert!(!output.status.success(), "the server started unexpectedly");
+        // `timeout` exits with status 124 after it has stopped the server.
+        assert!(!matches!(output.status.code(), Some(0 | 124)), "the server started unexpectedly");
         String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
     }
 
@@ -128,6 +131,12 @@ impl Server {
     pub(crate) fn signal(&self, signal: Signal) {
         let pid = Pid::from_raw(self.pid() as i32).expect("a valid PID");
         kill_process(pid, signal).expect("the process has not been reaped");
+        // The other threads keep running until the one that receives SIGSTOP handles it.
+        if signal == Signal::STOP {
+            let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+            let status = waitid(WaitId::Pid(pid), options).expect("the server is a child process");
+            assert!(status.is_some_and(|it| it.stopped()), "the server exited instead of stopping");
+        }
     }
 
     /// Restarts a server that has exited, with the same files and port.
@@ -170,16 +179,9 @@ impl Server {
     /// Suspends the process with SIGSTOP while `action` runs. The server then receives everything
     /// that was sent meanwhile at once.
     pub(crate) fn while_stopped(&self, action: impl FnOnce()) {
-        let pid = Pid::from_raw(self.pid() as i32).expect("a valid PID");
-        kill_process(pid, Signal::STOP).expect("the server is a child process");
-        let stopped =
-            waitpid(Some(pid), WaitOptions::UNTRACED).expect("the server is a child process");
-        assert!(
-            stopped.is_some_and(|(_, status)| status.stopped()),
-            "the server exited instead of stopping"
-        );
+        self.signal(Signal::STOP);
         action();
-        kill_process(pid, Signal::CONT).expect("the server is a child process");
+        self.signal(Signal::CONT);
     }
 
     pub(crate) fn client(&self) -> Client {

@@ -9,14 +9,25 @@ const BATCH_BYTES: usize = 1 << 20;
 /// Runs commands that are encoded in RESP. Stops after the first pipeline in which one fails.
 pub(crate) async fn run_commands(
     client: &Client,
+    commands: &mut [u8],
+) -> Result<(), tsubame_client::Error> {
+    run_observed_commands(client, commands, |_| {}).await
+}
+
+/// Like [`run_commands`], and calls `observe` with the name of each command before it is sent.
+pub(crate) async fn run_observed_commands(
+    client: &Client,
     mut commands: &mut [u8],
+    observe: impl Fn(&str),
 ) -> Result<(), tsubame_client::Error> {
     while !commands.is_empty() {
         let (mut batch, len_before) = (client.batch(), commands.len());
         while len_before - commands.len() < BATCH_BYTES
             && let Some(args) = take_command(&mut commands)
         {
-            let request = client.cmd(&String::from_utf8_lossy(&args[0]));
+            let name = String::from_utf8_lossy(&args[0]);
+            observe(&name);
+            let request = client.cmd(&name);
             _ = batch.push(args[1..].iter().fold(request, |request, arg| request.arg(&arg[..])));
         }
         batch.run().await.into_results().into_iter().try_for_each(|result| result.map(drop))?;

@@ -138,6 +138,10 @@ impl Connector {
     }
 
     fn builder(&self, address: &str) -> Result<ClientBuilder> {
+        // The message omits the address, because a URL may contain a password.
+        if address.contains(['/', '@']) {
+            return Err(Error::Other("an address must be HOST:PORT, not a URL".to_owned()));
+        }
         let builder = Client::builder().seed(address);
         let mut builder = (builder.map_err(|error| Error::Other(error.to_string()))?)
             .boot_timeout(CONNECT_TIMEOUT)

@@ -13,10 +13,12 @@ use crate::common::{Deployment, Result};
 ///
 /// * those on whole databases;
 /// * `BITFIELD`, which pads a string even if it then writes nothing;
-/// * `TS.CREATERULE`, because a rule can write and be deleted before the tool has seen it.
+/// * `TS.CREATERULE`, because a rule can write and be deleted before the tool has seen it;
+/// * `CONFIG RESETSTAT`, which hides earlier calls.
 ///
 /// The writes of types without events, such as Bloom filters, also belong here.
-const VERIFY_AFTER: &[&str] = &["flushall", "flushdb", "swapdb", "bitfield", "ts.createrule"];
+const VERIFY_AFTER: &[&str] =
+    &["flushall", "flushdb", "swapdb", "bitfield", "ts.createrule", "config|resetstat"];
 /// Commands that change consumer groups or producers without a keyspace notification.
 const STREAM_COMMANDS: &[&str] = &[
     "xreadgroup",
@@ -123,6 +125,18 @@ impl Activity {
             categories: if written == 0 { 0 } else { categories | mask(catalog, &["keyspace"]) },
         }
     }
+}
+
+/// Returns the write commands that have been called between two readings of the statistics.
+pub(super) fn writes_between<'a>(
+    before: &'a BTreeMap<String, u64>,
+    now: &'a BTreeMap<String, u64>,
+    catalog: &'a Catalog,
+) -> impl Iterator<Item = &'a str> {
+    let called = now.iter().filter(|(name, count)| before.get(*name) != Some(count));
+    let write = mask(catalog, &["write"]);
+    (called.map(|(name, _)| name.as_str()))
+        .filter(move |name| catalog.categories_of(name).is_some_and(|it| it & write != 0))
 }
 
 fn mask(catalog: &Catalog, categories: &[&str]) -> u32 {

@@ -44,6 +44,22 @@ pub(super) async fn read(source: &Deployment, losses: &Losses<'_>) -> Result<Opt
     Ok(Some(libraries.into_iter().map(|(_, code)| code).collect()))
 }
 
+/// Returns the name of a library that the target has with other code than in `codes`.
+pub(super) async fn find_conflict(
+    target: &Deployment,
+    codes: &[Vec<u8>],
+) -> Result<Option<String>> {
+    let name = |code: &Vec<u8>| LibrarySource::parse(code).ok().map(|library| library.name);
+    for node in &target.primaries {
+        let own = read_node(node).await?.unwrap_or_default();
+        let mut others = own.iter().filter(|code| !codes.contains(code)).filter_map(name);
+        if let Some(found) = others.find(|own| codes.iter().filter_map(name).any(|it| it == *own)) {
+            return Ok(Some(found.to_string()));
+        }
+    }
+    Ok(None)
+}
+
 /// Loads the libraries of the source. With `replaces`, the target loses its other libraries.
 pub(super) async fn copy(
     source: &Deployment,

@@ -56,7 +56,14 @@ pub(super) async fn run(
         let notifications = Notifications::read(&source.primaries).await?;
         report.say(notifications.describe());
         report.set("notifications", notifications.name().into());
-        functions::read(source, losses).await?;
+        let codes = functions::read(source, losses).await?.unwrap_or_default();
+        if let Some(target) = target.filter(|_| !args.replace)
+            && let Some(name) = functions::find_conflict(target, &codes).await?
+        {
+            let remedy = "Use --replace to overwrite it";
+            problems
+                .push(format!("the target has another version of the library {name}. {remedy}"));
+        }
         check_clocks(side, target, losses).await?;
         let survey = match survey(report, side, losses).await {
             Ok(survey) => survey,

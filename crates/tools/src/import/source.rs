@@ -84,7 +84,8 @@ impl SourceSide {
             match request.as_::<Value>().await {
                 Ok(_) => Ok(None),
                 Err(tsubame_client::Error::Server(reply)) if is_refusal(reply.text()) => {
-                    let is_about_key = reply.code() == "NOPERM" && reply.text().contains("access");
+                    let is_about_key =
+                        reply.code() == "NOPERM" && reply.text().contains("permissions to access");
                     Ok((!is_about_key).then(|| reply.text().to_owned()))
                 }
                 Err(error) => Err(read_error(&error)),
@@ -98,6 +99,12 @@ impl SourceSide {
             }
         }
         let info = deployment.primaries[0].info("server").await?;
+        // A renamed or disabled command is also unknown.
+        let is_at_least = |field, version: [u32; 2]| {
+            info.text(field).split('.').map_while(|it| it.parse::<u32>().ok()).ge(version)
+        };
+        let has_field_ttls =
+            is_at_least("redis_version", [7, 4]) || is_at_least("valkey_version", [9, 0]);
         Ok(Self {
             can_dump: refusal("DUMP", &[]).await?.is_none(),
             can_measure: refusal("MEMORY USAGE", &[]).await?.is_none(),
@@ -105,6 +112,7 @@ impl SourceSide {
             field_ttls: match refusal("HPEXPIRETIME", &["FIELDS", "1", "field"]).await? {
                 None => FieldTtls::Readable,
                 Some(reply) if reply.starts_with("NOPERM") => FieldTtls::Denied,
+                Some(_) if has_field_ttls => FieldTtls::Denied,
                 Some(_) => FieldTtls::Unsupported,
             },
             is_tsubame: !info.text("tsubame_version").is_empty(),

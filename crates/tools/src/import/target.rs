@@ -1,5 +1,8 @@
 //! Writes keys to the target, and verifies them.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+
 use futures_util::future::try_join_all;
 use tsubame_base::sys::unix_ms;
 use tsubame_client::{Client, Value};
@@ -12,7 +15,7 @@ use super::dump::{Dump, Form, LIMITS, is_same_value, large_digest, small_digest}
 use super::export::{self, EXPIRY_MARGIN_MS, ExportError, FieldTtls};
 use super::payloads::{Payload, PayloadClient};
 use super::source::{Source, SourceKey, State, memory_usage};
-use crate::common::commands::run_commands;
+use crate::common::commands::run_observed_commands;
 use crate::common::{Deployment, Error, Result};
 
 /// Two expiry times count as equal within this difference if one comes from `PTTL`.
@@ -28,6 +31,8 @@ pub(super) struct Target {
     pub(super) client: Client,
     payloads: PayloadClient,
     ttl_tolerance_ms: u64,
+    /// The lowercase names of the write commands that may have been sent.
+    sent: RefCell<BTreeSet<String>>,
 }
 
 /// The purpose of a comparison, which decides the doubtful cases.
@@ -45,7 +50,18 @@ impl Target {
             client: side.connector.connect_to_keys(&side.address, number).await?,
             payloads: PayloadClient::new(side, number),
             ttl_tolerance_ms: if is_exact { 0 } else { TTL_TOLERANCE_MS },
+            sent: RefCell::new(["restore", "unlink", "pexpireat"].map(String::from).into()),
         })
+    }
+
+    /// Returns `true` if the command with this name in `INFO commandstats` may have been sent.
+    pub(super) fn has_sent(&self, name: &str) -> bool {
+        self.sent.borrow().contains(name.split_once('|').map_or(name, |(parent, _)| parent))
+    }
+
+    async fn run(&self, commands: &mut [u8]) -> Result<(), tsubame_client::Error> {
+        let record = |name: &str| _ = self.sent.borrow_mut().insert(name.to_ascii_lowercase());
+        run_observed_commands(&self.client, commands, record).await
     }
 
     /// Gives the keys their state on the source, which may be absence, and reads them back. With
@@ -222,7 +238,7 @@ impl Target {
             }
             Form::Commands(export) => {
                 for commands in export.commands.chunks()? {
-                    run_commands(&self.client, &mut commands?).await?;
+                    self.run(&mut commands?).await?;
                 }
             }
         }
@@ -248,7 +264,7 @@ impl Target {
             (parser, writer, _) = open(writer.take_references())?;
         }
         while !writer.is_done() {
-            run_commands(&self.client, &mut writer.next(&mut parser, &LIMITS, 0)?).await?;
+            self.run(&mut writer.next(&mut parser, &LIMITS, 0)?).await?;
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::sync::mpsc;
 
-use super::activity::Activity;
+use super::activity::{Activity, writes_between};
 use super::feed::{Feed, SETTING};
 use super::losses::Losses;
 use super::rules::LinkedSeries;
@@ -41,6 +41,8 @@ pub(super) struct Transfer<'a> {
     linked_series: RefCell<LinkedSeries>,
     /// The target's `evicted_keys` at the start.
     evictions: u64,
+    /// The target's command statistics at the start.
+    target_calls: BTreeMap<String, u64>,
     /// The number of keys that the last pass has verified.
     verified: Cell<u64>,
     /// A key has been in [`State::Replaced`] since the last pass began.
@@ -78,6 +80,7 @@ impl<'a> Transfer<'a> {
             targets: RefCell::default(),
             linked_series: RefCell::default(),
             evictions: 0,
+            target_calls: BTreeMap::new(),
             verified: Cell::new(0),
             has_skipped_keys: Cell::new(false),
             has_missed_changes: false,
@@ -87,6 +90,7 @@ impl<'a> Transfer<'a> {
     pub(super) async fn run(mut self, interrupt: &Interrupt) -> Result<()> {
         let report = &self.session.report;
         self.evictions = interrupt.or(self.count_evictions()).await?;
+        self.target_calls = interrupt.or(self.target.calls()).await?;
         let result = match self.args.follow {
             true => self.follow(interrupt).await,
             false => interrupt.or(self.copy_once()).await,
@@ -113,14 +117,18 @@ impl<'a> Transfer<'a> {
     async fn copy_once(&self) -> Result<()> {
         let before = self.copy_all().await?;
         // Another client may have changed the target behind the pass.
-        let lasting = async |side: &Deployment| side.sum("keyspace", Info::lasting_key_count).await;
-        if self.complete(&before).await?
-            && lasting(&self.source.deployment).await? == lasting(self.target).await?
-        {
+        if self.complete(&before).await? && self.has_equal_counts().await? {
             return Ok(());
         }
+        self.check_sides().await?;
         let before = self.copy_all().await?;
         self.complete(&before).await?.then_some(()).ok_or_else(still_writing)
+    }
+
+    /// Returns `true` if both sides have the same number of keys without an expiry time.
+    async fn has_equal_counts(&self) -> Result<bool> {
+        let lasting = async |side: &Deployment| side.sum("keyspace", Info::lasting_key_count).await;
+        Ok(lasting(&self.source.deployment).await? == lasting(self.target).await?)
     }
 
     async fn follow(&mut self, interrupt: &Interrupt) -> Result<()> {
@@ -167,7 +175,7 @@ impl<'a> Transfer<'a> {
 
     /// Copies the changes since `baseline`, after the operator has stopped the writers.
     async fn finish(&mut self, baseline: &Activity, last_check: &Activity) -> Result<()> {
-        self.source.deployment.check_unchanged().await?;
+        self.check_sides().await?;
         let before = self.check_feed(last_check).await?;
         self.copy_changes().await?;
         let changes = before.since(baseline, self.commands);
@@ -176,7 +184,8 @@ impl<'a> Transfer<'a> {
                 || self.has_skipped_keys.get()
                 || changes.needs_verification)
             && !self.linked_series.borrow().needs_verification()
-            && self.feed.is_complete(changes.categories).await?;
+            && self.feed.is_complete(changes.categories).await?
+            && self.has_equal_counts().await?;
         if !is_quick {
             if self.args.quick_finish {
                 self.session.report.say("Some changes may have had no notification.");
@@ -352,7 +361,7 @@ impl<'a> Transfer<'a> {
         self.target.sum("stats", |info| info.number("evicted_keys")).await
     }
 
-    /// Fails if either side may have lost keys.
+    /// Fails if either side may have lost keys, or if the import would destroy another client's data.
     async fn check_sides(&self) -> Result<()> {
         self.source.deployment.check_unchanged().await?;
         self.target.check_unchanged().await?;
@@ -360,7 +369,24 @@ impl<'a> Transfer<'a> {
             let text = "the target has evicted keys; raise its maxmemory";
             return Err(Error::Other(text.to_owned()));
         }
-        Ok(())
+        if self.args.replace { Ok(()) } else { self.check_no_other_writer().await }
+    }
+
+    /// Fails if the target has run a write command that the tool has not sent. The next pass would
+    /// undo that write.
+    async fn check_no_other_writer(&self) -> Result<()> {
+        let (calls, targets) = (self.target.calls().await?, self.targets.borrow());
+        let catalog = (self.commands.acl_catalog)();
+        let is_own = |name: &str| {
+            name == "function|restore" || targets.values().any(|target| target.has_sent(name))
+        };
+        match writes_between(&self.target_calls, &calls, catalog).find(|name| !is_own(name)) {
+            Some(name) => Err(Error::Other(format!(
+                "another client has run '{name}' on the target. Stop it and save its data, then \
+                 run the import again with --replace"
+            ))),
+            None => Ok(()),
+        }
     }
 }
 

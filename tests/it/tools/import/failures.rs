@@ -4,8 +4,8 @@ use std::process::Child;
 use std::slice::from_ref;
 
 use super::{
-    DEBUG, USER, digests, eval, failed, follow, restrict, spawn, start_cluster, succeed, succeeded,
-    write,
+    DEBUG, USER, digests, eval, fail, failed, follow, restrict, spawn, spawn_line, start_cluster,
+    succeed, succeeded, write,
 };
 use crate::cluster::nodes::{call_node, node_text};
 use crate::migration::slots::{info, ok};
@@ -109,6 +109,34 @@ fn second_run_repairs_what_an_interrupted_one_has_left() {
         // The only write of a run that finds no difference is FUNCTION RESTORE.
         assert!(info(&target, "rdb_changes_since_last_save") <= repaired + 1 && repaired > changes);
     }
+}
+
+#[test]
+fn data_of_another_client_of_the_target_is_kept() {
+    let (source, target) = (Server::start(&[]), Server::start(&[]));
+    let load = |server: &Server, result| {
+        let code =
+            format!("#!lua name=l\nredis.register_function('f', function() return {result} end)");
+        assert_eq!(
+            server.client().call(&["FUNCTION", "LOAD", "REPLACE", &code]).to_string(),
+            "\"l\""
+        );
+    };
+    write(&source, &["SET a 1"]);
+    load(&source, 1);
+    load(&target, 2);
+    fail(&target, &source, "", "another version of the library l");
+    load(&target, 1);
+    let tool = follow(&target, &source, "");
+    write(&target, &["SET own 1"]);
+    failed(terminate(tool), "another client has run 'set'");
+    assert_eq!(call_node(&target, "EXISTS own"), ":1");
+}
+
+#[test]
+fn url_is_refused_without_its_password() {
+    let report = failed(finish(spawn_line("--check --from redis://u:secret@localhost:1")), "URL");
+    assert!(!report.to_string().contains("secret"), "{report:#}");
 }
 
 /// A TTL that was read before the pause would be too long, and would revive `brief`.
