@@ -376,7 +376,7 @@ fn propagate_restore(
         let cmd = match volatile {
             Some(hash) => cmd.arg(rdb::dump_without_field_ttls(&rdb_encoder(server), hash)),
             None if is_portable => cmd.arg(args.at(3)),
-            None => cmd.arg(serialize_portably(server, entry.value())),
+            None => cmd.arg(serialize(server, entry.value())),
         };
         cmd.args(args.from(4).iter()).args(needs_option.then_some(&b"ABSTTL"[..]))
     });
@@ -387,16 +387,6 @@ fn propagate_restore(
             names.iter().fold(cmd, |cmd, name| cmd.arg(name.bytes(&mut itoa::Buffer::new())))
         });
     }
-}
-
-/// Like [`serialize`], but writes the released entries of a stream so that Valkey reads them too.
-fn serialize_portably(server: &Server, value: ValueRef<'_>) -> Vec<u8> {
-    let payload = serialize(server, value);
-    if rdb::is_portable(&payload) || !matches!(value, ValueRef::Obj(Obj::Stream(_))) {
-        return payload;
-    }
-    let encoder = rdb::Encoder { format: rdb::Format::Valkey80, ..rdb_encoder(server) };
-    rdb::dump(&encoder, value).ok().filter(|it| rdb::is_portable(it)).unwrap_or(payload)
 }
 
 /// The pieces wait in an ordinary list, so snapshots, replicas and tiered storage need no support

@@ -38,12 +38,7 @@ pub enum PayloadError {
 pub fn dump(encoder: &Encoder, value: ValueRef<'_>) -> Result<Vec<u8>, Unsupported> {
     let mut out = Vec::new();
     encoder.typed_value(&mut out, value, |_, _| {})?;
-    // An older server would accept an older version and misread the value.
-    let needs_newest = encoder.format.is_complete() && has_disputed_backlen(value);
-    append_footer(
-        &mut out,
-        if needs_newest { encoder.format } else { footer_format(encoder, value) },
-    );
+    append_footer(&mut out, footer_format(encoder, value));
     Ok(out)
 }
 
