@@ -7,6 +7,7 @@
 use std::fs;
 
 use super::generate::Case;
+use super::redis::adapt_payload;
 use super::{Mismatch, ServerPair, run_case, run_cases};
 use crate::support::{Request, decode};
 
@@ -34,9 +35,19 @@ fn propagated_commands_agree_against_reference() {
     let mut offset = 0;
     run_cases(ServerPair::start(AOF_OPTIONS), STEPS, &mut |pair, case| {
         drop((candidate_commands(pair), reference_commands(pair, &mut offset)));
+        // A payload that Redis would refuse is propagated in another format. The tests in
+        // `persistence::interchange` check that with real replicas.
+        let mut case = case.clone();
+        case.commands.retain_mut(|command| {
+            !command.args.iter().any(|arg| arg.eq_ignore_ascii_case(b"RESTORE"))
+                || command.args.iter_mut().all(adapt_payload)
+        });
+        if case.commands.is_empty() {
+            return None;
+        }
         // Another test compares the replies.
-        run_case(pair, case);
-        difference(case, &candidate_commands(pair), &reference_commands(pair, &mut offset))
+        run_case(pair, &case);
+        difference(&case, &candidate_commands(pair), &reference_commands(pair, &mut offset))
     });
 }
 

@@ -190,11 +190,14 @@ fn adapt(command: &mut Command) -> bool {
         return command.args.iter_mut().all(adapt_payload);
     }
     let has = |word: &str| words[start + 1..].iter().any(|it| it == word);
+    let is_invalid_digest = |pair: &[String]| pair[0].starts_with("IFD") && pair[1].len() != 16;
     match words[start].as_str() {
         "DELIFEQ" => false,
         // Other tests compare these.
         "AUTH" | "COMMAND" | "DEBUG" | "DUMP" | "HELLO" => false,
         "CLIENT" => !has("REPLY"),
+        // Redis sends two replies if it rejects a digest after it has read the old value.
+        "SET" if has("GET") && words.windows(2).any(is_invalid_digest) => false,
         // Redis accepts two conditions in some orders.
         "SET" => {
             words.iter().filter(|it| it.starts_with("IF") || *it == "NX" || *it == "XX").count() < 2
@@ -213,7 +216,7 @@ fn adapt(command: &mut Command) -> bool {
 }
 
 /// Gives a valid payload a version that Redis reads. Returns `false` if its type is Valkey's own.
-fn adapt_payload(arg: &mut Vec<u8>) -> bool {
+pub(super) fn adapt_payload(arg: &mut Vec<u8>) -> bool {
     const VALKEY_HASH: u8 = 22;
     if let Some(at) = arg.len().checked_sub(10)
         && arg[at + 2..] == Checksum::compute(&arg[..at + 2]).to_le_bytes()
