@@ -100,6 +100,7 @@ pub(super) fn assemble(parts: Parts, polls: &[Poll]) -> io::Result<Server> {
             open_dumps: Default::default(),
             lazy_free,
             defrag: Default::default(),
+            loaded_bytes_max: Default::default(),
             huge_pages: Default::default(),
         },
         tiering,

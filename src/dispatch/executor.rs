@@ -17,6 +17,7 @@ use tsubame_storage::stats::{HotKeySampler, WorkerStats};
 
 use super::commit::LogState;
 use super::locking::Locking;
+use super::maintenance::compaction::{BackgroundSweep, UrgentSweep};
 use super::maintenance::memory::EvictionState;
 use super::transaction::Transaction;
 use crate::server::{Server, WatchedKey};
@@ -79,7 +80,7 @@ pub struct Timing {
     pub(super) last_end: u64,
 }
 
-/// The progress of active expiry and of the pruning of tracked keys.
+/// The progress of active expiry, of the pruning of tracked keys, and of compaction.
 #[derive(Default)]
 pub(super) struct CronState {
     /// The index of the home shard that active expiry visits next.
@@ -87,6 +88,8 @@ pub(super) struct CronState {
     /// The numbers of volatile keys and hashes in each home shard, as of the last expiry cycle.
     pub(super) volatile: Vec<VolatileCounts>,
     pub(super) tracking: super::tracking::PruneProgress,
+    pub(super) sweep: BackgroundSweep,
+    pub(super) urgent_sweep: UrgentSweep,
 }
 
 /// An executor's buffers for requests and replies.

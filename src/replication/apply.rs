@@ -254,7 +254,7 @@ impl ApplyQueue {
         client: &mut Client,
         work: &mut Option<Work>,
     ) -> Result<Result<(), QueueEnd>, Stop> {
-        if executor.must_wait_for_demotion() || executor.must_delay_replay() {
+        if executor.must_wait_for_memory() || executor.must_delay_replay() {
             return Err(Stop::Retry);
         }
         let bytes = work.as_ref().map_or(0, Work::bytes);

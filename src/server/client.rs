@@ -336,6 +336,8 @@ pub struct Client {
     pub pending_reply: Option<PendingReply>,
     /// The value that it is reading with `DUMP-PIECES`.
     pub dump: Option<Box<OpenDump>>,
+    /// What it has declared with `HIMPORT PREPARE`.
+    pub fieldsets: Option<Box<super::Fieldsets>>,
     pub(super) publish_fence: PublishFence,
     /// Number of commands that it has run.
     pub commands: u64,
@@ -388,6 +390,7 @@ impl Client {
             was_long: None,
             pending_reply: None,
             dump: None,
+            fieldsets: None,
             publish_fence: PublishFence::default(),
             commands: 0,
             replica_handshake: None,

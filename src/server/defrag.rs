@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 
 use parking_lot::Mutex;
@@ -29,6 +29,7 @@ const DIRTY_BYTES_MIN: u64 = 2 << 20;
 pub struct DefragState {
     controller: Mutex<Controller>,
     cpu_percent: AtomicU64,
+    needs_purge: AtomicBool,
     /// Measures the time during which passes run.
     pub timer: OverLimitTimer,
 }
@@ -97,10 +98,18 @@ impl DefragState {
         self.cpu_percent.load(Ordering::Relaxed)
     }
 
+    /// Returns the unused pages to the operating system soon, because no use is expected for them.
+    pub fn request_purge(&self) {
+        self.needs_purge.store(true, Ordering::Relaxed);
+    }
+
     /// Starts, continues or ends a pass. Returns its parts by worker, or none if no pass is
     /// running.
     pub fn tick(&self, server: &Server) -> Vec<Arc<Mutex<WorkerPass>>> {
         let mut controller = self.controller.lock();
+        if !controller.is_purging() && self.needs_purge.swap(false, Ordering::Relaxed) {
+            controller.start_purge();
+        }
         let percent = controller.tick(server, self.cpu_percent());
         let was_running = self.cpu_percent.swap(percent, Ordering::Relaxed) > 0;
         if was_running != (percent > 0) {
@@ -153,16 +162,24 @@ impl Controller {
     /// The allocator keeps unused pages for ten seconds, and reuses them only in the same arena.
     /// This releases them early if they take the process beyond `maxmemory`.
     fn purge_if_needed(&mut self, maxmemory: u64) {
-        if maxmemory == 0 || self.purge.as_ref().is_some_and(|purge| !purge.is_finished()) {
+        if maxmemory == 0 || self.is_purging() {
             return;
         }
         let [active, dirty] = allocator::arena_pages()
             .fold([0; 2], |[a, b], [active, dirty]| [a + active, b + dirty]);
         if active + dirty > maxmemory && dirty > DIRTY_BYTES_MIN.max(maxmemory / DIRTY_DIVISOR) {
-            // A purge is too slow for a worker, and on the lazy-free thread it would delay
-            // eviction. If the thread cannot start, the pages are released at the usual time.
-            self.purge = thread::Builder::new().name("purge".into()).spawn(allocator::purge).ok();
+            self.start_purge();
         }
+    }
+
+    fn is_purging(&self) -> bool {
+        self.purge.as_ref().is_some_and(|purge| !purge.is_finished())
+    }
+
+    /// A purge is too slow for a worker, and on the lazy-free thread it would delay eviction. If the
+    /// thread cannot start, the pages are released at the usual time.
+    fn start_purge(&mut self) {
+        self.purge = thread::Builder::new().name("purge".into()).spawn(allocator::purge).ok();
     }
 
     fn start_pass(&mut self, server: &Server) {

@@ -9,6 +9,7 @@ mod consistency;
 mod debug_switches;
 mod defrag;
 mod describe_client;
+mod fieldsets;
 mod held_messages;
 mod hot_keys;
 mod listen;
@@ -59,6 +60,7 @@ pub use defrag::{DefragState, WorkerPass};
 pub use describe_client::{
     FLAG_LETTERS, capabilities, describe_client, flag_letters, redirect_id, truncate_at_nul,
 };
+pub use fieldsets::{Fieldset, Fieldsets};
 pub use held_messages::HeldMessages;
 pub use hot_keys::{HotKeyReport, HotKeyTracker, ResourceUsage};
 pub use listen::{ListenError, Listeners, bind_admin, bind_all};
@@ -169,6 +171,9 @@ pub struct Memory {
     pub open_dumps: parking_lot::Mutex<Vec<Weak<parking_lot::Mutex<PayloadWriter>>>>,
     pub lazy_free: tsubame_base::sys::LazyFree,
     pub defrag: DefragState,
+    /// If the last snapshot that was loaded came from a server with many compressed strings: about
+    /// the memory that this server used. Otherwise 0.
+    pub loaded_bytes_max: AtomicU64,
     pub huge_pages: parking_lot::Mutex<HugePagePolicy>,
 }
 

@@ -351,6 +351,8 @@ directives! {
     // Specific to Tsubame.
     /// Moves connections between worker threads, to avoid lock contention and to even out load.
     connection_migration: Bool = yes_no("connection-migration", true),
+    /// For tests: makes every value compact after each write, however small the saving.
+    compact_all: Bool = yes_no("compact-all", false).hidden().immutable(),
     /// Writes a crash report to the log.
     crash_log_enabled: Bool = yes_no("crash-log-enabled", true),
     /// Runs a memory test after a crash.
@@ -716,6 +718,9 @@ directives! {
     stream_node_max_bytes: Int = memory("stream-node-max-bytes", 4 * KB, 0, i64::MAX),
     /// Maximum number of entries in a stream node. 0 means no limit.
     stream_node_max_entries: Int = int("stream-node-max-entries", 100, 0, i64::MAX),
+    // Specific to Tsubame.
+    /// Compresses idle strings in memory, with dictionaries that are trained on the data.
+    string_compression: Bool = yes_no("string-compression", true),
     /// Service manager to notify when the server is ready.
     supervised: Enum<Supervised> = choice("supervised", Supervised::No).immutable(),
     /// Also sends the log to syslog.

@@ -99,10 +99,11 @@ export function Totals({ stats }) {
   const lags = stats.filter(({ primary }) => primary).map(node => lagBytes(node, stats))
   const unknownLags = lags.filter(Number.isNaN).length
   const lagNote = !lags.length ? 'no replicas' : unknownLags ? `unknown for ${plural(unknownLags, 'replica')}` : 'highest'
+  const saved = known.reduce((sum, { info }) => sum + Number(info.compression_saved_bytes ?? 0) + Number(info.hash_template_saved_bytes ?? 0), 0)
   const figures = [
     ['Requests', total(stats, info => info.instantaneous_ops_per_sec, formatCount), 'per second'],
     ['Nodes', `${known.length} of ${stats.length}`, 'reporting'],
-    ['Memory', total(stats, info => info.used_memory, formatBytes), 'on all nodes'],
+    ['Memory', total(stats, info => info.used_memory, formatBytes), saved ? `${formatBytes(saved)} saved by compression` : 'on all nodes'],
     ['Keys', total(owners, keyCount, formatCount), `in ${plural(owners.length, 'shard')}`],
     ['Replication lag', formatBytes(Math.max(...lags.filter(Number.isFinite))), lagNote],
     ['Clients', total(stats, info => info.connected_clients, formatCount), 'connected'],

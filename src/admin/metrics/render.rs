@@ -59,6 +59,7 @@ pub(super) fn render(server: &Server, counts: Option<&KeyspaceCounts>, format: F
     write_errors(&mut page, &fields);
     write_certificates(&mut page, &fields);
     write_engine(&mut page, &fields);
+    write_compaction(&mut page, &fields);
     write_backup(&mut page, &fields);
     tiered::write(&mut page, &fields);
     write_commands(&mut page, server);
@@ -93,6 +94,19 @@ pub(super) fn write_field(
 ) {
     if let Some(value) = fields.get(field).and_then(|value| numeric_value(value)) {
         page.single(metric, kind, format_args!("The INFO field {field}."), value);
+    }
+}
+
+fn write_compaction(page: &mut Exposition, fields: &Fields<'_>) {
+    for (field, metric) in [
+        ("compressed_strings", "tsubame_compressed_strings"),
+        ("compression_saved_bytes", "tsubame_compression_saved_bytes"),
+        ("mem_compression_dictionaries", "tsubame_compression_dictionaries_bytes"),
+        ("hash_templates", "tsubame_hash_templates"),
+        ("hash_template_keys", "tsubame_hash_template_keys"),
+        ("hash_template_saved_bytes", "tsubame_hash_template_saved_bytes"),
+    ] {
+        write_field(page, fields, field, metric, MetricType::Gauge);
     }
 }
 

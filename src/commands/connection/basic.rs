@@ -130,7 +130,7 @@ fn quit(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 
 fn reset(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     cx.client.discard_transaction();
-    cx.client.dump = None;
+    (cx.client.dump, cx.client.fieldsets) = (None, None);
     pubsub::unsubscribe_all(cx.server, cx.client);
     super::end_tracking(cx.server, cx.client);
     if cx.client.flags.intersects(ClientFlags::MONITOR) {

@@ -6,6 +6,7 @@
 mod expire;
 mod fields;
 mod getex;
+mod import;
 mod incr;
 mod random;
 mod read;
@@ -22,6 +23,7 @@ use super::{CommandSpec, Cx};
 pub(super) static COMMANDS: &[&[&CommandSpec]] = &[
     expire::COMMANDS,
     getex::COMMANDS,
+    import::COMMANDS,
     incr::COMMANDS,
     random::COMMANDS,
     read::COMMANDS,

@@ -28,12 +28,13 @@ fn modify_hll<R>(
     key: &Key<'_>,
     change: impl FnOnce(&mut Vec<u8>) -> Result<R, hll::Corrupt>,
 ) -> Result<Option<R>, CommandError> {
-    let change = |entry: &mut Entry| match entry.value() {
-        ValueRef::Bytes(bytes) if hll::is_valid(bytes) => {
-            entry.modify_buffer(change).map_err(CommandError::from)
+    let change = |entry: &mut Entry| {
+        match entry.expanded().value() {
+            ValueRef::Bytes(bytes) if hll::is_valid(bytes) => {}
+            ValueRef::Obj(_) => return Err(CommandError::WrongType),
+            _ => return Err(CommandError::NotHyperLogLog),
         }
-        ValueRef::Obj(_) => Err(CommandError::WrongType),
-        _ => Err(CommandError::NotHyperLogLog),
+        entry.modify_buffer(change).map_err(CommandError::from)
     };
     cx.ks.modify_entry(key, change).transpose()
 }

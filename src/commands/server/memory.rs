@@ -129,7 +129,8 @@ fn usage(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     match cx.ks.peek_shared(&key) {
         Some(found) => {
             let cold_bytes = found.cold_size().map(|size| size.bytes as usize);
-            let bytes = cold_bytes.unwrap_or_else(|| found.size() + obj_bytes(found, samples));
+            let outside = || if found.is_compact() { 0 } else { obj_bytes(found, samples) };
+            let bytes = cold_bytes.unwrap_or_else(|| found.size() + outside());
             cx.reply.len_int(TABLE_SLOT_BYTES + bytes);
         }
         None => cx.reply.null(),

@@ -53,6 +53,9 @@ const CORRECTIONS_MAX: usize = 8;
 /// minus bytes freed) has changed by more than this.
 const GROWTH_BYTES: u64 = 64 << 10;
 
+/// Each eviction cycle also makes room for this much of what reads have expanded.
+const PROMOTED_BYTES_PER_CYCLE: u64 = 512;
+
 /// A worker's view of the memory limit.
 #[derive(Debug, Default)]
 pub struct EvictionState {
@@ -327,8 +330,16 @@ impl Executor {
         self.eviction.sampler.iter_mut().for_each(|sampler| sampler.census_attempts = 0);
     }
 
-    /// Evicts until the memory in use is within `max`.
+    /// Compacts and evicts until the memory in use is within `max`.
     fn evict_some(&mut self, max: u64) -> Result<(), EvictionStop> {
+        if self.server.tiering.is_none() && self.check_memory_limit(max)?.is_some() {
+            // Writes pay for the hot values that reads have expanded.
+            if self.eviction_policy().is_some() {
+                self.store().compaction.count_promotions(PROMOTED_BYTES_PER_CYCLE);
+                self.publish_memory();
+            }
+            self.compact_before_evicting(max)?;
+        }
         let Some(policy) = self.eviction_policy() else {
             return self
                 .check_memory_limit(max)?

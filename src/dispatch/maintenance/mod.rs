@@ -1,5 +1,6 @@
-//! The work of a worker between commands: expiry, eviction and defragmentation.
+//! The work of a worker between commands: expiry, compaction, eviction and defragmentation.
 
+pub(super) mod compaction;
 pub(super) mod cron;
 pub(super) mod defrag;
 pub(super) mod memory;

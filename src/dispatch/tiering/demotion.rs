@@ -125,7 +125,7 @@ impl Executor {
     }
 
     /// Returns `true` if a task that loads or replays data must wait for demotion.
-    pub fn must_wait_for_demotion(&mut self) -> bool {
+    pub(in crate::dispatch) fn must_wait_for_demotion(&mut self) -> bool {
         self.server.tiering.is_some() && {
             // Such tasks free buffers of other threads, which hides their growth until a
             // correction.

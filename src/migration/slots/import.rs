@@ -516,8 +516,7 @@ impl Import {
             {
                 return Ok(Err(ImportError::OutOfMemory));
             }
-            if next == first
-                && (executor.eviction.is_stalled() || executor.must_wait_for_demotion())
+            if next == first && (executor.eviction.is_stalled() || executor.must_wait_for_memory())
             {
                 return Err(Stop::Retry);
             }

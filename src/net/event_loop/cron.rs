@@ -60,6 +60,7 @@ impl EventLoop {
         }
         self.executor.active_expire_cycle();
         self.executor.tracking_cron();
+        self.executor.compaction_cron();
         self.check_capacity(is_new_second);
         self.evict_if_needed();
         self.redirect_blocked_clients();

@@ -718,7 +718,7 @@ impl Partition {
             }
         }
         while self.next < self.pending.len() {
-            if executor.must_wait_for_demotion() {
+            if executor.must_wait_for_memory() {
                 return TaskProgress::Stopped(Stop::Retry);
             }
             if let Err(stop) = executor.without_logging(|executor| self.replay_window(executor)) {

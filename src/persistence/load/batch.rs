@@ -7,7 +7,7 @@ use std::thread::Scope;
 
 use parking_lot::Mutex;
 use tsubame_blocklog::RestoredBlocks;
-use tsubame_storage::keyspace::{DuplicateKey, Entry, Key, Keyspace, Usage};
+use tsubame_storage::keyspace::{Compressor, DuplicateKey, Entry, Key, Keyspace, Usage};
 use tsubame_storage::rdb::{Decoded, RdbError, Record};
 use tsubame_types::Limits;
 
@@ -177,6 +177,7 @@ impl Batch {
                     let stub = Entry::from_reference(&entry, blocks, self.context.limits.list);
                     entry = stub.ok_or_else(|| self.context.record_error(record, invalid))?;
                 }
+                entry.compact_collection(false);
                 self.entries.push((entry, record.usage));
             }
             Decoded::Expired => self.stats.expired_hashes += 1,
@@ -194,12 +195,16 @@ impl Batch {
     }
 
     fn run_slice(&mut self, executor: &mut Executor) -> TaskProgress {
-        let started = executor.ticks();
+        let (server, started) = (executor.server.clone(), executor.ticks());
+        let compaction = &server.engine.store.compaction;
+        let mut compressor = must_compress(&server).then(|| compaction.compressor(true));
         loop {
-            if executor.must_wait_for_demotion() {
+            if executor.must_wait_for_memory()
+                || compressor.as_ref().is_some_and(Compressor::lacks_dictionary)
+            {
                 return TaskProgress::Stopped(Stop::Retry);
             }
-            let result = match self.insert_group(executor) {
+            let result = match self.insert_group(executor, compressor.as_mut()) {
                 Ok(true) => Ok(self.stats),
                 Ok(false)
                     if executor.micros(executor.ticks().wrapping_sub(started)) < TASK_SLICE_US =>
@@ -216,7 +221,12 @@ impl Batch {
     }
 
     /// Decodes and inserts one group of entries. Returns `true` if the batch is finished.
-    fn insert_group(&mut self, executor: &mut Executor) -> Result<bool, LoadError> {
+    fn insert_group(
+        &mut self,
+        executor: &mut Executor,
+        compressor: Option<&mut Compressor<'_>>,
+    ) -> Result<bool, LoadError> {
+        let old_len = self.entries.len();
         while self.entries.len() < PREFETCH_GROUP_LEN
             && let Some(record) = self.records.pop()
         {
@@ -224,6 +234,11 @@ impl Batch {
         }
         let (db, mode) = (self.db, self.context.options.mode);
         let server = executor.server.clone();
+        if let Some(compressor) = compressor {
+            for (entry, _) in &mut self.entries[old_len..] {
+                server.engine.store.compaction.compress(entry, compressor);
+            }
+        }
         let shards = &server.engine.store.shards;
         let first = self.entries.len().saturating_sub(PREFETCH_GROUP_LEN);
         for (entry, _) in &self.entries[first..] {
@@ -278,4 +293,11 @@ impl Batch {
         executor.commit();
         result.map(|()| self.entries.is_empty() && self.records.is_empty())
     }
+}
+
+/// Returns `true` if the data may not fit unless its strings are compressed as they are loaded.
+fn must_compress(server: &Server) -> bool {
+    let max = server.config.maxmemory.get();
+    server.memory.loaded_bytes_max.load(Ordering::Relaxed) > 0
+        || max > 0 && server.tiering.is_none() && server.memory_above(max / 2) > 0
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
+use tsubame_base::protocol::parse_i64;
 use tsubame_base::sys::unix_ms;
 use tsubame_blocklog::RestoredBlocks;
 use tsubame_cluster::nodes_conf::{OPEN_SLOTS_AUX_FIELD, OpenSlot, decode_open_slots, parse_slots};
@@ -24,7 +25,7 @@ use super::{
 use crate::dispatch::under_barrier;
 use crate::persistence::Persistence;
 use crate::persistence::checkpoint::STUBS_AUX_FIELD;
-use crate::persistence::snapshot::LOST_SLOTS_AUX_FIELD;
+use crate::persistence::snapshot::{COMPRESSED_AUX_FIELD, LOST_SLOTS_AUX_FIELD};
 use crate::server::Server;
 use crate::server::replication::UNLOGGED_AUX_FIELD;
 use crate::server::slot_migrations::{MigrationState, RedisImport, SlotRanges};
@@ -114,6 +115,7 @@ impl<'a> Loader<'a> {
         decoders: &mut DecoderPool<'_, '_>,
     ) -> Result<(), LoadError> {
         let mut has_key_metadata = false;
+        self.server.memory.loaded_bytes_max.store(0, Ordering::Relaxed);
         let (version, dialect) =
             parser.version().map_err(|error| LoadError::Corrupt { error, at: 0 })?;
         if !dialect.knows(version) {
@@ -175,6 +177,13 @@ impl<'a> Loader<'a> {
                         parse_slots(&String::from_utf8_lossy(&value))
                             .iter()
                             .for_each(|slot| drops.insert(slot));
+                    }
+                    if name == COMPRESSED_AUX_FIELD.as_bytes() {
+                        let used = parse_i64(&value).unwrap_or(0).max(0) as u64;
+                        self.server
+                            .memory
+                            .loaded_bytes_max
+                            .store(used + used / 4, Ordering::Relaxed);
                     }
                     if name == OPEN_SLOTS_AUX_FIELD.as_bytes() {
                         self.open_slots = decode_open_slots(&String::from_utf8_lossy(&value));

@@ -178,6 +178,10 @@ impl Copier {
         if block.add_if_stub(entry) {
             return;
         }
+        if entry.is_compact() {
+            let mut copy = entry.expanded_copy();
+            return self.encode(&mut copy, block);
+        }
         let usage = Usage::from_access_bits(entry.access(), self.now_ms, &self.config);
         let long = match entry.obj() {
             Some(obj @ Obj::Raw(bytes)) if bytes.len() >= LONG_STRING_BYTES => Some(obj),

@@ -129,6 +129,9 @@ pub enum SnapshotError {
 /// that loads it must log their drop, because its replicas may still have them.
 pub(super) const LOST_SLOTS_AUX_FIELD: &str = "tsubame-lost-slots";
 
+/// The memory in use, in bytes, if compression has saved much. The data may then not fit without it.
+pub(super) const COMPRESSED_AUX_FIELD: &str = "tsubame-compressed-mem";
+
 /// The server state that was captured at the snapshot point.
 #[derive(Debug, Clone)]
 pub struct SnapshotPoint {

@@ -317,6 +317,10 @@ impl SnapshotWriter<'_> {
         for (name, value) in aux_fields.iter().chain(&self.point.aux_fields) {
             encoder.aux(&mut header, name, value);
         }
+        let used = self.server.memory.accounting.counted();
+        if self.server.engine.store.compaction.dictionaries.stats().saved_bytes > used / 8 {
+            encoder.aux(&mut header, super::COMPRESSED_AUX_FIELD, &used.to_string());
+        }
         for import in &self.point.importing {
             encoder.slot_import(&mut header, import.name.as_str(), &import.ranges);
         }

@@ -29,7 +29,7 @@ use std::time::{Duration, Instant};
 use self::generate::{Case, Command, Generator, KnownCommand};
 use self::observe::Observer;
 use self::templates::Rule;
-use crate::support::{AS_VALKEY, Client, DEMOTE_ALL, Reply, Server, encode, valkey};
+use crate::support::{AS_VALKEY, COMPACT_ALL, Client, DEMOTE_ALL, Reply, Server, encode, valkey};
 
 const CASE_COMMANDS: usize = 150;
 /// Number of requests in flight. They are far smaller than the socket buffers, so neither side
@@ -370,6 +370,19 @@ fn compressed_lists_agree_against_reference() {
 #[ignore = "needs valkey-server"]
 fn cold_values_agree_against_reference() {
     run_cases(ServerPair::start_with(DEMOTE_ALL, &[]), STEPS_DEFAULT / 10, &mut run_case);
+}
+
+#[test]
+#[ignore = "needs valkey-server"]
+fn compact_values_agree_against_reference() {
+    let defrag = ["--active-defrag-ignore-bytes", "1", "--active-defrag-threshold-lower", "0"];
+    for (others, steps) in [(&defrag[..], STEPS_DEFAULT / 4), (DEMOTE_ALL, STEPS_DEFAULT / 20)] {
+        run_cases(
+            ServerPair::start_with(&[COMPACT_ALL, others].concat(), &[]),
+            steps,
+            &mut run_case,
+        );
+    }
 }
 
 #[test]

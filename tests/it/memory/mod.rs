@@ -1,6 +1,7 @@
-//! Memory use and its limits: buffers, eviction, expiry and defragmentation.
+//! Memory use and its limits: buffers, compact entries, eviction, expiry and defragmentation.
 
 mod buffers;
+mod compact;
 mod defrag;
 pub(crate) mod eviction;
 mod expiry;

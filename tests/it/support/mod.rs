@@ -3,7 +3,7 @@
 //!
 //! The server under test is the binary of this build. Set `TSUBAME_TEST_SERVER` to use another
 //! binary, for example to validate the expectations against Valkey. Set `TSUBAME_TEST_TIERED` to
-//! start that server with [`DEMOTE_ALL`].
+//! start that server with [`DEMOTE_ALL`], or `TSUBAME_TEST_COMPACT` for [`COMPACT_ALL`].
 
 pub(crate) mod commands;
 pub(crate) mod lock_holder;
@@ -34,6 +34,9 @@ pub(crate) const DEMOTE_ALL: &[&str] = &[
     "--tiered-storage-demote-all",
     "yes",
 ];
+
+/// The options that make every value compact after every write.
+pub(crate) const COMPACT_ALL: &[&str] = &["--compact-all", "yes"];
 
 /// A server process with its own temporary directory. Dropping it kills the process.
 pub(crate) struct Server {
@@ -240,8 +243,11 @@ fn spawn(binary: &Path, dir: &Path, port: u16, options: &[&str], env: &[(&str, S
     let is_tiered = std::env::var_os("TSUBAME_TEST_TIERED").is_some()
         && binary == Server::binary()
         && !options.contains(&DEMOTE_ALL[0]);
+    let is_compact =
+        std::env::var_os("TSUBAME_TEST_COMPACT").is_some() && binary == Server::binary();
     Command::new(binary)
         .args(file)
+        .args(if is_compact { COMPACT_ALL } else { &[] })
         .args(if is_tiered { DEMOTE_ALL } else { &[] })
         .args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", ""])
         .args(["--daemonize", "no", "--dir"])

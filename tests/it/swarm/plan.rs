@@ -70,6 +70,8 @@ features! {
     StreamIds,
     /// Continuous defragmentation that moves every small allocation.
     Defrag,
+    /// Compression and shared field names for every value, after every write; HIMPORT.
+    CompactAll,
     /// A continuous backup with frequent snapshots, from which one phase is restored.
     Backup,
     /// Tiered storage that demotes every value after every command.
@@ -227,6 +229,9 @@ impl Plan {
                 ("active-defrag-ignore-bytes", "1"),
                 ("active-defrag-threshold-lower", "0"),
             ]);
+        }
+        if self.has(CompactAll) {
+            settings.push(("compact-all", "yes"));
         }
         if self.is_tiered() {
             settings.extend([("tiered-storage-path", "tier"), ("tiered-storage-size", "5mb")]);

@@ -19,6 +19,7 @@
 //! | `account:N` | balances that each transfer changes; their sum is zero |
 //! | `count` | the number of transfers |
 //! | `cache:N`, `brief:N` | untracked strings with a TTL, for eviction and expiry |
+//! | `record:N` | untracked hashes with the same fields, and strings with the same text |
 //! | `copy` | an untracked copy of a set |
 //! | `restored` | an untracked copy of any value, made with DUMP and RESTORE |
 //! | `page:N` | untracked strings that repeat their name, for demotion |
@@ -169,7 +170,7 @@ impl<'a> Workload<'a> {
     pub(super) fn step(&mut self) {
         let group = self.rng.random_range(0..self.plan.groups);
         let has = |feature| self.plan.has(feature);
-        match self.rng.random_range(0..24) {
+        match self.rng.random_range(0..26) {
             0 => self.write_pipeline(group),
             1 => self.read_balances(group),
             2 | 3 if has(Feature::Offload) => self.add_and_read_union(group),
@@ -198,7 +199,31 @@ impl<'a> Workload<'a> {
             }
             20..23 if has(Feature::Demotion) => self.use_pages(group),
             23 if has(Feature::Scripts) => self.restore_dump(group),
+            24 | 25 if has(Feature::CompactAll) => self.use_records(group),
             _ => {}
+        }
+    }
+
+    /// Replaces a record, and checks that the hash and the string of another one agree.
+    fn use_records(&mut self, group: usize) {
+        let [written, read] = [(); 2].map(|()| self.any_key(group, "record", 16));
+        let text = format!("{} {}", new_id(), written.repeat(self.rng.random_range(1..40)));
+        let commands = [
+            command!["HIMPORT", "PREPARE", "record", "description", "length"],
+            command!["MULTI"],
+            command!["HIMPORT", "SET", written, "record", &text[..text.len().min(60)], text.len()],
+            command!["SET", format!("{written}:text"), text],
+            command!["HMGET", read, "description", "length"],
+            command!["GET", format!("{read}:text")],
+            command!["EXEC"],
+        ];
+        if let Some([.., Reply::Array(replies)]) = self.send(group, &commands).as_deref()
+            && let [Reply::Simple(_), Reply::Simple(_), Reply::Array(fields), Reply::Bulk(text)] =
+                &replies[..]
+        {
+            let expected = [&text[..text.len().min(60)], text.len().to_string().as_bytes()]
+                .map(|it| Reply::Bulk(it.into()));
+            assert_eq!(fields[..], expected, "{read}");
         }
     }
 

@@ -116,6 +116,17 @@ impl AccessClock {
         if self.lfu.is_some() || idle > CLOCK_MASK - CLOCK_SKEW_MAX_S { 0 } else { idle }
     }
 
+    /// Returns `true` if the last access was at least `seconds` ago. LFU records only minutes, so
+    /// it needs a whole one, or a counter that shows no access.
+    pub(super) fn is_idle_for(self, bits: u32, seconds: u32) -> bool {
+        match self.lfu {
+            None => self.idle_s(bits) >= seconds,
+            Some(_) => {
+                bits & 0xff <= LFU_INIT_VAL || (2..0x8000).contains(&self.minutes_since(bits))
+            }
+        }
+    }
+
     /// Returns the LFU counter after decay, or 0 under other policies.
     pub(super) fn frequency(self, bits: u32) -> u32 {
         self.lfu.map_or(0, |lfu| self.decayed(bits, lfu))
@@ -125,8 +136,12 @@ impl AccessClock {
         (self.now_s / 60) as u32 & 0xffff
     }
 
+    fn minutes_since(self, bits: u32) -> u32 {
+        self.minutes().wrapping_sub(bits >> 8) & 0xffff
+    }
+
     fn decayed(self, bits: u32, lfu: LfuConfig) -> u32 {
-        let elapsed = self.minutes().wrapping_sub(bits >> 8) & 0xffff;
+        let elapsed = self.minutes_since(bits);
         let elapsed = if elapsed > 0xffff - CLOCK_SKEW_MAX_S / 60 { 0 } else { elapsed };
         let periods = u32::try_from(lfu.decay_minutes).ok().and_then(|n| elapsed.checked_div(n));
         (bits & 0xff).saturating_sub(periods.unwrap_or(0))

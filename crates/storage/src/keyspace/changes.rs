@@ -88,6 +88,7 @@ impl Keyspace<'_> {
         self.record_modification(key);
         self.notify(class, event, key);
         self.signal_modified(key);
+        self.compact_if_created(key, count);
     }
 
     /// Like [`Keyspace::changed`], but does not signal blocked clients. For a key that lost
@@ -103,6 +104,7 @@ impl Keyspace<'_> {
         self.record_modification(key);
         self.notify(class, event, key);
         self.invalidate_key(key);
+        self.compact_if_created(key, count);
     }
 
     /// Reports changes to the consumer group state of a stream. They do not affect `WATCH`.
@@ -134,6 +136,7 @@ impl Keyspace<'_> {
         if count > 0 {
             self.add_dirty(count as u64);
             self.signal_modified(key);
+            self.compact_if_created(key, count);
         }
     }
 

@@ -228,7 +228,7 @@ impl Keyspace<'_> {
             && demotable_bytes(&entry, tier).is_some()
         {
             let mut value = Vec::new();
-            tier_value::encode(&mut value, entry.value());
+            tier_value::encode(&mut value, entry.expanded().value());
             if value.len() <= tier.value_bytes_max()
                 && let Ok(locations) = appender.lock().append(&[(key.bytes, &value)])
             {

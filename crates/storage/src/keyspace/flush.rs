@@ -28,6 +28,8 @@ impl Keyspace<'_> {
     /// Like [`Keyspace::flush`], for all databases.
     pub fn flush_all(&mut self, is_async: bool) {
         self.flush_range(0..=u16::MAX, is_async);
+        // Dictionaries and their samples contain user data.
+        self.store.compaction.dictionaries.clear();
     }
 
     fn flush_range(&mut self, range: RangeInclusive<u16>, is_async: bool) {

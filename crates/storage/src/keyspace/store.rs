@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use tsubame_base::shard::{AtomicSlotSet, LockTable, Shards, shard_count};
 use tsubame_config::Config;
 
+use super::compact::Compaction;
 use super::counts::ShardCount;
 use super::db::{Layout, TableId};
 use super::locks::LockedCounts;
@@ -47,6 +48,7 @@ pub struct Store {
     /// Keys that this server must expire itself while it is a replica.
     pub replica_keys: ReplicaKeys,
     pub tracking: TrackingState,
+    pub compaction: Compaction,
     /// The SSD tier, if tiered storage is enabled. Other code uses the methods in `tier/queries.rs`.
     pub tier: Option<&'static Tier>,
     /// In a scratch store, the hashes and databases of the modified keys. `None` in the main store.
@@ -81,6 +83,7 @@ impl Store {
         let tracking = TrackingState::default();
         Self {
             shards,
+            compaction: Compaction::new(config.clone()),
             config,
             databases,
             selected,
@@ -135,6 +138,17 @@ impl Store {
     /// Returns `true` if any database has a key. Needs no latch, and can lag behind a running write.
     pub fn has_keys(&self) -> bool {
         self.counts.iter().any(|count| count.get(false) > 0)
+    }
+
+    /// Returns the number of keys in all databases. Needs no latch, and can lag in the same way.
+    pub fn key_count(&self) -> u64 {
+        self.counts.iter().map(|count| count.get(false)).sum()
+    }
+
+    /// Returns a shard that has keys, if there is one. Needs no latch.
+    pub fn random_populated_shard(&self) -> Option<usize> {
+        let first = rand::random_range(0..self.counts.len());
+        (first..self.counts.len()).chain(0..first).find(|shard| self.counts[*shard].get(false) > 0)
     }
 
     pub fn databases(&self) -> u16 {

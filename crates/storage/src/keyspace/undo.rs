@@ -208,23 +208,26 @@ impl Keyspace<'_> {
         }
         let before = self.effects.undo.patched.get(&(db, key.hash)).copied().unwrap_or(0);
         let saved_bytes = before + size_of::<UndoRecord>() + key.bytes.len() + range.len();
-        let resident = self.db_for_key_mut(db, key).find(key).filter(|entry| !entry.is_stub());
-        let record = resident.and_then(|entry| match entry.value() {
-            // Fall back to a full copy once the saved ranges would be larger than the string.
-            ValueRef::Bytes(all) if all.len() > saved_bytes.max(COPIED_BYTES_MAX) => {
-                let (len, at) = (all.len(), range.start.min(all.len()));
-                let (key, bytes) = (key.bytes.into(), all[at..range.end.min(len)].into());
-                Some(UndoRecord::Overwritten {
-                    db,
-                    key,
-                    expiry: entry.expires_at_ms(),
-                    len,
-                    at,
-                    bytes,
-                })
-            }
-            _ => None,
-        });
+        let found = self.db_for_key_mut(db, key).find(key);
+        let record =
+            found.filter(|entry| !entry.is_stub() && !entry.is_compact()).and_then(|entry| {
+                match entry.value() {
+                    // Fall back to a full copy once the saved ranges would be larger than the string.
+                    ValueRef::Bytes(all) if all.len() > saved_bytes.max(COPIED_BYTES_MAX) => {
+                        let (len, at) = (all.len(), range.start.min(all.len()));
+                        let (key, bytes) = (key.bytes.into(), all[at..range.end.min(len)].into());
+                        Some(UndoRecord::Overwritten {
+                            db,
+                            key,
+                            expiry: entry.expires_at_ms(),
+                            len,
+                            at,
+                            bytes,
+                        })
+                    }
+                    _ => None,
+                }
+            });
         let Some(record) = record else { return self.save_value(db, key) };
         self.effects.undo.patched.insert((db, key.hash), saved_bytes);
         self.effects.undo.records.push(record);

@@ -8,12 +8,12 @@ use std::time::Instant;
 use tsubame_base::shard::HeldLatches;
 use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_base::sys::{CapacityCheck, unix_us};
-use tsubame_types::table::RefMut;
+use tsubame_types::table::{Ref, RefMut};
 
 use super::access::AccessClock;
 use super::cold_values::LoadedValues;
 use super::db::Db;
-use super::entry::{Entry, KeyRef, into_typed_mut};
+use super::entry::{Entry, Expansions, KeyRef, into_typed_mut};
 use super::events::{Event, NotifyClass};
 use super::expire::ExpiryPolicy;
 use super::indexes::IndexedWrite;
@@ -67,6 +67,7 @@ pub struct Effects {
     /// The keys and locks of the running command or transaction.
     pub locks: LockSet,
     pub cold_values: LoadedValues,
+    pub expansions: Expansions,
     pub(super) measured_writes: Vec<MeasuredWrite>,
     pub(super) indexed_writes: Vec<IndexedWrite>,
 }
@@ -87,6 +88,7 @@ impl Effects {
             && self.flushed.is_empty()
             && self.latency_samples.is_empty()
             && self.log.is_empty()
+            && self.expansions.is_empty()
             && self.cold_values.to_unload.is_empty()
     }
 
@@ -102,6 +104,7 @@ impl Effects {
             log,
             locks,
             cold_values,
+            expansions: _,
             measured_writes: _,
             indexed_writes,
         } = self;
@@ -145,6 +148,8 @@ pub struct Keyspace<'a> {
     /// `next_hint` is the index of the key that is most likely needed next.
     hints: &'a [KeyHint],
     next_hint: Cell<usize>,
+    /// The hash of the key for which the command has last created a collection.
+    pub(super) created_hash: u64,
 }
 
 impl<'a> Keyspace<'a> {
@@ -169,6 +174,7 @@ impl<'a> Keyspace<'a> {
             no_touch: false,
             writer_id: 0,
             request: None,
+            created_hash: 0,
             hints: &[],
             next_hint: Cell::new(0),
         }
@@ -189,6 +195,7 @@ impl<'a> Keyspace<'a> {
             no_touch: self.no_touch,
             writer_id: self.writer_id,
             request: self.request,
+            created_hash: 0,
             hints: &[],
             next_hint: Cell::new(0),
         }
@@ -271,12 +278,22 @@ impl<'a> Keyspace<'a> {
         self.expiry_policy.expiry_cutoff_ms(self.now_ms)
     }
 
+    /// Returns a reference through which the value of an entry of this keyspace can be read.
+    #[inline]
+    pub fn key_ref<'e>(&'e self, entry: Ref<'e, Entry>) -> KeyRef<'e> {
+        KeyRef::new(entry, &self.effects.expansions)
+    }
+
     /// Finds a key that has not expired. An expired key is deleted, except by a read under
     /// [`ExpiryPolicy::Hide`].
     #[inline]
     fn find_live(&mut self, key: &Key<'_>, is_read: bool) -> Option<KeyRef<'_>> {
         let (db, now_ms, policy) = (self.db, self.now_ms, self.expiry_policy);
-        let found = KeyRef::from(self.db_for_key(db, key).find(key)?);
+        // Only one value is borrowed at a time, so a command with many keys needs one copy.
+        if !self.effects.expansions.is_empty() {
+            self.effects.expansions.clear();
+        }
+        let found = self.key_ref(self.db_for_key(db, key).find(key)?);
         if found.expires_at_ms().is_none_or(|at| at > now_ms || policy == ExpiryPolicy::Ignore) {
             // SAFETY: the result is tied to the borrow of `self`, through which the entry's table
             // is reached. The borrow checker rejects this only because of the conditional return.
@@ -419,6 +436,9 @@ impl<'a> Keyspace<'a> {
         if touch {
             // SAFETY: `self` is borrowed mutably, so no other code reads the entry.
             unsafe { found.record_access(|bits| access.after_access(bits)) };
+            if found.is_compact() {
+                return self.record_compact_read(key);
+            }
         }
         Some(found)
     }
@@ -472,7 +492,7 @@ impl<'a> Keyspace<'a> {
     /// Like [`Keyspace::peek`], but only hides an expired key and so needs no mutable borrow. For
     /// commands that borrow several values at once, after [`Keyspace::prepare_reads`].
     pub fn peek_shared(&self, key: &Key<'_>) -> Option<KeyRef<'_>> {
-        let found = KeyRef::from(self.db_for_key(self.db, key).find(key)?);
+        let found = self.key_ref(self.db_for_key(self.db, key).find(key)?);
         found.expires_at_ms().is_none_or(|at| at > self.expiry_cutoff_ms()).then_some(found)
     }
 
@@ -557,6 +577,7 @@ impl<'a> Keyspace<'a> {
             }
             None => {
                 self.insert_entry(key, Entry::object(key.bytes, T::default().into_obj(), None));
+                self.created_hash = key.hash;
                 let db = self.db;
                 self.db_for_key_mut(db, key).find_mut(key).expect("the key was just inserted")
             }
@@ -597,6 +618,12 @@ impl<'a> Keyspace<'a> {
     /// Stores an object without an expiry time, replacing any existing value.
     pub fn set_obj(&mut self, key: &Key<'_>, obj: Obj) {
         self.put_entry(key, Entry::object(key.bytes, obj, None));
+    }
+
+    /// Like [`Keyspace::set_obj`], for a collection that the command has created from its arguments.
+    pub fn set_collection(&mut self, key: &Key<'_>, value: impl Typed) {
+        self.set_obj(key, value.into_obj());
+        self.created_hash = key.hash;
     }
 
     /// Stores an entry, replacing any existing one. The key keeps its access history.

@@ -54,7 +54,7 @@ impl WriteBatch {
         let key = self.bytes.len()..self.bytes.len() + entry.key_bytes().len();
         let added = self.add_bytes(key.len() + bytes_max, |out| {
             out.extend_from_slice(entry.key_bytes());
-            tier_value::encode(out, entry.value());
+            tier_value::encode(out, entry.expanded().value());
         });
         let value = added.map(|record| PendingValue { key, value_end: record.end, ticket });
         value.map(|value| self.values.push(value)).is_some()

@@ -6,16 +6,16 @@
 //!
 //! The checksum of the frame replaces that of the RDB data, which is zero.
 
-use std::io::{self, Chain, Cursor, Read};
+use std::io::{self, BufReader, Chain, Cursor, Read};
 
 use bytes::Bytes;
-use ruzstd::decoding::{FrameDecoder, StreamingDecoder};
 
 use super::error::RdbError;
 
 pub(crate) const MAGIC: &[u8] = b"VCS";
 const ENVELOPE_BYTES: usize = 7;
 const CODEC_LZ4: u8 = 1;
+const ZSTD_MAGIC: [u8; 4] = zstd::zstd_safe::MAGICNUMBER.to_le_bytes();
 
 /// The bytes that have been read ahead, and the rest of the file.
 type Input<R> = Chain<Cursor<Bytes>, R>;
@@ -24,7 +24,7 @@ type Input<R> = Chain<Cursor<Bytes>, R>;
 pub(super) enum Source<R: Read> {
     Plain(R),
     Lz4(Box<lz4_flex::frame::FrameDecoder<Input<R>>>),
-    Zstd(Box<StreamingDecoder<Input<R>, FrameDecoder>>),
+    Zstd(Box<zstd::Decoder<'static, BufReader<Input<R>>>>),
     /// The header of a compressed file was invalid.
     Failed,
 }
@@ -44,7 +44,12 @@ impl<R: Read> Source<R> {
         *self = match *codec {
             CODEC_LZ4 => Self::Lz4(lz4_flex::frame::FrameDecoder::new(frame).into()),
             // The frame identifies itself.
-            _ => Self::Zstd(StreamingDecoder::new(frame).map_err(|_| UNKNOWN)?.into()),
+            _ if ZSTD_MAGIC
+                .starts_with(&head[ENVELOPE_BYTES..head.len().min(ENVELOPE_BYTES + 4)]) =>
+            {
+                Self::Zstd(zstd::Decoder::new(frame)?.single_frame().into())
+            }
+            _ => return Err(UNKNOWN),
         };
         Ok(())
     }
@@ -53,13 +58,6 @@ impl<R: Read> Source<R> {
     pub(super) fn finish(&mut self) -> Result<(), RdbError> {
         if !matches!(self, Self::Plain(_)) && self.read(&mut [0])? > 0 {
             return Err(RdbError::Malformed("the compressed data continues after the snapshot"));
-        }
-        if let Self::Zstd(stream) = self
-            && let Some(stored) = stream.decoder.get_checksum_from_data()
-            && let Some(computed) = stream.decoder.get_calculated_checksum()
-            && stored != computed
-        {
-            return Err(RdbError::Checksum { stored: stored.into(), computed: computed.into() });
         }
         Ok(())
     }

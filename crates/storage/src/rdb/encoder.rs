@@ -93,7 +93,7 @@ impl Encoder {
         entry: &Entry,
         usage: Option<Usage>,
     ) -> Result<(), Unsupported> {
-        let start = out.len();
+        let (start, entry) = (out.len(), &*entry.expanded());
         self.key_metadata(out, entry, usage);
         self.typed_value(out, entry.value(), |encoder, out| encoder.string(out, entry.key_bytes()))
             .inspect_err(|_| out.truncate(start))

@@ -563,8 +563,9 @@ fn compressed_files_are_read_and_verified() {
     let info = FrameInfo::new().block_mode(BlockMode::Linked).content_checksum(true);
     let mut lz4 = FrameEncoder::with_frame_info(info, b"VCS\x01\x01\x00\x01".to_vec());
     std::io::Write::write_all(&mut lz4, &plain).expect("a vector has room");
-    let level = ruzstd::encoding::CompressionLevel::Fastest;
-    let zstd = [b"VCS\x01\x02\x00\x01", &ruzstd::encoding::compress_to_vec(&plain[..], level)[..]];
+    let mut frame = zstd::bulk::Compressor::new(1).expect("the level is valid");
+    frame.include_checksum(true).expect("the parameter is valid");
+    let zstd = [b"VCS\x01\x02\x00\x01", &frame.compress(&plain).expect("it fits")[..]];
     let count = |file: &[u8], step| {
         let (mut parser, mut keys) = (Parser::new(SlowReader(file, step)), 0);
         loop {

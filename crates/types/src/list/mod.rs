@@ -66,6 +66,19 @@ impl std::fmt::Debug for List {
 }
 
 impl List {
+    /// Reverses [`List::as_listpack`].
+    pub fn from_listpack(entries: Listpack) -> Self {
+        Self { repr: Repr::Packed(entries) }
+    }
+
+    /// Returns the listpack if the list uses that encoding.
+    pub fn as_listpack(&self) -> Option<&Listpack> {
+        match &self.repr {
+            Repr::Packed(entries) => Some(entries),
+            Repr::Quicklist(_) => None,
+        }
+    }
+
     /// Prefetches the data that is `depth` pointers away from the list. Returns `true` if there is
     /// a further level.
     #[inline]

@@ -25,7 +25,8 @@ pub(super) fn digest_dataset(cx: &mut ManualCx<'_>) -> CommandResult {
         for (number, parts) in parts {
             total.mix(&u32::from(number).to_be_bytes());
             for entry in parts.into_iter().flat_map(Db::tables).flat_map(|table| table.iter()) {
-                let found = KeyRef::from(entry);
+                let entry = entry.expanded();
+                let found = KeyRef::from(&*entry);
                 let mut digest = Digest::default();
                 digest.mix(found.key_bytes());
                 mix_entry(&mut digest, ks, found, expiry_cutoff_ms)?;
@@ -47,7 +48,7 @@ pub(super) fn digest_values(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandRe
             let shard = ks.shard(ks.store.shards.of_slot(key.slot));
             // A key that has expired but has not been deleted yet still has a digest.
             if let Some(found) = shard.db(ks.db).find(&key) {
-                mix_entry(&mut digest, ks, KeyRef::from(found), expiry_cutoff_ms)?;
+                mix_entry(&mut digest, ks, KeyRef::from(&*found.expanded()), expiry_cutoff_ms)?;
             }
             Ok(digest)
         };

@@ -27,7 +27,7 @@ fn describe_key(
         let db = ks.db;
         ks.load_value(&key, None)?;
         match ks.shard_for_key_mut(&key).db(db).find(&key) {
-            Some(found) => describe(KeyRef::from(found)),
+            Some(found) => describe(KeyRef::from(&*found.expanded())),
             None => Err(CommandError::NoSuchKey),
         }
     })??;

@@ -57,6 +57,7 @@ fn classify(entry: &Entry) -> Option<(usize, usize)> {
     if entry.is_stub() {
         return None;
     }
+    let entry = &*entry.expanded();
     let histogram = match entry.obj() {
         Some(Obj::List(_)) => 1,
         Some(Obj::Set(_)) => 2,

@@ -1,5 +1,6 @@
 //! The memory section of INFO.
 
+use tsubame_storage::keyspace::TemplateStats;
 use tsubame_storage::stats::human_bytes;
 
 use super::{InfoWriter, sections};
@@ -69,6 +70,15 @@ pub(super) fn memory(out: &mut InfoWriter<'_>) {
     out.field("active_defrag_running", server.memory.defrag.cpu_percent());
     out.field("lazyfree_pending_objects", server.memory.lazy_free.pending());
     out.field("lazyfreed_objects", server.memory.lazy_free.freed());
+    let strings = server.engine.store.compaction.dictionaries.stats();
+    out.field("compressed_strings", strings.strings);
+    out.field("compression_saved_bytes", strings.saved_bytes);
+    out.field("compression_dictionaries", strings.dictionaries);
+    out.field("mem_compression_dictionaries", strings.dictionary_bytes);
+    let hashes = TemplateStats::read();
+    out.field("hash_templates", hashes.templates);
+    out.field("hash_template_keys", hashes.hashes);
+    out.field("hash_template_saved_bytes", hashes.saved_bytes);
 }
 
 /// The memory of the operation log in bytes, attributed to its consumers.

@@ -106,6 +106,8 @@ pub fn avoid_huge_pages(_addresses: Range<usize>) {}
 
 pub fn release_startup_pages() {}
 
+pub fn unmap_large_blocks_when_freed() {}
+
 pub fn thread_id() -> u32 {
     0
 }

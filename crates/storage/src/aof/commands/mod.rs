@@ -169,7 +169,7 @@ fn write_import(out: &mut Vec<u8>, job: &[u8], ranges: &[(u64, u64)]) {
 
 /// Appends the commands that recreate a key with its value and expiry time.
 pub fn write_entry(out: &mut Vec<u8>, entry: &Entry) {
-    let key = entry.key_bytes();
+    let (key, entry) = (entry.key_bytes(), &*entry.expanded());
     let mut digits = itoa::Buffer::new();
     match entry.value() {
         ValueRef::Int(int) => write_command(out, &[b"SET", key, digits.format(int).as_bytes()]),

@@ -1,5 +1,6 @@
 //! A reference to an entry in a table.
 
+use std::cell::{Cell, RefCell};
 use std::marker::PhantomData;
 use std::mem::{self, ManuallyDrop};
 use std::ptr::NonNull;
@@ -12,9 +13,56 @@ use crate::keyspace::str_ref::StrRef;
 
 /// A borrowed entry. References obtained from it live as long as the borrow of its table.
 #[derive(Clone, Copy)]
-pub struct KeyRef<'a>(NonNull<u8>, PhantomData<&'a Entry>);
+pub struct KeyRef<'a>(NonNull<u8>, Option<&'a Expansions>, PhantomData<&'a Entry>);
+
+/// The expanded copies of the compact entries whose values a command is reading.
+#[derive(Debug, Default)]
+pub struct Expansions {
+    copies: RefCell<Vec<Entry>>,
+    /// The address of the entry that the last copy was made from, or 0 if it may have changed.
+    last_source: Cell<usize>,
+}
+
+impl Expansions {
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.copies.borrow().is_empty()
+    }
+
+    /// Frees the copies. The mutable borrow proves that no [`KeyRef`] uses them.
+    pub fn clear(&mut self) {
+        self.copies.get_mut().clear();
+        self.copies.get_mut().shrink_to(8);
+        self.last_source.set(0);
+    }
+
+    #[inline(never)]
+    fn copy_of(&self, entry: &Entry) -> NonNull<u8> {
+        let mut copies = self.copies.borrow_mut();
+        if self.last_source.replace(entry.address().addr()) != entry.address().addr() {
+            copies.push(entry.expanded_copy());
+        }
+        copies.last().expect("the last source has a copy").0
+    }
+}
 
 impl<'a> KeyRef<'a> {
+    /// If the entry is compact, its value is expanded into `expansions` when it is first needed.
+    #[inline]
+    pub fn new(entry: Ref<'a, Entry>, expansions: &'a Expansions) -> Self {
+        expansions.last_source.set(0);
+        Self(entry.0, Some(expansions), PhantomData)
+    }
+
+    /// Returns the entry, or its expanded copy, which also lives for 'a.
+    #[inline]
+    fn expanded(self) -> ManuallyDrop<Entry> {
+        match self.1.filter(|_| self.is_compact()) {
+            Some(expansions) => ManuallyDrop::new(Entry(expansions.copy_of(&self.entry()))),
+            None => self.entry(),
+        }
+    }
+
     fn entry(self) -> ManuallyDrop<Entry> {
         ManuallyDrop::new(Entry(self.0))
     }
@@ -22,7 +70,7 @@ impl<'a> KeyRef<'a> {
     #[inline]
     pub fn value(self) -> ValueRef<'a> {
         // SAFETY: the value is owned by the entry's allocation, which lives for 'a.
-        unsafe { mem::transmute::<ValueRef<'_>, ValueRef<'a>>(self.entry().value()) }
+        unsafe { mem::transmute::<ValueRef<'_>, ValueRef<'a>>(self.expanded().value()) }
     }
 
     pub fn key_bytes(self) -> &'a [u8] {
@@ -30,9 +78,12 @@ impl<'a> KeyRef<'a> {
         unsafe { mem::transmute::<&[u8], &'a [u8]>(self.entry().key_bytes()) }
     }
 
+    #[inline]
     pub fn obj(self) -> Option<&'a Obj> {
+        let is_compressed = self.is_compact() && self.kind() == ObjType::String;
+        let entry = if is_compressed { self.entry() } else { self.expanded() };
         // SAFETY: the object is in the entry's allocation, which lives for 'a.
-        unsafe { mem::transmute::<Option<&Obj>, Option<&'a Obj>>(self.entry().obj()) }
+        unsafe { mem::transmute::<Option<&Obj>, Option<&'a Obj>>(entry.obj()) }
     }
 
     /// Returns the value if it is a string.
@@ -50,6 +101,12 @@ impl<'a> KeyRef<'a> {
     /// Returns `true` if the value is on the SSD tier, and therefore cannot be accessed.
     pub fn is_stub(self) -> bool {
         self.entry().is_stub()
+    }
+
+    /// See [`Entry::is_compact`].
+    #[inline]
+    pub fn is_compact(self) -> bool {
+        self.entry().is_compact()
     }
 
     /// See [`Entry::cold_size`].
@@ -103,18 +160,14 @@ impl<'a> KeyRef<'a> {
     /// # Safety
     /// The caller must tie the result to a borrow of the table that holds the entry.
     pub(in crate::keyspace) unsafe fn extend_lifetime<'b>(self) -> KeyRef<'b> {
-        KeyRef(self.0, PhantomData)
+        // SAFETY: the same borrow covers the expansions.
+        unsafe { mem::transmute::<KeyRef<'a>, KeyRef<'b>>(self) }
     }
 }
 
-impl<'a> From<Ref<'a, Entry>> for KeyRef<'a> {
-    fn from(guard: Ref<'a, Entry>) -> Self {
-        Self(guard.0, PhantomData)
-    }
-}
-
+/// The entry must not be compact; see [`Entry::expanded`].
 impl<'a> From<&'a Entry> for KeyRef<'a> {
     fn from(entry: &'a Entry) -> Self {
-        Self(entry.0, PhantomData)
+        Self(entry.0, None, PhantomData)
     }
 }

@@ -24,14 +24,18 @@
 //! With the 6-byte header, a 16-byte key and a 32-byte value fit the 56-byte size class, or the
 //! 64-byte class with an expiry time.
 //!
+//! A value of 255 bytes or more has 255 as its `vlen`, and starts with its length in two bytes.
+//!
+//! A [`compact`] entry has the embedded layout, with an encoded form of a string or a collection.
 //! With tiered storage, an entry can also be a *stub* for a value on the SSD, or end with a
 //! reference to a copy of its value there. See [`residency`].
 //!
 //! # Invariants
 //! - The size of the allocation is derived from the header and is not stored elsewhere.
-//! - `Obj` is initialised if and only if the `OBJECT` flag is set.
+//! - `Obj` is initialised if and only if the layout is `OBJECT`.
 #![expect(unsafe_code, reason = "manual memory layout")]
 
+mod compact;
 mod key_ref;
 mod residency;
 #[cfg(test)]
@@ -48,23 +52,33 @@ use tsubame_base::sys::size_class;
 use tsubame_types::snapshot::IncrementalSnapshot;
 use tsubame_types::table::{Pointer, RefMut, prefetch_line};
 
-pub use self::key_ref::KeyRef;
+pub use self::compact::Expanded;
+pub use self::key_ref::{Expansions, KeyRef};
 pub(super) use self::residency::Residency;
 use super::obj::{Obj, ObjType, Typed, WrongType};
 
+/// The two bits that select the layout. The embedded layout has three kinds of values.
+const LAYOUT: u8 = 3;
+const TEXT: u8 = 0;
 const OBJECT: u8 = 1;
 const INTEGER: u8 = 2;
+const INDIRECT: u8 = 3;
 const HAS_EXPIRY: u8 = 4;
 /// The string was modified in place, so `OBJECT ENCODING` reports `raw`, as in Redis and Valkey.
 const RAW_ENCODING: u8 = 8;
 /// Tracks whether a snapshot has copied the entry. Its meaning flips with each snapshot; see
 /// [`super::snapshot`].
 const SNAPSHOT_BIT: u8 = 16;
-/// The value is on the SSD tier. The layout is the embedded one, with a reference as its value.
-const STUB: u8 = 32;
+/// Tells the two indirect forms apart. In another entry: the value could not be made compact.
+const MARK: u8 = 32;
+const FORM: u8 = LAYOUT | MARK;
+/// The value is encoded to save memory.
+const COMPACT: u8 = INDIRECT;
+/// The value is on the SSD tier, and the entry holds a reference to it.
+const STUB: u8 = INDIRECT | MARK;
 /// The entry ends with eight bytes that describe a copy of its value on the SSD tier.
 const HAS_TRAILER: u8 = 64;
-/// The key has not been accessed since the demotion scan last passed it.
+/// The key has not been accessed since the demotion scan or the urgent sweep last passed it.
 const IDLE: u8 = 128;
 /// The meaning of that bit in a stub: its value has been read since the scan last passed it.
 const WAS_READ: u8 = IDLE;
@@ -77,8 +91,13 @@ const TRAILER_BYTES: usize = 8;
 /// Spare capacity of a temporary string buffer, so that small appends do not reallocate it.
 const SPARE_CAPACITY_BYTES: usize = 16;
 
-/// Maximum size of an embedded entry. Longer strings are stored as [`Obj::Raw`].
-pub const EMBEDDED_BYTES_MAX: usize = 192;
+/// A string is always embedded if its entry has at most this size.
+const SHORT_ENTRY_BYTES_MAX: usize = 192;
+/// A longer string is always an [`Obj::Raw`]. In between, the smaller layout is used.
+pub const EMBEDDED_BYTES_MAX: usize = 4096;
+/// The `vlen` of a value that starts with its length.
+const LONG_VALUE: usize = u8::MAX as usize;
+const LONG_LEN_BYTES: usize = 2;
 
 const _: () = assert!(size_of::<Obj>() <= 24 && align_of::<Obj>() == 8);
 
@@ -109,17 +128,34 @@ impl Entry {
 
     /// Like [`Entry::string`], but never uses the integer encoding.
     pub fn text(key: &[u8], value: &[u8], expiry: Option<u64>) -> Self {
-        if !fits_embedded(key.len(), value.len()) {
+        if !should_embed(key.len(), value.len()) {
             return Self::object(key, Obj::text(value.to_vec()), expiry);
         }
-        let mut entry = Self::embedded(key, value.len(), 0, expiry);
+        let mut entry = Self::embedded(key, value.len(), TEXT, expiry);
         entry.embedded_value_mut().copy_from_slice(value);
+        entry
+    }
+
+    /// Like [`Entry::text`], for a string of `len` bytes that `fill` writes.
+    fn text_with(
+        key: &[u8],
+        len: usize,
+        expiry: Option<u64>,
+        fill: impl FnOnce(&mut [u8]),
+    ) -> Self {
+        if !should_embed(key.len(), len) {
+            let mut bytes = vec![0; len];
+            fill(&mut bytes);
+            return Self::object(key, Obj::text(bytes), expiry);
+        }
+        let mut entry = Self::embedded(key, len, TEXT, expiry);
+        fill(entry.embedded_value_mut());
         entry
     }
 
     pub fn int(key: &[u8], value: i64, expiry: Option<u64>) -> Self {
         let width = int_width(value);
-        if !fits_embedded(key.len(), width) {
+        if !is_short(key.len(), width) {
             return Self::object(key, Obj::Int(value), expiry);
         }
         let mut entry = Self::embedded(key, width, INTEGER, expiry);
@@ -152,6 +188,7 @@ impl Entry {
 
     fn embedded(key: &[u8], value_len: usize, kind: u8, expiry: Option<u64>) -> Self {
         let flags = kind | if expiry.is_some() { HAS_EXPIRY } else { 0 };
+        assert!(key.len() <= usize::from(u8::MAX) && value_len <= usize::from(u16::MAX));
         let raw = allocate(embedded_size(key.len(), value_len, flags));
         // SAFETY: the allocation holds the header, expiry time, key and value. The value is zeroed,
         // so that no reference ever points to uninitialised bytes.
@@ -159,12 +196,12 @@ impl Entry {
             raw.as_ptr().write(flags);
             ptr::write_bytes(raw.as_ptr().add(1), 0, 3);
             raw.as_ptr().add(4).write(key.len() as u8);
-            raw.as_ptr().add(5).write(value_len as u8);
             let key_offset = EMBEDDED_HEADER + expiry_bytes(flags);
             ptr::copy_nonoverlapping(key.as_ptr(), raw.as_ptr().add(key_offset), key.len());
-            ptr::write_bytes(raw.as_ptr().add(key_offset + key.len()), 0, value_len);
         }
         let mut entry = Self(raw);
+        // SAFETY: the allocation has the size for this length.
+        unsafe { ptr::write_bytes(entry.write_value_len(value_len), 0, value_len) };
         if let Some(at) = expiry {
             entry.write_expiry(at);
         }
@@ -190,7 +227,7 @@ impl Entry {
 
     #[inline]
     fn is_object(&self) -> bool {
-        self.flags() & OBJECT != 0
+        self.flags() & LAYOUT == OBJECT
     }
 
     #[inline]
@@ -213,24 +250,59 @@ impl Entry {
 
     #[inline]
     fn embedded_value(&self) -> &[u8] {
+        let (start, len) = self.value_span();
+        // SAFETY: the span is initialised.
+        unsafe { std::slice::from_raw_parts(start, len) }
+    }
+
+    /// Returns the address and the length of an embedded value.
+    #[inline]
+    fn value_span(&self) -> (*mut u8, usize) {
+        let start = self.end_of_key();
+        match usize::from(self.byte(5)) {
+            // SAFETY: a long value starts with its length.
+            LONG_VALUE => unsafe {
+                (start.add(LONG_LEN_BYTES), start.cast::<u16>().read_unaligned().into())
+            },
+            len => (start, len),
+        }
+    }
+
+    #[inline]
+    fn end_of_key(&self) -> *mut u8 {
         debug_assert!(!self.is_object());
-        let (at, len) = self.key_span();
-        // SAFETY: an embedded entry stores `vlen` value bytes after its key.
+        let offset = EMBEDDED_HEADER + expiry_bytes(self.flags()) + usize::from(self.byte(4));
+        // SAFETY: the key of an embedded entry ends there, within the allocation or at its end.
+        unsafe { self.0.as_ptr().add(offset) }
+    }
+
+    /// Sets the length of an embedded value, and returns its address.
+    ///
+    /// # Safety
+    /// The allocation must have the size for this length. The caller must initialise the value.
+    #[inline]
+    unsafe fn write_value_len(&mut self, len: usize) -> *mut u8 {
+        let start = self.end_of_key();
+        // SAFETY: byte 5 is `vlen`, and the allocation has room for the length of a long value.
         unsafe {
-            std::slice::from_raw_parts(self.0.as_ptr().add(at + len), usize::from(self.byte(5)))
+            self.0.as_ptr().add(5).write(len.min(LONG_VALUE) as u8);
+            if len < LONG_VALUE {
+                return start;
+            }
+            start.cast::<u16>().write_unaligned(len as u16);
+            start.add(LONG_LEN_BYTES)
         }
     }
 
     fn embedded_value_mut(&mut self) -> &mut [u8] {
-        debug_assert!(!self.is_object());
-        let (at, len) = self.key_span();
-        let value_len = usize::from(self.byte(5));
+        let (start, len) = self.value_span();
         // SAFETY: as in `embedded_value`, and the entry is borrowed mutably.
-        unsafe { std::slice::from_raw_parts_mut(self.0.as_ptr().add(at + len), value_len) }
+        unsafe { std::slice::from_raw_parts_mut(start, len) }
     }
 
     /// # Panics
-    /// If the entry is a stub. Dispatch loads the values that a command needs before it runs.
+    /// If the entry is a stub or is compact. Dispatch loads the values that a command needs before
+    /// it runs, and a [`KeyRef`] expands its value. Other code uses [`Entry::expanded`].
     #[inline]
     pub fn value(&self) -> ValueRef<'_> {
         if let Some(obj) = self.obj() {
@@ -242,10 +314,10 @@ impl Entry {
             };
         }
         let bytes = self.embedded_value();
-        if self.flags() & (INTEGER | STUB) == 0 {
+        if self.flags() & LAYOUT == TEXT {
             return ValueRef::Bytes(bytes);
         }
-        assert!(!self.is_stub(), "the value was not loaded from the SSD tier");
+        assert!(self.flags() & LAYOUT == INTEGER, "the value was not loaded or expanded");
         ValueRef::Int(match *bytes {
             [a] => i64::from(a as i8),
             [a, b] => i64::from(i16::from_le_bytes([a, b])),
@@ -255,6 +327,7 @@ impl Entry {
         })
     }
 
+    /// Returns the object, or `None` if the value is embedded, compact or cold.
     #[inline]
     pub fn obj(&self) -> Option<&Obj> {
         // SAFETY: the OBJECT flag guarantees an initialised, aligned `Obj` at offset 8.
@@ -264,10 +337,18 @@ impl Entry {
     /// Returns the object for modification. A copy of the value on the SSD tier becomes invalid.
     #[inline]
     pub fn obj_mut(&mut self) -> Option<&mut Obj> {
+        if self.flags() & (HAS_TRAILER | MARK) != 0 {
+            self.forget_old_value();
+        }
+        self.obj_mut_unchanged()
+    }
+
+    #[cold]
+    fn forget_old_value(&mut self) {
+        self.set_incompressible(false);
         if self.flags() & HAS_TRAILER != 0 {
             self.discard_copy();
         }
-        self.obj_mut_unchanged()
     }
 
     /// Like [`Entry::obj_mut`], for a caller that does not change the contents.
@@ -280,8 +361,9 @@ impl Entry {
     pub fn kind(&self) -> ObjType {
         match self.obj() {
             Some(obj) => obj.kind(),
+            None if self.flags() & LAYOUT != INDIRECT => ObjType::String,
             None if self.is_stub() => self.stub_kind(),
-            None => ObjType::String,
+            None => self.compact_kind(),
         }
     }
 
@@ -406,8 +488,8 @@ impl Entry {
     /// Like [`Entry::set_string`], but never uses the integer encoding, as after `APPEND` or
     /// `SETRANGE`.
     pub fn set_text(&mut self, value: &[u8]) {
-        if fits_embedded(self.key_span().1, value.len()) {
-            return self.set_embedded(value, 0);
+        if should_embed(self.key_span().1, value.len()) {
+            return self.set_embedded(value, TEXT);
         }
         match self.obj_mut() {
             Some(Obj::Raw(old))
@@ -426,14 +508,14 @@ impl Entry {
 
     pub fn set_int(&mut self, value: i64) {
         let width = int_width(value);
-        if !fits_embedded(self.key_span().1, width) {
+        if !is_short(self.key_span().1, width) {
             return self.set_obj(Obj::Int(value));
         }
         self.set_embedded(&value.to_le_bytes()[..width], INTEGER);
     }
 
     fn set_embedded(&mut self, value: &[u8], kind: u8) {
-        if self.flags() & (OBJECT | STUB | HAS_TRAILER) != 0 {
+        if matches!(self.flags() & LAYOUT, OBJECT | INDIRECT) || self.flags() & HAS_TRAILER != 0 {
             let mut new_entry =
                 Self::embedded(self.key_bytes(), value.len(), kind, self.expires_at_ms());
             new_entry.embedded_value_mut().copy_from_slice(value);
@@ -441,21 +523,16 @@ impl Entry {
             *self = new_entry;
             return;
         }
-        let old = self.size();
-        let size = old - usize::from(self.byte(5)) + value.len();
-        if size != old {
-            self.resize(old, size);
-            // SAFETY: byte 5 of an embedded entry is the value length. The value bytes are written
-            // below before they are read.
-            unsafe { self.0.as_ptr().add(5).write(value.len() as u8) }
+        let (mut start, old_len) = self.value_span();
+        if value.len() != old_len {
+            self.resize(self.size(), embedded_size(self.key_span().1, value.len(), self.flags()));
+            // SAFETY: the allocation has just been resized, and the value is written below.
+            start = unsafe { self.write_value_len(value.len()) };
         }
-        let (at, len) = self.key_span();
-        // SAFETY: the allocation holds `value.len()` bytes after the key. `value` cannot overlap
-        // them, because the entry is borrowed mutably.
-        unsafe {
-            ptr::copy_nonoverlapping(value.as_ptr(), self.0.as_ptr().add(at + len), value.len());
-        }
-        self.set_flags(self.flags() & !(INTEGER | RAW_ENCODING) | kind);
+        // SAFETY: the allocation holds `value.len()` bytes there. `value` cannot overlap them,
+        // because the entry is borrowed mutably.
+        unsafe { ptr::copy_nonoverlapping(value.as_ptr(), start, value.len()) };
+        self.set_flags(self.flags() & !(FORM | RAW_ENCODING) | kind);
     }
 
     /// Replaces the value with an object. Keeps the key, expiry time and access bits.
@@ -491,6 +568,7 @@ impl Entry {
     /// Passes the string to `modify` as a resizable buffer. The string is copied first unless it is
     /// an [`Obj::Raw`]. Short strings stay embedded.
     pub fn modify_buffer<R>(&mut self, modify: impl FnOnce(&mut Vec<u8>) -> R) -> R {
+        self.expand();
         let result = match self.obj_mut() {
             Some(Obj::Raw(bytes)) => {
                 let result = modify(bytes);
@@ -511,8 +589,8 @@ impl Entry {
                     ValueRef::Obj(_) => unreachable!("only strings can be modified as a buffer"),
                 };
                 let result = modify(&mut bytes);
-                if fits_embedded(self.key_span().1, bytes.len()) {
-                    self.set_embedded(&bytes, 0);
+                if is_short(self.key_span().1, bytes.len()) {
+                    self.set_embedded(&bytes, TEXT);
                 } else {
                     self.set_obj(Obj::text(bytes));
                 }
@@ -525,6 +603,7 @@ impl Entry {
 
     /// Passes the string to `modify` in place, after padding it with zeros to at least `len` bytes.
     pub fn modify_bytes<R>(&mut self, len: usize, modify: impl FnOnce(&mut [u8]) -> R) -> R {
+        self.expand();
         let is_long_enough = matches!(self.value(), ValueRef::Bytes(bytes) if bytes.len() >= len);
         if !is_long_enough {
             // Extends the string, and converts an integer to text.
@@ -550,16 +629,8 @@ impl Entry {
             }
             Self::object(key, obj, expiry)
         } else {
-            match self.value() {
-                ValueRef::Int(value) => Self::int(key, value, expiry),
-                ValueRef::Bytes(bytes) if fits_embedded(key.len(), bytes.len()) => {
-                    let mut new_entry = Self::embedded(key, bytes.len(), 0, expiry);
-                    new_entry.embedded_value_mut().copy_from_slice(bytes);
-                    new_entry
-                }
-                ValueRef::Bytes(bytes) => Self::object(key, Obj::Raw(bytes.to_vec()), expiry),
-                ValueRef::Obj(_) => unreachable!("embedded entries hold no object"),
-            }
+            assert!(!self.is_stub(), "the value was not loaded from the SSD tier");
+            self.duplicate(key, expiry)
         };
         new_entry.set_access(access);
         if is_raw {
@@ -574,11 +645,13 @@ impl Entry {
     pub fn duplicate(&self, key: &[u8], expiry: Option<u64>) -> Self {
         if self.is_stub() {
             return self.duplicate_stub(key, expiry);
+        } else if self.is_compact() {
+            return self.duplicate_compact(key, expiry);
         }
         match self.value() {
             ValueRef::Int(value) => Self::int(key, value, expiry),
-            ValueRef::Bytes(bytes) if fits_embedded(key.len(), bytes.len()) => {
-                let mut new_entry = Self::embedded(key, bytes.len(), 0, expiry);
+            ValueRef::Bytes(bytes) if should_embed(key.len(), bytes.len()) => {
+                let mut new_entry = Self::embedded(key, bytes.len(), TEXT, expiry);
                 new_entry.embedded_value_mut().copy_from_slice(bytes);
                 if self.is_raw_encoded() {
                     new_entry.set_raw_encoded();
@@ -601,7 +674,7 @@ impl Entry {
         if self.is_object() {
             object_size(key_len, self.flags())
         } else {
-            embedded_size(key_len, usize::from(self.byte(5)), self.flags())
+            embedded_size(key_len, self.value_span().1, self.flags())
         }
     }
 
@@ -632,10 +705,13 @@ pub(super) fn into_obj_mut<'a>(mut guard: RefMut<'a, Entry>) -> Option<&'a mut O
 /// Like [`into_obj_mut`], for a value that must have type `T`.
 #[inline]
 pub(super) fn into_typed_mut<'a, T: Typed>(
-    guard: RefMut<'a, Entry>,
+    mut guard: RefMut<'a, Entry>,
 ) -> Result<&'a mut T, WrongType> {
     if !guard.is_object() {
-        return Err(guard.wrong_type());
+        if !guard.is_compact() || guard.kind() == ObjType::String {
+            return Err(guard.wrong_type());
+        }
+        guard.expand();
     }
     into_obj_mut(guard).and_then(T::of_mut).ok_or(WrongType)
 }
@@ -643,8 +719,11 @@ pub(super) fn into_typed_mut<'a, T: Typed>(
 impl Drop for Entry {
     fn drop(&mut self) {
         let size = self.size();
-        if self.flags() & (STUB | HAS_TRAILER) != 0 {
+        if self.is_stub() || self.flags() & HAS_TRAILER != 0 {
             self.release_record();
+        }
+        if self.is_compact() {
+            self.release_shared();
         }
         if let Some(obj) = self.obj_mut_unchanged() {
             if obj.snapshot_sink().is_some() {
@@ -713,9 +792,17 @@ fn int_width(value: i64) -> usize {
     }
 }
 
-fn fits_embedded(key_len: usize, value_len: usize) -> bool {
-    key_len <= usize::from(u8::MAX)
-        && key_len + value_len + EMBEDDED_HEADER + EXPIRY_BYTES <= EMBEDDED_BYTES_MAX
+fn is_short(key_len: usize, value_len: usize) -> bool {
+    key_len + value_len + EMBEDDED_HEADER + EXPIRY_BYTES <= SHORT_ENTRY_BYTES_MAX
+}
+
+/// Returns `true` if one allocation takes no more memory than two, with an expiry time.
+fn should_embed(key_len: usize, value_len: usize) -> bool {
+    is_short(key_len, value_len)
+        || key_len <= usize::from(u8::MAX)
+            && value_len <= EMBEDDED_BYTES_MAX
+            && size_class(embedded_size(key_len, value_len, HAS_EXPIRY))
+                <= size_class(object_size(key_len, HAS_EXPIRY)) + size_class(value_len)
 }
 
 fn expiry_bytes(flags: u8) -> usize {
@@ -727,7 +814,8 @@ fn trailer_bytes(flags: u8) -> usize {
 }
 
 fn embedded_size(key_len: usize, value_len: usize, flags: u8) -> usize {
-    EMBEDDED_HEADER + expiry_bytes(flags) + key_len + value_len + trailer_bytes(flags)
+    let len_bytes = if value_len < LONG_VALUE { 0 } else { LONG_LEN_BYTES };
+    EMBEDDED_HEADER + expiry_bytes(flags) + key_len + len_bytes + value_len + trailer_bytes(flags)
 }
 
 fn object_size(key_len: usize, flags: u8) -> usize {

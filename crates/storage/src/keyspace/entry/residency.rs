@@ -16,7 +16,8 @@ use tsubame_blocklog::{Location, RestoredBlocks};
 use tsubame_types::list::NodeLimit;
 
 use super::{
-    Entry, HAS_TRAILER, IDLE, RAW_ENCODING, SNAPSHOT_BIT, STUB, TRAILER_BYTES, ValueRef, WAS_READ,
+    Entry, FORM, HAS_TRAILER, IDLE, RAW_ENCODING, SNAPSHOT_BIT, STUB, TRAILER_BYTES, ValueRef,
+    WAS_READ,
 };
 use crate::keyspace::demotion::SIZE_SAMPLES;
 use crate::keyspace::obj::{Obj, ObjType, WrongType};
@@ -55,6 +56,7 @@ pub struct ColdSize {
 
 impl ColdSize {
     fn of(entry: &Entry) -> Option<Self> {
+        let entry = &*entry.expanded();
         let len = match entry.value() {
             ValueRef::Bytes(bytes) => bytes.len(),
             ValueRef::Int(_) => return None,
@@ -96,7 +98,7 @@ impl Entry {
     /// Returns `true` if the value is on the SSD tier, and therefore cannot be accessed.
     #[inline]
     pub fn is_stub(&self) -> bool {
-        self.flags() & STUB != 0
+        self.flags() & FORM == STUB
     }
 
     /// Returns the record of a stub.
@@ -336,10 +338,18 @@ impl Entry {
     }
 
     /// Copies everything that a client or a snapshot can observe, besides the value.
-    fn inherit_all_metadata(&mut self, old: &Entry) {
+    pub(super) fn inherit_all_metadata(&mut self, old: &Entry) {
         const KEPT: u8 = RAW_ENCODING | SNAPSHOT_BIT;
         self.set_access(old.access());
         self.set_flags(self.flags() & !KEPT | old.flags() & KEPT);
+    }
+
+    /// Takes over what `old` knows about a copy of the same value on the SSD tier.
+    pub(super) fn take_trailer(&mut self, old: &mut Entry) {
+        if old.flags() & HAS_TRAILER != 0 {
+            self.set_trailer(old.trailer());
+            old.set_trailer(0);
+        }
     }
 
     /// Returns the trailer, or 0 if there is none.

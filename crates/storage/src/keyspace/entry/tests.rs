@@ -17,6 +17,12 @@ fn typical_entry_takes_56_bytes() {
     assert!(Entry::string(&[b'k'; 16], b"123456789", None).size() <= 32);
 }
 
+#[test]
+fn long_string_is_embedded_unless_that_needs_a_larger_size_class() {
+    let is_embedded = |len| Entry::string(&[b'k'; 16], &vec![b'v'; len], None).obj().is_none();
+    assert_eq!([340, 900, 1024, 3000, 5000].map(is_embedded), [true, true, false, true, false]);
+}
+
 #[derive(Debug, Clone)]
 enum Op {
     Set(Vec<u8>),

@@ -43,6 +43,16 @@ pub fn release_startup_pages() {
     START.call_once(release_code_pages);
 }
 
+/// Makes the C library return the large blocks of C code to the operating system when they are
+/// freed. By default, glibc keeps all but the first of each size.
+pub fn unmap_large_blocks_when_freed() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: the call only changes a threshold, to its initial value.
+    unsafe {
+        nix::libc::mallopt(nix::libc::M_MMAP_THRESHOLD, 128 << 10)
+    };
+}
+
 fn release_code_pages() {
     let maps = std::fs::read_to_string("/proc/self/maps").unwrap_or_default();
     for (start, end) in maps.lines().filter_map(parse_code_mapping) {

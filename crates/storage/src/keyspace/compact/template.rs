@@ -1,0 +1,114 @@
+//! Templates: the field names that compact hashes share.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+use tsubame_types::table::hash_bytes;
+
+/// Beyond this many templates, hashes keep their own names.
+const TEMPLATES_MAX: usize = 16_384;
+
+/// Shorter names take no more space than the address of a template.
+const NAMES_BYTES_MIN: usize = 8;
+
+/// A template is created for the hash that has the same names as this many others before it.
+const SIGHTINGS_MIN: u64 = 3;
+
+/// The templates by the hash of their names.
+static TEMPLATES: Mutex<BTreeMap<u64, Weak<Template>>> = Mutex::new(BTreeMap::new());
+
+/// Recently seen names, so that unique ones take neither a template nor the lock. A slot holds 32
+/// bits of their hash, 24 bits of the hash of the last key, and a count.
+static SIGHTINGS: [AtomicU64; 1024] = [const { AtomicU64::new(0) }; 1024];
+
+thread_local! {
+    static LAST_FOUND: RefCell<Weak<Template>> = const { RefCell::new(Weak::new()) };
+}
+
+/// A sequence of field names. It is freed with the last hash that uses it.
+#[derive(Debug)]
+pub(in crate::keyspace) struct Template {
+    hash: u64,
+    /// Stripped listpack entries.
+    names: Box<[u8]>,
+}
+
+/// The use of templates in this process.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct TemplateStats {
+    pub templates: usize,
+    /// The hashes that use a template.
+    pub hashes: usize,
+    /// The size of the names that these hashes do not store themselves.
+    pub saved_bytes: usize,
+}
+
+impl Template {
+    /// Returns the template for the `names` of the hash at `key`, if other hashes have them too.
+    pub(in crate::keyspace) fn find(names: &[u8], key: &[u8]) -> Option<Arc<Self>> {
+        if names.len() < NAMES_BYTES_MIN {
+            return None;
+        }
+        let last = LAST_FOUND.with_borrow(Weak::upgrade);
+        if let Some(template) = last.filter(|template| *template.names == *names) {
+            return Some(template);
+        }
+        let hash = hash_bytes(names);
+        let template = is_common(hash, key).then(|| Self::find_or_insert(hash, names))??;
+        LAST_FOUND.set(Arc::downgrade(&template));
+        Some(template).filter(|template| *template.names == *names)
+    }
+
+    pub(in crate::keyspace) fn names(&self) -> &[u8] {
+        &self.names
+    }
+
+    fn find_or_insert(hash: u64, names: &[u8]) -> Option<Arc<Self>> {
+        let mut templates = TEMPLATES.lock();
+        templates.get(&hash).and_then(Weak::upgrade).or_else(|| {
+            let new = || Arc::new(Self { hash, names: names.into() });
+            let template = (templates.len() < TEMPLATES_MAX).then(new)?;
+            templates.insert(hash, Arc::downgrade(&template));
+            Some(template)
+        })
+    }
+}
+
+impl Drop for Template {
+    fn drop(&mut self) {
+        let mut templates = TEMPLATES.lock();
+        // Another thread may have created a successor.
+        if templates.get(&self.hash).is_some_and(|template| template.strong_count() == 0) {
+            templates.remove(&self.hash);
+        }
+    }
+}
+
+impl TemplateStats {
+    /// Visits all templates.
+    pub fn read() -> Self {
+        // Dropping the last reference takes the lock, so it must be released first.
+        let templates: Vec<_> = TEMPLATES.lock().values().filter_map(Weak::upgrade).collect();
+        let mut stats = Self { templates: templates.len(), ..Self::default() };
+        for template in templates {
+            let hashes = Arc::strong_count(&template) - 1;
+            stats.hashes += hashes;
+            stats.saved_bytes += hashes.saturating_sub(1) * template.names.len();
+        }
+        stats
+    }
+}
+
+/// Counts a sighting of the names with this hash. Races only lose sightings.
+fn is_common(hash: u64, key: &[u8]) -> bool {
+    let slot = &SIGHTINGS[hash as usize % SIGHTINGS.len()];
+    let (old, new) = (slot.load(Ordering::Relaxed), hash >> 32 << 32 | hash_bytes(key) >> 40 << 8);
+    let count = if old >> 32 == new >> 32 { old & 0xFF } else { 0 };
+    if count < SIGHTINGS_MIN && old >> 8 != new >> 8 {
+        slot.store(new | (count + 1), Ordering::Relaxed);
+    }
+    count >= SIGHTINGS_MIN
+}

@@ -1,0 +1,161 @@
+use proptest::collection::vec;
+use proptest::prelude::*;
+use tsubame_types::Limits;
+use tsubame_types::hash::{Hash, Ttl};
+use tsubame_types::listpack::Listpack;
+use tsubame_types::set::Set;
+
+use super::*;
+use crate::keyspace::{FromConfig, Obj, ValueRef};
+use crate::rdb::{self, Encoder, Format};
+
+fn payload(entry: &Entry) -> Vec<u8> {
+    let encoder = Encoder { format: Format::Redis14, compress: false };
+    rdb::dump(&encoder, entry.expanded().value()).expect("the format has every type")
+}
+
+fn hash_entry(key: &str, names: &[&str]) -> Entry {
+    let (mut hash, limits) = (Hash::new(), Limits::from_config(&Config::default()).hash);
+    names.iter().for_each(|name| _ = hash.set(name.as_bytes(), b"v", Ttl::Clear, &limits, 0));
+    Entry::object(key.as_bytes(), Obj::Hash(hash), None)
+}
+
+fn record(kind: usize, n: usize) -> Vec<u8> {
+    match kind {
+        0 => format!(
+            r#"{{"id":{n},"name":"customer {}","address":{{"street":"Station Road","number":{}}},"newsletter":false,"language":"en-GB","currency":"GBP"}}"#,
+            n * 7919 % 1000,
+            n % 97
+        ),
+        _ => format!(
+            "<order ref='{n}'><shipping method='express' insured='yes'/><warehouse>{}</warehouse><payment>bank transfer</payment><status>awaiting dispatch</status></order>",
+            n % 13
+        ),
+    }
+    .into_bytes()
+}
+
+/// Compresses records of one kind until the next generation of dictionaries starts.
+fn train(compaction: &Compaction, kind: usize) {
+    let generation = compaction.dictionaries.generation();
+    for n in 0.. {
+        let mut compressor = compaction.compressor(false);
+        if compaction.dictionaries.generation() != generation {
+            return;
+        } else if compressor.is_waiting() {
+            std::thread::yield_now();
+        } else {
+            Entry::text(b"k", &record(kind, n), None).compress(&mut compressor);
+        }
+    }
+}
+
+fn compressed(compaction: &Compaction, text: &[u8]) -> Entry {
+    let mut entry = Entry::text(b"k", text, Some(7));
+    compaction.compress(&mut entry, &mut compaction.compressor(false));
+    entry
+}
+
+fn forced() -> Compaction {
+    Compaction { is_forced: true, ..Compaction::new(Arc::default()) }
+}
+
+proptest! {
+    #[test]
+    fn collections_keep_their_bytes(
+        elements in vec([vec(0..=u8::MAX, 0..20), vec(b'0'..=b'9', 1..12)], 1..12),
+        kind in 0..4,
+        key in vec(any::<u8>(), 0..300),
+    ) {
+        let pack: Listpack = elements.iter().flatten().collect();
+        let obj = match kind {
+            0 => Obj::List(tsubame_types::list::List::from_listpack(pack)),
+            1 => Obj::Set(Set::Listpack(pack)),
+            2 => Obj::Zset(tsubame_types::zset::Zset::from_listpack(pack)),
+            _ => Obj::Hash(Hash::Listpack(pack)),
+        };
+        let mut entry = Entry::object(b"key", obj, None);
+        let (before, kind) = (payload(&entry), entry.kind());
+        prop_assert!(entry.compact_collection(true));
+        entry.set_expiry(Some(9));
+        let mut entry = entry.renamed(&key);
+        prop_assert_eq!((payload(&entry), entry.kind()), (before.clone(), kind));
+        entry.expand();
+        prop_assert_eq!((payload(&entry), entry.expires_at_ms()), (before, Some(9)));
+    }
+}
+
+#[test]
+fn names_are_shared_from_the_fourth_hash_and_freed_with_the_last() {
+    let names = ["the first name of this test", "the second name of this test"];
+    let compact = |key: usize| {
+        let mut entry = hash_entry(&key.to_string(), &names);
+        assert!(entry.compact_collection(false));
+        entry
+    };
+    // One key does not count twice. Other tests can make the filter lose sightings.
+    assert!((0..10).all(|_| compact(0).size() > 50));
+    assert!(compact(1).size() > 50);
+    let shared = (2..100).map(compact).find(|entry| entry.size() < 25).expect("names are shared");
+    let copy = shared.duplicate(b"copy", None);
+    drop(shared);
+    assert_eq!(payload(&copy), payload(&hash_entry("", &names)));
+
+    let mut stripped = Default::default();
+    names.iter().collect::<Listpack>().strip(&mut stripped);
+    let template = Arc::downgrade(&Template::find(&stripped, b"").expect("it is in use"));
+    assert_eq!(template.strong_count(), 1);
+    drop(copy);
+    assert_eq!(template.strong_count(), 0);
+}
+
+#[test]
+fn compressed_strings_can_be_read_copied_and_changed() {
+    let compaction = forced();
+    train(&compaction, 0);
+    for len in [1, 100, 254, 255, 256, 4096, 4097, 60_000] {
+        let text: Vec<u8> = (0..).flat_map(|n| record(0, n)).take(len).collect();
+        let mut entry = compressed(&compaction, &text);
+        let copy = entry.duplicate(b"other", None);
+        assert!(entry.is_compact() && copy.is_compact());
+        assert_eq!(compaction.dictionaries.stats().strings, 2);
+        entry.write_at(len, b"!");
+        assert!(matches!(entry.value(), ValueRef::Bytes(it) if it == [&text[..], b"!"].concat()));
+        assert!(matches!(copy.expanded().value(), ValueRef::Bytes(it) if it == text));
+        assert_eq!(entry.expires_at_ms(), Some(7));
+    }
+    assert_eq!(compaction.dictionaries.stats().saved_bytes, 0);
+}
+
+#[test]
+fn dictionary_follows_the_data_and_is_freed_with_its_last_value() {
+    let compaction = forced();
+    train(&compaction, 0);
+    let mut old = compressed(&compaction, &record(0, 1));
+    let size_before = compressed(&compaction, &record(1, 1)).size();
+    // These establish the ratio from which the other kind differs.
+    (0..200).for_each(|n| drop(compressed(&compaction, &record(0, n))));
+    train(&compaction, 1);
+    let size_after = compressed(&compaction, &record(1, 1)).size();
+    assert!(2 * size_after < size_before, "{size_after} of {size_before}");
+    assert_eq!(compaction.dictionaries.stats().dictionaries, 2);
+    assert!(old.has_obsolete_dictionary() && old.compress(&mut compaction.compressor(false)));
+    assert_eq!(compaction.dictionaries.stats().dictionaries, 1);
+    compaction.dictionaries.clear();
+    assert_eq!(payload(&old), payload(&Entry::text(b"", &record(0, 1), None)));
+    drop(old);
+    assert_eq!(compaction.dictionaries.stats(), CompressionStats::default());
+}
+
+#[test]
+fn random_bytes_are_neither_sampled_nor_compressed() {
+    let compaction = Compaction::new(Arc::default());
+    let mut compressor = compaction.compressor(true);
+    let noise: Vec<u8> =
+        (0..1000u32).map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
+    let mut entry = Entry::text(b"k", &noise, None);
+    assert!(!entry.compress(&mut compressor) && entry.is_incompressible());
+    assert_eq!(compressor.sampled, 0);
+    entry.set_text(&record(0, 0));
+    assert!(!entry.is_incompressible());
+}
