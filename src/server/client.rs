@@ -336,8 +336,8 @@ pub struct Client {
     pub pending_reply: Option<PendingReply>,
     /// The value that it is reading with `DUMP-PIECES`.
     pub dump: Option<Box<OpenDump>>,
-    /// What it has declared with `HIMPORT PREPARE`.
-    pub fieldsets: Option<Box<super::Fieldsets>>,
+    /// What it has declared with `HIMPORT PREPARE`. A rollback keeps a second reference.
+    pub fieldsets: Option<Arc<super::Fieldsets>>,
     pub(super) publish_fence: PublishFence,
     /// Number of commands that it has run.
     pub commands: u64,
@@ -406,7 +406,8 @@ impl Client {
         let multi = self.multi.as_ref().map_or(0, |multi| multi.bytes);
         let subscriptions = self.subscriptions.as_ref().map_or(0, |set| set.bytes);
         let prefixes = self.prefixes.as_ref().map_or(0, |set| set.bytes);
-        multi + self.watched_bytes + subscriptions + prefixes
+        let fieldsets = self.fieldsets.as_ref().map_or(0, |fieldsets| fieldsets.bytes());
+        multi + self.watched_bytes + subscriptions + prefixes + fieldsets
     }
 
     /// Returns the database in which the next command runs, even if it is queued by `MULTI`.

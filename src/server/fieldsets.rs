@@ -16,7 +16,7 @@ const NAME_OVERHEAD_BYTES: usize = 64;
 pub type Fieldset = Arc<[(Box<[u8]>, usize)]>;
 
 /// The fieldsets of one connection, by name.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 pub struct Fieldsets {
     /// Each with its memory in bytes.
     by_name: HashMap<Box<[u8]>, (Fieldset, usize)>,
@@ -49,6 +49,11 @@ impl Fieldsets {
     /// Returns `true` if the fieldset existed.
     pub fn remove(&mut self, name: &[u8]) -> bool {
         self.by_name.remove(name).map(|(_, bytes)| self.bytes -= bytes).is_some()
+    }
+
+    /// Returns about the memory of the fieldsets.
+    pub fn bytes(&self) -> usize {
+        self.bytes
     }
 
     pub fn count(&self) -> usize {

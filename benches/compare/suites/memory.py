@@ -14,8 +14,8 @@ from .suite import Suite
 # Tsubame releases the code pages of its startup after one second. A baseline from before that would
 # make its growth look smaller.
 SETTLE_SECONDS = 2
-# Real records vary in size, so the allocators need longer to return their unused pages.
-RECORDS_IDLE_SECONDS = 15
+# Tsubame compresses idle strings, and the allocators need time to return their unused pages.
+RECORDS_IDLE_SECONDS = 30
 FIELDS = [arg for n in range(10) for arg in (b"field%03d" % n, b"v" * 16)]
 MEMBERS = [arg for n in range(10) for arg in (b"%d" % (n * 3), b"member%02d" % n)]
 
@@ -87,14 +87,14 @@ class Case:
 
 def delete_most(session: Session):
     keys = range(session.count(600_000))
-    yield from ((b"SET", b"k:%d" % n, b"x" * 400) for n in keys)
+    yield from ((b"SET", b"k:%d" % n, random.randbytes(400)) for n in keys)
     yield from ((b"DEL", b"k:%d" % n) for n in keys if n % 10)
 
 
 def shift_value_sizes(session: Session):
     for size in 400, 1600, 6400:
         for n in range(session.count(100 * MILLION // (size + 60))):
-            yield b"SET", b"%d:%d" % (size, n), b"x" * size
+            yield b"SET", b"%d:%d" % (size, n), random.randbytes(size)
 
 
 def fill_last_database(session: Session):

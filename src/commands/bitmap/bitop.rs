@@ -1,6 +1,7 @@
 //! `BITOP`, which applies a bitwise operation to strings.
 
 use std::borrow::Cow;
+use std::collections::btree_map::{BTreeMap, Entry};
 
 use smallvec::SmallVec;
 use tsubame_base::protocol::Args;
@@ -92,13 +93,16 @@ fn combine_keys(
     operation: BitOp,
     can_offload: bool,
 ) -> Result<Vec<u8>, CommandError> {
-    let sources: SmallVec<[Cow<'_, [u8]>; 8]> =
-        keys.iter().map(|key| string_bytes(ks, key)).collect::<Result<_, _>>()?;
-    let slices: SmallVec<[&[u8]; 8]> = sources.iter().map(|source| &**source).collect();
-    offload_if_expensive(
-        slices.iter().map(|slice| slice.len()).sum::<usize>() / BYTES_PER_STEP,
-        can_offload,
-    )?;
+    let lens = keys.iter().filter_map(|key| ks.peek_shared(key)).map(KeyRef::string_len);
+    offload_if_expensive(lens.sum::<Result<usize, _>>()? / BYTES_PER_STEP, can_offload)?;
+    // A compressed string is expanded once, however often it is named.
+    let mut sources = BTreeMap::new();
+    for key in keys {
+        if let Entry::Vacant(source) = sources.entry(key.bytes) {
+            source.insert(string_bytes(ks, key)?);
+        }
+    }
+    let slices: SmallVec<[&[u8]; 8]> = keys.iter().map(|key| &*sources[key.bytes]).collect();
     Ok(combine(operation, &slices))
 }
 

@@ -1,5 +1,7 @@
 //! HIMPORT, from Redis 8.10: creates hashes from field names that a connection has declared once.
 
+use std::sync::Arc;
+
 use tsubame_base::protocol::Args;
 use tsubame_storage::keyspace::ObjType;
 use tsubame_types::hash::{Hash, Ttl};
@@ -72,7 +74,8 @@ static SET: CommandSpec = CommandSpec {
 pub(super) static COMMANDS: &[&CommandSpec] = &[&HIMPORT];
 
 fn discard(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let existed = cx.client.fieldsets.as_mut().is_some_and(|it| it.remove(args.at(2)));
+    let existed =
+        cx.client.fieldsets.as_mut().is_some_and(|it| Arc::make_mut(it).remove(args.at(2)));
     cx.reply.len_int(existed.into());
     Ok(())
 }
@@ -83,7 +86,7 @@ fn discard_all(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 }
 
 fn prepare(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let fieldsets = cx.client.fieldsets.get_or_insert_default();
+    let fieldsets = Arc::make_mut(cx.client.fieldsets.get_or_insert_default());
     fieldsets.insert(args.at(2), args.from(3)).map_err(CommandError::err)?;
     cx.reply.ok();
     Ok(())

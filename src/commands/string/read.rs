@@ -236,7 +236,7 @@ fn mget(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 fn strlen(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(1));
-    let len = cx.ks.read_len(&key, ObjType::String, |found| Ok(found.string()?.len()))?;
+    let len = cx.ks.read_len(&key, ObjType::String, |found| found.string_len())?;
     cx.reply.len_int(len);
     Ok(())
 }

@@ -53,7 +53,7 @@ pub(in crate::dispatch) struct UrgentSweep {
     /// The entries that it may still visit.
     visits: usize,
     /// The eviction cycles that have ended since it last found work.
-    fruitless_cycles: u32,
+    unsuccessful_cycles: u32,
     last_cycle_ms: u64,
     /// While it runs out of time: the fewest bytes by which `maxmemory` has been exceeded.
     lowest_excess: Option<u64>,
@@ -63,11 +63,11 @@ impl UrgentSweep {
     /// Returns `false` if this eviction cycle goes without a sweep.
     fn start_cycle(&mut self, now_ms: u64) -> bool {
         if std::mem::replace(&mut self.last_cycle_ms, now_ms).abs_diff(now_ms) > PASS_INTERVAL_MS {
-            (self.visits, self.fruitless_cycles) = (VISITS_MAX, 0);
+            (self.visits, self.unsuccessful_cycles) = (VISITS_MAX, 0);
         }
-        let cycles = self.fruitless_cycles;
+        let cycles = self.unsuccessful_cycles;
         let is_due = cycles < PROBE_INTERVAL || cycles.is_multiple_of(PROBE_INTERVAL);
-        self.fruitless_cycles = cycles.wrapping_add((!is_due).into());
+        self.unsuccessful_cycles = cycles.wrapping_add((!is_due).into());
         self.visits = self.visits.max(if is_due { VISITS_PER_COMPACTED } else { 0 });
         is_due
     }
@@ -77,12 +77,12 @@ impl UrgentSweep {
         let gained = work * VISITS_PER_COMPACTED + step.postponed * VISITS_PER_POSTPONED;
         self.visits = (self.visits + gained).saturating_sub(step.visited.max(1)).min(VISITS_MAX);
         if work > 0 {
-            self.fruitless_cycles = 0;
+            self.unsuccessful_cycles = 0;
         }
     }
 
     fn end_cycle(&mut self) {
-        self.fruitless_cycles = self.fruitless_cycles.wrapping_add(1);
+        self.unsuccessful_cycles = self.unsuccessful_cycles.wrapping_add(1);
         self.lowest_excess = None;
     }
 }
@@ -96,7 +96,7 @@ impl Executor {
         if self.worker_id == 0 {
             compaction.dictionaries.tick(compaction.is_forced);
             if max == 0 || server.memory_above(max / 8 * 7) == 0 {
-                compaction.count_promotions(u64::MAX);
+                compaction.count_read_growth(u64::MAX);
             }
         }
         let state = &mut self.cron.sweep;
@@ -106,7 +106,7 @@ impl Executor {
             let activity = [
                 server.total(|worker| worker.dirty.get()),
                 server.engine.store.key_count(),
-                compaction.promotions.load(Ordering::Relaxed),
+                compaction.hot_entries.load(Ordering::Relaxed),
                 u64::from(compaction.dictionaries.generation()) << 1
                     | u64::from(server.config.string_compression.get()),
             ];
@@ -200,6 +200,7 @@ impl Executor {
             has_worked |= step.compacted + step.sampled > 0;
             state.has_postponed |= step.postponed + step.locked > 0;
             state.freed_bytes += step.freed_bytes;
+            store.compaction.count_read_growth(step.freed_bytes as u64);
             if step.has_ended_lap {
                 let next = shard + server.worker_count();
                 state.shard = (next < store.shards.count()).then_some(next);

@@ -54,7 +54,7 @@ const CORRECTIONS_MAX: usize = 8;
 const GROWTH_BYTES: u64 = 64 << 10;
 
 /// Each eviction cycle also makes room for this much of what reads have expanded.
-const PROMOTED_BYTES_PER_CYCLE: u64 = 512;
+const READ_GROWTH_BYTES_PER_CYCLE: u64 = 512;
 
 /// A worker's view of the memory limit.
 #[derive(Debug, Default)]
@@ -335,7 +335,7 @@ impl Executor {
         if self.server.tiering.is_none() && self.check_memory_limit(max)?.is_some() {
             // Writes pay for the hot values that reads have expanded.
             if self.eviction_policy().is_some() {
-                self.store().compaction.count_promotions(PROMOTED_BYTES_PER_CYCLE);
+                self.store().compaction.count_read_growth(READ_GROWTH_BYTES_PER_CYCLE);
                 self.publish_memory();
             }
             self.compact_before_evicting(max)?;

@@ -314,6 +314,7 @@ impl Call<'_> {
         transaction.keyspace_counts = stats.keyspace_counts();
         transaction.command_counts.clear();
         self.executor.keyspace(0).begin_undo();
+        let fieldsets = self.client.fieldsets.clone();
         let result = body(self);
         let mut ks = self.executor.keyspace(0);
         if result.is_ok() {
@@ -322,6 +323,7 @@ impl Call<'_> {
         }
         ks.rollback_changes();
         ks.rollback_events(event_count);
+        self.client.fieldsets = fieldsets;
         let Executor { effects, acl_denials, transaction, stats, .. } = self.executor;
         effects.log.rollback_to(savepoint);
         acl_denials.truncate(denial_count);

@@ -49,8 +49,8 @@ impl EventLoop {
             self.executor.server.stop_hot_keys_if_expired();
             if is_new_second {
                 reload_tls_if_due(&self.executor.server);
-                self.executor.server.release_startup_pages(now);
             }
+            self.executor.server.release_code_pages(now);
             check_save_points(&self.executor.server);
             check_auto_rewrite(&self.executor.server);
             self.check_shutdown();

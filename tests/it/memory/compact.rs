@@ -1,6 +1,7 @@
 //! Compact entries: shared field names, compressed strings, and `HIMPORT`.
 
 use crate::support::commands::{assert_replies, call, info};
+use crate::support::lock_holder::{self, Holder};
 use crate::support::{COMPACT_ALL, Client, Reply, Server, encode, wait_until};
 
 const OPTIONS: &[&str] = &["--threads", "2", "--enable-debug-command", "yes"];
@@ -135,7 +136,7 @@ fn compressed_strings_are_invisible_and_hot_ones_are_expanded() {
 
 #[test]
 #[cfg_attr(not(feature = "jemalloc"), ignore = "needs jemalloc")]
-fn reads_and_rollbacks_cause_no_eviction() {
+fn reads_cause_no_eviction() {
     let server = start_compressed();
     let client = &mut server.client();
     let counted = number(client, "used_memory") - number(client, "mem_not_counted_for_evict");
@@ -170,6 +171,35 @@ fn full_cache_compresses_before_it_evicts_and_its_files_still_fit() {
         assert!(number(client, "compressed_strings") > 10_000, "loading compresses");
         assert_records(client, 14_000);
     }
+}
+
+#[test]
+fn failed_writes_and_lengths_expand_nothing() {
+    let server = start_compressed();
+    let client = &mut server.client();
+    assert_replies(client, &[("HSET h a 1 b 2", ":2")]);
+    let usage =
+        |client: &mut Client| ["k1", "h"].map(|key| call(client, &format!("MEMORY USAGE {key}")));
+    let before = usage(client);
+    for line in ["INCR k1", "LPOP k1", "PFADD k1 a", "LPOP h", "INCR h"] {
+        assert!(call(client, line).starts_with('-'), "{line}");
+    }
+    assert_eq!(call(client, "STRLEN k1"), format!(":{}", record(1).len()));
+    assert_eq!(usage(client), before);
+}
+
+#[test]
+fn restarted_script_finds_the_fieldset_that_it_has_discarded() {
+    let server = lock_holder::start_server("2", &[]);
+    let mut holder = Holder::lock(&server, "locked");
+    let client = &mut server.client();
+    assert_replies(client, &[("HIMPORT PREPARE f a", "+OK")]);
+    let script = "redis.call('HIMPORT', 'SET', KEYS[1], 'f', 1) redis.call('HIMPORT', 'DISCARD', 'f') \
+        redis.call('EXISTS', 'locked') return redis.call('HGET', KEYS[1], 'a')";
+    client.send(&["EVAL", script, "1", "h"]).expect("the server is running");
+    wait_until("the script waits", || lock_holder::parked_count(&mut server.client()) > 0);
+    holder.release();
+    assert_eq!(lock_holder::read(client), "\"1\"");
 }
 
 #[test]

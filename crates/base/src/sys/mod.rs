@@ -7,6 +7,7 @@ pub mod allocator;
 #[path = "system_allocator.rs"]
 pub mod allocator;
 mod capacity;
+pub mod code_pages;
 pub mod defrag;
 pub mod fault_injection;
 mod files;

@@ -116,6 +116,11 @@ impl AccessClock {
         if self.lfu.is_some() || idle > CLOCK_MASK - CLOCK_SKEW_MAX_S { 0 } else { idle }
     }
 
+    /// Returns `false` under the LRM policies, whose access bits record only writes.
+    pub(super) fn sees_reads(self) -> bool {
+        !self.ignores_lookups
+    }
+
     /// Returns `true` if the last access was at least `seconds` ago. LFU records only minutes, so
     /// it needs a whole one, or a counter that shows no access.
     pub(super) fn is_idle_for(self, bits: u32, seconds: u32) -> bool {

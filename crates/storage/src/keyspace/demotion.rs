@@ -163,12 +163,14 @@ impl DemotionScan<'_> {
             && entry.has_outdated_its_record()
             && !rand::random_ratio(1, REWRITE_DIVISOR);
         if (entry.mark_idle() && !is_postponed || self.is_forced) && !self.has_reached_limit() {
+            // A compact value is written expanded, so that size limits the writes in flight.
+            let bytes = saved_bytes.max(entry.expanded_len().filter(|_| !is_clean).unwrap_or(0));
             if is_clean {
                 entry.unload();
-            } else if !self.serialize(entry, saved_bytes) {
+            } else if !self.serialize(entry, bytes) {
                 return;
             }
-            self.demoted_bytes += saved_bytes as u64;
+            self.demoted_bytes += bytes as u64;
         }
         self.eligible_bytes += saved_bytes as u64;
     }

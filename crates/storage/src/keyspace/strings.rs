@@ -144,8 +144,7 @@ impl Keyspace<'_> {
         next: impl Fn(Option<ValueRef<'_>>) -> Result<i64, E>,
     ) -> Result<i64, E> {
         let updated = self.modify_entry(key, |entry| {
-            entry.expand();
-            let value = next(Some(entry.value()))?;
+            let value = next(Some(entry.expanded().value()))?;
             entry.set_int(value);
             Ok(value)
         });

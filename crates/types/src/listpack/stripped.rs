@@ -95,7 +95,8 @@ mod tests {
     use super::*;
 
     fn element() -> impl Strategy<Value = Vec<u8>> {
-        let integer = (any::<i64>(), 0..64).prop_map(|(n, shift)| (n >> shift).to_string().into());
+        let integer =
+            (any::<i64>(), 0..64u32).prop_map(|(n, shift)| (n >> shift).to_string().into_bytes());
         prop_oneof![integer, vec(any::<u8>(), 0..140), (4090..4100usize).prop_map(|n| vec![7; n])]
     }
 

@@ -57,13 +57,16 @@ fn classify(entry: &Entry) -> Option<(usize, usize)> {
     if entry.is_stub() {
         return None;
     }
+    if let Ok(len) = KeyRef::from(entry).string_len() {
+        return Some((0, len));
+    }
     let entry = &*entry.expanded();
     let histogram = match entry.obj() {
         Some(Obj::List(_)) => 1,
         Some(Obj::Set(_)) => 2,
         Some(Obj::Zset(_)) => 3,
         Some(Obj::Hash(_)) => 4,
-        _ => return Some((0, KeyRef::from(entry).string().ok()?.len())),
+        _ => return None,
     };
     Some((histogram, entry.obj()?.element_count()))
 }

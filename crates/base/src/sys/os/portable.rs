@@ -104,7 +104,7 @@ pub fn allow_huge_pages(_is_allowed: bool) -> io::Result<()> {
 
 pub fn avoid_huge_pages(_addresses: Range<usize>) {}
 
-pub fn release_startup_pages() {}
+pub fn release_code_pages() {}
 
 pub fn unmap_large_blocks_when_freed() {}
 

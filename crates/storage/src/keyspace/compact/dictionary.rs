@@ -16,6 +16,9 @@ const DICTIONARY_BYTES_MAX: usize = 64 << 10;
 /// A replaced dictionary with fewer values costs more memory than it is worth.
 const OBSOLETE_VALUES_MAX: i64 = 4096;
 
+/// Limits the attempts for values that only their own dictionary compresses well.
+const MOVES_MAX: i64 = 4 * OBSOLETE_VALUES_MAX;
+
 const MAGIC: [u8; 4] = zstd_safe::MAGICNUMBER.to_le_bytes();
 const FRAME_HEADER_BYTES_MAX: usize = 18;
 
@@ -45,6 +48,8 @@ pub(in crate::keyspace) struct Dictionary {
     /// The original size of the values minus that of their payloads.
     pub(super) saved_bytes: AtomicI64,
     is_replaced: AtomicBool,
+    /// The attempts to move a value to a newer dictionary.
+    moves: AtomicI64,
 }
 
 /// The current dictionary, prepared for compression too.
@@ -84,6 +89,13 @@ impl Dictionary {
     pub(in crate::keyspace) fn is_obsolete(&self) -> bool {
         self.is_replaced.load(Ordering::Relaxed)
             && self.values.load(Ordering::Relaxed) < OBSOLETE_VALUES_MAX
+            && self.moves.load(Ordering::Relaxed) < MOVES_MAX
+    }
+
+    /// Counts an attempt to move a value. Returns the bytes by which the value may grow.
+    pub(in crate::keyspace) fn start_move(&self) -> usize {
+        self.moves.fetch_add(1, Ordering::Relaxed);
+        self.heap_bytes() / (self.values.load(Ordering::Relaxed).max(0) as usize + 64)
     }
 
     pub(super) fn heap_bytes(&self) -> usize {
@@ -111,6 +123,7 @@ impl Codec {
             values: AtomicI64::new(0),
             saved_bytes: AtomicI64::new(0),
             is_replaced: AtomicBool::new(false),
+            moves: AtomicI64::new(0),
         });
         Self { prepared: CDict::create(&content, LEVEL), dictionary }
     }

@@ -43,7 +43,7 @@ pub struct Compaction {
     pub is_forced: bool,
     pub dictionaries: Arc<Dictionaries>,
     /// The number of entries that reads have expanded.
-    pub promotions: AtomicU64,
+    pub hot_entries: AtomicU64,
     /// The growth of those entries, as far as it does not count towards `maxmemory` yet.
     uncounted_bytes: AtomicU64,
     uncounted: TemporaryMemory,
@@ -55,7 +55,7 @@ impl Compaction {
             is_forced: config.compact_all.get(),
             config,
             dictionaries: Arc::default(),
-            promotions: AtomicU64::new(0),
+            hot_entries: AtomicU64::new(0),
             uncounted_bytes: AtomicU64::new(0),
             uncounted: TemporaryMemory::default(),
         }
@@ -78,7 +78,7 @@ impl Compaction {
 
     /// Lets up to `bytes` of the growth that reads have caused count towards `maxmemory`.
     #[inline]
-    pub fn count_promotions(&self, bytes: u64) {
+    pub fn count_read_growth(&self, bytes: u64) {
         let subtract = |old: u64| (old > 0).then(|| old.saturating_sub(bytes));
         let relaxed = Ordering::Relaxed;
         if let Ok(old) = self.uncounted_bytes.fetch_update(relaxed, relaxed, subtract) {
@@ -94,7 +94,7 @@ impl Compaction {
         }
     }
 
-    fn may_promote(&self) -> bool {
+    fn may_expand_for_read(&self) -> bool {
         let max = self.config.maxmemory.get();
         max == 0 || self.uncounted_bytes.load(Ordering::Relaxed) < max / UNCOUNTED_DIVISOR
     }
@@ -104,21 +104,24 @@ impl Keyspace<'_> {
     /// Records a read of a compact entry, and returns the entry, which may have moved.
     #[inline(never)]
     pub(super) fn record_compact_read(&mut self, key: &Key<'_>) -> Option<KeyRef<'_>> {
-        self.promote_if_hot(key);
+        self.expand_if_hot(key);
         Some(self.key_ref(self.db_for_key(self.db, key).find(key)?))
     }
 
     /// Expands a compact entry in place at its second read within a second.
-    fn promote_if_hot(&mut self, key: &Key<'_>) {
+    fn expand_if_hot(&mut self, key: &Key<'_>) {
         let (store, db, now_ms) = (self.store, self.db, self.now_ms);
         let Some(mut entry) = self.db_for_key_mut(db, key).find_to_move(key) else { return };
         let compaction = &store.compaction;
-        if !entry.record_compact_read(now_ms) || store.is_scratch() || !compaction.may_promote() {
+        if !entry.record_compact_read(now_ms)
+            || store.is_scratch()
+            || !compaction.may_expand_for_read()
+        {
             return;
         }
         let before = entry.allocated_bytes();
         entry.expand();
-        compaction.promotions.fetch_add(1, Ordering::Relaxed);
+        compaction.hot_entries.fetch_add(1, Ordering::Relaxed);
         if store.config.maxmemory.get() > 0 {
             let growth = entry.allocated_bytes().saturating_sub(before);
             compaction.uncounted.add(growth as i64);

@@ -51,7 +51,7 @@ pub struct SweepStep {
     /// Those that it has made compact, and the memory that this has freed in bytes.
     pub compacted: usize,
     pub freed_bytes: usize,
-    /// Those that it has taken as samples, and those that it has tried in vain.
+    /// Those that it has taken as samples, and those that it has tried without success.
     pub sampled: usize,
     rejected: usize,
     /// Those that a later lap should take, because they are not idle, or because they are locked.
@@ -123,9 +123,12 @@ impl Visitor<'_, '_> {
             }
             entry.set_incompressible(false);
         }
-        let is_string = entry.plain_text().is_some_and(|it| super::is_candidate(it, &self.lens))
-            || !self.lens.is_empty() && entry.has_obsolete_dictionary();
-        if !is_string && !entry.is_small_collection() {
+        let is_string = entry.plain_text().is_some_and(|it| super::is_candidate(it, &self.lens));
+        // Such a value can grow a little.
+        let is_moved = self.sweep == (Sweep::Background { is_short: false })
+            && !self.lens.is_empty()
+            && entry.has_obsolete_dictionary();
+        if !is_string && !is_moved && !entry.is_small_collection() {
             return;
         }
         if !locked.is_empty() && locked.contains(entry.hash()) {
@@ -141,6 +144,7 @@ impl Visitor<'_, '_> {
         let before = entry.allocated_bytes();
         let is_compact = match is_string {
             true => entry.compress(self.compressor),
+            false if is_moved => entry.recompress(self.compressor),
             false => entry.compact_collection(self.is_forced),
         };
         *(if is_compact { &mut self.step.compacted } else { &mut self.step.rejected }) += 1;
@@ -149,13 +153,19 @@ impl Visitor<'_, '_> {
     }
 
     fn is_idle(&self, entry: &mut Entry, is_string: bool) -> bool {
-        match self.sweep {
-            Sweep::Background { is_short } => {
-                self.clock.is_idle_for(entry.access(), BACKGROUND_IDLE_S)
-                    || is_short && is_string && self.compressor.needs_first_samples()
+        let is_idle_for = |seconds| self.clock.is_idle_for(entry.access(), seconds);
+        match (self.sweep, self.clock.sees_reads()) {
+            (Sweep::Background { is_short: true }, _)
+                if is_string && self.compressor.needs_first_samples() =>
+            {
+                true
             }
-            Sweep::Urgent => {
-                entry.mark_idle() || self.clock.is_idle_for(entry.access(), URGENT_IDLE_S)
+            (Sweep::Background { .. }, true) => is_idle_for(BACKGROUND_IDLE_S),
+            (Sweep::Background { .. }, false) => {
+                is_idle_for(BACKGROUND_IDLE_S) && entry.mark_idle()
+            }
+            (Sweep::Urgent, sees_reads) => {
+                sees_reads && is_idle_for(URGENT_IDLE_S) || entry.mark_idle()
             }
         }
     }

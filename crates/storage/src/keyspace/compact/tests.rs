@@ -139,7 +139,7 @@ fn dictionary_follows_the_data_and_is_freed_with_its_last_value() {
     let size_after = compressed(&compaction, &record(1, 1)).size();
     assert!(2 * size_after < size_before, "{size_after} of {size_before}");
     assert_eq!(compaction.dictionaries.stats().dictionaries, 2);
-    assert!(old.has_obsolete_dictionary() && old.compress(&mut compaction.compressor(false)));
+    assert!(old.has_obsolete_dictionary() && old.recompress(&mut compaction.compressor(false)));
     assert_eq!(compaction.dictionaries.stats().dictionaries, 1);
     compaction.dictionaries.clear();
     assert_eq!(payload(&old), payload(&Entry::text(b"", &record(0, 1), None)));

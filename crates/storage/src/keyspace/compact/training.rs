@@ -160,7 +160,10 @@ impl Dictionaries {
 
     /// Starts the training if there are at least `bytes_min` of samples.
     fn train_from(self: &Arc<Self>, state: &mut State, bytes_min: usize) {
-        if state.phase != Phase::Sampling || state.samples.bytes.len() < bytes_min {
+        if state.phase != Phase::Sampling
+            || state.samples.bytes.len() < bytes_min
+            || monotonic_ms() < state.pause_until_ms
+        {
             return;
         }
         let (this, generation) = (self.clone(), self.generation());
@@ -214,9 +217,7 @@ impl State {
         let ratio = output as f64 / input as f64;
         let change = ratio / *self.baseline.get_or_insert(ratio);
         let has_drifted = !(1.0 / DRIFT_FACTOR..DRIFT_FACTOR).contains(&change);
-        if (has_drifted || self.input_bytes >= RETRAINING_BYTES)
-            && self.last_used_ms >= self.pause_until_ms
-        {
+        if has_drifted || self.input_bytes >= RETRAINING_BYTES {
             self.phase = Phase::Sampling;
         }
     }
@@ -281,18 +282,30 @@ impl Compressor<'_> {
         is_kept.then_some((&codec.dictionary, &self.payload))
     }
 
+    /// Like [`Compressor::compress`], for an old value, which says nothing about the current data.
+    pub(in crate::keyspace) fn recompress(
+        &mut self,
+        text: &[u8],
+        len_max: usize,
+    ) -> Option<(&Arc<Dictionary>, &[u8])> {
+        let codec = self.codec.as_ref()?;
+        let is_kept = codec.compress(text, &mut self.payload)
+            && self.payload.len() <= len_max.min(super::PAYLOAD_BYTES_MAX);
+        is_kept.then_some((&codec.dictionary, &self.payload))
+    }
+
     fn add_sample(&mut self, text: &[u8]) {
         let mut state = self.dictionaries.state.lock();
-        if state.phase == Phase::Sampling {
+        let (few, many) = samples_bytes(self.is_forced);
+        if state.phase == Phase::Sampling && state.samples.bytes.len() < many {
             let Samples { bytes, lens, memory, .. } = &mut state.samples;
             bytes.extend_from_slice(text);
             lens.push(text.len());
             self.sampled += 1;
             memory.set(bytes.capacity() + lens.capacity() * size_of::<usize>());
-            let (few, many) = samples_bytes(self.is_forced);
-            let bytes_min = if self.is_urgent && !self.is_forced { few } else { many };
-            self.dictionaries.train_from(&mut state, bytes_min);
         }
+        let bytes_min = if self.is_urgent && !self.is_forced { few } else { many };
+        self.dictionaries.train_from(&mut state, bytes_min);
         self.phase = state.phase;
     }
 }

@@ -137,23 +137,39 @@ impl Entry {
         true
     }
 
-    /// Compresses a string if that saves enough memory, also one that is compressed already.
-    /// Returns `true` if it did.
+    /// Compresses a string if that saves enough memory. Returns `true` if it did.
     pub(in crate::keyspace) fn compress(&mut self, compressor: &mut Compressor<'_>) -> bool {
-        let plain = self.expanded();
-        let ValueRef::Bytes(text) = plain.value() else { return false };
         let is_smaller =
-            |len| 5 * plain.allocated_with(1 + ADDRESS_BYTES + len) <= 4 * plain.allocated_bytes();
-        let Some((dictionary, payload)) = compressor.compress(text, is_smaller) else {
-            drop(plain);
-            self.set_incompressible(true);
-            return false;
-        };
-        dictionary.add_value(payload);
-        let compact = self.compact_copy(Encoding::Compressed, Some(dictionary.clone()), payload);
+            |len| 5 * self.allocated_with(1 + ADDRESS_BYTES + len) <= 4 * self.allocated_bytes();
+        let compressed = self.plain_text().and_then(|text| compressor.compress(text, is_smaller));
+        match compressed {
+            Some(compressed) => self.set_compressed(compressed),
+            None => self.set_incompressible(true),
+        }
+        compressed.is_some()
+    }
+
+    /// Moves a compressed string to the current dictionary, unless it would grow by more than its
+    /// share of the old one. Returns `true` if it did.
+    pub(in crate::keyspace) fn recompress(&mut self, compressor: &mut Compressor<'_>) -> bool {
+        let (Some(old), plain) = (self.dictionary(), self.expanded()) else { return false };
+        let len_max = self.payload().len() + old.start_move();
+        let compressed = plain.plain_text().and_then(|text| compressor.recompress(text, len_max));
         drop(plain);
-        self.replace_encoding(compact);
-        true
+        compressed.map(|compressed| self.set_compressed(compressed)).is_some()
+    }
+
+    /// Returns about the size of a compact value when it is expanded, and exactly that of a string.
+    pub fn expanded_len(&self) -> Option<usize> {
+        let payload = self.is_compact().then(|| self.payload())?;
+        Some(match self.encoding() {
+            Encoding::Compressed => Dictionary::original_len(payload),
+            // SAFETY: this encoding refers to a template.
+            Encoding::HashValues => {
+                payload.len() + unsafe { self.shared::<Template>() }.names().len()
+            }
+            _ => payload.len(),
+        })
     }
 
     /// Returns `true` if [`Entry::compact_collection`] applies to the value.
@@ -288,6 +304,12 @@ impl Entry {
             // SAFETY: this encoding refers to a template.
             drop(ManuallyDrop::into_inner(unsafe { self.shared::<Template>() }));
         }
+    }
+
+    fn set_compressed(&mut self, (dictionary, payload): (&Arc<Dictionary>, &[u8])) {
+        dictionary.add_value(payload);
+        let shared = Some(dictionary.clone());
+        self.replace_encoding(self.compact_copy(Encoding::Compressed, shared, payload));
     }
 
     /// Returns a compact entry with the same key and expiry time, which takes over `shared`.

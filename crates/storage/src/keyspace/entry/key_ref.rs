@@ -92,6 +92,15 @@ impl<'a> KeyRef<'a> {
         StrRef::try_from(self)
     }
 
+    /// Returns the length of the value if it is a string, without decompressing it.
+    #[inline]
+    pub fn string_len(self) -> Result<usize, WrongType> {
+        match self.entry().expanded_len() {
+            Some(len) => (self.kind() == ObjType::String).then_some(len).ok_or(WrongType),
+            None => self.string().map(StrRef::len),
+        }
+    }
+
     /// Returns the value if it is a collection of type `T`.
     #[inline]
     pub fn typed<T: Typed>(self) -> Result<&'a T, WrongType> {

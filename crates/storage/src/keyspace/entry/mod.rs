@@ -711,7 +711,9 @@ pub(super) fn into_typed_mut<'a, T: Typed>(
         if !guard.is_compact() || guard.kind() == ObjType::String {
             return Err(guard.wrong_type());
         }
-        guard.expand();
+        let copy = guard.expanded_copy();
+        copy.obj().and_then(T::of).ok_or(WrongType)?;
+        guard.replace_encoding(copy);
     }
     into_obj_mut(guard).and_then(T::of_mut).ok_or(WrongType)
 }

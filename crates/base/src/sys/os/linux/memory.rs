@@ -4,7 +4,6 @@
 use std::io;
 use std::ops::Range;
 use std::ptr::with_exposed_provenance_mut;
-use std::sync::Once;
 
 use rustix::mm::{Advice, madvise};
 
@@ -33,16 +32,6 @@ pub fn avoid_huge_pages(addresses: Range<usize>) {
     _ = unsafe { madvise(start, addresses.len(), Advice::LinuxNoHugepage) };
 }
 
-/// Drops the resident code pages of the program and its libraries. Only the first call has an
-/// effect. Pages that are still needed are faulted back in from the page cache.
-///
-/// The kernel maps more pages of a file than a program touches, and keeps them mapped until memory
-/// is short. These pages would make up half of the resident size of an empty server.
-pub fn release_startup_pages() {
-    static START: Once = Once::new();
-    START.call_once(release_code_pages);
-}
-
 /// Makes the C library return the large blocks of C code to the operating system when they are
 /// freed. By default, glibc keeps all but the first of each size.
 pub fn unmap_large_blocks_when_freed() {
@@ -53,7 +42,9 @@ pub fn unmap_large_blocks_when_freed() {
     };
 }
 
-fn release_code_pages() {
+/// Drops the resident code pages of the program and its libraries. Pages that are still needed are
+/// faulted back in from the page cache.
+pub fn release_code_pages() {
     let maps = std::fs::read_to_string("/proc/self/maps").unwrap_or_default();
     for (start, end) in maps.lines().filter_map(parse_code_mapping) {
         let start = with_exposed_provenance_mut(start);
