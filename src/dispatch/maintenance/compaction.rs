@@ -72,13 +72,15 @@ impl UrgentSweep {
         is_due
     }
 
-    fn record(&mut self, step: SweepStep) {
+    /// Returns `true` if the step has earned visits.
+    fn record(&mut self, step: SweepStep) -> bool {
         let work = step.compacted + step.sampled;
         let gained = work * VISITS_PER_COMPACTED + step.postponed * VISITS_PER_POSTPONED;
         self.visits = (self.visits + gained).saturating_sub(step.visited.max(1)).min(VISITS_MAX);
         if work > 0 {
             self.unsuccessful_cycles = 0;
         }
+        gained > 0 && self.visits > 0
     }
 
     fn end_cycle(&mut self) {
@@ -150,14 +152,16 @@ impl Executor {
             self.release();
             self.publish_memory();
             let is_late = self.micros(self.ticks().wrapping_sub(start)) > budget_us;
+            let is_strict = self.eviction_policy().is_none() && !self.ignores_maxmemory();
             let state = &mut self.cron.urgent_sweep;
-            state.record(step);
-            if is_late && state.visits > 0 {
-                // Compression is slower than writing, so writes must not outrun it.
+            // Without progress, the visits are used up soon.
+            if state.record(step) && is_late {
+                // Compression is slower than writing, so writes must not outrun it. Without an
+                // eviction policy, they may not exceed the limit at all.
                 let excess = server.memory_above(max);
                 let lowest = state.lowest_excess.map_or(excess, |lowest| lowest.min(excess));
                 state.lowest_excess = Some(lowest);
-                let is_outrun = excess > lowest + max / SLACK_DIVISOR;
+                let is_outrun = is_strict || excess > lowest + max / SLACK_DIVISOR;
                 return Err(if is_outrun { EvictionStop::Blocked } else { EvictionStop::TimedOut });
             }
         }
