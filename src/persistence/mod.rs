@@ -63,6 +63,8 @@ pub struct Persistence {
     /// The dump or the AOF base is a primary's snapshot that may not load with default settings,
     /// or the AOF lacks changes. The cron replaces it, and retries until that succeeds.
     needs_file_rewrite: AtomicBool,
+    /// See [`snapshot::had_short_backlen`].
+    has_short_backlen: AtomicBool,
     /// The RDB file that the shutdown has saved. Writes stay paused afterwards.
     final_save: Mutex<Option<PathBuf>>,
     /// The AOF was loaded with a gap, or `replica-read-only` has been off: the writes of a
@@ -84,6 +86,7 @@ impl Default for Persistence {
             loading: LoadStatus::default(),
             aof: Aof::default(),
             needs_file_rewrite: AtomicBool::new(false),
+            has_short_backlen: AtomicBool::new(false),
             final_save: Mutex::new(None),
             may_have_incomplete_aof: AtomicBool::new(false),
         }

@@ -204,7 +204,11 @@ impl SnapshotScheduler {
 
 /// Chooses the format from the current data. If the first hash field TTL is set between this check
 /// and the snapshot point, the snapshot may fail, and the replica's retry gets the newer format.
+/// The same happens when a snapshot is the first to find a short backlen.
 fn choose_format(server: &Server, formats: RdbFormats) -> Result<Format, SnapshotError> {
+    if let Some(format) = formats.values.filter(|_| snapshot::had_short_backlen(server)) {
+        return Ok(format);
+    }
     if formats.with_field_ttls == Some(formats.default) {
         return Ok(formats.default);
     }

@@ -1,5 +1,6 @@
 //! DUMP and RESTORE: serialize and deserialize a value in RDB format.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::iter::from_fn;
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use tsubame_base::protocol::{Args, Reply};
 use tsubame_storage::keyspace::value::Digest;
 use tsubame_storage::keyspace::{Entry, FromConfig, NotifyClass, Obj, Usage, ValueRef};
 use tsubame_storage::rdb;
-use tsubame_storage::rdb::{Decoded, PayloadError, PayloadWriter};
+use tsubame_storage::rdb::{Decoded, Format, PayloadError, PayloadWriter};
 use tsubame_types::Limits;
 use tsubame_types::list::{End, List};
 use tsubame_types::listpack::Value;
@@ -353,31 +354,37 @@ fn propagate_restore(
     entry: &Entry,
     (is_portable, is_absolute): (bool, bool),
 ) {
-    let (server, expires_at_ms) = (cx.server, entry.expires_at_ms());
+    if !cx.ks.is_logged() {
+        return;
+    }
+    let (server, value, expires_at_ms) = (cx.server, entry.value(), entry.expires_at_ms());
     let needs_option = expires_at_ms.is_some() && !is_absolute;
+    // The payload may have the backlens of an older server.
+    let is_portable =
+        is_portable && (server.propagates_for_redis_7() || !rdb::has_disputed_backlen(value));
     if is_portable && !needs_option {
         return;
     }
-    let (mut volatile, mut fields_by_time) = (None, BTreeMap::<_, Vec<_>>::new());
+    let mut fields_by_time = BTreeMap::<_, Vec<_>>::new();
     if let Some(Obj::Hash(hash)) = entry.obj()
         && hash.volatile_len() > 0
     {
         for (name, _, expires_at_ms) in hash.iter_all() {
             expires_at_ms.inspect(|at| fields_by_time.entry(*at).or_default().push(name));
         }
-        if fields_by_time.len() * args.at(1).len() <= REPEATED_KEY_BYTES_MAX {
-            volatile = Some(hash);
-        } else {
-            fields_by_time.clear();
-        }
     }
+    let payload = if is_portable {
+        Cow::Borrowed(args.at(3))
+    } else if fields_by_time.len() * args.at(1).len() > REPEATED_KEY_BYTES_MAX
+        || needs_exact_stream(server, value)
+    {
+        fields_by_time.clear();
+        serialize(server, value).into()
+    } else {
+        rdb::dump_portable(&rdb_encoder(server), value).into()
+    };
     cx.ks.propagate_as(|cmd| {
-        let cmd = cmd.args(args.first(2).iter()).number(expires_at_ms.unwrap_or(0));
-        let cmd = match volatile {
-            Some(hash) => cmd.arg(rdb::dump_without_field_ttls(&rdb_encoder(server), hash)),
-            None if is_portable => cmd.arg(args.at(3)),
-            None => cmd.arg(serialize(server, entry.value())),
-        };
+        let cmd = cmd.args(args.first(2).iter()).number(expires_at_ms.unwrap_or(0)).arg(&*payload);
         cmd.args(args.from(4).iter()).args(needs_option.then_some(&b"ABSTTL"[..]))
     });
     for (at, names) in fields_by_time {
@@ -387,6 +394,12 @@ fn propagate_restore(
             names.iter().fold(cmd, |cmd, name| cmd.arg(name.bytes(&mut itoa::Buffer::new())))
         });
     }
+}
+
+/// Returns `true` for a stream whose portable payload lacks a part of its state.
+fn needs_exact_stream(server: &Server, value: ValueRef<'_>) -> bool {
+    matches!(value, ValueRef::Obj(Obj::Stream(_)))
+        && payload_encoder(server, value).required_format(value) == Format::Redis14
 }
 
 /// The pieces wait in an ordinary list, so snapshots, replicas and tiered storage need no support

@@ -53,6 +53,8 @@ pub(super) struct SharedState {
     pub(super) has_omitted_data: AtomicBool,
     /// The newest format that a value has needed, if that is after [`Format::Redis11`].
     pub(super) required_format: Mutex<Option<Format>>,
+    /// Set if a value has a [short backlen](Format::with_short_backlens).
+    pub(super) has_short_backlen: AtomicBool,
     pub(super) handle: Arc<SnapshotHandle>,
     /// Set when the snapshot has failed, which stops the copying.
     pub(super) has_failed: AtomicBool,
@@ -77,6 +79,14 @@ impl SharedState {
         }
         if !encoder.format.represents(value) {
             self.has_omitted_data.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Records the result of an encoder.
+    #[inline]
+    pub(super) fn note_backlens(&self, has_short_backlen: bool) {
+        if has_short_backlen {
+            self.has_short_backlen.store(true, Ordering::Relaxed);
         }
     }
 
@@ -192,7 +202,7 @@ impl Copier {
             self.start_large(entry, usage, block.db)
         } else {
             let result = self.encoder.entry(&mut block.bytes, entry, usage);
-            result.map(|()| block.keys += 1)
+            result.map(|it| self.shared.note_backlens(it)).map(|()| block.keys += 1)
         };
         if let Err(error) = result {
             // Only the first error is kept.
@@ -278,7 +288,7 @@ impl Output for RdbOutput {
     }
 
     fn write(&self, buffer: &mut Vec<u8>, part: SnapshotPart<'_>) {
-        self.encoder.write(buffer, part);
+        self.shared.note_backlens(self.encoder.write(buffer, part));
         if buffer.len() >= PART_BYTES {
             self.send(buffer, ColdRun::default(), false);
         }

@@ -119,6 +119,8 @@ pub enum SnapshotError {
     Stalled,
     #[error(transparent)]
     Unsupported(#[from] Unsupported),
+    #[error("a listpack needs a newer RDB version, which the next attempt will declare")]
+    ShortBacklen,
     #[error(transparent)]
     ColdRead(#[from] ColdReadError),
     #[error(transparent)]
@@ -154,6 +156,11 @@ pub(crate) fn acquire_permit(server: &Server) -> SnapshotPermit<'_> {
     let permit = SnapshotPermit(persistence.snapshot_lock.lock());
     persistence.waiting_snapshots.fetch_sub(1, Ordering::Relaxed);
     permit
+}
+
+/// Returns `true` if the last snapshot has found a [short backlen](Format::with_short_backlens).
+pub(crate) fn had_short_backlen(server: &Server) -> bool {
+    Persistence::of(server).has_short_backlen.load(Ordering::Relaxed)
 }
 
 /// Takes a snapshot and writes it to `out`. Waits for a running snapshot to finish first.
@@ -215,6 +222,10 @@ pub(crate) fn take_with_permit(
     }
     shared.handle.spilled_bytes.store(0, Ordering::Relaxed);
     shared.limit.release();
+    let has_short_backlen = shared.has_short_backlen.load(Ordering::Relaxed);
+    if has_short_backlen || result.is_ok() && encoder.format >= Format::Redis14 {
+        Persistence::of(server).has_short_backlen.store(has_short_backlen, Ordering::Relaxed);
+    }
     if result.is_err() && shared.limit.has_stalled.load(Ordering::Relaxed) {
         return Err(SnapshotError::Stalled);
     }

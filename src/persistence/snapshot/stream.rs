@@ -13,6 +13,7 @@ use tsubame_config::{Config, VALKEY_VERSION};
 use tsubame_storage::keyspace::{Block, Usage};
 use tsubame_storage::rdb::{Checksum, Encoder, Format, PartEncoder};
 use tsubame_storage::tier::ColdReadError;
+use tsubame_types::snapshot::SnapshotPart;
 
 use super::cold_nodes::ColdRun;
 use super::copier::{Fragment, SharedState, UNREAD_BYTES_MAX};
@@ -85,6 +86,9 @@ impl SnapshotWriter<'_> {
             if let Some(error) = self.shared.error.get() {
                 return Err((*error).into());
             }
+            if self.has_short_backlen() && written < Format::Redis14 {
+                return Err(SnapshotError::ShortBacklen);
+            }
             match fragment {
                 Ok(fragment) => self.add_merged(fragment, fragments)?,
                 Err(RecvTimeoutError::Timeout) => {}
@@ -105,11 +109,17 @@ impl SnapshotWriter<'_> {
             true => self.shared.required_format.lock().unwrap_or(Format::Redis11),
             false => written,
         };
+        let format =
+            if self.has_short_backlen() { format.with_short_backlens(written) } else { format };
         let checksum = self.checksum.as_ref();
         let checksum = checksum.map(|it| it.with_start(self.len, written.magic(), format.magic()));
         self.out.write_all(&checksum.unwrap_or(0).to_le_bytes())?;
         self.out.flush()?;
         Ok(format)
+    }
+
+    fn has_short_backlen(&self) -> bool {
+        self.shared.has_short_backlen.load(Ordering::Relaxed)
     }
 
     /// Finishes the copies of large values that the snapshot owns.
@@ -252,7 +262,7 @@ impl SnapshotWriter<'_> {
         for entry in block.stubs.drain(..) {
             let usage = Usage::from_access_bits(entry.access(), now_ms, config);
             self.shared.note_value(&self.encoder, entry.value());
-            self.encoder.entry(&mut block.bytes, &entry, usage)?;
+            self.shared.note_backlens(self.encoder.entry(&mut block.bytes, &entry, usage)?);
         }
         let cold_bytes = std::mem::take(&mut block.cold_bytes);
         self.shared.unread_bytes.fetch_sub(cold_bytes.get(), Ordering::Relaxed);
@@ -268,7 +278,9 @@ impl SnapshotWriter<'_> {
         if !cold.is_empty() {
             self.wait_for_spool()?;
             let bytes = cold.bytes;
-            cold.visit(|part| encoder.write(out, part)).map_err(ColdReadError::from)?;
+            let write =
+                |part: SnapshotPart<'_>| self.shared.note_backlens(encoder.write(out, part));
+            cold.visit(write).map_err(ColdReadError::from)?;
             self.shared.unread_node_bytes.fetch_sub(bytes, Ordering::Relaxed);
         }
         Ok(())

@@ -8,15 +8,16 @@ use crate::support::commands::{assert_replies, call, info};
 use crate::support::{Client, Reply, Server, redis, valkey, wait_until};
 
 /// Keys that every server can hold, keys that need Redis 7.4 or Valkey 9, and keys of Redis 8.8.
-/// `LONG` has a listpack entry whose length older servers encode differently.
 const COMMON: &str = "SET string a; RPUSH list a b; SADD set a b; ZADD zset 1 a; HSET hash a 1; \
-    XADD stream 1-1 a LONG b c; XGROUP CREATE stream g 0; XREADGROUP GROUP g c STREAMS stream >";
+    XADD stream 1-1 a b c d; XGROUP CREATE stream g 0; XREADGROUP GROUP g c STREAMS stream >";
 const FIELD_TTLS: &str = "HSET cart a 1 b 2; HPEXPIREAT cart 4102444800000 FIELDS 1 a";
 const PRODUCERS: &str = "XADD once IDMP p i * a 1";
 const RELEASED: &str = "XADD jobs 1-1 a 1; XADD jobs 2-1 a 1; XADD jobs 3-1 a 1; \
     XGROUP CREATE jobs g 0; XREADGROUP GROUP g c STREAMS jobs >; XNACK jobs g FAIL IDS 1 3-1; \
     XNACK jobs g FAIL IDS 1 1-1";
 const ARRAY: &str = "ARSET array 5 a";
+/// `LONG` makes a listpack entry whose length older servers encode differently.
+const BACKLEN: &str = "XADD long 1-1 a LONG b c";
 
 /// Returns the options for the identity of Redis or that of Valkey.
 fn options(is_redis: bool) -> Vec<&'static str> {
@@ -67,6 +68,7 @@ fn contents(server: &Server) -> Vec<String> {
         "once" => "XRANGE once - +; XADD once IDMP p i * a 1",
         "jobs" => "XPENDING jobs g - + 1; XINFO GROUPS jobs",
         "array" => "ARGET array 5",
+        "long" => "XREVRANGE long + -",
         _ => panic!("{key}"),
     };
     let reads: Vec<_> = keys(client).into_iter().flat_map(|key| reads(key).split("; ")).collect();
@@ -84,6 +86,12 @@ fn restore(client: &mut Client, key: &str, payload: &[u8]) -> String {
 
 fn version(payload: &[u8]) -> u8 {
     payload[payload.len() - 10]
+}
+
+#[track_caller]
+fn assert_magic(server: &Server, path: &str, magic: &str) {
+    let file = std::fs::read(server.dir().join(path)).expect("the file exists");
+    assert_eq!(file[..9].escape_ascii().to_string(), magic);
 }
 
 fn with_version(payload: &[u8], version: u8) -> Vec<u8> {
@@ -111,6 +119,7 @@ fn files_and_payloads_declare_the_oldest_version_that_holds_their_data() {
         (PRODUCERS, "once", [14, 14]),
         (RELEASED, "jobs", [14, 11]),
         (ARRAY, "array", [14, 14]),
+        (BACKLEN, "long", [14, 80]),
     ];
     for (index, is_redis) in [true, false].into_iter().enumerate() {
         let server = start_with(is_redis, &[]);
@@ -128,6 +137,28 @@ fn files_and_payloads_declare_the_oldest_version_that_holds_their_data() {
             assert_eq!(restore(client, key, &payload), "+OK");
             assert_eq!(contents(&server), before);
         }
+    }
+}
+
+#[test]
+fn a_short_backlen_raises_the_version_in_every_type_and_in_the_aof() {
+    let limits = "CONFIG SET list-max-listpack-size -5 hash-max-listpack-value 20000 \
+        set-max-listpack-value 20000 zset-max-listpack-value 20000 stream-node-max-entries 1";
+    // A snapshot copies this stream in parts.
+    let large =
+        (2..600).fold("XADD k 1 a LONG".to_owned(), |it, n| format!("{it}; XADD k {n} a b"));
+    for (is_redis, magic, expected) in [(true, "REDIS0014", 14), (false, "VALKEY080", 80)] {
+        let server = start_with(is_redis, &[limits]);
+        let client = &mut server.client();
+        for script in ["RPUSH k LONG", "HSET k a LONG", "SADD k LONG", "ZADD k 1 LONG", &large] {
+            run(client, &["FLUSHALL", script, "DEBUG RELOAD"]);
+            assert_eq!(version(&dump(client, "k")), expected, "{script:.9}");
+            assert_magic(&server, "dump.rdb", magic);
+        }
+        run(client, &["CONFIG SET appendonly yes"]);
+        let base = "appendonlydir/appendonly.aof.1.base.rdb";
+        wait_until("the base is written", || server.dir().join(base).exists());
+        assert_magic(&server, base, magic);
     }
 }
 
@@ -162,9 +193,13 @@ fn a_selected_format_never_loses_data_silently() {
 
 #[test]
 fn a_replica_keeps_a_complete_snapshot_in_the_common_format() {
-    for (scripts, magic) in [(&[COMMON][..], "REDIS0011"), (&[FIELD_TTLS, PRODUCERS], "REDIS0012")]
-    {
-        let (primary, replica) = (start_with(true, scripts), start_with(true, &[]));
+    for (is_redis, scripts, magic) in [
+        (true, &[COMMON][..], "REDIS0011"),
+        (true, &[FIELD_TTLS, PRODUCERS], "REDIS0012"),
+        (true, &[BACKLEN], "REDIS0014"),
+        (false, &[BACKLEN], "VALKEY080"),
+    ] {
+        let (primary, replica) = (start_with(is_redis, scripts), start_with(is_redis, &[]));
         follow(&replica, &primary);
         let file = || std::fs::read(replica.dir().join("dump.rdb"));
         wait_until("the snapshot is installed", || file().is_ok());
@@ -178,7 +213,8 @@ fn a_replica_keeps_a_complete_snapshot_in_the_common_format() {
 #[test]
 fn restore_accepts_any_known_version_in_the_footer() {
     for is_redis in [true, false] {
-        let source = start_with(is_redis, &[COMMON, FIELD_TTLS, PRODUCERS, RELEASED, ARRAY]);
+        let source =
+            start_with(is_redis, &[COMMON, FIELD_TTLS, PRODUCERS, RELEASED, ARRAY, BACKLEN]);
         let (target, client) = (start_with(is_redis, &[]), &mut source.client());
         for version in [6, 12, 14, 80] {
             for key in keys(client) {
@@ -196,6 +232,7 @@ fn restore_accepts_any_known_version_in_the_footer() {
 /// Sends data to `peer` in every way, from a server with either identity.
 fn check_peer(peer: PathBuf, is_redis: bool, own_scripts: &[&str]) {
     let start_peer = |extra: &[&str]| Server::start_binary(&peer, &[PEER_OPTIONS, extra].concat());
+    let old_server = start_with(true, &[BACKLEN, "CONFIG SET rdb-format redis11"]);
     for identity in [true, false] {
         // A file and DUMP do not know their reader.
         let scripts = if identity == is_redis { own_scripts } else { &[COMMON] };
@@ -216,7 +253,10 @@ fn check_peer(peer: PathBuf, is_redis: bool, own_scripts: &[&str]) {
 
         follow(&target, &server);
         for key in keys(client).into_iter().filter(|key| identity || key != "jobs") {
-            let payload = with_version(&dump(client, &key), if is_redis { 80 } else { 14 });
+            let payload = match key.as_str() {
+                "long" => dump(&mut old_server.client(), &key),
+                _ => with_version(&dump(client, &key), if is_redis { 80 } else { 14 }),
+            };
             run(client, &[&format!("DEL {key}")]);
             assert_eq!(restore(client, &key, &payload), "+OK");
         }
@@ -234,13 +274,13 @@ fn check_peer(peer: PathBuf, is_redis: bool, own_scripts: &[&str]) {
 #[test]
 #[ignore = "needs redis-server-8.8"]
 fn redis_8_8_reads_what_is_written() {
-    check_peer(redis(), true, &[COMMON, FIELD_TTLS, PRODUCERS, RELEASED, ARRAY]);
+    check_peer(redis(), true, &[COMMON, FIELD_TTLS, PRODUCERS, RELEASED, ARRAY, BACKLEN]);
 }
 
 #[test]
 #[ignore = "needs valkey-server"]
 fn valkey_reads_what_is_written() {
-    check_peer(valkey(), false, &[COMMON, FIELD_TTLS]);
+    check_peer(valkey(), false, &[COMMON, FIELD_TTLS, BACKLEN]);
 }
 
 #[test]
@@ -261,7 +301,10 @@ fn check_rollback(peer: PathBuf, identity: &str) {
         user app on >secret ~app:* +@read\n";
     let mut server = Server::start_with_file(&format!("{file}{identity}"));
     let settings = "CONFIG SET masteruser b slowlog-log-slower-than 5 repl-diskless-load flushdb";
-    run(&mut server.client(), &[COMMON, settings, "CONFIG REWRITE", FIELD_TTLS, "BGREWRITEAOF"]);
+    run(
+        &mut server.client(),
+        &[COMMON, BACKLEN, settings, "CONFIG REWRITE", FIELD_TTLS, "BGREWRITEAOF"],
+    );
     let client = &mut server.client();
     wait_until("the rewrite ends", || {
         info(client, "persistence", "aof_rewrite_in_progress") == "0"

@@ -400,3 +400,26 @@ fn snapshot_ends_if_it_cannot_read_a_deleted_list() {
     wait_for_info(server, "rdb_bgsave_in_progress", "0");
     run_all(client, &["SAVE"]);
 }
+
+/// Older servers would misread the listpack entry of this string.
+#[test]
+fn a_short_backlen_in_a_cold_node_raises_the_rdb_version() {
+    let server = start_demoting_all(&["--stream-node-max-entries", "1"]);
+    let client = &mut server.client();
+    for number in 1..=20 {
+        let value = "x".repeat(if number == 10 { 16378 } else { 1 });
+        run_all(client, &[&format!("XADD stream {number} f {value}")]);
+    }
+    assert_eq!(info(&server, "tiered_stored_nodes"), 20);
+    run_all(client, &["SAVE"]);
+    let file = std::fs::read(server.dir().join("dump.rdb")).expect("the file was saved");
+    assert!(file.starts_with(b"REDIS0014"));
+    let mut payload = Vec::new();
+    while let Reply::Bulk(piece) =
+        client.call(&["DUMP-PIECES", "stream", &payload.len().to_string()])
+        && !piece.is_empty()
+    {
+        payload.extend(piece);
+    }
+    assert_eq!(payload[payload.len() - 10], 80);
+}

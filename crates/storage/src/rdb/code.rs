@@ -51,6 +51,13 @@ impl Format {
         matches!(self, Self::Redis14 | Self::Valkey80)
     }
 
+    /// Returns the version to declare instead of this one if the output of `encoded_as` has a *short
+    /// backlen*. Servers before Redis 8.8 and Valkey 9.1 expect one more byte after a listpack entry
+    /// of 16,383 bytes, and would misread the entries that follow.
+    pub fn with_short_backlens(self, encoded_as: Self) -> Self {
+        if self >= Self::Redis14 { self } else { encoded_as }
+    }
+
     /// Returns `true` if the format keeps all of `value`. Otherwise, a hash is
     /// [refused](super::Unsupported), and a stream loses its idempotent producers.
     pub fn represents(self, value: ValueRef<'_>) -> bool {

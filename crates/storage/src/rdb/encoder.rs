@@ -87,12 +87,13 @@ impl Encoder {
     }
 
     /// Writes a key with its expiry time, LRU or LFU data, and value. `out` is unchanged on error.
+    /// Returns `true` if the output has a [short backlen](Format::with_short_backlens).
     pub fn entry(
         &self,
         out: &mut Vec<u8>,
         entry: &Entry,
         usage: Option<Usage>,
-    ) -> Result<(), Unsupported> {
+    ) -> Result<bool, Unsupported> {
         let start = out.len();
         self.key_metadata(out, entry, usage);
         self.typed_value(out, entry.value(), |encoder, out| encoder.string(out, entry.key_bytes()))
@@ -138,30 +139,35 @@ impl Encoder {
         out.push(op::EOF);
     }
 
-    /// Writes the type code, the output of `between`, and the value.
+    /// Writes the type code, the output of `between`, and the value. Like the methods for its
+    /// parts, it returns `true` if it has written a short backlen.
     pub(super) fn typed_value(
         &self,
         out: &mut Vec<u8>,
         value: ValueRef<'_>,
         between: impl FnOnce(&Self, &mut Vec<u8>),
-    ) -> Result<(), Unsupported> {
+    ) -> Result<bool, Unsupported> {
         let kind_at = out.len();
         out.push(0);
         between(self, out);
-        let kind = self.value(out, value)?;
+        let (kind, has_short_backlen) = self.value(out, value)?;
         out[kind_at] = kind.code();
-        Ok(())
+        Ok(has_short_backlen)
     }
 
-    fn value(&self, out: &mut Vec<u8>, value: ValueRef<'_>) -> Result<RdbType, Unsupported> {
+    fn value(
+        &self,
+        out: &mut Vec<u8>,
+        value: ValueRef<'_>,
+    ) -> Result<(RdbType, bool), Unsupported> {
         let obj = match value {
             ValueRef::Int(int) => {
                 self.element(out, Value::Int(int));
-                return Ok(RdbType::String);
+                return Ok((RdbType::String, false));
             }
             ValueRef::Bytes(bytes) => {
                 self.string(out, bytes);
-                return Ok(RdbType::String);
+                return Ok((RdbType::String, false));
             }
             ValueRef::Obj(obj) => obj,
         };
@@ -174,51 +180,51 @@ impl Encoder {
             Obj::Zset(zset) => self.zset(out, zset),
             Obj::Hash(hash) => self.hash(out, hash)?,
             Obj::Stream(stream) => self.stream(out, stream),
-            Obj::Extension(value) => self.extension(out, &**value),
+            Obj::Extension(value) => (self.extension(out, &**value), false),
         })
     }
 
-    fn list(&self, out: &mut Vec<u8>, list: &List) -> RdbType {
+    fn list(&self, out: &mut Vec<u8>, list: &List) -> (RdbType, bool) {
         write_length(out, list.node_count() as u64);
-        list.for_each_node(|node| self.list_node(out, node));
-        RdbType::ListQuicklist2
+        let mut has_short_backlen = false;
+        list.for_each_node(|node| has_short_backlen |= self.list_node(out, node));
+        (RdbType::ListQuicklist2, has_short_backlen)
     }
 
-    pub(super) fn list_node(&self, out: &mut Vec<u8>, node: NodeRef<'_>) {
+    pub(super) fn list_node(&self, out: &mut Vec<u8>, node: NodeRef<'_>) -> bool {
         match node {
             NodeRef::Plain(element) => {
                 out.push(NODE_PLAIN);
                 self.raw_string(out, element);
+                false
             }
             NodeRef::Packed(pack) => {
                 out.push(NODE_PACKED);
-                self.listpack(out, pack.as_bytes());
+                self.listpack(out, pack.as_bytes())
             }
         }
     }
 
-    fn set(&self, out: &mut Vec<u8>, set: &Set) -> RdbType {
+    fn set(&self, out: &mut Vec<u8>, set: &Set) -> (RdbType, bool) {
         match set {
             Set::Intset(ints) => {
                 self.raw_string(out, ints.as_bytes());
-                RdbType::SetIntset
+                (RdbType::SetIntset, false)
             }
             Set::Listpack(pack) if self.format != Format::Redis10 => {
-                self.listpack(out, pack.as_bytes());
-                RdbType::SetListpack
+                (RdbType::SetListpack, self.listpack(out, pack.as_bytes()))
             }
             Set::Listpack(_) | Set::Table(_) => {
                 write_length(out, set.len() as u64);
                 set.iter().for_each(|member| self.element(out, member));
-                RdbType::Set
+                (RdbType::Set, false)
             }
         }
     }
 
-    fn zset(&self, out: &mut Vec<u8>, zset: &Zset) -> RdbType {
+    fn zset(&self, out: &mut Vec<u8>, zset: &Zset) -> (RdbType, bool) {
         if let Some(pack) = zset.as_listpack() {
-            self.listpack(out, pack.as_bytes());
-            return RdbType::ZsetListpack;
+            return (RdbType::ZsetListpack, self.listpack(out, pack.as_bytes()));
         }
         write_length(out, zset.len() as u64);
         // Write in descending order, as Redis and Valkey do, so that their loaders insert at the
@@ -227,13 +233,12 @@ impl Encoder {
             self.element(out, member);
             out.extend_from_slice(&score.to_le_bytes());
         }
-        RdbType::Zset
+        (RdbType::Zset, false)
     }
 
-    fn hash(&self, out: &mut Vec<u8>, hash: &Hash) -> Result<RdbType, Unsupported> {
+    fn hash(&self, out: &mut Vec<u8>, hash: &Hash) -> Result<(RdbType, bool), Unsupported> {
         if let Hash::Listpack(pack) = hash {
-            self.listpack(out, pack.as_bytes());
-            return Ok(RdbType::HashListpack);
+            return Ok((RdbType::HashListpack, self.listpack(out, pack.as_bytes())));
         }
         let kind = self.hash_type(hash)?;
         let expiry_times = hash.iter_all().filter_map(|(_, _, expires_at_ms)| expires_at_ms);
@@ -244,7 +249,7 @@ impl Encoder {
         for (name, value, expires_at_ms) in hash.iter_all() {
             self.field(out, (kind, min_expiry_ms), name, value, expires_at_ms);
         }
-        Ok(kind)
+        Ok((kind, false))
     }
 
     pub(super) fn hash_type(&self, hash: &Hash) -> Result<RdbType, Unsupported> {
@@ -311,9 +316,10 @@ impl Encoder {
     }
 
     /// Writes a listpack, with the backlen encoding that the target format expects.
-    pub(super) fn listpack(&self, out: &mut Vec<u8>, bytes: &[u8]) {
-        let wider = if self.format >= Format::Redis14 { None } else { with_wider_backlens(bytes) };
-        self.raw_string(out, wider.as_deref().unwrap_or(bytes));
+    pub(super) fn listpack(&self, out: &mut Vec<u8>, bytes: &[u8]) -> bool {
+        let (wider, is_current) = (with_wider_backlens(bytes), self.format >= Format::Redis14);
+        self.raw_string(out, wider.as_deref().filter(|_| !is_current).unwrap_or(bytes));
+        is_current && wider.is_some()
     }
 
     /// Writes a string without trying the integer encoding. Compresses it if enabled.

@@ -54,8 +54,9 @@ pub use parser::{Item, Parser, Record};
 pub use parts::PartEncoder;
 pub(crate) use payload::FOOTER_BYTES;
 pub use payload::{
-    FALLBACK_FORMATS, PayloadError, convert, dump, dump_for_migration, dump_without_field_ttls,
-    is_portable, module_type, parse_payload, restore, uncompressed_len, with_checksum,
+    FALLBACK_FORMATS, PayloadError, convert, dump, dump_for_migration, dump_portable,
+    has_disputed_backlen, is_portable, module_type, parse_payload, restore, uncompressed_len,
+    with_checksum,
 };
 pub use payload_writer::PayloadWriter;
 pub use pieces::{OnNode, PIECES_MARKER, restore_pieces};

@@ -74,7 +74,8 @@ impl PartEncoder {
         Ok(Some(Self { encoder, kind, min_expiry_ms, has_producers }))
     }
 
-    pub fn write(&self, out: &mut Vec<u8>, part: SnapshotPart<'_>) {
+    /// Returns `true` if the part has a [short backlen](super::Format::with_short_backlens).
+    pub fn write(&self, out: &mut Vec<u8>, part: SnapshotPart<'_>) -> bool {
         let encoder = |len: usize| Encoder {
             compress: self.encoder.compress && len <= COMPRESS_BYTES_MAX,
             ..self.encoder
@@ -93,8 +94,10 @@ impl PartEncoder {
             SnapshotPart::ListNode(NodeRef::Plain(element)) => {
                 encoder(element.len()).list_node(out, NodeRef::Plain(element));
             }
-            SnapshotPart::ListNode(node) => self.encoder.list_node(out, node),
-            SnapshotPart::StreamNode(first, node) => self.encoder.stream_node(out, first, node),
+            SnapshotPart::ListNode(node) => return self.encoder.list_node(out, node),
+            SnapshotPart::StreamNode(first, node) => {
+                return self.encoder.stream_node(out, first, node);
+            }
             SnapshotPart::ColdNode(_) => unreachable!("the sink reads a cold node first"),
             SnapshotPart::Stream(part) => self.encoder.stream_part(out, self.kind, part),
             SnapshotPart::Module(item @ ModuleItem::Bytes(bytes)) => {
@@ -102,6 +105,7 @@ impl PartEncoder {
             }
             SnapshotPart::Module(item) => self.encoder.module_item(out, self.kind, item),
         }
+        false
     }
 
     /// Writes what follows the last part.

@@ -37,19 +37,38 @@ pub enum PayloadError {
 /// Serializes a value into a payload for [`restore`].
 pub fn dump(encoder: &Encoder, value: ValueRef<'_>) -> Result<Vec<u8>, Unsupported> {
     let mut out = Vec::new();
-    encoder.typed_value(&mut out, value, |_, _| {})?;
-    append_footer(&mut out, footer_format(encoder, value));
+    let has_short_backlen = encoder.typed_value(&mut out, value, |_, _| {})?;
+    let format = match footer_format(encoder, value) {
+        format if has_short_backlen => format.with_short_backlens(encoder.format),
+        format => format,
+    };
+    append_footer(&mut out, format);
     Ok(out)
 }
 
-/// Like [`dump`], but without the expiry times of the fields, so that every server reads it.
-pub fn dump_without_field_ttls(encoder: &Encoder, hash: &Hash) -> Vec<u8> {
-    let mut out = vec![RdbType::Hash.code()];
-    encoder.hash_header(&mut out, RdbType::Hash, hash, 0);
-    for (name, value, _) in hash.iter_all() {
-        encoder.field(&mut out, (RdbType::Hash, 0), name, value, None);
+/// Like [`dump`], for the replication stream, which Redis 8.8 and Valkey 9.1 must both read. Leaves
+/// out the expiry times of hash fields and the producers of a stream.
+pub fn dump_portable(encoder: &Encoder, value: ValueRef<'_>) -> Vec<u8> {
+    const SUPPORTED: &str = "only the expiry times of fields depend on the format";
+    // Of the formats with current backlens, only this one has no later type for a stream.
+    let is_current = encoder.format >= Format::Redis14;
+    let format = if is_current { Format::Valkey80Plain } else { encoder.format };
+    let (encoder, mut out) = (&Encoder { format, ..*encoder }, Vec::new());
+    match value {
+        ValueRef::Obj(Obj::Extension(_)) => return dump(encoder, value).expect(SUPPORTED),
+        ValueRef::Obj(Obj::Hash(hash)) if hash.volatile_len() > 0 => {
+            out.push(RdbType::Hash.code());
+            encoder.hash_header(&mut out, RdbType::Hash, hash, 0);
+            for (name, value, _) in hash.iter_all() {
+                encoder.field(&mut out, (RdbType::Hash, 0), name, value, None);
+            }
+            append_footer(&mut out, Format::Redis10);
+        }
+        _ => {
+            encoder.typed_value(&mut out, value, |_, _| {}).expect(SUPPORTED);
+            append_footer(&mut out, format.min(Format::Redis11));
+        }
     }
-    append_footer(&mut out, Format::Redis10);
     out
 }
 
@@ -64,12 +83,7 @@ pub fn dump_for_migration(encoder: &Encoder, value: ValueRef<'_>) -> Result<Vec<
         }
         _ => *encoder,
     };
-    let mut payload = dump(encoder, value)?;
-    if has_disputed_backlen(value) {
-        payload.truncate(payload.len() - FOOTER_BYTES);
-        append_footer(&mut payload, encoder.format);
-    }
-    Ok(payload)
+    dump(encoder, value)
 }
 
 /// The formats that [`convert`] should try, in this order. The older ones come last, because a
@@ -103,7 +117,7 @@ pub fn is_portable(payload: &[u8]) -> bool {
 
 /// Returns `true` if servers before Redis 8.8 and Valkey 9.1 encode a listpack of `value`
 /// differently.
-fn has_disputed_backlen(value: ValueRef<'_>) -> bool {
+pub fn has_disputed_backlen(value: ValueRef<'_>) -> bool {
     let differs = |bytes: &[u8]| with_wider_backlens(bytes).is_some();
     match value {
         ValueRef::Obj(Obj::Hash(Hash::Listpack(pack)) | Obj::Set(Set::Listpack(pack))) => {

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use tsubame_base::sys::TemporaryMemory;
@@ -41,6 +42,7 @@ struct Rest {
 struct Sink {
     encoder: PartEncoder,
     piece: Mutex<Piece>,
+    has_short_backlen: AtomicBool,
 }
 
 #[derive(Default)]
@@ -65,7 +67,11 @@ impl PayloadWriter {
                         out.push(kind.code());
                     });
                 let encoder = encoder.expect(SUPPORTED).expect("a string has no nodes");
-                let sink = Arc::new(Sink { encoder, piece: Mutex::default() });
+                let sink = Arc::new(Sink {
+                    encoder,
+                    piece: Mutex::default(),
+                    has_short_backlen: false.into(),
+                });
                 value.start_snapshot(sink.clone());
                 memory.set((counted_balance() - balance).max(0) as usize);
                 let mut checksum = Checksum::new();
@@ -98,6 +104,9 @@ impl PayloadWriter {
         let mut bytes = rest.sink.take_piece()?;
         if is_done {
             rest.sink.encoder.finish(&mut bytes);
+            if rest.sink.has_short_backlen.load(Ordering::Relaxed) {
+                rest.format = rest.format.with_short_backlens(ENCODER.format);
+            }
             bytes.extend(rest.format.version().to_le_bytes());
         }
         rest.checksum.update(&bytes);
@@ -125,6 +134,12 @@ impl Piece {
 }
 
 impl Sink {
+    fn encode(&self, out: &mut Vec<u8>, part: SnapshotPart<'_>) {
+        if self.encoder.write(out, part) {
+            self.has_short_backlen.store(true, Ordering::Relaxed);
+        }
+    }
+
     /// Removes the parts so far, and serializes their cold nodes.
     fn take_piece(&self) -> Result<Vec<u8>, NodeError> {
         let Piece { bytes, cold_nodes } = std::mem::take(&mut *self.piece.lock());
@@ -132,7 +147,7 @@ impl Sink {
         let (mut out, mut start) = (Vec::new(), 0);
         for ((position, node), record) in cold_nodes.iter().zip(records) {
             out.extend_from_slice(&bytes[std::mem::replace(&mut start, *position)..*position]);
-            node.visit(&record, &mut |part| self.encoder.write(&mut out, part));
+            node.visit(&record, &mut |part| self.encode(&mut out, part));
         }
         out.extend_from_slice(&bytes[start..]);
         Ok(out)
@@ -144,7 +159,7 @@ impl SnapshotSink for Sink {
         let Piece { bytes, cold_nodes } = &mut *self.piece.lock();
         match part {
             SnapshotPart::ColdNode(node) => cold_nodes.push((bytes.len(), node.clone())),
-            part => self.encoder.write(bytes, part),
+            part => self.encode(bytes, part),
         }
     }
 

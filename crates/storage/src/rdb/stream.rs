@@ -179,15 +179,15 @@ fn decode_group(
 }
 
 impl Encoder {
-    pub(super) fn stream(&self, out: &mut Vec<u8>, stream: &Stream) -> RdbType {
-        let kind = self.stream_type(stream);
+    pub(super) fn stream(&self, out: &mut Vec<u8>, stream: &Stream) -> (RdbType, bool) {
+        let (kind, mut has_short_backlen) = (self.stream_type(stream), false);
         write_length(out, stream.entries.node_count() as u64);
         for (first, node) in stream.entries.nodes() {
-            self.stream_node(out, first, &node.to_listpack());
+            has_short_backlen |= self.stream_node(out, first, &node.to_listpack());
         }
         stream.for_each_part(|part| self.stream_part(out, kind, part));
         self.end_stream(out, kind, stream.producers().is_some());
-        kind
+        (kind, has_short_backlen)
     }
 
     /// Returns the oldest RDB type that keeps as much of a stream as the format allows.
@@ -210,9 +210,9 @@ impl Encoder {
         }
     }
 
-    pub(super) fn stream_node(&self, out: &mut Vec<u8>, first: StreamId, node: &[u8]) {
+    pub(super) fn stream_node(&self, out: &mut Vec<u8>, first: StreamId, node: &[u8]) -> bool {
         self.raw_string(out, &raw_id(first));
-        self.listpack(out, node);
+        self.listpack(out, node)
     }
 
     /// Writes one of the parts that follow the nodes.
@@ -314,7 +314,7 @@ mod tests {
             assert_eq!(reader.position, bytes.len());
             assert_eq!(stream.entries.metadata().len, 5);
             let mut out = Vec::new();
-            assert_eq!(Encoder { format, compress: false }.stream(&mut out, &stream), kind);
+            assert_eq!(Encoder { format, compress: false }.stream(&mut out, &stream).0, kind);
             assert_eq!(out, bytes);
         }
     }
