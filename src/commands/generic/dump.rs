@@ -10,11 +10,12 @@ use tsubame_base::protocol::{Args, Reply};
 use tsubame_storage::keyspace::value::Digest;
 use tsubame_storage::keyspace::{Entry, FromConfig, NotifyClass, Obj, Usage, ValueRef};
 use tsubame_storage::rdb;
-use tsubame_storage::rdb::{Decoded, Format, PayloadError, PayloadWriter};
+use tsubame_storage::rdb::{Decoded, Encoder, Format, PayloadError, PayloadWriter};
 use tsubame_types::Limits;
 use tsubame_types::list::{End, List};
 use tsubame_types::listpack::Value;
 use tsubame_types::node_tiering::{NodeLoader, ReadMode};
+use tsubame_types::stream::UNOWNED;
 
 use crate::commands::cost::{self, copy_steps, offload_if_expensive};
 use crate::commands::{
@@ -375,18 +376,27 @@ fn propagate_restore(
     }
     let payload = if is_portable {
         Cow::Borrowed(args.at(3))
-    } else if fields_by_time.len() * args.at(1).len() > REPEATED_KEY_BYTES_MAX
-        || needs_exact_stream(server, value)
-    {
+    } else if fields_by_time.len() * args.at(1).len() > REPEATED_KEY_BYTES_MAX {
         fields_by_time.clear();
         serialize(server, value).into()
     } else {
         rdb::dump_portable(&rdb_encoder(server), value).into()
     };
-    cx.ks.propagate_as(|cmd| {
-        let cmd = cmd.args(args.first(2).iter()).number(expires_at_ms.unwrap_or(0)).arg(&*payload);
-        cmd.args(args.from(4).iter()).args(needs_option.then_some(&b"ABSTTL"[..]))
-    });
+    let mut propagate = |payload: &[u8], option: Option<&[u8]>| {
+        cx.ks.propagate_as(|cmd| {
+            let cmd =
+                cmd.args(args.first(2).iter()).number(expires_at_ms.unwrap_or(0)).arg(payload);
+            cmd.args(args.from(4).iter()).args(needs_option.then_some(&b"ABSTTL"[..])).args(option)
+        });
+    };
+    propagate(&payload, None);
+    // Valkey refuses this payload and keeps the first. A command that it does not know, such as
+    // XIDMPRECORD, would make it discard the whole transaction.
+    if !is_portable && needs_exact_stream(server, value) {
+        let encoder = Encoder { format: Format::Redis14, ..rdb_encoder(server) };
+        let exact = rdb::dump(&encoder, value).expect("this format supports every value");
+        propagate(&exact, Some(b"REPLACE"));
+    }
     for (at, names) in fields_by_time {
         cx.ks.propagate_as(|cmd| {
             let cmd = cmd.arg("HPEXPIREAT").arg(args.at(1)).number(at).arg("FIELDS");
@@ -398,8 +408,12 @@ fn propagate_restore(
 
 /// Returns `true` for a stream whose portable payload lacks a part of its state.
 fn needs_exact_stream(server: &Server, value: ValueRef<'_>) -> bool {
-    matches!(value, ValueRef::Obj(Obj::Stream(_)))
-        && payload_encoder(server, value).required_format(value) == Format::Redis14
+    let ValueRef::Obj(Obj::Stream(stream)) = value else { return false };
+    // A consumer with an empty name would own the released entries.
+    let is_ambiguous = stream.groups.iter().any(|(_, group)| {
+        group.find_consumer(b"").is_some() && !group.consumer(UNOWNED).pending().is_empty()
+    });
+    is_ambiguous || payload_encoder(server, value).required_format(value) == Format::Redis14
 }
 
 /// The pieces wait in an ordinary list, so snapshots, replicas and tiered storage need no support

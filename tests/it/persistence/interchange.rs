@@ -295,6 +295,46 @@ fn valkey_gets_a_stream_without_its_producers_only_as_a_replica() {
     wait_until("the loss is logged", || server.log().contains("omits the IDMP state"));
 }
 
+/// Restores all keys of `source`.
+fn restore_all(server: &Server, source: &Server) {
+    let (client, source) = (&mut server.client(), &mut source.client());
+    for key in keys(source) {
+        let payload = dump(source, &key);
+        assert_eq!(client.call(&[b"RESTORE", key.as_bytes(), b"0", &payload]).to_string(), "+OK");
+    }
+}
+
+#[test]
+#[ignore = "needs valkey-server"]
+fn a_valkey_replica_gets_a_restored_stream_of_redis_8_8() {
+    let source = start_with(true, &[PRODUCERS, RELEASED, "XADD jobs 4-1 a LONG b c"]);
+    let (server, peer) = (start_with(true, &[]), Server::start_binary(&valkey(), PEER_OPTIONS));
+    follow(&peer, &server);
+    restore_all(&server, &source);
+    promote(&peer, &server);
+    for line in ["XRANGE once - +", "XREVRANGE jobs + -"] {
+        assert_eq!(call(&mut peer.client(), line), call(&mut server.client(), line), "{line}");
+    }
+    assert!(call(&mut peer.client(), "XPENDING jobs g").starts_with("[:3"));
+}
+
+#[test]
+fn a_restored_stream_is_identical_on_a_replica_and_in_the_aof() {
+    let unnamed = RELEASED.replace("jobs", "unnamed").replace("g c", "g ");
+    let source = start_with(true, &[PRODUCERS, PRODUCERS, RELEASED, &unnamed]);
+    let payloads = |it: &Server| ["once", "jobs", "unnamed"].map(|key| dump(&mut it.client(), key));
+    for is_redis in [true, false] {
+        let server = Server::start(&[&options(is_redis)[..], &["--appendonly", "yes"]].concat());
+        let replica = start_with(true, &[]);
+        follow(&replica, &server);
+        restore_all(&server, &source);
+        promote(&replica, &server);
+        assert!(payloads(&replica) == payloads(&source));
+        run(&mut server.client(), &["DEBUG LOADAOF; CONFIG SET rdb-format redis14"]);
+        assert!(payloads(&server) == payloads(&source));
+    }
+}
+
 /// Takes over the directory and the configuration file of `peer`, and hands them back.
 fn check_rollback(peer: PathBuf, identity: &str) {
     let file = "masterauth a\nslowlog-max-len 7\nslave-read-only yes\nappendonly yes\n\
