@@ -181,9 +181,8 @@ impl Condition {
         true
     }
 
-    fn names(self) -> impl Iterator<Item = &'static str> {
-        let options = [(self.nx, "NX"), (self.xx, "XX"), (self.gt, "GT"), (self.lt, "LT")];
-        options.into_iter().filter_map(|(is_set, name)| is_set.then_some(name))
+    fn count(self) -> usize {
+        [self.nx, self.xx, self.gt, self.lt].into_iter().filter(|is_set| *is_set).count()
     }
 
     /// Returns the condition and the fields of a command in the syntax of Redis.
@@ -202,7 +201,7 @@ impl Condition {
         let names = BLOCK.parse_with_options(cx, args, 3, |index| {
             Ok(condition.set(args.at(index)).then_some(1))
         })?;
-        if condition.names().count() > 1 {
+        if condition.count() > 1 {
             return Err(CommandError::err("Multiple condition flags specified"));
         }
         Ok((condition, names))
@@ -253,7 +252,7 @@ fn expire_fields(cx: &mut Cx<'_>, args: &Args<'_>, format: TimeFormat) -> Comman
     let mut hash = cx.ks.write::<Hash>(&key)?;
     cx.reply.array(names.len());
     let mut changes = hash.as_deref().map(FieldChanges::start).unwrap_or_default();
-    let mut deleted = Vec::new();
+    let mut changed = Vec::new();
     for name in names.iter() {
         let field = hash.as_deref_mut().and_then(|hash| {
             let (_, old) = hash.get_with_expiry(name, expiry_cutoff_ms)?;
@@ -264,7 +263,6 @@ fn expire_fields(cx: &mut Cx<'_>, args: &Args<'_>, format: TimeFormat) -> Comman
             Some((_, old)) if !condition.allows(old, expires_at_ms) => CONDITION_FAILED,
             Some((hash, _)) if is_past => {
                 hash.remove(name, expiry_cutoff_ms);
-                deleted.extend(is_logged.then_some(name));
                 DELETED
             }
             Some((hash, _)) => {
@@ -275,6 +273,7 @@ fn expire_fields(cx: &mut Cx<'_>, args: &Args<'_>, format: TimeFormat) -> Comman
         if outcome > 0 {
             changes.count += 1;
             subkeys.push(name);
+            changed.extend(is_logged.then_some(name));
         }
         cx.reply.int(outcome);
     }
@@ -288,14 +287,12 @@ fn expire_fields(cx: &mut Cx<'_>, args: &Args<'_>, format: TimeFormat) -> Comman
         };
         super::notify_changes(cx, &key, (event, subkeys), changes);
         if is_past {
-            cx.ks.propagate_as(|cmd| cmd.arg("HDEL").arg(key.bytes).args(deleted));
+            cx.ks.propagate_as(|cmd| cmd.arg("HDEL").arg(key.bytes).args(changed));
         } else {
+            // Redis refuses the combinations of conditions that Valkey accepts.
             cx.ks.propagate_as(|cmd| {
                 let cmd = cmd.arg("HPEXPIREAT").arg(key.bytes).number(expires_at_ms);
-                cmd.args(condition.names().map(str::as_bytes))
-                    .arg("FIELDS")
-                    .number(names.len())
-                    .args(names.iter())
+                cmd.arg("FIELDS").number(changed.len()).args(changed)
             });
         }
     }

@@ -335,6 +335,18 @@ fn a_restored_stream_is_identical_on_a_replica_and_in_the_aof() {
     }
 }
 
+#[test]
+#[ignore = "needs redis-server-8.8"]
+fn a_redis_replica_follows_field_commands_in_the_syntax_of_valkey() {
+    let (server, peer) = (start_with(false, &[]), Server::start_binary(&redis(), PEER_OPTIONS));
+    follow(&peer, &server);
+    let script = "HSETEX cart NX FNX FNX EX 9 EX 999 FIELDS 3 a 1 b 2 c 3; \
+        HGETEX cart EX 9 EX 2000 FIELDS 1 b; HEXPIRE cart 1500 XX GT FIELDS 2 a b";
+    run(&mut server.client(), &[script]);
+    promote(&peer, &server);
+    assert_eq!(contents(&peer), contents(&server));
+}
+
 /// Takes over the directory and the configuration file of `peer`, and hands them back.
 fn check_rollback(peer: PathBuf, identity: &str) {
     let file = "masterauth a\nslowlog-max-len 7\nslave-read-only yes\nappendonly yes\n\
