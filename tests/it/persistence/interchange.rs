@@ -1,5 +1,7 @@
 //! The formats in which data leaves for Redis and Valkey: files, DUMP, MIGRATE and replication.
 
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
 use std::path::PathBuf;
 
 use tsubame_storage::rdb::Checksum;
@@ -206,6 +208,64 @@ fn a_replica_keeps_a_complete_snapshot_in_the_common_format() {
         assert!(file().is_ok_and(|file| file.starts_with(magic.as_bytes())));
         promote(&replica, &primary);
         assert_eq!(contents(&replica), contents(&primary));
+    }
+}
+
+/// Fetches a snapshot as `redis-cli --rdb` does. Returns `None` if the server gives up.
+fn fetch_snapshot(server: &Server) -> Option<Vec<u8>> {
+    let mut socket = TcpStream::connect(("127.0.0.1", server.port)).expect("the server listens");
+    socket.write_all(b"REPLCONF rdb-only 1\r\n").expect("the server reads");
+    socket.read_exact(&mut [0; 5]).expect("the server replies");
+    socket.write_all(b"SYNC\r\n").expect("the server reads");
+    let mut input = BufReader::new(socket);
+    let line = input.by_ref().lines().map_while(Result::ok).find(|line| !line.is_empty())?;
+    let mut file = vec![0; line.strip_prefix('$')?.parse().ok()?];
+    input.read_exact(&mut file).ok().map(|()| file)
+}
+
+/// The header is chosen before the snapshot point. Version 11 with Valkey's type for field TTLs
+/// would be misread by Redis.
+#[test]
+fn a_first_field_ttl_during_a_full_sync_is_not_sent_under_an_old_header() {
+    let server = start_with(false, &["HSET cart a 1"]);
+    std::thread::scope(|scope| {
+        let fetcher = scope.spawn(|| {
+            wait_until("a TTL is set between the two steps", || match fetch_snapshot(&server) {
+                Some(file) => {
+                    let has_ttl = file.windows(6).any(|it| it == b"\x16\x04cart");
+                    assert!(!has_ttl || file.starts_with(b"VALKEY080"));
+                    false
+                }
+                None => true,
+            });
+        });
+        let client = &mut server.client();
+        while !fetcher.is_finished() {
+            for line in
+                ["HEXPIRE cart 999 FIELDS 1 a", "HSET cart a 1", "DEL cart", "HSET cart a 1"]
+            {
+                run(client, &[line]);
+            }
+        }
+    });
+    wait_until("the cause is logged", || server.log().contains("not support hash field expir"));
+}
+
+#[test]
+fn a_propagated_restore_does_not_repeat_a_long_key_for_each_field_ttl() {
+    let (server, key) = (start_with(true, &[]), "k".repeat(1 << 20));
+    let client = &mut server.client();
+    for (fields, expected) in [(1..=2, 2), (3..=65, 0)] {
+        for n in fields {
+            run(client, &[&format!("HSETEX cart EX {n}000 FIELDS 1 {n} v")]);
+        }
+        let payload = dump(client, "cart");
+        server.take_oplog();
+        assert_eq!(restore(client, &key, &payload), "+OK");
+        let log = server.take_oplog();
+        assert_eq!(log.iter().filter(|args| args[0] == b"HPEXPIREAT").count(), expected);
+        let logged = &log.iter().find(|args| args[0] == b"RESTORE").expect("it is logged")[3];
+        assert_eq!(logged[0] == payload[0], expected == 0);
     }
 }
 
