@@ -127,16 +127,19 @@ impl Activity {
     }
 }
 
-/// Returns the write commands that have been called between two readings of the statistics.
+/// Returns the write commands that have been called between two readings of the statistics, with
+/// the least possible number of calls.
 pub(super) fn writes_between<'a>(
     before: &'a BTreeMap<String, u64>,
     now: &'a BTreeMap<String, u64>,
     catalog: &'a Catalog,
-) -> impl Iterator<Item = &'a str> {
+) -> impl Iterator<Item = (&'a str, u64)> {
     let called = now.iter().filter(|(name, count)| before.get(*name) != Some(count));
     let write = mask(catalog, &["write"]);
-    (called.map(|(name, _)| name.as_str()))
-        .filter(move |name| catalog.categories_of(name).is_some_and(|it| it & write != 0))
+    // The statistics may have been reset.
+    let calls = |name, count: u64| count.saturating_sub(*before.get(name).unwrap_or(&0)).max(1);
+    (called.map(move |(name, count)| (name.as_str(), calls(name, *count))))
+        .filter(move |(name, _)| catalog.categories_of(name).is_some_and(|it| it & write != 0))
 }
 
 fn mask(catalog: &Catalog, categories: &[&str]) -> u32 {

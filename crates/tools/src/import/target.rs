@@ -1,7 +1,7 @@
 //! Writes keys to the target, and verifies them.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use futures_util::future::try_join_all;
 use tsubame_base::sys::unix_ms;
@@ -31,8 +31,8 @@ pub(super) struct Target {
     pub(super) client: Client,
     payloads: PayloadClient,
     ttl_tolerance_ms: u64,
-    /// The lowercase names of the write commands that may have been sent.
-    sent: RefCell<BTreeSet<String>>,
+    /// The most times that the target can have run each write command, by its lowercase name.
+    sent: RefCell<BTreeMap<String, u64>>,
 }
 
 /// The purpose of a comparison, which decides the doubtful cases.
@@ -50,18 +50,39 @@ impl Target {
             client: side.connector.connect_to_keys(&side.address, number).await?,
             payloads: PayloadClient::new(side, number),
             ttl_tolerance_ms: if is_exact { 0 } else { TTL_TOLERANCE_MS },
-            sent: RefCell::new(["restore", "unlink", "pexpireat"].map(String::from).into()),
+            sent: RefCell::default(),
         })
     }
 
-    /// Returns `true` if the command with this name in `INFO commandstats` may have been sent.
-    pub(super) fn has_sent(&self, name: &str) -> bool {
-        self.sent.borrow().contains(name.split_once('|').map_or(name, |(parent, _)| parent))
+    /// Returns the most times that the target can have run a write command for this tool.
+    pub(super) fn sent_count(&self, name: &str) -> u64 {
+        self.sent.borrow().get(name).copied().unwrap_or(0)
+    }
+
+    fn record(&self, name: &str, count: u64) {
+        *self.sent.borrow_mut().entry(name.to_ascii_lowercase()).or_default() += count;
+    }
+
+    /// Runs `send`, which reports its write commands before it sends them. After a retry of the
+    /// client, any of them may have run once more.
+    async fn counted<T>(&self, send: impl AsyncFnOnce(&dyn Fn(&str, usize)) -> T) -> T {
+        let (retries, commands) = (self.client.stats().retries, RefCell::new(BTreeMap::new()));
+        let result = send(&|name, count| {
+            self.record(name, count as u64);
+            *commands.borrow_mut().entry(name.to_owned()).or_insert(0) += count as u64;
+        })
+        .await;
+        let retries = self.client.stats().retries - retries;
+        commands.take().iter().for_each(|(name, count)| self.record(name, count * retries));
+        result
     }
 
     async fn run(&self, commands: &mut [u8]) -> Result<(), tsubame_client::Error> {
-        let record = |name: &str| _ = self.sent.borrow_mut().insert(name.to_ascii_lowercase());
-        run_observed_commands(&self.client, commands, record).await
+        let client = &self.client;
+        self.counted(async |report| {
+            run_observed_commands(client, commands, |it| report(it, 1)).await
+        })
+        .await
     }
 
     /// Gives the keys their state on the source, which may be absence, and reads them back. With
@@ -202,10 +223,15 @@ impl Target {
             });
         }
         let names = absent.iter().copied().chain(present.iter().map(|(name, _)| *name));
-        for (name, result) in names.zip(batch.run().await.into_results()) {
+        let others = present.iter().filter(|(_, dump)| !matches!(dump.form, Form::Small(_)));
+        let replies = self.counted(async |report| {
+            report("unlink", absent.len() + others.clone().count());
+            report("restore", present.len() - others.clone().count());
+            batch.run().await
+        });
+        for (name, result) in names.zip(replies.await.into_results()) {
             result.map_err(|error| write_error(name, &error))?;
         }
-        let others = present.iter().filter(|(_, dump)| !matches!(dump.form, Form::Small(_)));
         let write = async |(name, dump): &Present<'_>| {
             let Err(error) = self.create(name, dump).await else { return Ok(()) };
             // The pages of a value that was changing may not fit together. It is copied again.
@@ -231,6 +257,7 @@ impl Target {
     async fn create(&self, name: &[u8], dump: &Dump) -> Result<(), Cause> {
         match &dump.form {
             Form::Opaque(payload) if payload.is_string() => {
+                self.record("restore", 1);
                 self.payloads.restore(name, payload).await?;
             }
             Form::Small(payload) | Form::Large(payload) | Form::Opaque(payload) => {
@@ -243,7 +270,11 @@ impl Target {
             }
         }
         if let Some(at_ms) = dump.expires_at_ms {
-            self.client.cmd("PEXPIREAT").arg(name).arg(at_ms).as_::<()>().await?;
+            self.counted(async |report| {
+                report("pexpireat", 1);
+                self.client.cmd("PEXPIREAT").arg(name).arg(at_ms).as_::<()>().await
+            })
+            .await?;
         }
         Ok(())
     }

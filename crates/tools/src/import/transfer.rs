@@ -377,11 +377,16 @@ impl<'a> Transfer<'a> {
     async fn check_no_other_writer(&self) -> Result<()> {
         let (calls, targets) = (self.target.calls().await?, self.targets.borrow());
         let catalog = (self.commands.acl_catalog)();
-        let is_own = |name: &str| {
-            name == "function|restore" || targets.values().any(|target| target.has_sent(name))
-        };
-        match writes_between(&self.target_calls, &calls, catalog).find(|name| !is_own(name)) {
-            Some(name) => Err(Error::Other(format!(
+        let mut counts = BTreeMap::<_, u64>::new();
+        for (name, count) in writes_between(&self.target_calls, &calls, catalog) {
+            if name != "function|restore" {
+                let command = name.split_once('|').map_or(name, |(parent, _)| parent);
+                *counts.entry(command).or_default() += count;
+            }
+        }
+        let sent = |name| targets.values().map(|target| target.sent_count(name)).sum::<u64>();
+        match counts.into_iter().find(|(name, count)| *count > sent(name)) {
+            Some((name, _)) => Err(Error::Other(format!(
                 "another client has run '{name}' on the target. Stop it and save its data, then \
                  run the import again with --replace"
             ))),

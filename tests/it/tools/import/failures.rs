@@ -1,7 +1,11 @@
 //! Imports during which a server fails or the tool is interrupted.
 
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::process::Child;
 use std::slice::from_ref;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::{
     DEBUG, USER, digests, eval, fail, failed, follow, restrict, spawn, spawn_line, start_cluster,
@@ -9,7 +13,8 @@ use super::{
 };
 use crate::cluster::nodes::{call_node, node_text};
 use crate::migration::slots::{info, ok};
-use crate::support::{Server, wait_until};
+use crate::support::commands::call;
+use crate::support::{Client, Reply, Server, wait_until};
 use crate::tools::cluster::{self, address, finish, start_nodes, terminate};
 
 fn pause(target: &Server) {
@@ -131,6 +136,57 @@ fn data_of_another_client_of_the_target_is_kept() {
     write(&target, &["SET own 1"]);
     failed(terminate(tool), "another client has run 'set'");
     assert_eq!(call_node(&target, "EXISTS own"), ":1");
+}
+
+#[test]
+fn another_client_that_uses_the_commands_of_the_tool_is_detected() {
+    let (source, target) = (Server::start(&[]), Server::start(&[]));
+    write(&source, &["SET a 1"]);
+    let Reply::Bulk(payload) = source.client().call(&["DUMP", "a"]) else { panic!("a exists") };
+    let commands: [&[&[u8]]; 3] = [
+        &[b"restore", b"own", b"0", &payload],
+        &[b"unlink", b"a"],
+        &[b"pexpireat", b"a", b"4102444800000"],
+    ];
+    for command in commands {
+        write(&target, &["FLUSHALL"]);
+        let tool = follow(&target, &source, "");
+        target.client().call(command);
+        failed(terminate(tool), &format!("another client has run '{}'", command[0].escape_ascii()));
+    }
+}
+
+/// The target runs the tool's first `RESTORE`, but its reply is lost.
+#[test]
+fn repeated_write_of_the_tool_is_not_mistaken_for_another_client() {
+    let (source, target) = (Server::start(&[]), Server::start(&[]));
+    write(&source, &["MSET a 1 b 2"]);
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let (proxy, port) = (listener.local_addr().expect("an address"), target.port);
+    let has_failed = Arc::new(AtomicBool::new(false));
+    std::thread::spawn(move || {
+        for mut client in listener.incoming().map_while(Result::ok) {
+            let mut server = TcpStream::connect(("127.0.0.1", port)).expect("the target listens");
+            let [mut requests, mut output] =
+                [&client, &server].map(|it| it.try_clone().expect("a descriptor"));
+            std::thread::spawn(move || io::copy(&mut requests, &mut output));
+            let has_failed = has_failed.clone();
+            std::thread::spawn(move || {
+                let mut buffer = [0; 4096];
+                while let Ok(len @ 1..) = server.read(&mut buffer) {
+                    let is_lost = buffer[..len] == *b"+OK\r\n+OK\r\n"
+                        && call(&mut Client::connect(port).expect("it listens"), "DBSIZE") == ":2"
+                        && !has_failed.swap(true, Ordering::Relaxed);
+                    if is_lost || client.write_all(&buffer[..len]).is_err() {
+                        break;
+                    }
+                }
+                client.shutdown(Shutdown::Both)
+            });
+        }
+    });
+    succeeded(finish(spawn_line(&format!("{proxy} --from {}", address(&source)))));
+    assert!(node_text(&target, "INFO commandstats").contains("cmdstat_restore:calls=4"));
 }
 
 #[test]
