@@ -16,6 +16,7 @@ pub mod huge_pages;
 pub mod large_allocs;
 pub mod lazy_free;
 pub mod os;
+mod signals;
 mod size_class;
 #[cfg(feature = "jemalloc")]
 mod slabs;
@@ -35,6 +36,7 @@ pub use files::{create_temp_file, replace_file, replace_file_with_mode, sync_par
 pub use heap::Allocator;
 pub use lazy_free::LazyFree;
 pub use os::thread_cpu_seconds;
+pub use signals::is_signal_ignored;
 pub use size_class::size_class;
 pub use spill::{Extent, SpillArea, SpillWriter};
 pub use system_memory::system_memory_bytes;

@@ -1,11 +1,13 @@
 //! Runs a subcommand: its shared state, waiting and interruption.
 
+use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
+use tsubame_base::sys::is_signal_ignored;
 
 use super::{CommonArgs, Connector, Error, Report, Result};
 
@@ -51,21 +53,25 @@ pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> io::Result<T> {
     Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(future))
 }
 
-/// Records SIGINT and SIGTERM.
-pub(crate) struct Interrupt(Arc<AtomicBool>);
+/// Records the signals that end a tool.
+#[derive(Default)]
+pub(crate) struct Interrupt {
+    /// SIGINT or SIGTERM has arrived, and has not been handled.
+    is_pending: Arc<AtomicBool>,
+    /// SIGHUP or SIGQUIT has arrived. All further work is interrupted.
+    is_aborted: Arc<AtomicBool>,
+}
 
 impl Interrupt {
     pub(crate) fn register() -> io::Result<Self> {
-        let flag = Arc::new(AtomicBool::new(false));
+        let this = Self::default();
         for signal in [SIGINT, SIGTERM] {
-            signal_hook::flag::register(signal, flag.clone())?;
+            signal_hook::flag::register(signal, this.is_pending.clone())?;
         }
-        Ok(Self(flag))
-    }
-
-    /// Returns `true` if a signal has arrived since the last call.
-    pub(crate) fn take(&self) -> bool {
-        self.0.swap(false, Ordering::Relaxed)
+        for signal in [SIGHUP, SIGQUIT].into_iter().filter(|it| !is_signal_ignored(*it)) {
+            signal_hook::flag::register(signal, this.is_aborted.clone())?;
+        }
+        Ok(this)
     }
 
     /// Runs `work` until it ends or a signal arrives.
@@ -73,14 +79,34 @@ impl Interrupt {
         &self,
         work: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
-        let signal = async {
-            while !self.take() {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-        };
         tokio::select! {
             result = work => result,
-            () = signal => Err(Error::Interrupted.into()),
+            () = self.wait() => Err(Error::Interrupted.into()),
+        }
+    }
+
+    /// Like [`Self::or`], but the first SIGINT or SIGTERM only sets the argument of `work`.
+    pub(crate) async fn or_second<T>(
+        &self,
+        work: impl AsyncFnOnce(&Cell<bool>) -> Result<T>,
+    ) -> Result<T> {
+        let should_finish = Cell::new(false);
+        let signals = async {
+            self.wait().await;
+            should_finish.set(true);
+            self.wait().await;
+        };
+        tokio::select! {
+            result = work(&should_finish) => result,
+            () = signals => Err(Error::Interrupted),
+        }
+    }
+
+    async fn wait(&self) {
+        while !self.is_aborted.load(Ordering::Relaxed)
+            && !self.is_pending.swap(false, Ordering::Relaxed)
+        {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

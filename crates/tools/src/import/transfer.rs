@@ -106,7 +106,7 @@ impl<'a> Transfer<'a> {
             Err(cause @ Error::Other(_)) => return Err(cause),
             check => result.and(check)?,
         }
-        let (keys, verified) = (self.target.key_count().await?, self.verified.get());
+        let (keys, verified) = (interrupt.or(self.target.key_count()).await?, self.verified.get());
         report.set("import", json!({ "keys": keys, "verified_keys": verified }));
         self.losses.summary().into_iter().for_each(|summary| report.warn(summary));
         report.say(&format!("The import is complete. The target has {keys} key(s)."));
@@ -132,15 +132,28 @@ impl<'a> Transfer<'a> {
     }
 
     async fn follow(&mut self, interrupt: &Interrupt) -> Result<()> {
-        let mut baseline = interrupt.or(self.start_following()).await?;
-        let mut last_check = interrupt.or(self.check_feed(&baseline)).await?;
+        let baseline = interrupt.or(self.start_following()).await?;
+        let last_check = interrupt.or(self.check_feed(&baseline)).await?;
         if !self.has_missed_changes {
             self.session.report.prompt(IN_SYNC);
         }
-        // A batch is never abandoned here, because the import continues after the signal.
-        while !interrupt.take() {
+        interrupt
+            .or_second(async |should_finish| {
+                self.follow_until(should_finish, baseline, last_check).await
+            })
+            .await
+    }
+
+    async fn follow_until(
+        &mut self,
+        should_finish: &Cell<bool>,
+        mut baseline: Activity,
+        mut last_check: Activity,
+    ) -> Result<()> {
+        // The first signal abandons no batch, because the import continues after it.
+        while !should_finish.get() {
             if self.feed.has_gap() {
-                baseline = interrupt.or(self.start_following()).await?;
+                baseline = self.start_following().await?;
                 last_check = self.activity().await?;
             } else if last_check.time.elapsed() >= CHECK_INTERVAL {
                 self.check_sides().await?;
@@ -150,7 +163,7 @@ impl<'a> Transfer<'a> {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
-        interrupt.or(self.finish(&baseline, &last_check)).await
+        self.finish(&baseline, &last_check).await
     }
 
     async fn start_following(&mut self) -> Result<Activity> {

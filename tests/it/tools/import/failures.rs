@@ -2,14 +2,16 @@
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::process::Child;
+use std::process::{Child, Command};
 use std::slice::from_ref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use rustix::process::{Pid, Signal, kill_process};
+
 use super::{
-    DEBUG, USER, digests, eval, fail, failed, follow, restrict, spawn, spawn_line, start_cluster,
-    succeed, succeeded, write,
+    DEBUG, USER, digests, eval, expect_prompt, fail, failed, follow, restrict, spawn, spawn_line,
+    spawn_with, start_cluster, succeed, succeeded, write,
 };
 use crate::cluster::nodes::{call_node, node_text};
 use crate::migration::slots::{info, ok};
@@ -187,6 +189,56 @@ fn repeated_write_of_the_tool_is_not_mistaken_for_another_client() {
     });
     succeeded(finish(spawn_line(&format!("{proxy} --from {}", address(&source)))));
     assert!(node_text(&target, "INFO commandstats").contains("cmdstat_restore:calls=4"));
+}
+
+fn signal(tool: &Child, signal: Signal) {
+    let pid = Pid::from_raw(tool.id() as i32).expect("a process ID");
+    kill_process(pid, signal).expect("the signal is sent");
+}
+
+#[track_caller]
+fn assert_aborted(tool: Child, source: &Server) {
+    failed(finish(tool), "interrupted");
+    assert!(call_node(source, "CONFIG GET notify-keyspace-events").ends_with("\"\"]"));
+}
+
+/// Starts `--follow` with the disposition of SIGHUP and SIGQUIT that `env_option` selects.
+#[cfg(target_os = "linux")]
+fn follow_with_signals(target: &Server, source: &Server, env_option: &str) -> Child {
+    let mut command = Command::new("env");
+    command.arg(format!("{env_option}=HUP,QUIT")).arg(Server::binary());
+    let line = format!("{} --from {} --follow", address(target), address(source));
+    let mut tool = spawn_with(command, &line);
+    expect_prompt(&mut tool, "in sync");
+    tool
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn hangup_and_quit_abort_the_import_unless_they_are_ignored() {
+    let (source, target) = (Server::start(&[]), Server::start(&[]));
+    for number in [Signal::HUP, Signal::QUIT] {
+        let tool = follow_with_signals(&target, &source, "--default-signal");
+        signal(&tool, number);
+        assert_aborted(tool, &source);
+    }
+    let tool = follow_with_signals(&target, &source, "--ignore-signal");
+    signal(&tool, Signal::HUP);
+    succeeded(terminate(tool));
+}
+
+#[test]
+fn second_signal_aborts_while_the_target_hangs() {
+    let (source, target) = (Server::start(&[]), Server::start(&[]));
+    let mut tool = follow(&target, &source, "");
+    pause(&target);
+    write(&source, &["SET key 1"]);
+    wait_for_paused_write(&target);
+    wait_until("the tool exits", || {
+        signal(&tool, Signal::INT);
+        tool.try_wait().expect("a status").is_some()
+    });
+    assert_aborted(tool, &source);
 }
 
 #[test]

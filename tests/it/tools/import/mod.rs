@@ -26,7 +26,10 @@ fn spawn(target: &Server, source: &Server, options: &str) -> Child {
 }
 
 fn spawn_line(line: &str) -> Child {
-    let mut command = Command::new(Server::binary());
+    spawn_with(Command::new(Server::binary()), line)
+}
+
+fn spawn_with(mut command: Command, line: &str) -> Child {
     command.args(["import", "--json", "--timeout", "60"]).args(line.split_whitespace());
     command.envs(line.contains(USER).then_some(("TSUBAME_SOURCE_AUTH", "secret")));
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the tool starts")
