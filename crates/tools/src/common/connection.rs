@@ -103,12 +103,12 @@ impl Connector {
             let is_missing = ["out of range", "not allowed in cluster mode"]
                 .iter()
                 .any(|text| error.to_string().contains(text));
-            let hint = if is_missing {
-                ". Raise `databases`, or `cluster-databases` in a cluster"
-            } else {
-                ""
-            };
-            Error::Other(format!("{address}: cannot use database {database}: {error}{hint}"))
+            match is_missing {
+                true => Error::NoDatabase { address: address.to_owned(), database, error },
+                false => {
+                    Error::Other(format!("{address}: cannot use database {database}: {error}"))
+                }
+            }
         })
     }
 

@@ -10,6 +10,11 @@ pub(crate) enum Error {
     Unreachable { address: String, error: io::Error },
     #[error("{address}: {command} failed: {error}")]
     Command { address: String, command: String, error: tsubame_client::Error },
+    #[error(
+        "{address}: cannot use database {database}: {error}. Raise `databases`, or \
+         `cluster-databases` in a cluster"
+    )]
+    NoDatabase { address: String, database: u32, error: tsubame_client::Error },
     #[error("timed out waiting for {0}")]
     Timeout(String),
     #[error("interrupted")]

@@ -201,12 +201,8 @@ impl Target {
         a.zip(b).map_or(a == b, |(a, b)| a.abs_diff(b) <= self.ttl_tolerance_ms)
     }
 
-    async fn write(
-        &self,
-        source: &Source<'_>,
-        absent: &[&Key],
-        present: &[Present<'_>],
-    ) -> Result<()> {
+    /// Restores the small values of `present`, and deletes all other keys of both lists.
+    pub(super) async fn write_batch(&self, absent: &[&Key], present: &[Present<'_>]) -> Result<()> {
         let (client, mut batch) = (&self.client, self.client.batch());
         let unlink = |name: &Key| client.cmd("UNLINK").arg(&name[..]).idempotent();
         absent.iter().for_each(|name| _ = batch.push(unlink(name)));
@@ -223,15 +219,26 @@ impl Target {
             });
         }
         let names = absent.iter().copied().chain(present.iter().map(|(name, _)| *name));
-        let others = present.iter().filter(|(_, dump)| !matches!(dump.form, Form::Small(_)));
+        let small = present.iter().filter(|(_, dump)| matches!(dump.form, Form::Small(_))).count();
         let replies = self.counted(async |report| {
-            report("unlink", absent.len() + others.clone().count());
-            report("restore", present.len() - others.clone().count());
+            report("unlink", absent.len() + present.len() - small);
+            report("restore", small);
             batch.run().await
         });
         for (name, result) in names.zip(replies.await.into_results()) {
             result.map_err(|error| write_error(name, &error))?;
         }
+        Ok(())
+    }
+
+    async fn write(
+        &self,
+        source: &Source<'_>,
+        absent: &[&Key],
+        present: &[Present<'_>],
+    ) -> Result<()> {
+        self.write_batch(absent, present).await?;
+        let others = present.iter().filter(|(_, dump)| !matches!(dump.form, Form::Small(_)));
         let write = async |(name, dump): &Present<'_>| {
             let Err(error) = self.create(name, dump).await else { return Ok(()) };
             // The pages of a value that was changing may not fit together. It is copied again.

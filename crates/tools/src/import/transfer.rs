@@ -296,10 +296,20 @@ impl<'a> Transfer<'a> {
         let total = self.target.key_count().await?;
         let progress = self.session.report.progress("Checking for extra keys", total);
         for number in self.target.databases().await? {
-            let source = self.source.database(number).await?;
-            scan(&self.database(number).await?.client, None, async |batch| {
+            let source = match self.source.database(number).await {
+                Err(Error::NoDatabase { .. }) => None,
+                result => Some(result?),
+            };
+            let target = self.database(number).await?;
+            scan(&target.client, None, async |batch| {
                 progress.inc(batch.len() as u64);
-                self.send(jobs, number, source.find_missing(batch).await, false).await?;
+                if let Some(source) = &source {
+                    self.send(jobs, number, source.find_missing(batch).await, false).await?;
+                } else {
+                    // The source may have restarted with fewer databases.
+                    self.source.deployment.check_primaries().await?;
+                    target.write_batch(&Vec::from_iter(&batch), &[]).await?;
+                }
                 self.keep_up(jobs).await
             })
             .await?;

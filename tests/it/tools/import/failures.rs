@@ -119,6 +119,21 @@ fn second_run_repairs_what_an_interrupted_one_has_left() {
 }
 
 #[test]
+fn replace_empties_a_database_that_the_source_lacks() {
+    let (standalone, [cluster]) = (Server::start(&["--databases", "2"]), start_cluster());
+    let target = Server::start(&[]);
+    for source in [&standalone, &cluster] {
+        write(source, &["SET key 1"]);
+        write(&target, &["SELECT 5", "SET extra 1"]);
+        assert_eq!(succeed(&target, source, "--replace")["import"]["keys"], 1);
+    }
+    // This source may have keys in the database that it denies.
+    restrict(&standalone, "-select");
+    write(&target, &["SELECT 1", "SET extra 1"]);
+    fail(&target, &standalone, &format!("--replace {USER}"), "cannot use database 1");
+}
+
+#[test]
 fn data_of_another_client_of_the_target_is_kept() {
     let (source, target) = (Server::start(&[]), Server::start(&[]));
     let load = |server: &Server, result| {
