@@ -94,7 +94,10 @@ impl Activity {
             .map(String::as_str)
             .collect();
         let was_called = |names: &[&str]| names.iter().any(|name| called.contains(name));
+        // `CONFIG RESETSTAT` always leaves its own count at 1, so only the others show a second one.
+        let was_reset = before.calls.iter().any(|(name, count)| self.calls.get(name) < Some(count));
         let has_silent_writes = was_called(VERIFY_AFTER)
+            || was_reset
             || was_called(&(commands.writes_without_events)())
             || self.replication_ids != before.replication_ids;
         let has_stream_writes = was_called(STREAM_COMMANDS);

@@ -256,6 +256,21 @@ fn second_signal_aborts_while_the_target_hangs() {
     assert_aborted(tool, &source);
 }
 
+/// The target is empty when the pass starts, so only the number of keys reveals the write.
+#[test]
+fn key_that_is_added_to_the_target_behind_the_pass_causes_another_one() {
+    let (source, target) = (Server::start(&[]), Server::start(&[]));
+    write(&source, &["SET key 1"]);
+    pause(&target);
+    let tool = spawn(&target, &source, "--replace");
+    wait_for_paused_write(&target);
+    let mut writer = target.client();
+    writer.send(&["SET", "extra", "1"]).expect("the target reads");
+    wait_until("both writes are paused", || info(&target, "blocked_clients") == 2);
+    ok(&target, "CLIENT UNPAUSE");
+    assert_eq!(succeeded(finish(tool))["import"]["keys"], 1);
+}
+
 #[test]
 fn url_is_refused_without_its_password() {
     let report = failed(finish(spawn_line("--check --from redis://u:secret@localhost:1")), "URL");

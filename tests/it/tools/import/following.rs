@@ -167,6 +167,17 @@ fn quick_finish_verifies_all_keys_if_a_class_of_events_is_unproven() {
     check_following_without_config(&Server::start(DEBUG), "Eg$");
 }
 
+/// `SWAPDB` sends no notification and keeps the number of keys.
+#[test]
+fn quick_finish_verifies_all_keys_after_the_statistics_were_reset() {
+    let (source, target) = (Server::start(&[]), Server::start(&[]));
+    write(&source, &["SET key 0", "SELECT 1", "SET key 1", "CONFIG RESETSTAT"]);
+    let tool = follow(&target, &source, "--quick-finish");
+    write(&source, &["SWAPDB 0 1", "CONFIG RESETSTAT"]);
+    assert_eq!(succeeded(terminate(tool))["quick_finish"], false);
+    assert_eq!(call_node(&target, "GET key"), "\"1\"");
+}
+
 #[test]
 fn tool_says_that_it_cannot_follow_a_source_without_notifications() {
     check_source_without_notifications(&Server::start(DEBUG));

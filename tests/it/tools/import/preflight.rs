@@ -41,6 +41,15 @@ fn loss_that_appears_after_the_preflight_fails_the_import() {
 }
 
 #[test]
+fn renamed_hpexpiretime_is_not_mistaken_for_a_source_without_field_ttls() {
+    let source =
+        Server::start_with_file("rename-command HPEXPIRETIME other\nrename-command DUMP \"\"");
+    write(&source, &["HSETEX hash EX 999 FIELDS 1 a 1"]);
+    let report = fail(&Server::start(&[]), &source, "", "1 key(s) cannot be copied exactly");
+    assert_eq!(lost_keys(&report), ["hash"]);
+}
+
+#[test]
 fn functions_that_cannot_be_read_are_a_loss() {
     let (source, target) = (Server::start(&[]), Server::start(&[]));
     let library = "#!lua name=lib\nredis.register_function('seven', function() return 7 end)";
