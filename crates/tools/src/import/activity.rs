@@ -94,7 +94,10 @@ impl Activity {
             .map(String::as_str)
             .collect();
         let was_called = |names: &[&str]| names.iter().any(|name| called.contains(name));
+        // `CONFIG RESETSTAT` always leaves its own count at 1, so only the others show a second one.
+        let was_reset = before.calls.iter().any(|(name, count)| self.calls.get(name) < Some(count));
         let has_silent_writes = was_called(VERIFY_AFTER)
+            || was_reset
             || was_called(&(commands.writes_without_events)())
             || self.replication_ids != before.replication_ids;
         let has_stream_writes = was_called(STREAM_COMMANDS);
@@ -127,16 +130,19 @@ impl Activity {
     }
 }
 
-/// Returns the write commands that have been called between two readings of the statistics.
+/// Returns the write commands that have been called between two readings of the statistics, with
+/// the least possible number of calls.
 pub(super) fn writes_between<'a>(
     before: &'a BTreeMap<String, u64>,
     now: &'a BTreeMap<String, u64>,
     catalog: &'a Catalog,
-) -> impl Iterator<Item = &'a str> {
+) -> impl Iterator<Item = (&'a str, u64)> {
     let called = now.iter().filter(|(name, count)| before.get(*name) != Some(count));
     let write = mask(catalog, &["write"]);
-    (called.map(|(name, _)| name.as_str()))
-        .filter(move |name| catalog.categories_of(name).is_some_and(|it| it & write != 0))
+    // The statistics may have been reset.
+    let calls = |name, count: u64| count.saturating_sub(*before.get(name).unwrap_or(&0)).max(1);
+    (called.map(move |(name, count)| (name.as_str(), calls(name, *count))))
+        .filter(move |(name, _)| catalog.categories_of(name).is_some_and(|it| it & write != 0))
 }
 
 fn mask(catalog: &Catalog, categories: &[&str]) -> u32 {

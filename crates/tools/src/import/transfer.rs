@@ -106,7 +106,7 @@ impl<'a> Transfer<'a> {
             Err(cause @ Error::Other(_)) => return Err(cause),
             check => result.and(check)?,
         }
-        let (keys, verified) = (self.target.key_count().await?, self.verified.get());
+        let (keys, verified) = (interrupt.or(self.target.key_count()).await?, self.verified.get());
         report.set("import", json!({ "keys": keys, "verified_keys": verified }));
         self.losses.summary().into_iter().for_each(|summary| report.warn(summary));
         report.say(&format!("The import is complete. The target has {keys} key(s)."));
@@ -132,15 +132,28 @@ impl<'a> Transfer<'a> {
     }
 
     async fn follow(&mut self, interrupt: &Interrupt) -> Result<()> {
-        let mut baseline = interrupt.or(self.start_following()).await?;
-        let mut last_check = interrupt.or(self.check_feed(&baseline)).await?;
+        let baseline = interrupt.or(self.start_following()).await?;
+        let last_check = interrupt.or(self.check_feed(&baseline)).await?;
         if !self.has_missed_changes {
             self.session.report.prompt(IN_SYNC);
         }
-        // A batch is never abandoned here, because the import continues after the signal.
-        while !interrupt.take() {
+        interrupt
+            .or_second(async |should_finish| {
+                self.follow_until(should_finish, baseline, last_check).await
+            })
+            .await
+    }
+
+    async fn follow_until(
+        &mut self,
+        should_finish: &Cell<bool>,
+        mut baseline: Activity,
+        mut last_check: Activity,
+    ) -> Result<()> {
+        // The first signal abandons no batch, because the import continues after it.
+        while !should_finish.get() {
             if self.feed.has_gap() {
-                baseline = interrupt.or(self.start_following()).await?;
+                baseline = self.start_following().await?;
                 last_check = self.activity().await?;
             } else if last_check.time.elapsed() >= CHECK_INTERVAL {
                 self.check_sides().await?;
@@ -150,7 +163,7 @@ impl<'a> Transfer<'a> {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
-        interrupt.or(self.finish(&baseline, &last_check)).await
+        self.finish(&baseline, &last_check).await
     }
 
     async fn start_following(&mut self) -> Result<Activity> {
@@ -283,10 +296,20 @@ impl<'a> Transfer<'a> {
         let total = self.target.key_count().await?;
         let progress = self.session.report.progress("Checking for extra keys", total);
         for number in self.target.databases().await? {
-            let source = self.source.database(number).await?;
-            scan(&self.database(number).await?.client, None, async |batch| {
+            let source = match self.source.database(number).await {
+                Err(Error::NoDatabase { .. }) => None,
+                result => Some(result?),
+            };
+            let target = self.database(number).await?;
+            scan(&target.client, None, async |batch| {
                 progress.inc(batch.len() as u64);
-                self.send(jobs, number, source.find_missing(batch).await, false).await?;
+                if let Some(source) = &source {
+                    self.send(jobs, number, source.find_missing(batch).await, false).await?;
+                } else {
+                    // The source may have restarted with fewer databases.
+                    self.source.deployment.check_primaries().await?;
+                    target.write_batch(&Vec::from_iter(&batch), &[]).await?;
+                }
                 self.keep_up(jobs).await
             })
             .await?;
@@ -377,11 +400,16 @@ impl<'a> Transfer<'a> {
     async fn check_no_other_writer(&self) -> Result<()> {
         let (calls, targets) = (self.target.calls().await?, self.targets.borrow());
         let catalog = (self.commands.acl_catalog)();
-        let is_own = |name: &str| {
-            name == "function|restore" || targets.values().any(|target| target.has_sent(name))
-        };
-        match writes_between(&self.target_calls, &calls, catalog).find(|name| !is_own(name)) {
-            Some(name) => Err(Error::Other(format!(
+        let mut counts = BTreeMap::<_, u64>::new();
+        for (name, count) in writes_between(&self.target_calls, &calls, catalog) {
+            if name != "function|restore" {
+                let command = name.split_once('|').map_or(name, |(parent, _)| parent);
+                *counts.entry(command).or_default() += count;
+            }
+        }
+        let sent = |name| targets.values().map(|target| target.sent_count(name)).sum::<u64>();
+        match counts.into_iter().find(|(name, count)| *count > sent(name)) {
+            Some((name, _)) => Err(Error::Other(format!(
                 "another client has run '{name}' on the target. Stop it and save its data, then \
                  run the import again with --replace"
             ))),

@@ -1,15 +1,22 @@
 //! Imports during which a server fails or the tool is interrupted.
 
-use std::process::Child;
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::process::{Child, Command};
 use std::slice::from_ref;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::{
-    DEBUG, USER, digests, eval, fail, failed, follow, restrict, spawn, spawn_line, start_cluster,
-    succeed, succeeded, write,
+    DEBUG, USER, digests, eval, expect_prompt, fail, failed, follow, restrict, spawn, spawn_line,
+    spawn_with, start_cluster, succeed, succeeded, write,
 };
 use crate::cluster::nodes::{call_node, node_text};
 use crate::migration::slots::{info, ok};
-use crate::support::{Server, wait_until};
+use crate::support::commands::call;
+use crate::support::{Client, Reply, Server, wait_until};
 use crate::tools::cluster::{self, address, finish, start_nodes, terminate};
 
 fn pause(target: &Server) {
@@ -112,6 +119,21 @@ fn second_run_repairs_what_an_interrupted_one_has_left() {
 }
 
 #[test]
+fn replace_empties_a_database_that_the_source_lacks() {
+    let (standalone, [cluster]) = (Server::start(&["--databases", "2"]), start_cluster());
+    let target = Server::start(&[]);
+    for source in [&standalone, &cluster] {
+        write(source, &["SET key 1"]);
+        write(&target, &["SELECT 5", "SET extra 1"]);
+        assert_eq!(succeed(&target, source, "--replace")["import"]["keys"], 1);
+    }
+    // This source may have keys in the database that it denies.
+    restrict(&standalone, "-select");
+    write(&target, &["SELECT 1", "SET extra 1"]);
+    fail(&target, &standalone, &format!("--replace {USER}"), "cannot use database 1");
+}
+
+#[test]
 fn data_of_another_client_of_the_target_is_kept() {
     let (source, target) = (Server::start(&[]), Server::start(&[]));
     let load = |server: &Server, result| {
@@ -131,6 +153,122 @@ fn data_of_another_client_of_the_target_is_kept() {
     write(&target, &["SET own 1"]);
     failed(terminate(tool), "another client has run 'set'");
     assert_eq!(call_node(&target, "EXISTS own"), ":1");
+}
+
+#[test]
+fn another_client_that_uses_the_commands_of_the_tool_is_detected() {
+    let (source, target) = (Server::start(&[]), Server::start(&[]));
+    write(&source, &["SET a 1"]);
+    let Reply::Bulk(payload) = source.client().call(&["DUMP", "a"]) else { panic!("a exists") };
+    let commands: [&[&[u8]]; 3] = [
+        &[b"restore", b"own", b"0", &payload],
+        &[b"unlink", b"a"],
+        &[b"pexpireat", b"a", b"4102444800000"],
+    ];
+    for command in commands {
+        write(&target, &["FLUSHALL"]);
+        let tool = follow(&target, &source, "");
+        target.client().call(command);
+        failed(terminate(tool), &format!("another client has run '{}'", command[0].escape_ascii()));
+    }
+}
+
+/// The target runs the tool's first `RESTORE`, but its reply is lost.
+#[test]
+fn repeated_write_of_the_tool_is_not_mistaken_for_another_client() {
+    let (source, target) = (Server::start(&[]), Server::start(&[]));
+    write(&source, &["MSET a 1 b 2"]);
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let (proxy, port) = (listener.local_addr().expect("an address"), target.port);
+    let has_failed = Arc::new(AtomicBool::new(false));
+    std::thread::spawn(move || {
+        for mut client in listener.incoming().map_while(Result::ok) {
+            let mut server = TcpStream::connect(("127.0.0.1", port)).expect("the target listens");
+            let [mut requests, mut output] =
+                [&client, &server].map(|it| it.try_clone().expect("a descriptor"));
+            std::thread::spawn(move || io::copy(&mut requests, &mut output));
+            let has_failed = has_failed.clone();
+            std::thread::spawn(move || {
+                let mut buffer = [0; 4096];
+                while let Ok(len @ 1..) = server.read(&mut buffer) {
+                    let is_lost = buffer[..len] == *b"+OK\r\n+OK\r\n"
+                        && call(&mut Client::connect(port).expect("it listens"), "DBSIZE") == ":2"
+                        && !has_failed.swap(true, Ordering::Relaxed);
+                    if is_lost || client.write_all(&buffer[..len]).is_err() {
+                        break;
+                    }
+                }
+                client.shutdown(Shutdown::Both)
+            });
+        }
+    });
+    succeeded(finish(spawn_line(&format!("{proxy} --from {}", address(&source)))));
+    assert!(node_text(&target, "INFO commandstats").contains("cmdstat_restore:calls=4"));
+}
+
+fn signal(tool: &Child, signal: Signal) {
+    let pid = Pid::from_raw(tool.id() as i32).expect("a process ID");
+    kill_process(pid, signal).expect("the signal is sent");
+}
+
+#[track_caller]
+fn assert_aborted(tool: Child, source: &Server) {
+    failed(finish(tool), "interrupted");
+    assert!(call_node(source, "CONFIG GET notify-keyspace-events").ends_with("\"\"]"));
+}
+
+/// Starts `--follow` with the disposition of SIGHUP and SIGQUIT that `env_option` selects.
+#[cfg(target_os = "linux")]
+fn follow_with_signals(target: &Server, source: &Server, env_option: &str) -> Child {
+    let mut command = Command::new("env");
+    command.arg(format!("{env_option}=HUP,QUIT")).arg(Server::binary());
+    let line = format!("{} --from {} --follow", address(target), address(source));
+    let mut tool = spawn_with(command, &line);
+    expect_prompt(&mut tool, "in sync");
+    tool
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn hangup_and_quit_abort_the_import_unless_they_are_ignored() {
+    let (source, target) = (Server::start(&[]), Server::start(&[]));
+    for number in [Signal::HUP, Signal::QUIT] {
+        let tool = follow_with_signals(&target, &source, "--default-signal");
+        signal(&tool, number);
+        assert_aborted(tool, &source);
+    }
+    let tool = follow_with_signals(&target, &source, "--ignore-signal");
+    signal(&tool, Signal::HUP);
+    succeeded(terminate(tool));
+}
+
+#[test]
+fn second_signal_aborts_while_the_target_hangs() {
+    let (source, target) = (Server::start(&[]), Server::start(&[]));
+    let mut tool = follow(&target, &source, "");
+    pause(&target);
+    write(&source, &["SET key 1"]);
+    wait_for_paused_write(&target);
+    wait_until("the tool exits", || {
+        signal(&tool, Signal::INT);
+        tool.try_wait().expect("a status").is_some()
+    });
+    assert_aborted(tool, &source);
+}
+
+/// The target is empty when the pass starts, so only the number of keys reveals the write.
+#[test]
+fn key_that_is_added_to_the_target_behind_the_pass_causes_another_one() {
+    let (source, target) = (Server::start(&[]), Server::start(&[]));
+    write(&source, &["SET key 1"]);
+    pause(&target);
+    let tool = spawn(&target, &source, "--replace");
+    wait_for_paused_write(&target);
+    let mut writer = target.client();
+    writer.send(&["SET", "extra", "1"]).expect("the target reads");
+    wait_until("both writes are paused", || info(&target, "blocked_clients") == 2);
+    ok(&target, "CLIENT UNPAUSE");
+    assert_eq!(succeeded(finish(tool))["import"]["keys"], 1);
 }
 
 #[test]
