@@ -101,7 +101,6 @@ pub(super) fn assemble(parts: Parts, polls: &[Poll]) -> io::Result<Server> {
             lazy_free,
             defrag: Default::default(),
             loaded_bytes_max: Default::default(),
-            code_pages: Default::default(),
             huge_pages: Default::default(),
         },
         tiering,

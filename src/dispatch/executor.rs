@@ -90,6 +90,8 @@ pub(super) struct CronState {
     pub(super) tracking: super::tracking::PruneProgress,
     pub(super) sweep: BackgroundSweep,
     pub(super) urgent_sweep: UrgentSweep,
+    /// The trims for which this worker has released its caches.
+    pub(super) trims: u64,
 }
 
 /// An executor's buffers for requests and replies.

@@ -1,13 +1,14 @@
-//! Decides when active defragmentation runs and how much CPU time it gets. `dispatch/maintenance/defrag.rs`
-//! does the work. See `docs/internals/defragmentation.md`.
+//! Decides when active defragmentation runs and how much CPU time it gets, and trims an idle server.
+//! `dispatch/maintenance/defrag.rs` does the work. See `docs/internals/defragmentation.md`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 
 use parking_lot::Mutex;
-use tsubame_base::sys::{allocator, monotonic_ms, unix_ms};
+use tsubame_base::sys::trim::{Sample, Trim, TrimPolicy};
+use tsubame_base::sys::{allocator, monotonic_ms, os, unix_ms};
 use tsubame_config::Config;
 use tsubame_storage::keyspace::ShardDefrag;
 use tsubame_storage::stats::OverLimitTimer;
@@ -20,6 +21,8 @@ const EFFECTIVE_DIVISOR: u64 = 100;
 /// After an ineffective pass, the next one waits for this multiple of its CPU time.
 const BACKOFF_FACTOR: u64 = 100;
 const BACKOFF_MS_MIN: u64 = 10_000;
+/// A trim starts a pass at this fraction of the thresholds.
+const TRIM_DIVISOR: u64 = 8;
 /// Dirty pages beyond `maxmemory` are purged if they exceed one part in this many of the limit.
 const DIRTY_DIVISOR: u64 = 32;
 const DIRTY_BYTES_MIN: u64 = 2 << 20;
@@ -29,7 +32,8 @@ const DIRTY_BYTES_MIN: u64 = 2 << 20;
 pub struct DefragState {
     controller: Mutex<Controller>,
     cpu_percent: AtomicU64,
-    needs_purge: AtomicBool,
+    /// The number of trims so far. For each, every worker releases its caches.
+    pub trims: AtomicU64,
     /// Measures the time during which passes run.
     pub timer: OverLimitTimer,
 }
@@ -56,6 +60,18 @@ struct Controller {
     /// many fragmented bytes.
     backoff: Option<(u64, u64)>,
     purge: Option<JoinHandle<()>>,
+    trim_policy: TrimPolicy,
+    trim: Option<TrimStep>,
+}
+
+/// The next step of a trim.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum TrimStep {
+    Defragment,
+    ReleaseCaches,
+    /// Gives each worker a tick to do that.
+    Wait,
+    ReleasePages,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -98,18 +114,11 @@ impl DefragState {
         self.cpu_percent.load(Ordering::Relaxed)
     }
 
-    /// Returns the unused pages to the operating system soon, because no use is expected for them.
-    pub fn request_purge(&self) {
-        self.needs_purge.store(true, Ordering::Relaxed);
-    }
-
     /// Starts, continues or ends a pass. Returns its parts by worker, or none if no pass is
     /// running.
     pub fn tick(&self, server: &Server) -> Vec<Arc<Mutex<WorkerPass>>> {
         let mut controller = self.controller.lock();
-        if !controller.is_purging() && self.needs_purge.swap(false, Ordering::Relaxed) {
-            controller.start_purge();
-        }
+        controller.advance_trim(server);
         let percent = controller.tick(server, self.cpu_percent());
         let was_running = self.cpu_percent.swap(percent, Ordering::Relaxed) > 0;
         if was_running != (percent > 0) {
@@ -127,7 +136,7 @@ impl Controller {
         let config = &*server.config;
         let is_forced = server.debug.forces_defrag.load(Ordering::Relaxed);
         if !config.activedefrag.get() && !is_forced {
-            *self = Self::default();
+            (self.pass, self.backoff) = (Vec::new(), None);
             return 0;
         }
         let maxmemory = config.maxmemory.get();
@@ -151,12 +160,51 @@ impl Controller {
         self.backoff.take_if(|(until_ms, bytes)| {
             monotonic_ms() >= *until_ms || fragmentation.bytes >= *bytes
         });
-        let is_needed = fragmentation.exceeds(config, if was_running { 2 } else { 1 });
+        let divisor = match self.trim {
+            Some(TrimStep::Defragment) => TRIM_DIVISOR,
+            _ if was_running => 2,
+            _ => 1,
+        };
+        let is_needed = fragmentation.exceeds(config, divisor);
         if !is_forced && (!is_needed || self.backoff.is_some()) {
             return 0;
         }
         self.start_pass(server);
         effort(fragmentation)
+    }
+
+    /// Starts or continues a trim, one step for each tick. See [`tsubame_base::sys::trim`].
+    fn advance_trim(&mut self, server: &Server) {
+        let now_ms = unix_ms();
+        if now_ms < server.status.started_ms + 1000 || server.status.is_starting() {
+            return;
+        }
+        self.trim = match self.trim {
+            None => {
+                let (used_bytes, now_ms) = (server.memory.accounting.used(), monotonic_ms());
+                let commands = server.total(|worker| worker.commands_processed.get());
+                match self.trim_policy.update(Sample { now_ms, used_bytes, commands }) {
+                    None => None,
+                    Some(Trim::Startup) => return os::release_code_pages(),
+                    Some(Trim::Grown) => Some(TrimStep::ReleaseCaches),
+                    Some(Trim::Shrunk) => {
+                        allocator::refresh();
+                        Some(TrimStep::Defragment)
+                    }
+                }
+            }
+            Some(TrimStep::Defragment) => Some(TrimStep::ReleaseCaches),
+            Some(_) if !self.pass.is_empty() || self.is_purging() => return,
+            Some(TrimStep::ReleaseCaches) => {
+                server.memory.defrag.trims.fetch_add(1, Ordering::Relaxed);
+                Some(TrimStep::Wait)
+            }
+            Some(TrimStep::Wait) => Some(TrimStep::ReleasePages),
+            Some(TrimStep::ReleasePages) => {
+                self.start_purge(os::release_code_pages);
+                None
+            }
+        };
     }
 
     /// The allocator keeps unused pages for ten seconds, and reuses them only in the same arena.
@@ -168,7 +216,7 @@ impl Controller {
         let [active, dirty] = allocator::arena_pages()
             .fold([0; 2], |[a, b], [active, dirty]| [a + active, b + dirty]);
         if active + dirty > maxmemory && dirty > DIRTY_BYTES_MIN.max(maxmemory / DIRTY_DIVISOR) {
-            self.start_purge();
+            self.start_purge(|| ());
         }
     }
 
@@ -178,8 +226,12 @@ impl Controller {
 
     /// A purge is too slow for a worker, and on the lazy-free thread it would delay eviction. If the
     /// thread cannot start, the pages are released at the usual time.
-    fn start_purge(&mut self) {
-        self.purge = thread::Builder::new().name("purge".into()).spawn(allocator::purge).ok();
+    fn start_purge(&mut self, then: fn()) {
+        let purge = move || {
+            allocator::purge();
+            then();
+        };
+        self.purge = thread::Builder::new().name("purge".into()).spawn(purge).ok();
     }
 
     fn start_pass(&mut self, server: &Server) {

@@ -36,9 +36,8 @@ use crate::session::{
 };
 use tsubame_acl::{RuleContext, Users};
 use tsubame_base::shard::{Barrier, WakeSet};
-use tsubame_base::sys::code_pages::{self, CodePagePolicy};
 use tsubame_base::sys::huge_pages::HugePagePolicy;
-use tsubame_base::sys::{monotonic_ms, os};
+use tsubame_base::sys::monotonic_ms;
 use tsubame_config::{AclPubsubDefault, ClientClass, Config};
 use tsubame_scripting::Scripting;
 use tsubame_storage::keyspace::{ExpiryPolicy, Store};
@@ -175,7 +174,6 @@ pub struct Memory {
     /// If the last snapshot that was loaded came from a server with many compressed strings: about
     /// the memory that this server used. Otherwise 0.
     pub loaded_bytes_max: AtomicU64,
-    pub code_pages: parking_lot::Mutex<CodePagePolicy>,
     pub huge_pages: parking_lot::Mutex<HugePagePolicy>,
 }
 
@@ -361,20 +359,6 @@ impl Server {
     pub fn correct_accounting(&self) {
         self.memory.accounting.correct();
         self.clients.admin.end_period();
-    }
-
-    /// Releases the program pages that only startup or a bulk load needed, once a second has passed
-    /// and the data is loaded.
-    pub fn release_code_pages(&self, now_ms: u64) {
-        let sample = code_pages::Sample {
-            now_ms,
-            used_bytes: self.memory.accounting.used(),
-            commands: self.total(|worker| worker.commands_processed.get()),
-        };
-        let has_started = now_ms >= self.status.started_ms + 1000 && !self.status.is_starting();
-        if has_started && self.memory.code_pages.lock().is_due(sample) {
-            os::release_code_pages();
-        }
     }
 
     /// Returns the memory not used for data: the startup baseline, clients, scripts, the log and

@@ -20,9 +20,6 @@ const WORK_PERMILLE: u64 = 200;
 /// The minimum time between the starts of two passes over the home shards.
 const PASS_INTERVAL_MS: u64 = 1000;
 
-/// A pass that has freed this much returns the unused pages to the operating system.
-const PURGE_BYTES_MIN: usize = 1 << 20;
-
 /// An urgent sweep may visit this many further entries for each one that it makes compact, and for
 /// each one that it can take in its next lap. Eviction starts when these visits are used up.
 const VISITS_PER_COMPACTED: usize = 16;
@@ -41,7 +38,6 @@ pub(in crate::dispatch) struct BackgroundSweep {
     /// The counters that showed the activity of the server when the last pass started.
     activity: [u64; 4],
     has_postponed: bool,
-    freed_bytes: usize,
     /// The time that the background sweep may still use in this tick, if it finds work.
     budget_us: u64,
     has_task: bool,
@@ -203,7 +199,6 @@ impl Executor {
             let state = &mut self.cron.sweep;
             has_worked |= step.compacted + step.sampled > 0;
             state.has_postponed |= step.postponed + step.locked > 0;
-            state.freed_bytes += step.freed_bytes;
             store.compaction.count_read_growth(step.freed_bytes as u64);
             if step.has_ended_lap {
                 let next = shard + server.worker_count();
@@ -214,10 +209,6 @@ impl Executor {
         let state = &mut self.cron.sweep;
         let factor = if has_worked { 1 } else { WORK_PERMILLE / SEARCH_PERMILLE };
         state.budget_us = state.budget_us.saturating_sub(used_us * factor);
-        if state.shard.is_none() && state.freed_bytes >= PURGE_BYTES_MIN {
-            state.freed_bytes = 0;
-            server.memory.defrag.request_purge();
-        }
         state.has_task = state.shard.is_some() && state.budget_us > 0;
         if state.has_task { TaskProgress::More } else { TaskProgress::Done }
     }

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 
 use tsubame_base::sys::allocator;
 use tsubame_base::sys::defrag::Defrag;
+use tsubame_storage::keyspace::Compaction;
 
 use super::cron::ticks_per_second;
 use crate::dispatch::executor::Executor;
@@ -41,6 +42,15 @@ impl Executor {
                 None => TaskProgress::Done,
             });
             server.post(worker, Message::from(task));
+        }
+    }
+
+    /// Frees the memory that this thread caches, once for each trim.
+    pub fn release_caches_if_trimming(&mut self) {
+        let trims = self.server.memory.defrag.trims.load(Ordering::Relaxed);
+        if std::mem::replace(&mut self.cron.trims, trims) != trims {
+            Compaction::release_thread_contexts();
+            allocator::flush_thread_cache();
         }
     }
 

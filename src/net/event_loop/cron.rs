@@ -50,7 +50,6 @@ impl EventLoop {
             if is_new_second {
                 reload_tls_if_due(&self.executor.server);
             }
-            self.executor.server.release_code_pages(now);
             check_save_points(&self.executor.server);
             check_auto_rewrite(&self.executor.server);
             self.check_shutdown();
@@ -61,6 +60,7 @@ impl EventLoop {
         self.executor.active_expire_cycle();
         self.executor.tracking_cron();
         self.executor.compaction_cron();
+        self.executor.release_caches_if_trimming();
         self.check_capacity(is_new_second);
         self.evict_if_needed();
         self.redirect_blocked_clients();

@@ -7,7 +7,6 @@ pub mod allocator;
 #[path = "system_allocator.rs"]
 pub mod allocator;
 mod capacity;
-pub mod code_pages;
 pub mod defrag;
 pub mod fault_injection;
 mod files;
@@ -28,6 +27,7 @@ mod spill;
 mod system_memory;
 pub mod temporary;
 mod time;
+pub mod trim;
 
 #[cfg(not(feature = "jemalloc"))]
 pub use allocator::Allocator;

@@ -7,7 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
-use tsubame_base::sys::TemporaryMemory;
+use tsubame_base::sys::{TemporaryMemory, size_class};
 use zstd::zstd_safe::{self, CCtx, CDict, CParameter, DCtx, DDict, DParameter, FrameFormat};
 
 const LEVEL: i32 = 3;
@@ -22,23 +22,13 @@ const MOVES_MAX: i64 = 4 * OBSOLETE_VALUES_MAX;
 const MAGIC: [u8; 4] = zstd_safe::MAGICNUMBER.to_le_bytes();
 const FRAME_HEADER_BYTES_MAX: usize = 18;
 
+/// A context of this thread, which is created when it is first needed. Its size is bounded by that
+/// of a value. It does not count towards `maxmemory`, because a read can allocate one.
+type Context<T> = RefCell<Option<(T, TemporaryMemory)>>;
+
 thread_local! {
-    // Their size is bounded by that of a value. It does not count towards `maxmemory`, because a
-    // read can allocate one.
-    static COMPRESSION: RefCell<(CCtx<'static>, TemporaryMemory)> = RefCell::new({
-        let mut context = CCtx::create();
-        for parameter in [CParameter::Format(FrameFormat::Magicless), CParameter::DictIdFlag(false)] {
-            context.set_parameter(parameter).expect("the parameter is valid");
-        }
-        (context, TemporaryMemory::default())
-    });
-    static DECOMPRESSION: RefCell<(DCtx<'static>, TemporaryMemory)> = RefCell::new({
-        let mut context = DCtx::create();
-        let parameter = DParameter::Format(FrameFormat::Magicless);
-        context.set_parameter(parameter).expect("the parameter is valid");
-        let memory = TemporaryMemory::new(tsubame_base::sys::size_class(context.sizeof()));
-        (context, memory)
-    });
+    static COMPRESSION: Context<CCtx<'static>> = const { RefCell::new(None) };
+    static DECOMPRESSION: Context<DCtx<'static>> = const { RefCell::new(None) };
 }
 
 /// What is needed to decompress values. Each of them holds a reference.
@@ -71,7 +61,8 @@ impl Dictionary {
 
     /// Fills `text`, which must have the original length.
     pub(in crate::keyspace) fn decompress(&self, payload: &[u8], text: &mut [u8]) {
-        let len = DECOMPRESSION.with_borrow_mut(|(context, _)| {
+        let len = DECOMPRESSION.with_borrow_mut(|context| {
+            let (context, _) = context.get_or_insert_with(decompression_context);
             context.decompress_using_ddict(text, payload, &self.prepared)
         });
         assert_eq!(len, Ok(text.len()), "a compressed value is corrupt");
@@ -132,7 +123,8 @@ impl Codec {
     pub(super) fn compress(&self, text: &[u8], payload: &mut Vec<u8>) -> bool {
         payload.clear();
         payload.reserve(zstd_safe::compress_bound(text.len()));
-        COMPRESSION.with_borrow_mut(|(context, memory)| {
+        COMPRESSION.with_borrow_mut(|context| {
+            let (context, memory) = context.get_or_insert_with(compression_context);
             let result = context.compress_with_cdict(payload, text, &self.prepared);
             memory.set(context.sizeof());
             result.is_ok()
@@ -155,4 +147,25 @@ impl fmt::Debug for Codec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Codec({:?} values)", self.dictionary.values)
     }
+}
+
+pub(super) fn release_thread_contexts() {
+    COMPRESSION.set(None);
+    DECOMPRESSION.set(None);
+}
+
+fn compression_context() -> (CCtx<'static>, TemporaryMemory) {
+    let mut context = CCtx::create();
+    for parameter in [CParameter::Format(FrameFormat::Magicless), CParameter::DictIdFlag(false)] {
+        context.set_parameter(parameter).expect("the parameter is valid");
+    }
+    (context, TemporaryMemory::default())
+}
+
+fn decompression_context() -> (DCtx<'static>, TemporaryMemory) {
+    let mut context = DCtx::create();
+    let parameter = DParameter::Format(FrameFormat::Magicless);
+    context.set_parameter(parameter).expect("the parameter is valid");
+    let memory = TemporaryMemory::new(size_class(context.sizeof()));
+    (context, memory)
 }

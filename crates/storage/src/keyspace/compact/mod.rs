@@ -61,6 +61,11 @@ impl Compaction {
         }
     }
 
+    /// Frees the buffers that the calling thread keeps for compression and decompression.
+    pub fn release_thread_contexts() {
+        dictionary::release_thread_contexts();
+    }
+
     /// `is_urgent` says that memory is needed now, so that an outdated dictionary is good enough.
     pub fn compressor(&self, is_urgent: bool) -> Compressor<'_> {
         self.dictionaries.compressor(is_urgent, self.is_forced)
