@@ -244,6 +244,11 @@ pub(crate) mod commands {
     pub(crate) static HGETALL: CommandInfo = CommandInfo { name: "HGETALL", encoded: b"$7\r\nHGETALL\r\n", words: 1, arity: 2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static HGETDEL: CommandInfo = CommandInfo { name: "HGETDEL", encoded: b"$7\r\nHGETDEL\r\n", words: 1, arity: -5, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static HGETEX: CommandInfo = CommandInfo { name: "HGETEX", encoded: b"$6\r\nHGETEX\r\n", words: 1, arity: -5, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static HIMPORT: CommandInfo = CommandInfo { name: "HIMPORT", encoded: b"$7\r\nHIMPORT\r\n", words: 1, arity: -2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static HIMPORT_DISCARD: CommandInfo = CommandInfo { name: "HIMPORT DISCARD", encoded: b"$7\r\nHIMPORT\r\n$7\r\nDISCARD\r\n", words: 2, arity: 3, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static HIMPORT_DISCARDALL: CommandInfo = CommandInfo { name: "HIMPORT DISCARDALL", encoded: b"$7\r\nHIMPORT\r\n$10\r\nDISCARDALL\r\n", words: 2, arity: 2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static HIMPORT_PREPARE: CommandInfo = CommandInfo { name: "HIMPORT PREPARE", encoded: b"$7\r\nHIMPORT\r\n$7\r\nPREPARE\r\n", words: 2, arity: -4, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static HIMPORT_SET: CommandInfo = CommandInfo { name: "HIMPORT SET", encoded: b"$7\r\nHIMPORT\r\n$3\r\nSET\r\n", words: 2, arity: -5, keys: range(2, 2, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static HINCRBY: CommandInfo = CommandInfo { name: "HINCRBY", encoded: b"$7\r\nHINCRBY\r\n", words: 1, arity: 4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static HINCRBYFLOAT: CommandInfo = CommandInfo { name: "HINCRBYFLOAT", encoded: b"$12\r\nHINCRBYFLOAT\r\n", words: 1, arity: 4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static HKEYS: CommandInfo = CommandInfo { name: "HKEYS", encoded: b"$5\r\nHKEYS\r\n", words: 1, arity: 2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
@@ -804,6 +809,11 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::HGETALL,
     &commands::HGETDEL,
     &commands::HGETEX,
+    &commands::HIMPORT,
+    &commands::HIMPORT_DISCARD,
+    &commands::HIMPORT_DISCARDALL,
+    &commands::HIMPORT_PREPARE,
+    &commands::HIMPORT_SET,
     &commands::HINCRBY,
     &commands::HINCRBYFLOAT,
     &commands::HKEYS,
