@@ -177,6 +177,11 @@ impl Term {
         }
     }
 
+    /// Lets a replica return at once although it has stalled repeatedly.
+    pub(crate) fn end_probation(&mut self, node: &NodeId) {
+        self.stalls.remove(node);
+    }
+
     /// Returns the in-sync set to propose, if any. Commits wait for its members from now on.
     pub(crate) fn review_members(
         &mut self,

@@ -178,6 +178,30 @@ fn run_with_pauses(copies_min: usize, is_paused: impl Fn(char, u64) -> bool) -> 
 }
 
 #[test]
+fn manual_failover_ends_the_probation_of_its_replica() {
+    let mut metadata = Metadata { copies_min: 2, ..cluster() };
+    let mut term = Term::new(&metadata.shards[&id('s')], 2, 0);
+    term.start(0);
+    for now_ms in (50..=62_000).step_by(50) {
+        let is_paused = |name| name == 'c' && now_ms < 60_000 && now_ms % 5000 >= 1000;
+        for name in ['b', 'c'].into_iter().filter(|name| !is_paused(*name)) {
+            term.record_ack(member(name), now_ms, now_ms);
+            term.record_promise(member(name), now_ms, 1000);
+        }
+        if now_ms == 61_500 {
+            assert_eq!(term.record().members.len(), 2, "the replica is on probation");
+            term.end_probation(&id('c'));
+        }
+        if let Some(members) = term.review_members((now_ms, 2000), now_ms, |_| Link::Online) {
+            assert!(update(&mut metadata, 's', Update::SetMembers(members)));
+            term.update(&metadata.shards[&id('s')], 2);
+        }
+        term.commit(Some(now_ms));
+    }
+    assert_eq!(term.record().members.len(), 3);
+}
+
+#[test]
 fn replica_that_pauses_repeatedly_stays_out_until_it_has_recovered() {
     for (pause_ms, period_ms) in [(800, 1000), (1600, 2000), (4000, 5000), (3000, 9000)] {
         let pauses = |now_ms: u64| now_ms % period_ms < pause_ms;

@@ -258,6 +258,9 @@ impl Consensus {
                 _ if online.contains(&member.node) => Link::Online,
                 _ => Link::Offline,
             };
+            // A manual failover pauses all writes until its replica is in the in-sync set.
+            let successors = answers.iter().filter(|(_, (status, _))| status.is_taking_over);
+            successors.for_each(|(node, _)| term.end_probation(node));
             let members = term.review_members((now_ms, timeout_ms), own.offset, link_of);
             let abandoned = record.imports.iter().find(|name| fences.get(name) != Some(&true));
             members.map(Update::SetMembers).or(abandoned.copied().map(Update::CancelImport))
