@@ -231,6 +231,24 @@ proptest! {
         prop_assert_eq!(list.read(model.len() as i64, |_| ()), None);
     }
 
+    /// The same for a list whose interior nodes are compressed because they hold only integers.
+    #[test]
+    fn list_of_integers_matches_a_deque(ops in proptest::collection::vec(op(), 0..20)) {
+        let (mut list, mut model, limit) = (List::new(), VecDeque::new(), NodeLimit::new(4));
+        let ids = (0..84).map(|n| (1_700_000_000_000i64 + n).to_string().into_bytes()).collect();
+        Op::Push(true, ids).apply(&mut list, &mut model, limit);
+        prop_assert_eq!(list.compressed_nodes_max(), 5);
+        let old = list.clone();
+        list.start_recording();
+        for op in ops {
+            op.apply(&mut list, &mut model, limit);
+            list.check_invariants();
+            prop_assert!(list.iter_copied().eq(model.iter().cloned()));
+        }
+        list.rollback();
+        check_same(&list, &old);
+    }
+
     /// Recording and committing do not change the behavior of a list. A rollback restores it,
     /// and it remains usable. The limit may have changed since the list was created.
     #[test]

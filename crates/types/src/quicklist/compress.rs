@@ -5,13 +5,18 @@
 //! decompresses nodes into temporary copies, one at a time except for `SORT`. A write decompresses
 //! the nodes that it changes, and compresses them again before it returns.
 //!
+//! Without that setting, only the nodes that hold nothing but [`integers`] are compressed, when they
+//! move more than [`INTEGER_DEPTH`] nodes away from both ends. A write leaves them uncompressed.
+//!
 //! Compression does not change the contents of a node, so rollback and snapshots do not record it.
 
 use std::ops::Range;
 
-use super::Quicklist;
+use tsubame_base::sys::size_class;
+
 use super::node::{Node, NodeRef, Plain};
-use crate::listpack::Listpack;
+use super::{Quicklist, integers};
+use crate::listpack::{Listpack, Value};
 use crate::lzf;
 
 /// Smaller nodes are not compressed.
@@ -19,7 +24,12 @@ const NODE_BYTES_MIN: usize = 48;
 /// A node is compressed only if that saves at least this many bytes.
 const SAVED_BYTES_MIN: usize = 8;
 
-/// The uncompressed length as 8 bytes, followed by the LZF data.
+/// Lists that are shorter than twice this many nodes, and the ends of others, are read at full speed.
+const INTEGER_DEPTH: usize = 8;
+/// Set in the stored length if the data is in the encoding of [`integers`].
+const IS_INTEGERS: u64 = 1 << 63;
+
+/// The uncompressed length as 8 bytes, followed by the LZF data or the encoded integers.
 #[derive(Clone)]
 pub(super) struct Compressed(pub(super) Plain);
 
@@ -35,17 +45,29 @@ impl Compressed {
         is_smaller.then(|| Self(Plain::new(&out)))
     }
 
+    /// Returns `None` if an entry is not an integer, or no memory would be saved.
+    fn from_integers(entries: &Listpack) -> Option<Self> {
+        entries.get(0).filter(|first| matches!(first, Value::Int(_)))?;
+        let mut out = (entries.bytes() as u64 | IS_INTEGERS).to_le_bytes().to_vec();
+        let is_smaller = integers::encode(entries, &mut out)
+            && size_class(out.len() + SAVED_BYTES_MIN) < size_class(entries.bytes());
+        is_smaller.then(|| Self(Plain::new(&out)))
+    }
+
     fn parts(&self) -> (u64, &[u8]) {
         let (len, data) = self.0.value().split_first_chunk().expect("the length comes first");
         (u64::from_le_bytes(*len), data)
     }
 
     pub(super) fn uncompressed_len(&self) -> usize {
-        self.parts().0 as usize
+        (self.parts().0 & !IS_INTEGERS) as usize
     }
 
     pub(super) fn decompress(&self) -> Vec<u8> {
         let (len, data) = self.parts();
+        if len & IS_INTEGERS != 0 {
+            return integers::decode(data, self.uncompressed_len());
+        }
         lzf::decompress(data, len).expect("the data was compressed by this module")
     }
 }
@@ -89,6 +111,13 @@ impl Node {
         }
     }
 
+    /// Returns `true` if it has compressed the node.
+    fn compress_integers(&mut self) -> bool {
+        let Self::Packed { count, entries } = self else { return false };
+        let (count, data) = (*count, Compressed::from_integers(entries));
+        data.map(|data| *self = Self::Compressed { count, is_plain: false, data }).is_some()
+    }
+
     fn compress(&mut self) {
         let (bytes, is_plain) = match self {
             Self::Packed { entries, .. } => (entries.as_bytes(), false),
@@ -102,11 +131,18 @@ impl Node {
 }
 
 impl Quicklist {
-    /// Returns the indexes of the nodes that may be compressed, if compression is enabled.
+    /// Returns the indexes of the nodes that may be compressed.
     pub(crate) fn interior(&self) -> Range<usize> {
         match self.limit.compress_depth() {
-            0 => 0..0,
-            depth => depth..self.nodes.len().saturating_sub(depth),
+            0 if !self.has_compressed_integers => 0..0,
+            _ => self.depth()..self.nodes.len().saturating_sub(self.depth()),
+        }
+    }
+
+    fn depth(&self) -> usize {
+        match self.limit.compress_depth() {
+            0 => INTEGER_DEPTH,
+            depth => depth,
         }
     }
 
@@ -114,7 +150,7 @@ impl Quicklist {
     /// empty if nodes were only removed at its position. `old_len` is the previous number of nodes.
     #[inline]
     pub(super) fn update_compression(&mut self, changed: Range<usize>, old_len: usize) {
-        if self.limit.compress_depth() != 0 {
+        if self.limit.compress_depth() != 0 || old_len.max(self.nodes.len()) > 2 * INTEGER_DEPTH {
             self.compress_interior(changed, old_len);
         }
     }
@@ -123,8 +159,9 @@ impl Quicklist {
     /// incompressible node is not tried again with every push.
     #[inline(never)]
     fn compress_interior(&mut self, changed: Range<usize>, old_len: usize) {
-        let (depth, len, interior) =
-            (self.limit.compress_depth(), self.nodes.len(), self.interior());
+        let (depth, len) = (self.depth(), self.nodes.len());
+        let (interior, compresses_all) =
+            (depth..len.saturating_sub(depth), self.limit.compress_depth() != 0);
         let between = |a: usize, b: usize| a.min(b)..a.max(b);
         // Nodes after the change have moved relative to the head, and those before it relative to
         // the tail.
@@ -132,10 +169,17 @@ impl Quicklist {
         let head = head.start.max(changed.end)..head.end.min(len);
         let tail = between(len.saturating_sub(depth), old_len.saturating_sub(depth));
         let tail = tail.start..tail.end.min(changed.start);
-        for index in tail.chain(changed).chain(head) {
+        for index in tail.chain(changed.clone()).chain(head) {
+            let node = &mut self.nodes[index];
             match interior.contains(&index) {
-                true => self.nodes[index].compress(),
-                false => self.nodes[index].decompress(),
+                true if compresses_all => node.compress(),
+                true if changed.contains(&index) => {}
+                true => self.has_compressed_integers |= node.compress_integers(),
+                // That would also discard the record of a stored node.
+                false if compresses_all || matches!(node, Node::Compressed { .. }) => {
+                    node.decompress()
+                }
+                false => {}
             }
         }
     }
@@ -146,6 +190,7 @@ impl Quicklist {
         for (index, node) in self.nodes.iter().enumerate().filter(|_| !self.may_have_stored_nodes) {
             let mut expected = node.clone();
             match self.interior().contains(&index) {
+                true if self.limit.compress_depth() == 0 => {}
                 true => expected.compress(),
                 false => expected.decompress(),
             }

@@ -15,6 +15,7 @@
 
 mod compress;
 mod defrag;
+mod integers;
 mod limit;
 mod node;
 #[cfg(test)]
@@ -59,6 +60,8 @@ pub(super) struct Quicklist {
     is_logically_listpack: bool,
     /// Set when the first node is stored on the SSD tier, and never cleared.
     may_have_stored_nodes: bool,
+    /// A node has been compressed although `list-compress-depth` is 0.
+    has_compressed_integers: bool,
     undo_log: UndoLog<UndoRecord, ListSnapshot>,
 }
 
@@ -70,6 +73,7 @@ impl Quicklist {
             limit: limit.clamp_for_quicklist(),
             is_logically_listpack: false,
             may_have_stored_nodes: false,
+            has_compressed_integers: false,
             undo_log: UndoLog::default(),
         }
     }
