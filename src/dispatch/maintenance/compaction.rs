@@ -168,7 +168,7 @@ impl Executor {
     /// Returns `true` if a task that replays writes must wait until memory has been freed, by
     /// compaction or by demotion to tiered storage.
     pub fn must_wait_for_memory(&mut self) -> bool {
-        if self.server.tiering.is_some() {
+        if self.store().is_tiered() {
             return self.must_wait_for_demotion();
         }
         let (server, mut max) = (self.server.clone(), self.server.config.maxmemory.get());
@@ -188,7 +188,8 @@ impl Executor {
     fn run_background_sweep(&mut self) -> TaskProgress {
         let (server, start) = (self.server.clone(), self.ticks());
         let (store, max) = (&server.engine.store, server.config.maxmemory.get());
-        let sweep = Sweep::Background { is_short: max > 0 && server.memory_above(max / 4 * 3) > 0 };
+        let is_short = !store.is_tiered() && max > 0 && server.memory_above(max / 4 * 3) > 0;
+        let sweep = Sweep::Background { is_short };
         let (mut compressor, mut has_worked) = (store.compaction.compressor(false), false);
         while let Some(shard) = self.cron.sweep.shard
             && self.micros(self.ticks().wrapping_sub(start)) < TASK_SLICE_US

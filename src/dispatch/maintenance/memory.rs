@@ -332,7 +332,7 @@ impl Executor {
 
     /// Compacts and evicts until the memory in use is within `max`.
     fn evict_some(&mut self, max: u64) -> Result<(), EvictionStop> {
-        if self.server.tiering.is_none() && self.check_memory_limit(max)?.is_some() {
+        if !self.store().is_tiered() && self.check_memory_limit(max)?.is_some() {
             // Writes pay for the hot values that reads have expanded.
             if self.eviction_policy().is_some() {
                 self.store().compaction.count_read_growth(READ_GROWTH_BYTES_PER_CYCLE);

@@ -299,5 +299,5 @@ impl Batch {
 fn must_compress(server: &Server) -> bool {
     let max = server.config.maxmemory.get();
     server.memory.loaded_bytes_max.load(Ordering::Relaxed) > 0
-        || max > 0 && server.tiering.is_none() && server.memory_above(max / 2) > 0
+        || max > 0 && !server.engine.store.is_tiered() && server.memory_above(max / 2) > 0
 }

@@ -16,7 +16,7 @@ use rand::{Rng, SeedableRng};
 
 use super::first_seed;
 use crate::memory::eviction::{call, info, pipeline};
-use crate::support::{Client, Reply, Server, valkey};
+use crate::support::{Client, Reply, Server, UNCOMPRESSED, valkey};
 
 /// The number of keys in a full cache, and the number of distinct keys that are requested.
 const CAPACITY: usize = 1000;
@@ -165,7 +165,10 @@ impl Cache {
 
 /// Returns a description of the result if the candidate's hit ratio is too low.
 fn run(reference: &Path, workload: Workload, seed: u64) -> Option<String> {
-    let servers = [Server::start(&["--threads", "2"]), Server::start_binary(reference, &[])];
+    let servers = [
+        Server::start(&[UNCOMPRESSED, &["--threads", "2"]].concat()),
+        Server::start_binary(reference, &[]),
+    ];
     let mut caches = servers.map(|server| Cache::fill(server, workload));
     let mut rng = StdRng::seed_from_u64(seed);
     for round in 0..ROUNDS {

@@ -1,13 +1,13 @@
 //! Tests for active defragmentation, and for huge pages after deletions.
 
 use crate::support::commands::{assert_replies, call, info};
-use crate::support::{Client, Reply, Server, wait_until};
+use crate::support::{Client, Reply, Server, UNCOMPRESSED, wait_until};
 
 const OPTIONS: &[&str] =
     &["--threads", "2", "--enable-debug-command", "yes", "--busy-reply-threshold", "600000"];
 
 fn start(options: &[&str]) -> Server {
-    Server::start(&[OPTIONS, &["--active-defrag-cycle-max", "75"], options].concat())
+    Server::start(&[OPTIONS, UNCOMPRESSED, &["--active-defrag-cycle-max", "75"], options].concat())
 }
 
 fn number(client: &mut Client, field: &str) -> u64 {
@@ -29,7 +29,7 @@ fn wait_for_passes(client: &mut Client, keys: u64) {
 #[test]
 #[cfg_attr(not(feature = "jemalloc"), ignore = "needs jemalloc")]
 fn default_settings_reclaim_memory_after_deletions() {
-    let server = Server::start(OPTIONS);
+    let server = Server::start(&[OPTIONS, UNCOMPRESSED].concat());
     let client = &mut server.client();
     assert_replies(client, &[("DEBUG POPULATE 20000 k 3000", "+OK")]);
     repeat(client, 20000, "if i % 10 > 0 then c('DEL', 'k:' .. i) end");
@@ -156,7 +156,9 @@ fn huge_pages_are_suspended_after_deletions() {
         println!("skipped huge_pages_are_suspended_after_deletions: huge pages are not available");
         return;
     }
-    let server = Server::start(&["--threads", "1", "--enable-debug-command", "yes"]);
+    let server = Server::start(
+        &[UNCOMPRESSED, &["--threads", "1", "--enable-debug-command", "yes"]].concat(),
+    );
     let (client, pid) = (&mut server.client(), server.pid().to_string());
     // Huge pages are enabled while the heap grows.
     let mut keys = 2500;

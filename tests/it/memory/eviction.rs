@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use crate::support::lock_holder::{Form, Holder};
-use crate::support::{Client, Reply, Server, encode, wait_until};
+use crate::support::{Client, Reply, Server, UNCOMPRESSED, encode, wait_until};
 
 pub(super) const MB: u64 = 1 << 20;
 const OOM: &str = "-OOM command not allowed when used memory > 'maxmemory'.";
@@ -38,7 +38,7 @@ pub(crate) fn pipeline<A: AsRef<[u8]>>(
 
 pub(super) fn start(threads: &str, policy: &str, extra: &[&str]) -> Server {
     let options = ["--threads", threads, "--maxmemory-policy", policy];
-    Server::start(&[&options, &["--enable-debug-command", "yes"][..], extra].concat())
+    Server::start(&[&options, &["--enable-debug-command", "yes"][..], UNCOMPRESSED, extra].concat())
 }
 
 pub(super) fn key_names(prefix: &str, count: usize) -> Vec<String> {

@@ -7,7 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::support::{Client, Reply, Server, free_port, wait_until};
+use crate::support::{Client, Reply, Server, UNCOMPRESSED, free_port, wait_until};
 
 const DEBUG: [&str; 2] = ["--enable-debug-command", "yes"];
 
@@ -291,7 +291,7 @@ fn messages_are_sent_to_a_client_whose_replies_are_off() {
 /// Sets `maxmemory` to 4 MB above the initial usage, writes twice that, and returns the number of
 /// remaining keys.
 fn fill_past_maxmemory(policy: &str, expires: bool) -> u64 {
-    let server = Server::start(&["--maxmemory-policy", policy]);
+    let server = Server::start(&[UNCOMPRESSED, &["--maxmemory-policy", policy]].concat());
     let mut client = server.client();
     let limit = info(&mut client, "used_memory") + (4 << 20);
     assert_eq!(call(&mut client, &format!("CONFIG SET maxmemory {limit}")), "+OK");

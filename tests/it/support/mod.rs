@@ -35,6 +35,9 @@ pub(crate) const DEMOTE_ALL: &[&str] = &[
     "yes",
 ];
 
+/// For tests that fill memory with repetitive strings, and rely on their size.
+pub(crate) const UNCOMPRESSED: &[&str] = &["--string-compression", "no"];
+
 /// The options that make every value compact after every write.
 pub(crate) const COMPACT_ALL: &[&str] = &["--compact-all", "yes"];
 

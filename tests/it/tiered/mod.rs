@@ -39,6 +39,8 @@ const OPTIONS: &[&str] = &[
     "0",
     "--rdbcompression",
     "no",
+    "--string-compression",
+    "no",
     "--hide-user-data-from-log",
     "no",
 ];
