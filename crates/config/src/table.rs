@@ -458,8 +458,8 @@ directives! {
     lfu_decay_time: Int = int("lfu-decay-time", 1, 0, INT_MAX),
     /// Logarithmic factor of the LFU counter. Higher values make it grow more slowly.
     lfu_log_factor: Int = int("lfu-log-factor", 10, 0, INT_MAX),
-    /// Number of uncompressed nodes at each end of a list. 0 disables compression. A list keeps the
-    /// value that applied when it outgrew a single node.
+    /// Number of uncompressed nodes at each end of a list. With 0, only long runs of integers are
+    /// compressed. A list keeps the value that applied when it outgrew a single node.
     list_compress_depth: Int<usize> = int("list-compress-depth", 0, 0, INT_MAX),
     /// Maximum size of a list node. A positive value is a number of elements, and -1 to -5 select 4
     /// to 64 KB.

@@ -256,6 +256,17 @@ fn list_behaves_the_same_with_stored_nodes() {
 }
 
 #[test]
+fn list_of_integers_behaves_the_same_with_stored_nodes() {
+    check(|_| {
+        let (mut list, limit) = (List::new(), NodeLimit::new(4));
+        let ids = (0..120).map(|n| (1_700_000_000_000i64 + n).to_string());
+        ids.for_each(|id| list.push(End::Tail, [id.as_bytes()], limit));
+        assert!(list.compressed_nodes_max() > 0);
+        list
+    });
+}
+
+#[test]
 fn stream_behaves_the_same_with_stored_nodes() {
     check(|_| new_stream());
 }

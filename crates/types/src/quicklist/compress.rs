@@ -77,6 +77,12 @@ impl Node {
         matches!(self.resident(), Self::Compressed { .. })
     }
 
+    /// Like [`Node::is_compressed`], but also for a cold node, which is loaded uncompressed.
+    fn has_compressed_copy(&self) -> bool {
+        let node = self.stored().and_then(|stored| stored.peek()).unwrap_or(self);
+        matches!(node, Self::Compressed { .. })
+    }
+
     /// Returns an uncompressed copy of a compressed node, and `None` for any other node.
     #[inline]
     pub(super) fn decompressed(&self) -> Option<Self> {
@@ -175,10 +181,8 @@ impl Quicklist {
                 true if compresses_all => node.compress(),
                 true if changed.contains(&index) => {}
                 true => self.has_compressed_integers |= node.compress_integers(),
-                // That would also discard the record of a stored node.
-                false if compresses_all || matches!(node, Node::Compressed { .. }) => {
-                    node.decompress()
-                }
+                // Decompressing any other stored node would only discard its record.
+                false if compresses_all || node.has_compressed_copy() => node.decompress(),
                 false => {}
             }
         }

@@ -616,8 +616,9 @@ impl Quicklist {
     pub(super) fn heap_bytes(&self, samples: usize) -> usize {
         let deque = self.nodes.capacity() * size_of::<Node>();
         let sampled = if samples == 0 { self.nodes.len() } else { samples.min(self.nodes.len()) };
-        // The ends of a list with stored nodes are not typical of it.
-        let step = if self.may_have_stored_nodes { self.nodes.len() / sampled.max(1) } else { 1 };
+        // The ends of a list with stored nodes or compressed integers are not typical of it.
+        let is_uneven = self.may_have_stored_nodes || self.has_compressed_integers;
+        let step = if is_uneven { self.nodes.len() / sampled.max(1) } else { 1 };
         let nodes = self.nodes.iter().skip(step / 2).step_by(step.max(1));
         let bytes: usize = nodes.take(sampled).map(Node::heap_bytes).sum();
         deque + bytes * self.nodes.len() / sampled.max(1)
