@@ -152,9 +152,7 @@ impl Executor {
     /// Reports latency events and frees deleted values. Runs after the locks have been released.
     fn finish_commit(&mut self) {
         self.report_latency_events();
-        if !self.effects.expansions.is_empty() {
-            self.effects.expansions.clear();
-        }
+        self.effects.expansions.clear();
         for entry in self.effects.garbage.drain(..) {
             if entry.obj().is_some_and(|obj| Obj::free_effort(obj) > FREE_EFFORT_MAX) {
                 self.server.memory.lazy_free.free(entry, 1, true);

@@ -7,7 +7,7 @@ use std::thread::Scope;
 
 use parking_lot::Mutex;
 use tsubame_blocklog::RestoredBlocks;
-use tsubame_storage::keyspace::{Compressor, DuplicateKey, Entry, Key, Keyspace, Usage};
+use tsubame_storage::keyspace::{Compressor, DuplicateKey, Entry, Key, Keyspace, Occasion, Usage};
 use tsubame_storage::rdb::{Decoded, RdbError, Record};
 use tsubame_types::Limits;
 
@@ -177,7 +177,7 @@ impl Batch {
                     let stub = Entry::from_reference(&entry, blocks, self.context.limits.list);
                     entry = stub.ok_or_else(|| self.context.record_error(record, invalid))?;
                 }
-                entry.compact_collection(false);
+                entry.compact_collection(Occasion::Idle);
                 self.entries.push((entry, record.usage));
             }
             Decoded::Expired => self.stats.expired_hashes += 1,

@@ -55,7 +55,7 @@ pub use db::{Db, TableId, prefetch_keys};
 pub use defrag::ShardDefrag;
 pub use demotion::{ClockHand, DemotionScan};
 pub use detached::DetachedEntries;
-pub use entry::{EMBEDDED_BYTES_MAX, Entry, Expanded, Expansions, KeyRef, ValueRef};
+pub use entry::{EMBEDDED_BYTES_MAX, Entry, Expanded, Expansions, KeyRef, Occasion, ValueRef};
 pub use events::{Event, Invalidation, NotifyClass, Subkeys};
 pub use evict::{CandidateState, EvictableCounts, EvictionCandidate, EvictionOrder, EvictionPool};
 pub use expire::{ExpiryPolicy, VolatileCounts};

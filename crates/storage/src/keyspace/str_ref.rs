@@ -2,7 +2,7 @@
 
 use tsubame_base::shared_bytes::SharedBytes;
 
-use super::entry::{KeyRef, ValueRef};
+use super::entry::{Entry, ValueRef};
 use super::obj::{Obj, WrongType};
 
 /// A borrowed string value: plain bytes, a long buffer that replies can share, or an integer that
@@ -37,11 +37,11 @@ impl StrRef<'_> {
     }
 }
 
-impl<'a> TryFrom<KeyRef<'a>> for StrRef<'a> {
+impl<'a> TryFrom<&'a Entry> for StrRef<'a> {
     type Error = WrongType;
 
     #[inline]
-    fn try_from(found: KeyRef<'a>) -> Result<Self, WrongType> {
+    fn try_from(found: &'a Entry) -> Result<Self, WrongType> {
         match found.value() {
             ValueRef::Bytes(bytes) => match found.obj() {
                 Some(Obj::Long(bytes)) => Ok(Self::Long(bytes)),

@@ -290,9 +290,7 @@ impl<'a> Keyspace<'a> {
     fn find_live(&mut self, key: &Key<'_>, is_read: bool) -> Option<KeyRef<'_>> {
         let (db, now_ms, policy) = (self.db, self.now_ms, self.expiry_policy);
         // Only one value is borrowed at a time, so a command with many keys needs one copy.
-        if !self.effects.expansions.is_empty() {
-            self.effects.expansions.clear();
-        }
+        self.effects.expansions.clear();
         let found = self.key_ref(self.db_for_key(db, key).find(key)?);
         if found.expires_at_ms().is_none_or(|at| at > now_ms || policy == ExpiryPolicy::Ignore) {
             // SAFETY: the result is tied to the borrow of `self`, through which the entry's table

@@ -1,90 +1,77 @@
 //! *Stripped* entries: listpack entries without a header, backlens or a terminator. They can only
 //! be read forwards, and are the form in which an idle collection is stored.
 
-use smallvec::SmallVec;
-
 use super::encoding::{backlen_size, encode_backlen, entry_len};
-use super::{COUNT_UNKNOWN, END, HEADER, Listpack};
-use crate::thin::Thin;
+use super::{Builder, END, HEADER, Listpack};
 
-/// A buffer that holds most small collections without an allocation.
-pub type StrippedBuffer = SmallVec<[u8; 512]>;
+/// Selects entries by their position, counted from 0.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Positions {
+    All,
+    /// The names of a hash.
+    Even,
+    /// Its values.
+    Odd,
+}
 
 impl Listpack {
-    /// Appends all entries to `out`.
-    pub fn strip(&self, out: &mut StrippedBuffer) {
-        self.stripped_entries().for_each(|entry| out.extend_from_slice(entry));
-    }
-
-    /// Appends the first entry of each pair to `names`, and the second to `values`.
-    pub fn strip_pairs(&self, names: &mut StrippedBuffer, values: &mut StrippedBuffer) {
-        let mut entries = self.stripped_entries();
-        while let (Some(name), Some(value)) = (entries.next(), entries.next()) {
-            names.extend_from_slice(name);
-            values.extend_from_slice(value);
+    /// Returns the entries at these positions, stripped.
+    pub fn strip(&self, positions: Positions) -> Vec<u8> {
+        let (mut rest, mut is_odd) = (&self.as_bytes()[HEADER..], false);
+        let mut out = Vec::with_capacity(rest.len());
+        while rest[0] != END {
+            let len = first_len(rest);
+            if positions == Positions::All || is_odd == (positions == Positions::Odd) {
+                out.extend_from_slice(&rest[..len]);
+            }
+            (rest, is_odd) = (&rest[len + backlen_size(len)..], !is_odd);
         }
+        out
     }
 
-    /// Reverses [`Listpack::strip`]. Panics on other input.
+    /// Reverses [`Listpack::strip`] for all positions. Panics on other input.
     pub fn from_stripped(mut entries: &[u8]) -> Self {
-        let mut writer = Writer::new();
+        let mut builder = Builder::with_capacity(capacity_for(entries.len()));
         while !entries.is_empty() {
-            writer.move_entry(&mut entries);
+            move_entry(&mut entries, &mut builder);
         }
-        writer.finish()
+        builder.finish()
     }
 
-    /// Reverses [`Listpack::strip_pairs`]. Panics on other input.
+    /// Reverses [`Listpack::strip`] for the even and the odd positions. Panics on other input.
     pub fn from_stripped_pairs(mut names: &[u8], mut values: &[u8]) -> Self {
-        let mut writer = Writer::new();
+        let mut builder = Builder::with_capacity(capacity_for(names.len() + values.len()));
         while !names.is_empty() {
-            writer.move_entry(&mut names);
-            writer.move_entry(&mut values);
+            move_entry(&mut names, &mut builder);
+            move_entry(&mut values, &mut builder);
         }
-        writer.finish()
-    }
-
-    fn stripped_entries(&self) -> impl Iterator<Item = &[u8]> {
-        let mut rest = &self.as_bytes()[HEADER..self.end()];
-        std::iter::from_fn(move || {
-            let len = (!rest.is_empty()).then(|| entry_len(rest, 0))?;
-            let entry = &rest[..len];
-            rest = &rest[len + backlen_size(len)..];
-            Some(entry)
-        })
+        builder.finish()
     }
 }
 
-struct Writer {
-    bytes: StrippedBuffer,
-    count: usize,
+/// A backlen is never longer than its entry.
+fn capacity_for(stripped_bytes: usize) -> usize {
+    HEADER + 2 * stripped_bytes + 1
 }
 
-impl Writer {
-    #[inline]
-    fn new() -> Self {
-        Self { bytes: SmallVec::from_slice(&[0; HEADER]), count: 0 }
+#[inline(always)]
+fn first_len(entries: &[u8]) -> usize {
+    match entries[0] {
+        head @ 0x80..=0xBF => 1 + usize::from(head & 0x3F),
+        _ => entry_len(entries, 0),
     }
+}
 
-    /// Removes the first entry of `entries`, and appends it with its backlen.
-    #[inline]
-    fn move_entry(&mut self, entries: &mut &[u8]) {
-        let (entry, rest) = entries.split_at(entry_len(entries, 0));
-        self.bytes.extend_from_slice(entry);
-        match entry.len() {
-            len @ ..0x80 => self.bytes.push(len as u8),
-            len => self.bytes.extend_from_slice(&encode_backlen(len).0[..backlen_size(len)]),
-        }
-        (*entries, self.count) = (rest, self.count + 1);
+/// Removes the first entry of `entries`, and appends it with its backlen.
+#[inline(always)]
+fn move_entry(entries: &mut &[u8], builder: &mut Builder) {
+    let (entry, rest) = entries.split_at(first_len(entries));
+    builder.extend_encoded(entry, 1);
+    match entry.len() {
+        len @ ..0x80 => builder.bytes.push(len as u8),
+        len => builder.extend_encoded(&encode_backlen(len).0[..backlen_size(len)], 0),
     }
-
-    fn finish(&mut self) -> Listpack {
-        self.bytes.push(END);
-        let (total, count) = (self.bytes.len() as u32, u16::try_from(self.count));
-        self.bytes[..4].copy_from_slice(&total.to_le_bytes());
-        self.bytes[4..HEADER].copy_from_slice(&count.unwrap_or(COUNT_UNKNOWN).to_le_bytes());
-        Listpack { bytes: Thin::new(&self.bytes) }
-    }
+    *entries = rest;
 }
 
 #[cfg(test)]
@@ -104,9 +91,8 @@ mod tests {
         #[test]
         fn stripping_is_reversible(pairs in vec([element(), element()], 0..8)) {
             let pack: Listpack = pairs.iter().flatten().collect();
-            let [mut all, mut names, mut values] = <[StrippedBuffer; 3]>::default();
-            pack.strip(&mut all);
-            pack.strip_pairs(&mut names, &mut values);
+            let [all, names, values] =
+                [Positions::All, Positions::Even, Positions::Odd].map(|it| pack.strip(it));
             prop_assert_eq!(&Listpack::from_stripped(&all), &pack);
             prop_assert_eq!(&Listpack::from_stripped_pairs(&names, &values), &pack);
         }

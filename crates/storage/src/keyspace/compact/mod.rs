@@ -22,7 +22,7 @@ pub(super) use self::template::Template;
 pub use self::template::TemplateStats;
 use self::training::Dictionaries;
 pub use self::training::{CompressionStats, Compressor};
-use super::entry::{Entry, KeyRef};
+use super::entry::{Entry, KeyRef, Occasion};
 use super::key::Key;
 use super::view::Keyspace;
 
@@ -91,6 +91,10 @@ impl Compaction {
         }
     }
 
+    fn occasion(&self, unless_forced: Occasion) -> Occasion {
+        if self.is_forced { Occasion::Forced } else { unless_forced }
+    }
+
     fn string_lens(&self) -> Range<usize> {
         match self.config.string_compression.get() {
             true if self.is_forced => 1..STRING_LENS.end,
@@ -149,7 +153,7 @@ impl Keyspace<'_> {
     fn compact(&mut self, key: &Key<'_>) {
         let (compaction, db) = (&self.store.compaction, self.db);
         if let Some(mut entry) = self.db_for_key_mut(db, key).find_to_move(key)
-            && !entry.compact_collection(compaction.is_forced)
+            && !entry.compact_collection(compaction.occasion(Occasion::Created))
             && compaction.is_forced
         {
             compaction.compress(&mut entry, &mut compaction.compressor(true));

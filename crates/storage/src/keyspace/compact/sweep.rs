@@ -10,7 +10,7 @@ use tsubame_types::table::Pointer;
 use super::Compressor;
 use crate::keyspace::access::AccessClock;
 use crate::keyspace::db::TableId;
-use crate::keyspace::entry::Entry;
+use crate::keyspace::entry::{Entry, Occasion};
 use crate::keyspace::locks::LockedKeys;
 use crate::keyspace::view::Keyspace;
 
@@ -70,14 +70,14 @@ impl Keyspace<'_> {
         compressor: &mut Compressor<'_>,
     ) -> SweepStep {
         let (compaction, clock) = (&self.store.compaction, self.access_clock());
-        let (lens, is_forced) = (compaction.string_lens(), compaction.is_forced);
+        let (lens, occasion) = (compaction.string_lens(), compaction.occasion(Occasion::Idle));
         let (shard, which) = (self.shard_mut(shard), usize::from(sweep == Sweep::Urgent));
         let (mut cursor, generation) = (shard.sweeps[which], compaction.dictionaries.generation());
         if cursor.generation != generation {
             cursor = SweepCursor { generation, retries: true, ..SweepCursor::default() };
         }
         let (step, retries) = (SweepStep::default(), cursor.retries);
-        let mut visitor = Visitor { sweep, clock, lens, is_forced, retries, compressor, step };
+        let mut visitor = Visitor { sweep, clock, lens, occasion, retries, compressor, step };
         for _ in 0..STEP_ENTRIES {
             let Some((number, db, locked)) = shard.next_db_and_locks(cursor.db) else {
                 cursor = SweepCursor { generation, ..SweepCursor::default() };
@@ -108,7 +108,7 @@ struct Visitor<'a, 'c> {
     clock: AccessClock,
     /// The lengths of the strings to compress.
     lens: Range<usize>,
-    is_forced: bool,
+    occasion: Occasion,
     retries: bool,
     compressor: &'a mut Compressor<'c>,
     step: SweepStep,
@@ -135,7 +135,7 @@ impl Visitor<'_, '_> {
             self.step.locked += 1;
             return;
         }
-        if !(self.is_idle(entry, is_string) || self.is_forced)
+        if !(self.is_idle(entry, is_string) || self.occasion == Occasion::Forced)
             || is_string && self.compressor.is_waiting()
         {
             self.step.postponed += 1;
@@ -145,7 +145,7 @@ impl Visitor<'_, '_> {
         let is_compact = match is_string {
             true => entry.compress(self.compressor),
             false if is_moved => entry.recompress(self.compressor),
-            false => entry.compact_collection(self.is_forced),
+            false => entry.compact_collection(self.occasion),
         };
         *(if is_compact { &mut self.step.compacted } else { &mut self.step.rejected }) += 1;
         self.step.sampled += std::mem::take(&mut self.compressor.sampled);

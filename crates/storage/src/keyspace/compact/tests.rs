@@ -2,7 +2,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use tsubame_types::Limits;
 use tsubame_types::hash::{Hash, Ttl};
-use tsubame_types::listpack::Listpack;
+use tsubame_types::listpack::{Listpack, Positions};
 use tsubame_types::set::Set;
 
 use super::*;
@@ -76,7 +76,7 @@ proptest! {
         };
         let mut entry = Entry::object(b"key", obj, None);
         let (before, kind) = (payload(&entry), entry.kind());
-        prop_assert!(entry.compact_collection(true));
+        prop_assert!(entry.compact_collection(Occasion::Forced));
         entry.set_expiry(Some(9));
         let mut entry = entry.renamed(&key);
         prop_assert_eq!((payload(&entry), entry.kind()), (before.clone(), kind));
@@ -90,7 +90,7 @@ fn names_are_shared_from_the_fourth_hash_and_freed_with_the_last() {
     let names = ["the first name of this test", "the second name of this test"];
     let compact = |key: usize| {
         let mut entry = hash_entry(&key.to_string(), &names);
-        assert!(entry.compact_collection(false));
+        assert!(entry.compact_collection(Occasion::Idle));
         entry
     };
     // One key does not count twice. Other tests can make the filter lose sightings.
@@ -101,8 +101,7 @@ fn names_are_shared_from_the_fourth_hash_and_freed_with_the_last() {
     drop(shared);
     assert_eq!(payload(&copy), payload(&hash_entry("", &names)));
 
-    let mut stripped = Default::default();
-    names.iter().collect::<Listpack>().strip(&mut stripped);
+    let stripped = names.iter().collect::<Listpack>().strip(Positions::All);
     let template = Arc::downgrade(&Template::find(&stripped, b"").expect("it is in use"));
     assert_eq!(template.strong_count(), 1);
     drop(copy);

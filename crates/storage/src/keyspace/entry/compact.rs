@@ -16,13 +16,13 @@ use tsubame_base::sys::size_class;
 use tsubame_types::hash::Hash;
 use tsubame_types::intset::Intset;
 use tsubame_types::list::List;
-use tsubame_types::listpack::{Listpack, StrippedBuffer};
+use tsubame_types::listpack::{Listpack, Positions};
 use tsubame_types::set::Set;
 use tsubame_types::zset::Zset;
 
 use super::{COMPACT, Entry, FORM, IDLE, INDIRECT, LAYOUT, MARK, ValueRef};
 use crate::keyspace::compact::{Compressor, Dictionary, Template};
-use crate::keyspace::obj::{Obj, ObjType};
+use crate::keyspace::obj::{Obj, ObjType, WrongType};
 
 const ENCODING_BITS: u32 = 3;
 const ADDRESS_BYTES: usize = 6;
@@ -56,6 +56,17 @@ const ENCODINGS: [Encoding; 7] = [
     Encoding::HashValues,
     Encoding::Compressed,
 ];
+
+/// Why a collection is made compact.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Occasion {
+    /// It may be used again soon, so a hash must gain a template.
+    Created,
+    /// It is idle, or is being loaded.
+    Idle,
+    /// `compact-all`: it need not become smaller.
+    Forced,
+}
 
 /// An entry that is not compact: the original one, or an expanded copy of it.
 #[derive(Debug)]
@@ -94,42 +105,42 @@ impl Entry {
         }
     }
 
-    /// Makes a small collection compact if that saves memory. Returns `true` if it did.
-    pub fn compact_collection(&mut self, is_forced: bool) -> bool {
-        if !self.is_small_collection() {
-            return false;
+    /// Expands a compact collection if it `has_type`. Fails for any other entry without an object.
+    #[cold]
+    pub(super) fn expand_if(&mut self, has_type: fn(&Obj) -> bool) -> Result<(), WrongType> {
+        if !self.is_compact() || self.encoding() == Encoding::Compressed {
+            return Err(self.wrong_type());
         }
-        let (mut payload, mut template) = (StrippedBuffer::new(), None);
-        let mut strip = |pack: Option<&Listpack>, encoding| {
-            pack.inspect(|pack| pack.strip(&mut payload)).map(|_| encoding)
-        };
-        let encoding = match self.obj() {
-            Some(Obj::List(list)) => strip(list.as_listpack(), Encoding::List),
-            Some(Obj::Set(Set::Listpack(pack))) => strip(Some(pack), Encoding::Set),
-            Some(Obj::Zset(zset)) => strip(zset.as_listpack(), Encoding::Zset),
-            Some(Obj::Set(Set::Intset(ints))) => {
-                payload.extend_from_slice(ints.as_bytes());
-                Some(Encoding::Intset)
-            }
+        let copy = Some(self.expanded_copy()).filter(|copy| copy.obj().is_some_and(has_type));
+        copy.map(|copy| self.replace_encoding(copy)).ok_or(WrongType)
+    }
+
+    /// Makes a small collection compact if that saves memory. Returns `true` if it did.
+    pub fn compact_collection(&mut self, occasion: Occasion) -> bool {
+        let strip = |pack: &Listpack, encoding| (encoding, pack.strip(Positions::All));
+        let mut template = None;
+        let encoded = match self.obj().filter(|_| self.is_small_collection()) {
+            Some(Obj::List(list)) => list.as_listpack().map(|pack| strip(pack, Encoding::List)),
+            Some(Obj::Set(Set::Listpack(pack))) => Some(strip(pack, Encoding::Set)),
+            Some(Obj::Set(Set::Intset(ints))) => Some((Encoding::Intset, ints.as_bytes().to_vec())),
+            Some(Obj::Zset(zset)) => zset.as_listpack().map(|pack| strip(pack, Encoding::Zset)),
             Some(Obj::Hash(Hash::Listpack(pack))) => {
-                let mut names = StrippedBuffer::new();
-                pack.strip_pairs(&mut names, &mut payload);
-                template = Template::find(&names, self.key_bytes());
-                if template.is_none() {
-                    payload.clear();
-                    pack.strip(&mut payload);
+                template = Template::find(&pack.strip(Positions::Even), self.key_bytes());
+                match template {
+                    Some(_) => Some((Encoding::HashValues, pack.strip(Positions::Odd))),
+                    None if occasion == Occasion::Created => return false,
+                    None if pack.bytes() > COLLECTION_BYTES_MAX => None,
+                    None => Some(strip(pack, Encoding::Hash)),
                 }
-                let is_small = pack.bytes() <= COLLECTION_BYTES_MAX;
-                template
-                    .as_ref()
-                    .map(|_| Encoding::HashValues)
-                    .or(is_small.then_some(Encoding::Hash))
             }
-            _ => None,
+            _ => return false,
         };
-        let len = 1 + template.as_ref().map_or(0, |_| ADDRESS_BYTES) + payload.len();
-        let is_smaller = is_forced || self.allocated_with(len) < self.allocated_bytes();
-        let Some(encoding) = encoding.filter(|_| is_smaller) else {
+        let prefix_len = 1 + template.as_ref().map_or(0, |_| ADDRESS_BYTES);
+        let is_smaller = |(_, payload): &(_, Vec<u8>)| {
+            occasion == Occasion::Forced
+                || self.allocated_with(prefix_len + payload.len()) < self.allocated_bytes()
+        };
+        let Some((encoding, payload)) = encoded.filter(is_smaller) else {
             self.set_incompressible(true);
             return false;
         };

@@ -30,13 +30,20 @@ impl Expansions {
     }
 
     /// Frees the copies. The mutable borrow proves that no [`KeyRef`] uses them.
+    #[inline]
     pub fn clear(&mut self) {
+        if !self.copies.get_mut().is_empty() {
+            self.free_copies();
+        }
+    }
+
+    #[cold]
+    fn free_copies(&mut self) {
         self.copies.get_mut().clear();
         self.copies.get_mut().shrink_to(8);
         self.last_source.set(0);
     }
 
-    #[inline(never)]
     fn copy_of(&self, entry: &Entry) -> NonNull<u8> {
         let mut copies = self.copies.borrow_mut();
         if self.last_source.replace(entry.address().addr()) != entry.address().addr() {
@@ -57,12 +64,16 @@ impl<'a> KeyRef<'a> {
     /// Returns the entry, or its expanded copy, which also lives for 'a.
     #[inline]
     fn expanded(self) -> ManuallyDrop<Entry> {
-        match self.1.filter(|_| self.is_compact()) {
-            Some(expansions) => ManuallyDrop::new(Entry(expansions.copy_of(&self.entry()))),
-            None => self.entry(),
-        }
+        if self.is_compact() { self.expanded_copy() } else { self.entry() }
     }
 
+    #[cold]
+    fn expanded_copy(self) -> ManuallyDrop<Entry> {
+        let expansions = self.1.expect("a compact entry is read through its keyspace");
+        ManuallyDrop::new(Entry(expansions.copy_of(&self.entry())))
+    }
+
+    #[inline]
     fn entry(self) -> ManuallyDrop<Entry> {
         ManuallyDrop::new(Entry(self.0))
     }
@@ -89,7 +100,10 @@ impl<'a> KeyRef<'a> {
     /// Returns the value if it is a string.
     #[inline]
     pub fn string(self) -> Result<StrRef<'a>, WrongType> {
-        StrRef::try_from(self)
+        let entry = self.expanded();
+        let string = StrRef::try_from(&*entry)?;
+        // SAFETY: the string is owned by the entry or by its expanded copy, which live for 'a.
+        Ok(unsafe { mem::transmute::<StrRef<'_>, StrRef<'a>>(string) })
     }
 
     /// Returns the length of the value if it is a string, without decompressing it.

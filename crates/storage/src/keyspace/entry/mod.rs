@@ -52,7 +52,7 @@ use tsubame_base::sys::size_class;
 use tsubame_types::snapshot::IncrementalSnapshot;
 use tsubame_types::table::{Pointer, RefMut, prefetch_line};
 
-pub use self::compact::Expanded;
+pub use self::compact::{Expanded, Occasion};
 pub use self::key_ref::{Expansions, KeyRef};
 pub(super) use self::residency::Residency;
 use super::obj::{Obj, ObjType, Typed, WrongType};
@@ -708,12 +708,7 @@ pub(super) fn into_typed_mut<'a, T: Typed>(
     mut guard: RefMut<'a, Entry>,
 ) -> Result<&'a mut T, WrongType> {
     if !guard.is_object() {
-        if !guard.is_compact() || guard.kind() == ObjType::String {
-            return Err(guard.wrong_type());
-        }
-        let copy = guard.expanded_copy();
-        copy.obj().and_then(T::of).ok_or(WrongType)?;
-        guard.replace_encoding(copy);
+        guard.expand_if(|obj| T::of(obj).is_some())?;
     }
     into_obj_mut(guard).and_then(T::of_mut).ok_or(WrongType)
 }
