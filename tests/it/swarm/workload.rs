@@ -209,8 +209,9 @@ impl<'a> Workload<'a> {
         let [written, read] = [(); 2].map(|()| self.any_key(group, "record", 16));
         let text = format!("{} {}", new_id(), written.repeat(self.rng.random_range(1..40)));
         let commands = [
-            command!["HIMPORT", "PREPARE", "record", "description", "length"],
             command!["MULTI"],
+            // A full server can reject it, which must also abort its use.
+            command!["HIMPORT", "PREPARE", "record", "description", "length"],
             command!["HIMPORT", "SET", written, "record", &text[..text.len().min(60)], text.len()],
             command!["SET", format!("{written}:text"), text],
             command!["HMGET", read, "description", "length"],
@@ -218,8 +219,7 @@ impl<'a> Workload<'a> {
             command!["EXEC"],
         ];
         if let Some([.., Reply::Array(replies)]) = self.send(group, &commands).as_deref()
-            && let [Reply::Simple(_), Reply::Simple(_), Reply::Array(fields), Reply::Bulk(text)] =
-                &replies[..]
+            && let [.., Reply::Array(fields), Reply::Bulk(text)] = &replies[..]
         {
             let expected = [&text[..text.len().min(60)], text.len().to_string().as_bytes()]
                 .map(|it| Reply::Bulk(it.into()));
