@@ -183,6 +183,7 @@ impl Executor {
             0 => {
                 self.eviction.reset();
                 self.effects.cold_values.promotion = Promotion::Always;
+                self.server.memory.over_limit_timer.update(false, self.now_ms);
             }
             max => self.enforce_maxmemory(max),
         }

@@ -788,7 +788,8 @@ fn synchronous_free_of_a_large_value_records_a_latency_event() {
 
 #[test]
 fn resetstat_clears_eviction_stats_but_not_the_dirty_counter() {
-    let server = start(&[]);
+    // Another worker could report an eviction cycle that it began before the reset.
+    let server = start(&["--threads", "1"]);
     let client = &mut server.client();
     assert_replies(client, &[("MSET a 1 b 2", "+OK"), ("SET c 3", "+OK")]);
     for n in 0..=500 {
@@ -800,7 +801,11 @@ fn resetstat_clears_eviction_stats_but_not_the_dirty_counter() {
         call(client, "SET d 4");
         info(client, "stats", "total_eviction_exceeded_time") != "0"
     });
-    assert_replies(client, &[("CONFIG SET maxmemory 0", "+OK"), ("CONFIG RESETSTAT", "+OK")]);
+    assert_replies(client, &[("CONFIG SET maxmemory 0", "+OK")]);
+    wait_until("the period above maxmemory ends", || {
+        info(client, "stats", "current_eviction_exceeded_time") == "0"
+    });
+    assert_replies(client, &[("CONFIG RESETSTAT", "+OK")]);
     assert_eq!(info(client, "stats", "evicted_scripts"), "0");
     assert_eq!(info(client, "stats", "total_eviction_exceeded_time"), "0");
     assert_eq!(info(client, "persistence", "rdb_changes_since_last_save"), "3");
