@@ -450,7 +450,8 @@ mod tests {
     #[test]
     fn settings_guide_lists_exactly_the_ignored_directives() {
         let guide = include_str!("../../../docs/settings.md");
-        let rows = guide.lines().filter(|line| line.starts_with("| `"));
+        let section = guide.split("\n## ").find(|it| it.starts_with("Settings without effect"));
+        let rows = section.expect("the section exists").lines().filter(|it| it.starts_with("| `"));
         let cells = rows.map(|row| row.split('|').nth(1).unwrap_or_default());
         let mut named: Vec<&str> =
             cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();
