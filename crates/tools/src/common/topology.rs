@@ -294,6 +294,10 @@ impl Cluster {
             let position = |id| self.members.iter().position(|member| member.id == id);
             let refuse = |problem| Err(Error::Other(format!("{} {problem}", own.address)));
             let index = position(own.id).unwrap_or(self.members.len());
+            // A new member of a group joins by itself, possibly since the members were read.
+            let has_group_data = !self.group_name().is_empty()
+                && (own.info.text("master_link_status") == "up"
+                    || own.info.text("master_sync_in_progress") == "1");
             if indexes.contains(&index) {
                 return refuse("is listed twice");
             } else if let Some(known) = self.members.get(index) {
@@ -302,7 +306,7 @@ impl Cluster {
                 return refuse("has another group-name than the other nodes");
             } else if slot_owners(&view.members).into_keys().any(|id| position(id).is_none()) {
                 return refuse("has slots or belongs to another cluster");
-            } else if own.info.key_count() > 0 {
+            } else if own.info.key_count() > 0 && !has_group_data {
                 return refuse("is not empty");
             } else {
                 self.members.push(Member { is_joining: true, ..own });
