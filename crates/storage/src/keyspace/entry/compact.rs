@@ -175,8 +175,8 @@ impl Entry {
         let payload = self.is_compact().then(|| self.payload())?;
         Some(match self.encoding() {
             Encoding::Compressed => Dictionary::original_len(payload),
-            // SAFETY: this encoding refers to a template.
             Encoding::HashValues => {
+                // SAFETY: this encoding refers to a template.
                 payload.len() + unsafe { self.shared::<Template>() }.names().len()
             }
             _ => payload.len(),
