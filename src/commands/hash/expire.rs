@@ -181,8 +181,9 @@ impl Condition {
         true
     }
 
-    fn count(self) -> usize {
-        [self.nx, self.xx, self.gt, self.lt].into_iter().filter(|is_set| *is_set).count()
+    fn names(self) -> impl Iterator<Item = &'static str> {
+        let options = [(self.nx, "NX"), (self.xx, "XX"), (self.gt, "GT"), (self.lt, "LT")];
+        options.into_iter().filter_map(|(is_set, name)| is_set.then_some(name))
     }
 
     /// Returns the condition and the fields of a command in the syntax of Redis.
@@ -201,7 +202,7 @@ impl Condition {
         let names = BLOCK.parse_with_options(cx, args, 3, |index| {
             Ok(condition.set(args.at(index)).then_some(1))
         })?;
-        if condition.count() > 1 {
+        if condition.names().count() > 1 {
             return Err(CommandError::err("Multiple condition flags specified"));
         }
         Ok((condition, names))
@@ -289,10 +290,16 @@ fn expire_fields(cx: &mut Cx<'_>, args: &Args<'_>, format: TimeFormat) -> Comman
         if is_past {
             cx.ks.propagate_as(|cmd| cmd.arg("HDEL").arg(key.bytes).args(changed));
         } else {
-            // Redis refuses the combinations of conditions that Valkey accepts.
             cx.ks.propagate_as(|cmd| {
                 let cmd = cmd.arg("HPEXPIREAT").arg(key.bytes).number(expires_at_ms);
-                cmd.arg("FIELDS").number(changed.len()).args(changed)
+                // Redis refuses the combinations of conditions that Valkey accepts.
+                if condition.names().count() > 1 {
+                    return cmd.arg("FIELDS").number(changed.len()).args(changed);
+                }
+                cmd.args(condition.names().map(str::as_bytes))
+                    .arg("FIELDS")
+                    .number(names.len())
+                    .args(names.iter())
             });
         }
     }

@@ -69,7 +69,7 @@ fn time_dependent_commands_propagate_their_result() {
             ("HINCRBY h f 1", "HSETEX h PXAT <ms> FIELDS 1 f 2"),
             ("HINCRBYFLOAT h g 0.5", "HSET h g 0.5"),
             ("HINCRBY h i 1", "HSET h i 1"),
-            ("HEXPIRE h 100 NX FIELDS 2 g no", "HPEXPIREAT h <ms> FIELDS 1 g"),
+            ("HEXPIRE h 100 NX FIELDS 2 g no", "HPEXPIREAT h <ms> NX FIELDS 2 g no"),
             ("HGETEX h PERSIST FIELDS 3 f i no", "HPERSIST h FIELDS 1 f"),
             ("HPEXPIRE h 0 FIELDS 2 f no", "HDEL h f"),
             ("HGETEX h PXAT 1 FIELDS 2 g no", "HDEL h g"),
