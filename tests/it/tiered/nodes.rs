@@ -293,7 +293,9 @@ fn offloaded_commands_serve_blocked_clients() {
 #[test]
 #[ignore = "slow"]
 fn snapshot_under_writes_and_its_load_stay_within_memory() {
-    let options = limited_options("64mb", TWO_WORKERS);
+    // With the default size, the handles of the nodes and the empty server fill `maxmemory`.
+    let settings = [TWO_WORKERS, &["--stream-node-max-bytes", "16kb"]].concat();
+    let options = limited_options("64mb", &settings);
     let mut server = Server::start(&options);
     append(&server, 0..ELEMENTS);
     let (client, expected) = (&mut server.client(), digest(&server));

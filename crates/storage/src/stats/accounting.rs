@@ -157,8 +157,9 @@ impl MemoryAccounting {
         let now_ms = monotonic_ms();
         if now_ms >= reading.0 + READING_CACHE_MS {
             self.correct_with(|| {
-                *reading = (now_ms, MemoryUsage::read());
-                reading.1.allocated
+                let (usage, in_progress) = large_allocs::in_progress_during(MemoryUsage::read);
+                *reading = (now_ms, usage);
+                (reading.1.allocated, in_progress)
             });
         }
         MemoryUsage { allocated: self.used(), ..reading.1 }
@@ -220,7 +221,7 @@ impl MemoryAccounting {
 
     /// Updates the usage of the untracked threads from the allocator's statistics.
     pub fn correct(&self) {
-        self.correct_with(|| allocator::usage()[0]);
+        self.correct_with(|| large_allocs::in_progress_during(|| allocator::usage()[0]));
     }
 
     /// Like [`MemoryAccounting::correct`], but skipped if the last correction is less than `age_ms`
@@ -241,8 +242,8 @@ impl MemoryAccounting {
 
     /// Compares the allocator's total with the live counters of the tracked threads, not with what
     /// they have published: otherwise the transient allocations of running commands would be
-    /// counted.
-    fn correct_with(&self, read_allocated: impl FnOnce() -> u64) {
+    /// counted. `read` returns that total, and the bytes of the allocations that were in progress.
+    fn correct_with(&self, read: impl FnOnce() -> (u64, u64)) {
         let threads = self.scratch.lock();
         let releases = temporary::untracked_releases();
         let untracked_before = self.untracked.load(Ordering::Acquire);
@@ -257,7 +258,7 @@ impl MemoryAccounting {
             })
         };
         let before = tracked();
-        let (allocated, in_progress) = large_allocs::in_progress_during(read_allocated);
+        let (allocated, in_progress) = read();
         let after = tracked();
         // The threads keep running, so only a lower and an upper bound are known for their balance
         // at the time of the reading. It may also include what `account_free` has subtracted since.
@@ -378,10 +379,10 @@ mod tests {
     #[test]
     fn correction_keeps_a_free_that_follows_its_reading() {
         let accounting = MemoryAccounting::new(1);
-        accounting.correct_with(|| 100 << 20);
+        accounting.correct_with(|| (100 << 20, 0));
         accounting.correct_with(|| {
             accounting.untracked.fetch_sub(8 << 20, Ordering::Relaxed);
-            100 << 20
+            (100 << 20, 0)
         });
         let used = accounting.used();
         assert!(used.abs_diff(92 << 20) < 10_000, "{used}");
@@ -405,12 +406,12 @@ mod tests {
     #[test]
     fn correction_covers_untracked_threads() {
         let accounting = MemoryAccounting::new(2);
-        accounting.correct_with(|| 100 << 20);
+        accounting.correct_with(|| (100 << 20, 0));
         accounting.share(0).publish();
         let used = accounting.used();
         assert!(used.abs_diff(100 << 20) < 10_000, "{used}");
         // A small difference is within the error of the allocator's statistics.
-        accounting.correct_with(|| (100 << 20) + 100_000);
+        accounting.correct_with(|| ((100 << 20) + 100_000, 0));
         assert_eq!(accounting.used(), used);
     }
 }
