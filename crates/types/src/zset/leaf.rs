@@ -105,17 +105,15 @@ impl Leaf {
                     .position(|other| *other == member.pack())
                     .expect("the member is in the tree");
         }
-        let equal = digests[low..].iter().take_while(|other| **other == digest).count();
-        low + partition_point(equal, |index| {
-            let member = self.member(low + index);
-            bound.compare_entry(|| member.key(), member) == Ordering::Less
-        })
+        let equal = count_equal(&digests[low..], digest);
+        let is_before = |it: MemberRef| bound.compare_entry(|| it.key(), it) == Ordering::Less;
+        low + search_members(equal, |index| self.member(low + index), is_before)
     }
 
     /// Returns the number of entries that satisfy `is_before`, which must hold for a prefix of the
     /// entries.
-    pub(super) fn rank_by(&self, mut is_before: impl FnMut(MemberRef) -> bool) -> usize {
-        partition_point(self.len(), |index| is_before(self.member(index)))
+    pub(super) fn rank_by(&self, is_before: impl FnMut(MemberRef) -> bool) -> usize {
+        search_members(self.len(), |index| self.member(index), is_before)
     }
 
     /// Inserts at `index`, as returned by [`Leaf::rank`]. The leaf must not be full.
@@ -236,6 +234,34 @@ fn shift_for(span: u64, max: u64) -> u8 {
 
 fn align(key: u64, shift: u8) -> u64 {
     key >> shift << shift
+}
+
+/// Returns the number of leading elements of a sorted slice that equal `value`.
+#[inline]
+pub(super) fn count_equal<T: Copy + Eq>(sorted: &[T], value: T) -> usize {
+    match sorted.first() {
+        Some(first) if *first == value => sorted.partition_point(|other| *other == value),
+        _ => 0,
+    }
+}
+
+/// Like [`partition_point`], for a predicate that reads the members. Each step prefetches eight of
+/// them, so that a search of a leaf waits for two cache misses instead of six.
+#[inline]
+pub(super) fn search_members(
+    mut len: usize,
+    member: impl Fn(usize) -> MemberRef,
+    mut is_before: impl FnMut(MemberRef) -> bool,
+) -> usize {
+    let mut low = 0;
+    while len > 0 {
+        let step = len.div_ceil(8);
+        let (pivots, pivot) = (len / step, |index| member(low + (index + 1) * step - 1));
+        (0..pivots).for_each(|index| pivot(index).prefetch());
+        let skipped = step * partition_point(pivots, |index| is_before(pivot(index)));
+        (low, len) = (low + skipped, (len - skipped).min(step - 1));
+    }
+    low
 }
 
 /// Returns the number of indexes that satisfy `is_before`, which must hold for a prefix of

@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use super::super::leaf::{Bound, Leaf, partition_point};
+use super::super::leaf::{Bound, Leaf, count_equal, search_members};
 use super::super::member::MemberRef;
 use super::RemovedMembers;
 use super::node::{ChildSummary, Edges, Node};
@@ -61,10 +61,9 @@ impl Inner {
         let (keys, key) = (&self.keys[..self.len], bound.key());
         // Search the keys first, which needs no branches.
         let below = keys.partition_point(|other| *other < key);
-        let equal = keys[below..].iter().take_while(|other| **other == key).count();
-        let is_before =
-            |index| bound.compare_entry(|| key, self.first(below + index)) != Ordering::Greater;
-        (below + partition_point(equal, is_before)).saturating_sub(1)
+        let equal = count_equal(&keys[below..], key);
+        let is_before = |first| bound.compare_entry(|| key, first) != Ordering::Greater;
+        (below + search_members(equal, |at| self.first(below + at), is_before)).saturating_sub(1)
     }
 
     /// Returns the index of the child that contains this rank, and the rank within that child.
