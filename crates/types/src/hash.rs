@@ -41,7 +41,7 @@ impl Default for HashLimits {
     }
 }
 
-/// What happens to the expiry time of a field when its value is set.
+/// What happens to the expiry time of a field or a key when its value is set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ttl {
     Clear,

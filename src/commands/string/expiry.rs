@@ -53,11 +53,11 @@ pub(super) fn parse_option(
         *index += 1;
         return Ok(true);
     }
-    let (millis, absolute) = match arg.to_ascii_lowercase().as_slice() {
-        b"ex" => (false, false),
-        b"px" => (true, false),
-        b"exat" => (false, true),
-        b"pxat" => (true, true),
+    let (millis, absolute) = match arg {
+        _ if arg.eq_ignore_ascii_case(b"ex") => (false, false),
+        _ if arg.eq_ignore_ascii_case(b"px") => (true, false),
+        _ if arg.eq_ignore_ascii_case(b"exat") => (false, true),
+        _ if arg.eq_ignore_ascii_case(b"pxat") => (true, true),
         _ => return Ok(false),
     };
     // The same option may be repeated. The last value wins.

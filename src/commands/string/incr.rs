@@ -2,6 +2,7 @@
 
 use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_storage::keyspace::{Key, NotifyClass, ValueRef};
+use tsubame_types::hash::Ttl;
 use tsubame_types::long_double::LongDouble;
 
 use crate::commands::{
@@ -144,7 +145,7 @@ fn incrbyfloat(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 pub(super) fn set_float(cx: &mut Cx<'_>, key: &Key<'_>, text: &str) {
     cx.ks.without_touch(|ks| {
         if ks.modify_entry(key, |entry| entry.set_text(text.as_bytes())).is_none() {
-            ks.set_string(key, b"", false);
+            ks.set_string(key, b"", Ttl::Clear);
             ks.modify_entry(key, |entry| entry.set_text(text.as_bytes()));
         }
     });

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_storage::keyspace::{Key, NotifyClass, StrRef};
+use tsubame_types::hash::Ttl;
 
 use super::condition::Condition;
 use super::expiry::{self, Expiry};
@@ -374,10 +375,12 @@ fn store(cx: &mut Cx<'_>, key: &Key<'_>, value: &[u8], expiry: Expiry) -> bool {
 /// Like [`store`], but stores the value even if the expiry time has passed. The key then expires on
 /// its next access.
 fn store_even_if_expired(cx: &mut Cx<'_>, key: &Key<'_>, value: &[u8], expiry: Expiry) {
-    cx.ks.set_string(key, value, expiry == Expiry::Keep);
-    if let Expiry::At(at) = expiry {
-        cx.ks.set_expiry(key, Some(at));
-    }
+    let ttl = match expiry {
+        Expiry::At(at) => Ttl::At(at),
+        Expiry::Keep => Ttl::Keep,
+        _ => Ttl::Clear,
+    };
+    cx.ks.set_string(key, value, ttl);
     cx.ks.changed(key, NotifyClass::STRING, "set", 1);
     if let Expiry::At(_) = expiry {
         cx.ks.notify(NotifyClass::GENERIC, "expire", key);
@@ -497,8 +500,7 @@ fn msetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             match expiry {
                 // Only in this command does Redis send `expire` before `set`.
                 Expiry::At(at) if identity.is_redis() => {
-                    cx.ks.set_string(&key, value, false);
-                    cx.ks.set_expiry(&key, Some(at));
+                    cx.ks.set_string(&key, value, Ttl::At(at));
                     cx.ks.notify(NotifyClass::GENERIC, "expire", &key);
                     cx.ks.changed(&key, NotifyClass::STRING, "set", 1);
                 }
@@ -531,7 +533,7 @@ fn append(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let old_len = cx.ks.touch_string(&key)?.map(StrRef::len);
     let len = match old_len {
         None => {
-            cx.ks.set_string(&key, tail, false);
+            cx.ks.set_string(&key, tail, Ttl::Clear);
             tail.len()
         }
         Some(old_len) => {
@@ -558,7 +560,7 @@ fn setrange(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     check_len(cx, offset, patch.len())?;
     if old_len.is_none() {
-        cx.ks.set_string(&key, b"", false);
+        cx.ks.set_string(&key, b"", Ttl::Clear);
     }
     cx.ks.write_string_at(&key, offset, patch);
     cx.ks.changed(&key, NotifyClass::STRING, "setrange", 1);

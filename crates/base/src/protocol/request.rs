@@ -293,6 +293,15 @@ fn parse_length_line(
     invalid: ProtocolError,
 ) -> Result<Option<(i64, usize)>, ProtocolError> {
     let line = &buf[start + 1..];
+    match *line {
+        [ones @ b'0'..=b'9', b'\r', b'\n', ..] => {
+            return Ok(Some(((ones - b'0').into(), start + 4)));
+        }
+        [tens @ b'1'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ..] => {
+            return Ok(Some(((10 * (tens - b'0') + (ones - b'0')).into(), start + 5)));
+        }
+        _ => {}
+    }
     let Some(len) = memchr(b'\r', line) else {
         return if line.len() > LINE_BYTES_MAX { Err(too_big) } else { Ok(None) };
     };

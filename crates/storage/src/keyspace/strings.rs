@@ -4,12 +4,22 @@ use std::iter;
 use std::ops::Range;
 
 use tsubame_base::shared_bytes::LONG_BYTES;
+use tsubame_types::hash::Ttl;
 
 use super::entry::{EMBEDDED_BYTES_MAX, Entry, KeyRef, ValueRef};
 use super::key::Key;
 use super::obj::{Obj, ObjType, WrongType};
 use super::str_ref::StrRef;
 use super::view::Keyspace;
+
+#[inline]
+fn new_expiry(ttl: Ttl, old_expiry: Option<u64>) -> Option<u64> {
+    match ttl {
+        Ttl::Clear => None,
+        Ttl::Keep => old_expiry,
+        Ttl::At(at) => Some(at),
+    }
+}
 
 impl Keyspace<'_> {
     /// Looks up a string for reading.
@@ -28,17 +38,16 @@ impl Keyspace<'_> {
         self.touch(key).map(KeyRef::string).transpose()
     }
 
-    /// Sets a key to a string, replacing a value of any type. Clears the expiry time unless
-    /// `keep_ttl` is set.
+    /// Sets a key to a string, replacing a value of any type.
     #[inline]
-    pub fn set_string(&mut self, key: &Key<'_>, value: &[u8], keep_ttl: bool) {
+    pub fn set_string(&mut self, key: &Key<'_>, value: &[u8], ttl: Ttl) {
         if value.len() >= LONG_BYTES {
-            return self.set_long(key, value, keep_ttl);
+            return self.set_long(key, value, ttl);
         }
         let is_text = self.is_script;
-        let new_entry = |expiry| match is_text {
-            true => Entry::text(key.bytes, value, expiry),
-            false => Entry::string(key.bytes, value, expiry),
+        let new_entry = |old_expiry| match is_text {
+            true => Entry::text(key.bytes, value, new_expiry(ttl, old_expiry)),
+            false => Entry::string(key.bytes, value, new_expiry(ttl, old_expiry)),
         };
         let modify = |entry: &mut Entry| {
             let is_string = matches!(entry.kind(), ObjType::String);
@@ -51,18 +60,15 @@ impl Keyspace<'_> {
         };
         match self.modify_entry(key, modify) {
             None => self.insert_entry(key, new_entry(None)),
-            Some((true, expiry)) => self.replaced_in_place(key, expiry.is_some() && !keep_ttl),
-            Some((false, expiry)) => {
-                let expiry = expiry.filter(|_| keep_ttl);
-                self.without_touch(|ks| ks.put_entry(key, new_entry(expiry)));
-            }
+            Some((true, expiry)) => self.replaced_in_place(key, expiry, ttl),
+            Some((false, expiry)) => self.without_touch(|ks| ks.put_entry(key, new_entry(expiry))),
         }
     }
 
     /// Stores a long string. A value that makes up most of its request shares the request buffer
     /// instead of being copied.
     #[cold]
-    fn set_long(&mut self, key: &Key<'_>, value: &[u8], keep_ttl: bool) {
+    fn set_long(&mut self, key: &Key<'_>, value: &[u8], ttl: Ttl) {
         let obj = match self.request.and_then(|request| request.try_share(value)) {
             Some(shared) => Obj::Long(Box::new(shared)),
             None => Obj::text(value.to_vec()),
@@ -75,21 +81,19 @@ impl Keyspace<'_> {
             }
             entry.expires_at_ms()
         });
+        let new_entry = |obj| Entry::object(key.bytes, obj, new_expiry(ttl, found.flatten()));
         match (found, obj) {
-            (None, Some(obj)) => self.insert_entry(key, Entry::object(key.bytes, obj, None)),
-            (Some(expiry), Some(obj)) => {
-                let expiry = expiry.filter(|_| keep_ttl);
-                self.without_touch(|ks| ks.put_entry(key, Entry::object(key.bytes, obj, expiry)));
-            }
-            (expiry, None) => self.replaced_in_place(key, expiry.flatten().is_some() && !keep_ttl),
+            (None, Some(obj)) => self.insert_entry(key, new_entry(obj)),
+            (Some(_), Some(obj)) => self.without_touch(|ks| ks.put_entry(key, new_entry(obj))),
+            (expiry, None) => self.replaced_in_place(key, expiry.flatten(), ttl),
         }
     }
 
     /// Completes the replacement of a string.
     #[inline]
-    fn replaced_in_place(&mut self, key: &Key<'_>, clears_expiry: bool) {
-        if clears_expiry {
-            self.set_expiry(key, None);
+    fn replaced_in_place(&mut self, key: &Key<'_>, old_expiry: Option<u64>, ttl: Ttl) {
+        if matches!((ttl, old_expiry), (Ttl::At(_), _) | (Ttl::Clear, Some(_))) {
+            self.set_expiry(key, new_expiry(ttl, old_expiry));
         }
         self.notify_overwritten(key, ObjType::String);
     }

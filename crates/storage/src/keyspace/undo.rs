@@ -389,6 +389,7 @@ mod tests {
 
     use proptest::collection::vec;
     use proptest::prelude::*;
+    use proptest::sample::select;
     use tsubame_base::shared_bytes::LONG_BYTES;
     use tsubame_config::Config;
     use tsubame_types::hash::{Hash, HashLimits, Ttl};
@@ -402,7 +403,7 @@ mod tests {
     /// An operation of a simulated script, applied to one of a few keys in one of two databases.
     #[derive(Debug, Clone)]
     enum Op {
-        Set { value: Vec<u8>, keep_ttl: bool },
+        Set { value: Vec<u8>, ttl: Ttl },
         Increment,
         Write { at: usize, len: usize, byte: u8 },
         Push { count: usize },
@@ -423,8 +424,8 @@ mod tests {
 
     fn op() -> impl Strategy<Value = (u16, u8, Op)> {
         let op = prop_oneof![
-            (vec(any::<u8>(), 0..100), any::<bool>())
-                .prop_map(|(value, keep_ttl)| Op::Set { value, keep_ttl }),
+            (vec(any::<u8>(), 0..100), select(&[Ttl::Clear, Ttl::Keep, Ttl::At(1 << 50)]))
+                .prop_map(|(value, ttl)| Op::Set { value, ttl }),
             Just(Op::Increment),
             write(),
             (1..400usize).prop_map(|count| Op::Push { count }),
@@ -452,7 +453,7 @@ mod tests {
         let key = Key::new(&bytes);
         let limit = NodeLimit::new(64);
         match op {
-            Op::Set { value, keep_ttl } => ks.set_string(&key, &value, keep_ttl),
+            Op::Set { value, ttl } => ks.set_string(&key, &value, ttl),
             Op::Increment => {
                 if ks.peek(&key).is_none_or(|found| found.kind() == ObjType::String) {
                     ks.set_int(&key, 17);

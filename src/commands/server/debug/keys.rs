@@ -2,6 +2,7 @@
 
 use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_storage::keyspace::{Key, KeyRef, Keyspace, Obj, ValueRef};
+use tsubame_types::hash::Ttl;
 
 use crate::commands::generic::encoding_of;
 use crate::commands::{CommandError, CommandResult, ManualCx};
@@ -189,7 +190,7 @@ pub(super) fn populate(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult 
             if size > 0 {
                 value.resize(size, 0);
             }
-            ks.set_string(&key, &value, false);
+            ks.set_string(&key, &value, Ttl::Clear);
             ks.signal_modified(&key);
         }
     })?;
