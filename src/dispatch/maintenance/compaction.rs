@@ -26,6 +26,9 @@ const VISITS_PER_COMPACTED: usize = 16;
 const VISITS_PER_POSTPONED: usize = 4;
 const VISITS_MAX: usize = 1024;
 
+/// It earns this many times more visits if the alternative is to refuse writes.
+const STRICT_FACTOR: usize = 16;
+
 /// After this many eviction cycles in which it has found nothing, it runs in only one of this many.
 const PROBE_INTERVAL: u32 = 32;
 
@@ -69,9 +72,10 @@ impl UrgentSweep {
     }
 
     /// Returns `true` if the step has earned visits.
-    fn record(&mut self, step: SweepStep) -> bool {
+    fn record(&mut self, step: SweepStep, is_strict: bool) -> bool {
         let work = step.compacted + step.sampled;
         let gained = work * VISITS_PER_COMPACTED + step.postponed * VISITS_PER_POSTPONED;
+        let gained = gained * if is_strict { STRICT_FACTOR } else { 1 };
         self.visits = (self.visits + gained).saturating_sub(step.visited.max(1)).min(VISITS_MAX);
         if work > 0 {
             self.unsuccessful_cycles = 0;
@@ -151,7 +155,7 @@ impl Executor {
             let is_strict = self.eviction_policy().is_none() && !self.ignores_maxmemory();
             let state = &mut self.cron.urgent_sweep;
             // Without progress, the visits are used up soon.
-            if state.record(step) && is_late {
+            if state.record(step, is_strict) && is_late {
                 // Compression is slower than writing, so writes must not outrun it. Without an
                 // eviction policy, they may not exceed the limit at all.
                 let excess = server.memory_above(max);

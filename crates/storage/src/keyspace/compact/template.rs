@@ -1,6 +1,6 @@
 //! Templates: the field names that compact hashes share.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -17,6 +17,9 @@ const NAMES_BYTES_MIN: usize = 8;
 /// A template is created for the hash that has the same names as this many others before it.
 const SIGHTINGS_MIN: u64 = 3;
 
+/// After this many searches in a row have failed, only one new hash in this many gets one.
+const PROBE_INTERVAL: u32 = 16;
+
 /// The templates by the hash of their names.
 static TEMPLATES: Mutex<BTreeMap<u64, Weak<Template>>> = Mutex::new(BTreeMap::new());
 
@@ -26,6 +29,8 @@ static SIGHTINGS: [AtomicU64; 1024] = [const { AtomicU64::new(0) }; 1024];
 
 thread_local! {
     static LAST_FOUND: RefCell<Weak<Template>> = const { RefCell::new(Weak::new()) };
+    /// The hashes that were created since this thread last found a template.
+    static CREATED: Cell<u32> = const { Cell::new(0) };
 }
 
 /// A sequence of field names. It is freed with the last hash that uses it.
@@ -47,19 +52,27 @@ pub struct TemplateStats {
 }
 
 impl Template {
+    /// Counts a new hash. Returns `false` if its names are probably unique, like those of the
+    /// previous ones. A sweep still tries it when it is idle.
+    pub(in crate::keyspace) fn is_likely() -> bool {
+        let created = CREATED.replace(CREATED.get().wrapping_add(1));
+        created < PROBE_INTERVAL || created.is_multiple_of(PROBE_INTERVAL)
+    }
+
     /// Returns the template for the `names` of the hash at `key`, if other hashes have them too.
     pub(in crate::keyspace) fn find(names: &[u8], key: &[u8]) -> Option<Arc<Self>> {
         if names.len() < NAMES_BYTES_MIN {
             return None;
         }
         let last = LAST_FOUND.with_borrow(Weak::upgrade);
-        if let Some(template) = last.filter(|template| *template.names == *names) {
-            return Some(template);
-        }
-        let hash = hash_bytes(names);
-        let template = is_common(hash, key).then(|| Self::find_or_insert(hash, names))??;
-        LAST_FOUND.set(Arc::downgrade(&template));
-        Some(template).filter(|template| *template.names == *names)
+        let template = last.filter(|template| *template.names == *names).or_else(|| {
+            let hash = hash_bytes(names);
+            let template = is_common(hash, key).then(|| Self::find_or_insert(hash, names))??;
+            LAST_FOUND.set(Arc::downgrade(&template));
+            Some(template).filter(|template| *template.names == *names)
+        })?;
+        CREATED.set(0);
+        Some(template)
     }
 
     pub(in crate::keyspace) fn names(&self) -> &[u8] {

@@ -109,6 +109,18 @@ fn names_are_shared_from_the_fourth_hash_and_freed_with_the_last() {
 }
 
 #[test]
+fn new_hashes_get_a_template_again_after_many_unique_ones() {
+    let create = |key: usize, name: &str| {
+        let mut entry = hash_entry(&key.to_string(), &[name, "a second name"]);
+        entry.compact_collection(Occasion::Created).then_some(entry)
+    };
+    assert!((0..100).all(|key| create(key, &format!("unique name {key}")).is_none()));
+    let name = "a name that only this test shares";
+    let _first = (0..1000).find_map(|key| create(key, name)).expect("names are shared");
+    assert!((0..100).all(|key| create(key, name).is_some()));
+}
+
+#[test]
 fn compressed_strings_can_be_read_copied_and_changed() {
     let compaction = forced();
     train(&compaction, 0);
@@ -138,6 +150,10 @@ fn dictionary_follows_the_data_and_is_freed_with_its_last_value() {
     let size_after = compressed(&compaction, &record(1, 1)).size();
     assert!(2 * size_after < size_before, "{size_after} of {size_before}");
     assert_eq!(compaction.dictionaries.stats().dictionaries, 2);
+    // With this many values, the dictionary costs less than their growth would.
+    let copies = Vec::from_iter((0..4000).map(|_| old.duplicate(b"k", None)));
+    assert!(!old.recompress(&mut compaction.compressor(false)));
+    drop(copies);
     assert!(old.has_obsolete_dictionary() && old.recompress(&mut compaction.compressor(false)));
     assert_eq!(compaction.dictionaries.stats().dictionaries, 1);
     compaction.dictionaries.clear();
