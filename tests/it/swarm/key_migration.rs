@@ -6,7 +6,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 
 use super::checks::items;
-use super::deployment::{Deployment, call_once, eventually, expect_ok, text};
+use super::deployment::{Deployment, call_once, eventually, expect_ok, info, text};
 use super::plan::slot_of;
 use crate::support::{Reply, TEST_TIMEOUT};
 
@@ -39,10 +39,31 @@ pub(super) fn move_group(
     eventually(|| source_and_target(deployment, group));
 }
 
-/// With injected faults, a replica can stay behind by more than the default timeout of 2 s.
+/// The command waits for the replica. With injected faults, that can be slower than its primary for
+/// as long as the clients write.
 fn set_slot(port: u16, slot: u16, action: &str) {
-    let timeout_ms = TEST_TIMEOUT.as_millis() / 3;
-    expect_ok(port, &format!("CLUSTER SETSLOT {slot} {action} TIMEOUT {timeout_ms}"));
+    let line = format!("CLUSTER SETSLOT {slot} {action} TIMEOUT 5000");
+    eventually(|| match call_once(port, &line).map(|reply| text(&reply)) {
+        Some(reply) if reply == "OK" => Ok(()),
+        reply => {
+            if reply.as_ref().is_some_and(|reply| reply.starts_with("-NOREPLICAS")) {
+                let_replica_catch_up(port);
+            }
+            Err(format!("{line} on port {port}: {reply:?}"))
+        }
+    });
+}
+
+/// Pauses the writes to a primary until its replica has all earlier ones.
+fn let_replica_catch_up(port: u16) {
+    expect_ok(port, &format!("CLIENT PAUSE {} WRITE", TEST_TIMEOUT.as_millis()));
+    let end: u64 = info(port, "master_repl_offset").parse().expect("the primary is running");
+    eventually(|| {
+        let replica = info(port, "slave0");
+        let offset = replica.split(',').find_map(|it| it.strip_prefix("offset=")?.parse().ok());
+        if offset >= Some(end) { Ok(()) } else { Err(format!("{replica} is behind {end}")) }
+    });
+    expect_ok(port, "CLIENT UNPAUSE");
 }
 
 /// Kills the source or the target at about the time of a MIGRATE, and repeats that MIGRATE after
