@@ -6,4 +6,4 @@ mod hooks;
 mod log_sink;
 mod run;
 
-pub use run::{RunError, run};
+pub use run::{RunError, run, run_with};

@@ -75,6 +75,15 @@ pub fn run(
     config: Arc<Config>,
     declared: &[UserDeclaration],
 ) -> Result<Option<Duration>, RunError> {
+    run_with(config, declared, |_| ())
+}
+
+/// Like [`run`], but first passes the server to `on_start`, which must not block.
+pub fn run_with(
+    config: Arc<Config>,
+    declared: &[UserDeclaration],
+    on_start: impl FnOnce(&Arc<Server>),
+) -> Result<Option<Duration>, RunError> {
     let Opened { server, mut polls, node, tier_jobs, checkpoint } = open(config, declared)?;
     hooks::register(&server);
     shutdown::spawn_signal_thread(server.clone())?;
@@ -88,6 +97,7 @@ pub fn run(
     let workers = (1..).zip(polls).map(|(id, poll)| spawn_worker(server.clone(), id, poll));
     let workers = workers.collect::<io::Result<Vec<_>>>()?;
 
+    on_start(&server);
     let result = first.run();
 
     server.stop();

@@ -2,6 +2,7 @@
 
 use tsubame_base::protocol::Args;
 use tsubame_storage::keyspace::{Key, KeyHint};
+use tsubame_types::table::hash_bytes;
 
 use super::call::{Call, Origin};
 use super::executor::Executor;
@@ -20,13 +21,14 @@ pub struct FastCommand {
 }
 
 /// Returns `None` unless the request qualifies for the fast path. Never rejects a command:
-/// `process` handles all errors and unclear cases.
+/// `process` handles all errors and unclear cases. `slot` is that of the command's single key.
 #[inline]
 pub fn check_fast_path(
     server: &Server,
     client: &Client,
     command: &'static Command,
     args: &Args<'_>,
+    slot: u16,
 ) -> Option<FastCommand> {
     let name = args.at(command.single_key(args.len())?);
     if !command.spec.arity.accepts(args.len())
@@ -34,7 +36,8 @@ pub fn check_fast_path(
     {
         return None;
     }
-    let key = Key::new(name);
+    let key = Key { bytes: name, hash: hash_bytes(name), slot };
+    debug_assert_eq!(slot, Key::new(name).slot);
     let shard = server.engine.store.shards.of_slot(key.slot);
     Some(FastCommand { command, shard, db: client.db, key: KeyHint::new(&key) })
 }

@@ -355,6 +355,8 @@ impl Conn {
             })?;
             self.readable = socket.session.has_more() || self.read_closed;
             return Ok(received_bytes);
+        } else if let Socket::Synthetic(socket) = &mut self.socket {
+            return Ok(socket.receive(buffer));
         }
         let received_bytes = self.socket.receive(&mut *buffer)?;
         self.readable = received_bytes == buffer.len() || self.read_closed;
@@ -376,6 +378,9 @@ impl Conn {
                 socket.receive(RECEIVED_BYTES_MAX, |part| query_buffer.extend_from_slice(part))?;
             self.readable = socket.session.has_more() || self.read_closed;
             return Ok(received_bytes);
+        } else if let Socket::Synthetic(_) = self.socket {
+            // Like a client that waits for its replies.
+            return Err(io::ErrorKind::Interrupted.into());
         }
         if capacity == 0 || capacity < missing {
             self.query_buffer.reserve_exact(missing.max(QUERY_BUFFER_BYTES_MIN));

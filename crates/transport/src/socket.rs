@@ -1,5 +1,6 @@
 //! One type for TCP, Unix and TLS sockets, and one for their listeners.
 
+use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 
@@ -18,6 +19,32 @@ pub enum Socket {
     Tcp(TcpStream),
     Unix(UnixStream),
     Tls(Box<TlsSocket>),
+    Synthetic(Box<SyntheticSocket>),
+}
+
+/// Lets a benchmark load a worker without system calls. It delivers the same requests again and
+/// again, and discards the replies.
+#[derive(Debug)]
+pub struct SyntheticSocket {
+    /// Never ready. It provides a descriptor.
+    unused: (UnixStream, UnixStream),
+    pipelines: VecDeque<Box<[u8]>>,
+}
+
+impl SyntheticSocket {
+    /// Each read returns one of `pipelines`, which must hold complete requests of 32 KiB at most.
+    pub fn new(pipelines: VecDeque<Box<[u8]>>) -> io::Result<Self> {
+        Ok(Self { unused: UnixStream::pair()?, pipelines })
+    }
+
+    /// Copies the next pipeline to `buffer`. Returns its length, or 0 if there is none.
+    pub fn receive(&mut self, buffer: &mut [u8]) -> usize {
+        let Some(pipeline) = self.pipelines.pop_front() else { return 0 };
+        let len = pipeline.len();
+        buffer[..len].copy_from_slice(&pipeline);
+        self.pipelines.push_back(pipeline);
+        len
+    }
 }
 
 /// A TCP socket with its TLS session.
@@ -53,6 +80,7 @@ impl Socket {
             Self::Tcp(socket) => socket.register(registry, token, interest),
             Self::Unix(socket) => socket.register(registry, token, interest),
             Self::Tls(socket) => socket.tcp.register(registry, token, interest),
+            Self::Synthetic(_) => Ok(()),
         }
     }
 
@@ -61,6 +89,7 @@ impl Socket {
             Self::Tcp(socket) => socket.deregister(registry),
             Self::Unix(socket) => socket.deregister(registry),
             Self::Tls(socket) => socket.tcp.deregister(registry),
+            Self::Synthetic(_) => Ok(()),
         }
     }
 
@@ -68,7 +97,7 @@ impl Socket {
     pub fn tcp(&self) -> Option<&TcpStream> {
         match self {
             Self::Tcp(socket) => Some(socket),
-            Self::Unix(_) => None,
+            Self::Unix(_) | Self::Synthetic(_) => None,
             Self::Tls(socket) => Some(&socket.tcp),
         }
     }
@@ -78,7 +107,7 @@ impl Socket {
     pub fn try_clone_plaintext(&self) -> Option<OwnedFd> {
         match self {
             Self::Tcp(_) | Self::Unix(_) => self.as_fd().try_clone_to_owned().ok(),
-            Self::Tls(_) => None,
+            Self::Tls(_) | Self::Synthetic(_) => None,
         }
     }
 
@@ -124,6 +153,7 @@ impl AsFd for Socket {
             Self::Tcp(socket) => socket.as_fd(),
             Self::Unix(socket) => socket.as_fd(),
             Self::Tls(socket) => socket.tcp.as_fd(),
+            Self::Synthetic(socket) => socket.unused.0.as_fd(),
         }
     }
 }
@@ -132,10 +162,11 @@ impl Write for Socket {
     /// After `WouldBlock`, the caller must retry with the same bytes.
     #[inline]
     fn write(&mut self, buf: &[u8]) -> io::Result<usize> {
-        if let Self::Tls(socket) = self {
-            return socket.session.send(&socket.tcp, buf);
+        match self {
+            Self::Tls(socket) => socket.session.send(&socket.tcp, buf),
+            Self::Synthetic(_) => Ok(buf.len()),
+            _ => Ok(rustix::net::send(self.as_fd(), buf, os::NO_SIGPIPE)?),
         }
-        Ok(rustix::net::send(self.as_fd(), buf, os::NO_SIGPIPE)?)
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -47,6 +47,7 @@ impl Stream {
         Ok(match socket {
             Socket::Tcp(socket) => Self::Tcp(TcpStream::from_std(socket.into())?),
             Socket::Unix(socket) => Self::Unix(UnixStream::from_std(socket.into())?),
+            Socket::Synthetic(_) => return Err(io::ErrorKind::Unsupported.into()),
             Socket::Tls(mut socket) => {
                 socket.session.reset_pending_write();
                 let tcp = TcpStream::from_std(socket.tcp.into())?;

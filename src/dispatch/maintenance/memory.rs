@@ -53,6 +53,9 @@ const CORRECTIONS_MAX: usize = 8;
 /// minus bytes freed) has changed by more than this.
 const GROWTH_BYTES: u64 = 64 << 10;
 
+/// Far from `maxmemory`, a worker's balance may grow by this much between two checks of one round.
+const UNCHECKED_BYTES: u64 = 16 << 10;
+
 /// Each eviction cycle also makes room for this much of what reads have expanded.
 const READ_GROWTH_BYTES_PER_CYCLE: u64 = 512;
 
@@ -77,6 +80,8 @@ pub struct EvictionState {
     lock_request: Option<LockRequest>,
     /// The worker's balance when the spare capacity of its buffers was last measured.
     measured_balance: i64,
+    /// The last check found room for the worker's balance to reach this.
+    checked_balance: Option<i64>,
     sampler: Option<Box<Sampler>>,
 }
 
@@ -129,7 +134,7 @@ impl EvictionState {
 
     #[inline]
     pub(in crate::dispatch) fn reset(&mut self) {
-        (self.is_oom, self.is_behind) = (false, false);
+        (self.is_oom, self.is_behind, self.checked_balance) = (false, false, None);
         (self.is_blocked, self.is_stalled, self.is_demoting) = (false, false, false);
         if self.lock_request.is_some() {
             self.lock_request = None;
@@ -187,6 +192,13 @@ impl Executor {
             }
             max => self.enforce_maxmemory(max),
         }
+    }
+
+    /// Returns `true` if the last [`Executor::evict_if_needed`] also covers what this worker has
+    /// allocated since. A check reads a cache line of every worker.
+    #[inline]
+    pub fn has_checked_memory(&self) -> bool {
+        self.eviction.checked_balance.is_some_and(|max| temporary::counted_balance() <= max)
     }
 
     /// Like [`Executor::evict_if_needed`], but with a fresh census. Returns `true` if commands that
@@ -279,7 +291,13 @@ impl Executor {
         self.publish_memory();
         let lock_request = self.eviction.lock_request.take();
         self.eviction.reset();
-        let stop = if server.memory_above(max) == 0 { None } else { self.evict_some(max).err() };
+        let margin = max.min(UNCHECKED_BYTES * server.worker_count() as u64);
+        let used_margin = server.memory_above(max - margin);
+        let stop = if used_margin > margin { self.evict_some(max).err() } else { None };
+        if used_margin <= margin && server.tiering.is_none() {
+            let room = if used_margin == 0 { UNCHECKED_BYTES as i64 } else { 0 };
+            self.eviction.checked_balance = Some(temporary::counted_balance() + room);
+        }
         self.eviction.is_oom = stop == Some(EvictionStop::NothingEligible);
         self.eviction.is_behind = stop == Some(EvictionStop::TimedOut);
         self.eviction.is_blocked = stop == Some(EvictionStop::Blocked);

@@ -51,6 +51,8 @@ struct Request {
     start: u32,
     /// `None` if it names no command.
     command: Option<&'static Command>,
+    /// The hash slot of its key if it is a single-key command.
+    slot: Option<u16>,
     /// It is so large that its value should take over the buffer instead of copying it.
     is_large: bool,
 }
@@ -142,6 +144,7 @@ impl Round {
             // Parsing or the last script may have grown the buffers.
             self.check_buffers(&mut CapacityCheck::new(false));
         }
+        let mut count = 0;
         while let Some(&request) = self.requests.get(self.next_request) {
             if !self.can_buffer_more() {
                 self.send(executor, conns, request.pipeline as usize, outcomes);
@@ -156,7 +159,7 @@ impl Round {
                 executor.evict_if_needed();
                 return Some(self.take_transaction(executor, conns, outcomes));
             }
-            let count = self.open_window(executor, conns, self.next_request);
+            count = self.open_window(executor, conns, self.next_request, count > 0);
             if count > 0 {
                 self.next_request += self.run_window(executor, conns, self.next_request, count);
             } else if self.needs_fiber(conns, request) {

@@ -6,6 +6,7 @@ use std::ops::Range;
 
 use tsubame_base::protocol::{Args, ParseStatus, ProtocolError, RequestLimits, parse_request};
 use tsubame_base::shared_bytes::{LONG_BYTES, SharedBytes};
+use tsubame_storage::keyspace::key_slot;
 use tsubame_storage::oplog::write_command;
 
 use super::{Pipeline, Request, Round};
@@ -99,13 +100,16 @@ impl Round {
                 Ok(ParseStatus::Request) => {
                     let spans = (self.spans.len() - first_span) as u32;
                     if spans > 0 {
-                        let command = table.resolve(&Args::new(bytes, &self.spans[first_span..]));
+                        let args = Args::new(bytes, &self.spans[first_span..]);
+                        let command = table.resolve(&args);
+                        let key = command.and_then(|command| command.single_key(args.len()));
                         self.requests.push(Request {
                             pipeline,
                             first_span: first_span as u32,
                             spans,
                             start: at as u32,
                             command,
+                            slot: key.map(|at| key_slot(args.at(at))),
                             is_large: pos - at >= LONG_BYTES,
                         });
                     }

@@ -27,18 +27,22 @@ const MULTI_WORKER_WINDOW_MAX: usize = 8;
 impl Round {
     /// Builds a window from the requests starting at `first`: latches their shards and prefetches
     /// their tables and buckets. Returns its length, which is 0 if the first command cannot take
-    /// the fast path or its shard is busy.
+    /// the fast path or its shard is busy. It `follows_window` if the previous request of this round
+    /// took the fast path.
     pub(super) fn open_window(
         &mut self,
         executor: &mut Executor,
         conns: &ConnTable,
         first: usize,
+        follows_window: bool,
     ) -> usize {
         self.window.clear();
         if !executor.is_in_batch() {
             return 0;
         }
-        executor.evict_if_needed();
+        if !(follows_window && executor.has_checked_memory()) {
+            executor.evict_if_needed();
+        }
         self.has_tracking_client = false;
         let may_track = executor.store().tracking.is_enabled();
         if may_track {
@@ -60,8 +64,9 @@ impl Round {
                     && !command.flags.intersects(excluded_flags)
                     && !(is_replica && client.flags.intersects(ClientFlags::CAPA_REDIRECT))
             });
-            let command =
-                command.and_then(|it| check_fast_path(server, client, it, &self.args(request)));
+            let command = command.and_then(|it| {
+                check_fast_path(server, client, it, &self.args(request), request.slot?)
+            });
             let Some(command) = command else { break };
             if !server.engine.store.shards.try_lock(held, command.shard) {
                 let may_spin = self.window.is_empty();
@@ -113,6 +118,13 @@ impl Round {
         }
         if self.window.is_empty() {
             executor.release();
+        } else if !is_single_worker {
+            // Another CPU may have used the next latches last. They arrive while this window runs.
+            let shards = &server.engine.store.shards;
+            let next = self.requests[first + self.window.len()..].iter().take(max);
+            for slot in next.filter_map(|request| request.slot) {
+                shards.prefetch_latch(shards.of_slot(slot));
+            }
         }
         self.window.len()
     }

@@ -179,6 +179,23 @@ impl<T> Shards<T> {
         (held.holds_all, held.is_in_batch) = (self.is_single, true);
     }
 
+    /// Starts to move the latch of a shard to this CPU's cache, ready for writing.
+    #[inline]
+    pub fn prefetch_latch(&self, shard: usize) {
+        let latch = &raw const self.shards[shard].latch;
+        #[cfg(all(target_arch = "x86_64", not(miri)))]
+        // SAFETY: a prefetch is a hint and does not access memory architecturally.
+        unsafe {
+            std::arch::asm!("prefetchw [{0}]", in(reg) latch, options(nostack, preserves_flags));
+        }
+        #[cfg(all(target_arch = "aarch64", not(miri)))]
+        // SAFETY: as above.
+        unsafe {
+            std::arch::asm!("prfm pstl1keep, [{0}]", in(reg) latch, options(nostack, preserves_flags));
+        }
+        let _ = latch;
+    }
+
     /// Tries to latch one more shard, without waiting.
     #[inline]
     pub fn try_lock(&self, held: &mut HeldLatches, shard: usize) -> bool {
@@ -221,6 +238,7 @@ impl<T> Shards<T> {
         set: &ShardSet,
     ) -> Result<(), (usize, WakeSet)> {
         let mut taken = ShardSet::EMPTY;
+        set.iter().for_each(|shard| self.prefetch_latch(shard));
         for shard in set.iter() {
             if held.contains(shard) {
                 continue;

@@ -23,6 +23,7 @@ impl Wake for mio::Waker {
 
 /// The message queue of one worker, its *owner*.
 #[derive(Debug)]
+#[repr(align(128))]
 pub struct Mailbox<M, W> {
     queue: Mutex<Vec<M>>,
     /// The owner is waiting for events, or has checked the queue and is about to wait.

@@ -23,6 +23,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 
+use crossbeam_utils::CachePadded;
 use parking_lot::Mutex;
 
 pub(crate) use decoder::DROP_SLOT_MESSAGE;
@@ -50,11 +51,11 @@ const HEAD_BYTES_MAX: usize = 64;
 pub struct Oplog {
     is_enabled: AtomicBool,
     logs_messages: AtomicBool,
-    end: AtomicU64,
     /// Memory used by `tail`, readable without its lock.
-    heap_bytes: AtomicU64,
-    tail: Mutex<Tail>,
-    readers: Mutex<Vec<Arc<ReaderState>>>,
+    heap_bytes: CachePadded<AtomicU64>,
+    end: CachePadded<AtomicU64>,
+    tail: CachePadded<Mutex<Tail>>,
+    readers: CachePadded<Mutex<Vec<Arc<ReaderState>>>>,
     spill_writer: Mutex<SpillWriter>,
 }
 
@@ -75,6 +76,8 @@ struct Tail {
     open_chunk: Vec<u8>,
     /// The end offset of the last closed chunk.
     closed_end: u64,
+    /// The length of the last open chunk, which predicts that of the next one.
+    last_open_len: usize,
     /// The database selected at the end of the log. `None` forces a `SELECT` before the next
     /// command.
     db: Option<u16>,
@@ -97,7 +100,8 @@ impl Tail {
         }
         let needed = self.open_chunk.len() + len;
         if needed > self.open_chunk.capacity() {
-            let capacity = (2 * self.open_chunk.capacity()).clamp(needed, CHUNK_BYTES.max(needed));
+            let wanted = self.last_open_len.max(2 * self.open_chunk.capacity());
+            let capacity = wanted.clamp(needed, CHUNK_BYTES.max(needed));
             self.open_chunk.reserve_exact(capacity - self.open_chunk.len());
         }
     }
@@ -105,6 +109,7 @@ impl Tail {
     fn close_chunk(&mut self) {
         if !self.open_chunk.is_empty() {
             let open = std::mem::take(&mut self.open_chunk);
+            self.last_open_len = open.len();
             self.add_chunk(open, 0);
         }
     }
@@ -121,15 +126,17 @@ impl Tail {
         self.chunks.push_back((self.closed_end, Chunk::Memory(bytes)));
     }
 
-    /// Drops the chunks that end at or before `offset`.
-    fn drop_before(&mut self, offset: u64) {
+    /// Removes the chunks that end at or before `offset`. The caller frees them after unlocking.
+    fn take_before(&mut self, offset: u64) -> Vec<(u64, Chunk)> {
+        let mut chunks = Vec::new();
         while let Some((end, chunk)) = self.chunks.front()
             && *end <= offset
         {
             self.start = *end;
             self.chunk_bytes -= chunk.heap_bytes();
-            self.chunks.pop_front();
+            chunks.extend(self.chunks.pop_front());
         }
+        chunks
     }
 }
 
@@ -177,7 +184,10 @@ impl Oplog {
     /// Updates the atomic copies of the end offset and memory usage. Returns the end offset.
     fn publish(&self, tail: &Tail) -> u64 {
         let bytes = tail.chunk_bytes + tail.open_chunk.capacity();
-        self.heap_bytes.store(bytes as u64, Ordering::Relaxed);
+        // All workers read this value, and it rarely changes.
+        if self.heap_bytes() != bytes as u64 {
+            self.heap_bytes.store(bytes as u64, Ordering::Relaxed);
+        }
         let end = tail.end();
         self.end.store(end, Ordering::Release);
         end
@@ -263,9 +273,10 @@ impl Oplog {
         let mut tail = self.tail.lock();
         let end = tail.end();
         let limit = end.saturating_sub(backlog_bytes).min(min_position.unwrap_or(end));
-        tail.drop_before(limit);
+        let chunks = tail.take_before(limit);
         tail.trimmed = tail.trimmed.max(limit);
         self.publish(&tail);
+        drop((tail, readers, chunks));
     }
 
     /// Frees the chunks before `offset`, and cuts off the readers that have not reached it.
@@ -276,9 +287,9 @@ impl Oplog {
             |state: &mut Arc<ReaderState>| state.position.load(Ordering::Acquire) < offset;
         let behind: Vec<_> = readers.extract_if(.., is_behind).collect();
         behind.iter().for_each(|state| state.is_cut_off.store(true, Ordering::Release));
-        tail.drop_before(offset);
+        let chunks = tail.take_before(offset);
         self.publish(&tail);
-        drop(tail);
+        drop((tail, chunks));
         behind.iter().for_each(|state| (state.waker)());
     }
 
