@@ -12,7 +12,7 @@ use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::process::Command;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -39,6 +39,7 @@ const REQUESTS_PER_WORKER: usize = 1 << 20;
 
 /// The commands in a window with several workers, which share one append to the log.
 const WINDOW: usize = 8;
+const APPENDS: usize = 500_000;
 
 const ROUNDS: usize = 5;
 const WARM_UP: Duration = Duration::from_millis(300);
@@ -188,26 +189,23 @@ fn cpu_wait(thread: u64) -> Duration {
     Duration::from_nanos(nanos.unwrap_or(0))
 }
 
-/// Returns the time per write if `threads` do nothing but append windows to a log. No number of
-/// workers can log writes faster.
+/// Returns the time per write if `threads` do nothing but append windows to a log. They take turns,
+/// so that its cache lines move to another CPU for each window, as they do among many workers.
 fn serial_append_ns(threads: usize) -> f64 {
-    let (log, is_done) = (Oplog::default(), AtomicBool::new(false));
-    let record = encode("SET", 0);
-    let window = record.repeat(WINDOW);
-    let start = Instant::now();
-    thread::scope(|scope| {
-        for _ in 0..threads {
-            scope.spawn(|| {
-                while !is_done.load(Ordering::Relaxed) {
-                    log.append_raw(&window);
-                }
-            });
+    let (log, turn) = (Oplog::default(), AtomicUsize::new(0));
+    let (window, start) = (encode("SET", 0).repeat(WINDOW), Instant::now());
+    let append = |first| {
+        for number in (first..APPENDS).step_by(threads) {
+            for spins in (0u32..).take_while(|_| turn.load(Ordering::Acquire) != number) {
+                if spins > 1000 { thread::yield_now() } else { std::hint::spin_loop() }
+            }
+            log.append_raw(&window);
+            if number % 1000 == 0 {
+                log.trim(0);
+            }
+            turn.store(number + 1, Ordering::Release);
         }
-        while start.elapsed() < WARM_UP {
-            thread::sleep(Duration::from_millis(1));
-            log.trim(0);
-        }
-        is_done.store(true, Ordering::Relaxed);
-    });
-    start.elapsed().as_nanos() as f64 / (log.end() / record.len() as u64) as f64
+    };
+    thread::scope(|scope| (0..threads).for_each(|first| _ = scope.spawn(move || append(first))));
+    start.elapsed().as_nanos() as f64 / (APPENDS * WINDOW) as f64
 }
