@@ -26,8 +26,8 @@ const VISITS_PER_COMPACTED: usize = 16;
 const VISITS_PER_POSTPONED: usize = 4;
 const VISITS_MAX: usize = 1024;
 
-/// It earns this many times more visits if the alternative is to refuse writes.
-const STRICT_FACTOR: usize = 16;
+/// It searches longer if the alternative is to refuse writes.
+const STRICT_VISITS_PER_COMPACTED: usize = 256;
 
 /// After this many eviction cycles in which it has found nothing, it runs in only one of this many.
 const PROBE_INTERVAL: u32 = 32;
@@ -74,8 +74,9 @@ impl UrgentSweep {
     /// Returns `true` if the step has earned visits.
     fn record(&mut self, step: SweepStep, is_strict: bool) -> bool {
         let work = step.compacted + step.sampled;
-        let gained = work * VISITS_PER_COMPACTED + step.postponed * VISITS_PER_POSTPONED;
-        let gained = gained * if is_strict { STRICT_FACTOR } else { 1 };
+        let per_compacted =
+            if is_strict { STRICT_VISITS_PER_COMPACTED } else { VISITS_PER_COMPACTED };
+        let gained = work * per_compacted + step.postponed * VISITS_PER_POSTPONED;
         self.visits = (self.visits + gained).saturating_sub(step.visited.max(1)).min(VISITS_MAX);
         if work > 0 {
             self.unsuccessful_cycles = 0;

@@ -17,8 +17,9 @@ const NAMES_BYTES_MIN: usize = 8;
 /// A template is created for the hash that has the same names as this many others before it.
 const SIGHTINGS_MIN: u64 = 3;
 
-/// After this many searches in a row have failed, only one new hash in this many gets one.
-const PROBE_INTERVAL: u32 = 16;
+/// After this many new hashes in a row without a template, only 1/N of them are searched for one.
+const MISSES_MAX: u32 = 256;
+const PROBE_DIVISOR: u64 = 16;
 
 /// The templates by the hash of their names.
 static TEMPLATES: Mutex<BTreeMap<u64, Weak<Template>>> = Mutex::new(BTreeMap::new());
@@ -52,11 +53,11 @@ pub struct TemplateStats {
 }
 
 impl Template {
-    /// Counts a new hash. Returns `false` if its names are probably unique, like those of the
+    /// Counts a new hash at `key`. Returns `false` if its names are probably unique, like those of the
     /// previous ones. A sweep still tries it when it is idle.
-    pub(in crate::keyspace) fn is_likely() -> bool {
-        let created = CREATED.replace(CREATED.get().wrapping_add(1));
-        created < PROBE_INTERVAL || created.is_multiple_of(PROBE_INTERVAL)
+    pub(in crate::keyspace) fn is_likely(key: &[u8]) -> bool {
+        CREATED.replace(CREATED.get().saturating_add(1)) < MISSES_MAX
+            || hash_bytes(key).is_multiple_of(PROBE_DIVISOR)
     }
 
     /// Returns the template for the `names` of the hash at `key`, if other hashes have them too.

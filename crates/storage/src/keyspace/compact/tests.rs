@@ -114,10 +114,14 @@ fn new_hashes_get_a_template_again_after_many_unique_ones() {
         let mut entry = hash_entry(&key.to_string(), &[name, "a second name"]);
         entry.compact_collection(Occasion::Created).then_some(entry)
     };
-    assert!((0..100).all(|key| create(key, &format!("unique name {key}")).is_none()));
-    let name = "a name that only this test shares";
-    let _first = (0..1000).find_map(|key| create(key, name)).expect("names are shared");
-    assert!((0..100).all(|key| create(key, name).is_some()));
+    let create_unique = |key| assert!(create(key, &format!("unique name {key}")).is_none());
+    (0..301).for_each(create_unique);
+    let create_both = |key| {
+        create_unique(key);
+        create(key, "a name that only this test shares")
+    };
+    let _first = (1000..3000).find_map(create_both).expect("names are shared");
+    assert!((3000..3100).all(|key| create_both(key).is_some()));
 }
 
 #[test]

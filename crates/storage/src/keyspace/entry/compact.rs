@@ -124,7 +124,9 @@ impl Entry {
             Some(Obj::Set(Set::Listpack(pack))) => Some(strip(pack, Encoding::Set)),
             Some(Obj::Set(Set::Intset(ints))) => Some((Encoding::Intset, ints.as_bytes().to_vec())),
             Some(Obj::Zset(zset)) => zset.as_listpack().map(|pack| strip(pack, Encoding::Zset)),
-            Some(Obj::Hash(_)) if occasion == Occasion::Created && !Template::is_likely() => {
+            Some(Obj::Hash(_))
+                if occasion == Occasion::Created && !Template::is_likely(self.key_bytes()) =>
+            {
                 return false;
             }
             Some(Obj::Hash(Hash::Listpack(pack))) => {
