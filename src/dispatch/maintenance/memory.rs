@@ -294,7 +294,7 @@ impl Executor {
         let margin = max.min(UNCHECKED_BYTES * server.worker_count() as u64);
         let used_margin = server.memory_above(max - margin);
         let stop = if used_margin > margin { self.evict_some(max).err() } else { None };
-        if used_margin <= margin && server.tiering.is_none() {
+        if used_margin <= margin && !self.store().is_tiered() {
             let room = if used_margin == 0 { UNCHECKED_BYTES as i64 } else { 0 };
             self.eviction.checked_balance = Some(temporary::counted_balance() + room);
         }
