@@ -102,8 +102,8 @@ fn write_compaction(page: &mut Exposition, fields: &Fields<'_>) {
         ("compressed_strings", "tsubame_compressed_strings"),
         ("compression_saved_bytes", "tsubame_compression_saved_bytes"),
         ("mem_compression_dictionaries", "tsubame_compression_dictionaries_bytes"),
-        ("hash_templates", "tsubame_hash_templates"),
-        ("hash_template_keys", "tsubame_hash_template_keys"),
+        ("hash_templates", "redis_hash_templates"),
+        ("hash_template_keys", "redis_hash_template_keys"),
         ("hash_template_saved_bytes", "tsubame_hash_template_saved_bytes"),
     ] {
         write_field(page, fields, field, metric, MetricType::Gauge);
