@@ -290,7 +290,9 @@ impl FileLoader<'_> {
         let result = source.seek(SeekFrom::Start(offset));
         result.map_err(|error| AofError::Read { file: file(), error })?;
         let mut replayer = Replayer::new(self.server, self.name);
-        let result = replayer.replay(CommandReader::new(source, offset, Vec::new()));
+        let commands = CommandReader::new(source, offset, Vec::new());
+        let block_bytes = replayer.batch_bytes_max() as usize;
+        let result = replayer.replay(commands.with_block_bytes_max(block_bytes));
         *self.server.status.replay_time_ms.lock() = None;
         let lost = std::mem::take(&mut replayer.lost);
         if lost.has_unreadable_value {

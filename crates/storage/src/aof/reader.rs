@@ -8,8 +8,9 @@ use tsubame_base::shared_bytes::{LONG_BYTES, SharedBytes};
 
 use crate::oplog::{LogDecoder, LogFormat, Record, RecordBatch};
 
-/// The read size, unless a command is longer.
+/// The default read size, unless a command is longer.
 const BLOCK_BYTES: usize = 1 << 20;
+const BLOCK_BYTES_MIN: usize = 16 << 10;
 
 /// The bytes read beyond a large argument, for the short arguments that may follow it. The command
 /// then has a block to itself, which the stored value can share without a copy.
@@ -121,6 +122,7 @@ pub struct CommandReader<R> {
     pending_error: Option<ReadError>,
     /// The length to which the next read fills the input of `decoder`.
     target_len: usize,
+    block_bytes: usize,
 }
 
 impl<R: Read> CommandReader<R> {
@@ -129,7 +131,15 @@ impl<R: Read> CommandReader<R> {
     pub fn new(source: R, offset: u64, buffer: Vec<u8>) -> Self {
         let mut decoder = LogDecoder::new(LogFormat::File);
         *decoder.input() = buffer;
-        Self { source, offset, decoder, pending_error: None, target_len: BLOCK_BYTES }
+        let (target_len, block_bytes) = (BLOCK_BYTES, BLOCK_BYTES);
+        Self { source, offset, decoder, pending_error: None, target_len, block_bytes }
+    }
+
+    /// Lowers the read size to about `bytes`, for a caller that is short of memory.
+    pub fn with_block_bytes_max(mut self, bytes: usize) -> Self {
+        self.block_bytes = bytes.clamp(BLOCK_BYTES_MIN, BLOCK_BYTES);
+        self.target_len = self.block_bytes;
+        self
     }
 
     /// Returns the next block, or `None` at the end of the file.
@@ -155,7 +165,7 @@ impl<R: Read> CommandReader<R> {
             }
             self.target_len = match self.decoder.bytes_needed() {
                 Some(wanted) if wanted >= left + LONG_BYTES => wanted + TAIL_BYTES,
-                _ => left + BLOCK_BYTES,
+                _ => left + self.block_bytes,
             };
             if !block.records.is_empty() {
                 return Ok(Some(block));
@@ -195,6 +205,20 @@ impl<R: Read> CommandReader<R> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Blocks of 1 MiB once took most of a small `maxmemory` during a load.
+    #[test]
+    fn blocks_follow_a_lower_read_size() {
+        let command = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1000\r\n{}\r\n", "v".repeat(1000));
+        let text = command.repeat(300);
+        let reader = CommandReader::new(text.as_bytes(), 0, Vec::new());
+        let (mut reader, mut count) = (reader.with_block_bytes_max(BLOCK_BYTES_MIN), 0);
+        while let Some(block) = reader.next_block().expect("valid commands") {
+            assert!(((block.end() - block.offset) as usize) < BLOCK_BYTES_MIN + command.len());
+            count += block.records.len();
+        }
+        assert_eq!(count, 300);
+    }
 
     /// Returns the parsed items as text, and a description of the error, if any.
     fn read(text: &[u8]) -> (String, String) {
