@@ -27,6 +27,7 @@ use crate::pubsub::{Monitors, PubSub, Trackers};
 use crate::replication::DirectFeeds;
 use crate::server::command::CommandTable;
 use crate::server::replication::Replication;
+use crate::server::search::SearchIndexes;
 use crate::server::slot_migrations::SlotMigrations;
 use crate::server::tiering::Tiering;
 use crate::server::{
@@ -108,6 +109,7 @@ pub(super) fn assemble(parts: Parts, polls: &[Poll]) -> io::Result<Server> {
         hot_keys: HotKeyTracker::new(threads),
         clock: quanta::Clock::new(),
         scripting: Scripting::new(threads),
+        search: SearchIndexes::new(crate::commands::json::FOR_SEARCH),
         users,
         replication: Replication::default(),
         slot_migrations: SlotMigrations::default(),

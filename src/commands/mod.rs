@@ -21,6 +21,7 @@ pub mod pubsub;
 pub mod random_args;
 pub mod scan_args;
 pub mod scripting;
+pub mod search;
 pub mod server;
 pub mod set;
 pub mod sorted_set;
@@ -59,7 +60,11 @@ static GROUPS: &[&[&[&CommandSpec]]] = &[
 /// use of the table.
 pub fn install(renames: &[(Vec<u8>, Vec<u8>)]) -> &'static CommandTable {
     let categories = value_types::extensions().map(|kind| (kind.category_name, kind.category));
-    CommandTable::install(specs(), categories, renames)
+    CommandTable::install(
+        specs(),
+        categories.chain([(search::CATEGORY_NAME, search::ACL)]),
+        renames,
+    )
 }
 
 /// Returns the command table. If it has not been installed, no command is renamed.
@@ -78,9 +83,9 @@ pub fn is_declared(name: &[u8]) -> bool {
     specs().any(|spec| spec.name.as_bytes().eq_ignore_ascii_case(name))
 }
 
-/// Returns the top-level commands of every group, followed by those of the extension types.
+/// Returns the top-level commands of every group, followed by those of the modules.
 fn specs() -> impl Iterator<Item = &'static CommandSpec> {
-    let extensions = value_types::extensions().map(|kind| kind.commands);
+    let extensions = value_types::extensions().map(|kind| kind.commands).chain([search::COMMANDS]);
     GROUPS.iter().copied().chain(extensions).flatten().copied().flatten().copied()
 }
 

@@ -115,10 +115,10 @@ pub fn writes_without_events() -> Vec<&'static str> {
     commands.filter(|spec| spec.flags.contains(Flags::WRITE)).map(|spec| spec.name).collect()
 }
 
-/// Returns the modules that the registered types replace, each one once.
+/// Returns the modules that the registered types and the search engine replace, each one once.
 pub fn modules() -> Vec<&'static Module> {
     let mut modules = Vec::new();
-    for module in all().filter_map(|kind| kind.module) {
+    for module in all().filter_map(|kind| kind.module).chain([&super::search::MODULE]) {
         if !modules.contains(&module) {
             modules.push(module);
         }

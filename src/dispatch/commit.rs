@@ -34,6 +34,7 @@ impl Executor {
             // Publish before releasing the latches, so that observers see the changes of a key in
             // execution order.
             self.publish_effects();
+            debug_assert!(self.effects.documents.is_empty(), "a changed key is not latched");
             if self.effects.cold_values.has_values_to_unload() {
                 self.keyspace(0).unload_marked_values();
             }
@@ -44,9 +45,12 @@ impl Executor {
         }
     }
 
-    /// Appends the changes to the log, and then delivers the pending events.
+    /// Passes the changes to the log and the search indexes, and then delivers the pending events.
     pub(super) fn publish_effects(&mut self) {
         self.log_changes();
+        if !self.effects.documents.is_empty() {
+            self.queue_documents();
+        }
         self.server.publish_events(&mut self.effects.events);
     }
 

@@ -25,7 +25,7 @@ use tsubame_base::sys::{create_temp_file, error_text, unix_ms};
 use tsubame_blocklog::RestoredBlocks;
 use tsubame_config::Config;
 use tsubame_storage::keyspace::Usage;
-use tsubame_storage::rdb::{Encoder, Format};
+use tsubame_storage::rdb::{Encoder, Format, SEARCH_AUX_FIELD};
 use tsubame_storage::tier::Tier;
 use xxhash_rust::xxh3::Xxh3Default;
 
@@ -213,6 +213,9 @@ fn write_stream(server: &Server, out: &mut impl Write) -> io::Result<()> {
     encoder.header(&mut bytes);
     for (name, value) in server.replication_aux_fields() {
         encoder.aux(&mut bytes, name, &value);
+    }
+    for statement in server.search.catalog().statements() {
+        encoder.aux(&mut bytes, SEARCH_AUX_FIELD, statement);
     }
     let functions = server.scripting.functions.get();
     functions.libraries().for_each(|library| encoder.function(&mut bytes, &library.code));

@@ -15,7 +15,6 @@ use parking_lot::MutexGuard;
 use tsubame_base::shard::WakeSet;
 use tsubame_base::sys::{allocator, error_text, sync_parent_dir, unix_ms};
 use tsubame_config::DisklessLoad;
-use tsubame_scripting::functions::Registry;
 
 use super::aof;
 use super::load::{self, LoadError, LoadMode, LoadOptions, LoadStats, RdbInfo, StagedLoad};
@@ -172,7 +171,7 @@ impl<'a> FullSync<'a> {
             server,
             true,
             Some(self.generation),
-            Registry::default(),
+            load::Definitions::default(),
             move |executor| {
                 // This includes snapshots of unknown length.
                 if bytes_total <= SHORT_LOAD_BYTES {

@@ -19,6 +19,7 @@ mod pause;
 mod placement;
 mod publish_fence;
 pub mod replication;
+pub mod search;
 mod services;
 pub mod slot_migrations;
 mod status;
@@ -119,6 +120,7 @@ pub struct Server {
     pub hot_keys: HotKeyTracker,
     pub clock: quanta::Clock,
     pub scripting: Scripting,
+    pub search: search::SearchIndexes,
     pub users: Users,
     pub replication: Replication,
     pub slot_migrations: SlotMigrations,

@@ -26,8 +26,8 @@ pub(crate) static TYPES: &[ValueType] = &[
 static MODULE: Module = Module { name: "testtypes", version: 10203, libraries: &["testtypes"] };
 
 /// The last two categories, which leaves the others to the shipped types.
-const GAUGE_ACL: Acl = Acl::extension(9);
-const LOG_ACL: Acl = Acl::extension(10);
+const GAUGE_ACL: Acl = Acl::extension(10);
+const LOG_ACL: Acl = Acl::extension(11);
 
 const WRITE_COMMAND: CommandSpec = CommandSpec {
     group: Group::Module,

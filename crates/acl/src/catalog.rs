@@ -11,7 +11,7 @@ pub struct CatalogEntry {
     /// The lowercase name, such as `get` or `config|get`.
     pub name: String,
     /// A bit mask of ACL categories.
-    pub categories: u32,
+    pub categories: u64,
     /// The ID of the parent command, for a subcommand.
     pub parent: Option<usize>,
 }
@@ -22,13 +22,13 @@ pub struct Catalog {
     commands: Vec<CatalogEntry>,
     subcommands: Vec<Vec<usize>>,
     ids: HashMap<Vec<u8>, usize>,
-    categories: Vec<(&'static str, u32)>,
+    categories: Vec<(&'static str, u64)>,
 }
 
 impl Catalog {
     /// Creates a catalog. A command's ID is its index in `commands`. `categories` maps names to
     /// bits.
-    pub fn new(commands: Vec<CatalogEntry>, categories: Vec<(&'static str, u32)>) -> Self {
+    pub fn new(commands: Vec<CatalogEntry>, categories: Vec<(&'static str, u64)>) -> Self {
         assert!(commands.len() <= COMMAND_IDS_MAX, "too many commands for the permission bitmap");
         let mut subcommands = vec![Vec::new(); commands.len()];
         for (id, command) in commands.iter().enumerate() {
@@ -47,7 +47,7 @@ impl Catalog {
     }
 
     /// Returns the categories of a command or subcommand as a bit mask, by its lowercase name.
-    pub fn categories_of(&self, name: &str) -> Option<u32> {
+    pub fn categories_of(&self, name: &str) -> Option<u64> {
         self.find(name.as_bytes()).map(|id| self.commands[id].categories)
     }
 
@@ -60,7 +60,7 @@ impl Catalog {
     }
 
     /// Returns the bit of the named category.
-    pub fn category(&self, name: &[u8]) -> Option<u32> {
+    pub fn category(&self, name: &[u8]) -> Option<u64> {
         let mut categories = self.categories.iter();
         let found = categories.find(|(known, _)| known.as_bytes().eq_ignore_ascii_case(name));
         found.map(|(_, bit)| *bit)
@@ -71,17 +71,17 @@ impl Catalog {
     }
 
     /// Returns the names of the categories in a bit mask.
-    pub fn category_names(&self, mask: u32) -> impl Iterator<Item = &'static str> {
+    pub fn category_names(&self, mask: u64) -> impl Iterator<Item = &'static str> {
         self.categories.iter().filter(move |(_, bit)| mask & bit != 0).map(|(name, _)| *name)
     }
 
-    pub(super) fn ids_in(&self, category: u32) -> impl Iterator<Item = usize> {
+    pub(super) fn ids_in(&self, category: u64) -> impl Iterator<Item = usize> {
         let commands = self.commands.iter().enumerate();
         commands.filter(move |(_, command)| command.categories & category != 0).map(|(id, _)| id)
     }
 
     /// Returns the names of all commands in a category.
-    pub fn names_in(&self, category: u32) -> Vec<&str> {
+    pub fn names_in(&self, category: u64) -> Vec<&str> {
         self.ids_in(category).map(|id| self.commands[id].name.as_str()).collect()
     }
 }

@@ -37,6 +37,17 @@ impl KeyPattern {
             && glob::matches(&self.pattern, key.name)
     }
 
+    /// Returns `true` if every key that starts with `prefix.name` is allowed. That is certain if the
+    /// pattern ends with a wildcard, and what precedes it matches a start of the prefix.
+    fn allows_prefix(&self, prefix: &KeyAccess<'_>) -> bool {
+        let Some(start) = self.pattern.strip_suffix(b"*") else { return false };
+        // After a backslash or inside brackets, an asterisk stands for itself.
+        let is_in_brackets = start.iter().rev().find(|it| matches!(it, b'[' | b']')) == Some(&b'[');
+        let is_literal = start.contains(&b'\\') && start.contains(&b'[') || start.ends_with(b"\\");
+        let name = if start.is_empty() { b"any" } else { prefix.name };
+        !is_in_brackets && !is_literal && self.allows(&KeyAccess { name, ..*prefix })
+    }
+
     fn describe(&self) -> Vec<u8> {
         let prefix: &[u8] = match (self.reads, self.writes) {
             (true, false) => b"%R~",
@@ -181,6 +192,11 @@ impl Permissions {
             Some(channel) => deny(DenialReason::Channel, channel.arg_index),
             None => Ok(()),
         }
+    }
+
+    /// Returns `true` if every key that starts with `prefix.name` is allowed.
+    pub(super) fn allows_prefix(&self, prefix: &KeyAccess<'_>) -> bool {
+        self.keys.allows_all || self.keys.list.iter().any(|pattern| pattern.allows_prefix(prefix))
     }
 
     fn allows_database(&self, number: u16) -> bool {

@@ -6,7 +6,7 @@ use sha2::{Digest, Sha256};
 use subtle::{Choice, ConstantTimeEq};
 use tsubame_base::Identity;
 
-use super::access::{AccessRequest, Denial};
+use super::access::{AccessRequest, Denial, KeyAccess};
 use super::permissions::Permissions;
 use super::rule::{RuleContext, RuleError};
 
@@ -241,6 +241,18 @@ impl User {
     pub fn allows_with_all_keys_readable(&self, request: &AccessRequest<'_>) -> bool {
         let mut selectors = self.selectors.iter();
         selectors.any(|selector| selector.can_read_all_keys() && selector.check(request).is_ok())
+    }
+
+    /// Returns `true` if one selector allows both the request and every key that starts with the
+    /// name of an item of `prefixes`, as a search index requires.
+    pub fn allows_with_prefixes(
+        &self,
+        request: &AccessRequest<'_>,
+        prefixes: &[KeyAccess<'_>],
+    ) -> bool {
+        self.selectors.iter().any(|selector| {
+            prefixes.iter().all(|it| selector.allows_prefix(it)) && selector.check(request).is_ok()
+        })
     }
 
     /// Returns `true` if the user may subscribe to the channel or pattern.

@@ -666,6 +666,13 @@ directives! {
     /// Saves a snapshot after the given number of seconds if at least the given number of changes
     /// occurred. An empty string disables automatic snapshots.
     save: SavePoints = special("save").multi(),
+    // The next three directives are from Redis 8.
+    /// Dialect of the search queries that name none.
+    search_default_dialect: Int = int("search-default-dialect", 1, 1, 4),
+    /// Largest offset and largest count in the `LIMIT` of `FT.SEARCH`.
+    search_max_search_results: Int<usize> = int("search-max-search-results", 1_000_000, 0, i64::MAX),
+    /// Milliseconds after which a search query without `TIMEOUT` fails. 0 means no limit.
+    search_timeout: Int<u64> = int("search-timeout", 60_000, 0, i64::MAX),
     // The next three directives are specific to Tsubame.
     /// Sentinel port announced to clients by the other members of the replication group.
     sentinel_announce_port: Int = int("sentinel-announce-port", 0, 0, 65535).immutable(),

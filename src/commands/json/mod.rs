@@ -15,11 +15,18 @@ mod value;
 
 pub use value::TYPE;
 
+use tsubame_storage::keyspace::Typed;
+
 use super::value_types::Module;
 use super::{Acl, Arg, Arity, CommandSpec, Flags, Group, KeyFlags, KeySpec};
+use crate::server::search::JsonType;
 
 pub static MODULE: Module =
     Module { name: "ReJSON", version: 20803, libraries: &["rejson", "redisjson"] };
+
+/// Lets the search indexes read documents.
+pub const FOR_SEARCH: JsonType =
+    JsonType { descriptor: &TYPE, document: |obj| value::Json::of(obj).map(|json| &json.document) };
 
 pub const ACL: Acl = Acl::extension(0);
 

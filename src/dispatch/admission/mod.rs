@@ -40,6 +40,8 @@ bitflags! {
         const PAUSE = 1 << 7;
         /// `MONITOR` or `import-mode` is in use. Only the general path implements them.
         const GENERAL_PATH = 1 << 8;
+        /// The queue of a search index is full.
+        const INDEXING = 1 << 9;
     }
 }
 
@@ -52,6 +54,7 @@ impl Restrictions {
         let is_special = !server.messaging.monitors.is_empty() || server.config.import_mode.get();
         when(eviction.limits_writes(), Self::MEMORY)
             | when(server.has_snapshot_backpressure(), Self::SNAPSHOT)
+            | when(server.search.has_backpressure(), Self::INDEXING)
             | when(is_replica, Self::REPLICA)
             | when(is_replica && !server.replication.is_link_up(), Self::PRIMARY_DOWN)
             | when(server.lacks_replicas(), Self::FEW_REPLICAS)
@@ -68,7 +71,7 @@ impl Restrictions {
         match self {
             _ if self.is_empty() => Some(Flags::empty()),
             Self::MEMORY => Some(Flags::DENYOOM),
-            _ => (Self::MEMORY | Self::SNAPSHOT | Self::REPLICA)
+            _ => (Self::MEMORY | Self::SNAPSHOT | Self::INDEXING | Self::REPLICA)
                 .contains(self)
                 .then_some(Flags::DENYOOM | Flags::WRITE),
         }
@@ -233,10 +236,23 @@ fn check_delays(call: &mut Call<'_>, restrictions: Restrictions) -> CommandResul
         && call.has_flag(MAY_WRITE)
         && !call.is_queued()
         && call.executor.is_in_batch();
-    if waits_for_memory || waits_for_copies && call.executor.waits_for_copies(call.key_ids()) {
+    if waits_for_memory
+        || waits_for_copies && call.executor.waits_for_copies(call.key_ids())
+        || restrictions.contains(Restrictions::INDEXING) && waits_for_indexer(call)
+    {
         return Err(WaitReason::Backpressure.into());
     }
     Ok(())
+}
+
+/// Returns `true` if the command may write a key of a search index whose queue is full.
+fn waits_for_indexer(call: &Call<'_>) -> bool {
+    let search = &call.server().search;
+    let is_delayed = |(_, command, args): (u16, &Command, Args<'_>)| match command.spec.run {
+        Run::Script { .. } => search.delays_write(None),
+        _ => command.key_names(args).any(|key| search.delays_write(Some(key.bytes))),
+    };
+    !call.is_queued() && call.has_flag(MAY_WRITE) && call.commands().any(is_delayed)
 }
 
 fn is_paused(call: &Call<'_>) -> bool {

@@ -298,6 +298,7 @@ impl Executor {
     /// others have finished.
     pub(super) fn share_barrier(&mut self, f: impl FnOnce(&mut Executor)) {
         assert!(self.locking.is_exclusive, "this executor does not hold the barrier");
+        self.server.search.begin_group();
         self.locking.is_exclusive = false;
         self.server.engine.store.shards.leave_exclusive(&mut self.held);
         f(self);
@@ -383,6 +384,7 @@ impl Executor {
         let server = &self.server;
         let mut wake_set = server.engine.store.shards.unlock_all(&mut self.held);
         if take(&mut self.locking.is_exclusive) {
+            server.search.end_group();
             server.engine.store.shards.leave_exclusive(&mut self.held);
             wake_set = WakeSet(server.engine.barrier.release(self.locking.executor_id));
         }

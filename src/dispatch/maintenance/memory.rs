@@ -235,11 +235,12 @@ impl Executor {
 
     /// Returns `true` if the stream of a primary must wait, because a snapshot's copies are at
     /// their limit. That delays all keys, so it ends soon after a stalled snapshot would have
-    /// failed.
+    /// failed. The stream also waits while the queue of a search index is full.
     pub fn must_delay_replay(&mut self) -> bool {
         let deadline_ms = &self.server.memory.snapshot_backpressure.replay_deadline_ms;
         let must_wait = self.server.has_snapshot_backpressure()
-            && monotonic_ms() < deadline_ms.load(Ordering::Relaxed);
+            && monotonic_ms() < deadline_ms.load(Ordering::Relaxed)
+            || self.server.search.has_backpressure();
         if must_wait {
             self.eviction.polled_wait_ms.get_or_insert(self.now_ms);
         }

@@ -167,6 +167,8 @@ pub enum Pool {
     Offload,
     /// For queries that wait for the archive, so that they delay no expensive command.
     Archive,
+    /// For search queries, which may wait for the keys of a transaction.
+    Search,
 }
 
 const ARCHIVE_THREADS: usize = 16;
@@ -189,12 +191,13 @@ pub fn spawn_on_pool(
 
 /// Returns the pool, which is created on first use. A failure is retried on the next call.
 fn pool(kind: Pool, worker_count: usize) -> Option<&'static ThreadPool> {
-    static POOLS: [OnceLock<ThreadPool>; 2] = [const { OnceLock::new() }; 2];
+    static POOLS: [OnceLock<ThreadPool>; 3] = [const { OnceLock::new() }; 3];
     let slot = &POOLS[kind as usize];
     slot.get().or_else(|| {
         let (name, threads) = match kind {
             Pool::Offload => ("offload", THREADS_PER_WORKER * worker_count),
             Pool::Archive => ("archive-query", ARCHIVE_THREADS),
+            Pool::Search => ("search-query", THREADS_PER_WORKER * worker_count + 2),
         };
         let builder = ThreadPoolBuilder::new().num_threads(threads);
         let built = builder.thread_name(move |_| name.to_owned()).build().inspect_err(|error| {

@@ -22,7 +22,6 @@ use tsubame_acl::Account;
 use tsubame_base::protocol::{Args, RespVersion, Span};
 use tsubame_base::sys::error_text;
 use tsubame_config::Config;
-use tsubame_scripting::functions::Registry;
 use tsubame_storage::aof::check::has_rdb_magic;
 use tsubame_storage::aof::manifest::{Manifest, ManifestEntry, ManifestError};
 use tsubame_storage::aof::reader::{Annotation, Block, CommandReader, ReadError, own_bytes_header};
@@ -35,7 +34,8 @@ use crate::dispatch::{
 };
 use crate::persistence::Persistence;
 use crate::persistence::load::{
-    LoadError, LoadMode, LoadOptions, LogPosition, load_without_status, receive, replace_all,
+    Definitions, LoadError, LoadMode, LoadOptions, LogPosition, load_without_status, receive,
+    replace_all,
 };
 use crate::server::command::{Command, CommandError, Flags, Stop};
 use crate::server::replication::ReplId;
@@ -235,7 +235,7 @@ impl AofFiles {
 
 /// Empties the data set, as if an empty snapshot had been loaded.
 fn clear_data_set(server: &Server) -> Result<(), AofError> {
-    replace_all(server, true, None, Registry::default(), |_| {}).map_err(AofError::ShuttingDown)
+    replace_all(server, true, None, Definitions::default(), |_| {}).map_err(AofError::ShuttingDown)
 }
 
 /// Loads one base or incremental file.

@@ -14,13 +14,13 @@ use tsubame_cluster::{NodeId, SLOTS};
 use tsubame_config::Config;
 use tsubame_scripting::functions::{FunctionEngine, Registry};
 use tsubame_storage::keyspace::FromConfig;
-use tsubame_storage::rdb::{Item, Parser, RdbError, Record};
+use tsubame_storage::rdb::{Item, Parser, RdbError, Record, SEARCH_AUX_FIELD};
 use tsubame_types::Limits;
 
 use super::batch::{Batch, DecoderPool, LoadContext};
 use super::{
-    LoadError, LoadMode, LoadOptions, LoadStats, LogPosition, RdbInfo, StagedLoad, receive,
-    replace_all,
+    Definitions, LoadError, LoadMode, LoadOptions, LoadStats, LogPosition, RdbInfo, StagedLoad,
+    receive, replace_all,
 };
 use crate::dispatch::under_barrier;
 use crate::persistence::Persistence;
@@ -28,6 +28,7 @@ use crate::persistence::checkpoint::STUBS_AUX_FIELD;
 use crate::persistence::snapshot::{COMPRESSED_AUX_FIELD, LOST_SLOTS_AUX_FIELD};
 use crate::server::Server;
 use crate::server::replication::UNLOGGED_AUX_FIELD;
+use crate::server::search::Catalog;
 use crate::server::slot_migrations::{MigrationState, RedisImport, SlotRanges};
 use crate::tiering::LoadDemoter;
 
@@ -66,6 +67,8 @@ pub(super) struct Loader<'a> {
     /// first use.
     libraries: Registry,
     engine: Option<FunctionEngine>,
+    /// A merge keeps the indexes that exist instead.
+    indexes: Catalog,
     /// Whether to resume the operation log at the position that the stream records.
     pub(super) may_resume_log: bool,
     /// Set by [`verify`]: the size of the largest record to decode. Nothing is inserted.
@@ -103,6 +106,7 @@ impl<'a> Loader<'a> {
             importing: Vec::new(),
             libraries: Registry::default(),
             engine: None,
+            indexes: Catalog::default(),
             may_resume_log: false,
             dry_run: None,
             blocks: None,
@@ -157,6 +161,9 @@ impl<'a> Loader<'a> {
                     let db = i64::try_from(number).ok().and_then(|number| store.select_db(number));
                     self.batch.db = db.ok_or(LoadError::Databases(store.databases()))?;
                     self.batch.keys_per_table = 0;
+                }
+                Item::Aux { name, value } if name == SEARCH_AUX_FIELD.as_bytes() => {
+                    self.indexes.restore(value)?;
                 }
                 Item::Aux { name, value } => {
                     log_aux_field(&name, &value);
@@ -366,11 +373,18 @@ impl<'a> Loader<'a> {
         }
         let options = self.context.options;
         if result.is_err() && options.mode == LoadMode::Replace {
-            replace_all(self.server, false, options.link_generation, Registry::default(), |_| {})?;
+            replace_all(
+                self.server,
+                false,
+                options.link_generation,
+                Definitions::default(),
+                |_| {},
+            )?;
         }
-        let Self { stats, open_slots, importing, libraries, .. } = self;
+        let Self { stats, open_slots, importing, libraries, indexes, .. } = self;
         let info = RdbInfo { log: stats.log, open_slots, importing };
-        result.map(|()| StagedLoad { stats, options, info, libraries })
+        let definitions = Definitions { libraries, indexes };
+        result.map(|()| StagedLoad { stats, options, info, definitions })
     }
 }
 

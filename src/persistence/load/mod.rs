@@ -26,11 +26,12 @@ use self::batch::DecoderPool;
 use self::loader::Loader;
 pub use self::status::{LoadProgress, LoadStatus};
 pub(super) use self::status::{end_loading, start_loading};
-use crate::dispatch::{Executor, under_barrier};
+use crate::dispatch::{Executor, replace_indexes, under_barrier};
 use crate::persistence::Persistence;
 use crate::persistence::save::accepts_newer_rdb;
 use crate::server::Server;
 use crate::server::replication::ReplId;
+use crate::server::search::{Catalog, CatalogError};
 use crate::server::slot_migrations::SlotRanges;
 
 /// How often a waiting thread checks for shutdown.
@@ -134,6 +135,8 @@ pub enum LoadError {
     NewerKey { key: String, error: RdbError },
     #[error("Failed loading library, {0}")]
     Library(#[from] LibraryError),
+    #[error("Failed loading the definition of a search index: {0}")]
+    Index(#[from] CatalogError),
     #[error("Failed to write the temporary RDB file: {}", error_text(.0))]
     TempFile(std::io::Error),
     #[error("Load cancelled")]
@@ -168,7 +171,14 @@ pub(super) struct StagedLoad {
     pub(super) stats: LoadStats,
     options: LoadOptions,
     info: RdbInfo,
+    definitions: Definitions,
+}
+
+/// The data of a snapshot that is outside its keys.
+#[derive(Default)]
+pub(super) struct Definitions {
     libraries: Registry,
+    indexes: Catalog,
 }
 
 impl StagedLoad {
@@ -178,9 +188,9 @@ impl StagedLoad {
         server: &Server,
         on_activate: impl FnOnce(&mut Executor, RdbInfo) + Send + 'static,
     ) -> Result<LoadStats, LoadError> {
-        let Self { stats, options, info, libraries } = self;
+        let Self { stats, options, info, definitions } = self;
         if options.mode == LoadMode::Replace {
-            replace_all(server, true, options.link_generation, libraries, move |executor| {
+            replace_all(server, true, options.link_generation, definitions, move |executor| {
                 on_activate(executor, info)
             })?;
         } else if !info.importing.is_empty() && server.tracks_imports() {
@@ -317,7 +327,7 @@ pub(super) fn replace_all(
     server: &Server,
     is_complete: bool,
     link: Option<u64>,
-    libraries: Registry,
+    Definitions { libraries, indexes }: Definitions,
     on_activate: impl FnOnce(&mut Executor) + Send + 'static,
 ) -> Result<(), LoadError> {
     let activated = under_barrier(server, move |executor| {
@@ -329,6 +339,7 @@ pub(super) fn replace_all(
         if is_complete && is_wanted {
             ks.commit_staged();
             server.scripting.functions.replace(libraries);
+            replace_indexes(&server, indexes);
             on_activate(executor);
         } else {
             ks.discard_staged();

@@ -142,6 +142,8 @@ pub struct SnapshotPoint {
     /// The number of changes since startup.
     pub changes: u64,
     libraries: Arc<Registry>,
+    /// The commands that define the search indexes.
+    search_statements: Vec<Vec<u8>>,
     /// For each database, the number of keys and the number of keys with an expiry time.
     db_sizes: Vec<(usize, usize)>,
     aux_fields: Vec<(&'static str, String)>,
@@ -313,6 +315,8 @@ fn create_snapshot_point(
     let changes = server.total(|worker| worker.dirty.get());
     let importing = server.slot_migrations.active_imports();
     let libraries = server.scripting.functions.get();
+    // The running transaction may have flushed the database.
+    server.search.apply_reset(&mut executor.keyspace(0));
     let mut aux_fields = at_snapshot_point(executor);
     if let Some(slots) = &copier.lost_slots {
         let mut ranges = String::new();
@@ -320,5 +324,14 @@ fn create_snapshot_point(
         aux_fields.push((LOST_SLOTS_AUX_FIELD, ranges));
     }
     let format = copier.encoder.format;
-    Ok(SnapshotPoint { format, changes, libraries, db_sizes: sizes, aux_fields, importing })
+    let (search_statements, db_sizes) = (server.search.catalog().statements(), sizes);
+    Ok(SnapshotPoint {
+        format,
+        changes,
+        libraries,
+        search_statements,
+        db_sizes,
+        aux_fields,
+        importing,
+    })
 }

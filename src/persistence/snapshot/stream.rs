@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use tsubame_base::sys::unix_ms;
 use tsubame_config::{Config, VALKEY_VERSION};
 use tsubame_storage::keyspace::{Block, Usage};
-use tsubame_storage::rdb::{Checksum, Encoder, Format, PartEncoder};
+use tsubame_storage::rdb::{Checksum, Encoder, Format, PartEncoder, SEARCH_AUX_FIELD};
 use tsubame_storage::tier::ColdReadError;
 use tsubame_types::snapshot::SnapshotPart;
 
@@ -332,6 +332,9 @@ impl SnapshotWriter<'_> {
         let used = self.server.memory.accounting.counted();
         if self.server.engine.store.compaction.dictionaries.stats().saved_bytes > used / 8 {
             encoder.aux(&mut header, super::COMPRESSED_AUX_FIELD, &used.to_string());
+        }
+        for statement in &self.point.search_statements {
+            encoder.aux(&mut header, SEARCH_AUX_FIELD, statement);
         }
         for import in &self.point.importing {
             encoder.slot_import(&mut header, import.name.as_str(), &import.ranges);

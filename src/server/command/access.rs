@@ -8,6 +8,7 @@ use tsubame_acl::{
     AccessRequest, Catalog, CatalogEntry, ChannelAccess, DatabaseAccess, Denial, KeyAccess, User,
 };
 use tsubame_base::protocol::{Args, OwnedArgs, parse_i64};
+use tsubame_storage::keyspace::SEARCH_DB;
 
 use super::cx::Cx;
 use super::spec::{Acl, Channels, Flags, KeyFlags};
@@ -59,6 +60,22 @@ impl Server {
         let read = |name| KeyAccess { arg_index: 0, name, reads: true, writes: false };
         request.keys.extend(other_keys.into_iter().map(read));
         user.check(&request)
+    }
+
+    /// Returns `true` if `user` may run a command, and may read every key that starts with one of
+    /// `prefixes` in the database of search indexes. With `writes`, it must be allowed to change
+    /// them too.
+    pub fn may_use_prefixes<'a>(
+        &self,
+        user: &User,
+        args: &Args<'a>,
+        prefixes: impl Iterator<Item = &'a [u8]>,
+        writes: bool,
+    ) -> bool {
+        let Some(command) = self.commands.resolve(args) else { return false };
+        let request = command.access_request(args, SEARCH_DB, self.engine.store.databases());
+        let prefixes = prefixes.map(|name| KeyAccess { arg_index: 0, name, reads: true, writes });
+        user.allows_with_prefixes(&request, &prefixes.collect::<Vec<_>>())
     }
 
     /// Returns `true` if the command `argv` exists and `user` may run it in database `db`.

@@ -35,6 +35,11 @@ pub struct Completion {
 }
 
 impl Completion {
+    /// Returns `true` if the client has gone, so that nothing would read the result.
+    pub fn is_abandoned(&self) -> bool {
+        Arc::strong_count(&self.outcome) == 1
+    }
+
     /// Publishes the result and wakes the client's worker.
     pub fn complete(self, server: &Server, result: CommandResult) {
         self.complete_with(server, Outcome { result, reply: Vec::new(), ticks: 0 });

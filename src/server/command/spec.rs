@@ -138,7 +138,7 @@ bitflags! {
     /// ACL categories. `@read`, `@write`, `@admin`, `@dangerous`, `@pubsub`, `@fast`, `@slow` and
     /// `@blocking` are also derived from the flags. See [`CommandSpec::acl_categories`].
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-    pub struct Acl: u32 {
+    pub struct Acl: u64 {
         const KEYSPACE = 1 << 0;
         const READ = 1 << 1;
         const WRITE = 1 << 2;
@@ -167,7 +167,7 @@ impl Acl {
     /// Returns the category of an extension type. Each type has its own `index`, counted from 0.
     pub const fn extension(index: u32) -> Self {
         let bit = Self::all().bits().count_ones() + index;
-        assert!(bit < u32::BITS, "there is no bit left for another ACL category");
+        assert!(bit < u64::BITS, "there is no bit left for another ACL category");
         Self::from_bits_retain(1 << bit)
     }
 

@@ -7,9 +7,9 @@ use crate::rule::merge_selector_args;
 
 const HASH_OF_X: &str = "#2d711642b726b04401627ca9fbac32f5c8530fb1903cc4db02258717921a4881";
 
-const READ: u32 = 1;
-const WRITE: u32 = 2;
-const SLOW: u32 = 4;
+const READ: u64 = 1;
+const WRITE: u64 = 2;
+const SLOW: u64 = 4;
 
 static CATALOG: LazyLock<Catalog> = LazyLock::new(|| {
     let entry =

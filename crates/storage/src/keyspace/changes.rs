@@ -5,7 +5,7 @@
 //! * adds changes made by commands to `rdb_changes_since_last_save`;
 //! * marks the running command for propagation, verbatim unless the handler rewrites it;
 //! * queues the keyspace event if `notify-keyspace-events` enables its class;
-//! * updates the secondary indexes (`indexes.rs`);
+//! * updates the secondary indexes (`indexes.rs`), and notes the key for search (`documents.rs`);
 //! * fails the transactions that `WATCH` the key;
 //! * invalidates client-side caches;
 //! * signals clients that are blocked on the key.
@@ -174,6 +174,9 @@ impl Keyspace<'_> {
         self.effects.log.record_key(ChangeScope::Key(key.hash));
         if !self.effects.indexed_writes.is_empty() {
             self.index_writes();
+        }
+        if self.store.has_search_indexes() {
+            self.record_document(key);
         }
         if !self.shard_for_key_mut(key).watchers.is_empty() {
             self.touch_watchers(key);

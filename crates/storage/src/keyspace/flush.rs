@@ -8,6 +8,7 @@ use tsubame_base::shard::SLOTS;
 use tsubame_types::table::Table;
 
 use super::db::Db;
+use super::documents::{DatabaseReset, SEARCH_DB};
 use super::key::{Key, key_slot};
 use super::shard_data::ShardData;
 use super::view::{FlushedTables, Keyspace};
@@ -33,6 +34,9 @@ impl Keyspace<'_> {
     }
 
     fn flush_range(&mut self, range: RangeInclusive<u16>, is_async: bool) {
+        if range.contains(&SEARCH_DB) {
+            self.record_database_reset(DatabaseReset::Flushed);
+        }
         let mut removed = 0;
         for shard in 0..self.store.shards.count() {
             let ShardData { dbs, watchers, .. } = self.shard_mut(shard);
@@ -68,6 +72,7 @@ impl Keyspace<'_> {
         debug_assert!(!self.effects.undo.is_active(), "a slot drop cannot be rolled back");
         let shard = self.store.shards.of_slot(slot);
         self.invalidate_slot(slot);
+        self.record_documents_of_slot(slot);
         for db in self.shard(shard).dbs().numbers_where(|db| db.slot_len(slot) > 0) {
             tracing::info!("Deleting keys in dirty slot {slot} of database {db}");
             let is_logged = self.is_logged();
@@ -183,6 +188,9 @@ impl Keyspace<'_> {
             return;
         }
         self.effects.log.record_key(ChangeScope::Everything);
+        if a == SEARCH_DB || b == SEARCH_DB {
+            self.record_database_reset(DatabaseReset::Swapped);
+        }
         if self.effects.undo.is_active() {
             self.effects.undo.save_swap(a, b);
         }

@@ -49,6 +49,8 @@ pub struct Store {
     pub replica_keys: ReplicaKeys,
     pub tracking: TrackingState,
     pub compaction: Compaction,
+    /// Changes only under the global barrier.
+    has_search_indexes: AtomicBool,
     /// The SSD tier, if tiered storage is enabled. Other code uses the methods in `tier/queries.rs`.
     pub tier: Option<&'static Tier>,
     /// In a scratch store, the hashes and databases of the modified keys. `None` in the main store.
@@ -98,6 +100,7 @@ impl Store {
             recent_expiries: RecentExpiries::default(),
             replica_keys,
             tracking,
+            has_search_indexes: false.into(),
             tier: None,
             changed_keys: None,
         }
@@ -117,6 +120,17 @@ impl Store {
     #[inline]
     pub fn is_scratch(&self) -> bool {
         self.changed_keys.is_some()
+    }
+
+    /// Returns `true` if writes must be recorded for search indexes.
+    #[inline]
+    pub fn has_search_indexes(&self) -> bool {
+        self.has_search_indexes.load(Ordering::Relaxed)
+    }
+
+    /// The caller holds the global barrier.
+    pub fn set_has_search_indexes(&self, has_any: bool) {
+        self.has_search_indexes.store(has_any, Ordering::Relaxed);
     }
 
     /// Returns a lower bound for the expiry times in a shard, in Unix milliseconds.

@@ -352,6 +352,7 @@ impl Keyspace<'_> {
                 }
             }
         }
+        self.effects.documents.reset = None;
         while let Some((a, b)) = self.effects.undo.swaps.pop() {
             (0..self.store.shards.count()).for_each(|shard| self.shard_mut(shard).swap(a, b));
         }

@@ -13,6 +13,7 @@ use tsubame_types::table::{Ref, RefMut};
 use super::access::AccessClock;
 use super::cold_values::LoadedValues;
 use super::db::Db;
+use super::documents::ChangedDocuments;
 use super::entry::{Entry, Expansions, KeyRef, into_typed_mut};
 use super::events::{Event, NotifyClass};
 use super::expire::ExpiryPolicy;
@@ -68,6 +69,7 @@ pub struct Effects {
     pub locks: LockSet,
     pub cold_values: LoadedValues,
     pub expansions: Expansions,
+    pub documents: ChangedDocuments,
     pub(super) measured_writes: Vec<MeasuredWrite>,
     pub(super) indexed_writes: Vec<IndexedWrite>,
 }
@@ -89,6 +91,7 @@ impl Effects {
             && self.latency_samples.is_empty()
             && self.log.is_empty()
             && self.expansions.is_empty()
+            && self.documents.is_empty()
             && self.cold_values.to_unload.is_empty()
     }
 
@@ -105,6 +108,7 @@ impl Effects {
             locks,
             cold_values,
             expansions: _,
+            documents: _,
             measured_writes: _,
             indexed_writes,
         } = self;

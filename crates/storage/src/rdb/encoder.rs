@@ -43,10 +43,10 @@ impl Encoder {
     }
 
     /// Writes an aux field.
-    pub fn aux(&self, out: &mut Vec<u8>, name: &str, value: &str) {
+    pub fn aux(&self, out: &mut Vec<u8>, name: &str, value: impl AsRef<[u8]>) {
         out.push(op::AUX);
         self.string(out, name.as_bytes());
-        self.string(out, value.as_bytes());
+        self.string(out, value.as_ref());
     }
 
     /// Selects the database for the following keys.

@@ -61,3 +61,6 @@ pub use payload::{
 pub use payload_writer::PayloadWriter;
 pub use pieces::{OnNode, PIECES_MARKER, restore_pieces};
 pub(crate) use split::{Fragment, SplitValue};
+
+/// The name of the aux fields that define search indexes. Each value is one command in RESP.
+pub const SEARCH_AUX_FIELD: &str = "tsubame-search";

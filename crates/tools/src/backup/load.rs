@@ -62,6 +62,8 @@ pub(super) struct Contents {
     linked_key: Option<Vec<u8>>,
     /// Without duplicates. Of two versions of a library, the one from the later file comes later.
     libraries: Vec<Vec<u8>>,
+    /// The commands that define the search indexes, in order and without duplicates.
+    search_statements: Vec<Vec<Vec<u8>>>,
 }
 
 impl Contents {
@@ -196,6 +198,8 @@ impl Contents {
                 self.libraries.retain(|other| *other != code);
                 self.libraries.push(code);
             }
+            Entry::SearchStatement(args) if self.search_statements.contains(&args) => {}
+            Entry::SearchStatement(args) => self.search_statements.push(args),
             Entry::Key(key) => {
                 self.record_key(key.database, &key.name);
                 self.space_of(&key.name).values += key.bytes_min as u64;
@@ -322,6 +326,9 @@ impl Target {
         {
             losses.clear();
         }
+        if !contents.search_statements.is_empty() && !self.has_search().await {
+            losses.push("the target cannot have the search indexes".to_owned());
+        }
         if let Some(key) = &contents.linked_key
             && node.info("cluster").await.is_ok_and(|info| info.number("cluster_enabled") == 1)
         {
@@ -384,6 +391,15 @@ impl Target {
             let request = node.client.cmd("FUNCTION LOAD").arg("REPLACE").arg(&code[..]);
             request.as_::<()>().await.map_err(|error| node.error("FUNCTION LOAD", error))?;
         }
+        if !contents.search_statements.is_empty() && self.has_search().await {
+            let node = &self.deployment.primaries[0];
+            for args in &contents.search_statements {
+                let name = String::from_utf8_lossy(&args[0]);
+                let request =
+                    args[1..].iter().fold(node.client.cmd(&name), |it, arg| it.arg(&arg[..]));
+                request.as_::<()>().await.map_err(|error| node.error(&name, error))?;
+            }
+        }
         let progress = session.report.progress("Restoring keys", contents.keys);
         for (file, large_values) in files.iter().zip(&contents.large_values) {
             let mut entries = file.entries(Some(large_values))?;
@@ -415,6 +431,13 @@ impl Target {
             return Err(Error::Other("the target has evicted keys; raise its maxmemory".into()));
         }
         Ok(())
+    }
+
+    /// Returns `true` if the target has the `FT.*` commands, and is not a cluster.
+    async fn has_search(&self) -> bool {
+        let node = &self.deployment.primaries[0];
+        node.info("cluster").await.is_ok_and(|info| info.number("cluster_enabled") == 0)
+            && node.client.cmd("FT._LIST").as_::<Vec<Vec<u8>>>().await.is_ok()
     }
 
     async fn evictions(&self) -> Result<u64> {

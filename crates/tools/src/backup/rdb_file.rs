@@ -19,6 +19,7 @@ use tsubame_transport::peer::EOF_MARKER_BYTES;
 use tsubame_types::Limits;
 
 use super::file_error;
+use crate::common::commands::parse_command;
 use crate::common::{Error, Result};
 
 /// A collection that is larger than this is restored in pieces.
@@ -50,6 +51,8 @@ pub(super) enum Entry {
     Expired,
     /// The source code of a function library.
     Library(Vec<u8>),
+    /// The arguments of a command that defines a search index or an alias.
+    SearchStatement(Vec<Vec<u8>>),
 }
 
 #[derive(Clone)]
@@ -162,6 +165,15 @@ impl Entries<'_> {
                 Item::Function(code) => {
                     LibrarySource::parse(&code).map_err(|error| error.to_string())?;
                     return Ok(Some(Entry::Library(code)));
+                }
+                Item::Aux { name, mut value } if name == rdb::SEARCH_AUX_FIELD.as_bytes() => {
+                    // The target executes this, so it must be nothing but a definition.
+                    let names: [&[u8]; 3] = [b"FT.CREATE", b"FT.ALTER", b"FT.ALIASADD"];
+                    let is_valid =
+                        |args: &Vec<Vec<u8>>| args.len() > 2 && names.contains(&&*args[0]);
+                    let args = parse_command(&mut value).map(|it| it.0).filter(is_valid);
+                    let args = args.ok_or("the definition of a search index is malformed")?;
+                    return Ok(Some(Entry::SearchStatement(args)));
                 }
                 Item::SelectDb(number) => self.database = number.try_into()?,
                 // The source of the slot migration still has these keys.

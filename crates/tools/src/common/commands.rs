@@ -1,6 +1,6 @@
 //! Sends the commands that the storage crate has encoded for a large value.
 
-use tsubame_base::protocol::{Args, RequestLimits, parse_request};
+use tsubame_base::protocol::{Args, ParseStatus, RequestLimits, parse_request};
 use tsubame_client::Client;
 
 /// The approximate size of a pipeline.
@@ -37,13 +37,17 @@ pub(crate) async fn run_observed_commands(
 
 /// Removes the first command, and returns its arguments.
 pub(crate) fn take_command(commands: &mut &mut [u8]) -> Option<Vec<Vec<u8>>> {
-    let limits = RequestLimits { bulk_bytes_max: i64::MAX, authenticated: true };
-    let (bytes, mut end, mut spans) = (std::mem::take(commands), 0, Vec::new());
-    if bytes.is_empty() {
-        return None;
-    }
-    parse_request(bytes, &mut end, &mut spans, limits, &mut None).expect("this tool encoded it");
-    let args = Args::new(bytes, &spans).iter().map(<[u8]>::to_vec).collect();
-    *commands = &mut bytes[end..];
+    let bytes = Some(std::mem::take(commands)).filter(|bytes| !bytes.is_empty())?;
+    let (args, len) = parse_command(bytes).expect("this tool encoded it");
+    *commands = &mut bytes[len..];
     Some(args)
+}
+
+/// Returns the arguments and the length of the first command, or `None` if it is malformed.
+pub(crate) fn parse_command(bytes: &mut [u8]) -> Option<(Vec<Vec<u8>>, usize)> {
+    let limits = RequestLimits { bulk_bytes_max: i64::MAX, authenticated: true };
+    let (mut end, mut spans) = (0, Vec::new());
+    let status = parse_request(bytes, &mut end, &mut spans, limits, &mut None).ok()?;
+    let args = || Args::new(bytes, &spans).iter().map(<[u8]>::to_vec).collect();
+    (status == ParseStatus::Request).then(|| (args(), end))
 }

@@ -58,7 +58,7 @@ pub(super) struct Changes {
     pub(super) needs_verification: bool,
     pub(super) has_stream_writes: bool,
     /// The ACL categories of the write commands, as far as they stand for classes of events.
-    pub(super) categories: u32,
+    pub(super) categories: u64,
 }
 
 impl Activity {
@@ -145,7 +145,7 @@ pub(super) fn writes_between<'a>(
         .filter(move |(name, _)| catalog.categories_of(name).is_some_and(|it| it & write != 0))
 }
 
-fn mask(catalog: &Catalog, categories: &[&str]) -> u32 {
+fn mask(catalog: &Catalog, categories: &[&str]) -> u64 {
     let bits = categories.iter().filter_map(|name| catalog.category(name.as_bytes()));
     bits.fold(0, |mask, bit| mask | bit)
 }

@@ -60,7 +60,7 @@ struct State {
     bytes: usize,
     event_count: u64,
     /// The ACL categories of the commands after which an event has been named, for each node.
-    categories: BTreeMap<usize, u32>,
+    categories: BTreeMap<usize, u64>,
     /// Notifications may have been lost.
     has_gap: bool,
     /// The nodes whose marker has arrived.
@@ -164,7 +164,7 @@ impl Feed {
 
     /// Returns `true` if the writes of these ACL categories have been reported since the start.
     /// Unless the setting proves that, an event of each category must have arrived.
-    pub(super) async fn is_complete(&self, categories: u32) -> Result<bool> {
+    pub(super) async fn is_complete(&self, categories: u64) -> Result<bool> {
         let now = Notifications::read(&self.nodes).await?;
         let state = self.state.lock();
         // The primaries of a cluster can have different settings.

@@ -1,0 +1,79 @@
+//! What a running query needs from its caller: documents, and permission to continue.
+
+use crate::error::invalid;
+use crate::{Error, Selection, Source};
+
+/// The environment of a query. A method stops the query by returning [`Error::Interrupted`].
+pub trait Host {
+    /// Called after about [`Context::STEPS_PER_POLL`] steps, and before any longer piece of work.
+    fn poll(&mut self) -> Result<(), Error>;
+
+    /// Copies the current values of at most [`Context::FETCH_KEYS_MAX`] keys. If the index has
+    /// changed since the view, the copies also need the fields of
+    /// [`Definition::selection`](crate::Definition::selection).
+    fn fetch(&mut self, keys: &[&[u8]], selection: &Selection) -> Result<Fetched, Error>;
+}
+
+/// The result of [`Host::fetch`].
+#[derive(Debug)]
+pub struct Fetched {
+    /// One item per key. `None` if the key is missing, has expired or has another type.
+    pub sources: Vec<Option<Source>>,
+    /// No document of the index has been written since the view.
+    pub is_view_current: bool,
+}
+
+/// The state of one attempt of a query.
+pub struct Context<'a> {
+    pub(crate) host: &'a mut dyn Host,
+    /// If set, a document that has changed since the view is returned with its new contents if it
+    /// still matches, and is left out otherwise. If not, it causes [`Error::Changed`].
+    pub accepts_changes: bool,
+    steps_left: usize,
+    bytes: usize,
+    bytes_max: usize,
+}
+
+impl<'a> Context<'a> {
+    /// A step is about the work of decoding one posting.
+    pub const STEPS_PER_POLL: usize = 50_000;
+    pub const FETCH_KEYS_MAX: usize = 256;
+
+    /// `bytes_max` limits the size of the rows that the query holds at a time.
+    pub fn new(host: &'a mut dyn Host, bytes_max: usize) -> Self {
+        Self { host, accepts_changes: false, steps_left: Self::STEPS_PER_POLL, bytes: 0, bytes_max }
+    }
+
+    /// Counts work, if possible before it is done.
+    #[inline]
+    pub(crate) fn charge(&mut self, steps: usize) -> Result<(), Error> {
+        match self.steps_left.checked_sub(steps) {
+            Some(left) => self.steps_left = left,
+            None => {
+                self.steps_left = Self::STEPS_PER_POLL;
+                self.host.poll()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Counts memory that the query keeps until it ends, or until [`Context::release`].
+    pub(crate) fn retain(&mut self, bytes: usize) -> Result<(), Error> {
+        self.check_room(bytes).map(|()| self.bytes += bytes)
+    }
+
+    pub(crate) fn release(&mut self, bytes: usize) {
+        self.bytes = self.bytes.saturating_sub(bytes);
+    }
+
+    /// Fails unless this much more memory is within the limit.
+    pub(crate) fn check_room(&self, bytes: usize) -> Result<(), Error> {
+        if self.bytes.saturating_add(bytes) <= self.bytes_max {
+            return Ok(());
+        }
+        Err(invalid!(
+            "The query needs more than {} bytes of memory. Request fewer rows or fields",
+            self.bytes_max
+        ))
+    }
+}

@@ -1,0 +1,248 @@
+//! Reads the values of the fields of a schema from a hash or a JSON document, and checks them.
+
+use std::borrow::Cow;
+
+use smallvec::SmallVec;
+use tsubame_json::{Budget, Kind, Path};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::error::shown;
+use crate::geo::Point;
+use crate::load::{Loader, Projection};
+use crate::value::parse_number;
+use crate::{Contents, Definition, Field, FieldKind, KeyType, Language, Name, Source, Value};
+
+/// The most bytes in the indexed values of one document. It keeps a segment below 4 GiB.
+const DOCUMENT_BYTES_MAX: usize = 128 << 20;
+
+/// Why a key is not in its index.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Failure {
+    pub key: Name,
+    /// The position of the field in the schema.
+    pub field: Option<usize>,
+    pub reason: String,
+}
+
+/// The indexed values of a document.
+pub(crate) struct Extracted<'a> {
+    /// One item per field of the schema. `None` if the field is missing.
+    pub fields: Vec<Option<Values<'a>>>,
+    pub score: f32,
+    pub language: Language,
+    pub expires_at_ms: Option<u64>,
+    pub stale_at_ms: Option<u64>,
+    /// Identifies all of the above.
+    pub digest: u64,
+}
+
+/// The values of one field. Only the lists for its type are used.
+#[derive(Default)]
+pub(crate) struct Values<'a> {
+    /// Texts, lists of tags, or points as they are written.
+    pub strings: SmallVec<[Cow<'a, [u8]>; 1]>,
+    /// Numbers, the longitude and latitude of each point, or the norm of each vector.
+    pub numbers: SmallVec<[f64; 2]>,
+    pub vectors: Vec<u64>,
+}
+
+/// A definition with its parsed paths.
+pub(crate) struct Extractor<'d> {
+    definition: &'d Definition,
+    /// One item per field of a JSON index.
+    paths: Vec<Path<'d>>,
+    /// The properties of the filter.
+    filter_inputs: Vec<Loader<'d>>,
+    score: Option<Loader<'d>>,
+    language: Option<Loader<'d>>,
+}
+
+impl<'d> Extractor<'d> {
+    pub(crate) fn new(definition: &'d Definition) -> Self {
+        let fields = definition.fields.iter().filter(|_| definition.key_type == KeyType::Json);
+        let parse = |it: &'d Field| Path::parse(&it.identifier).expect("the definition is valid");
+        let special = |it: &'d Option<Name>| it.as_ref().map(|it| Loader::raw(definition, it));
+        let inputs = definition.filter.iter().flat_map(|filter| filter.properties());
+        Self {
+            definition,
+            paths: fields.map(parse).collect(),
+            filter_inputs: inputs
+                .map(|it| Loader::new(definition, it, Projection::TYPED))
+                .collect(),
+            score: special(&definition.score_field),
+            language: special(&definition.language_field),
+        }
+    }
+
+    /// Returns `None` if the filter of the index rejects the key.
+    pub(crate) fn extract<'a>(
+        &self,
+        key: &[u8],
+        source: &'a Source,
+    ) -> Result<Option<Extracted<'a>>, Failure> {
+        let (definition, failure) =
+            (self.definition, |field, reason| Failure { key: key.into(), field, reason });
+        if let Some(filter) = &definition.filter {
+            let inputs =
+                self.filter_inputs.iter().map(|it| it.load(key, source).unwrap_or_default());
+            let inputs: Vec<Value> = inputs.collect();
+            let result = filter.evaluate(&|index| &inputs[index]);
+            if !result.map_err(|error| failure(None, error.to_string()))?.is_true() {
+                return Ok(None);
+            }
+        }
+        let (mut fields, mut bytes) = (Vec::with_capacity(definition.fields.len()), 0);
+        for index in 0..definition.fields.len() {
+            let values = self.values(index, source).map_err(|it| failure(Some(index), it))?;
+            bytes += values.as_ref().map_or(0, Values::bytes);
+            if bytes > DOCUMENT_BYTES_MAX || source.is_too_large() {
+                let reason = format!("The indexed values exceed {DOCUMENT_BYTES_MAX} bytes");
+                return Err(failure(None, reason));
+            }
+            fields.push(values);
+        }
+        let special = |loader: &Option<Loader<'_>>| loader.as_ref()?.load(key, source);
+        let score = special(&self.score).and_then(|it| it.to_number()).filter(|it| it.is_finite());
+        let language = special(&self.language).and_then(|it| Language::parse(&it.to_text()?));
+        let mut document = Extracted {
+            fields,
+            score: score.unwrap_or(definition.score) as f32,
+            language: language.unwrap_or(definition.language),
+            expires_at_ms: source.expires_at_ms,
+            stale_at_ms: source.stale_at_ms,
+            digest: 0,
+        };
+        document.digest = document.compute_digest();
+        Ok(Some(document))
+    }
+
+    fn values<'a>(&self, index: usize, source: &'a Source) -> Result<Option<Values<'a>>, String> {
+        let (kind, mut values) = (&self.definition.fields[index].kind, Values::default());
+        match &source.contents {
+            Contents::Hash(fields) => match fields.get(&self.definition.fields[index].identifier) {
+                Some(text) => values.add_text(kind, text.into())?,
+                None => return Ok(None),
+            },
+            Contents::Json(document) => {
+                let mut budget = Budget::proportional();
+                budget.extend_for(document.text_len());
+                let matches = self.paths[index].select(document.root(), &mut budget);
+                let matches = matches.map_err(|error| error.to_string())?;
+                if matches.values().len() == 0 {
+                    return Ok(None);
+                }
+                for value in matches.values() {
+                    // A path can select the same value many times.
+                    budget.charge_copy(value.text_len()).map_err(|error| error.to_string())?;
+                    values.add_json(kind, value)?;
+                }
+            }
+        }
+        Ok(Some(values))
+    }
+}
+
+impl<'a> Values<'a> {
+    /// Adds the value of a hash field.
+    fn add_text(&mut self, kind: &FieldKind, text: Cow<'a, [u8]>) -> Result<(), String> {
+        match kind {
+            FieldKind::Text { .. } | FieldKind::Tag { .. } => self.strings.push(text),
+            FieldKind::Numeric => {
+                let invalid = || format!("Invalid numeric value: '{}'", shown(&text));
+                self.numbers.push(parse_number(&text).ok_or_else(invalid)?);
+            }
+            FieldKind::Geo => {
+                let point = Point::parse(&text).ok_or("Invalid geo string")?;
+                self.numbers.extend([point.longitude, point.latitude]);
+                self.strings.push(text);
+            }
+            FieldKind::Vector(options) => {
+                let (len, expected, start) = (text.len(), options.blob_bytes(), self.vectors.len());
+                if len != expected {
+                    return Err(format!(
+                        "Could not add vector with blob size {len} (expected size {expected})"
+                    ));
+                }
+                options.store(&text, &mut self.vectors);
+                let norm = options.norm(&self.vectors[start..], &mut Vec::new());
+                if !norm.is_finite() {
+                    return Err("Could not add vector with an element that is not finite".into());
+                }
+                self.numbers.push(norm);
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds a value that a path selects. An array stands for its elements, unless it is a vector.
+    fn add_json(&mut self, kind: &FieldKind, value: tsubame_json::Value<'a>) -> Result<(), String> {
+        match (kind, value.kind()) {
+            (FieldKind::Vector(options), Kind::Array) => {
+                let mut blob = Vec::with_capacity(options.blob_bytes());
+                for (index, entry) in value.entries().enumerate() {
+                    let number = entry.value.as_number().map(|it| it.to_f64());
+                    if !number.is_some_and(|it| options.element_type.encode(it, &mut blob)) {
+                        return Err(format!("Invalid vector element at index {index}"));
+                    }
+                }
+                if blob.len() != options.blob_bytes() {
+                    let (expected, len) = (options.dimensions, value.count());
+                    return Err(format!("Invalid vector length. Expected {expected}, got {len}"));
+                }
+                self.add_text(kind, blob.into())
+            }
+            (_, Kind::Array) => value.entries().try_for_each(|it| self.add_scalar(kind, it.value)),
+            _ => self.add_scalar(kind, value),
+        }
+    }
+
+    fn add_scalar(
+        &mut self,
+        kind: &FieldKind,
+        value: tsubame_json::Value<'a>,
+    ) -> Result<(), String> {
+        match (kind, value.kind()) {
+            (_, Kind::Null) => {}
+            (FieldKind::Text { .. } | FieldKind::Tag { .. } | FieldKind::Geo, Kind::String) => {
+                self.add_text(kind, value.as_string().unwrap_or_default())?;
+            }
+            (FieldKind::Tag { .. }, Kind::Boolean) => self.strings.push(value.to_text()),
+            (FieldKind::Numeric, Kind::Number) => {
+                self.numbers.extend(value.as_number().map(|it| it.to_f64()));
+            }
+            (_, found) => {
+                let expected = kind.name();
+                return Err(format!(
+                    "Invalid JSON type: {found:?} cannot be indexed as {expected}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        let strings = self.strings.iter().map(|it| it.len() + 8).sum::<usize>();
+        strings + 8 * (self.numbers.len() + self.vectors.len())
+    }
+}
+
+impl Extracted<'_> {
+    fn compute_digest(&self) -> u64 {
+        // A secret seed prevents a client from making two versions look the same.
+        let mut digest = crate::strings::hasher().hash_one((
+            self.score.to_bits(),
+            self.language.name(),
+            self.expires_at_ms,
+            self.stale_at_ms,
+        ));
+        let mut mix = |bytes: &[u8]| digest = xxh3_64_with_seed(bytes, digest);
+        for values in &self.fields {
+            mix(&values.as_ref().map_or(0, |it| 1 + it.strings.len()).to_le_bytes());
+            let Some(Values { strings, numbers, vectors }) = values else { continue };
+            strings.iter().for_each(|string| mix(string));
+            mix(pulp::bytemuck::cast_slice(numbers));
+            mix(pulp::bytemuck::cast_slice(vectors));
+        }
+        digest
+    }
+}

@@ -1,0 +1,48 @@
+//! The search engine. Knows nothing of clients, commands, RESP or the keyspace.
+//!
+//! An index is a [`View`]: an immutable list of segments. [`View::apply`] returns the view after
+//! some documents have changed, and shares everything else with the old one. A [`Query`] is
+//! evaluated on one view, and reads the contents of documents through a [`Host`]. See
+//! `docs/internals/search.md`.
+
+mod aggregate;
+mod context;
+mod definition;
+mod error;
+mod expression;
+mod extract;
+mod geo;
+mod load;
+mod merge;
+mod query;
+mod search;
+mod segment;
+mod source;
+mod strings;
+#[cfg(test)]
+mod tests;
+mod text;
+mod value;
+mod vector;
+mod view;
+mod words;
+
+pub use aggregate::{Aggregation, Reducer, Step};
+pub use context::{Context, Fetched, Host};
+pub use definition::{Definition, Field, FieldKind, KeyType};
+pub use error::Error;
+pub use expression::Expression;
+pub use extract::Failure;
+pub use load::Projection;
+pub use merge::{Merge, Merged};
+pub use query::{Query, QueryOptions, Scorer};
+pub use search::{Hit, Page, Search, SortBy};
+pub use source::{Contents, HashFields, Selection, Source};
+pub use text::Language;
+pub use value::{Value, format_number};
+pub use vector::{Algorithm, ElementType, Metric, VectorOptions};
+pub use view::{Statistics, View};
+pub use words::Words;
+
+/// An owned byte string, such as the name of a key or a field.
+pub type Name = Box<[u8]>;

@@ -1,0 +1,247 @@
+//! Finds the documents of one segment that match a query, one set at a time.
+
+use smallvec::SmallVec;
+
+use super::pattern::Pattern;
+use super::{Kind, Node, Proximity, Query, Scope, proximity};
+use crate::geo::Point;
+use crate::segment::{Bitmap, Column, Doc, Posting, Segment, Terms, hash_key, to_bitmap};
+use crate::{Context, Error};
+
+/// The fixed cost of a node in one segment.
+const STEPS_PER_NODE: usize = 30;
+
+#[derive(Clone, Copy)]
+pub(super) struct Evaluator<'a> {
+    pub query: &'a Query,
+    pub segment: &'a Segment,
+}
+
+/// The result of a node, with what scoring needs.
+pub(super) struct Matched<'a> {
+    pub node: &'a Node,
+    pub docs: Bitmap,
+    /// The results of the operands, in the order of the query. They can have further documents.
+    /// Those without documents may be missing.
+    pub operands: Vec<Matched<'a>>,
+    /// The terms that a pattern matches.
+    pub terms: SmallVec<[u32; 2]>,
+}
+
+impl Scope {
+    pub(super) fn terms(self, segment: &Segment) -> Option<&Terms> {
+        match self {
+            Self::Text(_) => Some(&segment.text),
+            Self::Tag(field) => Some(&segment.column(field)?.tags),
+        }
+    }
+
+    /// Returns `true` if the term occurs in one of the fields.
+    #[inline]
+    pub(super) fn accepts(self, posting: Posting<'_>) -> bool {
+        match self {
+            Self::Text(u128::MAX) | Self::Tag(_) => true,
+            Self::Text(fields) => posting.occurrences().any(|it| fields >> it.field & 1 != 0),
+        }
+    }
+}
+
+impl<'a> Evaluator<'a> {
+    /// Returns the documents of `within` that match `node`.
+    pub(super) fn evaluate(
+        self,
+        node: &'a Node,
+        within: &Bitmap,
+        cx: &mut Context<'_>,
+    ) -> Result<Matched<'a>, Error> {
+        let (docs, operands, terms) = Default::default();
+        let mut matched = Matched { node, docs, operands, terms };
+        if within.is_empty() {
+            return Ok(matched);
+        }
+        cx.charge(STEPS_PER_NODE)?;
+        match &node.kind {
+            Kind::And(operands, proximity) => {
+                self.intersect(&mut matched, (operands, *proximity), within, cx)?;
+            }
+            Kind::Or(operands) => {
+                let mut bytes = 0;
+                for operand in operands {
+                    let operand = self.evaluate(operand, within, cx)?;
+                    if !operand.docs.is_empty() {
+                        bytes += operand.docs.serialized_size();
+                        cx.check_room(bytes)?;
+                        matched.docs |= &operand.docs;
+                        matched.operands.push(operand);
+                    }
+                }
+            }
+            Kind::Not(operand) => matched.docs = within - self.evaluate(operand, within, cx)?.docs,
+            Kind::Optional(operand) => {
+                matched.operands.push(self.evaluate(operand, within, cx)?);
+                matched.docs = within.clone();
+            }
+            Kind::Terms(scope, pattern) => {
+                self.find_terms(&mut matched, (*scope, pattern), within, cx)?
+            }
+            leaf => matched.docs = self.find_values(leaf, within, cx)?,
+        }
+        Ok(matched)
+    }
+
+    /// Starts with the operand that has the fewest documents, and searches only its matches further.
+    fn intersect(
+        self,
+        matched: &mut Matched<'a>,
+        (operands, proximity): (&'a [Node], Proximity),
+        within: &Bitmap,
+        cx: &mut Context<'_>,
+    ) -> Result<(), Error> {
+        let mut order = Vec::with_capacity(operands.len());
+        for (index, operand) in operands.iter().enumerate() {
+            order.push((self.estimate(operand, cx)?, index));
+        }
+        order.sort_unstable();
+        let (mut results, mut bytes) = (Vec::<(usize, Matched<'a>)>::new(), 0);
+        for (_, index) in order {
+            let within = results.last().map_or(within, |last| &last.1.docs);
+            let result = self.evaluate(&operands[index], within, cx)?;
+            if result.docs.is_empty() {
+                return Ok(());
+            }
+            bytes += result.docs.serialized_size();
+            cx.check_room(bytes)?;
+            results.push((index, result));
+        }
+        matched.docs = results.last().map_or(within, |last| &last.1.docs).clone();
+        results.sort_unstable_by_key(|result| result.0);
+        matched.operands = results.into_iter().map(|result| result.1).collect();
+        if proximity != Proximity::default() {
+            matched.docs = proximity::filter(self.segment, matched, proximity, cx)?;
+        }
+        Ok(())
+    }
+
+    /// Returns a rough number of matches.
+    pub(super) fn estimate(self, node: &Node, cx: &mut Context<'_>) -> Result<u64, Error> {
+        cx.charge(STEPS_PER_NODE)?;
+        let all = u64::from(self.segment.len());
+        Ok(match &node.kind {
+            Kind::Nothing => 0,
+            Kind::Keys(keys) => keys.len() as u64,
+            Kind::Terms(scope, Pattern::Exact(name)) => {
+                let terms = scope.terms(self.segment);
+                terms.and_then(|terms| Some(terms.count(terms.find(name)?))).unwrap_or(0).into()
+            }
+            Kind::Range { field, min, max } => {
+                self.segment.column(*field).map_or(0, |it| it.between(*min, *max).len() as u64)
+            }
+            Kind::And(operands, _) => {
+                operands.iter().try_fold(all, |least, it| Ok(self.estimate(it, cx)?.min(least)))?
+            }
+            Kind::Or(operands) => {
+                operands.iter().try_fold(0, |sum, it| Ok(self.estimate(it, cx)? + sum))?
+            }
+            Kind::Terms(..) | Kind::Circle { .. } | Kind::Missing(_) => all / 2,
+            Kind::All | Kind::Not(_) | Kind::Optional(_) => all,
+            // Each candidate is expensive.
+            Kind::Within(_) => all + 1,
+        })
+    }
+
+    fn find_terms(
+        self,
+        matched: &mut Matched<'a>,
+        (scope, pattern): (Scope, &Pattern),
+        within: &Bitmap,
+        cx: &mut Context<'_>,
+    ) -> Result<(), Error> {
+        let Some(terms) = scope.terms(self.segment) else { return Ok(()) };
+        matched.terms = pattern.expand(terms, matches!(scope, Scope::Text(_)), cx)?;
+        let (mut docs, within) = (Vec::new(), (within, within.len()));
+        for term in &matched.terms {
+            cx.charge(terms.cost(*term, within.1))?;
+            terms.visit_set(*term, within, |it| docs.extend(scope.accepts(it).then_some(it.doc)));
+            if docs.len() > self.segment.len() as usize {
+                matched.docs |= to_bitmap(std::mem::take(&mut docs), self.segment.len());
+            }
+        }
+        if !docs.is_empty() {
+            matched.docs |= to_bitmap(docs, self.segment.len());
+        }
+        Ok(())
+    }
+
+    fn find_values(
+        self,
+        kind: &Kind,
+        within: &Bitmap,
+        cx: &mut Context<'_>,
+    ) -> Result<Bitmap, Error> {
+        let (segment, mut docs) = (self.segment, Vec::<Doc>::new());
+        match *kind {
+            Kind::All => return Ok(within.clone()),
+            Kind::Missing(field) => {
+                return Ok(segment
+                    .column(field)
+                    .map(|it| within & &it.missing)
+                    .unwrap_or_default());
+            }
+            Kind::Keys(ref keys) => {
+                cx.charge(5 * keys.len())?;
+                docs.extend(keys.iter().filter_map(|key| segment.find(hash_key(key), key)));
+            }
+            Kind::Range { field, min, max } => {
+                let Some(column) = segment.column(field) else { return Ok(Bitmap::new()) };
+                docs = find_between(column, (min, max), within, 1, |_| true, cx)?;
+            }
+            Kind::Circle { field, center, radius_m } => {
+                let Some(column) = segment.column(field) else { return Ok(Bitmap::new()) };
+                let is_inside = |index: usize| {
+                    let (longitude, latitude) = (column.longitudes[index], column.numbers[index]);
+                    center.distance_m(Point { longitude, latitude }) <= radius_m
+                };
+                docs = find_between(
+                    column,
+                    center.latitudes_within(radius_m),
+                    within,
+                    10,
+                    is_inside,
+                    cx,
+                )?;
+            }
+            Kind::Within(index) => {
+                let (distance, scratch) = (&self.query.distances[index], &mut Vec::new());
+                let Some(column) = segment.column(distance.field) else { return Ok(Bitmap::new()) };
+                for doc in within {
+                    cx.charge(distance.steps())?;
+                    let found = column.distance(doc, &distance.target, scratch);
+                    docs.extend(found.is_some_and(|it| it <= distance.radius).then_some(doc));
+                }
+            }
+            _ => {}
+        }
+        Ok(to_bitmap(docs, segment.len()) & within)
+    }
+}
+
+/// Returns documents with a number from `min` to `max` whose index `is_accepted` accepts, at a cost
+/// of `steps` each. It may leave out those that are not in `within`.
+fn find_between(
+    column: &Column,
+    (min, max): (f64, f64),
+    within: &Bitmap,
+    steps: usize,
+    is_accepted: impl Fn(usize) -> bool,
+    cx: &mut Context<'_>,
+) -> Result<Vec<Doc>, Error> {
+    let (indexes, doc_count) = (column.between(min, max), within.len() as usize);
+    cx.charge(steps * indexes.len().min(2 * doc_count))?;
+    if indexes.len() <= 2 * doc_count {
+        let accepted = indexes.iter().map(|it| *it as usize).filter(|it| is_accepted(*it));
+        return Ok(accepted.map(|index| column.docs[index]).collect());
+    }
+    let is_match =
+        |index: usize| (min..=max).contains(&column.numbers[index]) && is_accepted(index);
+    Ok(within.iter().filter(|doc| column.values_of(*doc).any(is_match)).collect())
+}

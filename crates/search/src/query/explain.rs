@@ -1,0 +1,124 @@
+//! Describes a parsed query, with the words that Redis uses for its plans.
+
+use std::borrow::Cow;
+
+use super::parse::field_bit;
+use super::pattern::{Pattern, Piece};
+use super::{Kind, Node, Proximity, Query, Scope};
+use crate::Definition;
+use crate::text::STEM_MARK;
+
+impl Query {
+    /// Returns one line per node. Operands are indented by two spaces.
+    pub fn explain(&self, definition: &Definition) -> Vec<String> {
+        let mut plan = Plan { query: self, definition, lines: Vec::new() };
+        match self.nearest {
+            None => plan.add(&self.root, 0),
+            Some((count, distance)) => {
+                plan.lines.push("VECTOR {".to_owned());
+                plan.add(&self.root, 1);
+                let field = plan.field(self.distances[distance].field);
+                plan.lines.push(format!("}} => {{K={count} nearest vectors in @{field}}}"));
+            }
+        }
+        plan.lines
+    }
+}
+
+struct Plan<'a> {
+    query: &'a Query,
+    definition: &'a Definition,
+    lines: Vec<String>,
+}
+
+impl<'a> Plan<'a> {
+    fn add(&mut self, node: &Node, depth: usize) {
+        let (indent, mut attributes) = ("  ".repeat(depth), String::new());
+        if node.weight != 1.0 {
+            attributes += &format!(" $weight: {};", node.weight);
+        }
+        let (label, operands) = match &node.kind {
+            Kind::And(all, Proximity { slop: Some(0), is_in_order: true }) => ("EXACT {", &all[..]),
+            Kind::And(all, Proximity { slop, is_in_order }) => {
+                attributes.extend(slop.map(|slop| format!(" $slop: {slop};")));
+                attributes.extend(is_in_order.then_some(" $inorder: true;"));
+                ("INTERSECT {", &all[..])
+            }
+            Kind::Or(all) => ("UNION {", &all[..]),
+            Kind::Not(one) => ("NOT{", std::slice::from_ref(&**one)),
+            Kind::Optional(one) => ("OPTIONAL{", std::slice::from_ref(&**one)),
+            _ => ("", &[][..]),
+        };
+        let mut last = "}".to_owned();
+        if label.is_empty() {
+            last = self.leaf(&node.kind);
+        } else {
+            self.lines.push(format!("{indent}{label}"));
+            operands.iter().for_each(|operand| self.add(operand, depth + 1));
+        }
+        if !attributes.is_empty() {
+            last += &format!(" => {{{attributes} }}");
+        }
+        self.lines.push(indent + &last);
+    }
+
+    fn leaf(&self, kind: &Kind) -> String {
+        match kind {
+            Kind::All => "<WILDCARD>".to_owned(),
+            Kind::Terms(Scope::Tag(field), pattern) => {
+                format!("TAG:@{} {{ {} }}", self.field(*field), describe(pattern))
+            }
+            Kind::Terms(Scope::Text(u128::MAX), pattern) => describe(pattern),
+            Kind::Terms(Scope::Text(bits), pattern) => {
+                let fields = self.definition.fields.iter().filter(|it| field_bit(it) & bits != 0);
+                let names: Vec<_> = fields.map(|it| String::from_utf8_lossy(&it.name)).collect();
+                format!("@{}:{}", names.join("|"), describe(pattern))
+            }
+            Kind::Range { field, min, max } => {
+                format!("NUMERIC {{{min:?} <= @{} <= {max:?}}}", self.field(*field))
+            }
+            Kind::Circle { field, center, radius_m } => {
+                let (name, longitude, latitude) =
+                    (self.field(*field), center.longitude, center.latitude);
+                format!("GEO {name}:{{{longitude},{latitude} --> {radius_m} m}}")
+            }
+            Kind::Within(index) => {
+                let distance = &self.query.distances[*index];
+                format!("VECTOR {{within {} in @{}}}", distance.radius, self.field(distance.field))
+            }
+            Kind::Missing(field) => format!("ISMISSING{{{}}}", self.field(*field)),
+            Kind::Keys(keys) => format!("IDS {{{} keys}}", keys.len()),
+            _ => "<empty>".to_owned(),
+        }
+    }
+
+    fn field(&self, index: usize) -> Cow<'a, str> {
+        String::from_utf8_lossy(&self.definition.fields[index].name)
+    }
+}
+
+fn describe(pattern: &Pattern) -> String {
+    let text = String::from_utf8_lossy;
+    match pattern {
+        Pattern::Exact(word) => match word.split_first() {
+            None => "\"\"".to_owned(),
+            Some((&STEM_MARK, stem)) => format!("+{}(expanded)", text(stem)),
+            Some(_) => text(word).into_owned(),
+        },
+        Pattern::Prefix(word) => format!("PREFIX{{{}*}}", text(word)),
+        Pattern::Suffix(word) => format!("SUFFIX{{*{}}}", text(word)),
+        Pattern::Infix(word) => format!("INFIX{{*{}*}}", text(word)),
+        Pattern::Fuzzy(fuzzy) => format!("FUZZY{{{}}}", fuzzy.word),
+        Pattern::Wildcard(pieces) => {
+            let byte = |piece: &Piece| match piece {
+                Piece::Byte(byte) => *byte,
+                Piece::AnyCharacter => b'?',
+                Piece::AnyText => b'*',
+            };
+            format!(
+                "WILDCARD{{{}}}",
+                String::from_utf8_lossy(&Vec::from_iter(pieces.iter().map(byte)))
+            )
+        }
+    }
+}

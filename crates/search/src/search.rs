@@ -1,0 +1,372 @@
+//! Returns one page of the matches of a query, ordered by score or by a field.
+
+use std::borrow::Cow;
+use std::cmp::Ordering;
+
+use crate::error::{invalid, shown};
+use crate::load::{Loader, load_all};
+use crate::query::{Batch, Distance};
+use crate::value::compare_numbers;
+use crate::view::Address;
+use crate::{
+    Context, Definition, Error, FieldKind, Name, Projection, Query, Scorer, Selection, Source,
+    Value, View,
+};
+
+/// A request for a page of documents.
+#[derive(Debug)]
+pub struct Search<'a> {
+    pub query: Query,
+    pub scorer: Scorer,
+    /// Whether [`Hit::score`] is needed although the order does not depend on it.
+    pub needs_scores: bool,
+    pub needs_payloads: bool,
+    /// The default order is by descending score. Ties are in the order of the writes.
+    pub sort_by: Option<SortBy<'a>>,
+    pub offset: usize,
+    pub limit: usize,
+    /// The properties to return, each with its name in the result. `None` returns the whole
+    /// document.
+    pub properties: Option<Vec<(&'a [u8], &'a [u8])>>,
+    pub projection: Projection,
+}
+
+/// An order by a field of the schema or by a distance. Documents without a value come last.
+#[derive(Debug, Clone, Copy)]
+pub struct SortBy<'a> {
+    pub property: &'a [u8],
+    pub is_descending: bool,
+}
+
+#[derive(Debug)]
+pub struct Page {
+    /// The number of all matches.
+    pub total: u64,
+    pub hits: Vec<Hit>,
+}
+
+#[derive(Debug)]
+pub struct Hit {
+    pub key: Name,
+    pub score: f64,
+    pub sort_key: Value,
+    pub payload: Value,
+    pub properties: Vec<(Name, Value)>,
+}
+
+/// Where the sort key of a document comes from.
+#[derive(Clone, Copy)]
+enum Order<'a> {
+    Score,
+    Distance(&'a Distance),
+    Number(usize),
+    SortKey(usize),
+    /// The field is not `SORTABLE`, so every match is read.
+    Loaded(&'a [u8]),
+}
+
+#[derive(Debug)]
+enum SortKey<'a> {
+    Number(f64),
+    Text(Cow<'a, [u8]>),
+    Missing,
+}
+
+#[derive(Debug)]
+struct Ranked<'a> {
+    key: SortKey<'a>,
+    score: f64,
+    address: Address,
+}
+
+impl Search<'_> {
+    /// Returns the length of the shortest start of the schema that has all fields that are used.
+    pub fn field_count(&self, definition: &Definition) -> usize {
+        let sorted = self.sort_by.and_then(|it| definition.field(it.property));
+        self.query.field_count().max(sorted.map_or(0, |(index, _)| index + 1))
+    }
+
+    /// Runs the search.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Invalid`] for an unknown sort property or at the memory limit. Otherwise those of
+    /// the host, and [`Error::Changed`].
+    pub fn run(&self, mut view: View, cx: &mut Context<'_>) -> Result<Page, Error> {
+        loop {
+            let mut outdated = Vec::new();
+            let (total, ranked) = self.rank(&view, cx)?;
+            let hits = self.read_hits(&view, ranked, &mut outdated, cx)?;
+            if outdated.is_empty() {
+                return Ok(Page { total, hits });
+            }
+            // The next documents take the places of those that no longer match.
+            cx.release(hits.iter().map(Hit::bytes).sum());
+            outdated.into_iter().for_each(|address| view.remove(address));
+        }
+    }
+
+    /// Returns the number of matches, and those of the page.
+    fn rank<'v>(
+        &self,
+        view: &'v View,
+        cx: &mut Context<'_>,
+    ) -> Result<(u64, Vec<Ranked<'v>>), Error> {
+        let order = self.order(view.definition())?;
+        if self.limit == 0 {
+            return Ok((self.query.count(view, cx)?, Vec::new()));
+        }
+        let is_descending = self.sort_by.is_none_or(|it| it.is_descending);
+        let reverses_ties = self.sort_by.is_some_and(|it| it.is_descending);
+        let mut best = TopK::new(self.offset.saturating_add(self.limit), |a: &Ranked<'v>, b| {
+            let ties = || reverse_if(reverses_ties, a.address.cmp(&b.address));
+            a.key.compare(&b.key, is_descending).then_with(ties)
+        });
+        let scorer = (self.needs_scores || self.sort_by.is_none()).then_some(self.scorer);
+        let (mut total, mut best_score) = (0, 0.0f64);
+        self.query.visit(view, scorer, cx, &mut |batch, cx| {
+            best_score = batch.scores.iter().copied().fold(best_score, f64::max);
+            self.visit_ranked(view, order, &batch, cx, |ranked| {
+                total += 1;
+                best.push(ranked);
+            })
+        })?;
+        let mut page: Vec<Ranked<'v>> = best.finish().into_iter().skip(self.offset).collect();
+        page.iter_mut().for_each(|ranked| ranked.score /= self.scorer.divisor(best_score));
+        Ok((total, page))
+    }
+
+    fn order(&self, definition: &Definition) -> Result<Order<'_>, Error> {
+        let Some(SortBy { property, .. }) = self.sort_by else { return Ok(Order::Score) };
+        if let Some(distance) = self.query.distance(property) {
+            return Ok(Order::Distance(distance));
+        }
+        match definition.field(property) {
+            Some((index, field)) if field.kind == FieldKind::Numeric => Ok(Order::Number(index)),
+            Some((index, field)) if field.is_sortable => Ok(Order::SortKey(index)),
+            Some(_) => Ok(Order::Loaded(property)),
+            None => Err(invalid!("Property `{}` not loaded nor in schema", shown(property))),
+        }
+    }
+
+    fn visit_ranked<'v>(
+        &self,
+        view: &'v View,
+        order: Order<'_>,
+        Batch { part, docs, scores }: &Batch,
+        cx: &mut Context<'_>,
+        mut visit: impl FnMut(Ranked<'v>),
+    ) -> Result<(), Error> {
+        let address = |index: usize| Address { part: *part, doc: docs[index] };
+        let score = |index: usize| scores.get(index).copied().unwrap_or(0.0);
+        let mut add = |index, key: Option<SortKey<'v>>| {
+            let key = key.unwrap_or(SortKey::Missing);
+            visit(Ranked { key, score: score(index), address: address(index) });
+        };
+        let (segment, all) = (&view.parts[*part as usize].segment, 0..docs.len());
+        match order {
+            Order::Score => all.for_each(|index| add(index, Some(SortKey::Number(score(index))))),
+            Order::Number(field) => all.for_each(|index| {
+                let number = segment.column(field).and_then(|it| it.first_number(docs[index]));
+                add(index, number.map(SortKey::Number));
+            }),
+            Order::SortKey(field) => all.for_each(|index| {
+                let text = segment.column(field).and_then(|it| it.sort_key(docs[index]));
+                add(index, text.map(|text| SortKey::Text(text.into())));
+            }),
+            Order::Distance(distance) => {
+                for index in all {
+                    cx.charge(distance.steps())?;
+                    add(index, distance.of(view, address(index)).map(SortKey::Number));
+                }
+            }
+            Order::Loaded(property) => {
+                let loader = Loader::new(view.definition(), property, Projection::default());
+                let selection = Selection::only([loader.identifier].into_iter());
+                for first in all.step_by(Context::FETCH_KEYS_MAX) {
+                    let indexes = first..docs.len().min(first + Context::FETCH_KEYS_MAX);
+                    let addresses: Vec<Address> = indexes.clone().map(address).collect();
+                    let sources = view.fetch(&self.query, &addresses, &selection, cx)?;
+                    for (index, source) in indexes.zip(sources) {
+                        let Some(value) = source.map(|it| loader.load(b"", &it)) else { continue };
+                        let text = value.as_ref().and_then(Value::to_text);
+                        let text = text.map(Cow::into_owned);
+                        let kept = self.offset.saturating_add(self.limit).min(docs.len());
+                        cx.check_room(text.as_ref().map_or(0, Vec::len).saturating_mul(kept))?;
+                        add(index, text.map(|text| SortKey::Text(text.into())));
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the documents of a page. Adds those that no longer match to `outdated`.
+    fn read_hits(
+        &self,
+        view: &View,
+        page: Vec<Ranked<'_>>,
+        outdated: &mut Vec<Address>,
+        cx: &mut Context<'_>,
+    ) -> Result<Vec<Hit>, Error> {
+        let reader = HitReader::new(self, view);
+        let mut hits = Vec::with_capacity(page.len());
+        for chunk in page.chunks(Context::FETCH_KEYS_MAX) {
+            let addresses: Vec<Address> = chunk.iter().map(|ranked| ranked.address).collect();
+            let fetch = |selection| view.fetch(&self.query, &addresses, selection, cx);
+            let sources = reader.selection.as_ref().map(fetch).transpose()?;
+            for (index, ranked) in chunk.iter().enumerate() {
+                let source = sources.as_ref().map(|sources| sources[index].as_ref());
+                if source.is_some_and(|source| source.is_none()) {
+                    outdated.push(ranked.address);
+                } else {
+                    hits.push(reader.read(ranked, source.flatten(), cx)?);
+                }
+            }
+        }
+        Ok(hits)
+    }
+}
+
+/// Builds the hits of a search.
+struct HitReader<'a> {
+    search: &'a Search<'a>,
+    view: &'a View,
+    /// The distances to return, with their names in the result.
+    distances: Vec<(&'a [u8], &'a Distance)>,
+    loaders: Vec<(&'a [u8], Loader<'a>)>,
+    payload: Option<Loader<'a>>,
+    /// `None` if the index has everything that is returned.
+    selection: Option<Selection>,
+}
+
+impl<'a> HitReader<'a> {
+    fn new(search: &'a Search<'a>, view: &'a View) -> Self {
+        let (definition, query) = (view.definition(), &search.query);
+        let (mut distances, mut loaders) = (Vec::new(), Vec::new());
+        let mut add =
+            |property: &'a [u8], name: &'a [u8], projection| match query.distance(property) {
+                Some(distance) => distances.push((name, distance)),
+                None => loaders.push((name, Loader::new(definition, property, projection))),
+            };
+        match &search.properties {
+            Some(all) => all.iter().for_each(|it| add(it.0, it.1, search.projection)),
+            None => {
+                let named = query.distances.iter().filter_map(|it| it.name.as_deref());
+                let sorted = search.sort_by.map(|it| it.property);
+                let sorted = sorted.filter(|it| query.distance(it).is_none());
+                named.chain(sorted).for_each(|it| add(it, it, search.projection));
+            }
+        }
+        let payload = definition.payload_field.as_ref().filter(|_| search.needs_payloads);
+        let payload = payload.map(|identifier| Loader::raw(definition, identifier));
+        let needed = loaders.iter().map(|it| &it.1).chain(&payload);
+        let selection = match search.properties {
+            None => Some(Selection::All),
+            Some(_) if loaders.is_empty() && payload.is_none() => None,
+            Some(_) => Some(Selection::only(needed.map(|loader| loader.identifier))),
+        };
+        Self { search, view, distances, loaders, payload, selection }
+    }
+
+    fn read(
+        &self,
+        ranked: &Ranked<'_>,
+        source: Option<&Source>,
+        cx: &mut Context<'_>,
+    ) -> Result<Hit, Error> {
+        let (key, mut properties) = (self.view.key(ranked.address), Vec::<(Name, Value)>::new());
+        for (name, distance) in &self.distances {
+            let value = distance.of(self.view, ranked.address).map(Value::Number);
+            properties.extend(value.map(|value| (Name::from(*name), value)));
+        }
+        let mut bytes = 0;
+        for (name, loader) in &self.loaders {
+            let Some(value) = source.and_then(|source| loader.load(key, source)) else { continue };
+            bytes += value.bytes();
+            cx.check_room(bytes)?;
+            cx.charge(value.bytes() / 16)?;
+            properties.push((Name::from(*name), value));
+        }
+        if let Some(source) = source.filter(|_| self.search.properties.is_none()) {
+            let mut all = load_all(self.view.definition(), source, self.search.projection);
+            all.retain(|field| properties.iter().all(|earlier| earlier.0 != field.0));
+            properties.append(&mut all);
+        }
+        let sort_key = match &ranked.key {
+            SortKey::Number(number) if self.search.sort_by.is_some() => Value::Number(*number),
+            SortKey::Text(text) => Value::text(text),
+            _ => Value::Null,
+        };
+        let payload =
+            self.payload.as_ref().zip(source).and_then(|(it, source)| it.load(key, source));
+        let (key, payload) = (key.into(), payload.unwrap_or_default());
+        let hit = Hit { key, score: ranked.score, sort_key, payload, properties };
+        cx.charge(10 + 5 * hit.properties.len())?;
+        cx.retain(hit.bytes()).map(|()| hit)
+    }
+}
+
+impl Hit {
+    fn bytes(&self) -> usize {
+        let properties =
+            self.properties.iter().map(|(name, value)| 32 + name.len() + value.bytes());
+        let values = self.sort_key.bytes() + self.payload.bytes();
+        size_of::<Self>() + self.key.len() + values + properties.sum::<usize>()
+    }
+}
+
+impl SortKey<'_> {
+    #[inline]
+    fn compare(&self, other: &Self, is_descending: bool) -> Ordering {
+        match (self, other) {
+            (Self::Number(a), Self::Number(b)) => {
+                reverse_if(is_descending, compare_numbers(*a, *b))
+            }
+            (Self::Text(a), Self::Text(b)) => reverse_if(is_descending, a.cmp(b)),
+            _ => matches!(self, Self::Missing).cmp(&matches!(other, Self::Missing)),
+        }
+    }
+}
+
+#[inline]
+pub(crate) fn reverse_if(is_reversed: bool, order: Ordering) -> Ordering {
+    if is_reversed { order.reverse() } else { order }
+}
+
+/// Keeps the least `count` items of a sequence, in linear time.
+pub(crate) struct TopK<T, F> {
+    items: Vec<T>,
+    count: usize,
+    compare: F,
+    /// The item at `count - 1` is the greatest of the first `count`.
+    has_threshold: bool,
+}
+
+impl<T, F: Fn(&T, &T) -> Ordering> TopK<T, F> {
+    pub(crate) fn new(count: usize, compare: F) -> Self {
+        Self { items: Vec::new(), count, compare, has_threshold: false }
+    }
+
+    #[inline]
+    pub(crate) fn push(&mut self, item: T) {
+        if self.count == 0
+            || self.has_threshold && (self.compare)(&item, &self.items[self.count - 1]).is_ge()
+        {
+            return;
+        }
+        self.items.push(item);
+        if self.items.len() >= self.count.saturating_mul(2).max(64) {
+            self.items.select_nth_unstable_by(self.count - 1, &self.compare);
+            self.items.truncate(self.count);
+            self.has_threshold = true;
+        }
+    }
+
+    /// Returns the items in ascending order.
+    pub(crate) fn finish(mut self) -> Vec<T> {
+        self.items.sort_unstable_by(&self.compare);
+        self.items.truncate(self.count);
+        self.items
+    }
+}

@@ -1,0 +1,198 @@
+//! Builds a segment from documents.
+
+use std::borrow::Cow;
+
+use hashbrown::HashTable;
+
+use super::terms::PostingsWriter;
+use super::{Column, Doc, Norms, Occurrence, Segment, Terms, hash_key};
+use crate::extract::{Extracted, Values};
+use crate::strings::Strings;
+use crate::text::{self, lowercase};
+use crate::{Definition, Field, FieldKind, Language};
+
+/// The distance between the last word of one value of a field and the first word of the next.
+const VALUE_GAP: u32 = 100;
+
+pub(crate) struct SegmentBuilder<'d> {
+    definition: &'d Definition,
+    segment: Segment,
+    text: TermsBuilder,
+    /// One item per field.
+    tags: Vec<TermsBuilder>,
+    /// The size of the values that have been added.
+    pub input_bytes: usize,
+}
+
+/// A dictionary whose terms are not sorted yet.
+#[derive(Default)]
+struct TermsBuilder {
+    names: Strings,
+    by_name: HashTable<u32>,
+    terms: Vec<Term>,
+}
+
+#[derive(Default)]
+struct Term {
+    postings: PostingsWriter,
+    /// The weighted number of occurrences in the last document.
+    frequency: f32,
+    /// The language in which the term was last stemmed, and the term of that stem.
+    stem: Option<(Language, Option<u32>)>,
+}
+
+/// The progress through the text fields of one document.
+struct TextState {
+    doc: Doc,
+    language: Language,
+    position: u32,
+    norms: Norms,
+}
+
+impl<'d> SegmentBuilder<'d> {
+    pub(crate) fn new(definition: &'d Definition) -> Self {
+        let fields = definition.fields.iter();
+        let columns = fields.clone().map(|_| Column::default()).collect();
+        Self {
+            definition,
+            segment: Segment { columns, ..Segment::default() },
+            text: TermsBuilder::default(),
+            tags: fields.map(|_| TermsBuilder::default()).collect(),
+            input_bytes: 0,
+        }
+    }
+
+    /// Adds the document of a key that has not been added yet.
+    pub(crate) fn add(&mut self, key: &[u8], document: &Extracted<'_>) {
+        let doc = self.segment.keys.push(key);
+        self.input_bytes += key.len() + size_of::<Norms>();
+        let norms = Norms { length: 0.0, frequency_max: 0.0, score: document.score };
+        let mut state = TextState { doc, language: document.language, position: 0, norms };
+        for (index, values) in document.fields.iter().enumerate() {
+            let (field, column) =
+                (&self.definition.fields[index], &mut self.segment.columns[index]);
+            if field.is_sortable && field.kind != FieldKind::Numeric {
+                let first = values.as_ref().and_then(|it| it.strings.first()).map(|it| &**it);
+                let fold = |it| if field.is_unnormalized { it } else { lowercase(it) };
+                column.push_sort_key(first.map(Cow::Borrowed).map(fold).as_deref());
+            }
+            match values {
+                Some(values) => self.add_values(index, values, &mut state),
+                None if field.indexes_missing => _ = column.missing.insert(doc),
+                None => {}
+            }
+        }
+        let segment = &mut self.segment;
+        segment.digests.push(document.digest);
+        segment.norms.push(state.norms);
+        segment.expiries.extend(document.expires_at_ms.map(|at| (at, doc)));
+        segment.stale_times.extend(document.stale_at_ms.map(|at| (at, doc)));
+    }
+
+    /// Returns `None` if no document has been added.
+    pub(crate) fn finish(mut self) -> Option<Segment> {
+        self.segment.text = self.text.finish(true);
+        for (column, tags) in self.segment.columns.iter_mut().zip(self.tags) {
+            column.tags = tags.finish(false);
+        }
+        (self.segment.len() > 0).then(|| self.segment.seal())
+    }
+
+    fn add_values(&mut self, index: usize, values: &Values<'_>, state: &mut TextState) {
+        self.input_bytes += values.bytes();
+        let (field, column) = (&self.definition.fields[index], &mut self.segment.columns[index]);
+        match field.kind {
+            FieldKind::Numeric | FieldKind::Vector(_) => {
+                column.numbers.extend_from_slice(&values.numbers);
+                column.vectors.extend_from_slice(&values.vectors);
+            }
+            _ if !field.is_indexed => {}
+            FieldKind::Geo => {
+                column.longitudes.extend(values.numbers.iter().step_by(2));
+                column.numbers.extend(values.numbers.iter().skip(1).step_by(2));
+            }
+            FieldKind::Tag { separator, is_case_sensitive } => {
+                for tag in values.strings.iter().flat_map(|it| split_tags(it, separator)) {
+                    if field.indexes_empty || !tag.is_empty() {
+                        let tag =
+                            if is_case_sensitive { tag.into() } else { lowercase(tag.into()) };
+                        let term = self.tags[index].intern(&tag);
+                        self.tags[index].terms[term as usize].postings.add_tag(state.doc);
+                    }
+                }
+            }
+            FieldKind::Text { .. } => {
+                for (number, text) in values.strings.iter().enumerate() {
+                    state.position += if number > 0 { VALUE_GAP - 1 } else { 0 };
+                    self.text.add_text(self.definition, field, text, state);
+                }
+            }
+        }
+        column.docs.resize(column.numbers.len(), state.doc);
+    }
+}
+
+/// Tags are trimmed only if they have a separator.
+fn split_tags(list: &[u8], separator: Option<u8>) -> impl Iterator<Item = &[u8]> {
+    let tags = list.split(move |byte| Some(*byte) == separator);
+    tags.map(move |tag| if separator.is_some() { tag.trim_ascii() } else { tag })
+}
+
+impl TermsBuilder {
+    fn add_text(
+        &mut self,
+        definition: &Definition,
+        field: &Field,
+        text: &[u8],
+        state: &mut TextState,
+    ) {
+        let FieldKind::Text { ordinal, weight, is_stemmed } = field.kind else { return };
+        let empty = (text.is_empty() && field.indexes_empty).then(Cow::default);
+        for word in text::words(text).filter(|word| !definition.is_stop_word(word)).chain(empty) {
+            state.position += 1;
+            state.norms.length += weight as f32;
+            let occurrence = Occurrence { position: state.position, field: ordinal };
+            let word = self.intern(&word);
+            let stem = is_stemmed.then(|| self.stem_of(word, state.language)).flatten();
+            for term in [word].into_iter().chain(stem) {
+                let Term { postings, frequency, .. } = &mut self.terms[term as usize];
+                let before = if postings.contains_last(state.doc) { *frequency } else { 0.0 };
+                *frequency = before + weight as f32;
+                state.norms.frequency_max = state.norms.frequency_max.max(*frequency);
+                postings.add_occurrence(state.doc, occurrence);
+            }
+        }
+    }
+
+    fn stem_of(&mut self, word: u32, language: Language) -> Option<u32> {
+        if let Some((_, stem)) = self.terms[word as usize].stem.filter(|it| it.0 == language) {
+            return stem;
+        }
+        let stem = language.stem(self.names.get(word)).map(|it| self.intern(&text::stem_term(&it)));
+        self.terms[word as usize].stem = Some((language, stem));
+        stem
+    }
+
+    /// Returns the number of a term, which is added if necessary.
+    #[inline]
+    fn intern(&mut self, name: &[u8]) -> u32 {
+        let (Self { names, by_name, terms }, hash) = (self, hash_key(name));
+        if let Some(term) = by_name.find(hash, |term| names.get(*term) == name) {
+            return *term;
+        }
+        let term = names.push(name);
+        terms.push(Term::default());
+        by_name.insert_unique(hash, term, |term| hash_key(names.get(*term)));
+        term
+    }
+
+    fn finish(self, has_positions: bool) -> Terms {
+        let mut order: Vec<u32> = (0..self.names.len()).collect();
+        order.sort_unstable_by_key(|term| self.names.get(*term));
+        let mut sorted = Terms::new(has_positions);
+        for term in order {
+            sorted.push(self.names.get(term), &self.terms[term as usize].postings);
+        }
+        sorted
+    }
+}

@@ -1,0 +1,101 @@
+//! The values of one field in a segment.
+
+use std::ops::Range;
+
+use super::{Bitmap, Doc, Terms};
+use crate::strings::Strings;
+use crate::vector::Target;
+
+/// Only the members for the type of the field are used. A document can have several values.
+#[derive(Debug, Default)]
+pub(crate) struct Column {
+    /// With `INDEXMISSING`, the documents that lack the field.
+    pub missing: Bitmap,
+    pub tags: Terms,
+    /// The document of each number, point or vector. Sorted.
+    pub docs: Vec<Doc>,
+    /// Each number, the latitude of each point, or the norm of each vector.
+    pub numbers: Vec<f64>,
+    pub longitudes: Vec<f64>,
+    pub vectors: Vec<u64>,
+    /// The indexes of `numbers`, ordered by their values. Empty for vectors.
+    order: Vec<u32>,
+    /// For `SORTABLE` strings, one item per document: empty, or a marker and the sort key.
+    pub(super) sort_keys: Strings,
+}
+
+impl Column {
+    /// Returns the indexes of the values of a document.
+    #[inline]
+    pub(crate) fn values_of(&self, doc: Doc) -> Range<usize> {
+        // Usually each document has one value.
+        let guess = doc as usize;
+        let is_start =
+            self.docs.get(guess) == Some(&doc) && (guess == 0 || self.docs[guess - 1] < doc);
+        let start = if is_start { guess } else { self.docs.partition_point(|it| *it < doc) };
+        start..start + self.docs[start..].iter().take_while(|it| **it == doc).count()
+    }
+
+    #[inline]
+    pub(crate) fn first_number(&self, doc: Doc) -> Option<f64> {
+        self.values_of(doc).next().map(|index| self.numbers[index])
+    }
+
+    /// Returns the indexes of the numbers from `min` to `max`, inclusive.
+    pub(crate) fn between(&self, min: f64, max: f64) -> &[u32] {
+        let number = |index: &u32| self.numbers[*index as usize];
+        let rest = &self.order[self.order.partition_point(|it| number(it) < min)..];
+        &rest[..rest.partition_point(|it| number(it) <= max)]
+    }
+
+    #[inline]
+    pub(crate) fn sort_key(&self, doc: Doc) -> Option<&[u8]> {
+        (doc < self.sort_keys.len()).then(|| self.sort_keys.get(doc).get(1..)).flatten()
+    }
+
+    /// Returns the least distance of a vector of the document.
+    #[inline]
+    pub(crate) fn distance(
+        &self,
+        doc: Doc,
+        target: &Target,
+        scratch: &mut Vec<f32>,
+    ) -> Option<f64> {
+        let stride = target.options.stride();
+        let distance = |index: usize| {
+            let vector = &self.vectors[index * stride..][..stride];
+            target.distance(vector, self.numbers[index], scratch)
+        };
+        self.values_of(doc).map(distance).reduce(f64::min)
+    }
+
+    pub(super) fn push_sort_key(&mut self, key: Option<&[u8]>) {
+        self.sort_keys.push(&key.map(|key| [b"$", key].concat()).unwrap_or_default());
+    }
+
+    pub(super) fn seal(&mut self) {
+        if self.vectors.is_empty() {
+            let mut pairs: Vec<(f64, u32)> = self.numbers.iter().copied().zip(0..).collect();
+            pairs.sort_unstable_by(|a, b| a.0.total_cmp(&b.0));
+            self.order = pairs.iter().map(|pair| pair.1).collect();
+        }
+        self.tags.shrink_to_fit();
+        self.docs.shrink_to_fit();
+        self.numbers.shrink_to_fit();
+        self.longitudes.shrink_to_fit();
+        self.vectors.shrink_to_fit();
+        self.sort_keys.shrink_to_fit();
+    }
+
+    pub(crate) fn sort_key_bytes(&self) -> usize {
+        self.sort_keys.heap_bytes()
+    }
+
+    pub(super) fn heap_bytes(&self) -> usize {
+        self.missing.serialized_size()
+            + self.tags.heap_bytes()
+            + self.sort_key_bytes()
+            + 4 * (self.docs.len() + self.order.len())
+            + 8 * (self.numbers.len() + self.longitudes.len() + self.vectors.len())
+    }
+}

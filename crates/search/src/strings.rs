@@ -1,0 +1,63 @@
+//! A list of byte strings in one allocation.
+
+use std::hash::{BuildHasher, RandomState};
+use std::sync::LazyLock;
+
+/// Holds less than 4 GiB. A string takes four bytes besides its contents.
+#[derive(Debug, Default, Clone)]
+pub(crate) struct Strings {
+    bytes: Vec<u8>,
+    ends: Vec<u32>,
+}
+
+impl Strings {
+    pub(crate) fn with_capacity(count: usize, bytes: usize) -> Self {
+        Self { bytes: Vec::with_capacity(bytes), ends: Vec::with_capacity(count) }
+    }
+
+    pub(crate) fn len(&self) -> u32 {
+        self.ends.len() as u32
+    }
+
+    #[inline]
+    pub(crate) fn get(&self, index: u32) -> &[u8] {
+        let start = index.checked_sub(1).map_or(0, |before| self.ends[before as usize]);
+        &self.bytes[start as usize..self.ends[index as usize] as usize]
+    }
+
+    /// Appends a string and returns its index.
+    pub(crate) fn push(&mut self, string: &[u8]) -> u32 {
+        self.bytes.extend_from_slice(string);
+        self.ends.push(self.bytes.len().try_into().expect("the size of a segment is limited"));
+        self.len() - 1
+    }
+
+    /// Returns the index of the first string for which `is_before` returns `false`.
+    pub(crate) fn partition_point(&self, is_before: impl Fn(&[u8]) -> bool) -> u32 {
+        let (mut low, mut high) = (0, self.len());
+        while low < high {
+            let middle = low + (high - low) / 2;
+            if is_before(self.get(middle)) { low = middle + 1 } else { high = middle }
+        }
+        low
+    }
+
+    pub(crate) fn shrink_to_fit(&mut self) {
+        self.bytes.shrink_to_fit();
+        self.ends.shrink_to_fit();
+    }
+
+    pub(crate) fn heap_bytes(&self) -> usize {
+        self.bytes.capacity() + self.ends.capacity() * size_of::<u32>()
+    }
+}
+
+/// Returns a hasher whose keys are secret, and the same throughout the process.
+#[inline]
+pub(crate) fn hasher() -> &'static ahash::RandomState {
+    static STATE: LazyLock<ahash::RandomState> = LazyLock::new(|| {
+        let [a, b, c, d] = [0, 1, 2, 3].map(|it| RandomState::new().hash_one(it));
+        ahash::RandomState::with_seeds(a, b, c, d)
+    });
+    &STATE
+}

@@ -1,0 +1,426 @@
+//! Runs a command that reads an index, in the cheapest place that can do it.
+//!
+//! A query first runs on its worker. If it would take long or would have to wait, it starts again
+//! on the search pool. In a transaction it runs under the global barrier.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use tsubame_acl::Account;
+use tsubame_base::protocol::{Args, OwnedArgs, Reply, RespVersion};
+use tsubame_base::shard::{LockTarget, ShardSet};
+use tsubame_base::sys::unix_ms;
+use tsubame_search::{Context, Error, Fetched, Host, KeyType, Name, Selection, View};
+use tsubame_storage::keyspace::{DatabaseReset, Key, Keyspace};
+
+use super::{check_access, check_not_sharded, error};
+use crate::commands::{
+    CommandError, CommandResult, Completion, LockProvider, LockScope, ManualCx, Outcome,
+    PendingReply, Stop, WaitReason,
+};
+use crate::dispatch::{Pool, on_worker, spawn_on_pool, wake_indexer};
+use crate::server::Server;
+use crate::server::search::{Index, Snapshot, Stored, read_sources};
+
+/// A request whose parsing could delay other clients goes to the pool at once.
+const WORKER_REQUEST_BYTES_MAX: usize = 32 << 10;
+
+/// The most bytes of documents that one read on a worker copies.
+const WORKER_FETCH_BYTES_MAX: usize = 1 << 20;
+
+/// The number of attempts after which a query accepts documents that have changed meanwhile.
+const EXACT_ATTEMPTS: usize = 3;
+
+/// A query waits for a scan until that has run for this long, and fails from then on.
+const SCAN_WAIT: Duration = Duration::from_secs(5);
+
+pub(super) type Handler = fn(&mut Attempt<'_>, &Args<'_>, &mut Reply<'_>) -> CommandResult;
+
+/// One attempt of a command.
+pub(super) struct Attempt<'a> {
+    pub server: &'a Arc<Server>,
+    user: Option<&'a Arc<Account>>,
+    place: Place<'a>,
+    /// In Unix milliseconds.
+    now_ms: u64,
+    started_at: Instant,
+    /// Replaces `search-timeout`. 0 means no limit.
+    pub timeout_ms: Option<u64>,
+    /// See [`Context::accepts_changes`].
+    pub accepts_changes: bool,
+    /// The view that documents are compared with, unless this is a transaction.
+    pub source: Option<(Arc<Index>, Option<Arc<Snapshot>>)>,
+    /// The reason for [`Error::Interrupted`].
+    stop: Option<CommandError>,
+}
+
+enum Place<'a> {
+    Worker(&'a mut dyn LockProvider),
+    Transaction(&'a mut dyn LockProvider),
+    Pool(&'a Completion),
+}
+
+/// Runs a handler, or returns its result from the pool.
+pub(super) fn run(cx: &mut ManualCx<'_>, args: &Args<'_>, handler: Handler) -> CommandResult {
+    if let Some(slot) = &mut cx.pending_reply
+        && let Some(pending) = &slot
+    {
+        let Outcome { result, reply, .. } =
+            pending.outcome().ok_or(WaitReason::Completion)?.clone();
+        **slot = None;
+        reply.iter().for_each(|bytes| cx.reply.shared_raw(bytes));
+        return result;
+    }
+    let (server, user, version) = (cx.server, cx.user.clone(), cx.reply.version());
+    let Some(slot) = cx.pending_reply.as_mut().filter(|_| !cx.is_replay) else {
+        let attempt = Attempt::new(server, user.as_ref(), Place::Transaction(cx.locks), cx.now_ms);
+        return attempt.repeat(handler, args, version).map(|out| cx.reply.raw(&out));
+    };
+    if args.total_bytes() <= WORKER_REQUEST_BYTES_MAX {
+        let attempt = Attempt::new(server, user.as_ref(), Place::Worker(cx.locks), cx.now_ms);
+        match attempt.repeat(handler, args, version) {
+            Err(CommandError::Stop(Stop::Offload)) => {}
+            result => return result.map(|out| cx.reply.raw(&out)),
+        }
+    }
+    let (pending, completion) = PendingReply::new(cx.worker);
+    **slot = Some(pending);
+    let (shared, args, queued_at) = (server.clone(), OwnedArgs::copy(args), Instant::now());
+    spawn_on_pool(server, Pool::Search, move |server| {
+        let attempt = Attempt::new(&shared, user.as_ref(), Place::Pool(&completion), unix_ms());
+        let attempt = Attempt { started_at: queued_at, ..attempt };
+        let (result, reply) = match attempt.repeat(handler, &args.view(), version) {
+            Ok(out) => (Ok(()), vec![out.into()]),
+            Err(error) => (Err(error), Vec::new()),
+        };
+        completion.complete_with(server, Outcome { result, reply, ticks: 0 });
+    });
+    Err(WaitReason::Completion.into())
+}
+
+/// Returns the error for a query that needs an unfinished scan. Clients retry on its code.
+pub(super) fn building_error(server: &Server, index: &Index) -> CommandError {
+    index.failures.lock().too_early += 1;
+    let (name, percent) = (index.name.escape_ascii(), 100.0 * scanned_fraction(server, index));
+    error(format_args!("LOADING The index {name} is being built, and is {percent:.0}% complete"))
+}
+
+/// Returns 1 if the index has all keys, and otherwise an estimate below that.
+pub(super) fn scanned_fraction(server: &Server, index: &Index) -> f64 {
+    let key_count = server.engine.store.key_count().max(1) as f64;
+    index.scan_progress().map_or(1.0, |it| (it.visited_keys as f64 / key_count).min(0.99))
+}
+
+impl<'a> Attempt<'a> {
+    fn new(
+        server: &'a Arc<Server>,
+        user: Option<&'a Arc<Account>>,
+        place: Place<'a>,
+        now_ms: u64,
+    ) -> Self {
+        let (timeout_ms, accepts_changes, source, stop) = (None, false, None, None);
+        Self {
+            server,
+            user,
+            place,
+            now_ms,
+            started_at: Instant::now(),
+            timeout_ms,
+            accepts_changes,
+            source,
+            stop,
+        }
+    }
+
+    /// Calls the handler until no document changes under it. Returns its reply.
+    fn repeat(
+        mut self,
+        handler: Handler,
+        args: &Args<'_>,
+        version: RespVersion,
+    ) -> Result<Vec<u8>, CommandError> {
+        let mut out = Vec::new();
+        for attempt in 1.. {
+            match handler(&mut self, args, &mut Reply::new(&mut out, version)) {
+                Err(CommandError::Stop(Stop::Conflict)) => out.clear(),
+                Err(error) => return Err(error),
+                Ok(()) => break,
+            }
+            self.now_ms = self.now_ms.max(unix_ms());
+            self.accepts_changes = attempt >= EXACT_ATTEMPTS;
+        }
+        Ok(out)
+    }
+
+    /// Fails on a worker, for work that cannot be repeated if it turns out to be long.
+    pub(super) fn leave_worker(&self) -> CommandResult {
+        if matches!(self.place, Place::Worker(_)) { Err(Stop::Offload.into()) } else { Ok(()) }
+    }
+
+    pub(super) fn is_transaction(&self) -> bool {
+        matches!(self.place, Place::Transaction(_))
+    }
+
+    /// Returns the indexes that the running transaction sees.
+    pub(super) fn indexes(&mut self) -> Result<Vec<Arc<Index>>, CommandError> {
+        let is_flushed = self.is_flushed()?;
+        Ok(self.server.search.catalog().indexes().filter(|_| !is_flushed).cloned().collect())
+    }
+
+    /// Returns the index with this name or alias, or `None`. Checks the user's permissions.
+    pub(super) fn find(
+        &mut self,
+        args: &Args<'_>,
+        name: &[u8],
+    ) -> Result<Option<Arc<Index>>, CommandError> {
+        let found = self.server.search.catalog().get(name).cloned();
+        let (Some(index), false) = (found, self.is_flushed()?) else { return Ok(None) };
+        check_access(self.server, (self.user, args), &index.definition(), false)?;
+        Ok(Some(index))
+    }
+
+    /// Like [`Attempt::find`], for a query. Its index is the first argument.
+    pub(super) fn open(&mut self, args: &Args<'_>) -> Result<Arc<Index>, CommandError> {
+        check_not_sharded(self.server)?;
+        let missing =
+            || error(format_args!("{}: no such index", String::from_utf8_lossy(args.at(1))));
+        self.find(args, args.at(1))?.ok_or_else(missing)
+    }
+
+    /// Waits until the first `field_count` fields are indexed, or the scan has run for `patience`.
+    /// Returns whether they are. A transaction does not wait.
+    pub(super) fn wait_for_scan(
+        &mut self,
+        index: &Index,
+        field_count: usize,
+        patience: Duration,
+    ) -> Result<bool, CommandError> {
+        let is_complete = || index.complete_fields() >= field_count.max(1);
+        let may_wait = || index.scan_progress().is_some_and(|it| it.elapsed < patience);
+        while !is_complete() {
+            match self.place {
+                Place::Worker(_) => {
+                    // The indexer reads this after each step of the scan.
+                    self.server.search.indexer.has_waiters.store(true, Ordering::SeqCst);
+                    wake_indexer(self.server);
+                    return if may_wait() {
+                        Err(WaitReason::Backpressure.into())
+                    } else {
+                        Ok(is_complete())
+                    };
+                }
+                Place::Pool(_) if may_wait() && !index.is_retired() => {
+                    self.poll().map_err(|error| self.convert(error))?;
+                    std::thread::sleep(Duration::from_millis(5));
+                }
+                _ => return Ok(is_complete()),
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns a view with every committed change. It may lack existing keys during a scan.
+    pub(super) fn snapshot(&mut self, index: &Index) -> Result<Arc<Snapshot>, CommandError> {
+        let (search, store) = (&self.server.search, &self.server.engine.store);
+        match self.place {
+            Place::Worker(_) => Ok(index.try_refresh(search, store).ok_or(Stop::Offload)?),
+            _ => Ok(index.refresh(search, store)),
+        }
+    }
+
+    /// Runs `query` on a view that has every acknowledged write and no expired key. The query may
+    /// use the first `field_count` fields of the schema.
+    pub(super) fn query<R>(
+        &mut self,
+        index: &Arc<Index>,
+        field_count: usize,
+        query: impl FnOnce(View, &mut Context<'_>) -> Result<R, Error>,
+    ) -> Result<R, CommandError> {
+        let (server, now_ms) = (self.server, self.now_ms);
+        let (mut view, mut snapshot) = (Ok(None), None);
+        if let Place::Transaction(locks) = &mut self.place {
+            let private_view =
+                |ks: &Keyspace<'_>| server.search.private_view(index, ks, field_count);
+            locks.with_locks(LockScope::All, &mut |ks| view = private_view(ks))?;
+        } else if self.wait_for_scan(index, field_count, SCAN_WAIT)? {
+            let current = snapshot.insert(self.snapshot(index)?);
+            view = current.read_error.clone().map_or_else(|| Ok(Some(current.view.clone())), Err);
+        }
+        if index.is_retired() {
+            return Err(Stop::Conflict.into());
+        }
+        let view = view?.ok_or_else(|| building_error(server, index))?;
+        self.source = Some((index.clone(), snapshot));
+        self.resume(|cx| query(view.without_expired(now_ms, cx)?, cx))
+    }
+
+    /// Runs a part of a query on the view of `source`.
+    pub(super) fn resume<R>(
+        &mut self,
+        query: impl FnOnce(&mut Context<'_>) -> Result<R, Error>,
+    ) -> Result<R, CommandError> {
+        let (accepts_changes, bytes_max) = (self.accepts_changes, self.bytes_max());
+        let mut cx = Context::new(self, bytes_max);
+        cx.accepts_changes = accepts_changes;
+        query(&mut cx).map_err(|error| self.convert(error))
+    }
+
+    fn convert(&mut self, error: Error) -> CommandError {
+        match error {
+            Error::Interrupted => self.stop.take().expect("the host has stored the reason"),
+            Error::Changed => Stop::Conflict.into(),
+            error => error.into(),
+        }
+    }
+
+    fn interrupt(&mut self, reason: CommandError) -> Error {
+        self.stop = Some(reason);
+        Error::Interrupted
+    }
+
+    /// Returns the limit for the memory of one query.
+    fn bytes_max(&self) -> usize {
+        usize::try_from(self.server.config.proto_max_bulk_len.get()).unwrap_or(usize::MAX)
+    }
+
+    fn is_flushed(&mut self) -> Result<bool, CommandError> {
+        let mut reset = None;
+        if let Place::Transaction(locks) = &mut self.place {
+            locks.with_locks(LockScope::All, &mut |ks| reset = ks.effects.documents.reset)?;
+        }
+        Ok(reset == Some(DatabaseReset::Flushed))
+    }
+
+    /// Copies documents under the latches of their shards.
+    fn copy(&mut self, request: CopyRequest) -> Result<Copies, CommandError> {
+        let (server, mut result) = (self.server, Err(Stop::Offload));
+        let shards = request.shards(server);
+        match &mut self.place {
+            Place::Transaction(locks) => {
+                locks.with_locks(LockScope::All, &mut |ks| result = request.copy(server, ks))?;
+                Ok(result?)
+            }
+            Place::Worker(locks) => {
+                let request = CopyRequest { bytes_max: WORKER_FETCH_BYTES_MAX, ..request };
+                // Whatever stops this, the pool can wait for it.
+                _ = locks.with_locks(LockScope::Shards(&shards), &mut |ks| {
+                    result = request.copy(server, ks)
+                });
+                let is_resident =
+                    |it: &Copies| it.0.iter().all(|it| !matches!(it, Stored::Cold(_)));
+                Ok(result.ok().filter(is_resident).ok_or(Stop::Offload)?)
+            }
+            Place::Pool(_) => {
+                let ticket = on_worker(server, move |executor| {
+                    let server = executor.server.clone();
+                    match executor
+                        .with_shards(&shards, |it| request.copy(&server, &mut it.keyspace(0)))?
+                    {
+                        Err(Stop::Reject(error)) => Ok(Err(*error)),
+                        result => result.map(Ok),
+                    }
+                });
+                ticket.wait(server).unwrap_or(Err(CommandError::err("the server is shutting down")))
+            }
+        }
+    }
+}
+
+impl Host for Attempt<'_> {
+    fn poll(&mut self) -> Result<(), Error> {
+        let timeout_ms = self.timeout_ms.unwrap_or(self.server.config.search_timeout.get());
+        let reason = match self.place {
+            Place::Worker(_) => Stop::Offload.into(),
+            Place::Pool(completion) if completion.is_abandoned() || self.server.is_stopping() => {
+                CommandError::err("the query was cancelled")
+            }
+            _ if timeout_ms > 0
+                && self.started_at.elapsed() >= Duration::from_millis(timeout_ms) =>
+            {
+                self.source.iter().for_each(|(index, _)| index.failures.lock().timeouts += 1);
+                error("Timeout limit was reached")
+            }
+            _ => return Ok(()),
+        };
+        Err(self.interrupt(reason))
+    }
+
+    fn fetch(&mut self, keys: &[&[u8]], selection: &Selection) -> Result<Fetched, Error> {
+        let (index, snapshot) = self.source.clone().expect("a query has an index");
+        let definition =
+            snapshot.as_ref().map_or_else(|| index.definition(), |it| it.view.definition().clone());
+        let (key_type, now_ms, server) = (definition.key_type, self.now_ms, self.server);
+        let selections = [selection.clone(), selection.union(definition.selection())];
+        let request = CopyRequest {
+            names: keys.iter().copied().map(Name::from).collect(),
+            key_type,
+            selections: selections.clone(),
+            index,
+            snapshot,
+            now_ms,
+            bytes_max: self.bytes_max(),
+        };
+        let fetched = self.copy(request).and_then(|(copies, is_view_current)| {
+            let wanted = (key_type, &selections[usize::from(!is_view_current)]);
+            let sources =
+                read_sources((&server.search, &server.engine.store), copies, wanted, now_ms)?;
+            Ok(Fetched { sources, is_view_current })
+        });
+        fetched.map_err(|error| self.interrupt(error))
+    }
+}
+
+/// The copies of some documents, and whether the view is still current.
+type Copies = (Vec<Stored>, bool);
+
+struct CopyRequest {
+    names: Vec<Name>,
+    key_type: KeyType,
+    /// The fields to copy if the view is current, and if it is not.
+    selections: [Selection; 2],
+    index: Arc<Index>,
+    /// `None` for the view of a transaction, which is always current.
+    snapshot: Option<Arc<Snapshot>>,
+    now_ms: u64,
+    bytes_max: usize,
+}
+
+impl CopyRequest {
+    fn shards(&self, server: &Server) -> ShardSet {
+        let mut set = ShardSet::EMPTY;
+        let slots = self.names.iter().map(|name| tsubame_storage::keyspace::key_slot(name));
+        slots.for_each(|slot| set.insert(server.engine.store.shards.of_slot(slot)));
+        set
+    }
+
+    fn copy(&self, server: &Server, ks: &mut Keyspace<'_>) -> Result<Copies, Stop> {
+        let keys: Vec<Key<'_>> = self.names.iter().map(|name| Key::new(name)).collect();
+        let locked = keys.iter().filter(|key| ks.is_in_other_transaction(key.id()));
+        let hashes: Vec<u64> = locked.map(|key| key.hash).collect();
+        if !hashes.is_empty() {
+            return Err(
+                LockTarget::Keys { hashes: hashes.into_iter().collect(), is_long: false }.into()
+            );
+        }
+        let is_current = self.snapshot.as_ref().is_none_or(|it| self.index.is_current(it));
+        let (mut copies, mut bytes) = (Vec::with_capacity(keys.len()), 0);
+        ks.now_ms = self.now_ms;
+        for key in &keys {
+            let stored = server.search.copy(
+                ks,
+                key,
+                (self.key_type, &self.selections[usize::from(!is_current)]),
+            );
+            bytes += stored.bytes();
+            if bytes > self.bytes_max {
+                return Err(Stop::reject(error(format_args!(
+                    "The query needs more than {} bytes of memory. Request fewer rows or fields",
+                    self.bytes_max
+                ))));
+            }
+            copies.push(stored);
+        }
+        Ok((copies, is_current))
+    }
+}

@@ -1,0 +1,219 @@
+//! FT.SEARCH, and the commands that describe a query: FT.EXPLAIN and FT.EXPLAINCLI.
+
+use tsubame_base::protocol::{Args, Reply};
+use tsubame_search::{Hit, Page, Projection, Search, SortBy, Value, Words, format_number};
+
+use super::attempt::{self, Attempt};
+use super::options::{CommonOptions, parse_limit, parse_properties, without_sigil};
+use super::reply::{Format, write_double, write_properties, write_result_map, write_value};
+use super::{INDEX, READ, error};
+use crate::commands::{Arg, CommandError, CommandResult, CommandSpec, Run};
+
+pub(super) const QUERY: Arg = Arg::string("query");
+pub(super) const LIMIT: Arg =
+    Arg::block("limit", &[Arg::integer("offset"), Arg::integer("num")]).token("LIMIT").optional();
+pub(super) const PARAMS: Arg =
+    Arg::block("params", &[Arg::integer("nargs"), Arg::string("name_or_value").multiple()])
+        .token("PARAMS")
+        .optional();
+pub(super) const DIALECT: Arg = Arg::integer("dialect").token("DIALECT").optional();
+pub(super) const OTHERS: Arg = Arg::string("option").optional().multiple();
+
+static SEARCH: CommandSpec = CommandSpec {
+    name: "ft.search",
+    summary: "Returns the documents of a search index that match a query.",
+    args: &[
+        INDEX,
+        QUERY,
+        Arg::pure_token("nocontent", "NOCONTENT").optional(),
+        Arg::pure_token("withscores", "WITHSCORES").optional(),
+        Arg::block("return", &[Arg::integer("count"), Arg::string("property").multiple()])
+            .token("RETURN")
+            .optional(),
+        Arg::block("sortby", &[Arg::string("field"), Arg::pure_token("desc", "DESC").optional()])
+            .token("SORTBY")
+            .optional(),
+        LIMIT,
+        PARAMS,
+        DIALECT,
+        OTHERS,
+    ],
+    run: Run::Manual(|cx, args| attempt::run(cx, args, search)),
+    ..READ
+};
+
+const EXPLAIN: CommandSpec = CommandSpec {
+    name: "ft.explain",
+    summary: "Returns the structure of a search query as text.",
+    complexity: "O(N) where N is the length of the query.",
+    args: &[INDEX, QUERY, PARAMS, DIALECT],
+    run: Run::Manual(|cx, args| {
+        attempt::run(cx, args, |attempt, args, reply| {
+            explain(attempt, args).map(|lines| reply.bulk_str(&(lines.join("\n") + "\n")))
+        })
+    }),
+    ..READ
+};
+
+static EXPLAINCLI: CommandSpec = CommandSpec {
+    name: "ft.explaincli",
+    summary: "Like FT.EXPLAIN, with one item per line.",
+    run: Run::Manual(|cx, args| {
+        attempt::run(cx, args, |attempt, args, reply| {
+            let lines = explain(attempt, args)?;
+            reply.array(lines.len() + 1);
+            lines.iter().map(String::as_str).chain([""]).for_each(|line| reply.bulk_str(line));
+            Ok(())
+        })
+    }),
+    ..EXPLAIN
+};
+
+pub(super) static COMMANDS: &[&CommandSpec] = &[&EXPLAIN, &EXPLAINCLI, &SEARCH];
+
+#[derive(Default)]
+struct Options<'a> {
+    common: CommonOptions<'a>,
+    has_no_content: bool,
+    has_scores: bool,
+    has_payloads: bool,
+    has_sort_keys: bool,
+    properties: Option<Vec<(&'a [u8], &'a [u8])>>,
+    sort_by: Option<SortBy<'a>>,
+    limit: Option<(usize, usize)>,
+}
+
+fn search(attempt: &mut Attempt<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let (index, words): (_, Vec<&[u8]>) = (attempt.open(args)?, args.from(3).iter().collect());
+    let mut options = Options::parse(Words(&words))?;
+    let (offset, limit) = options.limit.unwrap_or((0, 10));
+    let results_max = attempt.server.config.search_max_search_results.get();
+    if limit > results_max {
+        return Err(error(format_args!("LIMIT exceeds maximum of {results_max}")));
+    } else if offset > results_max {
+        return Err(error(format_args!("OFFSET exceeds maximum of {results_max}")));
+    }
+    let search = Search {
+        query: options.common.finish(attempt, &index, (args.at(2), reply.is_resp3()))?,
+        scorer: options.common.scorer,
+        needs_scores: options.has_scores,
+        needs_payloads: options.has_payloads,
+        sort_by: options.sort_by,
+        offset,
+        limit,
+        properties: if options.has_no_content {
+            Some(Vec::new())
+        } else {
+            options.properties.take()
+        },
+        projection: Projection {
+            has_numbers: options.common.format == Format::Expand,
+            has_all_matches: options.common.has_all_matches,
+        },
+    };
+    let field_count = search.field_count(&index.definition());
+    let page = attempt.query(&index, field_count, |view, cx| search.run(view, cx))?;
+    options.common.count_use(&index);
+    options.write_page(reply, &page);
+    Ok(())
+}
+
+fn explain(attempt: &mut Attempt<'_>, args: &Args<'_>) -> Result<Vec<String>, CommandError> {
+    let (index, words): (_, Vec<&[u8]>) = (attempt.open(args)?, args.from(3).iter().collect());
+    let query =
+        Options::parse(Words(&words))?.common.finish(attempt, &index, (args.at(2), true))?;
+    Ok(query.explain(&index.definition()))
+}
+
+impl<'a> Options<'a> {
+    fn parse(mut words: Words<'a>) -> Result<Self, CommandError> {
+        let (mut this, total) = (Self::default(), words.0.len());
+        while !words.is_empty() {
+            if words.eat("NOCONTENT") {
+                this.has_no_content = true;
+            } else if words.eat("WITHSCORES") {
+                this.has_scores = true;
+            } else if words.eat("WITHPAYLOADS") {
+                this.has_payloads = true;
+            } else if words.eat("WITHSORTKEYS") {
+                this.has_sort_keys = true;
+            } else if words.eat("RETURN") {
+                let properties = parse_properties(words.counted("RETURN")?, "RETURN")?;
+                this.has_no_content |= properties.is_empty();
+                this.properties = Some(properties);
+            } else if words.eat("SORTBY") {
+                if this.sort_by.is_some() {
+                    return Err(error("Multiple SORTBY steps are not allowed"));
+                }
+                let property = without_sigil(words.value("SORTBY")?);
+                let is_descending = !words.eat("ASC") && words.eat("DESC");
+                this.sort_by = Some(SortBy { property, is_descending });
+            } else if words.eat("LIMIT") {
+                this.limit = Some(parse_limit(&mut words)?);
+            } else if let Some((name, len)) =
+                [("FILTER", 3), ("GEOFILTER", 5)].into_iter().find(|it| words.eat(it.0))
+            {
+                let filter = words.0.split_off(..len);
+                let missing = || error(format_args!("{name} requires {len} arguments"));
+                this.common.query.filters.push(filter.ok_or_else(missing)?);
+            } else if let Some(name) =
+                ["HIGHLIGHT", "SUMMARIZE", "EXPLAINSCORE", "EXPANDER", "PAYLOAD"]
+                    .into_iter()
+                    .find(|it| words.eat(it))
+            {
+                return Err(error(format_args!("{name} is not supported")));
+            } else {
+                this.common.parse(&mut words, total)?;
+            }
+        }
+        Ok(this)
+    }
+
+    fn write_page(&self, reply: &mut Reply<'_>, Page { total, hits }: &Page) {
+        let parts = [self.has_scores, self.has_payloads, self.has_sort_keys, !self.has_no_content];
+        let len = 1 + parts.into_iter().filter(|is_present| *is_present).count();
+        if !reply.is_resp3() {
+            reply.array(1 + len * hits.len());
+            reply.int(*total as i64);
+            return hits.iter().for_each(|hit| self.write_hit(reply, hit));
+        }
+        write_result_map(reply, (*total, self.common.format), hits.len(), |reply| {
+            for hit in hits {
+                reply.map(len + 1);
+                self.write_hit(reply, hit);
+                reply.simple("values");
+                reply.array(0);
+            }
+        });
+    }
+
+    fn write_hit(&self, reply: &mut Reply<'_>, hit: &Hit) {
+        // RESP3 names each part.
+        let starts = |reply: &mut Reply<'_>, is_present: bool, name| {
+            if is_present && reply.is_resp3() {
+                reply.simple(name);
+            }
+            is_present
+        };
+        starts(reply, true, "id");
+        reply.bulk(&hit.key);
+        if starts(reply, self.has_scores, "score") {
+            write_double(reply, hit.score);
+        }
+        if starts(reply, self.has_payloads, "payload") {
+            write_value(reply, &hit.payload, Format::Text);
+        }
+        if starts(reply, self.has_sort_keys, "sortkey") {
+            match &hit.sort_key {
+                Value::Number(number) => {
+                    reply.bulk_str(&format!("#{}", format_number(*number, 17)))
+                }
+                Value::Text(text) => reply.bulk(&[b"$", &**text].concat()),
+                _ => reply.null(),
+            }
+        }
+        if starts(reply, !self.has_no_content, "extra_attributes") {
+            write_properties(reply, &hit.properties, self.common.format);
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! The `indexer` thread, which keeps the search indexes up to date between queries. It applies
+//! their queues, merges their segments and drives their scans. See `docs/internals/search.md`.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::thread;
+use std::time::Duration;
+
+use super::executor::Executor;
+use super::task::{TASK_SLICE_US, on_worker};
+use super::transaction::offload::{Pool, spawn_on_pool};
+use crate::server::command::Stop;
+use crate::server::search::{Catalog, Index};
+use crate::server::{RejectReason, Server};
+use crate::session::Message;
+
+/// Changes are collected for this long, because a large batch costs less per document.
+const BATCH_INTERVAL: Duration = Duration::from_millis(10);
+
+/// How often an otherwise idle thread closes cursors and repeats failed reads.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The most time slices of a scan between two passes over all indexes.
+const SCAN_SLICES_MAX: usize = 64;
+
+/// When the next pass is due.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Due {
+    Now,
+    Soon,
+    Later,
+    WhenWoken,
+}
+
+/// Installs a catalog of indexes. The caller holds the global barrier.
+pub fn replace_indexes(server: &Arc<Server>, catalog: Catalog) {
+    server.search.replace(&server.engine.store, catalog);
+    wake_indexer(server);
+}
+
+/// Wakes the thread. Starts it if there is an index, or tries again at the next call.
+pub fn wake_indexer(server: &Arc<Server>) {
+    let mut thread = server.search.indexer.thread.lock();
+    if thread.is_none() && server.engine.store.has_search_indexes() {
+        let server = server.clone();
+        match thread::Builder::new().name("indexer".to_owned()).spawn(move || run(&server)) {
+            Ok(handle) => *thread = Some(handle.thread().clone()),
+            Err(error) => tracing::warn!("Failed to start the thread for search indexes: {error}"),
+        }
+    }
+    drop(thread);
+    server.search.indexer.wake();
+}
+
+impl Executor {
+    /// Passes the changes of the running section to the search indexes.
+    #[inline(never)]
+    pub(super) fn queue_documents(&mut self) {
+        let server = self.server.clone();
+        if server.search.apply_reset(&mut self.keyspace(0)) {
+            wake_indexer(&server);
+        }
+        server.search.queue_changes(&mut self.keyspace(0));
+    }
+}
+
+fn run(server: &Arc<Server>) {
+    let (search, indexer) = (&server.search, &server.search.indexer);
+    while !server.is_stopping() {
+        let catalog = Arc::clone(&search.catalog());
+        let due = catalog.indexes().map(|index| maintain(server, index)).min();
+        drop(catalog);
+        if indexer.has_waiters.swap(false, Ordering::SeqCst) {
+            (0..server.worker_count()).for_each(|worker| server.post(worker, Message::Retry));
+        }
+        match due.unwrap_or(Due::WhenWoken) {
+            Due::Now => {}
+            Due::Soon => thread::park_timeout(BATCH_INTERVAL),
+            due => {
+                // A writer reads this flag after it has queued its changes.
+                indexer.is_idle.store(true, Ordering::SeqCst);
+                match due {
+                    _ if search.has_queued_changes() => {}
+                    Due::Later => thread::park_timeout(POLL_INTERVAL),
+                    _ => thread::park(),
+                }
+                indexer.is_idle.store(false, Ordering::SeqCst);
+                // Queries usually apply single changes themselves, before this thread would.
+                if search.has_queued_changes() && !search.has_urgent_changes() {
+                    thread::park_timeout(BATCH_INTERVAL);
+                }
+            }
+        }
+    }
+}
+
+/// Does the work that is due for one index.
+fn maintain(server: &Arc<Server>, index: &Arc<Index>) -> Due {
+    let before = index.snapshot();
+    let scan = advance_scan(server, index);
+    let after = index.refresh(&server.search, &server.engine.store);
+    if let Some(merge) = index.merge() {
+        let index = index.clone();
+        spawn_on_pool(server, Pool::Offload, move |server| {
+            index.finish_merge(merge.run());
+            server.search.indexer.wake();
+        });
+    }
+    match () {
+        () if server.search.has_urgent_changes() && !index.is_current(&after) => Due::Now,
+        () if index.close_idle_cursors() || after.read_error.is_some() => scan.min(Due::Later),
+        () if !Arc::ptr_eq(&before, &after) => scan.min(Due::Soon),
+        () => scan,
+    }
+}
+
+/// Lets a worker scan until the queue is long. Returns when the scan should continue.
+fn advance_scan(server: &Arc<Server>, index: &Arc<Index>) -> Due {
+    for _ in 0..SCAN_SLICES_MAX {
+        if index.scan_progress().is_none() || index.is_retired() {
+            return Due::WhenWoken;
+        } else if server.status.is_rejecting(RejectReason::Loading) {
+            return Due::Soon;
+        }
+        let index = index.clone();
+        match on_worker(server, move |executor| scan_slice(executor, &index)).wait(server) {
+            Some(None) => {}
+            due => return due.flatten().unwrap_or(Due::WhenWoken),
+        }
+    }
+    Due::Now
+}
+
+/// Returns `None` if only the time slice is over.
+fn scan_slice(executor: &mut Executor, index: &Index) -> Result<Option<Due>, Stop> {
+    let (server, start) = (executor.server.clone(), executor.ticks());
+    executor.read_clock();
+    while executor.micros(executor.ticks().wrapping_sub(start)) < 2 * TASK_SLICE_US {
+        let Some(shards) = index.next_scan_shards().filter(|_| !index.is_retired()) else {
+            return Ok(Some(Due::Now));
+        };
+        if !executor.with_shards(&shards, |it| server.search.scan_step(index, &it.keyspace(0)))? {
+            return Ok(Some(Due::Soon));
+        }
+    }
+    Ok(None)
+}

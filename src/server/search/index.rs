@@ -1,0 +1,416 @@
+//! One index: the queue of its committed changes, and the latest view.
+//!
+//! Writers only append to the queue. Whoever needs a newer view, a query or the indexer, applies
+//! the queue under the `writer` lock. That never takes a latch, so a holder of the barrier may wait
+//! for it.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::mem::take;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use arc_swap::ArcSwap;
+use parking_lot::{Mutex, MutexGuard};
+use tsubame_base::sys::{TemporaryMemory, unix_ms};
+use tsubame_search::{Aggregation, Definition, Failure, Merge, Merged, Name, View};
+use tsubame_storage::keyspace::{Key, Keyspace, Store};
+use tsubame_storage::tier::ColdReadError;
+
+use super::SearchIndexes;
+use super::scan::Scan;
+use super::stored::{Copier, JsonType, Stored};
+
+/// The size of a queue at which the indexer starts at once, and at which writers wait.
+pub(super) const QUEUE_BYTES_URGENT: usize = 1 << 20;
+const QUEUE_BYTES_MAX: usize = 4 << 20;
+
+/// A worker applies a queue of at most this size itself, in about 0.2 ms.
+const QUEUE_BYTES_CHEAP: usize = 8 << 10;
+
+/// A merge of at most this size is part of applying the queue.
+const MERGE_BYTES_CHEAP: usize = 64 << 10;
+
+/// The indexer does merges of at most this size itself.
+const MERGE_BYTES_SHORT: usize = 2 << 20;
+
+pub struct Index {
+    pub name: Name,
+    definition: ArcSwap<Definition>,
+    /// The commands that define the index, in RESP.
+    statements: Mutex<Vec<Vec<u8>>>,
+    /// Changes are queued from the start of the first scan on.
+    has_started: AtomicBool,
+    is_retired: AtomicBool,
+    queue: Mutex<Queue>,
+    /// A copy of `Queue::bytes`.
+    queued_bytes: AtomicUsize,
+    /// Counts the changes of `queue`. It is written under that lock.
+    sequence: AtomicU64,
+    published: ArcSwap<Snapshot>,
+    writer: Mutex<Writer>,
+    /// `None` once all existing keys have been queued.
+    pub(super) scan: Mutex<Option<Scan>>,
+    pub failures: Mutex<Failures>,
+    pub cursors: Mutex<HashMap<u64, Cursor>>,
+    /// The number of queries, by dialect.
+    pub uses: [AtomicU64; 4],
+    /// The time spent on applying changes.
+    pub indexing_us: AtomicU64,
+}
+
+/// A view, and how far it has come.
+#[derive(Clone)]
+pub struct Snapshot {
+    pub view: View,
+    sequence: u64,
+    /// All documents have their values for this many leading fields. 0 during the first scan.
+    pub complete_fields: usize,
+    /// Set while the view lacks a document that cannot be read from tiered storage.
+    pub read_error: Option<ColdReadError>,
+}
+
+/// The documents that could not be indexed.
+#[derive(Debug, Clone, Default)]
+pub struct Failures {
+    /// The number of failures and the last one, by the position of the field. `None` counts all.
+    pub by_field: BTreeMap<Option<usize>, (u64, Failure)>,
+    /// The queries that have failed because of a timeout, or because the index was being built.
+    pub timeouts: u64,
+    pub too_early: u64,
+}
+
+/// An aggregation that a client continues with `FT.CURSOR READ`.
+pub struct Cursor {
+    /// `None` during a read.
+    pub pipeline: Option<(Aggregation, Arc<Snapshot>)>,
+    pub count: usize,
+    pub idle_max: Duration,
+    pub used_at: Instant,
+}
+
+pub(super) struct Change {
+    pub key: Name,
+    pub stored: Stored,
+}
+
+#[derive(Default)]
+struct Queue {
+    changes: Vec<Change>,
+    bytes: usize,
+    /// Covers the copies, which are freed soon.
+    memory: TemporaryMemory,
+    complete_fields: usize,
+    /// The length of `changes` and the sequence at the start of a group.
+    group: Option<(usize, u64)>,
+    /// Set while the queue is full.
+    backlog: Option<Backlog>,
+}
+
+/// One unit of [`SearchIndexes::backlogged`].
+struct Backlog(Arc<AtomicUsize>);
+
+impl Drop for Backlog {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+#[derive(Default)]
+struct Writer {
+    /// The merge that runs in the background.
+    merging: Option<Merge>,
+    /// The changes whose records could not be read. They are tried again with each batch.
+    unreadable: Vec<Change>,
+    /// Covers the deleted documents. Eviction must not remove further keys because of them.
+    deleted: TemporaryMemory,
+}
+
+impl Index {
+    pub(super) fn new(name: &[u8], definition: Arc<Definition>, statements: Vec<Vec<u8>>) -> Self {
+        let view = View::new(definition.clone());
+        let snapshot = Snapshot { view, sequence: 0, complete_fields: 0, read_error: None };
+        Self {
+            name: name.into(),
+            definition: definition.into(),
+            statements: statements.into(),
+            has_started: false.into(),
+            is_retired: false.into(),
+            queue: Mutex::default(),
+            queued_bytes: 0.into(),
+            sequence: 0.into(),
+            published: ArcSwap::from_pointee(snapshot),
+            writer: Mutex::default(),
+            scan: Some(Scan::default()).into(),
+            failures: Mutex::default(),
+            cursors: Mutex::default(),
+            uses: Default::default(),
+            indexing_us: 0.into(),
+        }
+    }
+
+    pub fn definition(&self) -> Arc<Definition> {
+        self.definition.load_full()
+    }
+
+    /// Returns the latest view, which may lack queued changes.
+    pub fn snapshot(&self) -> Arc<Snapshot> {
+        self.published.load_full()
+    }
+
+    /// Returns `true` if the index has been dropped, or replaced by another one of its name.
+    pub fn is_retired(&self) -> bool {
+        self.is_retired.load(Ordering::Relaxed)
+    }
+
+    /// Returns `true` if nothing has been queued since the snapshot.
+    pub fn is_current(&self, snapshot: &Snapshot) -> bool {
+        self.sequence.load(Ordering::SeqCst) == snapshot.sequence && !self.is_retired()
+    }
+
+    /// Returns [`Snapshot::complete_fields`] of the next view.
+    pub fn complete_fields(&self) -> usize {
+        let (known, all) =
+            (self.published.load().complete_fields, self.definition.load().fields.len());
+        if known == all { all } else { self.queue.lock().complete_fields }
+    }
+
+    /// Declares that the existing keys need no scan. The caller holds the global barrier.
+    pub fn skip_scan(&self) {
+        self.start();
+        self.finish_scan(&mut self.scan.lock());
+    }
+
+    /// Returns a view with all changes that have been committed. May block.
+    pub fn refresh(&self, indexes: &SearchIndexes, store: &Store) -> Arc<Snapshot> {
+        let snapshot = self.snapshot();
+        if self.is_current(&snapshot) && snapshot.read_error.is_none() {
+            return snapshot;
+        }
+        let mut writer = self.writer.lock();
+        self.apply_queue(&mut writer, self.queue.lock(), indexes.json, store)
+    }
+
+    /// Like [`Index::refresh`], but returns `None` instead of blocking or working for long.
+    pub fn try_refresh(&self, indexes: &SearchIndexes, store: &Store) -> Option<Arc<Snapshot>> {
+        let snapshot = Some(self.snapshot()).filter(|it| it.read_error.is_none())?;
+        if self.is_current(&snapshot) {
+            return Some(snapshot);
+        }
+        let (mut writer, queue) = (self.writer.try_lock()?, self.queue.lock());
+        let is_cheap = queue.bytes <= QUEUE_BYTES_CHEAP
+            && writer.unreadable.is_empty()
+            && queue.changes.iter().all(|it| !matches!(it.stored, Stored::Cold(_)));
+        is_cheap.then(|| self.apply_queue(&mut writer, queue, indexes.json, store))
+    }
+
+    /// Does the short merges that are due. Returns a long one, which the caller must run and pass
+    /// to [`Index::finish_merge`].
+    pub fn merge(&self) -> Option<Merge> {
+        loop {
+            let mut writer = self.writer.lock();
+            let snapshot = self.snapshot();
+            let merge = snapshot.view.next_merge(writer.merging.as_ref())?;
+            if merge.bytes() > MERGE_BYTES_SHORT {
+                return writer.merging.is_none().then(|| writer.merging.insert(merge).clone());
+            }
+            let view = snapshot.view.clone().with_merged(merge.run());
+            self.publish(&writer, Snapshot { view, ..Snapshot::clone(&snapshot) });
+        }
+    }
+
+    pub fn finish_merge(&self, merged: Merged) {
+        let mut writer = self.writer.lock();
+        let Snapshot { view, sequence, complete_fields, read_error } =
+            Snapshot::clone(&self.snapshot());
+        writer.merging = None;
+        self.publish(
+            &writer,
+            Snapshot { view: view.with_merged(merged), sequence, complete_fields, read_error },
+        );
+    }
+
+    /// Closes the cursors that have been idle for too long. Returns `true` if any remain.
+    pub fn close_idle_cursors(&self) -> bool {
+        let mut cursors = self.cursors.lock();
+        cursors.retain(|_, it| it.pipeline.is_none() || it.used_at.elapsed() < it.idle_max);
+        !cursors.is_empty()
+    }
+
+    pub fn queued_bytes(&self) -> usize {
+        self.queued_bytes.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn is_backlogged(&self) -> bool {
+        self.queued_bytes() >= QUEUE_BYTES_MAX
+    }
+
+    pub(super) fn statements(&self) -> Vec<Vec<u8>> {
+        self.statements.lock().clone()
+    }
+
+    pub(super) fn has_started(&self) -> bool {
+        self.has_started.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn start(&self) {
+        self.has_started.store(true, Ordering::SeqCst);
+    }
+
+    /// Frees the queue and the cursors, which running queries and merges would otherwise keep.
+    pub(super) fn retire(&self) {
+        self.is_retired.store(true, Ordering::Relaxed);
+        let mut queue = self.queue.lock();
+        *queue = Queue { complete_fields: queue.complete_fields, ..Queue::default() };
+        self.queued_bytes.store(0, Ordering::SeqCst);
+        self.cursors.lock().clear();
+    }
+
+    /// Installs a definition with further fields. The caller holds the global barrier.
+    pub(super) fn alter(&self, definition: Arc<Definition>, statement: Vec<u8>, skips_scan: bool) {
+        self.statements.lock().push(statement);
+        let mut scan = self.scan.lock();
+        let queue = self.queue.lock();
+        self.definition.store(definition);
+        self.sequence.fetch_add(1, Ordering::SeqCst);
+        drop(queue);
+        match *scan {
+            None if skips_scan => self.finish_scan(&mut scan),
+            _ => *scan = Some(Scan::default()),
+        }
+    }
+
+    pub(super) fn finish_scan(&self, scan: &mut Option<Scan>) {
+        *scan = None;
+        let mut queue = self.queue.lock();
+        queue.complete_fields = self.definition.load().fields.len();
+        self.sequence.fetch_add(1, Ordering::SeqCst);
+    }
+
+    pub(super) fn set_grouping(&self, is_grouping: bool) {
+        let mut queue = self.queue.lock();
+        queue.group =
+            is_grouping.then(|| (queue.changes.len(), self.sequence.load(Ordering::SeqCst)));
+    }
+
+    /// Copies the values of those keys that the index covers. Their shards must be latched.
+    pub(super) fn capture(
+        &self,
+        json: JsonType,
+        ks: &Keyspace<'_>,
+        keys: &[Key<'_>],
+    ) -> Vec<Change> {
+        let definition = self.definition.load();
+        let mut covered: Vec<&Key<'_>> =
+            keys.iter().filter(|it| definition.covers(it.bytes)).collect();
+        if covered.len() > 1 {
+            let mut seen = HashSet::with_capacity(covered.len());
+            covered.reverse();
+            covered.retain(|key| seen.insert(key.bytes));
+            covered.reverse();
+        }
+        let copier = Copier::new(json, &definition, ks.now_ms);
+        covered
+            .iter()
+            .map(|key| Change { key: key.bytes.into(), stored: copier.copy(ks, key) })
+            .collect()
+    }
+
+    /// Appends a batch. Returns `true` if the indexer should start at once.
+    pub(super) fn push(&self, mut changes: Vec<Change>, backlogged: &Arc<AtomicUsize>) -> bool {
+        let (mut bytes, mut owned_bytes) = (0, 0);
+        for Change { key, stored } in &changes {
+            bytes += size_of::<Change>() + key.len() + stored.bytes();
+            owned_bytes += key.len() + if stored.is_shared() { 0 } else { stored.bytes() };
+        }
+        let mut queue = self.queue.lock();
+        queue.memory.add((owned_bytes + size_of_val(&changes[..])) as i64);
+        queue.changes.append(&mut changes);
+        queue.bytes += bytes;
+        self.queued_bytes.store(queue.bytes, Ordering::SeqCst);
+        self.sequence.fetch_add(1, Ordering::SeqCst);
+        if queue.bytes >= QUEUE_BYTES_MAX && queue.backlog.is_none() {
+            backlogged.fetch_add(1, Ordering::SeqCst);
+            queue.backlog = Some(Backlog(backlogged.clone()));
+        }
+        queue.bytes >= QUEUE_BYTES_URGENT && queue.bytes - bytes < QUEUE_BYTES_URGENT
+    }
+
+    fn apply_queue(
+        &self,
+        writer: &mut Writer,
+        mut queue: MutexGuard<'_, Queue>,
+        json: JsonType,
+        store: &Store,
+    ) -> Arc<Snapshot> {
+        let (started, definition, complete_fields) =
+            (Instant::now(), self.definition(), queue.complete_fields);
+        let mut changes = take(&mut writer.unreadable);
+        let (sequence, _memory) = match &mut *queue {
+            Queue { group: Some((len, sequence)), changes: queued, .. } => {
+                changes.extend(queued.drain(..take(len)));
+                (*sequence, None)
+            }
+            queue => {
+                changes.extend(take(&mut queue.changes));
+                (queue.bytes, queue.backlog) = (0, None);
+                self.queued_bytes.store(0, Ordering::SeqCst);
+                (self.sequence.load(Ordering::SeqCst), Some(take(&mut queue.memory)))
+            }
+        };
+        drop(queue);
+        let read_error = load(&mut changes, Copier::new(json, &definition, unix_ms()), store).err();
+        let view = self.snapshot().view.clone().with_definition(definition);
+        let mut view = apply(view, &changes, &mut |failure| self.record_failure(failure));
+        writer.unreadable =
+            changes.into_iter().filter(|it| matches!(it.stored, Stored::Cold(_))).collect();
+        while let Some(merge) = view.next_merge(writer.merging.as_ref())
+            && merge.bytes() <= MERGE_BYTES_CHEAP
+        {
+            view = view.with_merged(merge.run());
+        }
+        self.indexing_us.fetch_add(started.elapsed().as_micros() as u64, Ordering::Relaxed);
+        self.publish(writer, Snapshot { view, sequence, complete_fields, read_error })
+    }
+
+    fn publish(&self, writer: &Writer, snapshot: Snapshot) -> Arc<Snapshot> {
+        writer.deleted.set(snapshot.view.deleted_bytes());
+        let snapshot = Arc::new(snapshot);
+        self.published.store(snapshot.clone());
+        snapshot
+    }
+
+    fn record_failure(&self, failure: Failure) {
+        let by_field = &mut self.failures.lock().by_field;
+        for field in [None].into_iter().chain(failure.field.map(Some)) {
+            let count = by_field.get(&field).map_or(0, |it| it.0);
+            by_field.insert(field, (count + 1, failure.clone()));
+        }
+    }
+}
+
+impl<'a> Copier<'a> {
+    pub(super) fn new(json: JsonType, definition: &'a Definition, now_ms: u64) -> Self {
+        Self { json, key_type: definition.key_type, selection: definition.selection(), now_ms }
+    }
+}
+
+/// Reads the cold values of the changes. Drops the changes that a later one replaces.
+pub(super) fn load(
+    changes: &mut Vec<Change>,
+    copier: Copier<'_>,
+    store: &Store,
+) -> Result<(), ColdReadError> {
+    if changes.iter().all(|change| !matches!(change.stored, Stored::Cold(_))) {
+        return Ok(());
+    }
+    let mut seen = HashSet::new();
+    changes.reverse();
+    changes.retain(|change| seen.insert(change.key.clone()));
+    changes.reverse();
+    copier.load(store, changes.iter_mut().map(|change| &mut change.stored))
+}
+
+pub(super) fn apply(view: View, changes: &[Change], on_failure: &mut dyn FnMut(Failure)) -> View {
+    view.apply(changes.iter().map(|change| (&*change.key, change.stored.source())), on_failure)
+}

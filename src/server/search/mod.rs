@@ -1,0 +1,153 @@
+//! The search indexes of the server, and the way from a committed write to them. Knows nothing of
+//! commands or queries. See `docs/internals/search.md`.
+
+mod catalog;
+mod index;
+mod scan;
+mod stored;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::thread::Thread;
+
+use arc_swap::{ArcSwap, Guard};
+use parking_lot::Mutex;
+use tsubame_storage::keyspace::{DatabaseReset, Key, Keyspace, Store};
+
+pub use self::catalog::{Catalog, CatalogError};
+pub use self::index::{Cursor, Failures, Index, Snapshot};
+pub use self::scan::ScanProgress;
+pub use self::stored::{JsonType, Stored, read_sources};
+
+/// The indexes, and the state that their background thread shares with the workers.
+pub struct SearchIndexes {
+    /// Replaced only under the global barrier.
+    catalog: ArcSwap<Catalog>,
+    json: JsonType,
+    /// The number of indexes whose queue is full.
+    backlogged: Arc<AtomicUsize>,
+    /// Set between [`SearchIndexes::begin_group`] and its end.
+    has_group: AtomicBool,
+    pub indexer: Indexer,
+}
+
+/// The background thread, as the workers see it.
+#[derive(Default)]
+pub struct Indexer {
+    /// `None` until it is first needed.
+    pub thread: Mutex<Option<Thread>>,
+    /// The thread has no work, and sleeps until it is woken.
+    pub is_idle: AtomicBool,
+    /// A parked client waits for a scan or for room in a queue.
+    pub has_waiters: AtomicBool,
+}
+
+impl SearchIndexes {
+    pub fn new(json: JsonType) -> Self {
+        let (catalog, backlogged, has_group, indexer) = Default::default();
+        Self { catalog, json, backlogged, has_group, indexer }
+    }
+
+    pub fn catalog(&self) -> Guard<Arc<Catalog>> {
+        self.catalog.load()
+    }
+
+    /// Installs a catalog. The caller holds the global barrier, and then wakes the indexer.
+    pub fn replace(&self, store: &Store, catalog: Catalog) {
+        store.set_has_search_indexes(catalog.indexes().len() > 0);
+        let catalog = Arc::new(catalog);
+        for index in self.catalog.swap(catalog.clone()).indexes() {
+            if catalog.get(&index.name).is_none_or(|kept| !Arc::ptr_eq(kept, index)) {
+                index.retire();
+            }
+        }
+    }
+
+    /// Returns `true` if the writers of some index must wait.
+    #[inline]
+    pub fn has_backpressure(&self) -> bool {
+        self.backlogged.load(Ordering::Relaxed) > 0
+    }
+
+    /// Returns `true` if a write to this key must wait. `None` stands for any key.
+    pub fn delays_write(&self, key: Option<&[u8]>) -> bool {
+        let covers = |index: &Index| key.is_none_or(|key| index.definition().covers(key));
+        // The indexer reads this after it has emptied a queue.
+        self.indexer.has_waiters.store(true, Ordering::SeqCst);
+        self.catalog().indexes().any(|index| index.is_backlogged() && covers(index))
+    }
+
+    /// Drops or rebuilds the indexes if the running section has flushed or swapped their database.
+    /// That can no longer be rolled back. Returns `true` if it has.
+    pub fn apply_reset(&self, ks: &mut Keyspace<'_>) -> bool {
+        let Some(reset) = ks.effects.documents.reset.take() else { return false };
+        let catalog = match reset {
+            DatabaseReset::Flushed => Catalog::default(),
+            DatabaseReset::Swapped => self.catalog().emptied(),
+        };
+        self.replace(ks.store, catalog);
+        true
+    }
+
+    /// Queues the current values of the keys that the running section has changed, as one batch per
+    /// index. A key whose shard is not latched stays for the next call.
+    pub fn queue_changes(&self, ks: &mut Keyspace<'_>) {
+        let mut documents = std::mem::take(&mut ks.effects.documents);
+        let names = documents.keys.view();
+        let (mut keys, mut later) = (Vec::with_capacity(names.len()), Vec::new());
+        for key in names.iter().map(Key::new) {
+            if ks.is_latched(&key) { keys.push(key) } else { later.push(key.bytes.to_vec()) }
+        }
+        for index in self.catalog().indexes().filter(|index| index.has_started()) {
+            let changes = index.capture(self.json, ks, &keys);
+            if !changes.is_empty() && index.push(changes, &self.backlogged) {
+                self.indexer.wake();
+            }
+        }
+        if self.indexer.is_idle.load(Ordering::SeqCst) && self.has_queued_changes() {
+            self.indexer.wake();
+        }
+        drop(keys);
+        documents.clear();
+        later.iter().for_each(|name| documents.push(name));
+        ks.effects.documents = documents;
+    }
+
+    pub fn has_queued_changes(&self) -> bool {
+        self.catalog().indexes().any(|index| index.queued_bytes() > 0)
+    }
+
+    /// Returns `true` if a queue is too long to wait for further changes.
+    pub fn has_urgent_changes(&self) -> bool {
+        self.catalog().indexes().any(|index| index.queued_bytes() >= index::QUEUE_BYTES_URGENT)
+    }
+
+    /// Hides the changes that follow from queries, until [`SearchIndexes::end_group`]. Several
+    /// workers can then commit parts of one step of the history. The caller holds the barrier.
+    pub fn begin_group(&self) {
+        if !self.has_group.swap(true, Ordering::Relaxed) {
+            self.catalog().indexes().for_each(|index| index.set_grouping(true));
+        }
+    }
+
+    /// Must precede the release of the barrier.
+    #[inline]
+    pub fn end_group(&self) {
+        if self.has_group.load(Ordering::Relaxed) {
+            self.has_group.store(false, Ordering::Relaxed);
+            self.catalog().indexes().for_each(|index| index.set_grouping(false));
+        }
+    }
+
+    /// Returns the size of the segments of all indexes.
+    pub fn heap_bytes(&self) -> usize {
+        self.catalog().indexes().map(|index| index.snapshot().view.heap_bytes()).sum()
+    }
+}
+
+impl Indexer {
+    pub fn wake(&self) {
+        self.is_idle.store(false, Ordering::SeqCst);
+        self.thread.lock().iter().for_each(Thread::unpark);
+    }
+}

@@ -1,0 +1,147 @@
+//! Indexes the keys that exist already, and gives a transaction its own view.
+//!
+//! A scan queues each value under the latch of its shard, so it cannot overtake a write.
+
+use std::time::{Duration, Instant};
+
+use tsubame_base::shard::ShardSet;
+use tsubame_search::{Name, View};
+use tsubame_storage::keyspace::{DatabaseReset, Key, Keyspace, SEARCH_DB};
+use tsubame_storage::tier::ColdReadError;
+
+use super::index::{Change, QUEUE_BYTES_URGENT, apply, load};
+use super::stored::{Copier, Stored};
+use super::{Index, SearchIndexes};
+
+/// The most keys that one step visits, and the bytes after which it ends sooner.
+const STEP_KEYS: usize = 64;
+const STEP_BYTES: usize = 256 << 10;
+
+/// A transaction does not wait for a scan. It scans a database of up to this many keys itself.
+const PRIVATE_SCAN_KEYS_MAX: usize = 10_000;
+
+#[derive(Default)]
+pub(super) struct Scan {
+    shard: usize,
+    table: usize,
+    cursor: u64,
+    /// The keys of the current shard that were in a transaction when the scan reached them.
+    locked: Vec<Name>,
+    visited: u64,
+    started_at: Option<Instant>,
+}
+
+/// How far a scan has come.
+#[derive(Debug, Clone, Copy)]
+pub struct ScanProgress {
+    pub visited_keys: u64,
+    pub elapsed: Duration,
+}
+
+impl Index {
+    /// Returns `None` if no scan is in progress or waiting to start.
+    pub fn scan_progress(&self) -> Option<ScanProgress> {
+        self.scan.lock().as_ref().map(|scan| ScanProgress {
+            visited_keys: scan.visited,
+            elapsed: scan.started_at.map_or(Duration::ZERO, |at| at.elapsed()),
+        })
+    }
+
+    /// Returns the shard for the next [`SearchIndexes::scan_step`], or `None` if the scan is
+    /// complete or the queue is long. The caller is inside a batch until that step ends.
+    pub fn next_scan_shards(&self) -> Option<ShardSet> {
+        let mut scan = self.scan.lock();
+        let scan = scan.as_mut().filter(|_| self.queued_bytes() < QUEUE_BYTES_URGENT)?;
+        scan.started_at.get_or_insert_with(Instant::now);
+        self.start();
+        let mut set = ShardSet::EMPTY;
+        set.insert(scan.shard);
+        Some(set)
+    }
+}
+
+impl SearchIndexes {
+    /// Queues some keys of a latched shard. Returns `false` if the scan waits for a transaction.
+    pub fn scan_step(&self, index: &Index, ks: &Keyspace<'_>) -> bool {
+        let (definition, mut state) = (index.definition(), index.scan.lock());
+        let Some(scan) = &mut *state else { return true };
+        let (copier, db) =
+            (Copier::new(self.json, &definition, ks.now_ms), ks.shard(scan.shard).db(SEARCH_DB));
+        let (mut changes, mut bytes, end) = (Vec::new(), 0, scan.visited + STEP_KEYS as u64);
+        while let Some(table) =
+            db.table(scan.table).filter(|_| scan.visited < end && bytes < STEP_BYTES)
+        {
+            scan.cursor = table.scan(scan.cursor, |entry| {
+                scan.visited += 1;
+                let key = entry.key_bytes();
+                if !definition.covers(key) {
+                    return;
+                } else if ks.is_in_other_transaction(Key::new(key).id()) {
+                    return scan.locked.push(key.into());
+                }
+                let stored = copier.copy_entry(entry);
+                bytes += stored.bytes();
+                if !matches!(stored, Stored::Nothing) {
+                    changes.push(Change { key: key.into(), stored });
+                }
+            });
+            scan.table += usize::from(scan.cursor == 0);
+        }
+        let is_at_end = db.table(scan.table).is_none();
+        if is_at_end {
+            let is_free = |name: &mut Name| !ks.is_in_other_transaction(Key::new(name).id());
+            let free = scan.locked.extract_if(.., is_free);
+            changes
+                .extend(free.map(|key| Change { stored: copier.copy(ks, &Key::new(&key)), key }));
+        }
+        if !changes.is_empty() {
+            index.push(changes, &self.backlogged);
+        }
+        let is_waiting = is_at_end && !scan.locked.is_empty();
+        if is_at_end && !is_waiting {
+            (scan.shard, scan.table, scan.cursor) = (scan.shard + 1, 0, 0);
+            if scan.shard == ks.store.shards.count() {
+                index.finish_scan(&mut state);
+            }
+        }
+        !is_waiting
+    }
+
+    /// Returns a view with the uncommitted changes of the caller, who holds the global barrier.
+    /// Returns `None` if the first `field_count` fields are not indexed yet, and the database is too
+    /// large to scan now.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a document cannot be read from tiered storage.
+    pub fn private_view(
+        &self,
+        index: &Index,
+        ks: &Keyspace<'_>,
+        field_count: usize,
+    ) -> Result<Option<View>, ColdReadError> {
+        let (definition, documents) = (index.definition(), &ks.effects.documents);
+        let is_swapped = documents.reset == Some(DatabaseReset::Swapped);
+        let (view, keys): (View, Vec<Name>) = if !is_swapped
+            && index.complete_fields() >= field_count.max(1)
+        {
+            let snapshot = index.refresh(self, ks.store);
+            snapshot.read_error.clone().map_or(Ok(()), Err)?;
+            (snapshot.view.clone(), documents.keys.view().iter().map(Name::from).collect())
+        } else if ks.db_len(SEARCH_DB) <= PRIVATE_SCAN_KEYS_MAX {
+            let dbs = (0..ks.store.shards.count()).map(|shard| ks.shard(shard).db(SEARCH_DB));
+            let entries = dbs.flat_map(|db| db.tables()).flat_map(|table| table.iter());
+            (View::new(definition.clone()), entries.map(|entry| entry.key_bytes().into()).collect())
+        } else {
+            return Ok(None);
+        };
+        let keys: Vec<Key<'_>> = keys.iter().map(|name| Key::new(name)).collect();
+        keys.chunks(1024)
+            .try_fold(view, |view, keys| {
+                let mut changes = index.capture(self.json, ks, keys);
+                load(&mut changes, Copier::new(self.json, &definition, ks.now_ms), ks.store)?;
+                Ok(apply(view, &changes, &mut drop))
+            })
+            .map(Some)
+    }
+}
