@@ -38,7 +38,7 @@ LINES_SHOWN = 12
 CANDIDATE_OPTIONS = ("--threads", "4")
 DEFAULT_MODES = ["single", "cluster", "traffic"]
 WITH_SENTINEL = [*DEFAULT_MODES, "sentinel"]
-ALL_MODES = [*DEFAULT_MODES, "metrics", "sentinel"]
+ALL_MODES = [*DEFAULT_MODES, "recorded", "metrics", "sentinel"]
 
 
 @dataclass
@@ -97,6 +97,7 @@ CLIENTS = [
     node_client("bullmq", ["single", "cluster", "sentinel"]),
     go_client("asynq", ["single", "cluster"]),
     python_client("python-applications", ["single"]),
+    python_client("python-search", ["recorded"]),
     node_client("redis-rank", ["single"]),
     Client("sidekiq", "sidekiq", ["ruby", "sidekiq"], [], ["ruby", "program.rb"], ["single"]),
     Client("redis_exporter", "redis_exporter", ["python3", "go"],
@@ -232,6 +233,25 @@ def compare(client: Client, directory: Path, mode: str, candidate: topology.Topo
     results.report("FAILED" if problems else "ok", title, time.monotonic() - started, "\n".join(problems))
 
 
+def recorded(client: Client, directory: Path, candidate_path: Path, results: Results) -> None:
+    """Compares a transcript with the program's `expected.jsonl`, for features that the reference lacks."""
+    started = time.monotonic()
+    try:
+        candidate = topology.single(candidate_path, CANDIDATE_OPTIONS)
+    except topology.TopologyError as problem:
+        results.report("FAILED", f"{client.name}: server startup", reason=str(problem))
+        return
+    try:
+        lines, problem = run_program(client, directory, "single", candidate.port)
+        problems = candidate.crash_reports() + [problem] * bool(problem)
+    finally:
+        candidate.stop()
+    expected = (directory / "expected.jsonl").read_text().splitlines()
+    problems += differences(lines, expected)[:LINES_SHOWN]
+    title = f"{client.name} recorded: {len(expected)} steps"
+    results.report("FAILED" if problems else "ok", title, time.monotonic() - started, "\n".join(problems))
+
+
 def metrics(client: Client, directory: Path, candidate_path: Path, results: Results) -> None:
     """Checks the metrics of a cluster node, a primary and its replica after a small mixed workload."""
     servers: list[topology.Server] = []
@@ -334,6 +354,10 @@ def main() -> int:
             results.report("skipped", "cluster", reason="redis-cli not found")
         else:
             run_cluster(ready, candidate_path, reference_path, redis_cli, modes, results)
+    if "recorded" in modes:
+        for client, directory in ready:
+            if "recorded" in client.modes:
+                recorded(client, directory, candidate_path, results)
     if "metrics" in modes:
         for client, directory in ready:
             if "metrics" in client.modes:

@@ -164,8 +164,8 @@ impl Session {
             self.client.call(&split_args(line.trim_start_matches('~')), line.starts_with('~'));
         if line == "ACL CAT" {
             // Valkey lacks the categories of the extension types.
-            for kind in value_types::extensions() {
-                reply = reply.replace(&format!(", \"{}\"", kind.category_name), "");
+            for name in value_types::extensions().map(|kind| kind.category_name).chain(["search"]) {
+                reply = reply.replace(&format!(", \"{name}\""), "");
             }
         }
         self.is_in_multi = line == "MULTI" || self.is_in_multi && line != "EXEC";
@@ -224,6 +224,11 @@ fn check_recorded(file: &str) {
 #[test]
 fn array_commands_match_redis_8() {
     check_recorded("array.txt");
+}
+
+#[test]
+fn search_commands_match_redis_stack() {
+    check_recorded("search.txt");
 }
 
 #[test]

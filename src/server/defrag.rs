@@ -201,7 +201,10 @@ impl Controller {
             }
             Some(TrimStep::Wait) => Some(TrimStep::ReleasePages),
             Some(TrimStep::ReleasePages) => {
-                self.start_purge(os::release_code_pages);
+                self.start_purge(|| {
+                    os::release_huge_page_tails();
+                    os::release_code_pages();
+                });
                 None
             }
         };

@@ -16,6 +16,7 @@ mod migration;
 mod persistence;
 mod replication;
 mod scripting;
+mod search;
 mod security;
 mod strong;
 mod support;

@@ -36,6 +36,11 @@ impl Merge {
         self.0.iter().map(Part::live_bytes).sum()
     }
 
+    #[cfg(test)]
+    pub(crate) fn document_count(&self) -> u32 {
+        self.0.iter().map(|part| part.live_count).sum()
+    }
+
     pub fn run(self) -> Merged {
         let segment = Segment::combine(self.0.iter().map(|part| (&*part.segment, &*part.live)));
         Merged { inputs: self.0, output: Part::new(segment) }

@@ -258,6 +258,11 @@ impl<'a> HitReader<'a> {
                 named.chain(sorted).for_each(|it| add(it, it, search.projection));
             }
         }
+        // Redis returns the field that it has read for sorting first.
+        let sorted = search.sort_by.and_then(|it| definition.field(it.property));
+        if let Some((_, field)) = sorted.filter(|it| !it.1.is_sortable) {
+            loaders.sort_by_key(|it| *it.0 != *field.name);
+        }
         let payload = definition.payload_field.as_ref().filter(|_| search.needs_payloads);
         let payload = payload.map(|identifier| Loader::raw(definition, identifier));
         let needed = loaders.iter().map(|it| &it.1).chain(&payload);

@@ -13,8 +13,8 @@ pub(crate) const STOP_WORDS: [&str; 33] = [
     "they", "this", "to", "was", "will", "with",
 ];
 
-/// Precedes a stem in the dictionary of terms. It does not occur in UTF-8, and sorts last.
-pub(crate) const STEM_MARK: u8 = 0xff;
+/// Precedes a stem in the dictionary of terms. As in Redis, patterns can match such a term.
+pub(crate) const STEM_MARK: u8 = b'+';
 
 /// Words outside these lengths have no stem.
 const STEMMED_BYTES: std::ops::RangeInclusive<usize> = 4..=128;

@@ -194,8 +194,11 @@ fn create(cx: &mut Cx<'_>, args: &Args<'_>, catalog: &mut Catalog) -> CommandRes
     }
     let index = catalog.create(args.at(1), &args.from(2).iter().collect::<Vec<_>>())?;
     check(cx, args, &index, false)?;
-    if !is_loading(cx) && (index.definition().skips_scan || cx.ks.db_len(SEARCH_DB) == 0) {
-        index.skip_scan();
+    if !is_loading(cx) {
+        index.start();
+        if index.definition().skips_scan || cx.ks.db_len(SEARCH_DB) == 0 {
+            index.skip_scan();
+        }
     }
     Ok(())
 }

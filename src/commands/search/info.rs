@@ -10,7 +10,7 @@ use super::aggregate::CURSORS_MAX;
 use super::attempt::{self, Attempt, scanned_fraction};
 use super::reply::write_double;
 use super::{INDEX, READ, check_not_sharded, error};
-use crate::commands::{Arg, Arity, CommandResult, CommandSpec, Run};
+use crate::commands::{Acl, Arg, Arity, CommandResult, CommandSpec, Run};
 use crate::server::search::{CatalogError, Failures, Index};
 
 /// `FT.INFO` waits this long for a scan, so that a small index never appears incomplete.
@@ -21,6 +21,8 @@ static LIST: CommandSpec = CommandSpec {
     summary: "Returns the names of all search indexes.",
     complexity: "O(N) where N is the number of indexes.",
     arity: Arity::Exactly(1),
+    // It reveals the indexes of all users.
+    acl: READ.acl.union(Acl::ADMIN),
     run: Run::Manual(|cx, args| attempt::run(cx, args, list)),
     ..READ
 };

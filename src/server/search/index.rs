@@ -39,7 +39,7 @@ pub struct Index {
     definition: ArcSwap<Definition>,
     /// The commands that define the index, in RESP.
     statements: Mutex<Vec<Vec<u8>>>,
-    /// Changes are queued from the start of the first scan on.
+    /// Changes are queued. During a load they are not, because a scan follows it.
     has_started: AtomicBool,
     is_retired: AtomicBool,
     queue: Mutex<Queue>,
@@ -177,7 +177,6 @@ impl Index {
 
     /// Declares that the existing keys need no scan. The caller holds the global barrier.
     pub fn skip_scan(&self) {
-        self.start();
         self.finish_scan(&mut self.scan.lock());
     }
 
@@ -253,7 +252,8 @@ impl Index {
         self.has_started.load(Ordering::SeqCst)
     }
 
-    pub(super) fn start(&self) {
+    /// Makes commits queue their changes. A scan does this if it has not been done before.
+    pub fn start(&self) {
         self.has_started.store(true, Ordering::SeqCst);
     }
 

@@ -14,7 +14,7 @@ use super::plan::{Feature, Persistence, Plan};
 use super::workload::{
     ACCOUNTS, BRIEF_KEYS, HASHES, History, LISTS, Outcome, SETS, SORTED_SETS, add_to_stream, sum,
 };
-use super::{sketches, tier, time_series, vector_set};
+use super::{search, sketches, tier, time_series, vector_set};
 use crate::backup::{self, Data};
 use crate::support::{Reply, Server};
 
@@ -167,6 +167,9 @@ fn read_group(plan: &Plan, router: &mut Router, group: usize, found: &mut HashMa
     }
     if plan.has(Feature::VectorSets) {
         ids.extend(vector_set::read(plan, router, group));
+    }
+    if plan.has(Feature::Search) {
+        ids.extend(search::read(router, group));
     }
     if plan.has(Feature::Json) {
         let json =

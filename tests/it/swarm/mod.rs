@@ -17,6 +17,7 @@ mod full_disk;
 mod key_migration;
 mod operator;
 mod plan;
+mod search;
 mod shared_config;
 mod sketches;
 mod tier;
@@ -75,6 +76,7 @@ fn run_seed(seed: u64) {
         workload::create_fixed_keys(&plan, &deployment.addresses());
         workload::create_streams(&plan, &deployment.addresses());
         time_series::create(&plan, &deployment.addresses());
+        search::create(&plan, &deployment.addresses());
         deployment.prepare_for_load();
         history.extend(run_phase(&plan, &mut deployment, &mut operator, rng));
         let lost_after = operator.recover(&mut deployment);

@@ -87,6 +87,8 @@ features! {
     Sketches,
     /// A vector set that is large enough for an incremental snapshot, with removals.
     VectorSets,
+    /// A search index of small hashes. A cluster cannot have one.
+    Search,
     /// Strong consistency, in a cluster with replicas.
     Strong,
     /// A replication group of three nodes, with planned failovers.
@@ -136,6 +138,7 @@ impl Plan {
             features.remove(&TierFaults);
         }
         let is_cluster = features.iter().any(|feature| feature.needs_cluster());
+        features.retain(|feature| *feature != Search || !is_cluster);
         let kinds = [Persistence::Aof("always"), Persistence::Aof("everysec"), Persistence::Rdb];
         let choices: [(&str, &[&str]); 12] = [
             ("threads", &["1", "2", "2", "4", "4"]),

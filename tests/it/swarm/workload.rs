@@ -35,7 +35,7 @@ use rand::{Rng, SeedableRng};
 
 use super::deployment::{Addresses, Command, Router, command, redirection, text};
 use super::plan::{Feature, Plan};
-use super::{sketches, time_series, vector_set};
+use super::{search, sketches, time_series, vector_set};
 use crate::support::Reply;
 
 pub(super) const LISTS: usize = 8;
@@ -170,7 +170,7 @@ impl<'a> Workload<'a> {
     pub(super) fn step(&mut self) {
         let group = self.rng.random_range(0..self.plan.groups);
         let has = |feature| self.plan.has(feature);
-        match self.rng.random_range(0..26) {
+        match self.rng.random_range(0..28) {
             0 => self.write_pipeline(group),
             1 => self.read_balances(group),
             2 | 3 if has(Feature::Offload) => self.add_and_read_union(group),
@@ -200,6 +200,14 @@ impl<'a> Workload<'a> {
             20..23 if has(Feature::Demotion) => self.use_pages(group),
             23 if has(Feature::Scripts) => self.restore_dump(group),
             24 | 25 if has(Feature::CompactAll) => self.use_records(group),
+            26 if has(Feature::Search) => {
+                let commands = search::move_marker(self.plan, group, &mut self.rng);
+                self.send(group, &commands);
+            }
+            27 if has(Feature::Search) => {
+                let port = *self.ports.choose(&mut self.rng).expect("a server");
+                search::check_marker(&mut self.router, port, group);
+            }
             _ => {}
         }
     }
@@ -269,6 +277,9 @@ impl<'a> Workload<'a> {
         }
         if self.plan.has(Feature::VectorSets) && self.rng.random_bool(0.15) {
             return vector_set::add(self.plan, group, id, &mut self.rng);
+        }
+        if self.plan.has(Feature::Search) && self.rng.random_bool(0.15) {
+            return search::add(group, id);
         }
         let has = |feature| self.plan.has(feature);
         match self.rng.random_range(0..8) {

@@ -17,7 +17,7 @@ use super::{allocator, os};
 const ENABLE_THRESHOLD_BYTES: u64 = 32 << 20;
 /// The kernel may fill holes that add up to one part in this many of the heap.
 const HOLES_DIVISOR: u64 = 16;
-/// The holes that every arena has: the rest of its last huge page of data, and of metadata.
+/// An upper estimate of the holes that every arena has, such as the rest of its last huge page.
 const ARENA_HOLES_BYTES: u64 = 4 << 20;
 /// The minimum time between two decisions.
 const INTERVAL_MS: u64 = 90;

@@ -157,7 +157,7 @@ impl<'a> Evaluator<'a> {
         cx: &mut Context<'_>,
     ) -> Result<(), Error> {
         let Some(terms) = scope.terms(self.segment) else { return Ok(()) };
-        matched.terms = pattern.expand(terms, matches!(scope, Scope::Text(_)), cx)?;
+        matched.terms = pattern.expand(terms, cx)?;
         let (mut docs, within) = (Vec::new(), (within, within.len()));
         for term in &matched.terms {
             cx.charge(terms.cost(*term, within.1))?;

@@ -38,8 +38,8 @@ impl<'a> Plan<'a> {
             attributes += &format!(" $weight: {};", node.weight);
         }
         let (label, operands) = match &node.kind {
-            Kind::And(all, Proximity { slop: Some(0), is_in_order: true }) => ("EXACT {", &all[..]),
-            Kind::And(all, Proximity { slop, is_in_order }) => {
+            Kind::And(all, Proximity { is_phrase: true, .. }) => ("EXACT {", &all[..]),
+            Kind::And(all, Proximity { slop, is_in_order, .. }) => {
                 attributes.extend(slop.map(|slop| format!(" $slop: {slop};")));
                 attributes.extend(is_in_order.then_some(" $inorder: true;"));
                 ("INTERSECT {", &all[..])
@@ -75,7 +75,7 @@ impl<'a> Plan<'a> {
                 format!("@{}:{}", names.join("|"), describe(pattern))
             }
             Kind::Range { field, min, max } => {
-                format!("NUMERIC {{{min:?} <= @{} <= {max:?}}}", self.field(*field))
+                format!("NUMERIC {{{min:.6} <= @{} <= {max:.6}}}", self.field(*field))
             }
             Kind::Circle { field, center, radius_m } => {
                 let (name, longitude, latitude) =

@@ -119,6 +119,8 @@ enum Scope {
 struct Proximity {
     slop: Option<u32>,
     is_in_order: bool,
+    /// The words must be in one field.
+    is_phrase: bool,
 }
 
 /// The matches of a query in one part of a view.

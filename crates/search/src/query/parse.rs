@@ -44,6 +44,8 @@ pub(super) struct Parser<'a> {
 struct Inherited {
     /// One bit per ordinal of a text field.
     fields: u128,
+    /// The words follow `@name:`.
+    has_field: bool,
     is_stemmed: bool,
 }
 
@@ -52,14 +54,18 @@ pub(super) fn parse(
     text: &[u8],
     options: &QueryOptions<'_>,
 ) -> Result<Query, Error> {
-    let (scanner, distances) = (Scanner::new(text), Vec::new());
+    let (scanner, distances) = (Scanner::new(text, options.dialect > 1), Vec::new());
     let mut parser =
         Parser { definition, options, scanner, distances, field_count: 0, depth: 0, bytes: 0 };
     parser.add_bytes(text.len())?;
     let fields = parser.text_fields(|_| true);
     let mut root = match parser.scanner.peek() {
         None => None,
-        Some(_) => parser.expression(Inherited { fields, is_stemmed: !options.is_verbatim })?,
+        Some(_) => parser.expression(Inherited {
+            fields,
+            has_field: false,
+            is_stemmed: !options.is_verbatim,
+        })?,
     };
     let nearest = parser.scanner.eat("=>").then(|| parser.nearest_neighbors()).transpose()?;
     if parser.scanner.peek().is_some() {
@@ -111,8 +117,8 @@ impl<'a> Parser<'a> {
     }
 
     fn all_of(&self, mut operands: Vec<Node>) -> Option<Node> {
-        let proximity =
-            Proximity { slop: self.options.slop, is_in_order: self.options.is_in_order };
+        let QueryOptions { slop, is_in_order, .. } = *self.options;
+        let proximity = Proximity { slop, is_in_order, is_phrase: false };
         if operands.len() > 1 {
             Some(Kind::And(operands, proximity).into())
         } else {
@@ -132,7 +138,7 @@ impl<'a> Parser<'a> {
                 operand(self, literal)?.map(|it| Kind::Not(it.into()).into())
             }
             _ if self.scanner.eat("~") => {
-                operand(self, literal)?.map(|it| Kind::Optional(it.into()).into())
+                operand(self, inherited)?.map(|it| Kind::Optional(it.into()).into())
             }
             _ if self.scanner.eat("(") => {
                 let inner = self.expression(inherited)?;
@@ -148,6 +154,9 @@ impl<'a> Parser<'a> {
 
     /// Parses what follows `@`.
     fn field_expression(&mut self, inherited: Inherited) -> Parsed {
+        if inherited.has_field && self.options.dialect > 1 {
+            return Err(self.scanner.error());
+        }
         let mut names = vec![self.field_name()?];
         if let Some(comparison) = self.comparison(&names[0])? {
             return Ok(Some(comparison));
@@ -162,14 +171,14 @@ impl<'a> Parser<'a> {
             [name] if self.scanner.eat("[") => return self.range(name).map(|it| Some(it.into())),
             _ => {}
         }
-        for name in &names {
-            self.resolve(name, "TEXT")?;
-        }
         let fields = self.text_fields(|field| names.iter().any(|name| *name.0 == *field.name));
-        match self.options.dialect {
-            1 => self.union(Inherited { fields, ..inherited }, Self::unary),
-            _ => self.unary(Inherited { fields, ..inherited }),
-        }
+        let inherited = Inherited { fields, has_field: true, ..inherited };
+        let operand = match self.options.dialect {
+            1 => self.union(inherited, Self::unary)?,
+            _ => self.unary(inherited)?,
+        };
+        names.iter().try_for_each(|name| self.resolve(name, "TEXT").map(drop))?;
+        Ok(operand)
     }
 
     fn primary(&mut self, inherited: Inherited) -> Parsed {
@@ -178,11 +187,14 @@ impl<'a> Parser<'a> {
             return self.missing().map(|kind| Some(kind.into()));
         }
         self.scanner = before;
-        if self.scanner.eat("\"") {
-            return self.phrase(inherited);
+        if let Some(quote) = ["\"", "'"].into_iter().find(|it| self.scanner.eat(it)) {
+            return self.phrase(inherited, quote.as_bytes()[0]);
         }
         let Some(pattern) = self.pattern(true)? else {
-            return self.scanner.expect("*").map(|()| Some(Kind::All.into()));
+            // In dialect 1, `*` must be the whole query.
+            let is_allowed = self.options.dialect > 1 || self.depth == 1;
+            let is_all = is_allowed && self.scanner.eat("*");
+            return is_all.then(|| Some(Kind::All.into())).ok_or_else(|| self.scanner.error());
         };
         let Pattern::Exact(word) = pattern else {
             return Ok(Some(self.terms(inherited, pattern)));
@@ -200,8 +212,8 @@ impl<'a> Parser<'a> {
     }
 
     /// Parses what follows the opening quote.
-    fn phrase(&mut self, inherited: Inherited) -> Parsed {
-        let quoted = self.scanner.until(b'"')?;
+    fn phrase(&mut self, inherited: Inherited, quote: u8) -> Parsed {
+        let quoted = self.scanner.until(quote)?;
         if quoted.is_empty() {
             let fields = inherited.fields & self.text_fields(|field| field.indexes_empty);
             if fields == 0 {
@@ -214,7 +226,7 @@ impl<'a> Parser<'a> {
         let literal = Inherited { is_stemmed: false, ..inherited };
         let words = text::words(quoted).filter_map(|word| self.word(literal, word.into_owned()));
         let mut words: Vec<Node> = words.collect();
-        let adjacent = Proximity { slop: Some(0), is_in_order: true };
+        let adjacent = Proximity { slop: Some(0), is_in_order: true, is_phrase: true };
         Ok(if words.len() > 1 { Some(Kind::And(words, adjacent).into()) } else { words.pop() })
     }
 
@@ -275,7 +287,7 @@ impl<'a> Parser<'a> {
 
     /// Returns the next word or number, or the value of the next parameter.
     pub(super) fn value(&mut self) -> Result<Option<&'a [u8]>, Error> {
-        if !self.scanner.eat("$") {
+        if self.options.dialect == 1 || !self.scanner.eat("$") {
             return Ok(self.scanner.word());
         }
         let name = self.scanner.adjacent_word()?;

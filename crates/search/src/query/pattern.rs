@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 
 use crate::error::invalid;
 use crate::segment::Terms;
-use crate::text::{STEM_MARK, starts_with_escape};
+use crate::text::starts_with_escape;
 use crate::{Context, Error};
 
 /// A shorter prefix, suffix or infix matches nothing, as in Redis.
@@ -68,20 +68,16 @@ impl Pattern {
         Ok(Self::Fuzzy(Box::new(Fuzzy { word, edits, automaton })))
     }
 
-    /// Returns all matching terms. In a dictionary of words, only an exact pattern finds a stem.
+    /// Returns all matching terms.
     pub(super) fn expand(
         &self,
         terms: &Terms,
-        has_stems: bool,
         cx: &mut Context<'_>,
     ) -> Result<SmallVec<[u32; 2]>, Error> {
         let mut scan = |prefix: &[u8], steps_per_byte: usize, matches: &dyn Fn(&[u8]) -> bool| {
             let mut found = SmallVec::new();
             for term in terms.with_prefix(prefix) {
                 let name = terms.name(term);
-                if has_stems && name.first() == Some(&STEM_MARK) {
-                    break;
-                }
                 cx.charge(2 + name.len() * steps_per_byte / 8)?;
                 found.extend(matches(name).then_some(term));
             }
@@ -106,7 +102,7 @@ impl Pattern {
             }
             Self::Fuzzy(fuzzy) => match fuzzy.automaton.get() {
                 Some(automaton) => scan(b"", 1, &|name| accepts(automaton, name)),
-                None => fuzzy.build(cx).and_then(|()| self.expand(terms, has_stems, cx)),
+                None => fuzzy.build(cx).and_then(|()| self.expand(terms, cx)),
             },
         }
     }

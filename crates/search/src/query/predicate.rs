@@ -139,7 +139,7 @@ impl<'a> Parser<'a> {
 
     /// Converts an item of [`QueryOptions::filters`](super::QueryOptions::filters).
     pub(super) fn filter(&mut self, words: &[&[u8]]) -> Result<Kind, Error> {
-        let name = (Cow::Borrowed(words[0]), Scanner::new(words[0]));
+        let name = (Cow::Borrowed(words[0]), Scanner::new(words[0], false));
         self.condition(&name, &words[1..].iter().map(|it| Item::new(it)).collect::<Vec<_>>())
     }
 

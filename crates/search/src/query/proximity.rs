@@ -37,8 +37,8 @@ pub(super) fn filter(
     let (docs, mut kept) = (Vec::from_iter(&matched.docs), Bitmap::new());
     visit_positions(segment, &operands, &docs, cx, |index, lists| {
         let is_close = match proximity.is_in_order {
-            true => is_close_in_order(lists, proximity.slop),
-            false => is_close_in_any_order(lists, proximity.slop),
+            true => is_close_in_order(lists, proximity),
+            false => is_close_in_any_order(lists, proximity),
         };
         kept.extend(is_close.then_some(docs[index]));
     })?;
@@ -124,14 +124,15 @@ fn collect(
     cx.check_room(size_of_val(&list[..]))
 }
 
-/// Returns `true` if at most `slop` other words lie between `first` and `last` in one field, with
-/// `count` words of the query from the one to the other.
-fn is_within(first: Occurrence, last: Occurrence, count: usize, slop: Option<u32>) -> bool {
+/// Returns `true` if `first` and `last` are close enough, with `count` words of the query from the
+/// one to the other.
+fn is_within(first: Occurrence, last: Occurrence, count: usize, proximity: Proximity) -> bool {
     let others = (u64::from(last.position - first.position) + 1).saturating_sub(count as u64);
-    slop.is_none_or(|slop| first.field == last.field && others <= slop.into())
+    proximity.slop.is_none_or(|slop| others <= slop.into())
+        && (!proximity.is_phrase || first.field == last.field)
 }
 
-fn is_close_in_order(lists: &mut [&[Located]], slop: Option<u32>) -> bool {
+fn is_close_in_order(lists: &mut [&[Located]], proximity: Proximity) -> bool {
     let (count, (starts, rest)) = (lists.len(), lists.split_first_mut().expect("two lists"));
     for (_, first) in starts.iter() {
         let mut last = *first;
@@ -140,7 +141,7 @@ fn is_close_in_order(lists: &mut [&[Located]], slop: Option<u32>) -> bool {
             let Some((_, next)) = list.first() else { return false };
             last = *next;
         }
-        if is_within(*first, last, count, slop) {
+        if is_within(*first, last, count, proximity) {
             return true;
         }
     }
@@ -148,7 +149,7 @@ fn is_close_in_order(lists: &mut [&[Located]], slop: Option<u32>) -> bool {
 }
 
 /// Moves a window over the occurrences. Two operands cannot use the same position.
-fn is_close_in_any_order(lists: &mut [&[Located]], slop: Option<u32>) -> bool {
+fn is_close_in_any_order(lists: &mut [&[Located]], proximity: Proximity) -> bool {
     loop {
         if lists.iter().any(|list| list.is_empty()) {
             return false;
@@ -157,7 +158,7 @@ fn is_close_in_any_order(lists: &mut [&[Located]], slop: Option<u32>) -> bool {
         lists.sort_by_key(|list| (list[0].1, list.get(1).map_or(u32::MAX, |it| it.1.position)));
         let shared = lists.windows(2).position(|pair| pair[0][0].1 == pair[1][0].1);
         let (first, last) = (lists[0][0].1, lists[lists.len() - 1][0].1);
-        if shared.is_none() && is_within(first, last, lists.len(), slop) {
+        if shared.is_none() && is_within(first, last, lists.len(), proximity) {
             return true;
         }
         let moved = &mut lists[shared.unwrap_or(0)];

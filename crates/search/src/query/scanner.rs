@@ -13,11 +13,13 @@ pub(super) struct Scanner<'a> {
     pub offset: usize,
     /// The last word, which error messages name.
     last_word: &'a [u8],
+    /// A pair of apostrophes encloses a phrase.
+    has_single_quotes: bool,
 }
 
 impl<'a> Scanner<'a> {
-    pub(super) fn new(text: &'a [u8]) -> Self {
-        Self { text, offset: 0, last_word: b"" }
+    pub(super) fn new(text: &'a [u8], has_single_quotes: bool) -> Self {
+        Self { text, offset: 0, last_word: b"", has_single_quotes }
     }
 
     pub(super) fn rest(&self) -> &'a [u8] {
@@ -32,6 +34,7 @@ impl<'a> Scanner<'a> {
                 [b'=', b'>', ..] => return Some(b'='),
                 [byte, ..] if is_word_byte(byte) || SYNTAX.contains(&byte) => return Some(byte),
                 [byte @ b'.', b'0'..=b'9', ..] => return Some(byte),
+                [byte @ b'\'', ref rest @ ..] if self.opens_quote(rest) => return Some(byte),
                 _ => self.offset += 1,
             }
         }
@@ -99,6 +102,12 @@ impl<'a> Scanner<'a> {
         let next = &self.rest()[..word_len(self.rest())];
         let near = shown(if next.is_empty() { self.last_word } else { next });
         invalid!("{reason} at offset {} near {near}", self.offset)
+    }
+
+    /// An apostrophe within or after a word, or without a second one, is only a separator.
+    fn opens_quote(&self, rest: &[u8]) -> bool {
+        let follows_word = self.text[..self.offset].last().is_some_and(|byte| is_word_byte(*byte));
+        self.has_single_quotes && !follows_word && rest.contains(&b'\'')
     }
 
     fn take(&mut self, len: usize) -> Option<&'a [u8]> {

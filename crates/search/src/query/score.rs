@@ -31,6 +31,8 @@ pub enum Scorer {
     TfIdfDocNorm,
     DisMax,
     DocScore,
+    /// Compares payloads. A query has none, so every score is 0.
+    Hamming,
 }
 
 impl Scorer {
@@ -45,6 +47,7 @@ impl Scorer {
             ("TFIDF.DOCNORM", Self::TfIdfDocNorm),
             ("DISMAX", Self::DisMax),
             ("DOCSCORE", Self::DocScore),
+            ("HAMMING", Self::Hamming),
         ];
         words::find(&scorers, name)
     }
@@ -121,6 +124,7 @@ impl<'a> Scoring<'a> {
                 Scorer::TfIdfDocNorm => weighted / positive(length),
                 Scorer::DisMax => *sum,
                 Scorer::DocScore => score.into(),
+                Scorer::Hamming => 0.0,
             };
         }
         Ok(scores)
@@ -228,8 +232,12 @@ impl<'a> Scoring<'a> {
     fn term_score(&self, frequency: f64, idf: f64, norms: &Norms) -> f64 {
         match self.scorer {
             Scorer::TfIdf | Scorer::TfIdfDocNorm => frequency * idf,
-            Scorer::Bm25 => idf * frequency / (frequency + K1 * (0.5 + 0.5 * self.mean_length)),
-            Scorer::DisMax | Scorer::DocScore => frequency,
+            Scorer::Bm25 => {
+                // Redis has this constant in single precision.
+                let k1 = f64::from(K1 as f32);
+                idf * frequency / (frequency + k1 * (0.5 + 0.5 * self.mean_length))
+            }
+            Scorer::DisMax | Scorer::DocScore | Scorer::Hamming => frequency,
             Scorer::Bm25Std | Scorer::Bm25StdNorm | Scorer::Bm25StdTanh => {
                 let length = f64::from(norms.length);
                 let relative = if self.mean_length > 0.0 { length / self.mean_length } else { 1.0 };

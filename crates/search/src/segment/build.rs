@@ -154,7 +154,8 @@ impl TermsBuilder {
             let occurrence = Occurrence { position: state.position, field: ordinal };
             let word = self.intern(&word);
             let stem = is_stemmed.then(|| self.stem_of(word, state.language)).flatten();
-            for term in [word].into_iter().chain(stem) {
+            // As in Redis, the frequency of a stem has no weight here.
+            for (term, weight) in [(word, weight)].into_iter().chain(stem.map(|it| (it, 1.0))) {
                 let Term { postings, frequency, .. } = &mut self.terms[term as usize];
                 let before = if postings.contains_last(state.doc) { *frequency } else { 0.0 };
                 *frequency = before + weight as f32;

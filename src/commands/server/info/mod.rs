@@ -68,6 +68,7 @@ static SECTIONS: &[Section] = &[
     section("cpu", true, sections::cpu),
     section("hotkeys", true, sections::hot_keys),
     section("modules", true, sections::modules),
+    section("search", false, sections::search),
     section("commandstats", false, commands::commandstats),
     section("errorstats", true, commands::errorstats),
     section("latencystats", false, commands::latencystats),
@@ -80,7 +81,7 @@ static SECTIONS: &[Section] = &[
 ];
 
 /// The sections that are included only when requested by name.
-const HIDDEN_SECTIONS: &[&str] = &["keysizes", "debug"];
+const HIDDEN_SECTIONS: &[&str] = &["search", "keysizes", "debug"];
 
 /// The approximate size of the default sections, in bytes.
 const REPLY_CAPACITY: usize = 8 * 1024;

@@ -372,11 +372,21 @@ pub(super) fn modules(out: &mut InfoWriter<'_>) {
         let rest = "api=1,filters=0,usedby=[],using=[],options=[]";
         out.field("module", format!("name={name},ver={version},{rest}"));
     }
-    let (search, index_count) = (&out.server.search, out.server.search.catalog().indexes().len());
-    if index_count > 0 {
-        out.field("search_number_of_indexes", index_count);
-        out.field("search_used_memory_indexes", search.heap_bytes());
+    // Redis appends the fields of its modules here, and `tsubame import` reads them.
+    if out.server.engine.store.has_search_indexes() {
+        search_fields(out);
     }
+}
+
+pub(super) fn search(out: &mut InfoWriter<'_>) {
+    out.section("Search");
+    search_fields(out);
+}
+
+fn search_fields(out: &mut InfoWriter<'_>) {
+    let search = &out.server.search;
+    out.field("search_number_of_indexes", search.catalog().indexes().len());
+    out.field("search_used_memory_indexes", search.heap_bytes());
 }
 
 pub(super) fn cluster(out: &mut InfoWriter<'_>) {

@@ -106,6 +106,8 @@ pub fn avoid_huge_pages(_addresses: Range<usize>) {}
 
 pub fn release_code_pages() {}
 
+pub fn release_huge_page_tails() {}
+
 pub fn unmap_large_blocks_when_freed() {}
 
 pub fn thread_id() -> u32 {

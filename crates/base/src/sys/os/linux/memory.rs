@@ -3,6 +3,7 @@
 
 use std::io;
 use std::ops::Range;
+use std::os::unix::fs::FileExt;
 use std::ptr::with_exposed_provenance_mut;
 
 use rustix::mm::{Advice, madvise};
@@ -57,6 +58,53 @@ pub fn release_code_pages() {
     }
 }
 
+/// Splits the huge pages of the heap that end in unused memory. Since Linux 6.12, a split frees the
+/// small pages that contain only zeros.
+///
+/// The first access to a huge page makes all of it resident. The allocator does not know that, so
+/// it never releases the part that it has not handed out yet. Does nothing for a large heap, in
+/// which these pages do not matter.
+pub fn release_huge_page_tails() {
+    const HUGE_PAGE_BYTES: usize = 2 << 20;
+    const TAIL_BYTES: usize = 64 << 10;
+    const RESIDENT_BYTES_MAX: u64 = 1 << 30;
+    let Ok(memory) = std::fs::File::open("/proc/self/mem") else { return };
+    if resident_bytes() > RESIDENT_BYTES_MAX {
+        return;
+    }
+    let mut tail = vec![0; TAIL_BYTES];
+    let maps = std::fs::read_to_string("/proc/self/smaps").unwrap_or_default();
+    for range in mappings_with_huge_pages(&maps) {
+        let first_end = range.start.next_multiple_of(HUGE_PAGE_BYTES) + HUGE_PAGE_BYTES;
+        for start in (first_end..=range.end).step_by(HUGE_PAGE_BYTES).map(|end| end - TAIL_BYTES) {
+            // The file gives a copy, so another thread may be writing to the memory.
+            if memory.read_exact_at(&mut tail, start as u64).is_ok()
+                && tail.iter().all(|it| *it == 0)
+            {
+                // SAFETY: this advice changes neither the contents nor the protection of any page.
+                // The kernel splits a huge page to which it applies in part.
+                _ = unsafe {
+                    madvise(with_exposed_provenance_mut(start), tail.len(), Advice::LinuxCold)
+                };
+            }
+        }
+    }
+}
+
+/// Returns the addresses of those mappings in `/proc/self/smaps` that have anonymous huge pages.
+fn mappings_with_huge_pages(maps: &str) -> impl Iterator<Item = Range<usize>> {
+    let mut mapping = None;
+    maps.lines().filter_map(move |line| {
+        let (mut words, address) =
+            (line.split_ascii_whitespace(), |hex| usize::from_str_radix(hex, 16).ok());
+        let first = words.next()?;
+        if let Some((start, end)) = first.split_once('-') {
+            mapping = Some(address(start)?..address(end)?);
+        }
+        mapping.take_if(|_| first == "AnonHugePages:" && words.next() != Some("0"))
+    })
+}
+
 /// Parses a line of `/proc/self/maps`. Returns the address range if it is a file-backed code
 /// mapping.
 fn parse_code_mapping(line: &str) -> Option<(usize, usize)> {
@@ -70,6 +118,14 @@ fn parse_code_mapping(line: &str) -> Option<(usize, usize)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_mappings_with_huge_pages_are_selected() {
+        let maps = "1000-2000 rw-p 00000000 00:00 0\nRss: 4 kB\nAnonHugePages:  0 kB\n\
+            200000-600000 rw-p 00000000 00:00 0\nAnonHugePages:  2048 kB\nVmFlags: rd wr hg\n";
+        let mut found = mappings_with_huge_pages(maps);
+        assert_eq!([found.next(), found.next()], [Some(0x20_0000..0x60_0000), None]);
+    }
 
     #[test]
     fn only_file_backed_code_mappings_are_selected() {

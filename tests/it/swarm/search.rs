@@ -1,0 +1,82 @@
+//! The feature `Search`. An id is a document, and is read back only through the index. Each group
+//! also has a marker, which transactions move between [`MARKERS`] documents.
+
+use rand::Rng;
+use rand::rngs::StdRng;
+
+use super::checks::items;
+use super::deployment::{Addresses, Command, Router, command, text};
+use super::plan::{Feature, Plan};
+use crate::support::Reply;
+
+const MARKERS: usize = 4;
+
+/// The script can become long and be rolled back. Its keys are not declared.
+const MOVE_SCRIPT: &str = "for i = 2, #ARGV do \
+    redis.call('HSET', ARGV[i], 'marker', i == ARGV[1] + 2 and 'on' or 'off', 'group', KEYS[1]) \
+    for _ = 1, 10000 do end end";
+
+/// Creates the index, unless it exists. A crash may have lost it.
+pub(super) fn create(plan: &Plan, addresses: &Addresses) {
+    if plan.has(Feature::Search) {
+        create_with(&mut Router::new(addresses));
+    }
+}
+
+/// Returns a command that stores `id`.
+pub(super) fn add(group: usize, id: u64) -> Command {
+    command![
+        "HSET",
+        format!("doc:{id}"),
+        "group",
+        group,
+        "id",
+        id,
+        "text",
+        format!("word{id} common")
+    ]
+}
+
+/// Returns the commands that move the marker of a group.
+pub(super) fn move_marker(plan: &Plan, group: usize, rng: &mut StdRng) -> Vec<Command> {
+    let keys = (0..MARKERS).map(|number| format!("doc:marker:{group}:{number}"));
+    let chosen = rng.random_range(0..MARKERS);
+    if plan.has(Feature::Scripts) && rng.random() {
+        return vec![[command!["EVAL", MOVE_SCRIPT, 1, group, chosen], keys.collect()].concat()];
+    }
+    let writes = keys.enumerate().map(|(number, key)| {
+        command!["HSET", key, "marker", if number == chosen { "on" } else { "off" }, "group", group]
+    });
+    [command!["MULTI"]].into_iter().chain(writes).chain([command!["EXEC"]]).collect()
+}
+
+/// Checks on any server that the index has one marker of a group, or none of its documents.
+pub(super) fn check_marker(router: &mut Router, port: u16, group: usize) {
+    let query = format!("@group:{{{group}}} @marker:{{on|off}}");
+    let search =
+        command!["FT.SEARCH", "index", query, "NOCONTENT", "WITHSORTKEYS", "SORTBY", "marker"];
+    if let Some([Reply::Array(found)]) = router.send_to(port, &[search]).as_deref() {
+        let markers: Vec<String> = found.iter().skip(2).step_by(2).map(text).collect();
+        assert!(
+            markers.is_empty() || markers == ["$off", "$off", "$off", "$on"],
+            "{markers:?} on {port}"
+        );
+    }
+}
+
+/// Returns the ids that the index has for a group, after comparing them with their documents.
+pub(super) fn read(router: &mut Router, group: usize) -> Vec<Reply> {
+    create_with(router);
+    let query = format!("@group:{{{group}}} common @id:[0 +inf]");
+    let search = command!["FT.SEARCH", "index", query, "RETURN", 1, "id", "LIMIT", 0, 1_000_000];
+    let hits = items(router.call(group, search));
+    let ids = hits[1..].chunks(2).map(|hit| (text(&hit[0]), items(hit[1].clone()).remove(1)));
+    ids.inspect(|(key, id)| assert_eq!(*key, format!("doc:{}", text(id)))).map(|it| it.1).collect()
+}
+
+fn create_with(router: &mut Router) {
+    if items(router.call(0, command!["FT._LIST"])).is_empty() {
+        let line = "FT._CREATEIFNX index PREFIX 1 doc: SCHEMA group TAG id NUMERIC text TEXT marker TAG SORTABLE";
+        router.call(0, line.split(' ').map(str::to_owned).collect());
+    }
+}
