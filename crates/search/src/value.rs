@@ -71,13 +71,13 @@ impl Value {
         }
     }
 
-    /// A total order: numbers, then text, lists and null.
+    /// A total order: null, then numbers, text and lists.
     pub(crate) fn compare(&self, other: &Self) -> Ordering {
         let rank = |value: &Self| match value {
-            Self::Number(_) | Self::Exact(_) => 0,
-            Self::Text(_) => 1,
-            Self::List(_) => 2,
-            Self::Null | Self::Json(_) => 3,
+            Self::Number(_) | Self::Exact(_) => 1,
+            Self::Text(_) => 2,
+            Self::List(_) => 3,
+            Self::Null | Self::Json(_) => 0,
         };
         match (self.scalar(), other.scalar()) {
             (Self::Text(a), Self::Text(b)) => a.cmp(b),

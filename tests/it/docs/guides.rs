@@ -232,5 +232,6 @@ guides! {
     upgrades: "upgrades.md",
     security: "security.md",
     time_series: "time-series.md",
+    search: "search.md",
     vector_sets: "vector-sets.md",
 }

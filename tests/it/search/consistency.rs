@@ -107,10 +107,10 @@ fn failed_read_rolls_back_documents_and_a_flush() {
     assert_eq!(keys(client, "*"), "d:1");
 
     // A document that the index cannot read fails its queries, instead of being left out.
-    run(client, &["RENAME d:1 d:3"]);
+    run(client, &["EXPIRE d:1 1000"]);
     assert!(call(client, "FT.SEARCH i * NOCONTENT").starts_with("-IOERR"));
     run(client, &["DEBUG TIERED-STORAGE-FAULTS"]);
-    assert_eq!(keys(client, "@g:{x}"), "d:3");
+    assert_eq!(keys(client, "@g:{x}"), "d:1");
 }
 
 /// Writers move one marker between documents. A query finds it exactly once, also on a replica,

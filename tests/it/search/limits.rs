@@ -48,9 +48,9 @@ fn result_beyond_the_memory_limit_is_an_error() {
 fn full_queue_delays_only_the_writers_of_its_index() {
     let server = start(DEMOTE_ALL);
     let (client, text) = (&mut server.client(), "x".repeat(5 << 20));
-    run(client, &["FT.CREATE i PREFIX 1 d: SCHEMA g TAG", "HSET cold g x"]);
+    run(client, &["FT.CREATE i PREFIX 1 d: SCHEMA g TAG", "HSET d:1 g x"]);
     let reads = info(client, "tiered", "tiered_reads");
-    run(client, &["DEBUG TIERED-STORAGE-FAULTS read-stall 100", "RENAME cold d:1"]);
+    run(client, &["DEBUG TIERED-STORAGE-FAULTS read-stall 100", "EXPIRE d:1 1000"]);
     wait_until("the indexer reads", || info(client, "tiered", "tiered_reads") != reads);
     run(client, &[&format!("HSET d:2 g {text}"), "HSET other g x"]);
     let mut writer = park(&server, &["HSET", "d:3", "g", "x"]);

@@ -387,8 +387,10 @@ fn load(
 fn sort(rows: &mut Vec<Row>, keys: &[(usize, bool)], max: usize, cx: &mut Context<'_>) {
     rows.sort_by(|a, b| {
         let mut orders = keys.iter().map(|(slot, is_descending)| {
-            let (a, b) = (a.get(*slot), b.get(*slot));
-            reverse_if(*is_descending && !a.is_null() && !b.is_null(), a.compare(b))
+            match [a, b].map(|row| row.values.get(*slot).and_then(Option::as_ref)) {
+                [Some(a), Some(b)] => reverse_if(*is_descending, a.compare(b)),
+                [a, b] => a.is_none().cmp(&b.is_none()),
+            }
         });
         orders.find(|order| order.is_ne()).unwrap_or(Ordering::Equal)
     });

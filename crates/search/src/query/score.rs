@@ -1,7 +1,7 @@
 //! Scores the matches of a query.
 //!
 //! The statistics count only the documents of the view, so a score does not depend on deletions or
-//! on merges. `docs/search.md` has the formulas.
+//! on merges.
 
 use std::collections::HashMap;
 

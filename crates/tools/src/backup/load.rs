@@ -437,7 +437,7 @@ impl Target {
     async fn has_search(&self) -> bool {
         let node = &self.deployment.primaries[0];
         node.info("cluster").await.is_ok_and(|info| info.number("cluster_enabled") == 0)
-            && node.client.cmd("FT._LIST").as_::<Vec<Vec<u8>>>().await.is_ok()
+            && node.run("FT._LIST", &[]).await.is_ok()
     }
 
     async fn evictions(&self) -> Result<u64> {
