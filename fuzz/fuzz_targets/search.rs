@@ -42,7 +42,7 @@ fuzz_target!(|input: &[u8]| {
     let run = |text: &[u8], dialect, steps| {
         let options = QueryOptions { dialect, parameters: vec![(b"p", b"12")], ..Default::default() };
         let query = Query::parse(view.definition(), text, &options)?;
-        query.explain(view.definition());
+        _ = query.explain(view.definition());
         let mut pipeline = Aggregation::new(view.definition(), query, steps, (Some(Scorer::TfIdf), false))?;
         let host = &mut OneDocument(source.clone());
         let cx = &mut Context::new(host, 1 << 20);

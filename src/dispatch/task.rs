@@ -147,7 +147,13 @@ pub fn under_barrier<R: Send + 'static>(
 
 impl<R> Ticket<R> {
     /// Blocks the calling thread, which must not be a worker.
-    pub fn wait(mut self, server: &Server) -> Option<R> {
+    pub fn wait(self, server: &Server) -> Option<R> {
+        // A worker that has stopped does not empty its mailbox.
+        self.wait_while(|| !server.is_stopping())
+    }
+
+    /// Like [`Ticket::wait`], but gives up when `is_wanted` returns `false`. It is called every 50 ms.
+    pub fn wait_while(mut self, mut is_wanted: impl FnMut() -> bool) -> Option<R> {
         struct Unpark(Thread);
         impl Wake for Unpark {
             fn wake(self: Arc<Self>) {
@@ -158,8 +164,7 @@ impl<R> Ticket<R> {
         loop {
             match Pin::new(&mut self).poll(&mut Context::from_waker(&waker)) {
                 Poll::Ready(result) => return result,
-                // A worker that has stopped does not empty its mailbox.
-                Poll::Pending if server.is_stopping() => return None,
+                Poll::Pending if !is_wanted() => return None,
                 Poll::Pending => thread::park_timeout(Duration::from_millis(50)),
             }
         }

@@ -42,10 +42,9 @@ impl KeyPattern {
     fn allows_prefix(&self, prefix: &KeyAccess<'_>) -> bool {
         let Some(start) = self.pattern.strip_suffix(b"*") else { return false };
         // After a backslash or inside brackets, an asterisk stands for itself.
-        let is_in_brackets = start.iter().rev().find(|it| matches!(it, b'[' | b']')) == Some(&b'[');
-        let is_literal = start.contains(&b'\\') && start.contains(&b'[') || start.ends_with(b"\\");
+        let may_be_literal = start.contains(&b'[') || start.ends_with(b"\\");
         let name = if start.is_empty() { b"any" } else { prefix.name };
-        !is_in_brackets && !is_literal && self.allows(&KeyAccess { name, ..*prefix })
+        !may_be_literal && self.allows(&KeyAccess { name, ..*prefix })
     }
 
     fn describe(&self) -> Vec<u8> {

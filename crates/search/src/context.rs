@@ -12,6 +12,9 @@ pub trait Host {
     /// changed since the view, the copies also need the fields of
     /// [`Definition::selection`](crate::Definition::selection).
     fn fetch(&mut self, keys: &[&[u8]], selection: &Selection) -> Result<Fetched, Error>;
+
+    /// Reports the size of the rows that the query holds, whenever that has grown.
+    fn set_retained(&mut self, _bytes: usize) {}
 }
 
 /// The result of [`Host::fetch`].
@@ -59,7 +62,12 @@ impl<'a> Context<'a> {
 
     /// Counts memory that the query keeps until it ends, or until [`Context::release`].
     pub(crate) fn retain(&mut self, bytes: usize) -> Result<(), Error> {
-        self.check_room(bytes).map(|()| self.bytes += bytes)
+        if bytes > 0 {
+            self.check_room(bytes)?;
+            self.bytes += bytes;
+            self.host.set_retained(self.bytes);
+        }
+        Ok(())
     }
 
     pub(crate) fn release(&mut self, bytes: usize) {

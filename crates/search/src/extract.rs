@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 use tsubame_json::{Budget, Kind, Path};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::error::shown;
+use crate::error::{invalid, shown};
 use crate::geo::Point;
 use crate::load::{Loader, Projection};
 use crate::value::parse_number;
@@ -86,7 +86,12 @@ impl<'d> Extractor<'d> {
             let inputs =
                 self.filter_inputs.iter().map(|it| it.load(key, source).unwrap_or_default());
             let inputs: Vec<Value> = inputs.collect();
-            let result = filter.evaluate(&|index| &inputs[index]);
+            let mut bytes = 0;
+            let result = filter.evaluate(&|index| &inputs[index], &mut |more| {
+                bytes += more;
+                let excess = || invalid!("The values of FILTER exceed {DOCUMENT_BYTES_MAX} bytes");
+                if bytes <= DOCUMENT_BYTES_MAX { Ok(()) } else { Err(excess()) }
+            });
             if !result.map_err(|error| failure(None, error.to_string()))?.is_true() {
                 return Ok(None);
             }

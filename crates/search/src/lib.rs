@@ -27,7 +27,7 @@ mod vector;
 mod view;
 mod words;
 
-pub use aggregate::{Aggregation, Reducer, Step};
+pub use aggregate::{Aggregation, PROPERTIES_MAX, Reducer, Step};
 pub use context::{Context, Fetched, Host};
 pub use definition::{Definition, Field, FieldKind, KeyType};
 pub use error::Error;

@@ -126,6 +126,11 @@ pub(crate) fn load_all(
     shown.map(|(name, value)| (name.into(), Value::text(value))).collect()
 }
 
+/// Returns the work of finding this many properties in the copy of one document.
+pub(crate) fn lookup_steps(count: usize) -> usize {
+    count * count / 2
+}
+
 impl View {
     /// Copies the current contents of at most [`Context::FETCH_KEYS_MAX`] documents that match
     /// `query` in this view. An item is `None` if its document no longer matches.
@@ -136,7 +141,8 @@ impl View {
         selection: &Selection,
         cx: &mut Context<'_>,
     ) -> Result<Vec<Option<Source>>, Error> {
-        cx.charge(addresses.len() * STEPS_PER_FETCH)?;
+        let name_count = if let Selection::Only(names) = selection { names.len() } else { 0 };
+        cx.charge(addresses.len() * (STEPS_PER_FETCH + 10 * name_count))?;
         let keys: Vec<&[u8]> = addresses.iter().map(|address| self.key(*address)).collect();
         let Fetched { mut sources, is_view_current } = cx.host.fetch(&keys, selection)?;
         if sources.iter().flatten().any(Source::is_too_large) {

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 
 use crate::error::{invalid, shown};
-use crate::load::{Loader, load_all};
+use crate::load::{Loader, load_all, lookup_steps};
 use crate::query::{Batch, Distance};
 use crate::value::compare_numbers;
 use crate::view::Address;
@@ -286,6 +286,7 @@ impl<'a> HitReader<'a> {
             properties.extend(value.map(|value| (Name::from(*name), value)));
         }
         let mut bytes = 0;
+        cx.charge(lookup_steps(self.loaders.len()))?;
         for (name, loader) in &self.loaders {
             let Some(value) = source.and_then(|source| loader.load(key, source)) else { continue };
             bytes += value.bytes();

@@ -140,23 +140,18 @@ impl View {
     ///
     /// Only those of the host.
     pub fn without_expired(mut self, now_ms: u64, cx: &mut Context<'_>) -> Result<Self, Error> {
-        let mut stale = Vec::<Name>::new();
-        for part in &mut self.parts {
-            if part.segment.expiries.is_empty() && part.segment.stale_times.is_empty() {
-                continue;
-            }
+        for part in self.parts.iter_mut().filter(|part| !part.segment.expiries.is_empty()) {
             let segment = part.segment.clone();
-            let [expired, outdated] = [&segment.expiries, &segment.stale_times]
-                .map(|times| &times[..times.partition_point(|it| it.0 <= now_ms)]);
-            cx.charge(expired.len() + outdated.len())?;
+            let expired =
+                &segment.expiries[..segment.expiries.partition_point(|it| it.0 <= now_ms)];
+            cx.charge(expired.len())?;
             for (_, doc) in expired {
                 if part.live.contains(*doc) {
                     part.remove(*doc);
                 }
             }
-            let outdated = outdated.iter().filter(|it| part.live.contains(it.1));
-            stale.extend(outdated.map(|it| segment.keys.get(it.1).into()));
         }
+        let stale: Vec<Name> = self.stale_keys(now_ms).map(Name::from).collect();
         for names in stale.chunks(Context::FETCH_KEYS_MAX) {
             cx.charge(names.len() * Context::STEPS_PER_POLL / 32)?;
             let keys: Vec<&[u8]> = names.iter().map(|name| &**name).collect();
@@ -164,6 +159,14 @@ impl View {
             self = self.apply(keys.into_iter().zip(sources.iter().map(Option::as_ref)), &mut drop);
         }
         Ok(self)
+    }
+
+    /// Returns the keys of the hashes that have lost an indexed field to expiry by this time.
+    pub fn stale_keys(&self, now_ms: u64) -> impl Iterator<Item = &[u8]> {
+        self.parts.iter().flat_map(move |part| {
+            let outdated = part.segment.stale_times.iter().take_while(move |it| it.0 <= now_ms);
+            outdated.filter(|it| part.live.contains(it.1)).map(|it| part.segment.keys.get(it.1))
+        })
     }
 
     /// Returns the number of documents.

@@ -1,7 +1,7 @@
 //! FT.AGGREGATE, and FT.CURSOR, which continues it.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tsubame_base::protocol::{Args, Reply};
 use tsubame_search::{Aggregation, Expression, Name, Reducer, Step, Value, Words};
@@ -101,16 +101,17 @@ fn aggregate(attempt: &mut Attempt<'_>, args: &Args<'_>, reply: &mut Reply<'_>) 
     let (total, mut id) = (pipeline.total(), 0);
     if rows.len() == count {
         let snapshot = attempt.source.take().and_then(|source| source.1);
-        cursor.pipeline = Some((pipeline, snapshot.expect("a transaction has no cursor")));
-        id = open_cursor(&index, cursor)?;
+        cursor.keep(pipeline, snapshot.expect("a transaction has no cursor"));
+        id = open_cursor(attempt, &index, cursor)?;
         wake_indexer(attempt.server);
     }
     write_page(reply, total, &rows, (id, common.format));
     Ok(())
 }
 
-fn open_cursor(index: &Index, cursor: Cursor) -> Result<u64, CommandError> {
+fn open_cursor(attempt: &Attempt<'_>, index: &Index, cursor: Cursor) -> Result<u64, CommandError> {
     index.close_idle_cursors();
+    check_cursor_room(attempt, cursor.bytes)?;
     let mut cursors = index.cursors.lock();
     if cursors.len() >= CURSORS_MAX {
         return Err(error("Too many cursors allocated for index"));
@@ -120,6 +121,14 @@ fn open_cursor(index: &Index, cursor: Cursor) -> Result<u64, CommandError> {
     let id = ids.find(|id| !cursors.contains_key(id)).expect("the sequence is endless");
     cursors.insert(id, cursor);
     Ok(id)
+}
+
+fn check_cursor_room(attempt: &Attempt<'_>, more_bytes: usize) -> CommandResult {
+    let max = attempt.bytes_max();
+    if more_bytes > 0 && attempt.server.search.cursor_bytes() + more_bytes > max {
+        return Err(error(format_args!("The open cursors need more than {max} bytes of memory")));
+    }
+    Ok(())
 }
 
 /// `FT.CURSOR READ|DEL|GC index id [COUNT count]`
@@ -155,20 +164,22 @@ fn read_cursor(
     attempt.leave_worker()?;
     let taken = index.cursors.lock().get_mut(&id).and_then(|cursor| {
         cursor.count = count.filter(|count| *count > 0).unwrap_or(cursor.count);
-        Some((cursor.pipeline.take()?, cursor.count))
+        Some((cursor.pipeline.take()?, cursor.count, cursor.bytes))
     });
-    let ((mut pipeline, snapshot), count) = taken.ok_or_else(cursor_not_found)?;
+    let ((mut pipeline, snapshot), count, bytes) = taken.ok_or_else(cursor_not_found)?;
     // The earlier rows have been returned, so the query cannot start again.
     (attempt.source, attempt.accepts_changes) =
         (Some((index.clone(), Some(snapshot.clone()))), true);
-    let rows = attempt.resume(|cx| pipeline.read(count, cx));
+    let rows = attempt.resume(|cx| pipeline.read(count, cx)).and_then(|rows| {
+        check_cursor_room(attempt, pipeline.heap_bytes().saturating_sub(bytes)).map(|()| rows)
+    });
     let (total, mut cursors) = (pipeline.total(), index.cursors.lock());
     // The cursor or its index may have been deleted during the read.
     let mut cursor = cursors.remove(&id).ok_or_else(cursor_not_found)?;
     let rows = rows?;
     let is_open = rows.len() == count;
     if is_open {
-        (cursor.pipeline, cursor.used_at) = (Some((pipeline, snapshot)), Instant::now());
+        cursor.keep(pipeline, snapshot);
         cursors.insert(id, cursor);
     }
     drop(cursors);
@@ -277,7 +288,7 @@ fn parse_cursor(words: &mut Words<'_>) -> Result<Cursor, CommandError> {
             let millis = Some(words.integer("MAXIDLE")? as u64).filter(|it| *it > 0);
             idle_max = millis.map_or(idle_max, Duration::from_millis).min(CURSOR_IDLE_MAX);
         } else {
-            return Ok(Cursor { pipeline: None, count, idle_max, used_at: Instant::now() });
+            return Ok(Cursor::new(count, idle_max));
         }
     }
 }

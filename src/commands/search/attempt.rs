@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use tsubame_acl::Account;
 use tsubame_base::protocol::{Args, OwnedArgs, Reply, RespVersion};
 use tsubame_base::shard::{LockTarget, ShardSet};
-use tsubame_base::sys::unix_ms;
+use tsubame_base::sys::{TemporaryMemory, unix_ms};
 use tsubame_search::{Context, Error, Fetched, Host, KeyType, Name, Selection, View};
 use tsubame_storage::keyspace::{DatabaseReset, Key, Keyspace};
 
@@ -28,6 +28,11 @@ const WORKER_REQUEST_BYTES_MAX: usize = 32 << 10;
 
 /// The most bytes of documents that one read on a worker copies.
 const WORKER_FETCH_BYTES_MAX: usize = 1 << 20;
+
+/// The rows of a query cause no eviction. They are limited to this part of `maxmemory` instead, but
+/// not to less than [`QUERY_BYTES_MIN`].
+const MAXMEMORY_SHARES: usize = 8;
+const QUERY_BYTES_MIN: usize = 4 << 20;
 
 /// The number of attempts after which a query accepts documents that have changed meanwhile.
 const EXACT_ATTEMPTS: usize = 3;
@@ -53,6 +58,8 @@ pub(super) struct Attempt<'a> {
     pub source: Option<(Arc<Index>, Option<Arc<Snapshot>>)>,
     /// The reason for [`Error::Interrupted`].
     stop: Option<CommandError>,
+    /// Covers the rows of the query.
+    memory: TemporaryMemory,
 }
 
 enum Place<'a> {
@@ -130,6 +137,7 @@ impl<'a> Attempt<'a> {
             accepts_changes,
             source,
             stop,
+            memory: TemporaryMemory::default(),
         }
     }
 
@@ -241,7 +249,7 @@ impl<'a> Attempt<'a> {
         let (mut view, mut snapshot) = (Ok(None), None);
         if let Place::Transaction(locks) = &mut self.place {
             let private_view =
-                |ks: &Keyspace<'_>| server.search.private_view(index, ks, field_count);
+                |ks: &Keyspace<'_>| server.search.private_view(index, ks, field_count, false);
             locks.with_locks(LockScope::All, &mut |ks| view = private_view(ks))?;
         } else if self.wait_for_scan(index, field_count, SCAN_WAIT)? {
             let current = snapshot.insert(self.snapshot(index)?);
@@ -279,9 +287,29 @@ impl<'a> Attempt<'a> {
         Error::Interrupted
     }
 
-    /// Returns the limit for the memory of one query.
-    fn bytes_max(&self) -> usize {
-        usize::try_from(self.server.config.proto_max_bulk_len.get()).unwrap_or(usize::MAX)
+    /// Returns the limit for the memory of one query, and for that of all cursors together.
+    pub(super) fn bytes_max(&self) -> usize {
+        let config = &self.server.config;
+        let bytes = usize::try_from(config.proto_max_bulk_len.get()).unwrap_or(usize::MAX);
+        match config.maxmemory.get() {
+            0 => bytes,
+            maxmemory => bytes.min((maxmemory as usize / MAXMEMORY_SHARES).max(QUERY_BYTES_MIN)),
+        }
+    }
+
+    /// A query in a transaction stops all other clients, and nobody can cancel it.
+    fn timeout(&self) -> Duration {
+        let config = &self.server.config;
+        let timeout_ms = match self.timeout_ms.unwrap_or(config.search_timeout.get()) {
+            0 => u64::MAX,
+            timeout_ms => timeout_ms,
+        };
+        let busy_ms = (config.busy_reply_threshold.get().max(0) as u64).max(1000);
+        Duration::from_millis(if self.is_transaction() {
+            timeout_ms.min(busy_ms)
+        } else {
+            timeout_ms
+        })
     }
 
     fn is_flushed(&mut self) -> Result<bool, CommandError> {
@@ -321,23 +349,28 @@ impl<'a> Attempt<'a> {
                         result => result.map(Ok),
                     }
                 });
-                ticket.wait(server).unwrap_or(Err(CommandError::err("the server is shutting down")))
+                let result = ticket.wait_while(|| self.poll().is_ok());
+                result.unwrap_or_else(|| Err(self.stop.take().unwrap_or_else(cancelled)))
             }
         }
     }
 }
 
+fn cancelled() -> CommandError {
+    CommandError::err("the query was cancelled")
+}
+
 impl Host for Attempt<'_> {
+    fn set_retained(&mut self, bytes: usize) {
+        self.memory.set(bytes);
+    }
+
     fn poll(&mut self) -> Result<(), Error> {
-        let timeout_ms = self.timeout_ms.unwrap_or(self.server.config.search_timeout.get());
         let reason = match self.place {
             Place::Worker(_) => Stop::Offload.into(),
-            Place::Pool(completion) if completion.is_abandoned() || self.server.is_stopping() => {
-                CommandError::err("the query was cancelled")
-            }
-            _ if timeout_ms > 0
-                && self.started_at.elapsed() >= Duration::from_millis(timeout_ms) =>
-            {
+            Place::Pool(completion) if completion.is_abandoned() => cancelled(),
+            _ if self.server.is_stopping() => cancelled(),
+            _ if self.started_at.elapsed() >= self.timeout() => {
                 self.source.iter().for_each(|(index, _)| index.failures.lock().timeouts += 1);
                 error("Timeout limit was reached")
             }

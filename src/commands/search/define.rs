@@ -239,7 +239,7 @@ fn delete_documents(cx: &mut Cx<'_>, index: &Index) -> CommandResult {
     if !cx.is_replay() {
         check_not_sharded(cx.server)?;
     }
-    let view = cx.server.search.private_view(index, &cx.ks, 1)?;
+    let view = cx.server.search.private_view(index, &cx.ks, 1, cx.is_replay())?;
     let names: Vec<Name> =
         view.ok_or_else(|| building_error(cx.server, index))?.keys().map(Name::from).collect();
     let mut ks = cx.ks.with_db(SEARCH_DB);

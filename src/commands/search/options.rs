@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use tsubame_search::{Language, Query, QueryOptions, Scorer, Words};
+use tsubame_search::{Language, PROPERTIES_MAX, Query, QueryOptions, Scorer, Words};
 
 use super::attempt::Attempt;
 use super::error;
@@ -125,6 +125,9 @@ pub(super) fn parse_properties<'a>(
         let name = if words.eat("AS") { words.value(option).map_err(missing)? } else { property };
         if seen.insert(name) {
             properties.push((property, name));
+        }
+        if properties.len() > PROPERTIES_MAX {
+            return Err(error(format_args!("{option} is limited to {PROPERTIES_MAX} properties")));
         }
     }
     Ok(properties)

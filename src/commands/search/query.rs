@@ -122,7 +122,7 @@ fn explain(attempt: &mut Attempt<'_>, args: &Args<'_>) -> Result<Vec<String>, Co
     let (index, words): (_, Vec<&[u8]>) = (attempt.open(args)?, args.from(3).iter().collect());
     let query =
         Options::parse(Words(&words))?.common.finish(attempt, &index, (args.at(2), true))?;
-    Ok(query.explain(&index.definition()))
+    Ok(query.explain(&index.definition())?)
 }
 
 impl<'a> Options<'a> {

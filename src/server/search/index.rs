@@ -85,8 +85,25 @@ pub struct Cursor {
     /// `None` during a read.
     pub pipeline: Option<(Aggregation, Arc<Snapshot>)>,
     pub count: usize,
-    pub idle_max: Duration,
-    pub used_at: Instant,
+    idle_max: Duration,
+    used_at: Instant,
+    /// The size of the pipeline. It causes no eviction, because all cursors together have a limit.
+    pub bytes: usize,
+    memory: TemporaryMemory,
+}
+
+impl Cursor {
+    pub fn new(count: usize, idle_max: Duration) -> Self {
+        let (used_at, memory) = (Instant::now(), TemporaryMemory::default());
+        Self { pipeline: None, count, idle_max, used_at, bytes: 0, memory }
+    }
+
+    /// Stores the pipeline until the next read.
+    pub fn keep(&mut self, pipeline: Aggregation, snapshot: Arc<Snapshot>) {
+        (self.bytes, self.used_at) = (pipeline.heap_bytes(), Instant::now());
+        self.memory.set(self.bytes);
+        self.pipeline = Some((pipeline, snapshot));
+    }
 }
 
 pub(super) struct Change {

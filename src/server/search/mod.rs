@@ -139,6 +139,13 @@ impl SearchIndexes {
         }
     }
 
+    /// Returns the size of the cursors of all indexes.
+    pub fn cursor_bytes(&self) -> usize {
+        let bytes =
+            |index: &Arc<Index>| index.cursors.lock().values().map(|it| it.bytes).sum::<usize>();
+        self.catalog().indexes().map(bytes).sum()
+    }
+
     /// Returns the size of the segments of all indexes.
     pub fn heap_bytes(&self) -> usize {
         self.catalog().indexes().map(|index| index.snapshot().view.heap_bytes()).sum()

@@ -109,7 +109,7 @@ impl SearchIndexes {
 
     /// Returns a view with the uncommitted changes of the caller, who holds the global barrier.
     /// Returns `None` if the first `field_count` fields are not indexed yet, and the database is too
-    /// large to scan now.
+    /// large to scan now. A replayed command must not fail, so it scans any database.
     ///
     /// # Errors
     ///
@@ -119,6 +119,7 @@ impl SearchIndexes {
         index: &Index,
         ks: &Keyspace<'_>,
         field_count: usize,
+        is_replay: bool,
     ) -> Result<Option<View>, ColdReadError> {
         let (definition, documents) = (index.definition(), &ks.effects.documents);
         let is_swapped = documents.reset == Some(DatabaseReset::Swapped);
@@ -127,8 +128,10 @@ impl SearchIndexes {
         {
             let snapshot = index.refresh(self, ks.store);
             snapshot.read_error.clone().map_or(Ok(()), Err)?;
-            (snapshot.view.clone(), documents.keys.view().iter().map(Name::from).collect())
-        } else if ks.db_len(SEARCH_DB) <= PRIVATE_SCAN_KEYS_MAX {
+            let written = documents.keys.view();
+            let keys = snapshot.view.stale_keys(ks.now_ms).chain(written.iter());
+            (snapshot.view.clone(), keys.map(Name::from).collect())
+        } else if is_replay || ks.db_len(SEARCH_DB) <= PRIVATE_SCAN_KEYS_MAX {
             let dbs = (0..ks.store.shards.count()).map(|shard| ks.shard(shard).db(SEARCH_DB));
             let entries = dbs.flat_map(|db| db.tables()).flat_map(|table| table.iter());
             (View::new(definition.clone()), entries.map(|entry| entry.key_bytes().into()).collect())

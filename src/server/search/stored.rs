@@ -141,10 +141,19 @@ impl Copier<'_> {
     /// have expired.
     fn copy_hash(self, hash: &Hash) -> Option<(Contents, Option<u64>)> {
         let digits = &mut [itoa::Buffer::new(), itoa::Buffer::new()];
+        let live_fields = || {
+            let fields = hash.iter_all().map(|(name, value, at)| (name, (value, at)));
+            fields.filter(|(_, (_, at))| at.is_none_or(|at| at > self.now_ms))
+        };
         let found: smallvec::SmallVec<[_; 16]> = match self.selection {
-            Selection::All => {
-                let fields = hash.iter_all().map(|(name, value, at)| (name, (value, at)));
-                fields.filter(|(_, (_, at))| at.is_none_or(|at| at > self.now_ms)).collect()
+            Selection::All => live_fields().collect(),
+            Selection::Only(names) if names.len() > hash.len().max(16) => {
+                let is_selected = |name: &Value<'_>| {
+                    names
+                        .binary_search_by(|it| (**it).cmp(name.bytes(&mut itoa::Buffer::new())))
+                        .is_ok()
+                };
+                live_fields().filter(|field| is_selected(&field.0)).collect()
             }
             Selection::Only(names) => {
                 let get = |name| Some((Value::Str(name), hash.get_with_expiry(name, self.now_ms)?));

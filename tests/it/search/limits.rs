@@ -2,12 +2,12 @@
 
 use super::{CREATE, count, fill, index_info, keys, query, run, start};
 use crate::support::commands::{assert_replies, call, info};
-use crate::support::lock_holder::{park, park_with_id, read};
+use crate::support::lock_holder::{park_with_id, parked_count, read};
 use crate::support::{DEMOTE_ALL, wait_until};
 
-/// Examines every word of the documents of [`fill`], 100,000 times.
+/// Examines every word of the documents of [`fill`], 50,000 times.
 fn slow_query() -> String {
-    "*ord* ".repeat(100_000)
+    "*ord* ".repeat(50_000)
 }
 
 #[test]
@@ -43,6 +43,84 @@ fn result_beyond_the_memory_limit_is_an_error() {
     assert!(call(client, "FT.SEARCH i * RETURN 1 n").starts_with("[:4, "));
 }
 
+#[test]
+fn query_in_a_transaction_cannot_stop_the_server_for_long() {
+    let server = start(&["--busy-reply-threshold", "1"]);
+    let client = &mut server.client();
+    run(client, &[CREATE]);
+    fill(client, 5000);
+    run(client, &["MULTI"]);
+    assert_eq!(query(client, &slow_query(), &["TIMEOUT", "0"]).to_string(), "+QUEUED");
+    assert_eq!(call(client, "EXEC"), "[-Timeout limit was reached]");
+}
+
+#[test]
+fn query_that_waits_for_a_script_times_out() {
+    let server = start(&["--threads", "2", "--busy-reply-threshold", "600000"]);
+    let client = &mut server.client();
+    run(client, &[CREATE, "HSET d:1 n 1"]);
+    assert_eq!(keys(client, "*"), "d:1");
+    let mut writer = server.client();
+    let script = "redis.call('HSET', KEYS[1], 'n', 2) while true do end";
+    writer.send(&["EVAL", script, "1", "d:1"]).expect("sent");
+    wait_until("the query times out", || {
+        call(client, "FT.SEARCH i * TIMEOUT 20") == "-Timeout limit was reached"
+    });
+}
+
+#[test]
+fn small_request_cannot_build_large_values() {
+    let server = start(&["--proto-max-bulk-len", "1mb"]);
+    let (client, text) = (&mut server.client(), "x".repeat(100_000));
+    run(client, &[CREATE]);
+    fill(client, 100);
+    run(client, &[&format!("HSET d:1 other {text}")]);
+    let unused = format!("format(''{})", ",upper(@other)".repeat(2000));
+    for steps in [format!("LOAD 1 other APPLY {unused} AS x"), format!("APPLY 1 AS {text}")] {
+        let reply = call(client, &format!("FT.AGGREGATE i * {steps}"));
+        assert!(reply.starts_with("-The query needs more than"), "{reply:.100}");
+    }
+    let reply = query(client, &"x ".repeat(100_000), &[]).to_string();
+    assert_eq!(reply, "-The query is too long, or has too many terms");
+    let names: String = (0..5000).map(|name| format!(" {name}")).collect();
+    let reply = call(client, &format!("FT.SEARCH i * RETURN 5000{names}"));
+    assert_eq!(reply, "-RETURN is limited to 4096 properties");
+
+    run(client, &[&format!("FT.CREATE e FILTER {unused}==1 SCHEMA {text} TEXT t TEXT")]);
+    let reply = client.call(&["FT.EXPLAIN", "e", &"x ".repeat(100), "INFIELDS", "1", &text]);
+    assert!(reply.to_string().starts_with("-The plan is longer than"));
+    wait_until("the filter fails", || {
+        call(client, "FT.INFO e").contains("values of FILTER exceed")
+    });
+}
+
+#[test]
+fn cursors_are_limited_and_cause_no_eviction() {
+    let server = start(&["--maxmemory-policy", "allkeys-lru"]);
+    let client = &mut server.client();
+    run(client, &[CREATE]);
+    fill(client, 100);
+    assert_eq!(count(client, "*"), 100);
+    let used: u64 = info(client, "memory", "used_memory").parse().expect("a number");
+    run(client, &[&format!("CONFIG SET maxmemory {}", used + (2 << 20))]);
+    let text = "x".repeat(30_000);
+    let open = format!("FT.AGGREGATE i * APPLY upper('{text}') AS x WITHCURSOR COUNT 1");
+    assert!(call(client, &open).starts_with("[[:100, "));
+    run(client, &["SET other 1"]);
+    assert_eq!(info(client, "stats", "evicted_keys"), "0");
+    assert!(call(client, &open).starts_with("-The open cursors need more than 4194304 bytes"));
+}
+
+#[test]
+fn drop_keeps_a_key_that_expiry_has_removed_from_the_index() {
+    let server = start(&[]);
+    let client = &mut server.client();
+    run(client, &["DEBUG SET-ACTIVE-EXPIRE 0", "FT.CREATE i FILTER exists(@f) SCHEMA n NUMERIC"]);
+    run(client, &["HSET k n 1 f 1", "HPEXPIRE k 50 FIELDS 1 f"]);
+    wait_until("the field expires", || count(client, "*") == 0);
+    assert_replies(client, &[("FT.DROPINDEX i DD", "+OK"), ("EXISTS k", ":1")]);
+}
+
 /// The index cannot read a cold document, so its queue grows until the writers of its keys wait.
 #[test]
 fn full_queue_delays_only_the_writers_of_its_index() {
@@ -53,7 +131,9 @@ fn full_queue_delays_only_the_writers_of_its_index() {
     run(client, &["DEBUG TIERED-STORAGE-FAULTS read-stall 100", "EXPIRE d:1 1000"]);
     wait_until("the indexer reads", || info(client, "tiered", "tiered_reads") != reads);
     run(client, &[&format!("HSET d:2 g {text}"), "HSET other g x"]);
-    let mut writer = park(&server, &["HSET", "d:3", "g", "x"]);
+    let mut writer = server.client();
+    writer.send(&["HSET", "d:3", "g", "x"]).expect("sent");
+    wait_until("the writer waits", || parked_count(client) > 0);
     assert_replies(client, &[("EXISTS d:3", ":0"), ("DEBUG TIERED-STORAGE-FAULTS", "+OK")]);
     assert_eq!(read(&mut writer), ":1");
     assert_eq!(keys(client, "@g:{x}"), "d:1 d:3");
@@ -98,6 +178,7 @@ fn user_needs_every_key_that_an_index_can_cover() {
         ("~*:", false),
         ("~d:\\*", false),
         ("~d[:*", false),
+        ("~*[:-]*", false),
     ] {
         run(admin, &[&format!("ACL SETUSER u reset on nopass +@search {rules}")]);
         let client = &mut server.client();

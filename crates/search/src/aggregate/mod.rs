@@ -11,8 +11,9 @@ use std::cmp::Ordering;
 use std::collections::VecDeque;
 
 use self::group::Grouping;
+pub use self::plan::PROPERTIES_MAX;
 pub use self::reducer::Reducer;
-use crate::load::{Loader, load_all};
+use crate::load::{Loader, load_all, lookup_steps};
 use crate::search::reverse_if;
 use crate::view::Address;
 use crate::{
@@ -54,6 +55,8 @@ pub struct Aggregation {
     field_count: usize,
     /// Set by [`Aggregation::start`], with the matches and their scores.
     input: Option<(View, VecDeque<(Address, f64)>)>,
+    /// The size of the rows in the buffers of the stages.
+    buffered_bytes: usize,
     /// Rows that have left the last stage.
     output: VecDeque<Row>,
     total: u64,
@@ -142,6 +145,7 @@ impl Aggregation {
             stages: plan.stages,
             names: plan.names,
             input: None,
+            buffered_bytes: 0,
             output: VecDeque::new(),
             total: 0,
         })
@@ -187,7 +191,10 @@ impl Aggregation {
             cx.retain(rows.iter().map(Row::bytes).sum())?;
             self.output.extend(rows);
         }
-        let rows = self.output.drain(..count.min(self.output.len())).map(|row| {
+        // Each row gets a copy of the names.
+        let count = count.min(self.output.len());
+        cx.retain(count.saturating_mul(self.names.iter().map(|name| name.len()).sum()))?;
+        let rows = self.output.drain(..count).map(|row| {
             let named = self.names.iter().zip(row.values);
             let mut shown: Vec<_> =
                 named.filter_map(|(name, it)| Some((name.clone(), it?))).collect();
@@ -209,14 +216,9 @@ impl Aggregation {
 
     /// Returns the approximate size of the rows and matches that are still to be read.
     pub fn heap_bytes(&self) -> usize {
-        let buffers = self.stages.iter().filter_map(|stage| match stage {
-            Stage::Group(_, buffer) | Stage::Sort(_, _, buffer) => buffer.as_ref(),
-            _ => None,
-        });
-        let rows =
-            buffers.chain([&self.output]).map(|it| it.len() * it.front().map_or(0, Row::bytes));
+        let rows = self.buffered_bytes + self.output.iter().map(Row::bytes).sum::<usize>();
         let matches = self.input.as_ref().map_or(0, |input| input.1.capacity());
-        rows.sum::<usize>() + matches * size_of::<(Address, f64)>()
+        rows + matches * size_of::<(Address, f64)>()
     }
 
     /// Returns the next batch that leaves the first `depth` stages. It can be empty before the end.
@@ -232,7 +234,9 @@ impl Aggregation {
             let buffer = self.fill(barrier, cx)?;
             let rows: Vec<Row> =
                 buffer.drain(..buffer.len().min(Context::FETCH_KEYS_MAX)).collect();
-            cx.release(rows.iter().map(Row::bytes).sum());
+            let bytes = rows.iter().map(Row::bytes).sum();
+            self.buffered_bytes -= bytes;
+            cx.release(bytes);
             rows
         } else {
             let matches = &mut self.input.as_mut().expect("the pipeline has started").1;
@@ -269,16 +273,19 @@ impl Aggregation {
                     _ => unreachable!("the stage has a buffer"),
                 }
             }
-            match &mut self.stages[index] {
+            let buffer = match &mut self.stages[index] {
                 Stage::Group(grouping, buffer) => {
-                    self.total = buffer.insert(grouping.finish().into()).len() as u64;
+                    kept = grouping.finish();
+                    self.total = kept.len() as u64;
+                    buffer
                 }
                 Stage::Sort(keys, max, buffer) => {
                     sort(&mut kept, keys, *max, cx);
-                    *buffer = Some(kept.into());
+                    buffer
                 }
                 _ => unreachable!("the stage has a buffer"),
-            }
+            };
+            self.buffered_bytes += buffer.insert(kept.into()).iter().map(Row::bytes).sum::<usize>();
         }
         match &mut self.stages[index] {
             Stage::Group(_, Some(buffer)) | Stage::Sort(_, _, Some(buffer)) => Ok(buffer),
@@ -310,9 +317,13 @@ impl Aggregation {
             Stage::Evaluate(expression, inputs, output) => {
                 let (mut kept, mut bytes) = (Vec::with_capacity(rows.len()), 0);
                 for mut row in rows.drain(..) {
-                    let value = expression.evaluate(&|index| row.get(inputs[index]))?;
+                    let mut peak = bytes;
+                    let value =
+                        expression.evaluate(&|index| row.get(inputs[index]), &mut |more| {
+                            peak += more;
+                            cx.charge(more / 8).and_then(|()| cx.check_room(peak))
+                        })?;
                     bytes += row.bytes() + value.bytes();
-                    cx.charge((expression.text().len() + value.bytes()) / 8)?;
                     cx.check_room(bytes)?;
                     match output {
                         Some(slot) => row.set(*slot, Some(value)),
@@ -369,6 +380,7 @@ fn load(
     for ((mut row, source), address) in std::mem::take(rows).into_iter().zip(sources).zip(addresses)
     {
         let Some(source) = source else { continue };
+        cx.charge(lookup_steps(loaders.len()))?;
         for (loader, slot) in &loaders {
             let value = loader.load(view.key(address), &source);
             bytes += value.as_ref().map_or(0, Value::bytes);

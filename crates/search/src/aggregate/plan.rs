@@ -9,7 +9,8 @@ use crate::{Definition, Error, Expression, FieldKind, KeyType, Name, Query};
 /// The number of rows that a sort keeps if neither it nor a later limit has one, as in Redis.
 const SORTED_ROWS_DEFAULT: usize = 10;
 
-const PROPERTIES_MAX: usize = 4096;
+/// The most properties of a row or a hit.
+pub const PROPERTIES_MAX: usize = 4096;
 
 /// Each of these steps adds a level of recursion.
 const SORTS_AND_GROUPS_MAX: usize = 32;
@@ -59,6 +60,8 @@ fn arrange_limits(steps: &mut [Step]) -> Result<(), Error> {
     for index in 1..steps.len() {
         match steps[index - 1..=index] {
             [Step::Limit { .. }, Step::Sort { .. }] => steps.swap(index - 1, index),
+            // As in Redis, the limit replaces `MAX`.
+            [Step::Sort { ref mut max, .. }, Step::Limit { .. }] => *max = None,
             [Step::Sort { .. }, Step::Sort { .. }] => {
                 return Err(invalid!(
                     "Multiple SORTBY steps are not allowed. Sort multiple fields in a single step"

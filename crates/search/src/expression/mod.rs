@@ -52,6 +52,10 @@ enum Operator {
 /// Returns the value of the property at an index of [`Expression::properties`].
 type Inputs<'a, 'v> = &'a dyn Fn(usize) -> &'v Value;
 
+/// Receives the size of each operand and intermediate result, in bytes. Its error ends the
+/// evaluation.
+type Budget<'a> = &'a mut dyn FnMut(usize) -> Result<(), Error>;
+
 impl Expression {
     /// Parses an expression such as `floor(@price * 1.2) >= 10`.
     ///
@@ -74,40 +78,45 @@ impl Expression {
     }
 
     /// Fails if an operand has the wrong type, or a string becomes too long.
-    pub(crate) fn evaluate(&self, inputs: Inputs<'_, '_>) -> Result<Value, Error> {
-        self.root.evaluate(inputs)
+    pub(crate) fn evaluate(
+        &self,
+        inputs: Inputs<'_, '_>,
+        budget: Budget<'_>,
+    ) -> Result<Value, Error> {
+        self.root.evaluate(inputs, budget)
     }
 }
 
 impl Node {
-    fn evaluate(&self, inputs: Inputs<'_, '_>) -> Result<Value, Error> {
-        Ok(match self {
+    fn evaluate(&self, inputs: Inputs<'_, '_>, budget: Budget<'_>) -> Result<Value, Error> {
+        let value = match self {
             Self::Literal(value) => value.clone(),
             Self::Property(index) => inputs(*index).clone(),
-            Self::Not(operand) => Value::boolean(!operand.evaluate(inputs)?.is_true()),
+            Self::Not(operand) => Value::boolean(!operand.evaluate(inputs, budget)?.is_true()),
             Self::Negate(operand) => {
-                Operator::Subtract.apply(&Value::Number(0.0), &operand.evaluate(inputs)?)?
+                Operator::Subtract.apply(&Value::Number(0.0), &operand.evaluate(inputs, budget)?)?
             }
             Self::Chain(first, rest) => {
-                let mut left = first.evaluate(inputs)?;
+                let mut left = first.evaluate(inputs, budget)?;
                 for (operator, right) in rest {
                     left = match operator {
                         Operator::Or if left.is_true() => Value::boolean(true),
                         Operator::And if !left.is_true() => Value::boolean(false),
-                        _ => operator.apply(&left, &right.evaluate(inputs)?)?,
+                        _ => operator.apply(&left, &right.evaluate(inputs, budget)?)?,
                     };
                 }
                 left
             }
             Self::Call(Function::Case, arguments) => {
-                let is_true = arguments[0].evaluate(inputs)?.is_true();
-                arguments[if is_true { 1 } else { 2 }].evaluate(inputs)?
+                let is_true = arguments[0].evaluate(inputs, budget)?.is_true();
+                arguments[if is_true { 1 } else { 2 }].evaluate(inputs, budget)?
             }
             Self::Call(function, arguments) => {
-                let values = arguments.iter().map(|argument| argument.evaluate(inputs));
+                let values = arguments.iter().map(|argument| argument.evaluate(inputs, budget));
                 function.call(&values.collect::<Result<Vec<_>, _>>()?)?
             }
-        })
+        };
+        budget(value.bytes()).map(|()| value)
     }
 }
 

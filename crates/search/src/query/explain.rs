@@ -5,23 +5,30 @@ use std::borrow::Cow;
 use super::parse::field_bit;
 use super::pattern::{Pattern, Piece};
 use super::{Kind, Node, Proximity, Query, Scope};
-use crate::Definition;
+use crate::error::invalid;
 use crate::text::STEM_MARK;
+use crate::{Definition, Error};
+
+const PLAN_BYTES_MAX: usize = 4 << 20;
 
 impl Query {
     /// Returns one line per node. Operands are indented by two spaces.
-    pub fn explain(&self, definition: &Definition) -> Vec<String> {
-        let mut plan = Plan { query: self, definition, lines: Vec::new() };
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Invalid`] if the lines exceed 4 MiB.
+    pub fn explain(&self, definition: &Definition) -> Result<Vec<String>, Error> {
+        let mut plan = Plan { query: self, definition, lines: Vec::new(), bytes: 0 };
         match self.nearest {
-            None => plan.add(&self.root, 0),
+            None => plan.add(&self.root, 0)?,
             Some((count, distance)) => {
                 plan.lines.push("VECTOR {".to_owned());
-                plan.add(&self.root, 1);
+                plan.add(&self.root, 1)?;
                 let field = plan.field(self.distances[distance].field);
                 plan.lines.push(format!("}} => {{K={count} nearest vectors in @{field}}}"));
             }
         }
-        plan.lines
+        Ok(plan.lines)
     }
 }
 
@@ -29,10 +36,11 @@ struct Plan<'a> {
     query: &'a Query,
     definition: &'a Definition,
     lines: Vec<String>,
+    bytes: usize,
 }
 
 impl<'a> Plan<'a> {
-    fn add(&mut self, node: &Node, depth: usize) {
+    fn add(&mut self, node: &Node, depth: usize) -> Result<(), Error> {
         let (indent, mut attributes) = ("  ".repeat(depth), String::new());
         if node.weight != 1.0 {
             attributes += &format!(" $weight: {};", node.weight);
@@ -54,12 +62,17 @@ impl<'a> Plan<'a> {
             last = self.leaf(&node.kind);
         } else {
             self.lines.push(format!("{indent}{label}"));
-            operands.iter().for_each(|operand| self.add(operand, depth + 1));
+            operands.iter().try_for_each(|operand| self.add(operand, depth + 1))?;
         }
         if !attributes.is_empty() {
             last += &format!(" => {{{attributes} }}");
         }
+        self.bytes += indent.len() + last.len();
+        if self.bytes > PLAN_BYTES_MAX {
+            return Err(invalid!("The plan is longer than {PLAN_BYTES_MAX} bytes"));
+        }
         self.lines.push(indent + &last);
+        Ok(())
     }
 
     fn leaf(&self, kind: &Kind) -> String {

@@ -25,6 +25,9 @@ const DEPTH_MAX: usize = 128;
 /// The longest text of a query, with the values of its parameters other than vectors.
 const QUERY_BYTES_MAX: usize = 4 << 20;
 
+/// Each operand and each word counts as this much further text, which limits their number.
+const NODE_BYTES: usize = 32;
+
 /// `None` if the text has only stop words.
 type Parsed = Result<Option<Node>, Error>;
 
@@ -128,6 +131,7 @@ impl<'a> Parser<'a> {
 
     fn unary(&mut self, inherited: Inherited) -> Parsed {
         self.depth += 1;
+        self.add_bytes(NODE_BYTES)?;
         if self.depth > DEPTH_MAX {
             return Err(invalid!("The query is nested deeper than {DEPTH_MAX} levels"));
         }
@@ -223,6 +227,7 @@ impl<'a> Parser<'a> {
                 self.terms(Inherited { fields, ..inherited }, Pattern::Exact(Vec::new())),
             ));
         }
+        self.add_bytes(text::words(quoted).count() * NODE_BYTES)?;
         let literal = Inherited { is_stemmed: false, ..inherited };
         let words = text::words(quoted).filter_map(|word| self.word(literal, word.into_owned()));
         let mut words: Vec<Node> = words.collect();
@@ -253,6 +258,7 @@ impl<'a> Parser<'a> {
 
     /// Parses a word or a parameter with its wildcards. Returns `None` if neither is next.
     pub(super) fn pattern(&mut self, folds_case: bool) -> Result<Option<Pattern>, Error> {
+        self.add_bytes(NODE_BYTES)?;
         let fold =
             |text: Cow<'_, [u8]>| if folds_case { lowercase(text).into() } else { text.into() };
         if self.options.dialect > 1 && self.scanner.eat("w'") {
@@ -305,7 +311,7 @@ impl<'a> Parser<'a> {
         self.bytes += bytes;
         match self.bytes {
             ..=QUERY_BYTES_MAX => Ok(()),
-            _ => Err(invalid!("The query is longer than {QUERY_BYTES_MAX} bytes")),
+            _ => Err(invalid!("The query is too long, or has too many terms")),
         }
     }
 
