@@ -173,8 +173,8 @@ fn replaced_modules_are_listed_and_their_directives_accepted() {
         let commands = run(client, &format!("COMMAND LIST FILTERBY MODULE {name}"));
         assert!(commands.contains(kind.commands[0][0].name), "{commands}");
     }
-    let refusal = Server::startup_error(&["--loadmodule", "/missing/redisearch.so"]);
-    assert!(refusal.contains("Can't load module from /missing/redisearch.so"), "{refusal}");
+    let refusal = Server::startup_error(&["--loadmodule", "/missing/redisgears.so"]);
+    assert!(refusal.contains("Can't load module from /missing/redisgears.so"), "{refusal}");
 }
 
 #[test]

@@ -208,6 +208,25 @@ pub(crate) mod commands {
     pub(crate) static FCALL_RO: CommandInfo = CommandInfo { name: "FCALL_RO", encoded: b"$8\r\nFCALL_RO\r\n", words: 1, arity: -3, keys: counted(2, 1, 0), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FLUSHALL: CommandInfo = CommandInfo { name: "FLUSHALL", encoded: b"$8\r\nFLUSHALL\r\n", words: 1, arity: -1, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::AllShards, response: ResponsePolicy::AllSucceeded };
     pub(crate) static FLUSHDB: CommandInfo = CommandInfo { name: "FLUSHDB", encoded: b"$7\r\nFLUSHDB\r\n", words: 1, arity: -1, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::AllShards, response: ResponsePolicy::AllSucceeded };
+    pub(crate) static FT_AGGREGATE: CommandInfo = CommandInfo { name: "FT.AGGREGATE", encoded: b"$12\r\nFT.AGGREGATE\r\n", words: 1, arity: -3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT_ALIASADD: CommandInfo = CommandInfo { name: "FT.ALIASADD", encoded: b"$11\r\nFT.ALIASADD\r\n", words: 1, arity: 3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT_ALIASDEL: CommandInfo = CommandInfo { name: "FT.ALIASDEL", encoded: b"$11\r\nFT.ALIASDEL\r\n", words: 1, arity: 2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT_ALIASUPDATE: CommandInfo = CommandInfo { name: "FT.ALIASUPDATE", encoded: b"$14\r\nFT.ALIASUPDATE\r\n", words: 1, arity: 3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT_ALTER: CommandInfo = CommandInfo { name: "FT.ALTER", encoded: b"$8\r\nFT.ALTER\r\n", words: 1, arity: -5, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT_CREATE: CommandInfo = CommandInfo { name: "FT.CREATE", encoded: b"$9\r\nFT.CREATE\r\n", words: 1, arity: -5, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT_CURSOR: CommandInfo = CommandInfo { name: "FT.CURSOR", encoded: b"$9\r\nFT.CURSOR\r\n", words: 1, arity: -4, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT_DROPINDEX: CommandInfo = CommandInfo { name: "FT.DROPINDEX", encoded: b"$12\r\nFT.DROPINDEX\r\n", words: 1, arity: -2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT_EXPLAIN: CommandInfo = CommandInfo { name: "FT.EXPLAIN", encoded: b"$10\r\nFT.EXPLAIN\r\n", words: 1, arity: -3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT_EXPLAINCLI: CommandInfo = CommandInfo { name: "FT.EXPLAINCLI", encoded: b"$13\r\nFT.EXPLAINCLI\r\n", words: 1, arity: -3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT_INFO: CommandInfo = CommandInfo { name: "FT.INFO", encoded: b"$7\r\nFT.INFO\r\n", words: 1, arity: 2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT_SEARCH: CommandInfo = CommandInfo { name: "FT.SEARCH", encoded: b"$9\r\nFT.SEARCH\r\n", words: 1, arity: -3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT_TAGVALS: CommandInfo = CommandInfo { name: "FT.TAGVALS", encoded: b"$10\r\nFT.TAGVALS\r\n", words: 1, arity: 3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT__ALIASADDIFNX: CommandInfo = CommandInfo { name: "FT._ALIASADDIFNX", encoded: b"$16\r\nFT._ALIASADDIFNX\r\n", words: 1, arity: 3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT__ALIASDELIFX: CommandInfo = CommandInfo { name: "FT._ALIASDELIFX", encoded: b"$15\r\nFT._ALIASDELIFX\r\n", words: 1, arity: 2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT__ALTERIFNX: CommandInfo = CommandInfo { name: "FT._ALTERIFNX", encoded: b"$13\r\nFT._ALTERIFNX\r\n", words: 1, arity: -5, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT__CREATEIFNX: CommandInfo = CommandInfo { name: "FT._CREATEIFNX", encoded: b"$14\r\nFT._CREATEIFNX\r\n", words: 1, arity: -5, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT__DROPINDEXIFX: CommandInfo = CommandInfo { name: "FT._DROPINDEXIFX", encoded: b"$16\r\nFT._DROPINDEXIFX\r\n", words: 1, arity: -2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT__LIST: CommandInfo = CommandInfo { name: "FT._LIST", encoded: b"$8\r\nFT._LIST\r\n", words: 1, arity: 1, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FUNCTION: CommandInfo = CommandInfo { name: "FUNCTION", encoded: b"$8\r\nFUNCTION\r\n", words: 1, arity: -2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FUNCTION_DELETE: CommandInfo = CommandInfo { name: "FUNCTION DELETE", encoded: b"$8\r\nFUNCTION\r\n$6\r\nDELETE\r\n", words: 2, arity: 3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::AllShards, response: ResponsePolicy::AllSucceeded };
     pub(crate) static FUNCTION_DUMP: CommandInfo = CommandInfo { name: "FUNCTION DUMP", encoded: b"$8\r\nFUNCTION\r\n$4\r\nDUMP\r\n", words: 2, arity: 2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
@@ -773,6 +792,25 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::FCALL_RO,
     &commands::FLUSHALL,
     &commands::FLUSHDB,
+    &commands::FT_AGGREGATE,
+    &commands::FT_ALIASADD,
+    &commands::FT_ALIASDEL,
+    &commands::FT_ALIASUPDATE,
+    &commands::FT_ALTER,
+    &commands::FT_CREATE,
+    &commands::FT_CURSOR,
+    &commands::FT_DROPINDEX,
+    &commands::FT_EXPLAIN,
+    &commands::FT_EXPLAINCLI,
+    &commands::FT_INFO,
+    &commands::FT_SEARCH,
+    &commands::FT_TAGVALS,
+    &commands::FT__ALIASADDIFNX,
+    &commands::FT__ALIASDELIFX,
+    &commands::FT__ALTERIFNX,
+    &commands::FT__CREATEIFNX,
+    &commands::FT__DROPINDEXIFX,
+    &commands::FT__LIST,
     &commands::FUNCTION,
     &commands::FUNCTION_DELETE,
     &commands::FUNCTION_DUMP,

@@ -198,6 +198,8 @@ fn create(cx: &mut Cx<'_>, args: &Args<'_>, catalog: &mut Catalog) -> CommandRes
         index.start();
         if index.definition().skips_scan || cx.ks.db_len(SEARCH_DB) == 0 {
             index.skip_scan();
+        } else {
+            cx.server.search.scan_if_small(&index, &cx.ks);
         }
     }
     Ok(())

@@ -17,6 +17,9 @@ use super::{Index, SearchIndexes};
 const STEP_KEYS: usize = 64;
 const STEP_BYTES: usize = 256 << 10;
 
+/// `FT.CREATE` scans a database of up to this many keys itself.
+const IMMEDIATE_SCAN_KEYS_MAX: usize = 1000;
+
 /// A transaction does not wait for a scan. It scans a database of up to this many keys itself.
 const PRIVATE_SCAN_KEYS_MAX: usize = 10_000;
 
@@ -61,6 +64,14 @@ impl Index {
 }
 
 impl SearchIndexes {
+    /// Scans a small database at once, so that later writes keep their order among equal results.
+    /// The caller holds the global barrier.
+    pub fn scan_if_small(&self, index: &Index, ks: &Keyspace<'_>) {
+        if ks.db_len(SEARCH_DB) <= IMMEDIATE_SCAN_KEYS_MAX && !ks.effects.undo.is_active() {
+            while index.next_scan_shards().is_some() && self.scan_step(index, ks) {}
+        }
+    }
+
     /// Queues some keys of a latched shard. Returns `false` if the scan waits for a transaction.
     pub fn scan_step(&self, index: &Index, ks: &Keyspace<'_>) -> bool {
         let (definition, mut state) = (index.definition(), index.scan.lock());
