@@ -100,6 +100,8 @@ impl<'a> CommonOptions<'a> {
     }
 }
 
+type Pairs<'a> = Vec<(&'a [u8], &'a [u8])>;
+
 /// Parses the offset and the count of `LIMIT`.
 pub(super) fn parse_limit(words: &mut Words<'_>) -> Result<(usize, usize), CommandError> {
     if words.0.len() < 2 {
@@ -116,7 +118,7 @@ pub(super) fn parse_limit(words: &mut Words<'_>) -> Result<(usize, usize), Comma
 pub(super) fn parse_properties<'a>(
     mut words: Words<'a>,
     option: &str,
-) -> Result<Vec<(&'a [u8], &'a [u8])>, CommandError> {
+) -> Result<Pairs<'a>, CommandError> {
     let (mut properties, mut seen) = (Vec::new(), std::collections::HashSet::new());
     while !words.is_empty() {
         let property = without_sigil(words.value(option)?);
@@ -137,7 +139,7 @@ pub(super) fn without_sigil(name: &[u8]) -> &[u8] {
     name.strip_prefix(b"@").unwrap_or(name)
 }
 
-fn parse_parameters(words: Words<'_>) -> Result<Vec<(&[u8], &[u8])>, CommandError> {
+fn parse_parameters(words: Words<'_>) -> Result<Pairs<'_>, CommandError> {
     let (pairs, []) = words.0.as_chunks() else {
         return Err(error("Parameters must be specified in PARAM VALUE pairs"));
     };

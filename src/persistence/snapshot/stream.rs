@@ -331,7 +331,7 @@ impl SnapshotWriter<'_> {
         }
         let used = self.server.memory.accounting.counted();
         if self.server.engine.store.compaction.dictionaries.stats().saved_bytes > used / 8 {
-            encoder.aux(&mut header, super::COMPRESSED_AUX_FIELD, &used.to_string());
+            encoder.aux(&mut header, super::COMPRESSED_AUX_FIELD, used.to_string());
         }
         for statement in &self.point.search_statements {
             encoder.aux(&mut header, SEARCH_AUX_FIELD, statement);

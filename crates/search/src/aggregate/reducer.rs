@@ -50,6 +50,7 @@ pub(super) enum Accumulator {
     },
     Numbers(Vec<f64>),
     /// The identities of the values, and for `TOLIST` the values.
+    #[expect(clippy::box_collection, reason = "keeps the other accumulators small")]
     Distinct(Box<HashSet<Name, ahash::RandomState>>, Vec<Value>),
     /// The value, and the one that it is sorted by.
     First(Option<(Value, Value)>),

@@ -162,7 +162,10 @@ impl Query {
     /// Returns the number of matches.
     pub(crate) fn count(&self, view: &View, cx: &mut Context<'_>) -> Result<u64, Error> {
         let mut count = 0;
-        self.visit(view, None, cx, &mut |batch, _| Ok(count += batch.docs.len() as u64))?;
+        self.visit(view, None, cx, &mut |batch, _| {
+            count += batch.docs.len() as u64;
+            Ok(())
+        })?;
         Ok(count)
     }
 

@@ -259,12 +259,11 @@ impl<'a> Parser<'a> {
     /// Parses a word or a parameter with its wildcards. Returns `None` if neither is next.
     pub(super) fn pattern(&mut self, folds_case: bool) -> Result<Option<Pattern>, Error> {
         self.add_bytes(NODE_BYTES)?;
-        let fold =
-            |text: Cow<'_, [u8]>| if folds_case { lowercase(text).into() } else { text.into() };
+        let fold = |text: Cow<'_, [u8]>| Vec::from(if folds_case { lowercase(text) } else { text });
         if self.options.dialect > 1 && self.scanner.eat("w'") {
             let text = self.scanner.until(b'\'')?;
             let text = text.strip_prefix(b"$").map_or(Ok(text), |name| self.parameter(name))?;
-            return Ok(Some(Pattern::wildcard(&Vec::from(fold(text.into())))));
+            return Ok(Some(Pattern::wildcard(&fold(text.into()))));
         }
         let before = self.scanner;
         let edits = (0..3).take_while(|_| self.scanner.eat("%")).count();
