@@ -3,6 +3,9 @@
 use crate::error::invalid;
 use crate::{Error, Selection, Source};
 
+/// The granularity of [`Host::reserve`].
+const RESERVATION_BYTES: usize = 16 << 10;
+
 /// The environment of a query. A method stops the query by returning [`Error::Interrupted`].
 pub trait Host {
     /// Called after about [`Context::STEPS_PER_POLL`] steps, and before any longer piece of work.
@@ -13,8 +16,8 @@ pub trait Host {
     /// [`Definition::selection`](crate::Definition::selection).
     fn fetch(&mut self, keys: &[&[u8]], selection: &Selection) -> Result<Fetched, Error>;
 
-    /// Reports the size of the rows that the query holds, whenever that has grown.
-    fn set_retained(&mut self, _bytes: usize) {}
+    /// Reports an upper bound for the size of the rows of the query, whenever that has grown.
+    fn reserve(&mut self, _bytes: usize) {}
 }
 
 /// The result of [`Host::fetch`].
@@ -34,6 +37,8 @@ pub struct Context<'a> {
     pub accepts_changes: bool,
     steps_left: usize,
     bytes: usize,
+    /// The last argument of [`Host::reserve`].
+    reserved: usize,
     bytes_max: usize,
 }
 
@@ -44,7 +49,8 @@ impl<'a> Context<'a> {
 
     /// `bytes_max` limits the size of the rows that the query holds at a time.
     pub fn new(host: &'a mut dyn Host, bytes_max: usize) -> Self {
-        Self { host, accepts_changes: false, steps_left: Self::STEPS_PER_POLL, bytes: 0, bytes_max }
+        let steps_left = Self::STEPS_PER_POLL;
+        Self { host, accepts_changes: false, steps_left, bytes: 0, reserved: 0, bytes_max }
     }
 
     /// Counts work, if possible before it is done.
@@ -62,12 +68,7 @@ impl<'a> Context<'a> {
 
     /// Counts memory that the query keeps until it ends, or until [`Context::release`].
     pub(crate) fn retain(&mut self, bytes: usize) -> Result<(), Error> {
-        if bytes > 0 {
-            self.check_room(bytes)?;
-            self.bytes += bytes;
-            self.host.set_retained(self.bytes);
-        }
-        Ok(())
+        self.check_room(bytes).map(|()| self.bytes += bytes)
     }
 
     pub(crate) fn release(&mut self, bytes: usize) {
@@ -75,8 +76,13 @@ impl<'a> Context<'a> {
     }
 
     /// Fails unless this much more memory is within the limit.
-    pub(crate) fn check_room(&self, bytes: usize) -> Result<(), Error> {
-        if self.bytes.saturating_add(bytes) <= self.bytes_max {
+    pub(crate) fn check_room(&mut self, bytes: usize) -> Result<(), Error> {
+        let total = self.bytes.saturating_add(bytes);
+        if total <= self.bytes_max {
+            if total > self.reserved {
+                self.reserved = total.next_multiple_of(RESERVATION_BYTES);
+                self.host.reserve(self.reserved);
+            }
             return Ok(());
         }
         Err(invalid!(

@@ -361,7 +361,7 @@ fn cancelled() -> CommandError {
 }
 
 impl Host for Attempt<'_> {
-    fn set_retained(&mut self, bytes: usize) {
+    fn reserve(&mut self, bytes: usize) {
         self.memory.set(bytes);
     }
 
