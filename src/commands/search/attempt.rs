@@ -297,7 +297,7 @@ impl<'a> Attempt<'a> {
         }
     }
 
-    /// A query in a transaction stops all other clients, and nobody can cancel it.
+    /// A query in a transaction stops all other clients, and cannot be cancelled.
     fn timeout(&self) -> Duration {
         let config = &self.server.config;
         let timeout_ms = match self.timeout_ms.unwrap_or(config.search_timeout.get()) {

@@ -1,7 +1,7 @@
 //! One index: the queue of its committed changes, and the latest view.
 //!
-//! Writers only append to the queue. Whoever needs a newer view, a query or the indexer, applies
-//! the queue under the `writer` lock. That never takes a latch, so a holder of the barrier may wait
+//! Writers only append to the queue. A query or the indexer applies the queue under the `writer`
+//! lock when it needs a newer view. That never takes a latch, so a holder of the barrier may wait
 //! for it.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
