@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use crossbeam_utils::sync::WaitGroup;
 use mio::Poll;
 use tsubame_acl as acl;
 use tsubame_acl::{AclFileError, RuleContext, SetUserError, UserDeclaration, Users};
@@ -94,8 +95,11 @@ pub fn run_with(
     server.diagnostics.record_startup_memory(server.memory.accounting.used());
     tracing::info!("Server initialized");
     let load_error = start_loading(&server, checkpoint)?;
-    let workers = (1..).zip(polls).map(|(id, poll)| spawn_worker(server.clone(), id, poll));
-    let workers = workers.collect::<io::Result<Vec<_>>>()?;
+    let starting = WaitGroup::new();
+    let spawn = |(id, poll)| spawn_worker(server.clone(), id, poll, starting.clone());
+    let workers = (1..).zip(polls).map(spawn).collect::<io::Result<Vec<_>>>()?;
+    // The first client must find all workers, and their buffers in the used memory.
+    starting.wait();
 
     on_start(&server);
     let result = first.run();
@@ -245,10 +249,14 @@ fn spawn_worker(
     server: Arc<Server>,
     id: usize,
     poll: Poll,
+    starting: WaitGroup,
 ) -> io::Result<JoinHandle<io::Result<()>>> {
     let thread = std::thread::Builder::new().name(format!("worker-{id}"));
     thread.stack_size(STACK_BYTES).spawn(move || {
-        let result = EventLoop::new(id, server.clone(), poll).and_then(EventLoop::run);
+        let event_loop = EventLoop::new(id, server.clone(), poll);
+        server.memory.accounting.share(id).publish();
+        drop(starting);
+        let result = event_loop.and_then(EventLoop::run);
         if result.is_err() {
             server.stop();
         }
