@@ -53,6 +53,22 @@ fn set_all(client: &mut Client, keys: &[String], bytes: usize, options: &[&str])
     pipeline(client, commands).iter().for_each(|reply| assert_eq!(reply.to_string(), "+OK"));
 }
 
+/// A worker skips the check between the windows of a pipeline until it has allocated some memory.
+#[test]
+fn one_pipeline_cannot_go_far_beyond_maxmemory() {
+    const FREE_BYTES: u64 = 256 << 10;
+    let server = start("2", "noeviction", &["--latency-tracking", "no"]);
+    let (client, keys) = (&mut server.client(), key_names("key", 100));
+    // The requests fit into one read, and each allocates 16 KiB.
+    let write = |key: &String| ["SETRANGE", key, "16000", "x"].map(String::from).to_vec();
+    pipeline(client, keys.iter().map(write));
+    call(client, "FLUSHALL SYNC");
+    set_maxmemory(client, FREE_BYTES);
+    let replies = pipeline(client, keys.iter().map(write));
+    let accepted = replies.iter().filter(|reply| reply.to_string() != OOM).count() as u64;
+    assert!((1..=3 * FREE_BYTES / 16_000).contains(&accepted), "{accepted} writes were accepted");
+}
+
 /// Creates keys of 1,000 bytes with an expiry time that have been idle for an hour.
 pub(super) fn add_idle(client: &mut Client, keys: &[String]) {
     client.call(&["SET", &keys[0], &"v".repeat(1000)]);

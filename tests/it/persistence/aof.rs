@@ -393,6 +393,10 @@ fn aof_can_be_enabled_and_disabled_at_runtime() {
         wait_until("the manifest has a base", || aof_dir.manifest() == expected);
         wait_until("WAITAOF reports the new file", || call(client, "WAITAOF 1 1 10") == "[:1, :0]");
         if round == 1 {
+            // Otherwise the next round could find this rewrite running, and start no new one.
+            wait_until("the rewrite ends", || {
+                info(client, "persistence", "aof_rewrite_in_progress") == "0"
+            });
             assert_replies(client, &[("CONFIG SET appendonly no", "+OK"), ("INCR a", ":3")]);
             assert_eq!(info(client, "persistence", "aof_enabled"), "0");
         }

@@ -431,19 +431,23 @@ fn replica_reads_see_consistent_states_of_the_primary() {
 fn late_snapshot_does_not_overwrite_a_promoted_replica() {
     let primary = start("2");
     fill(&primary, 0);
-    let replica = Server::start(&[OPTIONS, &["--key-load-delay", "100000"]].concat());
-    // In the other modes, REPLICAOF is rejected while the snapshot loads.
-    assert_replies(&mut replica.client(), &[("CONFIG SET repl-diskless-load swapdb", "+OK")]);
-    replicaof(&replica, &primary);
-    let mut client = replica.client();
-    wait_until("the snapshot starts loading", || info(&mut client, "loading") == "1");
-    client.call(&["REPLICAOF", "NO", "ONE"]);
-    assert_eq!(client.call(&["SET", "mine", "1"]), Reply::Simple(b"OK".to_vec()));
-    assert_eq!(info(&mut client, "loading"), "1", "the snapshot should still be loading");
-    assert_replies(&mut client, &[("CONFIG SET key-load-delay 0", "+OK")]);
-    wait_until("loading ends", || info(&mut client, "loading") == "0");
-    assert_eq!(client.call(&["DBSIZE"]), Reply::Int(1));
-    assert_eq!(client.call(&["GET", "mine"]), Reply::Bulk(b"1".to_vec()));
+    // The load may notice the promotion and end before the write arrives.
+    wait_until("a write arrives during the load", || {
+        let replica = Server::start(&[OPTIONS, &["--key-load-delay", "100000"]].concat());
+        // In the other modes, REPLICAOF is rejected while the snapshot loads.
+        assert_replies(&mut replica.client(), &[("CONFIG SET repl-diskless-load swapdb", "+OK")]);
+        replicaof(&replica, &primary);
+        let mut client = replica.client();
+        wait_until("the snapshot starts loading", || info(&mut client, "loading") == "1");
+        client.call(&["REPLICAOF", "NO", "ONE"]);
+        assert_eq!(client.call(&["SET", "mine", "1"]), Reply::Simple(b"OK".to_vec()));
+        let was_loading = info(&mut client, "loading") == "1";
+        assert_replies(&mut client, &[("CONFIG SET key-load-delay 0", "+OK")]);
+        wait_until("loading ends", || info(&mut client, "loading") == "0");
+        assert_eq!(client.call(&["DBSIZE"]), Reply::Int(1));
+        assert_eq!(client.call(&["GET", "mine"]), Reply::Bulk(b"1".to_vec()));
+        was_loading
+    });
 }
 
 /// Subscribers on a replica receive the messages published on its primary, as soon as the replica
