@@ -21,6 +21,7 @@ const NOT_IN_VALKEY: &[(&str, &str)] = &[
     ("himport", "Redis 8.10"),
     ("himport|discard", "Redis 8.10"),
     ("himport|discardall", "Redis 8.10"),
+    ("himport|help", "Redis 8.10"),
     ("himport|prepare", "Redis 8.10"),
     ("himport|set", "Redis 8.10"),
     ("hotkeys", "Redis 8.6"),

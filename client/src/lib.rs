@@ -81,6 +81,7 @@ mod request;
 mod router;
 mod scan;
 mod script;
+pub mod search;
 mod seeds;
 mod sentinel;
 mod slot;

@@ -73,6 +73,7 @@ static FILES: &[File] = files! {
     "/series.js" "text/javascript" "series.js",
     "/sketch.js" "text/javascript" "sketch.js",
     "/server.js" "text/javascript" "server.js",
+    "/search.js" "text/javascript" "search.js",
     "/slow.js" "text/javascript" "slow.js",
     "/tiered.js" "text/javascript" "tiered.js",
     "/tree.js" "text/javascript" "tree.js",

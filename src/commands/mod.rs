@@ -60,11 +60,7 @@ static GROUPS: &[&[&[&CommandSpec]]] = &[
 /// use of the table.
 pub fn install(renames: &[(Vec<u8>, Vec<u8>)]) -> &'static CommandTable {
     let categories = value_types::extensions().map(|kind| (kind.category_name, kind.category));
-    CommandTable::install(
-        specs(),
-        categories.chain([(search::CATEGORY_NAME, search::ACL)]),
-        renames,
-    )
+    CommandTable::install(specs(), categories, renames)
 }
 
 /// Returns the command table. If it has not been installed, no command is renamed.
@@ -85,7 +81,7 @@ pub fn is_declared(name: &[u8]) -> bool {
 
 /// Returns the top-level commands of every group, followed by those of the modules.
 fn specs() -> impl Iterator<Item = &'static CommandSpec> {
-    let extensions = value_types::extensions().map(|kind| kind.commands).chain([search::COMMANDS]);
+    let extensions = value_types::extensions().map(|kind| kind.commands);
     GROUPS.iter().copied().chain(extensions).flatten().copied().flatten().copied()
 }
 

@@ -8,8 +8,8 @@ use tsubame_storage::keyspace::value::{self, TypeDescriptor};
 
 use super::probabilistic::{self, bloom, count_min, cuckoo, t_digest, top_k};
 use super::{
-    Acl, CommandSpec, Flags, array, hash, json, list, set, sorted_set, stream, string, time_series,
-    vector_set,
+    Acl, CommandSpec, Flags, array, hash, json, list, search, set, sorted_set, stream, string,
+    time_series, vector_set,
 };
 
 /// The types of the server, one per line. The commands of the built-in types are command groups,
@@ -37,6 +37,8 @@ static TYPES: &[ValueType] = &[
         .replacing(&time_series::MODULE),
     ValueType::new(&vector_set::TYPE, vector_set::COMMANDS, "vectorset", vector_set::ACL)
         .replacing(&vector_set::MODULE),
+    ValueType::new(&search::SUGGESTIONS_TYPE, search::COMMANDS, "search", search::ACL)
+        .replacing(&search::MODULE),
 ];
 
 /// The types that [`register`] added to [`TYPES`].
@@ -115,10 +117,10 @@ pub fn writes_without_events() -> Vec<&'static str> {
     commands.filter(|spec| spec.flags.contains(Flags::WRITE)).map(|spec| spec.name).collect()
 }
 
-/// Returns the modules that the registered types and the search engine replace, each one once.
+/// Returns the modules that the registered types replace, each one once.
 pub fn modules() -> Vec<&'static Module> {
     let mut modules = Vec::new();
-    for module in all().filter_map(|kind| kind.module).chain([&super::search::MODULE]) {
+    for module in all().filter_map(|kind| kind.module) {
         if !modules.contains(&module) {
             modules.push(module);
         }

@@ -1,5 +1,6 @@
 //! The `indexer` thread, which keeps the search indexes up to date between queries. It applies
-//! their queues, merges their segments and drives their scans. See `docs/internals/search.md`.
+//! their queues, merges their segments, and drives their scans and graphs.
+//! See `docs/internals/search.md`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,6 +23,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The most time slices of a scan between two passes over all indexes.
 const SCAN_SLICES_MAX: usize = 64;
+
+/// How long the work on a graph runs until its result is published.
+const LINK_STEP: Duration = Duration::from_millis(200);
 
 /// When the next pass is due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -69,7 +73,8 @@ fn run(server: &Arc<Server>) {
     while !server.is_stopping() {
         let catalog = Arc::clone(&search.catalog());
         let due = catalog.indexes().map(|index| maintain(server, index)).min();
-        drop(catalog);
+        let retired = std::mem::take(&mut *indexer.retired.lock());
+        drop((catalog, retired));
         if indexer.has_waiters.swap(false, Ordering::SeqCst) {
             (0..server.worker_count()).for_each(|worker| server.post(worker, Message::Retry));
         }
@@ -103,6 +108,14 @@ fn maintain(server: &Arc<Server>, index: &Arc<Index>) -> Due {
         let index = index.clone();
         spawn_on_pool(server, Pool::Offload, move |server| {
             index.finish_merge(merge.run());
+            server.search.indexer.wake();
+        });
+    }
+    let steps = index.start_linking();
+    if !steps.is_empty() {
+        let index = index.clone();
+        spawn_on_pool(server, Pool::Offload, move |server| {
+            index.link(steps, LINK_STEP);
             server.search.indexer.wake();
         });
     }

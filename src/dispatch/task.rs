@@ -145,6 +145,12 @@ pub fn under_barrier<R: Send + 'static>(
     on_worker(server, move |it| it.with_barrier(|it| f.take().expect("it runs once")(it)))
 }
 
+impl<R> From<oneshot::Receiver<R>> for Ticket<R> {
+    fn from(receiver: oneshot::Receiver<R>) -> Self {
+        Self(receiver)
+    }
+}
+
 impl<R> Ticket<R> {
     /// Blocks the calling thread, which must not be a worker.
     pub fn wait(self, server: &Server) -> Option<R> {

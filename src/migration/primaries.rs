@@ -7,12 +7,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
+use tokio::sync::oneshot;
 use tsubame_base::protocol::{Args, OwnedArgs};
+use tsubame_cluster::NodeId;
 use tsubame_storage::oplog::write_command;
 use tsubame_transport::peer::PeerError;
 
 use super::connection::MigrateConnection;
 use super::{MigrateTarget, Migration};
+use crate::dispatch::Ticket;
 use crate::replication::{connect, primary_credentials};
 use crate::server::Server;
 use crate::server::command::CommandError;
@@ -27,20 +30,45 @@ pub fn ask_other_primaries(
     command: &Args<'_>,
     on_done: impl FnOnce(&Arc<Server>, Answers) + Send + 'static,
 ) {
-    let config = &server.config;
-    let request = Request::new(server, db, command);
-    let is_tls = config.tls_replication.get();
-    let addresses =
-        server.sharding().into_iter().flat_map(|cluster| cluster.map().other_owners(is_tls));
-    let targets: Vec<_> = addresses.map(|(host, port)| MigrateTarget { host, port }).collect();
+    let answers = ask_all(server, &[], Request::new(server, db, command));
     let job = Job { server: server.clone(), on_done: Some(Box::new(on_done)) };
     // If the thread is not running, dropping the job reports the failure.
     Migration::of(server).spawn(async move {
         let mut job = job;
-        let replies = targets.iter().map(|target| ask(&job.server, target, &request));
-        let answers = try_join_all(replies).await;
-        job.finish(answers);
+        job.finish(answers.await);
     });
+}
+
+/// Like [`ask_other_primaries`] in database 0, for a thread that can wait. The nodes in `also` are
+/// asked even if they own no slots. Each node has `time_limit` to reply. Dropping the ticket closes
+/// the connections, which cancels the command.
+pub fn query_other_primaries(
+    server: &Arc<Server>,
+    also: &[NodeId],
+    command: &Args<'_>,
+    time_limit: Duration,
+) -> Ticket<Answers> {
+    let answers = ask_all(server, also, Request { time_limit, ..Request::new(server, 0, command) });
+    let (mut sender, receiver) = oneshot::channel();
+    Migration::of(server).spawn(async move {
+        tokio::select! {
+            answers = answers => drop(sender.send(answers)),
+            () = sender.closed() => {}
+        }
+    });
+    receiver.into()
+}
+
+fn ask_all(
+    server: &Arc<Server>,
+    also: &[NodeId],
+    request: Request,
+) -> impl Future<Output = Answers> + use<> {
+    let (server, is_tls) = (server.clone(), server.config.tls_replication.get());
+    let addresses =
+        server.sharding().into_iter().flat_map(|cluster| cluster.map().other_owners(also, is_tls));
+    let targets: Vec<_> = addresses.map(|(host, port)| MigrateTarget { host, port }).collect();
+    async move { try_join_all(targets.iter().map(|target| ask(&server, target, &request))).await }
 }
 
 /// Sends a command that can be repeated safely to one node, which must reply with a bulk string.
@@ -57,11 +85,14 @@ struct Request {
     bytes: Vec<u8>,
     /// The number of commands that precede the query.
     preamble_count: usize,
+    /// The limit for the reply.
+    time_limit: Duration,
 }
 
 impl Request {
     fn new(server: &Server, db: u16, command: &Args<'_>) -> Self {
-        let mut request = Request { bytes: Vec::new(), preamble_count: 1 };
+        let time_limit = Duration::from_millis(server.config.node_timeout_ms());
+        let mut request = Request { bytes: Vec::new(), preamble_count: 1, time_limit };
         if let Some(credentials) = primary_credentials(server) {
             credentials.write_auth(&mut request.bytes);
             request.preamble_count += 1;
@@ -116,8 +147,8 @@ async fn ask(
                 Err(_) => return Err(unreachable()),
             },
         };
-        match connection.query(&request.bytes, request.preamble_count, bytes_max, time_limit).await
-        {
+        let Request { bytes, preamble_count, time_limit } = request;
+        match connection.query(bytes, *preamble_count, bytes_max, *time_limit).await {
             Ok(reply) => {
                 connection.last_used = Instant::now();
                 cache.put(target, connection);

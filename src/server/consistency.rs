@@ -16,6 +16,17 @@ impl Server {
         self.cluster.as_deref().filter(|_| self.is_cluster)
     }
 
+    /// Returns the slots of which this node has all keys, or `None` outside a cluster.
+    pub fn served_slots(&self) -> Option<tsubame_cluster::SlotSet> {
+        let (mut slots, store) =
+            (self.sharding()?.map().stable_slots().clone(), &self.engine.store);
+        if store.has_hidden_slots() {
+            let hidden = (0..store.shards.count()).flat_map(|shard| store.hidden_slots(shard));
+            hidden.for_each(|slot| _ = slots.remove(slot));
+        }
+        Some(slots)
+    }
+
     /// Returns `true` for a member of a replication group, which clients see as a standalone server.
     #[inline]
     pub fn is_group(&self) -> bool {

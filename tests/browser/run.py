@@ -26,7 +26,7 @@ from replication_group import GroupTests
 from support import LOADED, Redis, cluster, fill, load, open_section, serve_from, server, wait_until
 
 BROWSERS = ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"]
-SECTIONS = ["overview", "keys", "slow", "clients", "cluster", "console"]
+SECTIONS = ["overview", "keys", "slow", "clients", "cluster", "console", "search"]
 PHONE = {"width": 360, "height": 740}
 TIMEOUT_MS = 60_000
 expect.set_options(timeout=TIMEOUT_MS)
@@ -212,6 +212,24 @@ class Tests(BrowsingTests, ClusterTests, EditingTests, GroupTests):
         self.redis("DEBUG", "SLEEP", "0.05")
         with self.page(section="slow") as page:
             expect(page.get_by_role("row", name=re.compile("DEBUG SLEEP 0.05"))).to_be_visible()
+
+    def test_search_indexes_are_listed_and_queried(self):
+        with server(self.binary) as (port, address):
+            redis = Redis(port)
+            redis("FT.CREATE", "films", "SCHEMA", "title", "TEXT", "year", "NUMERIC")
+            redis("HSET", "film:1", "title", "Blade Runner")
+            redis("HSET", "film:2", "title", "Heat")
+            redis("HSET", "film:3", "year", "unknown")
+            with self.page(address, "search") as page:
+                expect(page.get_by_role("row", name=re.compile("films.*title TEXT.*film:3: Invalid"))).to_be_visible()
+                query = page.get_by_role("searchbox", name="Query")
+                query.fill("blade")
+                query.press("Enter")
+                expect(page.get_by_role("row", name="Heat")).to_have_count(0)
+                expect(page.get_by_role("row", name="Blade Runner")).to_be_visible()
+                query.fill("@missing:x")
+                query.press("Enter")
+                expect(page.get_by_text("Unknown field")).to_be_visible()
 
     def test_a_user_sees_what_its_rules_allow(self):
         with server(self.binary, "--requirepass", "secret") as (port, address):

@@ -2,10 +2,13 @@
 //!
 //! Written out by `tests/table.rs` from `data/typed.txt`; do not edit.
 
+use std::collections::HashMap;
+
 use bytes::Bytes;
 
 use super::commands;
 use crate::Value;
+use crate::search::{Rows, SearchResults};
 
 commands! {
     /// `FT.CREATE`: Creates an index of hashes or JSON documents.
@@ -58,20 +61,131 @@ commands! {
     /// # tsubame_client_testing::with_server(async |client| {
     /// client.ft_create("i", ["SCHEMA", "genre", "TAG"]).await?;
     /// client.hset("film", [("genre", "drama")]).await?;
-    /// client.ft_search("i", "@genre:{drama}").await?;
+    /// let found = client.ft_search("i", "@genre:{drama}").arg("WITHSCORES").await?;
+    /// assert_eq!((found.total, &found.documents[0].key[..]), (1, &b"film"[..]));
     /// # Ok(()) });
     /// ```
-    FT_SEARCH ft_search(index: arg, query: arg) -> Value;
+    FT_SEARCH ft_search(index: arg, query: arg) -> SearchResults;
     /// `FT.AGGREGATE`: Groups, transforms and sorts the documents that match a query.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
     /// client.ft_create("i", ["SCHEMA", "genre", "TAG"]).await?;
-    /// client.ft_aggregate("i", "*", ["GROUPBY", "1", "@genre"]).await?;
+    /// client.hset("film", [("genre", "drama")]).await?;
+    /// let groups = client.ft_aggregate("i", "*", ["GROUPBY", "1", "@genre"]).await?;
+    /// assert_eq!(groups.rows[0]["genre"].as_str(), Some("drama"));
     /// # Ok(()) });
     /// ```
-    FT_AGGREGATE ft_aggregate<M>(index: arg, query: arg, steps: args<M>) -> Value;
-    /// `FT.CURSOR`: Continues an aggregation with `READ`, or closes its cursor with `DEL`.
+    FT_AGGREGATE ft_aggregate<M>(index: arg, query: arg, steps: args<M>) -> Rows;
+    /// `FT.HYBRID`: Returns the documents that rank best for a text query and a vector together.
+    ///
+    /// ```
+    /// # tsubame_client_testing::with_server(async |client| {
+    /// let vector = ["v", "VECTOR", "FLAT", "6", "TYPE", "FLOAT32", "DIM", "1", "DISTANCE_METRIC", "L2"];
+    /// client.ft_create("i", ["SCHEMA", "title", "TEXT"]).args(vector).await?;
+    /// client.hset("film", [("title", "Heat")]).await?;
+    /// let request = client.ft_hybrid("i", ["SEARCH", "heat", "VSIM", "@v", "$v", "PARAMS", "2", "v"]);
+    /// let found = request.arg(tsubame_client::search::vector_bytes(&[1.0])).await?;
+    /// assert_eq!(found.rows[0]["__key"].as_str(), Some("film"));
+    /// # Ok(()) });
+    /// ```
+    FT_HYBRID ft_hybrid<M>(index: arg, clauses: args<M>) -> Rows;
+    /// `FT.PROFILE`: Runs a query, and reports the time and the matches of each of its parts.
+    ///
+    /// ```
+    /// # tsubame_client_testing::with_server(async |client| {
+    /// client.ft_create("i", ["SCHEMA", "genre", "TAG"]).await?;
+    /// client.ft_profile("i", ["SEARCH", "QUERY", "@genre:{drama}"]).await?;
+    /// # Ok(()) });
+    /// ```
+    FT_PROFILE ft_profile<M>(index: arg, request: args<M>) -> Value;
+    /// `FT.SPELLCHECK`: Suggests corrections for the words of a query that are not in the index.
+    ///
+    /// ```
+    /// # tsubame_client_testing::with_server(async |client| {
+    /// client.ft_create("i", ["SCHEMA", "title", "TEXT"]).await?;
+    /// client.ft_spellcheck("i", "haet").await?;
+    /// # Ok(()) });
+    /// ```
+    FT_SPELLCHECK ft_spellcheck(index: arg, query: arg) -> Value;
+    /// `FT.DICTADD`: Adds words to a dictionary for `ft_spellcheck`. Returns the number of new ones.
+    ///
+    /// ```
+    /// # tsubame_client_testing::with_server(async |client| {
+    /// assert_eq!(client.ft_dictadd("names", ["Tsubame"]).await?, 1);
+    /// # Ok(()) });
+    /// ```
+    FT_DICTADD ft_dictadd<M>(dictionary: arg, words: args<M>) -> i64;
+    /// `FT.DICTDEL`: Removes words from a dictionary. Returns their number.
+    ///
+    /// ```
+    /// # tsubame_client_testing::with_server(async |client| {
+    /// assert_eq!(client.ft_dictdel("names", ["Tsubame"]).await?, 0);
+    /// # Ok(()) });
+    /// ```
+    FT_DICTDEL ft_dictdel<M>(dictionary: arg, words: args<M>) -> i64;
+    /// `FT.DICTDUMP`: Returns the words of a dictionary.
+    ///
+    /// ```
+    /// # tsubame_client_testing::with_server(async |client| {
+    /// client.ft_dictadd("names", ["Tsubame"]).await?;
+    /// assert_eq!(client.ft_dictdump("names").await?, ["Tsubame"]);
+    /// # Ok(()) });
+    /// ```
+    FT_DICTDUMP ft_dictdump(dictionary: arg) -> Vec<Bytes>;
+    /// `FT.SYNUPDATE`: Adds words to a group of synonyms.
+    ///
+    /// ```
+    /// # tsubame_client_testing::with_server(async |client| {
+    /// client.ft_create("i", ["SCHEMA", "title", "TEXT"]).await?;
+    /// client.ft_synupdate("i", "cars", ["car", "automobile"]).await?;
+    /// # Ok(()) });
+    /// ```
+    FT_SYNUPDATE ft_synupdate<M>(index: arg, group: arg, words: args<M>) -> ();
+    /// `FT.SYNDUMP`: Returns the groups of each synonym.
+    ///
+    /// ```
+    /// # tsubame_client_testing::with_server(async |client| {
+    /// client.ft_create("i", ["SCHEMA", "title", "TEXT"]).await?;
+    /// client.ft_synupdate("i", "cars", ["car", "automobile"]).await?;
+    /// assert_eq!(client.ft_syndump("i").await?["car"], ["cars"]);
+    /// # Ok(()) });
+    /// ```
+    FT_SYNDUMP ft_syndump(index: arg) -> HashMap<String, Vec<String>>;
+    /// `FT.SUGADD`: Adds a string to a suggestion dictionary. Returns the size of the dictionary.
+    ///
+    /// ```
+    /// # tsubame_client_testing::with_server(async |client| {
+    /// assert_eq!(client.ft_sugadd("titles", "Heat", 1).await?, 1);
+    /// # Ok(()) });
+    /// ```
+    FT_SUGADD ft_sugadd(key: key, text: arg, weight: arg) -> i64;
+    /// `FT.SUGGET`: Returns the best five completions of a prefix, or `None` if the key does not exist.
+    ///
+    /// ```
+    /// # tsubame_client_testing::with_server(async |client| {
+    /// client.ft_sugadd("titles", "Heat", 1).await?;
+    /// assert_eq!(client.ft_sugget("titles", "he").await?, Some(vec!["Heat".into()]));
+    /// # Ok(()) });
+    /// ```
+    FT_SUGGET ft_sugget(key: key, prefix: arg) -> Option<Vec<Bytes>>;
+    /// `FT.SUGDEL`: Removes a string from a suggestion dictionary. Returns `true` if it existed.
+    ///
+    /// ```
+    /// # tsubame_client_testing::with_server(async |client| {
+    /// assert!(!client.ft_sugdel("titles", "Heat").await?);
+    /// # Ok(()) });
+    /// ```
+    FT_SUGDEL ft_sugdel(key: key, text: arg) -> bool;
+    /// `FT.SUGLEN`: Returns the size of a suggestion dictionary.
+    ///
+    /// ```
+    /// # tsubame_client_testing::with_server(async |client| {
+    /// assert_eq!(client.ft_suglen("titles").await?, 0);
+    /// # Ok(()) });
+    /// ```
+    FT_SUGLEN ft_suglen(key: key) -> i64;
+    /// `FT.CURSOR`: Continues an aggregation with `READ`. For `DEL`, which closes a cursor, use `as_::<()>`.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -79,7 +193,7 @@ commands! {
     /// assert!(client.ft_cursor("READ", "i", 1).await.is_err());
     /// # Ok(()) });
     /// ```
-    FT_CURSOR ft_cursor(operation: arg, index: arg, cursor: arg) -> Value;
+    FT_CURSOR ft_cursor(operation: arg, index: arg, cursor: arg) -> Rows;
     /// `FT.EXPLAIN`: Describes how a query is parsed.
     ///
     /// ```

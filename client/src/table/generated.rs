@@ -213,20 +213,37 @@ pub(crate) mod commands {
     pub(crate) static FT_ALIASDEL: CommandInfo = CommandInfo { name: "FT.ALIASDEL", encoded: b"$11\r\nFT.ALIASDEL\r\n", words: 1, arity: 2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT_ALIASUPDATE: CommandInfo = CommandInfo { name: "FT.ALIASUPDATE", encoded: b"$14\r\nFT.ALIASUPDATE\r\n", words: 1, arity: 3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT_ALTER: CommandInfo = CommandInfo { name: "FT.ALTER", encoded: b"$8\r\nFT.ALTER\r\n", words: 1, arity: -5, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT_CONFIG: CommandInfo = CommandInfo { name: "FT.CONFIG", encoded: b"$9\r\nFT.CONFIG\r\n", words: 1, arity: -3, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT_CREATE: CommandInfo = CommandInfo { name: "FT.CREATE", encoded: b"$9\r\nFT.CREATE\r\n", words: 1, arity: -5, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT_CURSOR: CommandInfo = CommandInfo { name: "FT.CURSOR", encoded: b"$9\r\nFT.CURSOR\r\n", words: 1, arity: -4, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT_DICTADD: CommandInfo = CommandInfo { name: "FT.DICTADD", encoded: b"$10\r\nFT.DICTADD\r\n", words: 1, arity: -3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT_DICTDEL: CommandInfo = CommandInfo { name: "FT.DICTDEL", encoded: b"$10\r\nFT.DICTDEL\r\n", words: 1, arity: -3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT_DICTDUMP: CommandInfo = CommandInfo { name: "FT.DICTDUMP", encoded: b"$11\r\nFT.DICTDUMP\r\n", words: 1, arity: 2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT_DROPINDEX: CommandInfo = CommandInfo { name: "FT.DROPINDEX", encoded: b"$12\r\nFT.DROPINDEX\r\n", words: 1, arity: -2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT_EXPLAIN: CommandInfo = CommandInfo { name: "FT.EXPLAIN", encoded: b"$10\r\nFT.EXPLAIN\r\n", words: 1, arity: -3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT_EXPLAINCLI: CommandInfo = CommandInfo { name: "FT.EXPLAINCLI", encoded: b"$13\r\nFT.EXPLAINCLI\r\n", words: 1, arity: -3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT_HYBRID: CommandInfo = CommandInfo { name: "FT.HYBRID", encoded: b"$9\r\nFT.HYBRID\r\n", words: 1, arity: -7, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT_INFO: CommandInfo = CommandInfo { name: "FT.INFO", encoded: b"$7\r\nFT.INFO\r\n", words: 1, arity: 2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT_PROFILE: CommandInfo = CommandInfo { name: "FT.PROFILE", encoded: b"$10\r\nFT.PROFILE\r\n", words: 1, arity: -5, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT_SEARCH: CommandInfo = CommandInfo { name: "FT.SEARCH", encoded: b"$9\r\nFT.SEARCH\r\n", words: 1, arity: -3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT_SPELLCHECK: CommandInfo = CommandInfo { name: "FT.SPELLCHECK", encoded: b"$13\r\nFT.SPELLCHECK\r\n", words: 1, arity: -3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT_SUGADD: CommandInfo = CommandInfo { name: "FT.SUGADD", encoded: b"$9\r\nFT.SUGADD\r\n", words: 1, arity: -4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT_SUGDEL: CommandInfo = CommandInfo { name: "FT.SUGDEL", encoded: b"$9\r\nFT.SUGDEL\r\n", words: 1, arity: 3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT_SUGGET: CommandInfo = CommandInfo { name: "FT.SUGGET", encoded: b"$9\r\nFT.SUGGET\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT_SUGLEN: CommandInfo = CommandInfo { name: "FT.SUGLEN", encoded: b"$9\r\nFT.SUGLEN\r\n", words: 1, arity: 2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT_SYNDUMP: CommandInfo = CommandInfo { name: "FT.SYNDUMP", encoded: b"$10\r\nFT.SYNDUMP\r\n", words: 1, arity: 2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT_SYNUPDATE: CommandInfo = CommandInfo { name: "FT.SYNUPDATE", encoded: b"$12\r\nFT.SYNUPDATE\r\n", words: 1, arity: -4, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT_TAGVALS: CommandInfo = CommandInfo { name: "FT.TAGVALS", encoded: b"$10\r\nFT.TAGVALS\r\n", words: 1, arity: 3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT__ALIASADDIFNX: CommandInfo = CommandInfo { name: "FT._ALIASADDIFNX", encoded: b"$16\r\nFT._ALIASADDIFNX\r\n", words: 1, arity: 3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT__ALIASDELIFX: CommandInfo = CommandInfo { name: "FT._ALIASDELIFX", encoded: b"$15\r\nFT._ALIASDELIFX\r\n", words: 1, arity: 2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT__ALTERIFNX: CommandInfo = CommandInfo { name: "FT._ALTERIFNX", encoded: b"$13\r\nFT._ALTERIFNX\r\n", words: 1, arity: -5, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT__CATALOG: CommandInfo = CommandInfo { name: "FT._CATALOG", encoded: b"$11\r\nFT._CATALOG\r\n", words: 1, arity: 2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT__CREATEIFNX: CommandInfo = CommandInfo { name: "FT._CREATEIFNX", encoded: b"$14\r\nFT._CREATEIFNX\r\n", words: 1, arity: -5, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT__DROPINDEXIFX: CommandInfo = CommandInfo { name: "FT._DROPINDEXIFX", encoded: b"$16\r\nFT._DROPINDEXIFX\r\n", words: 1, arity: -2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT__LIST: CommandInfo = CommandInfo { name: "FT._LIST", encoded: b"$8\r\nFT._LIST\r\n", words: 1, arity: 1, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT__MERGE: CommandInfo = CommandInfo { name: "FT._MERGE", encoded: b"$9\r\nFT._MERGE\r\n", words: 1, arity: 2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT__PURGE: CommandInfo = CommandInfo { name: "FT._PURGE", encoded: b"$9\r\nFT._PURGE\r\n", words: 1, arity: 2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT__SHARD: CommandInfo = CommandInfo { name: "FT._SHARD", encoded: b"$9\r\nFT._SHARD\r\n", words: 1, arity: -4, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FUNCTION: CommandInfo = CommandInfo { name: "FUNCTION", encoded: b"$8\r\nFUNCTION\r\n", words: 1, arity: -2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FUNCTION_DELETE: CommandInfo = CommandInfo { name: "FUNCTION DELETE", encoded: b"$8\r\nFUNCTION\r\n$6\r\nDELETE\r\n", words: 2, arity: 3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::AllShards, response: ResponsePolicy::AllSucceeded };
     pub(crate) static FUNCTION_DUMP: CommandInfo = CommandInfo { name: "FUNCTION DUMP", encoded: b"$8\r\nFUNCTION\r\n$4\r\nDUMP\r\n", words: 2, arity: 2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
@@ -266,6 +283,7 @@ pub(crate) mod commands {
     pub(crate) static HIMPORT: CommandInfo = CommandInfo { name: "HIMPORT", encoded: b"$7\r\nHIMPORT\r\n", words: 1, arity: -2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static HIMPORT_DISCARD: CommandInfo = CommandInfo { name: "HIMPORT DISCARD", encoded: b"$7\r\nHIMPORT\r\n$7\r\nDISCARD\r\n", words: 2, arity: 3, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static HIMPORT_DISCARDALL: CommandInfo = CommandInfo { name: "HIMPORT DISCARDALL", encoded: b"$7\r\nHIMPORT\r\n$10\r\nDISCARDALL\r\n", words: 2, arity: 2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static HIMPORT_HELP: CommandInfo = CommandInfo { name: "HIMPORT HELP", encoded: b"$7\r\nHIMPORT\r\n$4\r\nHELP\r\n", words: 2, arity: 2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static HIMPORT_PREPARE: CommandInfo = CommandInfo { name: "HIMPORT PREPARE", encoded: b"$7\r\nHIMPORT\r\n$7\r\nPREPARE\r\n", words: 2, arity: -4, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static HIMPORT_SET: CommandInfo = CommandInfo { name: "HIMPORT SET", encoded: b"$7\r\nHIMPORT\r\n$3\r\nSET\r\n", words: 2, arity: -5, keys: range(2, 2, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static HINCRBY: CommandInfo = CommandInfo { name: "HINCRBY", encoded: b"$7\r\nHINCRBY\r\n", words: 1, arity: 4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
@@ -797,20 +815,37 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::FT_ALIASDEL,
     &commands::FT_ALIASUPDATE,
     &commands::FT_ALTER,
+    &commands::FT_CONFIG,
     &commands::FT_CREATE,
     &commands::FT_CURSOR,
+    &commands::FT_DICTADD,
+    &commands::FT_DICTDEL,
+    &commands::FT_DICTDUMP,
     &commands::FT_DROPINDEX,
     &commands::FT_EXPLAIN,
     &commands::FT_EXPLAINCLI,
+    &commands::FT_HYBRID,
     &commands::FT_INFO,
+    &commands::FT_PROFILE,
     &commands::FT_SEARCH,
+    &commands::FT_SPELLCHECK,
+    &commands::FT_SUGADD,
+    &commands::FT_SUGDEL,
+    &commands::FT_SUGGET,
+    &commands::FT_SUGLEN,
+    &commands::FT_SYNDUMP,
+    &commands::FT_SYNUPDATE,
     &commands::FT_TAGVALS,
     &commands::FT__ALIASADDIFNX,
     &commands::FT__ALIASDELIFX,
     &commands::FT__ALTERIFNX,
+    &commands::FT__CATALOG,
     &commands::FT__CREATEIFNX,
     &commands::FT__DROPINDEXIFX,
     &commands::FT__LIST,
+    &commands::FT__MERGE,
+    &commands::FT__PURGE,
+    &commands::FT__SHARD,
     &commands::FUNCTION,
     &commands::FUNCTION_DELETE,
     &commands::FUNCTION_DUMP,
@@ -850,6 +885,7 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::HIMPORT,
     &commands::HIMPORT_DISCARD,
     &commands::HIMPORT_DISCARDALL,
+    &commands::HIMPORT_HELP,
     &commands::HIMPORT_PREPARE,
     &commands::HIMPORT_SET,
     &commands::HINCRBY,

@@ -244,9 +244,29 @@ impl SlotMap {
         &self.stable
     }
 
-    /// Returns the IP address and the client port of each other node that owns slots.
-    pub fn other_owners(&self, is_tls: bool) -> Vec<(String, u16)> {
+    /// Returns the slots that this node owns and is moving away key by key.
+    pub fn migrating_slots(&self) -> SlotSet {
+        let is_own = |slot: &u16| self.ok && self.owners[usize::from(*slot)] == self.myself;
+        self.migrating.keys().copied().filter(is_own).collect()
+    }
+
+    /// Returns the nodes to which this node is moving slots key by key.
+    pub fn migration_targets(&self) -> Vec<NodeId> {
+        let mut targets = Vec::from_iter(self.migrating.values().map(|it| usize::from(*it)));
+        targets.sort_unstable();
+        targets.dedup();
+        targets.into_iter().filter_map(|it| Some(self.nodes.get(it)?.id)).collect()
+    }
+
+    /// Returns the slots that this node is importing key by key as a primary.
+    pub fn importing_slots(&self) -> SlotSet {
+        self.importing.keys().copied().filter(|_| self.ok && self.is_primary()).collect()
+    }
+
+    /// Returns the IP address and the client port of each other node that owns slots or is in `also`.
+    pub fn other_owners(&self, also: &[NodeId], is_tls: bool) -> Vec<(String, u16)> {
         let mut owners: Vec<u16> = self.owners.chunk_by(u16::eq).map(|run| run[0]).collect();
+        owners.extend((0..).zip(&self.nodes).filter(|it| also.contains(&it.1.id)).map(|it| it.0));
         owners.sort_unstable();
         owners.dedup();
         let others = owners.into_iter().filter(|owner| *owner != self.myself);

@@ -54,8 +54,9 @@ impl SlotSet {
     }
 
     pub fn insert_all(&mut self, slots: &SlotSet) {
-        for slot in slots.iter() {
-            self.insert(slot);
+        for (own, other) in self.bits.iter_mut().zip(slots.bits.iter()).filter(|it| *it.1 != 0) {
+            self.len += (other & !*own).count_ones() as u16;
+            *own |= other;
         }
     }
 

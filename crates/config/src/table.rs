@@ -666,13 +666,23 @@ directives! {
     /// Saves a snapshot after the given number of seconds if at least the given number of changes
     /// occurred. An empty string disables automatic snapshots.
     save: SavePoints = special("save").multi(),
-    // The next three directives are from Redis 8.
+    // The `search-*` directives are from Redis 8.
     /// Dialect of the search queries that name none.
     search_default_dialect: Int = int("search-default-dialect", 1, 1, 4),
+    /// Most rows of an aggregation. Tsubame limits their memory instead.
+    search_max_aggregate_results: Int<u64> = int("search-max-aggregate-results", 2_147_483_648, 0, i64::MAX).without_effect(),
+    /// Most words that a pattern matches. Tsubame always matches all.
+    search_max_prefix_expansions: Int<u64> = int("search-max-prefix-expansions", 200, 1, i64::MAX).without_effect(),
     /// Largest offset and largest count in the `LIMIT` of `FT.SEARCH`.
     search_max_search_results: Int<usize> = int("search-max-search-results", 1_000_000, 0, i64::MAX),
+    /// Shortest prefix in a search query. It is always 2.
+    search_min_prefix: Int<u64> = int("search-min-prefix", 2, 1, i64::MAX).without_effect(),
+    /// Whether a search query that times out returns its partial result. It never does.
+    search_on_timeout: Text = text_or("search-on-timeout", "fail").without_effect(),
     /// Milliseconds after which a search query without `TIMEOUT` fails. 0 means no limit.
     search_timeout: Int<u64> = int("search-timeout", 60_000, 0, i64::MAX),
+    /// Threads for search queries. Their number follows `threads`.
+    search_workers: Int = int("search-workers", 0, 0, 8192).without_effect(),
     // The next three directives are specific to Tsubame.
     /// Sentinel port announced to clients by the other members of the replication group.
     sentinel_announce_port: Int = int("sentinel-announce-port", 0, 0, 65535).immutable(),

@@ -1,7 +1,9 @@
 //! What a running query needs from its caller: documents, and permission to continue.
 
+use std::sync::Arc;
+
 use crate::error::invalid;
-use crate::{Error, Selection, Source};
+use crate::{Corpus, Error, Selection, Source};
 
 /// The granularity of [`Host::reserve`].
 const RESERVATION_BYTES: usize = 16 << 10;
@@ -35,7 +37,9 @@ pub struct Context<'a> {
     /// If set, a document that has changed since the view is returned with its new contents if it
     /// still matches, and is left out otherwise. If not, it causes [`Error::Changed`].
     pub accepts_changes: bool,
-    steps_left: usize,
+    /// Replaces the statistics of the view in scores.
+    pub corpus: Option<Arc<Corpus>>,
+    pub(crate) steps_left: usize,
     bytes: usize,
     /// The last argument of [`Host::reserve`].
     reserved: usize,
@@ -50,7 +54,15 @@ impl<'a> Context<'a> {
     /// `bytes_max` limits the size of the rows that the query holds at a time.
     pub fn new(host: &'a mut dyn Host, bytes_max: usize) -> Self {
         let steps_left = Self::STEPS_PER_POLL;
-        Self { host, accepts_changes: false, steps_left, bytes: 0, reserved: 0, bytes_max }
+        Self {
+            host,
+            accepts_changes: false,
+            corpus: None,
+            steps_left,
+            bytes: 0,
+            reserved: 0,
+            bytes_max,
+        }
     }
 
     /// Counts work, if possible before it is done.
@@ -64,6 +76,14 @@ impl<'a> Context<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Polls now if work that began with `steps_before` left, and is done to this `share`, is likely to
+    /// need a poll later. A host that moves long queries to another thread then repeats less of it.
+    pub(crate) fn forecast(&mut self, steps_before: usize, share: f64) -> Result<(), Error> {
+        let used = steps_before.saturating_sub(self.steps_left);
+        let is_long = used > Self::STEPS_PER_POLL / 10 && used as f64 > share * steps_before as f64;
+        self.charge(if is_long { usize::MAX } else { 0 })
     }
 
     /// Counts memory that the query keeps until it ends, or until [`Context::release`].

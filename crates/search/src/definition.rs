@@ -5,7 +5,7 @@ use tsubame_json::Path;
 use crate::error::{invalid, shown};
 use crate::text::{STOP_WORDS, lowercase};
 use crate::words::bad_argument;
-use crate::{Error, Expression, Language, Name, Selection, VectorOptions, Words};
+use crate::{Error, Expression, Language, Name, Selection, Synonyms, VectorOptions, Words};
 
 const FIELDS_MAX: usize = 1024;
 
@@ -43,6 +43,7 @@ pub struct Definition {
     pub skips_scan: bool,
     /// Fields are only ever appended.
     pub fields: Vec<Field>,
+    pub synonyms: Synonyms,
     /// The weight of each text field, by its ordinal.
     pub(crate) weights: Vec<f32>,
     selection: Selection,
@@ -73,6 +74,8 @@ pub enum FieldKind {
         ordinal: u8,
         weight: f64,
         is_stemmed: bool,
+        /// Words also match those with the same Double Metaphone code.
+        is_phonetic: bool,
     },
     Tag {
         separator: Option<u8>,
@@ -80,6 +83,9 @@ pub enum FieldKind {
     },
     Numeric,
     Geo,
+    Shape {
+        is_spherical: bool,
+    },
     Vector(VectorOptions),
 }
 
@@ -90,12 +96,19 @@ impl FieldKind {
             Self::Tag { .. } => "TAG",
             Self::Numeric => "NUMERIC",
             Self::Geo => "GEO",
+            Self::Shape { .. } => "GEOSHAPE",
             Self::Vector(_) => "VECTOR",
         }
     }
 }
 
 impl Definition {
+    /// Returns `true` if a document or a query of this size can have a polygon whose check takes
+    /// more than about a millisecond.
+    pub fn may_check_long(&self, bytes: usize) -> bool {
+        bytes > 1024 && self.fields.iter().any(|it| matches!(it.kind, FieldKind::Shape { .. }))
+    }
+
     /// Parses `[option ...] SCHEMA field ...`, in the syntax of `FT.CREATE`.
     ///
     /// # Errors
@@ -116,6 +129,7 @@ impl Definition {
             stop_words: None,
             skips_scan: false,
             fields: Vec::new(),
+            synonyms: Synonyms::default(),
             weights: Vec::new(),
             selection: Selection::All,
         };
@@ -258,7 +272,12 @@ impl Definition {
             if self.weights.len() == TEXT_FIELDS_MAX {
                 return Err(invalid!("Schema is limited to {TEXT_FIELDS_MAX} TEXT fields"));
             }
-            Ok(FieldKind::Text { ordinal: self.weights.len() as u8, weight: 1.0, is_stemmed: true })
+            Ok(FieldKind::Text {
+                ordinal: self.weights.len() as u8,
+                weight: 1.0,
+                is_stemmed: true,
+                is_phonetic: false,
+            })
         } else if words.eat("TAG") {
             let separator = (self.key_type == KeyType::Hash).then_some(b',');
             Ok(FieldKind::Tag { separator, is_case_sensitive: false })
@@ -269,7 +288,7 @@ impl Definition {
         } else if words.eat("VECTOR") {
             VectorOptions::parse(words).map(FieldKind::Vector)
         } else if words.eat("GEOSHAPE") {
-            Err(invalid!("GEOSHAPE fields are not supported"))
+            Ok(FieldKind::Shape { is_spherical: words.eat("SPHERICAL") || !words.eat("FLAT") })
         } else if words.is_empty() {
             Err(invalid!("Field `{}` does not have a type", shown(name)))
         } else {
@@ -300,8 +319,11 @@ impl Field {
                     return Err(bad_argument("weight", "Value is outside acceptable bounds"));
                 }
             }
-            FieldKind::Text { .. } if words.eat("PHONETIC") => {
-                return Err(invalid!("PHONETIC matching is not supported"));
+            FieldKind::Text { is_phonetic, .. } if words.eat("PHONETIC") => {
+                let matchers = ["dm:en", "dm:fr", "dm:pt", "dm:es"].map(|it| (it, true));
+                let unknown = || invalid!("Matcher Format: dm:en, dm:fr, dm:pt or dm:es");
+                *is_phonetic =
+                    crate::words::find(&matchers, words.value("PHONETIC")?).ok_or_else(unknown)?;
             }
             FieldKind::Tag { separator, .. } if words.eat("SEPARATOR") => {
                 let text = words.value("SEPARATOR")?;

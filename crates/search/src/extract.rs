@@ -1,14 +1,17 @@
 //! Reads the values of the fields of a schema from a hash or a JSON document, and checks them.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use smallvec::SmallVec;
+use tsubame_hnsw::Vector;
 use tsubame_json::{Budget, Kind, Path};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::error::{invalid, shown};
 use crate::geo::Point;
 use crate::load::{Loader, Projection};
+use crate::shape::Shape;
 use crate::value::parse_number;
 use crate::{Contents, Definition, Field, FieldKind, KeyType, Language, Name, Source, Value};
 
@@ -39,11 +42,12 @@ pub(crate) struct Extracted<'a> {
 /// The values of one field. Only the lists for its type are used.
 #[derive(Default)]
 pub(crate) struct Values<'a> {
-    /// Texts, lists of tags, or points as they are written.
+    /// Texts, lists of tags, points or shapes as they are written.
     pub strings: SmallVec<[Cow<'a, [u8]>; 1]>,
-    /// Numbers, the longitude and latitude of each point, or the norm of each vector.
+    /// Numbers, or the longitude and latitude of each point.
     pub numbers: SmallVec<[f64; 2]>,
-    pub vectors: Vec<u64>,
+    pub vectors: Vec<Arc<Vector>>,
+    pub shapes: Vec<Arc<Shape>>,
 }
 
 /// A definition with its parsed paths.
@@ -162,18 +166,20 @@ impl<'a> Values<'a> {
                 self.strings.push(text);
             }
             FieldKind::Vector(options) => {
-                let (len, expected, start) = (text.len(), options.blob_bytes(), self.vectors.len());
+                let (len, expected) = (text.len(), options.format.blob_bytes());
                 if len != expected {
                     return Err(format!(
                         "Could not add vector with blob size {len} (expected size {expected})"
                     ));
                 }
-                options.store(&text, &mut self.vectors);
-                let norm = options.norm(&self.vectors[start..], &mut Vec::new());
-                if !norm.is_finite() {
-                    return Err("Could not add vector with an element that is not finite".into());
-                }
-                self.numbers.push(norm);
+                let invalid = "Could not add vector with an element that is not finite";
+                self.vectors.push(options.format.vector(&text).ok_or(invalid)?.into());
+            }
+            FieldKind::Shape { is_spherical } => {
+                let shape = Shape::parse(&text, *is_spherical);
+                self.shapes
+                    .push(shape.map_err(|it| format!("Error indexing geoshape: {it}"))?.into());
+                self.strings.push(text);
             }
         }
         Ok(())
@@ -183,15 +189,15 @@ impl<'a> Values<'a> {
     fn add_json(&mut self, kind: &FieldKind, value: tsubame_json::Value<'a>) -> Result<(), String> {
         match (kind, value.kind()) {
             (FieldKind::Vector(options), Kind::Array) => {
-                let mut blob = Vec::with_capacity(options.blob_bytes());
+                let (format, mut blob) = (options.format, Vec::new());
                 for (index, entry) in value.entries().enumerate() {
                     let number = entry.value.as_number().map(|it| it.to_f64());
-                    if !number.is_some_and(|it| options.element_type.encode(it, &mut blob)) {
+                    if !number.is_some_and(|it| format.element_type.encode(it, &mut blob)) {
                         return Err(format!("Invalid vector element at index {index}"));
                     }
                 }
-                if blob.len() != options.blob_bytes() {
-                    let (expected, len) = (options.dimensions, value.count());
+                if blob.len() != format.blob_bytes() {
+                    let (expected, len) = (format.dimensions, value.count());
                     return Err(format!("Invalid vector length. Expected {expected}, got {len}"));
                 }
                 self.add_text(kind, blob.into())
@@ -208,7 +214,13 @@ impl<'a> Values<'a> {
     ) -> Result<(), String> {
         match (kind, value.kind()) {
             (_, Kind::Null) => {}
-            (FieldKind::Text { .. } | FieldKind::Tag { .. } | FieldKind::Geo, Kind::String) => {
+            (
+                FieldKind::Text { .. }
+                | FieldKind::Tag { .. }
+                | FieldKind::Geo
+                | FieldKind::Shape { .. },
+                Kind::String,
+            ) => {
                 self.add_text(kind, value.as_string().unwrap_or_default())?;
             }
             (FieldKind::Tag { .. }, Kind::Boolean) => self.strings.push(value.to_text()),
@@ -227,7 +239,9 @@ impl<'a> Values<'a> {
 
     pub(crate) fn bytes(&self) -> usize {
         let strings = self.strings.iter().map(|it| it.len() + 8).sum::<usize>();
-        strings + 8 * (self.numbers.len() + self.vectors.len())
+        strings
+            + 8 * self.numbers.len()
+            + self.vectors.iter().map(|it| it.heap_bytes()).sum::<usize>()
     }
 }
 
@@ -242,11 +256,14 @@ impl Extracted<'_> {
         ));
         let mut mix = |bytes: &[u8]| digest = xxh3_64_with_seed(bytes, digest);
         for values in &self.fields {
-            mix(&values.as_ref().map_or(0, |it| 1 + it.strings.len()).to_le_bytes());
-            let Some(Values { strings, numbers, vectors }) = values else { continue };
+            mix(&values
+                .as_ref()
+                .map_or(0, |it| 1 + it.strings.len() + it.vectors.len())
+                .to_le_bytes());
+            let Some(Values { strings, numbers, vectors, .. }) = values else { continue };
             strings.iter().for_each(|string| mix(string));
-            mix(pulp::bytemuck::cast_slice(numbers));
-            mix(pulp::bytemuck::cast_slice(vectors));
+            numbers.iter().for_each(|number| mix(&number.to_le_bytes()));
+            vectors.iter().for_each(|vector| mix(vector.bytes()));
         }
         digest
     }

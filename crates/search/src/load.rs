@@ -133,10 +133,10 @@ pub(crate) fn lookup_steps(count: usize) -> usize {
 
 impl View {
     /// Copies the current contents of at most [`Context::FETCH_KEYS_MAX`] documents that match
-    /// `query` in this view. An item is `None` if its document no longer matches.
+    /// one of `queries` in this view. An item is `None` if its document no longer matches.
     pub(crate) fn fetch(
         &self,
-        query: &Query,
+        queries: &[Query],
         addresses: &[Address],
         selection: &Selection,
         cx: &mut Context<'_>,
@@ -164,7 +164,10 @@ impl View {
             }
             drop(document);
             let alone = self.cleared().apply([(key, source.as_ref())], &mut drop);
-            if !query.has_matches(&alone, cx)? {
+            if !queries
+                .iter()
+                .try_fold(false, |any, it| Ok::<_, Error>(any || it.has_matches(&alone, cx)?))?
+            {
                 *source = None;
             }
         }

@@ -2,15 +2,17 @@
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
+use std::slice::from_ref;
 
 use crate::error::{invalid, shown};
+use crate::excerpt::Excerpter;
 use crate::load::{Loader, load_all, lookup_steps};
 use crate::query::{Batch, Distance};
 use crate::value::compare_numbers;
 use crate::view::Address;
 use crate::{
-    Context, Definition, Error, FieldKind, Name, Projection, Query, Scorer, Selection, Source,
-    Value, View,
+    Context, Definition, Error, FieldKind, Highlight, Language, Name, Plan, Projection, Query,
+    Scorer, Selection, Source, Summary, Value, View, wire, wire_struct,
 };
 
 /// A request for a page of documents.
@@ -29,6 +31,8 @@ pub struct Search<'a> {
     /// document.
     pub properties: Option<Vec<(&'a [u8], &'a [u8])>>,
     pub projection: Projection,
+    pub highlight: Option<Highlight<'a>>,
+    pub summary: Option<Summary<'a>>,
 }
 
 /// An order by a field of the schema or by a distance. Documents without a value come last.
@@ -38,11 +42,12 @@ pub struct SortBy<'a> {
     pub is_descending: bool,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Page {
     /// The number of all matches.
     pub total: u64,
     pub hits: Vec<Hit>,
+    best_score: f64,
 }
 
 #[derive(Debug)]
@@ -52,7 +57,12 @@ pub struct Hit {
     pub sort_key: Value,
     pub payload: Value,
     pub properties: Vec<(Name, Value)>,
+    /// Orders the nearest neighbors of several shards.
+    distance: f64,
 }
+
+wire_struct!(Page { total, hits, best_score });
+wire_struct!(Hit { key, score, sort_key, payload, properties, distance });
 
 /// Where the sort key of a document comes from.
 #[derive(Clone, Copy)]
@@ -79,26 +89,70 @@ struct Ranked<'a> {
     address: Address,
 }
 
-impl Search<'_> {
-    /// Returns the length of the shortest start of the schema that has all fields that are used.
-    pub fn field_count(&self, definition: &Definition) -> usize {
+impl Plan for Search<'_> {
+    type Output = Page;
+
+    fn field_count(&self, definition: &Definition) -> usize {
         let sorted = self.sort_by.and_then(|it| definition.field(it.property));
         self.query.field_count().max(sorted.map_or(0, |(index, _)| index + 1))
     }
 
-    /// Runs the search.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Invalid`] for an unknown sort property or at the memory limit. Otherwise those of
-    /// the host, and [`Error::Changed`].
-    pub fn run(&self, mut view: View, cx: &mut Context<'_>) -> Result<Page, Error> {
+    fn scored_query(&self) -> Option<&Query> {
+        self.scorer().filter(|_| self.limit > 0).map(|_| &self.query)
+    }
+
+    /// Also fails for an unknown sort property.
+    fn run(&mut self, view: View, cx: &mut Context<'_>) -> Result<Page, Error> {
+        self.page(view, cx).map(|page| self.normalize(page))
+    }
+
+    /// Any of the first hits or of the nearest neighbors of a shard can be on the page.
+    fn run_part(&mut self, view: View, cx: &mut Context<'_>) -> Result<Vec<u8>, Error> {
+        let nearest = self.query.nearest().filter(|_| self.limit > 0).map(|it| it.0);
+        (self.offset, self.limit) = (0, nearest.unwrap_or(self.offset.saturating_add(self.limit)));
+        self.page(view, cx).map(|page| wire::encode(&page))
+    }
+
+    fn combine(&mut self, parts: &[&[u8]], _: &mut Context<'_>) -> Result<Page, Error> {
+        let mut page = Page::default();
+        for Page { total, hits, best_score } in wire::decode_all(parts)? {
+            (page.total, page.best_score) =
+                (page.total.saturating_add(total), page.best_score.max(best_score));
+            page.hits.extend(hits);
+        }
+        if let Some((count, _)) = self.query.nearest() {
+            page.hits.sort_by(|a, b| compare_numbers(a.distance, b.distance));
+            page.hits.truncate(count);
+            page.total = page.total.min(count as u64);
+            page.best_score = page.hits.iter().map(|hit| hit.score).fold(0.0, f64::max);
+        }
+        page.hits.sort_by(|a, b| match (self.sort_by, &a.sort_key, &b.sort_key) {
+            (None, ..) => compare_numbers(b.score, a.score),
+            (_, a, b) if a.is_null() || b.is_null() => a.is_null().cmp(&b.is_null()),
+            (Some(order), a, b) => reverse_if(order.is_descending, a.compare(b)),
+        });
+        page.hits = page.hits.into_iter().skip(self.offset).take(self.limit).collect();
+        Ok(self.normalize(page))
+    }
+}
+
+impl Search<'_> {
+    fn scorer(&self) -> Option<Scorer> {
+        (self.needs_scores || self.sort_by.is_none()).then_some(self.scorer)
+    }
+
+    fn normalize(&self, mut page: Page) -> Page {
+        page.hits.iter_mut().for_each(|hit| hit.score /= self.scorer.divisor(page.best_score));
+        page
+    }
+
+    fn page(&self, mut view: View, cx: &mut Context<'_>) -> Result<Page, Error> {
         loop {
             let mut outdated = Vec::new();
-            let (total, ranked) = self.rank(&view, cx)?;
+            let (page, ranked) = self.rank(&view, cx)?;
             let hits = self.read_hits(&view, ranked, &mut outdated, cx)?;
             if outdated.is_empty() {
-                return Ok(Page { total, hits });
+                return Ok(Page { hits, ..page });
             }
             // The next documents take the places of those that no longer match.
             cx.release(hits.iter().map(Hit::bytes).sum());
@@ -106,15 +160,18 @@ impl Search<'_> {
         }
     }
 
-    /// Returns the number of matches, and those of the page.
+    /// Returns the page without its hits, and their documents.
     fn rank<'v>(
         &self,
         view: &'v View,
         cx: &mut Context<'_>,
-    ) -> Result<(u64, Vec<Ranked<'v>>), Error> {
+    ) -> Result<(Page, Vec<Ranked<'v>>), Error> {
         let order = self.order(view.definition())?;
         if self.limit == 0 {
-            return Ok((self.query.count(view, cx)?, Vec::new()));
+            return Ok((
+                Page { total: self.query.count(view, cx)?, ..Page::default() },
+                Vec::new(),
+            ));
         }
         let is_descending = self.sort_by.is_none_or(|it| it.is_descending);
         let reverses_ties = self.sort_by.is_some_and(|it| it.is_descending);
@@ -122,18 +179,27 @@ impl Search<'_> {
             let ties = || reverse_if(reverses_ties, a.address.cmp(&b.address));
             a.key.compare(&b.key, is_descending).then_with(ties)
         });
-        let scorer = (self.needs_scores || self.sort_by.is_none()).then_some(self.scorer);
         let (mut total, mut best_score) = (0, 0.0f64);
-        self.query.visit(view, scorer, cx, &mut |batch, cx| {
+        self.query.visit(view, self.scorer(), cx, &mut |batch, cx| {
             best_score = batch.scores.iter().copied().fold(best_score, f64::max);
+            if matches!(order, Order::Score) {
+                total += batch.docs.len() as u64;
+                for (doc, score) in batch.docs.into_iter().zip(batch.scores) {
+                    // Of equal scores, the earlier document wins.
+                    if !best.threshold().is_some_and(|last| score <= last.score) {
+                        let address = Address { part: batch.part, doc };
+                        best.push(Ranked { key: SortKey::Number(score), score, address });
+                    }
+                }
+                return Ok(());
+            }
             self.visit_ranked(view, order, &batch, cx, |ranked| {
                 total += 1;
                 best.push(ranked);
             })
         })?;
-        let mut page: Vec<Ranked<'v>> = best.finish().into_iter().skip(self.offset).collect();
-        page.iter_mut().for_each(|ranked| ranked.score /= self.scorer.divisor(best_score));
-        Ok((total, page))
+        let ranked = best.finish().into_iter().skip(self.offset).collect();
+        Ok((Page { total, hits: Vec::new(), best_score }, ranked))
     }
 
     fn order(&self, definition: &Definition) -> Result<Order<'_>, Error> {
@@ -165,7 +231,7 @@ impl Search<'_> {
         };
         let (segment, all) = (&view.parts[*part as usize].segment, 0..docs.len());
         match order {
-            Order::Score => all.for_each(|index| add(index, Some(SortKey::Number(score(index))))),
+            Order::Score => unreachable!("the caller has the scores"),
             Order::Number(field) => all.for_each(|index| {
                 let number = segment.column(field).and_then(|it| it.first_number(docs[index]));
                 add(index, number.map(SortKey::Number));
@@ -186,7 +252,7 @@ impl Search<'_> {
                 for first in all.step_by(Context::FETCH_KEYS_MAX) {
                     let indexes = first..docs.len().min(first + Context::FETCH_KEYS_MAX);
                     let addresses: Vec<Address> = indexes.clone().map(address).collect();
-                    let sources = view.fetch(&self.query, &addresses, &selection, cx)?;
+                    let sources = view.fetch(from_ref(&self.query), &addresses, &selection, cx)?;
                     for (index, source) in indexes.zip(sources) {
                         let Some(value) = source.map(|it| loader.load(b"", &it)) else { continue };
                         let text = value.as_ref().and_then(Value::to_text);
@@ -213,7 +279,7 @@ impl Search<'_> {
         let mut hits = Vec::with_capacity(page.len());
         for chunk in page.chunks(Context::FETCH_KEYS_MAX) {
             let addresses: Vec<Address> = chunk.iter().map(|ranked| ranked.address).collect();
-            let fetch = |selection| view.fetch(&self.query, &addresses, selection, cx);
+            let fetch = |selection| view.fetch(from_ref(&self.query), &addresses, selection, cx);
             let sources = reader.selection.as_ref().map(fetch).transpose()?;
             for (index, ranked) in chunk.iter().enumerate() {
                 let source = sources.as_ref().map(|sources| sources[index].as_ref());
@@ -236,6 +302,9 @@ struct HitReader<'a> {
     distances: Vec<(&'a [u8], &'a Distance)>,
     loaders: Vec<(&'a [u8], Loader<'a>)>,
     payload: Option<Loader<'a>>,
+    excerpter: Option<Excerpter<'a>>,
+    /// Set if excerpts need the language of each document.
+    language: Option<Loader<'a>>,
     /// `None` if the index has everything that is returned.
     selection: Option<Selection>,
 }
@@ -265,13 +334,16 @@ impl<'a> HitReader<'a> {
         }
         let payload = definition.payload_field.as_ref().filter(|_| search.needs_payloads);
         let payload = payload.map(|identifier| Loader::raw(definition, identifier));
-        let needed = loaders.iter().map(|it| &it.1).chain(&payload);
+        let excerpter = Excerpter::new((definition, query), search.highlight, search.summary);
+        let language = definition.language_field.as_ref().filter(|_| excerpter.is_some());
+        let language = language.map(|identifier| Loader::raw(definition, identifier));
+        let needed = loaders.iter().map(|it| &it.1).chain(&payload).chain(&language);
         let selection = match search.properties {
             None => Some(Selection::All),
             Some(_) if loaders.is_empty() && payload.is_none() => None,
             Some(_) => Some(Selection::only(needed.map(|loader| loader.identifier))),
         };
-        Self { search, view, distances, loaders, payload, selection }
+        Self { search, view, distances, loaders, payload, excerpter, language, selection }
     }
 
     fn read(
@@ -299,6 +371,25 @@ impl<'a> HitReader<'a> {
             all.retain(|field| properties.iter().all(|earlier| earlier.0 != field.0));
             properties.append(&mut all);
         }
+        if let Some((excerpter, source)) = self.excerpter.as_ref().zip(source) {
+            let language = self
+                .language
+                .as_ref()
+                .and_then(|it| Language::parse(&it.load(key, source)?.to_text()?));
+            let language = language.unwrap_or(self.view.definition().language);
+            for (name, value) in &mut properties {
+                let Value::Text(text) = value else { continue };
+                let returned = self.search.properties.iter().flatten().find(|it| *it.1 == **name);
+                let property = returned.map_or(&**name, |it| it.0);
+                if let Some(excerpt) = excerpter.apply((property, text), language, cx)? {
+                    bytes += excerpt.len();
+                    cx.check_room(bytes)?;
+                    *text = excerpt.into();
+                }
+            }
+        }
+        let nearest = self.search.query.nearest();
+        let distance = nearest.and_then(|it| it.1.of(self.view, ranked.address)).unwrap_or(0.0);
         let sort_key = match &ranked.key {
             SortKey::Number(number) if self.search.sort_by.is_some() => Value::Number(*number),
             SortKey::Text(text) => Value::text(text),
@@ -307,7 +398,7 @@ impl<'a> HitReader<'a> {
         let payload =
             self.payload.as_ref().zip(source).and_then(|(it, source)| it.load(key, source));
         let (key, payload) = (key.into(), payload.unwrap_or_default());
-        let hit = Hit { key, score: ranked.score, sort_key, payload, properties };
+        let hit = Hit { key, score: ranked.score, sort_key, payload, properties, distance };
         cx.charge(10 + 5 * hit.properties.len())?;
         cx.retain(hit.bytes()).map(|()| hit)
     }
@@ -354,11 +445,15 @@ impl<T, F: Fn(&T, &T) -> Ordering> TopK<T, F> {
         Self { items: Vec::new(), count, compare, has_threshold: false }
     }
 
+    /// Returns an item that a new one must precede to be kept.
+    #[inline]
+    fn threshold(&self) -> Option<&T> {
+        self.has_threshold.then(|| &self.items[self.count - 1])
+    }
+
     #[inline]
     pub(crate) fn push(&mut self, item: T) {
-        if self.count == 0
-            || self.has_threshold && (self.compare)(&item, &self.items[self.count - 1]).is_ge()
-        {
+        if self.count == 0 || self.threshold().is_some_and(|it| (self.compare)(&item, it).is_ge()) {
             return;
         }
         self.items.push(item);

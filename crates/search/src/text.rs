@@ -1,10 +1,10 @@
 //! Splits text into words, folds their case and finds their stems.
 
 use std::borrow::Cow;
+use std::ops::Range;
 
+use rphonetic::{DoubleMetaphone, Encoder};
 use rust_stemmers::{Algorithm, Stemmer};
-
-use crate::words;
 
 /// The default stop words of Redis, sorted.
 pub(crate) const STOP_WORDS: [&str; 33] = [
@@ -16,41 +16,48 @@ pub(crate) const STOP_WORDS: [&str; 33] = [
 /// Precedes a stem in the dictionary of terms. As in Redis, patterns can match such a term.
 pub(crate) const STEM_MARK: u8 = b'+';
 
+/// Precedes the phonetic code of a word there.
+pub(crate) const PHONETIC_MARK: u8 = b'<';
+
+/// Words outside these lengths have no phonetic code.
+const PHONETIC_BYTES: std::ops::RangeInclusive<usize> = 3..=128;
+
 /// Words outside these lengths have no stem.
 const STEMMED_BYTES: std::ops::RangeInclusive<usize> = 4..=128;
 
-/// The language of a Snowball stemmer.
+/// The language of a Snowball stemmer, or Chinese, in which each character counts as a word.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Language(usize);
 
-const LANGUAGES: [(&str, Algorithm); 18] = [
-    ("english", Algorithm::English),
-    ("arabic", Algorithm::Arabic),
-    ("danish", Algorithm::Danish),
-    ("dutch", Algorithm::Dutch),
-    ("finnish", Algorithm::Finnish),
-    ("french", Algorithm::French),
-    ("german", Algorithm::German),
-    ("greek", Algorithm::Greek),
-    ("hungarian", Algorithm::Hungarian),
-    ("italian", Algorithm::Italian),
-    ("norwegian", Algorithm::Norwegian),
-    ("portuguese", Algorithm::Portuguese),
-    ("romanian", Algorithm::Romanian),
-    ("russian", Algorithm::Russian),
-    ("spanish", Algorithm::Spanish),
-    ("swedish", Algorithm::Swedish),
-    ("tamil", Algorithm::Tamil),
-    ("turkish", Algorithm::Turkish),
+const LANGUAGES: [(&str, Option<Algorithm>); 19] = [
+    ("english", Some(Algorithm::English)),
+    ("chinese", None),
+    ("arabic", Some(Algorithm::Arabic)),
+    ("danish", Some(Algorithm::Danish)),
+    ("dutch", Some(Algorithm::Dutch)),
+    ("finnish", Some(Algorithm::Finnish)),
+    ("french", Some(Algorithm::French)),
+    ("german", Some(Algorithm::German)),
+    ("greek", Some(Algorithm::Greek)),
+    ("hungarian", Some(Algorithm::Hungarian)),
+    ("italian", Some(Algorithm::Italian)),
+    ("norwegian", Some(Algorithm::Norwegian)),
+    ("portuguese", Some(Algorithm::Portuguese)),
+    ("romanian", Some(Algorithm::Romanian)),
+    ("russian", Some(Algorithm::Russian)),
+    ("spanish", Some(Algorithm::Spanish)),
+    ("swedish", Some(Algorithm::Swedish)),
+    ("tamil", Some(Algorithm::Tamil)),
+    ("turkish", Some(Algorithm::Turkish)),
 ];
 
 impl Language {
     pub const ENGLISH: Self = Self(0);
+    pub(crate) const CHINESE: Self = Self(1);
 
     /// Returns the language with this English name, ignoring case.
     pub fn parse(name: &[u8]) -> Option<Self> {
-        let algorithm = words::find(&LANGUAGES, name)?;
-        LANGUAGES.iter().position(|it| it.1 == algorithm).map(Self)
+        LANGUAGES.iter().position(|it| name.eq_ignore_ascii_case(it.0.as_bytes())).map(Self)
     }
 
     pub fn name(self) -> &'static str {
@@ -60,7 +67,7 @@ impl Language {
     /// Returns the stem of a lowercase word, unless that is the word itself.
     pub(crate) fn stem(self, word: &[u8]) -> Option<Vec<u8>> {
         let word = str::from_utf8(word).ok().filter(|it| STEMMED_BYTES.contains(&it.len()))?;
-        let stem = Stemmer::create(LANGUAGES[self.0].1).stem(word);
+        let stem = Stemmer::create(LANGUAGES[self.0].1?).stem(word);
         (stem != word).then(|| stem.into_owned().into_bytes())
     }
 }
@@ -68,6 +75,21 @@ impl Language {
 /// Returns the term under which the words with this stem are indexed.
 pub(crate) fn stem_term(stem: &[u8]) -> Vec<u8> {
     [&[STEM_MARK], stem].concat()
+}
+
+/// Returns the term under which the words that sound like this one are indexed.
+pub(crate) fn phonetic_term(word: &[u8]) -> Option<Vec<u8>> {
+    let word = str::from_utf8(word).ok().filter(|it| PHONETIC_BYTES.contains(&it.len()))?;
+    // The algorithm knows two letters besides those of English.
+    let letters =
+        word.replace('ç', "s").replace('ñ', "n").replace(|it: char| !it.is_ascii_alphabetic(), "");
+    let code = Some(DoubleMetaphone::default().encode(&letters)).filter(|it| !it.is_empty())?;
+    Some([&[PHONETIC_MARK], code.as_bytes()].concat())
+}
+
+/// Returns `true` for a term that is a stem or a phonetic code.
+pub(crate) fn is_derived(term: &[u8]) -> bool {
+    matches!(term.first(), Some(&(STEM_MARK | PHONETIC_MARK)))
 }
 
 #[inline]
@@ -92,12 +114,40 @@ pub(crate) fn word_len(text: &[u8]) -> usize {
 }
 
 /// Returns the words of a text in lowercase, without their escapes.
-pub(crate) fn words(mut text: &[u8]) -> impl Iterator<Item = Cow<'_, [u8]>> {
+pub(crate) fn words(text: &[u8], language: Language) -> impl Iterator<Item = Cow<'_, [u8]>> {
+    spans(text, language).map(|span| lowercase(unescape(&text[span])))
+}
+
+/// Returns the places of the words of a text.
+pub(crate) fn spans(text: &[u8], language: Language) -> impl Iterator<Item = Range<usize>> {
+    let (mut start, mut run_end) = (0, 0);
     std::iter::from_fn(move || {
-        text = &text[text.iter().position(|byte| is_word_byte(*byte))?..];
-        let word = text.split_off(..word_len(text))?;
-        Some(lowercase(unescape(word)))
+        loop {
+            if start == run_end {
+                start += text[start..].iter().position(|byte| is_word_byte(*byte))?;
+                run_end = start + word_len(&text[start..]);
+            }
+            let run = &text[start..run_end];
+            let (len, is_word) =
+                if language == Language::CHINESE { chinese_word(run) } else { (run.len(), true) };
+            start += len;
+            if is_word {
+                return Some(start - len..start);
+            }
+        }
     })
+}
+
+/// Returns the length of the first item of a run of word bytes, and `false` if it is punctuation.
+fn chinese_word(run: &[u8]) -> (usize, bool) {
+    // The characters from U+2000 on, which include the ideographs and their punctuation.
+    let wide = run.iter().position(|byte| *byte >= 0xe2).unwrap_or(run.len());
+    let first =
+        run[..run.len().min(4)].utf8_chunks().next().and_then(|it| it.valid().chars().next());
+    match first {
+        Some(first) if wide == 0 => (first.len_utf8(), first.is_alphanumeric()),
+        _ => (wide.max(1), true),
+    }
 }
 
 pub(crate) fn unescape(mut text: &[u8]) -> Cow<'_, [u8]> {

@@ -54,6 +54,8 @@ impl Value {
 
     pub(crate) fn to_number(&self) -> Option<f64> {
         match self.scalar() {
+            // As in Redis.
+            Self::Text(text) if text.is_empty() => Some(0.0),
             Self::Text(text) => parse_number(text),
             other => other.as_number(),
         }
@@ -102,11 +104,8 @@ impl Value {
             Self::Null => header(0, 0),
             Self::Number(number) | Self::Exact(number) if number.is_nan() => header(0, 1),
             Self::Number(number) | Self::Exact(number) => header(1, (number + 0.0).to_bits()),
-            Self::Text(_) | Self::Json(_) => {
-                let text = self.to_text().unwrap_or_default();
-                header(2, text.len() as u64);
-                out.extend_from_slice(&text);
-            }
+            Self::Text(text) => append_text_identity(text, out),
+            Self::Json(json) => append_text_identity(&json.1, out),
             Self::List(items) => {
                 header(3, items.len() as u64);
                 items.iter().for_each(|item| item.append_identity(out));
@@ -124,6 +123,14 @@ impl Value {
                 Self::Json(json) => 40 + json.0.bytes() + json.1.len(),
             }
     }
+}
+
+/// Like [`Value::append_identity`], for a text.
+#[inline]
+pub(crate) fn append_text_identity(text: &[u8], out: &mut Vec<u8>) {
+    out.push(2);
+    out.extend_from_slice(&(text.len() as u64).to_le_bytes());
+    out.extend_from_slice(text);
 }
 
 /// A total order in which both zeros are equal, and NaN is last.

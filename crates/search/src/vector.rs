@@ -1,12 +1,8 @@
-//! The options of vector fields, the encoding of vectors and the distances between them.
-//!
-//! A vector is stored in its own element type, padded to a whole number of 64-bit words.
+//! The options of vector fields.
 
-use half::{bf16, f16};
-use pulp::bytemuck::{cast_slice, cast_slice_mut};
-use pulp::{Arch, Simd, WithSimd};
+use tsubame_hnsw::{ElementType, Format, Metric, Vector};
 
-use crate::error::invalid;
+use crate::error::{invalid, shown};
 use crate::words::{self, bad_argument};
 use crate::{Error, Words};
 
@@ -15,36 +11,38 @@ const DIMENSIONS_MAX: usize = 32_768;
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct VectorOptions {
     pub algorithm: Algorithm,
-    pub element_type: ElementType,
-    pub dimensions: usize,
-    pub metric: Metric,
+    pub format: Format,
+    /// Has no effect for [`Algorithm::Flat`].
+    pub graph: GraphOptions,
 }
 
-/// How a definition asks for vectors to be searched. All fields are scanned exactly.
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Algorithm {
     Flat,
-    Hnsw { m: usize, ef_construction: usize, ef_runtime: usize, epsilon: f64 },
+    Hnsw,
+    /// Uses the same graph as `Hnsw`. Its own options are only reported.
+    Vamana {
+        compression: &'static str,
+        training_threshold: usize,
+        reduced_dimensions: usize,
+    },
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ElementType {
-    Float32,
-    Float64,
-    Float16,
-    BFloat16,
-    Int8,
-    UInt8,
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct GraphOptions {
+    /// The number of links of a vector in an upper layer. Layer 0 has twice as many.
+    pub m: usize,
+    /// The number of candidates for the links of a new vector.
+    pub ef_construction: usize,
+    /// The number of candidates of a query.
+    pub ef_runtime: usize,
+    /// A range query looks beyond its radius by this fraction.
+    pub epsilon: f64,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Metric {
-    /// The square of the Euclidean distance.
-    L2,
-    /// One minus the dot product.
-    InnerProduct,
-    /// One minus the cosine. The distance from a zero vector is 1.
-    Cosine,
+impl GraphOptions {
+    /// Redis has 10 candidates per query, which often miss a third of the neighbors.
+    pub const DEFAULT: Self = Self { m: 16, ef_construction: 200, ef_runtime: 100, epsilon: 0.01 };
 }
 
 const ELEMENT_TYPES: [(&str, ElementType); 6] = [
@@ -59,86 +57,50 @@ const ELEMENT_TYPES: [(&str, ElementType); 6] = [
 const METRICS: [(&str, Metric); 3] =
     [("L2", Metric::L2), ("IP", Metric::InnerProduct), ("COSINE", Metric::Cosine)];
 
+const COMPRESSIONS: [&str; 7] =
+    ["NO_COMPRESSION", "LVQ8", "LVQ4", "LVQ4x4", "LVQ4x8", "LeanVec4x8", "LeanVec8x8"];
+
 impl Algorithm {
     pub fn name(self) -> &'static str {
-        if self == Self::Flat { "FLAT" } else { "HNSW" }
-    }
-}
-
-impl Metric {
-    pub fn name(self) -> &'static str {
-        words::name_of(&METRICS, self)
-    }
-}
-
-impl ElementType {
-    pub fn name(self) -> &'static str {
-        words::name_of(&ELEMENT_TYPES, self)
-    }
-
-    fn bytes(self) -> usize {
         match self {
-            Self::Int8 | Self::UInt8 => 1,
-            Self::Float16 | Self::BFloat16 => 2,
-            Self::Float32 => 4,
-            Self::Float64 => 8,
+            Self::Flat => "FLAT",
+            Self::Hnsw => "HNSW",
+            Self::Vamana { .. } => "SVS-VAMANA",
         }
-    }
-
-    /// Appends an element in little-endian order. Returns `false` if it is not an integer in the
-    /// range of an integer type.
-    pub(crate) fn encode(self, number: f64, out: &mut Vec<u8>) -> bool {
-        match self {
-            Self::Float32 => out.extend((number as f32).to_le_bytes()),
-            Self::Float64 => out.extend(number.to_le_bytes()),
-            Self::Float16 => out.extend(f16::from_f64(number).to_le_bytes()),
-            Self::BFloat16 => out.extend(bf16::from_f64(number).to_le_bytes()),
-            Self::Int8 if f64::from(number as i8) == number => out.push(number as i8 as u8),
-            Self::UInt8 if f64::from(number as u8) == number => out.push(number as u8),
-            Self::Int8 | Self::UInt8 => return false,
-        }
-        true
     }
 }
 
 impl VectorOptions {
-    /// Parses `FLAT|HNSW count name value ...`.
+    pub fn element_type_name(&self) -> &'static str {
+        words::name_of(&ELEMENT_TYPES, self.format.element_type)
+    }
+
+    pub fn metric_name(&self) -> &'static str {
+        words::name_of(&METRICS, self.format.metric)
+    }
+
+    /// Parses `FLAT|HNSW|SVS-VAMANA count name value ...`.
     pub(crate) fn parse(words: &mut Words<'_>) -> Result<Self, Error> {
-        let hnsw = Algorithm::Hnsw { m: 16, ef_construction: 200, ef_runtime: 10, epsilon: 0.01 };
-        let choices = [("FLAT", Algorithm::Flat), ("HNSW", hnsw)];
+        let compression = COMPRESSIONS[0];
+        let vamana =
+            Algorithm::Vamana { compression, training_threshold: 10_240, reduced_dimensions: 0 };
+        let choices = [Algorithm::Flat, Algorithm::Hnsw, vamana].map(|it| (it.name(), it));
         let mut algorithm = words.choice("vector similarity algorithm", &choices)?;
         let mut options = words.counted("vector similarity number of parameters")?;
         let (mut element_type, mut dimensions, mut metric) = (None, None, None);
-        let name = algorithm.name();
-        let label = |option| format!("vector similarity {name} index {option}");
+        let (name, mut graph) = (algorithm.name(), GraphOptions::DEFAULT);
+        let label = |option: &str| format!("vector similarity {name} index {option}");
         while let Some(option) = options.peek() {
-            match &mut algorithm {
-                _ if options.eat("TYPE") => {
-                    element_type = Some(options.choice(&label("type"), &ELEMENT_TYPES)?);
-                }
-                _ if options.eat("DIM") => dimensions = Some(options.integer(&label("dim"))?),
-                _ if options.eat("DISTANCE_METRIC") => {
-                    metric = Some(options.choice(&label("metric"), &METRICS)?);
-                }
-                _ if options.eat("INITIAL_CAP") || options.eat("BLOCK_SIZE") => {
-                    options.integer(&label("capacity"))?;
-                }
-                Algorithm::Hnsw { m, .. } if options.eat("M") => {
-                    *m = options.integer(&label("m"))?
-                }
-                Algorithm::Hnsw { ef_construction, .. } if options.eat("EF_CONSTRUCTION") => {
-                    *ef_construction = options.integer(&label("efConstruction"))?;
-                }
-                Algorithm::Hnsw { ef_runtime, .. } if options.eat("EF_RUNTIME") => {
-                    *ef_runtime = options.integer(&label("efRuntime"))?;
-                }
-                Algorithm::Hnsw { epsilon, .. } if options.eat("EPSILON") => {
-                    *epsilon = options.number(&label("epsilon"))?;
-                }
-                _ => {
-                    let option = crate::error::shown(option);
-                    return Err(bad_argument(&format!("algorithm {name}"), &option));
-                }
+            if options.eat("TYPE") {
+                element_type = Some(options.choice(&label("type"), &ELEMENT_TYPES)?);
+            } else if options.eat("DIM") {
+                dimensions = Some(options.integer(&label("dim"))?);
+            } else if options.eat("DISTANCE_METRIC") {
+                metric = Some(options.choice(&label("metric"), &METRICS)?);
+            } else if options.eat("INITIAL_CAP") || options.eat("BLOCK_SIZE") {
+                options.integer(&label("capacity"))?;
+            } else if !graph.parse_option(&mut algorithm, &mut options, &label)? {
+                return Err(bad_argument(&format!("algorithm {name}"), &shown(option)));
             }
         }
         let missing = |option| {
@@ -153,142 +115,59 @@ impl VectorOptions {
         if !(1..=DIMENSIONS_MAX).contains(&dimensions) {
             return Err(bad_argument(&label("dim"), "Value is outside acceptable bounds"));
         }
-        Ok(Self { algorithm, element_type, dimensions, metric })
+        Ok(Self { algorithm, format: Format { element_type, dimensions, metric }, graph })
     }
 
-    /// Returns the size of a vector as a client sends it.
-    pub(crate) fn blob_bytes(&self) -> usize {
-        self.dimensions * self.element_type.bytes()
-    }
-
-    /// Returns the number of words of a stored vector.
-    pub(crate) fn stride(&self) -> usize {
-        self.blob_bytes().div_ceil(size_of::<u64>())
-    }
-
-    /// Appends the stored form of a blob of the right size.
-    pub(crate) fn store(&self, blob: &[u8], out: &mut Vec<u64>) {
-        let start = out.len();
-        out.resize(start + self.stride(), 0);
-        cast_slice_mut(&mut out[start..])[..blob.len()].copy_from_slice(blob);
-    }
-
-    /// Returns the Euclidean norm of a stored vector. It is not finite if an element is not.
-    pub(crate) fn norm(&self, vector: &[u64], scratch: &mut Vec<f32>) -> f64 {
-        if self.element_type == ElementType::Float64 {
-            return cast_slice::<_, f64>(vector).iter().map(|it| it * it).sum::<f64>().sqrt();
-        }
-        let squares = self.floats(vector, scratch).iter().map(|it| f64::from(*it).powi(2));
-        squares.sum::<f64>().sqrt()
-    }
-
-    /// Returns the elements of a stored vector of any type other than `FLOAT64`.
-    #[inline]
-    fn floats<'a>(&self, vector: &'a [u64], scratch: &'a mut Vec<f32>) -> &'a [f32] {
-        scratch.clear();
-        let halves = cast_slice::<_, u16>(vector).iter().copied();
-        match self.element_type {
-            ElementType::Float32 | ElementType::Float64 => return cast_slice(vector),
-            ElementType::Float16 => scratch.extend(halves.map(|it| f16::from_bits(it).to_f32())),
-            ElementType::BFloat16 => scratch.extend(halves.map(|it| bf16::from_bits(it).to_f32())),
-            ElementType::Int8 => {
-                scratch.extend(cast_slice(vector).iter().map(|it: &i8| *it as f32))
-            }
-            ElementType::UInt8 => {
-                scratch.extend(cast_slice(vector).iter().map(|it: &u8| *it as f32))
-            }
-        }
-        scratch
-    }
-}
-
-/// The vector of a query.
-#[derive(Debug, Clone)]
-pub(crate) struct Target {
-    pub options: VectorOptions,
-    stored: Vec<u64>,
-    floats: Vec<f32>,
-    norm: f64,
-}
-
-impl Target {
-    pub(crate) fn new(options: VectorOptions, blob: &[u8]) -> Result<Self, Error> {
-        if blob.len() != options.blob_bytes() {
+    /// Returns the vector of a query.
+    pub(crate) fn target(&self, blob: &[u8]) -> Result<Vector, Error> {
+        let (len, expected) = (blob.len(), self.format.blob_bytes());
+        if len != expected {
             return Err(invalid!(
-                "Error parsing vector similarity query: query vector blob size ({}) does not match \
-                 index's expected size ({}).",
-                blob.len(),
-                options.blob_bytes()
+                "Error parsing vector similarity query: query vector blob size ({len}) does not \
+                 match index's expected size ({expected})."
             ));
         }
-        let (mut stored, scratch) = (Vec::new(), &mut Vec::new());
-        options.store(blob, &mut stored);
-        let norm = options.norm(&stored, scratch);
-        if !norm.is_finite() {
-            return Err(invalid!(
-                "Error parsing vector similarity query: an element is not finite"
-            ));
-        }
-        Ok(Self { options, floats: options.floats(&stored, scratch).to_vec(), stored, norm })
-    }
-
-    /// Returns the distance from a stored vector with this norm, in the precision of its type.
-    #[inline]
-    pub(crate) fn distance(&self, vector: &[u64], norm: f64, scratch: &mut Vec<f32>) -> f64 {
-        let VectorOptions { metric, element_type, .. } = self.options;
-        let is_double = element_type == ElementType::Float64;
-        let sum = if is_double {
-            let pairs = cast_slice::<_, f64>(&self.stored).iter().zip(cast_slice::<_, f64>(vector));
-            pairs.map(|(a, b)| if metric == Metric::L2 { (a - b).powi(2) } else { a * b }).sum()
-        } else {
-            let (a, b) = (&self.floats[..], self.options.floats(vector, scratch));
-            f64::from(match metric {
-                Metric::L2 => Arch::new().dispatch(Kernel::<true>(a, b)),
-                _ => Arch::new().dispatch(Kernel::<false>(a, b)),
-            })
-        };
-        let distance = match metric {
-            Metric::L2 => sum,
-            Metric::InnerProduct => 1.0 - sum,
-            Metric::Cosine if norm == 0.0 || self.norm == 0.0 => 1.0,
-            Metric::Cosine => (1.0 - sum / norm / self.norm).clamp(0.0, 2.0),
-        };
-        if is_double { distance } else { f64::from(distance as f32) }
+        let invalid =
+            || invalid!("Error parsing vector similarity query: an element is not finite");
+        self.format.vector(blob).ok_or_else(invalid)
     }
 }
 
-/// Sums the squared differences of two vectors if `IS_L2`, and otherwise the products.
-struct Kernel<'a, const IS_L2: bool>(&'a [f32], &'a [f32]);
-
-impl<const IS_L2: bool> WithSimd for Kernel<'_, IS_L2> {
-    type Output = f32;
-
-    #[inline(always)]
-    fn with_simd<S: Simd>(self, simd: S) -> f32 {
-        let ((a, a_rest), (b, b_rest)) = (S::as_simd_f32s(self.0), S::as_simd_f32s(self.1));
-        // Independent sums hide the latency of an addition.
-        let mut sums = [simd.splat_f32s(0.0); 4];
-        let ((a_blocks, a), (b_blocks, b)) = (a.as_chunks::<4>(), b.as_chunks::<4>());
-        for (a, b) in a_blocks.iter().zip(b_blocks) {
-            for lane in 0..4 {
-                sums[lane] = Self::add(simd, a[lane], b[lane], sums[lane]);
+impl GraphOptions {
+    /// Returns `false` if the next word is not an option of the algorithm.
+    fn parse_option(
+        &mut self,
+        algorithm: &mut Algorithm,
+        words: &mut Words<'_>,
+        label: &dyn Fn(&str) -> String,
+    ) -> Result<bool, Error> {
+        let [ef_construction, ef_runtime] = match algorithm {
+            Algorithm::Flat => return Ok(false),
+            Algorithm::Hnsw => ["EF_CONSTRUCTION", "EF_RUNTIME"],
+            Algorithm::Vamana { .. } => ["CONSTRUCTION_WINDOW_SIZE", "SEARCH_WINDOW_SIZE"],
+        };
+        match algorithm {
+            _ if words.eat(ef_construction) => {
+                self.ef_construction = words.integer(&label("efConstruction"))?;
             }
+            _ if words.eat(ef_runtime) => self.ef_runtime = words.integer(&label("efRuntime"))?,
+            _ if words.eat("EPSILON") => self.epsilon = words.number(&label("epsilon"))?,
+            Algorithm::Hnsw if words.eat("M") => self.m = words.integer(&label("m"))?,
+            Algorithm::Vamana { .. } if words.eat("GRAPH_MAX_DEGREE") => {
+                self.m = words.integer(&label("degree"))? / 2;
+            }
+            Algorithm::Vamana { compression, .. } if words.eat("COMPRESSION") => {
+                *compression =
+                    words.choice(&label("compression"), &COMPRESSIONS.map(|it| (it, it)))?;
+            }
+            Algorithm::Vamana { training_threshold, .. } if words.eat("TRAINING_THRESHOLD") => {
+                *training_threshold = words.integer(&label("training threshold"))?;
+            }
+            Algorithm::Vamana { reduced_dimensions, .. } if words.eat("REDUCE") => {
+                *reduced_dimensions = words.integer(&label("reduce"))?;
+            }
+            _ => return Ok(false),
         }
-        for (a, b) in a.iter().zip(b) {
-            sums[0] = Self::add(simd, *a, *b, sums[0]);
-        }
-        let total = simd.add_f32s(simd.add_f32s(sums[0], sums[1]), simd.add_f32s(sums[2], sums[3]));
-        let rest =
-            a_rest.iter().zip(b_rest).map(|(a, b)| if IS_L2 { (a - b).powi(2) } else { a * b });
-        simd.reduce_sum_f32s(total) + rest.sum::<f32>()
-    }
-}
-
-impl<const IS_L2: bool> Kernel<'_, IS_L2> {
-    #[inline(always)]
-    fn add<S: Simd>(simd: S, a: S::f32s, b: S::f32s, sum: S::f32s) -> S::f32s {
-        let difference = simd.sub_f32s(a, b);
-        let (a, b) = if IS_L2 { (difference, difference) } else { (a, b) };
-        simd.mul_add_e_f32s(a, b, sum)
+        Ok(true)
     }
 }

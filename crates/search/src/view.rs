@@ -1,9 +1,10 @@
 //! A view: the contents of an index at one point in time.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 
-use crate::extract::Extractor;
+use crate::extract::{Extracted, Extractor};
+use crate::graph::FieldGraph;
 use crate::segment::{Bitmap, Doc, Segment, SegmentBuilder, hash_key};
 use crate::strings::hasher;
 use crate::{Context, Definition, Error, Failure, Name, Source};
@@ -17,6 +18,7 @@ pub struct View {
     definition: Arc<Definition>,
     /// In the order of their writes. A key is live in at most one of them.
     pub(crate) parts: Vec<Part>,
+    pub(crate) graphs: Vec<FieldGraph>,
 }
 
 /// A segment with the documents that a view still has.
@@ -30,7 +32,7 @@ pub(crate) struct Part {
 }
 
 /// A document in a view. Addresses are ordered like the writes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub(crate) struct Address {
     pub part: u32,
     pub doc: Doc,
@@ -50,6 +52,31 @@ pub struct Statistics {
     pub vector_bytes: usize,
     pub sort_key_bytes: usize,
     pub key_bytes: usize,
+    /// The size of the whole view.
+    pub bytes: usize,
+    /// See [`View::unlinked_vectors`].
+    pub unlinked_vectors: usize,
+}
+
+impl Statistics {
+    /// Adds the sizes of another shard.
+    pub fn add(&mut self, other: &Self) {
+        self.documents = self.documents.saturating_add(other.documents);
+        self.records = self.records.saturating_add(other.records);
+        self.terms = self.terms.max(other.terms);
+        for (sum, size) in [
+            (&mut self.segments, other.segments),
+            (&mut self.text_bytes, other.text_bytes),
+            (&mut self.tag_bytes, other.tag_bytes),
+            (&mut self.vector_bytes, other.vector_bytes),
+            (&mut self.sort_key_bytes, other.sort_key_bytes),
+            (&mut self.key_bytes, other.key_bytes),
+            (&mut self.bytes, other.bytes),
+            (&mut self.unlinked_vectors, other.unlinked_vectors),
+        ] {
+            *sum = sum.saturating_add(size);
+        }
+    }
 }
 
 impl Part {
@@ -76,7 +103,10 @@ impl Part {
 impl View {
     /// Returns a view without documents.
     pub fn new(definition: Arc<Definition>) -> Self {
-        Self { definition, parts: Vec::new() }
+        let fields = definition.fields.iter().enumerate();
+        let graphs =
+            fields.filter_map(|(index, field)| FieldGraph::new(index, field.kind)).collect();
+        Self { definition, parts: Vec::new(), graphs }
     }
 
     pub fn definition(&self) -> &Arc<Definition> {
@@ -85,8 +115,10 @@ impl View {
 
     /// Replaces the definition by one with further fields. The documents have no values for them
     /// until they are applied again.
-    pub fn with_definition(self, definition: Arc<Definition>) -> Self {
+    pub fn with_definition(mut self, definition: Arc<Definition>) -> Self {
         debug_assert!(definition.fields.len() >= self.definition.fields.len());
+        let added = definition.fields.iter().enumerate().skip(self.definition.fields.len());
+        self.graphs.extend(added.filter_map(|(index, field)| FieldGraph::new(index, field.kind)));
         Self { definition, ..self }
     }
 
@@ -115,11 +147,12 @@ impl View {
         let mut built = Vec::new();
         for (key, source) in changes {
             let extracted = source.map_or(Ok(None), |source| extractor.extract(key, source));
-            let document = extracted.map_err(&mut *on_failure).ok().flatten();
+            let mut document = extracted.map_err(&mut *on_failure).ok().flatten();
             if let Some(old) = self.find(key) {
                 if document.as_ref().is_some_and(|new| new.digest == self.digest(old)) {
                     continue;
                 }
+                self.pass_on_vectors(old, document.as_mut());
                 self.remove(old);
             }
             let Some(document) = document else { continue };
@@ -183,38 +216,29 @@ impl View {
         self.parts.iter().flat_map(|part| part.live.iter().map(|doc| part.segment.keys.get(doc)))
     }
 
-    /// Returns the distinct tags of the field at this position of the schema, sorted.
-    ///
-    /// # Errors
-    ///
-    /// Fails at the limits of `cx`.
-    pub fn tags(&self, field: usize, cx: &mut Context<'_>) -> Result<BTreeSet<&[u8]>, Error> {
-        let mut found = BTreeSet::new();
-        for part in &self.parts {
-            let Some(tags) = part.segment.column(field).map(|it| &it.tags) else { continue };
-            for term in 0..tags.len() {
-                cx.charge(20)?;
-                let is_used = tags.cursor(term).any(|posting| part.live.contains(posting.doc));
-                if is_used && found.insert(tags.name(term)) {
-                    cx.retain(tags.name(term).len() + 32)?;
-                }
-            }
-        }
-        Ok(found)
-    }
-
     pub fn heap_bytes(&self) -> usize {
-        self.parts.iter().map(|part| part.segment.bytes).sum()
+        let graphs = self.graphs.iter().map(|graph| graph.linked.index.heap_bytes());
+        self.parts.iter().map(|part| part.segment.bytes).chain(graphs).sum()
     }
 
-    /// Returns the approximate part of [`View::heap_bytes`] that merges are going to free.
+    /// Returns the approximate part of [`View::heap_bytes`] that background work is going to free.
     pub fn deleted_bytes(&self) -> usize {
-        self.parts.iter().map(|part| part.segment.bytes - part.live_bytes()).sum()
+        let graphs = self.graphs.iter().map(FieldGraph::deleted_bytes);
+        self.parts.iter().map(|part| part.segment.bytes - part.live_bytes()).chain(graphs).sum()
     }
 
     pub fn statistics(&self) -> Statistics {
         let (documents, segments) = (self.len(), self.parts.len());
-        let mut sum = Statistics { documents, segments, ..Statistics::default() };
+        let (bytes, unlinked_vectors) = (self.heap_bytes(), self.unlinked_vectors());
+        let vector_bytes = self.graphs.iter().map(|it| it.linked.index.heap_bytes()).sum();
+        let mut sum = Statistics {
+            documents,
+            segments,
+            bytes,
+            unlinked_vectors,
+            vector_bytes,
+            ..Statistics::default()
+        };
         for Part { segment, .. } in &self.parts {
             sum.terms = sum.terms.max(segment.text.len().into());
             sum.records += segment.text.posting_count();
@@ -223,7 +247,7 @@ impl View {
             for column in segment.columns() {
                 sum.records += column.tags.posting_count() + column.docs.len() as u64;
                 sum.tag_bytes += column.tags.heap_bytes();
-                sum.vector_bytes += size_of_val(&column.vectors[..]);
+                sum.vector_bytes += column.vector_bytes();
                 sum.sort_key_bytes += column.sort_key_bytes();
             }
         }
@@ -247,7 +271,25 @@ impl View {
         self.parts[address.part as usize].remove(address.doc);
     }
 
-    fn find(&self, key: &[u8]) -> Option<Address> {
+    /// Gives the next version of a document those of its vectors that are unchanged, so that they
+    /// stay in their graphs. Counts the others as removed.
+    fn pass_on_vectors(&mut self, old: Address, mut new: Option<&mut Extracted<'_>>) {
+        for graph in &mut self.graphs {
+            let Some(column) = self.parts[old.part as usize].segment.column(graph.field) else {
+                continue;
+            };
+            let values = new.as_mut().and_then(|new| new.fields[graph.field].as_mut());
+            let mut successors = values.into_iter().flat_map(|values| &mut values.vectors);
+            for vector in &column.vectors[column.values_of(old.doc)] {
+                match successors.next().filter(|it| it.bytes() == vector.bytes()) {
+                    Some(successor) => successor.clone_from(vector),
+                    None => graph.removed += 1,
+                }
+            }
+        }
+    }
+
+    pub(crate) fn find(&self, key: &[u8]) -> Option<Address> {
         let hash = hash_key(key);
         self.parts.iter().enumerate().rev().find_map(|(index, part)| {
             let doc = part.segment.find(hash, key).filter(|doc| part.live.contains(*doc))?;

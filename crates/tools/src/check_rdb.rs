@@ -85,6 +85,11 @@ fn check(
             }
         });
         match item? {
+            Item::Aux { name, value }
+                if name == tsubame_storage::rdb::SEARCH_GRAPH_AUX_FIELD.as_bytes() =>
+            {
+                report(out, *offset, &format!("{} bytes of a search graph", value.len()));
+            }
             Item::Aux { name, value } => {
                 let (name, value) = (name.escape_ascii(), value.escape_ascii());
                 report(out, *offset, &format!("{name} = {value}"));

@@ -1,6 +1,7 @@
 //! Similarity queries, and estimates of the cost of operations.
 
-use crate::graph::{Candidate, Nearest, Walk};
+use tsubame_hnsw::{Candidate, Nearest, Point, Walk};
+
 use crate::{Budget, Element, Filter, Id, TooExpensive, Vector, VectorSet};
 
 /// A set with at most this many elements per candidate is scanned, which is no slower than a search
@@ -125,7 +126,7 @@ impl VectorSet {
             let expansions_max = query.filter.map_or(usize::MAX, |_| query.effort());
             let ef = query.candidates();
             let walk = Walk { graph, vectors, target, ef, expansions_max, skips_equal: false };
-            return walk.search(walk.descend_to(0), 0, accept);
+            return walk.search(walk.descend_to(0), 0, accept).0;
         }
         let mut nearest = Nearest::new(query.count.max(1));
         for id in 0..graph.len() {

@@ -5,9 +5,9 @@ use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 
 use rpds::RedBlackTreeMapSync;
+use tsubame_hnsw::pages::{ARC_HEADER_BYTES, Pages, Relocator, relocate};
+use tsubame_hnsw::{Graph, Point, Space};
 
-use crate::graph::Graph;
-use crate::pages::{ARC_HEADER_BYTES, Pages, Relocator, relocate};
 use crate::search::Match;
 use crate::vectors::{Format, Vectors};
 use crate::{Id, Projection, Quantization, Vector};
@@ -128,7 +128,7 @@ impl VectorSet {
         let row = self.vectors.format.encode(components);
         let old = self.index.get(name).copied();
         let record = match old {
-            Some(id) if self.vectors.get(id).has_direction_of(self.vectors.format.view(&row)) => {
+            Some(id) if self.vectors.get(id).is_equivalent(self.vectors.format.view(&row)) => {
                 self.vectors.rows.row_mut(id).copy_from_slice(&row);
                 return false;
             }

@@ -7,6 +7,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use tsubame_hnsw::{Point, Walk};
 
 use super::*;
 
@@ -314,20 +315,14 @@ fn search_does_not_visit_every_copy_of_a_vector() {
     }
     let (graph, vectors) = (&set.graph, &set.vectors);
     let target = vectors.get(3);
-    let walk = graph::Walk {
-        graph,
-        vectors,
-        target,
-        ef: 10,
-        expansions_max: usize::MAX,
-        skips_equal: false,
-    };
+    let walk =
+        Walk { graph, vectors, target, ef: 10, expansions_max: usize::MAX, skips_equal: false };
     let mut visits = 0;
-    let found = walk.search(walk.descend_to(0), 0, |_| {
+    let (found, _) = walk.search(walk.descend_to(0), 0, |_| {
         visits += 1;
         true
     });
-    assert!(found.iter().all(|it| vectors.get(it.id()).has_direction_of(target)));
+    assert!(found.iter().all(|it| vectors.get(it.id()).is_equivalent(target)));
     assert!(found.len() == 10 && visits < 200, "{visits} visits");
 }
 

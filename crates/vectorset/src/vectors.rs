@@ -8,10 +8,9 @@
 //! so that both servers store the same bytes.
 
 use pulp::bytemuck::{cast_slice, cast_slice_mut};
-
-use crate::Id;
-use crate::kernels::{self, BLOCK_WORDS, Block};
-use crate::pages::Pages;
+use tsubame_hnsw::kernels::{self, BLOCK_WORDS, Block};
+use tsubame_hnsw::pages::Pages;
+use tsubame_hnsw::{Id, Point, Space};
 
 const _: () = assert!(cfg!(target_endian = "little"), "codes are serialized as they are in memory");
 
@@ -136,9 +135,16 @@ impl<'a> Vector<'a> {
         (0..self.format.dimensions).map(component).collect()
     }
 
+    #[inline]
+    fn blocks(self) -> &'a [Block] {
+        self.row.as_chunks::<BLOCK_WORDS>().0
+    }
+}
+
+impl Point for Vector<'_> {
     /// Returns 1 minus the cosine, from 0 to 2. It is 2 if a component is not finite.
     #[inline]
-    pub(crate) fn distance(self, other: Vector<'_>) -> f32 {
+    fn distance(self, other: Self) -> f32 {
         let (a, b) = (self.blocks(), other.blocks());
         let distance = match self.format.quantization {
             Quantization::Float32 => 1.0 - kernels::dot_f32(a, b),
@@ -153,15 +159,14 @@ impl<'a> Vector<'a> {
         if distance <= 0.0 { 0.0 } else { distance.min(2.0) }
     }
 
-    /// Returns `true` if the two are at the same distance from every vector.
-    pub(crate) fn has_direction_of(self, other: Vector<'_>) -> bool {
+    fn is_equivalent(self, other: Self) -> bool {
         let len = self.row.len() - 1;
         self.row[..len] == other.row[..len]
     }
 
     #[inline]
-    fn blocks(self) -> &'a [Block] {
-        self.row.as_chunks::<BLOCK_WORDS>().0
+    fn prefetch(self) {
+        kernels::prefetch(self.row);
     }
 }
 
@@ -174,9 +179,14 @@ impl Vectors {
     pub(crate) fn get(&self, id: Id) -> Vector<'_> {
         self.format.view(self.rows.row(id))
     }
+}
 
-    pub(crate) fn distance(&self, a: Id, b: Id) -> f32 {
-        self.get(a).distance(self.get(b))
+impl<'a> Space for &'a Vectors {
+    type Point = Vector<'a>;
+
+    #[inline]
+    fn point(self, id: Id) -> Vector<'a> {
+        self.get(id)
     }
 }
 

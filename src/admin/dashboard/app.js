@@ -11,6 +11,7 @@ import { SlowLog } from './slow.js'
 import { Cluster } from './cluster.js'
 import { ReplicationGroup } from './replication-group.js'
 import { Console } from './console.js'
+import { Search } from './search.js'
 
 const ClusterOrGroup = props => html`<${props.server?.groupName ? ReplicationGroup : Cluster} ...${props} />`
 
@@ -21,6 +22,7 @@ const SECTIONS = [
   ['clients', 'Clients', Clients],
   ['cluster', 'Cluster', ClusterOrGroup],
   ['console', 'Console', Console],
+  ['search', 'Search', Search],
 ]
 
 // Chart time ranges: duration in seconds, label, and sample interval in seconds.

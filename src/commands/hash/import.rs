@@ -21,7 +21,7 @@ static HIMPORT: CommandSpec = CommandSpec {
     group: Group::Hash,
     arity: Arity::AtLeast(2),
     acl: Acl::HASH,
-    subcommands: &[&DISCARD, &DISCARDALL, &PREPARE, &SET],
+    subcommands: &[&DISCARD, &DISCARDALL, &HELP, &PREPARE, &SET],
     run: Run::Container,
     ..CommandSpec::DEFAULT
 };
@@ -46,6 +46,15 @@ static DISCARDALL: CommandSpec = CommandSpec {
     acl: Acl::HASH,
     run: Run::Local(discard_all),
     ..CommandSpec::DEFAULT
+};
+
+static HELP: CommandSpec = CommandSpec {
+    name: "help",
+    summary: "Lists the subcommands and their usage.",
+    complexity: "O(1)",
+    flags: Flags::LOADING.union(Flags::STALE),
+    run: Run::Local(help),
+    ..DISCARDALL
 };
 
 static PREPARE: CommandSpec = CommandSpec {
@@ -82,6 +91,23 @@ fn discard(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 fn discard_all(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     cx.reply.len_int(cx.client.fieldsets.take().map_or(0, |fieldsets| fieldsets.count()));
+    Ok(())
+}
+
+fn help(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
+    cx.reply.help(&[
+        "HIMPORT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+        "PREPARE <fieldset> <field> [<field> ...]",
+        "    Name a list of fields for this connection.",
+        "SET <key> <fieldset> <value> [<value> ...]",
+        "    Create or replace a hash with one value for each field of the fieldset.",
+        "DISCARD <fieldset>",
+        "    Remove a fieldset.",
+        "DISCARDALL",
+        "    Remove all fieldsets of this connection.",
+        "HELP",
+        "    Print this help.",
+    ]);
     Ok(())
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tsubame_base::protocol::{Args, Reply};
-use tsubame_search::{Aggregation, Expression, Name, Reducer, Step, Value, Words};
+use tsubame_search::{Aggregation, Expression, Name, Query, Reducer, Step, Value, Words};
 
 use super::attempt::{self, Attempt};
 use super::options::{CommonOptions, parse_limit, parse_properties, without_sigil};
@@ -80,7 +80,11 @@ struct Options<'a> {
     cursor: Option<Cursor>,
 }
 
-fn aggregate(attempt: &mut Attempt<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+pub(super) fn aggregate(
+    attempt: &mut Attempt<'_>,
+    args: &Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     let (index, words): (_, Vec<&[u8]>) = (attempt.open(args)?, args.from(3).iter().collect());
     let Options { mut common, steps, has_scores, cursor } = Options::parse(Words(&words))?;
     if cursor.is_some() && attempt.is_transaction() {
@@ -90,9 +94,8 @@ fn aggregate(attempt: &mut Attempt<'_>, args: &Args<'_>, reply: &mut Reply<'_>) 
     let mode = (has_scores.then_some(common.scorer), common.has_all_matches);
     let mut pipeline = Aggregation::new(&index.definition(), query, steps, mode)?;
     let count = cursor.as_ref().map_or(usize::MAX, |cursor| cursor.count);
-    let rows = attempt.query(&index, pipeline.field_count(), |view, cx| {
-        pipeline.start(view, cx).and_then(|()| pipeline.read(count, cx))
-    })?;
+    let Some(()) = attempt.execute((&index, args), &mut pipeline, reply)? else { return Ok(()) };
+    let rows = attempt.resume(|cx| pipeline.read(count, cx))?;
     common.count_use(&index);
     let Some(mut cursor) = cursor else {
         write_rows(reply, pipeline.total(), &rows, common.format);
@@ -100,13 +103,25 @@ fn aggregate(attempt: &mut Attempt<'_>, args: &Args<'_>, reply: &mut Reply<'_>) 
     };
     let (total, mut id) = (pipeline.total(), 0);
     if rows.len() == count {
-        let snapshot = attempt.source.take().and_then(|source| source.1);
-        cursor.keep(pipeline, snapshot.expect("a transaction has no cursor"));
+        cursor.keep(pipeline, attempt.source.take().and_then(|source| source.1));
         id = open_cursor(attempt, &index, cursor)?;
         wake_indexer(attempt.server);
     }
     write_page(reply, total, &rows, (id, common.format));
     Ok(())
+}
+
+/// Returns only the query of an `FT.AGGREGATE` without a cursor.
+pub(super) fn parse_query(
+    attempt: &mut Attempt<'_>,
+    index: &Index,
+    args: &Args<'_>,
+) -> Result<Query, CommandError> {
+    let words: Vec<&[u8]> = args.from(3).iter().collect();
+    match Options::parse(Words(&words))? {
+        Options { cursor: Some(_), .. } => Err(error("FT.PROFILE does not support cursor")),
+        mut options => options.common.finish(attempt, index, (args.at(2), true)),
+    }
 }
 
 fn open_cursor(attempt: &Attempt<'_>, index: &Index, cursor: Cursor) -> Result<u64, CommandError> {
@@ -168,8 +183,7 @@ fn read_cursor(
     });
     let ((mut pipeline, snapshot), count, bytes) = taken.ok_or_else(cursor_not_found)?;
     // The earlier rows have been returned, so the query cannot start again.
-    (attempt.source, attempt.accepts_changes) =
-        (Some((index.clone(), Some(snapshot.clone()))), true);
+    (attempt.source, attempt.accepts_changes) = (Some((index.clone(), snapshot.clone())), true);
     let rows = attempt.resume(|cx| pipeline.read(count, cx)).and_then(|rows| {
         check_cursor_room(attempt, pipeline.heap_bytes().saturating_sub(bytes)).map(|()| rows)
     });
@@ -233,7 +247,7 @@ impl<'a> Options<'a> {
 }
 
 /// Returns `None` if the next word does not start a step.
-fn parse_step(words: &mut Words<'_>) -> Result<Option<Step>, CommandError> {
+pub(super) fn parse_step(words: &mut Words<'_>) -> Result<Option<Step>, CommandError> {
     Ok(Some(if words.eat("LOAD") {
         if words.eat("*") {
             return Ok(Some(Step::LoadAll));

@@ -1,7 +1,8 @@
 //! Runs a command that reads an index, in the cheapest place that can do it.
 //!
 //! A query first runs on its worker. If it would take long or would have to wait, it starts again
-//! on the search pool. In a transaction it runs under the global barrier.
+//! on the search pool. In a transaction it runs under the global barrier. In a cluster it runs on the
+//! coordinator pool, and its parts run like queries of their own.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,17 +12,18 @@ use tsubame_acl::Account;
 use tsubame_base::protocol::{Args, OwnedArgs, Reply, RespVersion};
 use tsubame_base::shard::{LockTarget, ShardSet};
 use tsubame_base::sys::{TemporaryMemory, unix_ms};
-use tsubame_search::{Context, Error, Fetched, Host, KeyType, Name, Selection, View};
+use tsubame_search::{Context, Error, Fetched, Host, KeyType, Name, Plan, Selection, View};
 use tsubame_storage::keyspace::{DatabaseReset, Key, Keyspace};
 
-use super::{check_access, check_not_sharded, error};
+use super::shards::{Role, ShardRequest};
+use super::{check_access, error, sync};
 use crate::commands::{
     CommandError, CommandResult, Completion, LockProvider, LockScope, ManualCx, Outcome,
     PendingReply, Stop, WaitReason,
 };
 use crate::dispatch::{Pool, on_worker, spawn_on_pool, wake_indexer};
 use crate::server::Server;
-use crate::server::search::{Index, Snapshot, Stored, read_sources};
+use crate::server::search::{Catalog, Index, Snapshot, Stored, read_sources};
 
 /// A request whose parsing could delay other clients goes to the pool at once.
 const WORKER_REQUEST_BYTES_MAX: usize = 32 << 10;
@@ -40,6 +42,8 @@ const EXACT_ATTEMPTS: usize = 3;
 /// A query waits for a scan until that has run for this long, and fails from then on.
 const SCAN_WAIT: Duration = Duration::from_secs(5);
 
+pub(super) const TIMEOUT_MESSAGE: &str = "Timeout limit was reached";
+
 pub(super) type Handler = fn(&mut Attempt<'_>, &Args<'_>, &mut Reply<'_>) -> CommandResult;
 
 /// One attempt of a command.
@@ -47,6 +51,7 @@ pub(super) struct Attempt<'a> {
     pub server: &'a Arc<Server>,
     user: Option<&'a Arc<Account>>,
     place: Place<'a>,
+    pub role: Role,
     /// In Unix milliseconds.
     now_ms: u64,
     started_at: Instant,
@@ -68,42 +73,69 @@ enum Place<'a> {
     Pool(&'a Completion),
 }
 
-/// Runs a handler, or returns its result from the pool.
+/// Runs a handler, or returns its result from a pool.
 pub(super) fn run(cx: &mut ManualCx<'_>, args: &Args<'_>, handler: Handler) -> CommandResult {
-    if let Some(slot) = &mut cx.pending_reply
-        && let Some(pending) = &slot
-    {
-        let Outcome { result, reply, .. } =
-            pending.outcome().ok_or(WaitReason::Completion)?.clone();
-        **slot = None;
-        reply.iter().for_each(|bytes| cx.reply.shared_raw(bytes));
+    let pool = if cx.server.is_cluster { Pool::Coordinator } else { Pool::Search };
+    run_with_pool(cx, args, handler, pool)
+}
+
+/// Like [`run`], with the pool that takes over from the worker.
+pub(super) fn run_with_pool(
+    cx: &mut ManualCx<'_>,
+    args: &Args<'_>,
+    handler: Handler,
+    pool: Pool,
+) -> CommandResult {
+    if let Some(result) = poll_pool(cx) {
         return result;
     }
     let (server, user, version) = (cx.server, cx.user.clone(), cx.reply.version());
-    let Some(slot) = cx.pending_reply.as_mut().filter(|_| !cx.is_replay) else {
+    if cx.pending_reply.is_none() || cx.is_replay {
         let attempt = Attempt::new(server, user.as_ref(), Place::Transaction(cx.locks), cx.now_ms);
         return attempt.repeat(handler, args, version).map(|out| cx.reply.raw(&out));
-    };
-    if args.total_bytes() <= WORKER_REQUEST_BYTES_MAX {
+    }
+    if matches!(pool, Pool::Search) && args.total_bytes() <= WORKER_REQUEST_BYTES_MAX {
         let attempt = Attempt::new(server, user.as_ref(), Place::Worker(cx.locks), cx.now_ms);
         match attempt.repeat(handler, args, version) {
             Err(CommandError::Stop(Stop::Offload)) => {}
             result => return result.map(|out| cx.reply.raw(&out)),
         }
     }
+    let (server, args, queued_at) = (server.clone(), OwnedArgs::copy(args), Instant::now());
+    start_on_pool(cx, pool, move |completion| {
+        let attempt = Attempt::new(&server, user.as_ref(), Place::Pool(completion), unix_ms());
+        Attempt { started_at: queued_at, ..attempt }.repeat(handler, &args.view(), version)
+    })
+}
+
+/// Starts a job that returns the reply. The command must not be part of a transaction, and must call
+/// [`poll_pool`] when it runs again.
+pub(super) fn start_on_pool(
+    cx: &mut ManualCx<'_>,
+    pool: Pool,
+    job: impl FnOnce(&Completion) -> Result<Vec<u8>, CommandError> + Send + 'static,
+) -> CommandResult {
     let (pending, completion) = PendingReply::new(cx.worker);
-    **slot = Some(pending);
-    let (shared, args, queued_at) = (server.clone(), OwnedArgs::copy(args), Instant::now());
-    spawn_on_pool(server, Pool::Search, move |server| {
-        let attempt = Attempt::new(&shared, user.as_ref(), Place::Pool(&completion), unix_ms());
-        let attempt = Attempt { started_at: queued_at, ..attempt };
-        let (result, reply) = match attempt.repeat(handler, &args.view(), version) {
+    **cx.pending_reply.as_mut().expect("the client can wait") = Some(pending);
+    spawn_on_pool(cx.server, pool, move |server| {
+        let (result, reply) = match job(&completion) {
             Ok(out) => (Ok(()), vec![out.into()]),
             Err(error) => (Err(error), Vec::new()),
         };
         completion.complete_with(server, Outcome { result, reply, ticks: 0 });
     });
     Err(WaitReason::Completion.into())
+}
+
+/// Returns the result of the command if it has started a job.
+pub(super) fn poll_pool(cx: &mut ManualCx<'_>) -> Option<CommandResult> {
+    let slot = cx.pending_reply.as_mut()?;
+    let Some(Outcome { result, reply, .. }) = slot.as_ref()?.outcome().cloned() else {
+        return Some(Err(WaitReason::Completion.into()));
+    };
+    **slot = None;
+    reply.iter().for_each(|bytes| cx.reply.shared_raw(bytes));
+    Some(result)
 }
 
 /// Returns the error for a query that needs an unfinished scan. Clients retry on its code.
@@ -131,6 +163,11 @@ impl<'a> Attempt<'a> {
             server,
             user,
             place,
+            role: if server.is_cluster {
+                Role::Coordinator { retry_until: None }
+            } else {
+                Role::Alone
+            },
             now_ms,
             started_at: Instant::now(),
             timeout_ms,
@@ -141,8 +178,17 @@ impl<'a> Attempt<'a> {
         }
     }
 
+    /// Returns an attempt for the part of this node in a query that it coordinates on a pool.
+    pub(super) fn for_own_part(&self, request: ShardRequest) -> Self {
+        let Place::Pool(completion) = self.place else {
+            unreachable!("a coordinator runs on a pool")
+        };
+        let attempt = Self::new(self.server, self.user, Place::Pool(completion), self.now_ms);
+        Self { role: Role::Shard(request.into()), started_at: self.started_at, ..attempt }
+    }
+
     /// Calls the handler until no document changes under it. Returns its reply.
-    fn repeat(
+    pub(super) fn repeat(
         mut self,
         handler: Handler,
         args: &Args<'_>,
@@ -172,8 +218,24 @@ impl<'a> Attempt<'a> {
 
     /// Returns the indexes that the running transaction sees.
     pub(super) fn indexes(&mut self) -> Result<Vec<Arc<Index>>, CommandError> {
-        let is_flushed = self.is_flushed()?;
-        Ok(self.server.search.catalog().indexes().filter(|_| !is_flushed).cloned().collect())
+        Ok(self.catalog()?.indexes().cloned().collect())
+    }
+
+    /// Returns the catalog that the running transaction sees. In a cluster it first asks the other
+    /// primaries, if they can be reached.
+    pub(super) fn catalog(&mut self) -> Result<Arc<Catalog>, CommandError> {
+        if self.can_ask_others() {
+            _ = sync::sync(self.server);
+        }
+        Ok(if self.is_flushed()? {
+            Arc::default()
+        } else {
+            Arc::clone(&self.server.search.catalog())
+        })
+    }
+
+    fn can_ask_others(&self) -> bool {
+        matches!((&self.role, &self.place), (Role::Coordinator { .. }, Place::Pool(_)))
     }
 
     /// Returns the index with this name or alias, or `None`. Checks the user's permissions.
@@ -182,18 +244,25 @@ impl<'a> Attempt<'a> {
         args: &Args<'_>,
         name: &[u8],
     ) -> Result<Option<Arc<Index>>, CommandError> {
+        // A new node learns the definitions when it first needs them.
+        if self.can_ask_others() && self.server.search.catalog().get(name).is_none() {
+            sync::sync(self.server)?;
+        }
         let found = self.server.search.catalog().get(name).cloned();
         let (Some(index), false) = (found, self.is_flushed()?) else { return Ok(None) };
-        check_access(self.server, (self.user, args), &index.definition(), false)?;
+        check_access(self.server, (self.user, args), &index.definition().prefixes, false)?;
         Ok(Some(index))
     }
 
     /// Like [`Attempt::find`], for a query. Its index is the first argument.
     pub(super) fn open(&mut self, args: &Args<'_>) -> Result<Arc<Index>, CommandError> {
-        check_not_sharded(self.server)?;
         let missing =
             || error(format_args!("{}: no such index", String::from_utf8_lossy(args.at(1))));
-        self.find(args, args.at(1))?.ok_or_else(missing)
+        let index = self.find(args, args.at(1))?.ok_or_else(missing)?;
+        if index.definition().may_check_long(args.total_bytes()) {
+            self.leave_worker()?;
+        }
+        Ok(index)
     }
 
     /// Waits until the first `field_count` fields are indexed, or the scan has run for `patience`.
@@ -237,14 +306,36 @@ impl<'a> Attempt<'a> {
         }
     }
 
-    /// Runs `query` on a view that has every acknowledged write and no expired key. The query may
-    /// use the first `field_count` fields of the schema.
-    pub(super) fn query<R>(
+    /// Runs the plan of a command on every acknowledged write, in a cluster on those of all shards.
+    /// Returns `None` after it has written the part of this shard to `reply`.
+    pub(super) fn execute<P: Plan>(
+        &mut self,
+        (index, args): (&Arc<Index>, &Args<'_>),
+        plan: &mut P,
+        reply: &mut Reply<'_>,
+    ) -> Result<Option<P::Output>, CommandError> {
+        let field_count = plan.field_count(&index.definition());
+        match self.role {
+            Role::Alone => {
+                let view = self.view(index, field_count)?;
+                self.resume(|cx| plan.run(view, cx)).map(Some)
+            }
+            Role::Shard(_) => self.answer((index, field_count), plan, reply).map(|()| None),
+            Role::Coordinator { .. } => {
+                let parts = self.gather((index, args), plan.scored_query().is_some())?;
+                self.resume(|cx| plan.combine(&Vec::from_iter(parts.iter().map(|it| &**it)), cx))
+                    .map(Some)
+            }
+        }
+    }
+
+    /// Returns a view that has every acknowledged write and no expired key. The first `field_count`
+    /// fields of the schema are complete in it.
+    pub(super) fn view(
         &mut self,
         index: &Arc<Index>,
         field_count: usize,
-        query: impl FnOnce(View, &mut Context<'_>) -> Result<R, Error>,
-    ) -> Result<R, CommandError> {
+    ) -> Result<View, CommandError> {
         let (server, now_ms) = (self.server, self.now_ms);
         let (mut view, mut snapshot) = (Ok(None), None);
         if let Place::Transaction(locks) = &mut self.place {
@@ -260,7 +351,7 @@ impl<'a> Attempt<'a> {
         }
         let view = view?.ok_or_else(|| building_error(server, index))?;
         self.source = Some((index.clone(), snapshot));
-        self.resume(|cx| query(view.without_expired(now_ms, cx)?, cx))
+        self.resume(|cx| view.without_expired(now_ms, cx))
     }
 
     /// Runs a part of a query on the view of `source`.
@@ -274,7 +365,7 @@ impl<'a> Attempt<'a> {
         query(&mut cx).map_err(|error| self.convert(error))
     }
 
-    fn convert(&mut self, error: Error) -> CommandError {
+    pub(super) fn convert(&mut self, error: Error) -> CommandError {
         match error {
             Error::Interrupted => self.stop.take().expect("the host has stored the reason"),
             Error::Changed => Stop::Conflict.into(),
@@ -298,7 +389,7 @@ impl<'a> Attempt<'a> {
     }
 
     /// A query in a transaction stops all other clients, and cannot be cancelled.
-    fn timeout(&self) -> Duration {
+    pub(super) fn timeout(&self) -> Duration {
         let config = &self.server.config;
         let timeout_ms = match self.timeout_ms.unwrap_or(config.search_timeout.get()) {
             0 => u64::MAX,
@@ -372,7 +463,7 @@ impl Host for Attempt<'_> {
             _ if self.server.is_stopping() => cancelled(),
             _ if self.started_at.elapsed() >= self.timeout() => {
                 self.source.iter().for_each(|(index, _)| index.failures.lock().timeouts += 1);
-                error("Timeout limit was reached")
+                error(TIMEOUT_MESSAGE)
             }
             _ => return Ok(()),
         };

@@ -5,18 +5,22 @@
 
 use std::sync::Arc;
 
-use tsubame_base::protocol::Args;
+use tsubame_acl::Account;
+use tsubame_base::protocol::{Args, OwnedArgs, Reply};
+use tsubame_base::sys::unix_ms;
 use tsubame_search::{Name, Words};
-use tsubame_storage::keyspace::{Key, SEARCH_DB};
+use tsubame_storage::keyspace::{Key, Keyspace, SEARCH_DB};
 
-use super::attempt::building_error;
-use super::{INDEX, READ, check_access, check_not_sharded, error};
-use crate::commands::{Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Run};
-use crate::dispatch::{replace_indexes, wake_indexer};
-use crate::server::RejectReason;
-use crate::server::search::{Catalog, CatalogError, Index};
+use super::attempt::{building_error, poll_pool, start_on_pool};
+use super::{INDEX, READ, check_access, error, sync, transaction_error};
+use crate::commands::{
+    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Flags, ManualCx, Run,
+};
+use crate::dispatch::{Pool, replace_indexes, wake_indexer};
+use crate::server::search::{Catalog, CatalogError, Entries, Index};
+use crate::server::{RejectReason, Server};
 
-const WRITE: CommandSpec = CommandSpec {
+pub(super) const WRITE: CommandSpec = CommandSpec {
     complexity: "O(1)",
     flags: Flags::WRITE.union(Flags::MODULE),
     is_irreversible: true,
@@ -48,7 +52,7 @@ const CREATE: CommandSpec = CommandSpec {
         Arg::pure_token("schema", "SCHEMA"),
         FIELDS,
     ],
-    run: Run::Exclusive(|cx, args| change(cx, args, create, |_| false)),
+    run: Run::Manual(|cx, args| change(cx, args, create, |_| false)),
     ..WRITE
 };
 
@@ -62,7 +66,7 @@ const ALTER: CommandSpec = CommandSpec {
         Arg::pure_token("add", "ADD"),
         FIELDS,
     ],
-    run: Run::Exclusive(|cx, args| change(cx, args, alter, |_| false)),
+    run: Run::Manual(|cx, args| change(cx, args, alter, |_| false)),
     ..CREATE
 };
 
@@ -73,7 +77,7 @@ const DROPINDEX: CommandSpec = CommandSpec {
     arity: Arity::AtLeast(2),
     acl: WRITE.acl.union(Acl::DANGEROUS),
     args: &[INDEX, Arg::pure_token("dd", "DD").optional()],
-    run: Run::Exclusive(|cx, args| change(cx, args, drop_index, |_| false)),
+    run: Run::Manual(|cx, args| change(cx, args, drop_index, |_| false)),
     ..WRITE
 };
 
@@ -82,7 +86,7 @@ const ALIASADD: CommandSpec = CommandSpec {
     summary: "Adds another name for a search index.",
     arity: Arity::Exactly(3),
     args: &[ALIAS, INDEX],
-    run: Run::Exclusive(|cx, args| change(cx, args, add_alias, |_| false)),
+    run: Run::Manual(|cx, args| change(cx, args, add_alias, |_| false)),
     ..CREATE
 };
 
@@ -91,14 +95,14 @@ const ALIASDEL: CommandSpec = CommandSpec {
     summary: "Deletes an alias of a search index.",
     arity: Arity::Exactly(2),
     args: &[ALIAS],
-    run: Run::Exclusive(|cx, args| change(cx, args, delete_alias, |_| false)),
+    run: Run::Manual(|cx, args| change(cx, args, delete_alias, |_| false)),
     ..WRITE
 };
 
 static ALIASUPDATE: CommandSpec = CommandSpec {
     name: "ft.aliasupdate",
     summary: "Adds an alias, or moves it to another search index.",
-    run: Run::Exclusive(|cx, args| change(cx, args, update_alias, |_| false)),
+    run: Run::Manual(|cx, args| change(cx, args, update_alias, |_| false)),
     ..ALIASADD
 };
 
@@ -106,7 +110,7 @@ static CREATEIFNX: CommandSpec = CommandSpec {
     name: "ft._createifnx",
     summary: "Like FT.CREATE, but succeeds if the index exists.",
     is_system: true,
-    run: Run::Exclusive(|cx, args| change(cx, args, create, |it| it == "Index already exists")),
+    run: Run::Manual(|cx, args| change(cx, args, create, |it| it == "Index already exists")),
     ..CREATE
 };
 
@@ -114,7 +118,7 @@ static ALTERIFNX: CommandSpec = CommandSpec {
     name: "ft._alterifnx",
     summary: "Like FT.ALTER, but succeeds if the field exists.",
     is_system: true,
-    run: Run::Exclusive(|cx, args| change(cx, args, alter, |it| it.starts_with("Duplicate field"))),
+    run: Run::Manual(|cx, args| change(cx, args, alter, |it| it.starts_with("Duplicate field"))),
     ..ALTER
 };
 
@@ -122,7 +126,7 @@ static DROPINDEXIFX: CommandSpec = CommandSpec {
     name: "ft._dropindexifx",
     summary: "Like FT.DROPINDEX, but succeeds if the index does not exist.",
     is_system: true,
-    run: Run::Exclusive(|cx, args| change(cx, args, drop_index, |it| it == NO_INDEX_TO_DROP)),
+    run: Run::Manual(|cx, args| change(cx, args, drop_index, |it| it == NO_INDEX_TO_DROP)),
     ..DROPINDEX
 };
 
@@ -130,7 +134,7 @@ static ALIASADDIFNX: CommandSpec = CommandSpec {
     name: "ft._aliasaddifnx",
     summary: "Like FT.ALIASADD, but succeeds if the alias exists.",
     is_system: true,
-    run: Run::Exclusive(|cx, args| change(cx, args, add_alias, |it| it == "Alias already exists")),
+    run: Run::Manual(|cx, args| change(cx, args, add_alias, |it| it == "Alias already exists")),
     ..ALIASADD
 };
 
@@ -138,9 +142,7 @@ static ALIASDELIFX: CommandSpec = CommandSpec {
     name: "ft._aliasdelifx",
     summary: "Like FT.ALIASDEL, but succeeds if the alias does not exist.",
     is_system: true,
-    run: Run::Exclusive(|cx, args| {
-        change(cx, args, delete_alias, |it| it == "Alias does not exist")
-    }),
+    run: Run::Manual(|cx, args| change(cx, args, delete_alias, |it| it == "Alias does not exist")),
     ..ALIASDEL
 };
 
@@ -160,127 +162,236 @@ pub(super) static COMMANDS: &[&CommandSpec] = &[
 
 const NO_INDEX_TO_DROP: &str = "Unknown Index name";
 
-/// Applies `edit` to a copy of the catalog, and installs that. An error for whose text `is_ignored`
-/// returns `true` counts as success.
-fn change(
-    cx: &mut Cx<'_>,
+/// The state of one change. The caller holds the global barrier.
+pub(super) struct Edit<'a, 'k> {
+    server: &'a Arc<Server>,
+    ks: &'a mut Keyspace<'k>,
+    /// `None` for a command from the AOF or from a primary.
+    user: Option<Option<&'a Arc<Account>>>,
+    /// A copy, which is installed if the change succeeds.
+    pub catalog: Catalog,
+    /// The reply, instead of `OK`.
+    pub count: Option<usize>,
+}
+
+type EditFn = fn(&mut Edit<'_, '_>, &Args<'_>) -> CommandResult;
+
+/// Applies `edit` to the catalog, in a cluster to that of every primary. An error for whose text
+/// `is_ignored` returns `true` counts as success.
+pub(super) fn change(
+    cx: &mut ManualCx<'_>,
     args: &Args<'_>,
-    edit: fn(&mut Cx<'_>, &Args<'_>, &mut Catalog) -> CommandResult,
+    edit: EditFn,
     is_ignored: fn(&str) -> bool,
 ) -> CommandResult {
+    if let Some(result) = poll_pool(cx) {
+        return result;
+    }
+    let (server, user, db, version) =
+        (cx.server.clone(), cx.user.clone(), cx.db, cx.reply.version());
+    let encode = move |result: Result<Option<usize>, CommandError>| {
+        let mut out = Vec::new();
+        match result {
+            Ok(Some(count)) => Reply::new(&mut out, version).int(count as i64),
+            Err(CommandError::Raw(text)) if is_ignored(&text) => Reply::new(&mut out, version).ok(),
+            result => result.map(|_| Reply::new(&mut out, version).ok())?,
+        }
+        Ok(out)
+    };
+    if !server.is_cluster || cx.is_replay {
+        let user = (!cx.is_replay).then_some(user.as_ref());
+        let result = cx.with_barrier(|ks| apply(&server, ks, (user, args), edit))?;
+        return encode(result.map(|it| it.0)).map(|out| cx.reply.raw(&out));
+    } else if cx.pending_reply.is_none() {
+        return Err(transaction_error());
+    }
+    let args = OwnedArgs::copy(args);
+    start_on_pool(cx, Pool::Coordinator, move |_| {
+        encode(change_everywhere(&server, (user, db, args), edit))
+    })
+}
+
+fn change_everywhere(
+    server: &Arc<Server>,
+    (user, db, args): (Option<Arc<Account>>, u16, OwnedArgs),
+    edit: EditFn,
+) -> Result<Option<usize>, CommandError> {
+    // This also fails before any change if a primary cannot be reached.
+    sync::sync(server)?;
+    let view = args.view();
+    let name = server.commands.resolve(&view).map(|command| command.spec.name);
+    if name.is_some_and(|it| [DROPINDEX.name, DROPINDEXIFX.name].contains(&it))
+        && deletes_documents(&view)?
+    {
+        let index = server
+            .search
+            .catalog()
+            .get(view.at(1))
+            .cloned()
+            .ok_or_else(|| error(NO_INDEX_TO_DROP))?;
+        check_access(server, (user.as_ref(), &view), &index.definition().prefixes, true)?;
+        // The index also has the keys that the option was to exclude. See `start_index`.
+        if index.definition().skips_scan {
+            return Err(CommandError::err("DD is not allowed with SKIPINITIALSCAN in a cluster"));
+        }
+        sync::purge_everywhere(server, &index)?;
+    }
+    let request = Arc::new((user, args));
+    // A change is repeated if it has lost to a simultaneous one.
+    for round in 0..sync::ROUNDS_MAX {
+        let request = request.clone();
+        let result = sync::on_primary(server, move |server, ks| {
+            apply(server, &mut ks.with_db(db), (Some(request.0.as_ref()), &request.1.view()), edit)
+        });
+        let (count, changes) = match result {
+            // Only the removal of an alias may have lost.
+            Err(CommandError::Raw(text)) if round > 0 && text == NO_INDEX_TO_DROP => {
+                return Ok(None);
+            }
+            result => result?,
+        };
+        sync::sync(server).map_err(|cause| {
+            error(format_args!(
+                "ERR The change has not reached all nodes yet, and continues to spread: {cause}"
+            ))
+        })?;
+        if server.search.catalog().includes(&changes) {
+            return Ok(count);
+        }
+    }
+    Err(error("TRYAGAIN A simultaneous change on another node has replaced this one"))
+}
+
+/// Returns [`Edit::count`], and in a cluster the changed entries.
+fn apply(
+    server: &Arc<Server>,
+    ks: &mut Keyspace<'_>,
+    (user, args): (Option<Option<&Arc<Account>>>, &Args<'_>),
+    edit: EditFn,
+) -> Result<(Option<usize>, Entries), CommandError> {
     // An earlier command of the transaction may have flushed the database.
-    if cx.server.search.apply_reset(&mut cx.ks) {
-        wake_indexer(cx.server);
+    if server.search.apply_reset(ks) {
+        wake_indexer(server);
     }
-    let mut catalog = Catalog::clone(&cx.server.search.catalog());
-    match edit(cx, args, &mut catalog) {
-        Ok(()) => {
-            replace_indexes(cx.server, catalog);
-            cx.ks.non_key_changed();
-        }
-        Err(CommandError::Raw(text)) if is_ignored(&text) => {}
-        Err(error) => return Err(error),
+    let catalog = Catalog::clone(&server.search.catalog());
+    let before = (server.is_cluster && user.is_some()).then(|| catalog.entries());
+    let mut state = Edit { server, ks, user, catalog, count: None };
+    edit(&mut state, args)?;
+    let Edit { mut catalog, count, .. } = state;
+    let changes = before.map(|before| catalog.record_changes(&before, unix_ms()));
+    replace_indexes(server, catalog);
+    match &changes {
+        Some(changes) => sync::propagate(ks, changes),
+        None => ks.non_key_changed(),
     }
-    cx.reply.ok();
+    Ok((count, changes.unwrap_or_default()))
+}
+
+fn create(edit: &mut Edit<'_, '_>, args: &Args<'_>) -> CommandResult {
+    if edit.user.is_some() && edit.ks.db != SEARCH_DB {
+        return Err(error("Cannot create index on db != 0"));
+    }
+    let index = edit.catalog.create(args.at(1), &args.from(2).iter().collect::<Vec<_>>())?;
+    edit.check(args, &index, false)?;
+    start_index(edit.server, edit.ks, &index);
     Ok(())
 }
 
-fn create(cx: &mut Cx<'_>, args: &Args<'_>, catalog: &mut Catalog) -> CommandResult {
-    if !cx.is_replay() {
-        check_not_sharded(cx.server)?;
-        if cx.ks.db != SEARCH_DB {
-            return Err(error("Cannot create index on db != 0"));
-        }
+/// Makes a new index receive changes, and scans a small database at once.
+pub(super) fn start_index(server: &Server, ks: &Keyspace<'_>, index: &Index) {
+    // Indexes are built after a load, from all keys.
+    if server.status.is_rejecting(RejectReason::Loading) {
+        return;
     }
-    let index = catalog.create(args.at(1), &args.from(2).iter().collect::<Vec<_>>())?;
-    check(cx, args, &index, false)?;
-    if !is_loading(cx) {
-        index.start();
-        if index.definition().skips_scan || cx.ks.db_len(SEARCH_DB) == 0 {
-            index.skip_scan();
-        } else {
-            cx.server.search.scan_if_small(&index, &cx.ks);
-        }
+    index.start();
+    // In a cluster, a key would enter the index whenever its slot moves.
+    if index.definition().skips_scan && !server.is_cluster || ks.db_len(SEARCH_DB) == 0 {
+        index.skip_scan();
+    } else {
+        server.search.scan_if_small(index, ks);
     }
-    Ok(())
 }
 
-fn alter(cx: &mut Cx<'_>, args: &Args<'_>, catalog: &mut Catalog) -> CommandResult {
-    check(cx, args, catalog.get(args.at(1)).ok_or(CatalogError::NoIndex)?, false)?;
+fn alter(edit: &mut Edit<'_, '_>, args: &Args<'_>) -> CommandResult {
+    edit.check(args, edit.catalog.get(args.at(1)).ok_or(CatalogError::NoIndex)?, false)?;
     let words: Vec<&[u8]> = args.from(2).iter().collect();
     let mut words = Words(&words);
-    let skips_scan = words.eat("SKIPINITIALSCAN");
+    let skips_scan = words.eat("SKIPINITIALSCAN") && !edit.server.is_cluster;
     if !words.eat("SCHEMA") {
         return Err(error("ALTER must be followed by SCHEMA"));
     } else if !words.eat("ADD") {
         return Err(error("Unknown action passed to ALTER SCHEMA"));
     }
-    Ok(catalog.alter(args.at(1), words.0, skips_scan)?)
+    Ok(edit.catalog.alter(args.at(1), words.0, skips_scan)?)
 }
 
-fn drop_index(cx: &mut Cx<'_>, args: &Args<'_>, catalog: &mut Catalog) -> CommandResult {
-    let deletes_documents = match args.len() {
-        2 => false,
-        3 if args.is(2, "dd") => true,
+/// Parses the option of `FT.DROPINDEX`.
+fn deletes_documents(args: &Args<'_>) -> Result<bool, CommandError> {
+    match args.len() {
+        2 => Ok(false),
+        3 if args.is(2, "dd") => Ok(true),
         // Old versions of redis-py send an empty argument.
-        3 if args.is(2, "_forcekeepdocs") || args.at(2).is_empty() => false,
-        _ => return Err(CommandError::Syntax),
-    };
-    let index = catalog.get(args.at(1)).ok_or_else(|| error(NO_INDEX_TO_DROP))?.clone();
-    check(cx, args, &index, deletes_documents)?;
-    if deletes_documents {
-        delete_documents(cx, &index)?;
+        3 if args.is(2, "_forcekeepdocs") || args.at(2).is_empty() => Ok(false),
+        _ => Err(CommandError::Syntax),
     }
-    catalog.remove(&index);
+}
+
+fn drop_index(edit: &mut Edit<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let deletes = deletes_documents(args)?;
+    let index = edit.catalog.get(args.at(1)).ok_or_else(|| error(NO_INDEX_TO_DROP))?.clone();
+    edit.check(args, &index, deletes)?;
+    // In a cluster, the shards have done this already.
+    if deletes && !(edit.server.is_cluster && edit.user.is_some()) {
+        delete_documents(edit.server, edit.ks, (&index, edit.user.is_none()), &|_| true)?;
+        edit.ks.propagate_as(|command| command.arg("FT.DROPINDEX").arg(&index.name));
+    }
+    edit.catalog.remove(&index);
     Ok(())
 }
 
-/// Deletes the keys that are in the index. They are propagated by name, because the index of a
-/// replica may not be complete.
-fn delete_documents(cx: &mut Cx<'_>, index: &Index) -> CommandResult {
-    if !cx.is_replay() {
-        check_not_sharded(cx.server)?;
-    }
-    let view = cx.server.search.private_view(index, &cx.ks, 1, cx.is_replay())?;
+/// Deletes the keys of some slots that are in the index. They are propagated by name, because the
+/// index of a replica may not be complete.
+pub(super) fn delete_documents(
+    server: &Server,
+    ks: &mut Keyspace<'_>,
+    (index, is_replay): (&Index, bool),
+    is_wanted: &dyn Fn(u16) -> bool,
+) -> CommandResult {
+    let view = server.search.private_view(index, ks, 1, is_replay)?;
     let names: Vec<Name> =
-        view.ok_or_else(|| building_error(cx.server, index))?.keys().map(Name::from).collect();
-    let mut ks = cx.ks.with_db(SEARCH_DB);
-    for key in names.iter().map(|name| Key::new(name)) {
+        view.ok_or_else(|| building_error(server, index))?.keys().map(Name::from).collect();
+    let mut ks = ks.with_db(SEARCH_DB);
+    for key in names.iter().map(|name| Key::new(name)).filter(|key| is_wanted(key.slot)) {
         if ks.exists(&key) && ks.delete(&key) {
             ks.propagate_as_delete(&key);
         }
     }
-    ks.propagate_as(|command| command.arg("FT.DROPINDEX").arg(&index.name));
     Ok(())
 }
 
-fn add_alias(cx: &mut Cx<'_>, args: &Args<'_>, catalog: &mut Catalog) -> CommandResult {
-    catalog.get(args.at(2)).map_or(Ok(()), |index| check(cx, args, index, false))?;
-    Ok(catalog.add_alias(args.at(1), args.at(2))?)
+fn add_alias(edit: &mut Edit<'_, '_>, args: &Args<'_>) -> CommandResult {
+    edit.catalog.get(args.at(2)).map_or(Ok(()), |index| edit.check(args, index, false))?;
+    Ok(edit.catalog.add_alias(args.at(1), args.at(2))?)
 }
 
-fn delete_alias(cx: &mut Cx<'_>, args: &Args<'_>, catalog: &mut Catalog) -> CommandResult {
-    catalog.get(args.at(1)).map_or(Ok(()), |index| check(cx, args, index, false))?;
-    Ok(catalog.remove_alias(args.at(1))?)
+fn delete_alias(edit: &mut Edit<'_, '_>, args: &Args<'_>) -> CommandResult {
+    edit.catalog.get(args.at(1)).map_or(Ok(()), |index| edit.check(args, index, false))?;
+    Ok(edit.catalog.remove_alias(args.at(1))?)
 }
 
-fn update_alias(cx: &mut Cx<'_>, args: &Args<'_>, catalog: &mut Catalog) -> CommandResult {
-    if catalog.get(args.at(1)).is_some_and(|index| *index.name != *args.at(1)) {
-        delete_alias(cx, args, catalog)?;
+fn update_alias(edit: &mut Edit<'_, '_>, args: &Args<'_>) -> CommandResult {
+    match edit.catalog.get(args.at(1)) {
+        Some(index) if *index.name != *args.at(1) => delete_alias(edit, args)?,
+        // In a cluster, an alias can have lost its index.
+        _ => _ = edit.catalog.remove_alias(args.at(1)),
     }
-    add_alias(cx, args, catalog)
+    add_alias(edit, args)
 }
 
-fn check(cx: &Cx<'_>, args: &Args<'_>, index: &Arc<Index>, writes: bool) -> CommandResult {
-    match cx.is_replay() {
-        true => Ok(()),
-        false => {
-            check_access(cx.server, (cx.client.user.as_ref(), args), &index.definition(), writes)
-        }
+impl Edit<'_, '_> {
+    /// Checks the permissions of the user for the keys of an index.
+    pub(super) fn check(&self, args: &Args<'_>, index: &Index, writes: bool) -> CommandResult {
+        let prefixes = &index.definition().prefixes;
+        self.user.map_or(Ok(()), |user| check_access(self.server, (user, args), prefixes, writes))
     }
-}
-
-/// Indexes are built after a load, from all keys.
-fn is_loading(cx: &Cx<'_>) -> bool {
-    cx.server.status.is_rejecting(RejectReason::Loading)
 }

@@ -4,17 +4,24 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tsubame_base::protocol::{Args, DeferredLen, Reply};
-use tsubame_search::{Algorithm, Definition, Failure, Field, FieldKind, KeyType, Name, Statistics};
+use tsubame_search::{
+    Algorithm, Definition, Failure, Field, FieldKind, KeyType, Name, Statistics, TagValues,
+    VectorOptions, wire, wire_struct,
+};
 
 use super::aggregate::CURSORS_MAX;
 use super::attempt::{self, Attempt, scanned_fraction};
 use super::reply::write_double;
-use super::{INDEX, READ, check_not_sharded, error};
-use crate::commands::{Acl, Arg, Arity, CommandResult, CommandSpec, Run};
-use crate::server::search::{CatalogError, Failures, Index};
+use super::shards::Role;
+use super::{INDEX, READ, error};
+use crate::commands::{Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Run};
+use crate::server::search::{CatalogError, Index};
 
 /// `FT.INFO` waits this long for a scan, so that a small index never appears incomplete.
 const SCAN_WAIT: Duration = Duration::from_millis(100);
+
+/// With more vectors outside the graphs, `FT.INFO` reports that the index is being built.
+const UNLINKED_VECTORS_MAX: usize = 1000;
 
 static LIST: CommandSpec = CommandSpec {
     name: "ft._list",
@@ -57,30 +64,92 @@ fn list(attempt: &mut Attempt<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Comma
     Ok(())
 }
 
-fn tag_values(attempt: &mut Attempt<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    check_not_sharded(attempt.server)?;
+pub(super) fn tag_values(
+    attempt: &mut Attempt<'_>,
+    args: &Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     let index = attempt.find(args, args.at(1))?.ok_or_else(|| error("Unknown Index name"))?;
     let field = match index.definition().field(args.at(2)) {
         Some((position, Field { kind: FieldKind::Tag { .. }, .. })) => position,
         Some(_) => return Err(error("Not a tag field")),
         None => return Err(error("No such field")),
     };
-    attempt.query(&index, field + 1, |view, cx| {
-        let tags = view.tags(field, cx)?;
+    if let Some(tags) = attempt.execute((&index, args), &mut TagValues(field), reply)? {
         reply.set(tags.len());
         tags.iter().for_each(|tag| reply.bulk(tag));
-        Ok(())
-    })
+    }
+    Ok(())
 }
 
-fn info(attempt: &mut Attempt<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+/// What `FT.INFO` sums over the shards of a cluster.
+struct Status {
+    sizes: Statistics,
+    /// From 0 to 1.
+    progress: f64,
+    indexing_us: u64,
+    /// See [`Failures::by_field`](crate::server::search::Failures::by_field).
+    failures: Vec<(Option<usize>, (u64, Failure))>,
+}
+
+wire_struct!(Status { sizes, progress, indexing_us, failures });
+
+impl Status {
+    fn of(attempt: &mut Attempt<'_>, index: &Index) -> Result<Self, CommandError> {
+        let is_scanned =
+            attempt.wait_for_scan(index, index.definition().fields.len(), SCAN_WAIT)?;
+        let view = attempt.snapshot(index)?.view.clone();
+        let sizes = attempt.own_documents(view)?.statistics();
+        let progress = match sizes.unlinked_vectors {
+            _ if !is_scanned => scanned_fraction(attempt.server, index).min(0.99),
+            ..=UNLINKED_VECTORS_MAX => 1.0,
+            unlinked => (1.0 - unlinked as f64 / sizes.documents.max(1) as f64).clamp(0.0, 0.99),
+        };
+        let failures = index.failures.lock().by_field.clone().into_iter().collect();
+        Ok(Self {
+            sizes,
+            progress,
+            indexing_us: index.indexing_us.load(Ordering::Relaxed),
+            failures,
+        })
+    }
+
+    fn add(mut self, other: Self) -> Self {
+        self.sizes.add(&other.sizes);
+        self.progress = self.progress.min(other.progress);
+        self.indexing_us = self.indexing_us.saturating_add(other.indexing_us);
+        self.failures.extend(other.failures);
+        self
+    }
+
+    /// Returns the number of failures of a field or of all, and the last one of some shard.
+    fn failures(&self, field: Option<usize>) -> Option<(u64, &Failure)> {
+        let counts = self.failures.iter().filter(|it| it.0 == field).map(|(_, it)| (it.0, &it.1));
+        counts.reduce(|sum, next| (sum.0.saturating_add(next.0), next.1))
+    }
+}
+
+pub(super) fn info(
+    attempt: &mut Attempt<'_>,
+    args: &Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     let index = attempt.find(args, args.at(1))?.ok_or(CatalogError::NoIndex)?;
     let definition = index.definition();
-    let is_complete = attempt.wait_for_scan(&index, definition.fields.len(), SCAN_WAIT)?;
-    let fraction =
-        if is_complete { 1.0 } else { scanned_fraction(attempt.server, &index).min(0.99) };
-    let snapshot = attempt.snapshot(&index)?;
-    let failures = index.failures.lock().clone();
+    let status = match attempt.role {
+        Role::Alone => Status::of(attempt, &index)?,
+        Role::Shard(_) => {
+            return Status::of(attempt, &index)
+                .map(|it| attempt.answer_survey(wire::encode(&it), reply));
+        }
+        Role::Coordinator { .. } => {
+            let parts = attempt.survey((&index, args))?;
+            let all = parts.iter().map(|part| wire::decode(part)).collect::<Result<Vec<_>, _>>()?;
+            all.into_iter()
+                .reduce(Status::add)
+                .ok_or(CommandError::ClusterDown("The cluster is down"))?
+        }
+    };
 
     let mut map = Map::start(reply);
     write_name(map.key("index_name"), &index.name);
@@ -91,25 +160,29 @@ fn info(attempt: &mut Attempt<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Co
     let attributes = map.key("attributes");
     attributes.array(definition.fields.len());
     definition.fields.iter().for_each(|field| write_field(attributes, field));
-    write_sizes(&mut map, snapshot.view.statistics(), snapshot.view.heap_bytes());
-    map.integer("hash_indexing_failures", failures.by_field.get(&None).map_or(0, |it| it.0));
-    map.double("total_indexing_time", index.indexing_us.load(Ordering::Relaxed) as f64 / 1000.0);
-    map.integer("indexing", (!is_complete).into());
-    map.double("percent_indexed", fraction);
-    write_usage(&mut map, &index, &failures);
+    write_sizes(&mut map, status.sizes);
+    map.integer("hash_indexing_failures", status.failures(None).map_or(0, |it| it.0));
+    map.double("total_indexing_time", status.indexing_us as f64 / 1000.0);
+    map.integer("indexing", (status.progress < 1.0).into());
+    map.double("percent_indexed", status.progress);
+    map.integer("unlinked_vectors", status.sizes.unlinked_vectors as u64);
+    write_usage(&mut map, &index);
+    let (catalog, aliases) = (attempt.server.search.catalog(), map.key("aliases"));
+    aliases.array(catalog.aliases_of(&index).count());
+    catalog.aliases_of(&index).for_each(|alias| aliases.bulk(alias));
     if let Some(stop_words) = &definition.stop_words {
         let list = map.key("stopwords_list");
         list.array(stop_words.len());
         stop_words.iter().for_each(|word| list.bulk(word));
     }
-    write_failures(map.key("Index Errors"), failures.by_field.get(&None));
+    write_failures(map.key("Index Errors"), status.failures(None));
     let fields = map.key("field statistics");
     fields.array(definition.fields.len());
     for (position, field) in definition.fields.iter().enumerate() {
         let mut map = Map::start(fields);
         write_name(map.key("identifier"), &field.identifier);
         write_name(map.key("attribute"), &field.name);
-        write_failures(map.key("Index Errors"), failures.by_field.get(&Some(position)));
+        write_failures(map.key("Index Errors"), status.failures(Some(position)));
         map.finish();
     }
     map.finish();
@@ -140,17 +213,22 @@ fn write_field(reply: &mut Reply<'_>, field: &Field) {
     write_name(map.key("attribute"), &field.name);
     map.key("type").simple(field.kind.name());
     match field.kind {
-        FieldKind::Text { weight, .. } => map.double("WEIGHT", weight),
+        FieldKind::Text { weight, is_phonetic, .. } => {
+            map.double("WEIGHT", weight);
+            if is_phonetic {
+                map.key("PHONETIC").simple("dm:en");
+            }
+        }
+        FieldKind::Shape { is_spherical } => {
+            map.key("coord_system").simple(if is_spherical { "SPHERICAL" } else { "FLAT" });
+        }
         FieldKind::Tag { separator, .. } => write_name(map.key("SEPARATOR"), separator.as_slice()),
         FieldKind::Vector(options) => {
             map.key("algorithm").simple(options.algorithm.name());
-            map.key("data_type").simple(options.element_type.name());
-            map.integer("dim", options.dimensions as u64);
-            map.key("distance_metric").simple(options.metric.name());
-            if let Algorithm::Hnsw { m, ef_construction, .. } = options.algorithm {
-                map.integer("M", m as u64);
-                map.integer("ef_construction", ef_construction as u64);
-            }
+            map.key("data_type").simple(options.element_type_name());
+            map.integer("dim", options.format.dimensions as u64);
+            map.key("distance_metric").simple(options.metric_name());
+            write_graph(&mut map, options);
         }
         FieldKind::Numeric | FieldKind::Geo => {}
     }
@@ -175,11 +253,32 @@ fn write_field(reply: &mut Reply<'_>, field: &Field) {
     }
 }
 
-fn write_sizes(map: &mut Map<'_, '_>, sizes: Statistics, all_bytes: usize) {
+fn write_graph(map: &mut Map<'_, '_>, VectorOptions { algorithm, graph, .. }: VectorOptions) {
+    match algorithm {
+        Algorithm::Flat => {}
+        Algorithm::Hnsw => {
+            map.integer("M", graph.m as u64);
+            map.integer("ef_construction", graph.ef_construction as u64);
+        }
+        Algorithm::Vamana { compression, training_threshold, reduced_dimensions } => {
+            map.integer("graph_max_degree", 2 * graph.m as u64);
+            map.integer("construction_window_size", graph.ef_construction as u64);
+            map.key("compression").simple(compression);
+            if compression != "NO_COMPRESSION" {
+                map.integer("training_threshold", training_threshold as u64);
+            }
+            if reduced_dimensions > 0 {
+                map.integer("reduced_dim", reduced_dimensions as u64);
+            }
+        }
+    }
+}
+
+fn write_sizes(map: &mut Map<'_, '_>, sizes: Statistics) {
     let megabytes = |bytes: usize| bytes as f64 / f64::from(1 << 20);
     let ratio = |a: u64, b: u64| if b == 0 { 0.0 } else { a as f64 / b as f64 };
-    let inverted_bytes = sizes.text_bytes + sizes.tag_bytes;
-    let listed_bytes = inverted_bytes + sizes.vector_bytes + sizes.sort_key_bytes + sizes.key_bytes;
+    let inverted_bytes = sizes.text_bytes.saturating_add(sizes.tag_bytes);
+    let listed = [inverted_bytes, sizes.vector_bytes, sizes.sort_key_bytes, sizes.key_bytes];
     map.integer("num_docs", sizes.documents);
     map.integer("max_doc_id", sizes.documents);
     map.integer("num_terms", sizes.terms);
@@ -189,17 +288,21 @@ fn write_sizes(map: &mut Map<'_, '_>, sizes: Statistics, all_bytes: usize) {
     map.integer("total_inverted_index_blocks", sizes.segments as u64);
     // The positions are part of the inverted index.
     map.double("offset_vectors_sz_mb", 0.0);
-    map.double("doc_table_size_mb", megabytes(all_bytes - listed_bytes));
+    map.double(
+        "doc_table_size_mb",
+        megabytes(listed.into_iter().fold(sizes.bytes, usize::saturating_sub)),
+    );
     map.double("sortable_values_size_mb", megabytes(sizes.sort_key_bytes));
     map.double("key_table_size_mb", megabytes(sizes.key_bytes));
-    map.double("total_index_memory_sz_mb", megabytes(all_bytes));
+    map.double("total_index_memory_sz_mb", megabytes(sizes.bytes));
     map.double("records_per_doc_avg", ratio(sizes.records, sizes.documents));
     map.double("bytes_per_record_avg", ratio(inverted_bytes as u64, sizes.records));
     map.double("offsets_per_term_avg", 0.0);
     map.double("offset_bits_per_record_avg", 0.0);
 }
 
-fn write_usage(map: &mut Map<'_, '_>, index: &Index, failures: &Failures) {
+fn write_usage(map: &mut Map<'_, '_>, index: &Index) {
+    let failures = index.failures.lock().clone();
     let uses = index.uses.each_ref().map(|count| count.load(Ordering::Relaxed));
     map.integer("number_of_uses", uses.iter().sum());
     map.integer("cleaning", 0);
@@ -217,7 +320,7 @@ fn write_usage(map: &mut Map<'_, '_>, index: &Index, failures: &Failures) {
     dialects.finish();
 }
 
-fn write_failures(reply: &mut Reply<'_>, failures: Option<&(u64, Failure)>) {
+fn write_failures(reply: &mut Reply<'_>, failures: Option<(u64, &Failure)>) {
     let mut map = Map::start(reply);
     map.integer("indexing failures", failures.map_or(0, |it| it.0));
     write_name(

@@ -2,18 +2,27 @@
 
 mod aggregate;
 mod attempt;
+mod config;
 mod define;
+mod hybrid;
 mod info;
 mod options;
+mod profile;
 mod query;
 mod reply;
+mod shards;
+mod spelling;
+mod suggestions;
+mod sync;
 
 use std::sync::Arc;
 
 use tsubame_acl::Account;
 use tsubame_base::protocol::Args;
-use tsubame_search::Definition;
+use tsubame_search::Name;
 
+pub use self::suggestions::TYPE as SUGGESTIONS_TYPE;
+pub use self::sync::sync_in_background;
 use super::value_types::Module;
 use super::{Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Flags, Group};
 use crate::server::Server;
@@ -21,11 +30,21 @@ use crate::server::search::CatalogError;
 
 pub static MODULE: Module = Module { name: "search", version: 21005, libraries: &["redisearch"] };
 
-pub const CATEGORY_NAME: &str = "search";
 pub const ACL: Acl = Acl::extension(9);
 
-pub static COMMANDS: &[&[&CommandSpec]] =
-    &[aggregate::COMMANDS, define::COMMANDS, info::COMMANDS, query::COMMANDS];
+pub static COMMANDS: &[&[&CommandSpec]] = &[
+    aggregate::COMMANDS,
+    config::COMMANDS,
+    define::COMMANDS,
+    hybrid::COMMANDS,
+    info::COMMANDS,
+    profile::COMMANDS,
+    query::COMMANDS,
+    shards::COMMANDS,
+    spelling::COMMANDS,
+    suggestions::COMMANDS,
+    sync::COMMANDS,
+];
 
 const INDEX: Arg = Arg::string("index");
 
@@ -56,23 +75,20 @@ impl From<tsubame_search::Error> for CommandError {
     }
 }
 
-/// An index covers only the keys of its own node, so its answers would be partial.
-fn check_not_sharded(server: &Server) -> CommandResult {
-    match server.is_cluster {
-        true => Err(CommandError::err("search indexes are not supported in cluster mode")),
-        false => Ok(()),
-    }
+/// A transaction cannot wait for the other nodes of a cluster.
+fn transaction_error() -> CommandError {
+    CommandError::err("in a cluster, this command is not allowed in MULTI or scripts")
 }
 
-/// Fails unless the user may run the command and read every key that an index can cover. With
+/// Fails unless the user may run the command and read every key with one of the prefixes. With
 /// `writes`, the user must also be allowed to change those keys.
 fn check_access(
     server: &Server,
     (user, args): (Option<&Arc<Account>>, &Args<'_>),
-    definition: &Definition,
+    prefixes: &[Name],
     writes: bool,
 ) -> CommandResult {
-    let prefixes = definition.prefixes.iter().map(|prefix| &**prefix);
+    let prefixes = prefixes.iter().map(|prefix| &**prefix);
     match user {
         Some(it)
             if it.is_unrestricted()

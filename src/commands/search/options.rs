@@ -7,6 +7,7 @@ use tsubame_search::{Language, PROPERTIES_MAX, Query, QueryOptions, Scorer, Word
 use super::attempt::Attempt;
 use super::error;
 use super::reply::Format;
+use super::shards::Role;
 use crate::commands::CommandError;
 use crate::server::search::Index;
 
@@ -17,7 +18,7 @@ pub(super) struct CommonOptions<'a> {
     pub format: Format,
     /// Asks for every match of a JSONPath.
     pub has_all_matches: bool,
-    timeout_ms: Option<u64>,
+    pub timeout_ms: Option<u64>,
 }
 
 impl<'a> CommonOptions<'a> {
@@ -57,9 +58,7 @@ impl<'a> CommonOptions<'a> {
         } else if words.eat("INKEYS") {
             query.keys = Some(words.counted("INKEYS")?.0).filter(|it| !it.is_empty());
         } else if words.eat("SCORER") {
-            let name = words.value("SCORER")?;
-            let unknown = || error(format_args!("No such scorer {}", name.escape_ascii()));
-            self.scorer = Scorer::parse(name).ok_or_else(unknown)?;
+            self.scorer = parse_scorer(words)?;
         } else if words.eat("TIMEOUT") {
             let invalid = |_| error("TIMEOUT requires a non negative integer");
             self.timeout_ms = Some(words.integer("TIMEOUT").map_err(invalid)? as u64);
@@ -85,9 +84,14 @@ impl<'a> CommonOptions<'a> {
         (text, is_resp3): (&[u8], bool),
     ) -> Result<Query, CommandError> {
         if self.query.dialect == 0 {
-            self.query.dialect = attempt.server.config.search_default_dialect.get() as u8;
+            self.query.dialect = match &attempt.role {
+                Role::Shard(request) => request.dialect.clamp(1, 4) as u8,
+                _ => attempt.server.config.search_default_dialect.get() as u8,
+            };
         }
-        (attempt.timeout_ms, self.has_all_matches) = (self.timeout_ms, self.query.dialect >= 3);
+        attempt.timeout_ms = self.timeout_ms.or(attempt.timeout_ms);
+        self.has_all_matches = self.query.dialect >= 3;
+        let is_resp3 = is_resp3 || matches!(attempt.role, Role::Shard(_));
         if self.format == Format::Expand && !(is_resp3 && self.has_all_matches) {
             return Err(error("EXPAND format requires RESP3, and dialect 3 or greater"));
         }
@@ -101,6 +105,12 @@ impl<'a> CommonOptions<'a> {
 }
 
 type Pairs<'a> = Vec<(&'a [u8], &'a [u8])>;
+
+/// Parses what follows `SCORER`.
+pub(super) fn parse_scorer(words: &mut Words<'_>) -> Result<Scorer, CommandError> {
+    let name = words.value("SCORER")?;
+    Scorer::parse(name).ok_or_else(|| error(format_args!("No such scorer {}", name.escape_ascii())))
+}
 
 /// Parses the offset and the count of `LIMIT`.
 pub(super) fn parse_limit(words: &mut Words<'_>) -> Result<(usize, usize), CommandError> {

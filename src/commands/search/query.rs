@@ -1,13 +1,16 @@
 //! FT.SEARCH, and the commands that describe a query: FT.EXPLAIN and FT.EXPLAINCLI.
 
 use tsubame_base::protocol::{Args, Reply};
-use tsubame_search::{Hit, Page, Projection, Search, SortBy, Value, Words, format_number};
+use tsubame_search::{
+    Highlight, Hit, Page, Projection, Query, Search, SortBy, Summary, Value, Words, format_number,
+};
 
 use super::attempt::{self, Attempt};
 use super::options::{CommonOptions, parse_limit, parse_properties, without_sigil};
 use super::reply::{Format, write_double, write_properties, write_result_map, write_value};
 use super::{INDEX, READ, error};
 use crate::commands::{Arg, CommandError, CommandResult, CommandSpec, Run};
+use crate::server::search::Index;
 
 pub(super) const QUERY: Arg = Arg::string("query");
 pub(super) const LIMIT: Arg =
@@ -81,9 +84,15 @@ struct Options<'a> {
     properties: Option<Vec<(&'a [u8], &'a [u8])>>,
     sort_by: Option<SortBy<'a>>,
     limit: Option<(usize, usize)>,
+    highlight: Option<Highlight<'a>>,
+    summary: Option<Summary<'a>>,
 }
 
-fn search(attempt: &mut Attempt<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+pub(super) fn search(
+    attempt: &mut Attempt<'_>,
+    args: &Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     let (index, words): (_, Vec<&[u8]>) = (attempt.open(args)?, args.from(3).iter().collect());
     let mut options = Options::parse(Words(&words))?;
     let (offset, limit) = options.limit.unwrap_or((0, 10));
@@ -93,7 +102,15 @@ fn search(attempt: &mut Attempt<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> 
     } else if offset > results_max {
         return Err(error(format_args!("OFFSET exceeds maximum of {results_max}")));
     }
-    let search = Search {
+    let has_excerpts = options.highlight.is_some() || options.summary.is_some();
+    if has_excerpts
+        && index.definition().storage_options.iter().any(|it| ["NOOFFSETS", "NOHL"].contains(it))
+    {
+        return Err(error(
+            "Cannot use highlight/summarize because NOOFFSETS or NOHL was specified at index level",
+        ));
+    }
+    let mut search = Search {
         query: options.common.finish(attempt, &index, (args.at(2), reply.is_resp3()))?,
         scorer: options.common.scorer,
         needs_scores: options.has_scores,
@@ -110,19 +127,57 @@ fn search(attempt: &mut Attempt<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> 
             has_numbers: options.common.format == Format::Expand,
             has_all_matches: options.common.has_all_matches,
         },
+        highlight: options.highlight,
+        summary: options.summary,
     };
-    let field_count = search.field_count(&index.definition());
-    let page = attempt.query(&index, field_count, |view, cx| search.run(view, cx))?;
+    let Some(page) = attempt.execute((&index, args), &mut search, reply)? else { return Ok(()) };
     options.common.count_use(&index);
     options.write_page(reply, &page);
     Ok(())
 }
 
 fn explain(attempt: &mut Attempt<'_>, args: &Args<'_>) -> Result<Vec<String>, CommandError> {
-    let (index, words): (_, Vec<&[u8]>) = (attempt.open(args)?, args.from(3).iter().collect());
-    let query =
-        Options::parse(Words(&words))?.common.finish(attempt, &index, (args.at(2), true))?;
-    Ok(query.explain(&index.definition())?)
+    let index = attempt.open(args)?;
+    Ok(parse_query(attempt, &index, args)?.explain(&index.definition())?)
+}
+
+/// Returns only the query of an `FT.SEARCH`.
+pub(super) fn parse_query(
+    attempt: &mut Attempt<'_>,
+    index: &Index,
+    args: &Args<'_>,
+) -> Result<Query, CommandError> {
+    let words: Vec<&[u8]> = args.from(3).iter().collect();
+    Options::parse(Words(&words))?.common.finish(attempt, index, (args.at(2), true))
+}
+
+/// Parses `[FIELDS count name ...]`.
+fn parse_fields<'a>(words: &mut Words<'a>) -> Result<&'a [&'a [u8]], CommandError> {
+    Ok(if words.eat("FIELDS") { words.counted("FIELDS")?.0 } else { &[] })
+}
+
+fn parse_highlight<'a>(words: &mut Words<'a>) -> Result<Highlight<'a>, CommandError> {
+    let mut highlight = Highlight { fields: parse_fields(words)?, tags: [b"<b>", b"</b>"] };
+    if words.eat("TAGS") {
+        highlight.tags = [words.value("TAGS")?, words.value("TAGS")?];
+    }
+    Ok(highlight)
+}
+
+fn parse_summary<'a>(words: &mut Words<'a>) -> Result<Summary<'a>, CommandError> {
+    let mut summary =
+        Summary { fields: parse_fields(words)?, fragments: 3, words: 20, separator: b"... " };
+    loop {
+        if words.eat("FRAGS") {
+            summary.fragments = words.integer("FRAGS")?;
+        } else if words.eat("LEN") {
+            summary.words = words.integer("LEN")?;
+        } else if words.eat("SEPARATOR") {
+            summary.separator = words.value("SEPARATOR")?;
+        } else {
+            return Ok(summary);
+        }
+    }
 }
 
 impl<'a> Options<'a> {
@@ -156,10 +211,18 @@ impl<'a> Options<'a> {
                 let filter = words.0.split_off(..len);
                 let missing = || error(format_args!("{name} requires {len} arguments"));
                 this.common.query.filters.push(filter.ok_or_else(missing)?);
+            } else if words.eat("HIGHLIGHT") {
+                this.highlight = Some(parse_highlight(&mut words)?);
+            } else if words.eat("SUMMARIZE") {
+                this.summary = Some(parse_summary(&mut words)?);
+            } else if words.eat("EXPANDER") {
+                // The default expansion includes those of all built-in expanders.
+                words.choice(
+                    "EXPANDER",
+                    &["DEFAULT", "SBSTEM", "SYNONYM", "PHONETIC"].map(|it| (it, ())),
+                )?;
             } else if let Some(name) =
-                ["HIGHLIGHT", "SUMMARIZE", "EXPLAINSCORE", "EXPANDER", "PAYLOAD"]
-                    .into_iter()
-                    .find(|it| words.eat(it))
+                ["EXPLAINSCORE", "PAYLOAD"].into_iter().find(|it| words.eat(it))
             {
                 return Err(error(format_args!("{name} is not supported")));
             } else {
@@ -169,7 +232,7 @@ impl<'a> Options<'a> {
         Ok(this)
     }
 
-    fn write_page(&self, reply: &mut Reply<'_>, Page { total, hits }: &Page) {
+    fn write_page(&self, reply: &mut Reply<'_>, Page { total, hits, .. }: &Page) {
         let parts = [self.has_scores, self.has_payloads, self.has_sort_keys, !self.has_no_content];
         let len = 1 + parts.into_iter().filter(|is_present| *is_present).count();
         if !reply.is_resp3() {

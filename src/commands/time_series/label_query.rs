@@ -19,7 +19,7 @@ use super::chunks::has_archive;
 use super::label_args::{Kind, LabelQuery};
 use super::matches::Matches;
 use super::query_args::{AGGREGATION, COUNT, FILTER_BY_TS, FILTER_BY_VALUE, FROM, LATEST, TO};
-use super::shards::{Part, served_slots};
+use super::shards::Part;
 use super::{READ_COMMAND, error};
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, CommandTable, Flags, ManualCx, Outcome,
@@ -215,11 +215,11 @@ impl Search {
     ) -> Result<Self, CommandError> {
         let server = cx.server;
         let find = |ks: &mut Keyspace<'_>| {
-            let slots = served_slots(server);
+            let slots = server.served_slots();
             let is_served = |slot| slots.as_ref().is_none_or(|slots| slots.contains(slot));
             let matches = Matches::find(ks, request, is_served);
             // The cluster bus can take a slot away during the search, which hides its keys.
-            let after = served_slots(server).unwrap_or_default();
+            let after = server.served_slots().unwrap_or_default();
             (matches, slots.map(|slots| slots.difference(&slots.difference(&after))))
         };
         let (matches, slots) =

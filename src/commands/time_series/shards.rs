@@ -6,7 +6,6 @@ use tsubame_timeseries::Row;
 
 use super::error;
 use crate::commands::CommandError;
-use crate::server::Server;
 
 /// The answer of one node.
 pub(super) struct Part {
@@ -45,15 +44,4 @@ impl Part {
         self.rows.sort_by(|a, b| a.key.cmp(&b.key));
         Ok(self.rows)
     }
-}
-
-/// Returns the slots of which this node has all keys, or `None` outside a cluster.
-pub(super) fn served_slots(server: &Server) -> Option<SlotSet> {
-    let mut slots = server.sharding()?.map().stable_slots().clone();
-    let store = &server.engine.store;
-    if store.has_hidden_slots() {
-        let hidden = (0..store.shards.count()).flat_map(|shard| store.hidden_slots(shard));
-        hidden.for_each(|slot| _ = slots.remove(slot));
-    }
-    Some(slots)
 }

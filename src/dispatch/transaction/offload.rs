@@ -169,9 +169,12 @@ pub enum Pool {
     Archive,
     /// For search queries, which may wait for the keys of a transaction.
     Search,
+    /// For search commands that wait for other nodes, whose parts run on their `Search` pools.
+    Coordinator,
 }
 
-const ARCHIVE_THREADS: usize = 16;
+/// The threads of a pool that mostly waits for the network.
+const WAITING_THREADS: usize = 16;
 
 /// Runs `work` on the pool without waiting for it. Runs it on the calling thread if the pool cannot
 /// be created.
@@ -191,12 +194,13 @@ pub fn spawn_on_pool(
 
 /// Returns the pool, which is created on first use. A failure is retried on the next call.
 fn pool(kind: Pool, worker_count: usize) -> Option<&'static ThreadPool> {
-    static POOLS: [OnceLock<ThreadPool>; 3] = [const { OnceLock::new() }; 3];
+    static POOLS: [OnceLock<ThreadPool>; 4] = [const { OnceLock::new() }; 4];
     let slot = &POOLS[kind as usize];
     slot.get().or_else(|| {
         let (name, threads) = match kind {
             Pool::Offload => ("offload", THREADS_PER_WORKER * worker_count),
-            Pool::Archive => ("archive-query", ARCHIVE_THREADS),
+            Pool::Archive => ("archive-query", WAITING_THREADS),
+            Pool::Coordinator => ("cluster-query", WAITING_THREADS + worker_count),
             Pool::Search => ("search-query", THREADS_PER_WORKER * worker_count + 2),
         };
         let builder = ThreadPoolBuilder::new().num_threads(threads);

@@ -14,7 +14,9 @@ use tsubame_cluster::{NodeId, SLOTS};
 use tsubame_config::Config;
 use tsubame_scripting::functions::{FunctionEngine, Registry};
 use tsubame_storage::keyspace::FromConfig;
-use tsubame_storage::rdb::{Item, Parser, RdbError, Record, SEARCH_AUX_FIELD};
+use tsubame_storage::rdb::{
+    Item, Parser, RdbError, Record, SEARCH_AUX_FIELD, SEARCH_GRAPH_AUX_FIELD,
+};
 use tsubame_types::Limits;
 
 use super::batch::{Batch, DecoderPool, LoadContext};
@@ -164,6 +166,9 @@ impl<'a> Loader<'a> {
                 }
                 Item::Aux { name, value } if name == SEARCH_AUX_FIELD.as_bytes() => {
                     self.indexes.restore(value)?;
+                }
+                Item::Aux { name, value } if name == SEARCH_GRAPH_AUX_FIELD.as_bytes() => {
+                    self.indexes.restore_graph(&value);
                 }
                 Item::Aux { name, value } => {
                     log_aux_field(&name, &value);

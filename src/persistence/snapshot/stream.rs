@@ -11,7 +11,9 @@ use std::time::{Duration, Instant};
 use tsubame_base::sys::unix_ms;
 use tsubame_config::{Config, VALKEY_VERSION};
 use tsubame_storage::keyspace::{Block, Usage};
-use tsubame_storage::rdb::{Checksum, Encoder, Format, PartEncoder, SEARCH_AUX_FIELD};
+use tsubame_storage::rdb::{
+    Checksum, Encoder, Format, PartEncoder, SEARCH_AUX_FIELD, SEARCH_GRAPH_AUX_FIELD,
+};
 use tsubame_storage::tier::ColdReadError;
 use tsubame_types::snapshot::SnapshotPart;
 
@@ -336,6 +338,12 @@ impl SnapshotWriter<'_> {
         for statement in &self.point.search_statements {
             encoder.aux(&mut header, SEARCH_AUX_FIELD, statement);
         }
+        // A graph is only a hint, so it need not be that of the snapshot point.
+        let catalog = self.server.search.catalog().clone();
+        catalog.save_graphs(|piece| {
+            encoder.aux(&mut header, SEARCH_GRAPH_AUX_FIELD, piece);
+            self.write(&std::mem::take(&mut header))
+        })?;
         for import in &self.point.importing {
             encoder.slot_import(&mut header, import.name.as_str(), &import.ranges);
         }

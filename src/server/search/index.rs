@@ -13,9 +13,12 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
 use tsubame_base::sys::{TemporaryMemory, unix_ms};
-use tsubame_search::{Aggregation, Definition, Failure, Merge, Merged, Name, View};
+use tsubame_search::{
+    Aggregation, Definition, Failure, FieldKind, LinkStep, Linked, Merge, Merged, Name, View,
+};
 use tsubame_storage::keyspace::{Key, Keyspace, Store};
 use tsubame_storage::tier::ColdReadError;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::SearchIndexes;
 use super::scan::Scan;
@@ -34,11 +37,18 @@ const MERGE_BYTES_CHEAP: usize = 64 << 10;
 /// The indexer does merges of at most this size itself.
 const MERGE_BYTES_SHORT: usize = 2 << 20;
 
+/// Each vector is an allocation. An index with fewer documents is freed at once.
+const SLOW_FREE_DOCUMENTS: u64 = 10_000;
+
 pub struct Index {
     pub name: Name,
     definition: ArcSwap<Definition>,
     /// The commands that define the index, in RESP.
     statements: Mutex<Vec<Vec<u8>>>,
+    /// See [`Index::digest`].
+    digest: AtomicU64,
+    /// The graphs that were loaded with the definition, by field, until they have been used.
+    saved_graphs: Mutex<BTreeMap<usize, Arc<Vec<u8>>>>,
     /// Changes are queued. During a load they are not, because a scan follows it.
     has_started: AtomicBool,
     is_retired: AtomicBool,
@@ -82,8 +92,8 @@ pub struct Failures {
 
 /// An aggregation that a client continues with `FT.CURSOR READ`.
 pub struct Cursor {
-    /// `None` during a read.
-    pub pipeline: Option<(Aggregation, Arc<Snapshot>)>,
+    /// `None` during a read. In a cluster, the pipeline has its rows and needs no view.
+    pub pipeline: Option<(Aggregation, Option<Arc<Snapshot>>)>,
     pub count: usize,
     idle_max: Duration,
     used_at: Instant,
@@ -99,7 +109,7 @@ impl Cursor {
     }
 
     /// Stores the pipeline until the next read.
-    pub fn keep(&mut self, pipeline: Aggregation, snapshot: Arc<Snapshot>) {
+    pub fn keep(&mut self, pipeline: Aggregation, snapshot: Option<Arc<Snapshot>>) {
         (self.bytes, self.used_at) = (pipeline.heap_bytes(), Instant::now());
         self.memory.set(self.bytes);
         self.pipeline = Some((pipeline, snapshot));
@@ -137,6 +147,8 @@ impl Drop for Backlog {
 struct Writer {
     /// The merge that runs in the background.
     merging: Option<Merge>,
+    /// Steps for the graphs run in the background.
+    is_linking: bool,
     /// The changes whose records could not be read. They are tried again with each batch.
     unreadable: Vec<Change>,
     /// Covers the deleted documents. Eviction must not remove further keys because of them.
@@ -150,7 +162,9 @@ impl Index {
         Self {
             name: name.into(),
             definition: definition.into(),
+            digest: statements.iter().fold(0, |it, next| xxh3_64_with_seed(next, it)).into(),
             statements: statements.into(),
+            saved_graphs: Mutex::default(),
             has_started: false.into(),
             is_retired: false.into(),
             queue: Mutex::default(),
@@ -168,6 +182,11 @@ impl Index {
 
     pub fn definition(&self) -> Arc<Definition> {
         self.definition.load_full()
+    }
+
+    /// Returns a number that is the same on all servers with this name and definition.
+    pub fn digest(&self) -> u64 {
+        self.digest.load(Ordering::Relaxed)
     }
 
     /// Returns the latest view, which may lack queued changes.
@@ -215,6 +234,7 @@ impl Index {
         }
         let (mut writer, queue) = (self.writer.try_lock()?, self.queue.lock());
         let is_cheap = queue.bytes <= QUEUE_BYTES_CHEAP
+            && !self.definition().may_check_long(queue.bytes)
             && writer.unreadable.is_empty()
             && queue.changes.iter().all(|it| !matches!(it.stored, Stored::Cold(_)));
         is_cheap.then(|| self.apply_queue(&mut writer, queue, indexes.json, store))
@@ -244,6 +264,67 @@ impl Index {
             &writer,
             Snapshot { view: view.with_merged(merged), sequence, complete_fields, read_error },
         );
+    }
+
+    /// Returns the steps that the graphs need. Unless there are none, the caller must pass them to
+    /// [`Index::link`].
+    pub fn start_linking(&self) -> Vec<LinkStep> {
+        let (mut writer, snapshot) = (self.writer.lock(), self.snapshot());
+        // A saved graph is compared with all documents.
+        if writer.is_linking || snapshot.complete_fields < self.definition().fields.len() {
+            return Vec::new();
+        }
+        let steps = Vec::from_iter(snapshot.view.link_steps());
+        self.saved_graphs.lock().retain(|field, _| steps.iter().any(|it| it.field() == *field));
+        writer.is_linking = !steps.is_empty();
+        steps
+    }
+
+    /// Runs each step for about `duration`, and publishes its result.
+    pub fn link(&self, steps: Vec<LinkStep>, duration: Duration) {
+        for mut step in steps {
+            let (started, field) = (Instant::now(), step.field());
+            let saved = self.saved_graphs.lock().get(&field).cloned();
+            saved.iter().for_each(|saved| step.restore(saved));
+            self.finish_step(step.run(&|| started.elapsed() < duration));
+            self.saved_graphs.lock().remove(&field);
+            self.indexing_us.fetch_add(started.elapsed().as_micros() as u64, Ordering::Relaxed);
+        }
+        self.writer.lock().is_linking = false;
+    }
+
+    fn finish_step(&self, linked: Linked) {
+        let (writer, old) = (self.writer.lock(), self.snapshot());
+        self.publish(
+            &writer,
+            Snapshot { view: old.view.clone().with_linked(linked), ..Snapshot::clone(&old) },
+        );
+        // The replaced pages are freed without the lock.
+        drop((writer, old));
+    }
+
+    /// Passes the position of each field with a graph, and pieces of that graph, to `write`.
+    pub(super) fn save_graphs<E>(
+        &self,
+        mut write: impl FnMut(usize, &[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let unused = self.saved_graphs.lock().clone();
+        for (field, saved) in &unused {
+            saved.chunks(1 << 20).try_for_each(|piece| write(*field, piece))?;
+        }
+        let snapshot = self.snapshot();
+        let mut pieces = snapshot.view.saved_graphs().filter(|it| !unused.contains_key(&it.0));
+        pieces.try_for_each(|(field, piece)| write(field, &piece))
+    }
+
+    pub(super) fn restore_graph(&self, field: usize, piece: &[u8]) {
+        Arc::make_mut(self.saved_graphs.lock().entry(field).or_default()).extend_from_slice(piece);
+    }
+
+    pub(super) fn is_slow_to_free(&self) -> bool {
+        let is_vector = |it: &tsubame_search::Field| matches!(it.kind, FieldKind::Vector(_));
+        self.snapshot().view.len() > SLOW_FREE_DOCUMENTS
+            && self.definition().fields.iter().any(is_vector)
     }
 
     /// Closes the cursors that have been idle for too long. Returns `true` if any remain.
@@ -285,16 +366,21 @@ impl Index {
 
     /// Installs a definition with further fields. The caller holds the global barrier.
     pub(super) fn alter(&self, definition: Arc<Definition>, statement: Vec<u8>, skips_scan: bool) {
-        self.statements.lock().push(statement);
         let mut scan = self.scan.lock();
-        let queue = self.queue.lock();
-        self.definition.store(definition);
-        self.sequence.fetch_add(1, Ordering::SeqCst);
-        drop(queue);
+        self.redefine(definition, statement);
         match *scan {
             None if skips_scan => self.finish_scan(&mut scan),
             _ => *scan = Some(Scan::default()),
         }
+    }
+
+    /// Installs a definition without a new scan. The caller holds the global barrier.
+    pub(super) fn redefine(&self, definition: Arc<Definition>, statement: Vec<u8>) {
+        self.digest.store(xxh3_64_with_seed(&statement, self.digest()), Ordering::Relaxed);
+        self.statements.lock().push(statement);
+        let _queue = self.queue.lock();
+        self.definition.store(definition);
+        self.sequence.fetch_add(1, Ordering::SeqCst);
     }
 
     pub(super) fn finish_scan(&self, scan: &mut Option<Scan>) {

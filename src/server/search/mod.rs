@@ -2,12 +2,13 @@
 //! commands or queries. See `docs/internals/search.md`.
 
 mod catalog;
+mod entries;
 mod index;
 mod scan;
 mod stored;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::thread::Thread;
 
 use arc_swap::{ArcSwap, Guard};
@@ -15,6 +16,7 @@ use parking_lot::Mutex;
 use tsubame_storage::keyspace::{DatabaseReset, Key, Keyspace, Store};
 
 pub use self::catalog::{Catalog, CatalogError};
+pub use self::entries::{Entries, MERGE_COMMAND};
 pub use self::index::{Cursor, Failures, Index, Snapshot};
 pub use self::scan::ScanProgress;
 pub use self::stored::{JsonType, Stored, read_sources};
@@ -29,6 +31,10 @@ pub struct SearchIndexes {
     /// Set between [`SearchIndexes::begin_group`] and its end.
     has_group: AtomicBool,
     pub indexer: Indexer,
+    /// The version of the slot map with whose primaries the catalog was last the same, or 0.
+    pub synced_map_version: AtomicU64,
+    /// The catalog is being compared with theirs in the background.
+    pub is_syncing: AtomicBool,
 }
 
 /// The background thread, as the workers see it.
@@ -40,12 +46,15 @@ pub struct Indexer {
     pub is_idle: AtomicBool,
     /// A parked client waits for a scan or for room in a queue.
     pub has_waiters: AtomicBool,
+    /// Dropped indexes that would take a worker too long to free.
+    pub retired: Mutex<Vec<Arc<Index>>>,
 }
 
 impl SearchIndexes {
     pub fn new(json: JsonType) -> Self {
-        let (catalog, backlogged, has_group, indexer) = Default::default();
-        Self { catalog, json, backlogged, has_group, indexer }
+        let (catalog, backlogged, has_group, indexer, synced_map_version, is_syncing) =
+            Default::default();
+        Self { catalog, json, backlogged, has_group, indexer, synced_map_version, is_syncing }
     }
 
     pub fn catalog(&self) -> Guard<Arc<Catalog>> {
@@ -54,11 +63,14 @@ impl SearchIndexes {
 
     /// Installs a catalog. The caller holds the global barrier, and then wakes the indexer.
     pub fn replace(&self, store: &Store, catalog: Catalog) {
-        store.set_has_search_indexes(catalog.indexes().len() > 0);
+        store.set_has_search_indexes(!catalog.is_empty());
         let catalog = Arc::new(catalog);
         for index in self.catalog.swap(catalog.clone()).indexes() {
             if catalog.get(&index.name).is_none_or(|kept| !Arc::ptr_eq(kept, index)) {
                 index.retire();
+                if index.is_slow_to_free() {
+                    self.indexer.retired.lock().push(index.clone());
+                }
             }
         }
     }
@@ -82,7 +94,7 @@ impl SearchIndexes {
     pub fn apply_reset(&self, ks: &mut Keyspace<'_>) -> bool {
         let Some(reset) = ks.effects.documents.reset.take() else { return false };
         let catalog = match reset {
-            DatabaseReset::Flushed => Catalog::default(),
+            DatabaseReset::Flushed => self.catalog().flushed(),
             DatabaseReset::Swapped => self.catalog().emptied(),
         };
         self.replace(ks.store, catalog);

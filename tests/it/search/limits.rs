@@ -203,13 +203,3 @@ fn user_needs_every_key_that_an_index_can_cover() {
     assert_replies(&mut server.client(), &[("AUTH u any", "+OK"), ("FT.DROPINDEX i DD", denied)]);
     assert_replies(admin, &[("FT._LIST", "[+i]"), ("DBSIZE", ":1")]);
 }
-
-/// An answer would cover only the keys of one node.
-#[test]
-fn cluster_refuses_indexes() {
-    let server = start(&["--cluster-enabled", "yes"]);
-    let refusal = "-ERR search indexes are not supported in cluster mode";
-    let client = &mut server.client();
-    run(client, &["CLUSTER ADDSLOTSRANGE 0 16383"]);
-    assert_replies(client, &[(CREATE, refusal), ("FT.SEARCH i *", refusal)]);
-}

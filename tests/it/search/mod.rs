@@ -1,5 +1,6 @@
 //! The guarantees of search indexes. `tests/transcripts/search.txt` has the syntax and the replies.
 
+mod cluster;
 mod consistency;
 mod limits;
 mod persistence;

@@ -1,9 +1,10 @@
 //! Definitions in files, on replicas and in backups.
 
-use super::{CREATE, keys, run, start};
+use super::{CREATE, index_info, keys, query, run, start};
 use crate::backup::Storage;
 use crate::support::commands::{assert_replies, call, info};
-use crate::support::{Client, DEMOTE_ALL, wait_until};
+use crate::support::{Client, DEMOTE_ALL, Reply, encode, wait_until};
+use crate::tools::import;
 
 /// The added field has the name of an option of the field before it.
 const DEFINE: &[&str] = &[
@@ -17,6 +18,9 @@ const DEFINE: &[&str] = &[
     "HSET old:1 g x",
     "FT.DROPINDEX dropped DD",
     r#"JSON.SET j $ {"a":1}"#,
+    "FT.SYNUPDATE i group SKIPINITIALSCAN skipinitialscan B",
+    "FT.DICTADD words a b",
+    "FT.DICTDEL words a",
     "HSET d:2 g x",
 ];
 
@@ -26,6 +30,7 @@ fn assert_defined(client: &mut Client) {
     let found = r#"[:1, "j", ["a", "1"]]"#;
     wait_until("the alias works", || call(client, "FT.SEARCH alias @a:[1] RETURN 1 a") == found);
     assert_replies(client, &[("FT._LIST", "[+i, +json]"), ("DBSIZE", ":3")]);
+    assert_eq!(call(client, "FT.SYNDUMP i"), r#"["b", ["group"], "skipinitialscan", ["group"]]"#);
 }
 
 #[test]
@@ -50,6 +55,7 @@ fn definitions_survive_a_restart_from_each_kind_of_file() {
         });
         server.restart(options);
         assert_defined(&mut server.client());
+        assert_eq!(call(&mut server.client(), "FT.DICTDUMP words"), r#"["b"]"#);
     }
 }
 
@@ -80,4 +86,52 @@ fn restore_creates_the_indexes_of_a_snapshot() {
         target.port
     ));
     assert_defined(&mut target.client());
+}
+
+#[test]
+fn import_creates_the_indexes_of_its_source() {
+    let (source, target) = (start(&[]), start(&[]));
+    let options = "FT.ALTER json SCHEMA ADD $.v AS v VECTOR HNSW 8 TYPE INT8 DIM 2 DISTANCE_METRIC IP \
+        M 5 $.t AS t TEXT WEIGHT 2.5 PHONETIC dm:en NOSTEM SORTABLE $.s AS s GEOSHAPE FLAT $.g AS g TAG";
+    let lines = DEFINE.iter().copied().filter(|line| !line.starts_with("FT.ALTER"));
+    run(&mut source.client(), &Vec::from_iter(lines.chain([options])));
+    run(&mut target.client(), &["FT.CREATE i SCHEMA other TAG"]);
+    import::fail(&target, &source, "", "another search index");
+    import::succeed(&target, &source, "--replace");
+    run(&mut target.client(), &[DEFINE[2]]);
+    assert_defined(&mut target.client());
+    let [expected, actual] = [&source, &target].map(|server| {
+        call(&mut server.client(), "FT.INFO json").split("+num_docs").next().map(str::to_owned)
+    });
+    assert_eq!(actual, expected);
+}
+
+/// A graph that is built again differs, because the scan finds the keys in another order.
+#[test]
+fn graph_of_a_vector_field_is_loaded_instead_of_being_built() {
+    let mut server = start(&[]);
+    let (client, mut request) = (&mut server.client(), Vec::new());
+    run(client, &["FT.CREATE i SCHEMA v VECTOR HNSW 8 TYPE UINT8 DIM 2 DISTANCE_METRIC L2 M 4"]);
+    for (x, y) in ('A'..='z').flat_map(|x| ('A'..='Z').map(move |y| (x, y))) {
+        encode(&mut request, &["HSET", &format!("{x}{y}"), "v", &format!("{x}{y}")]);
+    }
+    client.send_raw(&request).expect("the server accepts requests");
+    (0..58 * 26).for_each(|_| assert_eq!(client.read().ok(), Some(Reply::Int(1))));
+    let save_graph = |server: &crate::support::Server| {
+        let client = &mut server.client();
+        let found = query(
+            client,
+            "*=>[KNN 1 @v $v EF_RUNTIME 10]",
+            &["NOCONTENT", "PARAMS", "2", "v", "kK"],
+        );
+        assert_eq!(found.to_string(), r#"[:1, "kK"]"#);
+        wait_until("the vectors are linked", || index_info(client, "unlinked_vectors") == ":0");
+        run(client, &["CONFIG SET rdbcompression no", "SAVE"]);
+        let file = std::fs::read(server.dir().join("dump.rdb")).expect("the file exists");
+        let at = file.windows(20).position(|it| it == b"tsubame-search-graph").expect("a graph");
+        file[at..at + 20_000].to_vec()
+    };
+    let before = save_graph(&server);
+    server.restart(&[]);
+    assert!(save_graph(&server) == before);
 }

@@ -87,7 +87,7 @@ features! {
     Sketches,
     /// A vector set that is large enough for an incremental snapshot, with removals.
     VectorSets,
-    /// A search index of small hashes. A cluster cannot have one.
+    /// A search index of small hashes.
     Search,
     /// Strong consistency, in a cluster with replicas.
     Strong,
@@ -138,7 +138,6 @@ impl Plan {
             features.remove(&TierFaults);
         }
         let is_cluster = features.iter().any(|feature| feature.needs_cluster());
-        features.retain(|feature| *feature != Search || !is_cluster);
         let kinds = [Persistence::Aof("always"), Persistence::Aof("everysec"), Persistence::Rdb];
         let choices: [(&str, &[&str]); 12] = [
             ("threads", &["1", "2", "2", "4", "4"]),

@@ -11,9 +11,9 @@ use crate::support::Reply;
 
 const MARKERS: usize = 4;
 
-/// The script can become long and be rolled back. Its keys are not declared.
-const MOVE_SCRIPT: &str = "for i = 2, #ARGV do \
-    redis.call('HSET', ARGV[i], 'marker', i == ARGV[1] + 2 and 'on' or 'off', 'group', KEYS[1]) \
+/// The script can become long and be rolled back. Only its first key is declared.
+const MOVE_SCRIPT: &str = "for i = 3, #ARGV do \
+    redis.call('HSET', ARGV[i], 'marker', i == ARGV[1] + 3 and 'on' or 'off', 'group', ARGV[2]) \
     for _ = 1, 10000 do end end";
 
 /// Creates the index, unless it exists. A crash may have lost it.
@@ -24,10 +24,10 @@ pub(super) fn create(plan: &Plan, addresses: &Addresses) {
 }
 
 /// Returns a command that stores `id`.
-pub(super) fn add(group: usize, id: u64) -> Command {
+pub(super) fn add(plan: &Plan, group: usize, id: u64) -> Command {
     command![
         "HSET",
-        format!("doc:{id}"),
+        plan.key(group, &format!("doc:{id}")),
         "group",
         group,
         "id",
@@ -39,10 +39,12 @@ pub(super) fn add(group: usize, id: u64) -> Command {
 
 /// Returns the commands that move the marker of a group.
 pub(super) fn move_marker(plan: &Plan, group: usize, rng: &mut StdRng) -> Vec<Command> {
-    let keys = (0..MARKERS).map(|number| format!("doc:marker:{group}:{number}"));
+    let keys = (0..MARKERS).map(|number| plan.key(group, &format!("doc:marker:{number}")));
     let chosen = rng.random_range(0..MARKERS);
     if plan.has(Feature::Scripts) && rng.random() {
-        return vec![[command!["EVAL", MOVE_SCRIPT, 1, group, chosen], keys.collect()].concat()];
+        let start =
+            command!["EVAL", MOVE_SCRIPT, 1, plan.key(group, "doc:marker:0"), chosen, group];
+        return vec![[start, keys.collect()].concat()];
     }
     let writes = keys.enumerate().map(|(number, key)| {
         command!["HSET", key, "marker", if number == chosen { "on" } else { "off" }, "group", group]
@@ -71,12 +73,14 @@ pub(super) fn read(router: &mut Router, group: usize) -> Vec<Reply> {
     let search = command!["FT.SEARCH", "index", query, "RETURN", 1, "id", "LIMIT", 0, 1_000_000];
     let hits = items(router.call(group, search));
     let ids = hits[1..].chunks(2).map(|hit| (text(&hit[0]), items(hit[1].clone()).remove(1)));
-    ids.inspect(|(key, id)| assert_eq!(*key, format!("doc:{}", text(id)))).map(|it| it.1).collect()
+    ids.inspect(|(key, id)| assert!(key.ends_with(&format!(":doc:{}", text(id))), "{key}"))
+        .map(|it| it.1)
+        .collect()
 }
 
 fn create_with(router: &mut Router) {
     if items(router.call(0, command!["FT._LIST"])).is_empty() {
-        let line = "FT._CREATEIFNX index PREFIX 1 doc: SCHEMA group TAG id NUMERIC text TEXT marker TAG SORTABLE";
+        let line = "FT._CREATEIFNX index FILTER exists(@group) SCHEMA group TAG id NUMERIC text TEXT marker TAG SORTABLE";
         router.call(0, line.split(' ').map(str::to_owned).collect());
     }
 }

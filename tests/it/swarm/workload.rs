@@ -279,7 +279,7 @@ impl<'a> Workload<'a> {
             return vector_set::add(self.plan, group, id, &mut self.rng);
         }
         if self.plan.has(Feature::Search) && self.rng.random_bool(0.15) {
-            return search::add(group, id);
+            return search::add(self.plan, group, id);
         }
         let has = |feature| self.plan.has(feature);
         match self.rng.random_range(0..8) {

@@ -2,10 +2,15 @@
 
 use std::collections::HashMap;
 
-use super::Row;
 use super::reducer::{Accumulator, Reducer};
+use super::{Indexed, Row};
 use crate::strings::hasher;
-use crate::{Context, Error, Name, Value};
+use crate::value::append_text_identity;
+use crate::view::Address;
+use crate::{Context, Error, Name, Query, Value, View, wire};
+
+/// A key, and the state of each reducer.
+pub(super) type Group = (Vec<Value>, Vec<Accumulator>);
 
 #[derive(Debug)]
 pub(super) struct Grouping {
@@ -15,7 +20,7 @@ pub(super) struct Grouping {
     /// The index of each group, by the identity of its key.
     by_key: HashMap<Name, usize, ahash::RandomState>,
     /// In the order of their first rows.
-    groups: Vec<(Vec<Value>, Vec<Accumulator>)>,
+    groups: Vec<Group>,
     identity: Vec<u8>,
 }
 
@@ -40,7 +45,52 @@ impl Grouping {
                 *rest /= items.len();
                 Some(item)
             });
-            self.add_to_group(key, row, cx)?;
+            let index = self.find_or_add(key, cx)?;
+            self.reduce(index, row, cx)?;
+        }
+        Ok(())
+    }
+
+    /// Adds matches whose values all come from the index, without an allocation for each. `sources`
+    /// is indexed by slot.
+    pub(super) fn add_indexed(
+        &mut self,
+        (view, query): (&View, &Query),
+        sources: &[Indexed],
+        matches: impl Iterator<Item = (Address, f64)>,
+        cx: &mut Context<'_>,
+    ) -> Result<(), Error> {
+        let reduced = Vec::from_iter(self.reducers.iter().flat_map(|it| it.0.iter().copied()));
+        let mut row = Row::default();
+        for document in matches {
+            let value = |slot: usize| sources.get(slot)?.value(query, view, document);
+            self.identity.clear();
+            for slot in &self.keys {
+                match sources.get(*slot).and_then(|it| it.text(view, document.0)) {
+                    Some(text) => append_text_identity(text, &mut self.identity),
+                    None => value(*slot).unwrap_or_default().append_identity(&mut self.identity),
+                }
+            }
+            cx.charge(self.identity.len() / 8 + 2 * self.reducers.len() + 5)?;
+            reduced.iter().for_each(|slot| row.set(*slot, value(*slot)));
+            if let Some(index) = self.by_key.get(&self.identity[..]) {
+                self.reduce(*index, &row, cx)?;
+            } else {
+                self.keys.iter().for_each(|slot| row.set(*slot, value(*slot)));
+                self.add(&row, cx)?;
+            }
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn reduce(&mut self, group: usize, row: &Row, cx: &mut Context<'_>) -> Result<(), Error> {
+        for ((slots, reducer), state) in self.reducers.iter().zip(&mut self.groups[group].1) {
+            let input = |index: usize| slots.get(index).map_or(&Value::Null, |slot| row.get(*slot));
+            match reducer.add(state, input(0), input(1)) {
+                0 => {}
+                bytes => cx.retain(bytes)?,
+            }
         }
         Ok(())
     }
@@ -56,30 +106,43 @@ impl Grouping {
         rows.collect()
     }
 
-    fn add_to_group<'a>(
+    /// Returns the groups without finishing them.
+    pub(super) fn take_groups(&mut self) -> Vec<Group> {
+        self.by_key.clear();
+        std::mem::take(&mut self.groups)
+    }
+
+    /// Adds a group of another shard.
+    pub(super) fn merge(
         &mut self,
-        key: impl Iterator<Item = &'a Value> + Clone,
-        row: &Row,
+        (key, states): Group,
         cx: &mut Context<'_>,
     ) -> Result<(), Error> {
+        let index = self.find_or_add(key.iter(), cx)?;
+        for (((_, reducer), state), other) in
+            self.reducers.iter().zip(&mut self.groups[index].1).zip(states)
+        {
+            cx.retain(reducer.merge(state, other).ok_or_else(wire::malformed)?)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the index of the group with this key.
+    fn find_or_add<'a>(
+        &mut self,
+        key: impl Iterator<Item = &'a Value> + Clone,
+        cx: &mut Context<'_>,
+    ) -> Result<usize, Error> {
         self.identity.clear();
         key.clone().for_each(|value| value.append_identity(&mut self.identity));
         cx.charge(self.identity.len() / 8 + 2 * self.reducers.len() + 1)?;
-        let index = match self.by_key.get(&self.identity[..]) {
-            Some(index) => *index,
-            None => {
-                let state_bytes = self.reducers.len() * size_of::<Accumulator>();
-                cx.retain(128 + 3 * self.identity.len() + state_bytes)?;
-                let accumulators = self.reducers.iter().map(|it| it.1.start()).collect();
-                self.groups.push((key.cloned().collect(), accumulators));
-                self.by_key.insert(self.identity[..].into(), self.groups.len() - 1);
-                self.groups.len() - 1
-            }
-        };
-        for ((slots, reducer), state) in self.reducers.iter().zip(&mut self.groups[index].1) {
-            let input = |index: usize| slots.get(index).map_or(&Value::Null, |slot| row.get(*slot));
-            cx.retain(reducer.add(state, input(0), input(1)))?;
+        if let Some(index) = self.by_key.get(&self.identity[..]) {
+            return Ok(*index);
         }
-        Ok(())
+        cx.retain(128 + 3 * self.identity.len() + self.reducers.len() * size_of::<Accumulator>())?;
+        let accumulators = self.reducers.iter().map(|it| it.1.start()).collect();
+        self.groups.push((key.cloned().collect(), accumulators));
+        self.by_key.insert(self.identity[..].into(), self.groups.len() - 1);
+        Ok(self.groups.len() - 1)
     }
 }

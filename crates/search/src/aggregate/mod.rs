@@ -4,17 +4,22 @@
 //! than one batch, so a cursor over all documents needs 16 bytes for each.
 
 mod group;
+mod hybrid;
 mod plan;
 mod reducer;
+mod shards;
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
 
 use self::group::Grouping;
+use self::hybrid::Fuser;
+pub use self::hybrid::{Fusion, Hybrid};
 pub use self::plan::PROPERTIES_MAX;
 pub use self::reducer::Reducer;
 use crate::load::{Loader, load_all, lookup_steps};
 use crate::search::reverse_if;
+use crate::value::compare_numbers;
 use crate::view::Address;
 use crate::{
     Context, Definition, Error, Expression, Name, Projection, Query, Scorer, Selection, Value, View,
@@ -42,20 +47,30 @@ pub enum Step {
     },
 }
 
-/// A running pipeline. It can be continued later, on another thread.
-#[derive(Debug)]
+/// A running pipeline. It can be continued later, on another thread. Running it as a
+/// [`Plan`](crate::Plan) evaluates the query, and must precede [`Aggregation::read`].
+#[derive(Debug, Default)]
 pub struct Aggregation {
-    query: Query,
+    /// One query, or the text and the vector side of a hybrid query.
+    queries: Vec<Query>,
+    fuser: Option<Fuser>,
     projection: Projection,
     /// Set if rows have the property `__score`.
     scorer: Option<Scorer>,
     stages: Vec<Stage>,
     /// The names of the values of a row that leaves the last stage.
     names: Vec<Name>,
+    /// The slots that are not returned.
+    hidden: Vec<usize>,
     field_count: usize,
-    /// Set by [`Aggregation::start`], with the matches and their scores.
-    input: Option<(View, VecDeque<(Address, f64)>)>,
-    /// The size of the rows in the buffers of the stages.
+    /// `None` if the shards of a cluster have read the documents.
+    view: Option<View>,
+    /// The input is either matches with their scores, or rows.
+    matches: VecDeque<(Address, f64)>,
+    rows: VecDeque<Row>,
+    /// The number of stages that the shards have run.
+    skipped_stages: usize,
+    /// The size of `rows`, and of the rows in the buffers of the stages.
     buffered_bytes: usize,
     /// Rows that have left the last stage.
     output: VecDeque<Row>,
@@ -71,6 +86,8 @@ enum Stage {
     /// An expression with the slots of its properties, and the slot of its result. Without that,
     /// it is a filter.
     Evaluate(Expression, Vec<usize>, Option<usize>),
+    /// Copies the value of one slot to another.
+    Copy(usize, usize),
     Group(Grouping, Buffer),
     /// The slots and directions to sort by, and the most rows to keep.
     Sort(Vec<(usize, bool)>, usize, Buffer),
@@ -86,7 +103,7 @@ enum Stage {
 enum Indexed {
     Key,
     Score,
-    /// An index into [`Query::distances`].
+    /// An index into the distances of the query.
     Distance(usize),
     Number(usize),
     SortKey(usize),
@@ -103,6 +120,16 @@ struct Row {
     values: Vec<Option<Value>>,
     /// The fields of `LOAD *`.
     others: Vec<(Name, Value)>,
+    /// By slot, what a shard has read from the document for the stages that it did not run.
+    prefetched: Vec<Option<Value>>,
+}
+
+/// A row that can still be displaced by a better one.
+#[derive(Debug, Default)]
+struct Candidate {
+    row: Row,
+    score: Option<f64>,
+    distance: Option<f64>,
 }
 
 impl Row {
@@ -110,6 +137,11 @@ impl Row {
         self.values.get(slot).and_then(Option::as_ref).unwrap_or(&Value::Null)
     }
 
+    fn prefetched(&self, slot: usize) -> Option<Value> {
+        self.prefetched.get(slot).cloned().flatten()
+    }
+
+    #[inline]
     fn set(&mut self, slot: usize, value: Option<Value>) {
         if slot >= self.values.len() {
             self.values.resize(slot + 1, None);
@@ -118,7 +150,8 @@ impl Row {
     }
 
     fn bytes(&self) -> usize {
-        let values = self.values.iter().map(|it| it.as_ref().unwrap_or(&Value::Null).bytes());
+        let values = self.values.iter().chain(&self.prefetched);
+        let values = values.map(|it| it.as_ref().unwrap_or(&Value::Null).bytes());
         let others = self.others.iter().map(|(name, value)| name.len() + value.bytes());
         size_of::<Self>() + values.chain(others).sum::<usize>()
     }
@@ -136,41 +169,85 @@ impl Aggregation {
         steps: Vec<Step>,
         (scorer, has_all_matches): (Option<Scorer>, bool),
     ) -> Result<Self, Error> {
-        let plan = plan::plan(definition, &query, steps, scorer.is_some())?;
-        Ok(Self {
-            field_count: plan.field_count.max(query.field_count()),
-            query,
+        let plan = plan::plan(definition, plan::Input::Query(&query, scorer.is_some()), steps)?;
+        Ok(Self { scorer, ..Self::with_plan(plan, vec![query], has_all_matches) })
+    }
+
+    /// Plans a pipeline whose input is the result of a hybrid query, best first. Without a `LOAD`
+    /// step, rows have the properties `__key` and `__score`.
+    ///
+    /// # Errors
+    ///
+    /// Like [`Aggregation::new`]. Also for an invalid vector, field or option.
+    pub fn hybrid(
+        definition: &Definition,
+        hybrid: Hybrid<'_>,
+        steps: Vec<Step>,
+    ) -> Result<Self, Error> {
+        let plan = plan::plan(definition, plan::Input::Hybrid(hybrid.score_names), steps)?;
+        let (queries, fuser) = hybrid.prepare(definition)?;
+        Ok(Self { fuser: Some(fuser), ..Self::with_plan(plan, queries, false) })
+    }
+
+    fn with_plan(plan: plan::Plan<'_>, queries: Vec<Query>, has_all_matches: bool) -> Self {
+        Self {
+            field_count: queries.iter().map(Query::field_count).fold(plan.field_count, usize::max),
+            queries,
             projection: Projection { has_numbers: true, has_all_matches },
-            scorer,
             stages: plan.stages,
             names: plan.names,
-            input: None,
-            buffered_bytes: 0,
-            output: VecDeque::new(),
-            total: 0,
-        })
+            hidden: plan.hidden,
+            ..Self::default()
+        }
     }
 
-    /// Returns the length of the shortest start of the schema that has all fields that are used.
-    pub fn field_count(&self) -> usize {
-        self.field_count
-    }
-
-    /// Evaluates the query. Must precede [`Aggregation::read`], and has the same errors.
-    pub fn start(&mut self, view: View, cx: &mut Context<'_>) -> Result<(), Error> {
-        let (mut matches, mut best) = (VecDeque::new(), 0.0f64);
-        self.query.visit(&view, self.scorer, cx, &mut |batch, cx| {
+    /// Evaluates the queries.
+    fn start(&mut self, view: View, cx: &mut Context<'_>) -> Result<(), Error> {
+        if let Some(fuser) = &self.fuser {
+            let candidates = fuser.candidates(&self.queries, &view, cx)?;
+            self.view = Some(view);
+            return self.start_with(candidates, cx);
+        }
+        let matches = &mut self.matches;
+        self.queries[0].visit(&view, self.scorer, cx, &mut |batch, cx| {
             cx.retain(batch.docs.len() * size_of::<(Address, f64)>())?;
-            best = batch.scores.iter().copied().fold(best, f64::max);
             let addresses = batch.docs.iter().map(|doc| Address { part: batch.part, doc: *doc });
             matches
                 .extend(addresses.zip(batch.scores.iter().copied().chain(std::iter::repeat(0.0))));
             Ok(())
         })?;
         if let Some(scorer) = self.scorer {
-            matches.iter_mut().for_each(|it| it.1 /= scorer.divisor(best));
+            let divisor = scorer.divisor(matches.iter().map(|it| it.1).fold(0.0, f64::max));
+            matches.iter_mut().for_each(|it| it.1 /= divisor);
         }
-        (self.total, self.input) = (matches.len() as u64, Some((view, matches)));
+        (self.total, self.view) = (matches.len() as u64, Some(view));
+        Ok(())
+    }
+
+    /// Makes the best of some candidates the input.
+    fn start_with(
+        &mut self,
+        mut candidates: Vec<Candidate>,
+        cx: &mut Context<'_>,
+    ) -> Result<(), Error> {
+        if let Some(fuser) = &self.fuser {
+            candidates = fuser.fuse(&self.queries, candidates);
+        } else if let Some((count, _)) = self.queries[0].nearest() {
+            candidates.sort_by(|a, b| {
+                compare_numbers(a.distance.unwrap_or(0.0), b.distance.unwrap_or(0.0))
+            });
+            candidates.truncate(count);
+        }
+        let best = candidates.iter().filter_map(|it| it.score).fold(0.0, f64::max);
+        let divisor = self.scorer.map_or(1.0, |scorer| scorer.divisor(best));
+        self.total = candidates.len() as u64;
+        for Candidate { mut row, score, .. } in candidates {
+            row.document =
+                Some((row.document.unwrap_or_default().0, score.unwrap_or(0.0) / divisor));
+            cx.retain(row.bytes())?;
+            self.buffered_bytes += row.bytes();
+            self.rows.push_back(row);
+        }
         Ok(())
     }
 
@@ -194,7 +271,8 @@ impl Aggregation {
         // Each row gets a copy of the names.
         let count = count.min(self.output.len());
         cx.retain(count.saturating_mul(self.names.iter().map(|name| name.len()).sum()))?;
-        let rows = self.output.drain(..count).map(|row| {
+        let rows = self.output.drain(..count).map(|mut row| {
+            self.hidden.iter().for_each(|slot| row.set(*slot, None));
             let named = self.names.iter().zip(row.values);
             let mut shown: Vec<_> =
                 named.filter_map(|(name, it)| Some((name.clone(), it?))).collect();
@@ -217,21 +295,24 @@ impl Aggregation {
     /// Returns the approximate size of the rows and matches that are still to be read.
     pub fn heap_bytes(&self) -> usize {
         let rows = self.buffered_bytes + self.output.iter().map(Row::bytes).sum::<usize>();
-        let matches = self.input.as_ref().map_or(0, |input| input.1.capacity());
-        rows + matches * size_of::<(Address, f64)>()
+        rows + self.matches.capacity() * size_of::<(Address, f64)>()
     }
 
     /// Returns the next batch that leaves the first `depth` stages. It can be empty before the end.
     fn pull(&mut self, depth: usize, cx: &mut Context<'_>) -> Result<Option<Vec<Row>>, Error> {
         let is_barrier = |it: &Stage| matches!(it, Stage::Group(..) | Stage::Sort(..));
-        let first = self.stages[..depth].iter().rposition(is_barrier).map_or(0, |index| index + 1);
+        let barrier = self.stages[..depth].iter().rposition(is_barrier);
+        let first = barrier.map_or(self.skipped_stages, |index| index + 1);
         let is_done =
             |it: &Stage| matches!(it, Stage::Limit { count: 0, is_count_only: false, .. });
         if self.stages[first..depth].iter().any(is_done) {
             return Ok(None);
         }
-        let mut rows: Vec<Row> = if let Some(barrier) = first.checked_sub(1) {
-            let buffer = self.fill(barrier, cx)?;
+        let mut rows: Vec<Row> = if barrier.is_some() || self.matches.is_empty() {
+            let buffer = match barrier {
+                Some(barrier) => self.fill(barrier, cx)?,
+                None => &mut self.rows,
+            };
             let rows: Vec<Row> =
                 buffer.drain(..buffer.len().min(Context::FETCH_KEYS_MAX)).collect();
             let bytes = rows.iter().map(Row::bytes).sum();
@@ -239,8 +320,7 @@ impl Aggregation {
             cx.release(bytes);
             rows
         } else {
-            let matches = &mut self.input.as_mut().expect("the pipeline has started").1;
-            let batch = matches.drain(..matches.len().min(Context::FETCH_KEYS_MAX));
+            let batch = self.matches.drain(..self.matches.len().min(Context::FETCH_KEYS_MAX));
             batch.map(|document| Row { document: Some(document), ..Row::default() }).collect()
         };
         if rows.is_empty() {
@@ -256,6 +336,7 @@ impl Aggregation {
     /// Returns the buffer of a stage that sorts or groups, after passing all input through it.
     fn fill(&mut self, index: usize, cx: &mut Context<'_>) -> Result<&mut VecDeque<Row>, Error> {
         if matches!(self.stages[index], Stage::Group(_, None) | Stage::Sort(_, _, None)) {
+            self.group_matches(index, cx)?;
             let mut kept = Vec::new();
             while let Some(rows) = self.pull(index, cx)? {
                 cx.charge(20 * rows.len())?;
@@ -293,6 +374,20 @@ impl Aggregation {
         }
     }
 
+    /// Moves all matches to the stage `index`, if that groups them by values of the index alone.
+    fn group_matches(&mut self, index: usize, cx: &mut Context<'_>) -> Result<(), Error> {
+        let (before, [Stage::Group(grouping, _), ..]) = self.stages.split_at_mut(index) else {
+            return Ok(());
+        };
+        let source = |(position, stage): (usize, &Stage)| match stage {
+            Stage::Indexed(indexed, slot) if *slot == position => Some(*indexed),
+            _ => None,
+        };
+        let sources: Option<Vec<Indexed>> = before.iter().enumerate().map(source).collect();
+        let (Some(sources), Some(view)) = (sources, &self.view) else { return Ok(()) };
+        grouping.add_indexed((view, &self.queries[0]), &sources, self.matches.drain(..), cx)
+    }
+
     /// Passes a batch through a stage that keeps no rows.
     fn transform(
         &mut self,
@@ -300,19 +395,33 @@ impl Aggregation {
         rows: &mut Vec<Row>,
         cx: &mut Context<'_>,
     ) -> Result<(), Error> {
-        let (view, len_before) =
-            (&self.input.as_ref().expect("the pipeline has started").0, rows.len());
+        let len_before = rows.len();
         match &mut self.stages[index] {
             Stage::Indexed(indexed, slot) => {
                 for row in rows.iter_mut() {
-                    row.set(
-                        *slot,
-                        row.document.and_then(|it| indexed.value(&self.query, view, it)),
-                    );
+                    let value = match (&self.view, *indexed) {
+                        (_, Indexed::Score) => row.document.map(|it| Value::Number(it.1)),
+                        (Some(view), _) => {
+                            row.document.and_then(|it| indexed.value(&self.queries[0], view, it))
+                        }
+                        (None, _) => row.prefetched(*slot),
+                    };
+                    row.set(*slot, value);
                 }
             }
-            Stage::Load(properties, loads_all) => {
-                load(view, &self.query, (properties, *loads_all, self.projection), rows, cx)?;
+            Stage::Load(properties, loads_all) => match &self.view {
+                Some(view) => {
+                    load(view, &self.queries, (properties, *loads_all, self.projection), rows, cx)?
+                }
+                None => {
+                    for row in rows.iter_mut() {
+                        properties.iter().for_each(|it| row.set(it.1, row.prefetched(it.1)));
+                    }
+                }
+            },
+            Stage::Copy(from, to) => {
+                rows.iter_mut()
+                    .for_each(|row| row.set(*to, row.values.get(*from).cloned().flatten()));
             }
             Stage::Evaluate(expression, inputs, output) => {
                 let (mut kept, mut bytes) = (Vec::with_capacity(rows.len()), 0);
@@ -348,14 +457,23 @@ impl Aggregation {
 }
 
 impl Indexed {
+    #[inline]
+    fn text(self, view: &View, address: Address) -> Option<&[u8]> {
+        match self {
+            Self::Key => Some(view.key(address)),
+            Self::SortKey(field) => view.segment(address).column(field)?.sort_key(address.doc),
+            _ => None,
+        }
+    }
+
+    #[inline]
     fn value(self, query: &Query, view: &View, (address, score): (Address, f64)) -> Option<Value> {
         let column = |field| view.segment(address).column(field);
         match self {
-            Self::Key => Some(Value::text(view.key(address))),
+            Self::Key | Self::SortKey(_) => self.text(view, address).map(Value::text),
             Self::Score => Some(Value::Number(score)),
             Self::Distance(index) => query.distances[index].of(view, address).map(Value::Number),
             Self::Number(field) => column(field)?.first_number(address.doc).map(Value::Exact),
-            Self::SortKey(field) => column(field)?.sort_key(address.doc).map(Value::text),
         }
     }
 }
@@ -363,7 +481,7 @@ impl Indexed {
 /// Reads properties of the documents of `rows`, and removes those that no longer match.
 fn load(
     view: &View,
-    query: &Query,
+    queries: &[Query],
     (properties, loads_all, projection): (&[(Name, usize)], bool, Projection),
     rows: &mut Vec<Row>,
     cx: &mut Context<'_>,
@@ -376,7 +494,7 @@ fn load(
         false => Selection::only(loaders.iter().map(|it| it.0.identifier)),
     };
     let addresses: Vec<Address> = rows.iter().filter_map(|row| Some(row.document?.0)).collect();
-    let (sources, mut bytes) = (view.fetch(query, &addresses, &selection, cx)?, 0);
+    let (sources, mut bytes) = (view.fetch(queries, &addresses, &selection, cx)?, 0);
     for ((mut row, source), address) in std::mem::take(rows).into_iter().zip(sources).zip(addresses)
     {
         let Some(source) = source else { continue };

@@ -9,6 +9,8 @@ use crate::{Definition, Error, Expression, FieldKind, KeyType, Name, Query};
 /// The number of rows that a sort keeps if neither it nor a later limit has one, as in Redis.
 const SORTED_ROWS_DEFAULT: usize = 10;
 
+const SCORE_PROPERTY: &[u8] = b"__score";
+
 /// The most properties of a row or a hit.
 pub const PROPERTIES_MAX: usize = 4096;
 
@@ -20,28 +22,51 @@ pub(super) struct Plan<'a> {
     pub stages: Vec<Stage>,
     /// The name of each slot.
     pub names: Vec<Name>,
+    pub hidden: Vec<usize>,
+    /// The number of leading slots that hold the scores of a hybrid query.
+    score_slots: usize,
     pub field_count: usize,
     is_grouped: bool,
     /// Any name may be that of a field of the hash.
     loads_all: bool,
 }
 
+/// What the first rows come from.
+pub(super) enum Input<'a> {
+    /// A query, and whether rows have its score.
+    Query(&'a Query, bool),
+    /// See [`Hybrid::score_names`](super::Hybrid::score_names).
+    Hybrid([Option<&'a [u8]>; 3]),
+}
+
 pub(super) fn plan<'a>(
     definition: &'a Definition,
-    query: &Query,
+    input: Input<'_>,
     mut steps: Vec<Step>,
-    has_scores: bool,
 ) -> Result<Plan<'a>, Error> {
-    let (stages, names) = (Vec::new(), Vec::new());
-    let mut plan =
-        Plan { definition, stages, names, field_count: 0, is_grouped: false, loads_all: false };
-    for (index, distance) in query.distances.iter().enumerate() {
-        if let Some(name) = &distance.name {
-            plan.add_indexed(Indexed::Distance(index), name)?;
+    let (stages, names, hidden, score_slots, field_count) = Default::default();
+    let mut plan = Plan {
+        definition,
+        stages,
+        names,
+        hidden,
+        score_slots,
+        field_count,
+        is_grouped: false,
+        loads_all: false,
+    };
+    match input {
+        Input::Query(query, has_scores) => {
+            for (index, distance) in query.distances.iter().enumerate() {
+                if let Some(name) = &distance.name {
+                    plan.add_indexed(Indexed::Distance(index), name)?;
+                }
+            }
+            if has_scores {
+                plan.add_indexed(Indexed::Score, SCORE_PROPERTY)?;
+            }
         }
-    }
-    if has_scores {
-        plan.add_indexed(Indexed::Score, b"__score")?;
+        Input::Hybrid(names) => plan.start_hybrid(names, &mut steps)?,
     }
     let is_barrier = |step: &&Step| matches!(step, Step::Group(..) | Step::Sort { .. });
     if steps.iter().filter(is_barrier).count() > SORTS_AND_GROUPS_MAX
@@ -86,6 +111,33 @@ fn arrange_limits(steps: &mut [Step]) -> Result<(), Error> {
 }
 
 impl Plan<'_> {
+    /// The scores have the first slots: those of the two sides, and the fused one under both names.
+    fn start_hybrid(
+        &mut self,
+        names: [Option<&[u8]>; 3],
+        steps: &mut Vec<Step>,
+    ) -> Result<(), Error> {
+        let has_loads = steps.iter().any(|step| matches!(step, Step::Load(_) | Step::LoadAll));
+        let shows_score = !has_loads && names[2].is_none_or(|it| it == SCORE_PROPERTY);
+        for name in names {
+            if let Some(name) = name.filter(|it| self.names.iter().any(|other| **other == **it)) {
+                return Err(invalid!("Property `{}` specified more than once", shown(name)));
+            }
+            self.hidden.extend(name.is_none().then_some(self.names.len()));
+            self.names.push(name.unwrap_or_default().into());
+        }
+        self.hidden.extend((!shows_score || names[2].is_some()).then_some(self.names.len()));
+        self.names.push(SCORE_PROPERTY.into());
+        self.score_slots = self.names.len();
+        if !has_loads {
+            self.add_indexed(Indexed::Key, KEY_PROPERTY)?;
+        }
+        if !steps.iter().any(|step| matches!(step, Step::Limit { .. })) {
+            steps.push(Step::Limit { offset: 0, count: SORTED_ROWS_DEFAULT });
+        }
+        Ok(())
+    }
+
     fn add(&mut self, step: Step) -> Result<(), Error> {
         match step {
             Step::Load(_) | Step::LoadAll if self.is_grouped => {
@@ -117,7 +169,7 @@ impl Plan<'_> {
                     names.push(name);
                 }
                 self.stages.push(Stage::Group(Grouping::new(keys, inputs), None));
-                (self.names, self.is_grouped) = (names, true);
+                (self.names, self.hidden, self.is_grouped) = (names, Vec::new(), true);
             }
             Step::Sort { keys, max } => {
                 let keys = keys.iter().map(|(name, flag)| Ok((self.resolve(name)?, *flag)));
@@ -183,6 +235,12 @@ impl Plan<'_> {
             return self.add_indexed(Indexed::Key, name);
         }
         // A distance or a score is not in the document.
+        if let Some(from) = self.names[..self.score_slots].iter().position(|it| **it == *property) {
+            let to = self.slot(name)?;
+            self.hidden.retain(|slot| *slot != to);
+            self.stages.push(Stage::Copy(from, to));
+            return Ok(to);
+        }
         let is_computed = |stage: &Stage| match stage {
             Stage::Indexed(Indexed::Distance(_) | Indexed::Score, slot) => {
                 *self.names[*slot] == *name

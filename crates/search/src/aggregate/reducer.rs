@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use crate::error::{invalid, shown};
 use crate::search::reverse_if;
 use crate::strings::hasher;
+use crate::wire::{Reader, Wire};
 use crate::words::{self, bad_argument};
 use crate::{Error, Name, Value, Words};
 
@@ -134,6 +135,7 @@ impl Reducer {
     }
 
     /// Adds the values of the properties in one row. Returns the bytes by which `state` has grown.
+    #[inline]
     pub(super) fn add(&self, state: &mut Accumulator, value: &Value, order: &Value) -> usize {
         match (state, self.kind) {
             (Accumulator::Moments { rows, count, result, mean, squares }, kind) => {
@@ -146,9 +148,11 @@ impl Reducer {
                     Kind::Max => result.max(number),
                     _ => *result + number,
                 };
-                let difference = number - *mean;
-                *mean += difference / *count as f64;
-                *squares += difference * (number - *mean);
+                if kind == Kind::Deviation {
+                    let difference = number - *mean;
+                    *mean += difference / *count as f64;
+                    *squares += difference * (number - *mean);
+                }
                 0
             }
             (Accumulator::Numbers(numbers), _) => {
@@ -188,13 +192,76 @@ impl Reducer {
                     sample.push(value.clone());
                     return value.bytes();
                 }
-                let random =
-                    std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), *count);
-                let Some(replaced) = sample.get_mut((random % *count) as usize) else { return 0 };
+                let Some(replaced) = sample.get_mut(random_below(*count) as usize) else {
+                    return 0;
+                };
                 value.bytes().saturating_sub(std::mem::replace(replaced, value.clone()).bytes())
             }
             _ => unreachable!("the state belongs to this reducer"),
         }
+    }
+
+    /// Adds the state of another shard. Returns the bytes by which `state` has grown, or `None` if
+    /// the other state is not one of this reducer.
+    pub(super) fn merge(&self, state: &mut Accumulator, other: Accumulator) -> Option<usize> {
+        Some(match (&mut *state, other) {
+            (
+                Accumulator::Moments { rows, count, result, mean, squares },
+                Accumulator::Moments {
+                    rows: more_rows,
+                    count: more,
+                    result: other,
+                    mean: other_mean,
+                    squares: other_squares,
+                },
+            ) => {
+                *result = match self.kind {
+                    _ if more == 0 => *result,
+                    Kind::Min if *count > 0 => result.min(other),
+                    Kind::Max if *count > 0 => result.max(other),
+                    _ => *result + other,
+                };
+                let (before, difference) = (*count as f64, other_mean - *mean);
+                (*rows, *count) = (rows.checked_add(more_rows)?, count.checked_add(more)?);
+                let share = more as f64 / (*count).max(1) as f64;
+                *mean += difference * share;
+                *squares += other_squares + difference * difference * before * share;
+                0
+            }
+            (Accumulator::Numbers(numbers), Accumulator::Numbers(more)) => {
+                numbers.extend(&more);
+                size_of_val(&more[..])
+            }
+            (Accumulator::First(_), Accumulator::First(best)) => {
+                best.map_or(0, |(value, order)| self.add(state, &value, &order))
+            }
+            (Accumulator::Distinct(seen, _), Accumulator::Distinct(more, _))
+                if self.kind == Kind::CountDistinct =>
+            {
+                let bytes = more.iter().map(|identity| 32 + identity.len()).sum();
+                seen.extend(*more);
+                bytes
+            }
+            (Accumulator::Distinct(..), Accumulator::Distinct(_, list)) => {
+                self.add(state, &Value::List(list.into()), &Value::Null)
+            }
+            (Accumulator::Sample(count, sample), Accumulator::Sample(more, other)) => {
+                let Kind::Sample(size) = self.kind else { return None };
+                let bytes = other.iter().map(Value::bytes).sum();
+                let mut sides = [(*count, std::mem::take(sample)), (more, other)];
+                *count = count.checked_add(more)?;
+                // Each draw takes from a side in proportion to the values that it has left.
+                for left in (1..=*count).rev().take(size) {
+                    let (side_count, side) =
+                        &mut sides[usize::from(random_below(left) >= sides[0].0)];
+                    *side_count -= 1;
+                    let len = Some(side.len() as u64).filter(|len| *len > 0)?;
+                    sample.push(side.swap_remove(random_below(len) as usize));
+                }
+                bytes
+            }
+            _ => return None,
+        })
     }
 
     pub(super) fn finish(&self, state: Accumulator) -> Value {
@@ -221,4 +288,43 @@ impl Reducer {
             (Accumulator::Numbers(_), _) => unreachable!("the state belongs to this reducer"),
         }
     }
+}
+
+impl Wire for Accumulator {
+    fn write(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Moments { rows, count, result, mean, squares } => {
+                (0u64, ((*rows, *count), (*result, (*mean, *squares)))).write(out);
+            }
+            Self::Numbers(numbers) => (1u64, numbers.clone()).write(out),
+            Self::Distinct(seen, list) => {
+                let identities = Vec::from_iter(seen.iter().filter(|_| list.is_empty()).cloned());
+                (2u64, (identities, list.clone())).write(out);
+            }
+            Self::First(best) => (3u64, best.clone()).write(out),
+            Self::Sample(count, sample) => (4u64, (*count, sample.clone())).write(out),
+        }
+    }
+
+    fn read(input: &mut Reader<'_>) -> Option<Self> {
+        Some(match input.read::<u64>()? {
+            0 => {
+                let ((rows, count), (result, (mean, squares))) = input.read()?;
+                Self::Moments { rows, count, result, mean, squares }
+            }
+            1 => Self::Numbers(input.read()?),
+            2 => {
+                let mut seen = HashSet::with_hasher(hasher().clone());
+                seen.extend(input.read::<Vec<Name>>()?);
+                Self::Distinct(seen.into(), input.read()?)
+            }
+            3 => Self::First(input.read()?),
+            4 => Self::Sample(input.read()?, input.read()?),
+            _ => return None,
+        })
+    }
+}
+
+fn random_below(bound: u64) -> u64 {
+    std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), bound) % bound
 }

@@ -216,8 +216,10 @@ fn format_time(arguments: &[Value]) -> Result<Value, Error> {
     let (format, mut out) =
         (arguments.get(1).map_or(DEFAULT_TIME_FORMAT.into(), text), String::new());
     let format = str::from_utf8(&format).ok().filter(|it| it.len() <= 1024);
-    let written =
-        time(&arguments[0]).zip(format).map(|(time, it)| write!(out, "{}", time.format(it)));
+    // Unlike the other functions, this one accepts times before 1970.
+    let seconds = arguments[0].to_number().filter(|it| !it.is_nan());
+    let time = seconds.and_then(|it| DateTime::from_timestamp(it as i64, 0));
+    let written = time.zip(format).map(|(time, it)| write!(out, "{}", time.format(it)));
     Ok(if written == Some(Ok(())) { Value::text(out.as_bytes()) } else { Value::Null })
 }
 

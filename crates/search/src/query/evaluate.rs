@@ -3,18 +3,24 @@
 use smallvec::SmallVec;
 
 use super::pattern::Pattern;
-use super::{Kind, Node, Proximity, Query, Scope, proximity};
+use super::{Kind, Node, Proximity, Query, Ranges, Scope, docs_in, proximity};
 use crate::geo::Point;
 use crate::segment::{Bitmap, Column, Doc, Posting, Segment, Terms, hash_key, to_bitmap};
-use crate::{Context, Error};
+use crate::view::Address;
+use crate::{Context, Error, View};
 
 /// The fixed cost of a node in one segment.
 const STEPS_PER_NODE: usize = 30;
 
 #[derive(Clone, Copy)]
 pub(super) struct Evaluator<'a> {
-    pub query: &'a Query,
-    pub segment: &'a Segment,
+    query: &'a Query,
+    view: &'a View,
+    part: u32,
+    segment: &'a Segment,
+    ranges: &'a Ranges,
+    /// Fills [`Matched::frequencies`].
+    pub is_scored: bool,
 }
 
 /// The result of a node, with what scoring needs.
@@ -26,6 +32,15 @@ pub(super) struct Matched<'a> {
     pub operands: Vec<Matched<'a>>,
     /// The terms that a pattern matches.
     pub terms: SmallVec<[u32; 2]>,
+    /// For an exact word or tag, its frequency in each match and in some other documents. Sorted.
+    pub frequencies: Vec<(Doc, f32)>,
+}
+
+impl Matched<'_> {
+    fn bytes(&self) -> usize {
+        let operands: usize = self.operands.iter().map(Self::bytes).sum();
+        self.docs.serialized_size() + size_of_val(&self.frequencies[..]) + operands
+    }
 }
 
 impl Scope {
@@ -34,6 +49,11 @@ impl Scope {
             Self::Text(_) => Some(&segment.text),
             Self::Tag(field) => Some(&segment.column(field)?.tags),
         }
+    }
+
+    #[inline]
+    pub(super) fn frequency(self, posting: Posting<'_>, weights: &[f32]) -> f32 {
+        if matches!(self, Self::Tag(_)) { 1.0 } else { posting.frequency(weights) }
     }
 
     /// Returns `true` if the term occurs in one of the fields.
@@ -47,6 +67,11 @@ impl Scope {
 }
 
 impl<'a> Evaluator<'a> {
+    pub(super) fn new(query: &'a Query, view: &'a View, part: u32, ranges: &'a Ranges) -> Self {
+        let segment = &view.parts[part as usize].segment;
+        Self { query, view, part, segment, ranges, is_scored: false }
+    }
+
     /// Returns the documents of `within` that match `node`.
     pub(super) fn evaluate(
         self,
@@ -54,8 +79,8 @@ impl<'a> Evaluator<'a> {
         within: &Bitmap,
         cx: &mut Context<'_>,
     ) -> Result<Matched<'a>, Error> {
-        let (docs, operands, terms) = Default::default();
-        let mut matched = Matched { node, docs, operands, terms };
+        let (docs, operands, terms, frequencies) = Default::default();
+        let mut matched = Matched { node, docs, operands, terms, frequencies };
         if within.is_empty() {
             return Ok(matched);
         }
@@ -69,7 +94,7 @@ impl<'a> Evaluator<'a> {
                 for operand in operands {
                     let operand = self.evaluate(operand, within, cx)?;
                     if !operand.docs.is_empty() {
-                        bytes += operand.docs.serialized_size();
+                        bytes += operand.bytes();
                         cx.check_room(bytes)?;
                         matched.docs |= &operand.docs;
                         matched.operands.push(operand);
@@ -109,7 +134,7 @@ impl<'a> Evaluator<'a> {
             if result.docs.is_empty() {
                 return Ok(());
             }
-            bytes += result.docs.serialized_size();
+            bytes += result.bytes();
             cx.check_room(bytes)?;
             results.push((index, result));
         }
@@ -144,8 +169,9 @@ impl<'a> Evaluator<'a> {
             }
             Kind::Terms(..) | Kind::Circle { .. } | Kind::Missing(_) => all / 2,
             Kind::All | Kind::Not(_) | Kind::Optional(_) => all,
+            Kind::Within(index) if self.ranges[*index].is_some() => 0,
             // Each candidate is expensive.
-            Kind::Within(_) => all + 1,
+            Kind::Within(_) | Kind::Shape(..) => all + 1,
         })
     }
 
@@ -158,16 +184,32 @@ impl<'a> Evaluator<'a> {
     ) -> Result<(), Error> {
         let Some(terms) = scope.terms(self.segment) else { return Ok(()) };
         matched.terms = pattern.expand(terms, cx)?;
-        let (mut docs, within) = (Vec::new(), (within, within.len()));
+        let (mut docs, doc_count) = (Vec::new(), within.len());
+        let weights = &self.view.definition().weights;
         for term in &matched.terms {
-            cx.charge(terms.cost(*term, within.1))?;
-            terms.visit_set(*term, within, |it| docs.extend(scope.accepts(it).then_some(it.doc)));
+            cx.charge(terms.cost(*term, doc_count))?;
+            if self.is_scored && matches!(pattern, Pattern::Exact(_)) {
+                let found = &mut matched.frequencies;
+                terms.visit_superset(*term, (within, doc_count), |it| {
+                    if scope.accepts(it) {
+                        found.push((it.doc, scope.frequency(it, weights)));
+                    }
+                });
+                docs.extend(found.iter().map(|it| it.0));
+            } else {
+                terms.visit_superset(*term, (within, doc_count), |it| {
+                    docs.extend(scope.accepts(it).then_some(it.doc));
+                });
+            }
             if docs.len() > self.segment.len() as usize {
                 matched.docs |= to_bitmap(std::mem::take(&mut docs), self.segment.len());
             }
         }
         if !docs.is_empty() {
             matched.docs |= to_bitmap(docs, self.segment.len());
+        }
+        if doc_count < self.segment.len().into() {
+            matched.docs &= within;
         }
         Ok(())
     }
@@ -211,12 +253,31 @@ impl<'a> Evaluator<'a> {
                 )?;
             }
             Kind::Within(index) => {
-                let (distance, scratch) = (&self.query.distances[index], &mut Vec::new());
-                let Some(column) = segment.column(distance.field) else { return Ok(Bitmap::new()) };
+                if let Some(found) = &self.ranges[index] {
+                    return Ok(docs_in(found, self.part)
+                        .filter(|doc| within.contains(*doc))
+                        .collect());
+                }
+                let distance = &self.query.distances[index];
                 for doc in within {
                     cx.charge(distance.steps())?;
-                    let found = column.distance(doc, &distance.target, scratch);
-                    docs.extend(found.is_some_and(|it| it <= distance.radius).then_some(doc));
+                    docs.extend(
+                        distance.of(self.view, Address { part: self.part, doc }).map(|_| doc),
+                    );
+                }
+            }
+            Kind::Shape(field, relation, ref other) => {
+                let Some(column) = segment.column(field) else { return Ok(Bitmap::new()) };
+                for doc in within {
+                    for shape in &column.shapes[column.values_of(doc)] {
+                        let vertices = shape.vertex_count() + other.vertex_count();
+                        cx.charge(if shape.is_near(other) {
+                            vertices * (50 + vertices)
+                        } else {
+                            5
+                        })?;
+                        docs.extend(shape.has_relation(relation, other).then_some(doc));
+                    }
                 }
             }
             _ => {}

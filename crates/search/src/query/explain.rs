@@ -6,7 +6,8 @@ use super::parse::field_bit;
 use super::pattern::{Pattern, Piece};
 use super::{Kind, Node, Proximity, Query, Scope};
 use crate::error::invalid;
-use crate::text::STEM_MARK;
+use crate::shape::RELATIONS;
+use crate::text::is_derived;
 use crate::{Definition, Error};
 
 const PLAN_BYTES_MAX: usize = 4 << 20;
@@ -29,6 +30,11 @@ impl Query {
             }
         }
         Ok(plan.lines)
+    }
+
+    /// Returns the line of a node without operands.
+    pub(super) fn describe(&self, definition: &Definition, leaf: &Kind) -> String {
+        Plan { query: self, definition, lines: Vec::new(), bytes: 0 }.leaf(leaf)
     }
 }
 
@@ -99,6 +105,13 @@ impl<'a> Plan<'a> {
                 let distance = &self.query.distances[*index];
                 format!("VECTOR {{within {} in @{}}}", distance.radius, self.field(distance.field))
             }
+            Kind::Shape(field, relation, _) => {
+                format!(
+                    "GEOSHAPE{{@{} {}}}",
+                    self.field(*field),
+                    crate::words::name_of(&RELATIONS, *relation)
+                )
+            }
             Kind::Missing(field) => format!("ISMISSING{{{}}}", self.field(*field)),
             Kind::Keys(keys) => format!("IDS {{{} keys}}", keys.len()),
             _ => "<empty>".to_owned(),
@@ -113,11 +126,9 @@ impl<'a> Plan<'a> {
 fn describe(pattern: &Pattern) -> String {
     let text = String::from_utf8_lossy;
     match pattern {
-        Pattern::Exact(word) => match word.split_first() {
-            None => "\"\"".to_owned(),
-            Some((&STEM_MARK, stem)) => format!("+{}(expanded)", text(stem)),
-            Some(_) => text(word).into_owned(),
-        },
+        Pattern::Exact(word) if word.is_empty() => "\"\"".to_owned(),
+        Pattern::Exact(word) if is_derived(word) => format!("{}(expanded)", text(word)),
+        Pattern::Exact(word) => text(word).into_owned(),
         Pattern::Prefix(word) => format!("PREFIX{{{}*}}", text(word)),
         Pattern::Suffix(word) => format!("SUFFIX{{*{}}}", text(word)),
         Pattern::Infix(word) => format!("INFIX{{*{}*}}", text(word)),

@@ -2,9 +2,11 @@
 
 mod evaluate;
 mod explain;
+mod nearest;
 mod parse;
 mod pattern;
 mod predicate;
+mod profile;
 mod proximity;
 mod scanner;
 mod score;
@@ -12,14 +14,16 @@ mod score;
 use std::collections::BTreeSet;
 
 use self::evaluate::Evaluator;
-use self::pattern::Pattern;
-pub use self::score::Scorer;
+pub(crate) use self::nearest::{Distance, Neighbors};
+pub(crate) use self::pattern::Pattern;
+pub use self::profile::{NodeProfile, Profile};
 use self::score::Scoring;
+pub use self::score::{Corpus, Scorer};
 use crate::geo::Point;
 use crate::search::TopK;
 use crate::segment::Doc;
+use crate::shape::{Relation, Shape};
 use crate::value::compare_numbers;
-use crate::vector::Target;
 use crate::view::Address;
 use crate::{Context, Definition, Error, Language, Name, View};
 
@@ -59,17 +63,6 @@ pub struct Query {
     field_count: usize,
 }
 
-/// A distance that a query computes.
-#[derive(Debug)]
-pub(crate) struct Distance {
-    /// The property that shows it in results.
-    pub name: Option<Name>,
-    field: usize,
-    target: Target,
-    /// A document has no distance beyond this one.
-    radius: f64,
-}
-
 #[derive(Debug)]
 struct Node {
     kind: Kind,
@@ -96,6 +89,8 @@ enum Kind {
     },
     /// The documents that have the distance at this index of [`Query::distances`].
     Within(usize),
+    /// The documents with a shape that has the relation to this one.
+    Shape(usize, Relation, Box<Shape>),
     Missing(usize),
     Keys(BTreeSet<Name>),
     And(Vec<Node>, Proximity),
@@ -122,6 +117,9 @@ struct Proximity {
     /// The words must be in one field.
     is_phrase: bool,
 }
+
+/// See [`Query::find_ranges`].
+type Ranges = Vec<Option<Vec<Address>>>;
 
 /// The matches of a query in one part of a view.
 pub(crate) struct Batch {
@@ -161,6 +159,9 @@ impl Query {
 
     /// Returns the number of matches.
     pub(crate) fn count(&self, view: &View, cx: &mut Context<'_>) -> Result<u64, Error> {
+        if matches!(self.root.kind, Kind::All) && self.nearest.is_none() {
+            return Ok(view.len());
+        }
         let mut count = 0;
         self.visit(view, None, cx, &mut |batch, _| {
             count += batch.docs.len() as u64;
@@ -181,21 +182,26 @@ impl Query {
         cx: &mut Context<'_>,
         visit: &mut dyn FnMut(Batch, &mut Context<'_>) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let mut scoring = scorer.map(|scorer| Scoring::new(view, scorer));
-        let nearest = self.nearest.map(|it| self.find_nearest(view, it, cx)).transpose()?;
+        let mut scoring = scorer.map(|scorer| Scoring::new(view, scorer, cx.corpus.clone()));
+        let ranges = self.find_ranges(view, cx)?;
+        let nearest = self.find_nearest(view, &ranges, cx)?;
+        let mut nearest = nearest.map(|all| Vec::from_iter(all.into_iter().map(|it| it.1)));
+        nearest.iter_mut().for_each(|addresses| addresses.sort_unstable());
+        let (steps_before, all, mut done) = (cx.steps_left, view.len() as f64, 0.0);
         for (part, index) in view.parts.iter().zip(0..) {
-            let chosen = nearest.as_ref().map(|all| {
-                let rest = &all[all.partition_point(|it| it.part < index)..];
-                rest.iter().take_while(|it| it.part == index).map(|it| it.doc).collect()
-            });
-            let evaluator = Evaluator { query: self, segment: &part.segment };
+            cx.forecast(steps_before, done / all)?;
+            done += f64::from(part.live_count);
+            let chosen = nearest.as_ref().map(|all| docs_in(all, index).collect());
+            let mut evaluator = Evaluator::new(self, view, index, &ranges);
+            evaluator.is_scored = scorer.is_some();
             let matched =
                 evaluator.evaluate(&self.root, chosen.as_ref().unwrap_or(&part.live), cx)?;
             if matched.docs.is_empty() {
                 continue;
             }
             cx.charge(matched.docs.len() as usize)?;
-            let docs: Vec<Doc> = matched.docs.iter().collect();
+            let mut docs = Vec::with_capacity(matched.docs.len() as usize);
+            matched.docs.iter().for_each(|doc| docs.push(doc));
             let scores = match &mut scoring {
                 None => Vec::new(),
                 // Redis gives no score to the neighbors among all documents.
@@ -209,47 +215,118 @@ impl Query {
         Ok(())
     }
 
-    /// Returns the addresses of the `count` nearest matches, sorted.
-    fn find_nearest(
+    /// Returns the `count` matches with the highest scores, best first.
+    pub(crate) fn best(
         &self,
         view: &View,
-        (count, distance): (usize, usize),
+        (scorer, count): (Scorer, usize),
         cx: &mut Context<'_>,
-    ) -> Result<Vec<Address>, Error> {
-        let (Distance { field, target, .. }, scratch) =
-            (&self.distances[distance], &mut Vec::new());
-        let mut nearest = TopK::new(count, |a: &(f64, Address), b: &(f64, Address)| {
-            compare_numbers(a.0, b.0).then(a.1.cmp(&b.1))
+    ) -> Result<Vec<(f64, Address)>, Error> {
+        let mut best = TopK::new(count, |a: &(f64, Address), b: &(f64, Address)| {
+            compare_numbers(b.0, a.0).then(a.1.cmp(&b.1))
         });
-        for (part, index) in view.parts.iter().zip(0..) {
-            let Some(column) = part.segment.column(*field) else { continue };
-            let evaluator = Evaluator { query: self, segment: &part.segment };
-            for doc in evaluator.evaluate(&self.root, &part.live, cx)?.docs {
-                cx.charge(self.distances[distance].steps())?;
-                if let Some(distance) = column.distance(doc, target, scratch) {
-                    nearest.push((distance, Address { part: index, doc }));
-                }
-            }
-        }
-        let mut addresses: Vec<Address> = nearest.finish().into_iter().map(|it| it.1).collect();
-        addresses.sort_unstable();
-        Ok(addresses)
+        self.visit(view, Some(scorer), cx, &mut |Batch { part, docs, scores }, _| {
+            docs.into_iter()
+                .zip(scores)
+                .for_each(|(doc, it)| best.push((it, Address { part, doc })));
+            Ok(())
+        })?;
+        Ok(best.finish())
+    }
+
+    /// Returns the matches of a query for nearest neighbors. Another query has none.
+    pub(crate) fn neighbors(&self, view: &View, cx: &mut Context<'_>) -> Result<Neighbors, Error> {
+        self.find_nearest(view, &self.find_ranges(view, cx)?, cx).map(Option::unwrap_or_default)
+    }
+
+    /// Returns the number of nearest neighbors that the query asks for, and their distance.
+    pub(crate) fn nearest(&self) -> Option<(usize, &Distance)> {
+        self.nearest.map(|(count, index)| (count, &self.distances[index]))
+    }
+
+    /// Keeps only the `count` nearest matches. The query must not have such a limit yet.
+    pub(crate) fn limit_to_nearest(&mut self, count: usize, distance: Distance) {
+        self.field_count = self.field_count.max(distance.field + 1);
+        self.nearest = Some((count, self.distances.len()));
+        self.distances.push(distance);
+    }
+
+    /// Makes tags filter the matches without adding to their scores.
+    pub(crate) fn ignore_tags_in_scores(&mut self) {
+        self.root.ignore_tags();
     }
 
     /// Returns the distance with this name.
     pub(crate) fn distance(&self, name: &[u8]) -> Option<&Distance> {
         self.distances.iter().find(|distance| distance.name.as_deref() == Some(name))
     }
+
+    /// Returns the patterns for text, without those that exclude documents unless `are_all`.
+    pub(crate) fn text_patterns(&self, are_all: bool) -> Vec<&Pattern> {
+        let leaves = self.root.terms(are_all).into_iter();
+        leaves.filter(|it| matches!(it.0, Scope::Text(_))).map(|it| it.1).collect()
+    }
+
+    /// Returns one item per distance: the documents within its radius, if a graph has found them.
+    fn find_ranges(&self, view: &View, cx: &mut Context<'_>) -> Result<Ranges, Error> {
+        let is_range = |index| self.nearest.is_none_or(|nearest| nearest.1 != index);
+        let distances = self.distances.iter().enumerate();
+        distances
+            .map(|(index, it)| if is_range(index) { it.within(view, cx) } else { Ok(None) })
+            .collect()
+    }
+
+    fn find_nearest(
+        &self,
+        view: &View,
+        ranges: &Ranges,
+        cx: &mut Context<'_>,
+    ) -> Result<Option<Neighbors>, Error> {
+        let Some((count, distance)) = self.nearest() else { return Ok(None) };
+        let matches = view.parts.iter().zip(0..).map(|(part, index)| {
+            let evaluator = Evaluator::new(self, view, index, ranges);
+            Ok(evaluator.evaluate(&self.root, &part.live, cx)?.docs)
+        });
+        distance.nearest(view, (&matches.collect::<Result<Vec<_>, Error>>()?, count), cx).map(Some)
+    }
 }
 
-impl Distance {
-    pub(crate) fn of(&self, view: &View, address: Address) -> Option<f64> {
-        let column = view.segment(address).column(self.field)?;
-        column.distance(address.doc, &self.target, &mut Vec::new()).filter(|it| *it <= self.radius)
+impl Node {
+    fn operands(&self) -> &[Node] {
+        match &self.kind {
+            Kind::And(all, _) | Kind::Or(all) => all,
+            Kind::Not(one) | Kind::Optional(one) => std::slice::from_ref(one),
+            _ => &[],
+        }
     }
 
-    /// Returns the cost for one document.
-    pub(crate) fn steps(&self) -> usize {
-        2 + self.target.options.dimensions / 32
+    fn operands_mut(&mut self) -> &mut [Node] {
+        match &mut self.kind {
+            Kind::And(all, _) | Kind::Or(all) => all,
+            Kind::Not(one) | Kind::Optional(one) => std::slice::from_mut(one),
+            _ => &mut [],
+        }
     }
+
+    /// Returns the patterns for words and tags. Those under a negation are included if `are_all`.
+    fn terms(&self, are_all: bool) -> Vec<(Scope, &Pattern)> {
+        match &self.kind {
+            Kind::Terms(scope, pattern) => vec![(*scope, pattern)],
+            Kind::Not(_) if !are_all => Vec::new(),
+            _ => self.operands().iter().flat_map(|it| it.terms(are_all)).collect(),
+        }
+    }
+
+    fn ignore_tags(&mut self) {
+        if matches!(self.kind, Kind::Terms(Scope::Tag(_), _)) {
+            self.weight = 0.0;
+        }
+        self.operands_mut().iter_mut().for_each(Self::ignore_tags);
+    }
+}
+
+/// Returns the documents of one part among sorted addresses.
+fn docs_in(addresses: &[Address], part: u32) -> impl Iterator<Item = Doc> {
+    let rest = &addresses[addresses.partition_point(|it| it.part < part)..];
+    rest.iter().take_while(move |it| it.part == part).map(|it| it.doc)
 }

@@ -15,9 +15,9 @@ use super::pattern::Pattern;
 use super::scanner::Scanner;
 use super::{Distance, Kind, Node, Proximity, Query, QueryOptions, Scope};
 use crate::error::{invalid, shown};
-use crate::text::{self, lowercase, unescape};
+use crate::text::{self, PHONETIC_MARK, lowercase, unescape};
 use crate::value::parse_number;
-use crate::{Definition, Error, Field, FieldKind, Name};
+use crate::{Definition, Error, Field, FieldKind, Language, Name};
 
 /// The deepest nesting. Recursion to this depth fits in the stack of a script.
 const DEPTH_MAX: usize = 128;
@@ -36,8 +36,12 @@ pub(super) struct Parser<'a> {
     pub options: &'a QueryOptions<'a>,
     pub scanner: Scanner<'a>,
     pub distances: Vec<Distance>,
+    /// The vertices of all shapes.
+    pub vertex_count: usize,
     /// See [`Query::field_count`].
     field_count: usize,
+    /// One bit per ordinal of a `PHONETIC` field.
+    phonetic_fields: u128,
     depth: usize,
     bytes: usize,
 }
@@ -58,8 +62,19 @@ pub(super) fn parse(
     options: &QueryOptions<'_>,
 ) -> Result<Query, Error> {
     let (scanner, distances) = (Scanner::new(text, options.dialect > 1), Vec::new());
-    let mut parser =
-        Parser { definition, options, scanner, distances, field_count: 0, depth: 0, bytes: 0 };
+    let mut parser = Parser {
+        definition,
+        options,
+        scanner,
+        distances,
+        vertex_count: 0,
+        field_count: 0,
+        phonetic_fields: 0,
+        depth: 0,
+        bytes: 0,
+    };
+    parser.phonetic_fields =
+        parser.text_fields(|it| matches!(it.kind, FieldKind::Text { is_phonetic: true, .. }));
     parser.add_bytes(text.len())?;
     let fields = parser.text_fields(|_| true);
     let mut root = match parser.scanner.peek() {
@@ -203,14 +218,14 @@ impl<'a> Parser<'a> {
         let Pattern::Exact(word) = pattern else {
             return Ok(Some(self.terms(inherited, pattern)));
         };
-        let mut words = Vec::from_iter(self.word(inherited, word));
+        let mut words = Vec::from_iter(self.word(inherited, word)?);
         while self.options.dialect == 1 {
             let before = self.scanner;
             let Ok(Some(Pattern::Exact(word))) = self.pattern(true) else {
                 self.scanner = before;
                 break;
             };
-            words.extend(self.word(inherited, word));
+            words.extend(self.word(inherited, word)?);
         }
         Ok(self.all_of(words))
     }
@@ -227,25 +242,51 @@ impl<'a> Parser<'a> {
                 self.terms(Inherited { fields, ..inherited }, Pattern::Exact(Vec::new())),
             ));
         }
-        self.add_bytes(text::words(quoted).count() * NODE_BYTES)?;
+        self.adjacent_words(inherited, quoted)
+    }
+
+    fn adjacent_words(&mut self, inherited: Inherited, text: &[u8]) -> Parsed {
+        self.add_bytes(text::spans(text, self.language()).count() * NODE_BYTES)?;
         let literal = Inherited { is_stemmed: false, ..inherited };
-        let words = text::words(quoted).filter_map(|word| self.word(literal, word.into_owned()));
-        let mut words: Vec<Node> = words.collect();
+        let words =
+            text::words(text, self.language()).map(|word| self.forms(literal, word.into_owned()));
+        let mut words: Vec<Node> = words.filter_map(Result::transpose).collect::<Result<_, _>>()?;
         let adjacent = Proximity { slop: Some(0), is_in_order: true, is_phrase: true };
         Ok(if words.len() > 1 { Some(Kind::And(words, adjacent).into()) } else { words.pop() })
     }
 
-    /// Returns the union of a word and the other words with its stem.
-    fn word(&mut self, inherited: Inherited, word: Vec<u8>) -> Option<Node> {
-        if !self.options.keeps_stop_words && self.definition.is_stop_word(&word) {
-            return None;
-        } else if !inherited.is_stemmed {
-            return Some(self.terms(inherited, Pattern::Exact(word)));
+    fn word(&mut self, inherited: Inherited, word: Vec<u8>) -> Parsed {
+        match self.language() == Language::CHINESE && !word.is_ascii() {
+            true => self.adjacent_words(inherited, &word),
+            false => self.forms(inherited, word),
         }
-        let stem = self.options.language.unwrap_or(self.definition.language).stem(&word);
+    }
+
+    /// Returns the union of a word, its synonyms, and the words with its stem or its sound.
+    fn forms(&mut self, inherited: Inherited, word: Vec<u8>) -> Parsed {
+        if !self.options.keeps_stop_words && self.definition.is_stop_word(&word) {
+            return Ok(None);
+        } else if !inherited.is_stemmed {
+            return Ok(Some(self.terms(inherited, Pattern::Exact(word))));
+        }
+        let stem = self.language().stem(&word);
         let stem_term = text::stem_term(stem.as_ref().unwrap_or(&word));
-        let forms = [word, stem_term].into_iter().chain(stem);
-        Some(Kind::Or(forms.map(|it| self.terms(inherited, Pattern::Exact(it))).collect()).into())
+        let is_phonetic = inherited.fields & self.phonetic_fields != 0;
+        let sound = is_phonetic.then(|| text::phonetic_term(&word)).flatten();
+        let mut synonyms = Vec::new();
+        for synonym in self.definition.synonyms.of(&word).filter(|it| Some(*it) != stem.as_deref())
+        {
+            self.add_bytes(NODE_BYTES + synonym.len())?;
+            synonyms.push(synonym.to_vec());
+        }
+        let forms = [word].into_iter().chain(sound).chain([stem_term]).chain(stem).chain(synonyms);
+        Ok(Some(
+            Kind::Or(forms.map(|it| self.terms(inherited, Pattern::Exact(it))).collect()).into(),
+        ))
+    }
+
+    fn language(&self) -> Language {
+        self.options.language.unwrap_or(self.definition.language)
     }
 
     fn terms(&mut self, Inherited { fields, .. }: Inherited, pattern: Pattern) -> Node {
@@ -358,7 +399,8 @@ impl<'a> Parser<'a> {
                 proximity.slop = (slop >= 0.0).then_some(slop as u32);
             }
             b"inorder" => proximity.is_in_order = boolean.ok_or_else(invalid)?,
-            b"phonetic" if !boolean.ok_or_else(invalid)? => {}
+            b"phonetic" if !boolean.ok_or_else(invalid)? => remove_sounds(node),
+            b"phonetic" if self.phonetic_fields != 0 => {}
             b"phonetic" => return Err(invalid!("field does not support phonetics")),
             _ => match node.kind {
                 Kind::Within(distance) => self.set_vector_option(distance, name, value)?,
@@ -408,4 +450,14 @@ pub(super) fn field_bit(field: &Field) -> u128 {
 
 pub(super) fn empty_string_error() -> Error {
     invalid!("Use `INDEXEMPTY` in field creation in order to index and query for empty strings")
+}
+
+/// Removes the phonetic codes from the words of a node.
+fn remove_sounds(node: &mut Node) {
+    if let Kind::Or(forms) = &mut node.kind {
+        forms.retain(|form| {
+            !matches!(&form.kind, Kind::Terms(Scope::Text(_), Pattern::Exact(it)) if it.first() == Some(&PHONETIC_MARK))
+        });
+    }
+    node.operands_mut().iter_mut().for_each(remove_sounds);
 }

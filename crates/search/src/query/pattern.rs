@@ -19,7 +19,7 @@ const AFFIX_BYTES_MIN: usize = 2;
 const FUZZY_BYTES_MAX: usize = 100;
 
 #[derive(Debug)]
-pub(super) enum Pattern {
+pub(crate) enum Pattern {
     Exact(Vec<u8>),
     Prefix(Vec<u8>),
     Suffix(Vec<u8>),
@@ -29,7 +29,7 @@ pub(super) enum Pattern {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Piece {
+pub(crate) enum Piece {
     Byte(u8),
     /// `?`
     AnyCharacter,
@@ -38,7 +38,7 @@ pub(super) enum Piece {
 }
 
 /// The words within a Levenshtein distance of `word`.
-pub(super) struct Fuzzy {
+pub(crate) struct Fuzzy {
     pub word: String,
     edits: u8,
     /// Built on first use, which is too slow for a worker.
@@ -66,6 +66,27 @@ impl Pattern {
         let invalid = || invalid!("A fuzzy term must be UTF-8 of at most {FUZZY_BYTES_MAX} bytes");
         let (word, automaton) = (word.ok_or_else(invalid)?, OnceLock::new());
         Ok(Self::Fuzzy(Box::new(Fuzzy { word, edits, automaton })))
+    }
+
+    /// Returns `true` if the pattern matches a term.
+    pub(crate) fn matches(&self, name: &[u8]) -> bool {
+        match self {
+            Self::Exact(word) => name == word,
+            Self::Prefix(it) | Self::Suffix(it) | Self::Infix(it) if it.len() < AFFIX_BYTES_MIN => {
+                false
+            }
+            Self::Prefix(prefix) => name.starts_with(prefix),
+            Self::Suffix(suffix) => name.ends_with(suffix),
+            Self::Infix(infix) => memchr::memmem::find(name, infix).is_some(),
+            Self::Wildcard(pieces) => matches_wildcard(pieces, name),
+            // Without an automaton, the pattern has had no part in the result.
+            Self::Fuzzy(fuzzy) => fuzzy.automaton.get().is_some_and(|it| accepts(it, name)),
+        }
+    }
+
+    /// Returns the cost of [`Pattern::matches`] for every eight bytes of a term.
+    pub(crate) fn steps(&self) -> usize {
+        if let Self::Wildcard(pieces) = self { 1 + pieces.len() } else { 1 }
     }
 
     /// Returns all matching terms.

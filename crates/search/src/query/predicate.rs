@@ -8,9 +8,9 @@ use super::scanner::Scanner;
 use super::{Distance, Kind, Node, Scope};
 use crate::error::{invalid, shown};
 use crate::geo::{Point, UNITS};
+use crate::shape::{RELATIONS, Shape, VERTICES_MAX};
 use crate::text::{lowercase, unescape};
 use crate::value::parse_number;
-use crate::vector::Target;
 use crate::{Error, FieldKind, words};
 
 /// The most vectors in one query.
@@ -128,6 +128,22 @@ impl<'a> Parser<'a> {
             let distance = self.add_distance(name, radius)?;
             return self.scanner.expect("]").map(|()| Kind::Within(distance));
         }
+        if let Some((_, relation)) = RELATIONS.into_iter().find(|it| self.scanner.eat_keyword(it.0))
+        {
+            let (field, text) = (self.resolve(name, "GEOSHAPE")?, self.vector_or_shape()?);
+            self.scanner.expect("]")?;
+            let Some(field) = field else { return Ok(Kind::Nothing) };
+            let is_spherical =
+                self.definition.fields[field].kind == FieldKind::Shape { is_spherical: true };
+            let shape = Shape::parse(text, is_spherical)
+                .map_err(|it| invalid!("Error querying geoshape index: {it}"))?;
+            self.vertex_count += shape.vertex_count();
+            // The parser may have added a vertex to each ring.
+            if self.vertex_count > 2 * VERTICES_MAX {
+                return Err(invalid!("A query is limited to {} vertices", 2 * VERTICES_MAX));
+            }
+            return Ok(Kind::Shape(field, relation, shape.into()));
+        }
         self.scanner = before;
         let mut items = vec![self.item()?];
         while items.len() < 4 && self.scanner.rest().trim_ascii_start().first() != Some(&b']') {
@@ -219,14 +235,18 @@ impl<'a> Parser<'a> {
         if self.distances.len() == DISTANCES_MAX {
             return Err(invalid!("A query is limited to {DISTANCES_MAX} vectors"));
         }
-        self.scanner.expect("$")?;
-        let parameter = self.scanner.adjacent_word()?;
-        let target = Target::new(options, self.parameter(parameter)?)?;
-        self.distances.push(Distance { name: None, field, target, radius });
+        let distance = Distance::new(field, options, self.vector_or_shape()?)?;
+        self.distances.push(Distance { radius, ..distance });
         Ok(self.distances.len() - 1)
     }
 
-    /// The options that tune an approximate search are checked, and have no effect.
+    /// Returns the value of the next parameter.
+    fn vector_or_shape(&mut self) -> Result<&'a [u8], Error> {
+        self.scanner.expect("$")?;
+        let parameter = self.scanner.adjacent_word()?;
+        self.parameter(parameter)
+    }
+
     pub(super) fn set_vector_option(
         &mut self,
         distance: usize,
@@ -234,19 +254,10 @@ impl<'a> Parser<'a> {
         value: &[u8],
     ) -> Result<(), Error> {
         let value = &*unescape(value);
-        let is_valid = match &option.to_ascii_lowercase()[..] {
-            b"as" | b"yield_distance_as" => return self.name_distance(distance, value),
-            b"ef_runtime" | b"batch_size" | b"epsilon" | b"shard_k_ratio" => {
-                parse_number(value).is_some_and(|number| number > 0.0)
-            }
-            b"hybrid_policy" => words::find(&[("batches", ()), ("adhoc_bf", ())], value).is_some(),
-            _ => {
-                return Err(invalid!("Error parsing vector similarity parameters: Invalid option"));
-            }
-        };
-        let invalid =
-            || invalid!("Error parsing vector similarity parameters: Invalid value was given");
-        is_valid.then_some(()).ok_or_else(invalid)
+        match &option.to_ascii_lowercase()[..] {
+            b"as" | b"yield_distance_as" => self.name_distance(distance, value),
+            option => self.distances[distance].set_option(option, value),
+        }
     }
 
     fn name_distance(&mut self, distance: usize, name: &[u8]) -> Result<(), Error> {

@@ -4,12 +4,14 @@
 //! on merges.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use super::evaluate::Matched;
 use super::pattern::Pattern;
-use super::{Kind, Scope, proximity};
+use super::{Kind, Query, Scope, proximity};
 use crate::segment::{Doc, Norms, Segment};
 use crate::strings::hasher;
+use crate::wire;
 use crate::{Context, Error, Name, View, words};
 
 /// The parameters of BM25. The older scorer `BM25` has b = 0.5.
@@ -67,21 +69,101 @@ pub(super) struct Scoring<'a> {
     scorer: Scorer,
     doc_count: f64,
     mean_length: f64,
-    /// The number of documents with a word, or with a tag of a field.
-    counts: HashMap<(Option<usize>, Name), u64, ahash::RandomState>,
+    /// A cache of the counts in the view.
+    counts: Counts,
+    corpus: Option<Arc<Corpus>>,
+}
+
+/// The number of documents with a word, or with a tag of a field.
+type Counts = HashMap<(Option<usize>, Name), u64, ahash::RandomState>;
+
+/// What the scores of one query depend on, summed over the shards of a cluster. With it, a score
+/// does not depend on the shard that has the document.
+#[derive(Debug)]
+pub struct Corpus {
+    doc_count: u64,
+    length: f64,
+    counts: Counts,
+}
+
+type EncodedCorpus = ((u64, f64), Vec<((Option<usize>, Name), u64)>);
+
+impl Corpus {
+    /// Returns the encoded corpus of one view.
+    ///
+    /// # Errors
+    ///
+    /// Fails at the limits of `cx`.
+    pub fn measure(view: &View, query: &Query, cx: &mut Context<'_>) -> Result<Vec<u8>, Error> {
+        let mut scoring = Scoring::new(view, Scorer::default(), None);
+        for (scope, pattern) in query.root.terms(false) {
+            for terms in view.parts.iter().filter_map(|part| scope.terms(&part.segment)) {
+                cx.charge(20)?;
+                for term in pattern.expand(terms, cx)? {
+                    scoring.count(scope, terms.name(term), cx)?;
+                }
+            }
+        }
+        Ok(Self { doc_count: view.len(), length: total_length(view), counts: scoring.counts }
+            .encode())
+    }
+
+    /// Returns the sum of some encoded corpora.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Invalid`] if one is malformed.
+    pub fn sum(parts: &[&[u8]]) -> Result<Self, Error> {
+        let mut sum =
+            Self { doc_count: 0, length: 0.0, counts: Counts::with_hasher(hasher().clone()) };
+        for ((doc_count, length), counts) in wire::decode_all::<EncodedCorpus>(parts)? {
+            (sum.doc_count, sum.length) =
+                (sum.doc_count.saturating_add(doc_count), sum.length + length);
+            for (term, count) in counts {
+                let total = sum.counts.entry(term).or_default();
+                *total = total.saturating_add(count);
+            }
+        }
+        Ok(sum)
+    }
+
+    pub fn encode(self) -> Vec<u8> {
+        wire::encode::<EncodedCorpus>(&(
+            (self.doc_count, self.length),
+            self.counts.into_iter().collect(),
+        ))
+    }
+}
+
+/// Returns the frequencies of the sorted `docs`, each with the index of its document there.
+fn join(docs: &[Doc], frequencies: &[(Doc, f32)]) -> Vec<(u32, f32)> {
+    if frequencies.len() * 16 < docs.len() {
+        let find = |it: &(Doc, f32)| Some((docs.binary_search(&it.0).ok()? as u32, it.1));
+        return frequencies.iter().filter_map(find).collect();
+    }
+    // A branch on the comparison would often be mispredicted.
+    let (mut found, mut len) = (vec![(0, 0.0); frequencies.len()], 0);
+    let (mut index, mut next) = (0, 0);
+    while let (Some(doc), Some((other, frequency))) = (docs.get(index), frequencies.get(next)) {
+        found[len] = (index as u32, *frequency);
+        len += usize::from(doc == other);
+        (index, next) = (index + usize::from(doc <= other), next + usize::from(doc >= other));
+    }
+    found.truncate(len);
+    found
+}
+
+fn total_length(view: &View) -> f64 {
+    view.parts.iter().map(|part| part.length).sum()
 }
 
 impl<'a> Scoring<'a> {
-    pub(super) fn new(view: &'a View, scorer: Scorer) -> Self {
-        let doc_count = view.len() as f64;
-        let mean_length = view.parts.iter().map(|part| part.length).sum::<f64>() / doc_count;
-        Self {
-            view,
-            scorer,
-            doc_count,
-            mean_length,
-            counts: HashMap::with_hasher(hasher().clone()),
-        }
+    pub(super) fn new(view: &'a View, scorer: Scorer, corpus: Option<Arc<Corpus>>) -> Self {
+        let (doc_count, length) = corpus
+            .as_ref()
+            .map_or_else(|| (view.len(), total_length(view)), |it| (it.doc_count, it.length));
+        let (doc_count, counts) = (doc_count.max(1) as f64, Counts::with_hasher(hasher().clone()));
+        Self { view, scorer, doc_count, mean_length: length / doc_count, counts, corpus }
     }
 
     /// Returns the score of each of the sorted `docs`, which `matched` contains.
@@ -93,8 +175,15 @@ impl<'a> Scoring<'a> {
         cx: &mut Context<'_>,
     ) -> Result<Vec<f64>, Error> {
         let mut scores = vec![0.0; docs.len()];
-        if self.scorer != Scorer::DocScore {
-            self.add(segment, matched, 1.0, (docs, &mut scores), cx)?;
+        match &matched.node.kind {
+            _ if self.scorer == Scorer::DocScore => {}
+            // Unlike an inner intersection, this one matches all of `docs`.
+            Kind::And(..) => {
+                for operand in &matched.operands {
+                    self.add(segment, operand, matched.node.weight, (docs, &mut scores), cx)?;
+                }
+            }
+            _ => self.add(segment, matched, 1.0, (docs, &mut scores), cx)?,
         }
         if matches!(self.scorer, Scorer::TfIdf | Scorer::TfIdfDocNorm | Scorer::Bm25)
             && matched.operands.len() > 1
@@ -144,14 +233,16 @@ impl<'a> Scoring<'a> {
             return Ok(());
         }
         match &matched.node.kind {
-            Kind::Terms(scope, pattern) => {
-                self.add_terms(
-                    segment,
-                    (*scope, pattern, &matched.terms),
-                    weight,
-                    (docs, sums),
-                    cx,
-                )?;
+            Kind::Terms(scope, Pattern::Exact(name)) => {
+                cx.charge(matched.frequencies.len())?;
+                let idf = self.idf(*scope, name, cx)?;
+                for (index, frequency) in join(docs, &matched.frequencies) {
+                    let norms = &segment.norms[docs[index as usize] as usize];
+                    sums[index as usize] += weight * self.term_score(frequency.into(), idf, norms);
+                }
+            }
+            Kind::Terms(scope, _) => {
+                self.add_terms(segment, (*scope, &matched.terms), weight, (docs, sums), cx)?;
             }
             Kind::Or(_) if self.scorer == Scorer::DisMax => {
                 let mut best = vec![0.0f64; docs.len()];
@@ -188,7 +279,12 @@ impl<'a> Scoring<'a> {
                     }
                 }
             }
-            Kind::Nothing | Kind::Within(_) | Kind::Missing(_) | Kind::Keys(_) | Kind::Not(_) => {}
+            Kind::Nothing
+            | Kind::Within(_)
+            | Kind::Shape(..)
+            | Kind::Missing(_)
+            | Kind::Keys(_)
+            | Kind::Not(_) => {}
         }
         Ok(())
     }
@@ -197,30 +293,22 @@ impl<'a> Scoring<'a> {
     fn add_terms(
         &mut self,
         segment: &Segment,
-        (scope, pattern, found): (Scope, &Pattern, &[u32]),
+        (scope, found): (Scope, &[u32]),
         weight: f64,
         (docs, sums): (&[Doc], &mut [f64]),
         cx: &mut Context<'_>,
     ) -> Result<(), Error> {
         let terms = scope.terms(segment).expect("the node has matches");
         let weights = &self.view.definition().weights;
-        let mut is_scored =
-            vec![false; if matches!(pattern, Pattern::Exact(_)) { 0 } else { docs.len() }];
+        let mut is_scored = vec![false; docs.len()];
         for term in found {
             cx.charge(2 * terms.cost(*term, docs.len() as u64))?;
             let idf = self.idf(scope, terms.name(*term), cx)?;
             terms.visit_list(*term, docs, |index, posting| {
-                if !scope.accepts(posting)
-                    || is_scored.get_mut(index).is_some_and(|it| std::mem::replace(it, true))
-                {
+                if !scope.accepts(posting) || std::mem::replace(&mut is_scored[index], true) {
                     return;
                 }
-                let frequency = match scope {
-                    Scope::Tag(_) => 1.0,
-                    Scope::Text(_) => {
-                        posting.occurrences().map(|it| weights[it.field as usize]).sum()
-                    }
-                };
+                let frequency = scope.frequency(posting, weights);
                 let norms = &segment.norms[posting.doc as usize];
                 sums[index] += weight * self.term_score(frequency.into(), idf, norms);
             });
@@ -249,6 +337,8 @@ impl<'a> Scoring<'a> {
     /// Returns the inverse document frequency of a term.
     fn idf(&mut self, scope: Scope, name: &[u8], cx: &mut Context<'_>) -> Result<f64, Error> {
         let (all, count) = (self.doc_count, self.count(scope, name, cx)?.max(1) as f64);
+        // The statistics of a cluster can be older than the view.
+        let count = count.min(all);
         Ok(match self.scorer.is_standard() {
             true => (1.0 + (all - count + 0.5) / (count + 0.5)).ln(),
             false => (1.0 + (all + 1.0) / count).log2().floor(),
@@ -268,11 +358,27 @@ impl<'a> Scoring<'a> {
     fn count(&mut self, scope: Scope, name: &[u8], cx: &mut Context<'_>) -> Result<u64, Error> {
         let key =
             (if let Scope::Tag(field) = scope { Some(field) } else { None }, Name::from(name));
-        if let Some(count) = self.counts.get(&key) {
+        let known = self.corpus.as_ref().and_then(|corpus| corpus.counts.get(&key));
+        if let Some(count) = known.or_else(|| self.counts.get(&key)) {
             return Ok(*count);
         }
-        let mut count = 0;
-        for part in &self.view.parts {
+        let count = self.view.count_documents(key.0, name, cx)?;
+        cx.retain(name.len() + 64)?;
+        self.counts.insert(key, count);
+        Ok(count)
+    }
+}
+
+impl View {
+    /// Returns the number of documents with a word, or with a tag of a field.
+    pub(crate) fn count_documents(
+        &self,
+        tag_field: Option<usize>,
+        name: &[u8],
+        cx: &mut Context<'_>,
+    ) -> Result<u64, Error> {
+        let (scope, mut count) = (tag_field.map_or(Scope::Text(u128::MAX), Scope::Tag), 0);
+        for part in &self.parts {
             cx.charge(20)?;
             let Some(terms) = scope.terms(&part.segment) else { continue };
             let Some(term) = terms.find(name) else { continue };
@@ -281,15 +387,17 @@ impl<'a> Scoring<'a> {
             if deleted == 0 {
                 count += u64::from(stored);
             } else if stored < deleted.max(part.segment.len() / 256) {
-                terms.visit_set(term, (&part.live, part.live_count.into()), |_| count += 1);
+                terms.visit_superset(term, (&part.live, part.live_count.into()), |it| {
+                    count += u64::from(part.live.contains(it.doc));
+                });
             } else {
                 count += u64::from(stored);
                 let docs = part.segment.all() - &*part.live;
-                terms.visit_set(term, (&docs, deleted.into()), |_| count -= 1);
+                terms.visit_superset(term, (&docs, deleted.into()), |it| {
+                    count -= u64::from(docs.contains(it.doc));
+                });
             }
         }
-        cx.retain(name.len() + 64)?;
-        self.counts.insert(key, count);
         Ok(count)
     }
 }

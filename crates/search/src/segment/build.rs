@@ -102,11 +102,13 @@ impl<'d> SegmentBuilder<'d> {
         self.input_bytes += values.bytes();
         let (field, column) = (&self.definition.fields[index], &mut self.segment.columns[index]);
         match field.kind {
-            FieldKind::Numeric | FieldKind::Vector(_) => {
-                column.numbers.extend_from_slice(&values.numbers);
+            FieldKind::Numeric => column.numbers.extend_from_slice(&values.numbers),
+            FieldKind::Vector(_) => {
+                column.numbers.extend(values.vectors.iter().map(|it| it.serial() as f64));
                 column.vectors.extend_from_slice(&values.vectors);
             }
             _ if !field.is_indexed => {}
+            FieldKind::Shape { .. } => column.shapes.extend_from_slice(&values.shapes),
             FieldKind::Geo => {
                 column.longitudes.extend(values.numbers.iter().step_by(2));
                 column.numbers.extend(values.numbers.iter().skip(1).step_by(2));
@@ -128,7 +130,7 @@ impl<'d> SegmentBuilder<'d> {
                 }
             }
         }
-        column.docs.resize(column.numbers.len(), state.doc);
+        column.docs.resize(column.numbers.len() + column.shapes.len(), state.doc);
     }
 }
 
@@ -146,16 +148,21 @@ impl TermsBuilder {
         text: &[u8],
         state: &mut TextState,
     ) {
-        let FieldKind::Text { ordinal, weight, is_stemmed } = field.kind else { return };
+        let FieldKind::Text { ordinal, weight, is_stemmed, is_phonetic } = field.kind else {
+            return;
+        };
         let empty = (text.is_empty() && field.indexes_empty).then(Cow::default);
-        for word in text::words(text).filter(|word| !definition.is_stop_word(word)).chain(empty) {
+        let words = text::words(text, state.language);
+        for word in words.filter(|word| !definition.is_stop_word(word)).chain(empty) {
             state.position += 1;
             state.norms.length += weight as f32;
             let occurrence = Occurrence { position: state.position, field: ordinal };
-            let word = self.intern(&word);
+            let sound = is_phonetic.then(|| text::phonetic_term(&word)).flatten();
+            let (word, sound) = (self.intern(&word), sound.map(|it| self.intern(&it)));
             let stem = is_stemmed.then(|| self.stem_of(word, state.language)).flatten();
             // As in Redis, the frequency of a stem has no weight here.
-            for (term, weight) in [(word, weight)].into_iter().chain(stem.map(|it| (it, 1.0))) {
+            let others = stem.into_iter().chain(sound).map(|it| (it, 1.0));
+            for (term, weight) in [(word, weight)].into_iter().chain(others) {
                 let Term { postings, frequency, .. } = &mut self.terms[term as usize];
                 let before = if postings.contains_last(state.doc) { *frequency } else { 0.0 };
                 *frequency = before + weight as f32;

@@ -1,10 +1,13 @@
 //! The values of one field in a segment.
 
 use std::ops::Range;
+use std::sync::Arc;
+
+use tsubame_hnsw::Vector;
 
 use super::{Bitmap, Doc, Terms};
+use crate::shape::Shape;
 use crate::strings::Strings;
-use crate::vector::Target;
 
 /// Only the members for the type of the field are used. A document can have several values.
 #[derive(Debug, Default)]
@@ -12,13 +15,15 @@ pub(crate) struct Column {
     /// With `INDEXMISSING`, the documents that lack the field.
     pub missing: Bitmap,
     pub tags: Terms,
-    /// The document of each number, point or vector. Sorted.
+    /// The document of each number, point, vector or shape. Sorted.
     pub docs: Vec<Doc>,
-    /// Each number, the latitude of each point, or the norm of each vector.
+    /// Each number, the latitude of each point, or the serial number of each vector.
     pub numbers: Vec<f64>,
     pub longitudes: Vec<f64>,
-    pub vectors: Vec<u64>,
-    /// The indexes of `numbers`, ordered by their values. Empty for vectors.
+    /// Shared with the graph, and with other versions of the document.
+    pub vectors: Vec<Arc<Vector>>,
+    pub shapes: Vec<Arc<Shape>>,
+    /// The indexes of `numbers`, ordered by their values.
     order: Vec<u32>,
     /// For `SORTABLE` strings, one item per document: empty, or a marker and the sort key.
     pub(super) sort_keys: Strings,
@@ -53,20 +58,15 @@ impl Column {
         (doc < self.sort_keys.len()).then(|| self.sort_keys.get(doc).get(1..)).flatten()
     }
 
-    /// Returns the least distance of a vector of the document.
+    /// Returns the document with the vector that has this serial number.
     #[inline]
-    pub(crate) fn distance(
-        &self,
-        doc: Doc,
-        target: &Target,
-        scratch: &mut Vec<f32>,
-    ) -> Option<f64> {
-        let stride = target.options.stride();
-        let distance = |index: usize| {
-            let vector = &self.vectors[index * stride..][..stride];
-            target.distance(vector, self.numbers[index], scratch)
-        };
-        self.values_of(doc).map(distance).reduce(f64::min)
+    pub(crate) fn owner(&self, serial: u64) -> Option<Doc> {
+        let (serial, number) = (serial as f64, |index: &u32| self.numbers[*index as usize]);
+        if number(self.order.last()?) < serial {
+            return None;
+        }
+        let place = self.order.binary_search_by(|it| number(it).total_cmp(&serial)).ok()?;
+        Some(self.docs[self.order[place] as usize])
     }
 
     pub(super) fn push_sort_key(&mut self, key: Option<&[u8]>) {
@@ -74,17 +74,20 @@ impl Column {
     }
 
     pub(super) fn seal(&mut self) {
-        if self.vectors.is_empty() {
-            let mut pairs: Vec<(f64, u32)> = self.numbers.iter().copied().zip(0..).collect();
-            pairs.sort_unstable_by(|a, b| a.0.total_cmp(&b.0));
-            self.order = pairs.iter().map(|pair| pair.1).collect();
-        }
+        let mut pairs: Vec<(f64, u32)> = self.numbers.iter().copied().zip(0..).collect();
+        pairs.sort_unstable_by(|a, b| a.0.total_cmp(&b.0));
+        self.order = pairs.iter().map(|pair| pair.1).collect();
+        self.shapes.shrink_to_fit();
         self.tags.shrink_to_fit();
         self.docs.shrink_to_fit();
         self.numbers.shrink_to_fit();
         self.longitudes.shrink_to_fit();
         self.vectors.shrink_to_fit();
         self.sort_keys.shrink_to_fit();
+    }
+
+    pub(crate) fn vector_bytes(&self) -> usize {
+        self.vectors.len() * self.vectors.first().map_or(0, |it| size_of_val(it) + it.heap_bytes())
     }
 
     pub(crate) fn sort_key_bytes(&self) -> usize {
@@ -96,6 +99,8 @@ impl Column {
             + self.tags.heap_bytes()
             + self.sort_key_bytes()
             + 4 * (self.docs.len() + self.order.len())
-            + 8 * (self.numbers.len() + self.longitudes.len() + self.vectors.len())
+            + 8 * (self.numbers.len() + self.longitudes.len())
+            + self.vector_bytes()
+            + self.shapes.iter().map(|shape| 24 + shape.heap_bytes()).sum::<usize>()
     }
 }

@@ -43,7 +43,6 @@ fn combine_columns(inputs: &[Input<'_>], field: usize) -> Column {
     combined.tags = combine_terms(inputs, false, |segment| Some(&segment.column(field)?.tags));
     let columns = || inputs.iter().filter_map(|input| input.0.column(field));
     let has_sort_keys = columns().any(|column| column.sort_keys.len() > 0);
-    combined.vectors.reserve_exact(columns().map(|column| column.vectors.len()).sum());
     for (segment, numbers) in inputs {
         let column = segment.column(field);
         if has_sort_keys {
@@ -53,13 +52,13 @@ fn combine_columns(inputs: &[Input<'_>], field: usize) -> Column {
         }
         let Some(column) = column else { continue };
         combined.missing.extend(column.missing.iter().filter_map(|doc| new_number(numbers, doc)));
-        let stride = column.vectors.len() / column.docs.len().max(1);
         for (index, doc) in column.docs.iter().enumerate() {
             let Some(doc) = new_number(numbers, *doc) else { continue };
             combined.docs.push(doc);
-            combined.numbers.push(column.numbers[index]);
+            combined.numbers.extend(column.numbers.get(index));
             combined.longitudes.extend(column.longitudes.get(index));
-            combined.vectors.extend_from_slice(&column.vectors[index * stride..][..stride]);
+            combined.vectors.extend(column.vectors.get(index).cloned());
+            combined.shapes.extend(column.shapes.get(index).cloned());
         }
     }
     combined

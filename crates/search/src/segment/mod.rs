@@ -6,12 +6,15 @@ mod column;
 mod combine;
 mod terms;
 
+use std::sync::OnceLock;
+
 use hashbrown::HashTable;
 pub(crate) use roaring::RoaringBitmap as Bitmap;
 
 pub(crate) use self::build::SegmentBuilder;
 pub(crate) use self::column::Column;
 pub(crate) use self::terms::{Occurrence, Posting, Terms};
+use crate::slots::SlotIndex;
 use crate::strings::{Strings, hasher};
 
 /// The number of a document in its segment.
@@ -32,7 +35,9 @@ pub(crate) struct Segment {
     pub text: Terms,
     /// One item per field that the schema had when the segment was built.
     columns: Vec<Column>,
-    /// The size of all of the above.
+    /// The documents by hash slot. Only a cluster needs this, and builds it on first use.
+    pub by_slot: OnceLock<SlotIndex>,
+    /// The size of all of the above, except for `by_slot`.
     pub bytes: usize,
 }
 

@@ -48,6 +48,8 @@ struct Skip {
 pub(crate) struct Posting<'a> {
     pub doc: Doc,
     has_field: bool,
+    /// The number of occurrences, or 0 if any of them is outside the first field.
+    plain_count: u32,
     /// Everything after the header.
     body: &'a [u8],
 }
@@ -121,9 +123,10 @@ impl Terms {
         1 + u64::from(self.count(term)).min(doc_count * u64::from(SKIP_INTERVAL) / 2) as usize
     }
 
-    /// Visits the postings of a term that belong to `docs`, which has `doc_count` items.
+    /// Visits the postings of a term that belong to `docs`, which has `doc_count` items. It may visit
+    /// others too.
     #[inline]
-    pub(crate) fn visit_set(
+    pub(crate) fn visit_superset(
         &self,
         term: u32,
         (docs, doc_count): (&Bitmap, u64),
@@ -131,7 +134,7 @@ impl Terms {
     ) {
         let mut cursor = self.cursor(term);
         if doc_count * SEEK_RATIO >= self.count(term).into() {
-            return cursor.filter(|posting| docs.contains(posting.doc)).for_each(visit);
+            return cursor.for_each(visit);
         }
         let mut current = cursor.next();
         for doc in docs {
@@ -220,28 +223,40 @@ impl<'a> Cursor<'a> {
 impl<'a> Iterator for Cursor<'a> {
     type Item = Posting<'a>;
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Posting<'a>> {
         let header = read(&mut self.rest)?;
         self.previous += (header >> 2) as Doc;
         let (has_field, start) = (header & 2 != 0, self.rest);
+        let (mut count, mut names_field) = (1, has_field);
         if self.has_positions {
             self.rest = &self.rest[usize::from(has_field)..];
             read(&mut self.rest);
             while self.rest.first().is_some_and(|byte| byte & 1 == 0) {
                 let has_field = read(&mut self.rest)? & 2 != 0;
                 self.rest = &self.rest[usize::from(has_field)..];
+                (count, names_field) = (count + 1, names_field | has_field);
             }
         }
         Some(Posting {
             doc: self.previous,
             has_field,
+            plain_count: if names_field { 0 } else { count },
             body: &start[..start.len() - self.rest.len()],
         })
     }
 }
 
 impl Posting<'_> {
+    /// Returns the sum of the weights of the fields of all occurrences.
+    #[inline]
+    pub(crate) fn frequency(self, weights: &[f32]) -> f32 {
+        match self.plain_count {
+            0 => self.occurrences().map(|it| weights[it.field as usize]).sum(),
+            count => count as f32 * weights[0],
+        }
+    }
+
     /// Returns the occurrences in the order of their positions. A tag has none.
     #[inline]
     pub(crate) fn occurrences(self) -> impl Iterator<Item = Occurrence> {

@@ -64,3 +64,6 @@ pub(crate) use split::{Fragment, SplitValue};
 
 /// The name of the aux fields that define search indexes. Each value is one command in RESP.
 pub const SEARCH_AUX_FIELD: &str = "tsubame-search";
+
+/// The aux field with a piece of the graph of a vector field. It follows the definitions.
+pub const SEARCH_GRAPH_AUX_FIELD: &str = "tsubame-search-graph";

@@ -433,11 +433,9 @@ impl Target {
         Ok(())
     }
 
-    /// Returns `true` if the target has the `FT.*` commands, and is not a cluster.
+    /// Returns `true` if the target has the `FT.*` commands.
     async fn has_search(&self) -> bool {
-        let node = &self.deployment.primaries[0];
-        node.info("cluster").await.is_ok_and(|info| info.number("cluster_enabled") == 0)
-            && node.run("FT._LIST", &[]).await.is_ok()
+        self.deployment.primaries[0].run("FT._LIST", &[]).await.is_ok()
     }
 
     async fn evictions(&self) -> Result<u64> {

@@ -168,11 +168,19 @@ impl Entries<'_> {
                 }
                 Item::Aux { name, mut value } if name == rdb::SEARCH_AUX_FIELD.as_bytes() => {
                     // The target executes this, so it must be nothing but a definition.
-                    let names: [&[u8]; 3] = [b"FT.CREATE", b"FT.ALTER", b"FT.ALIASADD"];
+                    let names: [&[u8]; 5] =
+                        [b"FT.CREATE", b"FT.ALTER", b"FT.ALIASADD", b"FT.SYNUPDATE", b"FT.DICTADD"];
                     let is_valid =
                         |args: &Vec<Vec<u8>>| args.len() > 2 && names.contains(&&*args[0]);
-                    let args = parse_command(&mut value).map(|it| it.0).filter(is_valid);
-                    let args = args.ok_or("the definition of a search index is malformed")?;
+                    let args = parse_command(&mut value).map(|it| it.0);
+                    // The versions of the definitions belong to the cluster that was saved.
+                    if args.as_ref().and_then(|it| it.first()).is_some_and(|it| it == b"FT._MERGE")
+                    {
+                        continue;
+                    }
+                    let args = args
+                        .filter(is_valid)
+                        .ok_or("the definition of a search index is malformed")?;
                     return Ok(Some(Entry::SearchStatement(args)));
                 }
                 Item::SelectDb(number) => self.database = number.try_into()?,

@@ -7,9 +7,8 @@ use serde_json::{Map, json};
 use tsubame_acl::Catalog;
 use tsubame_config::Config;
 
-use super::losses::Losses;
 use super::unless_refused;
-use crate::common::{Deployment, Info, Node, Report, Result};
+use crate::common::{Deployment, Node, Report, Result};
 
 /// The settings that change what an application sees or what survives a restart.
 const SETTINGS: &[&str] = &[
@@ -28,7 +27,7 @@ const SETTINGS: &[&str] = &[
 ];
 
 /// Reports the server's version and modules.
-pub(super) async fn report_server(report: &Report, node: &Node, losses: &Losses<'_>) -> Result<()> {
+pub(super) async fn report_server(report: &Report, node: &Node) -> Result<()> {
     let info = node.info("server").await?;
     let products = ["Tsubame", "Valkey", "Redis"].into_iter();
     let mut versions =
@@ -43,10 +42,7 @@ pub(super) async fn report_server(report: &Report, node: &Node, losses: &Losses<
         report.say(&format!("Modules: {}", modules.join(", ")));
     }
     report.set("source", json!({ "product": product, "version": version, "modules": modules }));
-    match Info::parse(&text).number("search_number_of_indexes") {
-        0 => Ok(()),
-        count => losses.add(format!("{count} search index(es) cannot be copied")),
-    }
+    Ok(())
 }
 
 /// Returns the commands in the statistics of the source that Tsubame lacks, with their calls.

@@ -10,7 +10,7 @@ use super::dump::Form;
 use super::feed::Notifications;
 use super::losses::Losses;
 use super::source::{SourceSide, State, scan};
-use super::{Args, compatibility, functions};
+use super::{Args, compatibility, functions, indexes};
 use crate::ServerCommands;
 use crate::common::{Deployment, Error, Report, Result};
 
@@ -43,7 +43,7 @@ pub(super) async fn run(
     };
     // An import need not read all keys to fail.
     if problems.is_empty() || args.check {
-        compatibility::report_server(report, &source.primaries[0], losses).await?;
+        compatibility::report_server(report, &source.primaries[0]).await?;
         let missing = compatibility::missing_commands(source, (commands.acl_catalog)()).await?;
         if !missing.is_empty() {
             let names = Vec::from_iter(missing.keys().map(String::as_str)).join(", ");
@@ -64,6 +64,7 @@ pub(super) async fn run(
             problems
                 .push(format!("the target has another version of the library {name}. {remedy}"));
         }
+        problems.extend(indexes::check(report, (source, target), args.replace, losses).await?);
         check_clocks(side, target, losses).await?;
         let survey = match survey(report, side, losses).await {
             Ok(survey) => survey,

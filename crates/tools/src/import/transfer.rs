@@ -15,7 +15,7 @@ use super::losses::Losses;
 use super::rules::LinkedSeries;
 use super::source::{BATCH_KEYS, Source, SourceKey, SourceSide, State, scan};
 use super::target::Target;
-use super::{Args, Key, functions};
+use super::{Args, Key, functions, indexes};
 use crate::ServerCommands;
 use crate::common::{Deployment, Error, Info, Interrupt, POLL_INTERVAL, Result, Session};
 
@@ -214,10 +214,12 @@ impl<'a> Transfer<'a> {
         self.complete(&before).await?.then_some(()).ok_or_else(still_writing)
     }
 
-    /// Copies the functions. Returns `true` if the source has received no write since `before`.
+    /// Copies the functions and the search indexes. Returns `true` if the source has received no write
+    /// since `before`.
     async fn complete(&self, before: &Activity) -> Result<bool> {
         let source = &self.source.deployment;
         functions::copy(source, self.target, self.args.replace, self.losses).await?;
+        indexes::copy(source, self.target, self.losses).await?;
         tokio::time::sleep(QUIET_TIME.saturating_sub(before.time.elapsed())).await;
         let now = self.activity().await?;
         if now.is_blind() {
@@ -402,7 +404,9 @@ impl<'a> Transfer<'a> {
         let catalog = (self.commands.acl_catalog)();
         let mut counts = BTreeMap::<_, u64>::new();
         for (name, count) in writes_between(&self.target_calls, &calls, catalog) {
-            if name != "function|restore" {
+            // These change no keys. Nodes also send definitions of indexes to each other.
+            let is_definition = name.starts_with("ft.") && !name.starts_with("ft.sug");
+            if name != "function|restore" && !is_definition {
                 let command = name.split_once('|').map_or(name, |(parent, _)| parent);
                 *counts.entry(command).or_default() += count;
             }

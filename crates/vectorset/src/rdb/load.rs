@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use super::links::SavedLinks;
+use tsubame_hnsw::{LEVEL_MAX, SavedLinks};
+
 use super::{
     Corrupt, ELEMENT_INTEGERS, HAS_ATTRIBUTES, HAS_PROJECTION, LAYER_INTEGERS, LEVEL_TAG, Source,
     ensure,
 };
-use crate::graph::LEVEL_MAX;
 use crate::{DIMENSIONS_MAX, Id, M_RANGE, Projection, Quantization, Settings, VectorSet};
 
 impl VectorSet {

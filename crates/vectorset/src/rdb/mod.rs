@@ -9,11 +9,11 @@
 //! layer   = number of links, capacity, ID ..., f32 largest distance << 32 | position of that link
 //! ```
 
-mod links;
 mod load;
 mod save;
 
 pub use save::SaveCursor;
+use tsubame_hnsw::InvalidLinks;
 
 const HAS_PROJECTION: u64 = 1;
 const HAS_ATTRIBUTES: u64 = 2;
@@ -46,6 +46,17 @@ pub trait Source {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Corrupt(pub &'static str);
+
+impl From<InvalidLinks> for Corrupt {
+    fn from(fault: InvalidLinks) -> Self {
+        Self(match fault {
+            InvalidLinks::DuplicateId => "a vector set has a duplicate ID",
+            InvalidLinks::MissingElement => "a vector set has a link to a missing element",
+            InvalidLinks::DuplicateLink => "a vector set has a duplicate link",
+            InvalidLinks::NotMutual => "a vector set has a link that is not mutual",
+        })
+    }
+}
 
 fn ensure(condition: bool, fault: &'static str) -> Result<(), Corrupt> {
     if condition { Ok(()) } else { Err(Corrupt(fault)) }

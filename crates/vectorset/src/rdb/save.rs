@@ -1,7 +1,8 @@
 //! Serializing a set in steps.
 
+use tsubame_hnsw::Candidate;
+
 use super::{ELEMENT_INTEGERS, HAS_ATTRIBUTES, HAS_PROJECTION, Item, LAYER_INTEGERS, LEVEL_TAG};
-use crate::graph::Candidate;
 use crate::{Id, VectorSet};
 
 /// The size of one chunk of a projection matrix, and of the text that counts as one element.

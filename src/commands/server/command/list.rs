@@ -3,9 +3,7 @@
 use tsubame_base::glob;
 use tsubame_base::protocol::Args;
 
-use crate::commands::{
-    Acl, Command, CommandError, CommandResult, CommandTable, Cx, search, value_types,
-};
+use crate::commands::{Acl, Command, CommandError, CommandResult, CommandTable, Cx, value_types};
 
 pub(super) fn count(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     cx.reply.len_int(CommandTable::get().top_level().count());
@@ -45,9 +43,6 @@ fn in_category<'t>(table: &'t CommandTable, name: &[u8]) -> Vec<&'t Command> {
 }
 
 fn in_module<'t>(table: &'t CommandTable, name: &[u8]) -> Vec<&'t Command> {
-    if name == search::MODULE.name.as_bytes() {
-        return in_category(table, search::CATEGORY_NAME.as_bytes());
-    }
     let types = value_types::all()
         .filter(|kind| kind.module.is_some_and(|module| module.name.as_bytes() == name));
     types.flat_map(|kind| in_category(table, kind.category_name.as_bytes())).collect()

@@ -41,7 +41,7 @@ pub(crate) fn succeed(target: &Server, source: &Server, options: &str) -> Value 
 }
 
 #[track_caller]
-fn fail(target: &Server, source: &Server, options: &str, cause: &str) -> Value {
+pub(crate) fn fail(target: &Server, source: &Server, options: &str, cause: &str) -> Value {
     failed(finish(spawn(target, source, options)), cause)
 }
 

@@ -130,6 +130,17 @@ fn redis_8_8_is_imported_under_acl_rules() {
 }
 
 #[test]
+fn search_indexes_are_imported_into_a_cluster() {
+    let (source, target) = (Server::start(&[]), super::start_cluster::<2>());
+    let create = "FT.CREATE i PREFIX 1 d: SCHEMA t TEXT WEIGHT 2 n NUMERIC SORTABLE";
+    write(&source, &[create, "FT.ALIASADD a i", "FT.SYNUPDATE i g red ruby"]);
+    write(&source, &["HSET d:1 t red n 1", "HSET d:2 t ruby n 2", "HSET other t red"]);
+    super::succeed(&target[0], &source, "");
+    let query = ["FT.SEARCH", "a", "red", "SORTBY", "n", "WITHSCORES"];
+    assert_eq!(target[1].client().call(&query), source.client().call(&query));
+}
+
+#[test]
 #[ignore = "needs Redis Stack in TSUBAME_REDIS_STACK"]
 fn import_works_with_redis_stack() {
     let peer = PathBuf::from(std::env::var_os("TSUBAME_REDIS_STACK").expect("the peer is named"));
@@ -138,8 +149,8 @@ fn import_works_with_redis_stack() {
         check_managed_source(&source, &[BASIC, STACK], rules);
     }
     write(&source, &["TS.CREATE sums", "TS.CREATERULE series sums AGGREGATION sum 10"]);
-    write(&source, &["FT.CREATE index SCHEMA name TEXT"]);
-    let report = fail(&Server::start(&[]), &source, "", "1 search index(es) cannot be copied");
+    write(&source, &["FT.CREATE index LANGUAGE hindi SCHEMA name TEXT"]);
+    let report = fail(&Server::start(&[]), &source, "", "cannot be copied: Invalid language");
     assert_eq!(lost_keys(&report), ["series", "sums"]);
 }
 

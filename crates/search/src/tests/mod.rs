@@ -10,6 +10,9 @@ use rand::{Rng, SeedableRng};
 
 use crate::*;
 
+mod graphs;
+mod shards;
+
 const SCHEMA: &str = "SCHEMA t TEXT NOSTEM u TEXT NOSTEM WEIGHT 2 g TAG INDEXMISSING n NUMERIC \
     s TAG SORTABLE v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2";
 const WORDS: [&str; 8] = ["aa", "aab", "bb", "cc", "dd", "ee", "ff", "rare"];
@@ -77,6 +80,8 @@ fn request<'a>(view: &View, text: &str, sort_by: Option<&'a str>) -> Search<'a> 
         limit: usize::MAX,
         properties: Some(Vec::new()),
         projection: Projection::default(),
+        highlight: None,
+        summary: None,
     }
 }
 
@@ -249,12 +254,12 @@ fn document_that_changes_after_the_view_is_checked_again() {
         (Keys::default(), |key: &str, text| (key.to_owned(), hash(&[("t", text)])));
     let view = keys.write(empty_view(SCHEMA), vec![doc("a", "aa"), doc("b", "aa"), doc("c", "aa")]);
     keys.write(view.clone(), vec![doc("a", "bb"), doc("b", "aa bb")]);
-    let search = Search { limit: 2, properties: None, ..request(&view, "aa", None) };
+    let mut search = Search { limit: 2, properties: None, ..request(&view, "aa", None) };
     let cx = &mut Context::new(&mut keys, usize::MAX);
     assert_eq!(search.run(view.clone(), cx).map(drop), Err(Error::Changed));
 
     cx.accepts_changes = true;
-    let Page { total, hits } = search.run(view, cx).expect("changes are accepted");
+    let Page { total, hits, .. } = search.run(view, cx).expect("changes are accepted");
     let found: Vec<_> = hits.iter().map(|hit| (&*hit.key, hit.properties[0].1.clone())).collect();
     assert_eq!(found, [(&b"b"[..], Value::text(b"aa bb")), (b"c", Value::text(b"aa"))]);
     assert_eq!(total, 2);
@@ -289,7 +294,7 @@ fn patterns_expand_to_all_terms_and_stop_only_with_an_error() {
         request(&view, "wor*", None).run(view.clone(), &mut Context::new(&mut keys, 10_000));
     assert!(matches!(result, Err(Error::Invalid(text)) if text.contains("more than 10000 bytes")));
     keys.polls_left = Some(1);
-    let slow = request(&view, &"*rd* ".repeat(100), None);
+    let mut slow = request(&view, &"*rd* ".repeat(100), None);
     assert_eq!(
         slow.run(view, &mut Context::new(&mut keys, usize::MAX)).map(drop),
         Err(Error::Interrupted)
@@ -310,7 +315,7 @@ fn every_element_type_has_every_metric() {
             };
             let [a, b] = [&a, &b].map(|vector| {
                 let mut blob = Vec::new();
-                assert!(vector.iter().all(|it| options.element_type.encode(*it, &mut blob)));
+                assert!(vector.iter().all(|it| options.format.element_type.encode(*it, &mut blob)));
                 blob
             });
             let view = Keys::default().write(view, vec![("k".into(), hash(&[("v", a)]))]);

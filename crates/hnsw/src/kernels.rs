@@ -3,13 +3,13 @@
 use pulp::cast;
 
 /// 32 bytes of a vector: 8 floats, 32 signed bytes or 256 bits.
-pub(crate) type Block = [u32; BLOCK_WORDS];
+pub type Block = [u32; BLOCK_WORDS];
 
-pub(crate) const BLOCK_WORDS: usize = 8;
+pub const BLOCK_WORDS: usize = 8;
 
 /// Returns the dot product of floats.
 #[inline]
-pub(crate) fn dot_f32(a: &[Block], b: &[Block]) -> f32 {
+pub fn dot_f32(a: &[Block], b: &[Block]) -> f32 {
     #[cfg(target_arch = "x86_64")]
     if let Some(simd) = pulp::x86::V3::try_new() {
         return avx2::dot_f32(simd, a, b);
@@ -19,7 +19,7 @@ pub(crate) fn dot_f32(a: &[Block], b: &[Block]) -> f32 {
 
 /// Returns the dot product of bytes from -127 to 127.
 #[inline]
-pub(crate) fn dot_i8(a: &[Block], b: &[Block]) -> i32 {
+pub fn dot_i8(a: &[Block], b: &[Block]) -> i32 {
     #[cfg(target_arch = "x86_64")]
     if let Some(simd) = pulp::x86::V3::try_new() {
         return avx2::dot_i8(simd, a, b);
@@ -29,7 +29,7 @@ pub(crate) fn dot_i8(a: &[Block], b: &[Block]) -> i32 {
 
 /// Returns the number of bits that differ.
 #[inline]
-pub(crate) fn hamming(a: &[Block], b: &[Block]) -> u32 {
+pub fn hamming(a: &[Block], b: &[Block]) -> u32 {
     #[cfg(target_arch = "x86_64")]
     if let Some(simd) = pulp::x86::V3::try_new() {
         return simd.vectorize(
@@ -42,7 +42,7 @@ pub(crate) fn hamming(a: &[Block], b: &[Block]) -> u32 {
 
 /// Starts loading the first cache lines of `words`.
 #[inline]
-pub(crate) fn prefetch(words: &[u32]) {
+pub fn prefetch(words: &[u32]) {
     #[cfg(target_arch = "x86_64")]
     if let Some(simd) = pulp::x86::V3::try_new() {
         for line in words.chunks(16).take(8) {

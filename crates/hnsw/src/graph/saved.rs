@@ -1,16 +1,24 @@
-//! Validating the links of a serialized set, and building the graph from them.
+//! Validating serialized links, and building the graph from them.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::ops::Range;
 
-use super::{Corrupt, ensure};
+use super::Graph;
 use crate::Id;
-use crate::graph::Graph;
+
+/// Why some links are not those of a graph.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum InvalidLinks {
+    DuplicateId,
+    MissingElement,
+    DuplicateLink,
+    NotMutual,
+}
 
 /// The links of all elements, in the order of the input.
 #[derive(Default)]
-pub(super) struct SavedLinks {
+pub struct SavedLinks {
     /// The saved ID of each element, and the position of its layer 0 in `lists`.
     elements: Vec<(u64, usize)>,
     /// A range of `targets` per element and layer.
@@ -19,14 +27,12 @@ pub(super) struct SavedLinks {
 }
 
 impl SavedLinks {
-    pub(super) fn start_element(&mut self, saved_id: u64) {
+    pub fn start_element(&mut self, saved_id: u64) {
         self.elements.push((saved_id, self.lists.len()));
     }
 
-    pub(super) fn add_layer(
-        &mut self,
-        targets: impl Iterator<Item = Result<u64, Corrupt>>,
-    ) -> Result<(), Corrupt> {
+    /// Adds the saved IDs that the last element is linked with in its next layer.
+    pub fn add_layer<E>(&mut self, targets: impl Iterator<Item = Result<u64, E>>) -> Result<(), E> {
         let start = self.targets.len();
         for target in targets {
             self.targets.push(target?);
@@ -36,7 +42,7 @@ impl SavedLinks {
     }
 
     /// Sets the links and the entry point of a graph that has the elements, but no links.
-    pub(super) fn apply(mut self, graph: &mut Graph) -> Result<(), Corrupt> {
+    pub fn apply(mut self, graph: &mut Graph) -> Result<(), InvalidLinks> {
         let targets = self.resolve_targets()?;
         self.check(graph, targets.clone())?;
         let rank = |id: &Id| (graph.level(*id), Reverse(self.elements[*id as usize].0));
@@ -70,26 +76,29 @@ impl SavedLinks {
     }
 
     /// Translates the saved IDs in `targets` to positions.
-    fn resolve_targets(&mut self) -> Result<Vec<Id>, Corrupt> {
+    fn resolve_targets(&mut self) -> Result<Vec<Id>, InvalidLinks> {
         let ids: HashMap<u64, Id> = self.elements.iter().map(|it| it.0).zip(0..).collect();
-        ensure(ids.len() == self.elements.len(), "a vector set has a duplicate ID")?;
+        (ids.len() == self.elements.len()).then_some(()).ok_or(InvalidLinks::DuplicateId)?;
         let targets = std::mem::take(&mut self.targets).into_iter();
         let targets: Option<_> = targets.map(|target| ids.get(&target).copied()).collect();
-        targets.ok_or(Corrupt("a vector set has a link to a missing element"))
+        targets.ok_or(InvalidLinks::MissingElement)
     }
 
-    fn check(&self, graph: &Graph, mut targets: Vec<Id>) -> Result<(), Corrupt> {
+    fn check(&self, graph: &Graph, mut targets: Vec<Id>) -> Result<(), InvalidLinks> {
         self.lists.iter().for_each(|list| targets[list.clone()].sort_unstable());
         for id in 0..graph.len() {
             for layer in 0..=graph.level(id) {
                 let links = &targets[self.list(id, layer)];
-                ensure(links.is_sorted_by(|a, b| a < b), "a vector set has a duplicate link")?;
+                links
+                    .is_sorted_by(|a, b| a < b)
+                    .then_some(())
+                    .ok_or(InvalidLinks::DuplicateLink)?;
                 let is_mutual = |&other: &Id| {
                     other != id
                         && (layer == 0 || graph.level(other) >= layer)
                         && targets[self.list(other, layer)].binary_search(&id).is_ok()
                 };
-                ensure(links.iter().all(is_mutual), "a vector set has a link that is not mutual")?;
+                links.iter().all(is_mutual).then_some(()).ok_or(InvalidLinks::NotMutual)?;
             }
         }
         Ok(())

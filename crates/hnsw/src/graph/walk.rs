@@ -4,32 +4,37 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use super::Graph;
-use crate::Id;
 use crate::kernels::prefetch;
-use crate::vectors::{Vector, Vectors};
+use crate::{Id, Point, Space};
 
-/// An element and its distance, ordered by distance and then by ID. A distance is never negative,
-/// so its bits have the same order as its value.
+const SIGN: u32 = 1 << 31;
+
+/// An element and its distance, ordered by distance and then by ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Candidate(u64);
+pub struct Candidate(u64);
 
 impl Candidate {
     #[inline]
-    pub(crate) fn new(distance: f32, id: Id) -> Self {
-        Self((u64::from(distance.to_bits()) << 32) | u64::from(id))
+    pub fn new(distance: f32, id: Id) -> Self {
+        // These bits have the same order as the values.
+        let bits = distance.to_bits();
+        Self((u64::from(if bits & SIGN == 0 { bits | SIGN } else { !bits }) << 32) | u64::from(id))
     }
 
-    pub(crate) fn distance(self) -> f32 {
-        f32::from_bits((self.0 >> 32) as u32)
+    #[inline]
+    pub fn distance(self) -> f32 {
+        let bits = (self.0 >> 32) as u32;
+        f32::from_bits(if bits & SIGN == 0 { !bits } else { bits ^ SIGN })
     }
 
-    pub(crate) fn id(self) -> Id {
+    #[inline]
+    pub fn id(self) -> Id {
         self.0 as Id
     }
 }
 
 /// The nearest candidates so far, up to a limit of at least one.
-pub(crate) struct Nearest {
+pub struct Nearest {
     heap: BinaryHeap<Candidate>,
     limit: usize,
     /// The farthest candidate, once the limit is reached.
@@ -37,18 +42,18 @@ pub(crate) struct Nearest {
 }
 
 impl Nearest {
-    pub(crate) fn new(limit: usize) -> Self {
+    pub fn new(limit: usize) -> Self {
         Self { heap: BinaryHeap::with_capacity(limit.min(1024)), limit, bound: Candidate(u64::MAX) }
     }
 
     #[inline]
-    pub(crate) fn has_room_for(&self, candidate: Candidate) -> bool {
+    pub fn has_room_for(&self, candidate: Candidate) -> bool {
         candidate <= self.bound
     }
 
     /// Adds a candidate for which there is room.
     #[inline]
-    pub(crate) fn push(&mut self, candidate: Candidate) {
+    pub fn push(&mut self, candidate: Candidate) {
         if self.heap.len() < self.limit {
             self.heap.push(candidate);
         } else if let Some(mut farthest) = self.heap.peek_mut() {
@@ -59,7 +64,7 @@ impl Nearest {
         }
     }
 
-    pub(crate) fn into_sorted(self) -> Vec<Candidate> {
+    pub fn into_sorted(self) -> Vec<Candidate> {
         let mut candidates = self.heap.into_vec();
         candidates.sort_unstable();
         candidates
@@ -67,21 +72,21 @@ impl Nearest {
 }
 
 /// A search for the elements near `target` in a graph that is not empty.
-pub(crate) struct Walk<'a> {
-    pub(crate) graph: &'a Graph,
-    pub(crate) vectors: &'a Vectors,
-    pub(crate) target: Vector<'a>,
+pub struct Walk<'a, S: Space> {
+    pub graph: &'a Graph,
+    pub vectors: S,
+    pub target: S::Point,
     /// The number of results per layer.
-    pub(crate) ef: usize,
+    pub ef: usize,
     /// The limit on the elements whose links are followed.
-    pub(crate) expansions_max: usize,
+    pub expansions_max: usize,
     /// Ignores links between equal vectors, so that copies of one vector do not fill the results.
-    pub(crate) skips_equal: bool,
+    pub skips_equal: bool,
 }
 
-impl Walk<'_> {
+impl<S: Space> Walk<'_, S> {
     /// Moves greedily from the entry point through the layers above `layer`.
-    pub(crate) fn descend_to(&self, layer: usize) -> Candidate {
+    pub fn descend_to(&self, layer: usize) -> Candidate {
         let mut best = self.measure(self.graph.entry);
         for layer in (layer + 1..=self.graph.level(self.graph.entry)).rev() {
             while let Some(next) = self.nearest_link(best.id(), layer).filter(|it| *it < best) {
@@ -91,13 +96,14 @@ impl Walk<'_> {
         best
     }
 
-    /// Returns the nearest elements of a layer that `accept` allows, nearest first.
-    pub(crate) fn search(
+    /// Returns the nearest elements of a layer that `accept` allows, nearest first. The flag is
+    /// `false` if the search has stopped at `expansions_max`.
+    pub fn search(
         &self,
         start: Candidate,
         layer: usize,
         mut accept: impl FnMut(Id) -> bool,
-    ) -> Vec<Candidate> {
+    ) -> (Vec<Candidate>, bool) {
         let mut visited = Visited(vec![0; self.graph.len().div_ceil(64) as usize]);
         let (mut nearest, mut queue) = (Nearest::new(self.ef), BinaryHeap::with_capacity(512));
         let mut fresh = Vec::with_capacity(self.graph.capacity(layer));
@@ -108,13 +114,13 @@ impl Walk<'_> {
         }
         for _ in 0..self.expansions_max {
             let Some(Reverse(current)) = queue.pop().filter(|it| nearest.has_room_for(it.0)) else {
-                break;
+                return (nearest.into_sorted(), true);
             };
             // All vectors are requested before the first is read, so their cache misses overlap.
             for &id in self.graph.links(current.id(), layer) {
                 if visited.insert(id) {
-                    let vector = self.vectors.get(id);
-                    prefetch(vector.row);
+                    let vector = self.vectors.point(id);
+                    vector.prefetch();
                     fresh.push((id, vector));
                 }
             }
@@ -131,7 +137,7 @@ impl Walk<'_> {
                 }
             }
         }
-        nearest.into_sorted()
+        (nearest.into_sorted(), false)
     }
 
     /// Once the results are complete, another copy of the farthest one cannot improve them. Without
@@ -139,17 +145,17 @@ impl Walk<'_> {
     fn skips(&self, from: Candidate, to: Candidate, nearest: &Nearest) -> bool {
         from.distance() == to.distance()
             && (self.skips_equal || to.distance() == nearest.bound.distance())
-            && self.vectors.get(from.id()).has_direction_of(self.vectors.get(to.id()))
+            && self.vectors.point(from.id()).is_equivalent(self.vectors.point(to.id()))
     }
 
     fn nearest_link(&self, id: Id, layer: usize) -> Option<Candidate> {
         let links = self.graph.links(id, layer);
-        links.iter().for_each(|id| prefetch(self.vectors.get(*id).row));
+        links.iter().for_each(|id| self.vectors.point(*id).prefetch());
         links.iter().map(|id| self.measure(*id)).min()
     }
 
     fn measure(&self, id: Id) -> Candidate {
-        Candidate::new(self.target.distance(self.vectors.get(id)), id)
+        Candidate::new(self.target.distance(self.vectors.point(id)), id)
     }
 }
 

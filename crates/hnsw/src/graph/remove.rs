@@ -1,12 +1,11 @@
 //! Removing an element from the graph.
 
 use super::{COUNT, Candidate, Graph, PREDECESSOR, SUCCESSOR};
-use crate::Id;
-use crate::vectors::Vectors;
+use crate::{Id, Point, Space};
 
 impl Graph {
     /// Removes an element, and gives its ID to the last one. `vectors` must still contain both.
-    pub(crate) fn swap_remove(&mut self, vectors: &Vectors, id: Id) {
+    pub fn swap_remove(&mut self, vectors: impl Space, id: Id) {
         if id == self.entry {
             // The highest layer with another element contains only elements of that level.
             let mut layers = (0..=self.level(id)).rev();
@@ -31,7 +30,7 @@ impl Graph {
 
     /// Replaces the links that `neighbors` had to the element `removed` with links among them that
     /// lead in a similar direction. Long links come first, because they connect clusters.
-    fn repair(&mut self, vectors: &Vectors, removed: Id, neighbors: &[Id], layer: usize) {
+    fn repair(&mut self, vectors: impl Space, removed: Id, neighbors: &[Id], layer: usize) {
         let measure = |id: &Id| Candidate::new(vectors.distance(removed, *id), *id);
         let mut neighbors: Vec<_> = neighbors.iter().map(measure).collect();
         neighbors.sort_unstable();
@@ -40,10 +39,10 @@ impl Graph {
             if repaired.contains(&id) || !self.has_room(id, layer) {
                 continue;
             }
-            let vector = vectors.get(id);
+            let vector = vectors.point(id);
             let unlinked = neighbors.iter().filter(|other| {
                 !self.are_linked(id, other.id(), layer)
-                    && !vector.has_direction_of(vectors.get(other.id()))
+                    && !vector.is_equivalent(vectors.point(other.id()))
             });
             let cost = |other: &Candidate| {
                 Candidate::new(vectors.distance(id, other.id()) + other.distance(), other.id())

@@ -8,7 +8,7 @@ use crate::Id;
 const PAGES_PER_GROUP: usize = 128;
 
 /// The size of the reference counts that precede the contents of an `Arc`.
-pub(crate) const ARC_HEADER_BYTES: usize = 2 * size_of::<usize>();
+pub const ARC_HEADER_BYTES: usize = 2 * size_of::<usize>();
 
 /// Selects the allocations that a defragmentation moves.
 pub trait Relocator {
@@ -19,7 +19,7 @@ pub trait Relocator {
 }
 
 /// Replaces `slice` with a copy if `relocator` selects it and it is not shared.
-pub(crate) fn relocate<T: Clone>(slice: &mut Arc<[T]>, relocator: &mut impl Relocator) {
+pub fn relocate<T: Clone>(slice: &mut Arc<[T]>, relocator: &mut impl Relocator) {
     if Arc::strong_count(slice) == 1 && relocator.should_move(slice) {
         *slice = Arc::from(&**slice);
     }
@@ -30,7 +30,7 @@ type Page<T> = Arc<[T]>;
 /// The first page grows by doubling, so that a small table is small. The others have their full
 /// size. Unused rows hold default values.
 #[derive(Clone)]
-pub(crate) struct Pages<T> {
+pub struct Pages<T> {
     groups: Vec<Arc<[Page<T>]>>,
     width: usize,
     rows_per_page: u32,
@@ -39,29 +39,33 @@ pub(crate) struct Pages<T> {
 
 impl<T: Clone + Default> Pages<T> {
     /// Creates a table whose pages take at most `page_bytes`, unless one row is larger.
-    pub(crate) fn new(width: usize, page_bytes: usize) -> Self {
+    pub fn new(width: usize, page_bytes: usize) -> Self {
         let rows = (page_bytes - ARC_HEADER_BYTES) / (width * size_of::<T>());
         Self { groups: Vec::new(), width, rows_per_page: rows.max(1) as u32, len: 0 }
     }
 
-    pub(crate) fn len(&self) -> u32 {
+    pub fn len(&self) -> u32 {
         self.len
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
     #[inline]
-    pub(crate) fn row(&self, id: Id) -> &[T] {
+    pub fn row(&self, id: Id) -> &[T] {
         let (group, page, start) = self.locate(id);
         &self.groups[group][page][start..start + self.width]
     }
 
-    pub(crate) fn row_mut(&mut self, id: Id) -> &mut [T] {
+    pub fn row_mut(&mut self, id: Id) -> &mut [T] {
         let (group, page, start) = self.locate(id);
         let page = &mut Arc::make_mut(&mut self.groups[group])[page];
         &mut Arc::make_mut(page)[start..start + self.width]
     }
 
     /// Appends a row of default values and returns it.
-    pub(crate) fn push(&mut self) -> &mut [T] {
+    pub fn push(&mut self) -> &mut [T] {
         let (group, page, start) = self.locate(self.len);
         let full_len = self.rows_per_page as usize * self.width;
         if group == self.groups.len() {
@@ -81,7 +85,7 @@ impl<T: Clone + Default> Pages<T> {
     }
 
     /// Removes a row, and moves the last row to its place.
-    pub(crate) fn swap_remove(&mut self, id: Id) {
+    pub fn swap_remove(&mut self, id: Id) {
         let last = self.len - 1;
         if id != last {
             let moved = self.row(last).to_vec();
@@ -96,7 +100,7 @@ impl<T: Clone + Default> Pages<T> {
     }
 
     /// Returns the size of the pages, without the memory that their rows point to.
-    pub(crate) fn heap_bytes(&self) -> usize {
+    pub fn heap_bytes(&self) -> usize {
         let page_bytes = self.groups.first().map_or(0, |pages| size_of_val(&*pages[0]));
         let pages = self.len.div_ceil(self.rows_per_page) as usize;
         pages * (page_bytes + ARC_HEADER_BYTES + size_of::<Page<T>>())
@@ -104,7 +108,7 @@ impl<T: Clone + Default> Pages<T> {
     }
 
     /// Copies the pages that are shared.
-    pub(crate) fn unshare(&mut self) {
+    pub fn unshare(&mut self) {
         for page in self.groups.iter_mut().flat_map(Arc::make_mut) {
             Arc::make_mut(page);
         }
@@ -112,7 +116,7 @@ impl<T: Clone + Default> Pages<T> {
 
     /// Offers the page and the group that start at row `id` to `relocator`. Returns the row, unless
     /// it is shared.
-    pub(crate) fn relocate(&mut self, id: Id, relocator: &mut impl Relocator) -> Option<&mut [T]> {
+    pub fn relocate(&mut self, id: Id, relocator: &mut impl Relocator) -> Option<&mut [T]> {
         let (group, page, start) = self.locate(id);
         if (page, start) == (0, 0) {
             relocate(&mut self.groups[group], relocator);

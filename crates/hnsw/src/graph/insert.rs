@@ -1,8 +1,7 @@
 //! Adding an element to the graph.
 
 use super::{Candidate, Graph, PREDECESSOR, SUCCESSOR, Walk};
-use crate::Id;
-use crate::vectors::Vectors;
+use crate::{Id, Point, Space};
 
 /// The number of candidates whose ring positions are considered for a new element.
 const RING_CANDIDATES: usize = 8;
@@ -12,24 +11,24 @@ const EVICTION_CANDIDATES: usize = 16;
 
 impl Graph {
     /// Adds the last element of `vectors`. `ef` is the number of candidates for its links.
-    pub(crate) fn insert(&mut self, vectors: &Vectors, level: usize, ef: usize) {
+    pub fn insert(&mut self, vectors: impl Space, level: usize, ef: usize) {
         let id = self.len();
         if id == 0 {
             self.entry = self.push(level);
             return;
         }
-        let (top, target) = (self.level(self.entry), vectors.get(id));
+        let (top, target) = (self.level(self.entry), vectors.point(id));
         let layers = self.find_candidates(vectors, id, level.min(top), ef);
         let mut nearest = layers[0].iter().take(RING_CANDIDATES).map(|it| it.id());
-        let equal = nearest.find(|other| vectors.get(*other).has_direction_of(target));
-        if let Some(equal) = equal.filter(|_| level <= top) {
+        let equal = nearest.find(|other| vectors.point(*other).is_equivalent(target));
+        // A search that started at a copy would not reach the links of the original.
+        if let Some(equal) = equal {
             self.push(0);
             return self.enter_ring(id, equal, 0);
         }
         self.push(level);
         for (layer, candidates) in layers.iter().enumerate() {
-            let position = || self.ring_position(vectors, id, layer, candidates);
-            self.enter_ring(id, equal.filter(|_| layer == 0).unwrap_or_else(position), layer);
+            self.enter_ring(id, self.ring_position(vectors, id, layer, candidates), layer);
             self.choose_links(vectors, id, layer, candidates);
         }
         if level > top {
@@ -40,12 +39,12 @@ impl Graph {
     /// Returns the nearest elements in each layer from 0 to `level`.
     fn find_candidates(
         &self,
-        vectors: &Vectors,
+        vectors: impl Space,
         id: Id,
         level: usize,
         ef: usize,
     ) -> Vec<Vec<Candidate>> {
-        let (target, ef) = (vectors.get(id), ef.max(self.degree));
+        let (target, ef) = (vectors.point(id), ef.max(self.degree));
         let walk = Walk {
             graph: self,
             vectors,
@@ -56,7 +55,7 @@ impl Graph {
         };
         let (mut start, mut layers) = (walk.descend_to(level), vec![Vec::new(); level + 1]);
         for layer in (0..=level).rev() {
-            layers[layer] = walk.search(start, layer, |_| true);
+            layers[layer] = walk.search(start, layer, |_| true).0;
             start = layers[layer][0];
         }
         layers
@@ -64,12 +63,12 @@ impl Graph {
 
     /// Returns the predecessor with which a new element lengthens the ring least. Equal vectors are
     /// separated only if there is no other choice.
-    fn ring_position(&self, vectors: &Vectors, id: Id, layer: usize, near: &[Candidate]) -> Id {
+    fn ring_position(&self, vectors: impl Space, id: Id, layer: usize, near: &[Candidate]) -> Id {
         let cost = |a: Id| {
             let b = self.row(a, layer)[SUCCESSOR];
             let added = vectors.distance(a, id) + vectors.distance(id, b) - vectors.distance(a, b);
-            let separates_equal = vectors.get(a).has_direction_of(vectors.get(b));
-            (separates_equal, Candidate::new(added + 2.0, a))
+            let separates_equal = vectors.point(a).is_equivalent(vectors.point(b));
+            (separates_equal, Candidate::new(added, a))
         };
         let near = near.iter().take(RING_CANDIDATES).map(|it| it.id());
         let positions = near.flat_map(|id| [id, self.row(id, layer)[PREDECESSOR]]);
@@ -84,13 +83,19 @@ impl Graph {
 
     /// Links an element with the candidates that are nearer to it than to any candidate chosen
     /// before, which spreads the links in all directions. Then it adds the nearest of the others.
-    fn choose_links(&mut self, vectors: &Vectors, id: Id, layer: usize, candidates: &[Candidate]) {
+    fn choose_links(
+        &mut self,
+        vectors: impl Space,
+        id: Id,
+        layer: usize,
+        candidates: &[Candidate],
+    ) {
         let mut chosen = Vec::with_capacity(self.capacity(layer));
         for candidate in candidates {
             if !self.has_room(id, layer) {
                 return;
             }
-            let (other, vector) = (candidate.id(), vectors.get(candidate.id()));
+            let (other, vector) = (candidate.id(), vectors.point(candidate.id()));
             if chosen.iter().any(|it| vector.distance(*it) < candidate.distance()) {
                 continue;
             }
@@ -114,7 +119,7 @@ impl Graph {
     /// farthest neighbor. A neighbor with few links is spared, because it loses the link too.
     pub(super) fn make_room(
         &mut self,
-        vectors: &Vectors,
+        vectors: impl Space,
         owner: Candidate,
         new: Id,
         layer: usize,
@@ -128,8 +133,8 @@ impl Graph {
         links.push(Candidate::new(owner.distance(), new));
         links.sort_unstable();
         let is_redundant = |at: &usize| {
-            let (link, vector) = (links[*at], vectors.get(links[*at].id()));
-            links[..*at].iter().any(|it| vector.distance(vectors.get(it.id())) < link.distance())
+            let (link, vector) = (links[*at], vectors.point(links[*at].id()));
+            links[..*at].iter().any(|it| vector.distance(vectors.point(it.id())) < link.distance())
         };
         let mut victims = (0..links.len()).rev().filter(|at| {
             let other = links[*at].id();

@@ -12,17 +12,19 @@
 
 mod insert;
 mod remove;
+mod saved;
 mod walk;
 
 use std::sync::Arc;
 
-pub(crate) use walk::{Candidate, Nearest, Walk};
+pub use saved::{InvalidLinks, SavedLinks};
+pub use walk::{Candidate, Nearest, Walk};
 
 use crate::Id;
 use crate::pages::{ARC_HEADER_BYTES, Pages, Relocator, relocate};
 
 /// The highest layer. Layers are numbered from 0.
-pub(crate) const LEVEL_MAX: usize = 16;
+pub const LEVEL_MAX: usize = 16;
 
 /// The graph of a set with a larger M is built as for this one.
 const DEGREE_MAX: usize = 128;
@@ -36,8 +38,9 @@ const SUCCESSOR: usize = 2;
 
 const RING_LINKS: usize = 2;
 
+/// A clone shares the memory of its original until one of them changes.
 #[derive(Clone)]
-pub(crate) struct Graph {
+pub struct Graph {
     /// The rows of layer 0.
     base: Pages<u32>,
     /// For each element, its rows in the layers above.
@@ -46,38 +49,46 @@ pub(crate) struct Graph {
     /// The limit on the links of an element in an upper layer. Layer 0 allows twice as many.
     degree: usize,
     /// The element at which searches start. It has no meaning in an empty graph.
-    pub(crate) entry: Id,
+    pub entry: Id,
 }
 
 impl Graph {
-    pub(crate) fn new(m: usize) -> Self {
+    /// `m` is at least 4.
+    pub fn new(m: usize) -> Self {
         let degree = m.min(DEGREE_MAX);
         let (base, upper) = (Pages::new(1 + 2 * degree, PAGE_BYTES), Pages::new(1, PAGE_BYTES));
         Self { base, upper, upper_bytes: 0, degree, entry: 0 }
     }
 
-    pub(crate) fn len(&self) -> u32 {
+    #[inline]
+    pub fn len(&self) -> u32 {
         self.base.len()
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
     /// Returns the level of a new element. One element in M reaches each further layer.
-    pub(crate) fn level_for(&self, name: &[u8]) -> usize {
+    pub fn level_for(&self, name: &[u8]) -> usize {
         let quotient = u64::MAX / xxhash_rust::xxh3::xxh3_64(name).max(1);
         (quotient.ilog(self.degree as u64) as usize).min(LEVEL_MAX - 1)
     }
 
     /// Returns the highest layer that contains an element.
-    pub(crate) fn level(&self, id: Id) -> usize {
+    #[inline]
+    pub fn level(&self, id: Id) -> usize {
         self.upper.row(id)[0].as_ref().map_or(0, |rows| rows.len() / (1 + self.degree))
     }
 
-    pub(crate) fn capacity(&self, layer: usize) -> usize {
+    #[inline]
+    pub fn capacity(&self, layer: usize) -> usize {
         if layer == 0 { 2 * self.degree } else { self.degree }
     }
 
     /// Returns the distinct neighbors of an element, starting with those in the ring.
     #[inline]
-    pub(crate) fn links(&self, id: Id, layer: usize) -> &[Id] {
+    pub fn links(&self, id: Id, layer: usize) -> &[Id] {
         let row = self.row(id, layer);
         match (row[PREDECESSOR], row[SUCCESSOR]) {
             (predecessor, _) if predecessor == id => &[],
@@ -87,7 +98,7 @@ impl Graph {
     }
 
     /// Appends an element that is a ring of its own in each layer.
-    pub(crate) fn push(&mut self, level: usize) -> Id {
+    pub fn push(&mut self, level: usize) -> Id {
         let (id, words) = (self.len(), level * (1 + self.degree));
         self.base.push();
         self.upper.push()[0] = (level > 0).then(|| std::iter::repeat_n(0, words).collect());
@@ -97,14 +108,14 @@ impl Graph {
     }
 
     /// Replaces the links of an element, starting with its predecessor and its successor.
-    pub(crate) fn set_links(&mut self, id: Id, layer: usize, links: &[Id]) {
+    fn set_links(&mut self, id: Id, layer: usize, links: &[Id]) {
         let row = self.row_mut(id, layer);
         row[COUNT] = links.len() as u32;
         row[PREDECESSOR..=links.len()].copy_from_slice(links);
     }
 
     /// Adds an ordinary link if both elements have room and are not linked yet.
-    pub(crate) fn try_link(&mut self, a: Id, b: Id, layer: usize) -> bool {
+    fn try_link(&mut self, a: Id, b: Id, layer: usize) -> bool {
         let can_link =
             self.has_room(a, layer) && self.has_room(b, layer) && !self.are_linked(a, b, layer);
         if can_link {
@@ -117,11 +128,11 @@ impl Graph {
         can_link
     }
 
-    pub(crate) fn heap_bytes(&self) -> usize {
+    pub fn heap_bytes(&self) -> usize {
         self.base.heap_bytes() + self.upper.heap_bytes() + self.upper_bytes
     }
 
-    pub(crate) fn unshare(&mut self) {
+    pub fn unshare(&mut self) {
         self.base.unshare();
         for id in 0..self.len() {
             self.upper.row_mut(id)[0].as_mut().map(Arc::make_mut);
@@ -129,7 +140,7 @@ impl Graph {
     }
 
     /// Offers the allocations of an element to `relocator`.
-    pub(crate) fn relocate(&mut self, id: Id, relocator: &mut impl Relocator) {
+    pub fn relocate(&mut self, id: Id, relocator: &mut impl Relocator) {
         self.base.relocate(id, relocator);
         if let Some([Some(rows)]) = self.upper.relocate(id, relocator) {
             relocate(rows, relocator);

@@ -1,0 +1,186 @@
+//! Divides a pipeline between the shards of a cluster and the node that combines their results.
+//!
+//! A shard runs the stages that look at one row at a time. Of the next stage it runs what it can: it
+//! keeps its first rows for a sort or a limit, and partial results for groups. It also reads what the
+//! later stages need from its documents.
+
+use std::mem::{swap, take};
+
+use super::group::Group;
+use super::{Aggregation, Candidate, Row, Stage};
+use crate::wire::{self, Reader, Wire};
+use crate::{Context, Definition, Error, Plan, Query, Scorer, View, wire_struct};
+
+/// The result of one shard.
+#[derive(Default)]
+struct Part {
+    total: u64,
+    candidates: Vec<Candidate>,
+    groups: Vec<Group>,
+}
+
+wire_struct!(Part { total, candidates, groups });
+wire_struct!(Candidate { row, score, distance });
+
+impl Wire for Row {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.values.write(out);
+        self.others.write(out);
+        self.prefetched.write(out);
+    }
+
+    fn read(input: &mut Reader<'_>) -> Option<Self> {
+        Some(Self {
+            document: None,
+            values: input.read()?,
+            others: input.read()?,
+            prefetched: input.read()?,
+        })
+    }
+}
+
+impl Plan for Aggregation {
+    type Output = ();
+
+    fn field_count(&self, _: &Definition) -> usize {
+        self.field_count
+    }
+
+    fn scored_query(&self) -> Option<&Query> {
+        self.queries.first().filter(|_| self.scorer.is_some() || self.fuser.is_some())
+    }
+
+    fn run(&mut self, view: View, cx: &mut Context<'_>) -> Result<(), Error> {
+        self.start(view, cx)
+    }
+
+    fn run_part(&mut self, view: View, cx: &mut Context<'_>) -> Result<Vec<u8>, Error> {
+        let (split, mut part) = (self.split(), Part::default());
+        let is_reduced = !self.needs_all_matches();
+        if let Some(fuser) = &self.fuser {
+            part.candidates = fuser.candidates(&self.queries, &view, cx)?;
+            self.view = Some(view);
+        } else {
+            // Only the best score of all shards can normalize the others.
+            self.scorer =
+                self.scorer.map(|it| if it == Scorer::Bm25StdNorm { Scorer::Bm25Std } else { it });
+            self.start(view, cx)?;
+            self.collect(split, is_reduced, &mut part, cx)?;
+        }
+        part.candidates = self.prefetch(split, part.candidates, cx)?;
+        Ok(wire::encode(&part))
+    }
+
+    fn combine(&mut self, parts: &[&[u8]], cx: &mut Context<'_>) -> Result<(), Error> {
+        self.skipped_stages = self.split();
+        let (mut total, mut candidates) = (0u64, Vec::new());
+        for part in parts {
+            let part: Part = wire::decode(part)?;
+            total = total.saturating_add(part.total);
+            candidates.extend(part.candidates);
+            if let Some(Stage::Group(grouping, _)) = self.stages.get_mut(self.skipped_stages) {
+                part.groups.into_iter().try_for_each(|group| grouping.merge(group, cx))?;
+            }
+        }
+        self.start_with(candidates, cx)?;
+        if !self.needs_all_matches() {
+            self.total = total;
+        }
+        Ok(())
+    }
+}
+
+impl Aggregation {
+    /// Returns `true` if the input or its scores depend on the matches of the other shards.
+    fn needs_all_matches(&self) -> bool {
+        self.queries.iter().any(|query| query.nearest().is_some())
+            || self.scorer == Some(Scorer::Bm25StdNorm)
+    }
+
+    /// Returns the number of stages that a shard runs completely.
+    fn split(&self) -> usize {
+        let is_local =
+            |it: &&Stage| !matches!(it, Stage::Group(..) | Stage::Sort(..) | Stage::Limit { .. });
+        if self.needs_all_matches() { 0 } else { self.stages.iter().take_while(is_local).count() }
+    }
+
+    /// Passes the input through the first `split` stages, and if `is_reduced` through the next one.
+    fn collect(
+        &mut self,
+        split: usize,
+        is_reduced: bool,
+        part: &mut Part,
+        cx: &mut Context<'_>,
+    ) -> Result<(), Error> {
+        let depth = match self.stages.get_mut(split).filter(|_| is_reduced) {
+            Some(Stage::Sort(..)) => split + 1,
+            Some(Stage::Limit { offset, count, .. }) => {
+                *count = count.saturating_add(take(offset));
+                split + 1
+            }
+            _ => split,
+        };
+        if is_reduced {
+            self.group_matches(split, cx)?;
+        }
+        while let Some(rows) = self.pull(depth, cx)? {
+            cx.charge(20 * rows.len())?;
+            if let Some(Stage::Group(grouping, _)) =
+                self.stages.get_mut(split).filter(|_| is_reduced)
+            {
+                rows.iter().try_for_each(|row| grouping.add(row, cx))?;
+                continue;
+            }
+            cx.retain(rows.iter().map(Row::bytes).sum())?;
+            let nearest = self.queries[0].nearest().zip(self.view.as_ref());
+            part.candidates.extend(rows.into_iter().map(|row| {
+                let (address, score) = row.document.unwrap_or_default();
+                let distance = nearest.and_then(|((_, distance), view)| distance.of(view, address));
+                Candidate { row, score: Some(score), distance }
+            }));
+        }
+        if let Some(Stage::Group(grouping, _)) = self.stages.get_mut(split) {
+            part.groups = grouping.take_groups();
+        }
+        part.total = self.total;
+        Ok(())
+    }
+
+    /// Fills [`Row::prefetched`] for the stages from `split` on. Drops the candidates whose documents
+    /// no longer match.
+    fn prefetch(
+        &mut self,
+        split: usize,
+        candidates: Vec<Candidate>,
+        cx: &mut Context<'_>,
+    ) -> Result<Vec<Candidate>, Error> {
+        let later = self.stages.iter().enumerate().skip(split);
+        let later = later.take_while(|it| !matches!(it.1, Stage::Group(..)));
+        let readers = Vec::from_iter(
+            later.filter(|it| matches!(it.1, Stage::Indexed(..) | Stage::Load(..))).map(|it| it.0),
+        );
+        let (mut rest, mut kept) = (candidates.into_iter().peekable(), Vec::new());
+        while rest.peek().is_some() {
+            let batch = Vec::from_iter(rest.by_ref().take(Context::FETCH_KEYS_MAX));
+            let mut rows = Vec::from_iter(
+                batch.iter().map(|it| Row { document: it.row.document, ..Row::default() }),
+            );
+            readers.iter().try_for_each(|index| self.transform(*index, &mut rows, cx))?;
+            cx.retain(rows.iter().map(Row::bytes).sum())?;
+            let address = |row: &Row| row.document.map(|it| it.0);
+            let mut rows = rows.into_iter().peekable();
+            for mut candidate in batch {
+                let Some(mut read) = rows.next_if(|it| address(it) == address(&candidate.row))
+                else {
+                    continue;
+                };
+                swap(&mut candidate.row.prefetched, &mut read.values);
+                if !read.others.is_empty() {
+                    candidate.row.others = read.others;
+                }
+                kept.push(candidate);
+            }
+        }
+        Ok(kept)
+    }
+}

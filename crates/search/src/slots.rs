@@ -1,0 +1,90 @@
+//! Restricts a view to the hash slots that a node of a cluster answers for.
+
+use std::sync::Arc;
+
+use crate::segment::{Bitmap, Doc, Segment, to_bitmap};
+use crate::{Context, Error, Name, View};
+
+/// A set of hash slots.
+#[derive(Debug)]
+pub struct Slots {
+    set: Bitmap,
+    of_key: fn(&[u8]) -> u16,
+}
+
+/// The documents of a segment by slot.
+#[derive(Debug)]
+pub(crate) struct SlotIndex {
+    slots: Bitmap,
+    /// Sorted.
+    docs: Vec<(u16, Doc)>,
+}
+
+impl Slots {
+    /// `bits` has one bit per slot, lowest first. `of_key` must be the same function in every call.
+    pub fn new(bits: &[u8], of_key: fn(&[u8]) -> u16) -> Self {
+        Self { set: Bitmap::from_lsb0_bytes(0, bits), of_key }
+    }
+
+    fn index<'a>(
+        &self,
+        segment: &'a Segment,
+        cx: &mut Context<'_>,
+    ) -> Result<&'a SlotIndex, Error> {
+        cx.charge(if segment.by_slot.get().is_some() { 100 } else { 20 * segment.len() as usize })?;
+        Ok(segment.by_slot.get_or_init(|| {
+            let slot = |doc| ((self.of_key)(segment.keys.get(doc)), doc);
+            let mut docs = Vec::from_iter((0..segment.len()).map(slot));
+            docs.sort_unstable();
+            SlotIndex { slots: docs.iter().map(|it| u32::from(it.0)).collect(), docs }
+        }))
+    }
+}
+
+impl SlotIndex {
+    fn docs_of(&self, slots: &Bitmap, cx: &mut Context<'_>) -> Result<Bitmap, Error> {
+        let mut docs = Vec::new();
+        for slot in slots.iter().map(|slot| slot as u16) {
+            let (rest, len) =
+                (&self.docs[self.docs.partition_point(|it| it.0 < slot)..], docs.len());
+            docs.extend(rest.iter().take_while(|it| it.0 == slot).map(|it| it.1));
+            cx.charge(20 + 5 * (docs.len() - len))?;
+        }
+        Ok(to_bitmap(docs, self.docs.len() as Doc))
+    }
+}
+
+impl View {
+    /// Returns the view with only the documents of `slots`, and without those of `excluded`.
+    ///
+    /// # Errors
+    ///
+    /// Only those of the host.
+    pub fn restricted(
+        mut self,
+        slots: &Slots,
+        excluded: &[Name],
+        cx: &mut Context<'_>,
+    ) -> Result<Self, Error> {
+        for part in &mut self.parts {
+            let segment = part.segment.clone();
+            let index = slots.index(&segment, cx)?;
+            let foreign = &index.slots - &slots.set;
+            if 2 * foreign.len() > index.slots.len() {
+                let live = index.docs_of(&(&index.slots & &slots.set), cx)? & &*part.live;
+                part.length =
+                    live.iter().map(|doc| f64::from(segment.norms[doc as usize].length)).sum();
+                (part.live_count, part.live) = (live.len() as u32, Arc::new(live));
+            } else if !foreign.is_empty() {
+                (index.docs_of(&foreign, cx)? & &*part.live)
+                    .iter()
+                    .for_each(|doc| part.remove(doc));
+            }
+        }
+        for key in excluded {
+            cx.charge(10 * self.parts.len())?;
+            self.find(key).into_iter().for_each(|address| self.remove(address));
+        }
+        Ok(self)
+    }
+}

@@ -1,0 +1,127 @@
+//! Suggests corrections for the words of a query that no document has.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rpds::RedBlackTreeSetSync;
+
+use crate::query::Pattern;
+use crate::text::{is_derived, lowercase};
+use crate::{Context, Definition, Error, Name, Plan, Query, View, wire};
+
+/// A longer word gets no corrections.
+const WORD_BYTES_MAX: usize = 100;
+
+/// A set of words. A clone shares the memory of its original.
+pub type Dictionary = RedBlackTreeSetSync<Name>;
+
+#[derive(Debug)]
+pub struct SpellCheck {
+    /// Its words are checked. It must be verbatim.
+    pub query: Query,
+    /// The largest Levenshtein distance of a correction.
+    pub distance: usize,
+    /// Further corrections.
+    pub included: Vec<Dictionary>,
+    /// Further words that are correct.
+    pub excluded: Vec<Dictionary>,
+}
+
+/// A word, and its corrections with the share of the documents that have each, best first.
+pub type Misspelling = (Name, Vec<(f64, Name)>);
+
+/// The number of all documents, and of those with each word that is near a word of the query.
+type Counts = (u64, Vec<(Name, u64)>);
+
+impl Plan for SpellCheck {
+    type Output = Vec<Misspelling>;
+
+    fn field_count(&self, _: &Definition) -> usize {
+        self.query.field_count()
+    }
+
+    fn run(&mut self, view: View, cx: &mut Context<'_>) -> Result<Self::Output, Error> {
+        let part = self.run_part(view, cx)?;
+        self.combine(&[&part], cx)
+    }
+
+    fn run_part(&mut self, view: View, cx: &mut Context<'_>) -> Result<Vec<u8>, Error> {
+        let mut near = BTreeSet::new();
+        for word in self.words() {
+            if view.count_documents(None, word, cx)? > 0 {
+                near.insert(word);
+                continue;
+            }
+            for terms in view.parts.iter().map(|part| &part.segment.text) {
+                for name in
+                    (0..terms.len()).map(|term| terms.name(term)).filter(|it| !is_derived(it))
+                {
+                    if self.is_near(word, name, cx)? && near.insert(name) {
+                        cx.retain(name.len() + 64)?;
+                    }
+                }
+            }
+        }
+        let count = |name: &[u8]| Ok((name.into(), view.count_documents(None, name, cx)?));
+        let counts = near.into_iter().map(count).collect::<Result<_, Error>>()?;
+        Ok(wire::encode::<Counts>(&(view.len(), counts)))
+    }
+
+    fn combine(&mut self, parts: &[&[u8]], cx: &mut Context<'_>) -> Result<Self::Output, Error> {
+        let (mut all, mut counts) = (0.0, BTreeMap::<Name, f64>::new());
+        for (documents, words) in wire::decode_all::<Counts>(parts)? {
+            all += documents as f64;
+            for (word, count) in words.into_iter().filter(|it| it.1 > 0) {
+                *counts.entry(word).or_default() += count as f64;
+            }
+        }
+        let mut found = Vec::new();
+        for word in self.words() {
+            if counts.contains_key(word) || self.is_excluded(word, cx)? {
+                continue;
+            }
+            let mut near = BTreeSet::new();
+            for name in counts.keys().chain(self.included.iter().flatten()) {
+                if self.is_near(word, &lowercase((**name).into()), cx)? && near.insert(name) {
+                    cx.retain(name.len() + 64)?;
+                }
+            }
+            let score = |name: &Name| (counts.get(name).map_or(0.0, |it| it / all), name.clone());
+            let mut corrections = Vec::from_iter(near.into_iter().map(score));
+            corrections.sort_by(|a, b| b.0.total_cmp(&a.0));
+            found.push((word.into(), corrections));
+        }
+        Ok(found)
+    }
+}
+
+impl SpellCheck {
+    /// Returns the distinct words of the query, in their order.
+    fn words(&self) -> Vec<&[u8]> {
+        let mut seen = BTreeSet::new();
+        let patterns = self.query.text_patterns(true).into_iter();
+        let words = patterns
+            .filter_map(|it| if let Pattern::Exact(word) = it { Some(&word[..]) } else { None });
+        words.filter(|word| seen.insert(*word)).collect()
+    }
+
+    fn is_excluded(&self, word: &[u8], cx: &mut Context<'_>) -> Result<bool, Error> {
+        for name in self.excluded.iter().flatten() {
+            cx.charge(5)?;
+            if *lowercase((**name).into()) == *word {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn is_near(&self, word: &[u8], name: &[u8], cx: &mut Context<'_>) -> Result<bool, Error> {
+        // An edit changes the length by at most one character.
+        let width = if word.is_ascii() && name.is_ascii() { 1 } else { 4 };
+        if word.len() > WORD_BYTES_MAX || word.len().abs_diff(name.len()) > width * self.distance {
+            return cx.charge(2).map(|()| false);
+        }
+        cx.charge(10 + word.len() * name.len() / 2)?;
+        let texts = str::from_utf8(word).ok().zip(str::from_utf8(name).ok());
+        Ok(texts.is_some_and(|(word, name)| strsim::levenshtein(word, name) <= self.distance))
+    }
+}

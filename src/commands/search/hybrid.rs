@@ -1,0 +1,271 @@
+//! FT.HYBRID, from Redis 8.4.
+
+use std::time::Instant;
+
+use tsubame_base::protocol::{Args, Reply};
+use tsubame_search::{Aggregation, Fusion, Hybrid, Query, Step, Words};
+
+use super::aggregate::parse_step;
+use super::attempt::{self, Attempt, TIMEOUT_MESSAGE};
+use super::options::{CommonOptions, parse_scorer, without_sigil};
+use super::query::{LIMIT, OTHERS, PARAMS, QUERY};
+use super::reply::{Format, write_double, write_properties};
+use super::shards::Role;
+use super::{INDEX, READ, error};
+use crate::commands::{Arg, Arity, CommandError, CommandResult, CommandSpec, Run};
+use crate::server::search::Index;
+
+/// The defaults of Redis.
+const NEIGHBORS_DEFAULT: usize = 10;
+const WINDOW_DEFAULT: usize = 20;
+const RECIPROCAL_DEFAULT: Fusion = Fusion::Reciprocal { constant: 60.0 };
+const LINEAR_DEFAULT: Fusion = Fusion::Linear { alpha: 0.3, beta: 0.7 };
+
+const SCORE_NAME: &str = "YIELD_SCORE_AS";
+const COUNTED: &[Arg] = &[Arg::integer("count"), Arg::string("name_or_value").multiple()];
+
+static HYBRID: CommandSpec = CommandSpec {
+    name: "ft.hybrid",
+    summary: "Returns the documents that rank best for a text query and a vector together.",
+    since: "8.4.0",
+    arity: Arity::AtLeast(7),
+    args: &[
+        INDEX,
+        QUERY.token("SEARCH"),
+        Arg::block("vsim", &[Arg::string("field"), Arg::string("vector")]).token("VSIM"),
+        Arg::block("knn", COUNTED).token("KNN").optional(),
+        Arg::block("range", COUNTED).token("RANGE").optional(),
+        Arg::string("filter").token("FILTER").optional(),
+        Arg::block(
+            "combine",
+            &[
+                Arg::string("method"),
+                Arg::integer("count"),
+                Arg::string("name_or_value").multiple(),
+            ],
+        )
+        .token("COMBINE")
+        .optional(),
+        LIMIT,
+        PARAMS,
+        OTHERS,
+    ],
+    tips: &["nondeterministic_output"],
+    run: Run::Manual(|cx, args| attempt::run(cx, args, hybrid)),
+    ..READ
+};
+
+pub(super) static COMMANDS: &[&CommandSpec] = &[&HYBRID];
+
+#[derive(Default)]
+struct Options<'a> {
+    common: CommonOptions<'a>,
+    text: &'a [u8],
+    field: &'a [u8],
+    vector: &'a [u8],
+    filter: Option<&'a [u8]>,
+    count: Option<usize>,
+    radius: Option<f64>,
+    tuning: Vec<(&'a [u8], &'a [u8])>,
+    fusion: Option<Fusion>,
+    window: Option<usize>,
+    score_names: [Option<&'a [u8]>; 3],
+    steps: Vec<Step>,
+}
+
+pub(super) fn hybrid(
+    attempt: &mut Attempt<'_>,
+    args: &Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let (index, words): (_, Vec<&[u8]>) = (attempt.open(args)?, args.from(2).iter().collect());
+    let (started, mut options) = (Instant::now(), Options::parse(Words(&words))?);
+    let request = Hybrid {
+        text: options.common.finish(attempt, &index, (options.text, true))?,
+        scorer: options.common.scorer,
+        filter: options.common.finish(attempt, &index, (options.filter.unwrap_or(b"*"), true))?,
+        field: options.field,
+        vector: options.vector()?,
+        count: options.count.unwrap_or(if options.radius.is_some() {
+            usize::MAX
+        } else {
+            NEIGHBORS_DEFAULT
+        }),
+        radius: options.radius.unwrap_or(f64::INFINITY),
+        options: options.tuning,
+        fusion: options.fusion.unwrap_or(RECIPROCAL_DEFAULT),
+        window: options.window.unwrap_or(WINDOW_DEFAULT),
+        score_names: options.score_names,
+    };
+    let mut pipeline = Aggregation::hybrid(&index.definition(), request, options.steps)?;
+    let rows = attempt.execute((&index, args), &mut pipeline, reply).and_then(|done| {
+        done.map(|()| attempt.resume(|cx| pipeline.read(usize::MAX, cx))).transpose()
+    });
+    // Unlike the other queries, this one can warn in both protocols.
+    let is_warned = options.common.timeout_ms.is_some() && !matches!(attempt.role, Role::Shard(_));
+    let (total, rows, warning) = match rows {
+        Ok(None) => return Ok(()),
+        Ok(Some(rows)) => (pipeline.total(), rows, None),
+        Err(CommandError::Raw(text)) if is_warned && text == TIMEOUT_MESSAGE => {
+            (0, Vec::new(), Some(format!("{text} (VSIM)")))
+        }
+        Err(error) => return Err(error),
+    };
+    options.common.count_use(&index);
+    reply.map(4);
+    reply.simple("total_results");
+    reply.int(total as i64);
+    reply.simple("results");
+    reply.array(rows.len());
+    rows.iter().for_each(|row| write_properties(reply, row, Format::Text));
+    reply.simple("warnings");
+    reply.array(warning.iter().len());
+    warning.iter().for_each(|text| reply.simple(text));
+    reply.simple("execution_time");
+    write_double(reply, started.elapsed().as_secs_f64() * 1000.0);
+    Ok(())
+}
+
+/// Returns only the text query.
+pub(super) fn parse_query(
+    attempt: &mut Attempt<'_>,
+    index: &Index,
+    args: &Args<'_>,
+) -> Result<Query, CommandError> {
+    let words: Vec<&[u8]> = args.from(2).iter().collect();
+    let mut options = Options::parse(Words(&words))?;
+    options.common.finish(attempt, index, (options.text, true))
+}
+
+impl<'a> Options<'a> {
+    fn parse(mut words: Words<'a>) -> Result<Self, CommandError> {
+        let (mut this, total) = (Self::default(), words.0.len());
+        this.common.query.dialect = 2;
+        this.parse_text_side(&mut words)?;
+        this.parse_vector_side(&mut words)?;
+        while !words.is_empty() {
+            if words.eat("COMBINE") {
+                this.parse_fusion(&mut words)?;
+            } else if let Some(step) = parse_step(&mut words)? {
+                this.steps.push(step);
+            } else if words.eat("WITHCURSOR") {
+                return Err(error("WITHCURSOR is not supported in FT.HYBRID"));
+            } else if !words.eat("NOSORT") {
+                this.common.parse(&mut words, total)?;
+            }
+        }
+        Ok(this)
+    }
+
+    fn parse_text_side(&mut self, words: &mut Words<'a>) -> CommandResult {
+        if !words.eat("SEARCH") {
+            return Err(error("SEARCH argument is required"));
+        }
+        self.text = words.value("SEARCH")?;
+        while !words.eat("VSIM") {
+            if words.eat("SCORER") {
+                self.common.scorer = parse_scorer(words)?;
+            } else if words.eat(SCORE_NAME) {
+                self.score_names[0] = Some(words.value(SCORE_NAME)?);
+            } else {
+                return Err(error("VSIM argument is required after SEARCH"));
+            }
+        }
+        Ok(())
+    }
+
+    fn parse_vector_side(&mut self, words: &mut Words<'a>) -> CommandResult {
+        (self.field, self.vector) = (without_sigil(words.value("VSIM")?), words.value("VSIM")?);
+        if let Some(method) = ["KNN", "RANGE"].into_iter().find(|it| words.eat(it)) {
+            let mut options = words.counted(method)?;
+            while !options.is_empty() {
+                if method == "KNN" && options.eat("K") {
+                    self.count = Some(options.integer("K")?).filter(|count| *count > 0);
+                } else if method == "RANGE" && options.eat("RADIUS") {
+                    self.radius = Some(options.number("RADIUS")?).filter(|radius| *radius >= 0.0);
+                } else if options.eat(SCORE_NAME) {
+                    self.score_names[1] = Some(options.value(SCORE_NAME)?);
+                } else {
+                    self.tuning.push((options.value(method)?, options.value(method)?));
+                }
+            }
+            if self.count.is_none() && self.radius.is_none() {
+                return Err(error(
+                    "KNN requires a positive K, and RANGE a RADIUS that is not negative",
+                ));
+            }
+        }
+        loop {
+            if words.eat(SCORE_NAME) {
+                self.score_names[1] = Some(words.value(SCORE_NAME)?);
+            } else if self.filter.is_none() && words.eat("FILTER") {
+                self.parse_filter(words)?;
+            } else {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Parses `query`, or `count query [POLICY name] [BATCH_SIZE size]`.
+    fn parse_filter(&mut self, words: &mut Words<'a>) -> CommandResult {
+        let has_count = words.peek().is_some_and(|it| matches!(it, b"1" | b"3" | b"5"));
+        let counted = &mut if has_count { words.counted("FILTER")? } else { Words(&[]) };
+        self.filter =
+            Some(if has_count { counted.value("FILTER")? } else { words.value("FILTER")? });
+        while !counted.is_empty() {
+            match counted.choice("FILTER", &[("POLICY", true), ("BATCH_SIZE", false)])? {
+                true => {
+                    let policies =
+                        [("ADHOC", "ADHOC_BF"), ("ADHOC_BF", "ADHOC_BF"), ("BATCHES", "BATCHES")];
+                    self.tuning
+                        .push((b"hybrid_policy", counted.choice("POLICY", &policies)?.as_bytes()));
+                }
+                false => _ = counted.integer("BATCH_SIZE")?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Parses what follows `COMBINE`.
+    fn parse_fusion(&mut self, words: &mut Words<'a>) -> CommandResult {
+        let methods = [("RRF", RECIPROCAL_DEFAULT), ("LINEAR", LINEAR_DEFAULT)];
+        let fusion = self.fusion.insert(words.choice("COMBINE", &methods)?);
+        let has_count = words.peek().is_some_and(|it| it.first().is_some_and(u8::is_ascii_digit));
+        let mut options = if has_count { words.counted("COMBINE")? } else { Words(&[]) };
+        while !options.is_empty() {
+            let weight = match fusion {
+                Fusion::Reciprocal { constant } if options.eat("CONSTANT") => constant,
+                Fusion::Linear { alpha, .. } if options.eat("ALPHA") => alpha,
+                Fusion::Linear { beta, .. } if options.eat("BETA") => beta,
+                _ if options.eat("WINDOW") => {
+                    self.window = Some(options.integer("WINDOW")?);
+                    continue;
+                }
+                _ if options.eat(SCORE_NAME) => {
+                    self.score_names[2] = Some(options.value(SCORE_NAME)?);
+                    continue;
+                }
+                _ => return Err(options.unknown().into()),
+            };
+            let number = Some(options.number("COMBINE")?).filter(|it| it.is_finite() && *it >= 0.0);
+            *weight = number.ok_or_else(|| error("The numbers of COMBINE must not be negative"))?;
+        }
+        if words.eat(SCORE_NAME) {
+            self.score_names[2] = Some(words.value(SCORE_NAME)?);
+        }
+        Ok(())
+    }
+
+    /// Returns the vector, which is normally a parameter.
+    fn vector(&self) -> Result<&'a [u8], CommandError> {
+        let Some(name) = self.vector.strip_prefix(b"$") else {
+            return Err(error(
+                "Invalid vector argument, expected a parameter name starting with $",
+            ));
+        };
+        let found = self.common.query.parameters.iter().find(|parameter| parameter.0 == name);
+        Ok(found
+            .ok_or_else(|| error(format_args!("No such parameter `{}`", name.escape_ascii())))?
+            .1)
+    }
+}

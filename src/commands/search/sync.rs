@@ -1,0 +1,274 @@
+//! Keeps the catalog the same on all primaries of a cluster. Replicas follow their primaries.
+//!
+//! A node compares its catalog with the others before and after it changes it, when it misses an
+//! index or finds a different one during a query, and after the slot map has changed.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use tsubame_base::protocol::{Args, OwnedArgs};
+use tsubame_base::sys::unix_ms;
+use tsubame_cluster::{SLOTS, SlotSet};
+use tsubame_search::Name;
+use tsubame_storage::keyspace::{Keyspace, SEARCH_DB};
+
+use super::attempt::building_error;
+use super::define::{WRITE, delete_documents, start_index};
+use super::shards::disjoint_union;
+use super::{INDEX, READ, check_access, error};
+use crate::commands::{Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Run};
+use crate::dispatch::{Pool, replace_indexes, spawn_on_pool, under_barrier, wake_indexer};
+use crate::migration::query_other_primaries;
+use crate::server::Server;
+use crate::server::search::{Catalog, CatalogError, Entries, Index, MERGE_COMMAND};
+
+/// Further rounds are needed only while other nodes change their catalogs.
+pub(super) const ROUNDS_MAX: usize = 8;
+
+/// How long a change waits for the end of a pause, such as that of a slot migration.
+const PAUSE_WAIT: Duration = Duration::from_secs(5);
+
+const INTERNAL: Flags = Flags::NOSCRIPT.union(Flags::NO_MULTI);
+
+static CATALOG: CommandSpec = CommandSpec {
+    name: "ft._catalog",
+    summary: "Internal command that returns the search definitions of a node, unless they have a digest.",
+    complexity: "O(N) where N is the size of the definitions.",
+    arity: Arity::Exactly(2),
+    flags: READ.flags.union(INTERNAL),
+    acl: READ.acl.union(Acl::ADMIN),
+    args: &[Arg::string("digest")],
+    tips: &["nondeterministic_output"],
+    is_system: true,
+    run: Run::Local(catalog),
+    ..READ
+};
+
+const MERGE: CommandSpec = CommandSpec {
+    name: "ft._merge",
+    summary: "Internal command that applies the search definitions of another node.",
+    complexity: "O(N) where N is the size of the definitions.",
+    arity: Arity::Exactly(2),
+    flags: WRITE.flags.union(Flags::NOSCRIPT),
+    acl: WRITE.acl.union(Acl::ADMIN).union(Acl::DANGEROUS),
+    args: &[Arg::string("entries")],
+    is_system: true,
+    run: Run::Exclusive(merge),
+    ..WRITE
+};
+
+static PURGE: CommandSpec = CommandSpec {
+    name: "ft._purge",
+    summary: "Internal command that deletes the documents of a search index on one node.",
+    complexity: "O(N) where N is the number of documents.",
+    flags: WRITE.flags.union(INTERNAL),
+    arity: Arity::Exactly(4),
+    args: &[
+        INDEX,
+        Arg::string("digest"),
+        Arg::one_of(
+            "mode",
+            &[Arg::pure_token("check", "CHECK"), Arg::pure_token("delete", "DELETE")],
+        ),
+    ],
+    run: Run::Exclusive(purge),
+    ..MERGE
+};
+
+pub(super) static COMMANDS: &[&CommandSpec] = &[&CATALOG, &MERGE, &PURGE];
+
+/// Starts [`sync`] if the slot map has changed since the last one. Called once per second.
+pub fn sync_in_background(server: &Arc<Server>) {
+    let (search, Some(map)) = (&server.search, server.sharding().map(|it| it.map())) else {
+        return;
+    };
+    if map.is_primary()
+        && !search.catalog().is_empty()
+        && search.synced_map_version.load(Ordering::Relaxed) != map.version
+    {
+        start(server);
+    }
+}
+
+/// Runs [`sync`] on a pool, unless it is running there already.
+pub(super) fn start(server: &Arc<Server>) {
+    if !server.search.is_syncing.swap(true, Ordering::Relaxed) {
+        let server = server.clone();
+        spawn_on_pool(&server.clone(), Pool::Coordinator, move |_| {
+            if let Err(error) = sync(&server) {
+                tracing::debug!("Failed to compare the search indexes with the cluster: {error}");
+            }
+            server.search.is_syncing.store(false, Ordering::Relaxed);
+        });
+    }
+}
+
+/// Exchanges entries with the other primaries until all have the same. Blocks. Does nothing on a
+/// replica.
+pub(super) fn sync(server: &Arc<Server>) -> CommandResult {
+    let (search, Some(map)) = (&server.search, server.sharding().map(|it| it.map())) else {
+        return Ok(());
+    };
+    if !map.is_primary() {
+        return Ok(());
+    }
+    search.synced_map_version.store(0, Ordering::Relaxed);
+    for _ in 0..ROUNDS_MAX {
+        let digest = search.catalog().digest().to_string();
+        let mut answers = ask(server, &[CATALOG.name.as_bytes(), digest.as_bytes()])?;
+        answers.retain(|answer| !answer.is_empty());
+        if answers.is_empty() {
+            search.synced_map_version.store(map.version, Ordering::Relaxed);
+            return Ok(());
+        }
+        answers.dedup();
+        let mut all_known = true;
+        for answer in &answers {
+            let entries = Entries::decode(answer)?;
+            if !search.catalog().newer(entries.clone()).is_empty() {
+                on_primary(server, move |server, ks| apply_entries(server, ks, entries.clone()))?;
+            }
+            all_known &= *answer == search.catalog().entries().encode();
+        }
+        if !all_known {
+            ask(server, &[MERGE.name.as_bytes(), &search.catalog().entries().encode()])?;
+        }
+    }
+    Err(error("TRYAGAIN The search indexes are being changed on other nodes"))
+}
+
+/// Deletes the documents of an index on all primaries. Blocks.
+pub(super) fn purge_everywhere(server: &Arc<Server>, index: &Index) -> CommandResult {
+    let purge = |mode: &'static str| {
+        let digest = index.digest().to_string();
+        let words = [PURGE.name.as_bytes(), &index.name, digest.as_bytes(), mode.as_bytes()];
+        let (answers, args) = (ask(server, &words)?, OwnedArgs::from_slices(words));
+        let own = on_primary(server, move |server, ks| purge_own(server, ks, &args.view()))?;
+        let others = answers.iter().map(|it| it[..].try_into().ok().map(SlotSet::from_bytes));
+        let sets: Option<Vec<SlotSet>> = others.chain([Some(own)]).collect();
+        match sets.and_then(|sets| disjoint_union(sets.iter())) {
+            Some(all) if all.len() == SLOTS => Ok(()),
+            _ => Err(error("TRYAGAIN Some slots are moving or not served")),
+        }
+    };
+    purge("CHECK")?;
+    purge("DELETE").map_err(|cause| {
+        error(format_args!("ERR Only some documents were deleted. Repeat the command: {cause}"))
+    })
+}
+
+/// Runs `f` under the barrier, when this node accepts writes. Blocks.
+pub(super) fn on_primary<R: Send + 'static>(
+    server: &Arc<Server>,
+    f: impl Fn(&Arc<Server>, &mut Keyspace<'_>) -> Result<R, CommandError> + Send + Sync + 'static,
+) -> Result<R, CommandError> {
+    let (f, started) = (Arc::new(f), Instant::now());
+    while started.elapsed() < PAUSE_WAIT && !server.replication.is_replica() {
+        let f = f.clone();
+        let ticket = under_barrier(server, move |executor| {
+            let server = executor.server.clone();
+            let accepts_writes = !server.replication.is_replica()
+                && !server.status.is_rejecting(crate::server::RejectReason::Loading)
+                && server.pause.kind(unix_ms()).is_none();
+            accepts_writes.then(|| f(&server, &mut executor.keyspace(SEARCH_DB)))
+        });
+        match ticket.wait(server) {
+            Some(Some(result)) => return result,
+            Some(None) => std::thread::sleep(Duration::from_millis(10)),
+            None => break,
+        }
+    }
+    Err(error("TRYAGAIN This node does not accept writes now"))
+}
+
+/// Logs changed entries for the replicas and the AOF.
+pub(super) fn propagate(ks: &mut Keyspace<'_>, changes: &Entries) {
+    if !changes.is_empty() {
+        ks.non_key_changed();
+        ks.propagate_as(|command| command.arg(MERGE_COMMAND).arg(changes.encode()));
+    }
+}
+
+fn ask(server: &Arc<Server>, words: &[&[u8]]) -> Result<Vec<Vec<u8>>, CommandError> {
+    let time_limit = Duration::from_millis(server.config.node_timeout_ms());
+    let command = OwnedArgs::from_slices(words.iter().copied());
+    let ticket = query_other_primaries(server, &[], &command.view(), time_limit);
+    ticket.wait(server).unwrap_or_else(|| Err(error("TRYAGAIN The other nodes cannot be asked")))
+}
+
+/// `FT._CATALOG digest`
+fn catalog(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    check_all_keys(cx, args, false)?;
+    let catalog = Arc::clone(&cx.server.search.catalog());
+    let is_same = args.at(1) == catalog.digest().to_string().as_bytes();
+    cx.reply.bulk(&if is_same { Vec::new() } else { catalog.entries().encode() });
+    Ok(())
+}
+
+/// `FT._MERGE entries`
+fn merge(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    check_all_keys(cx, args, true)?;
+    apply_entries(cx.server, &mut cx.ks, Entries::decode(args.at(1))?)?;
+    cx.reply.bulk(b"");
+    Ok(())
+}
+
+/// `FT._PURGE index digest CHECK | DELETE`
+fn purge(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    check_all_keys(cx, args, true)?;
+    let slots = purge_own(cx.server, &mut cx.ks, args)?;
+    cx.reply.bulk(slots.as_bytes());
+    Ok(())
+}
+
+fn apply_entries(server: &Arc<Server>, ks: &mut Keyspace<'_>, entries: Entries) -> CommandResult {
+    if server.search.apply_reset(ks) {
+        wake_indexer(server);
+    }
+    let before = Arc::clone(&server.search.catalog());
+    let mut catalog = Catalog::clone(&before);
+    let changes = catalog.merge(entries)?;
+    for index in catalog.indexes() {
+        if before.get(&index.name).is_none_or(|old| !Arc::ptr_eq(old, index)) {
+            start_index(server, ks, index);
+        }
+    }
+    replace_indexes(server, catalog);
+    propagate(ks, &changes);
+    Ok(())
+}
+
+/// Returns the served slots. With `DELETE`, it deletes their documents.
+fn purge_own(
+    server: &Arc<Server>,
+    ks: &mut Keyspace<'_>,
+    args: &Args<'_>,
+) -> Result<SlotSet, CommandError> {
+    let slots = server
+        .served_slots()
+        .ok_or(CommandError::err("This instance has cluster support disabled"))?;
+    // The coordinator has checked the permissions of its user for this definition.
+    let is_meant = |index: &Arc<Index>| index.digest().to_string().as_bytes() == args.at(2);
+    let index = server.search.catalog().get(args.at(1)).cloned().filter(is_meant);
+    let index = index.ok_or(CatalogError::NoIndex)?;
+    if !args.is(3, "delete") {
+        let is_built = index.complete_fields() > 0;
+        return is_built.then_some(slots).ok_or_else(|| building_error(server, &index));
+    }
+    // A transaction in the log must stay within one slot.
+    ks.effects.log.skip_multi = true;
+    let result = delete_documents(server, ks, (&index, false), &|slot| slots.contains(slot));
+    ks.effects.log.skip_multi = false;
+    result.map(|()| slots)
+}
+
+/// These commands concern every index.
+fn check_all_keys(cx: &Cx<'_>, args: &Args<'_>, writes: bool) -> CommandResult {
+    match cx.is_replay() {
+        true => Ok(()),
+        false => {
+            check_access(cx.server, (cx.client.user.as_ref(), args), &[Name::default()], writes)
+        }
+    }
+}

@@ -1,0 +1,202 @@
+//! The catalog as the nodes of a cluster exchange it: one versioned entry per name.
+//!
+//! Of two entries for a name, the greater one wins, so all nodes converge in whatever order they
+//! merge. A deleted name keeps its version.
+
+use std::collections::BTreeMap;
+
+use tsubame_search::{Name, wire};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::catalog::{alias_statement, dictionary_statement, with_words};
+use super::{Catalog, CatalogError};
+
+/// The command that applies entries, on other primaries, on replicas and from an AOF.
+pub const MERGE_COMMAND: &str = "FT._MERGE";
+
+/// The first byte of the key of an entry. Indexes and aliases share their names.
+const INDEX: u8 = b'i';
+const DICTIONARY: u8 = b'd';
+
+/// Only the latest deletions are remembered.
+const DELETED_MAX: usize = 10_000;
+
+/// The number of versions that an entry remembers.
+const HISTORY_MAX: usize = 32;
+
+/// A time in Unix milliseconds, and a random number.
+type Version = (u64, u64);
+
+/// The version of an entry, followed by those that it derives from.
+pub(super) type History = Vec<Version>;
+
+/// The statements define the name. A deleted name has none.
+type Entry = (History, Vec<Name>);
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Entries(BTreeMap<Name, Entry>);
+
+impl Entries {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        wire::encode(&Vec::from_iter(self.0.clone()))
+    }
+
+    pub fn decode(bytes: &[u8]) -> Result<Self, CatalogError> {
+        Ok(Self(wire::decode::<Vec<_>>(bytes)?.into_iter().collect()))
+    }
+}
+
+impl Catalog {
+    /// Returns `true` unless one of `changes` has lost to a change that did not know of it.
+    pub fn includes(&self, changes: &Entries) -> bool {
+        changes.0.iter().all(|(key, (history, _))| {
+            self.versions.get(key).is_some_and(|own| own.contains(&history[0]))
+        })
+    }
+
+    pub fn entries(&self) -> Entries {
+        let mut entries = BTreeMap::from_iter(
+            self.versions.iter().map(|(key, it)| (key.clone(), (it.clone(), Vec::new()))),
+        );
+        let mut add = |kind, name: &[u8], statements: Vec<Vec<u8>>| {
+            let entry = entries.entry(key(kind, name)).or_default();
+            entry.1 = statements.into_iter().map(Name::from).collect();
+        };
+        self.indexes().for_each(|index| add(INDEX, &index.name, index.statements()));
+        self.aliases
+            .iter()
+            .for_each(|(alias, it)| add(INDEX, alias, vec![alias_statement(alias, it)]));
+        for (name, dictionary) in &self.dictionaries {
+            add(DICTIONARY, name, vec![dictionary_statement(name, dictionary)]);
+        }
+        Entries(entries)
+    }
+
+    /// Returns a value that is the same on nodes with the same entries.
+    pub fn digest(&self) -> u64 {
+        let indexes = self.indexes.keys().chain(self.aliases.keys()).map(|name| (INDEX, name));
+        let mut names = indexes.chain(self.dictionaries.keys().map(|name| (DICTIONARY, name)));
+        // Definitions from the files of a standalone server have no versions.
+        xxh3_64(&match names.all(|(kind, name)| self.versions.contains_key(&key(kind, name))) {
+            true => wire::encode(&Vec::from_iter(self.versions.clone())),
+            false => self.entries().encode(),
+        })
+    }
+
+    /// Gives a new version to each entry that differs from `before`, and returns those.
+    pub fn record_changes(&mut self, before: &Entries, now_ms: u64) -> Entries {
+        let mut changes = self.entries().0;
+        before.0.keys().for_each(|key| _ = changes.entry(key.clone()).or_default());
+        changes.retain(|key, entry| before.0.get(key).map_or(&[][..], |it| &it.1) != entry.1);
+        for (key, (history, _)) in &mut changes {
+            let time = history.first().map_or(0, |last| last.0.saturating_add(1)).max(now_ms);
+            history.insert(0, (time, rand::random()));
+            history.truncate(HISTORY_MAX);
+            self.versions.insert(key.clone(), history.clone());
+        }
+        self.forget_old_deletions();
+        Entries(changes)
+    }
+
+    /// Returns those of `entries` that are greater than the own ones.
+    pub fn newer(&self, mut entries: Entries) -> Entries {
+        let own = self.entries().0;
+        entries.0.retain(|key, entry| own.get(key).is_none_or(|own| *own < *entry));
+        entries
+    }
+
+    /// Applies the entries that are greater than the own ones, and returns those. An index that
+    /// only gains statements keeps its contents.
+    ///
+    /// # Errors
+    ///
+    /// Fails without a change to any index if an entry is malformed.
+    pub fn merge(&mut self, entries: Entries) -> Result<Entries, CatalogError> {
+        let (newer, mut extensions) = (self.newer(entries), Vec::new());
+        for (key, (history, statements)) in &newer.0 {
+            match key.split_first() {
+                Some((&INDEX, name)) => extensions.extend(self.replace_index(name, statements)?),
+                Some((&DICTIONARY, name)) => self.replace_dictionary(name, statements)?,
+                _ => return Err(CatalogError::Malformed),
+            }
+            self.versions.insert(key.clone(), history.clone());
+        }
+        extensions.iter().try_for_each(|it| with_words(it.to_vec(), |words| self.define(words)))?;
+        self.forget_old_deletions();
+        Ok(newer)
+    }
+
+    /// Returns the catalog after `FLUSHALL`. A flush deletes nothing on the other nodes, so the
+    /// names get no new versions, and return unless those nodes are flushed too.
+    pub(super) fn flushed(&self) -> Self {
+        let mut flushed = Self::default();
+        flushed.versions.extend(self.deletions().map(|(it, key)| (key.clone(), it.clone())));
+        flushed
+    }
+
+    /// Returns the statements that are still to be applied, because the index stays.
+    fn replace_index<'a>(
+        &mut self,
+        name: &[u8],
+        statements: &'a [Name],
+    ) -> Result<&'a [Name], CatalogError> {
+        let mut alone = Self::default();
+        for statement in statements {
+            with_words(statement.to_vec(), |words| match *words {
+                [_, other, ..] if other != name => Err(CatalogError::Malformed),
+                [b"FT.ALIASADD", _, target] if statements.len() == 1 => {
+                    alone.aliases.insert(name.into(), target.into());
+                    Ok(())
+                }
+                [b"FT.DICTADD", ..] => Err(CatalogError::Malformed),
+                _ => alone.define(words),
+            })?;
+        }
+        if let Some(own) = self.indexes.get(name).map(|index| index.statements())
+            && let Some((known, rest)) = statements.split_at_checked(own.len())
+            && known.iter().map(|it| &**it).eq(own.iter().map(Vec::as_slice))
+        {
+            return Ok(rest);
+        }
+        self.indexes.remove(name);
+        self.aliases.remove(name);
+        self.indexes.append(&mut alone.indexes);
+        self.aliases.append(&mut alone.aliases);
+        Ok(&[])
+    }
+
+    fn replace_dictionary(&mut self, name: &[u8], statements: &[Name]) -> Result<(), CatalogError> {
+        let old = self.dictionary(name);
+        self.change_dictionary(name, &Vec::from_iter(old.iter().map(|it| &**it)), false)?;
+        statements.iter().try_for_each(|statement| {
+            with_words(statement.to_vec(), |words| match *words {
+                [b"FT.DICTADD", other, ..] if other == name => self.define(words),
+                _ => Err(CatalogError::Malformed),
+            })
+        })
+    }
+
+    fn deletions(&self) -> impl Iterator<Item = (&History, &Name)> {
+        let exists = |key: &[u8]| match key.split_first() {
+            Some((&DICTIONARY, name)) => self.dictionaries.contains_key(name),
+            Some((_, name)) => self.indexes.contains_key(name) || self.aliases.contains_key(name),
+            None => false,
+        };
+        self.versions.iter().filter(move |it| !exists(it.0)).map(|(key, history)| (history, key))
+    }
+
+    fn forget_old_deletions(&mut self) {
+        let mut deletions =
+            Vec::from_iter(self.deletions().map(|it| (it.0.first().copied(), it.1.clone())));
+        deletions.sort_unstable();
+        deletions.iter().rev().skip(DELETED_MAX).for_each(|it| _ = self.versions.remove(&it.1));
+    }
+}
+
+fn key(kind: u8, name: &[u8]) -> Name {
+    [&[kind], name].concat().into()
+}

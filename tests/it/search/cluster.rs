@@ -1,0 +1,268 @@
+//! Definitions and queries in a cluster.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tsubame_storage::keyspace::key_slot;
+
+use super::{count, index_info, keys, run, start};
+use crate::strong::Cluster;
+use crate::support::commands::{assert_replies, call};
+use crate::support::{Client, wait_until};
+use crate::tools::cluster::{address, finish, spawn};
+
+const CREATE: &str = "FT.CREATE i PREFIX 1 d: SCHEMA t TEXT g TAG n NUMERIC \
+    v VECTOR FLAT 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2";
+
+const DOCUMENTS: usize = 60;
+
+fn form(shards: usize, nodes: usize, options: &str) -> Cluster {
+    let cluster = Cluster::form(shards, nodes, options);
+    (0..nodes).for_each(|node| cluster.wait_for_info(node, "state", "ok"));
+    cluster
+}
+
+/// Each document has another length, number and vector, so no order has ties.
+fn document(number: usize) -> String {
+    let (text, tag) = (format!("common,word{}{}", number % 7, ",more".repeat(number)), number % 4);
+    format!("HSET d:{number} t {text} g tag{tag} n {number} v {}", (b'A' + number as u8) as char)
+}
+
+fn fill(cluster: &Cluster, shards: usize) {
+    let mut clients = Vec::from_iter(cluster.nodes[..shards].iter().map(|node| node.client()));
+    for line in (0..DOCUMENTS).map(document) {
+        assert!(clients.iter_mut().any(|client| call(client, &line) == ":4"), "{line}");
+    }
+}
+
+#[track_caller]
+fn assert_complete(client: &mut Client) {
+    let mut expected = Vec::from_iter((0..DOCUMENTS).map(|number| format!("d:{number}")));
+    expected.sort();
+    assert_eq!(keys(client, "common"), expected.join(" "));
+}
+
+#[test]
+fn every_node_answers_like_a_single_server() {
+    let (cluster, single) = (form(3, 4, ""), start(&[]));
+    let (single, definitions) =
+        (&mut single.client(), [CREATE, "FT.SYNUPDATE i 1 word3 other", "FT.DICTADD d worda"]);
+    run(single, &definitions);
+    (0..DOCUMENTS).for_each(|number| run(single, &[&document(number)]));
+    fill(&cluster, 3);
+    // Each definition goes to another node.
+    (0..3).for_each(|node| run(&mut cluster.nodes[node].client(), &definitions[node..=node]));
+    cluster.wait_for_reply(3, "FT.DICTDUMP d", r#"["worda"]"#);
+    for line in [
+        "FT.SEARCH i common WITHSCORES LIMIT 5 7 RETURN 1 n",
+        "FT.SEARCH i other|wo* WITHSCORES SCORER BM25STD.NORM RETURN 1 t HIGHLIGHT SUMMARIZE LEN 3",
+        "FT.SEARCH i @g:{tag1} SORTBY n DESC WITHSORTKEYS",
+        "FT.SEARCH i @g:{tag2}=>[KNN,4,@v,$v,AS,d] SORTBY n DESC PARAMS 2 v R DIALECT 2 RETURN 1 d",
+        "FT.SEARCH i * LIMIT 0 0",
+        "FT.SEARCH i * SORTBY missing",
+        "FT.AGGREGATE i * GROUPBY 1 @g REDUCE AVG 1 @n REDUCE COUNT_DISTINCT 1 @t SORTBY 1 @g",
+        "FT.AGGREGATE i word1 ADDSCORES SORTBY 2 @n DESC MAX 3 LOAD 1 @g",
+        "FT.HYBRID i SEARCH word2 VSIM @v $v COMBINE LINEAR 2 WINDOW 5 LOAD 2 @__score @n PARAMS 2 v A",
+        "FT.TAGVALS i g",
+        "FT.SPELLCHECK i wordx|common TERMS INCLUDE d",
+    ] {
+        let answer = |client: &mut Client| {
+            call(client, line).split("+execution_time").next().map(str::to_owned)
+        };
+        let expected = answer(single);
+        for node in &cluster.nodes {
+            assert_eq!(answer(&mut node.client()), expected, "{line}");
+        }
+    }
+    let client = &mut cluster.nodes[1].client();
+    assert_eq!(index_info(client, "num_docs"), format!(":{DOCUMENTS}"));
+    assert_eq!(
+        call(client, "FT.PROFILE i SEARCH QUERY common").matches("Iterators profile").count(),
+        3
+    );
+    let first = call(client, "FT.AGGREGATE i * SORTBY 1 @n MAX 3 WITHCURSOR COUNT 2");
+    let cursor = first.trim_end_matches(']').rsplit(':').next().expect("an ID");
+    assert_eq!(call(client, &format!("FT.CURSOR READ i {cursor}")), r#"[[:60, ["n", "2"]], :0]"#);
+    run(client, &["MULTI", "FT.SEARCH i *", "FT.DROPINDEX i"]);
+    assert_eq!(call(client, "EXEC").matches("not allowed in MULTI").count(), 2);
+
+    run(client, &["FT.DROPINDEX i DD"]);
+    for node in 0..4 {
+        cluster.wait_for_reply(node, "FT._LIST", "[]");
+        cluster.wait_for_reply(node, "DBSIZE", ":0");
+    }
+}
+
+#[test]
+fn definitions_survive_restarts_and_reach_new_nodes() {
+    let mut cluster = form(2, 2, "--appendonly yes --appendfsync always");
+    run(
+        &mut cluster.nodes[0].client(),
+        &["FT.CREATE old SCHEMA g TAG", CREATE, "FT.ALIASADD a old"],
+    );
+    fill(&cluster, 2);
+    assert_eq!(cluster.call(1, CREATE), "-Index already exists");
+    assert_eq!(cluster.call(1, "FT.DROPINDEX a"), "+OK");
+    // One node loads a snapshot, and the other one commands.
+    assert!(cluster.call(1, "BGREWRITEAOF").starts_with('+'));
+    wait_until("the rewrite ends", || {
+        cluster.call(1, "INFO").contains("aof_rewrite_in_progress:0")
+    });
+    let catalog = cluster.call(0, "FT._CATALOG 0");
+    for node in [1, 0] {
+        cluster.nodes[node].kill();
+        assert!(cluster.call(1 - node, "FT.CREATE new SCHEMA g TAG").starts_with("-TRYAGAIN"));
+        assert!(cluster.call(1 - node, "FT.SEARCH i *").starts_with('-'));
+        cluster.start_again(node);
+        assert_eq!(cluster.call(node, "FT._CATALOG 0"), catalog);
+    }
+    let new = cluster.add_node();
+    (0..=new).for_each(|node| cluster.wait_for_info(node, "state", "ok"));
+    assert_complete(&mut cluster.nodes[new].client());
+    assert_eq!(cluster.call(new, "FT._LIST"), "[+i]");
+
+    // A flush deletes the definitions only if it reaches all nodes.
+    assert_eq!(cluster.call(0, "FLUSHALL"), "+OK");
+    assert_eq!(
+        format!(":{}", count(&mut cluster.nodes[1].client(), "*")),
+        cluster.call(1, "DBSIZE")
+    );
+}
+
+#[test]
+fn simultaneous_definitions_all_take_effect() {
+    let cluster = form(3, 3, "");
+    std::thread::scope(|scope| {
+        for (number, node) in cluster.nodes.iter().enumerate() {
+            let mut client = node.client();
+            scope.spawn(move || {
+                (0..5).for_each(|it| {
+                    run(&mut client, &[&format!("FT.CREATE i{number}{it} SCHEMA g TAG")])
+                });
+            });
+        }
+    });
+    for node in 0..3 {
+        assert!(cluster.call(node, "INFO search").contains("search_number_of_indexes:15"));
+    }
+    (0..3).for_each(|node| assert_eq!(cluster.call(node, "FLUSHALL"), "+OK"));
+    assert_eq!(cluster.call(0, "FT._LIST"), "[]");
+}
+
+#[test]
+fn simultaneous_changes_of_one_name_are_not_lost() {
+    let cluster = form(2, 2, "");
+    let together = |lines: [&str; 2]| {
+        let mut clients = [0, 1].map(|node| cluster.nodes[node].client());
+        std::thread::scope(|scope| {
+            let calls =
+                clients.iter_mut().zip(lines).map(|(it, line)| scope.spawn(|| call(it, line)));
+            Vec::from_iter(calls)
+                .into_iter()
+                .map(|it| it.join().expect("a reply"))
+                .collect::<Vec<_>>()
+        })
+    };
+    for round in 0..10 {
+        let additions = ["a", "b"].map(|word| format!("FT.DICTADD d {word}{round}"));
+        assert_eq!(together([&additions[0], &additions[1]]), [":1", ":1"]);
+        assert_eq!(cluster.call(0, "FT.DICTADD e a"), ":1");
+        assert_eq!(together(["FT.DICTDEL e a", "FT.DICTADD e b"]), [":1", ":1"]);
+        assert_eq!(cluster.call(0, "FT.DICTDEL e a b"), ":1");
+        let is_dropped = together([CREATE, "FT.DROPINDEX i"])[1] == "+OK";
+        assert_eq!(cluster.call(0, "FT.DROPINDEX i") == "+OK", !is_dropped);
+        for change in ["FT.SYNUPDATE i g x y", "FT.ALIASADD a i"] {
+            assert_eq!(cluster.call(0, CREATE), "+OK");
+            assert_eq!(together(["FT.DROPINDEX i", change])[0], "+OK");
+            assert_eq!(cluster.call(1, "FT._LIST"), "[]");
+        }
+        // The alias may have outlived its index.
+        let lines = ["FT.CREATE a SCHEMA g TAG", CREATE, "DEBUG RELOAD", "FT.DROPINDEX a"];
+        run(&mut cluster.nodes[0].client(), &lines);
+        assert_eq!(cluster.call(1, "FT.DROPINDEX i"), "+OK");
+    }
+    assert_eq!(cluster.call(1, "FT.DICTDUMP d").split(',').count(), 20);
+    assert_eq!(cluster.call(0, "FT.CREATE s SKIPINITIALSCAN SCHEMA g TAG"), "+OK");
+    assert!(cluster.call(0, "FT.DROPINDEX s DD").starts_with("-ERR DD is not allowed"));
+}
+
+#[test]
+fn documents_of_a_slot_that_moves_key_by_key_are_found_once() {
+    let mut cluster = form(2, 2, "");
+    // The target has neither slots nor definitions.
+    let new = cluster.add_node();
+    for (field, value) in [("known_nodes", "3"), ("state", "ok")] {
+        (0..=new).for_each(|node| cluster.wait_for_info(node, field, value));
+    }
+    let [source, other, target] = &mut [0, 1, new].map(|node| cluster.nodes[node].client());
+    let (slot, ids) = (key_slot(b"{b}"), [0, new].map(|node| cluster.id(node)));
+    for node in 0..=new {
+        wait_until("the handshakes end", || {
+            !cluster.call(node, "CLUSTER NODES").contains("handshake")
+        });
+    }
+    run(source, &[CREATE, "HSET d:{b}1 n 1", "HSET d:{b}2 n 2", "HSET d:{b}3 n 3"]);
+    let migrate = |key, option| {
+        format!("MIGRATE 127.0.0.1 {} {key} 0 60000 {option}", cluster.nodes[new].port)
+    };
+    for (node, line) in [
+        (new, format!("CLUSTER SETSLOT {slot} IMPORTING {}", ids[0])),
+        (0, format!("CLUSTER SETSLOT {slot} MIGRATING {}", ids[1])),
+        // Both nodes have this key.
+        (0, migrate("d:{b}1", "COPY")),
+        (0, migrate("d:{b}2", "REPLACE")),
+    ] {
+        assert_eq!(cluster.call(node, &line), "+OK");
+        for client in [&mut *other, &mut *source, &mut *target] {
+            assert_eq!(keys(client, "*"), "d:{b}1 d:{b}2 d:{b}3", "after {line}");
+        }
+    }
+    // The statistics count the copy too.
+    assert_eq!(index_info(other, "num_docs"), ":4");
+    run(other, &["HSET d:{a} n 4"]);
+    assert!(call(other, "FT.DROPINDEX i DD").starts_with("-TRYAGAIN"));
+    assert_replies(
+        target,
+        &[("FT.AGGREGATE i * GROUPBY 0 REDUCE SUM 1 @n AS sum", r#"[:1, ["sum", "10"]]"#)],
+    );
+    run(target, &[&format!("CLUSTER SETSLOT {slot} STABLE")]);
+    assert!(call(source, "FT.SEARCH i *").starts_with("-TRYAGAIN"));
+}
+
+#[test]
+fn queries_are_complete_while_slots_move_to_a_new_node() {
+    let mut cluster = form(2, 2, "");
+    run(&mut cluster.nodes[0].client(), &[CREATE]);
+    fill(&cluster, 2);
+    let (new, is_done) = (cluster.add_node(), AtomicBool::new(false));
+    (0..=new).for_each(|node| cluster.wait_for_info(node, "known_nodes", "3"));
+    cluster.wait_for_info(new, "state", "ok");
+    let mut client = cluster.nodes[0].client();
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                let found = call(&mut client, "FT.AGGREGATE i * GROUPBY 0 REDUCE COUNT 0 AS count");
+                let may_fail = found.starts_with("-TRYAGAIN") || found.starts_with("-CLUSTERDOWN");
+                assert!(
+                    found == format!(r#"[:1, ["count", "{DOCUMENTS}"]]"#) || may_fail,
+                    "{found}"
+                );
+            }
+        });
+        let report = finish(spawn(&format!("rebalance {}", address(&cluster.nodes[0]))));
+        is_done.store(true, Ordering::Relaxed);
+        assert!(report["error"].is_null(), "{report:#}");
+    });
+    assert_ne!(cluster.call(new, "DBSIZE"), ":0");
+    assert_complete(&mut client);
+}
+
+#[test]
+fn internal_commands_need_access_to_all_keys() {
+    let cluster = form(1, 1, "");
+    let client = &mut cluster.nodes[0].client();
+    run(client, &[CREATE, "ACL SETUSER u on nopass ~d:* +@search", "AUTH u x", "FT.SEARCH i *"]);
+    for line in ["FT._CATALOG 0", "FT._MERGE x", "FT._PURGE i 0 CHECK"] {
+        assert!(call(client, line).starts_with("-NOPERM"), "{line}");
+    }
+    assert!(call(client, "FT._SHARD x FT.SEARCH i *").contains("malformed"));
+}
