@@ -1,7 +1,7 @@
 """The suites, in the order of the report."""
 
 from . import (bullmq, cache, closed_loop, cluster, importing, json, latency, memory,
-               probabilistic, sentinel, strong, tiered, time_series, vector_set)
+               probabilistic, search, sentinel, strong, tiered, time_series, vector_set)
 
 SUITES = {
     "commands": closed_loop.COMMANDS,
@@ -22,4 +22,5 @@ SUITES = {
     "tiered": tiered.SUITE,
     "time-series": time_series.SUITE,
     "vector-set": vector_set.SUITE,
+    "search": search.SUITE,
 }
