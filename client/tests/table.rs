@@ -467,12 +467,13 @@ fn generate_module(module: &Module<'_>) -> String {
         .filter(|(_, used)| has(used))
         .map(|(name, _)| name)
         .collect();
-    match crate_imports[..] {
-        [] => {}
-        [one] => writeln!(out, "use crate::{one};").unwrap(),
-        _ => writeln!(out, "use crate::{{{}}};", crate_imports.join(", ")).unwrap(),
+    if let [one] = crate_imports[..] {
+        writeln!(out, "use crate::{one};").unwrap();
     }
     crate_uses.iter().for_each(|line| writeln!(out, "{line}").unwrap());
+    if crate_imports.len() > 1 {
+        writeln!(out, "use crate::{{{}}};", crate_imports.join(", ")).unwrap();
+    }
     out.push_str(&body);
     let rest = rest.join("\n");
     let rest = rest.trim();

@@ -1,4 +1,4 @@
-//! Search commands, which Tsubame and Redis 8 have. Add options with `arg`.
+//! Search commands, which Tsubame and Redis 8 have.
 //!
 //! Written out by `tests/table.rs` from `data/typed.txt`; do not edit.
 
@@ -6,9 +6,9 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 
-use super::commands;
-use crate::Value;
+use super::{commands, options};
 use crate::search::{Rows, SearchResults};
+use crate::{Command, Value};
 
 commands! {
     /// `FT.CREATE`: Creates an index of hashes or JSON documents.
@@ -61,11 +61,11 @@ commands! {
     /// # tsubame_client_testing::with_server(async |client| {
     /// client.ft_create("i", ["SCHEMA", "genre", "TAG"]).await?;
     /// client.hset("film", [("genre", "drama")]).await?;
-    /// let found = client.ft_search("i", "@genre:{drama}").arg("WITHSCORES").await?;
+    /// let found = client.ft_search("i", "@genre:{$g}").params(&[("g", "drama")]).dialect(2).await?;
     /// assert_eq!((found.total, &found.documents[0].key[..]), (1, &b"film"[..]));
     /// # Ok(()) });
     /// ```
-    FT_SEARCH ft_search(index: arg, query: arg) -> SearchResults;
+    FT_SEARCH ft_search(index: arg, query: arg) -> SearchResults, SearchKind;
     /// `FT.AGGREGATE`: Groups, transforms and sorts the documents that match a query.
     ///
     /// ```
@@ -81,15 +81,15 @@ commands! {
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
-    /// let vector = ["v", "VECTOR", "FLAT", "6", "TYPE", "FLOAT32", "DIM", "1", "DISTANCE_METRIC", "L2"];
-    /// client.ft_create("i", ["SCHEMA", "title", "TEXT"]).args(vector).await?;
+    /// let schema = "SCHEMA title TEXT v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2";
+    /// client.ft_create("i", schema.split(' ')).await?;
     /// client.hset("film", [("title", "Heat")]).await?;
-    /// let request = client.ft_hybrid("i", ["SEARCH", "heat", "VSIM", "@v", "$v", "PARAMS", "2", "v"]);
-    /// let found = request.arg(tsubame_client::search::vector_bytes(&[1.0])).await?;
+    /// let request = client.ft_hybrid("i", ["SEARCH", "heat", "VSIM", "@v", "$v"]);
+    /// let found = request.params(&[("v", tsubame_client::search::vector_bytes(&[1.0]))]).await?;
     /// assert_eq!(found.rows[0]["__key"].as_str(), Some("film"));
     /// # Ok(()) });
     /// ```
-    FT_HYBRID ft_hybrid<M>(index: arg, clauses: args<M>) -> Rows;
+    FT_HYBRID ft_hybrid<M>(index: arg, clauses: args<M>) -> Rows, HybridKind;
     /// `FT.PROFILE`: Runs a query, and reports the time and the matches of each of its parts.
     ///
     /// ```
@@ -241,4 +241,71 @@ commands! {
     /// # Ok(()) });
     /// ```
     FT_ALIASDEL ft_aliasdel(alias: arg) -> ();
+}
+
+options! {
+    /// Options of FT.SEARCH.
+    SearchKind;
+    /// NOCONTENT: Returns only the keys.
+    nocontent() => "NOCONTENT";
+    /// VERBATIM: Does not match other words with the same stem.
+    verbatim() => "VERBATIM";
+    /// WITHSCORES: Also returns the scores.
+    withscores() => "WITHSCORES";
+    /// HIGHLIGHT: Marks the matching words with `<b>` and `</b>`.
+    highlight() => "HIGHLIGHT";
+    /// LIMIT: Skips `offset` matches, and returns at most `count`.
+    limit(offset, count) => "LIMIT";
+    /// SORTBY: Orders by a field. `order` is `ASC` or `DESC`.
+    sortby(field, order) => "SORTBY";
+    /// SCORER: Selects the scoring function, such as `BM25STD`.
+    scorer(name) => "SCORER";
+    /// LANGUAGE: Selects the stemmer for the query.
+    language(name) => "LANGUAGE";
+    /// TIMEOUT: Limits the duration of the query.
+    timeout_ms(milliseconds) => "TIMEOUT";
+    /// DIALECT: Selects the syntax. Parameters and vectors need at least 2.
+    dialect(version) => "DIALECT";
+}
+
+options! {
+    /// Options of FT.HYBRID.
+    HybridKind;
+    /// LIMIT: Skips `offset` rows, and returns at most `count`.
+    limit(offset, count) => "LIMIT";
+}
+
+impl<T, E> Command<T, SearchKind, E> {
+    /// RETURN: Returns only these fields.
+    pub fn fields(mut self, names: &[&str]) -> Self {
+        self.request.arg("RETURN");
+        self.request.arg(names.len());
+        names.iter().for_each(|name| self.request.arg(name));
+        self
+    }
+
+    /// PARAMS: Gives each `$name` in the query its value.
+    pub fn params(self, values: &[(&str, impl crate::ToArg)]) -> Self {
+        with_params(self, values)
+    }
+}
+
+impl<T, E> Command<T, HybridKind, E> {
+    /// PARAMS: Gives each `$name` in the clauses its value.
+    pub fn params(self, values: &[(&str, impl crate::ToArg)]) -> Self {
+        with_params(self, values)
+    }
+}
+
+fn with_params<T, K, E>(
+    mut command: Command<T, K, E>,
+    values: &[(&str, impl crate::ToArg)],
+) -> Command<T, K, E> {
+    command.request.arg("PARAMS");
+    command.request.arg(2 * values.len());
+    for (name, value) in values {
+        command.request.arg(name);
+        command.request.arg(value);
+    }
+    command
 }
