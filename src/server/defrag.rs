@@ -72,6 +72,8 @@ enum TrimStep {
     /// Gives each worker a tick to do that.
     Wait,
     ReleasePages,
+    /// Follows the end of the purge thread, which needs code that an idle server does not.
+    ReleaseCode,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -201,10 +203,11 @@ impl Controller {
             }
             Some(TrimStep::Wait) => Some(TrimStep::ReleasePages),
             Some(TrimStep::ReleasePages) => {
-                self.start_purge(|| {
-                    os::release_huge_page_tails();
-                    os::release_code_pages();
-                });
+                self.start_purge(os::release_huge_page_tails);
+                Some(TrimStep::ReleaseCode)
+            }
+            Some(TrimStep::ReleaseCode) => {
+                os::release_code_pages();
                 None
             }
         };
