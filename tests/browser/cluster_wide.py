@@ -87,7 +87,7 @@ class ClusterTests:
                     expect(value).to_contain_text(text)
                 expect(search(page, "{c}:49")).to_have_text("1 key in 3 shards")
                 page.get_by_role("button", name="Tree").click()
-                expect(page.locator(".end")).to_contain_text("Scanned 162 keys in 3 shards.")
+                expect(page.locator(".end")).to_contain_text("Scanned 163 keys in 3 shards.")
                 page.get_by_role("button", name="All", exact=True).click()
                 check_errors()
 

@@ -149,6 +149,7 @@ def fill_extension_types(redis, prefix="key:"):
         "count-min sketch": ("CMS.INITBYDIM", "cms", 10, 2),
         "Top-K": ("TOPK.RESERVE", "top", 3),
         "t-digest": ("TDIGEST.CREATE", "td"),
+        "suggestions": ("FT.SUGADD", "sug", "item", 1),
     }
     for command, key, *args in commands.values():
         redis(command, prefix + key, *args)

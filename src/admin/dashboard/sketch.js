@@ -1,4 +1,5 @@
-// Shows a probabilistic value: its parameters, and the items or quantiles that it can list.
+// Shows a probabilistic value: its parameters, and the items or quantiles that it can list. Also shows
+// the best entries of a list of suggestions.
 
 import { ErrorMessage, html, useLoaded } from './dom.js'
 import { runIn } from './routing.js'
@@ -11,6 +12,10 @@ const K_MAX = 1000
 
 async function load(target, keyName, prefix) {
   const call = async (name, ...args) => throwIfError((await runIn(target, [[`${prefix}.${name}`, keyName, ...args]]))[0])
+  if (prefix === 'FT') {
+    const list = await call('SUGGET', '', 'MAX', '100')
+    return list.map((item, i) => [`#${i + 1}`, text(item)])
+  }
   const info = fields(await call('INFO'))
   const facts = Object.entries(info).map(([name, value]) => [name, value?.toLocaleString('en') ?? 'none'])
   if (prefix === 'TOPK' && info.k <= K_MAX) {

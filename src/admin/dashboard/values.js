@@ -362,6 +362,7 @@ const TYPES = {
   'CMSk-TYPE': ['count-min sketch', sketchValue('CMS')],
   'TopK-TYPE': ['Top-K', sketchValue('TOPK')],
   'TDIS-TYPE': ['t-digest', sketchValue('TDIGEST')],
+  trietype0: ['suggestions', sketchValue('FT'), 'FT.SUGLEN', 'string'],
 }
 
 export const typeName = type => TYPES[type]?.[0] ?? type
