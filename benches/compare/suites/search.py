@@ -30,7 +30,7 @@ TEXT_QUERIES = {
     "A rare word": (200, "FT.SEARCH", "glacier", *BM25),
     "A frequent word": (50, "FT.SEARCH", "resource", *BM25),
     "Two frequent words": (50, "FT.SEARCH", "resource name", *BM25),
-    "A phrase": (50, "FT.SEARCH", '"security group"', *BM25),
+    "Search for a phrase": (50, "FT.SEARCH", '"security group"', *BM25),
     "A tag": (100, "FT.SEARCH", "@service:{ec2}"),
     "A range, sorted": (50, "FT.SEARCH", "@length:[100 200]", "SORTBY", "length"),
     "GROUPBY a tag": (3, "FT.AGGREGATE", "*", "GROUPBY", 1, "@service", "REDUCE", "AVG", 1, "@length"),
