@@ -29,6 +29,9 @@ const ATTEMPTS_PER_CLOCK_CHECK: usize = 16;
 /// This happens when the remaining keys are locked.
 const EMPTY_ATTEMPTS_MAX: usize = 8;
 
+/// Limits the search for the last of a few keys, which may have been deleted since the census.
+const SAMPLE_ROUNDS_MAX: usize = 24;
+
 /// While eviction is blocked, writes may exceed `maxmemory` by 1/N before they wait.
 pub(in crate::dispatch) const SLACK_DIVISOR: u64 = 64;
 
@@ -424,7 +427,7 @@ impl Executor {
         sampler: &mut Sampler,
         free_sequence: FreeSequence,
     ) -> Result<bool, EvictionStop> {
-        self.sample_keys(sampler)?;
+        self.fill_pool(sampler)?;
         while let Some(candidate) = sampler.pool.pop() {
             if self.evict(sampler, candidate, free_sequence)? {
                 return Ok(true);
@@ -503,15 +506,32 @@ impl Executor {
         Ok(())
     }
 
-    /// Samples `maxmemory-samples` keys independently and adds them to the eviction pool.
-    fn sample_keys(&mut self, sampler: &mut Sampler) -> Result<(), EvictionStop> {
+    /// Adds `maxmemory-samples` keys to the eviction pool. Independent draws can repeat a key, so
+    /// if there are no more keys than samples, this draws until it has seen them all.
+    fn fill_pool(&mut self, sampler: &mut Sampler) -> Result<(), EvictionStop> {
+        let samples = self.server.config.maxmemory_samples.get() as u64;
+        let samples = if sampler.policy.is_random() { 1 } else { samples };
+        let keys = sampler.census.total();
+        if keys > samples {
+            return self.sample_keys(sampler, samples as usize);
+        }
+        sampler.pool.clear();
+        for _ in 0..SAMPLE_ROUNDS_MAX {
+            self.sample_keys(sampler, samples as usize)?;
+            if sampler.pool.has_at_least(keys) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Samples `count` keys independently and offers them to the eviction pool.
+    fn sample_keys(&mut self, sampler: &mut Sampler, count: usize) -> Result<(), EvictionStop> {
         let server = self.server.clone();
         let policy = sampler.policy;
-        let sample_count =
-            if policy.is_random() { 1 } else { server.config.maxmemory_samples.get() };
         let mut rng = rand::rng();
         let mut shards = SmallVec::<[usize; 8]>::new();
-        while shards.len() < sample_count as usize {
+        while shards.len() < count {
             let retry_shard = sampler.retry_shard.take();
             let shard = retry_shard.unwrap_or_else(|| sampler.census.sample_shard(&mut rng));
             if server.engine.store.shards.spin_lock(&mut self.held, shard) {

@@ -359,6 +359,27 @@ fn volatile_policy_spares_keys_without_a_ttl() {
     assert_eq!(call(&mut client, "DEL stays"), ":1");
 }
 
+/// Five independent draws miss one of five keys a third of the time.
+#[test]
+fn eviction_order_is_exact_with_no_more_keys_than_samples() {
+    let server = Server::start(&["--maxmemory-policy", "volatile-ttl"]);
+    let mut client = server.client();
+    let mut events = server.client();
+    assert_eq!(call(&mut client, "CONFIG SET notify-keyspace-events Ee"), "+OK");
+    events.call(&["SUBSCRIBE", "__keyevent@0__:evicted"]);
+    for _ in 0..10 {
+        for n in 1..=5 {
+            assert_eq!(call(&mut client, &format!("SET key{n} value EX {n}000")), "+OK");
+        }
+        assert_eq!(call(&mut client, "CONFIG SET maxmemory 1"), "+OK");
+        for n in 1..=5 {
+            let event = events.read().expect("an event").to_string();
+            assert!(event.contains(&format!("key{n}")), "expected key{n}, got {event}");
+        }
+        assert_eq!(call(&mut client, "CONFIG SET maxmemory 0"), "+OK");
+    }
+}
+
 /// Admission evicts the key that has just become eligible. That used to discard the keys of the
 /// admitted command, which then ran without their latches.
 #[test]

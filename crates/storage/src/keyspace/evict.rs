@@ -132,6 +132,11 @@ impl EvictionPool {
     pub fn clear(&mut self) {
         self.0.clear();
     }
+
+    /// Returns `true` if the pool has `keys` candidates, or is full.
+    pub fn has_at_least(&self, keys: u64) -> bool {
+        self.0.len() as u64 >= keys.min(Self::LEN_MAX as u64)
+    }
 }
 
 /// Returns the eviction score, or `None` if the key is not eligible. Higher scores are evicted
