@@ -216,14 +216,17 @@ pub(crate) mod commands {
     pub(crate) static FT_CONFIG: CommandInfo = CommandInfo { name: "FT.CONFIG", encoded: b"$9\r\nFT.CONFIG\r\n", words: 1, arity: -3, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT_CREATE: CommandInfo = CommandInfo { name: "FT.CREATE", encoded: b"$9\r\nFT.CREATE\r\n", words: 1, arity: -5, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT_CURSOR: CommandInfo = CommandInfo { name: "FT.CURSOR", encoded: b"$9\r\nFT.CURSOR\r\n", words: 1, arity: -4, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT_DEL: CommandInfo = CommandInfo { name: "FT.DEL", encoded: b"$6\r\nFT.DEL\r\n", words: 1, arity: -3, keys: range(2, 2, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT_DICTADD: CommandInfo = CommandInfo { name: "FT.DICTADD", encoded: b"$10\r\nFT.DICTADD\r\n", words: 1, arity: -3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT_DICTDEL: CommandInfo = CommandInfo { name: "FT.DICTDEL", encoded: b"$10\r\nFT.DICTDEL\r\n", words: 1, arity: -3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT_DICTDUMP: CommandInfo = CommandInfo { name: "FT.DICTDUMP", encoded: b"$11\r\nFT.DICTDUMP\r\n", words: 1, arity: 2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT_DROPINDEX: CommandInfo = CommandInfo { name: "FT.DROPINDEX", encoded: b"$12\r\nFT.DROPINDEX\r\n", words: 1, arity: -2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT_EXPLAIN: CommandInfo = CommandInfo { name: "FT.EXPLAIN", encoded: b"$10\r\nFT.EXPLAIN\r\n", words: 1, arity: -3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT_EXPLAINCLI: CommandInfo = CommandInfo { name: "FT.EXPLAINCLI", encoded: b"$13\r\nFT.EXPLAINCLI\r\n", words: 1, arity: -3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT_GET: CommandInfo = CommandInfo { name: "FT.GET", encoded: b"$6\r\nFT.GET\r\n", words: 1, arity: 3, keys: range(2, 2, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT_HYBRID: CommandInfo = CommandInfo { name: "FT.HYBRID", encoded: b"$9\r\nFT.HYBRID\r\n", words: 1, arity: -7, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT_INFO: CommandInfo = CommandInfo { name: "FT.INFO", encoded: b"$7\r\nFT.INFO\r\n", words: 1, arity: 2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT_MGET: CommandInfo = CommandInfo { name: "FT.MGET", encoded: b"$7\r\nFT.MGET\r\n", words: 1, arity: -3, keys: range(2, -1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT_PROFILE: CommandInfo = CommandInfo { name: "FT.PROFILE", encoded: b"$10\r\nFT.PROFILE\r\n", words: 1, arity: -5, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT_SEARCH: CommandInfo = CommandInfo { name: "FT.SEARCH", encoded: b"$9\r\nFT.SEARCH\r\n", words: 1, arity: -3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT_SPELLCHECK: CommandInfo = CommandInfo { name: "FT.SPELLCHECK", encoded: b"$13\r\nFT.SPELLCHECK\r\n", words: 1, arity: -3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
@@ -818,14 +821,17 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::FT_CONFIG,
     &commands::FT_CREATE,
     &commands::FT_CURSOR,
+    &commands::FT_DEL,
     &commands::FT_DICTADD,
     &commands::FT_DICTDEL,
     &commands::FT_DICTDUMP,
     &commands::FT_DROPINDEX,
     &commands::FT_EXPLAIN,
     &commands::FT_EXPLAINCLI,
+    &commands::FT_GET,
     &commands::FT_HYBRID,
     &commands::FT_INFO,
+    &commands::FT_MGET,
     &commands::FT_PROFILE,
     &commands::FT_SEARCH,
     &commands::FT_SPELLCHECK,

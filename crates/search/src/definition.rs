@@ -1,5 +1,7 @@
 //! The definition of an index: which keys it covers, and its schema.
 
+use std::time::Duration;
+
 use tsubame_json::Path;
 
 use crate::error::{invalid, shown};
@@ -41,6 +43,8 @@ pub struct Definition {
     pub stop_words: Option<Vec<Name>>,
     /// `SKIPINITIALSCAN`: the keys that exist already are not indexed.
     pub skips_scan: bool,
+    /// `TEMPORARY`: the index is deleted with its documents after this time without use.
+    pub idle_max: Option<Duration>,
     /// Fields are only ever appended.
     pub fields: Vec<Field>,
     pub synonyms: Synonyms,
@@ -128,6 +132,7 @@ impl Definition {
             storage_options: Vec::new(),
             stop_words: None,
             skips_scan: false,
+            idle_max: None,
             fields: Vec::new(),
             synonyms: Synonyms::default(),
             weights: Vec::new(),
@@ -233,7 +238,9 @@ impl Definition {
             self.storage_options.retain(|it| *it != option);
             self.storage_options.push(option);
         } else if words.eat("TEMPORARY") {
-            return Err(invalid!("TEMPORARY indexes are not supported"));
+            let is_permanent = words.eat("-1");
+            let seconds = (!is_permanent).then(|| words.integer("TEMPORARY")).transpose()?;
+            self.idle_max = seconds.map(|it| Duration::from_secs(it as u64));
         } else if words.is_empty() {
             return Err(invalid!("No schema found"));
         } else if !words.eat("ASYNC") {

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 use tsubame_hnsw::Vector;
 use tsubame_json::{Budget, Kind, Path};
@@ -19,7 +20,7 @@ use crate::{Contents, Definition, Field, FieldKind, KeyType, Language, Name, Sou
 const DOCUMENT_BYTES_MAX: usize = 128 << 20;
 
 /// Why a key is not in its index.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
     pub key: Name,
     /// The position of the field in the schema.

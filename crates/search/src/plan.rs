@@ -57,7 +57,7 @@ impl Plan for TagValues {
     }
 
     fn run_part(&mut self, view: View, cx: &mut Context<'_>) -> Result<Vec<u8>, Error> {
-        self.run(view, cx).map(|tags| wire::encode(&Vec::from_iter(tags)))
+        self.run(view, cx).map(|tags| wire::encode(&tags))
     }
 
     fn combine(&mut self, parts: &[&[u8]], _: &mut Context<'_>) -> Result<Self::Output, Error> {

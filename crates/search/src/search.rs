@@ -4,6 +4,8 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::slice::from_ref;
 
+use serde::{Deserialize, Serialize};
+
 use crate::error::{invalid, shown};
 use crate::excerpt::Excerpter;
 use crate::load::{Loader, load_all, lookup_steps};
@@ -12,7 +14,7 @@ use crate::value::compare_numbers;
 use crate::view::Address;
 use crate::{
     Context, Definition, Error, FieldKind, Highlight, Language, Name, Plan, Projection, Query,
-    Scorer, Selection, Source, Summary, Value, View, wire, wire_struct,
+    Scorer, Selection, Source, Summary, Value, View, wire,
 };
 
 /// A request for a page of documents.
@@ -23,6 +25,7 @@ pub struct Search<'a> {
     /// Whether [`Hit::score`] is needed although the order does not depend on it.
     pub needs_scores: bool,
     pub needs_payloads: bool,
+    pub needs_explanations: bool,
     /// The default order is by descending score. Ties are in the order of the writes.
     pub sort_by: Option<SortBy<'a>>,
     pub offset: usize,
@@ -42,7 +45,7 @@ pub struct SortBy<'a> {
     pub is_descending: bool,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Page {
     /// The number of all matches.
     pub total: u64,
@@ -50,19 +53,18 @@ pub struct Page {
     best_score: f64,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Hit {
     pub key: Name,
     pub score: f64,
+    /// A text, or a list of a text and of the explanations of its parts. Null unless requested.
+    pub explanation: Value,
     pub sort_key: Value,
     pub payload: Value,
     pub properties: Vec<(Name, Value)>,
     /// Orders the nearest neighbors of several shards.
     distance: f64,
 }
-
-wire_struct!(Page { total, hits, best_score });
-wire_struct!(Hit { key, score, sort_key, payload, properties, distance });
 
 /// Where the sort key of a document comes from.
 #[derive(Clone, Copy)]
@@ -150,8 +152,13 @@ impl Search<'_> {
         loop {
             let mut outdated = Vec::new();
             let (page, ranked) = self.rank(&view, cx)?;
-            let hits = self.read_hits(&view, ranked, &mut outdated, cx)?;
+            let mut hits = self.read_hits(&view, &ranked, &mut outdated, cx)?;
             if outdated.is_empty() {
+                if self.needs_explanations {
+                    let addresses = ranked.iter().map(|it| it.address);
+                    let all = self.query.explain_scores(&view, self.scorer, addresses, cx)?;
+                    hits.iter_mut().zip(all).for_each(|(hit, it)| hit.explanation = it);
+                }
                 return Ok(Page { hits, ..page });
             }
             // The next documents take the places of those that no longer match.
@@ -271,7 +278,7 @@ impl Search<'_> {
     fn read_hits(
         &self,
         view: &View,
-        page: Vec<Ranked<'_>>,
+        page: &[Ranked<'_>],
         outdated: &mut Vec<Address>,
         cx: &mut Context<'_>,
     ) -> Result<Vec<Hit>, Error> {
@@ -398,7 +405,8 @@ impl<'a> HitReader<'a> {
         let payload =
             self.payload.as_ref().zip(source).and_then(|(it, source)| it.load(key, source));
         let (key, payload) = (key.into(), payload.unwrap_or_default());
-        let hit = Hit { key, score: ranked.score, sort_key, payload, properties, distance };
+        let (score, explanation) = (ranked.score, Value::Null);
+        let hit = Hit { key, score, explanation, sort_key, payload, properties, distance };
         cx.charge(10 + 5 * hit.properties.len())?;
         cx.retain(hit.bytes()).map(|()| hit)
     }

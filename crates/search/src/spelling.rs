@@ -61,9 +61,9 @@ impl Plan for SpellCheck {
                 }
             }
         }
-        let count = |name: &[u8]| Ok((name.into(), view.count_documents(None, name, cx)?));
-        let counts = near.into_iter().map(count).collect::<Result<_, Error>>()?;
-        Ok(wire::encode::<Counts>(&(view.len(), counts)))
+        let count = |name: &[u8]| Ok((Name::from(name), view.count_documents(None, name, cx)?));
+        let counts: Vec<_> = near.into_iter().map(count).collect::<Result<_, Error>>()?;
+        Ok(wire::encode(&(view.len(), counts)))
     }
 
     fn combine(&mut self, parts: &[&[u8]], cx: &mut Context<'_>) -> Result<Self::Output, Error> {

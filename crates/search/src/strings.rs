@@ -61,3 +61,16 @@ pub(crate) fn hasher() -> &'static ahash::RandomState {
     });
     &STATE
 }
+
+/// Gives a collection the [`hasher`] by default.
+#[derive(Debug, Default)]
+pub(crate) struct SecretState;
+
+impl BuildHasher for SecretState {
+    type Hasher = ahash::AHasher;
+
+    #[inline]
+    fn build_hasher(&self) -> Self::Hasher {
+        hasher().build_hasher()
+    }
+}

@@ -4,8 +4,10 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 /// A clone shares its contents.
-#[derive(Debug, Clone, Default, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub enum Value {
     #[default]
     Null,
@@ -14,9 +16,9 @@ pub enum Value {
     /// A number from a document. It is shown with all its digits.
     Exact(f64),
     Text(Arc<[u8]>),
-    List(Arc<[Value]>),
+    List(#[serde(deserialize_with = "crate::wire::nested")] Arc<[Value]>),
     /// The values that a JSONPath selects: the first one, and the text of an array of all.
-    Json(Arc<(Value, Vec<u8>)>),
+    Json(#[serde(deserialize_with = "crate::wire::nested")] Arc<(Value, Vec<u8>)>),
 }
 
 impl Value {

@@ -3,6 +3,8 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use crate::extract::{Extracted, Extractor};
 use crate::graph::FieldGraph;
 use crate::segment::{Bitmap, Doc, Segment, SegmentBuilder, hash_key};
@@ -39,7 +41,7 @@ pub(crate) struct Address {
 }
 
 /// The sizes of a view. Except for `documents`, they include deleted documents until a merge.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub struct Statistics {
     pub documents: u64,
     pub segments: usize,

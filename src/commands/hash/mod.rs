@@ -18,6 +18,7 @@ mod write;
 use tsubame_storage::keyspace::{FromConfig, Key, NotifyClass, Subkeys};
 use tsubame_types::hash::{Hash, HashLimits};
 
+pub(super) use self::read::bulk_or_null;
 use super::{CommandSpec, Cx};
 
 pub(super) static COMMANDS: &[&[&CommandSpec]] = &[

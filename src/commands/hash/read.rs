@@ -153,7 +153,7 @@ fn hmget(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 /// Writes a value as a bulk string, or null if there is none.
-pub(super) fn bulk_or_null(reply: &mut Reply<'_>, value: Option<Value<'_>>) {
+pub(in crate::commands) fn bulk_or_null(reply: &mut Reply<'_>, value: Option<Value<'_>>) {
     match value {
         Some(Value::Str(bytes)) => reply.bulk(bytes),
         Some(Value::Int(int)) => reply.bulk_int(int),

@@ -54,6 +54,7 @@ static EVAL_RO: CommandSpec = CommandSpec {
     arity: Arity::AtLeast(3),
     flags: FLAGS.union(Flags::READONLY),
     acl: Acl::SCRIPTING,
+    excluded_acl: Acl::READ,
     keys: &[READ_KEYS
         .with_notes("A read-only script may read its keys in any way, but cannot modify them.")],
     args: SCRIPT_ARGS,
@@ -85,6 +86,7 @@ static EVALSHA_RO: CommandSpec = CommandSpec {
     arity: Arity::AtLeast(3),
     flags: FLAGS.union(Flags::READONLY),
     acl: Acl::SCRIPTING,
+    excluded_acl: Acl::READ,
     keys: &[READ_KEYS],
     args: DIGEST_ARGS,
     run: Run::Script { find: evalsha, declared: flags_from_digest, read_only: true },

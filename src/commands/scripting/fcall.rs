@@ -41,6 +41,7 @@ static FCALL_RO: CommandSpec = CommandSpec {
     arity: Arity::AtLeast(3),
     flags: FLAGS.union(Flags::READONLY),
     acl: Acl::SCRIPTING,
+    excluded_acl: Acl::READ,
     keys: &[READ_KEYS
         .with_notes("A read-only function may read its keys in any way, but cannot modify them.")],
     args: ARGS,

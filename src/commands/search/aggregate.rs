@@ -87,9 +87,7 @@ pub(super) fn aggregate(
 ) -> CommandResult {
     let (index, words): (_, Vec<&[u8]>) = (attempt.open(args)?, args.from(3).iter().collect());
     let Options { mut common, steps, has_scores, cursor } = Options::parse(Words(&words))?;
-    if cursor.is_some() && attempt.is_transaction() {
-        return Err(error("WITHCURSOR is not allowed in MULTI or scripts"));
-    }
+    cursor.as_ref().map_or(Ok(()), |_| check_cursor_allowed(attempt))?;
     let query = common.finish(attempt, &index, (args.at(2), reply.is_resp3()))?;
     let mode = (has_scores.then_some(common.scorer), common.has_all_matches);
     let mut pipeline = Aggregation::new(&index.definition(), query, steps, mode)?;
@@ -105,7 +103,6 @@ pub(super) fn aggregate(
     if rows.len() == count {
         cursor.keep(pipeline, attempt.source.take().and_then(|source| source.1));
         id = open_cursor(attempt, &index, cursor)?;
-        wake_indexer(attempt.server);
     }
     write_page(reply, total, &rows, (id, common.format));
     Ok(())
@@ -124,7 +121,12 @@ pub(super) fn parse_query(
     }
 }
 
-fn open_cursor(attempt: &Attempt<'_>, index: &Index, cursor: Cursor) -> Result<u64, CommandError> {
+/// Returns the ID of the cursor.
+pub(super) fn open_cursor(
+    attempt: &Attempt<'_>,
+    index: &Index,
+    cursor: Cursor,
+) -> Result<u64, CommandError> {
     index.close_idle_cursors();
     check_cursor_room(attempt, cursor.bytes)?;
     let mut cursors = index.cursors.lock();
@@ -135,7 +137,16 @@ fn open_cursor(attempt: &Attempt<'_>, index: &Index, cursor: Cursor) -> Result<u
     let mut ids = std::iter::repeat_with(|| rand::random_range(1..1 << 48));
     let id = ids.find(|id| !cursors.contains_key(id)).expect("the sequence is endless");
     cursors.insert(id, cursor);
+    drop(cursors);
+    wake_indexer(attempt.server);
     Ok(id)
+}
+
+pub(super) fn check_cursor_allowed(attempt: &Attempt<'_>) -> CommandResult {
+    match attempt.is_transaction() {
+        true => Err(error("WITHCURSOR is not allowed in MULTI or scripts")),
+        false => Ok(()),
+    }
 }
 
 fn check_cursor_room(attempt: &Attempt<'_>, more_bytes: usize) -> CommandResult {
@@ -293,7 +304,7 @@ fn parse_group(words: &mut Words<'_>) -> Result<Step, CommandError> {
     Ok(Step::Group(keys, reducers))
 }
 
-fn parse_cursor(words: &mut Words<'_>) -> Result<Cursor, CommandError> {
+pub(super) fn parse_cursor(words: &mut Words<'_>) -> Result<Cursor, CommandError> {
     let (mut count, mut idle_max) = (CURSOR_COUNT_DEFAULT, CURSOR_IDLE_MAX);
     loop {
         if words.eat("COUNT") {

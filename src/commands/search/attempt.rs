@@ -251,6 +251,7 @@ impl<'a> Attempt<'a> {
         let found = self.server.search.catalog().get(name).cloned();
         let (Some(index), false) = (found, self.is_flushed()?) else { return Ok(None) };
         check_access(self.server, (self.user, args), &index.definition().prefixes, false)?;
+        index.touch();
         Ok(Some(index))
     }
 

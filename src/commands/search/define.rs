@@ -126,7 +126,7 @@ static DROPINDEXIFX: CommandSpec = CommandSpec {
     name: "ft._dropindexifx",
     summary: "Like FT.DROPINDEX, but succeeds if the index does not exist.",
     is_system: true,
-    run: Run::Manual(|cx, args| change(cx, args, drop_index, |it| it == NO_INDEX_TO_DROP)),
+    run: Run::Manual(|cx, args| change(cx, args, drop_index, |it| it == UNKNOWN_INDEX)),
     ..DROPINDEX
 };
 
@@ -160,14 +160,25 @@ pub(super) static COMMANDS: &[&CommandSpec] = &[
     &DROPINDEXIFX,
 ];
 
-const NO_INDEX_TO_DROP: &str = "Unknown Index name";
+pub(super) const UNKNOWN_INDEX: &str = "Unknown Index name";
+const KEEP_DOCUMENTS: &str = "_forcekeepdocs";
+
+/// Who asks for a change.
+#[derive(Clone)]
+enum Origin {
+    /// A client, with its user unless that has been deleted.
+    Client(Option<Arc<Account>>),
+    /// The AOF or a primary.
+    Replay,
+    /// The timer of a `TEMPORARY` index.
+    Timer,
+}
 
 /// The state of one change. The caller holds the global barrier.
 pub(super) struct Edit<'a, 'k> {
     server: &'a Arc<Server>,
     ks: &'a mut Keyspace<'k>,
-    /// `None` for a command from the AOF or from a primary.
-    user: Option<Option<&'a Arc<Account>>>,
+    origin: &'a Origin,
     /// A copy, which is installed if the change succeeds.
     pub catalog: Catalog,
     /// The reply, instead of `OK`.
@@ -187,8 +198,8 @@ pub(super) fn change(
     if let Some(result) = poll_pool(cx) {
         return result;
     }
-    let (server, user, db, version) =
-        (cx.server.clone(), cx.user.clone(), cx.db, cx.reply.version());
+    let (server, db, version) = (cx.server.clone(), cx.db, cx.reply.version());
+    let origin = if cx.is_replay { Origin::Replay } else { Origin::Client(cx.user.clone()) };
     let encode = move |result: Result<Option<usize>, CommandError>| {
         let mut out = Vec::new();
         match result {
@@ -199,53 +210,56 @@ pub(super) fn change(
         Ok(out)
     };
     if !server.is_cluster || cx.is_replay {
-        let user = (!cx.is_replay).then_some(user.as_ref());
-        let result = cx.with_barrier(|ks| apply(&server, ks, (user, args), edit))?;
+        let result = cx.with_barrier(|ks| apply(&server, ks, (&origin, args), edit))?;
         return encode(result.map(|it| it.0)).map(|out| cx.reply.raw(&out));
     } else if cx.pending_reply.is_none() {
         return Err(transaction_error());
     }
     let args = OwnedArgs::copy(args);
     start_on_pool(cx, Pool::Coordinator, move |_| {
-        encode(change_everywhere(&server, (user, db, args), edit))
+        encode(change_everywhere(&server, (origin, db, args), edit))
     })
+}
+
+/// Deletes a `TEMPORARY` index with its documents, unless some primary has used it recently. Blocks.
+pub(super) fn expire(server: &Arc<Server>, index: &Index) -> CommandResult {
+    let args = OwnedArgs::from_slices([DROPINDEX.name.as_bytes(), &index.name]);
+    change_everywhere(server, (Origin::Timer, SEARCH_DB, args), drop_index).map(drop)
 }
 
 fn change_everywhere(
     server: &Arc<Server>,
-    (user, db, args): (Option<Arc<Account>>, u16, OwnedArgs),
+    (origin, db, args): (Origin, u16, OwnedArgs),
     edit: EditFn,
 ) -> Result<Option<usize>, CommandError> {
     // This also fails before any change if a primary cannot be reached.
     sync::sync(server)?;
     let view = args.view();
     let name = server.commands.resolve(&view).map(|command| command.spec.name);
-    if name.is_some_and(|it| [DROPINDEX.name, DROPINDEXIFX.name].contains(&it))
-        && deletes_documents(&view)?
+    let is_timer = matches!(origin, Origin::Timer);
+    let is_drop =
+        is_timer || name.is_some_and(|it| [DROPINDEX.name, DROPINDEXIFX.name].contains(&it));
+    let dropped = server.search.catalog().get(view.at(1)).filter(|_| is_drop).cloned();
+    if let Some(index) = dropped.filter(|_| server.is_cluster)
+        && deletes_documents(&view, &index)?
     {
-        let index = server
-            .search
-            .catalog()
-            .get(view.at(1))
-            .cloned()
-            .ok_or_else(|| error(NO_INDEX_TO_DROP))?;
-        check_access(server, (user.as_ref(), &view), &index.definition().prefixes, true)?;
+        origin.check(server, &view, &index, true)?;
         // The index also has the keys that the option was to exclude. See `start_index`.
         if index.definition().skips_scan {
             return Err(CommandError::err("DD is not allowed with SKIPINITIALSCAN in a cluster"));
         }
-        sync::purge_everywhere(server, &index)?;
+        sync::purge_everywhere(server, &index, is_timer)?;
     }
-    let request = Arc::new((user, args));
+    let request = Arc::new((origin, args));
     // A change is repeated if it has lost to a simultaneous one.
     for round in 0..sync::ROUNDS_MAX {
         let request = request.clone();
         let result = sync::on_primary(server, move |server, ks| {
-            apply(server, &mut ks.with_db(db), (Some(request.0.as_ref()), &request.1.view()), edit)
+            apply(server, &mut ks.with_db(db), (&request.0, &request.1.view()), edit)
         });
         let (count, changes) = match result {
             // Only the removal of an alias may have lost.
-            Err(CommandError::Raw(text)) if round > 0 && text == NO_INDEX_TO_DROP => {
+            Err(CommandError::Raw(text)) if round > 0 && text == UNKNOWN_INDEX => {
                 return Ok(None);
             }
             result => result?,
@@ -266,7 +280,7 @@ fn change_everywhere(
 fn apply(
     server: &Arc<Server>,
     ks: &mut Keyspace<'_>,
-    (user, args): (Option<Option<&Arc<Account>>>, &Args<'_>),
+    (origin, args): (&Origin, &Args<'_>),
     edit: EditFn,
 ) -> Result<(Option<usize>, Entries), CommandError> {
     // An earlier command of the transaction may have flushed the database.
@@ -274,8 +288,8 @@ fn apply(
         wake_indexer(server);
     }
     let catalog = Catalog::clone(&server.search.catalog());
-    let before = (server.is_cluster && user.is_some()).then(|| catalog.entries());
-    let mut state = Edit { server, ks, user, catalog, count: None };
+    let before = (server.is_cluster && !origin.is_replay()).then(|| catalog.entries());
+    let mut state = Edit { server, ks, origin, catalog, count: None };
     edit(&mut state, args)?;
     let Edit { mut catalog, count, .. } = state;
     let changes = before.map(|before| catalog.record_changes(&before, unix_ms()));
@@ -288,11 +302,22 @@ fn apply(
 }
 
 fn create(edit: &mut Edit<'_, '_>, args: &Args<'_>) -> CommandResult {
-    if edit.user.is_some() && edit.ks.db != SEARCH_DB {
+    if !edit.origin.is_replay() && edit.ks.db != SEARCH_DB {
         return Err(error("Cannot create index on db != 0"));
     }
     let index = edit.catalog.create(args.at(1), &args.from(2).iter().collect::<Vec<_>>())?;
-    edit.check(args, &index, false)?;
+    let is_temporary = index.definition().idle_max.is_some();
+    edit.check(args, &index, is_temporary)?;
+    // The index would also have the keys that the option is to exclude. See `start_index`.
+    if is_temporary
+        && index.definition().skips_scan
+        && edit.server.is_cluster
+        && !edit.origin.is_replay()
+    {
+        return Err(CommandError::err(
+            "TEMPORARY is not allowed with SKIPINITIALSCAN in a cluster",
+        ));
+    }
     start_index(edit.server, edit.ks, &index);
     Ok(())
 }
@@ -326,27 +351,40 @@ fn alter(edit: &mut Edit<'_, '_>, args: &Args<'_>) -> CommandResult {
 }
 
 /// Parses the option of `FT.DROPINDEX`.
-fn deletes_documents(args: &Args<'_>) -> Result<bool, CommandError> {
+fn deletes_documents(args: &Args<'_>, index: &Index) -> Result<bool, CommandError> {
+    let is_temporary = index.definition().idle_max.is_some();
     match args.len() {
-        2 => Ok(false),
+        2 => Ok(is_temporary),
         3 if args.is(2, "dd") => Ok(true),
+        3 if args.is(2, KEEP_DOCUMENTS) => Ok(false),
         // Old versions of redis-py send an empty argument.
-        3 if args.is(2, "_forcekeepdocs") || args.at(2).is_empty() => Ok(false),
+        3 if args.at(2).is_empty() => Ok(is_temporary),
         _ => Err(CommandError::Syntax),
     }
 }
 
 fn drop_index(edit: &mut Edit<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let deletes = deletes_documents(args)?;
-    let index = edit.catalog.get(args.at(1)).ok_or_else(|| error(NO_INDEX_TO_DROP))?.clone();
+    let index = edit.catalog.get(args.at(1)).ok_or_else(|| error(UNKNOWN_INDEX))?.clone();
+    let deletes = deletes_documents(args, &index)?;
     edit.check(args, &index, deletes)?;
+    // The name may now be that of another index.
+    if matches!(edit.origin, Origin::Timer) && !deletes {
+        return Err(error(UNKNOWN_INDEX));
+    }
     // In a cluster, the shards have done this already.
-    if deletes && !(edit.server.is_cluster && edit.user.is_some()) {
-        delete_documents(edit.server, edit.ks, (&index, edit.user.is_none()), &|_| true)?;
-        edit.ks.propagate_as(|command| command.arg("FT.DROPINDEX").arg(&index.name));
+    if deletes && (!edit.server.is_cluster || edit.origin.is_replay()) {
+        if matches!(edit.origin, Origin::Timer) {
+            check_expired(&index)?;
+        }
+        delete_documents(edit.server, edit.ks, (&index, edit.origin.is_replay()), &|_| true)?;
+        edit.ks.propagate_as(|it| it.arg("FT.DROPINDEX").arg(&index.name).arg(KEEP_DOCUMENTS));
     }
     edit.catalog.remove(&index);
     Ok(())
+}
+
+pub(super) fn check_expired(index: &Index) -> CommandResult {
+    index.has_expired().then_some(()).ok_or_else(|| error("TRYAGAIN The index is in use"))
 }
 
 /// Deletes the keys of some slots that are in the index. They are propagated by name, because the
@@ -391,7 +429,23 @@ fn update_alias(edit: &mut Edit<'_, '_>, args: &Args<'_>) -> CommandResult {
 impl Edit<'_, '_> {
     /// Checks the permissions of the user for the keys of an index.
     pub(super) fn check(&self, args: &Args<'_>, index: &Index, writes: bool) -> CommandResult {
-        let prefixes = &index.definition().prefixes;
-        self.user.map_or(Ok(()), |user| check_access(self.server, (user, args), prefixes, writes))
+        self.origin.check(self.server, args, index, writes)
+    }
+}
+
+impl Origin {
+    fn is_replay(&self) -> bool {
+        matches!(self, Self::Replay)
+    }
+
+    fn check(
+        &self,
+        server: &Server,
+        args: &Args<'_>,
+        index: &Index,
+        writes: bool,
+    ) -> CommandResult {
+        let Self::Client(user) = self else { return Ok(()) };
+        check_access(server, (user.as_ref(), args), &index.definition().prefixes, writes)
     }
 }

@@ -1,11 +1,13 @@
 //! FT.HYBRID, from Redis 8.4.
 
+use std::mem::take;
+use std::sync::Arc;
 use std::time::Instant;
 
 use tsubame_base::protocol::{Args, Reply};
 use tsubame_search::{Aggregation, Fusion, Hybrid, Query, Step, Words};
 
-use super::aggregate::parse_step;
+use super::aggregate::{check_cursor_allowed, open_cursor, parse_cursor, parse_step};
 use super::attempt::{self, Attempt, TIMEOUT_MESSAGE};
 use super::options::{CommonOptions, parse_scorer, without_sigil};
 use super::query::{LIMIT, OTHERS, PARAMS, QUERY};
@@ -13,7 +15,7 @@ use super::reply::{Format, write_double, write_properties};
 use super::shards::Role;
 use super::{INDEX, READ, error};
 use crate::commands::{Arg, Arity, CommandError, CommandResult, CommandSpec, Run};
-use crate::server::search::Index;
+use crate::server::search::{Cursor, Index};
 
 /// The defaults of Redis.
 const NEIGHBORS_DEFAULT: usize = 10;
@@ -71,6 +73,7 @@ struct Options<'a> {
     window: Option<usize>,
     score_names: [Option<&'a [u8]>; 3],
     steps: Vec<Step>,
+    cursor: Option<Cursor>,
 }
 
 pub(super) fn hybrid(
@@ -80,24 +83,10 @@ pub(super) fn hybrid(
 ) -> CommandResult {
     let (index, words): (_, Vec<&[u8]>) = (attempt.open(args)?, args.from(2).iter().collect());
     let (started, mut options) = (Instant::now(), Options::parse(Words(&words))?);
-    let request = Hybrid {
-        text: options.common.finish(attempt, &index, (options.text, true))?,
-        scorer: options.common.scorer,
-        filter: options.common.finish(attempt, &index, (options.filter.unwrap_or(b"*"), true))?,
-        field: options.field,
-        vector: options.vector()?,
-        count: options.count.unwrap_or(if options.radius.is_some() {
-            usize::MAX
-        } else {
-            NEIGHBORS_DEFAULT
-        }),
-        radius: options.radius.unwrap_or(f64::INFINITY),
-        options: options.tuning,
-        fusion: options.fusion.unwrap_or(RECIPROCAL_DEFAULT),
-        window: options.window.unwrap_or(WINDOW_DEFAULT),
-        score_names: options.score_names,
-    };
-    let mut pipeline = Aggregation::hybrid(&index.definition(), request, options.steps)?;
+    if options.cursor.is_some() {
+        return open_cursors(attempt, (&index, args), reply);
+    }
+    let mut pipeline = options.plan(attempt, &index)?;
     let rows = attempt.execute((&index, args), &mut pipeline, reply).and_then(|done| {
         done.map(|()| attempt.resume(|cx| pipeline.read(usize::MAX, cx))).transpose()
     });
@@ -126,6 +115,42 @@ pub(super) fn hybrid(
     Ok(())
 }
 
+/// Replies with one cursor for the documents of each side, as Redis does for `WITHCURSOR`.
+fn open_cursors(
+    attempt: &mut Attempt<'_>,
+    (index, args): (&Arc<Index>, &Args<'_>),
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    check_cursor_allowed(attempt)?;
+    let (words, mut cursors) = (Vec::from_iter(args.from(2).iter()), Vec::new());
+    for side in 0..2 {
+        let mut options = Options::parse(Words(&words))?;
+        options.fusion = Some(Fusion::Side(side));
+        if !options.steps.iter().any(|step| matches!(step, Step::Limit { .. })) {
+            let count = options.window.unwrap_or(WINDOW_DEFAULT);
+            options.steps.push(Step::Limit { offset: 0, count });
+        }
+        let mut pipeline = options.plan(attempt, index)?;
+        // The part of a shard is the same for both sides.
+        let Some(()) = attempt.execute((index, args), &mut pipeline, reply)? else { return Ok(()) };
+        let mut cursor = options.cursor.expect("the caller has seen the option");
+        cursor.keep(pipeline, attempt.source.take().and_then(|source| source.1));
+        cursors.push(cursor);
+    }
+    let mut ids = Vec::new();
+    for cursor in cursors {
+        let close_first = |_: &_| ids.iter().for_each(|id| _ = index.cursors.lock().remove(id));
+        let id = open_cursor(attempt, index, cursor).inspect_err(close_first)?;
+        ids.push(id);
+    }
+    reply.map(2);
+    for (name, id) in ["SEARCH", "VSIM"].into_iter().zip(ids) {
+        reply.simple(name);
+        reply.int(id as i64);
+    }
+    Ok(())
+}
+
 /// Returns only the text query.
 pub(super) fn parse_query(
     attempt: &mut Attempt<'_>,
@@ -133,11 +158,35 @@ pub(super) fn parse_query(
     args: &Args<'_>,
 ) -> Result<Query, CommandError> {
     let words: Vec<&[u8]> = args.from(2).iter().collect();
-    let mut options = Options::parse(Words(&words))?;
-    options.common.finish(attempt, index, (options.text, true))
+    match Options::parse(Words(&words))? {
+        Options { cursor: Some(_), .. } => Err(error("FT.PROFILE does not support cursor")),
+        mut options => options.common.finish(attempt, index, (options.text, true)),
+    }
 }
 
 impl<'a> Options<'a> {
+    fn plan(
+        &mut self,
+        attempt: &mut Attempt<'_>,
+        index: &Index,
+    ) -> Result<Aggregation, CommandError> {
+        let count_default = if self.radius.is_some() { usize::MAX } else { NEIGHBORS_DEFAULT };
+        let request = Hybrid {
+            text: self.common.finish(attempt, index, (self.text, true))?,
+            scorer: self.common.scorer,
+            filter: self.common.finish(attempt, index, (self.filter.unwrap_or(b"*"), true))?,
+            field: self.field,
+            vector: self.vector()?,
+            count: self.count.unwrap_or(count_default),
+            radius: self.radius.unwrap_or(f64::INFINITY),
+            options: take(&mut self.tuning),
+            fusion: self.fusion.unwrap_or(RECIPROCAL_DEFAULT),
+            window: self.window.unwrap_or(WINDOW_DEFAULT),
+            score_names: self.score_names,
+        };
+        Ok(Aggregation::hybrid(&index.definition(), request, take(&mut self.steps))?)
+    }
+
     fn parse(mut words: Words<'a>) -> Result<Self, CommandError> {
         let (mut this, total) = (Self::default(), words.0.len());
         this.common.query.dialect = 2;
@@ -149,7 +198,7 @@ impl<'a> Options<'a> {
             } else if let Some(step) = parse_step(&mut words)? {
                 this.steps.push(step);
             } else if words.eat("WITHCURSOR") {
-                return Err(error("WITHCURSOR is not supported in FT.HYBRID"));
+                this.cursor = Some(parse_cursor(&mut words)?);
             } else if !words.eat("NOSORT") {
                 this.common.parse(&mut words, total)?;
             }

@@ -3,10 +3,11 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use tsubame_base::protocol::{Args, DeferredLen, Reply};
 use tsubame_search::{
     Algorithm, Definition, Failure, Field, FieldKind, KeyType, Name, Statistics, TagValues,
-    VectorOptions, wire, wire_struct,
+    VectorOptions, wire,
 };
 
 use super::aggregate::CURSORS_MAX;
@@ -39,6 +40,7 @@ static INFO: CommandSpec = CommandSpec {
     summary: "Returns the definition and the statistics of a search index.",
     complexity: "O(N) where N is the number of distinct terms.",
     arity: Arity::Exactly(2),
+    excluded_acl: Acl::READ,
     args: &[INDEX],
     tips: &["nondeterministic_output"],
     run: Run::Manual(|cx, args| attempt::run(cx, args, info)),
@@ -83,6 +85,7 @@ pub(super) fn tag_values(
 }
 
 /// What `FT.INFO` sums over the shards of a cluster.
+#[derive(Serialize, Deserialize)]
 struct Status {
     sizes: Statistics,
     /// From 0 to 1.
@@ -91,8 +94,6 @@ struct Status {
     /// See [`Failures::by_field`](crate::server::search::Failures::by_field).
     failures: Vec<(Option<usize>, (u64, Failure))>,
 }
-
-wire_struct!(Status { sizes, progress, indexing_us, failures });
 
 impl Status {
     fn of(attempt: &mut Attempt<'_>, index: &Index) -> Result<Self, CommandError> {

@@ -4,6 +4,7 @@ mod aggregate;
 mod attempt;
 mod config;
 mod define;
+mod documents;
 mod hybrid;
 mod info;
 mod options;
@@ -22,7 +23,7 @@ use tsubame_base::protocol::Args;
 use tsubame_search::Name;
 
 pub use self::suggestions::TYPE as SUGGESTIONS_TYPE;
-pub use self::sync::sync_in_background;
+pub use self::sync::cron;
 use super::value_types::Module;
 use super::{Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Flags, Group};
 use crate::server::Server;
@@ -36,6 +37,7 @@ pub static COMMANDS: &[&[&CommandSpec]] = &[
     aggregate::COMMANDS,
     config::COMMANDS,
     define::COMMANDS,
+    documents::COMMANDS,
     hybrid::COMMANDS,
     info::COMMANDS,
     profile::COMMANDS,

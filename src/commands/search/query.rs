@@ -79,6 +79,7 @@ struct Options<'a> {
     common: CommonOptions<'a>,
     has_no_content: bool,
     has_scores: bool,
+    has_explanations: bool,
     has_payloads: bool,
     has_sort_keys: bool,
     properties: Option<Vec<(&'a [u8], &'a [u8])>>,
@@ -115,6 +116,7 @@ pub(super) fn search(
         scorer: options.common.scorer,
         needs_scores: options.has_scores,
         needs_payloads: options.has_payloads,
+        needs_explanations: options.has_explanations,
         sort_by: options.sort_by,
         offset,
         limit,
@@ -221,13 +223,16 @@ impl<'a> Options<'a> {
                     "EXPANDER",
                     &["DEFAULT", "SBSTEM", "SYNONYM", "PHONETIC"].map(|it| (it, ())),
                 )?;
-            } else if let Some(name) =
-                ["EXPLAINSCORE", "PAYLOAD"].into_iter().find(|it| words.eat(it))
-            {
-                return Err(error(format_args!("{name} is not supported")));
+            } else if words.eat("EXPLAINSCORE") {
+                this.has_explanations = true;
+            } else if words.eat("PAYLOAD") {
+                return Err(error("PAYLOAD is not supported"));
             } else {
                 this.common.parse(&mut words, total)?;
             }
+        }
+        if this.has_explanations && !this.has_scores {
+            return Err(error("EXPLAINSCORE must be accompanied with WITHSCORES"));
         }
         Ok(this)
     }
@@ -261,7 +266,13 @@ impl<'a> Options<'a> {
         starts(reply, true, "id");
         reply.bulk(&hit.key);
         if starts(reply, self.has_scores, "score") {
+            if self.has_explanations {
+                reply.array(2);
+            }
             write_double(reply, hit.score);
+            if self.has_explanations {
+                write_value(reply, &hit.explanation, Format::Text);
+            }
         }
         if starts(reply, self.has_payloads, "payload") {
             write_value(reply, &hit.payload, Format::Text);

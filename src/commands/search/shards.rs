@@ -5,10 +5,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use serde::{Deserialize, Serialize};
 use tsubame_base::protocol::{Args, OwnedArgs, Reply, RespVersion};
 use tsubame_cluster::{NodeId, SLOTS, SlotSet};
-use tsubame_search::wire::{self, Reader, Wire};
-use tsubame_search::{Corpus, Host, Name, Plan, Slots, View, wire_struct};
+use tsubame_search::{Corpus, Host, Name, Plan, Slots, View, wire};
 use tsubame_storage::keyspace::key_slot;
 
 use super::attempt::{self, Attempt, Handler};
@@ -64,7 +64,7 @@ pub(super) enum Role {
 }
 
 /// What the coordinator adds to the command of its client.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct ShardRequest {
     /// See [`Index::digest`].
     digest: u64,
@@ -80,7 +80,7 @@ pub(super) struct ShardRequest {
     incoming: Option<(Bits, Vec<Name>)>,
 }
 
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 struct Answer {
     /// The slots of which the node has all keys, or for `incoming` all that have arrived.
     slots: Bits,
@@ -94,19 +94,21 @@ struct Answer {
     error: Option<String>,
 }
 
-#[derive(Clone, Default, PartialEq)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(into = "Name", try_from = "Name")]
 struct Bits(SlotSet);
 
-wire_struct!(ShardRequest { digest, dialect, timeout_ms, is_survey, corpus, incoming });
-wire_struct!(Answer { slots, outgoing, targets, part, is_outdated, error });
-
-impl Wire for Bits {
-    fn write(&self, out: &mut Vec<u8>) {
-        Name::from(&self.0.as_bytes()[..]).write(out);
+impl From<Bits> for Name {
+    fn from(bits: Bits) -> Self {
+        bits.0.as_bytes()[..].into()
     }
+}
 
-    fn read(input: &mut Reader<'_>) -> Option<Self> {
-        Some(Self(SlotSet::from_bytes((*input.read::<Name>()?).try_into().ok()?)))
+impl TryFrom<Name> for Bits {
+    type Error = std::array::TryFromSliceError;
+
+    fn try_from(bytes: Name) -> Result<Self, Self::Error> {
+        Ok(Self(SlotSet::from_bytes((*bytes).try_into()?)))
     }
 }
 

@@ -14,14 +14,14 @@ use tsubame_search::Name;
 use tsubame_storage::keyspace::{Keyspace, SEARCH_DB};
 
 use super::attempt::building_error;
-use super::define::{WRITE, delete_documents, start_index};
+use super::define::{WRITE, check_expired, delete_documents, expire, start_index};
 use super::shards::disjoint_union;
 use super::{INDEX, READ, check_access, error};
 use crate::commands::{Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Run};
 use crate::dispatch::{Pool, replace_indexes, spawn_on_pool, under_barrier, wake_indexer};
 use crate::migration::query_other_primaries;
-use crate::server::Server;
 use crate::server::search::{Catalog, CatalogError, Entries, Index, MERGE_COMMAND};
+use crate::server::{RejectReason, Server};
 
 /// Further rounds are needed only while other nodes change their catalogs.
 pub(super) const ROUNDS_MAX: usize = 8;
@@ -69,7 +69,11 @@ static PURGE: CommandSpec = CommandSpec {
         Arg::string("digest"),
         Arg::one_of(
             "mode",
-            &[Arg::pure_token("check", "CHECK"), Arg::pure_token("delete", "DELETE")],
+            &[
+                Arg::pure_token("check", "CHECK"),
+                Arg::pure_token("idle", "IDLE"),
+                Arg::pure_token("delete", "DELETE"),
+            ],
         ),
     ],
     run: Run::Exclusive(purge),
@@ -78,28 +82,47 @@ static PURGE: CommandSpec = CommandSpec {
 
 pub(super) static COMMANDS: &[&CommandSpec] = &[&CATALOG, &MERGE, &PURGE];
 
-/// Starts [`sync`] if the slot map has changed since the last one. Called once per second.
-pub fn sync_in_background(server: &Arc<Server>) {
-    let (search, Some(map)) = (&server.search, server.sharding().map(|it| it.map())) else {
+/// Starts [`sync`] if the slot map has changed since the last one, and deletes the `TEMPORARY` indexes
+/// that have expired. Called once per second.
+pub fn cron(server: &Arc<Server>) {
+    let (catalog, map) = (server.search.catalog(), server.sharding().map(|it| it.map()));
+    if catalog.is_empty() {
         return;
-    };
-    if map.is_primary()
-        && !search.catalog().is_empty()
-        && search.synced_map_version.load(Ordering::Relaxed) != map.version
-    {
-        start(server);
+    } else if server.replication.is_replica() || server.status.is_rejecting(RejectReason::Loading) {
+        // The timers start when this node serves the queries.
+        return catalog.indexes().for_each(|index| index.touch());
+    }
+    let synced = server.search.synced_map_version.load(Ordering::Relaxed);
+    if map.is_some_and(|map| map.version != synced) {
+        return start(server);
+    }
+    let expired = Vec::from_iter(catalog.indexes().filter(|it| it.has_expired()).cloned());
+    // One node decides, so that no other one deletes the documents of a later index of this name.
+    if !expired.is_empty() && server.served_slots().is_none_or(|slots| slots.contains(0)) {
+        in_background(server, move |server| {
+            let results = expired.iter().map(|it| expire(server, it).inspect_err(|_| it.touch()));
+            results.fold(Ok(()), Result::and)
+        });
     }
 }
 
-/// Runs [`sync`] on a pool, unless it is running there already.
+/// Runs [`sync`] in the background.
 pub(super) fn start(server: &Arc<Server>) {
-    if !server.search.is_syncing.swap(true, Ordering::Relaxed) {
+    in_background(server, sync);
+}
+
+/// Runs a job on a pool, unless another one is running there.
+fn in_background(
+    server: &Arc<Server>,
+    job: impl FnOnce(&Arc<Server>) -> CommandResult + Send + 'static,
+) {
+    if !server.search.has_job.swap(true, Ordering::Relaxed) {
         let server = server.clone();
         spawn_on_pool(&server.clone(), Pool::Coordinator, move |_| {
-            if let Err(error) = sync(&server) {
-                tracing::debug!("Failed to compare the search indexes with the cluster: {error}");
+            if let Err(error) = job(&server) {
+                tracing::debug!("Failed to update the list of search indexes: {error}");
             }
-            server.search.is_syncing.store(false, Ordering::Relaxed);
+            server.search.has_job.store(false, Ordering::Relaxed);
         });
     }
 }
@@ -138,8 +161,13 @@ pub(super) fn sync(server: &Arc<Server>) -> CommandResult {
     Err(error("TRYAGAIN The search indexes are being changed on other nodes"))
 }
 
-/// Deletes the documents of an index on all primaries. Blocks.
-pub(super) fn purge_everywhere(server: &Arc<Server>, index: &Index) -> CommandResult {
+/// Deletes the documents of an index on all primaries, with `must_be_idle` only if it has expired on
+/// all of them. Blocks.
+pub(super) fn purge_everywhere(
+    server: &Arc<Server>,
+    index: &Index,
+    must_be_idle: bool,
+) -> CommandResult {
     let purge = |mode: &'static str| {
         let digest = index.digest().to_string();
         let words = [PURGE.name.as_bytes(), &index.name, digest.as_bytes(), mode.as_bytes()];
@@ -152,7 +180,7 @@ pub(super) fn purge_everywhere(server: &Arc<Server>, index: &Index) -> CommandRe
             _ => Err(error("TRYAGAIN Some slots are moving or not served")),
         }
     };
-    purge("CHECK")?;
+    purge(if must_be_idle { "IDLE" } else { "CHECK" })?;
     purge("DELETE").map_err(|cause| {
         error(format_args!("ERR Only some documents were deleted. Repeat the command: {cause}"))
     })
@@ -169,7 +197,7 @@ pub(super) fn on_primary<R: Send + 'static>(
         let ticket = under_barrier(server, move |executor| {
             let server = executor.server.clone();
             let accepts_writes = !server.replication.is_replica()
-                && !server.status.is_rejecting(crate::server::RejectReason::Loading)
+                && !server.status.is_rejecting(RejectReason::Loading)
                 && server.pause.kind(unix_ms()).is_none();
             accepts_writes.then(|| f(&server, &mut executor.keyspace(SEARCH_DB)))
         });
@@ -214,7 +242,7 @@ fn merge(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// `FT._PURGE index digest CHECK | DELETE`
+/// `FT._PURGE index digest CHECK | IDLE | DELETE`
 fn purge(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     check_all_keys(cx, args, true)?;
     let slots = purge_own(cx.server, &mut cx.ks, args)?;
@@ -252,6 +280,9 @@ fn purge_own(
     let is_meant = |index: &Arc<Index>| index.digest().to_string().as_bytes() == args.at(2);
     let index = server.search.catalog().get(args.at(1)).cloned().filter(is_meant);
     let index = index.ok_or(CatalogError::NoIndex)?;
+    if args.is(3, "idle") {
+        check_expired(&index)?;
+    }
     if !args.is(3, "delete") {
         let is_built = index.complete_fields() > 0;
         return is_built.then_some(slots).ok_or_else(|| building_error(server, &index));

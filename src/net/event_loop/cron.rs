@@ -49,7 +49,7 @@ impl EventLoop {
             self.executor.server.stop_hot_keys_if_expired();
             if is_new_second {
                 reload_tls_if_due(&self.executor.server);
-                crate::commands::search::sync_in_background(&self.executor.server);
+                crate::commands::search::cron(&self.executor.server);
             }
             check_save_points(&self.executor.server);
             check_auto_rewrite(&self.executor.server);

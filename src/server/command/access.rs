@@ -148,6 +148,7 @@ impl Command {
         !names_all_dbs
             && (has_keys
                 || self.spec.find_keys.is_some()
+                || self.spec.flags.intersects(Flags::READONLY)
                 || self.spec.acl_categories().intersects(data_categories))
     }
 }

@@ -576,6 +576,8 @@ pub struct CommandSpec {
     pub arity: Arity,
     pub flags: Flags,
     pub acl: Acl,
+    /// The categories that the command does not have, although its flags imply them.
+    pub excluded_acl: Acl,
     pub keys: &'static [KeySpec],
     /// Overrides `keys` for the few commands whose keys cannot be described by key specs.
     pub find_keys: Option<FindKeysFn>,
@@ -644,6 +646,7 @@ impl CommandSpec {
         arity: Arity::AtLeast(1),
         flags: Flags::empty(),
         acl: Acl::empty(),
+        excluded_acl: Acl::empty(),
         keys: &[],
         find_keys: None,
         key_flags: None,
@@ -689,11 +692,8 @@ impl CommandSpec {
                 categories = categories.union(category);
             }
         }
-        // The read-only scripting commands are not in `@read`, unless they declare it.
-        if categories.intersects(Acl::READ) && self.acl.intersects(Acl::SCRIPTING) {
-            categories = categories.difference(Acl::READ) | self.acl;
-        }
-        categories.union(if self.flags.intersects(Flags::FAST) { Acl::FAST } else { Acl::SLOW })
+        let speed = if self.flags.intersects(Flags::FAST) { Acl::FAST } else { Acl::SLOW };
+        categories.union(speed).difference(self.excluded_acl)
     }
 
     /// Returns the declared flags and those implied by the key specs.

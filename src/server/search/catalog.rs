@@ -227,16 +227,14 @@ impl Catalog {
     /// Passes the graphs of the vector fields to `write`, in pieces of about 1 MiB.
     pub fn save_graphs<E>(&self, mut write: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
         self.indexes().try_for_each(|index| {
-            index.save_graphs(|field, piece| {
-                write(&wire::encode::<GraphPiece>(&((index.name.clone(), field), piece.into())))
-            })
+            index.save_graphs(|field, piece| write(&wire::encode(&(&index.name, field, piece))))
         })
     }
 
     /// Keeps a piece of [`Catalog::save_graphs`] for its index. A graph only saves time, so a piece
     /// that does not fit is ignored.
     pub fn restore_graph(&self, piece: &[u8]) {
-        if let Ok(((name, field), piece)) = wire::decode::<GraphPiece>(piece)
+        if let Ok((name, field, piece)) = wire::decode::<GraphPiece>(piece)
             && let Some(index) = self.indexes.get(&name)
         {
             index.restore_graph(field, &piece);
@@ -252,7 +250,7 @@ impl Catalog {
 }
 
 /// The name of an index, the position of a field, and a part of its saved graph.
-type GraphPiece = ((Name, usize), Name);
+type GraphPiece = (Name, usize, Name);
 
 /// Calls `f` with the words of a statement.
 pub(super) fn with_words<R>(

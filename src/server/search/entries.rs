@@ -42,11 +42,11 @@ impl Entries {
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        wire::encode(&Vec::from_iter(self.0.clone()))
+        wire::encode(&self.0)
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, CatalogError> {
-        Ok(Self(wire::decode::<Vec<_>>(bytes)?.into_iter().collect()))
+        Ok(Self(wire::decode(bytes)?))
     }
 }
 
@@ -82,7 +82,7 @@ impl Catalog {
         let mut names = indexes.chain(self.dictionaries.keys().map(|name| (DICTIONARY, name)));
         // Definitions from the files of a standalone server have no versions.
         xxh3_64(&match names.all(|(kind, name)| self.versions.contains_key(&key(kind, name))) {
-            true => wire::encode(&Vec::from_iter(self.versions.clone())),
+            true => wire::encode(&self.versions),
             false => self.entries().encode(),
         })
     }

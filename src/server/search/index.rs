@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
-use tsubame_base::sys::{TemporaryMemory, unix_ms};
+use tsubame_base::sys::{TemporaryMemory, monotonic_ms, unix_ms};
 use tsubame_search::{
     Aggregation, Definition, Failure, FieldKind, LinkStep, Linked, Merge, Merged, Name, View,
 };
@@ -67,6 +67,8 @@ pub struct Index {
     pub uses: [AtomicU64; 4],
     /// The time spent on applying changes.
     pub indexing_us: AtomicU64,
+    /// The monotonic time of the last query or write.
+    used_at_ms: AtomicU64,
 }
 
 /// A view, and how far it has come.
@@ -177,6 +179,7 @@ impl Index {
             cursors: Mutex::default(),
             uses: Default::default(),
             indexing_us: 0.into(),
+            used_at_ms: monotonic_ms().into(),
         }
     }
 
@@ -187,6 +190,17 @@ impl Index {
     /// Returns a number that is the same on all servers with this name and definition.
     pub fn digest(&self) -> u64 {
         self.digest.load(Ordering::Relaxed)
+    }
+
+    /// Restarts the timer of a `TEMPORARY` index.
+    pub fn touch(&self) {
+        self.used_at_ms.store(monotonic_ms(), Ordering::Relaxed);
+    }
+
+    /// Returns `true` if the index is `TEMPORARY`, and this node has not used it for that long.
+    pub fn has_expired(&self) -> bool {
+        let idle_ms = || monotonic_ms().saturating_sub(self.used_at_ms.load(Ordering::Relaxed));
+        self.definition.load().idle_max.is_some_and(|max| Duration::from_millis(idle_ms()) >= max)
     }
 
     /// Returns the latest view, which may lack queued changes.
@@ -426,6 +440,7 @@ impl Index {
             bytes += size_of::<Change>() + key.len() + stored.bytes();
             owned_bytes += key.len() + if stored.is_shared() { 0 } else { stored.bytes() };
         }
+        self.touch();
         let mut queue = self.queue.lock();
         queue.memory.add((owned_bytes + size_of_val(&changes[..])) as i64);
         queue.changes.append(&mut changes);

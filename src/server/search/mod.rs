@@ -33,8 +33,8 @@ pub struct SearchIndexes {
     pub indexer: Indexer,
     /// The version of the slot map with whose primaries the catalog was last the same, or 0.
     pub synced_map_version: AtomicU64,
-    /// The catalog is being compared with theirs in the background.
-    pub is_syncing: AtomicBool,
+    /// A background job compares the catalog with theirs, or deletes expired indexes.
+    pub has_job: AtomicBool,
 }
 
 /// The background thread, as the workers see it.
@@ -52,9 +52,9 @@ pub struct Indexer {
 
 impl SearchIndexes {
     pub fn new(json: JsonType) -> Self {
-        let (catalog, backlogged, has_group, indexer, synced_map_version, is_syncing) =
+        let (catalog, backlogged, has_group, indexer, synced_map_version, has_job) =
             Default::default();
-        Self { catalog, json, backlogged, has_group, indexer, synced_map_version, is_syncing }
+        Self { catalog, json, backlogged, has_group, indexer, synced_map_version, has_job }
     }
 
     pub fn catalog(&self) -> Guard<Arc<Catalog>> {

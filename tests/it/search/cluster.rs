@@ -7,7 +7,7 @@ use tsubame_storage::keyspace::key_slot;
 use super::{count, index_info, keys, run, start};
 use crate::strong::Cluster;
 use crate::support::commands::{assert_replies, call};
-use crate::support::{Client, wait_until};
+use crate::support::{Client, Reply, wait_until};
 use crate::tools::cluster::{address, finish, spawn};
 
 const CREATE: &str = "FT.CREATE i PREFIX 1 d: SCHEMA t TEXT g TAG n NUMERIC \
@@ -15,7 +15,7 @@ const CREATE: &str = "FT.CREATE i PREFIX 1 d: SCHEMA t TEXT g TAG n NUMERIC \
 
 const DOCUMENTS: usize = 60;
 
-fn form(shards: usize, nodes: usize, options: &str) -> Cluster {
+pub(super) fn form(shards: usize, nodes: usize, options: &str) -> Cluster {
     let cluster = Cluster::form(shards, nodes, options);
     (0..nodes).for_each(|node| cluster.wait_for_info(node, "state", "ok"));
     cluster
@@ -55,6 +55,7 @@ fn every_node_answers_like_a_single_server() {
     for line in [
         "FT.SEARCH i common WITHSCORES LIMIT 5 7 RETURN 1 n",
         "FT.SEARCH i other|wo* WITHSCORES SCORER BM25STD.NORM RETURN 1 t HIGHLIGHT SUMMARIZE LEN 3",
+        "FT.SEARCH i word3|wo* WITHSCORES EXPLAINSCORE NOCONTENT",
         "FT.SEARCH i @g:{tag1} SORTBY n DESC WITHSORTKEYS",
         "FT.SEARCH i @g:{tag2}=>[KNN,4,@v,$v,AS,d] SORTBY n DESC PARAMS 2 v R DIALECT 2 RETURN 1 d",
         "FT.SEARCH i * LIMIT 0 0",
@@ -74,6 +75,16 @@ fn every_node_answers_like_a_single_server() {
         }
     }
     let client = &mut cluster.nodes[1].client();
+    let sides = |client: &mut Client| {
+        let line =
+            "FT.HYBRID i SEARCH word2 VSIM @v $v KNN 2 K 12 PARAMS 2 v A WITHCURSOR COUNT 50";
+        let Reply::Array(ids) = client.call(&Vec::from_iter(line.split(' '))) else {
+            panic!("no IDs")
+        };
+        [1, 3].map(|at| call(client, &format!("FT.CURSOR READ i {}", &ids[at].to_string()[1..])))
+    };
+    assert_eq!(sides(single).map(|rows| rows.matches("__key").count()), [9, 12]);
+    assert_eq!(sides(client), sides(single));
     assert_eq!(index_info(client, "num_docs"), format!(":{DOCUMENTS}"));
     assert_eq!(
         call(client, "FT.PROFILE i SEARCH QUERY common").matches("Iterators profile").count(),
@@ -85,6 +96,9 @@ fn every_node_answers_like_a_single_server() {
     run(client, &["MULTI", "FT.SEARCH i *", "FT.DROPINDEX i"]);
     assert_eq!(call(client, "EXEC").matches("not allowed in MULTI").count(), 2);
 
+    // A node deletes documents only for the definition whose permissions were checked.
+    assert_eq!(call(client, "FT._PURGE i 1 DELETE"), "-Unknown index name");
+    assert_complete(client);
     run(client, &["FT.DROPINDEX i DD"]);
     for node in 0..4 {
         cluster.wait_for_reply(node, "FT._LIST", "[]");
@@ -187,36 +201,40 @@ fn simultaneous_changes_of_one_name_are_not_lost() {
 
 #[test]
 fn documents_of_a_slot_that_moves_key_by_key_are_found_once() {
-    let mut cluster = form(2, 2, "");
+    let mut cluster = form(2, 3, "");
     // The target has neither slots nor definitions.
     let new = cluster.add_node();
-    for (field, value) in [("known_nodes", "3"), ("state", "ok")] {
+    for (field, value) in [("known_nodes", "4"), ("state", "ok")] {
         (0..=new).for_each(|node| cluster.wait_for_info(node, field, value));
     }
-    let [source, other, target] = &mut [0, 1, new].map(|node| cluster.nodes[node].client());
+    let [source, other, replica, target] =
+        &mut [0, 1, 2, new].map(|node| cluster.nodes[node].client());
     let (slot, ids) = (key_slot(b"{b}"), [0, new].map(|node| cluster.id(node)));
     for node in 0..=new {
         wait_until("the handshakes end", || {
             !cluster.call(node, "CLUSTER NODES").contains("handshake")
         });
     }
-    run(source, &[CREATE, "HSET d:{b}1 n 1", "HSET d:{b}2 n 2", "HSET d:{b}3 n 3"]);
+    run(source, &[CREATE, "HSET d:{b}1 n 1 t x", "HSET d:{b}2 n 2 t x,x", "HSET d:{b}3 n 3 t y"]);
+    cluster.wait_for_reply(2, "FT._LIST", "[+i]");
+    let scored = "FT.SEARCH i x WITHSCORES NOCONTENT";
+    let scores = call(source, scored);
     let migrate = |key, option| {
         format!("MIGRATE 127.0.0.1 {} {key} 0 60000 {option}", cluster.nodes[new].port)
     };
     for (node, line) in [
         (new, format!("CLUSTER SETSLOT {slot} IMPORTING {}", ids[0])),
         (0, format!("CLUSTER SETSLOT {slot} MIGRATING {}", ids[1])),
-        // Both nodes have this key.
-        (0, migrate("d:{b}1", "COPY")),
         (0, migrate("d:{b}2", "REPLACE")),
+        // Both nodes have this key, and count it in their statistics.
+        (0, migrate("d:{b}1", "COPY")),
     ] {
         assert_eq!(cluster.call(node, &line), "+OK");
-        for client in [&mut *other, &mut *source, &mut *target] {
+        for client in [&mut *other, &mut *source, &mut *replica, &mut *target] {
             assert_eq!(keys(client, "*"), "d:{b}1 d:{b}2 d:{b}3", "after {line}");
+            assert!(line.contains("COPY") || call(client, scored) == scores, "after {line}");
         }
     }
-    // The statistics count the copy too.
     assert_eq!(index_info(other, "num_docs"), ":4");
     run(other, &["HSET d:{a} n 4"]);
     assert!(call(other, "FT.DROPINDEX i DD").starts_with("-TRYAGAIN"));

@@ -200,6 +200,14 @@ fn user_needs_every_key_that_an_index_can_cover() {
         }
     }
     run(admin, &["ACL SETUSER u reset on nopass +@search %R~d:*"]);
-    assert_replies(&mut server.client(), &[("AUTH u any", "+OK"), ("FT.DROPINDEX i DD", denied)]);
+    let client = &mut server.client();
+    let temporary = "FT.CREATE t TEMPORARY 1 PREFIX 1 d: SCHEMA g TAG";
+    assert_replies(
+        client,
+        &[("AUTH u any", "+OK"), ("FT.DROPINDEX i DD", denied), (temporary, denied)],
+    );
+    run(admin, &["ACL SETUSER u -@all +@read"]);
+    run(client, &["FT.SEARCH i *"]);
+    assert!(call(client, "FT.INFO i").starts_with("-NOPERM"));
     assert_replies(admin, &[("FT._LIST", "[+i]"), ("DBSIZE", ":1")]);
 }

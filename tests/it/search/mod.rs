@@ -4,6 +4,7 @@ mod cluster;
 mod consistency;
 mod limits;
 mod persistence;
+mod temporary;
 
 use crate::support::commands::call;
 use crate::support::{Client, Reply, Server, encode, wait_until};

@@ -40,6 +40,8 @@ pub enum Fusion {
     Reciprocal { constant: f64 },
     /// `alpha` times the score of the text, plus `beta` times the similarity of the vector.
     Linear { alpha: f64, beta: f64 },
+    /// Only the documents of the text side (0) or of the vector side (1), with their own scores.
+    Side(usize),
 }
 
 #[derive(Debug)]
@@ -113,11 +115,15 @@ impl Fuser {
         vectors.iter_mut().for_each(|it| it.0 = similarity(distance.options.format.metric, it.0));
         candidates.iter_mut().for_each(|it| it.score = None);
         for (slot, side) in [texts, vectors].into_iter().enumerate() {
+            if matches!(self.fusion, Fusion::Side(chosen) if chosen != slot) {
+                continue;
+            }
             for ((score, index), rank) in side.into_iter().zip(1..) {
                 candidates[index].row.set(slot, Some(Value::Number(score)));
                 *candidates[index].score.get_or_insert(0.0) += match self.fusion {
                     Fusion::Reciprocal { constant } => 1.0 / (constant + f64::from(rank)),
                     Fusion::Linear { alpha, beta } => [alpha, beta][slot] * score,
+                    Fusion::Side(_) => score,
                 };
             }
         }

@@ -12,6 +12,8 @@ mod shards;
 use std::cmp::Ordering;
 use std::collections::VecDeque;
 
+use serde::{Deserialize, Serialize};
+
 use self::group::Grouping;
 use self::hybrid::Fuser;
 pub use self::hybrid::{Fusion, Hybrid};
@@ -112,9 +114,10 @@ enum Indexed {
 /// The output of a stage that needs all its input first. `None` before it has that.
 type Buffer = Option<VecDeque<Row>>;
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 struct Row {
     /// `None` after grouping.
+    #[serde(skip)]
     document: Option<(Address, f64)>,
     /// By slot. `None`, or no item, for a missing property.
     values: Vec<Option<Value>>,
@@ -125,7 +128,7 @@ struct Row {
 }
 
 /// A row that can still be displaced by a better one.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 struct Candidate {
     row: Row,
     score: Option<f64>,

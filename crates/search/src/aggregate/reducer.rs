@@ -2,10 +2,11 @@
 
 use std::collections::HashSet;
 
+use serde::{Deserialize, Serialize};
+
 use crate::error::{invalid, shown};
 use crate::search::reverse_if;
-use crate::strings::hasher;
-use crate::wire::{Reader, Wire};
+use crate::strings::SecretState;
 use crate::words::{self, bad_argument};
 use crate::{Error, Name, Value, Words};
 
@@ -39,7 +40,7 @@ enum Kind {
 }
 
 /// The state of a reducer for one group.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Accumulator {
     /// `squares` sums the squared differences from `mean`, by Welford's method.
     Moments {
@@ -52,7 +53,7 @@ pub(super) enum Accumulator {
     Numbers(Vec<f64>),
     /// The identities of the values, and for `TOLIST` the values.
     #[expect(clippy::box_collection, reason = "keeps the other accumulators small")]
-    Distinct(Box<HashSet<Name, ahash::RandomState>>, Vec<Value>),
+    Distinct(Box<HashSet<Name, SecretState>>, Vec<Value>),
     /// The value, and the one that it is sorted by.
     First(Option<(Value, Value)>),
     /// The number of values so far, and a uniform sample of them.
@@ -125,9 +126,7 @@ impl Reducer {
     pub(super) fn start(&self) -> Accumulator {
         match self.kind {
             Kind::Quantile(_) => Accumulator::Numbers(Vec::new()),
-            Kind::CountDistinct | Kind::ToList => {
-                Accumulator::Distinct(HashSet::with_hasher(hasher().clone()).into(), Vec::new())
-            }
+            Kind::CountDistinct | Kind::ToList => Accumulator::Distinct(Box::default(), Vec::new()),
             Kind::First { .. } => Accumulator::First(None),
             Kind::Sample(_) => Accumulator::Sample(0, Vec::new()),
             _ => Accumulator::Moments { rows: 0, count: 0, result: 0.0, mean: 0.0, squares: 0.0 },
@@ -287,41 +286,6 @@ impl Reducer {
             (Accumulator::First(best), _) => best.map(|best| best.0).unwrap_or_default(),
             (Accumulator::Numbers(_), _) => unreachable!("the state belongs to this reducer"),
         }
-    }
-}
-
-impl Wire for Accumulator {
-    fn write(&self, out: &mut Vec<u8>) {
-        match self {
-            Self::Moments { rows, count, result, mean, squares } => {
-                (0u64, ((*rows, *count), (*result, (*mean, *squares)))).write(out);
-            }
-            Self::Numbers(numbers) => (1u64, numbers.clone()).write(out),
-            Self::Distinct(seen, list) => {
-                let identities = Vec::from_iter(seen.iter().filter(|_| list.is_empty()).cloned());
-                (2u64, (identities, list.clone())).write(out);
-            }
-            Self::First(best) => (3u64, best.clone()).write(out),
-            Self::Sample(count, sample) => (4u64, (*count, sample.clone())).write(out),
-        }
-    }
-
-    fn read(input: &mut Reader<'_>) -> Option<Self> {
-        Some(match input.read::<u64>()? {
-            0 => {
-                let ((rows, count), (result, (mean, squares))) = input.read()?;
-                Self::Moments { rows, count, result, mean, squares }
-            }
-            1 => Self::Numbers(input.read()?),
-            2 => {
-                let mut seen = HashSet::with_hasher(hasher().clone());
-                seen.extend(input.read::<Vec<Name>>()?);
-                Self::Distinct(seen.into(), input.read()?)
-            }
-            3 => Self::First(input.read()?),
-            4 => Self::Sample(input.read()?, input.read()?),
-            _ => return None,
-        })
     }
 }
 

@@ -6,37 +6,18 @@
 
 use std::mem::{swap, take};
 
+use serde::{Deserialize, Serialize};
+
 use super::group::Group;
 use super::{Aggregation, Candidate, Row, Stage};
-use crate::wire::{self, Reader, Wire};
-use crate::{Context, Definition, Error, Plan, Query, Scorer, View, wire_struct};
+use crate::{Context, Definition, Error, Plan, Query, Scorer, View, wire};
 
 /// The result of one shard.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 struct Part {
     total: u64,
     candidates: Vec<Candidate>,
     groups: Vec<Group>,
-}
-
-wire_struct!(Part { total, candidates, groups });
-wire_struct!(Candidate { row, score, distance });
-
-impl Wire for Row {
-    fn write(&self, out: &mut Vec<u8>) {
-        self.values.write(out);
-        self.others.write(out);
-        self.prefetched.write(out);
-    }
-
-    fn read(input: &mut Reader<'_>) -> Option<Self> {
-        Some(Self {
-            document: None,
-            values: input.read()?,
-            others: input.read()?,
-            prefetched: input.read()?,
-        })
-    }
 }
 
 impl Plan for Aggregation {

@@ -2,9 +2,11 @@
 
 use std::time::Instant;
 
+use serde::{Deserialize, Serialize};
+
 use super::evaluate::Evaluator;
 use super::{Kind, Node, Query, Ranges, Scope};
-use crate::{Context, Definition, Error, Plan, View, wire, wire_struct};
+use crate::{Context, Definition, Error, Plan, View, wire};
 
 /// Evaluates each node of a query on its own. The result has the root for each shard.
 #[derive(Debug)]
@@ -14,7 +16,7 @@ pub struct Profile {
     pub is_limited: bool,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct NodeProfile {
     /// The name of the iterator in Redis, such as `INTERSECT`.
     pub kind: String,
@@ -22,6 +24,7 @@ pub struct NodeProfile {
     pub term: Option<String>,
     pub time_ms: f64,
     pub matches: u64,
+    #[serde(deserialize_with = "wire::nested")]
     pub operands: Vec<NodeProfile>,
 }
 
@@ -81,8 +84,6 @@ impl Profile {
         Ok(NodeProfile { kind: kind_name(&node.kind).to_owned(), term, time_ms, matches, operands })
     }
 }
-
-wire_struct!(NodeProfile { kind, term, time_ms, matches, operands });
 
 fn kind_name(kind: &Kind) -> &'static str {
     match kind {

@@ -75,6 +75,7 @@ fn request<'a>(view: &View, text: &str, sort_by: Option<&'a str>) -> Search<'a> 
         scorer: Scorer::Bm25Std,
         needs_scores: true,
         needs_payloads: false,
+        needs_explanations: false,
         sort_by: sort_by.map(|it| SortBy { property: it.as_bytes(), is_descending: false }),
         offset: 0,
         limit: usize::MAX,

@@ -3,14 +3,18 @@
 //! The statistics count only the documents of the view, so a score does not depend on deletions or
 //! on merges.
 
+mod explain;
+
 use std::collections::HashMap;
 use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
 
 use super::evaluate::Matched;
 use super::pattern::Pattern;
 use super::{Kind, Query, Scope, proximity};
 use crate::segment::{Doc, Norms, Segment};
-use crate::strings::hasher;
+use crate::strings::SecretState;
 use crate::wire;
 use crate::{Context, Error, Name, View, words};
 
@@ -75,18 +79,16 @@ pub(super) struct Scoring<'a> {
 }
 
 /// The number of documents with a word, or with a tag of a field.
-type Counts = HashMap<(Option<usize>, Name), u64, ahash::RandomState>;
+type Counts = HashMap<(Option<usize>, Name), u64, SecretState>;
 
 /// What the scores of one query depend on, summed over the shards of a cluster. With it, a score
 /// does not depend on the shard that has the document.
-#[derive(Debug)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Corpus {
     doc_count: u64,
     length: f64,
     counts: Counts,
 }
-
-type EncodedCorpus = ((u64, f64), Vec<((Option<usize>, Name), u64)>);
 
 impl Corpus {
     /// Returns the encoded corpus of one view.
@@ -114,9 +116,8 @@ impl Corpus {
     ///
     /// [`Error::Invalid`] if one is malformed.
     pub fn sum(parts: &[&[u8]]) -> Result<Self, Error> {
-        let mut sum =
-            Self { doc_count: 0, length: 0.0, counts: Counts::with_hasher(hasher().clone()) };
-        for ((doc_count, length), counts) in wire::decode_all::<EncodedCorpus>(parts)? {
+        let mut sum = Self::default();
+        for Self { doc_count, length, counts } in wire::decode_all(parts)? {
             (sum.doc_count, sum.length) =
                 (sum.doc_count.saturating_add(doc_count), sum.length + length);
             for (term, count) in counts {
@@ -128,10 +129,7 @@ impl Corpus {
     }
 
     pub fn encode(self) -> Vec<u8> {
-        wire::encode::<EncodedCorpus>(&(
-            (self.doc_count, self.length),
-            self.counts.into_iter().collect(),
-        ))
+        wire::encode(&self)
     }
 }
 
@@ -162,7 +160,7 @@ impl<'a> Scoring<'a> {
         let (doc_count, length) = corpus
             .as_ref()
             .map_or_else(|| (view.len(), total_length(view)), |it| (it.doc_count, it.length));
-        let (doc_count, counts) = (doc_count.max(1) as f64, Counts::with_hasher(hasher().clone()));
+        let (doc_count, counts) = (doc_count.max(1) as f64, Counts::default());
         Self { view, scorer, doc_count, mean_length: length / doc_count, counts, corpus }
     }
 
@@ -185,23 +183,8 @@ impl<'a> Scoring<'a> {
             }
             _ => self.add(segment, matched, 1.0, (docs, &mut scores), cx)?,
         }
-        if matches!(self.scorer, Scorer::TfIdf | Scorer::TfIdfDocNorm | Scorer::Bm25)
-            && matched.operands.len() > 1
-        {
-            let mut operands = Vec::new();
-            for operand in &matched.operands {
-                let is_intersection =
-                    matches!(matched.node.kind, Kind::And(_, it) if !it.is_in_order);
-                operands.push((
-                    if is_intersection { self.rarity(operand.node, cx)? } else { 0 },
-                    operand,
-                ));
-            }
-            operands.sort_by_key(|it| it.0);
-            let operands: Vec<_> = operands.into_iter().map(|it| it.1).collect();
-            let distances = proximity::distances(segment, &operands, docs, cx)?;
-            scores.iter_mut().zip(distances).for_each(|(score, distance)| *score /= distance);
-        }
+        let distances = self.distances(segment, matched, docs, cx)?;
+        scores.iter_mut().zip(distances).for_each(|(score, distance)| *score /= distance);
         let positive = |norm: f32| if norm > 0.0 { f64::from(norm) } else { 1.0 };
         for (sum, doc) in scores.iter_mut().zip(docs) {
             let Norms { length, frequency_max, score } = segment.norms[*doc as usize];
@@ -217,6 +200,29 @@ impl<'a> Scoring<'a> {
             };
         }
         Ok(scores)
+    }
+
+    /// Returns the divisor for the distance of the words in each document, or nothing if it is 1.
+    fn distances(
+        &mut self,
+        segment: &Segment,
+        matched: &Matched<'_>,
+        docs: &[Doc],
+        cx: &mut Context<'_>,
+    ) -> Result<Vec<f64>, Error> {
+        if !matches!(self.scorer, Scorer::TfIdf | Scorer::TfIdfDocNorm | Scorer::Bm25)
+            || matched.operands.len() < 2
+        {
+            return Ok(Vec::new());
+        }
+        let is_intersection = matches!(matched.node.kind, Kind::And(_, it) if !it.is_in_order);
+        let mut operands = Vec::new();
+        for operand in &matched.operands {
+            let rarity = if is_intersection { self.rarity(operand.node, cx)? } else { 0 };
+            operands.push((rarity, operand));
+        }
+        operands.sort_by_key(|it| it.0);
+        proximity::distances(segment, &Vec::from_iter(operands.iter().map(|it| it.1)), docs, cx)
     }
 
     /// Adds the score of a node, times `weight`, for those of `docs` that it matches.

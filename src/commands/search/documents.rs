@@ -1,0 +1,86 @@
+//! FT.GET, FT.MGET and FT.DEL. Redis has deprecated them, but its clients still have their methods.
+
+use tsubame_base::protocol::Args;
+use tsubame_search::KeyType;
+use tsubame_storage::keyspace::SEARCH_DB;
+use tsubame_types::hash::Hash;
+
+use super::define::UNKNOWN_INDEX;
+use super::{INDEX, READ, error};
+use crate::commands::cost::offload_if_expensive;
+use crate::commands::hash::bulk_or_null;
+use crate::commands::{
+    Arg, Arity, CommandResult, CommandSpec, Cx, Flags, KeyFlags, KeySpec, ReadsValues, Run,
+};
+
+static GET: CommandSpec = CommandSpec {
+    name: "ft.get",
+    summary: "Returns the fields of a hash that a search index covers. Use HGETALL instead.",
+    complexity: "O(N) where N is the size of the hash.",
+    arity: Arity::Exactly(3),
+    keys: &[KeySpec::at(2).read_only()],
+    args: &[INDEX, Arg::key("key")],
+    run: Run::OnShard(|cx, args| get(cx, args, false)),
+    ..READ
+};
+
+static MGET: CommandSpec = CommandSpec {
+    name: "ft.mget",
+    summary: "Returns the fields of several hashes that a search index covers. Use HGETALL instead.",
+    complexity: "O(N) where N is the size of the hashes.",
+    keys: &[KeySpec::range(2, -1, 1).read_only()],
+    args: &[INDEX, Arg::key("key").multiple()],
+    run: Run::OnShard(|cx, args| get(cx, args, true)),
+    ..READ
+};
+
+static DEL: CommandSpec = CommandSpec {
+    name: "ft.del",
+    summary: "Deletes a key. Use DEL instead.",
+    complexity: "That of DEL.",
+    flags: Flags::WRITE.union(Flags::MODULE),
+    keys: &[KeySpec::at(2).with(KeyFlags::RM.union(KeyFlags::DELETE))],
+    args: &[INDEX, Arg::key("key"), Arg::pure_token("dd", "DD").optional()],
+    reads_values: ReadsValues::Never,
+    run: Run::OnShard(delete),
+    ..READ
+};
+
+pub(super) static COMMANDS: &[&CommandSpec] = &[&DEL, &GET, &MGET];
+
+fn get(cx: &mut Cx<'_>, args: &Args<'_>, is_list: bool) -> CommandResult {
+    let definition = cx.server.search.catalog().get(args.at(1)).map(|index| index.definition());
+    let definition = definition.ok_or_else(|| error(UNKNOWN_INDEX))?;
+    let has_hashes = definition.key_type == KeyType::Hash && cx.ks.db == SEARCH_DB;
+    let (expiry_cutoff_ms, mut steps) = (cx.ks.expiry_cutoff_ms(), 0);
+    if is_list {
+        cx.reply.array(args.len() - 2);
+    }
+    for name in args.from(2).iter() {
+        let key = cx.ks.key(name);
+        let found = cx.ks.read::<Hash>(&key).ok().flatten();
+        let Some(hash) = found.filter(|_| has_hashes && definition.covers(name)) else {
+            cx.reply.null();
+            continue;
+        };
+        steps += hash.len();
+        offload_if_expensive(steps, cx.can_offload)?;
+        cx.reply.array(2 * hash.iter(expiry_cutoff_ms).count());
+        for (name, value) in hash.iter(expiry_cutoff_ms) {
+            bulk_or_null(&mut cx.reply, Some(name));
+            bulk_or_null(&mut cx.reply, Some(value));
+        }
+    }
+    Ok(())
+}
+
+fn delete(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    cx.server.search.catalog().get(args.at(1)).ok_or_else(|| error(UNKNOWN_INDEX))?;
+    let key = cx.ks.key(args.at(2));
+    let is_deleted = cx.ks.exists(&key) && cx.ks.delete(&key);
+    if is_deleted {
+        cx.ks.propagate_as_delete(&key);
+    }
+    cx.reply.int(is_deleted.into());
+    Ok(())
+}
