@@ -47,7 +47,11 @@ impl Plan for TagValues {
             let Some(tags) = part.segment.column(self.0).map(|it| &it.tags) else { continue };
             for term in 0..tags.len() {
                 cx.charge(20)?;
-                let is_used = tags.cursor(term).any(|posting| part.live.contains(posting.doc));
+                let mut is_used = part.live_count == part.segment.len();
+                if !is_used {
+                    cx.charge(tags.count(term) as usize)?;
+                    tags.visit(term, |it| is_used = is_used || part.live.contains(it.doc));
+                }
                 if is_used && found.insert(tags.name(term).into()) {
                     cx.retain(tags.name(term).len() + 48)?;
                 }

@@ -3,6 +3,8 @@
 use std::hash::{BuildHasher, RandomState};
 use std::sync::LazyLock;
 
+use hashbrown::HashTable;
+
 /// Holds less than 4 GiB. A string takes four bytes besides its contents.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Strings {
@@ -21,13 +23,29 @@ impl Strings {
 
     #[inline]
     pub(crate) fn get(&self, index: u32) -> &[u8] {
-        let start = index.checked_sub(1).map_or(0, |before| self.ends[before as usize]);
-        &self.bytes[start as usize..self.ends[index as usize] as usize]
+        &self.bytes[self.start(index)..self.ends[index as usize] as usize]
+    }
+
+    /// Returns a string followed by all later ones.
+    #[inline]
+    pub(crate) fn get_with_rest(&self, index: u32) -> &[u8] {
+        &self.bytes[self.start(index)..]
+    }
+
+    #[inline]
+    fn start(&self, index: u32) -> usize {
+        index.checked_sub(1).map_or(0, |before| self.ends[before as usize] as usize)
     }
 
     /// Appends a string and returns its index.
     pub(crate) fn push(&mut self, string: &[u8]) -> u32 {
-        self.bytes.extend_from_slice(string);
+        self.push_with(|out| out.extend_from_slice(string))
+    }
+
+    /// Like [`Strings::push`], for the bytes that `append` adds.
+    #[inline]
+    pub(crate) fn push_with(&mut self, append: impl FnOnce(&mut Vec<u8>)) -> u32 {
+        append(&mut self.bytes);
         self.ends.push(self.bytes.len().try_into().expect("the size of a segment is limited"));
         self.len() - 1
     }
@@ -49,6 +67,33 @@ impl Strings {
 
     pub(crate) fn heap_bytes(&self) -> usize {
         self.bytes.capacity() + self.ends.capacity() * size_of::<u32>()
+    }
+}
+
+/// Numbers distinct strings in the order in which they are added.
+#[derive(Debug, Default)]
+pub(crate) struct Interner {
+    pub strings: Strings,
+    numbers: HashTable<u32>,
+}
+
+impl Interner {
+    /// Returns the number of a string, which is added if necessary.
+    #[inline]
+    pub(crate) fn intern(&mut self, string: &[u8]) -> u32 {
+        let (Self { strings, numbers }, hash) = (self, hasher().hash_one(string));
+        if let Some(number) = numbers.find(hash, |it| strings.get(*it) == string) {
+            return *number;
+        }
+        let number = strings.push(string);
+        numbers.insert_unique(hash, number, |it| hasher().hash_one(strings.get(*it)));
+        number
+    }
+
+    /// Frees what only [`Interner::intern`] needs. That must not be called again.
+    pub(crate) fn seal(&mut self) {
+        self.numbers = HashTable::new();
+        self.strings.shrink_to_fit();
     }
 }
 

@@ -54,6 +54,7 @@ impl Value {
         }
     }
 
+    #[inline]
     pub(crate) fn to_number(&self) -> Option<f64> {
         match self.scalar() {
             // As in Redis.

@@ -1,9 +1,11 @@
 //! Groups rows by some of their values.
 
+use std::borrow::Borrow;
 use std::collections::HashMap;
 
 use super::reducer::{Accumulator, Reducer};
 use super::{Indexed, Row};
+use crate::segment::Column;
 use crate::strings::hasher;
 use crate::value::append_text_identity;
 use crate::view::Address;
@@ -46,7 +48,7 @@ impl Grouping {
                 Some(item)
             });
             let index = self.find_or_add(key, cx)?;
-            self.reduce(index, row, cx)?;
+            self.reduce(index, |slot| row.get(slot), cx)?;
         }
         Ok(())
     }
@@ -60,36 +62,78 @@ impl Grouping {
         matches: impl Iterator<Item = (Address, f64)>,
         cx: &mut Context<'_>,
     ) -> Result<(), Error> {
-        let reduced = Vec::from_iter(self.reducers.iter().flat_map(|it| it.0.iter().copied()));
-        let mut row = Row::default();
-        for document in matches {
-            let value = |slot: usize| sources.get(slot)?.value(query, view, document);
-            self.identity.clear();
-            for slot in &self.keys {
-                match sources.get(*slot).and_then(|it| it.text(view, document.0)) {
-                    Some(text) => append_text_identity(text, &mut self.identity),
-                    None => value(*slot).unwrap_or_default().append_identity(&mut self.identity),
+        // With one sortable key, the group of each sort key of the current part.
+        let (mut part, mut column, mut known) = (None, None, Vec::<Option<u32>>::new());
+        for document @ (address, _) in matches {
+            if part.replace(address.part) != Some(address.part)
+                && let [slot] = self.keys[..]
+                && let Some(Indexed::SortKey(field)) = sources.get(slot)
+            {
+                column = view.segment(address).column(*field);
+                known = vec![None; column.map_or(0, Column::sort_key_count)];
+                cx.charge(known.len() / 16)?;
+            }
+            let value = |slot: usize| {
+                sources.get(slot).and_then(|it| it.value(query, view, document)).unwrap_or_default()
+            };
+            let number = column.and_then(|it| it.sort_numbers.get(address.doc as usize));
+            let cached = number.map(|number| &mut known[*number as usize]);
+            let group = match cached {
+                Some(Some(group)) => *group as usize,
+                _ => {
+                    let text = |slot: usize| sources.get(slot)?.text(view, address);
+                    let group = self.find_indexed(text, value, cx)?;
+                    cached.into_iter().for_each(|it| *it = Some(group as u32));
+                    group
                 }
-            }
-            cx.charge(self.identity.len() / 8 + 2 * self.reducers.len() + 5)?;
-            reduced.iter().for_each(|slot| row.set(*slot, value(*slot)));
-            if let Some(index) = self.by_key.get(&self.identity[..]) {
-                self.reduce(*index, &row, cx)?;
-            } else {
-                self.keys.iter().for_each(|slot| row.set(*slot, value(*slot)));
-                self.add(&row, cx)?;
-            }
+            };
+            cx.charge(2 * self.reducers.len() + 1)?;
+            self.reduce(group, value, cx)?;
         }
         Ok(())
     }
 
+    /// Like [`Grouping::find_or_add`], but copies the `text` of a slot only for a new group.
+    fn find_indexed<'a>(
+        &mut self,
+        text: impl Fn(usize) -> Option<&'a [u8]>,
+        value: impl Fn(usize) -> Value,
+        cx: &mut Context<'_>,
+    ) -> Result<usize, Error> {
+        self.identity.clear();
+        for slot in &self.keys {
+            match text(*slot) {
+                Some(text) => append_text_identity(text, &mut self.identity),
+                None => value(*slot).append_identity(&mut self.identity),
+            }
+        }
+        cx.charge(self.identity.len() / 8 + 4)?;
+        match self.by_key.get(&self.identity[..]) {
+            Some(index) => Ok(*index),
+            None => {
+                self.find_or_add(Vec::from_iter(self.keys.iter().copied().map(value)).iter(), cx)
+            }
+        }
+    }
+
+    /// Adds the `value` of each slot to the reducers of a group.
     #[inline]
-    fn reduce(&mut self, group: usize, row: &Row, cx: &mut Context<'_>) -> Result<(), Error> {
+    fn reduce<V: Borrow<Value>>(
+        &mut self,
+        group: usize,
+        value: impl Fn(usize) -> V,
+        cx: &mut Context<'_>,
+    ) -> Result<(), Error> {
         for ((slots, reducer), state) in self.reducers.iter().zip(&mut self.groups[group].1) {
-            let input = |index: usize| slots.get(index).map_or(&Value::Null, |slot| row.get(*slot));
-            match reducer.add(state, input(0), input(1)) {
-                0 => {}
-                bytes => cx.retain(bytes)?,
+            let bytes = match slots[..] {
+                [] => reducer.add(state, &Value::Null, &Value::Null),
+                [slot] => reducer.add(state, value(slot).borrow(), &Value::Null),
+                [slot, order, ..] => {
+                    reducer.add(state, value(slot).borrow(), value(order).borrow())
+                }
+            };
+            if bytes > 0 {
+                cx.retain(bytes)?;
             }
         }
         Ok(())

@@ -469,7 +469,7 @@ impl Indexed {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn value(self, query: &Query, view: &View, (address, score): (Address, f64)) -> Option<Value> {
         let column = |field| view.segment(address).column(field);
         match self {

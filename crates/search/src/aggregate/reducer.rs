@@ -134,26 +134,31 @@ impl Reducer {
     }
 
     /// Adds the values of the properties in one row. Returns the bytes by which `state` has grown.
-    #[inline]
+    #[inline(always)]
     pub(super) fn add(&self, state: &mut Accumulator, value: &Value, order: &Value) -> usize {
+        let Accumulator::Moments { rows, count, result, mean, squares } = state else {
+            return self.keep(state, value, order);
+        };
+        *rows += 1;
+        let Some(number) = value.to_number() else { return 0 };
+        *count += 1;
+        *result = match self.kind {
+            Kind::Min | Kind::Max if *count == 1 => number,
+            Kind::Min => result.min(number),
+            Kind::Max => result.max(number),
+            _ => *result + number,
+        };
+        if matches!(self.kind, Kind::Deviation) {
+            let difference = number - *mean;
+            *mean += difference / *count as f64;
+            *squares += difference * (number - *mean);
+        }
+        0
+    }
+
+    /// Like [`Reducer::add`], for the reducers that keep values.
+    fn keep(&self, state: &mut Accumulator, value: &Value, order: &Value) -> usize {
         match (state, self.kind) {
-            (Accumulator::Moments { rows, count, result, mean, squares }, kind) => {
-                *rows += 1;
-                let Some(number) = value.to_number() else { return 0 };
-                *count += 1;
-                *result = match kind {
-                    Kind::Min | Kind::Max if *count == 1 => number,
-                    Kind::Min => result.min(number),
-                    Kind::Max => result.max(number),
-                    _ => *result + number,
-                };
-                if kind == Kind::Deviation {
-                    let difference = number - *mean;
-                    *mean += difference / *count as f64;
-                    *squares += difference * (number - *mean);
-                }
-                0
-            }
             (Accumulator::Numbers(numbers), _) => {
                 numbers.extend(value.to_number());
                 size_of::<f64>()

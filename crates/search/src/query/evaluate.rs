@@ -5,7 +5,7 @@ use smallvec::SmallVec;
 use super::pattern::Pattern;
 use super::{Kind, Node, Proximity, Query, Ranges, Scope, docs_in, proximity};
 use crate::geo::Point;
-use crate::segment::{Bitmap, Column, Doc, Posting, Segment, Terms, hash_key, to_bitmap};
+use crate::segment::{Bitmap, Column, Doc, Posting, Segment, Terms, hash_key, to_bitmap, to_list};
 use crate::view::Address;
 use crate::{Context, Error, View};
 
@@ -19,8 +19,6 @@ pub(super) struct Evaluator<'a> {
     part: u32,
     segment: &'a Segment,
     ranges: &'a Ranges,
-    /// Fills [`Matched::frequencies`].
-    pub is_scored: bool,
 }
 
 /// The result of a node, with what scoring needs.
@@ -32,14 +30,12 @@ pub(super) struct Matched<'a> {
     pub operands: Vec<Matched<'a>>,
     /// The terms that a pattern matches.
     pub terms: SmallVec<[u32; 2]>,
-    /// For an exact word or tag, its frequency in each match and in some other documents. Sorted.
-    pub frequencies: Vec<(Doc, f32)>,
 }
 
 impl Matched<'_> {
     fn bytes(&self) -> usize {
         let operands: usize = self.operands.iter().map(Self::bytes).sum();
-        self.docs.serialized_size() + size_of_val(&self.frequencies[..]) + operands
+        self.docs.serialized_size() + operands
     }
 }
 
@@ -56,6 +52,10 @@ impl Scope {
         if matches!(self, Self::Tag(_)) { 1.0 } else { posting.frequency(weights) }
     }
 
+    fn accepts_all(self) -> bool {
+        matches!(self, Self::Text(u128::MAX) | Self::Tag(_))
+    }
+
     /// Returns `true` if the term occurs in one of the fields.
     #[inline]
     pub(super) fn accepts(self, posting: Posting<'_>) -> bool {
@@ -69,7 +69,7 @@ impl Scope {
 impl<'a> Evaluator<'a> {
     pub(super) fn new(query: &'a Query, view: &'a View, part: u32, ranges: &'a Ranges) -> Self {
         let segment = &view.parts[part as usize].segment;
-        Self { query, view, part, segment, ranges, is_scored: false }
+        Self { query, view, part, segment, ranges }
     }
 
     /// Returns the documents of `within` that match `node`.
@@ -79,8 +79,8 @@ impl<'a> Evaluator<'a> {
         within: &Bitmap,
         cx: &mut Context<'_>,
     ) -> Result<Matched<'a>, Error> {
-        let (docs, operands, terms, frequencies) = Default::default();
-        let mut matched = Matched { node, docs, operands, terms, frequencies };
+        let (docs, operands, terms) = Default::default();
+        let mut matched = Matched { node, docs, operands, terms };
         if within.is_empty() {
             return Ok(matched);
         }
@@ -185,21 +185,15 @@ impl<'a> Evaluator<'a> {
         let Some(terms) = scope.terms(self.segment) else { return Ok(()) };
         matched.terms = pattern.expand(terms, cx)?;
         let (mut docs, doc_count) = (Vec::new(), within.len());
-        let weights = &self.view.definition().weights;
         for term in &matched.terms {
             cx.charge(terms.cost(*term, doc_count))?;
-            if self.is_scored && matches!(pattern, Pattern::Exact(_)) {
-                let found = &mut matched.frequencies;
-                terms.visit_superset(*term, (within, doc_count), |it| {
-                    if scope.accepts(it) {
-                        found.push((it.doc, scope.frequency(it, weights)));
-                    }
-                });
-                docs.extend(found.iter().map(|it| it.0));
+            let mut accept = |it: Posting<'_>| docs.extend(scope.accepts(it).then_some(it.doc));
+            if scope.accepts_all() {
+                terms.collect_superset(*term, (within, doc_count), &mut docs);
+            } else if doc_count < terms.count(*term).into() {
+                terms.visit_list(*term, &to_list(within), |_, posting| accept(posting));
             } else {
-                terms.visit_superset(*term, (within, doc_count), |it| {
-                    docs.extend(scope.accepts(it).then_some(it.doc));
-                });
+                terms.visit(*term, accept);
             }
             if docs.len() > self.segment.len() as usize {
                 matched.docs |= to_bitmap(std::mem::take(&mut docs), self.segment.len());

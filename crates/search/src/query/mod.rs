@@ -21,7 +21,7 @@ use self::score::Scoring;
 pub use self::score::{Corpus, Scorer};
 use crate::geo::Point;
 use crate::search::TopK;
-use crate::segment::Doc;
+use crate::segment::{Doc, to_list};
 use crate::shape::{Relation, Shape};
 use crate::value::compare_numbers;
 use crate::view::Address;
@@ -192,16 +192,14 @@ impl Query {
             cx.forecast(steps_before, done / all)?;
             done += f64::from(part.live_count);
             let chosen = nearest.as_ref().map(|all| docs_in(all, index).collect());
-            let mut evaluator = Evaluator::new(self, view, index, &ranges);
-            evaluator.is_scored = scorer.is_some();
+            let evaluator = Evaluator::new(self, view, index, &ranges);
             let matched =
                 evaluator.evaluate(&self.root, chosen.as_ref().unwrap_or(&part.live), cx)?;
             if matched.docs.is_empty() {
                 continue;
             }
             cx.charge(matched.docs.len() as usize)?;
-            let mut docs = Vec::with_capacity(matched.docs.len() as usize);
-            matched.docs.iter().for_each(|doc| docs.push(doc));
+            let docs = to_list(&matched.docs);
             let scores = match &mut scoring {
                 None => Vec::new(),
                 // Redis gives no score to the neighbors among all documents.

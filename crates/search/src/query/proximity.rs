@@ -2,7 +2,7 @@
 
 use super::evaluate::Matched;
 use super::{Kind, Node, Proximity, Scope};
-use crate::segment::{Bitmap, Doc, Occurrence, Segment};
+use crate::segment::{Bitmap, Doc, Occurrence, Segment, to_bitmap, to_list};
 use crate::{Context, Error};
 
 /// The number of documents whose positions are in memory at a time.
@@ -34,7 +34,7 @@ pub(super) fn filter(
     if operands.len() < 2 {
         return Ok(matched.docs.clone());
     }
-    let (docs, mut kept) = (Vec::from_iter(&matched.docs), Bitmap::new());
+    let (docs, mut kept) = (to_list(&matched.docs), Vec::new());
     visit_positions(segment, &operands, &docs, cx, |index, lists| {
         let is_close = match proximity.is_in_order {
             true => is_close_in_order(lists, proximity),
@@ -42,7 +42,7 @@ pub(super) fn filter(
         };
         kept.extend(is_close.then_some(docs[index]));
     })?;
-    Ok(kept)
+    Ok(to_bitmap(kept, segment.len()))
 }
 
 /// Returns for each document the root of the summed squares of the least distances between the

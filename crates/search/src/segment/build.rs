@@ -2,12 +2,10 @@
 
 use std::borrow::Cow;
 
-use hashbrown::HashTable;
-
-use super::terms::PostingsWriter;
-use super::{Column, Doc, Norms, Occurrence, Segment, Terms, hash_key};
+use super::block::PostingsWriter;
+use super::{Column, Doc, Norms, Occurrence, Segment, Terms};
 use crate::extract::{Extracted, Values};
-use crate::strings::Strings;
+use crate::strings::Interner;
 use crate::text::{self, lowercase};
 use crate::{Definition, Field, FieldKind, Language};
 
@@ -27,8 +25,7 @@ pub(crate) struct SegmentBuilder<'d> {
 /// A dictionary whose terms are not sorted yet.
 #[derive(Default)]
 struct TermsBuilder {
-    names: Strings,
-    by_name: HashTable<u32>,
+    names: Interner,
     terms: Vec<Term>,
 }
 
@@ -119,7 +116,7 @@ impl<'d> SegmentBuilder<'d> {
                         let tag =
                             if is_case_sensitive { tag.into() } else { lowercase(tag.into()) };
                         let term = self.tags[index].intern(&tag);
-                        self.tags[index].terms[term as usize].postings.add_tag(state.doc);
+                        self.tags[index].terms[term as usize].postings.add_document(state.doc);
                     }
                 }
             }
@@ -167,7 +164,8 @@ impl TermsBuilder {
                 let before = if postings.contains_last(state.doc) { *frequency } else { 0.0 };
                 *frequency = before + weight as f32;
                 state.norms.frequency_max = state.norms.frequency_max.max(*frequency);
-                postings.add_occurrence(state.doc, occurrence);
+                postings.add_document(state.doc);
+                postings.add_occurrence(occurrence);
             }
         }
     }
@@ -176,7 +174,9 @@ impl TermsBuilder {
         if let Some((_, stem)) = self.terms[word as usize].stem.filter(|it| it.0 == language) {
             return stem;
         }
-        let stem = language.stem(self.names.get(word)).map(|it| self.intern(&text::stem_term(&it)));
+        let stem = language
+            .stem(self.names.strings.get(word))
+            .map(|it| self.intern(&text::stem_term(&it)));
         self.terms[word as usize].stem = Some((language, stem));
         stem
     }
@@ -184,22 +184,20 @@ impl TermsBuilder {
     /// Returns the number of a term, which is added if necessary.
     #[inline]
     fn intern(&mut self, name: &[u8]) -> u32 {
-        let (Self { names, by_name, terms }, hash) = (self, hash_key(name));
-        if let Some(term) = by_name.find(hash, |term| names.get(*term) == name) {
-            return *term;
+        let term = self.names.intern(name);
+        if term as usize == self.terms.len() {
+            self.terms.push(Term::default());
         }
-        let term = names.push(name);
-        terms.push(Term::default());
-        by_name.insert_unique(hash, term, |term| hash_key(names.get(*term)));
         term
     }
 
     fn finish(self, has_positions: bool) -> Terms {
-        let mut order: Vec<u32> = (0..self.names.len()).collect();
-        order.sort_unstable_by_key(|term| self.names.get(*term));
+        let names = &self.names.strings;
+        let mut order: Vec<u32> = (0..names.len()).collect();
+        order.sort_unstable_by_key(|term| names.get(*term));
         let mut sorted = Terms::new(has_positions);
         for term in order {
-            sorted.push(self.names.get(term), &self.terms[term as usize].postings);
+            sorted.push(names.get(term), &self.terms[term as usize].postings);
         }
         sorted
     }

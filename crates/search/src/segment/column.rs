@@ -7,7 +7,7 @@ use tsubame_hnsw::Vector;
 
 use super::{Bitmap, Doc, Terms};
 use crate::shape::Shape;
-use crate::strings::Strings;
+use crate::strings::Interner;
 
 /// Only the members for the type of the field are used. A document can have several values.
 #[derive(Debug, Default)]
@@ -25,25 +25,34 @@ pub(crate) struct Column {
     pub shapes: Vec<Arc<Shape>>,
     /// The indexes of `numbers`, ordered by their values.
     order: Vec<u32>,
-    /// For `SORTABLE` strings, one item per document: empty, or a marker and the sort key.
-    pub(super) sort_keys: Strings,
+    /// For `SORTABLE` strings, the number of the sort key of each document.
+    pub sort_numbers: Vec<u32>,
+    /// Each is empty for a missing value, or a marker and the sort key.
+    sort_keys: Interner,
 }
 
 impl Column {
     /// Returns the indexes of the values of a document.
     #[inline]
     pub(crate) fn values_of(&self, doc: Doc) -> Range<usize> {
+        let start = self.first_value(doc);
+        start..start + self.docs[start..].iter().take_while(|it| **it == doc).count()
+    }
+
+    /// Returns the index of the first value that belongs to this document or to a later one.
+    #[inline]
+    fn first_value(&self, doc: Doc) -> usize {
         // Usually each document has one value.
         let guess = doc as usize;
         let is_start =
             self.docs.get(guess) == Some(&doc) && (guess == 0 || self.docs[guess - 1] < doc);
-        let start = if is_start { guess } else { self.docs.partition_point(|it| *it < doc) };
-        start..start + self.docs[start..].iter().take_while(|it| **it == doc).count()
+        if is_start { guess } else { self.docs.partition_point(|it| *it < doc) }
     }
 
     #[inline]
     pub(crate) fn first_number(&self, doc: Doc) -> Option<f64> {
-        self.values_of(doc).next().map(|index| self.numbers[index])
+        let start = self.first_value(doc);
+        (self.docs.get(start) == Some(&doc)).then(|| self.numbers[start])
     }
 
     /// Returns the indexes of the numbers from `min` to `max`, inclusive.
@@ -55,7 +64,12 @@ impl Column {
 
     #[inline]
     pub(crate) fn sort_key(&self, doc: Doc) -> Option<&[u8]> {
-        (doc < self.sort_keys.len()).then(|| self.sort_keys.get(doc).get(1..)).flatten()
+        self.sort_keys.strings.get(*self.sort_numbers.get(doc as usize)?).get(1..)
+    }
+
+    /// Returns the bound of [`Column::sort_numbers`].
+    pub(crate) fn sort_key_count(&self) -> usize {
+        self.sort_keys.strings.len() as usize
     }
 
     /// Returns the document with the vector that has this serial number.
@@ -70,7 +84,8 @@ impl Column {
     }
 
     pub(super) fn push_sort_key(&mut self, key: Option<&[u8]>) {
-        self.sort_keys.push(&key.map(|key| [b"$", key].concat()).unwrap_or_default());
+        let marked = key.map(|key| [b"$", key].concat()).unwrap_or_default();
+        self.sort_numbers.push(self.sort_keys.intern(&marked));
     }
 
     pub(super) fn seal(&mut self) {
@@ -78,12 +93,13 @@ impl Column {
         pairs.sort_unstable_by(|a, b| a.0.total_cmp(&b.0));
         self.order = pairs.iter().map(|pair| pair.1).collect();
         self.shapes.shrink_to_fit();
-        self.tags.shrink_to_fit();
+        self.tags.seal();
         self.docs.shrink_to_fit();
         self.numbers.shrink_to_fit();
         self.longitudes.shrink_to_fit();
         self.vectors.shrink_to_fit();
-        self.sort_keys.shrink_to_fit();
+        self.sort_numbers.shrink_to_fit();
+        self.sort_keys.seal();
     }
 
     pub(crate) fn vector_bytes(&self) -> usize {
@@ -91,7 +107,7 @@ impl Column {
     }
 
     pub(crate) fn sort_key_bytes(&self) -> usize {
-        self.sort_keys.heap_bytes()
+        self.sort_keys.strings.heap_bytes() + size_of_val(&self.sort_numbers[..])
     }
 
     pub(super) fn heap_bytes(&self) -> usize {

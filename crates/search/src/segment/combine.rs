@@ -1,6 +1,6 @@
 //! Combines segments into one, without their deleted documents.
 
-use super::terms::PostingsWriter;
+use super::block::PostingsWriter;
 use super::{Bitmap, Column, Doc, Segment, Terms};
 
 /// Stands for the new number of a deleted document.
@@ -42,7 +42,7 @@ fn combine_columns(inputs: &[Input<'_>], field: usize) -> Column {
     let mut combined = Column::default();
     combined.tags = combine_terms(inputs, false, |segment| Some(&segment.column(field)?.tags));
     let columns = || inputs.iter().filter_map(|input| input.0.column(field));
-    let has_sort_keys = columns().any(|column| column.sort_keys.len() > 0);
+    let has_sort_keys = columns().any(|column| !column.sort_numbers.is_empty());
     for (segment, numbers) in inputs {
         let column = segment.column(field);
         if has_sort_keys {
@@ -79,11 +79,12 @@ fn combine_terms<'a>(
     while let Some(least) = heads.iter().filter_map(|head| head.2).min() {
         writer.clear();
         for (terms, term, next, numbers) in heads.iter_mut().filter(|head| head.2 == Some(least)) {
-            for posting in terms.cursor(*term) {
+            terms.visit(*term, |posting| {
                 if let Some(doc) = new_number(numbers, posting.doc) {
-                    writer.add_posting(doc, posting);
+                    writer.add_document(doc);
+                    posting.occurrences().for_each(|it| writer.add_occurrence(it));
                 }
-            }
+            });
             *term += 1;
             *next = name(terms, *term);
         }

@@ -1,6 +1,7 @@
 //! A segment: an immutable index of some documents, which are numbered from 0 in the order of
 //! their writes. It does not know which of them have been deleted.
 
+mod block;
 mod build;
 mod column;
 mod combine;
@@ -11,9 +12,10 @@ use std::sync::OnceLock;
 use hashbrown::HashTable;
 pub(crate) use roaring::RoaringBitmap as Bitmap;
 
+pub(crate) use self::block::{Occurrence, Posting};
 pub(crate) use self::build::SegmentBuilder;
 pub(crate) use self::column::Column;
-pub(crate) use self::terms::{Occurrence, Posting, Terms};
+pub(crate) use self::terms::Terms;
 use crate::slots::SlotIndex;
 use crate::strings::{Strings, hasher};
 
@@ -86,7 +88,7 @@ impl Segment {
         self.expiries.sort_unstable();
         self.stale_times.sort_unstable();
         self.keys.shrink_to_fit();
-        self.text.shrink_to_fit();
+        self.text.seal();
         self.columns.iter_mut().for_each(Column::seal);
         self.bytes = size_of::<Self>()
             + self.keys.heap_bytes()
@@ -111,6 +113,18 @@ pub(crate) fn hash_key(key: &[u8]) -> u64 {
 fn shrink<T>(list: &mut Vec<T>) -> usize {
     list.shrink_to_fit();
     size_of_val(&list[..])
+}
+
+pub(crate) fn to_list(docs: &Bitmap) -> Vec<Doc> {
+    if let Some((min, max)) = docs.min().zip(docs.max())
+        && u64::from(max - min) + 1 == docs.len()
+    {
+        return (min..max + 1).collect();
+    }
+    let mut list = Vec::with_capacity(docs.len() as usize);
+    // This is faster than `collect`.
+    docs.iter().for_each(|doc| list.push(doc));
+    list
 }
 
 /// Converts documents in any order, with repetitions, to a set. `len` is that of their segment.

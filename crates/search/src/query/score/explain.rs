@@ -23,8 +23,7 @@ impl Query {
             if self.nearest.is_some() && matches!(self.root.kind, Kind::All) {
                 return Ok(Value::text(b"The nearest neighbors among all documents have no score"));
             }
-            let mut evaluator = Evaluator::new(self, view, address.part, &ranges);
-            evaluator.is_scored = true;
+            let evaluator = Evaluator::new(self, view, address.part, &ranges);
             let matched = evaluator.evaluate(&self.root, &Bitmap::from([address.doc]), cx)?;
             scoring.explain(view.segment(address), &matched, address.doc, cx)
         };

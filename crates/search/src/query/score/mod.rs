@@ -6,6 +6,7 @@
 mod explain;
 
 use std::collections::HashMap;
+use std::mem::replace;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -13,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::evaluate::Matched;
 use super::pattern::Pattern;
 use super::{Kind, Query, Scope, proximity};
-use crate::segment::{Doc, Norms, Segment};
+use crate::segment::{Doc, Norms, Segment, to_list};
 use crate::strings::SecretState;
 use crate::wire;
 use crate::{Context, Error, Name, View, words};
@@ -133,24 +134,6 @@ impl Corpus {
     }
 }
 
-/// Returns the frequencies of the sorted `docs`, each with the index of its document there.
-fn join(docs: &[Doc], frequencies: &[(Doc, f32)]) -> Vec<(u32, f32)> {
-    if frequencies.len() * 16 < docs.len() {
-        let find = |it: &(Doc, f32)| Some((docs.binary_search(&it.0).ok()? as u32, it.1));
-        return frequencies.iter().filter_map(find).collect();
-    }
-    // A branch on the comparison would often be mispredicted.
-    let (mut found, mut len) = (vec![(0, 0.0); frequencies.len()], 0);
-    let (mut index, mut next) = (0, 0);
-    while let (Some(doc), Some((other, frequency))) = (docs.get(index), frequencies.get(next)) {
-        found[len] = (index as u32, *frequency);
-        len += usize::from(doc == other);
-        (index, next) = (index + usize::from(doc <= other), next + usize::from(doc >= other));
-    }
-    found.truncate(len);
-    found
-}
-
 fn total_length(view: &View) -> f64 {
     view.parts.iter().map(|part| part.length).sum()
 }
@@ -239,14 +222,6 @@ impl<'a> Scoring<'a> {
             return Ok(());
         }
         match &matched.node.kind {
-            Kind::Terms(scope, Pattern::Exact(name)) => {
-                cx.charge(matched.frequencies.len())?;
-                let idf = self.idf(*scope, name, cx)?;
-                for (index, frequency) in join(docs, &matched.frequencies) {
-                    let norms = &segment.norms[docs[index as usize] as usize];
-                    sums[index as usize] += weight * self.term_score(frequency.into(), idf, norms);
-                }
-            }
             Kind::Terms(scope, _) => {
                 self.add_terms(segment, (*scope, &matched.terms), weight, (docs, sums), cx)?;
             }
@@ -306,12 +281,14 @@ impl<'a> Scoring<'a> {
     ) -> Result<(), Error> {
         let terms = scope.terms(segment).expect("the node has matches");
         let weights = &self.view.definition().weights;
-        let mut is_scored = vec![false; docs.len()];
+        let mut is_scored = vec![false; if found.len() > 1 { docs.len() } else { 0 }];
         for term in found {
             cx.charge(2 * terms.cost(*term, docs.len() as u64))?;
             let idf = self.idf(scope, terms.name(*term), cx)?;
             terms.visit_list(*term, docs, |index, posting| {
-                if !scope.accepts(posting) || std::mem::replace(&mut is_scored[index], true) {
+                let mut was_scored =
+                    || is_scored.get_mut(index).is_some_and(|it| replace(it, true));
+                if !scope.accepts(posting) || was_scored() {
                     return;
                 }
                 let frequency = scope.frequency(posting, weights);
@@ -393,15 +370,11 @@ impl View {
             if deleted == 0 {
                 count += u64::from(stored);
             } else if stored < deleted.max(part.segment.len() / 256) {
-                terms.visit_superset(term, (&part.live, part.live_count.into()), |it| {
-                    count += u64::from(part.live.contains(it.doc));
-                });
+                terms.visit(term, |it| count += u64::from(part.live.contains(it.doc)));
             } else {
                 count += u64::from(stored);
-                let docs = part.segment.all() - &*part.live;
-                terms.visit_superset(term, (&docs, deleted.into()), |it| {
-                    count -= u64::from(docs.contains(it.doc));
-                });
+                let docs = to_list(&(part.segment.all() - &*part.live));
+                terms.visit_list(term, &docs, |_, _| count -= 1);
             }
         }
         Ok(count)
