@@ -47,7 +47,7 @@ pub struct Context<'a> {
 }
 
 impl<'a> Context<'a> {
-    /// A step is about the work of decoding one posting.
+    /// A step is about the work of scoring one posting.
     pub const STEPS_PER_POLL: usize = 50_000;
     pub const FETCH_KEYS_MAX: usize = 256;
 

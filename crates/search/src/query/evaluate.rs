@@ -186,7 +186,8 @@ impl<'a> Evaluator<'a> {
         matched.terms = pattern.expand(terms, cx)?;
         let (mut docs, doc_count) = (Vec::new(), within.len());
         for term in &matched.terms {
-            cx.charge(terms.cost(*term, doc_count))?;
+            let cost = if scope.accepts_all() { Terms::search_cost } else { Terms::visit_cost };
+            cx.charge(cost(terms, *term, doc_count))?;
             let mut accept = |it: Posting<'_>| docs.extend(scope.accepts(it).then_some(it.doc));
             if scope.accepts_all() {
                 terms.collect_superset(*term, (within, doc_count), &mut docs);

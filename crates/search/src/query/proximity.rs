@@ -106,7 +106,7 @@ fn collect(
     let start = list.len();
     if let Kind::Terms(Scope::Text(fields), _) = matched.node.kind {
         for term in &matched.terms {
-            cx.charge(segment.text.cost(*term, docs.len() as u64))?;
+            cx.charge(segment.text.visit_cost(*term, docs.len() as u64))?;
             segment.text.visit_list(*term, docs, |index, posting| {
                 let occurrences = posting.occurrences().filter(|it| fields >> it.field & 1 != 0);
                 list.extend(occurrences.map(|it| (index as u32, it)));

@@ -9,6 +9,9 @@ use crate::strings::Strings;
 /// A search for each item of a list is faster than a merge, if the other one is this much longer.
 const SEARCH_RATIO: usize = 8;
 
+/// The numbers of this many documents are decoded in one [step](crate::Context::STEPS_PER_POLL).
+const DOCS_PER_STEP: usize = 4;
+
 #[derive(Debug, Default)]
 pub(crate) struct Terms {
     has_positions: bool,
@@ -62,9 +65,14 @@ impl Terms {
         start..self.names.partition_point(|it| it < prefix || it.starts_with(prefix))
     }
 
-    /// Returns the approximate number of postings that a visit of `doc_count` documents decodes.
-    pub(crate) fn cost(&self, term: u32, doc_count: u64) -> usize {
-        1 + u64::from(self.count(term)).min(doc_count * BLOCK_DOCS as u64 / 2) as usize
+    /// Returns the steps for finding `doc_count` documents among those of a term.
+    pub(crate) fn search_cost(&self, term: u32, doc_count: u64) -> usize {
+        1 + u64::from(self.count(term)).min(doc_count * BLOCK_DOCS as u64) as usize / DOCS_PER_STEP
+    }
+
+    /// Like [`Terms::search_cost`], including the work on each posting that is found.
+    pub(crate) fn visit_cost(&self, term: u32, doc_count: u64) -> usize {
+        self.search_cost(term, doc_count) + u64::from(self.count(term)).min(doc_count) as usize
     }
 
     #[inline]

@@ -169,7 +169,7 @@ impl Keyspace<'_> {
     }
 
     /// Updates the indexes, fails the transactions that watch the key and invalidates client-side caches.
-    #[inline]
+    #[inline(always)]
     pub(super) fn invalidate_key(&mut self, key: &Key<'_>) {
         self.effects.log.record_key(ChangeScope::Key(key.hash));
         if !self.effects.indexed_writes.is_empty() {

@@ -283,7 +283,7 @@ impl<'a> Scoring<'a> {
         let weights = &self.view.definition().weights;
         let mut is_scored = vec![false; if found.len() > 1 { docs.len() } else { 0 }];
         for term in found {
-            cx.charge(2 * terms.cost(*term, docs.len() as u64))?;
+            cx.charge(terms.visit_cost(*term, docs.len() as u64))?;
             let idf = self.idf(scope, terms.name(*term), cx)?;
             terms.visit_list(*term, docs, |index, posting| {
                 let mut was_scored =
@@ -366,7 +366,7 @@ impl View {
             let Some(terms) = scope.terms(&part.segment) else { continue };
             let Some(term) = terms.find(name) else { continue };
             let (stored, deleted) = (terms.count(term), part.segment.len() - part.live_count);
-            cx.charge(terms.cost(term, deleted.into()))?;
+            cx.charge(terms.visit_cost(term, deleted.into()))?;
             if deleted == 0 {
                 count += u64::from(stored);
             } else if stored < deleted.max(part.segment.len() / 256) {
