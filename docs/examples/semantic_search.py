@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Answers a question with the most relevant paragraphs of Tsubame's documentation.
 
-usage: semantic_search.py QUESTION [URL]     (default URL: redis://127.0.0.1:6379)
+usage: semantic_search.py QUESTION [URL]     (a standalone server; default: redis://127.0.0.1:6379)
 
 Needs `pip install redis numpy onnxruntime 'tokenizers<1' huggingface_hub`. The first run downloads
 a model of 90 MB, and stores a few hundred keys that start with `paragraph:`.

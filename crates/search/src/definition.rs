@@ -240,6 +240,9 @@ impl Definition {
         } else if words.eat("TEMPORARY") {
             let is_permanent = words.eat("-1");
             let seconds = (!is_permanent).then(|| words.integer("TEMPORARY")).transpose()?;
+            if seconds == Some(0) {
+                return Err(bad_argument("TEMPORARY", "Value is outside acceptable bounds"));
+            }
             self.idle_max = seconds.map(|it| Duration::from_secs(it as u64));
         } else if words.is_empty() {
             return Err(invalid!("No schema found"));

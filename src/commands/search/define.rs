@@ -308,15 +308,9 @@ fn create(edit: &mut Edit<'_, '_>, args: &Args<'_>) -> CommandResult {
     let index = edit.catalog.create(args.at(1), &args.from(2).iter().collect::<Vec<_>>())?;
     let is_temporary = index.definition().idle_max.is_some();
     edit.check(args, &index, is_temporary)?;
-    // The index would also have the keys that the option is to exclude. See `start_index`.
-    if is_temporary
-        && index.definition().skips_scan
-        && edit.server.is_cluster
-        && !edit.origin.is_replay()
-    {
-        return Err(CommandError::err(
-            "TEMPORARY is not allowed with SKIPINITIALSCAN in a cluster",
-        ));
+    // Any rebuild would add the excluded keys, and the timer would then delete them.
+    if is_temporary && index.definition().skips_scan && !edit.origin.is_replay() {
+        return Err(CommandError::err("TEMPORARY is not allowed with SKIPINITIALSCAN"));
     }
     start_index(edit.server, edit.ks, &index);
     Ok(())

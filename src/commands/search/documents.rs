@@ -1,7 +1,9 @@
 //! FT.GET, FT.MGET and FT.DEL. Redis has deprecated them, but its clients still have their methods.
 
+use std::sync::Arc;
+
 use tsubame_base::protocol::Args;
-use tsubame_search::KeyType;
+use tsubame_search::{Definition, KeyType};
 use tsubame_storage::keyspace::SEARCH_DB;
 use tsubame_types::hash::Hash;
 
@@ -10,7 +12,8 @@ use super::{INDEX, READ, error};
 use crate::commands::cost::offload_if_expensive;
 use crate::commands::hash::bulk_or_null;
 use crate::commands::{
-    Arg, Arity, CommandResult, CommandSpec, Cx, Flags, KeyFlags, KeySpec, ReadsValues, Run,
+    Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, KeyFlags, KeySpec,
+    ReadsValues, Run,
 };
 
 static GET: CommandSpec = CommandSpec {
@@ -48,9 +51,15 @@ static DEL: CommandSpec = CommandSpec {
 
 pub(super) static COMMANDS: &[&CommandSpec] = &[&DEL, &GET, &MGET];
 
+fn open(cx: &Cx<'_>, args: &Args<'_>) -> Result<Arc<Definition>, CommandError> {
+    let catalog = cx.server.search.catalog();
+    let index = catalog.get(args.at(1)).ok_or_else(|| error(UNKNOWN_INDEX))?;
+    index.touch();
+    Ok(index.definition())
+}
+
 fn get(cx: &mut Cx<'_>, args: &Args<'_>, is_list: bool) -> CommandResult {
-    let definition = cx.server.search.catalog().get(args.at(1)).map(|index| index.definition());
-    let definition = definition.ok_or_else(|| error(UNKNOWN_INDEX))?;
+    let definition = open(cx, args)?;
     let has_hashes = definition.key_type == KeyType::Hash && cx.ks.db == SEARCH_DB;
     let (expiry_cutoff_ms, mut steps) = (cx.ks.expiry_cutoff_ms(), 0);
     if is_list {
@@ -75,7 +84,7 @@ fn get(cx: &mut Cx<'_>, args: &Args<'_>, is_list: bool) -> CommandResult {
 }
 
 fn delete(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    cx.server.search.catalog().get(args.at(1)).ok_or_else(|| error(UNKNOWN_INDEX))?;
+    open(cx, args)?;
     let key = cx.ks.key(args.at(2));
     let is_deleted = cx.ks.exists(&key) && cx.ks.delete(&key);
     if is_deleted {

@@ -158,6 +158,7 @@ pub(super) fn info(
     options.array(definition.storage_options.len());
     definition.storage_options.iter().for_each(|option| options.simple(option));
     write_definition(map.key("index_definition"), &definition);
+    definition.idle_max.iter().for_each(|max| map.integer("temporary", max.as_secs()));
     let attributes = map.key("attributes");
     attributes.array(definition.fields.len());
     definition.fields.iter().for_each(|field| write_field(attributes, field));

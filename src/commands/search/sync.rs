@@ -18,7 +18,9 @@ use super::define::{WRITE, check_expired, delete_documents, expire, start_index}
 use super::shards::disjoint_union;
 use super::{INDEX, READ, check_access, error};
 use crate::commands::{Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Run};
-use crate::dispatch::{Pool, replace_indexes, spawn_on_pool, under_barrier, wake_indexer};
+use crate::dispatch::{
+    Executor, Pool, Restrictions, replace_indexes, spawn_on_pool, under_barrier, wake_indexer,
+};
 use crate::migration::query_other_primaries;
 use crate::server::search::{Catalog, CatalogError, Entries, Index, MERGE_COMMAND};
 use crate::server::{RejectReason, Server};
@@ -28,6 +30,9 @@ pub(super) const ROUNDS_MAX: usize = 8;
 
 /// How long a change waits for the end of a pause, such as that of a slot migration.
 const PAUSE_WAIT: Duration = Duration::from_secs(5);
+
+/// After a longer interval, the server has been stalled.
+const CRON_INTERVAL_MAX_MS: u64 = 2000;
 
 const INTERNAL: Flags = Flags::NOSCRIPT.union(Flags::NO_MULTI);
 
@@ -63,18 +68,15 @@ static PURGE: CommandSpec = CommandSpec {
     summary: "Internal command that deletes the documents of a search index on one node.",
     complexity: "O(N) where N is the number of documents.",
     flags: WRITE.flags.union(INTERNAL),
-    arity: Arity::Exactly(4),
+    arity: Arity::AtLeast(4),
     args: &[
         INDEX,
         Arg::string("digest"),
         Arg::one_of(
             "mode",
-            &[
-                Arg::pure_token("check", "CHECK"),
-                Arg::pure_token("idle", "IDLE"),
-                Arg::pure_token("delete", "DELETE"),
-            ],
+            &[Arg::pure_token("check", "CHECK"), Arg::pure_token("delete", "DELETE")],
         ),
+        Arg::pure_token("idle", "IDLE").optional(),
     ],
     run: Run::Exclusive(purge),
     ..MERGE
@@ -82,20 +84,27 @@ static PURGE: CommandSpec = CommandSpec {
 
 pub(super) static COMMANDS: &[&CommandSpec] = &[&CATALOG, &MERGE, &PURGE];
 
-/// Starts [`sync`] if the slot map has changed since the last one, and deletes the `TEMPORARY` indexes
-/// that have expired. Called once per second.
-pub fn cron(server: &Arc<Server>) {
+/// Starts [`sync`] if the slot map has changed since the last one, and deletes the `TEMPORARY`
+/// indexes that have expired. Called about once per second, `elapsed_ms` after the last call.
+pub fn cron(executor: &Executor, elapsed_ms: u64) {
+    let server = &executor.server;
     let (catalog, map) = (server.search.catalog(), server.sharding().map(|it| it.map()));
     if catalog.is_empty() {
         return;
-    } else if server.replication.is_replica() || server.status.is_rejecting(RejectReason::Loading) {
-        // The timers start when this node serves the queries.
+    } else if server.replication.is_replica() {
+        // The queries go to the primary.
         return catalog.indexes().for_each(|index| index.touch());
     }
     let synced = server.search.synced_map_version.load(Ordering::Relaxed);
-    if map.is_some_and(|map| map.version != synced) {
+    if map.as_ref().is_some_and(|map| map.version != synced) {
         return start(server);
     }
+    // An index is idle only while clients could use it.
+    let harmless = Restrictions::MEMORY | Restrictions::SNAPSHOT | Restrictions::GENERAL_PATH;
+    if !harmless.contains(Restrictions::of(executor)) || map.is_some_and(|map| !map.is_ok()) {
+        return;
+    }
+    catalog.indexes().for_each(|index| index.age(elapsed_ms.min(CRON_INTERVAL_MAX_MS)));
     let expired = Vec::from_iter(catalog.indexes().filter(|it| it.has_expired()).cloned());
     // One node decides, so that no other one deletes the documents of a later index of this name.
     if !expired.is_empty() && server.served_slots().is_none_or(|slots| slots.contains(0)) {
@@ -162,7 +171,7 @@ pub(super) fn sync(server: &Arc<Server>) -> CommandResult {
 }
 
 /// Deletes the documents of an index on all primaries, with `must_be_idle` only if it has expired on
-/// all of them. Blocks.
+/// all of them. One that is written during the deletion then keeps its documents. Blocks.
 pub(super) fn purge_everywhere(
     server: &Arc<Server>,
     index: &Index,
@@ -170,8 +179,10 @@ pub(super) fn purge_everywhere(
 ) -> CommandResult {
     let purge = |mode: &'static str| {
         let digest = index.digest().to_string();
-        let words = [PURGE.name.as_bytes(), &index.name, digest.as_bytes(), mode.as_bytes()];
-        let (answers, args) = (ask(server, &words)?, OwnedArgs::from_slices(words));
+        let words =
+            [PURGE.name.as_bytes(), &index.name, digest.as_bytes(), mode.as_bytes(), b"IDLE"];
+        let words = &words[..4 + usize::from(must_be_idle)];
+        let (answers, args) = (ask(server, words)?, OwnedArgs::from_slices(words.iter().copied()));
         let own = on_primary(server, move |server, ks| purge_own(server, ks, &args.view()))?;
         let others = answers.iter().map(|it| it[..].try_into().ok().map(SlotSet::from_bytes));
         let sets: Option<Vec<SlotSet>> = others.chain([Some(own)]).collect();
@@ -180,7 +191,7 @@ pub(super) fn purge_everywhere(
             _ => Err(error("TRYAGAIN Some slots are moving or not served")),
         }
     };
-    purge(if must_be_idle { "IDLE" } else { "CHECK" })?;
+    purge("CHECK")?;
     purge("DELETE").map_err(|cause| {
         error(format_args!("ERR Only some documents were deleted. Repeat the command: {cause}"))
     })
@@ -242,7 +253,7 @@ fn merge(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// `FT._PURGE index digest CHECK | IDLE | DELETE`
+/// `FT._PURGE index digest CHECK | DELETE [IDLE]`
 fn purge(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     check_all_keys(cx, args, true)?;
     let slots = purge_own(cx.server, &mut cx.ks, args)?;
@@ -280,7 +291,7 @@ fn purge_own(
     let is_meant = |index: &Arc<Index>| index.digest().to_string().as_bytes() == args.at(2);
     let index = server.search.catalog().get(args.at(1)).cloned().filter(is_meant);
     let index = index.ok_or(CatalogError::NoIndex)?;
-    if args.is(3, "idle") {
+    if args.len() > 4 {
         check_expired(&index)?;
     }
     if !args.is(3, "delete") {

@@ -34,6 +34,7 @@ impl EventLoop {
         // There is no wake-up when a pause times out.
         self.retry_all();
         let is_new_second = is_due(self.next_second_ms, now);
+        let second_ms = (now + 1000).saturating_sub(self.next_second_ms);
         if is_new_second {
             self.next_second_ms = now + 1000;
             self.close_idle();
@@ -49,7 +50,7 @@ impl EventLoop {
             self.executor.server.stop_hot_keys_if_expired();
             if is_new_second {
                 reload_tls_if_due(&self.executor.server);
-                crate::commands::search::cron(&self.executor.server);
+                crate::commands::search::cron(&self.executor, second_ms);
             }
             check_save_points(&self.executor.server);
             check_auto_rewrite(&self.executor.server);

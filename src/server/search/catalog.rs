@@ -241,11 +241,15 @@ impl Catalog {
         }
     }
 
-    /// Returns the same definitions with indexes that are still to be built.
+    /// Returns the same definitions with indexes that are still to be built, for other keys. A
+    /// `TEMPORARY` index is removed, because it would delete those.
     pub(super) fn emptied(&self) -> Self {
         let new = |old: &Index| Index::new(&old.name, old.definition(), old.statements());
         let indexes = self.indexes().map(|index| (index.name.clone(), new(index).into())).collect();
-        Self { indexes, ..self.clone() }
+        let mut emptied = Self { indexes, ..self.clone() };
+        let temporary = self.indexes().filter(|index| index.definition().idle_max.is_some());
+        temporary.for_each(|index| emptied.remove(index));
+        emptied
     }
 }
 

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
-use tsubame_base::sys::{TemporaryMemory, monotonic_ms, unix_ms};
+use tsubame_base::sys::{TemporaryMemory, unix_ms};
 use tsubame_search::{
     Aggregation, Definition, Failure, FieldKind, LinkStep, Linked, Merge, Merged, Name, View,
 };
@@ -67,8 +67,9 @@ pub struct Index {
     pub uses: [AtomicU64; 4],
     /// The time spent on applying changes.
     pub indexing_us: AtomicU64,
-    /// The monotonic time of the last query or write.
-    used_at_ms: AtomicU64,
+    /// The time that [`Index::age`] has counted since the last query or write, plus 1. 0 until the
+    /// first such call.
+    idle_ms: AtomicU64,
 }
 
 /// A view, and how far it has come.
@@ -179,7 +180,7 @@ impl Index {
             cursors: Mutex::default(),
             uses: Default::default(),
             indexing_us: 0.into(),
-            used_at_ms: monotonic_ms().into(),
+            idle_ms: 0.into(),
         }
     }
 
@@ -194,13 +195,19 @@ impl Index {
 
     /// Restarts the timer of a `TEMPORARY` index.
     pub fn touch(&self) {
-        self.used_at_ms.store(monotonic_ms(), Ordering::Relaxed);
+        self.idle_ms.store(0, Ordering::Relaxed);
+    }
+
+    /// Advances that timer by the time since the last call, unless it was restarted meanwhile.
+    pub fn age(&self, elapsed_ms: u64) {
+        let advance = |idle_ms| Some(if idle_ms == 0 { 1 } else { idle_ms + elapsed_ms });
+        _ = self.idle_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, advance);
     }
 
     /// Returns `true` if the index is `TEMPORARY`, and this node has not used it for that long.
     pub fn has_expired(&self) -> bool {
-        let idle_ms = || monotonic_ms().saturating_sub(self.used_at_ms.load(Ordering::Relaxed));
-        self.definition.load().idle_max.is_some_and(|max| Duration::from_millis(idle_ms()) >= max)
+        let idle = Duration::from_millis(self.idle_ms.load(Ordering::Relaxed));
+        self.definition.load().idle_max.is_some_and(|max| idle > max)
     }
 
     /// Returns the latest view, which may lack queued changes.

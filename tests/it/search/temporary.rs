@@ -1,9 +1,12 @@
 //! `TEMPORARY` indexes.
 
+use xxhash_rust::xxh3::xxh3_64;
+
 use super::cluster::form;
-use super::{run, start};
+use super::{index_info, run, start};
 use crate::support::commands::{assert_replies, call};
 use crate::support::{Client, wait_until};
+use crate::tools::import;
 
 const UNUSED: &str = "FT.CREATE unused TEMPORARY 1 PREFIX 1 u: SCHEMA g TAG";
 
@@ -42,6 +45,42 @@ fn index_stays_while_any_node_of_a_cluster_uses_it() {
     });
     assert_replies(first, &[("FT._LIST", "[+queried, +written]"), ("DBSIZE", ":2")]);
     assert_eq!(call(second, "KEYS *"), r#"["w:{a}"]"#);
+    // A node that has been written since the check keeps its documents.
+    let statement = b"*9\r\n$9\r\nFT.CREATE\r\n$1\r\nl\r\n$9\r\nTEMPORARY\r\n$3\r\n999\r\n\
+        $6\r\nSCHEMA\r\n$1\r\ng\r\n$3\r\nTAG\r\n$1\r\nn\r\n$7\r\nNUMERIC\r\n";
+    run(second, &["FT.CREATE l TEMPORARY 999 SCHEMA g TAG n NUMERIC"]);
+    let purge = format!("FT._PURGE l {} DELETE IDLE", xxh3_64(statement));
+    assert_replies(second, &[(&purge, "-TRYAGAIN The index is in use"), ("DBSIZE", ":1")]);
+}
+
+#[test]
+fn timer_deletes_only_keys_that_the_index_was_created_for() {
+    let (source, server) = (start(&[]), start(&[]));
+    let (client, create) = (&mut server.client(), "FT.CREATE i TEMPORARY 999 SCHEMA g TAG");
     let skipping = "FT.CREATE s TEMPORARY 9 SKIPINITIALSCAN SCHEMA g TAG";
-    assert!(call(first, skipping).starts_with("-ERR TEMPORARY is not allowed"));
+    assert!(call(client, skipping).starts_with("-ERR TEMPORARY is not allowed"));
+    assert!(call(client, "FT.CREATE s TEMPORARY 0 SCHEMA g TAG").starts_with("-Bad arguments"));
+    run(client, &[create, "FT.ALIASADD a i", "SWAPDB 0 1"]);
+    assert_replies(client, &[("FT._LIST", "[]"), ("FT.ALIASDEL a", "-Alias does not exist")]);
+
+    run(&mut source.client(), &[create, "HSET k g x"]);
+    run(client, &[create]);
+    assert_eq!(index_info(client, "temporary"), ":999");
+    import::fail(&server, &source, "", "another search index");
+    import::succeed(&server, &source, "--replace");
+    assert_replies(client, &[("FT.DROPINDEX i", "+OK"), ("DBSIZE", ":1")]);
+}
+
+#[test]
+fn timer_stops_while_writes_are_refused() {
+    let server = start(&[]);
+    let client = &mut server.client();
+    let create = "FT.CREATE i TEMPORARY 1 SCHEMA g TAG";
+    run(client, &["MULTI", create, "HSET k g x", "CONFIG SET min-replicas-to-write 1", "EXEC"]);
+    // Another server serves as the clock. Its index takes longer to expire.
+    let clock = start(&[]);
+    run(&mut clock.client(), &["FT.CREATE i TEMPORARY 2 SCHEMA g TAG"]);
+    wait_until("the other index expires", || call(&mut clock.client(), "FT._LIST") == "[]");
+    assert_replies(client, &[("DBSIZE", ":1"), ("CONFIG SET min-replicas-to-write 0", "+OK")]);
+    wait_until("the index expires", || call(client, "DBSIZE") == ":0");
 }

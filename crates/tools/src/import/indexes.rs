@@ -52,9 +52,17 @@ type Items = HashMap<String, Value>;
 struct Index {
     /// The words that follow the name in `FT.CREATE`.
     definition: Vec<Bytes>,
+    /// A copy is permanent, because the queries on the source would not keep it alive.
+    is_temporary: bool,
     aliases: Vec<Bytes>,
     /// The groups of each word.
     synonyms: BTreeMap<Bytes, Vec<Bytes>>,
+}
+
+impl Index {
+    fn is_copy_of(&self, source: &Self) -> bool {
+        self.definition == source.definition && !self.is_temporary
+    }
 }
 
 /// Returns the indexes that can be copied, by name.
@@ -101,7 +109,8 @@ pub(super) async fn check(
         report.say(&format!("Search indexes: {}", indexes.len()));
         report.warn(
             "FT.INFO does not show spelling dictionaries or EF_RUNTIME, and in Redis neither aliases \
-             nor PHONETIC. Add them on the target if the application uses them".to_owned(),
+             nor PHONETIC. Add them on the target if the application uses them. A TEMPORARY \
+             index becomes permanent".to_owned(),
         );
     }
     let Some(node) = target.filter(|_| !replaces).map(|it| &it.primaries[0]) else {
@@ -109,7 +118,7 @@ pub(super) async fn check(
     };
     for name in list(node).await?.unwrap_or_default() {
         if let Some(wanted) = indexes.get(&name)
-            && read_index(node, &name).await?.is_none_or(|own| own.definition != wanted.definition)
+            && read_index(node, &name).await?.is_none_or(|own| !own.is_copy_of(wanted))
         {
             let name = name.escape_ascii();
             return Ok(Some(format!(
@@ -131,9 +140,9 @@ pub(super) async fn copy(
         if indexes.is_empty() { Vec::new() } else { list(node).await?.unwrap_or_default() };
     for (name, index) in &indexes {
         let own = if existing.contains(name) { read_index(node, name).await? } else { None };
-        if own.as_ref().is_none_or(|own| own.definition != index.definition) {
+        if own.as_ref().is_none_or(|own| !own.is_copy_of(index)) {
             if existing.contains(name) {
-                call::<()>(node, "FT.DROPINDEX", [name]).await?;
+                call::<()>(node, "FT.DROPINDEX", [name, &"_FORCEKEEPDOCS".into()]).await?;
             }
             call::<()>(node, "FT.CREATE", [name].into_iter().chain(&index.definition)).await?;
         }
@@ -175,9 +184,10 @@ async fn read_index(node: &Node, name: &Bytes) -> Result<Option<Index>> {
         unless_refused(call::<HashMap<Bytes, Vec<Bytes>>>(node, "FT.SYNDUMP", [name]).await)?;
     let Some((mut info, synonyms)) = info.zip(synonyms) else { return Ok(None) };
     let aliases = words(info.remove("aliases"));
+    let is_temporary = info.contains_key("temporary");
     let unknown = || Error::Other(format!("the FT.INFO of {} has an unknown form", node.address));
     let definition = definition(info).ok_or_else(unknown)?;
-    Ok(Some(Index { definition, aliases, synonyms: synonyms.into_iter().collect() }))
+    Ok(Some(Index { definition, is_temporary, aliases, synonyms: synonyms.into_iter().collect() }))
 }
 
 fn definition(mut info: Items) -> Option<Vec<Bytes>> {

@@ -8,6 +8,9 @@ use crate::segment::{Bitmap, Doc, Norms, Segment};
 use crate::view::Address;
 use crate::{Context, Error, Value, View};
 
+/// The parts of deeper nodes are not shown.
+const DEPTH_MAX: usize = 64;
+
 impl Query {
     /// Returns the explanation of each match. See [`Hit::explanation`](crate::Hit::explanation).
     pub(crate) fn explain_scores(
@@ -40,7 +43,7 @@ impl Scoring<'_> {
         cx: &mut Context<'_>,
     ) -> Result<Value, Error> {
         let Norms { length, frequency_max, score } = segment.norms[doc as usize];
-        let (sum, words) = self.explain_node(segment, matched, doc, cx)?;
+        let (sum, words) = self.explain_node(segment, (matched, 0), doc, cx)?;
         let slop = self.distances(segment, matched, &[doc], cx)?.first().copied().unwrap_or(1.0);
         let name = self.scorer.family();
         let start = format!("Final {name} : words {name} {sum:.2} * document score {score:.2}");
@@ -62,7 +65,7 @@ impl Scoring<'_> {
     fn explain_node(
         &mut self,
         segment: &Segment,
-        matched: &Matched<'_>,
+        (matched, depth): (&Matched<'_>, usize),
         doc: Doc,
         cx: &mut Context<'_>,
     ) -> Result<(f64, Value), Error> {
@@ -70,7 +73,10 @@ impl Scoring<'_> {
         self.add(segment, matched, 1.0, (&[doc], &mut sums), cx)?;
         let ([score], mut parts) = (sums, Vec::new());
         for operand in matched.operands.iter().filter(|it| it.docs.contains(doc)) {
-            parts.push(self.explain_node(segment, operand, doc, cx)?.1);
+            parts.push(match depth {
+                DEPTH_MAX => item("...".to_owned(), None, cx)?,
+                _ => self.explain_node(segment, (operand, depth + 1), doc, cx)?.1,
+            });
         }
         let name = self.scorer.family();
         if !parts.is_empty() {
