@@ -272,7 +272,10 @@ impl List {
             Repr::Packed(entries) => entries.get(index as isize).map(read),
             Repr::Quicklist(nodes) => {
                 let (node, offset) = nodes.locate(self.resolve_index(index)?);
-                Some(nodes.read_node(node, |node| read(node.value(offset))))
+                match nodes.integers(node, offset) {
+                    Some(mut integers) => integers.next().map(|int| read(Value::Int(int))),
+                    None => Some(nodes.read_node(node, |node| read(node.value(offset)))),
+                }
             }
         }
     }
@@ -318,11 +321,18 @@ impl List {
             Repr::Quicklist(nodes) => nodes.locate(index),
         };
         let mut offset = Some(offset);
-        while node < self.node_count()
-            && self
-                .read_node(node, |node| scan_node(node, offset.take(), end, &mut visit))
-                .is_continue()
-        {
+        while node < self.node_count() {
+            let offset = offset.take();
+            let flow = if let (Repr::Quicklist(nodes), End::Tail) = (&self.repr, end)
+                && let Some(integers) = nodes.integers(node, offset.unwrap_or(0))
+            {
+                integers.map(Value::Int).try_for_each(&mut visit)
+            } else {
+                self.read_node(node, |node| scan_node(node, offset, end, &mut visit))
+            };
+            if flow.is_break() {
+                return;
+            }
             // Going backwards from node 0, the index wraps around and is out of range.
             node = if end == End::Tail { node + 1 } else { node.wrapping_sub(1) };
         }

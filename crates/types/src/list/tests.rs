@@ -238,6 +238,12 @@ proptest! {
         let ids = (0..84).map(|n| (1_700_000_000_000i64 + n).to_string().into_bytes()).collect();
         Op::Push(true, ids).apply(&mut list, &mut model, limit);
         prop_assert_eq!(list.compressed_nodes_max(), 5);
+        for (index, expected) in model.iter().enumerate() {
+            prop_assert_eq!(&list.read(index as i64, |it| it.to_vec()).expect("an entry"), expected);
+            let mut range = Vec::new();
+            list.for_each(index, 6, |entry| range.push(entry.to_vec()));
+            prop_assert!(range.iter().eq(model.iter().skip(index).take(6)));
+        }
         let old = list.clone();
         list.start_recording();
         for op in ops {

@@ -137,6 +137,15 @@ impl Node {
 }
 
 impl Quicklist {
+    /// Returns the entries of a node from `offset` on, if it is compressed as integers. That is much
+    /// faster than [`Node::read`].
+    #[inline]
+    pub(crate) fn integers(&self, node: usize, offset: usize) -> Option<impl Iterator<Item = i64>> {
+        let Node::Compressed { data, .. } = &self.nodes[node] else { return None };
+        let (len, data) = data.parts();
+        (len & IS_INTEGERS != 0).then(|| integers::values(data).skip(offset))
+    }
+
     /// Returns the indexes of the nodes that may be compressed.
     pub(crate) fn interior(&self) -> Range<usize> {
         match self.limit.compress_depth() {

@@ -23,17 +23,25 @@ pub(super) fn encode(entries: &Listpack, out: &mut Vec<u8>) -> bool {
 
 /// Returns the listpack, which has `len` bytes.
 pub(super) fn decode(data: &[u8], len: usize) -> Vec<u8> {
-    let (mut entries, mut int, mut bits, mut shift) = (Builder::with_capacity(len), 0i64, 0u64, 0);
-    for byte in data {
-        bits |= u64::from(byte & 0x7F) << shift;
-        shift += 7;
-        if *byte < 0x80 {
-            int = int.wrapping_add((bits >> 1) as i64 ^ -((bits & 1) as i64));
-            entries.push_int(int);
-            (bits, shift) = (0, 0);
-        }
-    }
+    let mut entries = Builder::with_capacity(len);
+    values(data).for_each(|int| entries.push_int(int));
     entries.into_bytes()
+}
+
+/// Returns the integers without building a listpack.
+#[inline]
+pub(super) fn values(mut data: &[u8]) -> impl Iterator<Item = i64> {
+    let mut int = 0i64;
+    std::iter::from_fn(move || {
+        let mut byte = *data.split_off_first()?;
+        let (mut bits, mut shift) = (u64::from(byte & 0x7F), 0);
+        while byte >= 0x80 {
+            (byte, shift) = (*data.split_off_first()?, shift + 7);
+            bits |= u64::from(byte & 0x7F) << shift;
+        }
+        int = int.wrapping_add((bits >> 1) as i64 ^ -((bits & 1) as i64));
+        Some(int)
+    })
 }
 
 #[cfg(test)]
