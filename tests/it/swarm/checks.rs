@@ -44,8 +44,9 @@ pub(super) fn after_phase(
     deployment.servers.iter().for_each(|server| check_memory(server, is_tiered));
     let mut router = Router::new(&deployment.addresses());
     let mut found = HashMap::new();
+    // No key may expire during the comparisons below.
+    search::drop_temporary(plan, &mut router);
     for group in 0..plan.groups {
-        // No key may expire during the comparisons below.
         router.call(group, [command!["DEL"], plan.keys(group, "brief", BRIEF_KEYS)].concat());
         for hash in plan.keys(group, "hash", HASHES) {
             router.call(group, command!["HDEL", hash, 0]);

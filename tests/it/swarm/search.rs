@@ -16,10 +16,24 @@ const MOVE_SCRIPT: &str = "for i = 3, #ARGV do \
     redis.call('HSET', ARGV[i], 'marker', i == ARGV[1] + 3 and 'on' or 'off', 'group', ARGV[2]) \
     for _ = 1, 10000 do end end";
 
-/// Creates the index, unless it exists. A crash may have lost it.
+/// Creates the index, unless it exists. A crash may have lost it. Also creates a temporary index with
+/// one document per group, whose timer fires during the next phase.
 pub(super) fn create(plan: &Plan, addresses: &Addresses) {
     if plan.has(Feature::Search) {
-        create_with(&mut Router::new(addresses));
+        let router = &mut Router::new(addresses);
+        create_with(router);
+        let keys = Vec::from_iter((0..plan.groups).map(|group| plan.key(group, "temporary")));
+        for (group, key) in keys.iter().enumerate() {
+            router.call(group, command!["HSET", key, "n", group]);
+        }
+        let start = command!["FT._CREATEIFNX", "temporary", "TEMPORARY", 1, "PREFIX", keys.len()];
+        router.call(0, [start, keys, command!["SCHEMA", "n", "NUMERIC"]].concat());
+    }
+}
+
+pub(super) fn drop_temporary(plan: &Plan, router: &mut Router) {
+    if plan.has(Feature::Search) {
+        router.call(0, command!["FT._DROPINDEXIFX", "temporary"]);
     }
 }
 
@@ -79,7 +93,7 @@ pub(super) fn read(router: &mut Router, group: usize) -> Vec<Reply> {
 }
 
 fn create_with(router: &mut Router) {
-    if items(router.call(0, command!["FT._LIST"])).is_empty() {
+    if !items(router.call(0, command!["FT._LIST"])).iter().any(|name| text(name) == "index") {
         let line = "FT._CREATEIFNX index FILTER exists(@group) SCHEMA group TAG id NUMERIC text TEXT marker TAG SORTABLE";
         router.call(0, line.split(' ').map(str::to_owned).collect());
     }
