@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use tsubame_base::protocol::{Args, OwnedArgs};
 use tsubame_base::sys::unix_ms;
 use tsubame_cluster::{SLOTS, SlotSet};
+use tsubame_consensus::Admission;
 use tsubame_search::Name;
 use tsubame_storage::keyspace::{Keyspace, SEARCH_DB};
 
@@ -99,9 +100,12 @@ pub fn cron(executor: &Executor, elapsed_ms: u64) {
     if map.as_ref().is_some_and(|map| map.version != synced) {
         return start(server);
     }
-    // An index is idle only while clients could use it.
+    // An index is idle only while clients could use it. A full server must be able to free it.
     let harmless = Restrictions::MEMORY | Restrictions::SNAPSHOT | Restrictions::GENERAL_PATH;
-    if !harmless.contains(Restrictions::of(executor)) || map.is_some_and(|map| !map.is_ok()) {
+    if !harmless.contains(Restrictions::of(executor))
+        || server.data_admission() != Admission::Run
+        || map.is_some_and(|map| !map.is_ok())
+    {
         return;
     }
     catalog.indexes().for_each(|index| index.age(elapsed_ms.min(CRON_INTERVAL_MAX_MS)));

@@ -66,8 +66,9 @@ fn timer_deletes_only_keys_that_the_index_was_created_for() {
     run(&mut source.client(), &[create, "HSET k g x"]);
     run(client, &[create]);
     assert_eq!(index_info(client, "temporary"), ":999");
-    import::fail(&server, &source, "", "another search index");
-    import::succeed(&server, &source, "--replace");
+    import::fail(&server, &source, "--replace", "could delete imported keys");
+    run(client, &["FT.DROPINDEX i"]);
+    import::succeed(&server, &source, "");
     assert_replies(client, &[("FT.DROPINDEX i", "+OK"), ("DBSIZE", ":1")]);
 }
 

@@ -59,12 +59,6 @@ struct Index {
     synonyms: BTreeMap<Bytes, Vec<Bytes>>,
 }
 
-impl Index {
-    fn is_copy_of(&self, source: &Self) -> bool {
-        self.definition == source.definition && !self.is_temporary
-    }
-}
-
 /// Returns the indexes that can be copied, by name.
 async fn read(source: &Deployment, losses: &Losses<'_>) -> Result<BTreeMap<Bytes, Index>> {
     let (node, mut indexes) = (&source.primaries[0], BTreeMap::new());
@@ -97,7 +91,7 @@ async fn read(source: &Deployment, losses: &Losses<'_>) -> Result<BTreeMap<Bytes
 }
 
 /// Reports the indexes of the source. Returns a problem if the target has one of their names for
-/// another definition, unless `replaces`.
+/// another definition, unless `replaces`, or has a temporary index.
 pub(super) async fn check(
     report: &Report,
     (source, target): (&Deployment, Option<&Deployment>),
@@ -113,16 +107,19 @@ pub(super) async fn check(
              index becomes permanent".to_owned(),
         );
     }
-    let Some(node) = target.filter(|_| !replaces).map(|it| &it.primaries[0]) else {
-        return Ok(None);
-    };
+    let Some(node) = target.map(|it| &it.primaries[0]) else { return Ok(None) };
     for name in list(node).await?.unwrap_or_default() {
-        if let Some(wanted) = indexes.get(&name)
-            && read_index(node, &name).await?.is_none_or(|own| !own.is_copy_of(wanted))
-        {
-            let name = name.escape_ascii();
+        let (own, shown) = (read_index(node, &name).await?, name.escape_ascii());
+        if own.as_ref().is_some_and(|own| own.is_temporary) {
             return Ok(Some(format!(
-                "the target has another search index \"{name}\". Use --replace to overwrite it"
+                "the target has the TEMPORARY search index \"{shown}\", which could delete imported \
+                 keys. Drop it first"
+            )));
+        } else if let Some(wanted) = indexes.get(&name).filter(|_| !replaces)
+            && own.is_none_or(|own| own.definition != wanted.definition)
+        {
+            return Ok(Some(format!(
+                "the target has another search index \"{shown}\". Use --replace to overwrite it"
             )));
         }
     }
@@ -140,7 +137,7 @@ pub(super) async fn copy(
         if indexes.is_empty() { Vec::new() } else { list(node).await?.unwrap_or_default() };
     for (name, index) in &indexes {
         let own = if existing.contains(name) { read_index(node, name).await? } else { None };
-        if own.as_ref().is_none_or(|own| !own.is_copy_of(index)) {
+        if own.as_ref().is_none_or(|own| own.definition != index.definition) {
             if existing.contains(name) {
                 call::<()>(node, "FT.DROPINDEX", [name, &"_FORCEKEEPDOCS".into()]).await?;
             }
