@@ -362,7 +362,8 @@ fn volatile_policy_spares_keys_without_a_ttl() {
 /// Five independent draws miss one of five keys a third of the time.
 #[test]
 fn eviction_order_is_exact_with_no_more_keys_than_samples() {
-    let server = Server::start(&["--maxmemory-policy", "volatile-ttl"]);
+    // Two workers would evict at the same time, and publish their events in any order.
+    let server = Server::start(&["--maxmemory-policy", "volatile-ttl", "--threads", "1"]);
     let mut client = server.client();
     let mut events = server.client();
     assert_eq!(call(&mut client, "CONFIG SET notify-keyspace-events Ee"), "+OK");

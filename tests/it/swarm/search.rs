@@ -11,7 +11,7 @@ use crate::support::Reply;
 
 const MARKERS: usize = 4;
 
-/// The script can become long and be rolled back. Only its first key is declared.
+/// The script can become long and be rolled back.
 const MOVE_SCRIPT: &str = "for i = 3, #ARGV do \
     redis.call('HSET', ARGV[i], 'marker', i == ARGV[1] + 3 and 'on' or 'off', 'group', ARGV[2]) \
     for _ = 1, 10000 do end end";
@@ -56,9 +56,10 @@ pub(super) fn move_marker(plan: &Plan, group: usize, rng: &mut StdRng) -> Vec<Co
     let keys = (0..MARKERS).map(|number| plan.key(group, &format!("doc:marker:{number}")));
     let chosen = rng.random_range(0..MARKERS);
     if plan.has(Feature::Scripts) && rng.random() {
-        let start =
-            command!["EVAL", MOVE_SCRIPT, 1, plan.key(group, "doc:marker:0"), chosen, group];
-        return vec![[start, keys.collect()].concat()];
+        // While a slot moves key by key, an undeclared key may be on the other node.
+        let declared = if plan.has(Feature::KeyMigration) { MARKERS } else { 1 };
+        let (start, keys) = (command!["EVAL", MOVE_SCRIPT, declared], Vec::from_iter(keys));
+        return vec![[&start, &keys[..declared], &command![chosen, group], &keys].concat()];
     }
     let writes = keys.enumerate().map(|(number, key)| {
         command!["HSET", key, "marker", if number == chosen { "on" } else { "off" }, "group", group]
