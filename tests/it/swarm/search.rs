@@ -59,7 +59,7 @@ pub(super) fn move_marker(plan: &Plan, group: usize, rng: &mut StdRng) -> Vec<Co
         // While a slot moves key by key, an undeclared key may be on the other node.
         let declared = if plan.has(Feature::KeyMigration) { MARKERS } else { 1 };
         let (start, keys) = (command!["EVAL", MOVE_SCRIPT, declared], Vec::from_iter(keys));
-        return vec![[&start, &keys[..declared], &command![chosen, group], &keys].concat()];
+        return vec![[start, keys[..declared].to_vec(), command![chosen, group], keys].concat()];
     }
     let writes = keys.enumerate().map(|(number, key)| {
         command!["HSET", key, "marker", if number == chosen { "on" } else { "off" }, "group", group]

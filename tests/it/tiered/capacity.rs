@@ -248,6 +248,11 @@ fn values_that_cannot_move_make_room_for_each_other() {
     }
     assert!(info(&server, "tiered_immovable_bytes") > 2 << 20);
     for number in 20..40 {
+        // LRU cannot order the accesses of one second. Older pages than this one must exist.
+        if number % 2 == 0 {
+            let idle_time = format!("OBJECT IDLETIME {}", key("page", number - 1));
+            wait_until("the previous page ages", || call(client, &idle_time) != ":0");
+        }
         let append = |_| vec!["APPEND".to_owned(), key("page", number), piece.clone()];
         assert_eq!(for_each_key(client, 0..100, append).pop(), Some(Reply::Int(400_000)));
     }
