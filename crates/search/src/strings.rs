@@ -109,9 +109,9 @@ pub(crate) fn hasher() -> &'static ahash::RandomState {
 
 /// Gives a collection the [`hasher`] by default.
 #[derive(Debug, Default)]
-pub(crate) struct SecretState;
+pub(crate) struct SharedRandomState;
 
-impl BuildHasher for SecretState {
+impl BuildHasher for SharedRandomState {
     type Hasher = ahash::AHasher;
 
     #[inline]

@@ -100,8 +100,8 @@ pub fn cron(executor: &Executor, elapsed_ms: u64) {
     if map.as_ref().is_some_and(|map| map.version != synced) {
         return start(server);
     }
-    // An index is idle only while clients could use it. A full server must be able to free it.
-    let harmless = Restrictions::MEMORY | Restrictions::SNAPSHOT | Restrictions::GENERAL_PATH;
+    // An index is idle only while clients could use it.
+    let harmless = Restrictions::SNAPSHOT | Restrictions::GENERAL_PATH;
     if !harmless.contains(Restrictions::of(executor))
         || server.data_admission() != Admission::Run
         || map.is_some_and(|map| !map.is_ok())

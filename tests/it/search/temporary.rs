@@ -74,14 +74,22 @@ fn timer_deletes_only_keys_that_the_index_was_created_for() {
 
 #[test]
 fn timer_stops_while_writes_are_refused() {
-    let server = start(&[]);
-    let client = &mut server.client();
-    let create = "FT.CREATE i TEMPORARY 1 SCHEMA g TAG";
-    run(client, &["MULTI", create, "HSET k g x", "CONFIG SET min-replicas-to-write 1", "EXEC"]);
+    let servers = ["min-replicas-to-write", "maxmemory"].map(|setting| {
+        let (server, refuse) = (start(&[]), format!("CONFIG SET {setting} 1"));
+        let create = "FT.CREATE i TEMPORARY 1 SCHEMA g TAG";
+        run(&mut server.client(), &["MULTI", create, "HSET k g x", &refuse, "EXEC"]);
+        (server, setting)
+    });
     // Another server serves as the clock. Its index takes longer to expire.
     let clock = start(&[]);
     run(&mut clock.client(), &["FT.CREATE i TEMPORARY 2 SCHEMA g TAG"]);
     wait_until("the other index expires", || call(&mut clock.client(), "FT._LIST") == "[]");
-    assert_replies(client, &[("DBSIZE", ":1"), ("CONFIG SET min-replicas-to-write 0", "+OK")]);
-    wait_until("the index expires", || call(client, "DBSIZE") == ":0");
+    for (server, setting) in &servers {
+        let accept = format!("CONFIG SET {setting} 0");
+        assert_replies(&mut server.client(), &[("DBSIZE", ":1"), (&accept, "+OK")]);
+    }
+    for (server, _) in &servers {
+        let client = &mut server.client();
+        wait_until("the index expires", || call(client, "DBSIZE") == ":0");
+    }
 }

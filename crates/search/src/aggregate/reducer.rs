@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{invalid, shown};
 use crate::search::reverse_if;
-use crate::strings::SecretState;
+use crate::strings::SharedRandomState;
 use crate::words::{self, bad_argument};
 use crate::{Error, Name, Value, Words};
 
@@ -53,7 +53,7 @@ pub(super) enum Accumulator {
     Numbers(Vec<f64>),
     /// The identities of the values, and for `TOLIST` the values.
     #[expect(clippy::box_collection, reason = "keeps the other accumulators small")]
-    Distinct(Box<HashSet<Name, SecretState>>, Vec<Value>),
+    Distinct(Box<HashSet<Name, SharedRandomState>>, Vec<Value>),
     /// The value, and the one that it is sorted by.
     First(Option<(Value, Value)>),
     /// The number of values so far, and a uniform sample of them.

@@ -15,7 +15,7 @@ use super::evaluate::Matched;
 use super::pattern::Pattern;
 use super::{Kind, Query, Scope, proximity};
 use crate::segment::{Doc, Norms, Segment, to_list};
-use crate::strings::SecretState;
+use crate::strings::SharedRandomState;
 use crate::wire;
 use crate::{Context, Error, Name, View, words};
 
@@ -80,7 +80,7 @@ pub(super) struct Scoring<'a> {
 }
 
 /// The number of documents with a word, or with a tag of a field.
-type Counts = HashMap<(Option<usize>, Name), u64, SecretState>;
+type Counts = HashMap<(Option<usize>, Name), u64, SharedRandomState>;
 
 /// What the scores of one query depend on, summed over the shards of a cluster. With it, a score
 /// does not depend on the shard that has the document.
